@@ -8,8 +8,8 @@
 //! 2. The rate is **cut** to a little less than what arrives at the peer ([`Cut`]).
 //! 3. The rate **stays** while the delay falls. The delay that remains is the new base for step 1.
 //!
-//! Alone on a link, the flow empties the queue each time. Beside a flow that fills the buffer, the delay rises only
-//! after much growth if this flow's share is small. So growth and cuts balance at about half of the link.
+//! Alone on a link, the flow empties the queue each time. Beside a flow that fills the buffer ([`rivals`]), it grows faster
+//! and cuts deeper. If its share is small, the delay rises only after much growth. So it gets about half of the link.
 //!
 //! Pure: time comes in as an argument. Rates are bytes per second, and times in `f64` are seconds.
 
@@ -17,6 +17,7 @@ mod cut;
 mod delay;
 mod jitter;
 mod pacer;
+mod rivals;
 #[cfg(test)]
 mod tests;
 
@@ -37,6 +38,13 @@ const MIN_PACKETS: f64 = 4.0;
 /// The window has room for acknowledgements that are late by this time.
 const SPARE: f64 = 0.008;
 
+/// A peer is near for a second after a round trip as short as this. Processors then limit the rate, and not the link.
+const NEAR: f64 = 0.00025;
+const NEAR_FOR: Duration = Duration::from_secs(1);
+/// The largest window to a near peer: 8 Gbit/s at that round trip. More packets would only wait for the peer's processor, and
+/// gossip would wait behind them.
+const NEAR_WINDOW: f64 = 256_000.0;
+
 /// An answer that is later than usual by more than this shows that a process stood still. It says nothing of the link.
 const STANDSTILL: f64 = 0.1;
 
@@ -46,14 +54,16 @@ const STARTUP: f64 = 0.75;
 
 /// The rate grows by one step in a round trip plus this time. So near flows do not grow much faster than far ones.
 const STEP_TIME: f64 = 0.07;
+/// No step takes longer than this. Cubic too grows with time, and not only with round trips.
+const LONGEST_STEP: f64 = 0.35;
 
 /// The first step after a cut. All flows add the same, and a cut takes more from a faster one, so their rates converge.
 const FIRST_STEP: f64 = 24_000.0;
+/// Below this rate the first step is smaller, because the steps of many slow flows add up to a long queue.
+const SLOW: f64 = 1_000_000.0;
 
-/// Beside a flow that fills the buffer, a step is larger by up to this part of what the link has carried.
-const CONTESTED_STEP: f64 = 0.4;
-/// Each cut multiplies `carried` by this, so that an old peak fades.
-const CARRIED_KEPT: f64 = 0.95;
+/// Beside a rival, a step is larger by up to this part of the rate.
+const CONTESTED_STEP: f64 = 0.5;
 
 /// The step doubles after this many steps, so that the flow finds any rate within seconds.
 const STEPS_TO_DOUBLE: f64 = 2.0;
@@ -69,7 +79,9 @@ const MEASURE_EVERY: Duration = Duration::from_millis(5);
 const MEASURE_QUIET: Duration = Duration::from_secs(4);
 
 /// After this many measuring intervals with acknowledgements but no answer to a timestamp, the controller goes by round trips.
-const WITHOUT_ANSWER: u32 = 8;
+const FIRST_ANSWER: u32 = 8;
+/// The same if the peer has answered before. A full buffer can drop many timestamps in a row.
+const NEXT_ANSWER: u32 = 200;
 
 /// The controller of one path; see the module's documentation.
 #[derive(Debug, Clone)]
@@ -84,18 +96,18 @@ pub(crate) struct LowDelay {
     /// When the last cut began, and the rate before it.
     cut_at: Instant,
     rate_before: f64,
-    /// The most that has arrived at recent cuts.
-    carried: f64,
     /// When losses last lowered the rate. Packets that were sent earlier cannot do that again.
     lowered: Instant,
     /// `None` before the first acknowledgement.
     smoothed_rtt: Option<f64>,
+    /// When the last round trip ended that shows a near peer, if that was within [`NEAR_FOR`].
+    near: Option<Instant>,
     /// All bytes that were sent.
     sent: u64,
     /// When the last timestamp was due.
     asked: Mark,
-    /// How many measuring intervals were acknowledged since the last answer to a timestamp, and the end of the last one.
-    unanswered: u32,
+    /// How many more measuring intervals may be acknowledged without an answer to a timestamp, and the end of the last one.
+    answer_within: u32,
     counted: Mark,
 }
 
@@ -132,12 +144,12 @@ impl LowDelay {
             losses: Losses::default(),
             cut_at: now,
             rate_before: 0.0,
-            carried: 0.0,
             lowered: now,
             smoothed_rtt: None,
+            near: None,
             sent: 0,
             asked: begin,
-            unanswered: 0,
+            answer_within: FIRST_ANSWER,
             counted: begin,
         }
     }
@@ -145,7 +157,8 @@ impl LowDelay {
     /// Bytes that may be in flight. The pacer keeps a flow below this, unless the link stops or suddenly becomes slower.
     pub(crate) fn window(&self) -> u64 {
         let time = self.round_trip() + self.delays.tolerance() + SPARE;
-        (self.pacer.rate() * time + MIN_PACKETS * self.mtu) as u64
+        let most = if self.near.is_some() { NEAR_WINDOW } else { f64::MAX };
+        (self.pacer.rate() * time + MIN_PACKETS * self.mtu).min(most) as u64
     }
 
     pub(crate) fn initial_window(&self) -> u64 {
@@ -187,7 +200,7 @@ impl LowDelay {
 
     /// The peer has answered a timestamp.
     pub(crate) fn answered(&mut self, now: Instant, measured: Measured) {
-        if std::mem::take(&mut self.unanswered) >= WITHOUT_ANSWER {
+        if std::mem::replace(&mut self.answer_within, NEXT_ANSWER) == 0 {
             self.forget_delays();
         }
         self.measured(now, measured);
@@ -200,6 +213,8 @@ impl LowDelay {
         }
         let rtt = self.smoothed_rtt.map_or(latest, |smoothed| (smoothed * 7.0 + latest) / 8.0);
         self.smoothed_rtt = Some(rtt);
+        self.near =
+            if latest < NEAR { Some(now) } else { self.near.filter(|&at| now < at + NEAR_FOR) };
         self.losses.add_acked(ack.bytes as f64 / self.mtu);
         self.measure_round_trip(now, ack);
 
@@ -236,12 +251,11 @@ impl LowDelay {
         if !self.is_due(self.counted, sent) {
             return;
         }
-        let count = self.unanswered.saturating_add(1);
-        (self.counted, self.unanswered) = (sent, count);
-        if count == WITHOUT_ANSWER {
+        if self.answer_within == 1 {
             self.forget_delays();
         }
-        if count >= WITHOUT_ANSWER {
+        (self.counted, self.answer_within) = (sent, self.answer_within.saturating_sub(1));
+        if self.answer_within == 0 {
             let micros = now.duration_since(sent.at).as_micros() as i64;
             self.measured(now, Measured { sent, micros, back: now });
         }
@@ -260,15 +274,21 @@ impl LowDelay {
             Growth::Steps(_) if self.delays.are_falling() => return,
             Growth::Steps(factor) => {
                 // Bytes count, and not the clock, so that a flow grows only while it sends.
-                let steps = acked / rate / (rtt + STEP_TIME);
+                let steps = acked / rate / LONGEST_STEP.min(rtt + STEP_TIME);
                 *factor *= (steps / STEPS_TO_DOUBLE).min(1.0).exp2();
-                let contest = self.delays.contested_queue()
-                    / (rtt + SPARE).max(self.delays.contested_queue());
-                let against_rivals = CONTESTED_STEP * contest * self.carried.max(rate);
-                steps * *factor * (FIRST_STEP * self.delays.roughness() + against_rivals)
+                steps * *factor * self.first_step(rtt)
             }
         };
         self.pacer.set_rate(now, rate + more.min(rate));
+    }
+
+    fn first_step(&self, rtt: f64) -> f64 {
+        let rate = self.pacer.rate();
+        let usual = FIRST_STEP * (rate / SLOW).min(1.0).sqrt();
+        match self.delays.rivals_queue() {
+            Some(queue) => usual + CONTESTED_STEP * (queue / (rtt + SPARE)).min(1.0) * rate,
+            None => usual * self.delays.roughness(),
+        }
     }
 
     fn measured(&mut self, now: Instant, measured: Measured) {
@@ -281,6 +301,7 @@ impl LowDelay {
             (self.cut_at, self.rate_before) = (now, rate);
         }
         let least = self.least_rate().min(self.rate_before);
+        let first_step = self.first_step(self.smoothed_rtt.unwrap_or_default());
         let Some(cut) = &mut self.cut else { return };
         if sample.sent.at < self.cut_at {
             cut.add(sample);
@@ -289,14 +310,12 @@ impl LowDelay {
             return;
         }
         if cut.was_needed(self.growth == Growth::Startup) {
-            let usual = FIRST_STEP * self.delays.roughness();
-            self.growth = Growth::Steps((cut.recovery_step() / usual).max(1.0));
+            self.growth = Growth::Steps((cut.recovery_step() / first_step).max(1.0));
         } else {
             self.pacer.set_rate(now, cut.arriving().max(least));
         }
-        self.carried = cut.arriving().max(self.carried * CARRIED_KEPT);
         self.cut = None;
-        self.delays.set_base(sample);
+        self.delays.set_base(sample, rate);
     }
 
     fn lower(&mut self, now: Instant, rate: f64, growth: Growth) {

@@ -1,6 +1,6 @@
 //! After the delay has risen: finds out how much the link carries, and how long the queue has become.
 
-use super::delay::{Mark, Rise, Sample};
+use super::delay::{FLAT, Mark, Rise, Sample};
 
 /// A cut goes at least this far below what arrives, so that the queue empties and other flows can grow.
 const LEAST_CUT: f64 = 0.04;
@@ -9,17 +9,14 @@ const MOST_CUT: f64 = 0.33;
 
 /// One cut leaves at least this part of the rate, because a link that has stopped may come back at once.
 const LEAST_KEPT: f64 = 0.1;
-/// The same beside a flow that fills the buffer. A round trip is long there, so the arrivals show a rate of long ago.
-const LEAST_KEPT_CONTESTED: f64 = 0.5;
+/// The same beside a rival. A round trip is long there, so the arrivals show a rate of long ago.
+const LEAST_KEPT_CONTESTED: f64 = 0.4;
 
 /// The startup ends if the delay grows by this many seconds in a second. A slower rise is another flow's.
 const STEEP: f64 = 0.15;
 
-/// A delay that grows by less than this during a cut has stayed the same.
-const FLAT: f64 = 0.0005;
-
-/// One cut empties a queue of at most this length.
-const LONGEST_QUEUE: f64 = 2.0;
+/// One cut empties a queue of at most this length. The rest of a longer one is likely to be a rival's.
+const LONGEST_QUEUE: f64 = 0.2;
 
 /// A cut lasts for a round trip. The packets that arrive meanwhile were sent before it, and have waited in the queue. So they
 /// arrive as fast as the link carries them.

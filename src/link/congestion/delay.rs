@@ -11,9 +11,10 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use super::jitter::Jitter;
+use super::rivals::Rivals;
 
 /// On an even link without other flows, the delay has risen if it stays this far above the base, for this long.
-const TOLERANCE: f64 = 0.0015;
+pub(super) const TOLERANCE: f64 = 0.0015;
 const PATIENCE: f64 = 0.01;
 
 /// Jitter adds this many times its size to the tolerance and to the patience.
@@ -23,17 +24,17 @@ const JITTER_PATIENCE: f64 = 5.0;
 /// This part of the queue of other flows is added to the tolerance, because they cause rises of their own.
 const OTHERS_TOLERANCE: f64 = 0.25;
 
-/// A loss behind a queue of this length shows a full buffer, in which the delay cannot rise.
-const FULL: f64 = 0.008;
+/// A delay that changes by less than this has stayed the same.
+pub(super) const FLAT: f64 = 0.0005;
 
 /// The delay falls if it has reached a new low within this time.
-const FALLING: f64 = 0.04;
+const FALLING: f64 = 0.05;
 
 /// The least delay rises by this much in a second, because clocks drift and routes change.
 const DRIFT: f64 = 0.0001;
 
 /// A long round trip is forgotten within about this time.
-const ROUND_TRIP_MEMORY: f64 = 2.0;
+const ROUND_TRIP_MEMORY: f64 = 5.0;
 
 /// Enough samples for the longest patience.
 const MOST_SAMPLES: usize = 255;
@@ -91,7 +92,7 @@ pub(super) struct Rise {
     pub(super) sudden: bool,
     /// Whether the buffer has overflowed.
     pub(super) overflowed: bool,
-    /// Whether another flow fills the buffer.
+    /// Whether a rival fills the buffer.
     pub(super) contested: bool,
 }
 
@@ -113,9 +114,7 @@ pub(super) struct Delays {
     round_trip: f64,
     /// Whether the buffer has overflowed since the last cut.
     overflowed: bool,
-    /// Whether it has overflowed since the queue was last empty. A flow that fills the buffer causes that, and a longer
-    /// route does not.
-    contested: bool,
+    rivals: Rivals,
 }
 
 impl Delays {
@@ -132,6 +131,7 @@ impl Delays {
         let sample = Sample { sent, delay };
         self.last = Some((measured, sample));
 
+        self.rivals.note_delay(delay - self.least, passed, round_trip);
         self.least = self.least.min(delay);
         self.base = self.base.max(self.least);
         self.base_age += passed;
@@ -139,8 +139,8 @@ impl Delays {
             (self.base, self.base_age) = (delay, 0.0);
         }
         let sending = (sent.bytes_since(last.sent) / rate).min(passed);
-        self.jitter.add(passed, sending, sample.arrived_after(last));
-        self.contested &= self.queue(delay) > TOLERANCE;
+        self.jitter.add(passed, sending, sample.arrived_after(last), delay - self.least);
+        self.rivals.note_queue(self.others_queue());
         let remembered = self.round_trip * (-passed / ROUND_TRIP_MEMORY).exp();
         self.round_trip = remembered.max(round_trip - (delay - self.base));
 
@@ -166,24 +166,24 @@ impl Delays {
     /// A packet was lost. Without a queue, that is a fault of the link and no reason to send less.
     /// `new`: it was sent after the last cut.
     pub(super) fn note_loss(&mut self, new: bool) {
-        let full = self.last.is_some_and(|(_, last)| self.queue(last.delay) > FULL);
-        self.overflowed |= full && new;
-        self.contested |= full;
+        let queue = self.last.map_or(0.0, |(_, last)| self.queue(last.delay));
+        self.overflowed |= self.rivals.note_loss(queue) && new;
     }
 
-    /// The queue of other flows, if they have filled the buffer.
-    pub(super) fn contested_queue(&self) -> f64 {
-        if self.contested { self.others_queue() } else { 0.0 }
+    /// The queue of rivals, if there are any. Jitter is not taken off, because their bursts look like jitter.
+    pub(super) fn rivals_queue(&self) -> Option<f64> {
+        self.rivals.are_present().then(|| self.base - self.least + self.rivals.hidden_queue())
     }
 
-    /// A cut is over, and has left this delay.
-    pub(super) fn set_base(&mut self, sample: Sample) {
+    /// A cut to `rate` is over, and has left this delay.
+    pub(super) fn set_base(&mut self, sample: Sample, rate: f64) {
+        self.rivals.note_cut(self.base, self.others_queue(), rate);
         (self.base, self.base_age, self.overflowed) = (sample.delay, 0.0, false);
     }
 
     pub(super) fn rise(&self) -> Option<Rise> {
         let (&first, &last) = (self.recent.front()?, self.recent.back()?);
-        let Self { base, overflowed, contested, .. } = *self;
+        let Self { base, overflowed, .. } = *self;
         let tolerance = self.tolerance();
         let lowest = self.recent.iter().map(|sample| sample.delay).fold(f64::MAX, f64::min);
         let lasts = last.arrived_after(first) >= self.patience();
@@ -197,7 +197,7 @@ impl Delays {
             others,
             sudden,
             overflowed,
-            contested,
+            contested: self.rivals.are_present(),
         })
     }
 
@@ -237,6 +237,6 @@ impl Delays {
 
     /// The part of a delay that jitter does not explain.
     fn queue(&self, delay: f64) -> f64 {
-        (delay - self.least - self.jitter.size()).max(0.0)
+        (delay - self.least + self.rivals.hidden_queue() - self.jitter.size()).max(0.0)
     }
 }

@@ -6,9 +6,8 @@
 /// Packets arrive in a bunch if they arrive so many times faster than they were sent.
 const BUNCHED: f64 = 1.3;
 
-/// A gap and the jitter are forgotten within about these times.
-const GAP_MEMORY: f64 = 2.0;
-const JITTER_MEMORY: f64 = 8.0;
+/// A gap is forgotten within about this time, and the jitter with it.
+const GAP_MEMORY: f64 = 4.0;
 
 /// The most jitter that counts, so that the tolerated queue has a limit.
 const MOST_JITTER: f64 = 0.25;
@@ -25,14 +24,15 @@ pub(super) struct Jitter {
 
 impl Jitter {
     /// Two packets left `passed` seconds apart, and arrived `arriving` seconds apart. The flow spent `sending` seconds of
-    /// that time on packets between them.
-    pub(super) fn add(&mut self, passed: f64, sending: f64, arriving: f64) {
+    /// that time on packets between them. The second packet has waited in a queue of `queue` seconds.
+    pub(super) fn add(&mut self, passed: f64, sending: f64, arriving: f64, queue: f64) {
         self.gap = (arriving - passed).max(self.gap * (-passed / GAP_MEMORY).exp());
         // A bunch without a gap before it is no jitter: another flow has left the queue. A gap can span two samples.
         let most = MOST_JITTER.min(2.0 * self.gap);
         let bunched = sending > BUNCHED * arriving;
         self.bunch = if bunched { (self.bunch + sending - arriving).min(most) } else { 0.0 };
-        self.size = self.bunch.max(self.size * (-passed / JITTER_MEMORY).exp());
+        // A bunch that leaves a long queue behind is no jitter either: other flows have cut their rates.
+        self.size = self.size.max(self.bunch - queue / 2.0).min(most);
     }
 
     pub(super) fn size(&self) -> f64 {

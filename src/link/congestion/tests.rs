@@ -1,14 +1,16 @@
-//! The controller's rules one by one. `links.rs` has whole flows through simulated links.
+//! The controller's rules one by one. `links.rs` and `shared.rs` have whole flows through simulated links.
 
 mod links;
 mod model;
 #[path = "../../../tests/simulated/pipe.rs"]
 mod pipe;
 mod rival;
+mod shared;
 
 use std::time::{Duration, Instant};
 
 use super::pacer::Pacer;
+use super::rivals::Rivals;
 use super::{Ack, Growth, LowDelay, Measured};
 use pipe::Random;
 
@@ -92,6 +94,43 @@ fn a_clock_that_drifts_is_not_taken_for_a_queue() {
 }
 
 #[test]
+fn the_window_is_small_while_the_peer_is_near() {
+    let mut hears = Hears::new();
+    hears.acks(100, 500, ms(2), false);
+    assert!(hears.control.window() > 1_000_000);
+    hears.acks(1, 500, ms(1) / 10, false);
+    hears.acks(500, 500, ms(2), false);
+    assert_eq!(hears.control.window(), 256_000);
+    hears.acks(500, 500, ms(2), false);
+    assert!(hears.control.window() > 1_000_000);
+}
+
+#[test]
+fn lost_timestamps_do_not_make_the_controller_forget_the_empty_link() {
+    let mut hears = Hears::new();
+    hears.acks(100, 10, ms(10), false);
+    hears.acks(1000, 10, ms(100), false);
+    hears.answers = false;
+    hears.acks(200, 10, ms(100), false);
+    assert!(hears.control.delays.tolerance() > 0.02, "a quarter of the queue of other flows");
+}
+
+#[test]
+fn a_queue_that_grows_in_spite_of_cuts_shows_a_rival() {
+    for (name, growth, rate, is_rival) in [
+        ("a growing queue", 0.002, 2e6, true),
+        ("a longer route", 0.0, 2e6, false),
+        ("a few packets among many slow flows", 0.002, 1e5, false),
+    ] {
+        let mut rivals = Rivals::default();
+        for queue in (0..6).map(|cut| 0.03 + growth * f64::from(cut)) {
+            rivals.note_cut(queue, queue, rate);
+        }
+        assert_eq!(rivals.are_present(), is_rival, "{name}");
+    }
+}
+
+#[test]
 fn the_pacer_lets_a_burst_pass_and_then_one_packet_after_the_other() {
     let begin = Instant::now();
     let mut pacer = Pacer::new(begin, 1e6, 2_000.0);
@@ -112,12 +151,19 @@ struct Hears {
     now: Instant,
     /// How many microseconds the peer's clock is ahead.
     clock: i64,
+    /// Whether timestamps are answered.
+    answers: bool,
 }
 
 impl Hears {
     fn new() -> Self {
         let begin = Instant::now();
-        Self { control: LowDelay::new(begin, MTU as u16), now: begin + ms(1000), clock: 0 }
+        Self {
+            control: LowDelay::new(begin, MTU as u16),
+            now: begin + ms(1000),
+            clock: 0,
+            answers: true,
+        }
     }
 
     fn rate(&self) -> f64 {
@@ -130,7 +176,7 @@ impl Hears {
             self.now += ms(1);
             let (bytes, newest) = (packets * MTU, self.now - rtt);
             let sent = self.control.sent(newest, bytes);
-            if self.control.wants_timestamp(newest) {
+            if self.control.wants_timestamp(newest) && self.answers {
                 let micros = self.clock.wrapping_add(rtt.as_micros() as i64);
                 self.control.answered(self.now, Measured { sent, micros, back: self.now });
             }

@@ -1,39 +1,39 @@
-//! Tests which share of a link each flow gets, and how long gossip takes beside them.
+//! Tests how much of a link one connection uses, and how long its gossip takes.
 
 use std::time::Duration;
 
 use super::model::{Control, End, Model};
 use super::ms;
 use super::pipe::{Jitter, Pipe};
-use super::rival::{Ours, Rival};
+use super::rival::Ours;
 
-fn link(megabits: f64, rtt_ms: u64, queue: u64) -> Pipe {
+pub(super) fn link(megabits: f64, rtt_ms: u64, queue: u64) -> Pipe {
     Pipe { rate: Some(megabits * 125_000.0), delay: ms(rtt_ms) / 2, queue, ..Pipe::default() }
 }
 
-fn tenth() -> Pipe {
+pub(super) fn tenth() -> Pipe {
     link(10.0, 20, 1_000_000)
 }
 
-fn hundred() -> Pipe {
+pub(super) fn hundred() -> Pipe {
     link(100.0, 10, 2_500_000)
 }
 
 /// An end that tells from this second on, or never.
-fn end(control: impl Control + 'static, from: Option<u64>) -> End {
+pub(super) fn end(control: impl Control + 'static, from: Option<u64>) -> End {
     let tells = from.map(|from| (Duration::from_secs(from), Duration::MAX));
     End::new(Box::new(control), tells.into_iter().collect())
 }
 
-fn ours(from: u64) -> End {
+pub(super) fn ours(from: u64) -> End {
     end(Ours::new(), Some(from))
 }
 
-fn quiet() -> End {
+pub(super) fn quiet() -> End {
     end(Ours::new(), None)
 }
 
-fn model(pipe: Pipe) -> Model {
+pub(super) fn model(pipe: Pipe) -> Model {
     Model::new([pipe.clone(), pipe], 7)
 }
 
@@ -42,7 +42,7 @@ fn alone(pipe: Pipe, seconds: u64) -> Model {
 }
 
 /// The part of a link of so many megabits that an end used between two seconds.
-fn share(model: &Model, end: usize, megabits: f64, from: u64, to: u64) -> f64 {
+pub(super) fn share(model: &Model, end: usize, megabits: f64, from: u64, to: u64) -> f64 {
     model.ends[end].rate(from, to) / (megabits * 125_000.0)
 }
 
@@ -114,18 +114,6 @@ fn the_second_direction_of_a_far_link_gets_its_share() {
     assert!(shares.iter().all(|share| *share > 0.8), "{shares:.2?}");
 }
 
-/// The rival sends over a connection of its own, so our controller does not learn how much that is.
-#[test]
-fn gossip_goes_on_between_two_busy_directions_and_a_rival() {
-    let rival = end(Rival::new(), Some(2));
-    let model =
-        model(link(4.0, 20, 200_000)).connect(ours(0), ours(0)).connect(rival, quiet()).run(20);
-    for end in &model.ends[..2] {
-        let delay = end.delay(1.0, 3, 18);
-        assert!(delay < ms(2000), "{delay:?}");
-    }
-}
-
 #[test]
 fn a_rate_that_drops_to_a_tenth_is_followed() {
     for both in [false, true] {
@@ -179,98 +167,6 @@ fn a_longer_route_costs_no_rate() {
 }
 
 #[test]
-fn two_flows_share_fairly() {
-    for (pipe, megabits) in [(tenth(), 10.0), (hundred(), 100.0)] {
-        let model = model(pipe).connect(ours(0), quiet()).connect(ours(2), quiet()).run(16);
-        let delay = model.ends[0].delay(0.99, 6, 16);
-        for n in [0, 2] {
-            let share = share(&model, n, megabits, 6, 16);
-            println!("{megabits} Mbit/s, end {n}: {share:.2}, {delay:?}");
-            assert!((0.4..0.6).contains(&share), "{megabits} Mbit/s, end {n}: {share}");
-        }
-    }
-}
-
-#[test]
-fn a_flow_that_fills_the_buffer_does_not_push_it_aside() {
-    let tells = vec![(Duration::from_secs(2), Duration::from_secs(20))];
-    let rival = End::new(Box::new(Rival::new()), tells);
-    let model = model(hundred()).connect(ours(0), quiet()).connect(rival, quiet()).run(30);
-    assert!(share(&model, 0, 100.0, 4, 20) > 0.2, "{}", share(&model, 0, 100.0, 4, 20));
-    // Once it is gone, so is the queue.
-    assert!(share(&model, 0, 100.0, 27, 30) > 0.9);
-    let after = model.ends[0].delay(0.99, 27, 30);
-    assert!(after < ms(15), "{after:?}");
-}
-
-#[test]
-fn a_short_buffer_that_is_kept_full_is_shared() {
-    // As much fits in the buffer as the path holds, or twice that.
-    for (pipe, megabits) in [
-        (link(100.0, 20, 250_000), 100.0),
-        (link(100.0, 10, 250_000), 100.0),
-        (link(200.0, 4, 200_000), 200.0),
-    ] {
-        let rival = end(Rival::new(), Some(2));
-        let model = model(pipe).connect(ours(0), quiet()).connect(rival, quiet()).run(30);
-        let share = share(&model, 0, megabits, 6, 30);
-        println!("{megabits} Mbit/s: {share:.2}");
-        assert!(share > 0.33, "{megabits} Mbit/s: {share}");
-    }
-}
-
-/// The other flow loses nothing for a long time, so only the queue tells of it.
-#[test]
-fn a_flow_that_fills_a_buffer_of_a_second_does_not_take_the_link() {
-    let rival = end(Rival::new(), Some(2));
-    let pipe = link(16.0, 20, 2_000_000);
-    let model = model(pipe).connect(ours(0), quiet()).connect(rival, quiet()).run(30);
-    let share = share(&model, 0, 16.0, 15, 30);
-    println!("{share:.2}");
-    assert!(share > 0.33, "{share}");
-}
-
-/// It makes no difference which of the two begins.
-#[test]
-fn a_flow_that_fills_the_buffer_and_this_one_get_at_least_a_third_each() {
-    for (megabits, rtt, buffer) in [(20.0, 10, 500_000), (40.0, 20, 100_000), (20.0, 40, 250_000)] {
-        for (first, second) in [(0, 3), (3, 0)] {
-            let tells = vec![(Duration::from_secs(second), Duration::from_secs(40))];
-            let rival = End::new(Box::new(Rival::new()), tells);
-            let model = model(link(megabits, rtt, buffer));
-            let model = model.connect(ours(first), quiet()).connect(rival, quiet()).run(50);
-            let [own, rival] = [0, 2].map(|end| share(&model, end, megabits, 10, 40));
-            println!(
-                "{megabits} Mbit/s, {rtt} ms, {buffer} B, from {first} s: {own:.2}, {rival:.2}"
-            );
-            assert!(own > 0.33 && rival > 0.33, "{own}, {rival}");
-            // Once it is gone, so is the queue.
-            assert!(share(&model, 0, megabits, 45, 50) > 0.9);
-            let after = model.ends[0].delay(0.99, 45, 50);
-            assert!(after < ms(rtt / 2 + 10), "{after:?}");
-        }
-    }
-}
-
-#[test]
-fn two_flows_do_not_keep_the_buffer_full_after_a_download_has_ended() {
-    for (megabits, rtt, buffer) in
-        [(50.0, 20, 600_000), (20.0, 40, 500_000), (200.0, 10, 1_250_000)]
-    {
-        let download = vec![(Duration::from_secs(3), Duration::from_secs(30))];
-        let model =
-            model(link(megabits, rtt, buffer)).connect(ours(0), quiet()).connect(ours(0), quiet());
-        let model = model.connect(End::new(Box::new(Rival::new()), download), quiet()).run(50);
-        for end in [0, 2] {
-            let (part, delay) =
-                (share(&model, end, megabits, 35, 50), model.ends[end].delay(0.5, 35, 50));
-            println!("{megabits} Mbit/s, {rtt} ms: {part:.2}, {delay:.1?}");
-            assert!(part > 0.35 && delay < ms(rtt / 2 + 10), "{part}, {delay:?}");
-        }
-    }
-}
-
-#[test]
 fn the_startup_overshoots_little_more_than_what_the_path_holds() {
     // 100 ms of queue fit. 18 ms are inevitable, because a queue shows a round trip after it has begun.
     let model = alone(link(100.0, 40, 1_250_000), 3);
@@ -278,17 +174,6 @@ fn the_startup_overshoots_little_more_than_what_the_path_holds() {
     assert!(longest < ms(36), "{longest:?}");
     let share = share(&model, 0, 100.0, 1, 2);
     assert!(share > 0.9, "{share}");
-}
-
-/// A link that a rival keeps full has a queue that nobody can shorten.
-#[test]
-fn a_rival_that_was_there_first_leaves_a_part_of_the_link() {
-    let pipe = link(100.0, 20, 250_000);
-    let rival = end(Rival::new(), Some(0));
-    let model =
-        Model::new([pipe.clone(), pipe], 7).connect(ours(3), quiet()).connect(rival, quiet());
-    let share = model.run(20).ends[0].rate(8, 20) / 12.5e6;
-    assert!(share > 0.33, "{share}");
 }
 
 /// The acknowledgements of the fast direction alone would fill half of the slow one.
@@ -300,18 +185,6 @@ fn both_directions_are_full_if_one_is_twenty_times_slower() {
     assert!(shares.iter().all(|share| *share > 0.85), "{shares:.2?}");
     let delay = model.ends[0].delay(0.99, 3, 15);
     assert!(delay < ms(25), "{delay:?}");
-}
-
-/// A node's connections to all of its peers pass its own link.
-#[test]
-fn twelve_flows_do_not_take_each_other_for_a_download() {
-    let add = |model: Model, n: u64| model.connect(ours(n % 4), quiet());
-    let model = (0..12).fold(model(link(40.0, 10, 2_000_000)), add).run(20);
-    for end in (0..24).step_by(2) {
-        let (share, delay) =
-            (share(&model, end, 40.0, 10, 20), model.ends[end].delay(0.99, 10, 20));
-        assert!(share > 0.06 && delay < ms(25), "end {end}: {share}, {delay:?}");
-    }
 }
 
 #[test]

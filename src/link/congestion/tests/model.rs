@@ -105,7 +105,8 @@ impl Model {
     pub(in crate::link::congestion) fn run(mut self, seconds: u64) -> Self {
         for n in 0..self.ends.len() {
             // They do not gossip in step.
-            let begin = GOSSIPS.mul_f64(Random::new(n as u64).chance());
+            let begin =
+                self.ends[n - n % 2].connects + GOSSIPS.mul_f64(Random::new(n as u64).chance());
             self.at(begin, Event::Gossip(n));
             self.at(begin, Event::Check(n));
             for (from, _) in self.ends[n].tells.clone() {

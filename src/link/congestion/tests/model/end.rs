@@ -25,6 +25,8 @@ pub(in crate::link::congestion) trait Control {
 
 /// One end of a connection, which tells from time to time.
 pub(in crate::link::congestion) struct End {
+    /// When the connection begins.
+    pub(in crate::link::congestion) connects: Duration,
     pub(in crate::link::congestion) control: Box<dyn Control>,
     /// From when to when there are tells to send.
     pub(in crate::link::congestion) tells: Vec<(Duration, Duration)>,
@@ -112,6 +114,7 @@ impl End {
         Self {
             control,
             tells,
+            connects: Duration::ZERO,
             way: 0,
             next: 0,
             in_flight: 0,
