@@ -8,8 +8,8 @@
 //! 2. The rate is **cut** to a little less than what arrives at the peer ([`Cut`]).
 //! 3. The rate **stays** while the delay falls. The delay that remains is the new base for step 1.
 //!
-//! Alone on a link, the flow empties the queue each time. Beside a flow that fills the buffer ([`rivals`]), it grows faster
-//! and cuts deeper. If its share is small, the delay rises only after much growth. So it gets about half of the link.
+//! Alone on a link, the flow empties the queue each time. Beside a flow that fills the buffer ([`rivals`]), it grows
+//! faster. If its share is small, the delay rises only after much growth. So it gets about half of the link.
 //!
 //! Pure: time comes in as an argument. Rates are bytes per second, and times in `f64` are seconds.
 
@@ -38,7 +38,7 @@ const MIN_PACKETS: f64 = 4.0;
 /// The window has room for acknowledgements that are late by this time.
 const SPARE: f64 = 0.008;
 
-/// A peer is near for a second after a round trip as short as this. Processors then limit the rate, and not the link.
+/// A shorter round trip shows a near peer, and limits the window for [`NEAR_FOR`]. Processors limit the rate to such a peer.
 const NEAR: f64 = 0.00025;
 const NEAR_FOR: Duration = Duration::from_secs(1);
 /// The largest window to a near peer: 8 Gbit/s at that round trip. More packets would only wait for the peer's processor, and
@@ -52,12 +52,13 @@ const STANDSTILL: f64 = 0.1;
 /// first cut.
 const STARTUP: f64 = 0.75;
 
-/// The rate grows by one step in a round trip plus this time. So near flows do not grow much faster than far ones.
+/// The rate grows by one step in a round trip plus this time. So a short round trip is only a small advantage.
 const STEP_TIME: f64 = 0.07;
 /// No step takes longer than this. Cubic too grows with time, and not only with round trips.
 const LONGEST_STEP: f64 = 0.35;
 
-/// The first step after a cut. All flows add the same, and a cut takes more from a faster one, so their rates converge.
+/// The first step after a cut. A cut takes more from a faster flow, but a step does not give it as much more. So the rates
+/// of several flows converge.
 const FIRST_STEP: f64 = 24_000.0;
 /// Below this rate the first step is smaller, because the steps of many slow flows add up to a long queue.
 const SLOW: f64 = 1_000_000.0;
@@ -79,9 +80,9 @@ const MEASURE_EVERY: Duration = Duration::from_millis(5);
 const MEASURE_QUIET: Duration = Duration::from_secs(4);
 
 /// After this many measuring intervals with acknowledgements but no answer to a timestamp, the controller goes by round trips.
-const FIRST_ANSWER: u32 = 8;
+const INTERVALS_TO_FIRST_ANSWER: u32 = 8;
 /// The same if the peer has answered before. A full buffer can drop many timestamps in a row.
-const NEXT_ANSWER: u32 = 200;
+const INTERVALS_TO_NEXT_ANSWER: u32 = 64;
 
 /// The controller of one path; see the module's documentation.
 #[derive(Debug, Clone)]
@@ -107,7 +108,7 @@ pub(crate) struct LowDelay {
     /// When the last timestamp was due.
     asked: Mark,
     /// How many more measuring intervals may be acknowledged without an answer to a timestamp, and the end of the last one.
-    answer_within: u32,
+    intervals_left: u32,
     counted: Mark,
 }
 
@@ -149,7 +150,7 @@ impl LowDelay {
             near: None,
             sent: 0,
             asked: begin,
-            answer_within: FIRST_ANSWER,
+            intervals_left: INTERVALS_TO_FIRST_ANSWER,
             counted: begin,
         }
     }
@@ -200,7 +201,7 @@ impl LowDelay {
 
     /// The peer has answered a timestamp.
     pub(crate) fn answered(&mut self, now: Instant, measured: Measured) {
-        if std::mem::replace(&mut self.answer_within, NEXT_ANSWER) == 0 {
+        if std::mem::replace(&mut self.intervals_left, INTERVALS_TO_NEXT_ANSWER) == 0 {
             self.forget_delays();
         }
         self.measured(now, measured);
@@ -251,11 +252,11 @@ impl LowDelay {
         if !self.is_due(self.counted, sent) {
             return;
         }
-        if self.answer_within == 1 {
+        if self.intervals_left == 1 {
             self.forget_delays();
         }
-        (self.counted, self.answer_within) = (sent, self.answer_within.saturating_sub(1));
-        if self.answer_within == 0 {
+        (self.counted, self.intervals_left) = (sent, self.intervals_left.saturating_sub(1));
+        if self.intervals_left == 0 {
             let micros = now.duration_since(sent.at).as_micros() as i64;
             self.measured(now, Measured { sent, micros, back: now });
         }

@@ -30,8 +30,13 @@ pub(super) const FLAT: f64 = 0.0005;
 /// The delay falls if it has reached a new low within this time.
 const FALLING: f64 = 0.05;
 
-/// The least delay rises by this much in a second, because clocks drift and routes change.
+/// The least delay rises by this much in a second, because clocks drift.
 const DRIFT: f64 = 0.0001;
+
+/// A base that is this far above the least delay, and the same after so many cuts in a row, is a longer route. A queue
+/// would have changed.
+const LONGER_ROUTE: f64 = 0.008;
+const SAME_BASES: u32 = 4;
 
 /// A long round trip is forgotten within about this time.
 const ROUND_TRIP_MEMORY: f64 = 5.0;
@@ -110,6 +115,9 @@ pub(super) struct Delays {
     base: f64,
     /// For how long the base has been the same.
     base_age: f64,
+    /// The base at the last cut, and at how many cuts in a row it was the same.
+    base_at_cut: f64,
+    same_bases: u32,
     jitter: Jitter,
     round_trip: f64,
     /// Whether the buffer has overflowed since the last cut.
@@ -177,7 +185,12 @@ impl Delays {
 
     /// A cut to `rate` is over, and has left this delay.
     pub(super) fn set_base(&mut self, sample: Sample, rate: f64) {
-        self.rivals.note_cut(self.base, self.others_queue(), rate);
+        let growth = self.base - std::mem::replace(&mut self.base_at_cut, self.base);
+        self.same_bases = if growth.abs() < FLAT { SAME_BASES.min(self.same_bases + 1) } else { 0 };
+        if self.same_bases >= SAME_BASES && self.others_queue() > LONGER_ROUTE {
+            (self.least, self.rivals) = (self.base, Rivals::default());
+        }
+        self.rivals.note_cut(growth, self.others_queue(), rate);
         (self.base, self.base_age, self.overflowed) = (sample.delay, 0.0, false);
     }
 

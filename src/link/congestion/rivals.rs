@@ -1,7 +1,7 @@
 //! Notices a rival: a flow that fills the link's buffer, as TCP does. Beside a rival the queue stays long whatever this flow
 //! does, so the controller competes for its share.
 //!
-//! A long delay alone proves nothing, because a longer route or other flows of this library cause one too. There are three signs:
+//! Other flows of this library cause a queue too, so not every queue is a rival's. There are three signs:
 //!
 //! * A packet is lost behind a queue, so the buffer has overflowed.
 //! * The queue grows although this flow cuts its rate again and again.
@@ -11,8 +11,9 @@
 
 use super::delay::{FLAT, TOLERANCE};
 
-/// A shorter queue is no sign of a rival, and a longer one needs no other sign.
+/// The first two signs count only with a queue of this length.
 const SHORT_QUEUE: f64 = 0.008;
+/// A queue of this length is the third sign.
 const LONG_QUEUE: f64 = 0.25;
 
 /// The second sign needs so many cuts in a row, and so many bytes of this flow in the queue. Many slow flows of this library
@@ -20,9 +21,9 @@ const LONG_QUEUE: f64 = 0.25;
 const CUTS_IN_VAIN: u32 = 4;
 const FEW_BYTES: f64 = 22_000.0;
 
-/// After a loss, a rival empties about a quarter of its queue. So three times as much remains. A new flow sees about half of
-/// that fall as a new least delay, so it estimates six times as much.
-const REMAINS: f64 = 6.0;
+/// Each fall of the least delay adds this many times as much to the hidden queue, because a rival that loses a packet empties
+/// only a small part of its queue.
+const HIDDEN_PER_FALL: f64 = 6.0;
 /// Each second at the least delay takes this much off the hidden queue, because a rival would soon raise the delay again.
 const HIDDEN_FADES: f64 = 0.1;
 
@@ -31,8 +32,7 @@ pub(super) struct Rivals {
     present: bool,
     /// An estimate of the queue below the least delay. A flow that has begun after a rival has never seen the empty link.
     hidden: f64,
-    /// The base delay at the last cut, and at how many cuts in a row it had risen.
-    base: f64,
+    /// At how many cuts in a row the queue had grown.
     cuts_in_vain: u32,
 }
 
@@ -50,7 +50,7 @@ impl Rivals {
     /// after the last measured packet.
     pub(super) fn note_delay(&mut self, above: f64, passed: f64, round_trip: f64) {
         if above < -FLAT {
-            self.hidden += REMAINS * -above;
+            self.hidden += HIDDEN_PER_FALL * -above;
         } else if above < TOLERANCE {
             self.hidden -= HIDDEN_FADES * passed;
         }
@@ -66,10 +66,9 @@ impl Rivals {
         overflowed
     }
 
-    /// A cut to `rate` has ended. The least delay since the cut before it was `base`, of which other flows cause `queue`.
-    pub(super) fn note_cut(&mut self, base: f64, queue: f64, rate: f64) {
-        self.cuts_in_vain = if base > self.base + FLAT { self.cuts_in_vain + 1 } else { 0 };
-        self.base = base;
+    /// A cut to `rate` has ended. The `queue` of other flows has grown by `growth` since the cut before it.
+    pub(super) fn note_cut(&mut self, growth: f64, queue: f64, rate: f64) {
+        self.cuts_in_vain = if growth > FLAT { self.cuts_in_vain + 1 } else { 0 };
         let grows = self.cuts_in_vain >= CUTS_IN_VAIN && queue * rate > FEW_BYTES;
         self.present |= grows && queue > SHORT_QUEUE;
     }

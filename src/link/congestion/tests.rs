@@ -119,12 +119,12 @@ fn lost_timestamps_do_not_make_the_controller_forget_the_empty_link() {
 fn a_queue_that_grows_in_spite_of_cuts_shows_a_rival() {
     for (name, growth, rate, is_rival) in [
         ("a growing queue", 0.002, 2e6, true),
-        ("a longer route", 0.0, 2e6, false),
+        ("a queue that stays the same", 0.0, 2e6, false),
         ("a few packets among many slow flows", 0.002, 1e5, false),
     ] {
         let mut rivals = Rivals::default();
-        for queue in (0..6).map(|cut| 0.03 + growth * f64::from(cut)) {
-            rivals.note_cut(queue, queue, rate);
+        for _ in 0..4 {
+            rivals.note_cut(growth, 0.03, rate);
         }
         assert_eq!(rivals.are_present(), is_rival, "{name}");
     }

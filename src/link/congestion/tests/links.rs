@@ -217,3 +217,19 @@ fn round_trips_keep_the_queue_short_if_the_peer_answers_no_timestamps() {
     let (share, delay) = (share(&model, 0, 10.0, 2, 10), model.ends[0].delay(0.99, 2, 10));
     assert!(share > 0.9 && delay < ms(20), "{share}, {delay:?}");
 }
+
+/// A very long delay looks like the queue of a rival at first.
+#[test]
+fn a_much_longer_route_is_told_from_a_rival_after_some_cuts() {
+    let model = model(tenth()).change(4, |pipe| pipe.delay = ms(300));
+    let model = model.connect(ours(0), quiet()).run(45);
+    let (share, delay) = (share(&model, 0, 10.0, 35, 45), model.ends[0].way(0.5, 35, 45));
+    assert!(share > 0.85 && delay < ms(310), "{share}, {delay:?}");
+}
+
+#[test]
+fn a_flow_empties_its_own_long_queue_after_the_rate_has_dropped_to_a_fiftieth() {
+    let model = model(hundred()).change(3, |pipe| pipe.rate = Some(250_000.0));
+    let delay = model.connect(ours(0), quiet()).run(14).ends[0].way(0.99, 8, 14);
+    assert!(delay < ms(50), "{delay:?}");
+}
