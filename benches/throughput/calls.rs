@@ -189,8 +189,10 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
         for n in 0..=options.rounds {
             progress(&format!("calls: {case}, round {n} of {}", options.rounds));
             let limit = Duration::from_secs(120);
+            let own_round = within(limit, case, round(case, &ours, options));
+            // Reading the memory takes time, which would count in short calls.
             let (rate, memory) =
-                with_memory(within(limit, case, round(case, &ours, options))).await;
+                if case == "bulk" { with_memory(own_round).await } else { (own_round.await, 0) };
             let pair = [rate??, within(limit, case, round(case, &quinn, options)).await??];
             // The first round warms up.
             if n > 0 {

@@ -54,7 +54,7 @@ impl Link {
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         Ok(Self::new(&name, 0, 40, 2_000_000).with(|link| {
             link.pipe.rate = Some(trace.capacity(Duration::from_secs(60)) / 60.0);
-            (link.pipe.trace, link.judged) = (Some(trace), false);
+            link.pipe.trace = Some(trace);
         }))
     }
 

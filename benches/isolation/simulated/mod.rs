@@ -13,7 +13,7 @@
 //! | `gossip-alone` | no tells |
 //! | `two`, `eight` | so many flows with the default controller through one link |
 //! | `beside-cubic` | a flow with the default controller, and then one with Cubic |
-//! | `after-cubic` | the same, but Cubic is there first |
+//! | `after-cubic` | the same, but Cubic has filled the link before the other flow connects |
 //! | `both-ways` | tells and gossip in both directions, with the default controller; a row for each |
 
 mod both;

@@ -281,13 +281,13 @@ pub(crate) fn shared(
         for (from, &congestion) in (1..).step_by(2).zip(flows) {
             network.route(address(from), address(from + 1), there);
             network.route(address(from + 1), address(from), back);
-            pairs.push(Pair::new(&world, [from, from + 1], congestion, 4).await?);
-        }
-        for (n, pair) in pairs.iter().enumerate() {
-            if n > 0 {
+            if !pairs.is_empty() {
                 sleep(Duration::from_secs(3) / (flows.len() as u32 - 1)).await;
             }
+            // A later flow connects only now, so it has never seen the empty link.
+            let pair = Pair::new(&world, [from, from + 1], congestion, 4).await?;
             tasks.spawn(saturate(pair.peer.clone()));
+            pairs.push(pair);
         }
         sleep(time / 3).await;
         let peer = pairs[0].peer.clone();
