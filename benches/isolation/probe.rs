@@ -18,6 +18,9 @@ pub(crate) struct Probe {
 
 pub(crate) const STATE: usize = 200;
 
+/// The bytes of a probe's two fields.
+pub(crate) const PAYLOAD: usize = size_of::<u64>() + STATE;
+
 impl Probe {
     pub(crate) fn now(epoch: Instant) -> Self {
         Self { sent: epoch.elapsed().as_nanos() as u64, state: vec![0; STATE] }

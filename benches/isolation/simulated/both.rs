@@ -59,7 +59,7 @@ impl End {
             delays.push(delay);
         }
         let tells = self.sink.bytes.load(Ordering::Relaxed) - before;
-        let share = (tells as f64 + (delays.len() * probe::STATE) as f64) / capacity;
+        let share = (tells as f64 + (delays.len() * probe::PAYLOAD) as f64) / capacity;
         Outcome { delays, share }
     }
 }

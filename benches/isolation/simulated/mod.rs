@@ -105,6 +105,10 @@ pub(crate) fn measure(options: &Options, report: &mut Report) -> Result<Option<b
         }
         if steady && let Some(name) = begin("both-ways") {
             let from = Duration::from_secs(3);
+            // Only whole tells count, so a slow direction needs time for many of them.
+            let tells = if options.quick { 0.0 } else { 1000.0 };
+            let needed = tells * run::TELL as f64 / (link.bytes_per_second() * link.back);
+            let time = time.max(Duration::from_secs_f64(needed));
             let plan =
                 Plan { congestion: LowDelay, back_from: Some(from), measured_from: from, time };
             let ways = [("there", 1.0), ("back", link.back)];

@@ -20,7 +20,7 @@ use crate::probe::{self, Delay, Probe};
 /// How often gossip is sent.
 pub(super) const GOSSIP: Duration = Duration::from_millis(20);
 
-const TELL: usize = 16 * 1024;
+pub(super) const TELL: usize = 16 * 1024;
 
 /// What fills the link, and how gossip shares it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
