@@ -39,7 +39,7 @@ const LONGER_ROUTE: f64 = 0.008;
 const SAME_BASES: u32 = 4;
 
 /// A long round trip is forgotten within about this time.
-const ROUND_TRIP_MEMORY: f64 = 5.0;
+const ROUND_TRIP_MEMORY: f64 = 3.0;
 
 /// Enough samples for the longest patience.
 const MOST_SAMPLES: usize = 255;

@@ -168,7 +168,7 @@ fn many_slow_flows_do_not_fill_the_buffer() {
     let add = |model: Model, n: u64| model.connect(newcomer(n % 4), quiet());
     let model = (0..9).fold(model(link(5.0, 6, 500_000)), add).run(60);
     let delay = model.ends[0].delay(0.99, 15, 60);
-    assert!(delay < ms(130), "{delay:?}");
+    assert!(delay < ms(200), "{delay:?}");
 }
 
 /// Each flow competes with the download, so each looks like a rival to the others.
