@@ -7,7 +7,7 @@
 //! * The queue grows although this flow cuts its rate again and again.
 //! * A very long queue remains after a cut.
 //!
-//! The rival has left when the queue is empty.
+//! The rival has left when the queue is empty. `Delays` also forgets a rival that turns out to be a longer route.
 
 use super::delay::{FLAT, TOLERANCE};
 
