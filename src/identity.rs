@@ -11,6 +11,7 @@ mod key_log;
 mod load;
 mod name;
 mod pem_text;
+pub(crate) mod redact;
 #[cfg(test)]
 mod tests;
 mod trust;

@@ -18,9 +18,9 @@ use rcgen::{
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::{FromDer, Pem};
 
-use crate::identity::{Identity, iso_utc};
+use crate::identity::{Identity, iso_utc, redact};
 pub use error::DevCertError;
-use error::not_generated;
+use error::{describe, not_generated};
 use files::{Access, Existing, file_error, read, write};
 use names::{check_node_name, san_text, subject_alt_names};
 
@@ -120,7 +120,7 @@ impl DevCa {
         let name = name.into();
         let length = name.chars().count();
         if name.trim().is_empty() || length > 40 || name.chars().any(char::is_control) {
-            return Err(DevCertError::CaName { name });
+            return Err(DevCertError::CaName { name: redact::name(&name) });
         }
         let key = KeyPair::generate().map_err(not_generated)?;
         let now = SystemTime::now();
@@ -314,6 +314,10 @@ impl DevCa {
 
     /// Writes the CA to `dir` unless it is there already.
     fn save(&self, dir: &Path) -> Result<(), DevCertError> {
+        if redact::path(dir) != dir {
+            // A key must not become the name of a folder.
+            return Err(file_error(dir, "created")(io::ErrorKind::InvalidInput.into()));
+        }
         fs::create_dir_all(dir).map_err(file_error(dir, "created"))?;
         let files = CaFiles::within(dir);
         if let Some(present) = files.load()? {
@@ -384,7 +388,8 @@ impl CaFiles {
             problem: problem.to_string(),
         };
 
-        let key = KeyPair::from_pem(&key).map_err(|error| unusable(&self.key, &error))?;
+        let key =
+            KeyPair::from_pem(&key).map_err(|error| unusable(&self.key, &describe(&error)))?;
         let block = Pem::iter_from_buffer(certificate.as_bytes())
             .next()
             .and_then(Result::ok)
@@ -403,7 +408,7 @@ impl CaFiles {
             return Err(unusable(&self.certificate, &problem));
         }
         let issuer = Issuer::from_ca_cert_pem(&certificate, key)
-            .map_err(|error| unusable(&self.certificate, &error))?;
+            .map_err(|error| unusable(&self.certificate, &describe(&error)))?;
         Ok(Some(DevCa { certificate, not_after, issuer }))
     }
 }

@@ -16,7 +16,7 @@ use x509_parser::prelude::FromDer;
 
 use super::error::IdentityError;
 use super::trust::{Certificate, ShownBy};
-use super::{crypto_provider, iso_utc, pem_text};
+use super::{crypto_provider, iso_utc, pem_text, redact};
 
 /// PEM text and where it came from.
 pub(crate) struct Pem {
@@ -35,7 +35,7 @@ impl Pem {
         path: &Path,
         read: std::io::Result<Vec<u8>>,
     ) -> Result<Self, IdentityError> {
-        let place = format!("{role} {}", path.display());
+        let place = format!("{role} {}", redact::path(path).display());
         match read {
             Ok(bytes) => Ok(Self { place, bytes }),
             Err(error) => Err(IdentityError::Read { place, error }),

@@ -8,6 +8,8 @@ mod folder;
 #[cfg(target_os = "linux")]
 mod guide;
 mod help;
+#[path = "../kit/keys.rs"]
+mod keys;
 #[cfg(target_os = "linux")]
 mod load;
 #[path = "../kit/log.rs"]
@@ -23,6 +25,7 @@ mod ping;
 mod port;
 #[cfg(target_os = "linux")]
 mod process;
+mod secrets;
 #[cfg(target_os = "linux")]
 mod terminal;
 mod tool;

@@ -13,6 +13,8 @@ mod folder;
 mod identity;
 mod in_process;
 mod key_log;
+#[path = "../kit/keys.rs"]
+mod keys;
 #[path = "../kit/log.rs"]
 mod log;
 mod log_lines;
@@ -27,6 +29,7 @@ mod qlog;
 mod revoked;
 mod rotation;
 mod rotation_files;
+mod secrets;
 #[path = "../simulated/world.rs"]
 mod simulated;
 #[path = "../kit/until.rs"]

@@ -145,3 +145,8 @@ pub(crate) fn run(certs: &Certs) -> Result<(), Failure> {
         Command::Check(check) => check::run(&check.identity.files()?, &check.names, check.json),
     }
 }
+
+/// Whether a command-line argument may hold a private key, so that no message may quote it.
+pub(crate) fn may_hold_key(argument: &std::ffi::OsStr) -> bool {
+    pem_text::may_hold_key(argument.as_encoded_bytes())
+}

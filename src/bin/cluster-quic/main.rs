@@ -78,6 +78,11 @@ Examples:
 Exit codes: 0 printed, 2 the command line is wrong.";
 
 fn main() -> ExitCode {
+    // Before clap, whose errors quote the arguments.
+    if let Some(position) = std::env::args_os().position(|arg| certs::may_hold_key(&arg)) {
+        say(&format!("argument {position} is PEM or key text: pass the path of a file instead"));
+        return ExitCode::from(2);
+    }
     let result = match Cli::parse().command {
         Command::Certs(certs) => certs::run(&certs),
         Command::Ping(ping) => ping::run(&ping),

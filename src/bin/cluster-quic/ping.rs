@@ -94,7 +94,11 @@ impl Ping {
     async fn run(&self) -> Result<(), Failure> {
         let files = self.identity.files()?;
         let identity = self.identity.load()?;
-        let ours = CertificateDer::from_pem_file(&files.cert).map_err(Failure::wrong)?;
+        let ours = CertificateDer::from_pem_file(&files.cert)
+            // The parser's message quotes the file, which may hold a key.
+            .map_err(|_| {
+                Failure::wrong(format!("{} holds no certificate", files.cert.display()))
+            })?;
         let ours = Description::of(&ours, SystemTime::now()).map_err(Failure::wrong)?;
         let mut outcome = Outcome::new(&self.address, self.json);
         outcome.begin(&ours)?;

@@ -114,3 +114,11 @@ pub enum DevCertError {
 pub(super) fn not_generated(error: rcgen::Error) -> DevCertError {
     DevCertError::Generate(error.to_string())
 }
+
+/// Describes why a file did not parse. The PEM parser's own messages quote the input, which may be a private key.
+pub(super) fn describe(error: &rcgen::Error) -> String {
+    match error {
+        rcgen::Error::PemError(_) => "it is not valid PEM".to_owned(),
+        error => error.to_string(),
+    }
+}

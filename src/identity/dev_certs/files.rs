@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::SystemTime;
 
 use super::DevCertError;
+use crate::identity::redact;
 
 /// The text of a file, or `None` if there is no such file.
 pub(super) fn read(path: &Path) -> Result<Option<String>, DevCertError> {
@@ -116,5 +117,5 @@ pub(super) fn file_error(
     path: &Path,
     action: &'static str,
 ) -> impl FnOnce(io::Error) -> DevCertError {
-    move |error| DevCertError::File { path: path.to_owned(), action, error }
+    move |error| DevCertError::File { path: redact::path(path).to_owned(), action, error }
 }

@@ -7,6 +7,7 @@ use rustls::pki_types::DnsName;
 
 use super::DevCertError;
 use super::error::not_generated;
+use crate::identity::redact;
 
 pub(super) fn subject_alt_names(names: &[impl AsRef<str>]) -> Result<Vec<SanType>, DevCertError> {
     let mut sans = Vec::with_capacity(names.len());
@@ -23,7 +24,7 @@ pub(super) fn subject_alt_names(names: &[impl AsRef<str>]) -> Result<Vec<SanType
 }
 
 pub(super) fn subject_alt_name(name: &str) -> Result<SanType, DevCertError> {
-    let unusable = |problem| DevCertError::Name { name: name.to_owned(), problem };
+    let unusable = |problem| DevCertError::Name { name: redact::name(name), problem };
     if name.is_empty() {
         return Err(unusable("it is empty"));
     }
@@ -70,5 +71,5 @@ pub(super) fn check_node_name(name: &str) -> Result<(), DevCertError> {
     } else {
         return Ok(());
     };
-    Err(DevCertError::NodeName { name: name.to_owned(), problem })
+    Err(DevCertError::NodeName { name: redact::name(name), problem })
 }

@@ -1,10 +1,11 @@
 //! The three PEM files of an identity.
 
+use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use crate::identity::{Identity, IdentityError, Pem, sha256};
+use crate::identity::{Identity, IdentityError, Pem, redact, sha256};
 
 /// The paths of the three PEM files that make an [`Identity`], so that a node can load them again when they
 /// change. [`Identity::from_pem_files`] describes the files.
@@ -19,7 +20,7 @@ use crate::identity::{Identity, IdentityError, Pem, sha256};
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct IdentityFiles {
     certificate_chain: PathBuf,
     private_key: PathBuf,
@@ -64,7 +65,7 @@ impl IdentityFiles {
 
     /// The error for a file system that does not answer.
     pub(super) fn hang(&self) -> IdentityError {
-        let place = self.paths().map(|path| path.display().to_string()).join(" or ");
+        let place = self.paths().map(|path| redact::path(path).display().to_string()).join(" or ");
         IdentityError::Read { place, error: io::ErrorKind::TimedOut.into() }
     }
 
@@ -84,6 +85,16 @@ impl IdentityFiles {
         let key = Pem::found(ROLES[1], key_at, key)?;
         let ca_bundle = Pem::found(ROLES[2], ca_bundle_at, ca_bundle)?;
         Identity::load(&chain, &key, &ca_bundle, now)
+    }
+}
+
+impl fmt::Debug for IdentityFiles {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("IdentityFiles")
+            .field("certificate_chain", &redact::path(&self.certificate_chain))
+            .field("private_key", &redact::path(&self.private_key))
+            .field("ca_bundle", &redact::path(&self.ca_bundle))
+            .finish()
     }
 }
 

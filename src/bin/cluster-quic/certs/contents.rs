@@ -9,7 +9,6 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::pem_text;
 use crate::certificate::Description;
-use crate::report::tame;
 
 /// The contents of a file.
 pub(super) struct Contents {
@@ -69,7 +68,7 @@ impl Contents {
             certificates: certificates.unwrap_or_default(),
             keys: keys.unwrap_or_default(),
             encrypted: pem_text::has_encrypted_key(bytes),
-            labels: pem_text::labels(bytes).iter().map(|label| tame(label)).collect(),
+            labels: pem_text::labels(bytes),
             der: pem_text::looks_like_der(bytes),
             problem,
             mode: None,

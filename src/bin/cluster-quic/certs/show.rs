@@ -9,7 +9,7 @@ use serde::Serialize;
 use super::contents::Contents;
 use crate::certificate::Description;
 use crate::failure::{Failure, verdict};
-use crate::report::json;
+use crate::report::{WIDTH, json, wrap};
 
 #[derive(Serialize)]
 struct Shown {
@@ -65,7 +65,9 @@ fn print(out: &mut impl Write, file: &Shown) -> io::Result<()> {
         certificate.print(out)?;
     }
     match &file.problem {
-        Some(problem) => writeln!(out, "{} {problem}", file.file),
+        Some(problem) => {
+            writeln!(out, "{}", wrap(&format!("{} {problem}", file.file), WIDTH - 2).join("\n  "))
+        }
         None => Ok(()),
     }
 }

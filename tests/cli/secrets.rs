@@ -1,0 +1,28 @@
+//! The CLI prints no key material.
+
+use cluster_quic::DevCa;
+
+use crate::folder::Folder;
+use crate::keys::{assert_hidden, damaged};
+use crate::tool::run;
+
+#[test]
+fn a_key_is_not_quoted_from_a_file_or_from_the_command_line() {
+    let dir = Folder::new();
+    DevCa::new("secrets").unwrap().write_to(dir.join("certs"), "a", &["localhost"]).unwrap();
+    let key = dir.read("certs/a-key.pem");
+    for text in damaged(&key) {
+        dir.write("certs/a-key.pem", &text);
+        let option = format!("--key={text}");
+        let commands: [(&[&str], i32); 5] = [
+            (&["certs", "check"], 1),
+            (&["certs", "check", "--json"], 1),
+            (&["certs", "show", "certs/a-key.pem"], 1),
+            (&["certs", "show", &text], 2),
+            (&["certs", "check", "--cert=certs/a.pem", "--ca=certs/ca.pem", &option], 2),
+        ];
+        for (args, code) in commands {
+            assert_hidden(&key, &run(&dir, args).expect(code).to_string());
+        }
+    }
+}
