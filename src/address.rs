@@ -6,6 +6,8 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
+use crate::text::escape;
+
 /// The scheme of this transport's addresses.
 pub const SCHEME: &str = "akka.quic";
 
@@ -164,28 +166,28 @@ impl fmt::Display for Incarnation {
 #[non_exhaustive]
 pub enum AddressError {
     /// The text does not have the form `akka.quic://system@host:port`.
-    #[error("`{text}` is not an address of the form akka.quic://system@host:port")]
+    #[error("`{}` is not an address of the form akka.quic://system@host:port", escape(.text))]
     #[non_exhaustive]
     Malformed {
         /// The text that is not an address, shortened.
         text: String,
     },
     /// The scheme is that of another transport.
-    #[error("scheme `{scheme}`: this transport's addresses begin with akka.quic://")]
+    #[error("scheme `{}`: this transport's addresses begin with akka.quic://", escape(.scheme))]
     #[non_exhaustive]
     Scheme {
         /// The scheme given.
         scheme: String,
     },
     /// The system name is not 1 to 255 letters, digits, `-`, `_` and `.`.
-    #[error("system name `{system}` must be 1 to 255 letters, digits, `-`, `_` or `.`")]
+    #[error("system name `{}` must be 1 to 255 letters, digits, `-`, `_` or `.`", escape(.system))]
     #[non_exhaustive]
     System {
         /// The name given (shortened).
         system: String,
     },
     /// The host is neither a DNS name nor an IP address.
-    #[error("host `{host}` is neither a DNS name nor an IP address")]
+    #[error("host `{}` is neither a DNS name nor an IP address", escape(.host))]
     #[non_exhaustive]
     Host {
         /// The host given (shortened).
@@ -205,7 +207,7 @@ pub enum AddressError {
         ip: IpAddr,
     },
     /// The address has no host and port, so it names a system in this process only.
-    #[error("`{address}` has no host and port, so no other node can reach it")]
+    #[error("`{}` has no host and port, so no other node can reach it", escape(.address))]
     #[non_exhaustive]
     Local {
         /// The address given.

@@ -141,7 +141,7 @@ fn the_pure_rooms_know_no_clock_and_no_runtime() {
 #[test]
 fn no_room_uses_one_above_it() {
     let floors: [&[&str]; 9] = [
-        &["address", "identity", "lane"],
+        &["address", "identity", "lane", "text"],
         &["wire"],
         &["error", "sink"],
         &["config", "event", "tasks"],

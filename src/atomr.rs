@@ -30,6 +30,7 @@ use crate::peer::Peer;
 use crate::sink::{RemoteMessageSink, TellSink};
 use crate::stats::{PeerState, PeerStats};
 use crate::tasks::Pulse;
+use crate::text::escape;
 use crate::transport::ClusterTransport;
 use crate::wire::frame::{RemoteTell, RemoteTellRef};
 
@@ -98,6 +99,8 @@ impl GossipTransport for ClusterTransport {
 /// Logs that gossip was not sent. This can happen in every gossip round, so warnings are limited in number, and
 /// further ones are logged at debug level.
 fn not_sent(transport: &ClusterTransport, target: &AtomrAddress, error: &dyn fmt::Display) {
+    // The address may come from gossip, and atomr does not check it.
+    let target = escape(&target.to_string());
     match transport.node().may_log(std::time::Instant::now()) {
         true => tracing::warn!(%target, %error, "gossip not sent"),
         false => tracing::debug!(%target, %error, "gossip not sent"),

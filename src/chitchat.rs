@@ -67,6 +67,7 @@ use crate::address::Address;
 use crate::error::{HandlerExists, SendError};
 use crate::sink::{Gossip, gossip_inbox};
 use crate::stats::{PeerState, PeerStats};
+use crate::text::escape;
 use crate::transport::{ClusterTransport, WeakTransport};
 
 /// How many received messages can wait for chitchat. Further ones wait at their senders.
@@ -187,6 +188,7 @@ impl Socket for Lane {
             match ChitchatMessage::deserialize(&mut &packet.message[..]) {
                 Ok(message) => return Ok((from, message)),
                 Err(error) => {
+                    let error = escape(&error.to_string());
                     tracing::debug!(peer = %packet.from, %error, "message ignored: chitchat cannot read it")
                 }
             }

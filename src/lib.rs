@@ -151,6 +151,7 @@ mod peer;
 mod sink;
 mod stats;
 mod tasks;
+mod text;
 mod transport;
 mod wire;
 

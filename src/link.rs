@@ -235,7 +235,7 @@ pub(crate) fn to_wire(reason: &AssociationError) -> (u32, String) {
 pub(crate) fn from_wire(code: u64, text: &str) -> AssociationError {
     use AssociationError as E;
     // The peer chose the text, and it ends up in our logs: keep it short and on one line.
-    let text: String = text.chars().filter(|c| !c.is_control()).take(200).collect();
+    let text = crate::text::escape_truncated(text, 200);
     match code {
         0 => E::Goodbye,
         1 => E::Idle,

@@ -20,6 +20,7 @@ use crate::address::{Address, AddressError};
 use crate::error::PeerError;
 use crate::node::Node;
 use crate::sink::{RemoteMessageSink, TellSink};
+use crate::text::escape;
 use crate::transport::{ClusterTransport, WeakTransport};
 
 mod incoming;
@@ -188,7 +189,7 @@ impl RemoteActors {
             return ctx.watch(target);
         }
         if let Err(error) = self.inner.watch(ctx.self_ref(), target.path()) {
-            tracing::warn!(target = %target.path(), %error, "cannot watch this actor, so it is treated as stopped");
+            tracing::warn!(target = %escape(&target.path().to_string()), %error, "cannot watch this actor, so it is treated as stopped");
             ctx.self_ref().as_untyped().notify_watchers(target.path().clone());
         }
     }
@@ -232,7 +233,7 @@ pub enum SelectionError {
     #[error(transparent)]
     Peer(#[from] PeerError),
     /// The path is on this node, but no actor with such messages is exposed there.
-    #[error("this node exposes no actor for `{message}` at {path}")]
+    #[error("this node exposes no actor for `{message}` at {}", escape(.path))]
     #[non_exhaustive]
     NotExposed {
         /// The path without the address.

@@ -16,6 +16,7 @@ use crate::address::{Address, Incarnation};
 use crate::error::SendError;
 use crate::sink::Gossip;
 use crate::tasks;
+use crate::text::escape;
 use crate::transport::{ClusterTransport, WeakTransport};
 
 /// How long a leaving node waits for its goodbyes to be sent.
@@ -185,7 +186,7 @@ impl Engine {
 
     fn handled(&mut self, result: Result<(), Error>) {
         if let Err(error) = result {
-            tracing::debug!(%error, "SWIM");
+            tracing::debug!(error = %escape(&error.to_string()), "SWIM");
         }
         if self.outlet.changed.is_empty() {
             return;

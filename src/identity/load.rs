@@ -17,6 +17,7 @@ use x509_parser::prelude::FromDer;
 use super::error::IdentityError;
 use super::trust::{Certificate, ShownBy};
 use super::{crypto_provider, iso_utc, pem_text, redact};
+use crate::text::escape;
 
 /// PEM text and where it came from.
 pub(crate) struct Pem {
@@ -117,7 +118,7 @@ impl Pem {
                 let not_after = SystemTime::from(parsed.validity().not_after.to_datetime());
                 if not_after < now {
                     tracing::warn!(
-                        ca = %parsed.subject(),
+                        ca = %escape(&parsed.subject().to_string()),
                         "{}: this CA expired on {} and is still trusted; take it out of the \
                          bundle if that is not meant",
                         self.place,
@@ -130,7 +131,7 @@ impl Pem {
         Err(IdentityError::NotACa {
             place: self.place.clone(),
             position,
-            subject: parsed.subject().to_string(),
+            subject: escape(&parsed.subject().to_string()),
             detail: detail.to_owned(),
         })
     }
@@ -209,7 +210,10 @@ pub(super) fn check_leaf(
     let parsed = parse(certificate, place, 1)?;
     let place = place.to_owned();
     if parsed.is_ca() {
-        return Err(IdentityError::LeafIsCa { place, subject: parsed.subject().to_string() });
+        return Err(IdentityError::LeafIsCa {
+            place,
+            subject: escape(&parsed.subject().to_string()),
+        });
     }
 
     let not_before = SystemTime::from(parsed.validity().not_before.to_datetime());
@@ -270,7 +274,7 @@ fn names(certificate: &X509Certificate<'_>) -> Result<Vec<String>, x509_parser::
         .general_names
         .iter()
         .filter_map(|name| match name {
-            GeneralName::DNSName(name) => Some((*name).to_owned()),
+            GeneralName::DNSName(name) => Some(escape(name)),
             GeneralName::IPAddress(bytes) => ip_address(bytes).map(|ip| ip.to_string()),
             _ => None,
         })

@@ -14,7 +14,7 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, InstallSnapshotRequest, InstallSnapshotResponse,
     SnapshotResponse, VoteRequest, VoteResponse,
 };
-use openraft::{RaftTypeConfig, Snapshot, Vote};
+use openraft::{ErrorSubject, ErrorVerb, NodeId, RaftTypeConfig, Snapshot, StorageError, Vote};
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
 use tokio::time::sleep;
 
@@ -23,6 +23,7 @@ use super::entries::Entries;
 use super::{Names, snapshot};
 use crate::error::CallError;
 use crate::peer::Peer;
+use crate::text::escape;
 
 /// How long to leave an unreachable node alone, until openraft has told its heartbeat interval.
 const BACKOFF: Duration = Duration::from_millis(50);
@@ -75,6 +76,7 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
     pub(super) fn new(target: C::NodeId, find: Find, interval: Interval, names: Names) -> Self {
         let peer = find();
         if let Err(error) = &peer {
+            let error = escape(&error.to_string());
             tracing::warn!(%target, %error, "this Raft node cannot be reached");
         }
         Self { target, peer, find, interval, names, entries: Entries::default() }
@@ -120,6 +122,9 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
     ) -> Result<A, Failed<C>> {
         match asked {
             Ok(Ok(answer)) => Ok(answer),
+            Ok(Err(RaftError::Fatal(error))) => {
+                Err(RemoteError::new(self.target.clone(), RaftError::Fatal(escaped(error))).into())
+            }
             Ok(Err(error)) => Err(RemoteError::new(self.target.clone(), error).into()),
             Err(Unanswered::Address(error)) => Err(error.into()),
             Err(Unanswered::Call(CallError::DeadlinePassed | CallError::TooMany)) => {
@@ -189,7 +194,7 @@ where
             // The follower would refuse the snapshot at its end.
             later = self.send_heartbeats(&vote) => return Ok(SnapshotResponse::new(later)),
         };
-        let vote = answer.map_err(|error| RemoteError::new(self.target.clone(), error))?;
+        let vote = answer.map_err(|error| RemoteError::new(self.target.clone(), escaped(error)))?;
         Ok(SnapshotResponse::new(vote))
     }
 
@@ -206,4 +211,16 @@ where
     fn backoff(&self) -> Backoff {
         Backoff::new(std::iter::repeat(self.interval.get()))
     }
+}
+
+/// openraft logs a peer's storage error as it is. Its fields are private, so one whose text needs escaping is wrapped
+/// in a new one.
+fn escaped<N: NodeId>(error: Fatal<N>) -> Fatal<N> {
+    let raw = error.to_string();
+    let text = escape(&raw);
+    if text == raw {
+        return error;
+    }
+    StorageError::from_io_error(ErrorSubject::Store, ErrorVerb::Write, std::io::Error::other(text))
+        .into()
 }

@@ -11,6 +11,7 @@ use crate::link::{Backend, Incoming, LaneWriter, Link};
 use crate::node::Node;
 use crate::peer::PeerCore;
 use crate::peer::inbound::stream::ControlReader;
+use crate::text::escape_truncated;
 use crate::wire::control::{Control, Greeting, Resume, extensions, stream_header};
 
 /// A link whose peer has greeted. Its greeting is checked, and its certificate covers its address.
@@ -141,8 +142,7 @@ pub(crate) async fn receive<I: Incoming>(
 fn check(node: &Node, greeting: &Greeting) -> Result<(), AssociationError> {
     let ours = &node.config.cluster;
     if greeting.cluster != *ours {
-        let theirs: String =
-            greeting.cluster.chars().filter(|c| !c.is_control()).take(60).collect();
+        let theirs = escape_truncated(&greeting.cluster, 60);
         // The other node logs the same text.
         let text =
             format!("{} is in `{theirs}`, and {} in `{ours}`", greeting.address, node.address);

@@ -18,6 +18,7 @@ use crate::lane::Lane;
 use crate::node::Node;
 use crate::node::log_limit::LogLimit;
 use crate::stats::PeerState;
+use crate::text::escape;
 use crate::wire::control::Instance;
 use crate::wire::frame::FrameError;
 
@@ -135,12 +136,14 @@ impl PeerCore {
         let peer = self.address.clone();
         match fault {
             Fault::Handler { lane, error } => {
+                let error = escape(&error);
                 if log {
                     tracing::warn!(%lane, %error, "the handler failed on a tell");
                 }
                 self.node.emit(Event::HandlerFailed { peer, lane, error });
             }
             Fault::Stream { name, error } => {
+                let error = escape(&error);
                 if log {
                     tracing::warn!(?name, %error, "the handler of a byte stream failed");
                 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::{BufMut, Bytes, BytesMut};
 
+use crate::text::escape_truncated;
 use crate::wire::FrameError;
 use crate::wire::codec::{self, Fields, put_bytes};
 use crate::wire::frame::PREFIX;
@@ -146,7 +147,7 @@ pub(crate) fn read_answer(message: &Bytes) -> Result<Bytes, (Refusal, String)> {
     };
     // The peer chose the text, and it ends up in our logs: keep it short and on one line.
     let text = String::from_utf8_lossy(message.get(1..).unwrap_or_default());
-    let text = text.chars().filter(|c| !c.is_control()).take(MAX_TEXT).collect();
+    let text = escape_truncated(&text, MAX_TEXT);
     Err((refusal, text))
 }
 
@@ -179,7 +180,7 @@ mod tests {
             [Refusal::NoHandler, Refusal::Failed, Refusal::Undecodable, Refusal::ShuttingDown]
         {
             let read = read_answer(&content(refuse(refusal, "why\nnot")));
-            assert_eq!(read, Err((refusal, "whynot".into())));
+            assert_eq!(read, Err((refusal, r"why\nnot".into())));
         }
     }
 

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use self::budget::Budget;
 use self::guard::Guarded;
+use crate::text::escape;
 use crate::wire::FrameError;
 use crate::wire::MAX_FRAME;
 
@@ -63,7 +64,7 @@ pub(crate) fn decode<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, Fr
 /// Puts bincode's error into words. Its own text is Rust code, such as `OtherString("...")`.
 fn undecodable(error: DecodeError) -> FrameError {
     FrameError::Decode(match error {
-        DecodeError::OtherString(text) => text,
+        DecodeError::OtherString(text) => escape(&text),
         DecodeError::UnexpectedEnd { additional } => format!("{additional} bytes are missing"),
         DecodeError::LimitExceeded => "it claims more than a frame may hold".into(),
         DecodeError::Utf8 { inner } => inner.to_string(),

@@ -376,7 +376,7 @@ async fn what_a_node_says_when_it_refuses() {
         ),
         (
             (10, "its \u{1b}[2J reason"),
-            "✗ greeting refused: the peer says: its [2J reason → the node's own log",
+            "✗ greeting refused: the peer says: its \\u{1b}[2J reason → the node's own log",
         ),
     ] {
         let server = OddServer { close: Some(close), ..OddServer::good(&scene.ca) }.start();

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
-use cluster_quic::{Config, ConfigBuilder, Identity, Runtime};
+use cluster_quic::{ClusterTransport, Config, ConfigBuilder, Identity, InProcessNetwork, Runtime};
 
 use crate::network::{Pipe, PipeId};
 use crate::node::Node;
@@ -58,4 +58,15 @@ impl World {
             self.world.network.change(pipe, |pipe| pipe.cut = true);
         }
     }
+}
+
+/// Nodes without handlers, on an in-process network of their own.
+pub(crate) fn in_process<const N: usize>(
+    configure: impl Fn(ConfigBuilder) -> ConfigBuilder,
+) -> [ClusterTransport; N] {
+    let network = InProcessNetwork::new();
+    std::array::from_fn(|n| {
+        let config = configure(Config::builder("sys")).build().unwrap();
+        ClusterTransport::in_process(config, &network, &format!("node-{n}")).unwrap()
+    })
 }

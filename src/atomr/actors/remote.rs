@@ -15,6 +15,7 @@ use crate::address::Address;
 use crate::error::{PeerError, SendError};
 use crate::node::Node;
 use crate::peer::Peer;
+use crate::text::escape;
 use crate::transport::{WeakTransport, no_peer};
 use crate::wire::codec;
 use crate::wire::frame::RemoteTellRef;
@@ -45,7 +46,7 @@ pub(super) struct RemoteActor {
 
 impl fmt::Debug for RemoteActor {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "RemoteActor({})", self.path)
+        write!(f, "RemoteActor({})", escape(&self.path.to_string()))
     }
 }
 
@@ -101,7 +102,8 @@ impl RemoteActor {
     /// Logs that a message is lost, because `ActorRef::tell` returns no error.
     fn not_sent(&self, message: &str, error: &dyn fmt::Display) {
         if self.node.may_log(std::time::Instant::now()) {
-            tracing::warn!(target = %self.path, message, %error, "message to an actor not sent");
+            let (path, error) = (escape(&self.path.to_string()), escape(&error.to_string()));
+            tracing::warn!(target = %path, message, %error, "message to an actor not sent");
         }
     }
 }

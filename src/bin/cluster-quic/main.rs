@@ -15,6 +15,8 @@ mod ping;
 mod probes;
 mod report;
 mod stop;
+#[path = "../../text.rs"]
+mod text;
 mod visitor;
 mod words;
 

@@ -4,6 +4,8 @@ use std::io::{self, Write};
 
 use serde::Serialize;
 
+use crate::text::escape_truncated;
+
 /// The greatest length of a line, unless a single word is longer.
 pub(crate) const WIDTH: usize = 80;
 
@@ -108,10 +110,9 @@ pub(crate) fn wrap(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-/// Makes text from another machine safe to print: at most 400 characters, with `?` for control characters.
+/// Makes text from another machine safe to print: at most 400 characters, with control characters escaped.
 pub(crate) fn tame(text: &str) -> String {
-    let visible = |c: char| if c.is_control() { '?' } else { c };
-    text.chars().take(400).map(visible).collect()
+    escape_truncated(text, 400)
 }
 
 /// Prints a value as JSON, for `--json`.
@@ -134,7 +135,7 @@ mod tests {
     }
 
     #[test]
-    fn control_characters_are_replaced() {
-        assert_eq!(tame("a\u{1b}[2Jb\r\n"), "a?[2Jb??");
+    fn control_characters_are_escaped() {
+        assert_eq!(tame("a\u{1b}[2Jb\r\n"), r"a\u{1b}[2Jb\r\n");
     }
 }

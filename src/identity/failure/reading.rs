@@ -6,6 +6,7 @@ use quinn::ConnectionError;
 
 use super::{CertificateFailure, CertificateProblem, Side};
 use crate::identity::iso_utc;
+use crate::text::escape_truncated;
 
 /// Returns the failure if a connection was lost because of a certificate, and `None` if there was another
 /// reason.
@@ -160,12 +161,7 @@ fn date_after(words: &str, marker: &str) -> Option<String> {
 
 /// Shortens a text to one line for the log, because it may come from a peer that has not proved who it is.
 fn one_line(text: &str) -> String {
-    text.chars()
-        .take(MAX_TEXT)
-        .map(|c| if c.is_control() { ' ' } else { c })
-        .collect::<String>()
-        .trim()
-        .to_owned()
+    escape_truncated(text.trim(), MAX_TEXT)
 }
 
 const MAX_TEXT: usize = 400;

@@ -394,6 +394,6 @@ pub(super) fn connection_error(error: &ConnectionError) -> AssociationError {
         ConnectionError::LocallyClosed => {
             AssociationError::Connection("closed by this node".into())
         }
-        other => AssociationError::Connection(other.to_string()),
+        other => AssociationError::Connection(crate::text::escape(&other.to_string())),
     }
 }

@@ -6,6 +6,7 @@ use atomr_cluster::{DaemonSnapshot, MemberStatus};
 use cluster_quic::{Address, Lane, LaneStats, PeerState, PeerStats, ReceivedStats};
 
 use super::counter::Counted;
+use crate::text::escape;
 
 /// A node's statistics at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -130,7 +131,8 @@ impl Sample {
         };
         let mut members: Vec<_> = daemon.state.members.iter().collect();
         members.sort_by_key(|member| member.address.to_string());
-        let members = members.iter().map(|m| (short(m.address.to_string()), m.status.into()));
+        let members =
+            members.iter().map(|m| (short(escape(&m.address.to_string())), m.status.into()));
         let mut peers: Vec<_> = peers.iter().map(PeerSample::from).collect();
         peers.sort_by(|a, b| a.address.cmp(&b.address));
         Self {
