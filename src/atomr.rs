@@ -22,6 +22,7 @@ use atomr_cluster::{
 };
 use atomr_core::actor::Address as AtomrAddress;
 use tokio::task::JoinHandle;
+use tokio::task::coop;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::address::{Address, AddressError, SCHEME};
@@ -186,6 +187,7 @@ pub async fn join_through(
     seed: &AtomrAddress,
     within: Duration,
 ) -> Result<(), JoinError> {
+    coop::consume_budget().await;
     let own = daemon.address().clone();
     if *seed == own {
         return Err(JoinError::Own { address: own });

@@ -62,6 +62,7 @@ use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatId, ChitchatMessage, Deserializable, Serializable};
 use serde_bytes::{ByteBuf, Bytes};
 use tokio::sync::mpsc;
+use tokio::task::coop;
 
 use crate::address::Address;
 use crate::error::{HandlerExists, SendError};
@@ -130,6 +131,7 @@ fn socket_address(address: &Address) -> Option<SocketAddr> {
 #[async_trait]
 impl Transport for ChitchatTransport {
     async fn open(&self, listen_addr: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
+        coop::consume_budget().await;
         ensure!(
             listen_addr == self.own,
             "listen_addr is {listen_addr}, but the node's address is {}",
@@ -154,6 +156,7 @@ struct Lane {
 #[async_trait]
 impl Socket for Lane {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
+        coop::consume_budget().await;
         let transport = self.transport.upgrade().context("the node has ended")?;
         // chitchat expects a datagram socket, so a message that cannot be sent is logged and is no error.
         let peer = match Address::new(&*self.system, to.ip().to_string(), to.port()) {

@@ -66,6 +66,7 @@ use std::num::NonZeroU32;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
+use tokio::task::coop;
 
 mod engine;
 
@@ -231,6 +232,7 @@ impl Swim {
         if self.commands.send(Command::Leave(done)).is_ok() {
             let _ = left.await;
         }
+        coop::consume_budget().await;
     }
 }
 
@@ -244,6 +246,7 @@ impl Changes {
     /// A subscriber with more than 1024 unread changes gets [`Change::Missed`], and then the oldest change that is
     /// left.
     pub async fn recv(&mut self) -> Option<Change> {
+        coop::consume_budget().await;
         match self.0.as_mut()?.recv().await {
             Ok(change) => Some(change),
             Err(broadcast::error::RecvError::Lagged(changes)) => Some(Change::Missed { changes }),

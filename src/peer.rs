@@ -134,7 +134,7 @@ impl Peer {
         let parts = tell.as_tell();
         let lane = self.0.lane_of(parts.target_path);
         let pushed = lane.push_when_ready(&parts, parts.encoded_len()).await;
-        if let Ok(Pushed { unit: true, .. }) = pushed {
+        if let Ok(Pushed { unit: true, .. }) | Err(_) = pushed {
             use_up_unit();
         }
         self.0.pushed(pushed, tell)
@@ -167,6 +167,7 @@ impl Peer {
     pub async fn flush(&self) -> Result<(), FlushError> {
         let core = &*self.0;
         let (until, lost_before) = core.positions();
+        coop::consume_budget().await;
         for (lane, until) in core.lanes.iter().zip(until) {
             loop {
                 let progress = lane.progress.notified();
@@ -192,6 +193,7 @@ impl Peer {
     /// # Errors
     /// [`PeerError::ShuttingDown`].
     pub async fn connect(&self) -> Result<(), PeerError> {
+        coop::consume_budget().await;
         let connected = |status: &Status| status.state == Some(PeerState::Connected);
         self.0.connected(|status| connected(status).then_some(())).await
     }

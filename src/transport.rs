@@ -12,6 +12,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use tokio::runtime::Handle;
 use tokio::sync::broadcast;
+use tokio::task::coop;
 use tokio::time::{Instant, sleep};
 
 use crate::address::{Address, Incarnation};
@@ -236,7 +237,10 @@ impl ClusterTransport {
     ) -> Result<(), SendError<T>> {
         match self.peer(to) {
             Ok(peer) => peer.tell_when_ready(tell).await,
-            Err(error) => Err(no_peer(error, tell)),
+            Err(error) => {
+                coop::consume_budget().await;
+                Err(no_peer(error, tell))
+            }
         }
     }
 
@@ -257,7 +261,13 @@ impl ClusterTransport {
     /// # Errors
     /// The errors of [`Peer::flush`], and [`FlushError::Peer`].
     pub async fn flush(&self, to: &Address) -> Result<(), FlushError> {
-        self.peer(to)?.flush().await
+        match self.peer(to) {
+            Ok(peer) => peer.flush().await,
+            Err(error) => {
+                coop::consume_budget().await;
+                Err(error.into())
+            }
+        }
     }
 
     /// Subscribes to what happens at this node from now on: associations, failures, losses.

@@ -25,6 +25,7 @@ use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+use tokio::task::coop;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::SendRemoteError;
@@ -80,6 +81,7 @@ impl BothTransports {
     /// # Errors
     /// [`UpgradeError`]; nothing is left bound.
     pub async fn bind(config: Config, identity: &Identity) -> Result<Self, UpgradeError> {
+        coop::consume_budget().await;
         let bind = config.bind;
         if bind.port() == 0 {
             return Err(UpgradeError::NoPort);

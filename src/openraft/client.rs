@@ -16,6 +16,7 @@ use openraft::raft::{
 };
 use openraft::{ErrorSubject, ErrorVerb, NodeId, RaftTypeConfig, Snapshot, StorageError, Vote};
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
+use tokio::task::coop;
 use tokio::time::sleep;
 
 use super::ask::{Asked, Unanswered, ask};
@@ -148,6 +149,7 @@ where
         request: AppendEntriesRequest<C>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<C::NodeId>, Failed<C>> {
+        coop::consume_budget().await;
         self.look_up();
         let interval = option.hard_ttl();
         self.interval.0.store(interval.as_millis() as u64, Ordering::Relaxed);
@@ -173,6 +175,7 @@ where
         request: VoteRequest<C::NodeId>,
         option: RPCOption,
     ) -> Result<VoteResponse<C::NodeId>, Failed<C>> {
+        coop::consume_budget().await;
         self.look_up();
         let limit = option.hard_ttl();
         let asked = ask(&self.peer, &self.names.vote, &request, limit, limit).await;
@@ -186,6 +189,7 @@ where
         cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<C::NodeId>, StreamingError<C, Fatal<C::NodeId>>> {
+        coop::consume_budget().await;
         self.look_up();
         let peer = self.peer.as_ref().map_err(Clone::clone)?;
         let answer = tokio::select! {
@@ -204,6 +208,7 @@ where
         _: InstallSnapshotRequest<C>,
         _: RPCOption,
     ) -> Result<InstallSnapshotResponse<C::NodeId>, Failed<C, InstallSnapshotError>> {
+        coop::consume_budget().await;
         Err(Unreachable::new(&CallError::Unsupported).into())
     }
 

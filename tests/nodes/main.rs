@@ -36,3 +36,4 @@ mod simulated;
 #[path = "../kit/until.rs"]
 mod until;
 mod world;
+mod yielding;

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::Deserialize;
 use tokio::sync::{mpsc, oneshot};
+use tokio::task::coop;
 
 use crate::error::SendError;
 use crate::node::Node;
@@ -200,7 +201,10 @@ impl Tells {
         tokio::select! {
             biased;
             // What is still in the channel then was reported lost to its sender.
-            _ = self.node.ended.wait() => None,
+            _ = self.node.ended.wait() => {
+                coop::consume_budget().await;
+                None
+            }
             unread = self.channel.recv() => {
                 let Unread { mut tell, done } = unread?;
                 tell.handled = Some(Handled(Some(done)));
