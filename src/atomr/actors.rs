@@ -26,12 +26,14 @@ use crate::transport::{ClusterTransport, WeakTransport};
 mod incoming;
 mod remote;
 mod sentry;
+mod sweeper;
 mod watch;
 
 use incoming::{Incoming, Target};
 pub use remote::remote_sender;
 use remote::{RemoteActor, typed};
 use sentry::{Sentry, Watcher};
+use sweeper::Sweeper;
 use watch::Watches;
 
 /// The manifests of control messages between actors. `STOP`, `WATCH` and `UNWATCH` go to the actor that is stopped or
@@ -109,6 +111,7 @@ struct Inner {
     node: Arc<Node>,
     /// By path, as in `/user/greeter`.
     exposed: RwLock<HashMap<String, Arc<Exposed>>>,
+    sweeper: Sweeper,
     watches: Watches,
 }
 
@@ -129,6 +132,7 @@ impl RemoteActors {
             transport: node.downgrade(),
             node: Arc::clone(node.node()),
             exposed: RwLock::default(),
+            sweeper: Sweeper::default(),
             watches: Watches::default(),
         });
         system.set_remote_provider(Arc::clone(&inner) as Arc<dyn RemoteProvider>);
@@ -144,7 +148,9 @@ impl RemoteActors {
         let mut exposed = self.inner.exposed_mut();
         match Sentry::start(&self.system, &self.inner, &actor) {
             Ok(sentry) => {
-                exposed.insert(path, Arc::new(Exposed { actor: Box::new(actor), sentry }));
+                let entry = Arc::new(Exposed { actor: Box::new(actor), sentry });
+                self.inner.sweeper.add(Arc::clone(&entry));
+                exposed.insert(path, entry);
             }
             Err(error) => tracing::error!(%path, %error, "cannot expose this actor to other nodes"),
         }

@@ -339,3 +339,38 @@ async fn a_million_messages_arrive_in_order_and_once_over_broken_connections() {
     peer.flush().await.unwrap();
     assert_eq!(*arrived.borrow(), PARTS * PART, "repeated");
 }
+
+/// Takes so long in `post_stop`.
+struct SlowToStop(Duration);
+
+#[async_trait]
+impl Actor for SlowToStop {
+    type Msg = u64;
+
+    async fn handle(&mut self, _: &mut Context<Self>, _: u64) {}
+
+    async fn post_stop(&mut self, _: &mut Context<Self>) {
+        tokio::time::sleep(self.0).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn actors_that_stop_slowly_leave_no_exposure_and_no_task() {
+    let node = Node::in_process(&InProcessNetwork::new(), "a").await;
+    let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
+    // One task of a new node ends at once.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    let before = tasks();
+    for (delay, exposures) in [(Duration::from_millis(5), 1), (Duration::from_secs(5), 2)] {
+        for n in 0..1000 {
+            let props = Props::create(move || SlowToStop(delay));
+            let actor = node.system.actor_of(props, &n.to_string()).unwrap();
+            (0..exposures).for_each(|_| node.remote.expose_actor(actor.clone()));
+            actor.stop();
+        }
+        tokio::time::sleep(delay + Duration::from_millis(200)).await;
+        let path = |n| format!("{}/user/{n}", node.transport.address());
+        let exposed = (0..1000).filter(|n| node.remote.actor_selection::<u64>(&path(*n)).is_ok());
+        assert_eq!((exposed.count(), tasks()), (0, before));
+    }
+}

@@ -20,6 +20,7 @@ const MAX_PATH: usize = 4096;
 pub(super) trait Target: Any + Send + Sync {
     fn deliver(&self, tell: &RemoteTellRef<'_>, sender: Sender) -> Result<(), String>;
     fn untyped(&self) -> UntypedActorRef;
+    fn has_ended(&self) -> bool;
 }
 
 impl<M: DeserializeOwned + Send + 'static> Target for ActorRef<M> {
@@ -37,6 +38,10 @@ impl<M: DeserializeOwned + Send + 'static> Target for ActorRef<M> {
 
     fn untyped(&self) -> UntypedActorRef {
         self.as_untyped()
+    }
+
+    fn has_ended(&self) -> bool {
+        self.is_terminated()
     }
 }
 
