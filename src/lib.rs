@@ -1,35 +1,21 @@
-//! A cluster transport over QUIC, for anything with gossip membership: an actor system, a database, and so on.
+//! A cluster transport over QUIC: membership gossip, ordered one-way messages (*tells*), RPC and byte streams.
 //!
-//! Each pair of nodes shares **one connection**. Each kind of traffic has a stream of its own in it, called a
-//! *lane*: one for gossip, and several for *tells*, which are messages to actors on the other node. So a
-//! backlog of tells does not hold up gossip, and nobody takes a busy node for a dead one.
+//! Each pair of nodes shares one connection with mutual TLS. Gossip and tells travel on separate long-lived streams
+//! (*lanes*), and each call has its own stream. That prevents head-of-line blocking: a backlog of tells does not hold
+//! up gossip, so a busy node is not taken for dead.
 //!
-//! ```text
-//!        node A                   one QUIC connection, mutual TLS                  node B
-//!  ┌───────────────┐                                                        ┌────────────────┐
-//!  │               │  control  ── greeting, acknowledgements, goodbye ───►  │                │
-//!  │ send_gossip ──┼─ gossip   ── the newest, if too much waits ────────►  ─┼─► a channel    │
-//!  │ tell ─────────┼─ tell 0   ── in order per target, exactly once ────►  ─┼─► your handler │
-//!  │ (hash of the  │  tell 1   ── ... ──────────────────────────────────►   │   one by one   │
-//!  │  target path) │  ...                                                   │   per lane     │
-//!  └───────────────┘      and the same lanes from B to A                    └────────────────┘
-//! ```
+//! | job | send | receive | delivery |
+//! |---|---|---|---|
+//! | one-way message | [`Peer::tell`] | [`on_tell`](ClusterTransport::on_tell) | in order per target, and exactly once while both processes live |
+//! | RPC | [`Peer::call`] | [`on_call`](ClusterTransport::on_call) | at most once, with a deadline |
+//! | heartbeat, membership state | [`Peer::send_gossip`] | [`on_gossip`](ClusterTransport::on_gossip) | best effort; a full queue drops the oldest |
+//! | bulk data | [`Peer::open_stream`] | [`on_stream`](ClusterTransport::on_stream) | `AsyncRead` and `AsyncWrite`, with flow control |
 //!
-//! * **Gossip** is any `serde` type. If the gossip queue is full, newer gossip replaces the oldest. Gossip is
-//!   never sent twice.
-//! * **Tells** arrive in order per target and exactly once while both processes live, even if connections fail.
-//!   The receiver acknowledges each tell when its handler has returned. If a tell cannot be delivered,
-//!   [`Event::TellsLost`] reports it and the reason.
-//! * **Calls** ask the other node a question and wait for the answer ([`Peer::call`]). Each has a stream of its own,
-//!   so it waits neither for tells nor for other answers. A call is handled at most once.
-//! * **Byte streams** carry what is too large for a message, as tokio's `AsyncRead` and `AsyncWrite`
-//!   ([`Peer::open_stream`]).
-//! * **Memory** is bounded in bytes. When a lane is full, [`Peer::tell`] hands the tell back
-//!   ([`SendError::Full`]), and [`Peer::tell_when_ready`] waits.
+//! Queues are bounded in bytes. When a lane is full, `tell` returns the message in [`SendError::Full`];
+//! [`Peer::tell_when_ready`] applies backpressure instead.
 //!
-//! Some words on these pages: a *peer* is another node. An *association* begins when two nodes have greeted each
-//! other over a connection, and ends when they have none. An *incarnation* is one start of a node: after a restart
-//! it has another.
+//! A *peer* is another node. An *association* is a connection that has completed the application handshake. An
+//! *incarnation* identifies one run of a node.
 //!
 //! Start at [`ClusterTransport`]. This example runs two nodes in one process, with the same queues, limits and
 //! errors as over a network:
@@ -68,6 +54,17 @@
 //! Over a network a node needs an [`Identity`], which is its certificates from PEM files; [`DevCa`] makes some
 //! for development. Call [`ClusterTransport::bind`] instead of `in_process`; everything else is the same.
 //!
+//! # Special cases for receiving tells
+//!
+//! A node has one tell handler. Use `on_tell` unless one of these applies:
+//!
+//! | case | use |
+//! |---|---|
+//! | the handler blocks its thread | [`on_tell_blocking`](ClusterTransport::on_tell_blocking) |
+//! | your own `select!` loop receives | [`tell_channel`](ClusterTransport::tell_channel) |
+//! | the handler never awaits, and needs the highest rate | [`on_tell_sink`](ClusterTransport::on_tell_sink) |
+//! | you are porting from `atomr-cluster` | [`start`](ClusterTransport::start) |
+//!
 //! # Features
 //!
 //! None is on by default.
@@ -81,7 +78,7 @@
 //! | `foca`, `chitchat` | `foca`, `chitchat`: adapters for these gossip engines |
 //! | `openraft` | `openraft`: Raft, with heartbeats that wait for no snapshot |
 //! | `custom-socket` | `ClusterTransport::bind_socket`: QUIC over a socket of your own; ties you to quinn's version |
-//! | `cli` | the command-line tool `cluster-quic` |
+//! | `cli` | the CLI, `cluster-quic` |
 //!
 //! # Errors
 //!
@@ -92,7 +89,7 @@
 //! | [`Config::builder`] | [`ConfigError`] | names the setting and its range |
 //! | [`Identity`], [`DevCa`] | [`IdentityError`], [`DevCertError`] | name the file and what is wrong with it |
 //! | [`ClusterTransport::bind`], [`renew`](ClusterTransport::renew) | [`BindError`] | the socket, the identity, the address; a failed `renew` changes nothing |
-//! | [`on_tell`](ClusterTransport::on_tell), [`on_gossip`](ClusterTransport::on_gossip), [`on_call`](ClusterTransport::on_call), [`on_stream`](ClusterTransport::on_stream) | [`HandlerExists`] | each handler can be set once |
+//! | [`on_tell`](ClusterTransport::on_tell), [`on_gossip`](ClusterTransport::on_gossip), [`on_call`](ClusterTransport::on_call), [`on_stream`](ClusterTransport::on_stream) | [`HandlerExists`] | a handler is already set |
 //! | addresses, [`ClusterTransport::peer`] | [`AddressError`], [`PeerError`] | |
 //! | [`Peer::tell`], [`Peer::tell_when_ready`], [`Peer::send_gossip`] | [`SendError`] | hands back a tell that was not accepted |
 //! | [`Peer::call`] | [`CallError`] | says whether the peer may have handled the call |
@@ -112,11 +109,7 @@
 //!
 //! # Guides
 //!
-//! These pages are in the package and in the repository: `docs/guide.md` (all that the library has), `docs/operations.md` (certificates, networks,
-//! containers, what an error means), `docs/settings.md`, `docs/testing.md`, `docs/observability.md`, `docs/rotation.md`,
-//! `docs/atomr.md`, `docs/rolling-upgrade.md`, `docs/tool.md`, `docs/wire.md`, `docs/reliability.md`,
-//! `docs/isolation.md` (which congestion controller), `docs/throughput.md`, `docs/openraft.md`,
-//! `docs/architecture.md`.
+//! The manual is in `docs/`, in the package and the repository. Start with `docs/guide.md`; the README lists all pages.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(
     feature = "atomr",
@@ -191,15 +184,20 @@ pub use wire::frame::{ClusterFrame, FrameError, MAX_FRAME, RemoteTell, RemoteTel
 #[doc = include_str!("../README.md")]
 struct Readme;
 
-/// Runs the page's examples: its profiles are valid, and need as much memory as it says.
+/// Runs the page's examples: its profiles are valid.
 #[cfg(doctest)]
 #[doc = include_str!("../docs/settings.md")]
 struct Settings;
 
 /// Runs the page's examples: its configurations need as much memory as it says.
 #[cfg(doctest)]
-#[doc = include_str!("../docs/operations.md")]
-struct Operations;
+#[doc = include_str!("../docs/memory.md")]
+struct Memory;
+
+/// Compiles the page's example.
+#[cfg(doctest)]
+#[doc = include_str!("../docs/membership.md")]
+struct Membership;
 
 /// Compiles the page's example.
 #[cfg(all(doctest, feature = "openraft"))]

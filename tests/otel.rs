@@ -113,7 +113,7 @@ impl Trace {
 fn guide() -> (String, BTreeMap<String, BTreeSet<String>>) {
     let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/observability.md");
     let page = std::fs::read_to_string(path).unwrap();
-    let (_, section) = page.split_once("\n## Spans and lines\n").expect("the section");
+    let (_, section) = page.split_once("\n## Spans and logs\n").expect("the section");
     let (_, tree) = section.split_once("```text\n").expect("the tree");
     let (tree, _) = tree.split_once("```").unwrap();
     let span = |line: &str| {

@@ -19,7 +19,7 @@ openraft::declare_raft_types!(
 );
 
 /// Sets a key to a value. An application's own type should be an `enum`, because only that can grow while nodes of
-/// two releases run (`docs/operations.md`).
+/// two releases run (`docs/upgrading.md`).
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) struct Write {
     pub(crate) key: String,

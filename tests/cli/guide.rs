@@ -1,4 +1,4 @@
-//! `docs/operations.md`, "Two nodes in five minutes", from an empty folder, as it is written there.
+//! `docs/tool.md`, "Two nodes in five minutes", from an empty folder, as it is written there.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use crate::tool::run;
 
 /// The tool's arguments in each command of the guide that is for one machine, in their order.
 fn commands(port: u16) -> Vec<Vec<String>> {
-    let guide = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/operations.md");
+    let guide = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/tool.md");
     let guide = std::fs::read_to_string(guide).unwrap();
     let (_, section) = guide.split_once("\n## Two nodes in five minutes\n").expect("the section");
     let (section, _) = section.split_once("\nOn two machines").expect("its second part");

@@ -112,7 +112,7 @@ fn gaps(node: &mut Node, over: &Arc<AtomicBool>) -> JoinHandle<(Duration, u64)> 
 }
 
 /// Links at two fifths of their rate both ways. (Where both ways are full, gossip waits for acknowledgements'
-/// sake now and then, rotation or none; `docs/isolation.md` has the figures.)
+/// sake now and then, rotation or none; `docs/congestion.md` has the figures.)
 #[tokio::test(start_paused = true)]
 async fn three_nodes_change_their_ca_and_gossip_goes_on() {
     let gossip_was_away = change_of_ca(625_000.0, RTT, Some(Duration::from_millis(4))).await;

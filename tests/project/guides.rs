@@ -160,9 +160,10 @@ fn texts() -> String {
 }
 
 #[test]
-fn the_errors_that_operations_explains_are_those_of_the_code() {
-    let page = read("docs/operations.md");
-    let (_, table) = page.split_once("| text | cause | what to do |").expect("the table");
+fn the_errors_that_troubleshooting_explains_are_those_of_the_code() {
+    let page = read("docs/troubleshooting.md");
+    let (_, table) =
+        page.split_once("| the text contains | cause and remedy |").expect("the table");
     let (table, _) = table.split_once("\n\n").expect("its end");
     let texts = texts();
     let mut checked = 0;
