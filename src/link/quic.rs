@@ -1,4 +1,4 @@
-//! The QUIC backend. A node dials and accepts on one UDP socket. Each link is a QUIC connection, and each lane
+//! The QUIC backend. A node dials and accepts on one UDP port. Each link is a QUIC connection, and each lane
 //! is a unidirectional stream.
 
 mod closed;
@@ -11,6 +11,8 @@ pub(crate) mod link;
 mod qlog;
 mod reset;
 mod settings;
+#[cfg(target_os = "linux")]
+mod socket;
 mod tasks;
 mod timestamps;
 mod two_way;
@@ -20,8 +22,7 @@ use std::sync::{Arc, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
 use quinn::{
-    AsyncUdpSocket, ClientConfig, Endpoint, EndpointConfig, Runtime as _, ServerConfig,
-    TokioRuntime, TransportConfig, VarInt,
+    AsyncUdpSocket, ClientConfig, Endpoint, EndpointConfig, ServerConfig, TransportConfig, VarInt,
 };
 use tokio::time::{sleep, timeout};
 
@@ -103,8 +104,7 @@ impl QuicBackend {
     /// Opens the UDP socket, and returns the node's address. Must be called within a tokio runtime.
     pub(crate) fn bind(config: &Config, identity: &Identity) -> Result<(Self, Address), BindError> {
         let failed = |error| BindError::Socket { address: config.bind, error };
-        let socket = open_socket(config).map_err(failed)?;
-        let socket = TokioRuntime.wrap_udp_socket(socket).map_err(failed)?;
+        let socket = open_socket(config).and_then(wrap_socket).map_err(failed)?;
         Self::on_socket(config, identity, socket, None)
     }
 
@@ -203,6 +203,14 @@ impl QuicBackend {
             handshake: Arc::clone(&self.handshakes),
         }
     }
+}
+
+/// Prepares a bound socket for an endpoint. On Linux it needs protection from dead hosts.
+fn wrap_socket(socket: std::net::UdpSocket) -> std::io::Result<Arc<dyn AsyncUdpSocket>> {
+    #[cfg(target_os = "linux")]
+    return Ok(Arc::new(socket::Socket::new(socket)?));
+    #[cfg(not(target_os = "linux"))]
+    quinn::Runtime::wrap_udp_socket(&quinn::TokioRuntime, socket)
 }
 
 /// Checks that the certificate covers the node's own address. If it does not, every peer refuses the node.

@@ -2,6 +2,9 @@
 //! What each test measured is printed (`--nocapture`).
 #![cfg(target_os = "linux")]
 
+mod dead_peers;
 #[path = "../kit/hosts.rs"]
 mod hosts;
 mod kit;
+mod node;
+mod socket;
