@@ -24,6 +24,7 @@ use std::time::Duration;
 use quinn::{
     AsyncUdpSocket, ClientConfig, Endpoint, EndpointConfig, ServerConfig, TransportConfig, VarInt,
 };
+use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 
 use crate::address::Address;
@@ -33,7 +34,7 @@ use crate::identity::{Identity, ShownBy};
 use crate::link::{Backend, Incoming};
 use crate::node::Present;
 use closed::Closed;
-use dial::{Dialler, Resolver, first_of};
+use dial::{Dialler, Resolver, STARTS_AT_ONCE, first_of};
 #[cfg(feature = "custom-socket")]
 use forgiving::Forgiving;
 use link::{QuicLink, canonical, handshake_error};
@@ -96,6 +97,8 @@ struct Common {
     /// The node's address, which its certificate must cover.
     own: Address,
     present: Arc<Present>,
+    /// A dial holds a permit while it starts its handshake, and not while it waits for the peer.
+    dial_starts: Semaphore,
     #[cfg(feature = "qlog")]
     qlog: Option<qlog::Qlog>,
 }
@@ -131,6 +134,7 @@ impl QuicBackend {
             config: config.clone(),
             own: own.clone(),
             present: Present::new(identity),
+            dial_starts: Semaphore::new(STARTS_AT_ONCE),
             #[cfg(feature = "qlog")]
             qlog: qlog::Qlog::open(config, bound.port())?,
         });

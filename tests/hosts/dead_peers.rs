@@ -118,7 +118,8 @@ impl Scene {
             let mut ticks = tokio::time::interval(Duration::from_secs(1) / u32::from(DEAD));
             for peer in dead.iter().cycle() {
                 ticks.tick().await;
-                peer.send_gossip(&7_u8).unwrap();
+                // Fails when the test drops the node.
+                let _ = peer.send_gossip(&7_u8);
             }
         });
     }

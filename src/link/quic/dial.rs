@@ -29,6 +29,10 @@ const OTHERS: Duration = Duration::from_secs(1);
 /// How many host names are looked up at the same time. A resolver that hangs blocks a thread for up to half a minute.
 const LOOK_UPS: usize = 64;
 
+/// How many handshakes a node starts before it lets its other tasks run. Each generates keys, and hundreds in a row
+/// would delay the traffic of connected peers.
+pub(super) const STARTS_AT_ONCE: usize = 8;
+
 /// What is needed to connect to a socket address.
 #[derive(Clone)]
 pub(super) struct Dialler {
@@ -44,6 +48,8 @@ impl Dialler {
         to: SocketAddr,
         host: String,
     ) -> Result<QuicLink, AssociationError> {
+        // The semaphore is never closed.
+        let permit = self.common.dial_starts.acquire().await;
         let client = self.client;
         #[cfg(feature = "qlog")]
         let client = match &self.common.qlog {
@@ -54,6 +60,8 @@ impl Dialler {
             .endpoint
             .connect_with(client, to, bare_host(&host))
             .map_err(|e| AssociationError::Connection(e.to_string()))?;
+        tokio::task::yield_now().await;
+        drop(permit);
         let connection = connecting.await.map_err(|e| connection_error(&e))?;
         Ok(QuicLink::new(connection, self.common, self.made, ShownBy::Acceptor))
     }

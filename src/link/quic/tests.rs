@@ -44,3 +44,26 @@ async fn a_packet_for_an_earlier_process_is_no_failed_connection() {
     let incoming = timeout(Duration::from_secs(10), backend.accept()).await.unwrap().unwrap();
     assert_eq!(incoming.complete().await.err(), Some(AssociationError::Reset));
 }
+
+#[tokio::test]
+async fn other_tasks_run_while_many_dials_start() {
+    let identity = DevCa::new("test").unwrap().identity(&["127.0.0.1"]).unwrap();
+    let config = Config::builder("test").build().unwrap();
+    let backend = Arc::new(QuicBackend::bind(&config, &identity).unwrap().0);
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let peer = Address::new("test", "127.0.0.1", silent.local_addr().unwrap().port()).unwrap();
+    for _ in 0..100 {
+        let (backend, peer) = (Arc::clone(&backend), peer.clone());
+        tokio::spawn(async move { backend.dial(&peer).await.is_ok() });
+    }
+    let other = tokio::spawn(async move {
+        let mut started = 0;
+        while started < 100 {
+            let now = backend.endpoint().unwrap().open_connections();
+            assert!(now - started <= 16, "{} dials started in a row", now - started);
+            started = now;
+            tokio::task::yield_now().await;
+        }
+    });
+    timeout(Duration::from_secs(10), other).await.unwrap().unwrap();
+}
