@@ -82,6 +82,7 @@ fn tasks_are_spawned_where_a_peer_is_driven() {
         "link/quic/tasks.rs",
         "link/quic/timestamps.rs",
         "openraft/entries.rs",
+        "peer/deadlock.rs",
         "peer/driver",
         "peer/handler/threads.rs",
         "peer/reception.rs",

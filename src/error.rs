@@ -2,6 +2,7 @@
 
 mod association;
 mod call;
+mod cycle;
 mod stream;
 
 use std::fmt;
@@ -11,6 +12,7 @@ use crate::address::{Address, AddressError};
 
 pub use association::AssociationError;
 pub use call::CallError;
+pub use cycle::Cycle;
 pub use stream::StreamError;
 
 /// Why a configuration was refused.
@@ -191,6 +193,15 @@ pub enum SendError<T> {
         /// The reason.
         error: PeerError,
     },
+    /// A budget is used up, and stays so until the tell handler that waits for it returns.
+    #[error("{cycle}")]
+    #[non_exhaustive]
+    Cycle {
+        /// The message that was not sent.
+        message: T,
+        /// The nodes whose handlers wait for each other.
+        cycle: Cycle,
+    },
 }
 
 impl<T> SendError<T> {
@@ -203,6 +214,7 @@ impl<T> SendError<T> {
             | Self::Full { message, .. }
             | Self::TooLarge { message, .. }
             | Self::Encode { message, .. }
+            | Self::Cycle { message, .. }
             | Self::Peer { message, .. } => message,
         }
     }
@@ -226,6 +238,14 @@ pub enum FlushError {
     /// The node cannot send to the peer.
     #[error(transparent)]
     Peer(#[from] PeerError),
+    /// The tells cannot be acknowledged before the tell handler that waits for them returns. They stay queued, and are
+    /// delivered afterwards.
+    #[error("{cycle}")]
+    #[non_exhaustive]
+    Cycle {
+        /// The nodes whose handlers wait for each other.
+        cycle: Cycle,
+    },
 }
 
 /// This handler is set already. Each handler can be set once.

@@ -151,8 +151,8 @@ mod wire;
 pub use address::{Address, AddressError, Incarnation, SCHEME};
 pub use config::{Config, ConfigBuilder, Congestion, OnExpiry, Runtime};
 pub use error::{
-    AssociationError, BindError, BudgetScope, CallError, ConfigError, FlushError, HandlerExists,
-    PeerError, SendError, StreamError,
+    AssociationError, BindError, BudgetScope, CallError, ConfigError, Cycle, FlushError,
+    HandlerExists, PeerError, SendError, StreamError,
 };
 pub use event::{CertificateOf, Event, LostReason};
 #[doc(hidden)]

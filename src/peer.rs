@@ -1,11 +1,12 @@
 //! [`Peer`]: the handle for one peer, which users hold.
 
 use std::fmt;
+use std::future::poll_fn;
 use std::hash::{Hash, Hasher};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Waker};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -13,9 +14,9 @@ use tokio::task::coop;
 use tokio::time::Instant;
 
 use crate::address::{Address, Incarnation};
-use crate::error::{FlushError, PeerError, SendError};
+use crate::error::{Cycle, FlushError, PeerError, SendError};
 use crate::lane::Lane;
-use crate::peer::outbound::{Pushed, TellLane, Wake};
+use crate::peer::outbound::{Pushed, Refused, TellLane, Wake};
 use crate::stats::{ConnectionInfo, PeerState, PeerStats};
 use crate::wire::frame::{RemoteTellRef, Tell};
 
@@ -24,6 +25,7 @@ pub(crate) mod association;
 pub(crate) mod byte_stream;
 pub(crate) mod call;
 pub(crate) mod dead_letters;
+mod deadlock;
 pub(crate) mod driver;
 pub(crate) mod greeting;
 pub(crate) mod handler;
@@ -39,6 +41,8 @@ mod shared;
 mod status;
 mod trace;
 
+use deadlock::Goal;
+use inbound::activity::MadeIn;
 use shared::refusal;
 pub(crate) use shared::{Origin, PeerCore};
 use status::Status;
@@ -56,7 +60,7 @@ fn use_up_unit() {
 /// The handle does not keep the transport alive. After a shutdown it hands back everything, with
 /// [`SendError::ShuttingDown`].
 #[derive(Clone)]
-pub struct Peer(pub(crate) Arc<PeerCore>);
+pub struct Peer(pub(crate) Arc<PeerCore>, pub(crate) MadeIn);
 
 /// Two handles are equal if their peers have the same address.
 impl PartialEq for Peer {
@@ -80,6 +84,10 @@ impl fmt::Debug for Peer {
 }
 
 impl Peer {
+    pub(crate) fn new(core: Arc<PeerCore>) -> Self {
+        Self(core, MadeIn::default())
+    }
+
     /// The peer's address.
     pub fn address(&self) -> &Address {
         &self.0.address
@@ -126,14 +134,26 @@ impl Peer {
     ///
     /// # Errors
     /// The errors of [`tell`](Self::tell), except `Full`. [`Quarantined`](SendError::Quarantined) and
-    /// [`ShuttingDown`](SendError::ShuttingDown) also end a wait.
+    /// [`ShuttingDown`](SendError::ShuttingDown) also end a wait. [`Cycle`](SendError::Cycle) if tell
+    /// handlers have waited for each other for 5 s, as [`flush`](Self::flush) describes, and the budgets are used up.
     pub async fn tell_when_ready<T: Tell>(&self, tell: T) -> Result<(), SendError<T>> {
         if !coop::has_budget_remaining() {
             coop::consume_budget().await;
         }
         let parts = tell.as_tell();
-        let lane = self.0.lane_of(parts.target_path);
-        let pushed = lane.push_when_ready(&parts, parts.encoded_len()).await;
+        let (number, len) = (self.0.lane_number(parts.target_path), parts.encoded_len());
+        let lane = &self.0.lanes[usize::from(number)];
+        let waited = self
+            .unless_cycle(pin!(lane.push_when_ready(&parts, len)), || Goal::Capacity(number))
+            .await;
+        let pushed = match waited {
+            Ok(pushed) => pushed,
+            // Most waits are for the limit on unsent bytes, with budget to spare.
+            Err(cycle) => match lane.push(&parts, len) {
+                Err(Refused::Full(_)) => return Err(SendError::Cycle { message: tell, cycle }),
+                pushed => pushed,
+            },
+        };
         if let Ok(Pushed { unit: true, .. }) | Err(_) = pushed {
             use_up_unit();
         }
@@ -162,27 +182,55 @@ impl Peer {
     /// If there is no association, this waits until `retention` gives the tells up. If the peer is connected
     /// and its handler blocks, it waits without limit. Put a timeout on it if that matters.
     ///
+    /// # In a tell handler
+    /// A tell is acknowledged when its handler returns, so handlers that flush to each other would deadlock. The nodes
+    /// detect such a cycle in one trip around it, if the versions of all support that, and end a flush in it.
+    ///
+    /// The task that reads [`Tells`](crate::Tells), and a task whose handle was made or cloned in a handler that is
+    /// still running, count as handlers once the cycle has made no progress for 5 s.
+    ///
     /// # Errors
-    /// [`FlushError::Lost`] if tells to this peer were reported lost during the call.
+    /// [`FlushError::Lost`] if tells to this peer were reported lost during the call. [`FlushError::Cycle`] if
+    /// handlers wait for each other.
     pub async fn flush(&self) -> Result<(), FlushError> {
         let core = &*self.0;
         let (until, lost_before) = core.positions();
         coop::consume_budget().await;
-        for (lane, until) in core.lanes.iter().zip(until) {
-            loop {
-                let progress = lane.progress.notified();
-                tokio::pin!(progress);
-                progress.as_mut().enable();
-                if lane.positions().0 >= until {
-                    break;
+        let acknowledged = pin!(async {
+            for (lane, &until) in core.lanes.iter().zip(&until) {
+                loop {
+                    let progress = lane.progress.notified();
+                    tokio::pin!(progress);
+                    progress.as_mut().enable();
+                    if lane.positions().0 >= until {
+                        break;
+                    }
+                    progress.await;
                 }
-                progress.await;
             }
-        }
+        });
+        let waited = self.unless_cycle(acknowledged, || Goal::Flush(until.clone())).await;
+        waited.map_err(|cycle| FlushError::Cycle { cycle })?;
         match core.positions().1 - lost_before {
             0 => Ok(()),
             frames => Err(FlushError::Lost { frames }),
         }
+    }
+
+    /// Awaits `wait`, unless it is part of a deadlock. Allocates nothing if `wait` is ready at once.
+    fn unless_cycle<F: Future>(
+        &self,
+        mut wait: Pin<&mut F>,
+        goal: impl Fn() -> Goal,
+    ) -> impl Future<Output = Result<F::Output, Cycle>> {
+        let mut cycle = None;
+        poll_fn(move |context| {
+            if let Poll::Ready(output) = wait.as_mut().poll(context) {
+                return Poll::Ready(Ok(output));
+            }
+            let detect = || Box::pin(self.0.detector.cycle(&self.0, &self.1, goal()));
+            cycle.get_or_insert_with(detect).as_mut().poll(context).map(Err)
+        })
     }
 
     /// Connects without sending anything, and waits until the peer is connected. Cancel-safe.

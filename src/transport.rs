@@ -27,6 +27,7 @@ use crate::peer::Peer;
 use crate::peer::dead_letters::DeadLetter;
 use crate::peer::handler::Handlers;
 use crate::peer::hub::Hub;
+use crate::peer::inbound::activity::MadeIn;
 use crate::peer::registry::Registry;
 use crate::stats::PeerStats;
 use crate::tasks::check_threads;
@@ -40,7 +41,7 @@ use crate::wire::frame::Tell;
 /// [`Events`] subscriptions report them.
 #[derive(Clone)]
 #[must_use = "dropping the last handle ends the node"]
-pub struct ClusterTransport(Arc<Inner>);
+pub struct ClusterTransport(Arc<Inner>, MadeIn);
 
 struct Inner {
     node: Arc<Node>,
@@ -150,7 +151,7 @@ impl ClusterTransport {
         node.runtime.spawn(warn_of_own(Arc::clone(&node)));
         node.runtime.spawn(watch_runtime(Arc::clone(&node)));
         tracing::info!(address = %node.address, incarnation = %node.incarnation, "node up");
-        Self(Arc::new(Inner { node, registry, handlers, own_runtime: own }))
+        Self(Arc::new(Inner { node, registry, handlers, own_runtime: own }), MadeIn::default())
     }
 
     /// Whether this node knows the peer, or still has more than half of
@@ -203,7 +204,7 @@ impl ClusterTransport {
     /// # Errors
     /// [`PeerError`]: this is the node's own address, too many peers are known, or the node shuts down.
     pub fn peer(&self, address: &Address) -> Result<Peer, PeerError> {
-        self.0.registry.peer(address).map(Peer)
+        self.0.registry.peer(address).map(|core| Peer(core, self.1.clone()))
     }
 
     /// Like [`peer`](Self::peer), for the node that listens at `place`: `10.0.0.2:4400` or `db-2.lan:4400`. It has the same
@@ -278,12 +279,12 @@ impl ClusterTransport {
     /// The statistics of all known peers.
     pub fn peers(&self) -> Vec<PeerStats> {
         let peers = self.0.registry.all().into_iter();
-        peers.map(|peer| Peer(Arc::clone(&peer)).stats()).collect()
+        peers.map(|peer| Peer::new(Arc::clone(&peer)).stats()).collect()
     }
 
     /// The statistics of one peer; `None` if the node does not know it.
     pub fn peer_stats(&self, address: &Address) -> Option<PeerStats> {
-        Some(Peer(self.0.registry.get(address)?).stats())
+        Some(Peer::new(self.0.registry.get(address)?).stats())
     }
 
     /// How many incoming connections this node has refused. [`Event::IncomingRefused`] reports at most 64 of
@@ -307,7 +308,7 @@ impl ClusterTransport {
     /// Returns a handle that does not keep the node alive. A sink that sends needs one, because the node holds
     /// the sink.
     pub fn downgrade(&self) -> WeakTransport {
-        WeakTransport(Arc::downgrade(&self.0))
+        WeakTransport(Arc::downgrade(&self.0), self.1.clone())
     }
 }
 
@@ -333,7 +334,7 @@ async fn watch_runtime(node: Arc<Node>) {
 
 /// A handle that does not keep its node alive; made by [`ClusterTransport::downgrade`].
 #[derive(Clone)]
-pub struct WeakTransport(std::sync::Weak<Inner>);
+pub struct WeakTransport(std::sync::Weak<Inner>, MadeIn);
 
 impl fmt::Debug for WeakTransport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -344,7 +345,7 @@ impl fmt::Debug for WeakTransport {
 impl WeakTransport {
     /// The transport; `None` if its last handle was dropped.
     pub fn upgrade(&self) -> Option<ClusterTransport> {
-        self.0.upgrade().map(ClusterTransport)
+        self.0.upgrade().map(|inner| ClusterTransport(inner, self.1.clone()))
     }
 }
 

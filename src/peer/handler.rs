@@ -12,6 +12,7 @@ use std::task::Poll;
 
 use tokio::sync::{SetOnce, mpsc, oneshot};
 
+use crate::peer::inbound::activity::{Activity, HANDLING};
 use crate::sink::{GossipReceiver, RemoteMessageSink};
 
 mod call;
@@ -84,7 +85,7 @@ impl Handler {
         let handler = Arc::new(handler);
         Self::new::<F>(move |tells| {
             let (handler, mut tells) = (Arc::clone(&handler), tells.for_long());
-            Box::pin(async move {
+            in_task(tells.activity(), async move {
                 while let Some(tell) = tells.next().await {
                     // Within `finish`, because making the error's text may panic too.
                     let failure = finish(|| async { handler(tell).await.error() }).await;
@@ -103,13 +104,13 @@ impl Handler {
         let handler = Arc::new(handler);
         Self::new::<F>(move |tells| {
             let (handler, mut tells) = (Arc::clone(&handler), tells.for_long());
-            Box::pin(threads.run(move || {
+            on_thread(threads, tells.activity(), move || {
                 while let Some(tell) = tells.try_next() {
                     let Some(tell) = tell else { continue };
                     let outcome = catch_unwind(AssertUnwindSafe(|| handler(tell).error()));
                     tells.handled(outcome.unwrap_or_else(|_| Some(PANICKED.into())));
                 }
-            }))
+            })
         })
     }
 
@@ -123,7 +124,7 @@ impl Handler {
             match &threads {
                 None => {
                     let sink = Arc::clone(&sink);
-                    Box::pin(async move {
+                    in_task(tells.activity(), async move {
                         while tells.pass_few(&*sink) {
                             tells.pause().await;
                         }
@@ -131,7 +132,7 @@ impl Handler {
                 }
                 Some(threads) => {
                     let (sink, mut tells) = (Arc::clone(&sink), tells.for_long());
-                    Box::pin(threads.run(move || while tells.pass_few(&*sink) {}))
+                    on_thread(*threads, tells.activity(), move || while tells.pass_few(&*sink) {})
                 }
             }
         };
@@ -142,7 +143,7 @@ impl Handler {
     pub(crate) fn from_channel(channel: mpsc::UnboundedSender<Unread>) -> Self {
         Self::new::<Tells>(move |tells| {
             let (channel, mut tells) = (channel.clone(), tells.for_long());
-            Box::pin(async move {
+            in_task(tells.activity(), async move {
                 while let Some(tell) = tells.next().await {
                     let (done, finished) = oneshot::channel();
                     let _ = channel.send(Unread { tell, done });
@@ -153,6 +154,20 @@ impl Handler {
             })
         })
     }
+}
+
+/// Runs `work` as the handler of `lane`, so that the deadlock detector can attribute its waits.
+fn in_task(lane: Arc<Activity>, work: impl Future<Output = ()> + Send + 'static) -> Handling {
+    Box::pin(HANDLING.scope(lane, work))
+}
+
+/// Like [`in_task`], for work that may block.
+fn on_thread(
+    threads: Threads,
+    lane: Arc<Activity>,
+    work: impl FnOnce() + Send + 'static,
+) -> Handling {
+    Box::pin(threads.run(move || HANDLING.sync_scope(lane, work)))
 }
 
 const PANICKED: &str = "the handler panicked";

@@ -19,11 +19,13 @@ use crate::wire::control::{Instance, Resume};
 use crate::wire::frame::FrameError;
 use crate::wire::frame::Run;
 
+pub(crate) mod activity;
 mod large;
 pub(crate) mod stream;
 #[cfg(test)]
 mod tests;
 
+use activity::Activity;
 pub(crate) use large::{Grant, LargeFrames};
 
 /// From so many handled bytes on, the acknowledgement is sent at once. Few, so that the sender can use their memory again
@@ -128,6 +130,14 @@ impl Inbound {
         Some(Arc::clone(state.lanes.entry(lane).or_insert_with(new)))
     }
 
+    /// The lane's handler, if it is busy and has not finished all tells before `until`.
+    pub(crate) fn busy_before(&self, lane: Lane, until: u64) -> Option<Arc<Activity>> {
+        let lane = Arc::clone(self.lock().lanes.get(&lane)?);
+        let state = lane.lock();
+        let behind = state.progress.next.load(Ordering::Acquire) < until;
+        (behind && state.stats.waiting_frames > 0).then(|| Arc::clone(&lane.activity))
+    }
+
     /// What can be acknowledged in each lane.
     pub(crate) fn handled(&self) -> Vec<Handled> {
         // If a handler adds to it after this, it wakes the writer again.
@@ -211,6 +221,7 @@ pub(crate) struct InboundLane {
     state: Mutex<LaneState>,
     /// Has one permit, which a busy handler holds.
     turn: Arc<Semaphore>,
+    activity: Arc<Activity>,
 }
 
 #[derive(Debug)]
@@ -255,7 +266,12 @@ impl InboundLane {
     fn new(lane: Lane, epoch: u64) -> Self {
         let state =
             LaneState { epoch, next: None, progress: Arc::default(), stats: <_>::default() };
-        Self { lane, state: Mutex::new(state), turn: Arc::new(Semaphore::new(1)) }
+        Self {
+            lane,
+            state: Mutex::new(state),
+            turn: Arc::new(Semaphore::new(1)),
+            activity: Arc::default(),
+        }
     }
 
     /// Waits until no handler is busy with this lane's tells. Cancel-safe.
@@ -339,6 +355,10 @@ pub(crate) struct Taken {
 }
 
 impl Taken {
+    pub(crate) fn activity(&self) -> Arc<Activity> {
+        Arc::clone(&self.lane.activity)
+    }
+
     /// Notes that the handler has finished with the next frame, which has so many `bytes`. Frames are noted one by one, so
     /// that a slow handler's progress can be acknowledged.
     pub(crate) fn handled(&mut self, bytes: usize) {
@@ -385,6 +405,7 @@ impl Taken {
         self.left.frames = self.left.frames.saturating_sub(frames);
         self.left.bytes = self.left.bytes.saturating_sub(bytes);
         self.next += frames;
+        self.lane.activity.advance();
         self.progress.next.store(self.next, Ordering::Release);
         // If there was a large frame, it was the first.
         self.run.held = None;

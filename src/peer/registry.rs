@@ -10,6 +10,7 @@ use crate::config::Runtime;
 use crate::error::PeerError;
 use crate::node::{Node, Phase};
 use crate::peer::dead_letters::DeadLetters;
+use crate::peer::deadlock::Detector;
 use crate::peer::outbound::Budget;
 use crate::peer::outcasts::Outcasts;
 use crate::peer::{Origin, PeerCore};
@@ -22,6 +23,7 @@ pub(crate) struct Registry {
     /// Limits the memory for tells to all peers together.
     pub(crate) budget: Arc<Budget>,
     pub(crate) dead_letters: Arc<DeadLetters>,
+    detector: Arc<Detector>,
     known: DashMap<Address, Arc<PeerCore>>,
     outcasts: Outcasts,
     /// How many peers were added so far. One that was forgotten and added again counts again.
@@ -41,6 +43,7 @@ impl Registry {
             node: Arc::clone(node),
             budget: Arc::new(Budget::new(config.node_budget)),
             dead_letters: DeadLetters::new(config.runtime == Runtime::Simulated),
+            detector: Arc::default(),
             known: DashMap::new(),
             outcasts: Outcasts::new(config.max_peers),
             sessions: AtomicU64::new(0),
@@ -116,7 +119,14 @@ impl Registry {
         }
         let peer = entry.or_insert_with(|| {
             let session = self.sessions.fetch_add(1, Ordering::Relaxed);
-            let peer = PeerCore::new(address.clone(), session, origin, &self.node, &self.budget);
+            let peer = PeerCore::new(
+                address.clone(),
+                session,
+                origin,
+                &self.node,
+                &self.budget,
+                &self.detector,
+            );
             let peer = Arc::new(peer);
             if let Some(life) = self.outcasts.take(address) {
                 peer.refuse(life);

@@ -29,7 +29,7 @@ use crate::peer::handler::Handlers;
 use crate::peer::input::DriverInput;
 use crate::peer::outbound::Attached;
 use crate::tasks::caught;
-use crate::wire::control::{Control, GoodbyeReason, Greeting, Instance, Resume};
+use crate::wire::control::{Control, GoodbyeReason, Greeting, Instance, PROBES, Resume};
 
 pub(crate) use call::ActiveLink;
 
@@ -83,6 +83,8 @@ struct Shared<L: Link> {
     users: watch::Sender<()>,
     /// How many acknowledgements have come from the peer, including repeated ones.
     signs: AtomicU64,
+    /// Whether the peer reads deadlock probes.
+    probes: bool,
     inputs: mpsc::Sender<Box<DriverInput<L>>>,
 }
 
@@ -121,6 +123,7 @@ impl<L: Link> Session<L> {
             replaced: SetOnce::new(),
             users: watch::Sender::default(),
             signs: AtomicU64::new(0),
+            probes: greeting.extension(PROBES).is_some(),
             inputs,
         });
         let (goodbye, said) = oneshot::channel();

@@ -8,6 +8,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::call::Calls;
+use super::deadlock::{Detector, Outbox};
 use super::inbound::{Fault, Inbound};
 use super::outbound::{Budget, GossipQueue, PeerBudget, Pushed, Refused, TellLane, Wake};
 use super::status::Status;
@@ -42,6 +43,9 @@ pub(crate) struct PeerCore {
     pub(crate) origin: Option<Origin>,
     /// This node's incarnation and session. When one of them changes, sequence numbers begin anew.
     pub(crate) instance: Instance,
+    /// The node's deadlock detector.
+    pub(super) detector: Arc<Detector>,
+    pub(super) probes: Outbox,
     pub(crate) lanes: Box<[TellLane]>,
     pub(crate) gossip: GossipQueue,
     pub(crate) inbound: Inbound,
@@ -65,6 +69,7 @@ impl PeerCore {
         origin: Option<Origin>,
         node: &Arc<Node>,
         budget: &Arc<Budget>,
+        detector: &Arc<Detector>,
     ) -> Self {
         let config = &node.config;
         let shared = Arc::new(PeerBudget::new(config.peer_budget, budget));
@@ -74,6 +79,8 @@ impl PeerCore {
             address,
             origin,
             instance: Instance { incarnation: node.incarnation, session },
+            detector: Arc::clone(detector),
+            probes: Outbox::default(),
             lanes: (0..config.tell_lanes).map(lane).collect(),
             gossip: GossipQueue::new(config.gossip_budget),
             inbound: Inbound::new(
@@ -237,8 +244,12 @@ impl PeerCore {
     }
 
     pub(super) fn lane_of(&self, target_path: &str) -> &TellLane {
-        // There are 1 to 16 lanes, so the cast and the index are safe.
-        &self.lanes[usize::from(Lane::of_target(target_path, self.lanes.len() as u8))]
+        &self.lanes[usize::from(self.lane_number(target_path))]
+    }
+
+    pub(super) fn lane_number(&self, target_path: &str) -> u8 {
+        // There are 1 to 16 lanes, so the cast is safe.
+        Lane::of_target(target_path, self.lanes.len() as u8)
     }
 }
 

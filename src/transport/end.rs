@@ -51,7 +51,7 @@ impl ClusterTransport {
             }
             running
         });
-        let peers: Vec<_> = self.0.registry.all().into_iter().map(Peer).collect();
+        let peers: Vec<_> = self.0.registry.all().into_iter().map(Peer::new).collect();
         let lost_before: Vec<_> = peers.iter().map(lost_before).collect();
         // `end` needs the timers of the node's runtime. If that runtime is gone, so is the node, and the task
         // ends at once.

@@ -18,10 +18,13 @@ pub(crate) const ALPN: &[&[u8]] = &[b"cluster-quic/1"];
 
 /// The extensions that this node lists in its greeting: an id, and what the extension says. A feature that not
 /// every node has gets an extension, and is used only with a peer that lists it too.
-pub(crate) const EXTENSIONS: &[(u16, &[u8])] = &[(TWO_WAY, b"")];
+pub(crate) const EXTENSIONS: &[(u16, &[u8])] = &[(TWO_WAY, b""), (PROBES, b"")];
 
 /// The extension of nodes that accept two-way streams, for calls and byte streams.
 pub(crate) const TWO_WAY: u16 = 1;
+
+/// The extension of nodes that read [`Control::Probe`].
+pub(crate) const PROBES: u16 = 3;
 
 /// The greatest length of a control message in bytes, without its length prefix.
 pub(crate) const MAX_CONTROL: usize = 8 * 1024;
@@ -124,13 +127,37 @@ pub(crate) enum Control {
         tells: u64,
         bytes: u64,
     },
+    Probe(Probe),
     /// A message of a later version, which is skipped. This variant stays the last one, and is never sent.
     #[serde(skip)]
     Unknown,
 }
 
 /// How many messages there are in [`Control`]. Greater numbers are [`Control::Unknown`].
-const MESSAGES: u32 = 5;
+const MESSAGES: u32 = 6;
+
+/// Says that a tell handler of the sender waits for the receiver's handlers. A probe that returns to the wait where it
+/// began has found a deadlock.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Probe {
+    /// The first node's number for its wait.
+    pub(crate) wait: u64,
+    /// How many probes that wait has sent before.
+    pub(crate) round: u64,
+    /// How often this probe was sent.
+    pub(crate) hops: u8,
+    /// Whether each wait that forwarded it is known to hold up a handler.
+    pub(crate) confirmed: bool,
+    /// The first nodes that sent it.
+    pub(crate) path: Vec<Address>,
+    /// The sender waits for the tells before these sequence numbers.
+    pub(crate) lanes: Vec<(Lane, u64)>,
+}
+
+impl Probe {
+    /// So many of the longest addresses fit into [`MAX_CONTROL`].
+    pub(crate) const MAX_PATH: usize = 12;
+}
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(into = "u32", from = "u32")]
@@ -212,6 +239,13 @@ mod tests {
         }
     }
 
+    fn largest_probe() -> Probe {
+        let host = vec!["h".repeat(63); 4].join(".");
+        let path = vec![Address::new("s".repeat(255), host, u16::MAX).unwrap(); Probe::MAX_PATH];
+        let lanes = (0..16).map(|n| (Lane::Tell(n), u64::MAX)).collect();
+        Probe { wait: u64::MAX, round: u64::MAX, hops: u8::MAX, confirmed: true, path, lanes }
+    }
+
     fn body(message: &Control) -> Vec<u8> {
         let mut buf = BytesMut::new();
         message.encode(&mut buf).unwrap();
@@ -226,6 +260,7 @@ mod tests {
             Control::Ack { lane: Lane::Tell(15), next: u64::MAX },
             Control::Goodbye { reason: GoodbyeReason::Idle },
             Control::Failed { lane: Lane::Tell(3), tells: 2, bytes: 300 },
+            Control::Probe(largest_probe()),
         ] {
             assert_eq!(Control::decode(&body(&message)), Ok(message));
         }

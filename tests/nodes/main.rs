@@ -4,6 +4,7 @@ mod busy_end;
 mod certificates;
 #[path = "../kit/child.rs"]
 mod child;
+mod cycles;
 mod escaping;
 #[path = "../kit/events.rs"]
 mod events;

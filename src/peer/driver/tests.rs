@@ -49,7 +49,7 @@ fn node(network: &InProcessNetwork, host: &str, panicked: bool) -> Arc<Registry>
 async fn a_dial_that_panics_is_a_failed_dial_and_another_one_follows() {
     let network = InProcessNetwork::new();
     let (a, b) = (node(&network, "a", false), node(&network, "b", true));
-    let peer = crate::Peer(a.peer(&b.node.address).unwrap());
+    let peer = crate::Peer::new(a.peer(&b.node.address).unwrap());
     tokio::time::timeout(Duration::from_secs(60), peer.connect()).await.expect("dialled").unwrap();
     assert_eq!(peer.stats().failed_dials["connection"], 1);
 }

@@ -1,6 +1,7 @@
 //! Passes received tells to a handler.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::yield_now;
@@ -9,6 +10,7 @@ use tokio::time::Instant;
 use super::Received;
 use crate::peer::Peer;
 use crate::peer::inbound::Taken;
+use crate::peer::inbound::activity::Activity;
 use crate::sink::RemoteMessageSink;
 use crate::wire::frame::{PREFIX, TellDecoder, next_frame};
 
@@ -34,6 +36,10 @@ pub(crate) struct HandOver {
 impl HandOver {
     pub(crate) fn new(from: Peer, taken: Taken) -> Self {
         Self { from, taken, at: 0, len: 0, begun: Instant::now() }
+    }
+
+    pub(super) fn activity(&self) -> Arc<Activity> {
+        self.taken.activity()
     }
 
     /// Copies small tells, for a handler that may keep them for long. Otherwise they would keep the memory of

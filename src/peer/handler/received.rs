@@ -207,6 +207,7 @@ impl Tells {
             }
             unread = self.channel.recv() => {
                 let Unread { mut tell, done } = unread?;
+                tell.from.0.detector.note_reader();
                 tell.handled = Some(Handled(Some(done)));
                 Some(tell)
             }

@@ -25,7 +25,7 @@ fn received() -> (Arc<Node>, Peer, Run) {
     let config = Config::builder("sys").build().unwrap();
     let node = Arc::new(Node::new(address("a"), config, Identities::default(), Handle::current()));
     let registry = Registry::new(&node, |_| {});
-    let peer = Peer(registry.peer(&address("b")).unwrap());
+    let peer = Peer::new(registry.peer(&address("b")).unwrap());
     peer.0.inbound.adopt(Instance { incarnation: Incarnation(1), session: 0 });
     (node, peer, run(5))
 }

@@ -62,7 +62,7 @@ pub(super) async fn accept<L: Link>(
         arriving.stop(TOO_MANY);
         return;
     };
-    let peer = Peer(Arc::clone(&shared.peer));
+    let peer = Peer::new(Arc::clone(&shared.peer));
     let halves: Halves = (Box::new(out), Box::new(arriving));
     // Closes when the stream is dropped.
     let (open, mut dropped) = mpsc::channel::<()>(1);

@@ -166,7 +166,7 @@ async fn try_answer<L: Link>(
         trace::set_parent(&span, &trace);
         drop(message);
         let handling = async {
-            let answer = handler.answer(Peer(Arc::clone(&shared.peer)), payload).await;
+            let answer = handler.answer(Peer::new(Arc::clone(&shared.peer)), payload).await;
             drop(held);
             room.hold(answer, &place).await.into()
         };

@@ -48,7 +48,8 @@ pub(super) async fn read_control<L: Link>(
         coop::consume_budget().await;
         match message {
             // The peer repeats these over the new connection.
-            Control::Ack { .. } | Control::Failed { .. } if shared.replaced.initialized() => {}
+            Control::Ack { .. } | Control::Failed { .. } | Control::Probe(_)
+                if shared.replaced.initialized() => {}
             Control::Ack { lane: Lane::Tell(n), next } => {
                 shared.signs.fetch_add(1, Ordering::Relaxed);
                 let lane = shared.peer.lanes.get(usize::from(n));
@@ -72,6 +73,7 @@ pub(super) async fn read_control<L: Link>(
                     GoodbyeReason::Idle => AssociationError::Idle,
                 });
             }
+            Control::Probe(probe) => shared.peer.detector.receive(&shared.peer, &probe),
             Control::Unknown => {}
             Control::Hello(_) | Control::Accepted(_) => {
                 return Err(AssociationError::Protocol("a second greeting".into()));
@@ -223,7 +225,7 @@ async fn read_tells<L: Link>(
             return Err(shared.link.closed().await);
         };
         next += frames;
-        hand_over(shared, handler, HandOver::new(Peer(Arc::clone(&shared.peer)), taken)).await;
+        hand_over(shared, handler, HandOver::new(Peer::new(Arc::clone(&shared.peer)), taken)).await;
         // Let other tasks run now and then, even if this lane always has something to read.
         coop::consume_budget().await;
     }

@@ -97,6 +97,8 @@ pub(super) async fn write_control<L: Link>(
     let mut wrote = true;
     // Tells that came over an earlier connection may not have been acknowledged yet.
     inbound.ack_soon();
+    // These may be about waits that have ended long ago.
+    shared.peer.probes.take();
     let reason = loop {
         let sign = tokio::select! {
             biased;
@@ -117,9 +119,13 @@ pub(super) async fn write_control<L: Link>(
                 () = inbound.ack_now.notified() => {}
             }
         }
-        let news = acknowledge(inbound, &mut said, sign)?;
+        let mut news = acknowledge(inbound, &mut said, sign)?;
+        // A probe is no sign of life.
+        wrote |= !news.is_empty();
+        for probe in shared.peer.probes.take().into_iter().filter(|_| shared.probes) {
+            Control::Probe(probe).encode(&mut news).map_err(refused)?;
+        }
         if !news.is_empty() {
-            wrote = true;
             writer.write(news.freeze()).await?;
         }
     };

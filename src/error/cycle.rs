@@ -1,0 +1,34 @@
+//! [`Cycle`]: tell handlers that wait for each other.
+
+use std::fmt;
+
+use crate::address::Address;
+
+/// A deadlock: on each of these nodes a tell handler waits for a handler on the next, and the last for the first.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Cycle {
+    nodes: Vec<Address>,
+    truncated: bool,
+}
+
+impl Cycle {
+    pub(crate) fn new(nodes: Vec<Address>, len: usize) -> Self {
+        Self { truncated: len > nodes.len(), nodes }
+    }
+
+    /// The first 12 nodes of the cycle, beginning with this one. A node appears once for each of its handlers in it.
+    pub fn nodes(&self) -> &[Address] {
+        &self.nodes
+    }
+}
+
+impl fmt::Display for Cycle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("deadlock: tell handlers wait for each other in a cycle: ")?;
+        self.nodes.iter().try_for_each(|node| write!(f, "{node} -> "))?;
+        if self.truncated {
+            f.write_str("... -> ")?;
+        }
+        self.nodes.first().map_or(Ok(()), |first| first.fmt(f))
+    }
+}

@@ -1,0 +1,201 @@
+//! Finds tell handlers that wait for each other across nodes, by edge chasing.
+//!
+//! A tell is acknowledged when its handler returns. So a handler in `flush` or `tell_when_ready` waits for the peer's
+//! handlers, which may wait for it in turn. Each such wait sends a [`Probe`] to its peer. The peer forwards it along the
+//! waits of the handlers that hold those tells up. A wait that gets its own probe back is part of a cycle, and ends.
+//!
+//! A handler's own `flush` certainly holds up its lane. Other waits are only suspects: a handler may not await the task
+//! that it spawned, and a full lane may still drain. A suspect is confirmed after [`GRACE`] without progress.
+
+use std::collections::{BTreeMap, HashSet};
+use std::hash::BuildHasher;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::task::JoinHandle;
+use tokio::time::{Instant, sleep};
+
+use crate::error::Cycle;
+use crate::lane::{Lane, MAX_TELL_LANES};
+use crate::peer::PeerCore;
+use crate::peer::inbound::activity::{Activity, MadeIn};
+use crate::wire::control::Probe;
+
+mod wait;
+
+pub(crate) use wait::Goal;
+use wait::{Caller, Holder, Wait};
+
+/// How long a suspect must make no progress before it counts.
+const GRACE: Duration = Duration::from_secs(5);
+
+/// For so long after a cycle, suspects count at once. The next tells of a backlog close the same cycle
+/// again, and each would cost [`GRACE`].
+const RECURRENCE: Duration = Duration::from_secs(1);
+
+/// A wait repeats its probe, because probes are lost with their connection and suspects are confirmed later. The
+/// interval doubles between these bounds.
+const MIN_INTERVAL: Duration = Duration::from_millis(10);
+const MAX_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How many probes a wait forwards between two of its own.
+const MAX_FORWARDED: usize = 1024;
+
+/// The waits on one node that may hold up a handler.
+#[derive(Default)]
+pub(crate) struct Detector {
+    state: Mutex<State>,
+    /// Who last received from the node's tell channel.
+    reader: Mutex<Option<Caller>>,
+}
+
+#[derive(Default)]
+struct State {
+    waits: BTreeMap<u64, Entry>,
+    next_id: u64,
+    /// When a wait last ended because of a cycle.
+    last_cycle: Option<Instant>,
+}
+
+struct Entry {
+    wait: Wait,
+    found: oneshot::Sender<Cycle>,
+    /// Hashes of the probes forwarded lately. A probe may come by several paths, or enter a cycle of other waits.
+    forwarded: HashSet<u64>,
+}
+
+/// Removes a wait when its future ends or is dropped.
+struct Registered<'a> {
+    detector: &'a Detector,
+    id: u64,
+    prober: JoinHandle<()>,
+}
+
+impl Drop for Registered<'_> {
+    fn drop(&mut self) {
+        self.prober.abort();
+        lock(&self.detector.state).waits.remove(&self.id);
+    }
+}
+
+impl Detector {
+    /// Notes that the caller reads the node's tell channel.
+    pub(crate) fn note_reader(&self) {
+        *lock(&self.reader) = Some(Caller::current());
+    }
+
+    /// Resolves if the caller's wait for `goal` is part of a cycle. Cancel-safe.
+    pub(crate) async fn cycle(&self, peer: &Arc<PeerCore>, handle: &MadeIn, goal: Goal) -> Cycle {
+        let holder = Holder::of_caller(handle, *lock(&self.reader));
+        if let Some(holder) = holder {
+            let (found, cycle) = oneshot::channel();
+            let wait = Wait::new(Arc::clone(peer), holder, goal);
+            let id = self.register(Entry { wait, found, forwarded: HashSet::new() });
+            // On the node's runtime, because a blocking handler's executor may have no timers.
+            let prober = peer.node.runtime.spawn(Arc::clone(&peer.detector).probe(id));
+            let _registered = Registered { detector: self, id, prober };
+            if let Ok(cycle) = cycle.await {
+                return cycle;
+            }
+        }
+        std::future::pending().await
+    }
+
+    async fn probe(self: Arc<Self>, id: u64) {
+        let mut interval = MIN_INTERVAL;
+        for round in 0.. {
+            self.originate(id, round);
+            sleep(interval).await;
+            interval = MAX_INTERVAL.min(interval * 2);
+        }
+    }
+
+    fn register(&self, entry: Entry) -> u64 {
+        let mut state = lock(&self.state);
+        let id = state.next_id;
+        state.next_id += 1;
+        state.waits.insert(id, entry);
+        id
+    }
+
+    /// Sends a wait's own probe, or removes the wait if it no longer holds up a handler.
+    fn originate(&self, id: u64, round: u64) {
+        let reader = *lock(&self.reader);
+        let mut state = lock(&self.state);
+        match state.waits.get_mut(&id) {
+            Some(entry) if entry.wait.holder.is_active(reader) => {
+                entry.forwarded.clear();
+                entry.wait.send(Probe { wait: id, round, confirmed: true, ..Probe::default() });
+            }
+            _ => drop(state.waits.remove(&id)),
+        }
+    }
+
+    /// Handles a probe: ends the wait that it came from, or forwards it.
+    pub(crate) fn receive(&self, from: &PeerCore, probe: &Probe) {
+        let reader = *lock(&self.reader);
+        // Locked first, so that no wait of a later tell is registered after the lanes were read.
+        let mut state = lock(&self.state);
+        let busy = |&(lane, until): &(Lane, u64)| from.inbound.busy_before(lane, until);
+        let lanes: Vec<Arc<Activity>> =
+            probe.lanes.iter().take(MAX_TELL_LANES.into()).filter_map(busy).collect();
+        if lanes.is_empty() {
+            return;
+        }
+        // `None` if the wait holds up none of the lanes.
+        let confirmed = |wait: &mut Wait| {
+            let held = lanes.iter().filter(|lane| wait.holder.holds(lane, reader));
+            let stalled = held.map(|lane| lane.stalled_for()).max()?;
+            let confirmed = wait.is_certain() || stalled.min(wait.stalled_for()) >= GRACE;
+            Some(confirmed && probe.confirmed)
+        };
+        let recurs = state.last_cycle.is_some_and(|at| at.elapsed() < RECURRENCE);
+        if probe.path.first() == Some(&from.node.address) {
+            let Some(origin) = state.waits.get_mut(&probe.wait) else { return };
+            if confirmed(&mut origin.wait).is_some_and(|confirmed| confirmed || recurs)
+                && let Some(origin) = state.waits.remove(&probe.wait)
+            {
+                state.last_cycle = Some(Instant::now());
+                let _ = origin.found.send(Cycle::new(probe.path.clone(), probe.hops.into()));
+                return;
+            }
+        }
+        for Entry { wait, forwarded, .. } in state.waits.values_mut() {
+            let Some(confirmed) = confirmed(wait) else { continue };
+            let key = forwarded.hasher().hash_one((
+                probe.path.first(),
+                probe.wait,
+                probe.round,
+                confirmed,
+            ));
+            if forwarded.len() < MAX_FORWARDED && forwarded.insert(key) {
+                wait.send(Probe { confirmed, ..probe.clone() });
+            }
+        }
+    }
+}
+
+/// The probes that wait for a peer's control lane.
+#[derive(Default)]
+pub(crate) struct Outbox(Mutex<Vec<Probe>>);
+
+impl Outbox {
+    /// Further probes are dropped. Their waits repeat them.
+    const CAPACITY: usize = 256;
+
+    fn push(&self, probe: Probe) {
+        let mut probes = lock(&self.0);
+        if probes.len() < Self::CAPACITY {
+            probes.push(probe);
+        }
+    }
+
+    pub(crate) fn take(&self) -> Vec<Probe> {
+        std::mem::take(&mut lock(&self.0))
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
