@@ -137,7 +137,7 @@ impl Sample {
         peers.sort_by(|a, b| a.address.cmp(&b.address));
         Self {
             members: members.collect(),
-            leader: daemon.leader.as_ref().map(|leader| short(leader.to_string())),
+            leader: daemon.leader.as_ref().map(|leader| short(escape(&leader.to_string()))),
             peers,
             ..Self::default()
         }
