@@ -78,7 +78,7 @@ impl Step {
     }
 
     fn says_goodbye(&self) -> bool {
-        self.lane == "control" && self.bytes.ends_with(&[3, 0])
+        self.lane == "control" && self.bytes.ends_with(&[0, 0, 0, 2, 3, 0])
     }
 }
 
