@@ -79,6 +79,7 @@ fn tasks_are_spawned_where_a_peer_is_driven() {
         "atomr",
         "foca.rs",
         "link/quic/dial.rs",
+        "link/quic/flow/task.rs",
         "link/quic/tasks.rs",
         "link/quic/timestamps.rs",
         "openraft/entries.rs",
@@ -112,6 +113,8 @@ fn the_pure_rooms_know_no_clock_and_no_runtime() {
         "link/congestion/delay.rs",
         "link/congestion/jitter.rs",
         "link/congestion/pacer.rs",
+        "link/quic/flow/ledger.rs",
+        "link/quic/flow/shares.rs",
         "node/log_limit.rs",
         "peer/association.rs",
         "peer/association/beginning.rs",
@@ -128,9 +131,10 @@ fn the_pure_rooms_know_no_clock_and_no_runtime() {
         "wire/codec/budget.rs",
         "wire/codec/guard.rs",
         "wire/control.rs",
+        "wire/flow.rs",
         "wire/frame.rs",
         "wire/frame/run.rs",
-        "wire/two_way.rs",
+        "wire/bidi.rs",
     ];
     for needle in ["Instant::now", "SystemTime", "tokio::"] {
         let naming = naming(needle);

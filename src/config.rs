@@ -252,13 +252,13 @@ settings! {
     /// first byte until the handler has finished with it. If there is no room, the lane waits for the large
     /// tells of other lanes.
     large_budget: usize,
-    /// How many calls to one peer may be under way at a time, and how many from it. Default 256. Further calls
-    /// wait. Set it equally on all nodes: if one permits fewer calls than another makes, the openraft adapter's calls
-    /// may have to wait too. [`Config::memory_limit_of_calls`] says how much memory this takes at most.
+    /// How many calls to one peer may be in flight at a time, and how many from it. Default 256. Further calls wait.
+    /// Small reserves come on top: for Raft, for calls that handlers make, and for names that others have crowded out.
+    /// [`Config::memory_limit_of_calls`] says how much memory this takes at most.
     max_calls: u32,
     /// How many byte streams to one peer may be open at a time. Default 16. Further ones wait. Handlers of streams
-    /// from one peer may be twice as many, and further streams are refused with
-    /// [`StreamError::TooMany`](crate::StreamError::TooMany). [`Config::memory_limit_of_calls`] includes them.
+    /// from one peer may be twice as many, and further streams wait for them. Handlers whose stream the peer has left do not
+    /// count. [`Config::memory_limit_of_calls`] includes the streams.
     max_streams: u32,
     /// How many peers the node may know at a time. Default 4096. Peers that connect with the same certificate
     /// from the same host get at most half of the places, so that others find room.

@@ -64,16 +64,6 @@ impl Lane {
         ((u128::from(hash) * u128::from(lanes)) >> 64) as u8
     }
 
-    /// The stream's priority in quinn: a higher one always goes first, equal ones take turns.
-    pub(crate) fn priority(self) -> i32 {
-        match self {
-            Self::Control => 20,
-            Self::Gossip => 10,
-            // Calls have streams of their own, with quinn's default of 0.
-            Self::Tell(_) => -10,
-        }
-    }
-
     /// The lane's number in the stream header.
     pub(crate) fn id(self) -> u8 {
         match self {

@@ -5,21 +5,22 @@
 //!
 //! Queues, limits and acknowledgements lie above these traits, so they are the same for every backend.
 
+mod bidi;
 mod congestion;
 pub(crate) mod in_process;
 pub(crate) mod quic;
 
 use std::net::IpAddr;
-use std::task::{Context, Poll};
+use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::io::ReadBuf;
 
 use crate::address::Address;
 use crate::error::AssociationError;
 use crate::identity::{Certificate, CertificateFailure, CertificateProblem, Side};
 use crate::lane::Lane;
 use crate::stats::{ConnectionInfo, LinkStats};
+pub(crate) use bidi::{BidiError, Ends, ReceiveHalf, SendHalf, StreamMonitor, Traffic, Waiting};
 
 /// Connects a node with other nodes.
 pub(crate) trait Backend: Send + Sync + 'static {
@@ -73,14 +74,21 @@ pub(crate) trait Link: Clone + Send + Sync + 'static {
     /// Waits for the next lane that the peer opens. Cancel-safe.
     fn accept_lane(&self) -> impl Future<Output = Result<Self::Reader, AssociationError>> + Send;
 
-    /// Opens a two-way stream. Waits while the peer permits no more of them.
-    fn open_two_way(&self) -> impl Future<Output = Opened<Self>> + Send;
+    /// Opens a bidirectional stream. Waits while the peer permits no more of them.
+    fn open_bidi(&self) -> impl Future<Output = Opened<Self>> + Send;
 
-    /// Waits for the next two-way stream that the peer opens. Cancel-safe.
-    fn accept_two_way(&self) -> impl Future<Output = Opened<Self>> + Send;
+    /// Waits for the next bidirectional stream that the peer opens. Cancel-safe.
+    fn accept_bidi(&self) -> impl Future<Output = Opened<Self>> + Send;
 
-    /// Lets the peer have `streams` two-way streams open at a time. At first it may have one.
-    fn permit_two_way(&self, streams: u32);
+    /// Returns a monitor for the byte stream with these halves.
+    fn monitor(&self, send: &Self::SendHalf, receive: &Self::ReceiveHalf)
+    -> Arc<dyn StreamMonitor>;
+
+    /// Whether both sides say if they accept a byte stream. Older nodes do not.
+    fn has_verdicts(&self) -> bool;
+
+    /// Lets the peer have `streams` bidirectional streams open at a time. At first it may have one.
+    fn permit_bidi(&self, streams: u32);
 
     /// Closes the link at once, if it is still open. Bytes that the peer's transport has not acknowledged may be lost.
     fn close(&self, reason: &AssociationError);
@@ -113,7 +121,7 @@ pub(crate) trait Link: Clone + Send + Sync + 'static {
     fn echo(&self) -> Echo;
 }
 
-/// Both directions of a two-way stream, or why there is none.
+/// Both directions of a bidirectional stream, or why there is none.
 type Opened<L> = Result<(<L as Link>::SendHalf, <L as Link>::ReceiveHalf), AssociationError>;
 
 /// Counters that show whether packets pass in both directions. Compare each one with its own earlier value
@@ -153,53 +161,6 @@ pub(crate) trait LaneReader: Send + 'static {
 /// The text that a peer gets when this node closes its connection as superseded.
 const SUPERSEDED: &str =
     "another connection replaces this one, or its `attempt` was not greater than the last";
-
-/// The sending direction of a two-way stream. Dropping it gives the stream up, unless the peer's transport has
-/// received everything already.
-pub(crate) trait SendHalf: Send + Sync + 'static {
-    /// Takes bytes from the front of `bytes`, as many as the peer has room for. Waits while that is none.
-    fn poll_write(
-        &mut self,
-        cx: &mut Context<'_>,
-        bytes: &mut Bytes,
-    ) -> Poll<Result<(), TwoWayError>>;
-
-    /// Ends this direction. The peer then knows that it has everything.
-    fn finish(&mut self);
-
-    /// Waits until the peer wants nothing more: its transport has received everything, or it has given the
-    /// stream up, or the link has ended.
-    fn poll_done(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), TwoWayError>>;
-
-    /// Gives the stream up, and tells the peer `code`.
-    fn reset(&mut self, code: u64);
-
-    /// Sends beside tells, and not before them. Call it before the first write.
-    fn yield_to_calls(&mut self);
-}
-
-/// The receiving direction of a two-way stream. Dropping it before its end tells the peer to stop.
-pub(crate) trait ReceiveHalf: Send + Sync + 'static {
-    /// Waits for bytes and appends them to `buf`. Appends nothing at the end of what the peer sends. Do not call it after an
-    /// error: it may then look like the end.
-    fn poll_read(
-        &mut self,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<Result<(), TwoWayError>>;
-
-    /// Reads no more, and tells the peer `code`.
-    fn stop(&mut self, code: u64);
-}
-
-/// Why a two-way stream has ended early.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum TwoWayError {
-    /// The peer has given it up, with this code.
-    GivenUp(u64),
-    /// The link has ended.
-    Link(AssociationError),
-}
 
 /// The error code and text that tell the peer why this node closes a link.
 pub(crate) fn to_wire(reason: &AssociationError) -> (u32, String) {

@@ -80,6 +80,12 @@ impl Node {
         *self.phase.borrow() == Phase::Running
     }
 
+    /// Waits until the node begins to end.
+    pub(crate) fn shutting_down(&self) -> impl Future<Output = ()> + Send + use<> {
+        let mut phase = self.phase.subscribe();
+        async move { drop(phase.wait_for(|phase| *phase != Phase::Running).await) }
+    }
+
     pub(crate) fn emit(&self, event: Event) {
         if let Some(events) = &*self.events.read().unwrap_or_else(PoisonError::into_inner) {
             // It does not matter if nobody subscribes.

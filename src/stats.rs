@@ -341,13 +341,17 @@ pub struct ShutdownReport {
     /// How many tells were lost during the shutdown, by peer, whatever the reason.
     /// [`Event::TellsLost`](crate::Event::TellsLost) reports them too.
     pub lost: Vec<(Address, Lost)>,
+    /// How many byte streams were still open at the deadline, or still had a handler at work.
+    pub interrupted_streams: u64,
+    /// How many calls to and from peers were still in flight at the deadline.
+    pub interrupted_calls: u64,
     /// How long the shutdown took.
     pub took: Duration,
 }
 
 impl ShutdownReport {
-    /// Whether everything accepted was acknowledged.
+    /// Whether every accepted tell was acknowledged, and no call or byte stream was interrupted.
     pub fn is_clean(&self) -> bool {
-        self.lost.is_empty()
+        self.lost.is_empty() && self.interrupted_streams == 0 && self.interrupted_calls == 0
     }
 }

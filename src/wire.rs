@@ -1,10 +1,11 @@
 //! The wire format: what the bytes between two nodes mean. `docs/wire.md` is its specification.
 
+pub(crate) mod bidi;
 pub(crate) mod call;
 pub(crate) mod codec;
 pub(crate) mod control;
+pub(crate) mod flow;
 pub(crate) mod frame;
-pub(crate) mod two_way;
 
 /// The greatest length of a frame in bytes, without its length prefix: 16 MiB, as in `atomr-cluster`.
 pub const MAX_FRAME: usize = 16 * 1024 * 1024;

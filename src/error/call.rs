@@ -1,8 +1,8 @@
-//! [`CallError`]: why a call has no answer.
+//! [`CallError`]: why a call has no response.
 
 use super::AssociationError;
 
-/// Why a call has no answer.
+/// Why a call has no response.
 ///
 /// A call is never sent twice. After some of these errors the peer may have handled it all the same:
 /// [`is_unhandled`](Self::is_unhandled) tells them apart.
@@ -12,38 +12,38 @@ pub enum CallError {
     /// The peer has no handler for calls of this name.
     #[error("the peer has no handler for calls of this name")]
     NoHandler,
-    /// The peer's handler returned an error or panicked, or its answer cannot be sent. Holds the error's text.
+    /// The peer's handler returned an error or panicked, or its response cannot be sent. Holds the error's text.
     #[error("the peer's handler failed: {0}")]
     Failed(String),
-    /// No answer came before the deadline.
-    #[error("no answer came before the deadline")]
+    /// No response came before the deadline.
+    #[error("no response came before the deadline")]
     DeadlinePassed,
-    /// The connection ended before the answer came.
-    #[error("the connection ended before the answer came: {0}")]
+    /// The connection ended before the response came.
+    #[error("the connection ended before the response came: {0}")]
     ConnectionLost(AssociationError),
     /// There was no connection to the peer before the deadline. Holds the last error of a connection, if there
     /// was one.
     #[error("no connection before the deadline{}", .0.as_ref().map(|e| format!(": {e}")).unwrap_or_default())]
     NotConnected(Option<AssociationError>),
     /// Until the deadline the call waited for others to end, because
-    /// [`max_calls`](crate::ConfigBuilder::max_calls) were under way, or large ones took all the room.
-    #[error("too many calls are under way")]
+    /// [`max_calls`](crate::ConfigBuilder::max_calls) were in flight, or large ones took all the capacity.
+    #[error("too many calls are in flight")]
     TooMany,
-    /// The question is longer than [`MAX_FRAME`](crate::MAX_FRAME).
-    #[error("a question of {len} bytes is over the limit of {max}", max = crate::wire::MAX_FRAME)]
+    /// The request is longer than [`MAX_FRAME`](crate::MAX_FRAME).
+    #[error("a request of {len} bytes is over the limit of {max}", max = crate::wire::MAX_FRAME)]
     #[non_exhaustive]
     TooLarge {
         /// Its length in bytes, or more than the limit if encoding stopped there.
         len: usize,
     },
-    /// The question could not be serialized.
-    #[error("the question cannot be encoded: {0}")]
+    /// The request could not be serialized.
+    #[error("the request cannot be encoded: {0}")]
     Encode(String),
-    /// The peer's handler expects a question of another type.
-    #[error("the peer cannot decode the question: {0}")]
+    /// The peer's handler expects a request of another type.
+    #[error("the peer cannot decode the request: {0}")]
     QuestionRefused(String),
-    /// The answer has another type than the caller expects.
-    #[error("the answer cannot be decoded: {0}")]
+    /// The response has another type than the caller expects.
+    #[error("the response cannot be decoded: {0}")]
     Decode(String),
     /// This node or the peer shuts down, and accepts no new calls.
     #[error("one of the two nodes shuts down")]
@@ -51,6 +51,9 @@ pub enum CallError {
     /// The peer runs a version that has no calls.
     #[error("the peer's version has no calls")]
     Unsupported,
+    /// The call is nested in more than 16 handlers of calls and byte streams, which suggests a loop.
+    #[error("the call is nested in more than {max} handlers", max = crate::wire::bidi::MAX_DEPTH)]
+    TooDeep,
 }
 
 impl CallError {

@@ -33,12 +33,12 @@ pub enum StreamError {
     /// There was no connection to the peer for 10 s. Holds the last error of a connection, if there was one.
     #[error("no connection for 10 s{}", .0.as_ref().map(|e| format!(": {e}")).unwrap_or_default())]
     NotConnected(Option<AssociationError>),
-    /// [`max_streams`](crate::ConfigBuilder::max_streams) were open for 10 s, or the peer's handlers are still busy with
-    /// twice as many.
+    /// [`max_streams`](crate::ConfigBuilder::max_streams) were open for 10 s, or the peer's handlers were busy with
+    /// twice as many, and none of them ended for 10 s.
     #[error("too many streams are open")]
     TooMany,
     /// The name has more than 4096 bytes.
-    #[error("a name of {0} bytes is over the limit of {max}", max = crate::wire::two_way::MAX_NAME)]
+    #[error("a name of {0} bytes is over the limit of {max}", max = crate::wire::bidi::MAX_NAME)]
     NameTooLong(usize),
     /// This node or the peer shuts down, and accepts no new streams.
     #[error("one of the two nodes shuts down")]
@@ -46,6 +46,9 @@ pub enum StreamError {
     /// The peer runs a version that has no streams.
     #[error("the peer's version has no streams")]
     Unsupported,
+    /// The stream is nested in more than 16 handlers of calls and byte streams, which suggests a loop.
+    #[error("the stream is nested in more than {max} handlers", max = crate::wire::bidi::MAX_DEPTH)]
+    TooDeep,
 }
 
 impl From<StreamError> for io::Error {
@@ -54,7 +57,7 @@ impl From<StreamError> for io::Error {
             StreamError::NoHandler => io::ErrorKind::NotFound,
             StreamError::Reset(_) | StreamError::Dropped => io::ErrorKind::ConnectionReset,
             StreamError::NotConnected(_) | StreamError::TooMany => io::ErrorKind::TimedOut,
-            StreamError::NameTooLong(_) => io::ErrorKind::InvalidInput,
+            StreamError::NameTooLong(_) | StreamError::TooDeep => io::ErrorKind::InvalidInput,
             StreamError::Unsupported => io::ErrorKind::Unsupported,
             StreamError::ConnectionLost(_) | StreamError::ShuttingDown => {
                 io::ErrorKind::ConnectionAborted

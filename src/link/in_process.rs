@@ -14,14 +14,14 @@ use crate::address::Address;
 use crate::error::{AssociationError, BindError};
 use crate::identity::{Certificate, CertificateFailure};
 use crate::lane::{Lane, MAX_STREAMS};
-use crate::link::{Backend, Echo, Incoming, Link, from_wire, to_wire};
+use crate::link::{Backend, Echo, Incoming, Link, StreamMonitor, from_wire, to_wire};
 use crate::stats::{ConnectionInfo, LinkStats};
 
+mod bidi;
 pub(crate) mod lane;
-mod two_way;
 
+use bidi::{InProcessReceiveHalf, InProcessSendHalf};
 use lane::{InProcessReader, InProcessWriter, Piece};
-use two_way::{InProcessReceiveHalf, InProcessSendHalf};
 
 /// How many connections may wait for one node to accept them.
 const BACKLOG: usize = 256;
@@ -275,7 +275,7 @@ struct End {
     /// How many unread bytes the peer accepts per lane.
     window: usize,
     lanes: Openings<mpsc::Receiver<Piece>>,
-    calls: Openings<two_way::Ends>,
+    calls: Openings<bidi::Pipes>,
 }
 
 /// Tells the peer which streams this end opens, and hears which ones the peer opens.
@@ -299,7 +299,7 @@ impl InProcessLink {
         side: usize,
         window: u64,
         lanes: Openings<mpsc::Receiver<Piece>>,
-        calls: Openings<two_way::Ends>,
+        calls: Openings<bidi::Pipes>,
     ) -> Self {
         let window = usize::try_from(window).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
         Self(Arc::new(End { wire: Arc::clone(wire), side, window, lanes, calls }))
@@ -358,23 +358,35 @@ impl Link for InProcessLink {
         Ok(InProcessReader::new(self, self.unless_ended(accepted).await?))
     }
 
-    async fn open_two_way(
+    async fn open_bidi(
         &self,
     ) -> Result<(InProcessSendHalf, InProcessReceiveHalf), AssociationError> {
-        let [ours, theirs] = two_way::pair();
+        let [ours, theirs] = bidi::pair();
         self.unless_ended(async { self.0.calls.open.send(theirs).await.ok() }).await?;
-        Ok(two_way::halves(self, ours))
+        Ok(bidi::halves(self, ours))
     }
 
-    async fn accept_two_way(
+    async fn accept_bidi(
         &self,
     ) -> Result<(InProcessSendHalf, InProcessReceiveHalf), AssociationError> {
         let accepted = async { self.0.calls.accept.lock().await.recv().await };
-        Ok(two_way::halves(self, self.unless_ended(accepted).await?))
+        Ok(bidi::halves(self, self.unless_ended(accepted).await?))
+    }
+
+    fn monitor(
+        &self,
+        send: &InProcessSendHalf,
+        receive: &InProcessReceiveHalf,
+    ) -> Arc<dyn StreamMonitor> {
+        bidi::monitor(send, receive)
+    }
+
+    fn has_verdicts(&self) -> bool {
+        true
     }
 
     /// Does nothing: a stream takes no memory before it is opened, and the caller limits how many it opens.
-    fn permit_two_way(&self, _: u32) {}
+    fn permit_bidi(&self, _: u32) {}
 
     fn close(&self, reason: &AssociationError) {
         let (code, text) = to_wire(reason);

@@ -1,11 +1,15 @@
 //! The QUIC backend. A node dials and accepts on one UDP port. Each link is a QUIC connection, and each lane
 //! is a unidirectional stream.
 
+mod bidi;
+mod close;
 mod closed;
 mod congestion;
 mod dial;
+mod flow;
 #[cfg(feature = "custom-socket")]
 mod forgiving;
+pub(crate) mod lane;
 pub(crate) mod link;
 #[cfg(feature = "qlog")]
 mod qlog;
@@ -15,7 +19,6 @@ mod settings;
 mod socket;
 mod tasks;
 mod timestamps;
-mod two_way;
 
 use std::net::IpAddr;
 use std::sync::{Arc, PoisonError, RwLock, Weak};
@@ -33,11 +36,12 @@ use crate::error::{AssociationError, BindError, ConfigError};
 use crate::identity::{Identity, ShownBy};
 use crate::link::{Backend, Incoming};
 use crate::node::Present;
+use close::handshake_error;
 use closed::Closed;
 use dial::{Dialler, Resolver, STARTS_AT_ONCE, first_of};
 #[cfg(feature = "custom-socket")]
 use forgiving::Forgiving;
-use link::{QuicLink, canonical, handshake_error};
+use link::{QuicLink, canonical};
 pub use settings::open_socket;
 use settings::{client_crypto, endpoint_config, server_crypto, transport_config};
 use tasks::Tasks;

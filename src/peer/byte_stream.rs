@@ -1,46 +1,29 @@
 //! Byte streams to and from a peer.
 
-use std::any::Any;
+mod halves;
+
 use std::fmt;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
-use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::task::coop;
 use tokio::time::timeout;
 
 use crate::error::StreamError;
-use crate::link::{ReceiveHalf, SendHalf, TwoWayError};
-use crate::peer::Peer;
-use crate::peer::call::{ForUsers, WITHIN};
-use crate::wire::frame::CHUNK;
-use crate::wire::two_way::{NO_HANDLER, OWN_CODES, SHUTTING_DOWN, TOO_MANY, opening};
-
-/// Each write takes up at least this many bytes of room, because the transport keeps a record of each write.
-const SMALL: usize = 1024;
-
-/// Both halves of a stream, of any backend.
-pub(crate) type Halves = (Box<dyn SendHalf>, Box<dyn ReceiveHalf>);
-
-/// Each half of a stream keeps this value until that half has ended. Whoever counts the streams notices when the value is
-/// dropped.
-type Kept = Arc<dyn Any + Send + Sync>;
-
-/// One direction of a stream. When it is over it holds nothing of the connection any more, however long the application
-/// keeps the stream.
-enum Way<H: ?Sized> {
-    Open { half: Box<H>, kept: Kept },
-    Over(Result<(), TwoWayError>),
-}
+use crate::peer::dyn_link::RawStream;
+use crate::peer::limits::DEFAULT_TIMEOUT;
+use crate::peer::{Peer, nesting};
+use crate::wire::bidi::opening;
+pub use halves::{StreamReader, StreamWriter};
 
 /// A stream of bytes in both directions, between two nodes; made by [`Peer::open_stream`]. Read and write it with
 /// tokio's [`AsyncReadExt`](tokio::io::AsyncReadExt) and [`AsyncWriteExt`](tokio::io::AsyncWriteExt).
 ///
-/// * **Its end:** `shutdown().await` ends what you send. It returns when the other node has received everything,
-///   but its handler may not have read it yet. To know that, let the handler send an answer: you can still read.
+/// * **Its end:** `shutdown().await` ends what you send. It succeeds when the other node has received everything and a
+///   handler has accepted the stream. To know that the handler has processed it, read a response from it.
 ///   If the other side drops the stream before its end, or the connection breaks, reading returns an error. So
 ///   whoever reads up to the end has everything.
 /// * **Its rate** is at most [`stream_window`](crate::ConfigBuilder::stream_window) per round trip: 6.5 MB/s over
@@ -71,8 +54,8 @@ impl Peer {
     /// snapshot. If there is no connection, or too many streams are open, this waits, for up to 10 s.
     /// To wait longer for a peer that is away, await [`connect`](Self::connect) first.
     ///
-    /// It does not wait for the peer's answer. If the peer refuses the stream, reading and writing return the
-    /// reason.
+    /// It does not wait for the peer. While the peer's handlers are busy, the stream waits there, and so does `shutdown`.
+    /// If the peer refuses the stream, reading, writing and `shutdown` return the reason.
     ///
     /// ```no_run
     /// # use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -81,8 +64,8 @@ impl Peer {
     /// let mut stream = peer.open_stream("snapshot/17").await?;
     /// tokio::io::copy(&mut file, &mut stream).await?;
     /// stream.shutdown().await?;
-    /// let mut answer = String::new(); // such as how much the other node has stored
-    /// stream.read_to_string(&mut answer).await?;
+    /// let mut response = String::new(); // such as how much the other node has stored
+    /// stream.read_to_string(&mut response).await?;
     /// # Ok(())
     /// # }
     /// ```
@@ -90,6 +73,8 @@ impl Peer {
     /// # Errors
     /// [`StreamError`] says why there is no stream.
     pub async fn open_stream(&self, name: &str) -> Result<ByteStream, StreamError> {
+        coop::consume_budget().await;
+        let tier = nesting::enter().ok_or(StreamError::TooDeep)?;
         let opening = opening(name).ok_or(StreamError::NameTooLong(name.len()))?;
         let peer = &*self.0;
         if peer.gossip.is_closed() {
@@ -98,28 +83,28 @@ impl Peer {
         // The error if the time runs out now.
         let mut late = StreamError::TooMany;
         let opened = async {
-            let place = peer.calls().opened.place().await;
-            let mut tried: Option<Arc<dyn ForUsers>> = None;
+            let limits = &peer.limits().streams;
+            let permit = limits.opened.acquire(tier).await;
+            let mut tried = None;
             loop {
                 late = StreamError::NotConnected(None);
                 let link = peer.link(tried.as_ref()).await;
                 let link = link.map_err(|_| StreamError::ShuttingDown)?;
                 late = StreamError::TooMany;
-                match link.open(opening.clone()).await {
+                match link.open(opening.clone(), tier).await {
                     Err(StreamError::ConnectionLost(_)) => tried = Some(link),
                     opened => {
-                        let (halves, user) = opened?;
-                        return Ok(ByteStream::new(
-                            halves,
-                            name.into(),
-                            self,
-                            Arc::new((place, user)),
-                        ));
+                        let mut raw = opened?;
+                        raw.guard = Arc::new((permit, raw.guard));
+                        limits.track(&raw.monitor);
+                        let mut stream = ByteStream::new(raw, name, self);
+                        stream.writer.await_verdict();
+                        return Ok(stream);
                     }
                 }
             }
         };
-        timeout(WITHIN, opened).await.unwrap_or_else(|_| {
+        timeout(DEFAULT_TIMEOUT, opened).await.unwrap_or_else(|_| {
             Err(match late {
                 StreamError::NotConnected(_) => {
                     StreamError::NotConnected(peer.status().last_error.clone())
@@ -131,13 +116,9 @@ impl Peer {
 }
 
 impl ByteStream {
-    /// The stream keeps `kept` until both directions are over, or it is dropped, and the transport has sent everything.
-    pub(crate) fn new((out, arriving): Halves, name: Box<str>, peer: &Peer, kept: Kept) -> Self {
-        let room = Arc::new(Semaphore::new(peer.0.node.config.lane_in_quic() as usize));
-        let reader = StreamReader(Way::Open { half: arriving, kept: Arc::clone(&kept) });
-        let way = Way::Open { half: out, kept };
-        let writer = StreamWriter { way, room, waiting: None, finished: false };
-        Self { reader, writer, name, peer: peer.clone() }
+    pub(crate) fn new(raw: RawStream, name: &str, peer: &Peer) -> Self {
+        let (reader, writer) = halves::split(raw);
+        Self { reader, writer, name: name.into(), peer: peer.clone() }
     }
 
     /// The name with which the stream was opened.
@@ -150,7 +131,39 @@ impl ByteStream {
         &self.peer
     }
 
-    /// Gives the stream up, in both directions. The other side gets `reason` with [`StreamError::Reset`]. The
+    /// Waits until the stream has ended in both directions: the other side has dropped or reset it, both sides have shut it
+    /// down, or the connection has ended. Bytes that have arrived may still be unread. Cancel-safe.
+    ///
+    /// The future does not borrow the stream, so it also works after [`into_split`](Self::into_split). A handler that waits
+    /// for something else uses it to end with its stream:
+    ///
+    /// ```
+    /// # use tokio::{io::AsyncWriteExt, sync::mpsc::Receiver};
+    /// async fn watch(mut stream: cluster_quic::ByteStream, mut changes: Receiver<u64>) -> std::io::Result<()> {
+    ///     loop {
+    ///         tokio::select! {
+    ///             Some(version) = changes.recv() => stream.write_u64(version).await?,
+    ///             () = stream.closed() => return Ok(()),
+    ///             () = stream.shutting_down() => return stream.shutdown().await,
+    ///         }
+    ///     }
+    /// }
+    /// ```
+    pub fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
+        let ends = self.reader.ends();
+        async {
+            coop::consume_budget().await;
+            ends.await;
+        }
+    }
+
+    /// Waits until this node begins to [shut down](crate::ClusterTransport::shutdown). The shutdown waits for open streams,
+    /// so end a long-lived one then. The future does not borrow the stream. Cancel-safe.
+    pub fn shutting_down(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.peer.0.node.shutting_down()
+    }
+
+    /// Resets the stream, in both directions. The other side gets `reason` with [`StreamError::Reset`]. The
     /// numbers mean what your application says.
     pub fn reset(self, reason: u32) {
         self.writer.reset(reason);
@@ -189,173 +202,4 @@ impl AsyncWrite for ByteStream {
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.writer).poll_shutdown(cx)
     }
-}
-
-/// The half of a [`ByteStream`] that reads. Dropping it before the end tells the other side to stop sending.
-pub struct StreamReader(Way<dyn ReceiveHalf>);
-
-impl fmt::Debug for StreamReader {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("StreamReader")
-    }
-}
-
-impl StreamReader {
-    /// Reads no more. The other side gets `reason` with [`StreamError::Reset`] when it writes.
-    pub fn stop(mut self, reason: u32) {
-        if let Way::Open { half, .. } = &mut self.0 {
-            half.stop(OWN_CODES + u64::from(reason));
-        }
-    }
-}
-
-impl AsyncRead for StreamReader {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let (before, full) = (buf.filled().len(), buf.remaining() == 0);
-        let read = match &mut self.0 {
-            Way::Open { half, .. } => ready!(half.poll_read(cx, buf)),
-            Way::Over(end) => end.clone(),
-        };
-        if read.is_err() || (buf.filled().len() == before && !full) {
-            self.0 = Way::Over(read.clone());
-        }
-        Poll::Ready(read.map_err(failed))
-    }
-}
-
-/// The half of a [`ByteStream`] that writes. Dropping it before `shutdown().await` has returned gives the stream up.
-pub struct StreamWriter {
-    way: Way<dyn SendHalf>,
-    /// One permit for each byte that the transport may still take. Without this limit, a peer that offers a huge
-    /// window could make this node hold any number of bytes.
-    room: Arc<Semaphore>,
-    waiting: Option<Pin<Box<dyn Future<Output = Option<OwnedSemaphorePermit>> + Send + Sync>>>,
-    finished: bool,
-}
-
-impl fmt::Debug for StreamWriter {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("StreamWriter")
-    }
-}
-
-/// A piece that the transport holds, with its permits.
-struct Piece {
-    bytes: Box<[u8]>,
-    _room: OwnedSemaphorePermit,
-    _kept: Kept,
-}
-
-impl AsRef<[u8]> for Piece {
-    fn as_ref(&self) -> &[u8] {
-        &self.bytes
-    }
-}
-
-impl StreamWriter {
-    /// Gives up what was written and is not received yet. The other side gets `reason` with
-    /// [`StreamError::Reset`] when it reads.
-    pub fn reset(mut self, reason: u32) {
-        if let Way::Open { half, .. } = &mut self.way {
-            half.reset(OWN_CODES + u64::from(reason));
-        }
-    }
-
-    /// Waits until the other side wants nothing more.
-    fn poll_over(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), TwoWayError>> {
-        if let Way::Open { half, .. } = &mut self.way {
-            self.way = Way::Over(ready!(half.poll_done(cx)));
-        }
-        match &self.way {
-            Way::Over(end) => Poll::Ready(end.clone()),
-            Way::Open { .. } => Poll::Pending,
-        }
-    }
-
-    /// Waits for room for `len` bytes. May return less, if an earlier call has waited for less.
-    fn poll_room(
-        &mut self,
-        cx: &mut Context<'_>,
-        len: usize,
-    ) -> Poll<io::Result<OwnedSemaphorePermit>> {
-        let permits = len.max(SMALL) as u32;
-        let room = Arc::clone(&self.room);
-        if self.waiting.is_none()
-            && let Ok(room) = Arc::clone(&room).try_acquire_many_owned(permits)
-        {
-            return Poll::Ready(Ok(room));
-        }
-        let acquire = || async move { room.acquire_many_owned(permits).await.ok() };
-        let waiting = self.waiting.get_or_insert_with(|| Box::pin(acquire()));
-        if let Poll::Ready(Some(room)) = waiting.as_mut().poll(cx) {
-            self.waiting = None;
-            return Poll::Ready(Ok(room));
-        }
-        // A connection that has ended gives no room back.
-        match ready!(self.poll_over(cx)) {
-            Ok(()) => Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
-            Err(error) => Poll::Ready(Err(failed(error))),
-        }
-    }
-}
-
-impl AsyncWrite for StreamWriter {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        if self.finished {
-            return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
-        }
-        if buf.is_empty() {
-            return Poll::Ready(Ok(0));
-        }
-        let room = ready!(self.poll_room(cx, buf.len().min(CHUNK)))?;
-        let len = buf.len().min(room.num_permits()).min(CHUNK);
-        let (half, kept) = match &mut self.way {
-            Way::Open { half, kept } => (half, Arc::clone(kept)),
-            Way::Over(Ok(())) => return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into())),
-            Way::Over(Err(error)) => return Poll::Ready(Err(failed(error.clone()))),
-        };
-        let piece = Piece { bytes: buf[..len].into(), _room: room, _kept: kept };
-        let mut piece = Bytes::from_owner(piece);
-        if let Err(error) = ready!(half.poll_write(cx, &mut piece)) {
-            self.way = Way::Over(Err(error.clone()));
-            return Poll::Ready(Err(failed(error)));
-        }
-        Poll::Ready(Ok(len - piece.len()))
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        if !self.finished {
-            self.finished = true;
-            if let Way::Open { half, .. } = &mut self.way {
-                half.finish();
-            }
-        }
-        self.poll_over(cx).map_err(failed)
-    }
-}
-
-fn failed(error: TwoWayError) -> io::Error {
-    let error = match error {
-        TwoWayError::Link(reason) => StreamError::ConnectionLost(reason),
-        TwoWayError::GivenUp(NO_HANDLER) => StreamError::NoHandler,
-        TwoWayError::GivenUp(SHUTTING_DOWN) => StreamError::ShuttingDown,
-        TwoWayError::GivenUp(TOO_MANY) => StreamError::TooMany,
-        TwoWayError::GivenUp(code) => code
-            .checked_sub(OWN_CODES)
-            .and_then(|own| u32::try_from(own).ok())
-            .map_or(StreamError::Dropped, StreamError::Reset),
-    };
-    error.into()
 }

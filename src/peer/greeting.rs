@@ -12,7 +12,8 @@ use crate::node::Node;
 use crate::peer::PeerCore;
 use crate::peer::inbound::stream::ControlReader;
 use crate::text::escape_truncated;
-use crate::wire::control::{Control, Greeting, Resume, extensions, stream_header};
+use crate::wire::bidi::Concurrency;
+use crate::wire::control::{Control, Greeting, Resume, TIERS, extensions, stream_header};
 
 /// A link whose peer has greeted. Its greeting is checked, and its certificate covers its address.
 pub(crate) struct Greeted<L: Link> {
@@ -26,7 +27,19 @@ pub(crate) struct Greeted<L: Link> {
 }
 
 /// This node's greeting to a peer.
-pub(crate) fn of_this_node(node: &Node, peer: &PeerCore, attempt: u64) -> Greeting {
+pub(crate) fn of_this_node(
+    node: &Node,
+    peer: &PeerCore,
+    link: &impl Link,
+    attempt: u64,
+) -> Greeting {
+    let mut extensions = extensions();
+    // A peer without verdicts is older than tiers.
+    if link.has_verdicts() {
+        let limits =
+            Concurrency { max_calls: node.config.max_calls, max_streams: node.config.max_streams };
+        extensions.push((TIERS, limits.encode()));
+    }
     Greeting {
         cluster: node.config.cluster.clone(),
         address: node.address.clone(),
@@ -36,7 +49,7 @@ pub(crate) fn of_this_node(node: &Node, peer: &PeerCore, attempt: u64) -> Greeti
         lanes: node.config.tell_lanes,
         stream_window: node.config.stream_window,
         resume: peer.inbound.resume(),
-        extensions: extensions(),
+        extensions,
     }
 }
 
@@ -70,7 +83,7 @@ pub(crate) async fn dial<B: Backend>(
         })?;
     let mut open = CloseOnDrop { link: link.clone(), greeted: false };
     may_greet.await?;
-    let hello = of_this_node(node, peer, attempt);
+    let hello = of_this_node(node, peer, &link, attempt);
     let resume = hello.resume.clone();
     let hello = Control::Hello(hello);
     let exchange = async {

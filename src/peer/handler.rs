@@ -50,8 +50,8 @@ impl Handlers {
         }
     }
 
-    /// Whether the peer may open more than one two-way stream.
-    pub(crate) fn accept_two_way(&self) -> bool {
+    /// Whether the peer may open more than one bidirectional stream.
+    pub(crate) fn accept_bidi(&self) -> bool {
         !(self.calls.is_empty() && self.streams.is_empty())
     }
 }

@@ -1,11 +1,13 @@
 //! The tasks of one active link: a writer for each lane that has something to send, a reader for each lane that
 //! the peer opens, and a writer and a reader for the control lane. Each call from the peer has a task too.
 
+mod active;
+mod bidi;
 mod byte_stream;
 mod call;
+mod messages;
 mod read;
 mod spans;
-mod two_way;
 mod write;
 
 use std::sync::Arc;
@@ -31,7 +33,7 @@ use crate::peer::outbound::Attached;
 use crate::tasks::caught;
 use crate::wire::control::{Control, GoodbyeReason, Greeting, Instance, PROBES, Resume};
 
-pub(crate) use call::ActiveLink;
+pub(crate) use active::ActiveLink;
 
 /// If a node has had nothing to acknowledge for so long, it repeats its last acknowledgements. So the peer knows that the
 /// node is alive, even if its sink blocks.

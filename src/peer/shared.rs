@@ -7,9 +7,10 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::call::Calls;
 use super::deadlock::{Detector, Outbox};
+use super::dyn_link::DynLink;
 use super::inbound::{Fault, Inbound};
+use super::limits::Limits;
 use super::outbound::{Budget, GossipQueue, PeerBudget, Pushed, Refused, TellLane, Wake};
 use super::status::Status;
 use crate::address::{Address, Incarnation};
@@ -18,7 +19,7 @@ use crate::event::Event;
 use crate::lane::Lane;
 use crate::node::Node;
 use crate::node::log_limit::LogLimit;
-use crate::stats::PeerState;
+use crate::stats::{CallStats, PeerState};
 use crate::text::escape;
 use crate::wire::control::Instance;
 use crate::wire::frame::FrameError;
@@ -50,7 +51,7 @@ pub(crate) struct PeerCore {
     pub(crate) gossip: GossipQueue,
     pub(crate) inbound: Inbound,
     /// `None` until there is a call to or from the peer, because most peers have none.
-    pub(super) calls: OnceLock<Box<Calls>>,
+    limits: OnceLock<Box<Limits>>,
     /// Wakes the driver.
     pub(crate) wake: Notify,
     /// Notified when the association's state changes.
@@ -87,7 +88,7 @@ impl PeerCore {
                 usize::try_from(config.stream_window).unwrap_or(usize::MAX),
                 config.large_budget,
             ),
-            calls: OnceLock::new(),
+            limits: OnceLock::new(),
             wake: Notify::new(),
             changed: Notify::new(),
             status: Mutex::default(),
@@ -190,6 +191,28 @@ impl PeerCore {
         self.gossip.close();
         self.lanes.iter().for_each(TellLane::close);
         self.changed.notify_waiters();
+    }
+
+    pub(crate) fn limits(&self) -> &Limits {
+        self.limits.get_or_init(|| Box::new(Limits::new(&self.node.config)))
+    }
+
+    /// `None` if there has been no call or byte stream.
+    pub(crate) fn limits_in_use(&self) -> Option<&Limits> {
+        self.limits.get().map(Box::as_ref)
+    }
+
+    pub(crate) fn call_stats(&self) -> CallStats {
+        self.limits_in_use().map(Limits::stats).unwrap_or_default()
+    }
+
+    /// Waits for a connection other than the one that was tried already.
+    pub(super) async fn link(
+        &self,
+        tried: Option<&Arc<dyn DynLink>>,
+    ) -> Result<Arc<dyn DynLink>, PeerError> {
+        let other = |link: &Arc<dyn DynLink>| tried.is_none_or(|tried| !Arc::ptr_eq(tried, link));
+        self.connected(|status| status.link.clone().filter(other)).await
     }
 
     /// Connects, and waits until `found` finds in the status what it looks for. Cancel-safe.

@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use crate::address::Incarnation;
 use crate::error::AssociationError;
-use crate::peer::call::ForUsers;
+use crate::peer::dyn_link::DynLink;
 use crate::stats::{Lost, PeerState};
 
 #[derive(Default)]
@@ -23,7 +23,7 @@ pub(crate) struct Status {
     /// When the peer's latest certificate expires.
     pub(crate) certificate_expires: Option<SystemTime>,
     /// The present connection.
-    pub(crate) link: Option<Arc<dyn ForUsers>>,
+    pub(crate) link: Option<Arc<dyn DynLink>>,
     /// Packets sent and lost over earlier connections.
     packets: (u64, u64),
     /// How many associations have ended, by the kind of the reason.

@@ -11,6 +11,7 @@ use crate::config::Runtime;
 use crate::event::LostReason;
 use crate::node::{Node, Phase};
 use crate::peer::Peer;
+use crate::peer::limits::Limits;
 use crate::stats::{Lost, ShutdownReport};
 use crate::tasks::{after, on_thread, start_thread};
 
@@ -26,7 +27,7 @@ impl ClusterTransport {
     /// * The node refuses new calls and byte streams from its peers. Handlers still answer earlier calls.
     /// * It sends what it has accepted, and waits for the acknowledgements. Until then you and the handlers can send to the
     ///   peers that the node knows.
-    /// * Then it accepts nothing new, and waits for the end of calls and byte streams that are under way.
+    /// * Then it accepts nothing new, and waits for the end of calls and byte streams that are in flight.
     /// * Handlers finish with the tells that they have, and the node acknowledges them.
     /// * It sends the last gossip, such as "this node leaves", says goodbye to its peers, and closes the socket.
     ///
@@ -87,6 +88,9 @@ impl ClusterTransport {
         let mut report = ShutdownReport { acknowledged, took, ..ShutdownReport::default() };
         for (peer, before) in peers {
             let tells = peer.stats().tells();
+            let (calls, streams) = peer.0.limits_in_use().map_or((0, 0), Limits::interrupted);
+            report.interrupted_calls += calls;
+            report.interrupted_streams += streams;
             report.acknowledged += tells.acknowledged_frames;
             // Tells are pending here only if a task did not end in time. They were not delivered either.
             let (lost, pending) = (tells.lost_in_all(), tells.pending());
@@ -119,6 +123,10 @@ impl Drop for Open {
     }
 }
 
+fn limits(peers: &[Peer]) -> Vec<&Limits> {
+    peers.iter().filter_map(|peer| peer.0.limits_in_use()).collect()
+}
+
 async fn flush(peers: &[Peer]) {
     for peer in peers {
         let _ = peer.flush().await;
@@ -135,7 +143,7 @@ async fn explained(peers: &[Peer], settled: impl Future<Output = ()>) {
     let mut waited_for = peers.iter().filter(waits);
     if let Some(peer) = waited_for.next() {
         let (peer, others) = (peer.address(), waited_for.count());
-        tracing::info!(%peer, others, "the shutdown waits: tells are not acknowledged, or calls or byte streams are under way");
+        tracing::info!(%peer, others, "the shutdown waits: tells are not acknowledged, or calls or byte streams are in flight");
     }
     settled.await;
 }
@@ -147,8 +155,8 @@ async fn end(node: Arc<Node>, peers: Vec<Peer>, open: Open, deadline: Instant) {
     let rest = (deadline.saturating_duration_since(Instant::now()) / 10).min(LINGER);
     let soon = deadline - rest;
     let settled = async {
-        for peer in &peers {
-            peer.0.answered().await;
+        for limits in limits(&peers) {
+            limits.responded().await;
         }
         flush(&peers).await;
     };
@@ -156,8 +164,8 @@ async fn end(node: Arc<Node>, peers: Vec<Peer>, open: Open, deadline: Instant) {
     drop(open);
     let drained = async {
         flush(&peers).await;
-        for peer in &peers {
-            peer.0.calls_settled().await;
+        for limits in limits(&peers) {
+            limits.settled().await;
         }
     };
     let _ = timeout_at(soon, explained(&peers, drained)).await;
@@ -169,6 +177,9 @@ async fn end(node: Arc<Node>, peers: Vec<Peer>, open: Open, deadline: Instant) {
     // The last gossip often says that this node leaves. And without an acknowledgement, a peer reports tells as lost that were
     // handled.
     let _ = timeout_at(soon.min(Instant::now() + LINGER), said).await;
+    for limits in limits(&peers) {
+        limits.interrupted();
+    }
     node.close(deadline.into_std());
     let ended = async {
         if timeout_at(deadline, node.ended.wait()).await.is_err() {

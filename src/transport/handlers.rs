@@ -161,8 +161,12 @@ impl ClusterTransport {
     /// # }
     /// ```
     ///
-    /// A handler may make calls too. If it calls the node that is asking, keep the question under 64 KiB: if both nodes send
-    /// larger ones at once, each holds the room that the other needs, and both calls fail at their deadline.
+    /// A handler may make calls too, nested up to 16 deep. They have permits and capacity of their own, so they never wait
+    /// for the calls that wait for them. The node recognises them by the task: to run one in another task, make the
+    /// [`Call`](crate::Call) in the handler, and spawn that.
+    ///
+    /// Responses over 64 KiB to one peer take 16 MiB together. While a further one waits, that peer's other calls of this
+    /// name pause, except for `Bytes`, `Vec<u8>` and `Arc<[u8]>` from [`on_call_bytes`](Self::on_call_bytes), which are not copied.
     ///
     /// You can set handlers at any time. As with [`on_tell`](Self::on_tell), a handler must not block a worker thread of
     /// the runtime: if yours has to block, put that part into tokio's `spawn_blocking`. And it must not hold a
@@ -255,8 +259,9 @@ impl ClusterTransport {
     /// name counts. `handler` is an `async fn`, or a closure that returns a future.
     ///
     /// Each stream has a task of its own. If the connection ends, the handler can still read what has arrived, and
-    /// then gets an error. Its future is dropped when this node has ended. It is also dropped if its connection has ended
-    /// and twice [`max_streams`](crate::ConfigBuilder::max_streams) such handlers still run. If the handler
+    /// then gets an error. An idle handler learns of the end from [`ByteStream::closed`] and [`ByteStream::shutting_down`].
+    /// Its future is dropped when this node has ended, and with a warning if too many outlive their streams: 1024 that the
+    /// peer has left, or twice [`max_streams`](crate::ConfigBuilder::max_streams) that a disconnect has truncated. If the handler
     /// returns an error or panics, this node logs it. A handler that answers must end with `shutdown().await`, or the other side gets
     /// [`StreamError::Dropped`](crate::StreamError::Dropped) in place of the end.
     ///

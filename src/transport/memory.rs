@@ -2,10 +2,11 @@
 
 use crate::config::Config;
 use crate::lane::{MAX_STREAMS, MAX_TELL_LANES};
-use crate::link::quic::link::READ_BATCH;
+use crate::link::quic::lane::READ_BATCH;
 use crate::link::quic::{INCOMING_BUFFERS, UNADMITTED_WINDOW};
 use crate::peer::admission::MAX_GREETING;
-use crate::peer::call::RESERVED;
+use crate::peer::limits::{BUDGETS, bidi_streams};
+use crate::peer::permits::Pool;
 use crate::wire::frame::CHUNK;
 use crate::wire::frame::MAX_FRAME;
 
@@ -66,26 +67,31 @@ impl Config {
     /// for them needs none of it.
     ///
     /// ```text
-    /// each peer  2 x (8/7 x (max_calls + 32 + 2 x max_streams) x (2.5 x stream_window + 2 x 64 KiB)
-    ///                 + 2 x 2.5 x 16 MiB)
-    ///            + 3 x max_streams x 2.5 x (stream_window + 160 KiB)
+    /// each peer  2 x (8/7 x permits x (2.5 x stream_window + 2 x 64 KiB)
+    ///                 + 3 x 2.5 x 16 MiB)
+    ///            + writers x 2.5 x (stream_window + 160 KiB)
     ///            + 2 x max_streams x 2.5 x stream_window
+    /// with       permits = about 1.4 x max_calls + 4.5 x max_streams + 80; writers = about 3.5 x max_streams + 32
     /// ```
     ///
     /// That is for what this node begins, and for what the peer begins: what QUIC has received, small messages
-    /// in both directions, two messages of the largest size each way, and what each stream has to send. The last
+    /// in both directions, three messages of the largest size each way, and what each stream has to send. The last
     /// line is for streams whose connection has ended, and which are still read. What your callers and handlers
-    /// keep comes on top.
+    /// keep comes on top, such as the request in a [`Call`](crate::Call) that waits. So does one encoded response per name
+    /// and worker thread while it waits for capacity.
     pub fn memory_limit_of_calls(&self, peers: usize) -> u64 {
         let small = buffered(self.stream_window) + 2 * CHUNK as u64;
         let large = MAX_FRAME as u64 + grown(MAX_FRAME as u64);
         // The QUIC backend permits an eighth more streams.
-        let permitted = self.max_calls + RESERVED + 2 * self.max_streams;
+        let permitted = bidi_streams(self);
         let permitted = u64::from(permitted + permitted / 7);
         let streams = u64::from(self.max_streams);
-        let sending = 3 * streams * buffered(self.lane_in_quic());
+        let writers: u32 =
+            [1, 2].map(|n| Pool::for_streams(n * self.max_streams).total()).iter().sum();
+        let sending = u64::from(writers) * buffered(self.lane_in_quic());
         let left = 2 * streams * buffered(self.stream_window);
-        (peers as u64).saturating_mul(2 * (permitted * small + 2 * large) + sending + left)
+        (peers as u64)
+            .saturating_mul(2 * (permitted * small + BUDGETS as u64 * large) + sending + left)
     }
 
     /// The queues to all peers, counted twice because QUIC may hold copies of small chunks.

@@ -1,4 +1,4 @@
-//! Calls on the wire. A call has a two-way stream of its own: the question goes one way, and the answer the
+//! Calls on the wire. A call has a bidirectional stream of its own: the request goes one way, and the response the
 //! other way. Each is one message with its length in front, and the stream ends after it.
 
 use std::time::Duration;
@@ -7,17 +7,17 @@ use bytes::{BufMut, Bytes, BytesMut};
 
 use crate::text::escape_truncated;
 use crate::wire::FrameError;
+use crate::wire::bidi::{Kind, Tier, message};
 use crate::wire::codec::{self, Fields, put_bytes};
-use crate::wire::frame::PREFIX;
-use crate::wire::two_way::{CALL, RESERVED_CALL, message};
+use crate::wire::frame::{PREFIX, check_len};
 
-/// Where a question holds the time until its deadline.
+/// Where a request holds the time until its deadline.
 const TIME_LEFT: std::ops::Range<usize> = PREFIX + 1..PREFIX + 9;
 
-/// The first byte of an answer if the handler has returned a value.
-const ANSWERED: u8 = 0;
+/// The first byte of a response if the handler has returned a value.
+const OK: u8 = 0;
 
-/// Why a call has no answer.
+/// Why a call has no response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Refusal {
     NoHandler = 1,
@@ -26,10 +26,10 @@ pub(crate) enum Refusal {
     ShuttingDown = 4,
 }
 
-/// A question as it was received.
-pub(crate) struct Question<'a> {
+/// A request as it was received.
+pub(crate) struct Request<'a> {
     pub(crate) name: &'a str,
-    /// The time until the caller's deadline, when the question was sent.
+    /// The time until the caller's deadline, when the request was sent.
     pub(crate) time_left: Duration,
     pub(crate) trace: Trace,
     pub(crate) payload: Bytes,
@@ -42,21 +42,21 @@ pub(crate) struct Trace {
     pub(crate) state: String,
 }
 
-/// The extensions of a question that hold the parts of a [`Trace`].
+/// The extensions of a request that hold the parts of a [`Trace`].
 const TRACE_PARENT: u16 = 1;
 const TRACE_STATE: u16 = 2;
 
-/// How long the extensions of a question may be. Decoding them takes time before anything is known of the call.
+/// How long the extensions of a request may be. Decoding them takes time before anything is known of the call.
 const MAX_EXTENSIONS: usize = 4096;
 
-/// Encodes a question. `payload` appends its payload.
-pub(crate) fn question(
+/// Encodes a request. `payload` appends its payload.
+pub(crate) fn request(
     name: &str,
     trace: &Trace,
     payload: impl FnOnce(&mut BytesMut) -> Result<(), FrameError>,
 ) -> Result<BytesMut, FrameError> {
     message(|buf| {
-        buf.put_u8(CALL);
+        buf.put_u8(Kind::Call(Tier::OUTERMOST).to_byte());
         buf.put_u64(0);
         put_bytes(buf, name.as_bytes());
         let listed = [(TRACE_PARENT, &trace.parent), (TRACE_STATE, &trace.state)];
@@ -71,26 +71,21 @@ pub(crate) fn question(
     })
 }
 
-/// Makes a call one that does not wait for the application's.
-pub(crate) fn set_reserved(question: &mut BytesMut) {
-    question[PREFIX] = RESERVED_CALL;
-}
-
-/// Writes into an encoded question how much time is left until its deadline.
-pub(crate) fn set_time_left(question: &mut BytesMut, left: Duration) {
+/// Writes into an encoded request how much time is left until its deadline.
+pub(crate) fn set_time_left(request: &mut BytesMut, left: Duration) {
     let millis = u64::try_from(left.as_millis()).unwrap_or(u64::MAX);
-    question[TIME_LEFT].copy_from_slice(&millis.to_be_bytes());
+    request[TIME_LEFT].copy_from_slice(&millis.to_be_bytes());
 }
 
-/// Decodes a question without its length and the first byte. `None` if it is malformed.
-pub(crate) fn read_question(message: &Bytes) -> Option<Question<'_>> {
+/// Decodes a request without its length and the first byte. `None` if it is malformed.
+pub(crate) fn read_request(message: &Bytes) -> Option<Request<'_>> {
     let (millis, rest) = message.split_first_chunk()?;
     let mut fields = Fields::of(rest);
     let name = fields.text("").ok()?;
     let trace = read_extensions(fields.bytes().ok()?);
     let payload = message.slice_ref(fields.rest());
     let time_left = Duration::from_millis(u64::from_be_bytes(*millis));
-    Some(Question { name, time_left, trace, payload })
+    Some(Request { name, time_left, trace, payload })
 }
 
 /// Ignores extensions that this version does not know or cannot read, and all of them if they are longer than
@@ -112,17 +107,32 @@ fn read_extensions(extensions: &[u8]) -> Trace {
     trace
 }
 
-/// Encodes an answer. `payload` appends its payload.
-pub(crate) fn answer(
+/// Encodes a response. `payload` appends its payload.
+pub(crate) fn response(
     payload: impl FnOnce(&mut BytesMut) -> Result<(), FrameError>,
 ) -> Result<BytesMut, FrameError> {
     message(|buf| {
-        buf.put_u8(ANSWERED);
+        buf.put_u8(OK);
         payload(buf)
     })
 }
 
-/// Encodes the reason why there is no answer.
+/// An encoded response.
+pub(crate) enum Response {
+    /// The whole message, in memory of the library.
+    Copied(BytesMut),
+    /// The payload stays in the handler's memory.
+    Shared { head: Bytes, payload: Bytes },
+}
+
+impl Response {
+    pub(crate) fn shared(payload: Bytes) -> Result<Self, FrameError> {
+        let len = check_len(1 + payload.len())?;
+        Ok(Self::Shared { head: [&len.to_be_bytes()[..], &[OK]].concat().into(), payload })
+    }
+}
+
+/// Encodes the reason why there is no response.
 pub(crate) fn refuse(refusal: Refusal, text: &str) -> BytesMut {
     let text = &text.as_bytes()[..text.len().min(MAX_TEXT)];
     let mut buf = BytesMut::with_capacity(PREFIX + 1 + text.len());
@@ -135,11 +145,11 @@ pub(crate) fn refuse(refusal: Refusal, text: &str) -> BytesMut {
 /// The greatest length in bytes of the text that explains a refusal.
 const MAX_TEXT: usize = 1024;
 
-/// Splits an answer without its length into its payload, or the reason why there is none. Reasons that this
+/// Splits a response without its length into its payload, or the reason why there is none. Reasons that this
 /// version does not know count as a failure.
-pub(crate) fn read_answer(message: &Bytes) -> Result<Bytes, (Refusal, String)> {
+pub(crate) fn read_response(message: &Bytes) -> Result<Bytes, (Refusal, String)> {
     let refusal = match message.first() {
-        Some(&ANSWERED) => return Ok(message.slice(1..)),
+        Some(&OK) => return Ok(message.slice(1..)),
         Some(1) => Refusal::NoHandler,
         Some(3) => Refusal::Undecodable,
         Some(4) => Refusal::ShuttingDown,
@@ -154,7 +164,7 @@ pub(crate) fn read_answer(message: &Bytes) -> Result<Bytes, (Refusal, String)> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::wire::two_way::announced;
+    use crate::wire::bidi::announced;
 
     fn content(message: BytesMut) -> Bytes {
         let (prefix, content) = message.split_first_chunk().unwrap();
@@ -163,23 +173,23 @@ mod tests {
     }
 
     #[test]
-    fn a_question_and_its_answer_come_back_as_they_were() {
+    fn a_request_and_its_response_come_back_as_they_were() {
         let payload = |buf: &mut BytesMut| {
             buf.put_slice(b"key");
             Ok(())
         };
         let trace = Trace { parent: "00-1".into(), state: String::new() };
-        let mut sent = question("kv/get", &trace, payload).unwrap();
+        let mut sent = request("kv/get", &trace, payload).unwrap();
         set_time_left(&mut sent, Duration::from_millis(1500));
         let sent = content(sent).slice(1..);
-        let read = read_question(&sent).unwrap();
+        let read = read_request(&sent).unwrap();
         assert_eq!((read.name, &*read.payload), ("kv/get", &b"key"[..]));
         assert_eq!((read.time_left, read.trace), (Duration::from_millis(1500), trace));
-        assert_eq!(read_answer(&content(answer(payload).unwrap())).unwrap(), "key");
+        assert_eq!(read_response(&content(response(payload).unwrap())).unwrap(), "key");
         for refusal in
             [Refusal::NoHandler, Refusal::Failed, Refusal::Undecodable, Refusal::ShuttingDown]
         {
-            let read = read_answer(&content(refuse(refusal, "why\nnot")));
+            let read = read_response(&content(refuse(refusal, "why\nnot")));
             assert_eq!(read, Err((refusal, r"why\nnot".into())));
         }
     }
@@ -188,8 +198,8 @@ mod tests {
     #[test]
     fn what_is_too_long_for_the_extensions_is_left_out() {
         let trace = Trace { parent: "00-1".into(), state: "x".repeat(MAX_EXTENSIONS) };
-        let sent = content(question("a", &trace, |_| Ok(())).unwrap()).slice(1..);
-        let read = read_question(&sent).unwrap().trace;
+        let sent = content(request("a", &trace, |_| Ok(())).unwrap()).slice(1..);
+        let read = read_request(&sent).unwrap().trace;
         assert_eq!(read, Trace { parent: "00-1".into(), state: String::new() });
         let mut long = BytesMut::new();
         codec::encode(&vec![(TRACE_PARENT, "x".repeat(MAX_EXTENSIONS))], &mut long).unwrap();
@@ -204,9 +214,9 @@ mod tests {
         let hex = lines.flat_map(|line| line.split("  ").next().unwrap().split_whitespace());
         let documented: Vec<_> = hex.map(|byte| u8::from_str_radix(byte, 16).unwrap()).collect();
         let mut written =
-            question("kv/get", &Trace::default(), |buf| codec::encode("a", buf)).unwrap();
+            request("kv/get", &Trace::default(), |buf| codec::encode("a", buf)).unwrap();
         set_time_left(&mut written, Duration::from_millis(1500));
-        written.extend_from_slice(&answer(|buf| codec::encode(&Some("1"), buf)).unwrap());
+        written.extend_from_slice(&response(|buf| codec::encode(&Some("1"), buf)).unwrap());
         assert_eq!(documented, written);
     }
 
@@ -219,10 +229,10 @@ mod tests {
     }
 
     #[test]
-    fn malformed_questions_are_refused() {
-        let whole = content(question("name", &Trace::default(), |_| Ok(())).unwrap()).slice(1..);
+    fn malformed_requests_are_refused() {
+        let whole = content(request("name", &Trace::default(), |_| Ok(())).unwrap()).slice(1..);
         for len in 0..whole.len() {
-            assert!(read_question(&whole.slice(..len)).is_none(), "{len} bytes");
+            assert!(read_request(&whole.slice(..len)).is_none(), "{len} bytes");
         }
     }
 }

@@ -14,14 +14,18 @@ use crate::wire::frame::encode_prefixed;
 
 /// The names of all wire versions that this node speaks, for the TLS handshake. The highest comes first, because
 /// the acceptor takes the first of its names that the dialler offers too.
-pub(crate) const ALPN: &[&[u8]] = &[b"cluster-quic/1"];
+pub(crate) const ALPN: &[&[u8]] = &[super::flow::ALPN, b"cluster-quic/1"];
 
 /// The extensions that this node lists in its greeting: an id, and what the extension says. A feature that not
 /// every node has gets an extension, and is used only with a peer that lists it too.
-pub(crate) const EXTENSIONS: &[(u16, &[u8])] = &[(TWO_WAY, b""), (PROBES, b"")];
+pub(crate) const EXTENSIONS: &[(u16, &[u8])] = &[(BIDI, b""), (PROBES, b"")];
 
-/// The extension of nodes that accept two-way streams, for calls and byte streams.
-pub(crate) const TWO_WAY: u16 = 1;
+/// The extension of nodes that accept bidirectional streams, for calls and byte streams.
+pub(crate) const BIDI: u16 = 1;
+
+/// The extension of nodes that know every [`Tier`](super::bidi::Tier). It holds their
+/// [`Concurrency`](super::bidi::Concurrency).
+pub(crate) const TIERS: u16 = 2;
 
 /// The extension of nodes that read [`Control::Probe`].
 pub(crate) const PROBES: u16 = 3;

@@ -308,3 +308,77 @@ pub(crate) async fn handlers_of_tells_can_ask_the_sender(net: impl Net) {
     assert_eq!(sum.load(Ordering::Relaxed), TELLS * (TELLS - 1));
     eprintln!("{TELLS} calls from handlers of tells took {:?}", begin.elapsed());
 }
+
+/// Callers that do not read leave the responses waiting for capacity.
+pub(crate) async fn responses_are_not_copied_before_they_have_capacity(net: impl Net) {
+    /// Counts how often it is encoded.
+    struct Blob(Bytes, Arc<AtomicU64>);
+
+    impl serde::Serialize for Blob {
+        fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            self.1.fetch_add(1, Ordering::Relaxed);
+            serializer.serialize_bytes(&self.0)
+        }
+    }
+
+    const CALLS: usize = 64;
+    let (_a, b, peer) = pair(&net);
+    let (blob, copies) = (Bytes::from(vec![7; 12 << 20]), Arc::new(AtomicU64::new(0)));
+    let all = Arc::new(Barrier::new(2 * CALLS + 1));
+    let (shared, counter, barrier) = (blob.clone(), Arc::clone(&copies), Arc::clone(&all));
+    b.on_call("typed", move |_: Peer, (): ()| {
+        let (blob, barrier) = (Blob(shared.clone(), Arc::clone(&counter)), Arc::clone(&barrier));
+        async move { (barrier.wait().await, blob).1 }
+    })
+    .unwrap();
+    // A response that was copied has dropped its reference.
+    let raw: Arc<[u8]> = blob[..].into();
+    let (shared, barrier) = (Arc::downgrade(&raw), Arc::clone(&all));
+    b.on_call_bytes("raw", move |_, _| {
+        let (blob, barrier) = (shared.upgrade().map(Bytes::from_owner), Arc::clone(&barrier));
+        async move { (barrier.wait().await, blob.ok_or("gone")).1 }
+    })
+    .unwrap();
+    b.on_call("double", |_: Peer, n: u8| async move { 2 * n }).unwrap();
+    let names = ["typed", "raw"].repeat(CALLS);
+    let mut calls: Vec<_> =
+        names.iter().map(|name| peer.call_bytes(name, "").within(60 * SECOND)).collect();
+    let sending = std::future::poll_fn(|cx| {
+        calls.retain_mut(|call| std::pin::Pin::new(call).poll(cx).is_pending());
+        std::task::Poll::<()>::Pending
+    });
+    tokio::select! {
+        biased;
+        _ = all.wait() => {}
+        () = tokio::task::unconstrained(sending) => {}
+    }
+    assert_eq!(peer.call::<u8>("double", &4_u8).await, Ok(8), "other names go on");
+    assert!(copies.load(Ordering::Relaxed) <= 2, "{copies:?} copies");
+    assert_eq!(Arc::strong_count(&raw), 1 + CALLS);
+    let (raw_call, typed_call) = (calls.pop().unwrap(), calls.pop().unwrap());
+    drop(calls);
+    let (raw_response, typed_response) = tokio::join!(raw_call, typed_call);
+    assert!(raw_response.unwrap() == blob && typed_response.unwrap().ends_with(&blob));
+}
+
+pub(crate) async fn failing_calls_and_streams_yield(net: impl Net) {
+    async fn assert_yields(what: &str, mut fails: impl AsyncFnMut() -> bool) {
+        let other = tokio::spawn(async {});
+        for _ in 0..1000 {
+            assert!(fails().await, "{what}");
+        }
+        assert!(other.is_finished(), "{what} keeps the thread");
+    }
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+    let (a, _b, peer) = pair(&net);
+    let mut refused = peer.open_stream("any").await.unwrap();
+    refused.read_u8().await.unwrap_err();
+    refused.shutdown().await.unwrap_err();
+    a.shutdown(SECOND).await;
+    assert_yields("call", async || peer.call_bytes("any", "").await.is_err()).await;
+    assert_yields("open_stream", async || peer.open_stream("any").await.is_err()).await;
+    assert_yields("read", async || refused.read_u8().await.is_err()).await;
+    assert_yields("write", async || refused.write_u8(0).await.is_err()).await;
+    assert_yields("shutdown", async || refused.shutdown().await.is_err()).await;
+}

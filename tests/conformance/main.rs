@@ -9,6 +9,8 @@ mod faults;
 mod harness;
 mod limits;
 mod losses;
+mod nesting;
+mod stream_handlers;
 mod streams;
 mod traffic;
 #[path = "../kit/until.rs"]
@@ -70,6 +72,19 @@ on_every_backend! {
         streams::a_shutdown_lets_streams_end
         streams::a_stream_goes_on_after_its_handler
         streams::handlers_that_never_end_stop_neither_calls_nor_the_next_connection
+        stream_handlers::busy_handlers_mean_backpressure_and_lose_no_stream
+        stream_handlers::the_shutdown_of_a_refused_stream_fails
+        stream_handlers::abandoned_streams_do_not_block_new_ones
+        stream_handlers::a_handler_awaits_the_end_of_its_stream_and_of_its_node
+        stream_handlers::a_shutdown_that_interrupts_a_stream_is_not_clean
+        nesting::calls_around_a_ring_are_all_answered
+        nesting::large_calls_around_a_ring_are_all_answered
+        nesting::calls_from_a_handler_s_other_task_are_all_answered
+        nesting::streams_around_a_ring_all_arrive
+        nesting::a_call_that_is_nested_too_deep_fails_at_once
+        nesting::a_chain_of_spawned_calls_has_no_depth
+        calls::responses_are_not_copied_before_they_have_capacity
+        calls::failing_calls_and_streams_yield
         limits::a_peer_that_was_not_started_is_stuck
         limits::bad_calls_are_typed_errors
         limits::gossip_of_another_type_costs_that_message_alone

@@ -15,14 +15,14 @@ use crate::until::until;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Two nodes, and the first one's handle for the second.
-fn pair(net: &impl Net) -> (ClusterTransport, ClusterTransport, Peer) {
+pub(crate) fn pair(net: &impl Net) -> (ClusterTransport, ClusterTransport, Peer) {
     let (a, b) = (net.node("a", |c| c), net.node("b", |c| c));
     let peer = a.peer(b.address()).unwrap();
     (a, b, peer)
 }
 
 /// The streams of `name` that a node accepts.
-fn accepted(node: &ClusterTransport, name: &str) -> mpsc::UnboundedReceiver<ByteStream> {
+pub(crate) fn accepted(node: &ClusterTransport, name: &str) -> mpsc::UnboundedReceiver<ByteStream> {
     let (streams, accepted) = mpsc::unbounded_channel();
     let handler = move |stream| {
         let _ = streams.send(stream);
@@ -33,7 +33,7 @@ fn accepted(node: &ClusterTransport, name: &str) -> mpsc::UnboundedReceiver<Byte
 }
 
 /// The transport's reason for an error of reading or writing.
-fn reason(error: &io::Error) -> &StreamError {
+pub(crate) fn reason(error: &io::Error) -> &StreamError {
     error.get_ref().and_then(|e| e.downcast_ref()).unwrap_or_else(|| panic!("{error:?}"))
 }
 
@@ -234,7 +234,7 @@ pub(crate) async fn a_stream_goes_on_after_its_handler(net: impl Net) {
     end.await.unwrap();
 }
 
-/// Twice as many handlers as there may be streams run at a time. Further streams are refused, and calls go on. When
+/// Twice as many handlers as there may be streams run at a time. A further stream is refused after 10 s, and calls go on. When
 /// the connection has ended, its handlers take no places from the next one's.
 /// Of earlier connections' handlers, no more than that go on.
 pub(crate) async fn handlers_that_never_end_stop_neither_calls_nor_the_next_connection(

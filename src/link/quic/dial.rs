@@ -12,7 +12,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::Common;
-use super::link::{QuicLink, connection_error};
+use super::close::connection_error;
+use super::link::QuicLink;
 use crate::address::Address;
 use crate::error::AssociationError;
 use crate::identity::{ShownBy, bare_host};

@@ -100,8 +100,9 @@ fn controllers(config: &Config) -> Arc<dyn ControllerFactory + Send + Sync> {
     }
 }
 
+/// The tell lanes, control, gossip and the flow stream.
 pub(super) fn streams(tell_lanes: u8) -> u32 {
-    u32::from(tell_lanes) + 2
+    u32::from(tell_lanes) + 3
 }
 
 fn var(value: u64) -> VarInt {

@@ -15,9 +15,9 @@ use crate::event::Event;
 use crate::lane::Lane;
 use crate::link::{Backend, Link};
 use crate::peer::association::{Input, LinkId, Output};
-use crate::peer::call;
 use crate::peer::greeting;
 use crate::peer::input::DriverInput;
+use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::outbound::TellLane;
 use crate::peer::session::{ActiveLink, Session};
 use crate::tasks::caught;
@@ -87,7 +87,7 @@ impl<B: Backend> Driver<B> {
         let (greeting, handle) = (greeted.greeting.clone(), greeted.link.clone());
         handle.admit(greeting.lanes);
         let attempt = self.association.attempt();
-        let accept = || greeting::of_this_node(&self.node, &peer, attempt);
+        let accept = || greeting::of_this_node(&self.node, &peer, &handle, attempt);
         let inputs = self.inbox.clone();
         let handlers = &self.hub.handlers;
         let remote = greeted.remote.clone();
@@ -107,7 +107,7 @@ impl<B: Backend> Driver<B> {
         status.incarnation = Some(instance.incarnation);
         status.last_error = None;
         status.end_link();
-        status.link = Some(Arc::new(ActiveLink::new(handle, &greeting, user)));
+        status.link = Some(Arc::new(ActiveLink::new(handle, &self.node.config, &greeting, user)));
         drop(status);
         let away = self.down_since.take().map(|since| since.elapsed());
         let away = away.filter(|away| *away > AWAY).map(tracing::field::debug);
@@ -202,7 +202,7 @@ impl<B: Backend> Driver<B> {
             let end = if left { &AssociationError::Superseded } else { reason };
             self.end_replaced.send_replace(end.clone());
         }
-        let limit = self.node.config.dial_timeout.max(call::WITHIN);
+        let limit = self.node.config.dial_timeout.max(DEFAULT_TIMEOUT);
         // The peer still waits for our last acknowledgements, or answers a call, so the link stays open for a while.
         let leaving = match reason {
             AssociationError::Superseded => {

@@ -1,5 +1,6 @@
 //! The user's handlers for calls.
 
+use std::any::Any;
 use std::fmt::Display;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,19 +12,20 @@ use serde::de::DeserializeOwned;
 use super::{PANICKED, finish};
 use crate::peer::Peer;
 use crate::wire::FrameError;
-use crate::wire::call::{Refusal, answer, refuse};
+use crate::wire::call::{Refusal, Response, refuse, response};
 use crate::wire::codec;
+use crate::wire::frame::CHUNK;
 
 /// A user's handler for the calls of one name.
-pub(crate) struct CallHandler(Box<dyn Fn(Peer, Bytes) -> Answering + Send + Sync>);
+pub(crate) struct CallHandler(Box<dyn Fn(Peer, Bytes) -> Responding + Send + Sync>);
 
-/// Makes the encoded answer.
-type Answering = Pin<Box<dyn Future<Output = BytesMut> + Send>>;
+/// Makes the encoded response.
+type Responding = Pin<Box<dyn Future<Output = Response> + Send>>;
 
 impl CallHandler {
-    /// Passes a question to the handler. A panic becomes a refusal.
-    pub(crate) fn answer(&self, from: Peer, question: Bytes) -> Answering {
-        (self.0)(from, question)
+    /// Passes a request to the handler. A panic becomes a refusal.
+    pub(crate) fn respond(&self, from: Peer, request: Bytes) -> Responding {
+        (self.0)(from, request)
     }
 
     pub(crate) fn from_async<Q, F, R>(handler: F) -> Self
@@ -32,7 +34,7 @@ impl CallHandler {
         F: Fn(Peer, Q) -> R + Send + Sync + 'static,
         R: Future<Output: Serialize> + Send + 'static,
     {
-        Self::new(decode, handler, |value| answer(|buf| codec::encode(&value, buf)).map_err(text))
+        Self::new(decode, handler, |value| encode(&value))
     }
 
     pub(crate) fn from_fallible<Q, F, R, A, E>(handler: F) -> Self
@@ -45,7 +47,7 @@ impl CallHandler {
     {
         Self::new(decode, handler, |result: Result<A, E>| {
             let value = result.map_err(text)?;
-            answer(|buf| codec::encode(&value, buf)).map_err(text)
+            encode(&value)
         })
     }
 
@@ -56,21 +58,41 @@ impl CallHandler {
         A: AsRef<[u8]>,
         E: Display,
     {
-        Self::new(Ok, handler, |result: Result<A, E>| {
-            let bytes = result.map_err(text)?;
+        let handler = move |from, request| {
+            let responding = handler(from, request);
+            async move { responding.await.map_err(text) }
+        };
+        Self::with_shared_bytes(handler)
+    }
+
+    /// Sends large [`Bytes`] and vectors without a copy. Other types need not be `Send`, so they are copied.
+    fn with_shared_bytes<F, R>(handler: F) -> Self
+    where
+        F: Fn(Peer, Bytes) -> R + Send + Sync + 'static,
+        R: Future<Output: RawResult> + Send + 'static,
+    {
+        Self::new(Ok, handler, |mut result: R::Output| {
+            if result.bytes()?.len() > CHUNK
+                && let Some(payload) = take::<Bytes>(&mut result)
+                    .or_else(|| take::<Vec<u8>>(&mut result))
+                    .or_else(|| take::<Arc<[u8]>>(&mut result))
+            {
+                return Response::shared(payload).map_err(text);
+            }
+            let bytes = result.bytes()?;
             let put = |buf: &mut BytesMut| {
-                buf.extend_from_slice(bytes.as_ref());
+                buf.extend_from_slice(bytes);
                 Ok(())
             };
-            answer(put).map_err(text)
+            response(put).map(Response::Copied).map_err(text)
         })
     }
 
-    /// `encode` makes the answer of what the handler returns, or says why there is none.
+    /// `encode` makes the response of what the handler returns, or says why there is none.
     fn new<Q, F, R>(
         decode: fn(Bytes) -> Result<Q, FrameError>,
         handler: F,
-        encode: fn(R::Output) -> Result<BytesMut, String>,
+        encode: fn(R::Output) -> Result<Response, String>,
     ) -> Self
     where
         Q: Send + 'static,
@@ -78,24 +100,49 @@ impl CallHandler {
         R: Future + Send + 'static,
     {
         let handler = Arc::new(handler);
-        Self(Box::new(move |from, question| {
+        Self(Box::new(move |from, request| {
             let handler = Arc::clone(&handler);
             Box::pin(async move {
-                let answering = || async {
-                    match decode(question) {
-                        Ok(question) => encode(handler(from, question).await)
-                            .unwrap_or_else(|error| refuse(Refusal::Failed, &error)),
-                        Err(error) => refuse(Refusal::Undecodable, &error.to_string()),
+                let responding = || async {
+                    match decode(request) {
+                        Ok(request) => encode(handler(from, request).await)
+                            .unwrap_or_else(|error| refused(Refusal::Failed, &error)),
+                        Err(error) => refused(Refusal::Undecodable, &error.to_string()),
                     }
                 };
-                finish(answering).await.unwrap_or_else(|| refuse(Refusal::Failed, PANICKED))
+                finish(responding).await.unwrap_or_else(|| refused(Refusal::Failed, PANICKED))
             })
         }))
     }
 }
 
-fn decode<Q: DeserializeOwned>(question: Bytes) -> Result<Q, FrameError> {
-    codec::decode(&question)
+/// What a handler of raw bytes returns.
+trait RawResult {
+    fn bytes(&self) -> Result<&[u8], String>;
+}
+
+impl<A: AsRef<[u8]>> RawResult for Result<A, String> {
+    fn bytes(&self) -> Result<&[u8], String> {
+        self.as_ref().map(A::as_ref).map_err(String::clone)
+    }
+}
+
+/// Takes the payload out of a [`RawResult`], if it is an `A`.
+fn take<A: AsRef<[u8]> + Default + Send + 'static>(result: &mut dyn Any) -> Option<Bytes> {
+    let payload = result.downcast_mut::<Result<A, String>>()?.as_mut().ok()?;
+    Some(Bytes::from_owner(std::mem::take(payload)))
+}
+
+fn refused(refusal: Refusal, text: &str) -> Response {
+    Response::Copied(refuse(refusal, text))
+}
+
+fn encode(value: &impl Serialize) -> Result<Response, String> {
+    response(|buf| codec::encode(value, buf)).map(Response::Copied).map_err(text)
+}
+
+fn decode<Q: DeserializeOwned>(request: Bytes) -> Result<Q, FrameError> {
+    codec::decode(&request)
 }
 
 fn text(error: impl Display) -> String {

@@ -1,99 +1,241 @@
-//! Opens byte streams over one connection, and passes those that the peer opens to their handlers.
+//! Serves a byte stream from the peer: queues it, runs its handler, and takes the handler's permit back when the peer has
+//! left the stream.
 
-use std::future::poll_fn;
-use std::pin::pin;
+use std::future::pending;
 use std::sync::Arc;
+use std::time::Duration;
 
-use bytes::Bytes;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::Instrument;
 
 use super::Shared;
-use super::two_way::receive;
-use crate::error::StreamError;
-use crate::link::{Link, ReceiveHalf, SendHalf};
-use crate::peer::Peer;
-use crate::peer::byte_stream::{ByteStream, Halves};
+use super::messages::receive;
+use crate::link::{BidiError, Ends, Link, SendHalf, StreamMonitor, Traffic};
+use crate::peer::byte_stream::ByteStream;
+use crate::peer::dyn_link::RawStream;
+use crate::peer::handler::StreamHandler;
 use crate::peer::inbound::Fault;
-use crate::wire::two_way::{MAX_OPENING, NO_HANDLER, SHUTTING_DOWN, TOO_MANY, read_opening};
+use crate::peer::limits::{DEFAULT_TIMEOUT, StreamLimits};
+use crate::peer::permits::Permit;
+use crate::peer::{Peer, nesting};
+use crate::wire::bidi::{MAX_OPENING, NO_HANDLER, SHUTTING_DOWN, TOO_MANY, Tier, read_opening};
 
-/// Opens a stream that begins with `opening`.
-pub(super) async fn open<L: Link>(link: &L, mut opening: Bytes) -> Result<Halves, StreamError> {
-    let opened = link.open_two_way().await;
-    let (mut out, arriving) = opened.map_err(StreamError::ConnectionLost)?;
-    out.yield_to_calls();
-    while !opening.is_empty() {
-        // If this fails, the caller learns why from the stream itself.
-        if poll_fn(|cx| out.poll_write(cx, &mut opening)).await.is_err() {
-            break;
-        }
-    }
-    Ok((Box::new(out), Box::new(arriving)))
-}
+/// A peer that finishes its direction and drops the stream has either completed an upload, or left a subscription. For so
+/// long the handler counts as busy with an upload, and keeps its permit.
+const BUSY: Duration = Duration::from_secs(3);
+
+/// It also keeps its permit while more than so many bytes are unread.
+const UNREAD: usize = 512;
+
+/// After so much longer it counts as idle, and may be cancelled if there are too many such handlers.
+const IDLE: Duration = Duration::from_secs(60);
+
+/// How long a shutdown waits for the handler of a stream that the peer has reset.
+const CLEAN_UP: Duration = Duration::from_secs(1);
 
 /// Passes a stream to its handler. The first message of the stream has `len` more bytes.
-pub(super) async fn accept<L: Link>(
+pub(super) async fn serve<L: Link>(
     shared: &Shared<L>,
     mut out: L::SendHalf,
     mut arriving: L::ReceiveHalf,
     len: usize,
+    tier: Tier,
 ) {
-    out.yield_to_calls();
+    out.set_traffic(Traffic::ByteStream);
     if len > MAX_OPENING {
         return;
     }
     let Ok(fields) = receive(&mut arriving, len).await else { return };
     let Some(name) = read_opening(&fields) else { return };
-    let handler = match shared.handlers.streams.get_for_path(&name) {
-        _ if !shared.peer.node.is_running() => Err(SHUTTING_DOWN),
-        None => Err(NO_HANDLER),
-        Some(handler) => Ok(handler),
+    let monitor = shared.link.monitor(&out, &arriving);
+    let (open, dropped) = mpsc::channel(1);
+    let stream = RawStream {
+        send: Box::new(out),
+        receive: Box::new(arriving),
+        monitor: Arc::clone(&monitor),
+        guard: Arc::new((open, shared.users.subscribe())),
     };
-    let handler = match handler {
-        Ok(handler) => handler,
-        Err(refusal) => {
-            out.reset(refusal);
-            arriving.stop(refusal);
-            return;
+    let handler = match shared.handlers.streams.get_for_path(&name) {
+        _ if !shared.peer.node.is_running() => return refuse(stream, SHUTTING_DOWN),
+        None => return refuse(stream, NO_HANDLER),
+        Some(handler) => handler,
+    };
+    let unfinished = shared.peer.limits().streams.unfinished.subscribe();
+    let peer = Peer::new(Arc::clone(&shared.peer));
+    let incoming = Incoming { peer, link: shared.link.clone(), monitor, name, tier, handler };
+    // In a task of its own, because the handler may still read what has arrived after the connection has ended.
+    let task = async move {
+        tokio::select! {
+            biased;
+            () = incoming.peer.0.inbound.over() => {}
+            () = incoming.run(stream, dropped, unfinished) => {}
         }
     };
-    let Some(place) = shared.peer.calls().accepted.try_place() else {
-        out.reset(TOO_MANY);
-        arriving.stop(TOO_MANY);
-        return;
-    };
-    let peer = Peer::new(Arc::clone(&shared.peer));
-    let halves: Halves = (Box::new(out), Box::new(arriving));
-    // Closes when the stream is dropped.
-    let (open, mut dropped) = mpsc::channel::<()>(1);
-    let kept = Arc::new((open, shared.users.subscribe()));
-    let stream = ByteStream::new(halves, name.as_str().into(), &peer, kept);
-    // In a task of its own, because it may still read what has arrived after the connection has ended.
-    let link = shared.link.clone();
-    let handling = async move {
-        let mut handling = pin!(async {
-            if let Some(error) = handler.handle(stream).await {
-                peer.0.report(Fault::Stream { name, error });
+    tokio::spawn(task.in_current_span());
+}
+
+fn refuse(mut stream: RawStream, code: u64) {
+    stream.monitor.send_verdict(Err(code));
+    stream.send.reset(code);
+    stream.receive.stop(code);
+}
+
+struct Incoming<L> {
+    peer: Peer,
+    link: L,
+    monitor: Arc<dyn StreamMonitor>,
+    name: String,
+    tier: Tier,
+    handler: Arc<StreamHandler>,
+}
+
+impl<L: Link> Incoming<L> {
+    /// `dropped` closes when the application has dropped the stream.
+    async fn run(
+        &self,
+        stream: RawStream,
+        mut dropped: mpsc::Receiver<()>,
+        unfinished: watch::Receiver<()>,
+    ) {
+        let Some(permit) = self.admit().await else { return refuse(stream, TOO_MANY) };
+        self.monitor.send_verdict(Ok(()));
+        let stream = ByteStream::new(stream, &self.name, &self.peer);
+        let handling = async {
+            if let Some(error) = nesting::serve(self.tier, None, self.handler.handle(stream)).await
+            {
+                self.report(error);
             }
             // The handler may have passed the stream on.
             dropped.recv().await;
-        });
+        };
         tokio::select! {
             biased;
-            () = peer.0.inbound.over() => return,
-            () = &mut handling => return,
-            _ = link.closed() => {}
-        }
-        // The next connection needs the place. Handlers of ended connections have places of their own, because a
-        // peer may connect again and again.
-        let left = peer.0.calls().left.try_place();
-        drop(place);
-        let Some(_left) = left else { return };
-        tokio::select! {
-            biased;
-            () = peer.0.inbound.over() => {}
             () = handling => {}
+            () = self.supervise(permit, unfinished) => {}
         }
-    };
-    tokio::spawn(handling.in_current_span());
+    }
+
+    fn limits(&self) -> &StreamLimits {
+        &self.peer.0.limits().streams
+    }
+
+    fn report(&self, error: String) {
+        self.peer.0.report(Fault::Stream { name: self.name.clone(), error });
+    }
+
+    /// Waits for a handler's permit. `None` if the stream is to be refused.
+    async fn admit(&self) -> Option<Permit> {
+        let limits = self.limits();
+        if let Some(permit) = limits.accepted.try_acquire(self.tier) {
+            return Some(permit);
+        }
+        let _queued = limits.queue.subscribe();
+        limits.contended.notify_waiters();
+        let stalled = async {
+            let mut granted = None;
+            while granted.replace(limits.accepted.granted()) != granted {
+                sleep(DEFAULT_TIMEOUT).await;
+            }
+        };
+        let cancelled = async { Arc::clone(&self.monitor).ends().await.receiving };
+        // A peer without verdicts takes the stream for delivered, and would not notice a refusal.
+        let notices = self.link.has_verdicts();
+        tokio::select! {
+            biased;
+            permit = limits.accepted.acquire(self.tier) => Some(permit),
+            () = stalled, if notices => None,
+            Err(_) = cancelled => None,
+            _ = self.link.closed() => {
+                if notices {
+                    return None;
+                }
+                let Some(_waiting) = limits.detached.try_acquire() else {
+                    self.report("the stream was dropped, because too many wait for a handler".into());
+                    return None;
+                };
+                Some(limits.accepted.acquire(self.tier).await)
+            }
+        }
+    }
+
+    /// Holds the handler's permit for as long as its stream needs it. Returns when the handler is to be cancelled.
+    async fn supervise(&self, permit: Permit, unfinished: watch::Receiver<()>) {
+        let (limits, begun) = (self.limits(), Instant::now());
+        self.needed_elsewhere().await;
+        let Ends { sending, receiving } = Arc::clone(&self.monitor).ends().await;
+        let complete = receiving.is_ok();
+        let _unfinished = complete.then_some(unfinished);
+        let mut _permit = permit;
+        if let (Err(BidiError::Reset(_)), Ok(())) | (_, Err(BidiError::Reset(_))) =
+            (sending, receiving)
+        {
+            if complete {
+                sleep_until(begun + BUSY).await;
+                if self.monitor.unread() > UNREAD {
+                    self.read_out().await;
+                    sleep(BUSY).await;
+                }
+            }
+            _permit = self.detach().await;
+            return self.evicted(complete).await;
+        }
+        // The next connection needs the permit. Handlers of ended connections have a limit of their own, because a peer may
+        // connect again and again.
+        self.link.closed().await;
+        match limits.disconnected.try_acquire() {
+            Some(other) => _permit = other,
+            None if complete => {}
+            None => {
+                return self.report("it was cancelled, because its connection has ended".into());
+            }
+        }
+        pending().await
+    }
+
+    /// Waits until another stream, the next connection or a shutdown wants the handler's permit.
+    async fn needed_elsewhere(&self) {
+        let contended = self.limits().contended.notified();
+        if self.limits().queue.is_closed() {
+            tokio::select! {
+                biased;
+                () = contended => {}
+                () = self.peer.0.node.shutting_down() => {}
+                _ = self.link.closed() => {}
+            }
+        }
+    }
+
+    async fn read_out(&self) {
+        while self.monitor.unread() > UNREAD {
+            sleep(BUSY / 10).await;
+        }
+    }
+
+    async fn detach(&self) -> Permit {
+        let limits = self.limits();
+        loop {
+            if let Some(permit) = limits.detached.try_acquire() {
+                return permit;
+            }
+            limits.evict.notify_one();
+            if let Ok(permit) = timeout(BUSY, limits.detached.acquire()).await {
+                return permit;
+            }
+        }
+    }
+
+    async fn evicted(&self, complete: bool) {
+        if complete {
+            sleep(IDLE).await;
+        }
+        tokio::select! {
+            biased;
+            () = self.limits().evict.notified() => {
+                self.report("it was cancelled, because too many run on after the peer has left their streams: \
+                             await `ByteStream::closed`".into());
+            }
+            () = self.peer.0.node.shutting_down(), if !complete => sleep(CLEAN_UP).await,
+        }
+    }
 }

@@ -1,183 +1,147 @@
-//! Both ends of a call: the caller's, and the one that answers.
+//! Serves a call from the peer.
 
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::Ordering;
+use std::task::Poll;
 
 use bytes::Bytes;
-use tokio::sync::watch;
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tracing::Instrument;
 
-use super::two_way::{expect_end, read_exact, receive, send};
-use super::{Shared, byte_stream, spans};
-use crate::error::{AssociationError, CallError, StreamError};
-use crate::link::{Link, SendHalf, TwoWayError};
-use crate::peer::call::{Asked, Asking, CallLimits, ForUsers, Opening};
-use crate::peer::inbound::Grant;
-use crate::peer::{Peer, trace};
-use crate::stats::{ConnectionInfo, LinkStats};
-use crate::wire::call::{Question, Refusal, read_answer, read_question, refuse, set_time_left};
-use crate::wire::control::{Greeting, TWO_WAY};
-use crate::wire::frame::{CHUNK, PREFIX};
-use crate::wire::two_way::announced;
+use super::messages::{expect_end, receive, send, write_all};
+use super::{Shared, spans};
+use crate::link::{BidiError, Link, SendHalf, Traffic};
+use crate::peer::limits::Budgets;
+use crate::peer::permits::Permit;
+use crate::peer::{Peer, nesting, trace};
+use crate::wire::bidi::Tier;
+use crate::wire::call::{Refusal, Request, Response, read_request, refuse};
+use crate::wire::frame::CHUNK;
 
-/// How long a peer that gives up calls may take to close the connection as well. It does both when it ends.
-const CLOSING: Duration = Duration::from_secs(1);
-
-/// The active link, and what the peer's greeting says about it.
-pub(crate) struct ActiveLink<L: Link> {
-    link: L,
-    lanes: u8,
-    window: u64,
-    /// Whether the peer knows calls and byte streams.
-    two_way: bool,
-    /// Keeps the link open while a caller has this.
-    user: watch::Receiver<()>,
-}
-
-impl<L: Link> ActiveLink<L> {
-    /// `user`: keeps the link open.
-    pub(crate) fn new(link: L, greeting: &Greeting, user: watch::Receiver<()>) -> Self {
-        let (lanes, window) = (greeting.lanes, greeting.stream_window);
-        let two_way = greeting.extension(TWO_WAY).is_some();
-        Self { link, lanes, window, two_way, user }
-    }
-
-    async fn ask(
-        &self,
-        asked: &mut Asked,
-        room: &CallLimits,
-    ) -> Result<(Bytes, Option<Grant>), CallError> {
-        if !self.two_way {
-            return Err(CallError::Unsupported);
-        }
-        // The peer limits how many streams are open.
-        asked.late = CallError::TooMany;
-        let opened = self.link.open_two_way().await;
-        let (mut out, mut arriving) = opened.map_err(CallError::ConnectionLost)?;
-        let Some(mut question) = asked.question.take() else {
-            return Err(CallError::DeadlinePassed);
-        };
-        let left = asked.deadline.saturating_duration_since(Instant::now());
-        set_time_left(&mut question.message, left);
-        asked.late = CallError::DeadlinePassed;
-        let answered = async {
-            send(&mut out, question.into()).await?;
-            let mut prefix = [0; PREFIX];
-            read_exact(&mut arriving, &mut prefix).await?;
-            let len = announced(prefix).ok_or(TwoWayError::GivenUp(0))?;
-            let held = room.received.grant(len).await;
-            let answer = receive(&mut arriving, len).await?.freeze();
-            expect_end(&mut arriving).await?;
-            Ok((answer, held))
-        };
-        let (answer, room) = match answered.await {
-            Ok(answered) => answered,
-            Err(TwoWayError::Link(reason)) => return Err(CallError::ConnectionLost(reason)),
-            Err(TwoWayError::GivenUp(_)) => {
-                let closed = timeout(CLOSING, self.link.closed()).await;
-                let breach = || AssociationError::Protocol("it gave up a call".into());
-                return Err(CallError::ConnectionLost(closed.unwrap_or_else(|_| breach())));
-            }
-        };
-        match read_answer(&answer) {
-            Ok(payload) => Ok((payload, room)),
-            Err((Refusal::NoHandler, _)) => Err(CallError::NoHandler),
-            Err((Refusal::Failed, text)) => Err(CallError::Failed(text)),
-            Err((Refusal::Undecodable, text)) => Err(CallError::QuestionRefused(text)),
-            Err((Refusal::ShuttingDown, _)) => Err(CallError::ShuttingDown),
-        }
-    }
-}
-
-impl<L: Link> ForUsers for ActiveLink<L> {
-    fn stats(&self) -> LinkStats {
-        self.link.stats()
-    }
-
-    fn info(&self) -> ConnectionInfo {
-        ConnectionInfo { tell_lanes: self.lanes, stream_window: self.window, ..self.link.info() }
-    }
-
-    fn ask<'a>(&'a self, asked: &'a mut Asked, room: &'a CallLimits) -> Asking<'a> {
-        Box::pin(self.ask(asked, room))
-    }
-
-    fn open(&self, opening: Bytes) -> Opening<'_> {
-        Box::pin(async move {
-            if !self.two_way {
-                return Err(StreamError::Unsupported);
-            }
-            let halves = byte_stream::open(&self.link, opening).await?;
-            Ok((halves, self.user.clone()))
-        })
-    }
-}
-
-/// Answers a call whose question has `len` bytes. If the caller gives up, or its deadline passes, drops the
-/// handler's future.
-pub(super) async fn answer<L: Link>(
+/// Serves a call whose request has `len` bytes. If the caller cancels, or its deadline passes, drops the handler's future.
+pub(super) async fn serve<L: Link>(
     shared: &Shared<L>,
     mut out: L::SendHalf,
     arriving: L::ReceiveHalf,
     len: usize,
-    reserved: bool,
+    tier: Tier,
 ) {
-    // An error means that nobody waits for the answer any more.
-    let _ = try_answer(shared, &mut out, arriving, len, reserved).await;
-    // quinn keeps a record of each stream that was polled and did not end in this way.
-    out.finish();
-    let _ = poll_fn(|cx| out.poll_done(cx)).await;
+    if tier == Tier::Reserved {
+        out.set_traffic(Traffic::ReservedCall);
+    }
+    let response = tokio::select! {
+        biased;
+        // First, so that a cancelled call takes neither a permit nor a handler.
+        _ = poll_fn(|cx| out.poll_done(cx)) => return,
+        response = respond(shared, arriving, len, tier) => response,
+    };
+    // A malformed request gets an empty response, like one whose deadline has passed.
+    let [head, body] = response.unwrap_or_default();
+    if write_all(&mut out, head).await.is_ok() && send(&mut out, body).await.is_ok() {
+        let _ = poll_fn(|cx| out.poll_done(cx)).await;
+    }
 }
 
-async fn try_answer<L: Link>(
+/// Returns the response in two parts.
+async fn respond<L: Link>(
     shared: &Shared<L>,
-    out: &mut L::SendHalf,
     mut arriving: L::ReceiveHalf,
     len: usize,
-    reserved: bool,
-) -> Result<(), TwoWayError> {
+    tier: Tier,
+) -> Result<[Bytes; 2], BidiError> {
+    let refused = |refusal| Ok([refuse(refusal, "").freeze(), Bytes::new()]);
     let refusal = match (shared.peer.node.is_running(), shared.handlers.calls.is_empty()) {
         (false, _) => Some(Refusal::ShuttingDown),
         (true, true) => Some(Refusal::NoHandler),
         (true, false) => None,
     };
     if let Some(refusal) = refusal {
-        // Such a node holds no questions, so it needs no memory for calls.
+        // Such a node holds no requests, so it needs no memory for calls.
         let mut left = len;
         while left > 0 {
             left -= receive(&mut arriving, left.min(CHUNK)).await?.len();
         }
-        return send(out, refuse(refusal, "").freeze()).await;
+        return refused(refusal);
     }
-    let room = shared.peer.calls().answered(reserved);
-    let answering = async {
-        let place = room.places.place().await;
-        let held = room.received.grant(len).await;
-        let message = receive(&mut arriving, len).await?.freeze();
-        expect_end(&mut arriving).await?;
-        let Question { name, time_left, trace, payload } =
-            read_question(&message).ok_or(TwoWayError::GivenUp(0))?;
-        let Some(handler) = shared.handlers.calls.get(name) else {
-            return Ok(refuse(Refusal::NoHandler, "").freeze());
-        };
-        let span = spans::call(&shared.span, name);
-        trace::set_parent(&span, &trace);
-        drop(message);
-        let handling = async {
-            let answer = handler.answer(Peer::new(Arc::clone(&shared.peer)), payload).await;
-            drop(held);
-            room.hold(answer, &place).await.into()
-        };
-        // After the deadline the answer is empty. The caller does not wait for it any more.
-        Ok(timeout(time_left, handling.instrument(span)).await.unwrap_or_default())
+    let limits = &shared.peer.limits().incoming;
+    limits.count.fetch_add(1, Ordering::Relaxed);
+    let permit = match limits.permits.try_acquire(tier) {
+        Some(permit) => permit,
+        None => Box::pin(limits.permits.acquire(tier)).await,
     };
-    let answer = tokio::select! {
-        biased;
-        // First, so that a caller that has given up takes nothing: neither a place nor a handler.
-        _ = poll_fn(|cx| out.poll_done(cx)) => return Err(TwoWayError::GivenUp(0)),
-        answer = answering => answer?,
+    let budgets = limits.budgets(tier);
+    let capacity = budgets.received.grant(len).await;
+    let message = receive(&mut arriving, len).await?.freeze();
+    expect_end(&mut arriving).await?;
+    let Request { name, time_left, trace, payload } =
+        read_request(&message).ok_or(BidiError::Reset(0))?;
+    let Some(handler) = shared.handlers.calls.get(name) else { return refused(Refusal::NoHandler) };
+    let span = spans::call(&shared.span, name);
+    trace::set_parent(&span, &trace);
+    let name: Box<str> = name.into();
+    drop(message);
+    let handling = async {
+        let handling = handler.respond(Peer::new(Arc::clone(&shared.peer)), payload);
+        let response = nesting::serve(tier, capacity, throttled(budgets, &name, handling)).await;
+        reserve(budgets, &name, response, &permit).await
     };
-    send(out, answer).await
+    Ok(timeout(time_left, handling.instrument(span)).await.unwrap_or_default())
+}
+
+/// Runs a handler, but not while a copied response of the same name waits for capacity.
+///
+/// What a handler returns need not be `Send`, so it is encoded at once and cannot wait. Only a pause of the other
+/// handlers bounds the number of those copies.
+async fn throttled<F: Future>(budgets: &Budgets, name: &str, handling: F) -> F::Output {
+    let overdrawn = |names: &Vec<Box<str>>| names.iter().any(|other| **other == *name);
+    let mut handling = pin!(handling);
+    loop {
+        let step = poll_fn(|cx| {
+            // The pause would also stop a nested call, for which the overdraft may be waiting.
+            if overdrawn(&budgets.overdrafts.borrow()) && !nesting::has_reentered() {
+                return Poll::Ready(None);
+            }
+            handling.as_mut().poll(cx).map(Some)
+        });
+        if let Some(response) = step.await {
+            return response;
+        }
+        let _ = budgets.overdrafts.subscribe().wait_for(|names| !overdrawn(names)).await;
+    }
+}
+
+/// Waits for capacity to send a response.
+async fn reserve(budgets: &Budgets, name: &str, response: Response, permit: &Permit) -> [Bytes; 2] {
+    match response {
+        Response::Shared { head, payload } => [head, budgets.hold(payload, permit).await.into()],
+        Response::Copied(message) => {
+            let _overdraft = (message.len() > CHUNK).then(|| Overdraft::new(budgets, name));
+            [Bytes::new(), budgets.hold(message, permit).await.into()]
+        }
+    }
+}
+
+/// An entry in [`Budgets::overdrafts`].
+struct Overdraft<'a> {
+    budgets: &'a Budgets,
+    name: &'a str,
+}
+
+impl<'a> Overdraft<'a> {
+    fn new(budgets: &'a Budgets, name: &'a str) -> Self {
+        budgets.overdrafts.send_modify(|names| names.push(name.into()));
+        Self { budgets, name }
+    }
+}
+
+impl Drop for Overdraft<'_> {
+    fn drop(&mut self) {
+        self.budgets.overdrafts.send_modify(|names| {
+            if let Some(n) = names.iter().position(|name| **name == *self.name) {
+                names.swap_remove(n);
+            }
+        });
+    }
 }

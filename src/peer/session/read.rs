@@ -11,15 +11,15 @@ use tokio::task::{JoinSet, coop};
 use tokio::time::{sleep, timeout};
 use tracing::{Instrument, Span};
 
-use super::{Shared, spans, two_way, work};
+use super::{Shared, bidi, spans, work};
 use crate::error::AssociationError;
 use crate::lane::Lane;
 use crate::link::Link;
 use crate::peer::Peer;
-use crate::peer::call::RESERVED;
 use crate::peer::handler::{HandOver, Handler};
 use crate::peer::inbound::Fault;
 use crate::peer::inbound::stream::{ControlReader, Intake};
+use crate::peer::limits::bidi_streams;
 use crate::stats::Lost;
 use crate::tasks::after_ready_tasks;
 use crate::wire::control::{Control, GoodbyeReason};
@@ -87,7 +87,7 @@ fn unknown(lane: Lane) -> AssociationError {
     AssociationError::Protocol(format!("acknowledges the {lane} lane, which nothing was sent in"))
 }
 
-/// Accepts the lanes and two-way streams that the peer opens, and starts a task for each. A lane's reader also waits for
+/// Accepts the lanes and bidirectional streams that the peer opens, and starts a task for each. A lane's reader also waits for
 /// the lane's header, so a lane that never sends one does not hold up the others.
 pub(super) async fn accept_streams<L: Link>(
     shared: Arc<Shared<L>>,
@@ -102,9 +102,8 @@ pub(super) async fn accept_streams<L: Link>(
         // Frees the memory of tasks that have ended.
         while tasks.try_join_next().is_some() {}
         // Not before there are calls or byte streams, because quinn allocates memory for each permitted stream.
-        if started > 0 && !permitted && shared.handlers.accept_two_way() {
-            let config = &shared.peer.node.config;
-            shared.link.permit_two_way(config.max_calls + RESERVED + 2 * config.max_streams);
+        if started > 0 && !permitted && shared.handlers.accept_bidi() {
+            shared.link.permit_bidi(bidi_streams(&shared.peer.node.config));
             permitted = true;
         }
         tokio::select! {
@@ -116,14 +115,14 @@ pub(super) async fn accept_streams<L: Link>(
                     read_lane(&shared, Intake::new(reader), &open).await
                 }));
             }
-            stream = shared.link.accept_two_way() => {
+            stream = shared.link.accept_bidi() => {
                 let (out, arriving) = stream?;
                 started += 1;
                 let user = shared.users.subscribe();
                 let (shared, span) = (Arc::clone(&shared), shared.span.clone());
                 // If a handler panics while it is dropped, that ends this stream alone.
                 let serve = async move {
-                    two_way::serve(&shared, out, arriving).await;
+                    bidi::serve(&shared, out, arriving).await;
                     drop(user);
                 };
                 tasks.spawn(serve.instrument(span));

@@ -1,12 +1,13 @@
 use std::time::Duration;
 
+use bytes::Bytes;
 use tokio::time::timeout;
 
 use super::*;
 use crate::config::Config;
 use crate::identity::dev_certs::DevCa;
 use crate::link::quic::QuicBackend;
-use crate::link::{Backend, Incoming};
+use crate::link::{Backend, Incoming, LaneReader, LaneWriter};
 
 const LIMIT: Duration = Duration::from_secs(20);
 

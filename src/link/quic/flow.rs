@@ -1,0 +1,93 @@
+//! Flow control and scheduling for the streams of one connection.
+//!
+//! Unread data must not wait in quinn, which closes the connection when a stream has over 1024 unread fragments. So a
+//! [task](task) drains every stream into a [buffer](buffer) of ours. That disables QUIC's flow control, and credits on the
+//! *flow stream* replace it. A peer without a flow stream is held back by QUIC, so its streams are read on demand.
+//!
+//! Lock order: a stream, then quinn's connection, then the [`Ledger`].
+
+mod buffer;
+mod ledger;
+mod receive;
+mod send;
+mod shares;
+mod task;
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use quinn::RecvStream;
+use tokio::sync::mpsc;
+
+use super::close::Closing;
+use crate::error::AssociationError;
+use crate::wire::flow::Message;
+use ledger::Ledger;
+pub(super) use receive::Inbound;
+pub(crate) use receive::Receiver;
+pub(super) use send::Outbound;
+pub(crate) use send::Sender;
+pub(super) use task::FlowTask;
+
+/// What the streams of a connection share. It does not keep the connection alive.
+pub(super) struct Flow {
+    /// Whether both sides have a flow stream.
+    pub(super) negotiated: bool,
+    pub(super) closing: Closing,
+    /// How many unread bytes this node accepts in each stream.
+    base_window: AtomicU64,
+    ledger: Mutex<Ledger>,
+    jobs: mpsc::UnboundedSender<Job>,
+}
+
+/// Work for the connection's flow task.
+enum Job {
+    /// quinn has news for this stream. A stream is queued at most once at a time.
+    Drain(Arc<dyn Drain>),
+    Send(Message),
+    /// Read the peer's flow stream.
+    Listen(RecvStream),
+    /// Streams have begun to compete for the link.
+    Schedule,
+    Close(Box<AssociationError>),
+}
+
+trait Drain: Send + Sync {
+    fn drain(self: Arc<Self>);
+}
+
+impl Flow {
+    /// Raises the window of all streams from its initial size.
+    pub(super) fn open_windows(&self, bytes: u64) {
+        self.base_window.store(bytes, Ordering::Relaxed);
+        self.send(Message::BaseWindow { bytes });
+    }
+
+    /// Keeps `stream` if it is the peer's flow stream, and returns any other.
+    pub(super) fn intercept(&self, stream: RecvStream) -> Option<RecvStream> {
+        if !self.negotiated || stream.id().index() > 0 {
+            return Some(stream);
+        }
+        self.submit(Job::Listen(stream));
+        None
+    }
+
+    fn send(&self, message: Message) {
+        if self.negotiated {
+            self.submit(Job::Send(message));
+        }
+    }
+
+    fn submit(&self, job: Job) {
+        // The task ends only with the last stream, or with the runtime.
+        let _ = self.jobs.send(job);
+    }
+
+    fn ledger(&self) -> MutexGuard<'_, Ledger> {
+        lock(&self.ledger)
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

@@ -1,0 +1,258 @@
+//! The accounts of a connection's sending streams: their credit, what quinn holds of them, and their priority.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker};
+
+use super::shares::{Backlog, Class, Policy, Priority, SPARSE, Shares};
+use crate::error::AssociationError;
+use crate::link::BidiError;
+use crate::wire::flow::Message;
+use crate::wire::frame::PIECE;
+
+/// A smaller piece is charged this many bytes, because it keeps a larger block allocated, and quinn scans its list of
+/// pieces for every packet.
+const MIN_CHARGE: u64 = 1024;
+
+/// A stream whose priority can change between its writes.
+pub(super) trait Reprioritize: Send + Sync {
+    /// Applies [`Ledger::priority`].
+    fn reprioritize(&self);
+}
+
+pub(super) struct Ledger {
+    streams: BTreeMap<u64, Account>,
+    /// How many unread bytes the peer accepts in each stream.
+    base_window: u64,
+    /// How many bytes quinn may hold of one stream, because a peer may claim a window of any size.
+    send_buffer: u64,
+    /// The unacknowledged bytes of all streams.
+    unacked: u64,
+    /// `None` while no streams compete.
+    shares: Option<Shares>,
+    closed: Option<AssociationError>,
+}
+
+struct Account {
+    stream: Weak<dyn Reprioritize>,
+    policy: Policy,
+    priority: Priority,
+    /// Offsets up to which quinn has the stream, the peer's QUIC stack has it, and the peer's application has read it.
+    written: u64,
+    acked: u64,
+    consumed: u64,
+    /// The charges of the pieces that quinn holds.
+    charged: u64,
+    verdict: Option<Result<(), u64>>,
+    writer: Option<Waker>,
+}
+
+/// A write that the ledger has booked.
+pub(super) struct Booking {
+    pub(super) range: Range<u64>,
+    pub(super) priority: Priority,
+    /// Whether streams compete from this write on, so that [`Ledger::schedule`] has to run.
+    pub(super) contended: bool,
+}
+
+impl Account {
+    fn unacked(&self) -> u64 {
+        self.written - self.acked
+    }
+
+    /// The stream's class, if it has a backlog that counts towards the class's share.
+    fn backlogged(&self) -> Option<Class> {
+        let Policy::Share(class) = self.policy else { return None };
+        (self.unacked() > 0 && self.priority != Priority::Sparse).then_some(class)
+    }
+
+    fn capacity(&self, window: u64, send_buffer: u64) -> u64 {
+        if self.charged + PIECE as u64 > send_buffer {
+            return 0;
+        }
+        self.consumed.saturating_add(window).saturating_sub(self.written).min(PIECE as u64)
+    }
+
+    fn wake(&mut self) {
+        if let Some(writer) = self.writer.take() {
+            writer.wake();
+        }
+    }
+}
+
+impl Ledger {
+    pub(super) fn new(base_window: u64, send_buffer: u64) -> Self {
+        let streams = BTreeMap::new();
+        Self { streams, base_window, send_buffer, unacked: 0, shares: None, closed: None }
+    }
+
+    pub(super) fn insert(&mut self, id: u64, stream: Weak<dyn Reprioritize>) {
+        let account = Account {
+            stream,
+            policy: Policy::Share(Class::Calls),
+            priority: Priority::Shared,
+            written: 0,
+            acked: 0,
+            consumed: 0,
+            charged: 0,
+            verdict: None,
+            writer: None,
+        };
+        self.streams.insert(id, account);
+    }
+
+    pub(super) fn remove(&mut self, id: u64) {
+        if let Some(account) = self.streams.remove(&id) {
+            self.unacked -= account.unacked();
+        }
+    }
+
+    /// Waits until the stream may write, and returns how many bytes.
+    pub(super) fn poll_capacity(
+        &mut self,
+        id: u64,
+        cx: &Context<'_>,
+    ) -> Poll<Result<usize, BidiError>> {
+        let (window, send_buffer) = (self.base_window, self.send_buffer);
+        self.poll(id, cx, |account| match account.capacity(window, send_buffer) {
+            0 => None,
+            bytes => Some(Ok(bytes as usize)),
+        })
+    }
+
+    /// Waits until the peer has accepted or refused a byte stream.
+    pub(super) fn poll_verdict(
+        &mut self,
+        id: u64,
+        cx: &Context<'_>,
+    ) -> Poll<Result<(), BidiError>> {
+        self.poll(id, cx, |account| Some(account.verdict?.map_err(BidiError::Reset)))
+    }
+
+    fn poll<T>(
+        &mut self,
+        id: u64,
+        cx: &Context<'_>,
+        ready: impl FnOnce(&mut Account) -> Option<Result<T, BidiError>>,
+    ) -> Poll<Result<T, BidiError>> {
+        let Some(account) = self.streams.get_mut(&id) else {
+            return Poll::Ready(Err(BidiError::Reset(0)));
+        };
+        match (ready(account), &self.closed) {
+            (Some(result), _) => Poll::Ready(result),
+            (None, Some(reason)) => Poll::Ready(Err(BidiError::Link(reason.clone()))),
+            (None, None) => {
+                account.writer = Some(cx.waker().clone());
+                Poll::Pending
+            }
+        }
+    }
+
+    /// Books a piece of `len` bytes before quinn gets it. [`release`](Self::release) must follow.
+    pub(super) fn book(&mut self, id: u64, policy: Policy, len: u64) -> Option<Booking> {
+        let account = self.streams.get_mut(&id)?;
+        let competes = self.unacked - account.unacked() > SPARSE;
+        let contended = competes && self.shares.is_none() && matches!(policy, Policy::Share(_));
+        if contended {
+            self.shares = Some(Shares::default());
+        }
+        let range = account.written..account.written + len;
+        self.unacked += len;
+        account.written += len;
+        account.charged += len.max(MIN_CHARGE);
+        account.policy = policy;
+        account.priority = match (policy, &mut self.shares) {
+            (Policy::Strict(priority), _) => priority,
+            (Policy::Share(class), Some(shares)) => shares.on_write(class, len, account.unacked()),
+            (Policy::Share(_), None) => Priority::Shared,
+        };
+        Some(Booking { range, priority: account.priority, contended })
+    }
+
+    /// quinn has not taken the last `len` bytes of the latest piece.
+    pub(super) fn unbook(&mut self, id: u64, len: u64) {
+        let Some(account) = self.streams.get_mut(&id) else { return };
+        self.unacked -= account.unacked();
+        account.written -= len;
+        account.acked = account.acked.min(account.written);
+        self.unacked += account.unacked();
+    }
+
+    /// quinn has dropped a piece. It does so in order, when the peer has acknowledged all of it.
+    pub(super) fn release(&mut self, id: u64, piece: &Range<u64>) {
+        let Some(account) = self.streams.get_mut(&id) else { return };
+        account.charged -= (piece.end - piece.start).max(MIN_CHARGE);
+        if piece.start < account.written {
+            let acked = piece.end.min(account.written).saturating_sub(account.acked);
+            account.acked += acked;
+            self.unacked -= acked;
+            if let (Policy::Share(class), Some(shares)) = (account.policy, &mut self.shares) {
+                shares.on_ack(class, acked);
+            }
+        }
+        if account.capacity(self.base_window, self.send_buffer) > 0 {
+            account.wake();
+        }
+    }
+
+    /// Applies a message from the peer. One about a stream that has ended is ignored.
+    pub(super) fn receive(&mut self, message: Message) {
+        match message {
+            Message::BaseWindow { bytes } => {
+                self.base_window = self.base_window.max(bytes);
+                self.streams.values_mut().for_each(Account::wake);
+            }
+            Message::Consumed { stream, offset } => {
+                self.update(stream, |account| account.consumed = offset);
+            }
+            Message::Verdict { stream, verdict } => {
+                self.update(stream, |account| account.verdict = Some(verdict));
+            }
+        }
+    }
+
+    fn update(&mut self, id: u64, change: impl FnOnce(&mut Account)) {
+        if let Some(account) = self.streams.get_mut(&id) {
+            change(account);
+            account.wake();
+        }
+    }
+
+    pub(super) fn close(&mut self, reason: AssociationError) {
+        self.closed = Some(reason);
+        self.streams.values_mut().for_each(Account::wake);
+    }
+
+    pub(super) fn priority(&self, id: u64) -> Option<Priority> {
+        Some(self.streams.get(&id)?.priority)
+    }
+
+    /// Accounts for `sent` more bytes on the link, and appends the streams whose priority changes. Returns whether streams
+    /// still compete.
+    pub(super) fn schedule(
+        &mut self,
+        sent: u64,
+        cwnd: u64,
+        changed: &mut Vec<Arc<dyn Reprioritize>>,
+    ) -> bool {
+        let mut backlogs = [Backlog::default(); 3];
+        for account in self.streams.values() {
+            if let Some(class) = account.backlogged() {
+                backlogs[class as usize].streams += 1;
+                backlogs[class as usize].bytes += account.unacked();
+            }
+        }
+        self.shares.take_if(|_| self.unacked <= SPARSE);
+        let Some(shares) = &mut self.shares else { return false };
+        shares.advance(sent, cwnd, backlogs);
+        for account in self.streams.values_mut() {
+            let Some(class) = account.backlogged() else { continue };
+            let priority = shares.priority(class);
+            if std::mem::replace(&mut account.priority, priority) != priority {
+                changed.extend(account.stream.upgrade());
+            }
+        }
+        true
+    }
+}

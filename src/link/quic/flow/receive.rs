@@ -1,0 +1,253 @@
+//! The receiving side of a stream: drains it from quinn, and returns credit for what the application reads.
+
+use std::pin::pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Wake, Waker, ready};
+
+use bytes::Bytes;
+use quinn::{ReadError, RecvStream, VarInt};
+use tokio::io::ReadBuf;
+use tokio::sync::SetOnce;
+
+use super::buffer::Buffer;
+use super::{Drain, Flow, FlowTask, Job, lock};
+use crate::error::AssociationError;
+use crate::link::{BidiError, ReceiveHalf};
+use crate::wire::flow::Message;
+
+/// How many chunks are taken from quinn under one lock.
+const BATCH: usize = 16;
+
+/// How far a stream without credits is read ahead, so that the end of a short one is noticed.
+const READ_AHEAD: usize = 1024;
+
+/// Credit is returned in steps of this fraction of the window.
+const CREDIT_STEPS: u64 = 8;
+
+/// Reads a stream. Dropping it before the end tells the peer to stop.
+pub(crate) struct Receiver {
+    inbound: Arc<Inbound>,
+    _task: Arc<FlowTask>,
+}
+
+/// What a stream's reader shares with the flow task. It is also the waker that quinn holds for the stream.
+pub(in crate::link::quic) struct Inbound {
+    flow: Arc<Flow>,
+    id: u64,
+    /// Whether the flow task is going to drain the stream.
+    queued: AtomicBool,
+    state: Mutex<State>,
+    /// Set when nothing more will arrive.
+    end: SetOnce<Result<(), BidiError>>,
+}
+
+struct State {
+    /// `None` after the end.
+    stream: Option<RecvStream>,
+    buffer: Buffer,
+    /// How many bytes the application has read, and how many of them the peer knows of.
+    consumed: u64,
+    credited: u64,
+    reader: Option<Waker>,
+}
+
+impl Receiver {
+    pub(in crate::link::quic) fn new(task: &Arc<FlowTask>, stream: RecvStream) -> Self {
+        let inbound = Arc::new(Inbound {
+            flow: Arc::clone(&task.flow),
+            id: stream.id().into(),
+            queued: AtomicBool::new(false),
+            state: Mutex::new(State {
+                stream: Some(stream),
+                buffer: Buffer::default(),
+                consumed: 0,
+                credited: 0,
+                reader: None,
+            }),
+            end: SetOnce::new(),
+        });
+        inbound.fill(&mut lock(&inbound.state), READ_AHEAD);
+        Self { inbound, _task: Arc::clone(task) }
+    }
+
+    pub(in crate::link::quic) fn shared(&self) -> Arc<Inbound> {
+        Arc::clone(&self.inbound)
+    }
+
+    /// Waits for bytes, and passes up to `max` of them to `take`. Returns `false` at the end of the stream.
+    pub(in crate::link::quic) fn poll_chunks(
+        &mut self,
+        cx: &Context<'_>,
+        max: usize,
+        mut take: impl FnMut(Bytes),
+    ) -> Poll<Result<bool, BidiError>> {
+        let inbound = &self.inbound;
+        let mut state = lock(&inbound.state);
+        if !inbound.flow.negotiated {
+            inbound.fill(&mut state, max + READ_AHEAD);
+        }
+        if state.buffer.len() == 0 {
+            if let Some(end) = inbound.end.get() {
+                return Poll::Ready(end.clone().map(|()| false));
+            }
+            state.reader = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
+        let mut left = max;
+        while left > 0
+            && let Some(chunk) = state.buffer.pop(left)
+        {
+            left -= chunk.len();
+            take(chunk);
+        }
+        state.consumed += (max - left) as u64;
+        let due = state.consumed - state.credited >= inbound.window() / CREDIT_STEPS;
+        if due && state.stream.is_some() {
+            state.credited = state.consumed;
+            inbound.flow.send(Message::Consumed { stream: inbound.id, offset: state.consumed });
+        }
+        Poll::Ready(Ok(true))
+    }
+}
+
+impl ReceiveHalf for Receiver {
+    fn poll_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<Result<(), BidiError>> {
+        if buf.remaining() == 0 {
+            return Poll::Ready(Ok(()));
+        }
+        self.poll_chunks(cx, buf.remaining(), |chunk| buf.put_slice(&chunk)).map_ok(drop)
+    }
+
+    fn stop(&mut self, code: u64) {
+        let mut state = lock(&self.inbound.state);
+        state.buffer = Buffer::default();
+        if let Some(mut stream) = state.stream.take() {
+            let _ = stream.stop(VarInt::try_from(code).unwrap_or(VarInt::MAX));
+            let _ = self.inbound.end.set(Ok(()));
+        }
+    }
+}
+
+impl Drop for Receiver {
+    fn drop(&mut self) {
+        self.stop(0);
+    }
+}
+
+impl Inbound {
+    /// Set when nothing more will arrive. An error if the peer has reset the stream, or the connection has ended.
+    pub(in crate::link::quic) fn end(&self) -> &SetOnce<Result<(), BidiError>> {
+        &self.end
+    }
+
+    pub(in crate::link::quic) fn unread(&self) -> usize {
+        lock(&self.state).buffer.len()
+    }
+
+    fn window(&self) -> u64 {
+        self.flow.base_window.load(Ordering::Relaxed)
+    }
+
+    /// Takes what quinn has: everything, or without credits until `wanted` bytes are buffered. quinn then wakes `self` when
+    /// it has more.
+    fn fill(self: &Arc<Self>, state: &mut State, wanted: usize) {
+        let Some(stream) = &mut state.stream else { return };
+        let waker = Waker::from(Arc::clone(self));
+        let cx = &mut Context::from_waker(&waker);
+        let read = if self.flow.negotiated {
+            read_all(cx, stream, &mut state.buffer, self.window())
+        } else {
+            read_up_to(cx, stream, &mut state.buffer, wanted)
+        };
+        let Poll::Ready(read) = read else { return };
+        let end = match read {
+            Ok(End::Finished) => Ok(()),
+            Ok(End::Overrun) => {
+                let reason = AssociationError::Protocol("it exceeded a stream's window".into());
+                self.flow.submit(Job::Close(Box::new(reason.clone())));
+                Err(BidiError::Link(reason))
+            }
+            Err(ReadError::ConnectionLost(e)) => Err(BidiError::Link(self.flow.closing.error(&e))),
+            Err(ReadError::Reset(code)) => Err(BidiError::Reset(code.into())),
+            Err(_) => Err(BidiError::Reset(0)),
+        };
+        match end {
+            Ok(()) => {}
+            Err(BidiError::Reset(_)) => state.buffer = Buffer::default(),
+            // quinn would keep what lies behind a gap until the connection's last stream is dropped.
+            Err(BidiError::Link(_)) => drop(stream.stop(VarInt::from_u32(0))),
+        }
+        state.stream = None;
+        let _ = self.end.set(end);
+    }
+}
+
+enum End {
+    Finished,
+    /// The peer has sent more than its credit.
+    Overrun,
+}
+
+fn read_all(
+    cx: &mut Context<'_>,
+    stream: &mut RecvStream,
+    buffer: &mut Buffer,
+    window: u64,
+) -> Poll<Result<End, ReadError>> {
+    let mut batch = [const { Bytes::new() }; BATCH];
+    while buffer.len() as u64 <= window {
+        let read = ready!(pin!(stream.read_chunks(&mut batch)).poll(cx))?;
+        let Some(chunks) = read else { return Poll::Ready(Ok(End::Finished)) };
+        batch[..chunks].iter_mut().for_each(|chunk| buffer.push(std::mem::take(chunk)));
+    }
+    Poll::Ready(Ok(End::Overrun))
+}
+
+fn read_up_to(
+    cx: &mut Context<'_>,
+    stream: &mut RecvStream,
+    buffer: &mut Buffer,
+    wanted: usize,
+) -> Poll<Result<End, ReadError>> {
+    while buffer.len() < wanted {
+        match ready!(pin!(stream.read_chunk(wanted - buffer.len(), true)).poll(cx))? {
+            Some(chunk) => buffer.push(chunk.bytes),
+            None => return Poll::Ready(Ok(End::Finished)),
+        }
+    }
+    match ready!(pin!(stream.received_reset()).poll(cx)) {
+        Ok(Some(code)) => Poll::Ready(Err(ReadError::Reset(code))),
+        // The reader finds any other end after the bytes that quinn still has.
+        _ => Poll::Pending,
+    }
+}
+
+impl Drain for Inbound {
+    fn drain(self: Arc<Self>) {
+        self.queued.store(false, Ordering::SeqCst);
+        let mut state = lock(&self.state);
+        // What is left from the last time is a backlog.
+        state.buffer.compact();
+        self.fill(&mut state, READ_AHEAD);
+        let has_news = state.buffer.len() > 0 || state.stream.is_none();
+        let reader = state.reader.take_if(|_| has_news);
+        drop(state);
+        if let Some(reader) = reader {
+            reader.wake();
+        }
+    }
+}
+
+impl Wake for Inbound {
+    /// quinn calls this under its connection's lock, so the stream cannot be read here.
+    fn wake(self: Arc<Self>) {
+        if !self.queued.swap(true, Ordering::SeqCst) {
+            self.flow.submit(Job::Drain(Arc::clone(&self) as _));
+        }
+    }
+}

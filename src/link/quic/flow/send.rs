@@ -1,0 +1,235 @@
+//! The sending side of a stream: writes within its credit, at the priority that the ledger assigns.
+
+use std::future::poll_fn;
+use std::ops::Range;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, ready};
+
+use bytes::{Buf, Bytes};
+use quinn::{SendStream, StoppedError, VarInt, WriteError};
+use tokio::sync::SetOnce;
+
+use super::ledger::Reprioritize;
+use super::shares::{Policy, Priority};
+use super::{Flow, FlowTask, Job, lock};
+use crate::link::{BidiError, SendHalf, Traffic, Waiting};
+use crate::wire::flow::Message;
+use crate::wire::frame::CHUNK;
+
+/// Writes a stream. Dropping it resets the stream, unless the peer has received everything.
+pub(crate) struct Sender {
+    outbound: Arc<Outbound>,
+    policy: Policy,
+    stopped: Option<Waiting<Result<Option<VarInt>, StoppedError>>>,
+    _task: Arc<FlowTask>,
+}
+
+/// What a stream's writer shares with the flow task.
+pub(in crate::link::quic) struct Outbound {
+    flow: Arc<Flow>,
+    id: u64,
+    /// `None` after the end.
+    stream: Mutex<Option<Prioritized>>,
+    /// Set when nothing more can be sent.
+    end: SetOnce<Result<(), BidiError>>,
+}
+
+struct Prioritized {
+    stream: SendStream,
+    priority: Priority,
+}
+
+impl Prioritized {
+    /// If the stream is queued in quinn, this takes effect after its next packet.
+    fn set(&mut self, priority: Priority) {
+        if std::mem::replace(&mut self.priority, priority) != priority {
+            let _ = self.stream.set_priority(priority as i32);
+        }
+    }
+}
+
+/// A piece of a stream that quinn holds until it is acknowledged.
+struct Piece {
+    bytes: Bytes,
+    flow: Arc<Flow>,
+    id: u64,
+    range: Range<u64>,
+}
+
+impl AsRef<[u8]> for Piece {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for Piece {
+    fn drop(&mut self) {
+        self.flow.ledger().release(self.id, &self.range);
+    }
+}
+
+impl Sender {
+    pub(in crate::link::quic) fn new(task: &Arc<FlowTask>, stream: SendStream) -> Self {
+        let outbound = Arc::new(Outbound {
+            flow: Arc::clone(&task.flow),
+            id: stream.id().into(),
+            stream: Mutex::new(Some(Prioritized { stream, priority: Priority::Shared })),
+            end: SetOnce::new(),
+        });
+        task.flow.ledger().insert(outbound.id, Arc::downgrade(&outbound) as _);
+        Self { outbound, policy: Traffic::Call.into(), stopped: None, _task: Arc::clone(task) }
+    }
+
+    pub(in crate::link::quic) fn shared(&self) -> Arc<Outbound> {
+        Arc::clone(&self.outbound)
+    }
+}
+
+impl SendHalf for Sender {
+    fn set_traffic(&mut self, traffic: Traffic) {
+        self.policy = traffic.into();
+    }
+
+    fn poll_capacity(&mut self, cx: &mut Context<'_>) -> Poll<Result<usize, BidiError>> {
+        let capacity = self.outbound.flow.ledger().poll_capacity(self.outbound.id, cx);
+        if capacity.is_ready() {
+            return capacity;
+        }
+        // A peer that has stopped the stream returns no credit.
+        ready!(self.poll_done(cx))?;
+        Poll::Ready(Err(BidiError::Reset(0)))
+    }
+
+    fn poll_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        bytes: &mut Bytes,
+    ) -> Poll<Result<(), BidiError>> {
+        let capacity = ready!(self.poll_capacity(cx))?;
+        let len = if bytes.len() > capacity { capacity.min(CHUNK) } else { bytes.len() };
+        let (flow, id) = (&self.outbound.flow, self.outbound.id);
+        let mut stream = lock(&self.outbound.stream);
+        let Some(out) = &mut *stream else {
+            return Poll::Ready(self.outbound.outcome().and(Err(BidiError::Reset(0))));
+        };
+        let booking = flow.ledger().book(id, self.policy, len as u64).ok_or(BidiError::Reset(0))?;
+        if booking.contended {
+            flow.submit(Job::Schedule);
+        }
+        out.set(booking.priority);
+        let piece =
+            Piece { bytes: bytes.slice(..len), flow: Arc::clone(flow), id, range: booking.range };
+        let mut piece = [Bytes::from_owner(piece)];
+        // quinn remembers the waker, so the future may be dropped.
+        let written = pin!(out.stream.write_chunks(&mut piece)).poll(cx);
+        let [rest] = piece;
+        if !rest.is_empty() {
+            flow.ledger().unbook(id, rest.len() as u64);
+        }
+        bytes.advance(len - rest.len());
+        written
+            .map(|written| match written {
+                Ok(_) => Ok(()),
+                Err(WriteError::ConnectionLost(e)) => Err(BidiError::Link(flow.closing.error(&e))),
+                Err(WriteError::Stopped(code)) => Err(BidiError::Reset(code.into())),
+                Err(_) => Err(BidiError::Reset(0)),
+            })
+            .map_err(|error| {
+                let _ = self.outbound.end.set(Err(error.clone()));
+                error
+            })
+    }
+
+    fn finish(&mut self) {
+        if let Some(out) = &mut *lock(&self.outbound.stream) {
+            let _ = out.stream.finish();
+        }
+    }
+
+    fn poll_done(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BidiError>> {
+        if self.stopped.is_none() {
+            self.stopped = self.outbound.stopped();
+        }
+        if let Some(stopped) = &mut self.stopped {
+            self.outbound.on_stopped(ready!(Pin::new(stopped).poll(cx)));
+            self.stopped = None;
+        }
+        Poll::Ready(self.outbound.outcome())
+    }
+
+    fn reset(&mut self, code: u64) {
+        self.outbound.close(Ok(()), code);
+    }
+}
+
+impl Drop for Sender {
+    fn drop(&mut self) {
+        // quinn would finish the stream, and the peer would take a truncated message for a whole one.
+        self.reset(0);
+        self.outbound.flow.ledger().remove(self.outbound.id);
+    }
+}
+
+impl Outbound {
+    /// Waits until nothing more can be sent. An error if the peer has stopped the stream, or the connection has ended.
+    pub(in crate::link::quic) async fn end(&self) -> Result<(), BidiError> {
+        if let Some(stopped) = self.stopped() {
+            tokio::select! {
+                biased;
+                _ = self.end.wait() => {}
+                stopped = stopped => self.on_stopped(stopped),
+            }
+        }
+        self.outcome()
+    }
+
+    pub(in crate::link::quic) fn send_verdict(&self, verdict: Result<(), u64>) {
+        self.flow.send(Message::Verdict { stream: self.id, verdict });
+    }
+
+    pub(in crate::link::quic) async fn verdict(&self) -> Result<(), BidiError> {
+        poll_fn(|cx| self.flow.ledger().poll_verdict(self.id, cx)).await
+    }
+
+    /// Use this sparingly: if the future was polled and this side then resets the stream, quinn keeps a small record until
+    /// the connection ends.
+    fn stopped(&self) -> Option<Waiting<Result<Option<VarInt>, StoppedError>>> {
+        Some(Box::pin(lock(&self.stream).as_ref()?.stream.stopped()))
+    }
+
+    fn on_stopped(&self, stopped: Result<Option<VarInt>, StoppedError>) {
+        let end = match stopped {
+            Ok(None) => Ok(()),
+            Ok(Some(code)) => Err(BidiError::Reset(code.into())),
+            Err(StoppedError::ConnectionLost(e)) => {
+                Err(BidiError::Link(self.flow.closing.error(&e)))
+            }
+            Err(_) => Err(BidiError::Reset(0)),
+        };
+        self.close(end, 0);
+    }
+
+    /// Frees the stream in quinn. The reset has no effect if the peer has received everything.
+    fn close(&self, end: Result<(), BidiError>, code: u64) {
+        let mut stream = lock(&self.stream);
+        if let Some(mut out) = stream.take() {
+            let _ = self.end.set(end);
+            let _ = out.stream.reset(VarInt::try_from(code).unwrap_or(VarInt::MAX));
+        }
+    }
+
+    fn outcome(&self) -> Result<(), BidiError> {
+        self.end.get().cloned().unwrap_or(Ok(()))
+    }
+}
+
+impl Reprioritize for Outbound {
+    fn reprioritize(&self) {
+        let mut stream = lock(&self.stream);
+        let priority = self.flow.ledger().priority(self.id);
+        if let (Some(out), Some(priority)) = (&mut *stream, priority) {
+            out.set(priority);
+        }
+    }
+}

@@ -1,0 +1,174 @@
+//! The flow task of a connection: drains its streams, reads and writes the flow streams, and runs the scheduler.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Mutex};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use quinn::{Connection, RecvStream, SendStream};
+use tokio::sync::mpsc;
+use tokio::task::{AbortHandle, JoinSet, coop};
+use tokio::time::{Sleep, sleep};
+
+use super::ledger::Ledger;
+use super::shares::Priority;
+use super::{Flow, Job};
+use crate::config::Config;
+use crate::error::AssociationError;
+use crate::link::quic::close::Closing;
+use crate::wire::flow::{INITIAL_WINDOW, LEN, Message};
+
+/// How often priorities are revised while streams compete.
+const SCHEDULE_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A peer that leaves so many bytes of the flow stream unread, beyond its QUIC window, loses the connection.
+const MAX_OUTBOX: usize = 64 * 1024;
+
+/// Keeps the task running. The link and each of its streams hold it.
+pub(in crate::link::quic) struct FlowTask {
+    pub(in crate::link::quic) flow: Arc<Flow>,
+    task: AbortHandle,
+}
+
+impl FlowTask {
+    /// Must be called within a tokio runtime, before any stream is opened.
+    pub(in crate::link::quic) fn start(
+        connection: &Connection,
+        config: &Config,
+        negotiated: bool,
+    ) -> Arc<Self> {
+        let (jobs, queue) = mpsc::unbounded_channel();
+        let peer_window = if negotiated { INITIAL_WINDOW } else { u64::MAX };
+        let flow = Arc::new(Flow {
+            negotiated,
+            closing: Closing::default(),
+            base_window: INITIAL_WINDOW.into(),
+            ledger: Mutex::new(Ledger::new(peer_window, config.lane_in_quic())),
+            jobs,
+        });
+        let mut task = Task {
+            flow: Arc::clone(&flow),
+            connection: connection.clone(),
+            queue,
+            out: None,
+            outbox: Vec::new(),
+            listener: JoinSet::new(),
+            timer: None,
+            sent: 0,
+        };
+        if negotiated {
+            task.open();
+        }
+        let task = tokio::spawn(poll_fn(move |cx| task.poll(cx))).abort_handle();
+        Arc::new(Self { flow, task })
+    }
+}
+
+impl Drop for FlowTask {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+struct Task {
+    flow: Arc<Flow>,
+    connection: Connection,
+    queue: mpsc::UnboundedReceiver<Job>,
+    /// Our flow stream, and the messages that quinn has not taken yet.
+    out: Option<SendStream>,
+    outbox: Vec<u8>,
+    /// Reads the peer's flow stream.
+    listener: JoinSet<()>,
+    /// The scheduler's next run, and the bytes that the connection had sent at its last.
+    timer: Option<Pin<Box<Sleep>>>,
+    sent: u64,
+}
+
+impl Task {
+    fn open(&mut self) {
+        match pin!(self.connection.open_uni()).poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(Ok(out)) => {
+                let _ = out.set_priority(Priority::FlowStream as i32);
+                self.out = Some(out);
+            }
+            _ => self.breach("it permits no flow stream"),
+        }
+    }
+
+    /// Never ends, because streams are still read after the connection has ended.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        // First, because a flood of jobs uses up the budget that tokio's timer needs too.
+        self.poll_timer(cx);
+        while let Poll::Ready(Some(job)) = self.queue.poll_recv(cx) {
+            match job {
+                Job::Drain(stream) => stream.drain(),
+                Job::Send(message) => message.encode(&mut self.outbox),
+                Job::Listen(stream) => {
+                    let (flow, connection) = (Arc::clone(&self.flow), self.connection.clone());
+                    self.listener.spawn(listen(flow, connection, stream));
+                }
+                Job::Schedule => {
+                    self.sent = self.connection.stats().udp_tx.bytes;
+                    self.timer = Some(Box::pin(sleep(SCHEDULE_INTERVAL)));
+                    self.poll_timer(cx);
+                }
+                Job::Close(reason) => self.flow.closing.close(&self.connection, &reason),
+            }
+        }
+        self.flush(cx);
+        Poll::Pending
+    }
+
+    fn poll_timer(&mut self, cx: &mut Context<'_>) {
+        while self.timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready()) {
+            let stats = self.connection.stats();
+            let sent = stats.udp_tx.bytes - std::mem::replace(&mut self.sent, stats.udp_tx.bytes);
+            let mut changed = Vec::new();
+            let contended = self.flow.ledger().schedule(sent, stats.path.cwnd, &mut changed);
+            changed.iter().for_each(|stream| stream.reprioritize());
+            let again = contended && self.connection.close_reason().is_none();
+            // A peer that has gone silent must not cost 200 wake-ups a second.
+            let interval = if sent == 0 { 10 * SCHEDULE_INTERVAL } else { SCHEDULE_INTERVAL };
+            self.timer = again.then(|| Box::pin(sleep(interval)));
+        }
+    }
+
+    fn flush(&mut self, cx: &mut Context<'_>) {
+        while let Some(out) = self.out.as_mut().filter(|_| !self.outbox.is_empty()) {
+            match Pin::new(out).poll_write(cx, &self.outbox) {
+                Poll::Ready(Ok(written)) => drop(self.outbox.drain(..written)),
+                Poll::Pending if self.outbox.len() <= MAX_OUTBOX => return,
+                _ => {
+                    self.outbox.clear();
+                    self.breach("it does not read the flow stream");
+                }
+            }
+        }
+    }
+
+    fn breach(&self, what: &str) {
+        self.flow.closing.close(&self.connection, &AssociationError::Protocol(what.into()));
+    }
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        // As quinn does with its last handle, but before the peer sees the flow streams end.
+        self.flow.closing.close(&self.connection, &AssociationError::Goodbye);
+    }
+}
+
+async fn listen(flow: Arc<Flow>, connection: Connection, mut stream: RecvStream) {
+    let mut message = [0; LEN];
+    while stream.read_exact(&mut message).await.is_ok() {
+        if let Some(message) = Message::decode(&message) {
+            flow.ledger().receive(message);
+        }
+        coop::consume_budget().await;
+    }
+    // This has no effect if the connection has ended.
+    flow.closing.close(&connection, &AssociationError::Protocol("its flow stream ended".into()));
+    let reason = flow.closing.error(&connection.closed().await);
+    flow.ledger().close(reason);
+}

@@ -1,0 +1,57 @@
+//! A peer's present connection with its backend erased, for statistics, calls and byte streams.
+
+use std::any::Any;
+use std::pin::Pin;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use tokio::time::Instant;
+
+use crate::error::{CallError, StreamError};
+use crate::link::{ReceiveHalf, SendHalf, StreamMonitor};
+use crate::peer::inbound::Grant;
+use crate::peer::limits::{Budgets, Held};
+use crate::stats::{ConnectionInfo, LinkStats};
+use crate::wire::bidi::Tier;
+
+pub(crate) trait DynLink: Send + Sync {
+    fn stats(&self) -> LinkStats;
+
+    fn info(&self) -> ConnectionInfo;
+
+    /// Sends the request, and waits for the response.
+    fn call<'a>(
+        &'a self,
+        call: &'a mut OutgoingCall,
+        budgets: &'a Budgets,
+    ) -> BoxFuture<'a, CallResult>;
+
+    /// Opens a byte stream that begins with `opening`.
+    fn open(&self, opening: BytesMut, tier: Tier) -> BoxFuture<'_, Result<RawStream, StreamError>>;
+}
+
+pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// A response, and the capacity that it takes.
+pub(crate) type CallResult = Result<(Bytes, Option<Grant>), CallError>;
+
+/// A call that is being made.
+pub(crate) struct OutgoingCall {
+    /// `None` once it is being sent, because no call is sent twice.
+    pub(crate) request: Option<Held<BytesMut>>,
+    pub(crate) tier: Tier,
+    pub(crate) deadline: Instant,
+    /// The error if the deadline passes now.
+    pub(crate) on_timeout: CallError,
+}
+
+/// A byte stream of any backend.
+pub(crate) struct RawStream {
+    pub(crate) send: Box<dyn SendHalf>,
+    pub(crate) receive: Box<dyn ReceiveHalf>,
+    pub(crate) monitor: Arc<dyn StreamMonitor>,
+    pub(crate) guard: Guard,
+}
+
+/// Permits and the like, which a stream holds until both directions have ended and the transport has sent everything.
+pub(crate) type Guard = Arc<dyn Any + Send + Sync>;

@@ -1,0 +1,285 @@
+//! What the calls and byte streams to and from one peer may take: permits, and capacity for large messages.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::task::{Context, Waker};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::sync::{Notify, watch};
+use tokio::time::sleep;
+
+use crate::config::Config;
+use crate::link::StreamMonitor;
+use crate::peer::inbound::{Grant, LargeFrames};
+use crate::peer::permits::{Permit, Permits, Pool};
+use crate::stats::CallStats;
+use crate::wire::MAX_FRAME;
+use crate::wire::bidi::Tier;
+use crate::wire::frame::CHUNK;
+
+/// How long a call may take if the caller sets no deadline, and how long a byte stream waits to be opened.
+pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How many handlers may run on after the peer has left their streams. They hold no buffers of the library.
+const DETACHED: u32 = 1024;
+
+/// How many byte streams a peer may open beyond those that handlers have.
+const STREAM_BACKLOG: u32 = 16;
+
+/// Each direction has limits of its own, because the handler of one call may make another.
+pub(crate) struct Limits {
+    pub(crate) outgoing: CallLimits,
+    pub(crate) incoming: CallLimits,
+    pub(crate) streams: StreamLimits,
+    interrupted: OnceLock<(u64, u64)>,
+    max_calls: u32,
+    /// The names of outgoing calls.
+    methods: Mutex<HashMap<Box<str>, Arc<Method>>>,
+}
+
+pub(crate) struct CallLimits {
+    pub(crate) permits: Pool,
+    /// How many calls have begun.
+    pub(crate) count: AtomicU64,
+    budgets: [Budgets; BUDGETS],
+}
+
+/// For outermost calls, nested ones, and Raft's.
+pub(crate) const BUDGETS: usize = 3;
+
+/// Capacity for large messages: one of the largest size each way, or several smaller ones.
+pub(crate) struct Budgets {
+    pub(crate) to_send: LargeFrames,
+    pub(crate) received: LargeFrames,
+    /// The name of each call whose response is already copied, and waits for capacity.
+    pub(crate) overdrafts: watch::Sender<Vec<Box<str>>>,
+}
+
+pub(crate) struct StreamLimits {
+    /// For streams that this node opens.
+    pub(crate) opened: Pool,
+    /// For the handlers of streams that the peer opens.
+    pub(crate) accepted: Pool,
+    /// Each stream that waits for `accepted` holds a receiver.
+    pub(crate) queue: watch::Sender<()>,
+    /// Notified when a stream joins the queue.
+    pub(crate) contended: Notify,
+    /// For handlers whose connection has ended.
+    pub(crate) disconnected: Permits,
+    /// For handlers whose stream the peer has left.
+    pub(crate) detached: Permits,
+    /// Cancels the oldest of those.
+    pub(crate) evict: Notify,
+    /// Each handler holds a receiver until it ends, or the peer is known to have reset its stream.
+    pub(crate) unfinished: watch::Sender<()>,
+    outgoing: Mutex<Vec<Weak<dyn StreamMonitor>>>,
+}
+
+/// The outgoing calls of one name.
+pub(crate) struct Method {
+    /// Counts those that hold an ordinary permit.
+    in_flight: Arc<()>,
+    spare: Permits,
+}
+
+/// What an outgoing call holds while it is in flight.
+pub(crate) struct Admitted {
+    pub(crate) tier: Tier,
+    pub(crate) permit: Permit,
+    _ordinary: Option<Arc<()>>,
+    _spare: Option<Permit>,
+}
+
+/// A message that keeps its capacity and its call's permit until the transport has dropped it. Without this a peer that
+/// acknowledges nothing could make the transport hold any number of messages.
+pub(crate) struct Held<M> {
+    pub(crate) message: M,
+    _capacity: Option<Grant>,
+    _permit: Permit,
+}
+
+/// How many byte streams a node with this `max_streams` lets a peer have open.
+pub(crate) fn streams_from_peer(max_streams: u32) -> u32 {
+    max_streams.saturating_mul(2).saturating_add(STREAM_BACKLOG)
+}
+
+/// How many bidirectional streams a peer may need at a time.
+pub(crate) fn bidi_streams(config: &Config) -> u32 {
+    // A handler may keep a stream that the peer has already dropped.
+    let kept = 2 * config.max_streams;
+    let open = Pool::for_streams(streams_from_peer(config.max_streams)).total();
+    Pool::for_calls(config.max_calls).total() + open + kept
+}
+
+impl Limits {
+    pub(crate) fn new(config: &Config) -> Self {
+        let streams = StreamLimits {
+            opened: Pool::for_streams(config.max_streams),
+            // Twice as many, because a handler may go on when its stream has ended for the peer.
+            accepted: Pool::for_streams(2 * config.max_streams),
+            queue: watch::Sender::default(),
+            contended: Notify::new(),
+            disconnected: Permits::new(2 * config.max_streams),
+            detached: Permits::new(DETACHED),
+            evict: Notify::new(),
+            unfinished: watch::Sender::default(),
+            outgoing: Mutex::default(),
+        };
+        let max_calls = config.max_calls;
+        let [outgoing, incoming] = [max_calls; 2].map(CallLimits::new);
+        Self {
+            outgoing,
+            incoming,
+            streams,
+            interrupted: OnceLock::new(),
+            max_calls,
+            methods: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn method(&self, name: &str) -> Arc<Method> {
+        let mut methods = self.methods.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(method) = methods.get(name) {
+            return Arc::clone(method);
+        }
+        if methods.len() == methods.capacity() {
+            methods.retain(|_, method| Arc::strong_count(method) > 1);
+        }
+        let method = Method { in_flight: Arc::default(), spare: Permits::new(self.max_calls / 32) };
+        Arc::clone(methods.entry(name.into()).or_insert(Arc::new(method)))
+    }
+
+    /// Waits for the permit of an outgoing call. If calls of other names hold most permits, a spare one will do, so that
+    /// one slow handler does not block all others.
+    pub(crate) async fn admit(&self, method: &Method, tier: Tier) -> Admitted {
+        self.outgoing.count.fetch_add(1, Ordering::Relaxed);
+        let pool = &self.outgoing.permits;
+        let ordinary = |permit| Admitted {
+            tier,
+            permit,
+            _ordinary: Some(Arc::clone(&method.in_flight)),
+            _spare: None,
+        };
+        if let Some(permit) = pool.try_acquire(tier) {
+            return ordinary(permit);
+        }
+        let held = Arc::strong_count(&method.in_flight) - 1;
+        let crowded_out = tier == Tier::OUTERMOST && held < self.max_calls as usize / 2;
+        let spare = async {
+            let spare = Some(method.spare.acquire().await);
+            let permit = pool.acquire(Tier::Spare).await;
+            Admitted { tier: Tier::Spare, permit, _ordinary: None, _spare: spare }
+        };
+        // Boxed, to keep the future of every call small.
+        Box::pin(async {
+            tokio::select! {
+                biased;
+                permit = pool.acquire(tier) => ordinary(permit),
+                admitted = spare, if crowded_out => admitted,
+            }
+        })
+        .await
+    }
+
+    pub(crate) fn stats(&self) -> CallStats {
+        let Self { outgoing, incoming, streams, .. } = self;
+        CallStats {
+            made: outgoing.count.load(Ordering::Relaxed),
+            received: incoming.count.load(Ordering::Relaxed),
+            streams_opened: streams.opened.granted(),
+            streams_accepted: streams.accepted.granted(),
+            under_way: self.calls_in_flight() + streams.opened.in_use() + streams.accepted.in_use(),
+        }
+    }
+
+    /// How many calls and how many streams the end of the node interrupts. The first call counts them.
+    pub(crate) fn interrupted(&self) -> (u64, u64) {
+        *self.interrupted.get_or_init(|| (self.calls_in_flight(), self.streams.unfinished()))
+    }
+
+    fn calls_in_flight(&self) -> u64 {
+        self.outgoing.permits.in_use() + self.incoming.permits.in_use()
+    }
+
+    /// Waits until the peer has received the responses to all of its calls.
+    pub(crate) async fn responded(&self) {
+        until(|| self.incoming.permits.in_use() == 0).await;
+    }
+
+    /// Waits until no call or stream is in flight, and all their handlers have ended.
+    pub(crate) async fn settled(&self) {
+        let StreamLimits { accepted, disconnected, detached, .. } = &self.streams;
+        let handlers = || accepted.in_use() + disconnected.in_use() + detached.in_use();
+        until(|| self.calls_in_flight() + handlers() + self.streams.unfinished() == 0).await;
+    }
+}
+
+/// Polls, because permits that it took would count as calls.
+async fn until(done: impl Fn() -> bool) {
+    while !done() {
+        sleep(Duration::from_millis(5)).await;
+    }
+}
+
+impl CallLimits {
+    fn new(calls: u32) -> Self {
+        let large = || LargeFrames::new(CHUNK, MAX_FRAME);
+        let budgets = std::array::from_fn(|_| Budgets {
+            to_send: large(),
+            received: large(),
+            overdrafts: watch::Sender::default(),
+        });
+        Self { permits: Pool::for_calls(calls), count: AtomicU64::new(0), budgets }
+    }
+
+    pub(crate) fn budgets(&self, tier: Tier) -> &Budgets {
+        let [outermost, nested, reserved] = &self.budgets;
+        match tier {
+            Tier::OUTERMOST => outermost,
+            Tier::Depth(_) | Tier::Spare => nested,
+            Tier::Reserved => reserved,
+        }
+    }
+}
+
+impl Budgets {
+    /// Waits for capacity to send `message`.
+    pub(crate) async fn hold<M: AsRef<[u8]>>(&self, message: M, permit: &Permit) -> Held<M> {
+        let capacity = self.to_send.grant(message.as_ref().len()).await;
+        Held { message, _capacity: capacity, _permit: Arc::clone(permit) }
+    }
+}
+
+impl StreamLimits {
+    /// Counts a stream that this node has opened as unfinished, until it has ended.
+    pub(crate) fn track(&self, stream: &Arc<dyn StreamMonitor>) {
+        let mut outgoing = self.outgoing.lock().unwrap_or_else(PoisonError::into_inner);
+        if outgoing.len() == outgoing.capacity() {
+            outgoing.retain(|stream| stream.strong_count() > 0);
+        }
+        outgoing.push(Arc::downgrade(stream));
+    }
+
+    /// How many streams the end of the node would interrupt now.
+    fn unfinished(&self) -> u64 {
+        let cx = &mut Context::from_waker(Waker::noop());
+        let outgoing = self.outgoing.lock().unwrap_or_else(PoisonError::into_inner);
+        let ends = outgoing.iter().filter_map(|stream| Some(stream.upgrade()?.ends()));
+        let open = ends.map(|mut ends| usize::from(ends.as_mut().poll(cx).is_pending()));
+        (open.sum::<usize>() + self.unfinished.receiver_count()) as u64
+    }
+}
+
+impl<M: AsRef<[u8]> + Send + 'static> From<Held<M>> for Bytes {
+    fn from(held: Held<M>) -> Self {
+        Self::from_owner(held)
+    }
+}
+
+impl<M: AsRef<[u8]>> AsRef<[u8]> for Held<M> {
+    fn as_ref(&self) -> &[u8] {
+        self.message.as_ref()
+    }
+}

@@ -1,0 +1,49 @@
+//! Tracks how deep a call or byte stream is nested in the handlers of others.
+
+use std::cell::Cell;
+
+use crate::peer::inbound::Grant;
+use crate::wire::bidi::{MAX_DEPTH, Tier};
+
+tokio::task_local! {
+    static HANDLER: Scope;
+}
+
+struct Scope {
+    /// The tier of what the handler serves.
+    tier: Tier,
+    /// The capacity that its request takes.
+    request: Cell<Option<Grant>>,
+    /// Whether it has made a call that needs the same budgets as its own.
+    reentered: Cell<bool>,
+}
+
+/// Runs a handler, which holds the capacity of its request.
+pub(crate) fn serve<F: Future>(
+    tier: Tier,
+    request: Option<Grant>,
+    handler: F,
+) -> impl Future<Output = F::Output> {
+    HANDLER.scope(Scope { tier, request: request.into(), reentered: false.into() }, handler)
+}
+
+/// The tier of a call or stream that the running task begins; `None` past [`MAX_DEPTH`].
+pub(crate) fn enter() -> Option<Tier> {
+    let depth = HANDLER.try_with(|scope| {
+        if matches!(scope.tier, Tier::Depth(1..) | Tier::Spare) {
+            // Nested calls of all depths share their budgets, so this one must not hold capacity while it waits.
+            scope.request.take();
+            scope.reentered.set(true);
+        }
+        match scope.tier {
+            Tier::Depth(depth) => depth + 1,
+            Tier::Spare | Tier::Reserved => 1,
+        }
+    });
+    Some(depth.unwrap_or(0)).filter(|depth| *depth <= MAX_DEPTH).map(Tier::Depth)
+}
+
+/// Whether the running handler has made a call that needs the same budgets as its own.
+pub(crate) fn has_reentered() -> bool {
+    HANDLER.try_with(|scope| scope.reentered.get()).unwrap_or(false)
+}

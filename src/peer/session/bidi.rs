@@ -1,0 +1,30 @@
+//! Serves the bidirectional streams that the peer opens: calls and byte streams.
+
+use super::messages::read_exact;
+use super::{Shared, byte_stream, call};
+use crate::link::Link;
+use crate::wire::bidi::{Kind, announced};
+use crate::wire::frame::PREFIX;
+
+/// Reads what a stream is for, and serves it. Errors concern this stream alone: dropping it tells the peer.
+pub(super) async fn serve<L: Link>(
+    shared: &Shared<L>,
+    out: L::SendHalf,
+    mut arriving: L::ReceiveHalf,
+) {
+    let mut head = [0; PREFIX + 1];
+    if read_exact(&mut arriving, &mut head).await.is_err() {
+        return;
+    }
+    let [prefix @ .., kind] = head;
+    match (Kind::from_byte(kind), announced(prefix)) {
+        (Some(Kind::Call(tier)), Some(len)) => {
+            call::serve(shared, out, arriving, len - 1, tier).await
+        }
+        (Some(Kind::Bytes(tier)), Some(len)) => {
+            byte_stream::serve(shared, out, arriving, len - 1, tier).await
+        }
+        // A later version may open other kinds of streams. Dropping the stream refuses it.
+        _ => {}
+    }
+}

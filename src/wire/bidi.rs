@@ -1,0 +1,160 @@
+//! What the two-way streams of a connection begin with: the length of the first message, and what the stream is
+//! for.
+
+use bytes::{Buf, BufMut, BytesMut};
+
+use crate::wire::FrameError;
+use crate::wire::codec::{Fields, put_bytes};
+use crate::wire::frame::{PREFIX, check_len, encode_prefixed};
+
+/// How deep calls and byte streams may be nested in the handlers of others.
+pub(crate) const MAX_DEPTH: u8 = 16;
+
+/// Which permits a call or byte stream may use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Tier {
+    /// So many handlers wait for it, up to [`MAX_DEPTH`].
+    Depth(u8),
+    /// A call that calls of other names have crowded out.
+    Spare,
+    /// A call that does not wait for the application's.
+    Reserved,
+}
+
+impl Tier {
+    pub(crate) const OUTERMOST: Self = Self::Depth(0);
+}
+
+/// What a stream is for: the byte after the length.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Call(Tier),
+    Bytes(Tier),
+}
+
+/// The kinds of nested streams are these plus the depth.
+const NESTED_CALL: u8 = 32;
+const NESTED_BYTES: u8 = 64;
+
+impl Kind {
+    /// Returns `None` for a kind of a later version.
+    pub(crate) fn from_byte(byte: u8) -> Option<Self> {
+        let nested =
+            |base| byte.checked_sub(base).filter(|n| (1..=MAX_DEPTH).contains(n)).map(Tier::Depth);
+        match byte {
+            0 => Some(Self::Call(Tier::OUTERMOST)),
+            1 => Some(Self::Bytes(Tier::OUTERMOST)),
+            2 => Some(Self::Call(Tier::Reserved)),
+            3 => Some(Self::Call(Tier::Spare)),
+            _ => nested(NESTED_CALL).map(Self::Call).or(nested(NESTED_BYTES).map(Self::Bytes)),
+        }
+    }
+
+    pub(crate) fn to_byte(self) -> u8 {
+        match self {
+            Self::Call(Tier::OUTERMOST) => 0,
+            Self::Call(Tier::Reserved) => 2,
+            Self::Call(Tier::Spare) => 3,
+            Self::Call(Tier::Depth(depth)) => NESTED_CALL + depth,
+            Self::Bytes(Tier::Depth(depth @ 1..)) => NESTED_BYTES + depth,
+            Self::Bytes(_) => 1,
+        }
+    }
+
+    /// Sets the kind in a stream's encoded first message.
+    pub(crate) fn write_into(self, message: &mut BytesMut) {
+        message[PREFIX] = self.to_byte();
+    }
+}
+
+/// A node's settings of these names, in its hello.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Concurrency {
+    pub(crate) max_calls: u32,
+    pub(crate) max_streams: u32,
+}
+
+impl Concurrency {
+    pub(crate) fn encode(self) -> Vec<u8> {
+        [self.max_calls.to_be_bytes(), self.max_streams.to_be_bytes()].concat()
+    }
+
+    /// Ignores further bytes, which later versions may add.
+    pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
+        Some(Self { max_calls: bytes.try_get_u32().ok()?, max_streams: bytes.try_get_u32().ok()? })
+    }
+}
+
+/// The greatest length in bytes of a byte stream's name.
+pub(crate) const MAX_NAME: usize = 4096;
+
+/// The greatest length of the message that a byte stream begins with.
+pub(crate) const MAX_OPENING: usize = 2 * MAX_NAME;
+
+/// Codes with which a byte stream is reset. An application's own follow [`OWN_CODES`].
+pub(crate) const NO_HANDLER: u64 = 1;
+pub(crate) const SHUTTING_DOWN: u64 = 2;
+pub(crate) const TOO_MANY: u64 = 3;
+pub(crate) const OWN_CODES: u64 = 256;
+
+/// Encodes a message with its length in front.
+pub(crate) fn message(
+    content: impl FnOnce(&mut BytesMut) -> Result<(), FrameError>,
+) -> Result<BytesMut, FrameError> {
+    let mut buf = BytesMut::with_capacity(64);
+    encode_prefixed(&mut buf, content)?;
+    Ok(buf)
+}
+
+/// The length that a message's prefix announces; `None` if no message may have it.
+pub(crate) fn announced(prefix: [u8; PREFIX]) -> Option<usize> {
+    let len = u32::from_be_bytes(prefix) as usize;
+    check_len(len).is_ok().then_some(len)
+}
+
+/// Encodes what a byte stream begins with. `None` if the name is too long.
+pub(crate) fn opening(name: &str) -> Option<BytesMut> {
+    let fields = |buf: &mut BytesMut| {
+        buf.put_u8(Kind::Bytes(Tier::OUTERMOST).to_byte());
+        put_bytes(buf, name.as_bytes());
+        // No extensions.
+        put_bytes(buf, &[]);
+        Ok(())
+    };
+    (name.len() <= MAX_NAME).then(|| message(fields).ok())?
+}
+
+/// Decodes a byte stream's name from its first message, without the length and the first byte. `None` if it is
+/// malformed.
+pub(crate) fn read_opening(fields: &[u8]) -> Option<String> {
+    let mut fields = Fields::of(fields);
+    let name = fields.text("").ok()?.to_owned();
+    let _later = fields.bytes().ok()?;
+    Some(name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn kinds_have_the_documented_bytes() {
+        let known: Vec<_> = (0..=u8::MAX).filter_map(Kind::from_byte).map(Kind::to_byte).collect();
+        assert_eq!(known, (0..=3).chain(33..=48).chain(65..=80).collect::<Vec<_>>());
+    }
+
+    #[test]
+    fn a_byte_stream_s_name_comes_back_as_it_was() {
+        let sent = opening("snapshot/17").unwrap();
+        let (prefix, content) = sent.split_first_chunk().unwrap();
+        assert_eq!(announced(*prefix), Some(content.len()));
+        assert_eq!(content[0], 1);
+        assert_eq!(read_opening(&content[1..]).unwrap(), "snapshot/17");
+        for len in 0..content.len() - 1 {
+            assert!(read_opening(&content[1..][..len]).is_none(), "{len} bytes");
+        }
+        assert!(opening(&"n".repeat(MAX_NAME)).unwrap().len() < MAX_OPENING);
+        assert_eq!(opening(&"n".repeat(MAX_NAME + 1)), None);
+        assert_eq!([announced([0; 4]), announced([1, 0, 0, 1])], [None, None]);
+    }
+}

@@ -1,0 +1,69 @@
+//! The messages of the flow stream, which carries flow control for the other streams of a connection.
+
+use bytes::{Buf, BufMut};
+
+/// The ALPN name of wire version 1 with a flow stream.
+pub(crate) const ALPN: &[u8] = b"cluster-quic/1+flow";
+
+/// The window of every stream until the receiver has sent [`Message::BaseWindow`]. A hello fits.
+pub(crate) const INITIAL_WINDOW: u64 = 16 * 1024;
+
+/// The length of every message: a kind, a QUIC stream id and a value.
+pub(crate) const LEN: usize = 17;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Message {
+    /// How many unread bytes the sender of this message accepts in each stream.
+    BaseWindow { bytes: u64 },
+    /// The application has read the stream up to `offset`.
+    Consumed { stream: u64, offset: u64 },
+    /// A handler has accepted the byte stream, or the node has refused it with this code, which is not 0.
+    Verdict { stream: u64, verdict: Result<(), u64> },
+}
+
+impl Message {
+    pub(crate) fn encode(self, buf: &mut impl BufMut) {
+        let (kind, stream, value) = match self {
+            Self::BaseWindow { bytes } => (0, 0, bytes),
+            Self::Consumed { stream, offset } => (1, stream, offset),
+            Self::Verdict { stream, verdict } => (2, stream, verdict.err().unwrap_or(0)),
+        };
+        buf.put_u8(kind);
+        buf.put_u64(stream);
+        buf.put_u64(value);
+    }
+
+    /// Returns `None` for a message of a later version.
+    pub(crate) fn decode(bytes: &[u8; LEN]) -> Option<Self> {
+        let mut bytes = &bytes[..];
+        Some(match (bytes.get_u8(), bytes.get_u64(), bytes.get_u64()) {
+            (0, _, bytes) => Self::BaseWindow { bytes },
+            (1, stream, offset) => Self::Consumed { stream, offset },
+            (2, stream, 0) => Self::Verdict { stream, verdict: Ok(()) },
+            (2, stream, code) => Self::Verdict { stream, verdict: Err(code) },
+            _ => return None,
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn messages_have_the_documented_bytes() {
+        for (message, [kind, stream, value]) in [
+            (Message::BaseWindow { bytes: 9 }, [0, 0, 9]),
+            (Message::Consumed { stream: 6, offset: 9 }, [1, 6, 9]),
+            (Message::Verdict { stream: 4, verdict: Ok(()) }, [2, 4, 0]),
+            (Message::Verdict { stream: 4, verdict: Err(3) }, [2, 4, 3]),
+        ] {
+            let bytes = [kind, 0, 0, 0, 0, 0, 0, 0, stream, 0, 0, 0, 0, 0, 0, 0, value];
+            let mut encoded = Vec::new();
+            message.encode(&mut encoded);
+            assert_eq!(encoded, bytes);
+            assert_eq!(Message::decode(&bytes), Some(message));
+        }
+        assert_eq!(Message::decode(&[200; LEN]), None);
+    }
+}
