@@ -47,12 +47,18 @@ mod network;
 mod pacing;
 mod peers;
 mod priority;
+#[allow(dead_code)] // It has distributions that other programs use.
+#[path = "../simulation/random.rs"]
+mod random;
 mod receiver;
 mod room;
 mod runtime;
 #[path = "../simulated/world.rs"]
 mod simulated;
+mod stalled;
 mod streams;
+#[path = "../kit/trickle.rs"]
+mod trickle;
 #[path = "../kit/until.rs"]
 mod until;
 mod window;
