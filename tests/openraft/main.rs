@@ -5,16 +5,22 @@ mod cluster;
 mod errors;
 mod linear;
 mod lives;
+mod mixed;
 #[path = "../simulated/network.rs"]
 mod network;
 mod noted;
 mod ordered;
+#[allow(dead_code)] // It has distributions that other programs use.
+#[path = "../simulation/random.rs"]
+mod random;
 #[allow(dead_code)] // It has links that other programs use.
 #[path = "../simulated/world.rs"]
 mod simulated;
 mod snapshot;
 #[path = "../../examples/raft_kv/store.rs"]
 mod store;
+#[path = "../kit/trickle.rs"]
+mod trickle;
 #[path = "../kit/until.rs"]
 mod until;
 mod world;

@@ -1,0 +1,46 @@
+//! The application's calls do not depose a Raft leader, whichever way their bulk flows.
+
+use std::time::Duration;
+
+use super::load::{Load, Sizes};
+use super::probe::heartbeat;
+use super::scene::Scene;
+use crate::trickle::seeded;
+
+const SIZES: Sizes = [32 * 1024; 2];
+
+/// Runs a flood at 50 Mbit/s, with openraft's default timeouts.
+async fn the_leader_stays(load: Load, direction: (usize, usize)) {
+    let config = openraft::Config::default();
+    let interval = Duration::from_millis(config.heartbeat_interval);
+    let scene = Scene::new(50, config).await;
+    load.start_between(&scene, direction, &mut seeded()).await;
+    let share = scene.share(&scene.arrivals.call_bytes, Duration::from_secs(10)).await;
+    let votes = scene.raft.lock().unwrap().votes;
+    let longest = heartbeat(&scene);
+    println!("{votes} vote requests, heartbeats within {longest:?}, calls {share:.2} of the link");
+    assert_eq!(votes, 0, "a follower started an election");
+    assert!(longest < interval, "a heartbeat timed out");
+    assert!(share > 0.5, "the calls did not load the link");
+    scene.survived().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_overtake_the_leader_s_requests() {
+    the_leader_stays(Load::Requests(256, SIZES), (1, 2)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeats_overtake_the_leader_s_responses() {
+    the_leader_stays(Load::Responses(256, SIZES), (1, 2)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeat_responses_overtake_a_follower_s_requests() {
+    the_leader_stays(Load::Requests(256, SIZES), (2, 1)).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn heartbeat_responses_overtake_a_follower_s_responses() {
+    the_leader_stays(Load::Responses(256, SIZES), (2, 1)).await;
+}

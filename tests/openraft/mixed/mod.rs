@@ -1,0 +1,13 @@
+//! Mixed traffic on the simulated network, with default settings: no kind of traffic holds up another.
+//!
+//! ```text
+//! cargo test --test openraft mixed::matrix -- --nocapture    prints the measured table
+//! CLUSTER_QUIC_SEED=7 cargo test --test openraft mixed       other sizes and pacing
+//! ```
+
+mod leader;
+mod load;
+mod matrix;
+mod probe;
+mod scene;
+mod shares;
