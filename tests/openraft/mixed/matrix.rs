@@ -111,6 +111,8 @@ impl Aggressor {
         for load in self.loads {
             load.start(&scene, &mut random).await;
         }
+        // The bounds hold once the congestion controller has found the link's rate.
+        tokio::time::sleep(Duration::from_millis(500)).await;
         let mut probe = |to| Probe::new(&scene, to, Duration::from_secs(self.seconds), &mut random);
         let (gossip, call, tell, echo, other) = tokio::join!(
             probe(2).gossip(),

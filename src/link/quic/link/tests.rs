@@ -33,7 +33,7 @@ async fn a_read_of_a_reset_lane_waits_until_the_connection_is_closed() {
     // Dropping a writer that has not finished resets its lane.
     drop(writer);
     let reset = async {
-        while reader.reset.is_none() {
+        while !reader.stream.shared().end().initialized() {
             let read = timeout(Duration::from_millis(1), reader.read(&mut chunks)).await;
             assert!(read.is_err(), "{read:?}");
         }
