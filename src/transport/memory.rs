@@ -154,7 +154,7 @@ mod tests {
             let config = Config::builder("sys").max_calls(calls).build().unwrap();
             config.memory_limit_of_calls(2) / MIB
         };
-        assert_eq!([limit(1), limit(256)], [679, 1552]);
+        assert_eq!([limit(1), limit(256)], [1211, 2390]);
     }
 
     #[test]

@@ -191,7 +191,7 @@ mod tests {
                 "sys@host:1 is to be renewed: expired on 2027-01-14 08:00 UTC, 24 hours ago",
             ),
             (renewed, Level::Good, "valid until 2027-02-14 08:00 UTC, SHA-256 0123456789abcdef..."),
-            (rejected, Level::Bad, "and are not taken: key.pem: no ?[2J PEM"),
+            (rejected, Level::Bad, r"and are not taken: key.pem: no \u{1b}[2J PEM"),
         ] {
             let (said, text) = describe(&event, now).unwrap();
             assert_eq!(said, level, "{text}");

@@ -72,14 +72,19 @@ pub(crate) struct QuicReader {
     pub(super) stream: Receiver,
     /// The most bytes that one read returns.
     pub(super) batch: usize,
+    /// The first read is short, because the lane may have to wait after its header, and its bytes count until they are read.
+    pub(super) begun: bool,
 }
 
 impl LaneReader for QuicReader {
     async fn read(&mut self, chunks: &mut Vec<Bytes>) -> Result<bool, AssociationError> {
-        let read =
-            poll_fn(|cx| self.stream.poll_chunks(cx, self.batch, |chunk| chunks.push(chunk)));
+        let max = if self.begun { self.batch } else { self.batch / READ_BATCH };
+        let read = poll_fn(|cx| self.stream.poll_chunks(cx, max, |chunk| chunks.push(chunk)));
         match read.await {
-            Ok(more) => Ok(more),
+            Ok(more) => {
+                self.begun = true;
+                Ok(more)
+            }
             Err(error) => {
                 Err(self.parent.explain(error, RESET_GRACE, "it reset one of its lanes").await)
             }

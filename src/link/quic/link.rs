@@ -106,7 +106,7 @@ impl Link for QuicLink {
             if let Some(stream) = self.streams.flow.intercept(stream) {
                 let stream = Receiver::new(&self.streams, stream);
                 let batch = READ_BATCH * usize::from(self.common.config.max_udp_payload);
-                return Ok(QuicReader { parent: self.parent(), stream, batch });
+                return Ok(QuicReader { parent: self.parent(), stream, batch, begun: false });
             }
         }
     }

@@ -15,6 +15,9 @@ async fn the_leader_stays(load: Load, direction: (usize, usize)) {
     let interval = Duration::from_millis(config.heartbeat_interval);
     let scene = Scene::new(50, config).await;
     load.start_between(&scene, direction, &mut seeded()).await;
+    // Slow start overshoots once, and its queue in the network can cost one heartbeat. Votes count from the start.
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    scene.raft.lock().unwrap().heartbeats.clear();
     let share = scene.share(&scene.arrivals.call_bytes, Duration::from_secs(10)).await;
     let votes = scene.raft.lock().unwrap().votes;
     let longest = heartbeat(&scene);
