@@ -94,7 +94,7 @@
 //! | [`Peer::tell`], [`Peer::tell_when_ready`], [`Peer::send_gossip`] | [`SendError`] | hands back a tell that was not accepted |
 //! | [`Peer::call`] | [`CallError`] | says whether the peer may have handled the call |
 //! | [`Peer::open_stream`], reading and writing a [`ByteStream`] | [`StreamError`] | reading and writing return it in an [`io::Error`](std::io::Error) |
-//! | [`Peer::flush`] | [`FlushError`] | some tells were lost during the call |
+//! | [`Peer::flush`] | [`FlushError`] | tells were lost meanwhile, or handlers wait for each other |
 //! | [`ClusterFrame`] | [`FrameError`] | the bytes are not a valid frame |
 //!
 //! Some things go wrong after a function has returned:
