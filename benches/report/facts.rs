@@ -61,7 +61,7 @@ fn system() -> String {
 }
 
 fn source() -> String {
-    let package = concat!(env!("CARGO_PKG_NAME"), " ", env!("CARGO_PKG_VERSION"));
+    let package = concat!("cluster-quic ", env!("CARGO_PKG_VERSION"));
     let git = |arguments: &[&str]| {
         output("git", &[&["-C", env!("CARGO_MANIFEST_DIR")], arguments].concat())
     };

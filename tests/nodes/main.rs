@@ -27,6 +27,7 @@ mod node;
 mod own_mistakes;
 mod path_mtu;
 mod profiles;
+#[cfg(feature = "qlog")]
 mod qlog;
 mod revoked;
 mod rotation;

@@ -1,10 +1,7 @@
-//! The project beside the library: its guides, the README's programs, the oldest Rust, and the benchmarks' reports.
+//! The project beside the library: its guides, the README's programs, and the oldest Rust.
 
-mod bench_report;
 #[path = "../kit/folder.rs"]
 mod folder;
 mod guides;
 mod readme;
-#[path = "../../benches/report/mod.rs"]
-mod report;
 mod rust_version;

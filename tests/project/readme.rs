@@ -27,6 +27,21 @@ fn the_page_about_testing_shows_a_test_that_runs() {
     assert!(page.contains(include_str!("../nodes/example.rs")), "tests/nodes/example.rs differs");
 }
 
+/// Cargo does not discover them, so it would never compile one that is not listed.
+#[test]
+fn every_example_and_benchmark_is_in_its_manifest() {
+    for folder in ["examples", "benches"] {
+        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join(folder);
+        let manifest = std::fs::read_to_string(folder.join("Cargo.toml")).unwrap();
+        for path in folder.read_dir().unwrap().map(|entry| entry.unwrap().path()) {
+            if path.extension().is_some_and(|e| e == "rs") || path.join("main.rs").exists() {
+                let name = path.file_stem().unwrap().display();
+                assert!(manifest.contains(&format!("name = \"{name}\"")), "{name} is not listed");
+            }
+        }
+    }
+}
+
 /// Ends its process with the test.
 struct Running(Child);
 
@@ -41,6 +56,8 @@ impl Drop for Running {
 fn start(name: &str, folder: &Path) -> Running {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["build", "--locked", "--quiet", "--example", name]);
+    // Other features would build the dependencies again.
+    cargo.args(cfg!(feature = "cli").then_some("--all-features"));
     cargo.arg("--manifest-path").arg(concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml"));
     assert!(cargo.status().unwrap().success(), "{name} does not build");
     // target/debug/deps/project-0123456789abcdef

@@ -49,7 +49,9 @@ impl Link {
 
     /// A link with the capacity that a file says, in mahimahi's format, and 20 ms each way.
     pub(crate) fn measured(path: &Path) -> Result<Self, Error> {
-        let text = std::fs::read_to_string(path)?;
+        // Cargo runs a benchmark in benches/, and paths are given from the root of the checkout.
+        let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
+        let text = std::fs::read_to_string(root.join(path))?;
         let trace = Trace::parse(&text).ok_or("no list of milliseconds")?;
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         Ok(Self::new(&name, 0, 40, 2_000_000).with(|link| {

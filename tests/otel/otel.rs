@@ -111,7 +111,7 @@ impl Trace {
 
 /// What the guide's tree says that each span has: names of attributes by the span's name.
 fn guide() -> (String, BTreeMap<String, BTreeSet<String>>) {
-    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/docs/observability.md");
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../docs/observability.md");
     let page = std::fs::read_to_string(path).unwrap();
     let (_, section) = page.split_once("\n## Spans and logs\n").expect("the section");
     let (_, tree) = section.split_once("```text\n").expect("the tree");

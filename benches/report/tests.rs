@@ -1,5 +1,8 @@
 //! What the benchmarks share to report: its pure functions.
 
+#[path = "mod.rs"]
+mod report;
+
 use crate::report::chart::{self, decimate};
 use crate::report::{
     Axis, Bar, Bars, Column, Columns, Figure, Plot, Report, Series, Table, Unit, escape, grouped,
