@@ -2,8 +2,8 @@
 //! is a unidirectional stream.
 
 mod bidi;
+mod closable;
 mod close;
-mod closed;
 mod congestion;
 mod dial;
 mod flow;
@@ -36,8 +36,8 @@ use crate::error::{AssociationError, BindError, ConfigError};
 use crate::identity::{Identity, ShownBy};
 use crate::link::{Backend, Incoming};
 use crate::node::Present;
+use closable::Closable;
 use close::handshake_error;
-use closed::Closed;
 use dial::{Dialler, Resolver, STARTS_AT_ONCE, first_of};
 #[cfg(feature = "custom-socket")]
 use forgiving::Forgiving;
@@ -65,7 +65,7 @@ pub(crate) const UNADMITTED_WINDOW: u32 = 64 * 1024;
 /// for three probe timeouts to answer late packets, but peers that have said goodbye send none.
 const LINGER: Duration = Duration::from_millis(200);
 
-/// How long `close` then waits for quinn's tasks to release the socket. Each of them has to run once for that.
+/// How long `close` then waits for the tasks of an idle endpoint to end. Each of them has to run once for that.
 const FREED: Duration = Duration::from_secs(2);
 
 /// A UDP socket that the caller provides, for
@@ -84,7 +84,7 @@ pub(crate) struct QuicBackend {
     /// `None` once closed.
     endpoint: RwLock<Option<Endpoint>>,
     /// Cannot be upgraded any more once quinn has released the socket.
-    socket: Weak<dyn AsyncUdpSocket>,
+    socket: Weak<Closable>,
     client: RwLock<ClientConfig>,
     /// The settings with which other nodes' connections are accepted. quinn would take those that were valid
     /// when a connection's first packet arrived, but the identity may have changed while the connection waited.
@@ -142,6 +142,7 @@ impl QuicBackend {
             #[cfg(feature = "qlog")]
             qlog: qlog::Qlog::open(config, bound.port())?,
         });
+        let socket = Arc::new(Closable::new(socket, bound));
         let open = Arc::downgrade(&socket);
         let endpoint = Endpoint::new_with_abstract_socket(
             settings,
@@ -306,22 +307,21 @@ impl Backend for QuicBackend {
         let Some(endpoint) = endpoint else { return };
         endpoint.close(VarInt::from_u32(0), b"");
         let idle = timeout(LINGER, endpoint.wait_idle()).await.is_ok();
-        if let (false, Ok(local)) = (idle, endpoint.local_addr()) {
-            // quinn keeps the socket until its last connection is gone. With a distant or overloaded peer that
-            // takes seconds, in which no other node can bind the address. So give quinn another socket. Do it
-            // twice, because quinn also keeps the previous socket.
-            for _ in 0..2 {
-                let _ = endpoint.rebind_abstract(Arc::new(Closed(local)));
-            }
-        }
         drop(endpoint);
-        // quinn releases the socket in its own tasks and does not report when, so look again and again.
-        let freed = async {
-            while self.socket.strong_count() > 0 {
-                sleep(Duration::from_millis(1)).await;
-            }
-        };
-        let _ = timeout(FREED, freed).await;
+        if idle {
+            // The endpoint's task ends now, and quinn does not report when, so look again and again.
+            let freed = async {
+                while self.socket.strong_count() > 0 {
+                    sleep(Duration::from_millis(1)).await;
+                }
+            };
+            let _ = timeout(FREED, freed).await;
+        }
+        // quinn keeps the socket until its last connection is gone. With a distant or overloaded peer that
+        // takes seconds, in which no other node could bind the address.
+        if let Some(socket) = self.socket.upgrade() {
+            socket.close();
+        }
     }
 }
 

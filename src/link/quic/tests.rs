@@ -67,3 +67,51 @@ async fn other_tasks_run_while_many_dials_start() {
     });
     timeout(Duration::from_secs(10), other).await.unwrap().unwrap();
 }
+
+/// On a busy machine, a connection's task may not run between a stateless reset and the end of `close`.
+#[test]
+fn closing_with_an_unread_stateless_reset_frees_the_port_and_does_not_panic() {
+    use tokio::runtime::Builder;
+
+    let running = || Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
+    let (main, crashing) = (running(), running());
+    // Runs the connection's task, and only within `block_on`.
+    let starved = Builder::new_current_thread().enable_all().build().unwrap();
+    let identity = DevCa::new("test").unwrap().identity(&["127.0.0.1"]).unwrap();
+    let config = Config::builder("test").build().unwrap();
+    let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let start_peer = || async {
+        let socket = wrap_socket(socket.try_clone().unwrap()).unwrap();
+        QuicBackend::on_socket(&config, &identity, socket, None).unwrap().0
+    };
+    let peer = crashing.block_on(start_peer()).endpoint().unwrap();
+    let _accepted = crashing.spawn(async move { peer.accept().await.unwrap().await });
+    let (backend, own) = main.block_on(async { QuicBackend::bind(&config, &identity).unwrap() });
+    let endpoint = backend.endpoint().unwrap();
+    let connection = starved.block_on(async {
+        let (client, to) = (backend.client.read().unwrap().clone(), socket.local_addr().unwrap());
+        let connection = endpoint.connect_with(client, to, "127.0.0.1").unwrap().await.unwrap();
+        until(|| connection.stats().frame_rx.new_connection_id > 0).await;
+        until(|| connection.stats().frame_rx.handshake_done > 0).await;
+        connection
+    });
+    drop(crashing);
+    connection.send_datagram(vec![0; 100].into()).unwrap();
+    starved.block_on(until(|| connection.stats().frame_tx.datagram > 0));
+    let _restarted = main.block_on(start_peer());
+
+    main.block_on(backend.close());
+    let freed = std::net::UdpSocket::bind(("127.0.0.1", own.port()));
+    starved.block_on(until(|| endpoint.open_connections() == 0));
+    assert_eq!(connection.close_reason(), Some(quinn::ConnectionError::Reset));
+    freed.unwrap();
+}
+
+async fn until(condition: impl Fn() -> bool) {
+    let met = async {
+        while !condition() {
+            sleep(Duration::from_millis(1)).await;
+        }
+    };
+    timeout(Duration::from_secs(10), met).await.unwrap();
+}
