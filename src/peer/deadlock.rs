@@ -7,7 +7,7 @@
 //! A handler's own `flush` certainly holds up its lane. Other waits are only suspects: a handler may not await the task
 //! that it spawned, and a full lane may still drain. A suspect is confirmed after [`GRACE`] without progress.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::hash::BuildHasher;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep};
 
+use crate::address::Address;
 use crate::error::Cycle;
 use crate::lane::{Lane, MAX_TELL_LANES};
 use crate::peer::PeerCore;
@@ -30,7 +31,7 @@ use wait::{Caller, Holder, Wait};
 /// How long a suspect must make no progress before it counts.
 const GRACE: Duration = Duration::from_secs(5);
 
-/// For so long after a cycle, suspects count at once. The next tells of a backlog close the same cycle
+/// For so long after a cycle, suspects that hold up its [`Backlog`] count at once. Those tells close the same cycle
 /// again, and each would cost [`GRACE`].
 const RECURRENCE: Duration = Duration::from_secs(1);
 
@@ -54,8 +55,35 @@ pub(crate) struct Detector {
 struct State {
     waits: BTreeMap<u64, Entry>,
     next_id: u64,
-    /// When a wait last ended because of a cycle.
-    last_cycle: Option<Instant>,
+    backlogs: HashMap<Address, Backlog>,
+}
+
+/// The tells that a peer waited for in its last confirmed cycle. Later tells and other peers get the full [`GRACE`],
+/// or one cycle would fail the waits of a busy node for ever.
+struct Backlog {
+    lanes: Vec<(Lane, u64)>,
+    /// When these tells last closed a cycle.
+    last_cycle: Instant,
+}
+
+impl State {
+    /// Whether a probe that has come back from a peer ends its wait. If so, notes the cycle.
+    fn accept_cycle(&mut self, from: &PeerCore, probe: &Probe, confirmed: bool) -> bool {
+        let now = Instant::now();
+        self.backlogs.retain(|_, backlog| now < backlog.last_cycle + RECURRENCE);
+        if confirmed {
+            let lanes = probe.lanes.iter().take(MAX_TELL_LANES.into()).copied().collect();
+            self.backlogs.insert(from.address.clone(), Backlog { lanes, last_cycle: now });
+            return true;
+        }
+        let Some(backlog) = self.backlogs.get_mut(&from.address) else { return false };
+        let busy = |&(lane, until): &(Lane, u64)| from.inbound.busy_before(lane, until).is_some();
+        let recurs = backlog.lanes.iter().any(busy);
+        if recurs {
+            backlog.last_cycle = now;
+        }
+        recurs
+    }
 }
 
 struct Entry {
@@ -150,13 +178,12 @@ impl Detector {
             let confirmed = wait.is_certain() || stalled.min(wait.stalled_for()) >= GRACE;
             Some(confirmed && probe.confirmed)
         };
-        let recurs = state.last_cycle.is_some_and(|at| at.elapsed() < RECURRENCE);
         if probe.path.first() == Some(&from.node.address) {
             let Some(origin) = state.waits.get_mut(&probe.wait) else { return };
-            if confirmed(&mut origin.wait).is_some_and(|confirmed| confirmed || recurs)
+            if let Some(confirmed) = confirmed(&mut origin.wait)
+                && state.accept_cycle(from, probe, confirmed)
                 && let Some(origin) = state.waits.remove(&probe.wait)
             {
-                state.last_cycle = Some(Instant::now());
                 let _ = origin.found.send(Cycle::new(probe.path.clone(), probe.hops.into()));
                 return;
             }

@@ -159,3 +159,34 @@ async fn tasks_that_handlers_do_not_await_may_flush() {
     });
     assert_eq!(ring(&in_process::<2>(|config| config), (5, 1), MINUTE * 10, handler).await, 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_cycle_does_not_fail_the_flushes_of_later_tells() {
+    // Each tell causes the next. Only the first one's handler awaits its flush.
+    let nodes = in_process::<2>(|config| config);
+    let (results, mut reported) = mpsc::unbounded_channel();
+    for (node, other) in nodes.iter().zip(nodes.iter().rev()) {
+        node.tell(other.address(), tell("/x", "0")).unwrap();
+        let results = results.clone();
+        node.on_tell(move |got: Received| {
+            let (peer, results) = (got.peer().clone(), results.clone());
+            let round: u32 = got.to_tell().manifest.parse().unwrap();
+            peer.tell(tell("/x", &(round + 1).to_string())).unwrap();
+            let flush = async move { drop(results.send((round, peer.flush().await))) };
+            async move {
+                if round == 0 {
+                    return flush.await;
+                }
+                tokio::spawn(flush);
+                sleep(Duration::from_millis(300)).await;
+            }
+        })
+        .unwrap();
+    }
+    let mut failed = Vec::new();
+    for _ in 0..40 {
+        let (round, result) = timeout(MINUTE, reported.recv()).await.unwrap().unwrap();
+        failed.extend(result.is_err().then_some(round));
+    }
+    assert!(matches!(failed.iter().max(), Some(0 | 1)), "{failed:?}");
+}
