@@ -22,6 +22,7 @@
 //!
 //! A *life* of a node is one process: a node that is killed and started again at its address has a second life.
 
+mod flow;
 mod heard;
 mod identity;
 mod ledger;

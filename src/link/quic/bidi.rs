@@ -39,7 +39,7 @@ impl StreamMonitor for QuicMonitor {
                 Err(BidiError::Link(_)) if self.refusal_lag.is_some() => {
                     self.inbound.end().get().unwrap_or(&sending).clone()
                 }
-                _ => self.inbound.end().wait().await.clone(),
+                _ => self.inbound.ended().await,
             };
             Ends { sending, receiving }
         })

@@ -21,6 +21,7 @@ use tokio::sync::mpsc;
 
 use super::close::Closing;
 use crate::error::AssociationError;
+use crate::link::Waiting;
 use crate::wire::flow::Message;
 use ledger::Ledger;
 pub(super) use receive::Inbound;
@@ -47,6 +48,8 @@ enum Job {
     Send(Message),
     /// Read the peer's flow stream.
     Listen(RecvStream),
+    /// Run this on the node's runtime, for as long as the flow task at most.
+    Spawn(Waiting<()>),
     /// Streams have begun to compete for the link.
     Schedule,
     Close(Box<AssociationError>),

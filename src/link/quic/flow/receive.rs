@@ -4,11 +4,13 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker, ready};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quinn::{ReadError, RecvStream, VarInt};
 use tokio::io::ReadBuf;
 use tokio::sync::SetOnce;
+use tokio::time::timeout;
 
 use super::buffer::Buffer;
 use super::{Drain, Flow, FlowTask, Job, lock};
@@ -21,6 +23,9 @@ const BATCH: usize = 16;
 
 /// How far a stream without credits is read ahead, so that the end of a short one is noticed.
 const READ_AHEAD: usize = 1024;
+
+/// How often a stream without credits is checked for a reset, once its end is awaited.
+const RESET_CHECK: Duration = Duration::from_millis(250);
 
 /// Credit is returned in steps of this fraction of the window.
 const CREDIT_STEPS: u64 = 8;
@@ -37,6 +42,8 @@ pub(in crate::link::quic) struct Inbound {
     id: u64,
     /// Whether the flow task is going to drain the stream.
     queued: AtomicBool,
+    /// Whether the flow task checks the stream for a reset.
+    watched: AtomicBool,
     state: Mutex<State>,
     /// Set when nothing more will arrive.
     end: SetOnce<Result<(), BidiError>>,
@@ -58,6 +65,7 @@ impl Receiver {
             flow: Arc::clone(&task.flow),
             id: stream.id().into(),
             queued: AtomicBool::new(false),
+            watched: AtomicBool::new(false),
             state: Mutex::new(State {
                 stream: Some(stream),
                 buffer: Buffer::default(),
@@ -145,6 +153,20 @@ impl Inbound {
         &self.end
     }
 
+    /// Waits for the [end](Self::end), and also notices a reset behind bytes that are unread in quinn.
+    pub(in crate::link::quic) async fn ended(self: &Arc<Self>) -> Result<(), BidiError> {
+        if !self.flow.negotiated && !self.watched.swap(true, Ordering::Relaxed) {
+            let this = Arc::clone(self);
+            self.flow.submit(Job::Spawn(Box::pin(async move {
+                while !this.end.initialized() {
+                    this.wake_by_ref();
+                    let _ = timeout(RESET_CHECK, this.end.wait()).await;
+                }
+            })));
+        }
+        self.end.wait().await.clone()
+    }
+
     pub(in crate::link::quic) fn unread(&self) -> usize {
         lock(&self.state).buffer.len()
     }
@@ -153,8 +175,8 @@ impl Inbound {
         self.flow.base_window.load(Ordering::Relaxed)
     }
 
-    /// Takes what quinn has: everything, or without credits until `wanted` bytes are buffered. quinn then wakes `self` when
-    /// it has more.
+    /// Takes what quinn has: everything, or without credits until `wanted` bytes are buffered. If quinn has no more, it
+    /// wakes `self` when it has.
     fn fill(self: &Arc<Self>, state: &mut State, wanted: usize) {
         let Some(stream) = &mut state.stream else { return };
         let waker = Waker::from(Arc::clone(self));
@@ -214,16 +236,14 @@ fn read_up_to(
     buffer: &mut Buffer,
     wanted: usize,
 ) -> Poll<Result<End, ReadError>> {
-    while buffer.len() < wanted {
-        match ready!(pin!(stream.read_chunk(wanted - buffer.len(), true)).poll(cx))? {
+    loop {
+        // A read of no bytes still finds a reset. `received_reset` would leave a waker in quinn that nothing removes.
+        let max = wanted.saturating_sub(buffer.len());
+        match ready!(pin!(stream.read_chunk(max, true)).poll(cx))? {
+            Some(_) if max == 0 => return Poll::Pending,
             Some(chunk) => buffer.push(chunk.bytes),
             None => return Poll::Ready(Ok(End::Finished)),
         }
-    }
-    match ready!(pin!(stream.received_reset()).poll(cx)) {
-        Ok(Some(code)) => Poll::Ready(Err(ReadError::Reset(code))),
-        // The reader finds any other end after the bytes that quinn still has.
-        _ => Poll::Pending,
     }
 }
 

@@ -53,7 +53,7 @@ impl FlowTask {
             queue,
             out: None,
             outbox: Vec::new(),
-            listener: JoinSet::new(),
+            children: JoinSet::new(),
             timer: None,
             sent: 0,
         };
@@ -78,8 +78,8 @@ struct Task {
     /// Our flow stream, and the messages that quinn has not taken yet.
     out: Option<SendStream>,
     outbox: Vec<u8>,
-    /// Reads the peer's flow stream.
-    listener: JoinSet<()>,
+    /// The reader of the peer's flow stream, and spawned jobs.
+    children: JoinSet<()>,
     /// The scheduler's next run, and the bytes that the connection had sent at its last.
     timer: Option<Pin<Box<Sleep>>>,
     sent: u64,
@@ -106,7 +106,11 @@ impl Task {
                 Job::Send(message) => message.encode(&mut self.outbox),
                 Job::Listen(stream) => {
                     let (flow, connection) = (Arc::clone(&self.flow), self.connection.clone());
-                    self.listener.spawn(listen(flow, connection, stream));
+                    self.children.spawn(listen(flow, connection, stream));
+                }
+                Job::Spawn(task) => {
+                    while self.children.try_join_next().is_some() {}
+                    self.children.spawn(task);
                 }
                 Job::Schedule => {
                     self.sent = self.connection.stats().udp_tx.bytes;
