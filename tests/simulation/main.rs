@@ -27,6 +27,7 @@ mod heard;
 mod identity;
 mod ledger;
 mod life;
+mod mixed;
 #[path = "../simulated/network.rs"]
 mod network;
 mod random;

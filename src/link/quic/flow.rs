@@ -13,6 +13,7 @@ mod send;
 mod shares;
 mod task;
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -38,6 +39,8 @@ pub(super) struct Flow {
     /// How many unread bytes this node accepts in each stream.
     base_window: AtomicU64,
     ledger: Mutex<Ledger>,
+    /// The latest read offset of each open stream whose credit is not sent yet.
+    credits: Mutex<BTreeMap<u64, u64>>,
     jobs: mpsc::UnboundedSender<Job>,
 }
 
@@ -46,6 +49,8 @@ enum Job {
     /// quinn has news for this stream. A stream is queued at most once at a time.
     Drain(Arc<dyn Drain>),
     Send(Message),
+    /// There are credits to send.
+    Credit,
     /// Read the peer's flow stream.
     Listen(RecvStream),
     /// Run this on the node's runtime, for as long as the flow task at most.
@@ -78,6 +83,13 @@ impl Flow {
     fn send(&self, message: Message) {
         if self.negotiated {
             self.submit(Job::Send(message));
+        }
+    }
+
+    /// Replaces the stream's unsent credit, so that credits cannot pile up while the flow stream is blocked.
+    fn credit(&self, stream: u64, offset: u64) {
+        if self.negotiated && lock(&self.credits).insert(stream, offset).is_none() {
+            self.submit(Job::Credit);
         }
     }
 

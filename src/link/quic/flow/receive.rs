@@ -16,7 +16,6 @@ use super::buffer::Buffer;
 use super::{Drain, Flow, FlowTask, Job, lock};
 use crate::error::AssociationError;
 use crate::link::{BidiError, ReceiveHalf};
-use crate::wire::flow::Message;
 
 /// How many chunks are taken from quinn under one lock.
 const BATCH: usize = 16;
@@ -113,7 +112,7 @@ impl Receiver {
         let due = state.consumed - state.credited >= inbound.window() / CREDIT_STEPS;
         if due && state.stream.is_some() {
             state.credited = state.consumed;
-            inbound.flow.send(Message::Consumed { stream: inbound.id, offset: state.consumed });
+            inbound.flow.credit(inbound.id, state.consumed);
         }
         Poll::Ready(Ok(true))
     }
@@ -134,6 +133,9 @@ impl ReceiveHalf for Receiver {
     fn stop(&mut self, code: u64) {
         let mut state = lock(&self.inbound.state);
         state.buffer = Buffer::default();
+        if state.credited > 0 {
+            lock(&self.inbound.flow.credits).remove(&self.inbound.id);
+        }
         if let Some(mut stream) = state.stream.take() {
             let _ = stream.stop(VarInt::try_from(code).unwrap_or(VarInt::MAX));
             let _ = self.inbound.end.set(Ok(()));

@@ -13,7 +13,7 @@ use tokio::time::{Sleep, sleep};
 
 use super::ledger::Ledger;
 use super::shares::Priority;
-use super::{Flow, Job};
+use super::{Flow, Job, lock};
 use crate::config::Config;
 use crate::error::AssociationError;
 use crate::link::quic::close::Closing;
@@ -22,7 +22,7 @@ use crate::wire::flow::{INITIAL_WINDOW, LEN, Message};
 /// How often priorities are revised while streams compete.
 const SCHEDULE_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A peer that leaves so many bytes of the flow stream unread, beyond its QUIC window, loses the connection.
+/// A peer that leaves so many bytes of verdicts unread, beyond its QUIC window, loses the connection.
 const MAX_OUTBOX: usize = 64 * 1024;
 
 /// Keeps the task running. The link and each of its streams hold it.
@@ -45,6 +45,7 @@ impl FlowTask {
             closing: Closing::default(),
             base_window: INITIAL_WINDOW.into(),
             ledger: Mutex::new(Ledger::new(peer_window, config.lane_in_quic())),
+            credits: Mutex::default(),
             jobs,
         });
         let mut task = Task {
@@ -52,6 +53,7 @@ impl FlowTask {
             connection: connection.clone(),
             queue,
             out: None,
+            batch: Vec::new(),
             outbox: Vec::new(),
             children: JoinSet::new(),
             timer: None,
@@ -77,6 +79,8 @@ struct Task {
     queue: mpsc::UnboundedReceiver<Job>,
     /// Our flow stream, and the messages that quinn has not taken yet.
     out: Option<SendStream>,
+    batch: Vec<u8>,
+    /// The next batch, without its credits.
     outbox: Vec<u8>,
     /// The reader of the peer's flow stream, and spawned jobs.
     children: JoinSet<()>,
@@ -104,6 +108,7 @@ impl Task {
             match job {
                 Job::Drain(stream) => stream.drain(),
                 Job::Send(message) => message.encode(&mut self.outbox),
+                Job::Credit => {}
                 Job::Listen(stream) => {
                     let (flow, connection) = (Arc::clone(&self.flow), self.connection.clone());
                     self.children.spawn(listen(flow, connection, stream));
@@ -139,11 +144,22 @@ impl Task {
     }
 
     fn flush(&mut self, cx: &mut Context<'_>) {
-        while let Some(out) = self.out.as_mut().filter(|_| !self.outbox.is_empty()) {
-            match Pin::new(out).poll_write(cx, &self.outbox) {
-                Poll::Ready(Ok(written)) => drop(self.outbox.drain(..written)),
+        while let Some(out) = &mut self.out {
+            if self.batch.is_empty() {
+                self.batch.append(&mut self.outbox);
+                let credits = std::mem::take(&mut *lock(&self.flow.credits));
+                for (stream, offset) in credits {
+                    Message::Consumed { stream, offset }.encode(&mut self.batch);
+                }
+            }
+            if self.batch.is_empty() {
+                return;
+            }
+            match Pin::new(out).poll_write(cx, &self.batch) {
+                Poll::Ready(Ok(written)) => drop(self.batch.drain(..written)),
                 Poll::Pending if self.outbox.len() <= MAX_OUTBOX => return,
                 _ => {
+                    self.batch.clear();
                     self.outbox.clear();
                     self.breach("it does not read the flow stream");
                 }
