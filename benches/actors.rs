@@ -13,6 +13,8 @@
 //!
 //! The table shows the median of the rounds, except for messages out of order and lost, which it adds up.
 
+mod report;
+
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -141,18 +143,18 @@ impl Figures {
         Ok(())
     }
 
-    fn print(mut self, name: &str) {
+    fn row(mut self, name: &str) -> [String; 5] {
         self.first_answers.sort();
         self.rates.sort_by(f64::total_cmp);
         let all = NUMBERS as f64 * ROUNDS as f64;
         let percent = |messages: u64| format!("{:.1} %", messages as f64 / all * 100.0);
-        println!(
-            "{name:<22}{:>12.1} ms{:>11.0} /s{:>14}{:>9}",
-            self.first_answers[ROUNDS / 2].as_secs_f64() * 1e3,
-            self.rates[ROUNDS / 2],
+        [
+            name.into(),
+            format!("{:.1} ms", self.first_answers[ROUNDS / 2].as_secs_f64() * 1e3),
+            format!("{:.0} /s", self.rates[ROUNDS / 2]),
             percent(self.out_of_order),
             percent(self.lost),
-        );
+        ]
     }
 }
 
@@ -164,8 +166,7 @@ async fn main() -> Result<()> {
         quic.measure(over_quic(&identity).await?, over_quic(&identity).await?).await?;
         tcp.measure(over_tcp().await?, over_tcp().await?).await?;
     }
-    println!("{:<22}{:>15}{:>14}{:>14}{:>9}", "", "first answer", "rate", "out of order", "lost");
-    quic.print("this library");
-    tcp.print("atomr-remote over TCP");
+    let table = report::Table::new(["", "first answer", "rate", "out of order", "lost"]);
+    println!("{}", table.row(quic.row("this library")).row(tcp.row("atomr-remote over TCP")));
     Ok(())
 }

@@ -48,12 +48,16 @@ impl Table {
     }
 
     pub(crate) fn row<T: Into<String>>(mut self, cells: impl IntoIterator<Item = T>) -> Self {
-        self.rows.push(cells.into_iter().map(Into::into).collect());
+        self.push(cells);
         self
     }
 
+    pub(crate) fn push<T: Into<String>>(&mut self, cells: impl IntoIterator<Item = T>) {
+        self.rows.push(cells.into_iter().map(Into::into).collect());
+    }
+
     /// Whether a column is of numbers: it is, if any cell is one and all others are empty or dashes.
-    fn is_numeric(&self, column: usize) -> bool {
+    pub(super) fn is_numeric(&self, column: usize) -> bool {
         let cells = || self.rows.iter().filter_map(|row| row.get(column)).map(|cell| cell.trim());
         let number = |cell: &str| {
             cell.trim_start_matches(['-', '−', '+', '×', '<', '>', '≈', ' '])

@@ -3,7 +3,7 @@
 //!
 //! A benchmark includes it with `#[path = "../report/mod.rs"] mod report;`. It knows nothing of the crate,
 //! so that benchmarks of other transports can include it too; it needs `serde` (with `derive`),
-//! `serde_json` and `time`.
+//! `serde_json`, `comfy-table`, `plotters` and `time`.
 //!
 //! ```text
 //! let mut report = Report::new("isolation", "Gossip beside a backlog of tells");
@@ -32,7 +32,7 @@ mod page;
 mod statistics;
 
 pub(crate) use chart::{Axis, Bar, Bars, Plot, Series, Unit};
-pub(crate) use console::{Column, Columns, progress};
+pub(crate) use console::progress;
 pub(crate) use figure::{Figure, json};
 pub(crate) use html::{Table, escape};
 pub(crate) use output::Written;

@@ -5,8 +5,8 @@ mod report;
 
 use crate::report::chart::{self, decimate};
 use crate::report::{
-    Axis, Bar, Bars, Column, Columns, Figure, Plot, Report, Series, Table, Unit, escape, grouped,
-    json, median, percentile,
+    Axis, Bar, Bars, Figure, Plot, Report, Series, Table, Unit, escape, grouped, json, median,
+    percentile,
 };
 
 fn log_plot() -> Plot {
@@ -103,7 +103,7 @@ fn charts_of_nothing_are_charts() {
 fn a_line_has_a_gap_where_there_is_no_value() {
     let points = vec![(0.0, 1.0), (1.0, 2.0), (2.0, f64::NAN), (3.0, 1.0), (4.0, 2.0)];
     let svg = chart::lines(&log_plot(), &[Series::new("parts", points)]);
-    assert_eq!(svg.matches("<polyline").count(), 2);
+    assert_eq!(svg.matches("stroke=\"#0072B2\"").count(), 2);
 }
 
 #[test]
@@ -115,9 +115,9 @@ fn a_distribution_ends_at_one_in_a_thousand() {
         &[Series::new("samples", samples)],
     );
     for label in ["100 %", "10 %", "1 %", "0.1 %"] {
-        assert!(svg.contains(&format!(">{label}</text>")), "{label}");
+        assert!(svg.contains(&format!(">\n{label}\n</text>")), "{label}");
     }
-    assert!(!svg.contains(">0.01 %</text>"));
+    assert!(!svg.contains("0.01 %"));
 }
 
 #[test]
@@ -194,8 +194,6 @@ fn values_are_summed_up() {
 
 #[test]
 fn rows_are_aligned_on_the_console() {
-    let columns = Columns::new([Column::left("case", 6), Column::right("rate", 8)]);
-    assert_eq!(columns.headers(), "case       rate");
-    assert_eq!(columns.line(&["quic".into(), "1 234".into()]), "quic      1 234");
-    assert_eq!(columns.line(&["too long".into(), "1".into()]), "too long        1");
+    let table = Table::new(["case", "rate"]).row(["quic", "1 234"]).row(["a long one", "1"]);
+    assert_eq!(table.to_string(), "case         rate\nquic        1 234\na long one      1");
 }

@@ -9,7 +9,6 @@
 //! Gossip is a number every 5 ms. Calls of 64 bytes are made one after the other, every 5 ms too. The figures are the
 //! 99th percentiles over all rounds, which alternate between the cases.
 
-use std::fmt::Write;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -180,22 +179,16 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
         }
     }
     progress("");
-    let mut table = format!(
-        "gossip and calls beside others, in ms\n{:<20} {:>12} {:>12}",
-        "case", "gossip p99", "call p99"
-    );
     let mut figures = Vec::new();
     for (case, mut delays) in CASES.into_iter().zip(delays) {
         delays.iter_mut().for_each(|delays| delays.sort_by(f64::total_cmp));
         let [gossip, call] = delays.map(|delays| percentile(&delays, 99.0));
-        let _ = write!(table, "\n{case:<20} {gossip:>12.2} {call:>12.2}");
         figures.push(Figure::new(case, "gossip p99", "ms", gossip));
         figures.push(Figure::new(case, "call p99", "ms", call));
     }
     bare.sort_by(f64::total_cmp);
     let call = percentile(&bare, 99.0);
-    let _ = write!(table, "\n{:<20} {:>12} {call:>12.2}", "quinn/beside/streams", "");
     figures.push(Figure::new("quinn/beside/streams", "call p99", "ms", call));
-    report.add_table("gossip and calls beside others", table, figures);
+    report.add_table("gossip and calls beside others", figures);
     Ok(())
 }

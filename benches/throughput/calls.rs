@@ -8,7 +8,6 @@
 //!
 //! `quinn/...` is bare quinn. The rounds of the two are interleaved, and a ratio is the median of the rounds' ratios.
 
-use std::fmt::Write;
 use std::pin::pin;
 use std::time::{Duration, Instant};
 
@@ -179,10 +178,6 @@ async fn round(case: &str, caller: &Caller, options: &Options) -> Result<f64, Er
 pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<(), Error> {
     let ca = DevCa::new("throughput")?;
     let ((ours, _nodes), (quinn, _ends)) = (ours(&ca).await?, quinn(&ca).await?);
-    let mut table = format!(
-        "calls and streams\n{:<20} {:>12} {:>12} {:>8}",
-        "case", "ours", "quinn", "x quinn"
-    );
     let mut figures = Vec::new();
     for case in CASES.into_iter().filter(|case| options.wants(case)) {
         let (mut own, mut base, mut more) = (Vec::new(), Vec::new(), 0);
@@ -209,19 +204,16 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
             _ => ("stream/bulk", "rate", "MB/s"),
         };
         let against = format!("quinn/{}", name);
-        let _ = write!(table, "\n{name:<20} {own:>12.1} {base:>12.1} {ratio:>8.2}  {unit}");
         figures.push(Figure::new(&against, metric, unit, base));
         figures.push(Figure::new(name, metric, unit, own).against(&against, ratio));
         if case == "bulk" {
             let more = more as f64 / 1e6;
-            let _ =
-                write!(table, "\n{:<20} {more:>12.1} {:>12} {:>8}  MB", "  more memory", "", "");
             figures.push(Figure::new(name, "memory in use beyond that before", "MB", more));
         }
     }
     progress("");
     if !figures.is_empty() {
-        report.add_table("calls and streams", table, figures);
+        report.add_table("calls and streams", figures);
     }
     Ok(())
 }

@@ -14,7 +14,6 @@
 //! allocator, such as the handshakes' leavings. It has to come before all that uses much memory, since
 //! associations would then be made of what others have freed.
 
-use std::fmt::Write;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -166,10 +165,6 @@ async fn shut_down(nodes: Vec<ClusterTransport>) -> Result<(), Error> {
 
 fn summarize(count: usize, usages: &[Usage], quinn: f64, report: &mut Report) {
     let case = format!("idle-{count}");
-    let mut table = format!(
-        "idle: {count} nodes in this process, an association's cost per side\n{:<20} {:>10} {:>14} {:>16}",
-        "each", "kB", "CPU us/s", "CPU of all, ms/s"
-    );
     let rows = [
         ("node", 1, ["node memory", "node CPU"]),
         ("first association", 2, ["first association memory", "first association CPU"]),
@@ -179,19 +174,21 @@ fn summarize(count: usize, usages: &[Usage], quinn: f64, report: &mut Report) {
     for (pair, (name, sides, metrics)) in usages.windows(2).zip(rows) {
         let each = |of: fn(&Usage) -> f64| (of(&pair[1]) - of(&pair[0])) / (count * sides) as f64;
         let (kilobytes, micros) = (each(|usage| usage.memory) / 1e3, each(|usage| usage.cpu) * 1e6);
-        let all = pair[1].cpu * 1e3;
-        let _ = write!(table, "\n{name:<20} {kilobytes:>10.1} {micros:>14.1} {all:>16.1}");
+        figures.push(Figure::new(
+            &case,
+            format!("CPU of all, with each {name}"),
+            "ms/s",
+            pair[1].cpu * 1e3,
+        ));
         for (metric, unit, value) in [(metrics[0], "kB", kilobytes), (metrics[1], "us/s", micros)] {
             figures.push(Figure::new(&case, metric, unit, value));
         }
     }
-    let _ = write!(table, "\n{:<20} {:>10.1}", "bare quinn", quinn / 1e3);
     figures.push(Figure::new(&case, "bare quinn's memory", "kB", quinn / 1e3));
     if let (Some(before), Some(after)) = (usages.first(), usages.last()) {
         let all = (after.memory - before.memory) / 1e6;
-        let _ = write!(table, "\nall of it: {all:.1} MB");
         let (metric, unit) = ("memory of all", "kB");
         figures.push(Figure::new(case, metric, unit, all * 1e3));
     }
-    report.add_table("idle: what nodes and associations cost", table, figures);
+    report.add_table("idle: what nodes and associations cost", figures);
 }

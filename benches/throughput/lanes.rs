@@ -1,7 +1,6 @@
 //! What the number of tell lanes does: the rate with many targets, and the delay of small tells while
 //! one target gets 16 MiB tells, which is what lanes are for.
 
-use std::fmt::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,9 +8,9 @@ use cluster_quic::{Config, DevCa};
 
 use crate::beside_bulk::{self, Delays};
 use crate::counter::MAX_TARGETS;
-use crate::measure::{self, Case, named, within};
+use crate::measure::{self, Case, within};
 use crate::options::Options;
-use crate::report::{Figure, Report, grouped, median, percentile, progress};
+use crate::report::{Figure, Report, median, percentile, progress};
 use crate::{Error, ours};
 
 const PAYLOADS: [usize; 3] = [64, 1024, 64 * 1024];
@@ -55,28 +54,18 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
 }
 
 fn summarize(delays: &[[Vec<f64>; 4]], report: &mut Report) {
-    let mut table = format!(
-        "{MAX_TARGETS} targets: msg/s          |  64 B tells beside 16 MiB ones: delay in ms\n\
-         lanes {:>10} {:>9} {:>8} | {:>9} {:>9} {:>12} {:>9}",
-        "64B", "1KiB", "64KiB", "p50 other", "p99 other", "p50 the same", "p99"
-    );
     let mut figures = Vec::new();
-    for ((case, lanes), delays) in CASES.iter().zip(LANES).zip(delays) {
-        let rate = |payload| report.rate(&named(case, payload)).map_or("-".into(), grouped);
-        let [small, medium, large] = PAYLOADS.map(rate);
-        let _ = write!(table, "\n{lanes:>5} {small:>10} {medium:>9} {large:>8} |");
+    for (case, delays) in CASES.iter().zip(delays) {
         let metrics = ["p50 other lane", "p99 other lane", "p50 same lane", "p99 same lane"];
-        for ((metric, width), values) in metrics.into_iter().zip([9, 9, 12, 9]).zip(delays) {
+        for (metric, values) in metrics.into_iter().zip(delays) {
             if values.is_empty() {
-                let _ = write!(table, " {:>width$}", "-");
                 continue;
             }
             let value = median(values.clone());
-            let _ = write!(table, " {value:>width$.2}");
             figures.push(Figure::new(*case, metric, "ms", value));
         }
     }
-    report.add_table("lanes: small tells beside 16 MiB ones", table, figures);
+    report.add_table("lanes: small tells beside 16 MiB ones", figures);
 }
 
 /// p50 and p99 in milliseconds of small tells in another lane than the bulk's (none if there is but

@@ -16,7 +16,6 @@ mod bare;
 mod ours;
 mod tcp;
 
-use std::fmt::Write;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -29,7 +28,7 @@ use crate::Error;
 use crate::measure::{SET_UP, within};
 use crate::options::Options;
 use crate::ours::Handler;
-use crate::report::{Figure, Report, median, progress};
+use crate::report::{Figure, Report, median, percentile, progress};
 
 const CASES: [&str; 5] =
     ["quic/latency", "quinn/latency", "quic-async/latency", "tcp/latency", "in-process/latency"];
@@ -135,12 +134,12 @@ async fn several(case: &str, pinger: &dyn Pinger, count: usize) -> Result<[Vec<f
 
 /// In the order of [`METRICS`].
 fn percentiles(times: &[Vec<f64>; 2]) -> [f64; 4] {
-    let at = |n: usize, part: usize| {
+    let at = |n: usize, part| {
         let mut times = times[n].clone();
         times.sort_by(f64::total_cmp);
-        times.get((times.len().saturating_sub(1)) * part / 100).copied().unwrap_or(0.0)
+        percentile(&times, part)
     };
-    [at(0, 50), at(0, 99), at(1, 50), at(1, 99)]
+    [at(0, 50.0), at(0, 99.0), at(1, 50.0), at(1, 99.0)]
 }
 
 type Measured<'a> = (&'static str, &'a [Vec<f64>; 2], &'a Vec<[f64; 4]>);
@@ -150,10 +149,6 @@ fn summarize<'a>(
     base: &[[f64; 4]],
     report: &mut Report,
 ) {
-    let mut table = format!(
-        "latency: one tell on an idle association, in us\n{:<22} {:>8} {:>8} {:>8} | {:>8} {:>8} {:>8}",
-        "case", "one-way", "p99", "x quinn", "there+back", "p99", "x quinn"
-    );
     let mut figures = Vec::new();
     for (case, times, rounds) in cases {
         let values = percentiles(times);
@@ -161,18 +156,11 @@ fn summarize<'a>(
             let ratios = rounds.iter().zip(base).map(|(own, base)| own[metric] / base[metric]);
             (case != CASES[BASE] && !base.is_empty()).then(|| median(ratios.collect()))
         };
-        let text = |ratio: Option<f64>| ratio.map_or("".into(), |ratio| format!("{ratio:.2}"));
-        let [one, one99, round, round99] = values;
-        let (one_ratio, round_ratio) = (text(ratio(0)), text(ratio(2)));
-        let _ = write!(
-            table,
-            "\n{case:<22} {one:>8.1} {one99:>8.1} {one_ratio:>8} | {round:>10.1} {round99:>8.1} {round_ratio:>8}"
-        );
         for (n, (metric, value)) in METRICS.into_iter().zip(values).enumerate() {
             let against = if n % 2 == 0 { ratio(n) } else { None };
             let against = against.map(|ratio| (CASES[BASE].into(), ratio));
             figures.push(Figure { against, ..Figure::new(case, metric, "us", value) });
         }
     }
-    report.add_table("latency: one tell on an idle association", table, figures);
+    report.add_table("latency: one tell on an idle association", figures);
 }

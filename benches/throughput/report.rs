@@ -156,23 +156,18 @@ impl Report {
         self.rows.append(&mut rows);
     }
 
-    /// Adds a table of another form, and its figures.
-    pub(crate) fn add_table(&mut self, title: &str, table: String, figures: Vec<Figure>) {
-        let (_, page) = table::rows("", self.unshown());
-        self.tables.push(table);
+    /// Adds figures, and a table of them.
+    pub(crate) fn add_table(&mut self, title: &str, figures: Vec<Figure>) {
         let group = title.split(':').next().unwrap_or(title);
-        self.add_rates(&format!("{group}: rates"), page);
+        self.end_group(&format!("{group}: rates"));
         let section = self.page.section(title, "");
         if let Some(delays) = charts::delays(&figures) {
             section.chart(chart::bars(&delays));
         }
-        section.table(table::figures(&figures));
+        let table = table::figures(&figures);
+        self.tables.push(format!("{title}\n{table}"));
+        section.table(table);
         self.page.figures(figures);
-    }
-
-    /// The median rate of a case.
-    pub(crate) fn rate(&self, name: &str) -> Option<f64> {
-        self.rows.iter().find(|row| row.name == name).map(Row::rate)
     }
 
     pub(crate) fn is_empty(&self) -> bool {
@@ -186,24 +181,13 @@ impl Report {
 
     /// The rows since the last group become a table.
     pub(crate) fn end_group(&mut self, title: &str) {
-        let (table, page) = table::rows(title, self.unshown());
-        if !page.rows.is_empty() {
-            self.tables.push(table);
-        }
-        self.add_rates(title, page);
-    }
-
-    fn unshown(&self) -> &[Row] {
-        &self.rows[self.shown..]
-    }
-
-    /// The rows since the last group get a section of the page.
-    fn add_rates(&mut self, title: &str, table: Table) {
         let (first, rows) = (self.shown == 0, &self.rows[self.shown..]);
         self.shown = self.rows.len();
         if rows.is_empty() {
             return;
         }
+        let table = table::rows(rows);
+        self.tables.push(format!("{title}\n{table}"));
         let section = self.page.section(title, if first { RATES } else { "" });
         section.chart(chart::bars(&charts::rates(rows)));
         if let Some(cpu) = charts::cpu(rows) {
@@ -216,21 +200,20 @@ impl Report {
         for table in &self.tables {
             println!("\n{table}");
         }
-        let targets = targets::check(self.page.all_figures());
-        if !targets.is_empty() {
-            println!("\ntargets");
+        if let Some(targets) = self.targets() {
+            println!("\ntargets\n{targets}");
         }
-        for [met, case, metric, value, of, bound] in targets {
-            println!("  {met:<6} {case:<22} {metric:<18} {value:>6} {of}, {bound}");
-        }
+    }
+
+    fn targets(&self) -> Option<Table> {
+        let rows = targets::check(self.page.all_figures());
+        let table = Table::new(["", "case", "figure", "measured", "of", "target"]);
+        (!rows.is_empty()).then(|| rows.into_iter().fold(table, Table::row))
     }
 
     /// Writes the figures and the page; returns where.
     pub(crate) fn write(&mut self) -> std::io::Result<Written> {
-        let targets = targets::check(self.page.all_figures());
-        if !targets.is_empty() {
-            let headers = ["", "case", "figure", "measured", "of", "target"];
-            let table = targets.into_iter().fold(Table::new(headers), Table::row);
+        if let Some(table) = self.targets() {
             self.page.section("Targets", "What this crate is meant to reach.").table(table);
         }
         self.page.write()

@@ -58,24 +58,23 @@ mod times;
 use cluster_quic::DevCa;
 use tokio::runtime::Builder;
 
-use crate::report::Report;
+use crate::report::{Report, Table};
 use crate::{Error, Options};
 use backlog::BACKLOGS;
 use case::{CASES, Subject};
 use measured::{Compared, P99_MS};
-use rows::Rows;
 
 /// Runs the cases that are wanted; whether all reached their targets, or `None` if there are none.
 pub(crate) fn measure(options: &Options, report: &mut Report) -> Result<Option<bool>, Error> {
     let ca = DevCa::new("isolation")?;
     // Waits, and does nothing else.
     let director = Builder::new_current_thread().enable_all().build()?;
-    let mut rows = Rows::default();
+    let mut table = Table::new(["loopback", "p50 ms", "p99 ms", "max ms"]);
     let mut missed = Vec::new();
     let mut all = Vec::new();
     for case in CASES {
         let Some(compared) = Compared::measure(options, &director, &ca, case)? else { continue };
-        rows.compared(&compared);
+        rows::compared(&compared);
         report.figures(compared.figures());
         missed.extend(compared.missed());
         all.push(compared);
@@ -88,7 +87,7 @@ pub(crate) fn measure(options: &Options, report: &mut Report) -> Result<Option<b
             let measuring = backlog::measure(options, &ca, &backlog, subject);
             let Some(one) = director.block_on(measuring)? else { continue };
             let name = backlog::name(&backlog, subject);
-            rows.delays(report, &name, &one.sorted);
+            table.push(rows::delays(report, &name, &one.sorted));
             let p99 = one.p(99.0);
             if subject == Subject::LowDelay && p99 > P99_MS {
                 missed.push(format!("{name}: gossip p99 {p99:.2} ms, at most {P99_MS} ms"));
@@ -102,12 +101,15 @@ pub(crate) fn measure(options: &Options, report: &mut Report) -> Result<Option<b
     pictures::backlogs(report, &drained);
     let bulk = bulk::measure(options, &director)?;
     if let Some(delays) = &bulk {
-        rows.delays(report, &format!("{}/other-lane", bulk::NAME), &delays.other);
-        rows.delays(report, &format!("{}/same-lane", bulk::NAME), &delays.same);
+        table.push(rows::delays(report, &format!("{}/other-lane", bulk::NAME), &delays.other));
+        table.push(rows::delays(report, &format!("{}/same-lane", bulk::NAME), &delays.same));
         pictures::bulk(report, delays);
     }
     for compared in &all {
         pictures::case(report, compared);
+    }
+    if !table.rows.is_empty() {
+        println!("\n{table}");
     }
     for missed in &missed {
         println!("missed: {missed}");

@@ -1,50 +1,28 @@
 //! What is printed while it is measured.
 
 use super::measured::{Compared, Measured};
-use crate::report::{Column, Columns, Figure, Report, percentile};
+use crate::report::{Figure, Report, Table, percentile};
 
-#[derive(Default)]
-pub(super) struct Rows(Option<Columns>);
+const HEADERS: [&str; 10] = [
+    "loopback", "p50 ms", "p99 ms", "max ms", "of TCP's", "tells/s", "MB/s", "x Cubic", "cores",
+    "others",
+];
 
-impl Rows {
-    /// A row for each subject.
-    pub(super) fn compared(&mut self, compared: &Compared) {
-        for measured in &compared.subjects {
-            self.print(cells(compared, measured));
-        }
+/// Prints a row for each subject.
+pub(super) fn compared(compared: &Compared) {
+    let rows = compared.subjects.iter().map(|measured| cells(compared, measured));
+    println!("\n{}", rows.fold(Table::new(HEADERS), Table::row));
+}
+
+/// Reports sorted delays, in milliseconds, and returns their row.
+pub(super) fn delays(report: &mut Report, name: &str, sorted: &[f64]) -> [String; 4] {
+    let values = [50.0, 99.0, 100.0].map(|part| percentile(sorted, part));
+    let what = if name.contains("small-") { "tell" } else { "gossip" };
+    for (metric, value) in ["p50", "p99", "max"].into_iter().zip(values) {
+        report.figure(Figure::new(name, format!("{what} {metric}"), "ms", value));
     }
-
-    /// Of delays alone, in milliseconds and order of size; they are figures, too.
-    pub(super) fn delays(&mut self, report: &mut Report, name: &str, sorted: &[f64]) {
-        let values = [50.0, 99.0, 100.0].map(|part| percentile(sorted, part));
-        let [p50, p99, max] = values.map(|value| format!("{value:.2}"));
-        self.print([name.into(), p50, p99, max]);
-        let what = if name.contains("small-") { "tell" } else { "gossip" };
-        for (metric, value) in ["p50", "p99", "max"].into_iter().zip(values) {
-            report.figure(Figure::new(name, format!("{what} {metric}"), "ms", value));
-        }
-    }
-
-    fn print(&mut self, cells: impl IntoIterator<Item = String>) {
-        let columns = self.0.get_or_insert_with(|| {
-            let right = [
-                ("p50 ms", 8),
-                ("p99 ms", 8),
-                ("max ms", 8),
-                ("of TCP's", 9),
-                ("tells/s", 10),
-                ("MB/s", 7),
-                ("x Cubic", 8),
-                ("cores", 6),
-                ("others", 6),
-            ];
-            let right = right.map(|(header, width)| Column::right(header, width));
-            let columns = Columns::new([Column::left("loopback", 46)].into_iter().chain(right));
-            columns.print_headers();
-            columns
-        });
-        columns.print(cells);
-    }
+    let [p50, p99, max] = values.map(|value| format!("{value:.2}"));
+    [name.into(), p50, p99, max]
 }
 
 /// As in the headers.

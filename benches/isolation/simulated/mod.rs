@@ -27,7 +27,7 @@ use std::time::Duration;
 use cluster_quic::Congestion::{self, Cubic, LowDelay};
 use cluster_quic::DevCa;
 
-use crate::report::{Figure, Report, progress};
+use crate::report::{Figure, Report, Table, progress};
 use crate::{Error, Options};
 use both::Plan;
 use links::{Link, has_delay_target, links};
@@ -64,16 +64,17 @@ pub(crate) fn measure(options: &Options, report: &mut Report) -> Result<Option<b
         let time = time(options, link);
         let mut begin = |case: &str| {
             let name = Some(format!("{}/{case}", link.name)).filter(|name| options.wants(name))?;
-            headers(&mut any);
+            any = true;
             progress(&name);
             Some(name)
         };
+        let mut table =
+            Table::new(["simulated", "p50 ms", "p99 ms", "max ms", "p99 at most", "share %"]);
+        let mut missed = Vec::new();
         let mut judge = |name: &str, met: bool| {
             if !met && !options.quick {
-                println!(
-                    "{}: {name}",
-                    if link.judged { "missed" } else { "missed, a known limit" }
-                );
+                let known = if link.judged { "" } else { ", a known limit" };
+                missed.push(format!("missed{known}: {name}"));
                 reached &= !link.judged;
             }
         };
@@ -81,7 +82,7 @@ pub(crate) fn measure(options: &Options, report: &mut Report) -> Result<Option<b
         for subject in Subject::ALL {
             let Some(name) = begin(subject.name()) else { continue };
             let run = Run::new(subject, run::one(&ca, link, subject, time)?);
-            let in_time = row(report, link, &name, &run);
+            let in_time = row(report, &mut table, link, &name, &run);
             if subject == Subject::LowDelay && link.pipe.trace.is_none() {
                 judge(&name, in_time && run.share >= link.least_share);
             }
@@ -114,7 +115,7 @@ pub(crate) fn measure(options: &Options, report: &mut Report) -> Result<Option<b
             let ways = [("there", 1.0), ("back", link.back)];
             for ((way, part), outcome) in ways.into_iter().zip(both::both(&ca, link, plan)?) {
                 let (name, run) = (format!("{name}/{way}"), Run::new(Subject::LowDelay, outcome));
-                let in_time = row(report, link, &name, &run)
+                let in_time = row(report, &mut table, link, &name, &run)
                     || !has_delay_target(link.bytes_per_second() * part);
                 judge(&name, in_time && run.share >= link.least_share_both_ways());
                 let (p99, share) = (run.millis(99.0), run.share * 100.0);
@@ -123,28 +124,23 @@ pub(crate) fn measure(options: &Options, report: &mut Report) -> Result<Option<b
                 ));
             }
         }
+        progress("");
+        if !table.rows.is_empty() {
+            println!("\n{table}");
+        }
+        sentences.iter().chain(&missed).for_each(|line| println!("{line}"));
         pictures::section(report, link, &runs, &sentences);
     }
     Ok(any.then_some(reached))
 }
 
-/// Prints them before the first row.
-fn headers(printed: &mut bool) {
-    if !std::mem::replace(printed, true) {
-        println!(
-            "{:<40} {:>9} {:>9} {:>9} {:>12} {:>8}",
-            "simulated links", "p50 ms", "p99 ms", "max ms", "p99 at most", "share %"
-        );
-    }
-}
-
-/// Prints and reports gossip's delays and the tells' share. Returns whether the gossip was in time.
-fn row(report: &mut Report, link: &Link, name: &str, run: &Run) -> bool {
+/// Reports gossip's delays and the tells' share. Returns whether the gossip was in time.
+fn row(report: &mut Report, table: &mut Table, link: &Link, name: &str, run: &Run) -> bool {
     let [p50, p99, max] = [50.0, 99.0, 100.0].map(|p| run.millis(p));
     let allowed = link.allowed().as_secs_f64() * 1e3;
     let share = run.share * 100.0;
-    progress("");
-    println!("{name:<40} {p50:>9.1} {p99:>9.1} {max:>9.1} {allowed:>12.1} {share:>8.1}");
+    let cells = [p50, p99, max, allowed, share].map(|value| format!("{value:.1}"));
+    table.push([name.to_owned()].into_iter().chain(cells));
     for (metric, value) in [("gossip p50", p50), ("gossip p99", p99), ("gossip max", max)] {
         report.figure(Figure::new(name, metric, "ms", value));
     }
@@ -157,12 +153,12 @@ fn against_cubic(name: &str, ours: &Run, cubic: &Run) -> bool {
     let (part, [p95, cubic_p95]) =
         (ours.share / cubic.share, [ours, cubic].map(|run| run.millis(95.0)));
     println!(
-        "{name:<40} {part:.2} of Cubic's rate; gossip's p95 is {p95:.0} ms, with Cubic {cubic_p95:.0} ms"
+        "{name}: {part:.2} of Cubic's rate; gossip's p95 is {p95:.0} ms, with Cubic {cubic_p95:.0} ms"
     );
     part >= 0.9 && p95 <= cubic_p95 / 5.0
 }
 
-/// Prints and reports how flows have shared a link. Returns it in words, and whether it was fair.
+/// Reports how flows have shared a link. Returns it in words, and whether it was fair.
 fn shared(
     report: &mut Report,
     name: &str,
@@ -183,8 +179,6 @@ fn shared(
         least * 100.0,
         whole * 100.0
     );
-    progress("");
-    println!("{name:<40} {sentence}");
     report.figure(Figure::new(name, "least part of the traffic", "%", least * 100.0));
     report.figure(Figure::new(name, "share of the link", "%", whole * 100.0));
     report.figure(Figure::new(name, "gossip p99", "ms", p99));

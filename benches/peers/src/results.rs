@@ -3,8 +3,7 @@
 use crate::counter::Outcome;
 use crate::measure::GossipRound;
 use crate::report::{
-    Axis, Bar, Bars, Column, Columns, Figure, Report, Unit, Written, chart, grouped, median,
-    percentile,
+    Axis, Bar, Bars, Figure, Report, Table, Unit, Written, chart, grouped, median, percentile,
 };
 
 pub(crate) const OURS: &str = "cluster-quic";
@@ -154,18 +153,9 @@ impl Results {
     }
 
     fn print_rates(&mut self) {
-        let mut columns = Columns::new([
-            Column::left("case", 24),
-            Column::right("msg/s", 10),
-            Column::right("min-max", 21),
-            Column::right("MB/s", 8),
-            Column::right("x zenoh", 8),
-            Column::right("x tonic", 8),
-            Column::right("inverted", 9),
-            Column::right("lost", 5),
+        let mut table = Table::new([
+            "case", "msg/s", "min-max", "MB/s", "x zenoh", "x tonic", "inverted", "lost",
         ]);
-        println!();
-        columns.print_headers();
         let mut chart = Bars::new("Tells per second", Axis::log("msg/s", Unit::Count));
         let mut group = (String::new(), Vec::new());
         for rates in &self.rates {
@@ -194,13 +184,10 @@ impl Results {
             }
             let [zenoh, tonic] = ratios;
             if group.0 != *load {
-                if !group.0.is_empty() {
-                    println!();
-                }
                 chart = add_group(chart, std::mem::replace(&mut group, (load.clone(), Vec::new())));
             }
             group.1.push(Bar::new(*case, value).range(min, max));
-            columns.print([
+            table.push([
                 format!("{case}/{load}"),
                 grouped(value),
                 format!("{}-{}", grouped(min), grouped(max)),
@@ -215,23 +202,22 @@ impl Results {
                     of the rounds, which are interleaved over the subjects; × is the median of the \
                     rounds' ratios. Inverted are tells behind one that was sent later.";
         let section = self.report.section("Rate", text);
-        section.chart(chart::bars(&add_group(chart, group))).table(columns.table());
+        println!("\n{table}");
+        section.chart(chart::bars(&add_group(chart, group))).table(table);
     }
 
     fn print_delays(&mut self) {
-        let mut columns = Columns::new([
-            Column::left("gossip beside tells", 24),
-            Column::right("p50 ms", 8),
-            Column::right("p99 ms", 8),
-            Column::right("max ms", 8),
-            Column::right("sent", 6),
-            Column::right("missing", 8),
-            Column::right("tells/s", 10),
-            Column::right("inverted", 9),
-            Column::right("lost", 5),
+        let mut table = Table::new([
+            "gossip beside tells",
+            "p50 ms",
+            "p99 ms",
+            "max ms",
+            "sent",
+            "missing",
+            "tells/s",
+            "inverted",
+            "lost",
         ]);
-        println!();
-        columns.print_headers();
         let axis = Axis::log("p99 of the delay, one way", Unit::Milliseconds);
         let mut chart = Bars::new("Gossip beside tells", axis);
         let mut group = (String::new(), Vec::new());
@@ -254,14 +240,11 @@ impl Results {
             }
             self.report.figure(figure);
             if group.0 != *load {
-                if !group.0.is_empty() {
-                    println!();
-                }
                 chart = add_group(chart, std::mem::replace(&mut group, (load.clone(), Vec::new())));
             }
             group.1.push(Bar::new(*case, p99).range(p50, max));
             let tells = |text: String| if delays.tells.is_empty() { String::new() } else { text };
-            columns.print([
+            table.push([
                 format!("{case}/{load}"),
                 format!("{p50:.2}"),
                 format!("{p99:.2}"),
@@ -277,7 +260,8 @@ impl Results {
                     as fast as the subject takes them. The bar is the 99th percentile, the line goes from \
                     the median to the longest.";
         let section = self.report.section("Gossip beside tells", text);
-        section.chart(chart::bars(&add_group(chart, group))).table(columns.table());
+        println!("\n{table}");
+        section.chart(chart::bars(&add_group(chart, group))).table(table);
     }
 
     fn print_aims(&self) {

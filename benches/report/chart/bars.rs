@@ -1,15 +1,9 @@
 //! Bars in groups. They lie, so that names and values stand beside them, however many there are.
 
-use super::Axis;
-use super::frame::axis_label;
-use super::scale::Scale;
-use super::svg::{Anchor, Svg, text_width};
+use plotters::prelude::*;
 
-const WIDTH: f64 = 960.0;
-const TOP: f64 = 34.0;
-const ROW: f64 = 22.0;
-const BAR: f64 = 16.0;
-const HEADING: f64 = 32.0;
+use super::canvas::{FONT, colour, label, mark, svg};
+use super::scale::{Axis, Scale};
 
 #[derive(Debug, Clone)]
 pub(crate) struct Bar {
@@ -59,70 +53,44 @@ pub(crate) fn bars(chart: &Bars) -> String {
             names.push(&bar.name);
         }
     }
-    // Groups have larger letters.
-    let headings = groups.iter().map(|(group, _)| text_width(group) * 1.1);
-    let left =
-        names.iter().map(|name| text_width(name)).chain(headings).fold(60.0, f64::max) + 14.0;
-    // Values stand behind the longest bar too.
-    let right = WIDTH
-        - all().map(|bar| text_width(&axis.unit.format(bar.value))).fold(40.0, f64::max)
-        - 14.0;
-    let ends = all().flat_map(|bar| {
-        let (least, most) = bar.range.unwrap_or((bar.value, bar.value));
-        // On a log axis the shortest bar needs a length as well, and all begin at a power of ten.
-        let begin = if axis.log { 10_f64.powf((least / 2.0).log10().floor()) } else { least };
-        [begin, most]
-    });
-    let scale = Scale::new(axis, ends, (left, right), true);
-    let rows: f64 = groups.iter().map(|(_, bars)| HEADING + ROW * bars.len() as f64).sum();
-    let bottom = TOP + rows + 8.0;
-    let mut svg = Svg::new(title, WIDTH, bottom + 48.0);
-    svg.text("title", (0.0, 18.0), Anchor::Start, title);
-    for tick in scale.ticks(axis.unit) {
-        let class = if tick.label.is_some() { "grid" } else { "minor" };
-        svg.line(class, (tick.at, TOP), (tick.at, bottom));
-        if let Some(label) = tick.label {
-            svg.text("tick", (tick.at, bottom + 20.0), Anchor::Middle, &label);
-        }
-    }
-    let mut labels = Vec::new();
-    let mut y = TOP;
-    for (group, bars) in groups {
-        svg.text("group", (0.0, y + 22.0), Anchor::Start, group);
-        y += HEADING;
-        for bar in bars {
-            let middle = y + BAR / 2.0;
-            let end = scale.place(bar.value);
-            let value = axis.unit.format(bar.value);
-            let colour = names.iter().position(|name| *name == bar.name).unwrap_or(0);
-            svg.text("name", (left - 10.0, middle + 4.5), Anchor::End, &bar.name);
-            let tip = format!("{group}, {}: {value}", bar.name);
-            svg.bar(colour, (left, y), ((end - left).max(1.0), BAR), &tip);
-            let mut behind = end;
-            if let Some((least, most)) = bar.range {
-                let (least, most) = (scale.place(least), scale.place(most));
-                svg.line("range", (least, middle), (most, middle));
-                for at in [least, most] {
-                    svg.line("range", (at, middle - 4.0), (at, middle + 4.0));
+    let letters = groups.iter().map(|group| group.0.len()).chain(all().map(|bar| bar.name.len()));
+    let left = 8 * letters.max().unwrap_or(0) as i32 + 24;
+    let ends = |bar: &Bar| bar.range.unwrap_or((bar.value, bar.value));
+    // On a log axis the shortest bar needs a length too.
+    let x = Scale::new(axis, all().map(ends).flat_map(|(least, most)| [least / 2.0, most]));
+    let rows = (groups.len() + all().count() + 1) as u32;
+    svg(title, 96 + 22 * rows, |area| {
+        let (start, top) = (x.range.start, f64::from(rows));
+        let mut chart = ChartBuilder::on(area)
+            .margin_top(16)
+            .margin_left(left)
+            .margin_right(80)
+            .x_label_area_size(48)
+            .build_cartesian_2d(x.range.clone(), 0.0..top)?;
+        let (mut mesh, tick) = (chart.configure_mesh(), |at: &f64| x.tick(*at));
+        mesh.x_desc(x.label()).x_labels(x.ticks()).x_label_formatter(&tick);
+        mesh.disable_y_mesh().max_light_lines(0).label_style(FONT).draw()?;
+        let (plot, mut y) = (chart.plotting_area(), top);
+        for (group, bars) in groups {
+            y -= 1.0;
+            let heading = Text::new(group.clone(), (-left, -4), (FONT.0, FONT.1, FontStyle::Bold));
+            plot.draw(&(EmptyElement::at((start, y)) + heading))?;
+            for bar in bars {
+                y -= 1.0;
+                let (least, most) = ends(bar);
+                let [least, end, most] = [least, bar.value, most].map(|v| x.coordinate(v));
+                let colour = colour(names.iter().position(|name| *name == bar.name).unwrap_or(0));
+                plot.draw(&Rectangle::new([(start, y + 0.36), (end, y - 0.36)], colour.filled()))?;
+                if bar.range.is_some() {
+                    plot.draw(&ErrorBar::new_horizontal(y, least, end, most, BLACK.filled(), 6))?;
                 }
-                behind = behind.max(most);
+                label(&chart, (start, y), (12 - left, -5), &bar.name)?;
+                label(&chart, (most.max(end), y), (7, -5), &axis.unit.format(bar.value))?;
             }
-            labels.push(((behind + 7.0, middle + 4.5), value));
-            y += ROW;
         }
-    }
-    svg.line("base", (left, TOP), (left, bottom));
-    svg.text("axis", (right, bottom + 41.0), Anchor::End, &axis_label(axis));
-    for (n, (value, label)) in axis.marks.iter().enumerate() {
-        let at = scale.place(*value);
-        svg.line("mark", (at, TOP), (at, bottom));
-        let fits = at + 8.0 + text_width(label) < WIDTH;
-        let (x, anchor) = if fits { (at + 6.0, Anchor::Start) } else { (at - 6.0, Anchor::End) };
-        svg.text("label", (x, TOP + 12.0 + 16.0 * n as f64), anchor, label);
-    }
-    // Last, so that no mark goes through them.
-    for (at, value) in labels {
-        svg.text("label", at, Anchor::Start, &value);
-    }
-    svg.finish()
+        for (value, text) in &axis.marks {
+            mark(&mut chart, [top, 0.0].map(|y| (x.coordinate(*value), y)), text)?;
+        }
+        Ok(())
+    })
 }

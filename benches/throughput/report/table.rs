@@ -1,39 +1,20 @@
 //! Tables, for the console and for the page.
 
-use super::shared::{Column, Columns, Table};
+use super::shared::Table;
 use super::{Figure, Row, grouped};
 
 /// Cases as the rows of a table.
-pub(super) fn rows(title: &str, rows: &[Row]) -> (String, Table) {
+pub(super) fn rows(rows: &[Row]) -> Table {
     let mut ratios = Vec::new();
     for ratio in rows.iter().flat_map(|row| &row.ratios) {
         if !ratios.contains(&ratio.column) {
             ratios.push(ratio.column);
         }
     }
-    let mut columns = vec![
-        Column::left("case", 29),
-        Column::right("msg/s", 10),
-        Column::right("min-max", 21),
-        Column::right("MB/s", 8),
-        Column::right("CPU ns", 9),
-    ];
-    columns.extend(ratios.iter().map(|column| Column::right(&format!("x {column}"), 10)));
-    columns.extend([Column::right("inverted", 9), Column::right("lost", 4)]);
-    let columns = Columns::new(columns);
-    let mut text = format!("{title}\n{}", columns.headers());
-    let mut table = columns.table();
-    let mut payload = None;
-    for row in rows {
-        if payload.replace(row.payload).is_some_and(|before| before != row.payload) {
-            text.push('\n');
-        }
-        let cells = cells(row, &ratios);
-        text.push('\n');
-        text.push_str(&columns.line(&cells));
-        table = table.row(cells);
-    }
-    (text, table)
+    let mut table = Table::new(["case", "msg/s", "min-max", "MB/s", "CPU ns"]);
+    table.headers.extend(ratios.iter().map(|column| format!("x {column}")));
+    table.headers.extend(["inverted".into(), "lost".into()]);
+    rows.iter().map(|row| cells(row, &ratios)).fold(table, Table::row)
 }
 
 fn cells(row: &Row, ratios: &[&str]) -> Vec<String> {
