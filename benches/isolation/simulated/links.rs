@@ -19,7 +19,7 @@ pub(crate) struct Link {
     pub(crate) drops: bool,
     /// The tells' part of the link is to be at least this.
     pub(crate) least_share: f64,
-    /// Whether a missed target fails the run. If not, the link is among the known limits in `docs/congestion.md`.
+    /// Whether the targets are expected to hold. If not, the link is among the known limits in `docs/congestion.md`.
     pub(crate) judged: bool,
     pub(crate) seed: u64,
 }
