@@ -59,6 +59,7 @@ mod idle;
 mod lanes;
 mod latency;
 mod measure;
+mod names;
 mod options;
 mod ours;
 mod peers;
@@ -66,7 +67,6 @@ mod process;
 mod rates;
 mod report;
 mod senders;
-mod targets;
 
 use std::process::ExitCode;
 use std::sync::Arc;

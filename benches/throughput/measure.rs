@@ -8,6 +8,7 @@ use tokio::time::timeout;
 
 use crate::Error;
 use crate::counter::{Counter, Load, Outcome, STALLED};
+use crate::names::named;
 use crate::options::Options;
 use crate::report::{Report, Row, progress};
 
@@ -68,20 +69,6 @@ impl Case {
         self.against.push((column, case));
         self
     }
-}
-
-/// `64B`, `1KiB`, `1MiB`.
-pub(crate) fn size(bytes: usize) -> String {
-    match bytes {
-        0..1024 => format!("{bytes}B"),
-        1024..1_048_576 => format!("{}KiB", bytes / 1024),
-        _ => format!("{}MiB", bytes / 1024 / 1024),
-    }
-}
-
-/// `what/1KiB`.
-pub(crate) fn named(case: &str, payload: usize) -> String {
-    format!("{case}/{}", size(payload))
 }
 
 /// Whether any of the cases is to run with any of the payloads.

@@ -4,14 +4,14 @@ mod charts;
 #[path = "../report/mod.rs"]
 mod shared;
 mod table;
+mod targets;
 
 pub(crate) use shared::{Figure, grouped, median, percentile, progress};
 
 use shared::{Table, Written, chart};
 
 use crate::counter::Outcome;
-use crate::measure::named;
-use crate::targets;
+use crate::names::named;
 
 const RATES: &str = "\
     How many tells a second reach the receiver's sink, all nodes in one process: the median of the \

@@ -9,9 +9,10 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
 use super::case::Subject;
-use super::pair::{Pair, Setting};
+use super::pair::Pair;
 use super::places::{Place, Places};
 use super::round::first;
+use super::setting::Setting;
 use super::sink::Sink;
 use crate::probe::{Delay, Probe};
 use crate::report::{percentile, progress};

@@ -51,6 +51,7 @@ mod pictures;
 mod places;
 mod round;
 mod rows;
+mod setting;
 mod sink;
 mod tcp;
 mod times;

@@ -4,19 +4,19 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_quic::{
-    ClusterTransport, Config, DevCa, Peer, RemoteTellRef, Runtime, SendError, TellSink,
-    gossip_inbox,
+    ClusterTransport, Config, Peer, RemoteTellRef, Runtime, SendError, TellSink, gossip_inbox,
 };
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, mpsc};
-use tokio::time::{Instant, timeout};
+use tokio::sync::Notify;
+use tokio::time::timeout;
 
 use super::case::Subject;
-use super::places::{Place, Places};
+use super::places::Place;
+use super::setting::Setting;
 use super::sink::{Sink, TARGETS, target_path};
 use super::tcp::Tcp;
 use crate::Error;
-use crate::probe::{self, Delay, Probe};
+use crate::probe::{self, Probe};
 
 const SET_UP: Duration = Duration::from_secs(10);
 
@@ -32,18 +32,6 @@ pub(super) enum Pair {
         _nodes: [ClusterTransport; 2],
     },
     Tcp(Arc<Tcp>),
-}
-
-/// What a pair needs beside its subject.
-pub(super) struct Setting<'a> {
-    pub(super) ca: &'a DevCa,
-    pub(super) places: &'a Places,
-    pub(super) place: Place,
-    pub(super) sink: Arc<Sink>,
-    pub(super) epoch: Instant,
-    pub(super) heard: mpsc::UnboundedSender<Delay>,
-    /// Bytes that one tell lane takes; the default without.
-    pub(super) lane_budget: Option<usize>,
 }
 
 impl Pair {

@@ -11,8 +11,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::case::{Case, Subject};
 use super::machine::Ticks;
-use super::pair::{Pair, Setting};
+use super::pair::Pair;
 use super::places::{Place, Places, hog};
+use super::setting::Setting;
 use super::sink::Sink;
 use super::times::Times;
 use crate::Error;

@@ -12,7 +12,7 @@ use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep};
 
-use super::pair::Setting;
+use super::setting::Setting;
 use super::sink::{Sink, TARGETS, target_path};
 use crate::Error;
 use crate::probe::{Delay, Probe};

@@ -11,7 +11,7 @@ use crate::Error;
 use crate::counter::{Load, Outcome};
 use crate::options::Options;
 use crate::report::progress;
-use crate::results::{Delays, Rates, Results};
+use crate::results::{Delays, GossipRound, Rates, Results};
 use crate::subject::{Subject, probe};
 
 /// How long a warm-up takes at least; the number of tells doubles until it does.
@@ -177,15 +177,6 @@ async fn tell_round(case: &Case, load: Load) -> Result<Outcome, Error> {
         Err(e) => return Err(e.into()),
     }
     Ok(outcome)
-}
-
-/// What gossip did in one round.
-pub(crate) struct GossipRound {
-    /// In milliseconds.
-    pub(crate) delays: Vec<f64>,
-    pub(crate) sent: usize,
-    /// What came of the tells beside it, if there were any.
-    pub(crate) tells: Option<Outcome>,
 }
 
 /// Sends gossip for `time`, or while there are tells.

@@ -1,7 +1,6 @@
 //! What was measured: the tables, the figures, and how far our aims are met.
 
 use crate::counter::Outcome;
-use crate::measure::GossipRound;
 use crate::report::{
     Axis, Bar, Bars, Figure, Report, Table, Unit, Written, chart, grouped, median, percentile,
 };
@@ -63,6 +62,15 @@ pub(crate) struct Delays {
     sent: usize,
     rounds: usize,
     tells: Vec<Outcome>,
+}
+
+/// What gossip did in one round.
+pub(crate) struct GossipRound {
+    /// In milliseconds.
+    pub(crate) delays: Vec<f64>,
+    pub(crate) sent: usize,
+    /// What came of the tells beside it, if there were any.
+    pub(crate) tells: Option<Outcome>,
 }
 
 impl Delays {

@@ -2,7 +2,7 @@
 
 use super::shared::{Axis, Bar, Bars, Unit};
 use super::{Figure, Row};
-use crate::measure::size;
+use crate::names::size;
 
 /// A bar for each case, in groups by payload.
 fn by_payload(chart: Bars, rows: &[Row], bar: impl Fn(&Row) -> Option<Bar>) -> Bars {

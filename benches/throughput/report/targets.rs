@@ -1,7 +1,7 @@
 //! What this crate's transport is meant to reach, and whether it did. A miss is no failure: figures
 //! of a shared machine vary.
 
-use crate::report::Figure;
+use super::shared::Figure;
 
 /// A figure's bound.
 struct Target {
