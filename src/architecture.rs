@@ -1,6 +1,7 @@
 //! A test of the architecture itself: which file may name what.
 
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 fn sources(dir: &Path, files: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(dir).unwrap() {
@@ -13,26 +14,30 @@ fn sources(dir: &Path, files: &mut Vec<PathBuf>) {
     }
 }
 
-/// The library's files under src/, without tests (the tool in bin/ is but a user of the library), that contain `needle` outside comments.
-fn naming(needle: &str) -> Vec<String> {
+/// Name and code of the library's files, without comments, tests and the CLI, which only uses the library.
+static CODE: LazyLock<Vec<(String, String)>> = LazyLock::new(|| {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src");
     let mut files = Vec::new();
     sources(&root, &mut files);
-    let mut naming: Vec<_> = files
+    files.sort();
+    files
         .iter()
         .filter(|path| !path.starts_with(root.join("bin")))
         .filter(|path| !path.ends_with("tests.rs") && !path.ends_with("architecture.rs"))
         .filter(|path| !path.components().any(|part| part.as_os_str() == "tests"))
-        .filter(|path| {
+        .map(|path| {
             let text = std::fs::read_to_string(path).unwrap();
             let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-            let mut lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
-            lines.any(|line| line.contains(needle))
+            let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
+            let name = path.strip_prefix(&root).unwrap().to_string_lossy().replace('\\', "/");
+            (name, lines.collect::<Vec<_>>().join("\n"))
         })
-        .map(|path| path.strip_prefix(&root).unwrap().to_string_lossy().replace('\\', "/"))
-        .collect();
-    naming.sort();
-    naming
+        .collect()
+});
+
+/// The files whose code contains `needle`.
+fn naming(needle: &str) -> Vec<String> {
+    CODE.iter().filter(|(_, code)| code.contains(needle)).map(|(name, _)| name.clone()).collect()
 }
 
 #[test]
@@ -158,11 +163,11 @@ fn no_room_uses_one_above_it() {
     ];
     let rooms: Vec<_> =
         (0..).zip(floors).flat_map(|(n, on)| on.iter().map(move |r| (n, *r))).collect();
-    for (floor, room) in &rooms {
-        for (above, other) in rooms.iter().filter(|(other, _)| other > floor) {
-            let own = |file: &String| file.split(['/', '.']).next() == Some(room);
-            let using: Vec<_> =
-                naming(&format!("crate::{other}::")).into_iter().filter(own).collect();
+    for (above, other) in &rooms {
+        let naming = naming(&format!("crate::{other}::"));
+        for (_, room) in rooms.iter().filter(|(floor, _)| floor < above) {
+            let own = |file: &&String| file.split(['/', '.']).next() == Some(room);
+            let using: Vec<_> = naming.iter().filter(own).collect();
             assert!(using.is_empty(), "{using:?} use {other}, which is on floor {above}");
         }
     }
