@@ -30,6 +30,9 @@
 
 use std::time::{Duration, Instant};
 
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::SeedableRng;
+
 use crate::address::Incarnation;
 use crate::error::AssociationError;
 use crate::wire::control::Instance;
@@ -39,8 +42,6 @@ mod ending;
 #[cfg(test)]
 mod tests;
 mod wait;
-
-use wait::Jitter;
 
 /// A peer may refuse a dial in favour of its own, which is about to arrive. From the third such refusal in a row
 /// on, they count as failures.
@@ -173,7 +174,7 @@ pub(crate) struct Association {
     renewals_failed: u32,
     /// When the next such dial may start.
     renew_at: Option<Instant>,
-    jitter: Jitter,
+    jitter: SplitMix64,
 }
 
 impl Association {
@@ -191,7 +192,7 @@ impl Association {
             quarantined: None,
             renewals_failed: 0,
             renew_at: None,
-            jitter: Jitter(seed),
+            jitter: SplitMix64::seed_from_u64(seed),
         }
     }
 

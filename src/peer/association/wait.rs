@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use rand_xoshiro::rand_core::Rng;
+
 use super::{Association, State};
 
 impl Association {
@@ -23,22 +25,7 @@ impl Association {
 
     /// A random time between half of `full` and all of it, so that nodes do not all dial at the same moment.
     pub(super) fn wait(&mut self, full: Duration) -> Duration {
-        full.mul_f64(self.jitter.next(0.5))
-    }
-}
-
-/// A small random number generator: SplitMix64 (Steele, Lea and Flood, OOPSLA 2014).
-#[derive(Debug)]
-pub(super) struct Jitter(pub(super) u64);
-
-impl Jitter {
-    /// A random number from `low` up to 1.
-    fn next(&mut self, low: f64) -> f64 {
-        self.0 = self.0.wrapping_add(0x9e37_79b9_7f4a_7c15);
-        let mut z = self.0;
-        z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
-        z ^= z >> 31;
-        low + (1.0 - low) * (z >> 11) as f64 / (1_u64 << 53) as f64
+        let unit = (self.jitter.next_u64() >> 11) as f64 / (1_u64 << 53) as f64;
+        full.mul_f64(0.5 + 0.5 * unit)
     }
 }
