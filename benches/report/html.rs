@@ -95,7 +95,7 @@ impl Table {
 }
 
 /// All figures, as the JSON has them.
-pub(super) fn figures(figures: &[Figure]) -> Table {
+pub(crate) fn list(figures: &[Figure]) -> Table {
     let table = Table::new(["case", "metric", "value", "unit", "ratio", "against"]);
     figures.iter().fold(table, |table, figure| {
         let (against, ratio) = match &figure.against {

@@ -34,7 +34,7 @@ mod statistics;
 pub(crate) use chart::{Axis, Bar, Bars, Plot, Series, Unit};
 pub(crate) use console::progress;
 pub(crate) use figure::{Figure, json};
-pub(crate) use html::{Table, escape};
+pub(crate) use html::{Table, escape, list};
 pub(crate) use output::Written;
 pub(crate) use page::{Report, Section};
 pub(crate) use statistics::{grouped, median, percentile};

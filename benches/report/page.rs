@@ -126,7 +126,7 @@ impl Report {
             let _ = writeln!(out, "<section>\n<h2>{}</h2>\n{body}</section>", escape(heading));
         }
         if !self.figures.is_empty() {
-            let all = html::figures(&self.figures).html();
+            let all = html::list(&self.figures).html();
             let n = self.figures.len();
             let _ = writeln!(out, "<details><summary>All {n} figures</summary>\n{all}</details>");
         }

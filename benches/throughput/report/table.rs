@@ -1,6 +1,6 @@
 //! Tables, for the console and for the page.
 
-use super::shared::Table;
+use super::shared::{Table, list};
 use super::{Figure, Row, grouped};
 
 /// Cases as the rows of a table.
@@ -42,6 +42,10 @@ pub(super) fn figures(figures: &[Figure]) -> Table {
             let Figure { metric, unit, value, .. } = figure;
             table.row([metric, &number(*value), unit])
         });
+    }
+    // A column has one unit.
+    if figures.iter().any(|f| figures.iter().any(|g| f.metric == g.metric && f.unit != g.unit)) {
+        return list(figures);
     }
     let (mut cases, mut columns) = (Vec::new(), Vec::new());
     for figure in figures {
