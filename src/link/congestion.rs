@@ -20,6 +20,7 @@ mod pacer;
 mod rivals;
 #[cfg(test)]
 mod tests;
+mod thresholds;
 
 use std::time::{Duration, Instant};
 

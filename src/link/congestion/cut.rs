@@ -1,6 +1,7 @@
 //! After the delay has risen: finds out how much the link carries, and how long the queue has become.
 
-use super::delay::{FLAT, Mark, Rise, Sample};
+use super::delay::{Mark, Rise, Sample};
+use super::thresholds::FLAT;
 
 /// A cut goes at least this far below what arrives, so that the queue empties and other flows can grow.
 const LEAST_CUT: f64 = 0.04;

@@ -12,9 +12,9 @@ use std::time::Instant;
 
 use super::jitter::Jitter;
 use super::rivals::Rivals;
+use super::thresholds::{FLAT, TOLERANCE};
 
-/// On an even link without other flows, the delay has risen if it stays this far above the base, for this long.
-pub(super) const TOLERANCE: f64 = 0.0015;
+/// The delay has risen once it has stayed above the tolerance for this long.
 const PATIENCE: f64 = 0.01;
 
 /// Jitter adds this many times its size to the tolerance and to the patience.
@@ -23,9 +23,6 @@ const JITTER_PATIENCE: f64 = 5.0;
 
 /// This part of the queue of other flows is added to the tolerance, because they cause rises of their own.
 const OTHERS_TOLERANCE: f64 = 0.25;
-
-/// A delay that changes by less than this has stayed the same.
-pub(super) const FLAT: f64 = 0.0005;
 
 /// The delay falls if it has reached a new low within this time.
 const FALLING: f64 = 0.05;

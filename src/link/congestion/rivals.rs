@@ -9,7 +9,7 @@
 //!
 //! The rival has left when the queue is empty. `Delays` also forgets a rival that turns out to be a longer route.
 
-use super::delay::{FLAT, TOLERANCE};
+use super::thresholds::{FLAT, TOLERANCE};
 
 /// The first two signs count only with a queue of this length.
 const SHORT_QUEUE: f64 = 0.008;

@@ -1,0 +1,7 @@
+//! The changes of delay that count, in seconds.
+
+/// On an even link without other flows, the delay has risen if it stays this far above the base.
+pub(super) const TOLERANCE: f64 = 0.0015;
+
+/// A delay that changes by less than this has stayed the same.
+pub(super) const FLAT: f64 = 0.0005;
