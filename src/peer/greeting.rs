@@ -13,7 +13,7 @@ use crate::peer::PeerCore;
 use crate::peer::inbound::stream::ControlReader;
 use crate::text::escape_truncated;
 use crate::wire::bidi::Concurrency;
-use crate::wire::control::{Control, Greeting, Resume, TIERS, extensions, stream_header};
+use crate::wire::control::{Control, Greeting, PROBES, Resume, TIERS, extensions, stream_header};
 
 /// A link whose peer has greeted. Its greeting is checked, and its certificate covers its address.
 pub(crate) struct Greeted<L: Link> {
@@ -34,11 +34,11 @@ pub(crate) fn of_this_node(
     attempt: u64,
 ) -> Greeting {
     let mut extensions = extensions();
-    // A peer without verdicts is older than tiers.
+    // A peer without verdicts is older than tiers and probes, and gets the hello of its own release.
     if link.has_verdicts() {
         let limits =
             Concurrency { max_calls: node.config.max_calls, max_streams: node.config.max_streams };
-        extensions.push((TIERS, limits.encode()));
+        extensions.extend([(TIERS, limits.encode()), (PROBES, Vec::new())]);
     }
     Greeting {
         cluster: node.config.cluster.clone(),

@@ -111,6 +111,7 @@ impl<L: Link> Session<L> {
             }
         };
         let span = spans::association(greeting.instance.incarnation, id, &remote);
+        let probes = link.has_verdicts() && greeting.extension(PROBES).is_some();
         let shared = Arc::new(Shared {
             handlers: Arc::clone(handlers),
             peer: Arc::clone(peer),
@@ -125,7 +126,7 @@ impl<L: Link> Session<L> {
             replaced: SetOnce::new(),
             users: watch::Sender::default(),
             signs: AtomicU64::new(0),
-            probes: greeting.extension(PROBES).is_some(),
+            probes,
             inputs,
         });
         let (goodbye, said) = oneshot::channel();

@@ -16,9 +16,9 @@ use crate::wire::frame::encode_prefixed;
 /// the acceptor takes the first of its names that the dialler offers too.
 pub(crate) const ALPN: &[&[u8]] = &[super::flow::ALPN, b"cluster-quic/1"];
 
-/// The extensions that this node lists in its greeting: an id, and what the extension says. A feature that not
+/// The extensions that this node lists in every hello: an id, and what the extension says. A feature that not
 /// every node has gets an extension, and is used only with a peer that lists it too.
-pub(crate) const EXTENSIONS: &[(u16, &[u8])] = &[(BIDI, b""), (PROBES, b"")];
+pub(crate) const EXTENSIONS: &[(u16, &[u8])] = &[(BIDI, b"")];
 
 /// The extension of nodes that accept bidirectional streams, for calls and byte streams.
 pub(crate) const BIDI: u16 = 1;

@@ -101,10 +101,10 @@ fn address(n: usize) -> Address {
 }
 
 impl Stage {
-    fn new(node_is: usize) -> Self {
+    fn new(node_is: usize, alpn: &str) -> Self {
         assert_eq!(address(0).host(), HOST);
         let network = Network::new(1, Pipe::default());
-        let (stranger, identity) = Peer::new(&network, socket(1 - node_is));
+        let (stranger, identity) = Peer::new(&network, socket(1 - node_is), alpn);
         let config = Config::builder("demo")
             .incarnation(INCARNATIONS[node_is])
             .runtime(Runtime::Simulated)
@@ -176,7 +176,7 @@ impl Stage {
 }
 
 async fn hold(node_is: usize) {
-    let mut stage = Stage::new(node_is);
+    let mut stage = Stage::new(node_is, "cluster-quic/1");
     let mut talks: Vec<Talk> = Vec::new();
     let mut said = 0;
     for step in steps() {
@@ -236,4 +236,23 @@ async fn a_node_can_be_a() {
 #[tokio::test(start_paused = true)]
 async fn a_node_can_be_b() {
     hold(1).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn beside_a_flow_stream_the_hello_also_lists_tiers_and_probes() {
+    let hello: [&[u8]; 9] = [
+        &[0; HEADER],
+        b"\0\0\0\x67\0\x04demo",
+        b"\x1fakka.quic://demo@127.0.0.1:4400",
+        b"\x1fakka.quic://demo@127.0.0.1:4401",
+        &[0xfd, 0, 0x9c, 0x14, 0x2e, 0x7c, 0x44, 6, 0], // incarnation
+        &[0, 1, 8, 0xfc, 0, 0, 4, 0, 0],                // session, attempt, lanes, window, resume
+        &[3, 1, 0],                                     // three extensions: calls,
+        &[2, 8, 0, 0, 1, 0, 0, 0, 0, 16],               // tiers,
+        &[3, 0],                                        // probes
+    ];
+    let stage = Stage::new(0, "cluster-quic/1+flow");
+    let mut talk = stage.connect(false).await;
+    talk.read("flow", &[], "the flow stream").await;
+    talk.read("control", &hello.concat(), "the hello").await;
 }

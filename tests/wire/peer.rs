@@ -32,13 +32,13 @@ pub(crate) struct Talk {
 
 impl Peer {
     /// At `address`, and the identity for a node beside it.
-    pub(crate) fn new(network: &Network, address: SocketAddr) -> (Self, Identity) {
+    pub(crate) fn new(network: &Network, address: SocketAddr, alpn: &str) -> (Self, Identity) {
         let ca = Ca::new();
         let (chain, key) = ca.issue(&Claims::default()).der();
         let mut roots = RootCertStore::empty();
         roots.add(ca.root()).unwrap();
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let alpn = vec![b"cluster-quic/1".to_vec()];
+        let alpn = vec![alpn.as_bytes().to_vec()];
         let mut tls = rustls::ClientConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&rustls::version::TLS13])
             .unwrap()
