@@ -14,6 +14,7 @@ use crate::peer::inbound::stream::ControlReader;
 use crate::text::escape_truncated;
 use crate::wire::bidi::Concurrency;
 use crate::wire::control::{Control, Greeting, PROBES, Resume, TIERS, extensions, stream_header};
+use crate::wire::first_release;
 
 /// A link whose peer has greeted. Its greeting is checked, and its certificate covers its address.
 pub(crate) struct Greeted<L: Link> {
@@ -100,8 +101,9 @@ pub(crate) async fn dial<B: Backend>(
     let limit = limit + limit / 4;
     let result = async {
         let exchanged = timeout(limit, exchange).await;
-        let (greeting, reader, writer) =
-            exchanged.map_err(|_| AssociationError::GreetingTimeout(limit))??;
+        let (greeting, reader, writer) = exchanged
+            .map_err(|_| AssociationError::GreetingTimeout(limit))?
+            .map_err(|error| explain(node, error))?;
         check(node, &greeting)?;
         if greeting.address != peer.address {
             let text = format!("{} answered in place of {}", greeting.address, peer.address);
@@ -150,6 +152,18 @@ pub(crate) async fn receive<I: Incoming>(
     let (greeting, reader) = result.await.inspect_err(|error| link.close(error))?;
     open.greeted = true;
     Ok(Greeted { link, remote, greeting, reader, dialled: None })
+}
+
+/// Names the cause if the peer has refused our hello because it is too old.
+fn explain(node: &Node, error: AssociationError) -> AssociationError {
+    match error {
+        AssociationError::Version(reason) | AssociationError::Protocol(reason)
+            if first_release::is_refusal(&reason, &node.config.cluster) =>
+        {
+            AssociationError::Version(first_release::CAUSE.into())
+        }
+        error => error,
+    }
 }
 
 fn check(node: &Node, greeting: &Greeting) -> Result<(), AssociationError> {

@@ -11,6 +11,7 @@ use crate::lane::{Lane, UnknownLane};
 use crate::link::LaneReader;
 use crate::peer::inbound::{Grant, LargeFrames};
 use crate::wire::control::{Control, MAX_CONTROL, STREAM_HEADER, parse_stream_header};
+use crate::wire::first_release;
 use crate::wire::frame::{FrameDecoder, MAX_FRAME, PREFIX, Run, next_frame};
 
 /// Reads one lane's stream.
@@ -154,16 +155,22 @@ impl<R: LaneReader> ControlReader<R> {
         }
         let mut piece = piece.unwrap_or_default();
         let mut rest = &piece[..];
-        let message = next_frame(&mut rest).map(Control::decode);
+        let message = next_frame(&mut rest).map(decode_control);
         let used = piece.len() - rest.len();
         piece.advance(used);
         if !piece.is_empty() {
             self.pieces.push_front(piece);
         }
-        match message {
-            Some(Ok(message)) => Ok(Some(message)),
-            Some(Err(e)) => Err(AssociationError::Protocol(e.to_string())),
-            None => Err(AssociationError::Protocol("an incomplete control message".into())),
-        }
+        let incomplete = || AssociationError::Protocol("an incomplete control message".into());
+        message.ok_or_else(incomplete)?.map(Some)
     }
+}
+
+fn decode_control(message: &[u8]) -> Result<Control, AssociationError> {
+    Control::decode(message).map_err(|error| {
+        if first_release::is_hello(message) {
+            return AssociationError::Version(first_release::CAUSE.into());
+        }
+        AssociationError::Protocol(error.to_string())
+    })
 }
