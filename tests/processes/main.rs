@@ -16,6 +16,7 @@ mod identity;
 mod killed;
 mod ledger;
 mod message;
+mod mixed;
 #[path = "../kit/port.rs"]
 mod port;
 mod process;

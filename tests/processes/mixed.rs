@@ -1,0 +1,201 @@
+//! Nodes of earlier releases against the present code. `.ci/mixed-versions` builds them and runs these tests.
+
+use std::io::{BufRead, BufReader, Write};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc::{Receiver, channel};
+use std::time::{Duration, Instant};
+
+use cluster_quic::{AssociationError, ClusterTransport, Config, DevCa, Event, IdentityFiles};
+
+use crate::folder::Folder;
+
+const LIMIT: Duration = Duration::from_secs(60);
+const OLD: &str = "mixed_ae4daab";
+const NEW: &str = "mixed_node";
+
+/// A process that runs one of the programs in `mixed/`.
+struct Node {
+    program: &'static str,
+    child: Child,
+    lines: Receiver<String>,
+}
+
+impl Node {
+    /// Also returns the node's address.
+    fn start(program: &'static str, certs: &Path, system: &str) -> (Self, String) {
+        let built = std::env::var("CLUSTER_QUIC_MIXED_NODES").expect("run .ci/mixed-versions");
+        let mut command = Command::new(Path::new(&built).join(program));
+        command.arg(certs).arg(system).stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut child = command.spawn().unwrap();
+        let output = BufReader::new(child.stdout.take().unwrap());
+        let (sender, lines) = channel();
+        std::thread::spawn(move || output.lines().try_for_each(|line| sender.send(line.unwrap())));
+        let node = Self { program, child, lines };
+        let address = node.lines.recv_timeout(LIMIT).unwrap();
+        (node, address)
+    }
+
+    fn ask(&self, command: &str) -> String {
+        // If the process has exited, its last line says why.
+        let _ = writeln!(self.child.stdin.as_ref().unwrap(), "{command}");
+        let line = self.lines.recv_timeout(LIMIT);
+        let line = line.unwrap_or_else(|error| panic!("{}, {command}: {error}", self.program));
+        assert!(!line.starts_with("panicked"), "{}, {command}: {line}", self.program);
+        line
+    }
+
+    fn run(&self, command: &str) {
+        assert_eq!(self.ask(command), "ok");
+    }
+
+    fn until(&self, query: &str, expected: impl Fn(&str) -> bool) -> String {
+        let started = Instant::now();
+        loop {
+            let line = self.ask(query);
+            if expected(&line) {
+                return line;
+            }
+            assert!(started.elapsed() < LIMIT, "{}, {query} {line}", self.program);
+            std::thread::sleep(Duration::from_millis(10));
+        }
+    }
+}
+
+impl Drop for Node {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+        self.lines.iter().for_each(|line| println!("{}: {line}", self.program));
+    }
+}
+
+/// Runs `scenario(sender, receiver)` on four new pairs: each version sends, and each dials.
+fn in_each_mix(scenario: impl Fn(&Node, &Node)) {
+    let certs = Folder::new();
+    DevCa::load_or_create(&*certs).unwrap();
+    for programs in [[OLD, NEW], [NEW, OLD]] {
+        for dialler in 0..2 {
+            println!("{} sends, {} dials", programs[0], programs[dialler]);
+            let [(sender, from), (receiver, to)] = programs.map(|p| Node::start(p, &certs, "demo"));
+            sender.run(&to);
+            receiver.run(&from);
+            [&sender, &receiver][dialler].run("dial");
+            scenario(&sender, &receiver);
+            sender.run("shutdown");
+        }
+    }
+}
+
+#[test]
+#[ignore = "run by .ci/mixed-versions"]
+fn tells_survive_broken_connections() {
+    in_each_mix(|sender, receiver| {
+        sender.run("tell-and-break 10000");
+        sender.run("flush");
+        assert_eq!(receiver.ask("tells?"), "10000");
+        assert_eq!(sender.ask("resent?"), "true");
+    });
+}
+
+#[test]
+#[ignore = "run by .ci/mixed-versions"]
+fn gossip_passes_a_stalled_lane() {
+    in_each_mix(|sender, receiver| {
+        receiver.run("stall");
+        // Several stream windows.
+        sender.run("tell 900");
+        sender.run("call 50");
+        sender.run("gossip 50");
+        receiver.until("gossip?", |count| count == "50");
+        assert_eq!(receiver.ask("tells?"), "0");
+        receiver.run("resume");
+        sender.run("flush");
+        assert_eq!(receiver.ask("tells?"), "900");
+        assert_eq!(sender.ask("resent?"), "false");
+    });
+}
+
+#[test]
+#[ignore = "run by .ci/mixed-versions"]
+fn many_calls_and_large_calls_are_handled_once() {
+    for (command, count) in [("call", "1000"), ("call-large", "3")] {
+        in_each_mix(|sender, receiver| {
+            sender.run(&format!("{command} {count}"));
+            assert_eq!(receiver.ask("calls?"), count);
+        });
+    }
+}
+
+#[test]
+#[ignore = "run by .ci/mixed-versions"]
+fn calls_nest_back_and_forth() {
+    in_each_mix(|sender, _| sender.run("call-nested 12"));
+}
+
+#[test]
+#[ignore = "run by .ci/mixed-versions"]
+fn byte_streams_come_back_intact() {
+    in_each_mix(|sender, _| sender.run("stream 3"));
+}
+
+#[test]
+#[ignore = "run by .ci/mixed-versions"]
+fn short_uploads_wait_for_a_slow_handler() {
+    in_each_mix(|sender, receiver| {
+        // An old node refuses more than `max_streams`.
+        let count = if receiver.program == NEW { "100" } else { "16" };
+        sender.run(&format!("upload {count}"));
+        receiver.until("uploads?", |stored| stored == count);
+    });
+}
+
+#[test]
+#[ignore = "run by .ci/mixed-versions"]
+fn tells_survive_certificate_renewals() {
+    in_each_mix(|sender, receiver| {
+        receiver.run("stall");
+        sender.run("tell 900");
+        for (renewing, other) in [(sender, receiver), (receiver, sender)] {
+            let before = other.until("certificate?", |shown| shown != "None");
+            renewing.run("renew");
+            other.until("certificate?", |shown| shown != "None" && shown != before);
+        }
+        receiver.run("resume");
+        sender.run("flush");
+        assert_eq!(receiver.ask("tells?"), "900");
+        sender.run("call 10");
+    });
+}
+
+/// The hello follows the TLS handshake, so the old node has also accepted the certificates.
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run by .ci/mixed-versions"]
+async fn the_certificates_of_bc7c9ac_load_and_its_nodes_are_refused_by_name() {
+    for (system, name) in [("demo", "node"), ("d", "added")] {
+        let certs = Folder::new();
+        let (old, address) = Node::start("mixed_bc7c9ac", &certs, system);
+        DevCa::load(&*certs).unwrap().unwrap().write_to(&*certs, "added", &["127.0.0.1"]).unwrap();
+        let pem = |name: &str| certs.join(format!("{name}.pem"));
+        let files = IdentityFiles::new(pem(name), pem(&format!("{name}-key")), pem("ca"));
+        let config = Config::builder(system).bind(([127, 0, 0, 1], 0).into()).build().unwrap();
+        let node = ClusterTransport::bind(config, &files.load().unwrap()).unwrap();
+        let mut events = node.events();
+
+        let told = old.ask(&node.address().to_string());
+        assert!(told.contains("bc7c9ac"), "{told}");
+        node.send_gossip(&address.parse().unwrap(), &0).unwrap();
+        let mut errors = [None, None];
+        while errors.contains(&None) {
+            match tokio::time::timeout(LIMIT, events.recv()).await.unwrap().unwrap() {
+                Event::IncomingRefused { error, .. } => errors[0] = Some(error),
+                Event::DialFailed { error, .. } => errors[1] = Some(error),
+                _ => {}
+            }
+        }
+        for error in errors.into_iter().flatten() {
+            let named = matches!(&error, AssociationError::Version(why) if why.contains("bc7c9ac"));
+            assert!(named, "{error}");
+        }
+    }
+}
