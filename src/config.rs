@@ -12,6 +12,7 @@ use crate::lane::MAX_TELL_LANES;
 use crate::wire::frame::{CHUNK, MAX_FRAME, PIECE};
 
 mod choices;
+mod deprecated;
 mod recording;
 
 pub use choices::{Congestion, OnExpiry, Runtime};
@@ -55,6 +56,8 @@ pub struct Config {
     pub(crate) max_streams: u32,
     pub(crate) stream_window: u64,
     pub(crate) max_peers: usize,
+    /// How long a tell's acknowledgement waits for more, so that one message carries them together.
+    pub(crate) ack_delay: Duration,
     pub(crate) retention: Duration,
     pub(crate) dial_timeout: Duration,
     pub(crate) idle_timeout: Duration,
@@ -97,6 +100,7 @@ impl Config {
             max_streams: 16,
             stream_window: 256 * 1024,
             max_peers: 4096,
+            ack_delay: Duration::from_millis(1),
             retention: Duration::from_secs(60),
             dial_timeout: Duration::from_secs(5),
             idle_timeout: Duration::from_secs(10),
@@ -154,6 +158,7 @@ impl Config {
         }
         let day = Duration::from_secs(86_400);
         let ms = Duration::from_millis;
+        range("ack_delay", self.ack_delay, Duration::ZERO, ms(100))?;
         range("retention", self.retention, ms(100), day)?;
         range("dial_timeout", self.dial_timeout, ms(10), ms(600_000))?;
         range("idle_timeout", self.idle_timeout, ms(50), ms(600_000))?;

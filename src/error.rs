@@ -1,4 +1,5 @@
 //! Errors: one type for each operation. The text of an error contains its cause, so `source()` does not repeat it.
+//! For that, fields are spelled `r#source`: thiserror would return a plain `source`.
 
 mod association;
 mod call;
@@ -9,6 +10,7 @@ use std::fmt;
 use std::net::SocketAddr;
 
 use crate::address::{Address, AddressError};
+use crate::identity::error::copy_io_error;
 
 pub use association::AssociationError;
 pub use call::CallError;
@@ -33,6 +35,30 @@ pub enum ConfigError {
     /// The node's own address cannot be built.
     #[error("the node's own address: {0}")]
     Address(AddressError),
+    /// Never returned: each lane has a send window of its own, so the lanes always fit.
+    #[deprecated(since = "0.1.1", note = "never returned")]
+    #[error(
+        "tell lanes could hold {needed} bytes of the send window, but only {available} are left"
+    )]
+    #[non_exhaustive]
+    SendWindow {
+        /// What the lanes could hold, in bytes.
+        needed: u64,
+        /// What they may hold, in bytes.
+        available: u64,
+        /// The number of tell lanes.
+        lanes: u8,
+        /// A lane's window in bytes.
+        stream_window: u64,
+        /// The largest chunk of small frames, in bytes.
+        chunk: u64,
+    },
+}
+
+impl From<AddressError> for ConfigError {
+    fn from(error: AddressError) -> Self {
+        Self::Address(error)
+    }
 }
 
 /// Why a node could not start.
@@ -47,6 +73,9 @@ pub enum BindError {
         address: SocketAddr,
         /// The system's error.
         error: std::io::Error,
+        /// A copy of `error`.
+        #[deprecated(since = "0.1.1", note = "use `error`")]
+        r#source: std::io::Error,
     },
     /// The configuration does not suit the socket.
     #[error(transparent)]
@@ -73,6 +102,9 @@ pub enum BindError {
         folder: std::path::PathBuf,
         /// The system's error.
         error: std::io::Error,
+        /// A copy of `error`.
+        #[deprecated(since = "0.1.1", note = "use `error`")]
+        r#source: std::io::Error,
     },
     /// The threads of the dedicated runtime could not be started.
     #[error("cannot start the transport's own runtime: {0}")]
@@ -84,6 +116,18 @@ pub enum BindError {
     /// Another node of the in-process network has this address.
     #[error("address {0} is taken by another node of this network")]
     AddressTaken(Address),
+}
+
+#[allow(deprecated)]
+impl BindError {
+    pub(crate) fn socket(address: SocketAddr, error: std::io::Error) -> Self {
+        Self::Socket { address, source: copy_io_error(&error), error }
+    }
+
+    #[cfg(feature = "qlog")]
+    pub(crate) fn qlog(folder: std::path::PathBuf, error: std::io::Error) -> Self {
+        Self::Qlog { folder, source: copy_io_error(&error), error }
+    }
 }
 
 /// Why the node cannot send to a peer.
@@ -192,6 +236,9 @@ pub enum SendError<T> {
         message: T,
         /// The reason.
         error: PeerError,
+        /// A copy of `error`.
+        #[deprecated(since = "0.1.1", note = "use `error`")]
+        r#source: PeerError,
     },
     /// A budget is used up, and stays so until the tell handler that waits for it returns.
     #[error("{cycle}")]
@@ -255,3 +302,7 @@ pub enum FlushError {
 )]
 #[non_exhaustive]
 pub struct HandlerExists;
+
+/// The former name of [`HandlerExists`].
+#[deprecated(since = "0.1.1", note = "use `HandlerExists`")]
+pub type AlreadyStarted = HandlerExists;

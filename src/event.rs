@@ -9,8 +9,8 @@ use crate::wire::frame::FrameError;
 
 /// Something that happened at a node. [`ClusterTransport::events`] delivers it.
 ///
-/// You can construct every variant, so that you can test your own event handling. Match variants with `..`,
-/// because they may get more fields in a minor release before 1.0.
+/// You can construct the variants to test your own event handling, so they never gain
+/// fields. Later releases may add variants, which are `#[non_exhaustive]`.
 ///
 /// [`ClusterTransport::events`]: crate::ClusterTransport::events
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -163,6 +163,15 @@ pub enum Event {
         lane: Lane,
         /// The handler's error.
         error: String,
+    },
+    /// A [`RemoteMessageSink`](crate::RemoteMessageSink) panicked. Follows the [`HandlerFailed`](Event::HandlerFailed)
+    /// of the same tell.
+    #[deprecated(since = "0.1.1", note = "use `HandlerFailed`")]
+    SinkPanicked {
+        /// Who sent the tell.
+        peer: Address,
+        /// In which lane.
+        lane: Lane,
     },
 }
 

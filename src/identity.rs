@@ -4,7 +4,7 @@
 //! CA bundle. No setting turns that off.
 
 pub(crate) mod dev_certs;
-mod error;
+pub(crate) mod error;
 mod expiry;
 mod failure;
 mod key_log;
@@ -144,6 +144,15 @@ impl Identity {
     /// Whether `other` has the same certificate chain, and trusts the same CAs in the same order.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         self.inner.chain == other.inner.chain && self.inner.roots.roots == other.inner.roots.roots
+    }
+
+    /// The cipher suite and the key exchange that a dial offers first. quinn does not report the negotiated ones.
+    #[doc(hidden)]
+    pub fn first_choices() -> [String; 2] {
+        let provider = crypto_provider();
+        let suite = provider.cipher_suites.first().map(|suite| format!("{:?}", suite.suite()));
+        let group = provider.kx_groups.first().map(|group| format!("{:?}", group.name()));
+        [suite, group].map(Option::unwrap_or_default)
     }
 
     /// The TLS settings for accepting connections.

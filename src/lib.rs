@@ -150,6 +150,8 @@ mod wire;
 
 pub use address::{Address, AddressError, Incarnation, SCHEME};
 pub use config::{Config, ConfigBuilder, Congestion, OnExpiry, Runtime};
+#[allow(deprecated)]
+pub use error::AlreadyStarted;
 pub use error::{
     AssociationError, BindError, BudgetScope, CallError, ConfigError, Cycle, FlushError,
     HandlerExists, PeerError, SendError, StreamError,

@@ -37,6 +37,12 @@ pub trait RemoteMessageSink: Send + Sync + 'static {
         self.deliver(from, tell);
         Ok(())
     }
+
+    /// Returning `true` has the effect of [`TellSink::blocking`]. Asked once, at registration.
+    #[deprecated(since = "0.1.1", note = "use `TellSink::blocking`")]
+    fn may_block(&self) -> bool {
+        false
+    }
 }
 
 impl<F: Fn(&Address, RemoteTellRef<'_>) + Send + Sync + 'static> RemoteMessageSink for F {
@@ -92,7 +98,9 @@ pub struct TellSink {
 
 impl TellSink {
     pub(crate) fn new<S: ?Sized>(sink: Arc<dyn RemoteMessageSink>) -> Self {
-        Self { sink, blocks: false, name: std::any::type_name::<S>() }
+        #[allow(deprecated)]
+        let blocks = sink.may_block();
+        Self { sink, blocks, name: std::any::type_name::<S>() }
     }
 
     /// Says that the sink may block: for a lock, a disk, or room in a queue. The node then calls it on threads
@@ -105,6 +113,13 @@ impl TellSink {
     #[must_use]
     pub fn blocking(self) -> Self {
         Self { blocks: true, ..self }
+    }
+
+    /// Says that the sink never blocks, so that the node calls it on the runtime.
+    #[deprecated(since = "0.1.1", note = "this is the default")]
+    #[must_use]
+    pub fn never_blocks(self) -> Self {
+        Self { blocks: false, ..self }
     }
 }
 

@@ -155,6 +155,9 @@ pub struct ConnectionInfo {
     pub certificates: Vec<Vec<u8>>,
     /// The ALPN protocol, such as `cluster-quic/1`. Its number is the wire version.
     pub protocol: String,
+    /// The wire version.
+    #[deprecated(since = "0.1.1", note = "use `protocol`")]
+    pub wire_version: u16,
     /// How many tell lanes the peer sends in.
     pub tell_lanes: u8,
     /// How many unread bytes per lane the peer accepts: its `stream_window`.
@@ -314,6 +317,9 @@ pub struct ReceivedStats {
     pub refused_frames: u64,
     /// Tells for which the handler returned an error or panicked.
     pub handler_failures: u64,
+    /// Those of them on which a [`RemoteMessageSink`](crate::RemoteMessageSink) panicked.
+    #[deprecated(since = "0.1.1", note = "use `handler_failures`")]
+    pub sink_panics: u64,
     /// Tells that were received and wait for the handler, or are with it.
     pub waiting_frames: u64,
     /// Their bytes.
@@ -321,12 +327,14 @@ pub struct ReceivedStats {
 }
 
 impl ReceivedStats {
+    #[allow(deprecated)]
     pub(crate) fn add(&mut self, other: &Self) {
         self.delivered_frames += other.delivered_frames;
         self.delivered_bytes += other.delivered_bytes;
         self.duplicates += other.duplicates;
         self.refused_frames += other.refused_frames;
         self.handler_failures += other.handler_failures;
+        self.sink_panics += other.sink_panics;
         self.waiting_frames += other.waiting_frames;
         self.waiting_bytes += other.waiting_bytes;
     }

@@ -198,6 +198,15 @@ impl ClusterTransport {
         self.0.registry.dead_letters.hook.set(Box::new(hook)).map_err(|_| HandlerExists)
     }
 
+    /// The former name of [`on_dead_letter`](Self::on_dead_letter).
+    #[deprecated(since = "0.1.1", note = "use `on_dead_letter`")]
+    pub fn dead_letters(
+        &self,
+        hook: impl Fn(DeadLetter<'_>) + Send + Sync + 'static,
+    ) -> Result<(), HandlerExists> {
+        self.on_dead_letter(hook)
+    }
+
     /// Returns a handle for sending to one peer often. The node remembers the peer, but does not connect to it
     /// yet.
     ///
@@ -367,7 +376,8 @@ impl Drop for OwnRuntime {
 pub(crate) fn no_peer<T>(error: PeerError, message: T) -> SendError<T> {
     match error {
         PeerError::ShuttingDown => SendError::ShuttingDown(message),
-        error => SendError::Peer { message, error },
+        #[allow(deprecated)]
+        error => SendError::Peer { message, source: error.clone(), error },
     }
 }
 

@@ -42,7 +42,7 @@ impl KeyLog {
     }
 
     pub(crate) fn for_rustls(&self) -> Arc<dyn rustls::KeyLog> {
-        Arc::new(ForRustls(self.clone()))
+        Arc::new(self.clone())
     }
 }
 
@@ -52,18 +52,11 @@ impl fmt::Debug for KeyLog {
     }
 }
 
-/// A type of its own, so that no public type depends on the version of rustls.
-struct ForRustls(KeyLog);
-
-impl fmt::Debug for ForRustls {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.fmt(f)
-    }
-}
-
-impl rustls::KeyLog for ForRustls {
+// Hidden, because it ties its user to the version of rustls.
+#[doc(hidden)]
+impl rustls::KeyLog for KeyLog {
     fn log(&self, label: &str, client_random: &[u8], secret: &[u8]) {
         let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
-        (self.0.0)(&format!("{label} {} {}", hex(client_random), hex(secret)));
+        (self.0)(&format!("{label} {} {}", hex(client_random), hex(secret)));
     }
 }

@@ -39,7 +39,7 @@ impl Pem {
         let place = format!("{role} {}", redact::path(path).display());
         match read {
             Ok(bytes) => Ok(Self { place, bytes }),
-            Err(error) => Err(IdentityError::Read { place, error }),
+            Err(error) => Err(IdentityError::read(place, error)),
         }
     }
 

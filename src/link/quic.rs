@@ -110,7 +110,7 @@ struct Common {
 impl QuicBackend {
     /// Opens the UDP socket, and returns the node's address. Must be called within a tokio runtime.
     pub(crate) fn bind(config: &Config, identity: &Identity) -> Result<(Self, Address), BindError> {
-        let failed = |error| BindError::Socket { address: config.bind, error };
+        let failed = |error| BindError::socket(config.bind, error);
         let socket = open_socket(config).and_then(wrap_socket).map_err(failed)?;
         Self::on_socket(config, identity, socket, None)
     }
@@ -121,7 +121,7 @@ impl QuicBackend {
         socket: Arc<dyn AsyncUdpSocket>,
         seed: Option<[u8; 32]>,
     ) -> Result<(Self, Address), BindError> {
-        let failed = |error| BindError::Socket { address: config.bind, error };
+        let failed = |error| BindError::socket(config.bind, error);
         let bound = socket.local_addr().map_err(failed)?;
         let host = config.advertise_host.clone().unwrap_or_else(|| bound.ip().to_string());
         let port = config.advertise_port.unwrap_or(bound.port());

@@ -376,21 +376,28 @@ impl Taken {
 
     /// Notes that the handler failed on the next frame.
     pub(crate) fn failed(&mut self, bytes: usize, error: String) -> Fault {
-        self.fail(1, bytes as u64, error)
+        self.fail(1, bytes as u64, error, false)
+    }
+
+    /// Notes that a sink panicked on the next frame.
+    #[allow(deprecated)]
+    pub(crate) fn sink_panicked(&mut self, bytes: usize, error: String) -> Fault {
+        self.done.sink_panics += 1;
+        self.fail(1, bytes as u64, error, true)
     }
 
     /// Notes that nobody will handle the frames that are left, if there are any.
     pub(crate) fn give_up(&mut self) -> Option<Fault> {
         let Lost { frames, bytes } = self.left;
-        (frames > 0).then(|| self.fail(frames, bytes, "the handler did not finish".into()))
+        (frames > 0).then(|| self.fail(frames, bytes, "the handler did not finish".into(), false))
     }
 
-    fn fail(&mut self, frames: u64, bytes: u64, error: String) -> Fault {
+    fn fail(&mut self, frames: u64, bytes: u64, error: String, sink_panicked: bool) -> Fault {
         self.done.delivered_frames += frames;
         self.done.delivered_bytes += bytes;
         self.done.handler_failures += frames;
         self.lose(frames, bytes);
-        Fault::Handler { lane: self.lane.lane, error }
+        Fault::Handler { lane: self.lane.lane, error, sink_panicked }
     }
 
     fn lose(&mut self, frames: u64, bytes: u64) {
@@ -438,6 +445,7 @@ pub(crate) enum Fault {
     Handler {
         lane: Lane,
         error: String,
+        sink_panicked: bool,
     },
     /// The handler of a byte stream has failed.
     Stream {

@@ -143,12 +143,16 @@ impl PeerCore {
         let log = self.node.may_log(Instant::now().into_std());
         let peer = self.address.clone();
         match fault {
-            Fault::Handler { lane, error } => {
+            Fault::Handler { lane, error, sink_panicked } => {
                 let error = escape(&error);
                 if log {
                     tracing::warn!(%lane, %error, "the handler failed on a tell");
                 }
                 self.node.emit(Event::HandlerFailed { peer, lane, error });
+                if sink_panicked {
+                    #[allow(deprecated)]
+                    self.node.emit(Event::SinkPanicked { peer: self.address.clone(), lane });
+                }
             }
             Fault::Stream { name, error } => {
                 let error = escape(&error);

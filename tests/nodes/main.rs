@@ -5,6 +5,7 @@ mod certificates;
 #[path = "../kit/child.rs"]
 mod child;
 mod cycles;
+mod deprecated;
 mod escaping;
 #[path = "../kit/events.rs"]
 mod events;

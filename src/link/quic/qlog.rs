@@ -35,8 +35,7 @@ impl Qlog {
     pub(super) fn open(config: &Config, port: u16) -> Result<Option<Self>, BindError> {
         let settings = config.qlog.clone();
         let Some(folder) = settings.folder.clone() else { return Ok(None) };
-        std::fs::create_dir_all(&folder)
-            .map_err(|error| BindError::Qlog { folder: folder.clone(), error })?;
+        std::fs::create_dir_all(&folder).map_err(|error| BindError::qlog(folder.clone(), error))?;
         Ok(Some(Self {
             allowance: Allowance::new(settings.in_all),
             settings,

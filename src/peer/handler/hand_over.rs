@@ -120,7 +120,7 @@ impl HandOver {
         }));
         if passed.is_err() {
             // Only this tell fails. The next call goes on after it.
-            from.0.report(taken.failed(*len, super::PANICKED.into()));
+            from.0.report(taken.sink_panicked(*len, super::PANICKED.into()));
         }
         self.at = piece.len() - rest.len();
         if rest.is_empty() {

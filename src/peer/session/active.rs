@@ -156,8 +156,14 @@ impl<L: Link> DynLink for ActiveLink<L> {
         self.link.stats()
     }
 
+    #[allow(deprecated)]
     fn info(&self) -> ConnectionInfo {
-        ConnectionInfo { tell_lanes: self.lanes, stream_window: self.window, ..self.link.info() }
+        ConnectionInfo {
+            wire_version: 1,
+            tell_lanes: self.lanes,
+            stream_window: self.window,
+            ..self.link.info()
+        }
     }
 
     fn call<'a>(

@@ -20,9 +20,6 @@ use crate::wire::frame::FrameError;
 /// How long a writer waits for more tells if its lane holds many small segments, so that the next one is larger.
 const COALESCE: Duration = Duration::from_millis(1);
 
-/// How long an acknowledgement waits for more, so that one message carries them together.
-const ACK_DELAY: Duration = Duration::from_millis(1);
-
 pub(super) async fn write_tells<L: Link>(
     shared: &Shared<L>,
     n: u8,
@@ -115,7 +112,7 @@ pub(super) async fn write_control<L: Link>(
         };
         if !inbound.ack_is_urgent() {
             tokio::select! {
-                () = sleep(ACK_DELAY) => {}
+                () = sleep(shared.peer.node.config.ack_delay) => {}
                 () = inbound.ack_now.notified() => {}
             }
         }

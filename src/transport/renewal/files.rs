@@ -66,7 +66,7 @@ impl IdentityFiles {
     /// The error for a file system that does not answer.
     pub(super) fn hang(&self) -> IdentityError {
         let place = self.paths().map(|path| redact::path(path).display().to_string()).join(" or ");
-        IdentityError::Read { place, error: io::ErrorKind::TimedOut.into() }
+        IdentityError::read(place, io::ErrorKind::TimedOut.into())
     }
 
     pub(super) fn read(&self) -> Contents {

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::time::{Duration, SystemTime};
 
-use cluster_quic::{Address, ConnectionInfo, Incarnation, LinkStats};
+use cluster_quic::{Address, ConnectionInfo, Identity, Incarnation, LinkStats};
 use serde::Serialize;
 
 use super::hint::{GREETING, TLS};
@@ -40,6 +40,7 @@ pub(super) struct Outcome {
 #[derive(Serialize)]
 struct Node {
     incarnation: u64,
+    wire_version: u16,
     alpn: String,
     /// How many tell lanes the node uses for sending.
     tell_lanes: u8,
@@ -64,6 +65,9 @@ struct Connection {
     mtu: u16,
     sent_packets: u64,
     lost_packets: u64,
+    /// These two are what the dial offered first, which every node of this library accepts.
+    cipher_suite: String,
+    key_exchange: String,
 }
 
 /// The probes sent so far, and the round-trip times of those that were answered.
@@ -175,6 +179,8 @@ impl Outcome {
         ))?;
         self.node = Some(Node {
             incarnation: incarnation.0,
+            #[allow(deprecated)]
+            wire_version: shown.wire_version,
             alpn: tame(&shown.protocol),
             tell_lanes: shown.tell_lanes,
             stream_window: shown.stream_window,
@@ -194,7 +200,10 @@ impl Outcome {
             avg: millis(1),
             max: millis(2),
         });
+        let [cipher_suite, key_exchange] = Identity::first_choices();
         self.connection = link.map(|link| Connection {
+            cipher_suite,
+            key_exchange,
             smoothed_rtt_ms: rounded(link.rtt),
             mtu: link.mtu,
             sent_packets: link.sent_packets,
