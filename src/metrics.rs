@@ -256,6 +256,15 @@ mod tests {
     }
 
     #[test]
+    fn released_metrics_keep_their_names_kinds_and_labels() {
+        let line = |m: &&table::Metric| format!("{} {:?} {:?}", m.name, m.kind, m.labels);
+        let present: Vec<_> = table::ALL.iter().map(line).collect();
+        for released in include_str!("metrics/released.txt").lines() {
+            assert!(present.iter().any(|line| line == released), "{released} is gone");
+        }
+    }
+
+    #[test]
     fn names_follow_prometheus_conventions() {
         for metric in table::ALL {
             let name = metric.name;

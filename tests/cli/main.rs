@@ -25,6 +25,8 @@ mod ping;
 mod port;
 #[cfg(target_os = "linux")]
 mod process;
+#[cfg(target_os = "linux")]
+mod released;
 mod secrets;
 #[cfg(target_os = "linux")]
 mod terminal;
