@@ -237,9 +237,10 @@ fn anchors(page: &str) -> BTreeSet<String> {
 
 #[test]
 fn every_link_between_the_pages_leads_somewhere() {
-    let mut pages = ["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "certs/README.md"]
-        .map(PathBuf::from)
-        .to_vec();
+    let mut pages =
+        ["README.md", "CONTRIBUTING.md", "CHANGELOG.md", "SECURITY.md", "certs/README.md"]
+            .map(PathBuf::from)
+            .to_vec();
     for entry in std::fs::read_dir(root().join("docs")).unwrap() {
         let name = entry.unwrap().file_name();
         pages.push(Path::new("docs").join(name));
