@@ -12,6 +12,8 @@ use std::task::{Context, Poll};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 
+use super::congestion::BATCH;
+
 /// Once closed, it discards what is sent and receives nothing.
 #[derive(Debug)]
 pub(super) struct Closable {
@@ -72,7 +74,8 @@ impl AsyncUdpSocket for Closable {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        self.if_open(|socket| socket.max_transmit_segments()).unwrap_or(1)
+        // The pacer and the range of `max_udp_payload` need this limit, which quinn has but does not promise.
+        self.if_open(|socket| socket.max_transmit_segments()).unwrap_or(1).min(BATCH as usize)
     }
 
     fn max_receive_segments(&self) -> usize {

@@ -14,7 +14,7 @@ use super::timestamps::Timestamps;
 use crate::link::congestion::{Ack, LowDelay};
 
 /// quinn sends up to so many packets before it tells the controller of them.
-const BATCH: u64 = 10;
+pub(super) const BATCH: u64 = 10;
 
 /// When to look again if the pacer permits a packet and quinn sends none.
 const AGAIN: Duration = Duration::from_millis(1);
@@ -98,7 +98,7 @@ impl Controller for Adapter {
             Ok(bytes) => (self.in_flight + bytes + self.mtu + 1, now + AGAIN),
             Err(until) => (1, until),
         };
-        tasks::note_request((paced < window).then_some(again));
+        tasks::note_request((paced < window).then_some(again), paced < self.mtu);
         paced.min(window)
     }
 

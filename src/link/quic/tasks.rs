@@ -60,6 +60,8 @@ struct Turn {
     requested: Cell<bool>,
     /// When the task has to run again, because the pacer holds a packet back.
     again: Cell<Option<Instant>>,
+    /// Whether the pacer has refused the latest request.
+    refused: Cell<bool>,
 }
 
 /// When the present run of a connection's task began. `None` in other tasks.
@@ -67,18 +69,22 @@ pub(super) fn turn_began() -> Option<Instant> {
     TURN.try_with(|turn| turn.began).ok()
 }
 
-/// quinn asks for room for a packet. If it then sends none, the task runs `again` at that time.
-pub(super) fn note_request(again: Option<Instant>) {
+/// quinn asks for room for a packet. If it is `refused` or then sends none, the task runs `again` at that time.
+pub(super) fn note_request(again: Option<Instant>, refused: bool) {
     let _ = TURN.try_with(|turn| {
         turn.requested.set(true);
         turn.again.set(again);
+        turn.refused.set(refused);
     });
 }
 
 /// quinn has sent packets. Returns whether it had asked for room.
 pub(super) fn take_request() -> bool {
     let take = |turn: &Turn| {
-        turn.again.set(None);
+        // A refused packet still waits. quinn asks for it again at once, but does not promise to.
+        if !turn.refused.get() {
+            turn.again.set(None);
+        }
         turn.requested.take()
     };
     TURN.try_with(take).unwrap_or(false)
@@ -112,7 +118,12 @@ impl Future for ConnectionTask {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
-        let turn = Turn { began: TokioRuntime.now(), requested: false.into(), again: None.into() };
+        let turn = Turn {
+            began: TokioRuntime.now(),
+            requested: false.into(),
+            again: None.into(),
+            refused: false.into(),
+        };
         TURN.sync_scope(turn, || {
             let polled = self.task.as_mut().poll(cx);
             match TURN.with(|turn| turn.again.get()) {

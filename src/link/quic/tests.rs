@@ -1,3 +1,5 @@
+mod quinn_assumptions;
+
 use super::*;
 use crate::identity::dev_certs::DevCa;
 use crate::link::Link as _;
@@ -23,26 +25,6 @@ async fn a_connection_that_waited_through_a_renewal_is_made_with_the_new_identit
     let (shown, _dialler) = timeout(limit, dialled).await.unwrap().unwrap().unwrap();
     assert_eq!(shown, Some(new.certificate()));
     assert!(link.is_current());
-}
-
-/// A process that was killed leaves packets on the way. They look like the first packet of a new connection, and
-/// have the keys of the old one.
-#[tokio::test]
-async fn a_packet_for_an_earlier_process_is_no_failed_connection() {
-    let identity = DevCa::new("test").unwrap().identity(&["127.0.0.1"]).unwrap();
-    let config = Config::builder("test").bind(([127, 0, 0, 1], 0).into()).build().unwrap();
-    let (backend, own) = QuicBackend::bind(&config, &identity).unwrap();
-    // An Initial packet of QUIC version 1 with an id of 8 bytes, without a token, and 1182 bytes long after that.
-    let mut packet = vec![0xc0, 0, 0, 0, 1, 8, 1, 2, 3, 4, 5, 6, 7, 8, 0, 0, 0x44, 0x9e];
-    packet.resize(1200, 0x5a);
-    let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    // quinn drops three of four, because the keys give two bits at random that must be 0.
-    for id in 0..32 {
-        packet[6] = id;
-        socket.send_to(&packet, ("127.0.0.1", own.port())).unwrap();
-    }
-    let incoming = timeout(Duration::from_secs(10), backend.accept()).await.unwrap().unwrap();
-    assert_eq!(incoming.complete().await.err(), Some(AssociationError::Reset));
 }
 
 #[tokio::test]
