@@ -74,7 +74,7 @@ fn only_its_adapter_knows_chitchat() {
 
 #[test]
 fn only_its_adapter_knows_openraft() {
-    let naming = naming("openraft::");
+    let naming = [naming("openraft::"), naming("openraft_0_10::")].concat();
     assert!(naming.iter().all(|file| file.starts_with("openraft")), "{naming:?}");
 }
 
@@ -158,8 +158,8 @@ fn no_room_uses_one_above_it() {
         &["node", "stats"],
         &["link"],
         &["peer"],
-        &["bench_support", "fuzz_support", "transport"],
-        &["atomr", "chitchat", "foca", "metrics", "openraft"],
+        &["bench_support", "fuzz_support", "raft", "transport"],
+        &["atomr", "chitchat", "foca", "metrics", "openraft", "openraft_0_10"],
     ];
     let rooms: Vec<_> =
         (0..).zip(floors).flat_map(|(n, on)| on.iter().map(move |r| (n, *r))).collect();

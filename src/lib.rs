@@ -77,6 +77,7 @@
 //! | `qlog` | `ConfigBuilder::qlog`: a qlog file for each connection |
 //! | `foca`, `chitchat` | `foca`, `chitchat`: adapters for these gossip engines |
 //! | `openraft` | `openraft`: Raft, with heartbeats that wait for no snapshot |
+//! | `unstable-openraft-0_10` | `openraft_0_10`: the same for a pre-release of openraft 0.10, instead of 0.9 |
 //! | `custom-socket` | `ClusterTransport::bind_socket`: QUIC over a socket of your own; ties you to quinn's version |
 //! | `cli` | the CLI, `cluster-quic` |
 //!
@@ -140,7 +141,11 @@ pub mod metrics;
 mod node;
 #[cfg(feature = "openraft")]
 pub mod openraft;
+#[cfg(feature = "unstable-openraft-0_10")]
+pub mod openraft_0_10;
 mod peer;
+#[cfg(any(feature = "openraft", feature = "unstable-openraft-0_10"))]
+mod raft;
 mod sink;
 mod stats;
 mod tasks;

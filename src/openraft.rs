@@ -100,6 +100,7 @@ use openraft::{BasicNode, Raft, RaftTypeConfig};
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
 
 use crate::error::HandlerExists;
+use crate::raft::{self, Ended};
 use crate::transport::{ClusterTransport, WeakTransport};
 
 mod ask;
@@ -109,8 +110,7 @@ mod snapshot;
 
 pub use client::RaftPeer;
 
-/// The names of a Raft node's calls, and of its stream. They contain the node's id: if another node has taken over its
-/// address, that one must not vote in its place.
+/// The names of a Raft node's calls, and of its stream.
 #[derive(Debug)]
 struct Names {
     append: String,
@@ -121,10 +121,7 @@ struct Names {
 impl Names {
     /// `group`: empty if there is only one.
     fn new(group: &str, id: &impl fmt::Display) -> Self {
-        let name = |what| match group {
-            "" => format!("raft/{id}/{what}"),
-            group => format!("raft/{group}/{id}/{what}"),
-        };
+        let name = |what| raft::name(raft::PROTOCOL_0_9, group, id, what);
         Self { append: name("append"), vote: name("vote"), snapshot: name("snapshot") }
     }
 }
@@ -196,10 +193,6 @@ impl<C: RaftTypeConfig> RaftTransport<C> {
         })
     }
 }
-
-#[derive(Debug, thiserror::Error)]
-#[error("this node's transport has ended")]
-struct Ended;
 
 impl<C: RaftTypeConfig> RaftNetworkFactory<C> for RaftTransport<C>
 where

@@ -7,10 +7,10 @@ use openraft::NodeId;
 use openraft::error::{RaftError, Unreachable};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::time::timeout;
 
 use crate::error::CallError;
 use crate::peer::Peer;
+use crate::raft::call;
 
 /// A node's answer or its own error, or why there is neither.
 pub(super) type Asked<N, A> = Result<Result<A, RaftError<N>>, Unanswered>;
@@ -25,10 +25,7 @@ pub(super) enum Unanswered {
     Call(CallError),
 }
 
-/// Asks a node, which has `within` to answer.
-///
-/// openraft waits for the first answer no longer than `patience`. So this stops waiting for a connection before
-/// that, and says why there is none.
+/// Makes a [`call`], if the node has a usable address.
 pub(super) fn ask<N: NodeId, A: DeserializeOwned + 'static>(
     peer: &Result<Peer, Unreachable>,
     name: &str,
@@ -36,20 +33,7 @@ pub(super) fn ask<N: NodeId, A: DeserializeOwned + 'static>(
     patience: Duration,
     within: Duration,
 ) -> Asking<N, A> {
-    let asking = match peer {
-        Ok(peer) => Ok((peer.clone(), peer.call(name, question).within(within).reserved())),
-        Err(error) => Err(error.clone()),
-    };
-    Box::pin(async move {
-        let (peer, call) = asking.map_err(Unanswered::Address)?;
-        match timeout(patience * 3 / 4, peer.connect()).await {
-            Ok(Ok(())) => {}
-            Ok(Err(_)) => return Err(Unanswered::Call(CallError::ShuttingDown)),
-            Err(_) => {
-                let last = peer.stats().last_error;
-                return Err(Unanswered::Call(CallError::NotConnected(last)));
-            }
-        }
-        call.await.map_err(Unanswered::Call)
-    })
+    let peer = peer.as_ref().map_err(Clone::clone);
+    let response = peer.map(|peer| call(peer, name, question, patience, within));
+    Box::pin(async move { response.map_err(Unanswered::Address)?.await.map_err(Unanswered::Call) })
 }

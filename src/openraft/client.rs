@@ -24,6 +24,7 @@ use super::entries::Entries;
 use super::{Names, snapshot};
 use crate::error::CallError;
 use crate::peer::Peer;
+use crate::raft::needs_smaller_batch;
 use crate::text::escape;
 
 /// How long to leave an unreachable node alone, until openraft has told its heartbeat interval.
@@ -159,10 +160,8 @@ where
         } else {
             self.entries.send(&self.peer, &self.names.append, &request, interval).await
         };
-        // A node also refuses what would take too much memory when it is decoded, and a link may be too slow.
-        if let Err(Unanswered::Call(
-            CallError::TooLarge { .. } | CallError::QuestionRefused(_) | CallError::DeadlinePassed,
-        )) = &asked
+        if let Err(Unanswered::Call(error)) = &asked
+            && needs_smaller_batch(error)
             && entries > 1
         {
             return Err(PayloadTooLarge::new_entries_hint(entries / 2).into());

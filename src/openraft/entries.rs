@@ -21,9 +21,7 @@ use tokio::time::{sleep, timeout};
 use super::ask::{Asked, Unanswered, ask};
 use crate::error::CallError;
 use crate::peer::Peer;
-
-/// How long entries may take.
-const WITHIN: Duration = Duration::from_secs(60);
+use crate::raft::ENTRIES_TIMEOUT;
 
 type Answer<C> = AppendEntriesResponse<<C as RaftTypeConfig>::NodeId>;
 
@@ -66,7 +64,7 @@ impl<C: RaftTypeConfig> Entries<C> {
         let under_way = slot.is_some();
         let sent = slot.get_or_insert_with(|| {
             let mut answer = JoinSet::new();
-            answer.spawn(ask(peer, name, request, interval, WITHIN));
+            answer.spawn(ask(peer, name, request, interval, ENTRIES_TIMEOUT));
             let (vote, previous) = (request.vote.clone(), request.prev_log_id.clone());
             Sent { vote, previous, last: last.clone(), answer }
         });

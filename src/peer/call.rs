@@ -49,7 +49,7 @@ impl<A> Call<A> {
     }
 
     /// Does not wait for the application's calls, on either node.
-    #[cfg(feature = "openraft")]
+    #[cfg(any(feature = "openraft", feature = "unstable-openraft-0_10"))]
     pub(crate) fn reserved(mut self) -> Self {
         self.tier = Tier::Reserved;
         self

@@ -23,6 +23,8 @@ mod store;
 mod trickle;
 #[path = "../kit/until.rs"]
 mod until;
+#[cfg(feature = "unstable-openraft-0_10")]
+mod v0_10;
 mod world;
 
 use openraft::StorageError;

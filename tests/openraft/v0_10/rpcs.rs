@@ -1,0 +1,154 @@
+//! Single RPCs, their errors, and peers with openraft 0.9.
+
+use std::future::pending;
+use std::io;
+
+use cluster_quic::ClusterTransport;
+use cluster_quic::openraft_0_10::{RaftPeer, RaftTransport, serve, serve_group, stop_serving};
+use openraft_0_10::entry::RaftEntry;
+use openraft_0_10::errors::{RPCError, ReplicationClosed, StreamingError};
+use openraft_0_10::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
+use openraft_0_10::testing::log_id;
+use openraft_0_10::type_config::alias::EntryOf;
+use openraft_0_10::{BasicNode, RaftNetworkFactory, RaftNetworkV2, Snapshot, Vote};
+
+use super::{Data, Node, Types, client, option, uplink};
+use crate::world::World;
+
+type Client = RaftPeer<Types, Data>;
+
+async fn pair(world: &World) -> (ClusterTransport, Client, Node) {
+    let (from, to) = (world.node(1, uplink()), Node::start(2, world.node(2, uplink())).await);
+    let client = client(&from, 2, &to.transport).await;
+    (from, client, to)
+}
+
+fn vote(term: u64) -> VoteRequest<Types> {
+    VoteRequest::new(Vote::new(term, 1), None)
+}
+
+fn entries(sizes: &[usize]) -> AppendEntriesRequest<Types> {
+    let entry = |(index, size): (u64, &usize)| {
+        EntryOf::<Types>::new_normal(log_id::<Types>(1, 1, index), "x".repeat(*size))
+    };
+    let entries = (0..).zip(sizes).map(entry).collect();
+    AppendEntriesRequest {
+        vote: Vote::new_committed(1, 1),
+        prev_log_id: None,
+        entries,
+        leader_commit: None,
+    }
+}
+
+/// Sends a snapshot in term 1, and returns the follower's term.
+async fn snapshot(
+    client: &mut Client,
+    cancel: impl Future<Output = ReplicationClosed> + Send + 'static,
+) -> Result<u64, StreamingError<Types>> {
+    let snapshot = Snapshot { meta: Default::default(), snapshot: Data::new(vec![0; 20_000_000]) };
+    let response =
+        client.full_snapshot(Vote::new_committed(1, 1), snapshot, cancel, option()).await;
+    Ok(response?.vote.leader_id.term)
+}
+
+#[track_caller]
+fn assert_unreachable<T: std::fmt::Debug>(result: Result<T, impl ToString>, reason: &str) {
+    let text = result.unwrap_err().to_string();
+    assert!(text.contains("Unreachable") && text.contains(reason), "{text}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_vote_binds_the_receiver_and_a_pre_vote_does_not() {
+    let world = World::new();
+    let (_from, mut client, _to) = pair(&world).await;
+    assert!(client.pre_vote(vote(9), option()).await.unwrap().vote_granted);
+    assert!(client.vote(vote(5), option()).await.unwrap().vote_granted);
+    assert!(!client.vote(vote(4), option()).await.unwrap().vote_granted);
+    assert!(!client.pre_vote(vote(4), option()).await.unwrap().vote_granted);
+    let response = client.append_entries(entries(&[1]), option()).await.unwrap();
+    assert_eq!(response, AppendEntriesResponse::HigherVote(vote(5).vote));
+    let refused = tokio::time::timeout(5 * super::RTT, snapshot(&mut client, pending())).await;
+    assert_eq!(refused.expect("refused before the data"), Ok(5));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_oversized_batch_is_split() {
+    let world = World::new();
+    let (_from, mut client, to) = pair(&world).await;
+    let response = client.append_entries(entries(&[1, 1, 9 << 20, 9 << 20]), option()).await;
+    assert_eq!(response, Ok(AppendEntriesResponse::PartialSuccess(Some(log_id::<Types>(1, 1, 1)))));
+    assert_eq!(to.store.lock().log.len(), 2);
+    assert_unreachable(
+        client.append_entries(entries(&[17 << 20]), option()).await,
+        "over the limit",
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn errors_name_their_cause() {
+    let world = World::new();
+    let (from, mut client, to) = pair(&world).await;
+    stop_serving(&to.transport, "", &to.raft);
+    assert_unreachable(client.vote(vote(1), option()).await, "does not serve");
+    serve(&to.transport, &to.raft, || async { Err(io::Error::other("disk\nfull")) }).unwrap();
+    assert_unreachable(snapshot(&mut client, pending()).await, "disk\\nfull");
+    let cancelled = snapshot(&mut client, async { ReplicationClosed::new("deposed") }).await;
+    assert!(matches!(cancelled, Err(StreamingError::Closed(_))), "{cancelled:?}");
+    to.raft.shutdown().await.unwrap();
+    assert_unreachable(client.vote(vote(1), option()).await, "raft stopped");
+    world.cut(2, true);
+    let silent = client.append_entries(entries(&[]), option()).await;
+    assert!(
+        matches!(&silent, Err(RPCError::Timeout(e)) if (e.id, e.target) == (1, 2)),
+        "{silent:?}"
+    );
+    from.peer_at(&to.transport.address().to_string()).unwrap().disconnect();
+    tokio::time::sleep(option().hard_ttl() * 5).await;
+    assert_unreachable(client.vote(vote(1), option()).await, "no connection");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_the_named_id_and_group_respond() {
+    let world = World::new();
+    let (from, _, to) = pair(&world).await;
+    let mut network = RaftTransport::<Types, Data>::new(&from).group("orders");
+    let node = BasicNode::new(to.transport.address());
+    let mut ask = async |id| network.new_client(id, &node).await.vote(vote(1), option()).await;
+    assert_unreachable(ask(2).await, "does not serve");
+    serve_group(&to.transport, "orders", &to.raft, || async { Ok(Data::default()) }).unwrap();
+    assert_unreachable(ask(3).await, "does not serve");
+    assert!(ask(2).await.unwrap().vote_granted);
+}
+
+#[tokio::test(start_paused = true)]
+async fn versions_refuse_each_other_and_say_why() {
+    use openraft::network::{RPCOption, RaftNetwork as _, RaftNetworkFactory as _};
+
+    let world = World::new();
+    let old = crate::cluster::Node::start(1, world.node(1, uplink())).await;
+    let new = Node::start(2, world.node(2, uplink())).await;
+    let mut to_old = client(&new.transport, 1, &old.transport).await;
+    let reason = "another version of openraft";
+    assert_unreachable(to_old.vote(vote(1), option()).await, reason);
+    assert_unreachable(to_old.append_entries(entries(&[1]), option()).await, reason);
+    assert_unreachable(snapshot(&mut to_old, pending()).await, reason);
+
+    let mut network =
+        cluster_quic::openraft::RaftTransport::<crate::TypeConfig>::new(&old.transport);
+    let mut to_new =
+        network.new_client(2, &openraft::BasicNode::new(new.transport.address())).await;
+    let (vote, option) = (openraft::Vote::new_committed(1, 1), RPCOption::new(option().hard_ttl()));
+    let reason = "the receiver runs openraft 0.10, and the sender 0.9";
+    assert_unreachable(
+        to_new.vote(openraft::raft::VoteRequest::new(vote, None), option.clone()).await,
+        reason,
+    );
+    let heartbeat = openraft::raft::AppendEntriesRequest {
+        vote,
+        prev_log_id: None,
+        entries: Vec::new(),
+        leader_commit: None,
+    };
+    assert_unreachable(to_new.append_entries(heartbeat, option).await, reason);
+    assert_eq!((old.raft.metrics().borrow().current_term, new.metrics().current_term), (0, 0));
+}
