@@ -105,7 +105,7 @@ pub struct RaftPeer<C: RaftTypeConfig, D> {
     /// The last peer that was found.
     peer: Option<Peer>,
     names: Names,
-    /// The most entries in one call. It halves when a batch is too large, and grows by one with each success.
+    /// The most entries in one call. It halves when a batch is too large, and grows by one with each full batch that succeeds.
     max_batch: usize,
     data: PhantomData<fn(D)>,
 }
