@@ -37,8 +37,8 @@ impl LargeFrames {
             return None;
         }
         let grains = u32::try_from(len.div_ceil(GRAIN)).unwrap_or(u32::MAX).min(self.all);
-        // The semaphore is never closed.
-        Arc::clone(&self.room).acquire_many_owned(grains).await.ok().map(Grant)
+        // The semaphore is never closed. Boxed, to keep the futures of small messages small.
+        Box::pin(Arc::clone(&self.room).acquire_many_owned(grains)).await.ok().map(Grant)
     }
 }
 

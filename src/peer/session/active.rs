@@ -69,7 +69,15 @@ impl<L: Link> ActiveLink<L> {
         if self.tiers || tier == Tier::Reserved { tier } else { Tier::OUTERMOST }
     }
 
-    /// Opens a stream within the peer's limits.
+    async fn admit(&self, pool: &Pool, tier: Tier) -> Result<Permit, AssociationError> {
+        tokio::select! {
+            biased;
+            permit = pool.acquire(tier) => Ok(permit),
+            reason = self.link.closed() => Err(reason),
+        }
+    }
+
+    /// Opens a stream within the peer's limits. Rare waits are boxed here and below, to keep the future of every call small.
     async fn open_bidi(
         &self,
         limit: Option<&Pool>,
@@ -77,12 +85,8 @@ impl<L: Link> ActiveLink<L> {
     ) -> Result<(L::SendHalf, L::ReceiveHalf, Option<Permit>), AssociationError> {
         let permit = match limit {
             None => None,
-            Some(pool) => tokio::select! {
-                biased;
-                permit = Box::pin(pool.acquire(tier)) => Some(permit),
-                reason = self.link.closed() => return Err(reason),
-            },
-        };
+            Some(pool) => Some(Box::pin(self.admit(pool, tier)).await?),
+};
         let (out, arriving) = self.link.open_bidi().await?;
         Ok((out, arriving, permit))
     }
@@ -118,7 +122,7 @@ impl<L: Link> ActiveLink<L> {
             Ok(received) => received,
             Err(BidiError::Link(reason)) => return Err(CallError::ConnectionLost(reason)),
             Err(BidiError::Reset(_)) => {
-                let closed = timeout(CLOSE_GRACE, self.link.closed()).await;
+                let closed = Box::pin(timeout(CLOSE_GRACE, self.link.closed())).await;
                 let breach = || AssociationError::Protocol("it reset a call".into());
                 return Err(CallError::ConnectionLost(closed.unwrap_or_else(|_| breach())));
             }

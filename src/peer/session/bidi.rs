@@ -22,7 +22,7 @@ pub(super) async fn serve<L: Link>(
             call::serve(shared, out, arriving, len - 1, tier).await
         }
         (Some(Kind::Bytes(tier)), Some(len)) => {
-            byte_stream::serve(shared, out, arriving, len - 1, tier).await
+            Box::pin(byte_stream::serve(shared, out, arriving, len - 1, tier)).await
         }
         // A later version may open other kinds of streams. Dropping the stream refuses it.
         _ => {}

@@ -108,7 +108,7 @@ async fn throttled<F: Future>(budgets: &Budgets, name: &str, handling: F) -> F::
         if let Some(response) = step.await {
             return response;
         }
-        let _ = budgets.overdrafts.subscribe().wait_for(|names| !overdrawn(names)).await;
+        let _ = Box::pin(budgets.overdrafts.subscribe().wait_for(|names| !overdrawn(names))).await;
     }
 }
 

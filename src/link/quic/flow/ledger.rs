@@ -87,13 +87,17 @@ impl Ledger {
         Self { streams, base_window, send_buffer, unacked: 0, shares: None, closed: None }
     }
 
-    pub(super) fn insert(&mut self, id: u64, stream: Weak<dyn Reprioritize>) {
+    /// Whether no stream has a backlog.
+    pub(super) fn is_idle(&self) -> bool { self.unacked <= SPARSE }
+
+    /// Opens the account of a stream that has written up to `offset`.
+    pub(super) fn insert(&mut self, id: u64, stream: Weak<dyn Reprioritize>, offset: u64) {
         let account = Account {
             stream,
             policy: Policy::Share(Class::Calls),
             priority: Priority::Shared,
-            written: 0,
-            acked: 0,
+            written: offset,
+acked: offset,
             consumed: 0,
             charged: 0,
             verdict: None,
@@ -165,6 +169,8 @@ impl Ledger {
         account.priority = match (policy, &mut self.shares) {
             (Policy::Strict(priority), _) => priority,
             (Policy::Share(class), Some(shares)) => shares.on_write(class, len, account.unacked()),
+            // Tiny calls may be queued, which have no account.
+            (Policy::Share(_), None) if self.unacked <= SPARSE => Priority::Sparse,
             (Policy::Share(_), None) => Priority::Shared,
         };
         Some(Booking { range, priority: account.priority, contended })

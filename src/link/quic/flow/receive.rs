@@ -18,7 +18,7 @@ use crate::error::AssociationError;
 use crate::link::{BidiError, ReceiveHalf};
 
 /// How many chunks are taken from quinn under one lock.
-const BATCH: usize = 16;
+const BATCH: usize = 8;
 
 /// How far a stream without credits is read ahead, so that the end of a short one is noticed.
 const READ_AHEAD: usize = 1024;

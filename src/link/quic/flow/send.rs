@@ -17,10 +17,15 @@ use crate::link::{BidiError, SendHalf, Traffic, Waiting};
 use crate::wire::flow::Message;
 use crate::wire::frame::CHUNK;
 
+/// A message up to this length gets no account while the link is idle, because that would cost a tenth of its CPU time.
+const TINY: usize = 256;
+
 /// Writes a stream. Dropping it resets the stream, unless the peer has received everything.
 pub(crate) struct Sender {
     outbound: Arc<Outbound>,
     policy: Policy,
+    /// How many bytes were written without an account in the ledger; `None` once there is one.
+    unbooked: Option<usize>,
     stopped: Option<Waiting<Result<Option<VarInt>, StoppedError>>>,
     _task: Arc<FlowTask>,
 }
@@ -77,21 +82,29 @@ impl Sender {
             stream: Mutex::new(Some(Prioritized { stream, priority: Priority::Shared })),
             end: SetOnce::new(),
         });
-        task.flow.ledger().insert(outbound.id, Arc::downgrade(&outbound) as _);
-        Self { outbound, policy: Traffic::Call.into(), stopped: None, _task: Arc::clone(task) }
+        Self { outbound, policy: Traffic::Call.into(), unbooked: Some(0), stopped: None, _task: Arc::clone(task) }
     }
 
     pub(in crate::link::quic) fn shared(&self) -> Arc<Outbound> {
         Arc::clone(&self.outbound)
+    }
+
+    fn open_account(&mut self) {
+        if let Some(offset) = self.unbooked.take() {
+            let stream = Arc::downgrade(&self.outbound);
+            self.outbound.flow.ledger().insert(self.outbound.id, stream, offset as u64);
+        }
     }
 }
 
 impl SendHalf for Sender {
     fn set_traffic(&mut self, traffic: Traffic) {
         self.policy = traffic.into();
+self.open_account();
     }
 
     fn poll_capacity(&mut self, cx: &mut Context<'_>) -> Poll<Result<usize, BidiError>> {
+self.open_account();
         let capacity = self.outbound.flow.ledger().poll_capacity(self.outbound.id, cx);
         if capacity.is_ready() {
             return capacity;
@@ -106,40 +119,32 @@ impl SendHalf for Sender {
         cx: &mut Context<'_>,
         bytes: &mut Bytes,
     ) -> Poll<Result<(), BidiError>> {
-        let capacity = ready!(self.poll_capacity(cx))?;
-        let len = if bytes.len() > capacity { capacity.min(CHUNK) } else { bytes.len() };
-        let (flow, id) = (&self.outbound.flow, self.outbound.id);
-        let mut stream = lock(&self.outbound.stream);
-        let Some(out) = &mut *stream else {
-            return Poll::Ready(self.outbound.outcome().and(Err(BidiError::Reset(0))));
-        };
-        let booking = flow.ledger().book(id, self.policy, len as u64).ok_or(BidiError::Reset(0))?;
-        if booking.contended {
-            flow.submit(Job::Schedule);
-        }
-        out.set(booking.priority);
-        let piece =
-            Piece { bytes: bytes.slice(..len), flow: Arc::clone(flow), id, range: booking.range };
-        let mut piece = [Bytes::from_owner(piece)];
-        // quinn remembers the waker, so the future may be dropped.
-        let written = pin!(out.stream.write_chunks(&mut piece)).poll(cx);
-        let [rest] = piece;
-        if !rest.is_empty() {
-            flow.ledger().unbook(id, rest.len() as u64);
-        }
-        bytes.advance(len - rest.len());
-        written
-            .map(|written| match written {
-                Ok(_) => Ok(()),
-                Err(WriteError::ConnectionLost(e)) => Err(BidiError::Link(flow.closing.error(&e))),
-                Err(WriteError::Stopped(code)) => Err(BidiError::Reset(code.into())),
-                Err(_) => Err(BidiError::Reset(0)),
-            })
-            .map_err(|error| {
-                let _ = self.outbound.end.set(Err(error.clone()));
-                error
-            })
-    }
+if let Some(offset) = self.unbooked.map(|offset| offset + bytes.len())
+    && offset <= TINY && self.outbound.flow.ledger().is_idle() {
+    let written = self.outbound.write(&mut lock(&self.outbound.stream), cx, bytes);
+    self.unbooked = Some(offset - bytes.len());
+    return written;
+}
+let capacity = ready!(self.poll_capacity(cx))?;
+let len = if bytes.len() > capacity { capacity.min(CHUNK) } else { bytes.len() };
+let (flow, id) = (&self.outbound.flow, self.outbound.id);
+let mut stream = lock(&self.outbound.stream);
+let booking = flow.ledger().book(id, self.policy, len as u64).ok_or(BidiError::Reset(0))?;
+if booking.contended {
+    flow.submit(Job::Schedule);
+}
+if let Some(out) = &mut *stream {
+    out.set(booking.priority);
+}
+let piece = Piece { bytes: bytes.slice(..len), flow: Arc::clone(flow), id, range: booking.range };
+let mut piece = Bytes::from_owner(piece);
+let written = self.outbound.write(&mut stream, cx, &mut piece);
+if !piece.is_empty() {
+    flow.ledger().unbook(id, piece.len() as u64);
+}
+bytes.advance(len - piece.len());
+written
+}
 
     fn finish(&mut self) {
         if let Some(out) = &mut *lock(&self.outbound.stream) {
@@ -167,7 +172,7 @@ impl Drop for Sender {
     fn drop(&mut self) {
         // quinn would finish the stream, and the peer would take a truncated message for a whole one.
         self.reset(0);
-        self.outbound.flow.ledger().remove(self.outbound.id);
+if self.unbooked.is_none() { self.outbound.flow.ledger().remove(self.outbound.id); }
     }
 }
 
@@ -192,6 +197,19 @@ impl Outbound {
         poll_fn(|cx| self.flow.ledger().poll_verdict(self.id, cx)).await
     }
 
+    fn write(&self, stream: &mut Option<Prioritized>, cx: &mut Context<'_>, bytes: &mut Bytes) -> Poll<Result<(), BidiError>> {
+        let Some(out) = stream else { return Poll::Ready(self.outcome().and(Err(BidiError::Reset(0)))) };
+        // quinn remembers the waker, so the future may be dropped.
+        let error = match ready!(pin!(out.stream.write_chunks(std::slice::from_mut(bytes))).poll(cx)) {
+            Ok(_) => return Poll::Ready(Ok(())),
+            Err(WriteError::ConnectionLost(e)) => BidiError::Link(self.flow.closing.error(&e)),
+            Err(WriteError::Stopped(code)) => BidiError::Reset(code.into()),
+            Err(_) => BidiError::Reset(0),
+        };
+        let _ = self.end.set(Err(error.clone()));
+        Poll::Ready(Err(error))
+    }
+
     /// Use this sparingly: if the future was polled and this side then resets the stream, quinn keeps a small record until
     /// the connection ends.
     fn stopped(&self) -> Option<Waiting<Result<Option<VarInt>, StoppedError>>> {
@@ -200,7 +218,11 @@ impl Outbound {
 
     fn on_stopped(&self, stopped: Result<Option<VarInt>, StoppedError>) {
         let end = match stopped {
-            Ok(None) => Ok(()),
+            Ok(None) => {
+                // The peer has everything, so there is nothing to reset.
+                let _ = self.end.set(Ok(()));
+                return drop(lock(&self.stream).take());
+            }
             Ok(Some(code)) => Err(BidiError::Reset(code.into())),
             Err(StoppedError::ConnectionLost(e)) => {
                 Err(BidiError::Link(self.flow.closing.error(&e)))
