@@ -120,6 +120,7 @@ fn the_pure_rooms_know_no_clock_and_no_runtime() {
         "link/congestion/pacer.rs",
         "link/quic/flow/ledger.rs",
         "link/quic/flow/shares.rs",
+        "link/quic/flow/tuner.rs",
         "node/log_limit.rs",
         "peer/association.rs",
         "peer/association/beginning.rs",

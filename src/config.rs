@@ -55,6 +55,8 @@ pub struct Config {
     pub(crate) max_calls: u32,
     pub(crate) max_streams: u32,
     pub(crate) stream_window: u64,
+    /// How many bytes all windows of the node may grow by, beyond `stream_window`.
+    pub(crate) window_budget: u64,
     pub(crate) max_peers: usize,
     /// How long a tell's acknowledgement waits for more, so that one message carries them together.
     pub(crate) ack_delay: Duration,
@@ -99,6 +101,7 @@ impl Config {
             max_calls: 256,
             max_streams: 16,
             stream_window: 256 * 1024,
+            window_budget: 256 * 1024 * 1024,
             max_peers: 4096,
             ack_delay: Duration::from_millis(1),
             retention: Duration::from_secs(60),
@@ -242,16 +245,6 @@ settings! {
     /// How many bytes of gossip may wait for one peer. Default 256 KiB. Beyond that, the oldest gossip is
     /// dropped.
     gossip_budget: usize,
-    /// How many bytes of one lane may wait for this node's handler. Beyond that, the peer sends nothing more in the
-    /// lane. Twice as many can wait in all: in the connection's buffers, and in the reader's. Default 256 KiB, at most 8 MiB. It
-    /// also limits what a lane to a peer has under way, even if the peer's window is larger.
-    ///
-    /// One lane or byte stream moves at most this much per round trip: 256 MB/s at 1 ms, 6.5 MB/s at 40 ms. If nodes
-    /// are far apart, raise it on all of them. In a fast network a larger window delays gossip, because more data waits
-    /// in the receiver's socket. On loopback at full load, 1 MiB raises the 99th percentile from 1.8 to 2.7 ms.
-    ///
-    /// The in-process backend uses 16 times this value, up to 4 MiB, because it costs no extra memory there.
-    stream_window: u64,
     /// How many bytes of large tells from one peer this node holds at a time. Large tells are those longer than
     /// `stream_window`. Default 32 MiB; at least room for one tell of the largest size. A tell counts from its
     /// first byte until the handler has finished with it. If there is no room, the lane waits for the large
@@ -318,6 +311,18 @@ impl ConfigBuilder {
     /// The cluster's name. Nodes of different clusters refuse each other. Default: the system's name.
     pub fn cluster(mut self, cluster: impl Into<String>) -> Self {
         self.0.cluster = cluster.into();
+        self
+    }
+
+    /// Fixes the flow control window of every lane, call and byte stream, in both directions: 16 KiB to 8 MiB. A stream
+    /// then moves at most this much per RTT, and at most this much waits for its reader.
+    ///
+    /// By default windows tune themselves. They start at 256 KiB, grow with the path's bandwidth-delay product out of
+    /// 256 MiB for the whole node, and shrink when idle. Towards a node of version 0.1.0 they stay at 256 KiB.
+    ///
+    /// The in-process backend uses 16 times this value, up to 4 MiB, because it costs no extra memory there.
+    pub fn stream_window(mut self, stream_window: u64) -> Self {
+        (self.0.stream_window, self.0.window_budget) = (stream_window, 0);
         self
     }
 

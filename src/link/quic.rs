@@ -19,8 +19,9 @@ mod settings;
 mod socket;
 mod tasks;
 mod timestamps;
+mod windows;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, PoisonError, RwLock, Weak};
 use std::time::Duration;
 
@@ -34,17 +35,19 @@ use crate::address::Address;
 use crate::config::Config;
 use crate::error::{AssociationError, BindError, ConfigError};
 use crate::identity::{Identity, ShownBy};
-use crate::link::{Backend, Incoming};
+use crate::link::{Backend, Incoming, Link};
 use crate::node::Present;
 use closable::Closable;
 use close::handshake_error;
 use dial::{Dialler, Resolver, STARTS_AT_ONCE, first_of};
+use flow::WindowBudget;
 #[cfg(feature = "custom-socket")]
 use forgiving::Forgiving;
 use link::{QuicLink, canonical};
 pub use settings::open_socket;
 use settings::{client_crypto, endpoint_config, server_crypto, transport_config};
 use tasks::Tasks;
+use windows::Windows;
 
 /// While this many handshakes are under way, a new client must first prove that it receives packets at its
 /// address (RFC 9000, section 8.1.2).
@@ -98,6 +101,7 @@ pub(crate) struct QuicBackend {
 /// The configuration and the present identity of a node. All its links share them.
 struct Common {
     config: Config,
+    window_budget: WindowBudget,
     /// The node's address, which its certificate must cover.
     own: Address,
     present: Arc<Present>,
@@ -105,6 +109,22 @@ struct Common {
     dial_starts: Semaphore,
     #[cfg(feature = "qlog")]
     qlog: Option<qlog::Qlog>,
+}
+
+impl Common {
+    /// Adds a qlog file to the settings of a connection, if the node writes them.
+    #[cfg_attr(not(feature = "qlog"), expect(unused_mut, unused_variables))]
+    fn logged(
+        &self,
+        mut transport: TransportConfig,
+        role: &str,
+        peer: SocketAddr,
+    ) -> Arc<TransportConfig> {
+        #[cfg(feature = "qlog")]
+        transport
+            .qlog_stream(self.qlog.as_ref().and_then(|qlog| qlog.stream(role, &peer.to_string())));
+        Arc::new(transport)
+    }
 }
 
 impl QuicBackend {
@@ -136,6 +156,7 @@ impl QuicBackend {
         }
         let common = Arc::new(Common {
             config: config.clone(),
+            window_budget: WindowBudget::new(config.window_budget),
             own: own.clone(),
             present: Present::new(identity),
             dial_starts: Semaphore::new(STARTS_AT_ONCE),
@@ -252,7 +273,7 @@ pub fn parts(
     let transport = Arc::new(transport_config(config));
     let mut server = ServerConfig::with_crypto(server_crypto(config, identity)?);
     server
-        .transport_config(Arc::new(unadmitted(config)))
+        .transport_config(Arc::new(unadmitted(config, Windows::Narrow)))
         .max_incoming(MAX_INCOMING)
         .incoming_buffer_size(INCOMING_BUFFER)
         .incoming_buffer_size_total(INCOMING_BUFFERS);
@@ -264,8 +285,8 @@ pub fn parts(
 }
 
 /// The transport settings of another node's connection until its greeting is accepted.
-fn unadmitted(config: &Config) -> TransportConfig {
-    let mut transport = transport_config(config);
+fn unadmitted(config: &Config, windows: Windows) -> TransportConfig {
+    let mut transport = windows.transport_config(config);
     transport.receive_window(VarInt::from_u32(UNADMITTED_WINDOW));
     transport
 }
@@ -351,15 +372,22 @@ impl Incoming for QuicIncoming {
 
     async fn complete(self) -> Result<QuicLink, AssociationError> {
         let Self { incoming, server, made, common, handshake } = self;
-        #[cfg(feature = "qlog")]
-        let server = match &common.qlog {
-            Some(qlog) => Arc::new(qlog.server(&server, &incoming.remote_address().to_string())),
-            None => server,
-        };
-        let connecting = incoming.accept_with(server).map_err(|e| handshake_error(&e))?;
+        let windows = Windows::requested_by(incoming.orig_dst_cid());
+        let transport = unadmitted(&common.config, windows);
+        let mut server = ServerConfig::clone(&server);
+        server.transport_config(common.logged(transport, "server", incoming.remote_address()));
+        let connecting = incoming.accept_with(server.into()).map_err(|e| handshake_error(&e))?;
         let connection = connecting.await.map_err(|e| handshake_error(&e))?;
         drop(handshake);
-        Ok(QuicLink::new(connection, common, made, ShownBy::Dialler))
+        let link = QuicLink::new(connection, common, made, ShownBy::Dialler);
+        if windows == Windows::Wide && !link.has_verdicts() {
+            let breach = AssociationError::Protocol(
+                "it asked for wide windows without a flow stream".into(),
+            );
+            link.close(&breach);
+            return Err(breach);
+        }
+        Ok(link)
     }
 }
 

@@ -26,8 +26,6 @@ pub use halves::{StreamReader, StreamWriter};
 ///   handler has accepted the stream. To know that the handler has processed it, read a response from it.
 ///   If the other side drops the stream before its end, or the connection breaks, reading returns an error. So
 ///   whoever reads up to the end has everything.
-/// * **Its rate** is at most [`stream_window`](crate::ConfigBuilder::stream_window) per round trip: 6.5 MB/s over
-///   40 ms. Raise it for nodes that are far apart.
 /// * **Backpressure:** writing waits while the other side reads slowly. Other streams, calls, tells and gossip do
 ///   not wait for that.
 /// * **A broken connection** ends the stream. Open a new one, and begin again or go on where you were.

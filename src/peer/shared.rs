@@ -216,11 +216,11 @@ impl PeerCore {
         tried: Option<&Arc<dyn DynLink>>,
     ) -> Result<Arc<dyn DynLink>, PeerError> {
         let other = |link: &Arc<dyn DynLink>| tried.is_none_or(|tried| !Arc::ptr_eq(tried, link));
-let present = self.status().link.clone().filter(other);
-match present {
-    Some(link) if !self.gossip.is_closed() => Ok(link),
-    _ => Box::pin(self.connected(|status| status.link.clone().filter(other))).await,
-}
+        let present = self.status().link.clone().filter(other);
+        match present {
+            Some(link) if !self.gossip.is_closed() => Ok(link),
+            _ => Box::pin(self.connected(|status| status.link.clone().filter(other))).await,
+        }
     }
 
     /// Connects, and waits until `found` finds in the status what it looks for. Cancel-safe.

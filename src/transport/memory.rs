@@ -33,6 +33,7 @@ impl Config {
     ///
     /// ```text
     /// node       4 MiB + 2048 x max_udp_payload + 256 greetings x (96 + 96 + 2.5 x 64) KiB + 8 MiB
+    ///            + 256 MiB for windows that grow, unless stream_window is set
     /// to peers   2 x min(lanes x lane_budget, lanes x 64 KiB + min(node_budget, peers x peer_budget)),
     ///            with lanes = peers x tell_lanes
     /// each peer  gossip_budget
@@ -59,7 +60,7 @@ impl Config {
             + BATCHES * PACKETS * u64::from(self.max_udp_payload)
             + MAX_GREETING as u64 * (ASSOCIATION + HANDSHAKE + buffered(UNADMITTED_WINDOW.into()))
             + INCOMING_BUFFERS;
-        node + self.outbound(peers) + peers.saturating_mul(self.for_peer())
+        node + self.window_budget + self.outbound(peers) + peers.saturating_mul(self.for_peer())
     }
 
     /// The most memory in bytes that calls and byte streams to and from `peers` peers can take, on top of
@@ -139,7 +140,7 @@ mod tests {
     fn the_limit_of_the_default_settings() {
         let config = Config::builder("sys").build().unwrap();
         let limit = |peers| config.memory_limit(peers);
-        assert_eq!(limit(0) / MIB, 112);
+        assert_eq!(limit(0) / MIB, 368);
         assert_eq!(config.for_peer() / MIB, 103);
         // The room of eight lanes counts twice. With up to eight peers, each can also use its whole peer
         // budget, twice. With more peers the node's budget is the limit.

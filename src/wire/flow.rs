@@ -8,6 +8,12 @@ pub(crate) const ALPN: &[u8] = b"cluster-quic/1+flow";
 /// The window of every stream until the receiver has sent [`Message::BaseWindow`]. A hello fits.
 pub(crate) const INITIAL_WINDOW: u64 = 16 * 1024;
 
+/// The most that a stream's window grows: enough for 1 Gbit/s at an RTT of 500 ms.
+pub(crate) const MAX_EXTRA: u64 = 64 * 1024 * 1024;
+
+/// A dialler that begins its initial destination connection id with this asks for wide QUIC windows.
+pub(crate) const WIDE_PREFIX: &[u8] = b"cq1+flow";
+
 /// The length of every message: a kind, a QUIC stream id and a value.
 pub(crate) const LEN: usize = 17;
 
@@ -19,6 +25,10 @@ pub(crate) enum Message {
     Consumed { stream: u64, offset: u64 },
     /// A handler has accepted the byte stream, or the node has refused it with this code, which is not 0.
     Verdict { stream: u64, verdict: Result<(), u64> },
+    /// The stream's sender wants this window beyond the base.
+    Request { stream: u64, extra: u64 },
+    /// The response to a request: the stream's window beyond the base.
+    Grant { stream: u64, extra: u64 },
 }
 
 impl Message {
@@ -27,6 +37,8 @@ impl Message {
             Self::BaseWindow { bytes } => (0, 0, bytes),
             Self::Consumed { stream, offset } => (1, stream, offset),
             Self::Verdict { stream, verdict } => (2, stream, verdict.err().unwrap_or(0)),
+            Self::Request { stream, extra } => (3, stream, extra),
+            Self::Grant { stream, extra } => (4, stream, extra),
         };
         buf.put_u8(kind);
         buf.put_u64(stream);
@@ -41,6 +53,8 @@ impl Message {
             (1, stream, offset) => Self::Consumed { stream, offset },
             (2, stream, 0) => Self::Verdict { stream, verdict: Ok(()) },
             (2, stream, code) => Self::Verdict { stream, verdict: Err(code) },
+            (3, stream, extra) => Self::Request { stream, extra },
+            (4, stream, extra) => Self::Grant { stream, extra },
             _ => return None,
         })
     }
@@ -57,6 +71,8 @@ mod tests {
             (Message::Consumed { stream: 6, offset: 9 }, [1, 6, 9]),
             (Message::Verdict { stream: 4, verdict: Ok(()) }, [2, 4, 0]),
             (Message::Verdict { stream: 4, verdict: Err(3) }, [2, 4, 3]),
+            (Message::Request { stream: 6, extra: 9 }, [3, 6, 9]),
+            (Message::Grant { stream: 6, extra: 8 }, [4, 6, 8]),
         ] {
             let bytes = [kind, 0, 0, 0, 0, 0, 0, 0, stream, 0, 0, 0, 0, 0, 0, 0, value];
             let mut encoded = Vec::new();

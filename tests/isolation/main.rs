@@ -59,6 +59,7 @@ mod stalled;
 mod streams;
 #[path = "../kit/trickle.rs"]
 mod trickle;
+mod tuning;
 #[path = "../kit/until.rs"]
 mod until;
 mod window;

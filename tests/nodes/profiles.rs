@@ -1,7 +1,7 @@
-//! What the profiles of `docs/settings.md` are good for: measured over simulated links, in simulated time.
+//! Long paths, with default settings and with a fixed window: measured over simulated links, in simulated time.
 //!
 //! ```text
-//! cargo test --test nodes profiles -- --nocapture      prints the figures of the page
+//! cargo test --test nodes profiles -- --nocapture
 //! ```
 
 use std::time::Duration;
@@ -85,13 +85,13 @@ async fn figure(name: &str, link: &Link, config: fn() -> ConfigBuilder) -> f64 {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_wide_area_link_is_filled_with_its_profile_alone() {
-    assert!(figure("WAN, defaults", &WAN, defaults).await < 0.35);
-    assert!(figure("WAN, profile", &WAN, wan).await > 0.75);
+async fn a_wide_area_link_is_filled_by_default_and_with_a_fixed_window() {
+    assert!(figure("WAN, defaults", &WAN, defaults).await > 0.75);
+    assert!(figure("WAN, fixed window", &WAN, wan).await > 0.75);
 }
 
 #[tokio::test(start_paused = true)]
 async fn so_is_a_satellite_link() {
-    assert!(figure("satellite, defaults", &SATELLITE, defaults).await < 0.25);
-    assert!(figure("satellite, profile", &SATELLITE, satellite).await > 0.75);
+    assert!(figure("satellite, defaults", &SATELLITE, defaults).await > 0.75);
+    assert!(figure("satellite, fixed window", &SATELLITE, satellite).await > 0.75);
 }

@@ -192,8 +192,14 @@ pub(crate) async fn greet(connection: &Connection, hello: &Hello) {
 
 /// Accepts the next connection, and answers its greeting with `accepted`.
 pub(crate) async fn accept(endpoint: &Endpoint, accepted: &Hello) -> Connection {
-    let connection = endpoint.accept().await.unwrap().await.unwrap();
-    let mut control = connection.accept_uni().await.unwrap();
+    // The node cancels its first dial when it finds no flow stream.
+    let (connection, mut control) = loop {
+        if let Ok(connection) = endpoint.accept().await.unwrap().await
+            && let Ok(control) = connection.accept_uni().await
+        {
+            break (connection, control);
+        }
+    };
     control.read_exact(&mut [0; 9]).await.unwrap();
     // Dropping the stream would stop the node's control lane.
     std::mem::forget(control);

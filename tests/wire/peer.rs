@@ -74,8 +74,18 @@ impl Peer {
     }
 
     pub(crate) async fn accept(&self) -> Talk {
-        let incoming = within(self.endpoint.accept()).await.expect("a dial");
-        Talk::new(within(incoming.accept().unwrap()).await.unwrap())
+        loop {
+            let incoming = within(self.endpoint.accept()).await.expect("a dial");
+            let wide = incoming.orig_dst_cid().starts_with(b"cq1+flow");
+            let mut connecting = incoming.accept().unwrap();
+            let data = within(connecting.handshake_data()).await.unwrap();
+            let alpn = data.downcast::<quinn::crypto::rustls::HandshakeData>().unwrap().protocol;
+            let connection = within(connecting).await;
+            // The node cancels a dial for wide windows when it finds no flow stream.
+            if !wide || alpn.unwrap().ends_with(b"+flow") {
+                return Talk::new(connection.unwrap());
+            }
+        }
     }
 }
 

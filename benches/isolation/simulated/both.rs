@@ -72,7 +72,7 @@ pub(crate) fn both(ca: &DevCa, link: &Link, plan: Plan) -> Result<[Outcome; 2], 
         let [there, back] = pipes(&network, link);
         network.route(address(1), address(2), there);
         network.route(address(2), address(1), back);
-        let world = World::new(&network, ca, link)?;
+        let world = World::new(&network, ca)?;
         let mut ends = [End::new(&world, 1, congestion)?, End::new(&world, 2, congestion)?];
         let peers = [ends[0].peer(&ends[1]).await?, ends[1].peer(&ends[0]).await?];
         let mut tasks = JoinSet::new();

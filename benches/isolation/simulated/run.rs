@@ -83,19 +83,14 @@ pub(super) struct World {
     pub(super) network: Network,
     pub(super) identity: Identity,
     pub(super) epoch: Instant,
-    stream_window: u64,
 }
 
 impl World {
-    pub(super) fn new(network: &Network, ca: &DevCa, link: &Link) -> Result<Self, Error> {
-        // The window is what the link carries in two round trips. So one lane can fill the link, also while the lane waits
-        // for a lost packet.
-        let carries = 2.0 * link.bytes_per_second() * (link.own_delay() * 2).as_secs_f64();
+    pub(super) fn new(network: &Network, ca: &DevCa) -> Result<Self, Error> {
         Ok(Self {
             network: network.clone(),
             identity: ca.identity(&["127.0.0.1"])?,
             epoch: Instant::now(),
-            stream_window: (carries as u64).clamp(256 << 10, 8 << 20),
         })
     }
 
@@ -105,15 +100,15 @@ impl World {
         congestion: Congestion,
         lanes: u8,
     ) -> Result<ClusterTransport, Error> {
-        let stream_window = match congestion {
-            Congestion::Cubic => TCP_WINDOW,
-            _ => self.stream_window,
+        let config = match congestion {
+            Congestion::Cubic => {
+                Config::builder("bench").stream_window(TCP_WINDOW).lane_budget(8 << 20)
+            }
+            _ => Config::builder("bench"),
         };
-        let config = Config::builder("bench")
+        let config = config
             .congestion(congestion)
             .tell_lanes(lanes)
-            .stream_window(stream_window)
-            .lane_budget(8 << 20)
             .incarnation(u64::from(number))
             .advertise_host("127.0.0.1")
             .build()?;
@@ -225,7 +220,7 @@ pub(crate) fn one(
         let [there, back] = pipes(&network, link);
         network.route(address(1), address(2), there);
         network.route(address(2), address(1), back);
-        let world = World::new(&network, ca, link)?;
+        let world = World::new(&network, ca)?;
         let epoch = world.epoch;
         let one_stream = subject == Subject::OneStream;
         let lanes = if one_stream { 1 } else { 4 };
@@ -272,11 +267,7 @@ pub(crate) fn shared(
     simulate(async || {
         let network = Network::new(link.seed, Pipe::default());
         let [there, back] = pipes(&network, link);
-        let mut world = World::new(&network, ca, link)?;
-        if flows.contains(&Congestion::Cubic) {
-            // Its share of a queue that Cubic fills must fit.
-            world.stream_window = TCP_WINDOW;
-        }
+        let world = World::new(&network, ca)?;
         let (mut pairs, mut tasks) = (Vec::new(), tokio::task::JoinSet::new());
         for (from, &congestion) in (1..).step_by(2).zip(flows) {
             network.route(address(from), address(from + 1), there);

@@ -14,9 +14,11 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::Common;
 use super::close::connection_error;
 use super::link::QuicLink;
+use super::windows::Windows;
 use crate::address::Address;
 use crate::error::AssociationError;
 use crate::identity::{ShownBy, bare_host};
+use crate::link::Link;
 use crate::tasks::on_thread;
 
 /// How long a dial waits for one address of a host before it tries the next one as well (RFC 8305, section 5).
@@ -49,22 +51,35 @@ impl Dialler {
         to: SocketAddr,
         host: String,
     ) -> Result<QuicLink, AssociationError> {
+        let link = self.handshake(to, &host, Windows::Wide).await?;
+        if link.has_verdicts() {
+            return Ok(link);
+        }
+        // To the peer this is a dial that was cancelled before its hello.
+        link.close(&AssociationError::Superseded);
+        self.handshake(to, &host, Windows::Narrow).await
+    }
+
+    async fn handshake(
+        &self,
+        to: SocketAddr,
+        host: &str,
+        windows: Windows,
+    ) -> Result<QuicLink, AssociationError> {
         // The semaphore is never closed.
         let permit = self.common.dial_starts.acquire().await;
-        let client = self.client;
-        #[cfg(feature = "qlog")]
-        let client = match &self.common.qlog {
-            Some(qlog) => qlog.client(client, &to.to_string()),
-            None => client,
-        };
+        let transport = windows.transport_config(&self.common.config);
+        let mut client = self.client.clone();
+        client.transport_config(self.common.logged(transport, "client", to));
+        client.initial_dst_cid_provider(Arc::new(move || windows.initial_id()));
         let connecting = self
             .endpoint
-            .connect_with(client, to, bare_host(&host))
+            .connect_with(client, to, bare_host(host))
             .map_err(|e| AssociationError::Connection(e.to_string()))?;
         tokio::task::yield_now().await;
         drop(permit);
         let connection = connecting.await.map_err(|e| connection_error(&e))?;
-        Ok(QuicLink::new(connection, self.common, self.made, ShownBy::Acceptor))
+        Ok(QuicLink::new(connection, Arc::clone(&self.common), self.made, ShownBy::Acceptor))
     }
 }
 

@@ -1,21 +1,26 @@
 //! Flow control and scheduling for the streams of one connection.
 //!
 //! Unread data must not wait in quinn, which closes the connection when a stream has over 1024 unread fragments. So a
-//! [task](task) drains every stream into a [buffer](buffer) of ours. That disables QUIC's flow control, and credits on the
+//! [task] drains every stream into a [buffer] of ours. That disables QUIC's flow control, and credits on the
 //! *flow stream* replace it. A peer without a flow stream is held back by QUIC, so its streams are read on demand.
+//!
+//! Every stream has a base window. The [tuner] adds to it from the node's [budget].
 //!
 //! Lock order: a stream, then quinn's connection, then the [`Ledger`].
 
+mod budget;
 mod buffer;
+mod grants;
 mod ledger;
 mod receive;
 mod send;
 mod shares;
 mod task;
+mod tuner;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use quinn::RecvStream;
 use tokio::sync::mpsc;
@@ -24,6 +29,8 @@ use super::close::Closing;
 use crate::error::AssociationError;
 use crate::link::Waiting;
 use crate::wire::flow::Message;
+pub(super) use budget::WindowBudget;
+use grants::Resize;
 use ledger::Ledger;
 pub(super) use receive::Inbound;
 pub(crate) use receive::Receiver;
@@ -38,6 +45,9 @@ pub(super) struct Flow {
     pub(super) closing: Closing,
     /// How many unread bytes this node accepts in each stream.
     base_window: AtomicU64,
+    budget: WindowBudget,
+    /// How many streams may receive at a time.
+    streams: AtomicU64,
     ledger: Mutex<Ledger>,
     /// The latest read offset of each open stream whose credit is not sent yet.
     credits: Mutex<BTreeMap<u64, u64>>,
@@ -49,7 +59,7 @@ enum Job {
     /// quinn has news for this stream. A stream is queued at most once at a time.
     Drain(Arc<dyn Drain>),
     Send(Message),
-    /// There are credits to send.
+    /// There are credits to send, or more streams.
     Credit,
     /// Read the peer's flow stream.
     Listen(RecvStream),
@@ -57,6 +67,13 @@ enum Job {
     Spawn(Waiting<()>),
     /// Streams have begun to compete for the link.
     Schedule,
+    /// This sending stream uses most of its window.
+    Tune(u64),
+    /// This receiving stream is long enough to need a window.
+    Register(u64, Weak<dyn Resize>),
+    Unregister(u64),
+    /// The peer requests this extra window for a stream.
+    Request(u64, u64),
     Close(Box<AssociationError>),
 }
 
@@ -69,6 +86,14 @@ impl Flow {
     pub(super) fn open_windows(&self, bytes: u64) {
         self.base_window.store(bytes, Ordering::Relaxed);
         self.send(Message::BaseWindow { bytes });
+    }
+
+    /// Widens QUIC's connection window for so many streams.
+    pub(super) fn expect_streams(&self, streams: u32) {
+        if self.streams.load(Ordering::Relaxed) < u64::from(streams) {
+            self.streams.fetch_max(streams.into(), Ordering::Relaxed);
+            self.submit(Job::Credit);
+        }
     }
 
     /// Keeps `stream` if it is the peer's flow stream, and returns any other.

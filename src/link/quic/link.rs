@@ -19,7 +19,7 @@ use super::timestamps::{Exchange, Timestamps};
 use crate::address::Address;
 use crate::error::AssociationError;
 use crate::identity::{Certificate, CertificateFailure, ShownBy, verify_peer_name};
-use crate::lane::Lane;
+use crate::lane::{Lane, MAX_TELL_LANES};
 use crate::link::{Echo, Link, SendHalf, StreamMonitor, Traffic};
 use crate::stats::{ConnectionInfo, LinkStats};
 use crate::wire::flow;
@@ -57,12 +57,18 @@ impl QuicLink {
         let timestamps = Exchange::start(connection.clone(), timestamps);
         let since = common.config.wall_clock.now();
         let negotiated = alpn(&connection) == flow::ALPN;
-        let streams = FlowTask::start(&connection, &common.config, negotiated);
+        let streams =
+            FlowTask::start(&connection, &common.config, &common.window_budget, negotiated);
         Self { connection, common, made, peer, since, _timestamps: timestamps, streams }
     }
 
     fn error(&self, error: &ConnectionError) -> AssociationError {
         self.streams.flow.closing.error(error)
+    }
+
+    /// Makes the connection's window hold all lanes, and `bidi` streams that each side opens.
+    fn expect_bidi(&self, bidi: u32) {
+        self.streams.flow.expect_streams(streams(MAX_TELL_LANES) + 2 * bidi);
     }
 
     fn parent(&self) -> Parent {
@@ -112,6 +118,8 @@ impl Link for QuicLink {
     }
 
     async fn open_bidi(&self) -> Result<(Sender, Receiver), AssociationError> {
+        // The responses count too. The reserves of permits are less than the limits themselves, and 64.
+        self.expect_bidi(2 * (self.common.config.max_calls + self.common.config.max_streams) + 64);
         let streams = self.connection.open_bi().await.map_err(|e| self.error(&e))?;
         Ok(self.halves(streams))
     }
@@ -133,6 +141,7 @@ impl Link for QuicLink {
     fn permit_bidi(&self, streams: u32) {
         // quinn keeps back up to an eighth of the permits that have become free.
         let streams = streams + streams / 7;
+        self.expect_bidi(streams);
         self.connection.set_max_concurrent_bi_streams(VarInt::from_u32(streams));
     }
 
@@ -150,8 +159,6 @@ impl Link for QuicLink {
     }
 
     fn admit(&self, lanes: u8) {
-        // No limit for all lanes together, as in `transport_config`.
-        self.connection.set_receive_window(VarInt::MAX);
         self.streams.flow.open_windows(self.common.config.stream_window);
         // One for the first call. quinn allocates memory for each permitted stream, and most peers make no calls.
         self.permit_bidi(1);

@@ -9,10 +9,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use quinn::{ClientConfig, QlogConfig, QlogStream, ServerConfig};
+use quinn::{QlogConfig, QlogStream};
 
-use super::settings::transport_config;
-use super::unadmitted;
 use crate::config::{Config, QlogSettings};
 use crate::error::BindError;
 use records::{Allowance, FILE, Records};
@@ -21,7 +19,6 @@ use records::{Allowance, FILE, Records};
 pub(super) struct Qlog {
     settings: QlogSettings,
     folder: PathBuf,
-    config: Config,
     /// The port of the node's socket, which is part of every file name.
     port: u16,
     files: AtomicU64,
@@ -40,35 +37,14 @@ impl Qlog {
             allowance: Allowance::new(settings.in_all),
             settings,
             folder,
-            config: config.clone(),
             port,
             files: AtomicU64::new(0),
             failed: AtomicBool::new(false),
         }))
     }
 
-    /// Adds a qlog file to the settings of a connection to `peer`.
-    pub(super) fn client(&self, mut client: ClientConfig, peer: &str) -> ClientConfig {
-        if let Some(stream) = self.stream("client", peer) {
-            let mut transport = transport_config(&self.config);
-            transport.qlog_stream(Some(stream));
-            client.transport_config(Arc::new(transport));
-        }
-        client
-    }
-
-    /// Adds a qlog file to the settings of a connection from `peer`.
-    pub(super) fn server(&self, server: &ServerConfig, peer: &str) -> ServerConfig {
-        let mut server = server.clone();
-        if let Some(stream) = self.stream("server", peer) {
-            let mut transport = unadmitted(&self.config);
-            transport.qlog_stream(Some(stream));
-            server.transport_config(Arc::new(transport));
-        }
-        server
-    }
-
-    fn stream(&self, role: &str, peer: &str) -> Option<QlogStream> {
+    /// Opens the qlog file of a connection with `peer`.
+    pub(super) fn stream(&self, role: &str, peer: &str) -> Option<QlogStream> {
         let paid = FILE.min(self.settings.per_connection);
         if !self.allowance.take(paid) {
             return None;

@@ -86,7 +86,7 @@ impl<L: Link> ActiveLink<L> {
         let permit = match limit {
             None => None,
             Some(pool) => Some(Box::pin(self.admit(pool, tier)).await?),
-};
+        };
         let (out, arriving) = self.link.open_bidi().await?;
         Ok((out, arriving, permit))
     }

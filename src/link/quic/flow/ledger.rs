@@ -5,15 +5,19 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
+use super::budget::WindowBudget;
 use super::shares::{Backlog, Class, Policy, Priority, SPARSE, Shares};
+use super::tuner::Tuner;
 use crate::error::AssociationError;
 use crate::link::BidiError;
 use crate::wire::flow::Message;
 use crate::wire::frame::PIECE;
 
-/// A smaller piece is charged this many bytes, because it keeps a larger block allocated, and quinn scans its list of
-/// pieces for every packet.
+/// A smaller piece is charged this many bytes, because it keeps a larger block allocated.
 const MIN_CHARGE: u64 = 1024;
+
+/// How many pieces of one stream quinn may hold, because it scans them for every packet.
+const MAX_PIECES: u32 = 8192;
 
 /// A stream whose priority can change between its writes.
 pub(super) trait Reprioritize: Send + Sync {
@@ -25,7 +29,8 @@ pub(super) struct Ledger {
     streams: BTreeMap<u64, Account>,
     /// How many unread bytes the peer accepts in each stream.
     base_window: u64,
-    /// How many bytes quinn may hold of one stream, because a peer may claim a window of any size.
+    /// How many bytes quinn may hold of one stream, because a peer may claim a window of any size. The stream's extra
+    /// window and a piece at each end come on top.
     send_buffer: u64,
     /// The unacknowledged bytes of all streams.
     unacked: u64,
@@ -44,6 +49,8 @@ struct Account {
     consumed: u64,
     /// The charges of the pieces that quinn holds.
     charged: u64,
+    pieces: u32,
+    tuner: Tuner,
     verdict: Option<Result<(), u64>>,
     writer: Option<Waker>,
 }
@@ -54,11 +61,17 @@ pub(super) struct Booking {
     pub(super) priority: Priority,
     /// Whether streams compete from this write on, so that [`Ledger::schedule`] has to run.
     pub(super) contended: bool,
+    /// Whether the stream uses most of its window, so that [`Ledger::grow`] has to run.
+    pub(super) tight: bool,
 }
 
 impl Account {
     fn unacked(&self) -> u64 {
         self.written - self.acked
+    }
+
+    fn outstanding(&self) -> u64 {
+        self.written.saturating_sub(self.consumed)
     }
 
     /// The stream's class, if it has a backlog that counts towards the class's share.
@@ -68,10 +81,11 @@ impl Account {
     }
 
     fn capacity(&self, window: u64, send_buffer: u64) -> u64 {
-        if self.charged + PIECE as u64 > send_buffer {
+        let extra = self.tuner.extra();
+        if self.charged > send_buffer + extra + PIECE as u64 || self.pieces >= MAX_PIECES {
             return 0;
         }
-        self.consumed.saturating_add(window).saturating_sub(self.written).min(PIECE as u64)
+        window.saturating_add(extra).saturating_sub(self.outstanding()).min(PIECE as u64)
     }
 
     fn wake(&mut self) {
@@ -88,7 +102,9 @@ impl Ledger {
     }
 
     /// Whether no stream has a backlog.
-    pub(super) fn is_idle(&self) -> bool { self.unacked <= SPARSE }
+    pub(super) fn is_idle(&self) -> bool {
+        self.unacked <= SPARSE
+    }
 
     /// Opens the account of a stream that has written up to `offset`.
     pub(super) fn insert(&mut self, id: u64, stream: Weak<dyn Reprioritize>, offset: u64) {
@@ -97,9 +113,11 @@ impl Ledger {
             policy: Policy::Share(Class::Calls),
             priority: Priority::Shared,
             written: offset,
-acked: offset,
+            acked: offset,
             consumed: 0,
             charged: 0,
+            pieces: 0,
+            tuner: Tuner::default(),
             verdict: None,
             writer: None,
         };
@@ -165,6 +183,7 @@ acked: offset,
         self.unacked += len;
         account.written += len;
         account.charged += len.max(MIN_CHARGE);
+        account.pieces += 1;
         account.policy = policy;
         account.priority = match (policy, &mut self.shares) {
             (Policy::Strict(priority), _) => priority,
@@ -173,7 +192,9 @@ acked: offset,
             (Policy::Share(_), None) if self.unacked <= SPARSE => Priority::Sparse,
             (Policy::Share(_), None) => Priority::Shared,
         };
-        Some(Booking { range, priority: account.priority, contended })
+        let base = self.base_window.min(self.send_buffer);
+        let tight = account.tuner.on_write(base, account.written, account.outstanding());
+        Some(Booking { range, priority: account.priority, contended, tight })
     }
 
     /// quinn has not taken the last `len` bytes of the latest piece.
@@ -188,6 +209,7 @@ acked: offset,
     /// quinn has dropped a piece. It does so in order, when the peer has acknowledged all of it.
     pub(super) fn release(&mut self, id: u64, piece: &Range<u64>) {
         let Some(account) = self.streams.get_mut(&id) else { return };
+        account.pieces -= 1;
         account.charged -= (piece.end - piece.start).max(MIN_CHARGE);
         if piece.start < account.written {
             let acked = piece.end.min(account.written).saturating_sub(account.acked);
@@ -212,10 +234,35 @@ acked: offset,
             Message::Consumed { stream, offset } => {
                 self.update(stream, |account| account.consumed = offset);
             }
+            Message::Grant { stream, extra } => {
+                self.update(stream, |account| account.tuner.on_grant(extra));
+            }
+            // It concerns a receiving stream.
+            Message::Request { .. } => {}
             Message::Verdict { stream, verdict } => {
                 self.update(stream, |account| account.verdict = Some(verdict));
             }
         }
+    }
+
+    /// Returns a request if the stream needs a larger window. `cwnd` is the congestion window.
+    pub(super) fn grow(&mut self, id: u64, cwnd: u64, budget: &WindowBudget) -> Option<Message> {
+        let account = self.streams.get_mut(&id)?;
+        // The stream's part is that of its unacknowledged bytes, but at least what the others leave.
+        let part = cwnd.saturating_mul(account.unacked()) / self.unacked.max(1);
+        let part = part.max(cwnd.saturating_sub(self.unacked - account.unacked()));
+        let extra = account.tuner.grow(self.base_window.min(self.send_buffer), part, budget)?;
+        Some(Message::Request { stream: id, extra })
+    }
+
+    /// Appends requests that return unused windows. Returns whether any stream still has an extra window.
+    pub(super) fn shrink(&mut self, requests: &mut Vec<Message>) -> bool {
+        let base = self.base_window.min(self.send_buffer);
+        for (&stream, account) in &mut self.streams {
+            let extra = account.tuner.shrink(base, account.outstanding());
+            requests.extend(extra.map(|extra| Message::Request { stream, extra }));
+        }
+        self.closed.is_none() && self.streams.values().any(|account| account.tuner.has_grown())
     }
 
     fn update(&mut self, id: u64, change: impl FnOnce(&mut Account)) {

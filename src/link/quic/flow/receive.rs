@@ -12,10 +12,13 @@ use tokio::io::ReadBuf;
 use tokio::sync::SetOnce;
 use tokio::time::timeout;
 
+use super::budget::Reservation;
 use super::buffer::Buffer;
+use super::grants::Resize;
 use super::{Drain, Flow, FlowTask, Job, lock};
 use crate::error::AssociationError;
 use crate::link::{BidiError, ReceiveHalf};
+use crate::wire::flow::{INITIAL_WINDOW, MAX_EXTRA};
 
 /// How many chunks are taken from quinn under one lock.
 const BATCH: usize = 8;
@@ -56,6 +59,8 @@ struct State {
     consumed: u64,
     credited: u64,
     reader: Option<Waker>,
+    /// The window beyond the base. `None` until the stream is registered for requests.
+    extra: Option<Reservation>,
 }
 
 impl Receiver {
@@ -71,6 +76,7 @@ impl Receiver {
                 consumed: 0,
                 credited: 0,
                 reader: None,
+                extra: None,
             }),
             end: SetOnce::new(),
         });
@@ -109,7 +115,7 @@ impl Receiver {
             take(chunk);
         }
         state.consumed += (max - left) as u64;
-        let due = state.consumed - state.credited >= inbound.window() / CREDIT_STEPS;
+        let due = state.consumed - state.credited >= inbound.window(&state) / CREDIT_STEPS;
         if due && state.stream.is_some() {
             state.credited = state.consumed;
             inbound.flow.credit(inbound.id, state.consumed);
@@ -133,6 +139,9 @@ impl ReceiveHalf for Receiver {
     fn stop(&mut self, code: u64) {
         let mut state = lock(&self.inbound.state);
         state.buffer = Buffer::default();
+        if state.extra.take().is_some() {
+            self.inbound.flow.submit(Job::Unregister(self.inbound.id));
+        }
         if state.credited > 0 {
             lock(&self.inbound.flow.credits).remove(&self.inbound.id);
         }
@@ -173,22 +182,33 @@ impl Inbound {
         lock(&self.state).buffer.len()
     }
 
-    fn window(&self) -> u64 {
+    fn window(&self, state: &State) -> u64 {
         self.flow.base_window.load(Ordering::Relaxed)
+            + state.extra.as_ref().map_or(0, Reservation::bytes)
+    }
+
+    /// Lets the peer's requests reach the stream, once it is long enough to make any.
+    fn register(self: &Arc<Self>, state: &mut State) {
+        let long = state.consumed + state.buffer.len() as u64 >= INITIAL_WINDOW / 4;
+        if long && state.extra.is_none() && self.flow.negotiated {
+            state.extra = Some(self.flow.budget.reservation());
+            self.flow.submit(Job::Register(self.id, Arc::downgrade(self) as _));
+        }
     }
 
     /// Takes what quinn has: everything, or without credits until `wanted` bytes are buffered. If quinn has no more, it
     /// wakes `self` when it has.
     fn fill(self: &Arc<Self>, state: &mut State, wanted: usize) {
+        let window = self.window(state);
         let Some(stream) = &mut state.stream else { return };
         let waker = Waker::from(Arc::clone(self));
         let cx = &mut Context::from_waker(&waker);
         let read = if self.flow.negotiated {
-            read_all(cx, stream, &mut state.buffer, self.window())
+            read_all(cx, stream, &mut state.buffer, window)
         } else {
             read_up_to(cx, stream, &mut state.buffer, wanted)
         };
-        let Poll::Ready(read) = read else { return };
+        let Poll::Ready(read) = read else { return self.register(state) };
         let end = match read {
             Ok(End::Finished) => Ok(()),
             Ok(End::Overrun) => {
@@ -205,6 +225,9 @@ impl Inbound {
             Err(BidiError::Reset(_)) => state.buffer = Buffer::default(),
             // quinn would keep what lies behind a gap until the connection's last stream is dropped.
             Err(BidiError::Link(_)) => drop(stream.stop(VarInt::from_u32(0))),
+        }
+        if let Some(extra) = &mut state.extra {
+            extra.resize(extra.bytes().min(state.buffer.len() as u64));
         }
         state.stream = None;
         let _ = self.end.set(end);
@@ -246,6 +269,24 @@ fn read_up_to(
             Some(chunk) => buffer.push(chunk.bytes),
             None => return Poll::Ready(Ok(End::Finished)),
         }
+    }
+}
+
+impl Resize for Inbound {
+    fn resize(&self, wanted: u64) -> u64 {
+        let state = &mut *lock(&self.state);
+        let (window, unread) = (self.window(state), state.buffer.len() as u64);
+        let Some(extra) = &mut state.extra else { return 0 };
+        if wanted < extra.bytes() {
+            extra.resize(wanted.max(unread.saturating_sub(window - extra.bytes())));
+            // The credit that was not due yet may be most of the smaller window.
+            state.credited = state.consumed;
+            self.flow.credit(self.id, state.consumed);
+        } else if unread <= window / 2 && state.stream.is_some() {
+            // Only for a reader that keeps up. For a slow one, a larger window would only hold a longer backlog.
+            extra.resize(wanted.min(MAX_EXTRA));
+        }
+        extra.bytes()
     }
 }
 

@@ -82,7 +82,13 @@ impl Sender {
             stream: Mutex::new(Some(Prioritized { stream, priority: Priority::Shared })),
             end: SetOnce::new(),
         });
-        Self { outbound, policy: Traffic::Call.into(), unbooked: Some(0), stopped: None, _task: Arc::clone(task) }
+        Self {
+            outbound,
+            policy: Traffic::Call.into(),
+            unbooked: Some(0),
+            stopped: None,
+            _task: Arc::clone(task),
+        }
     }
 
     pub(in crate::link::quic) fn shared(&self) -> Arc<Outbound> {
@@ -100,11 +106,11 @@ impl Sender {
 impl SendHalf for Sender {
     fn set_traffic(&mut self, traffic: Traffic) {
         self.policy = traffic.into();
-self.open_account();
+        self.open_account();
     }
 
     fn poll_capacity(&mut self, cx: &mut Context<'_>) -> Poll<Result<usize, BidiError>> {
-self.open_account();
+        self.open_account();
         let capacity = self.outbound.flow.ledger().poll_capacity(self.outbound.id, cx);
         if capacity.is_ready() {
             return capacity;
@@ -119,32 +125,38 @@ self.open_account();
         cx: &mut Context<'_>,
         bytes: &mut Bytes,
     ) -> Poll<Result<(), BidiError>> {
-if let Some(offset) = self.unbooked.map(|offset| offset + bytes.len())
-    && offset <= TINY && self.outbound.flow.ledger().is_idle() {
-    let written = self.outbound.write(&mut lock(&self.outbound.stream), cx, bytes);
-    self.unbooked = Some(offset - bytes.len());
-    return written;
-}
-let capacity = ready!(self.poll_capacity(cx))?;
-let len = if bytes.len() > capacity { capacity.min(CHUNK) } else { bytes.len() };
-let (flow, id) = (&self.outbound.flow, self.outbound.id);
-let mut stream = lock(&self.outbound.stream);
-let booking = flow.ledger().book(id, self.policy, len as u64).ok_or(BidiError::Reset(0))?;
-if booking.contended {
-    flow.submit(Job::Schedule);
-}
-if let Some(out) = &mut *stream {
-    out.set(booking.priority);
-}
-let piece = Piece { bytes: bytes.slice(..len), flow: Arc::clone(flow), id, range: booking.range };
-let mut piece = Bytes::from_owner(piece);
-let written = self.outbound.write(&mut stream, cx, &mut piece);
-if !piece.is_empty() {
-    flow.ledger().unbook(id, piece.len() as u64);
-}
-bytes.advance(len - piece.len());
-written
-}
+        if let Some(offset) = self.unbooked.map(|offset| offset + bytes.len())
+            && offset <= TINY
+            && self.outbound.flow.ledger().is_idle()
+        {
+            let written = self.outbound.write(&mut lock(&self.outbound.stream), cx, bytes);
+            self.unbooked = Some(offset - bytes.len());
+            return written;
+        }
+        let capacity = ready!(self.poll_capacity(cx))?;
+        let len = if bytes.len() > capacity { capacity.min(CHUNK) } else { bytes.len() };
+        let (flow, id) = (&self.outbound.flow, self.outbound.id);
+        let mut stream = lock(&self.outbound.stream);
+        let booking = flow.ledger().book(id, self.policy, len as u64).ok_or(BidiError::Reset(0))?;
+        if booking.contended {
+            flow.submit(Job::Schedule);
+        }
+        if booking.tight && flow.negotiated {
+            flow.submit(Job::Tune(id));
+        }
+        if let Some(out) = &mut *stream {
+            out.set(booking.priority);
+        }
+        let piece =
+            Piece { bytes: bytes.slice(..len), flow: Arc::clone(flow), id, range: booking.range };
+        let mut piece = Bytes::from_owner(piece);
+        let written = self.outbound.write(&mut stream, cx, &mut piece);
+        if !piece.is_empty() {
+            flow.ledger().unbook(id, piece.len() as u64);
+        }
+        bytes.advance(len - piece.len());
+        written
+    }
 
     fn finish(&mut self) {
         if let Some(out) = &mut *lock(&self.outbound.stream) {
@@ -172,7 +184,9 @@ impl Drop for Sender {
     fn drop(&mut self) {
         // quinn would finish the stream, and the peer would take a truncated message for a whole one.
         self.reset(0);
-if self.unbooked.is_none() { self.outbound.flow.ledger().remove(self.outbound.id); }
+        if self.unbooked.is_none() {
+            self.outbound.flow.ledger().remove(self.outbound.id);
+        }
     }
 }
 
@@ -197,15 +211,23 @@ impl Outbound {
         poll_fn(|cx| self.flow.ledger().poll_verdict(self.id, cx)).await
     }
 
-    fn write(&self, stream: &mut Option<Prioritized>, cx: &mut Context<'_>, bytes: &mut Bytes) -> Poll<Result<(), BidiError>> {
-        let Some(out) = stream else { return Poll::Ready(self.outcome().and(Err(BidiError::Reset(0)))) };
-        // quinn remembers the waker, so the future may be dropped.
-        let error = match ready!(pin!(out.stream.write_chunks(std::slice::from_mut(bytes))).poll(cx)) {
-            Ok(_) => return Poll::Ready(Ok(())),
-            Err(WriteError::ConnectionLost(e)) => BidiError::Link(self.flow.closing.error(&e)),
-            Err(WriteError::Stopped(code)) => BidiError::Reset(code.into()),
-            Err(_) => BidiError::Reset(0),
+    fn write(
+        &self,
+        stream: &mut Option<Prioritized>,
+        cx: &mut Context<'_>,
+        bytes: &mut Bytes,
+    ) -> Poll<Result<(), BidiError>> {
+        let Some(out) = stream else {
+            return Poll::Ready(self.outcome().and(Err(BidiError::Reset(0))));
         };
+        // quinn remembers the waker, so the future may be dropped.
+        let error =
+            match ready!(pin!(out.stream.write_chunks(std::slice::from_mut(bytes))).poll(cx)) {
+                Ok(_) => return Poll::Ready(Ok(())),
+                Err(WriteError::ConnectionLost(e)) => BidiError::Link(self.flow.closing.error(&e)),
+                Err(WriteError::Stopped(code)) => BidiError::Reset(code.into()),
+                Err(_) => BidiError::Reset(0),
+            };
         let _ = self.end.set(Err(error.clone()));
         Poll::Ready(Err(error))
     }

@@ -2,15 +2,18 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use quinn::{Connection, RecvStream, SendStream};
+use quinn::{Connection, RecvStream, SendStream, VarInt};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet, coop};
 use tokio::time::{Sleep, sleep};
 
+use super::budget::WindowBudget;
+use super::grants::Grants;
 use super::ledger::Ledger;
 use super::shares::Priority;
 use super::{Flow, Job, lock};
@@ -22,7 +25,10 @@ use crate::wire::flow::{INITIAL_WINDOW, LEN, Message};
 /// How often priorities are revised while streams compete.
 const SCHEDULE_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A peer that leaves so many bytes of verdicts unread, beyond its QUIC window, loses the connection.
+/// A window shrinks when most of it was unused for so long.
+const SHRINK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A peer that leaves so many bytes of messages other than credits unread, beyond its QUIC window, loses the connection.
 const MAX_OUTBOX: usize = 64 * 1024;
 
 /// Keeps the task running. The link and each of its streams hold it.
@@ -36,6 +42,7 @@ impl FlowTask {
     pub(in crate::link::quic) fn start(
         connection: &Connection,
         config: &Config,
+        budget: &WindowBudget,
         negotiated: bool,
     ) -> Arc<Self> {
         let (jobs, queue) = mpsc::unbounded_channel();
@@ -44,7 +51,9 @@ impl FlowTask {
             negotiated,
             closing: Closing::default(),
             base_window: INITIAL_WINDOW.into(),
-            ledger: Mutex::new(Ledger::new(peer_window, config.lane_in_quic())),
+            budget: budget.clone(),
+            streams: 0.into(),
+            ledger: Mutex::new(Ledger::new(peer_window, config.stream_window)),
             credits: Mutex::default(),
             jobs,
         });
@@ -58,6 +67,9 @@ impl FlowTask {
             children: JoinSet::new(),
             timer: None,
             sent: 0,
+            shrink: None,
+            grants: Grants::default(),
+            connection_window: 0,
         };
         if negotiated {
             task.open();
@@ -87,6 +99,10 @@ struct Task {
     /// The scheduler's next run, and the bytes that the connection had sent at its last.
     timer: Option<Pin<Box<Sleep>>>,
     sent: u64,
+    /// Runs while a sending stream has an extra window.
+    shrink: Option<Pin<Box<Sleep>>>,
+    grants: Grants,
+    connection_window: u64,
 }
 
 impl Task {
@@ -104,6 +120,7 @@ impl Task {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         // First, because a flood of jobs uses up the budget that tokio's timer needs too.
         self.poll_timer(cx);
+        self.poll_shrink(cx);
         while let Poll::Ready(Some(job)) = self.queue.poll_recv(cx) {
             match job {
                 Job::Drain(stream) => stream.drain(),
@@ -122,11 +139,56 @@ impl Task {
                     self.timer = Some(Box::pin(sleep(SCHEDULE_INTERVAL)));
                     self.poll_timer(cx);
                 }
+                Job::Tune(id) => self.tune(id, cx),
+                Job::Register(id, stream) => {
+                    let grant = self.grants.insert(id, stream);
+                    self.send(grant);
+                }
+                Job::Unregister(id) => self.grants.remove(id),
+                Job::Request(id, extra) => {
+                    let grant = self.grants.request(id, extra);
+                    self.send(grant);
+                }
                 Job::Close(reason) => self.flow.closing.close(&self.connection, &reason),
             }
         }
+        self.update_connection_window();
         self.flush(cx);
         Poll::Pending
+    }
+
+    fn send(&mut self, messages: impl IntoIterator<Item = Message>) {
+        messages.into_iter().for_each(|message| message.encode(&mut self.outbox));
+    }
+
+    fn tune(&mut self, id: u64, cx: &mut Context<'_>) {
+        let cwnd = self.connection.stats().path.cwnd;
+        let request = self.flow.ledger().grow(id, cwnd, &self.flow.budget);
+        self.send(request);
+        if request.is_some() && self.shrink.is_none() {
+            self.shrink = Some(Box::pin(sleep(SHRINK_INTERVAL)));
+            self.poll_shrink(cx);
+        }
+    }
+
+    fn poll_shrink(&mut self, cx: &mut Context<'_>) {
+        while self.shrink.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready()) {
+            let mut requests = Vec::new();
+            let again = self.flow.ledger().shrink(&mut requests);
+            self.send(requests);
+            self.shrink = again.then(|| Box::pin(sleep(SHRINK_INTERVAL)));
+        }
+    }
+
+    fn update_connection_window(&mut self) {
+        let Flow { streams, base_window, negotiated, .. } = &*self.flow;
+        let base = streams.load(Ordering::Relaxed) * base_window.load(Ordering::Relaxed);
+        let window = self.grants.connection_window(base);
+        if base > 0 && std::mem::replace(&mut self.connection_window, window) != window {
+            // Without a flow stream, QUIC's stream windows bound the memory.
+            let window = VarInt::try_from(window).ok().filter(|_| *negotiated);
+            self.connection.set_receive_window(window.unwrap_or(VarInt::MAX));
+        }
     }
 
     fn poll_timer(&mut self, cx: &mut Context<'_>) {
@@ -182,8 +244,10 @@ impl Drop for Task {
 async fn listen(flow: Arc<Flow>, connection: Connection, mut stream: RecvStream) {
     let mut message = [0; LEN];
     while stream.read_exact(&mut message).await.is_ok() {
-        if let Some(message) = Message::decode(&message) {
-            flow.ledger().receive(message);
+        match Message::decode(&message) {
+            Some(Message::Request { stream, extra }) => flow.submit(Job::Request(stream, extra)),
+            Some(message) => flow.ledger().receive(message),
+            None => {}
         }
         coop::consume_budget().await;
     }

@@ -1,0 +1,58 @@
+//! Grants the larger windows that the peer requests, and adds them up.
+
+use std::collections::BTreeMap;
+use std::sync::Weak;
+
+use crate::wire::flow::Message;
+
+/// How many requests may wait for their streams. One for a stream that has ended waits until others push it out.
+const MAX_EARLY: usize = 256;
+
+/// A receiving stream whose window can change.
+pub(super) trait Resize: Send + Sync {
+    /// Moves the extra window towards `wanted`, and returns it.
+    fn resize(&self, wanted: u64) -> u64;
+}
+
+#[derive(Default)]
+pub(super) struct Grants {
+    /// The streams that are long enough to need a window, each with its extra window.
+    streams: BTreeMap<u64, (Weak<dyn Resize>, u64)>,
+    /// Requests that have overtaken their streams.
+    early: BTreeMap<u64, u64>,
+    extra: u64,
+}
+
+impl Grants {
+    pub(super) fn insert(&mut self, id: u64, stream: Weak<dyn Resize>) -> Option<Message> {
+        self.streams.insert(id, (stream, 0));
+        let wanted = self.early.remove(&id)?;
+        self.request(id, wanted)
+    }
+
+    pub(super) fn remove(&mut self, id: u64) {
+        self.extra -= self.streams.remove(&id).map_or(0, |(_, extra)| extra);
+    }
+
+    pub(super) fn request(&mut self, id: u64, wanted: u64) -> Option<Message> {
+        let Some((stream, granted)) = self.streams.get_mut(&id) else {
+            if self.early.len() == MAX_EARLY {
+                // Lanes have the lowest ids and live longest. Bit 1 of an id marks them.
+                let oldest = self.early.keys().copied().find(|id| id & 2 == 0)?;
+                self.early.remove(&oldest);
+            }
+            self.early.insert(id, wanted);
+            return None;
+        };
+        let extra = stream.upgrade()?.resize(wanted);
+        self.extra = self.extra + extra - std::mem::replace(granted, extra);
+        Some(Message::Grant { stream: id, extra })
+    }
+
+    /// QUIC's connection window, if the base windows add up to `base`. It never blocks a peer that keeps to its credits. It
+    /// bounds what another could park behind a gap, where no credit is checked.
+    pub(super) fn connection_window(&self, base: u64) -> u64 {
+        // quinn withholds up to an eighth.
+        (base + self.extra).div_ceil(7) * 8
+    }
+}
