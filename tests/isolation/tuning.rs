@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::network::Pipe;
+use crate::network::{Pipe, PipeId};
 use crate::simulated::World;
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -18,6 +18,8 @@ const BASE: usize = 256 * 1024;
 struct Path {
     nodes: [ClusterTransport; 2],
     peer: Peer,
+    world: World,
+    pipes: [PipeId; 2],
     /// Bytes per second.
     rate: f64,
 }
@@ -31,8 +33,9 @@ impl Path {
             world.bind(if fixed { config.stream_window(BASE as u64) } else { config }, &identity)
         });
         let (rate, delay) = (f64::from(megabits) * 125_000.0, Duration::from_millis(rtt_ms) / 2);
-        world.join(&nodes[0], &nodes[1], &Pipe { rate: Some(rate), delay, ..Pipe::default() });
-        Self { peer: nodes[0].peer(nodes[1].address()).unwrap(), nodes, rate }
+        let pipes =
+            world.join(&nodes[0], &nodes[1], &Pipe { rate: Some(rate), delay, ..Pipe::default() });
+        Self { peer: nodes[0].peer(nodes[1].address()).unwrap(), nodes, world, pipes, rate }
     }
 
     /// The share of the link that tells to one target get after `warm_up`.
@@ -77,6 +80,35 @@ async fn one_lane_fills_a_link_of_50_mbit_and_300_ms() {
 #[ignore = "simulates half a gigabyte"]
 async fn one_lane_uses_its_budget_on_a_link_of_1_gbit_and_300_ms() {
     assert!(Path::new(1000, 300, [false; 2]).share_of_tells(10 * SECOND).await > 0.75);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_window_survives_thousands_of_gaps() {
+    let path = Path::new(300, 200, [false; 2]);
+    let (mut ours, mut theirs) = path.stream().await;
+    let block: Vec<u8> = (0..1_000_003).map(|n| (n % 251) as u8).collect();
+    let write = async {
+        for _ in 0..110 {
+            ours.write_all(&block).await.unwrap();
+        }
+        ours.shutdown().await.unwrap();
+    };
+    let read = async {
+        let mut received = vec![0; block.len()];
+        for n in 0..110 {
+            theirs.read_exact(&mut received).await.unwrap();
+            assert!(received == block, "block {n}");
+            if n == 80 {
+                path.world
+                    .network
+                    .change(path.pipes[0], |pipe| (pipe.loss, pipe.reorder) = (0.3, 0.01));
+            } else if n == 90 {
+                path.world.network.change(path.pipes[0], |pipe| pipe.loss = 0.0);
+            }
+        }
+        assert_eq!(theirs.read(&mut received).await.unwrap(), 0);
+    };
+    tokio::join!(write, read);
 }
 
 #[tokio::test(start_paused = true)]

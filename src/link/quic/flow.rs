@@ -12,6 +12,7 @@ mod budget;
 mod buffer;
 mod grants;
 mod ledger;
+mod reassembly;
 mod receive;
 mod send;
 mod shares;

@@ -15,6 +15,7 @@ use tokio::time::timeout;
 use super::budget::Reservation;
 use super::buffer::Buffer;
 use super::grants::Resize;
+use super::reassembly::Reassembly;
 use super::{Drain, Flow, FlowTask, Job, lock};
 use crate::error::AssociationError;
 use crate::link::{BidiError, ReceiveHalf};
@@ -31,6 +32,9 @@ const RESET_CHECK: Duration = Duration::from_millis(250);
 
 /// Credit is returned in steps of this fraction of the window.
 const CREDIT_STEPS: u64 = 8;
+
+/// A stream whose window exceeds this gets a [`Reassembly`]. Ordered reads cost less CPU time.
+const MAX_ORDERED_WINDOW: u64 = 1024 * 1024;
 
 /// Reads a stream. Dropping it before the end tells the peer to stop.
 pub(crate) struct Receiver {
@@ -55,6 +59,8 @@ struct State {
     /// `None` after the end.
     stream: Option<RecvStream>,
     buffer: Buffer,
+    /// Stays until the end, because quinn cannot return to ordered reads.
+    reassembly: Option<Reassembly>,
     /// How many bytes the application has read, and how many of them the peer knows of.
     consumed: u64,
     credited: u64,
@@ -73,6 +79,7 @@ impl Receiver {
             state: Mutex::new(State {
                 stream: Some(stream),
                 buffer: Buffer::default(),
+                reassembly: None,
                 consumed: 0,
                 credited: 0,
                 reader: None,
@@ -139,6 +146,7 @@ impl ReceiveHalf for Receiver {
     fn stop(&mut self, code: u64) {
         let mut state = lock(&self.inbound.state);
         state.buffer = Buffer::default();
+        state.reassembly = None;
         if state.extra.take().is_some() {
             self.inbound.flow.submit(Job::Unregister(self.inbound.id));
         }
@@ -203,10 +211,13 @@ impl Inbound {
         let Some(stream) = &mut state.stream else { return };
         let waker = Waker::from(Arc::clone(self));
         let cx = &mut Context::from_waker(&waker);
-        let read = if self.flow.negotiated {
-            read_all(cx, stream, &mut state.buffer, window)
-        } else {
+        let read = if !self.flow.negotiated {
             read_up_to(cx, stream, &mut state.buffer, wanted)
+        } else if window > MAX_ORDERED_WINDOW || state.reassembly.is_some() {
+            let reassembly = state.reassembly.get_or_insert_default();
+            read_unordered(cx, stream, reassembly, &mut state.buffer, state.consumed, window)
+        } else {
+            read_all(cx, stream, &mut state.buffer, window)
         };
         let Poll::Ready(read) = read else { return self.register(state) };
         let end = match read {
@@ -230,6 +241,7 @@ impl Inbound {
             extra.resize(extra.bytes().min(state.buffer.len() as u64));
         }
         state.stream = None;
+        state.reassembly = None;
         let _ = self.end.set(end);
     }
 }
@@ -251,6 +263,23 @@ fn read_all(
         let read = ready!(pin!(stream.read_chunks(&mut batch)).poll(cx))?;
         let Some(chunks) = read else { return Poll::Ready(Ok(End::Finished)) };
         batch[..chunks].iter_mut().for_each(|chunk| buffer.push(std::mem::take(chunk)));
+    }
+    Poll::Ready(Ok(End::Overrun))
+}
+
+/// The last ordered read must have been pending. Otherwise quinn may still hold duplicates of what it has returned.
+fn read_unordered(
+    cx: &mut Context<'_>,
+    stream: &mut RecvStream,
+    reassembly: &mut Reassembly,
+    buffer: &mut Buffer,
+    consumed: u64,
+    window: u64,
+) -> Poll<Result<End, ReadError>> {
+    while reassembly.needed_window(consumed).max(buffer.len() as u64) <= window {
+        let read = ready!(pin!(stream.read_chunk(usize::MAX, false)).poll(cx))?;
+        let Some(chunk) = read else { return Poll::Ready(Ok(End::Finished)) };
+        reassembly.insert(chunk.offset, chunk.bytes, consumed, buffer);
     }
     Poll::Ready(Ok(End::Overrun))
 }
@@ -278,7 +307,8 @@ impl Resize for Inbound {
         let (window, unread) = (self.window(state), state.buffer.len() as u64);
         let Some(extra) = &mut state.extra else { return 0 };
         if wanted < extra.bytes() {
-            extra.resize(wanted.max(unread.saturating_sub(window - extra.bytes())));
+            let needed = state.reassembly.as_ref().map_or(0, |r| r.needed_window(state.consumed));
+            extra.resize(wanted.max(unread.max(needed).saturating_sub(window - extra.bytes())));
             // The credit that was not due yet may be most of the smaller window.
             state.credited = state.consumed;
             self.flow.credit(self.id, state.consumed);
