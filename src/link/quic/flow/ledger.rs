@@ -51,6 +51,7 @@ struct Account {
     charged: u64,
     pieces: u32,
     tuner: Tuner,
+    finished: bool,
     verdict: Option<Result<(), u64>>,
     writer: Option<Waker>,
 }
@@ -118,10 +119,16 @@ impl Ledger {
             charged: 0,
             pieces: 0,
             tuner: Tuner::default(),
+            finished: false,
             verdict: None,
             writer: None,
         };
         self.streams.insert(id, account);
+    }
+
+    /// The stream writes no more.
+    pub(super) fn finish(&mut self, id: u64) {
+        self.update(id, |account| account.finished = true);
     }
 
     pub(super) fn remove(&mut self, id: u64) {
@@ -247,7 +254,7 @@ impl Ledger {
 
     /// Returns a request if the stream needs a larger window. `cwnd` is the congestion window.
     pub(super) fn grow(&mut self, id: u64, cwnd: u64, budget: &WindowBudget) -> Option<Message> {
-        let account = self.streams.get_mut(&id)?;
+        let account = self.streams.get_mut(&id).filter(|account| !account.finished)?;
         // The stream's part is that of its unacknowledged bytes, but at least what the others leave.
         let part = cwnd.saturating_mul(account.unacked()) / self.unacked.max(1);
         let part = part.max(cwnd.saturating_sub(self.unacked - account.unacked()));
@@ -259,6 +266,10 @@ impl Ledger {
     pub(super) fn shrink(&mut self, requests: &mut Vec<Message>) -> bool {
         let base = self.base_window.min(self.send_buffer);
         for (&stream, account) in &mut self.streams {
+            if account.finished && account.unacked() == 0 {
+                // The peer returns no credit after the end, so the window would never look unused.
+                account.tuner = Tuner::default();
+            }
             let extra = account.tuner.shrink(base, account.outstanding());
             requests.extend(extra.map(|extra| Message::Request { stream, extra }));
         }

@@ -162,6 +162,9 @@ impl SendHalf for Sender {
         if let Some(out) = &mut *lock(&self.outbound.stream) {
             let _ = out.stream.finish();
         }
+        if self.unbooked.is_none() {
+            self.outbound.flow.ledger().finish(self.outbound.id);
+        }
     }
 
     fn poll_done(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BidiError>> {
