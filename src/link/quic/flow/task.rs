@@ -184,7 +184,9 @@ impl Task {
         let Flow { streams, base_window, negotiated, .. } = &*self.flow;
         let base = streams.load(Ordering::Relaxed) * base_window.load(Ordering::Relaxed);
         let window = self.grants.connection_window(base);
-        if base > 0 && std::mem::replace(&mut self.connection_window, window) != window {
+        // It only grows. quinn adds each increase to the peer's credit, but takes a decrease only out of later reads.
+        if base > 0 && window > self.connection_window {
+            self.connection_window = window;
             // Without a flow stream, QUIC's stream windows bound the memory.
             let window = VarInt::try_from(window).ok().filter(|_| *negotiated);
             self.connection.set_receive_window(window.unwrap_or(VarInt::MAX));
