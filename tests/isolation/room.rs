@@ -92,7 +92,8 @@ fn tells_to_a_healthy_peer_go_on_while_others_are_gone() {
         // Send many times the 64 KiB that a lane may always hold.
         for n in 0..1000 {
             let sent = healthy.tell_when_ready(tell("/user/t", &[0x5a; 1000]));
-            timeout(SECOND, sent).await.unwrap_or_else(|_| panic!("tell {n} waits")).unwrap();
+            let Ok(sent) = timeout(SECOND, sent).await else { panic!("tell {n} waits") };
+            sent.unwrap();
         }
         timeout(SECOND, healthy.flush()).await.expect("they arrive").unwrap();
     });

@@ -2,7 +2,6 @@ mod quinn_assumptions;
 
 use super::*;
 use crate::identity::dev_certs::DevCa;
-use crate::link::Link as _;
 
 /// Connections wait while many others greet. A hostile member could make its own connection wait until its
 /// certificate is no longer trusted.
