@@ -200,11 +200,12 @@ async fn a_follower_that_was_away_gets_a_snapshot_and_keeps_its_leader() {
 /// openraft sends it again, over the next connection.
 #[tokio::test(start_paused = true)]
 async fn a_snapshot_survives_a_broken_connection() {
+    let late = std::sync::OnceLock::new();
     let outcome = a_member_comes_late(40, async |id, transport, state, sent| {
         let network = Noted { network: RaftTransport::new(&transport), to: id, sent };
         let node = Node::with(id, transport, network, config(), Log::default(), state).await;
         if node.id == 3 {
-            let transport = node.transport.clone();
+            let transport = late.get_or_init(|| node.transport.clone()).clone();
             tokio::spawn(async move {
                 sleep(Duration::from_secs(1)).await;
                 for peer in transport.peers() {
@@ -216,11 +217,10 @@ async fn a_snapshot_survives_a_broken_connection() {
     });
     let outcome = outcome.await;
     println!("{outcome}");
-    let took = outcome.took.expect("the snapshot arrives");
-    assert!(
-        took > Duration::from_millis(5000),
-        "{took:?}: it was sent for a second, and then from the beginning"
-    );
+    outcome.took.expect("the snapshot arrives");
+    let streams: u64 =
+        late.get().unwrap().peers().iter().map(|peer| peer.calls.streams_accepted).sum();
+    assert_eq!(streams, 2, "it was sent for a second, and then from the beginning");
     assert_eq!((outcome.votes, outcome.elections), (0, 0), "nobody asks for votes");
 }
 
