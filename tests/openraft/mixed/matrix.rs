@@ -67,7 +67,7 @@ const AGGRESSORS: &[Aggressor] = &[
     row("tells in 7 lanes", &[Load::Tells(7)]),
     row("tells, budgets full", &[Load::Backlog(7)]),
     row("8 large requests", &[Load::Requests(8, LARGE)]),
-    row("256 large requests", &[Load::Requests(256, LARGE)]).shares(&[Call], "max_calls"),
+    row("256 large requests", &[Load::Requests(256, LARGE)]).shares(&[Call], "one name"),
     row("8 large responses", &[Load::Responses(8, LARGE)]),
     row("256 large responses", &[Load::Responses(256, LARGE)]),
     row("200 tiny calls", &[Load::Requests(200, TINY)]),
@@ -78,7 +78,7 @@ const AGGRESSORS: &[Aggressor] = &[
     stall("stalled tell handler", &[Load::StalledLane]),
     stall("stalled stream reader", &[Load::StalledStream]),
     row("250 stalled calls", &[Load::StalledCalls(250)]),
-    row("500 stalled calls", &[Load::StalledCalls(500)]).shares(&[Call], "max_calls"),
+    row("500 stalled calls", &[Load::StalledCalls(500)]),
     // Outlasts the dial timeout and the idle timeout.
     Aggressor {
         seconds: 12,
