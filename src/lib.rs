@@ -67,7 +67,7 @@
 //!
 //! # Features
 //!
-//! None is on by default.
+//! Only `atomr` is on by default.
 //!
 //! | feature | adds |
 //! |---|---|

@@ -84,8 +84,8 @@ pub(crate) trait Link: Clone + Send + Sync + 'static {
     fn monitor(&self, send: &Self::SendHalf, receive: &Self::ReceiveHalf)
     -> Arc<dyn StreamMonitor>;
 
-    /// Whether both sides say if they accept a byte stream. Older nodes do not.
-    fn has_verdicts(&self) -> bool;
+    /// Whether both sides have a flow stream, or an equivalent: credits, and verdicts on byte streams. Nodes of 0.1.0 do not.
+    fn has_flow_stream(&self) -> bool;
 
     /// Lets the peer have `streams` bidirectional streams open at a time. At first it may have one.
     fn permit_bidi(&self, streams: u32);

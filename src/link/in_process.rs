@@ -381,7 +381,7 @@ impl Link for InProcessLink {
         bidi::monitor(send, receive)
     }
 
-    fn has_verdicts(&self) -> bool {
+    fn has_flow_stream(&self) -> bool {
         true
     }
 

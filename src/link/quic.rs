@@ -380,7 +380,7 @@ impl Incoming for QuicIncoming {
         let connection = connecting.await.map_err(|e| handshake_error(&e))?;
         drop(handshake);
         let link = QuicLink::new(connection, common, made, ShownBy::Dialler);
-        if windows == Windows::Wide && !link.has_verdicts() {
+        if windows == Windows::Wide && !link.has_flow_stream() {
             let breach = AssociationError::Protocol(
                 "it asked for wide windows without a flow stream".into(),
             );

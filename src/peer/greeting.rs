@@ -36,7 +36,7 @@ pub(crate) fn of_this_node(
 ) -> Greeting {
     let mut extensions = extensions();
     // A peer without verdicts is older than tiers and probes, and gets the hello of its own release.
-    if link.has_verdicts() {
+    if link.has_flow_stream() {
         let limits =
             Concurrency { max_calls: node.config.max_calls, max_streams: node.config.max_streams };
         extensions.extend([(TIERS, limits.encode()), (PROBES, Vec::new())]);

@@ -111,7 +111,7 @@ impl<L: Link> Session<L> {
             }
         };
         let span = spans::association(greeting.instance.incarnation, id, &remote);
-        let probes = link.has_verdicts() && greeting.extension(PROBES).is_some();
+        let probes = link.has_flow_stream() && greeting.extension(PROBES).is_some();
         let shared = Arc::new(Shared {
             handlers: Arc::clone(handlers),
             peer: Arc::clone(peer),

@@ -52,7 +52,7 @@ impl Dialler {
         host: String,
     ) -> Result<QuicLink, AssociationError> {
         let link = self.handshake(to, &host, Windows::Wide).await?;
-        if link.has_verdicts() {
+        if link.has_flow_stream() {
             return Ok(link);
         }
         // To the peer this is a dial that was cancelled before its hello.

@@ -130,11 +130,12 @@ impl Link for QuicLink {
     }
 
     fn monitor(&self, send: &Sender, receive: &Receiver) -> Arc<dyn StreamMonitor> {
-        let refusal_lag = (!self.has_verdicts()).then(|| 2 * self.connection.rtt() + REFUSAL_DELAY);
+        let refusal_lag =
+            (!self.has_flow_stream()).then(|| 2 * self.connection.rtt() + REFUSAL_DELAY);
         Arc::new(QuicMonitor { outbound: send.shared(), inbound: receive.shared(), refusal_lag })
     }
 
-    fn has_verdicts(&self) -> bool {
+    fn has_flow_stream(&self) -> bool {
         self.streams.flow.negotiated
     }
 

@@ -140,7 +140,7 @@ impl<L: Link> Incoming<L> {
         };
         let cancelled = async { Arc::clone(&self.monitor).ends().await.receiving };
         // A peer without verdicts takes the stream for delivered, and would not notice a refusal.
-        let notices = self.link.has_verdicts();
+        let notices = self.link.has_flow_stream();
         tokio::select! {
             biased;
             permit = limits.accepted.acquire(self.tier) => Some(permit),
