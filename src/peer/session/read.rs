@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
@@ -116,26 +117,38 @@ pub(super) async fn accept_streams<L: Link>(
                 }));
             }
             stream = shared.link.accept_bidi() => {
-                let (out, arriving) = stream?;
-                started += 1;
-                let user = shared.users.subscribe();
-                let (shared, span) = (Arc::clone(&shared), shared.span.clone());
-                // If a handler panics while it is dropped, that ends this stream alone.
-                let serve = async move {
-                    bidi::serve(&shared, out, arriving).await;
-                    drop(user);
-                };
-                tasks.spawn(serve.instrument(span));
-                if started.is_multiple_of(STARTED_TOGETHER) {
-                    after_ready_tasks().await;
+                // Calls arrive in batches, and this `select!` costs too much to run for each.
+                let mut next = Poll::Ready(stream);
+                while let Poll::Ready(stream) = next {
+                    tasks.spawn(serve_bidi(&shared, stream?));
+                    started += 1;
+                    if started.is_multiple_of(STARTED_TOGETHER) {
+                        after_ready_tasks().await;
+                        break;
+                    }
+                    next = poll_fn(|cx| Poll::Ready(pin!(shared.link.accept_bidi()).poll(cx))).await;
                 }
             }
             Some(_) = tasks.join_next() => {}
             // The peer may still hold a refused stream when a handler is set, and can open no other.
-            () = sleep(HANDLERS_CHECKED), if started > 0 && !permitted => {}
+            () = async { sleep(HANDLERS_CHECKED).await }, if started > 0 && !permitted => {}
         }
     }
     Err(AssociationError::Protocol("more streams than there are lanes".into()))
+}
+
+/// The task of one call or byte stream. If a handler panics while it is dropped, that ends this stream alone.
+fn serve_bidi<L: Link>(
+    shared: &Arc<Shared<L>>,
+    (out, arriving): (L::SendHalf, L::ReceiveHalf),
+) -> impl Future<Output = ()> + use<L> {
+    let user = shared.users.subscribe();
+    let (shared, span) = (Arc::clone(shared), shared.span.clone());
+    let serve = async move {
+        bidi::serve(&shared, out, arriving).await;
+        drop(user);
+    };
+    serve.instrument(span)
 }
 
 async fn read_lane<L: Link>(
