@@ -1,4 +1,4 @@
-//! What the two-way streams of a connection begin with: the length of the first message, and what the stream is
+//! What the bidirectional streams of a connection begin with: the length of the first message, and what the stream is
 //! for.
 
 use bytes::{Buf, BufMut, BytesMut};
