@@ -67,6 +67,11 @@ impl Lan {
         host
     }
 
+    /// Limits the rate at which host `n` receives, with a queue in the switch that holds `queue_ms` of traffic.
+    pub(crate) fn limit_downlink(&self, n: u16, mbit: u32, queue_ms: u32) {
+        self.switch.limit(&format!("port{n}"), mbit, queue_ms);
+    }
+
     /// Cuts host `n` off, or connects it again. The host is not told.
     pub(crate) fn set_connected(&self, n: u16, connected: bool) {
         let master = if connected { "master switch" } else { "nomaster" };
@@ -127,9 +132,13 @@ impl Host {
 
     /// Limits the rate at which the host sends, with a queue that holds `queue_ms` of traffic.
     pub(crate) fn limit_uplink(&self, mbit: u32, queue_ms: u32) {
+        self.limit("eth0", mbit, queue_ms);
+    }
+
+    fn limit(&self, device: &str, mbit: u32, queue_ms: u32) {
         let burst = (mbit * 125).max(16 * 1024);
         let tbf = format!("tbf rate {mbit}mbit burst {burst} latency {queue_ms}ms");
-        self.run(&format!("tc qdisc replace dev eth0 root {tbf}"));
+        self.run(&format!("tc qdisc replace dev {device} root {tbf}"));
     }
 
     /// Replaces the nftables rules for incoming packets, such as `udp dport 7000 drop`.

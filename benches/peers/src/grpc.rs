@@ -5,83 +5,26 @@
 //! always has one ready, so that tonic puts many into one buffer (`YIELD`). The receiver's windows and frames
 //! are larger than HTTP/2's defaults of 64 KiB and 16 KiB.
 
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
 use bytes::{Bytes, BytesMut};
 use cluster_quic::DevCa;
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
+use tokio_stream::StreamExt;
 use tokio_stream::wrappers::{TcpListenerStream, UnboundedReceiverStream};
-use tokio_stream::{Stream, StreamExt};
-use tonic::codec::BufferSettings;
 use tonic::transport::{
     Certificate, Channel, ClientTlsConfig, Endpoint, Identity, Server, ServerTlsConfig,
 };
 use tonic::{Request, Response, Status, Streaming};
-use tonic_prost::{ProstDecoder, ProstEncoder};
 
 use crate::Error;
 use crate::counter::{Load, target_path};
+use crate::grpc_service::{
+    CONNECTION_WINDOW, Done, FRAME, Node, NodeClient, NodeServer, Ready, STREAM_WINDOW, Tell,
+    payload,
+};
 use crate::subject::{MANIFEST, Probe, Receiver, Sending, Subject};
-
-#[allow(unreachable_pub, reason = "as tonic generates it")]
-mod generated {
-    include!(concat!(env!("OUT_DIR"), "/peers.Node.rs"));
-}
-
-use generated::node_client::NodeClient;
-use generated::node_server::{Node, NodeServer};
-
-/// What a call may have on its way.
-const STREAM_WINDOW: u32 = 4 << 20;
-const CONNECTION_WINDOW: u32 = 8 << 20;
-const FRAME: u32 = 128 << 10;
-
-/// How much is encoded before any of it goes to the connection: as much as fits a frame.
-const YIELD: usize = 64 << 10;
-
-#[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Tell {
-    #[prost(string, tag = "1")]
-    target_path: String,
-    #[prost(string, tag = "2")]
-    manifest: String,
-    #[prost(bytes = "bytes", tag = "3")]
-    payload: Bytes,
-}
-
-#[derive(Clone, PartialEq, prost::Message)]
-pub(crate) struct Done {}
-
-/// prost, with larger buffers.
-pub(crate) struct Codec<T, U>(std::marker::PhantomData<(T, U)>);
-
-impl<T, U> Default for Codec<T, U> {
-    fn default() -> Self {
-        Self(std::marker::PhantomData)
-    }
-}
-
-impl<T, U> tonic::codec::Codec for Codec<T, U>
-where
-    T: prost::Message + Send + 'static,
-    U: prost::Message + Default + Send + 'static,
-{
-    type Encode = T;
-    type Decode = U;
-    type Encoder = ProstEncoder<T>;
-    type Decoder = ProstDecoder<U>;
-
-    fn encoder(&mut self) -> Self::Encoder {
-        ProstEncoder::new(BufferSettings::new(2 * YIELD, YIELD))
-    }
-
-    fn decoder(&mut self) -> Self::Decoder {
-        ProstDecoder::new(BufferSettings::new(2 * YIELD, YIELD))
-    }
-}
 
 pub(crate) struct Grpc {
     client: NodeClient<Channel>,
@@ -195,26 +138,4 @@ impl Subject for Grpc {
     fn receiver(&self) -> &Receiver {
         &self.receiver
     }
-}
-
-/// An iterator as a stream that never waits. Those of libraries pause every few items, which would send
-/// what there is of a buffer.
-struct Ready<I>(I);
-
-impl<I: Iterator + Unpin> Stream for Ready<I> {
-    type Item = I::Item;
-
-    fn poll_next(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<Option<I::Item>> {
-        Poll::Ready(self.0.next())
-    }
-}
-
-/// A payload that is cut off a buffer, which is allocated for many.
-fn payload(buffer: &mut BytesMut, sequence: u64, len: usize) -> Bytes {
-    if buffer.capacity() < len {
-        buffer.reserve(len.max(64 << 10));
-    }
-    buffer.extend_from_slice(&sequence.to_le_bytes());
-    buffer.resize(len, 0x5a);
-    buffer.split().freeze()
 }

@@ -34,6 +34,7 @@
 #[allow(dead_code, reason = "only throughput has windows and processor time")]
 mod counter;
 mod grpc;
+mod grpc_service;
 mod measure;
 mod options;
 mod ours;

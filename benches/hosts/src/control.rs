@@ -1,0 +1,108 @@
+//! Controls a node's process, by lines of JSON on its standard input and output.
+
+use std::io::{BufRead, BufReader, Write};
+use std::net::{IpAddr, SocketAddr};
+use std::ops::Range;
+use std::process::{ChildStdin, ChildStdout, Command, Stdio};
+use std::time::Duration;
+
+use anyhow::{Context, Result, anyhow, ensure};
+use cluster_quic::DevCa;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::hosts::Process;
+use crate::network::Network;
+use crate::subject::Kind;
+
+/// The first line. The node responds with the address that it listens on.
+#[derive(Serialize, Deserialize)]
+pub(crate) struct Setup {
+    pub(crate) subject: Kind,
+    /// The name of the worker thread, for profiles.
+    pub(crate) role: String,
+    pub(crate) ip: IpAddr,
+    pub(crate) packet_cap: Option<u16>,
+    pub(crate) credentials: Credentials,
+}
+
+/// One certificate for all hosts, as PEM.
+#[derive(Clone, Serialize, Deserialize)]
+pub(crate) struct Credentials {
+    pub(crate) chain: String,
+    pub(crate) key: String,
+    pub(crate) ca: String,
+}
+
+impl Credentials {
+    pub(crate) fn new(network: &Network) -> Result<Self> {
+        let ca = DevCa::new("hosts")?;
+        let names: Vec<_> = network.addresses.iter().map(IpAddr::to_string).collect();
+        let issued = ca.issue(&names)?;
+        Ok(Self { chain: issued.chain, key: issued.key, ca: ca.certificate().into() })
+    }
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Request {
+    /// Connects to these nodes.
+    Connect(Vec<SocketAddr>),
+    /// Starts to flood the connected nodes, until the process ends.
+    Flood { sender: u8, load: Flood },
+    /// Calls the connected node. Returns calls per second if they are concurrent, or else seconds per call.
+    Calls(Calls, Timing),
+    /// Returns a [`Snapshot`](crate::meter::Snapshot).
+    Snapshot,
+    /// Waits for the gossip that was sent in this period, and returns its delays in milliseconds.
+    GossipDelays { senders: usize, sent: Range<Duration> },
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Flood {
+    /// With payloads of this size.
+    Tells(usize),
+    Stream,
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) enum Calls {
+    /// Small requests, with a pause before each.
+    Idle,
+    /// Requests of this size, back to back.
+    Serial(usize),
+    /// Small requests from so many tasks.
+    Concurrent(usize),
+    /// One request of this size, right after the handshake.
+    First(usize),
+}
+
+#[derive(Clone, Copy, Serialize, Deserialize)]
+pub(crate) struct Timing {
+    pub(crate) warm_up: Duration,
+    pub(crate) measure: Duration,
+}
+
+/// Kills the node when dropped.
+pub(crate) struct NodeProcess {
+    _process: Process,
+    input: ChildStdin,
+    output: BufReader<ChildStdout>,
+}
+
+impl NodeProcess {
+    pub(crate) fn spawn(network: &Network, host: usize) -> Result<Self> {
+        let mut command = Command::new(std::env::current_exe()?);
+        command.arg("node").stdin(Stdio::piped()).stdout(Stdio::piped());
+        let mut process = network.spawn(host, &mut command)?;
+        let input = process.0.stdin.take().context("no standard input")?;
+        let output = BufReader::new(process.0.stdout.take().context("no standard output")?);
+        Ok(Self { _process: process, input, output })
+    }
+
+    pub(crate) fn request<T: DeserializeOwned>(&mut self, request: &impl Serialize) -> Result<T> {
+        self.input.write_all((serde_json::to_string(request)? + "\n").as_bytes())?;
+        let mut line = String::new();
+        ensure!(self.output.read_line(&mut line)? > 0, "a node has exited");
+        serde_json::from_str::<Result<T, String>>(&line)?.map_err(|error| anyhow!(error))
+    }
+}

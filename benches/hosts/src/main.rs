@@ -1,0 +1,97 @@
+//! Measures cluster-quic beside TLS over TCP and tonic, with a process and a network namespace for each node.
+//! Linux only. README.md has the method.
+//!
+//! This process makes the [network], starts copies of itself as [nodes](node), and [controls](control) them.
+
+mod case;
+mod control;
+#[path = "../../report/facts.rs"]
+#[allow(dead_code, reason = "shared with the other benchmarks")]
+mod facts;
+#[path = "../../peers/src/grpc_service.rs"]
+mod grpc_service;
+#[path = "../../../tests/kit/hosts.rs"]
+#[allow(dead_code, reason = "shared with the tests")]
+mod hosts;
+mod meter;
+mod network;
+mod node;
+mod options;
+mod round;
+#[path = "../../report/statistics.rs"]
+mod statistics;
+mod subject;
+mod tables;
+
+use anyhow::{Context, Result, ensure};
+
+use crate::case::Case;
+use crate::control::Credentials;
+use crate::network::{Network, Path};
+use crate::options::Options;
+use crate::tables::Measured;
+
+fn main() -> Result<()> {
+    let arguments: Vec<_> = std::env::args().skip(1).collect();
+    match arguments.first().map(String::as_str) {
+        Some("node") => node::main(),
+        Some("-h" | "--help") => {
+            println!("{}", options::USAGE);
+            Ok(())
+        }
+        _ => run(&Options::parse(arguments)?),
+    }
+}
+
+fn run(options: &Options) -> Result<()> {
+    let mut cases = case::all();
+    cases.retain(|case| !options.subjects(case).is_empty());
+    ensure!(!cases.is_empty(), "no case matches\n\n{}", options::USAGE);
+    print_facts();
+    let no_namespaces = hosts::Lan::new().err();
+    if let Some(error) = &no_namespaces {
+        println!("* **On loopback, with the packet size capped to the MTU.**");
+        println!("  Network namespaces need root, iproute2 and nftables: {error}");
+    }
+    for cases in cases.chunk_by(|a, b| a.path == b.path) {
+        let path = cases[0].path;
+        let network = match (path, &no_namespaces) {
+            (_, None) => Network::new(path),
+            (Path::Lan { mtu }, Some(_)) => Ok(Network::loopback(mtu)),
+            (_, Some(_)) => Err(anyhow::anyhow!("it needs network namespaces")),
+        };
+        println!("\n### {path}\n");
+        match network {
+            Ok(network) => {
+                let measured = cases.iter().map(|case| measure(case, &network, options));
+                tables::print(&measured.collect::<Result<Vec<_>>>()?);
+            }
+            Err(error) => println!("Skipped: {error:#}"),
+        }
+    }
+    Ok(())
+}
+
+fn print_facts() {
+    println!("* Command: `{}`", facts::command("cargo run --release -p cluster-quic-hosts"));
+    for (name, value) in facts::gather() {
+        println!("* {name}: {value}");
+    }
+    let tcp = std::fs::read_to_string("/proc/sys/net/ipv4/tcp_congestion_control");
+    let tcp = tcp.as_deref().map_or("unknown congestion control", str::trim);
+    let [suite, _] = cluster_quic::Identity::first_choices();
+    println!("* Baselines: TCP with {tcp}, tonic {}; all use {suite}", env!("TONIC"));
+}
+
+/// The subjects take turns, so that other load on the machine hits them alike.
+fn measure(case: &Case, network: &Network, options: &Options) -> Result<Measured> {
+    let credentials = Credentials::new(network)?;
+    let mut rounds = Vec::new();
+    for _ in 0..options.rounds(case) {
+        for subject in options.subjects(case) {
+            let round = round::run(case, subject, network, &credentials, options.timing(case));
+            rounds.push((subject, round.with_context(|| format!("{}, {subject:?}", case.name))?));
+        }
+    }
+    Ok(Measured { case: *case, rounds })
+}

@@ -1,0 +1,79 @@
+//! The hosts of a case, and the path between them.
+
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr};
+use std::process::Command;
+
+use anyhow::Result;
+
+use crate::hosts::{Host, Lan, Process, ipv4};
+
+pub(crate) const MAX_HOSTS: u16 = 17;
+const MBIT: u32 = 200;
+const QUEUE_MS: u32 = 100;
+
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Path {
+    Lan {
+        mtu: u16,
+    },
+    /// The first host sends through a bottleneck.
+    Uplink,
+    /// The last host receives through a bottleneck.
+    Downlink,
+}
+
+impl Path {
+    pub(crate) fn mtu(self) -> u16 {
+        if let Self::Lan { mtu } = self { mtu } else { 1500 }
+    }
+}
+
+impl fmt::Display for Path {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Lan { .. } => write!(f, "LAN"),
+            Self::Uplink => write!(f, "One uplink of {MBIT} Mbit/s, {QUEUE_MS} ms of buffer"),
+            Self::Downlink => write!(f, "One downlink of {MBIT} Mbit/s, {QUEUE_MS} ms of buffer"),
+        }?;
+        write!(f, ", MTU {}", self.mtu())
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct Network {
+    /// One for each host.
+    pub(crate) addresses: Vec<IpAddr>,
+    /// The MTU that the nodes must keep to themselves, because the interface has a larger one.
+    pub(crate) packet_cap: Option<u16>,
+    /// Empty on loopback.
+    hosts: Vec<Host>,
+    _lan: Option<Lan>,
+}
+
+impl Network {
+    pub(crate) fn new(path: Path) -> Result<Self> {
+        let lan = Lan::new()?;
+        let count = if matches!(path, Path::Uplink | Path::Downlink) { MAX_HOSTS } else { 2 };
+        let hosts: Vec<_> = (1..=count).map(|n| lan.host(n)).collect();
+        let addresses: Vec<_> = (1..=count).map(ipv4).collect();
+        match path {
+            Path::Lan { mtu } => hosts.iter().for_each(|host| host.set_mtu(mtu)),
+            Path::Uplink => hosts[0].limit_uplink(MBIT, QUEUE_MS),
+            Path::Downlink => lan.limit_downlink(count, MBIT, QUEUE_MS),
+        }
+        Ok(Self { addresses, packet_cap: None, hosts, _lan: Some(lan) })
+    }
+
+    pub(crate) fn loopback(mtu: u16) -> Self {
+        let addresses = vec![Ipv4Addr::LOCALHOST.into(); 2];
+        Self { addresses, packet_cap: Some(mtu), ..Self::default() }
+    }
+
+    pub(crate) fn spawn(&self, host: usize, command: &mut Command) -> Result<Process> {
+        Ok(match self.hosts.get(host) {
+            Some(host) => host.spawn(command),
+            None => Process(command.spawn()?),
+        })
+    }
+}

@@ -1,0 +1,87 @@
+//! The command line, and how long each case runs.
+
+use std::time::Duration;
+
+use anyhow::{Context, Result, bail};
+
+use crate::case::{Case, Work};
+use crate::control::{Calls, Timing};
+use crate::network::Path;
+use crate::subject::Kind;
+
+pub(crate) const USAGE: &str = "\
+usage: cargo run --release -p cluster-quic-hosts -- [--quick] [--rounds N] [--seconds S] [WORD]...
+
+  --quick      one round
+  --rounds N   N rounds
+  --seconds S  measure for S seconds in each round
+
+A case runs if it matches every WORD. `a,b` matches either. A part of a row's name, such as `tells`, matches too.
+  subjects  ours tcp tonic
+  MTUs      1500 9000
+  lan       tells-64B tells-1KiB tells-64KiB stream call-idle call-serial call-64-callers call-first-1MB
+  cluster   1to1 1to16 15to1";
+
+#[derive(Default)]
+pub(crate) struct Options {
+    rounds: Option<usize>,
+    measure: Option<Duration>,
+    filters: Vec<String>,
+}
+
+impl Options {
+    pub(crate) fn parse(arguments: Vec<String>) -> Result<Self> {
+        let mut options = Self::default();
+        let mut arguments = arguments.into_iter();
+        while let Some(argument) = arguments.next() {
+            match argument.as_str() {
+                "--quick" => options.rounds = Some(1),
+                "--rounds" => {
+                    let n = arguments.next().and_then(|n| n.parse().ok()).filter(|&n| n > 0);
+                    options.rounds = Some(n.context("--rounds needs a positive number")?);
+                }
+                "--seconds" => {
+                    let seconds = arguments.next().and_then(|s| s.parse().ok());
+                    let seconds = seconds.filter(|s| (0.1..=3600.0).contains(s));
+                    let seconds = seconds.context("--seconds needs a number from 0.1 to 3600")?;
+                    options.measure = Some(Duration::from_secs_f64(seconds));
+                }
+                flag if flag.starts_with('-') => bail!("unknown option {flag}\n\n{USAGE}"),
+                _ => options.filters.push(argument.to_lowercase()),
+            }
+        }
+        Ok(options)
+    }
+
+    /// The subjects that run this case.
+    pub(crate) fn subjects(&self, case: &Case) -> Vec<Kind> {
+        let (group, subjects) = match case.path {
+            Path::Lan { .. } => ("lan", &Kind::ALL[..]),
+            Path::Uplink | Path::Downlink => ("cluster", &[Kind::Ours][..]),
+        };
+        let wanted = |subject: &Kind| {
+            let words = format!("-{group}-{}-{}-{subject:?}-", case.path.mtu(), case.name);
+            let matches = |word| words.to_lowercase().contains(&format!("-{word}-"));
+            self.filters.iter().all(|filter| filter.split(',').any(matches))
+        };
+        subjects.iter().copied().filter(wanted).collect()
+    }
+
+    pub(crate) fn rounds(&self, case: &Case) -> usize {
+        self.rounds.unwrap_or(match (case.path, case.work) {
+            // A round is a single call.
+            (_, Work::Calls(Calls::First(_))) => 9,
+            _ => 3,
+        })
+    }
+
+    pub(crate) fn timing(&self, case: &Case) -> Timing {
+        let millis = match (case.path, case.work) {
+            (Path::Lan { .. }, Work::Flood { .. }) => [300, 700],
+            (Path::Lan { .. }, Work::Calls(_)) => [50, 300],
+            (Path::Uplink | Path::Downlink, _) => [1000, 2000],
+        };
+        let [warm_up, measure] = millis.map(Duration::from_millis);
+        Timing { warm_up, measure: self.measure.unwrap_or(measure) }
+    }
+}

@@ -1,0 +1,114 @@
+//! One round: new processes of one subject do the work of one case.
+
+use std::net::SocketAddr;
+use std::ops::Range;
+use std::thread::sleep;
+
+use anyhow::{Result, ensure};
+
+use crate::case::{Case, Work};
+use crate::control::{Credentials, Flood, NodeProcess, Request, Setup, Timing};
+use crate::meter::{self, Snapshot};
+use crate::network::Network;
+use crate::subject::Kind;
+
+/// Calls have only a `value`.
+#[derive(Default)]
+pub(crate) struct Round {
+    /// Payload bytes per second of a flood, or the response to [`Request::Calls`].
+    pub(crate) value: f64,
+    /// CPU seconds per GB, of the senders and of the receivers.
+    pub(crate) cpu: [f64; 2],
+    /// The rate of the slowest flow, divided by the mean rate.
+    pub(crate) slowest_share: f64,
+    /// One way, in milliseconds.
+    pub(crate) gossip_delays: Vec<f64>,
+}
+
+pub(crate) fn run(
+    case: &Case,
+    subject: Kind,
+    network: &Network,
+    credentials: &Credentials,
+    timing: Timing,
+) -> Result<Round> {
+    let start = |hosts: Range<usize>, role: &str| -> Result<(Vec<_>, Vec<SocketAddr>)> {
+        let start_one = |host| {
+            let mut node = NodeProcess::spawn(network, host)?;
+            let address: SocketAddr = node.request(&Setup {
+                subject,
+                role: role.into(),
+                ip: network.addresses[host],
+                packet_cap: network.packet_cap,
+                credentials: credentials.clone(),
+            })?;
+            Ok((node, address))
+        };
+        hosts.map(start_one).collect()
+    };
+    let (senders, receivers) = match case.work {
+        Work::Flood { senders, receivers, .. } => (senders, receivers),
+        Work::Calls(_) => (1, 1),
+    };
+    let hosts = network.addresses.len();
+    let (mut receivers, addresses) = start(hosts - receivers..hosts, "receiver")?;
+    let (mut senders, _) = start(0..senders, "sender")?;
+    for sender in &mut senders {
+        sender.request::<()>(&Request::Connect(addresses.clone()))?;
+    }
+    match case.work {
+        Work::Flood { load, .. } => flood(subject, &mut senders, &mut receivers, load, timing),
+        Work::Calls(calls) => {
+            let value = senders[0].request(&Request::Calls(calls, timing))?;
+            Ok(Round { value, ..Round::default() })
+        }
+    }
+}
+
+fn flood(
+    subject: Kind,
+    senders: &mut [NodeProcess],
+    receivers: &mut [NodeProcess],
+    load: Flood,
+    timing: Timing,
+) -> Result<Round> {
+    for (sender, node) in (0..).zip(&mut *senders) {
+        node.request::<()>(&Request::Flood { sender, load })?;
+    }
+    sleep(timing.warm_up);
+    let before = [snapshots(senders)?, snapshots(receivers)?];
+    let start = meter::now();
+    sleep(timing.measure);
+    let gossip = Request::GossipDelays { senders: senders.len(), sent: start..meter::now() };
+    let after = [snapshots(senders)?, snapshots(receivers)?];
+
+    let flows: Vec<f64> = (0..senders.len())
+        .flat_map(|sender| rates(&before[1], &after[1], move |s| s.bytes[sender] as f64))
+        .collect();
+    let total: f64 = flows.iter().sum();
+    ensure!(total > 0.0, "nothing arrived");
+    let cores = |side: usize| rates(&before[side], &after[side], |s| s.cpu.as_secs_f64());
+    let cpu = [0, 1].map(|side| cores(side).sum::<f64>() / total * 1e9);
+    let slowest_share = flows.iter().copied().fold(total, f64::min) / total * flows.len() as f64;
+    let mut gossip_delays = Vec::new();
+    if subject == Kind::Ours {
+        for node in receivers {
+            gossip_delays.extend(node.request::<Vec<f64>>(&gossip)?);
+        }
+    }
+    Ok(Round { value: total, cpu, slowest_share, gossip_delays })
+}
+
+fn snapshots(nodes: &mut [NodeProcess]) -> Result<Vec<Snapshot>> {
+    nodes.iter_mut().map(|node| node.request(&Request::Snapshot)).collect()
+}
+
+/// How much a counter grew per second, on each node.
+fn rates(
+    before: &[Snapshot],
+    after: &[Snapshot],
+    counter: impl Fn(&Snapshot) -> f64,
+) -> impl Iterator<Item = f64> {
+    let pairs = before.iter().zip(after);
+    pairs.map(move |(a, b)| (counter(b) - counter(a)) / (b.at - a.at).as_secs_f64())
+}

@@ -1,0 +1,97 @@
+//! The transports that are compared, behind one trait.
+
+mod grpc;
+mod ours;
+mod tcp;
+
+use std::net::SocketAddr;
+
+use anyhow::{Result, anyhow};
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio_rustls::rustls::crypto::aws_lc_rs;
+
+pub(crate) use self::grpc::Tonic;
+pub(crate) use self::ours::Ours;
+pub(crate) use self::tcp::Tcp;
+use crate::control::Setup;
+use crate::meter;
+
+/// The size of a small message, and of every response.
+pub(crate) const SMALL: usize = 64;
+/// A byte stream is written and read in pieces of this size.
+pub(crate) const CHUNK: usize = 64 * 1024;
+const TARGET_PATH: &str = "/user/target-00";
+const MANIFEST: &str = "bench";
+
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Kind {
+    Ours,
+    Tcp,
+    Tonic,
+}
+
+impl Kind {
+    pub(crate) const ALL: [Self; 3] = [Self::Ours, Self::Tcp, Self::Tonic];
+}
+
+pub(crate) trait Subject: Sized + Send + Sync + 'static {
+    type Connection: Send + 'static;
+
+    /// Starts a node that responds to calls, and reports all else to the [`meter`].
+    fn listen(setup: &Setup) -> Result<(Self, SocketAddr)>;
+
+    /// Returns after the handshake.
+    fn connect(&self, to: SocketAddr) -> impl Future<Output = Result<Self::Connection>> + Send;
+
+    /// Sends without end, as fast as backpressure permits.
+    fn send_tells(
+        to: Self::Connection,
+        sender: u8,
+        size: usize,
+    ) -> impl Future<Output = Result<()>> + Send + 'static;
+
+    /// Sends without end, as fast as backpressure permits.
+    fn send_stream(to: Self::Connection) -> impl Future<Output = Result<()>> + Send + 'static;
+
+    fn caller(to: Self::Connection) -> impl Caller;
+
+    /// The baselines have no gossip.
+    fn start_gossip(_to: &[Self::Connection], _sender: u8) {}
+}
+
+/// Clones share one connection.
+pub(crate) trait Caller: Clone + Send + Sync + 'static {
+    fn request(&self, request: Bytes) -> impl Future<Output = Result<Bytes>> + Send;
+}
+
+/// Proves that the whole request arrived.
+pub(crate) fn response(request: &[u8]) -> [u8; SMALL] {
+    let mut response = [request.last().copied().unwrap_or(0); SMALL];
+    response[..8].copy_from_slice(&(request.len() as u64).to_le_bytes());
+    response
+}
+
+/// Gives the baselines our cipher suite. rustls would choose AES-256, which is slower.
+pub(crate) fn install_crypto() -> Result<()> {
+    let [ours, _] = cluster_quic::Identity::first_choices();
+    let mut provider = aws_lc_rs::default_provider();
+    provider.cipher_suites.retain(|suite| format!("{:?}", suite.suite()) == ours);
+    provider.install_default().map_err(|_| anyhow!("rustls already has a crypto provider"))
+}
+
+async fn write_stream(mut stream: impl AsyncWrite + Unpin) -> Result<()> {
+    let chunk = vec![0x5a; CHUNK];
+    loop {
+        stream.write_all(&chunk).await?;
+    }
+}
+
+async fn read_stream(mut stream: impl AsyncRead + Unpin) -> std::io::Result<()> {
+    let mut chunk = vec![0; CHUNK];
+    while let bytes @ 1.. = stream.read(&mut chunk).await? {
+        meter::record_stream(bytes);
+    }
+    Ok(())
+}

@@ -1,0 +1,103 @@
+//! tonic, tuned as in `benches/peers`. Tells and the chunks of a byte stream are messages of a client-streaming call.
+
+use std::net::SocketAddr;
+
+use anyhow::{Result, bail};
+use bytes::{Bytes, BytesMut};
+use tokio_stream::wrappers::TcpListenerStream;
+use tonic::transport::{
+    Certificate, Channel, ClientTlsConfig, Endpoint, Identity, Server, ServerTlsConfig,
+};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::{CHUNK, Caller, MANIFEST, Subject, TARGET_PATH, response, tcp};
+use crate::control::Setup;
+use crate::grpc_service::{
+    CONNECTION_WINDOW, Done, FRAME, Node, NodeClient, NodeServer, Ready, STREAM_WINDOW, Tell,
+    payload,
+};
+use crate::meter;
+
+pub(crate) struct Tonic(ClientTlsConfig);
+
+impl Subject for Tonic {
+    type Connection = NodeClient<Channel>;
+
+    fn listen(setup: &Setup) -> Result<(Self, SocketAddr)> {
+        let identity = Identity::from_pem(&setup.credentials.chain, &setup.credentials.key);
+        let root = Certificate::from_pem(&setup.credentials.ca);
+        let listener = tcp::listener(setup)?;
+        let address = listener.local_addr()?;
+        let tls = ServerTlsConfig::new().identity(identity.clone()).client_ca_root(root.clone());
+        let serving = Server::builder()
+            .tls_config(tls)?
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .max_frame_size(FRAME)
+            .add_service(NodeServer::new(Service))
+            .serve_with_incoming(TcpListenerStream::new(listener));
+        meter::spawn(async { Ok(serving.await?) });
+        Ok((Self(ClientTlsConfig::new().ca_certificate(root).identity(identity)), address))
+    }
+
+    async fn connect(&self, to: SocketAddr) -> Result<Self::Connection> {
+        let endpoint =
+            Endpoint::from_shared(format!("https://{to}"))?.tls_config(self.0.clone())?;
+        Ok(NodeClient::new(endpoint.tcp_nodelay(true).connect().await?))
+    }
+
+    async fn send_tells(mut to: Self::Connection, sender: u8, size: usize) -> Result<()> {
+        let mut payloads = BytesMut::new();
+        let tells = meter::stamps(sender).map(move |stamp| Tell {
+            target_path: TARGET_PATH.into(),
+            manifest: MANIFEST.into(),
+            payload: payload(&mut payloads, stamp, size),
+        });
+        to.tell(Ready(tells)).await?;
+        bail!("the server ended the call")
+    }
+
+    async fn send_stream(mut to: Self::Connection) -> Result<()> {
+        to.tell(Ready(std::iter::repeat(untargeted(vec![0x5a; CHUNK].into())))).await?;
+        bail!("the server ended the call")
+    }
+
+    fn caller(to: Self::Connection) -> impl Caller {
+        to
+    }
+}
+
+impl Caller for NodeClient<Channel> {
+    async fn request(&self, request: Bytes) -> Result<Bytes> {
+        Ok(self.clone().call(untargeted(request)).await?.into_inner().payload)
+    }
+}
+
+struct Service;
+
+#[tonic::async_trait]
+impl Node for Service {
+    async fn tell(&self, tells: Request<Streaming<Tell>>) -> Result<Response<Done>, Status> {
+        let mut tells = tells.into_inner();
+        while let Some(tell) = tells.message().await? {
+            match tell.target_path.as_str() {
+                "" => meter::record_stream(tell.payload.len()),
+                _ => meter::record_tell(&tell.payload),
+            }
+        }
+        Ok(Response::new(Done {}))
+    }
+
+    async fn call(&self, request: Request<Tell>) -> Result<Response<Tell>, Status> {
+        let response = response(&request.get_ref().payload);
+        Ok(Response::new(untargeted(Bytes::copy_from_slice(&response))))
+    }
+
+    async fn gossip(&self, _: Request<Streaming<Tell>>) -> Result<Response<Done>, Status> {
+        Err(Status::unimplemented("only benches/peers measures gossip over gRPC"))
+    }
+}
+
+fn untargeted(payload: Bytes) -> Tell {
+    Tell { payload, ..Tell::default() }
+}

@@ -1,0 +1,118 @@
+//! cluster-quic, with default settings.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::{Result, anyhow};
+use bytes::Bytes;
+use cluster_quic::{
+    Address, ByteStream, ClusterTransport, Config, Identity, Peer, RemoteMessageSink,
+    RemoteTellRef, gossip_inbox,
+};
+use serde::{Deserialize, Serialize};
+
+use super::{Caller, MANIFEST, Subject, TARGET_PATH, read_stream, response, write_stream};
+use crate::control::{Credentials, Setup};
+use crate::meter;
+
+/// For each peer.
+const GOSSIP_INTERVAL: Duration = Duration::from_millis(10);
+const IP_AND_UDP_HEADERS: u16 = 28;
+/// The largest `max_udp_payload`, and its default.
+const MAX_UDP_PAYLOAD: u16 = 6500;
+
+pub(crate) struct Ours(ClusterTransport);
+
+/// A gossip message of about 200 bytes.
+#[derive(Serialize, Deserialize)]
+struct Probe {
+    sender: u8,
+    sent: Duration,
+    #[serde(with = "serde_bytes")]
+    padding: [u8; 188],
+}
+
+struct Sink;
+
+impl RemoteMessageSink for Sink {
+    fn deliver(&self, _: &Address, tell: RemoteTellRef<'_>) {
+        meter::record_tell(tell.payload);
+    }
+}
+
+impl Subject for Ours {
+    type Connection = Peer;
+
+    fn listen(setup: &Setup) -> Result<(Self, SocketAddr)> {
+        let Credentials { chain, key, ca } = &setup.credentials;
+        let identity = Identity::from_pem(chain.as_bytes(), key.as_bytes(), ca.as_bytes())?;
+        let mut config = Config::builder("bench").bind(SocketAddr::new(setup.ip, 0));
+        if let Some(mtu) = setup.packet_cap {
+            config = config.max_udp_payload((mtu - IP_AND_UDP_HEADERS).min(MAX_UDP_PAYLOAD));
+        }
+        let node = ClusterTransport::bind(config.build()?, &identity)?;
+        let (inbox, mut probes) = gossip_inbox::<Probe>(1024);
+        node.start(inbox, Arc::new(Sink))?;
+        tokio::spawn(async move {
+            while let Some(probe) = probes.recv().await {
+                meter::record_gossip(probe.message.sender, probe.message.sent);
+            }
+        });
+        node.on_call_bytes("call", |_: Peer, request: Bytes| async move {
+            Ok::<_, String>(Bytes::copy_from_slice(&response(&request)))
+        })?;
+        node.on_stream("stream", |stream: ByteStream| read_stream(stream))?;
+        let address = SocketAddr::new(setup.ip, node.address().port());
+        Ok((Self(node), address))
+    }
+
+    async fn connect(&self, to: SocketAddr) -> Result<Peer> {
+        let peer = self.0.peer_at(&to.to_string())?;
+        peer.connect().await?;
+        Ok(peer)
+    }
+
+    async fn send_tells(to: Peer, sender: u8, size: usize) -> Result<()> {
+        let mut payload = vec![0x5a; size];
+        for stamp in meter::stamps(sender) {
+            payload[..8].copy_from_slice(&stamp.to_le_bytes());
+            let tell = RemoteTellRef {
+                target_path: TARGET_PATH,
+                manifest: MANIFEST,
+                payload: &payload,
+                sender_path: None,
+            };
+            to.tell_when_ready(tell).await.map_err(|error| anyhow!("{error}"))?;
+        }
+        Ok(())
+    }
+
+    async fn send_stream(to: Peer) -> Result<()> {
+        write_stream(to.open_stream("stream").await?).await
+    }
+
+    fn caller(to: Peer) -> impl Caller {
+        to
+    }
+
+    /// Sends from a thread, so that the wait for the busy worker counts as delay.
+    fn start_gossip(to: &[Peer], sender: u8) {
+        let peers = to.to_vec();
+        std::thread::spawn(move || {
+            for peer in peers.iter().cycle() {
+                std::thread::sleep(GOSSIP_INTERVAL / peers.len() as u32);
+                let probe = Probe { sender, sent: meter::now(), padding: [0x5a; 188] };
+                if let Err(error) = peer.send_gossip(&probe) {
+                    return meter::fail(format!("gossip: {error}"));
+                }
+            }
+        });
+    }
+}
+
+impl Caller for Peer {
+    async fn request(&self, request: Bytes) -> Result<Bytes> {
+        Ok(self.call_bytes("call", request).await?)
+    }
+}
