@@ -68,6 +68,7 @@ impl Lan {
     }
 
     /// Limits the rate at which host `n` receives, with a queue in the switch that holds `queue_ms` of traffic.
+    #[allow(dead_code, reason = "for benches/hosts")]
     pub(crate) fn limit_downlink(&self, n: u16, mbit: u32, queue_ms: u32) {
         self.switch.limit(&format!("port{n}"), mbit, queue_ms);
     }

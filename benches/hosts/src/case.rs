@@ -56,6 +56,9 @@ pub(crate) fn all() -> Vec<Case> {
         ]
     };
     let limited = [
+        case(Path::Wan, "tells-1KiB", pair(Flood::Tells(1024)), [min(0.9), None]),
+        case(Path::Wan, "stream", pair(Flood::Stream), [min(0.9), None]),
+        case(Path::Wan, "call-4MB", Work::Calls(Calls::Serial(4_000_000)), [max(1.3), None]),
         case(Path::Uplink, "1to1", many(1, 1), [None; 2]),
         case(Path::Uplink, "1to16", many(1, 16), [None; 2]),
         case(Path::Downlink, "15to1", many(15, 1), [None; 2]),

@@ -22,6 +22,7 @@ mod round;
 mod statistics;
 mod subject;
 mod tables;
+mod wan;
 
 use anyhow::{Context, Result, ensure};
 

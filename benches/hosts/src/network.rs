@@ -7,9 +7,12 @@ use std::process::Command;
 use anyhow::Result;
 
 use crate::hosts::{Host, Lan, Process, ipv4};
+use crate::wan::{QUEUE, RTT, Wan};
 
 pub(crate) const MAX_HOSTS: u16 = 17;
-const MBIT: u32 = 200;
+/// Of the paths with a bottleneck.
+pub(crate) const MTU: u16 = 1500;
+pub(crate) const MBIT: u32 = 200;
 const QUEUE_MS: u32 = 100;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -17,6 +20,7 @@ pub(crate) enum Path {
     Lan {
         mtu: u16,
     },
+    Wan,
     /// The first host sends through a bottleneck.
     Uplink,
     /// The last host receives through a bottleneck.
@@ -25,7 +29,7 @@ pub(crate) enum Path {
 
 impl Path {
     pub(crate) fn mtu(self) -> u16 {
-        if let Self::Lan { mtu } = self { mtu } else { 1500 }
+        if let Self::Lan { mtu } = self { mtu } else { MTU }
     }
 }
 
@@ -33,6 +37,12 @@ impl fmt::Display for Path {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Lan { .. } => write!(f, "LAN"),
+            Self::Wan => write!(
+                f,
+                "{MBIT} Mbit/s, {} ms RTT, {} ms of buffer",
+                RTT.as_millis(),
+                QUEUE.as_millis()
+            ),
             Self::Uplink => write!(f, "One uplink of {MBIT} Mbit/s, {QUEUE_MS} ms of buffer"),
             Self::Downlink => write!(f, "One downlink of {MBIT} Mbit/s, {QUEUE_MS} ms of buffer"),
         }?;
@@ -49,6 +59,7 @@ pub(crate) struct Network {
     /// Empty on loopback.
     hosts: Vec<Host>,
     _lan: Option<Lan>,
+    _wan: Option<Wan>,
 }
 
 impl Network {
@@ -57,12 +68,14 @@ impl Network {
         let count = if matches!(path, Path::Uplink | Path::Downlink) { MAX_HOSTS } else { 2 };
         let hosts: Vec<_> = (1..=count).map(|n| lan.host(n)).collect();
         let addresses: Vec<_> = (1..=count).map(ipv4).collect();
+        let mut wan = None;
         match path {
             Path::Lan { mtu } => hosts.iter().for_each(|host| host.set_mtu(mtu)),
+            Path::Wan => wan = Some(Wan::new(&hosts, &addresses)?),
             Path::Uplink => hosts[0].limit_uplink(MBIT, QUEUE_MS),
             Path::Downlink => lan.limit_downlink(count, MBIT, QUEUE_MS),
         }
-        Ok(Self { addresses, packet_cap: None, hosts, _lan: Some(lan) })
+        Ok(Self { addresses, packet_cap: None, hosts, _lan: Some(lan), _wan: wan })
     }
 
     pub(crate) fn loopback(mtu: u16) -> Self {

@@ -20,6 +20,7 @@ A case runs if it matches every WORD. `a,b` matches either. A part of a row's na
   subjects  ours tcp tonic
   MTUs      1500 9000
   lan       tells-64B tells-1KiB tells-64KiB stream call-idle call-serial call-64-callers call-first-1MB
+  wan       tells-1KiB stream call-4MB
   cluster   1to1 1to16 15to1";
 
 #[derive(Default)]
@@ -57,6 +58,7 @@ impl Options {
     pub(crate) fn subjects(&self, case: &Case) -> Vec<Kind> {
         let (group, subjects) = match case.path {
             Path::Lan { .. } => ("lan", &Kind::ALL[..]),
+            Path::Wan => ("wan", &Kind::ALL[..]),
             Path::Uplink | Path::Downlink => ("cluster", &[Kind::Ours][..]),
         };
         let wanted = |subject: &Kind| {
@@ -71,6 +73,8 @@ impl Options {
         self.rounds.unwrap_or(match (case.path, case.work) {
             // A round is a single call.
             (_, Work::Calls(Calls::First(_))) => 9,
+            // The link sets the rate, whatever else the machine does.
+            (Path::Wan, _) => 1,
             _ => 3,
         })
     }
@@ -79,6 +83,7 @@ impl Options {
         let millis = match (case.path, case.work) {
             (Path::Lan { .. }, Work::Flood { .. }) => [300, 700],
             (Path::Lan { .. }, Work::Calls(_)) => [50, 300],
+            (Path::Wan, _) => [2000, 2000],
             (Path::Uplink | Path::Downlink, _) => [1000, 2000],
         };
         let [warm_up, measure] = millis.map(Duration::from_millis);

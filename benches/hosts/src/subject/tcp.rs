@@ -94,6 +94,10 @@ impl Subject for Tcp {
                 writer.write_u32(request.len() as u32).await?;
                 writer.write_all(&request).await?;
                 if requests.is_empty() {
+                    // Lets the other callers add to the batch.
+                    tokio::task::yield_now().await;
+                }
+                if requests.is_empty() {
                     writer.flush().await?;
                 }
             }
