@@ -15,8 +15,8 @@ use crate::hosts::Host;
 use crate::network::{MBIT, MTU};
 
 pub(crate) const RTT: Duration = Duration::from_millis(60);
-/// One bandwidth-delay product.
-pub(crate) const QUEUE: Duration = RTT;
+/// Twice the bandwidth-delay product. With half of this, BBR retransmits 15 % of its packets and does not fill the link.
+pub(crate) const QUEUE: Duration = RTT.saturating_mul(2);
 /// The relay polls, which adds up to this much jitter.
 const TICK: Duration = Duration::from_micros(100);
 
