@@ -13,9 +13,11 @@ use crate::wire::frame::{CHUNK, MAX_FRAME, PIECE};
 
 mod choices;
 mod deprecated;
+pub(crate) mod memory_plan;
 mod recording;
 
 pub use choices::{Congestion, OnExpiry, Runtime};
+use memory_plan::MemoryPlan;
 
 #[cfg(feature = "qlog")]
 pub(crate) use recording::QlogSettings;
@@ -57,6 +59,9 @@ pub struct Config {
     pub(crate) stream_window: u64,
     /// How many bytes all windows of the node may grow by, beyond `stream_window`.
     pub(crate) window_budget: u64,
+    total_memory: Option<u64>,
+    /// How `build` has divided `total_memory`.
+    pub(crate) memory: Option<MemoryPlan>,
     pub(crate) max_peers: usize,
     /// How long a tell's acknowledgement waits for more, so that one message carries them together.
     pub(crate) ack_delay: Duration,
@@ -102,6 +107,8 @@ impl Config {
             max_streams: 16,
             stream_window: 256 * 1024,
             window_budget: 256 * 1024 * 1024,
+            total_memory: None,
+            memory: None,
             max_peers: 4096,
             ack_delay: Duration::from_millis(1),
             retention: Duration::from_secs(60),
@@ -122,6 +129,12 @@ impl Config {
             #[cfg(feature = "qlog")]
             qlog: QlogSettings::default(),
         })
+    }
+
+    /// How many peers the node may know at a time: [`max_peers`](ConfigBuilder::max_peers), or fewer if
+    /// [`total_memory`](ConfigBuilder::total_memory) holds no more.
+    pub fn peer_capacity(&self) -> usize {
+        self.memory.map_or(self.max_peers, |plan| plan.peers)
     }
 
     /// How many bytes of one lane QUIC holds for sending: the peer's window, if it has the same settings, and
@@ -326,6 +339,21 @@ impl ConfigBuilder {
         self
     }
 
+    /// Bounds the node's memory to so many bytes, at least 256 MiB. By default each peer has buffers of its own, and
+    /// [`Config::memory_limit`] grows by over 100 MiB per peer.
+    ///
+    /// Each peer gets a small minimum, so 1 GiB holds 1022 peers ([`Config::peer_capacity`]). Larger windows, messages over
+    /// 4 KiB, and incoming calls and byte streams draw on pools that all peers share. While a pool is exhausted, messages
+    /// wait, and new calls and byte streams fail with `TooMany`. `node_budget`, `peer_budget` and `gossip_budget` are
+    /// lowered to fit. A lower [`max_peers`](Self::max_peers) leaves more for the pools.
+    ///
+    /// The bound assumes peers that are newer than 0.1.0, are not hostile, and have no more `tell_lanes` than this node.
+    /// What the application holds comes on top, with the calls and streams that it starts. See `docs/memory.md`.
+    pub fn total_memory(mut self, bytes: u64) -> Self {
+        self.0.total_memory = Some(bytes);
+        self
+    }
+
     /// The host that peers dial, if it is not the bound address: a DNS name or an IP address. Necessary if a
     /// wildcard address is bound.
     pub fn advertise_host(mut self, host: impl Into<String>) -> Self {
@@ -370,6 +398,9 @@ impl ConfigBuilder {
             config.keep_alive = KEEP_ALIVE.min(config.idle_timeout / 5);
         }
         config.check()?;
+        if let Some(total) = config.total_memory {
+            config.memory = Some(MemoryPlan::fit(&mut config, total)?);
+        }
         Ok(config)
     }
 }

@@ -140,8 +140,8 @@ pub enum PeerError {
     /// This is the node's own address. A node has no association with itself.
     #[error("{0} is this node's own address")]
     Own(Address),
-    /// The limit `max_peers` is reached.
-    #[error("{limit} peers are known, which is the limit of max_peers")]
+    /// The limit `max_peers` is reached, or `total_memory` holds no more peers.
+    #[error("{limit} peers are known, which is the limit of max_peers or total_memory")]
     TooMany {
         /// The limit.
         limit: usize,

@@ -156,6 +156,9 @@ pub(crate) trait LaneReader: Send + 'static {
         &mut self,
         chunks: &mut Vec<Bytes>,
     ) -> impl Future<Output = Result<bool, AssociationError>> + Send;
+
+    /// Appends up to `max` bytes that have arrived, for a backend whose reads are short under `total_memory`.
+    fn read_buffered(&mut self, _max: usize, _chunks: &mut Vec<Bytes>) {}
 }
 
 /// The text that a peer gets when this node closes its connection as superseded.

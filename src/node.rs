@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Mutex, PoisonError, RwLock};
+use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
@@ -14,9 +14,11 @@ use crate::error::AssociationError;
 use crate::event::Event;
 use crate::identity::Side;
 use crate::node::log_limit::LogLimit;
+use crate::node::memory::NodeMemory;
 
 mod identities;
 pub(crate) mod log_limit;
+pub(crate) mod memory;
 
 pub(crate) use identities::{Identities, Present};
 
@@ -38,6 +40,8 @@ pub(crate) struct Node {
     pub(crate) address: Address,
     pub(crate) incarnation: Incarnation,
     pub(crate) config: Config,
+    /// `None` without `total_memory`.
+    pub(crate) memory: Option<Arc<NodeMemory>>,
     pub(crate) phase: watch::Sender<Phase>,
     /// Set when all tasks have ended and the socket is closed.
     pub(crate) ended: SetOnce<()>,
@@ -62,6 +66,7 @@ impl Node {
         Self {
             identities,
             incarnation: config.incarnation.unwrap_or_else(incarnation_now),
+            memory: config.memory.as_ref().map(NodeMemory::new),
             phase: watch::Sender::new(Phase::Running),
             ended: SetOnce::new(),
             runtime,

@@ -26,7 +26,8 @@ pub enum CallError {
     #[error("no connection before the deadline{}", .0.as_ref().map(|e| format!(": {e}")).unwrap_or_default())]
     NotConnected(Option<AssociationError>),
     /// Until the deadline the call waited for others to end, because
-    /// [`max_calls`](crate::ConfigBuilder::max_calls) were in flight, or large ones took all the capacity.
+    /// [`max_calls`](crate::ConfigBuilder::max_calls) were in flight, or large ones took all the capacity. Or the
+    /// peer has refused the call at once, because its [`total_memory`](crate::ConfigBuilder::total_memory) is exhausted.
     #[error("too many calls are in flight")]
     TooMany,
     /// The request is longer than [`MAX_FRAME`](crate::MAX_FRAME).

@@ -34,7 +34,7 @@ pub enum StreamError {
     #[error("no connection for 10 s{}", .0.as_ref().map(|e| format!(": {e}")).unwrap_or_default())]
     NotConnected(Option<AssociationError>),
     /// [`max_streams`](crate::ConfigBuilder::max_streams) were open for 10 s, or the peer's handlers were busy with
-    /// twice as many, and none of them ended for 10 s.
+    /// twice as many, and none of them ended for 10 s. Or the peer's `total_memory` is exhausted.
     #[error("too many streams are open")]
     TooMany,
     /// The name has more than 4096 bytes.

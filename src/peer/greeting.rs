@@ -37,8 +37,11 @@ pub(crate) fn of_this_node(
     let mut extensions = extensions();
     // A peer without verdicts is older than tiers and probes, and gets the hello of its own release.
     if link.has_flow_stream() {
-        let limits =
+        let mut limits =
             Concurrency { max_calls: node.config.max_calls, max_streams: node.config.max_streams };
+        if let Some(memory) = &peer.memory {
+            limits.max_calls = memory.concurrency(limits.max_calls, node.config.stream_window);
+        }
         extensions.extend([(TIERS, limits.encode()), (PROBES, Vec::new())]);
     }
     Greeting {

@@ -12,6 +12,7 @@ use tokio::time::sleep;
 
 use crate::config::Config;
 use crate::link::StreamMonitor;
+use crate::node::memory::{Class, Lease, Overdrafts, PeerMemory};
 use crate::peer::inbound::{Grant, LargeFrames};
 use crate::peer::permits::{Permit, Permits, Pool};
 use crate::stats::CallStats;
@@ -53,8 +54,7 @@ pub(crate) const BUDGETS: usize = 3;
 pub(crate) struct Budgets {
     pub(crate) to_send: LargeFrames,
     pub(crate) received: LargeFrames,
-    /// The name of each call whose response is already copied, and waits for capacity.
-    pub(crate) overdrafts: watch::Sender<Vec<Box<str>>>,
+    pub(crate) overdrafts: Overdrafts,
 }
 
 pub(crate) struct StreamLimits {
@@ -96,6 +96,8 @@ pub(crate) struct Admitted {
 /// acknowledges nothing could make the transport hold any number of messages.
 pub(crate) struct Held<M> {
     pub(crate) message: M,
+    /// A response's part of `total_memory`.
+    pub(crate) lease: Option<Box<Lease>>,
     _capacity: Option<Grant>,
     _permit: Permit,
 }
@@ -114,7 +116,7 @@ pub(crate) fn bidi_streams(config: &Config) -> u32 {
 }
 
 impl Limits {
-    pub(crate) fn new(config: &Config) -> Self {
+    pub(crate) fn new(config: &Config, memory: Option<&Arc<PeerMemory>>) -> Self {
         let streams = StreamLimits {
             opened: Pool::for_streams(config.max_streams),
             // Twice as many, because a handler may go on when its stream has ended for the peer.
@@ -128,7 +130,8 @@ impl Limits {
             outgoing: Mutex::default(),
         };
         let max_calls = config.max_calls;
-        let [outgoing, incoming] = [max_calls; 2].map(CallLimits::new);
+        let [outgoing, incoming] = [Class::ReceivedResponse, Class::Request]
+            .map(|received| CallLimits::new(max_calls, memory, received));
         Self {
             outgoing,
             incoming,
@@ -224,11 +227,11 @@ async fn until(done: impl Fn() -> bool) {
 }
 
 impl CallLimits {
-    fn new(calls: u32) -> Self {
+    fn new(calls: u32, memory: Option<&Arc<PeerMemory>>, received: fn(Tier) -> Class) -> Self {
         let large = || LargeFrames::new(CHUNK, MAX_FRAME);
-        let budgets = std::array::from_fn(|_| Budgets {
+        let budgets = [Tier::OUTERMOST, Tier::Depth(1), Tier::Reserved].map(|tier| Budgets {
             to_send: large(),
-            received: large(),
+            received: large().within(memory, received(tier)),
             overdrafts: watch::Sender::default(),
         });
         Self { permits: Pool::for_calls(calls), count: AtomicU64::new(0), budgets }
@@ -248,7 +251,7 @@ impl Budgets {
     /// Waits for capacity to send `message`.
     pub(crate) async fn hold<M: AsRef<[u8]>>(&self, message: M, permit: &Permit) -> Held<M> {
         let capacity = self.to_send.grant(message.as_ref().len()).await;
-        Held { message, _capacity: capacity, _permit: Arc::clone(permit) }
+        Held { message, lease: None, _capacity: capacity, _permit: Arc::clone(permit) }
     }
 }
 

@@ -41,7 +41,7 @@ impl Registry {
         let config = &node.config;
         Arc::new(Self {
             node: Arc::clone(node),
-            budget: Arc::new(Budget::new(config.node_budget)),
+            budget: Arc::new(Budget::of_node(config)),
             dead_letters: DeadLetters::new(config.runtime == Runtime::Simulated),
             detector: Arc::default(),
             known: DashMap::new(),
@@ -95,10 +95,12 @@ impl Registry {
         }
         let limit = self.node.config.max_peers;
         let left = limit.saturating_sub(self.known.len());
-        if left == 0 {
-            return Err(PeerError::TooMany { limit });
+        let capacity = self.node.config.peer_capacity();
+        if self.known.len() >= capacity {
+            return Err(PeerError::TooMany { limit: capacity });
         }
-        if let Some(origin) = origin {
+        // The scan cannot refuse anyone until half of the slots are taken.
+        if let Some(origin) = origin.filter(|_| self.known.len() >= left) {
             let same = |peer: &PeerCore| {
                 peer.origin.is_some_and(|other| {
                     let same_host = peer.address.host() == address.host();

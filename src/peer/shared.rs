@@ -19,6 +19,7 @@ use crate::event::Event;
 use crate::lane::Lane;
 use crate::node::Node;
 use crate::node::log_limit::LogLimit;
+use crate::node::memory::PeerMemory;
 use crate::stats::{CallStats, PeerState};
 use crate::text::escape;
 use crate::wire::control::Instance;
@@ -50,6 +51,8 @@ pub(crate) struct PeerCore {
     pub(crate) lanes: Box<[TellLane]>,
     pub(crate) gossip: GossipQueue,
     pub(crate) inbound: Inbound,
+    /// `None` without `total_memory`.
+    pub(super) memory: Option<Arc<PeerMemory>>,
     /// `None` until there is a call to or from the peer, because most peers have none.
     limits: OnceLock<Box<Limits>>,
     /// Wakes the driver.
@@ -88,6 +91,7 @@ impl PeerCore {
                 usize::try_from(config.stream_window).unwrap_or(usize::MAX),
                 config.large_budget,
             ),
+            memory: node.memory.as_ref().map(|memory| memory.for_peer()),
             limits: OnceLock::new(),
             wake: Notify::new(),
             changed: Notify::new(),
@@ -198,7 +202,7 @@ impl PeerCore {
     }
 
     pub(crate) fn limits(&self) -> &Limits {
-        self.limits.get_or_init(|| Box::new(Limits::new(&self.node.config)))
+        self.limits.get_or_init(|| Box::new(Limits::new(&self.node.config, self.memory.as_ref())))
     }
 
     /// `None` if there has been no call or byte stream.

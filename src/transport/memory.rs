@@ -54,7 +54,13 @@ impl Config {
     /// * **A connection that was replaced stays open for its calls and byte streams.** Each peer can have three of them, and
     ///   each keeps QUIC's buffers, and one gossip message that is being gathered.
     /// * **Messages from atomr actors can wait without a limit**, because `ActorRef::tell` can neither wait nor refuse.
+    ///
+    /// With [`total_memory`](crate::ConfigBuilder::total_memory), this is that total less the minimums of absent peers, under
+    /// the assumptions stated there. It then includes the calls and byte streams that peers start.
     pub fn memory_limit(&self, peers: usize) -> u64 {
+        if let Some(plan) = &self.memory {
+            return plan.limit(peers);
+        }
         let peers = peers as u64;
         let node = NODE
             + BATCHES * PACKETS * u64::from(self.max_udp_payload)
@@ -80,6 +86,9 @@ impl Config {
     /// line is for streams whose connection has ended, and which are still read. What your callers and handlers
     /// keep comes on top, such as the request in a [`Call`](crate::Call) that waits. So does one encoded response per name
     /// and worker thread while it waits for capacity.
+    ///
+    /// With [`total_memory`](crate::ConfigBuilder::total_memory), only the calls and streams that this node starts come on
+    /// top, so the leading factor is 1.
     pub fn memory_limit_of_calls(&self, peers: usize) -> u64 {
         let small = buffered(self.stream_window) + 2 * CHUNK as u64;
         let large = MAX_FRAME as u64 + grown(MAX_FRAME as u64);
@@ -91,8 +100,10 @@ impl Config {
             [1, 2].map(|n| Pool::for_streams(n * self.max_streams).total()).iter().sum();
         let sending = u64::from(writers) * buffered(self.lane_in_quic());
         let left = 2 * streams * buffered(self.stream_window);
-        (peers as u64)
-            .saturating_mul(2 * (permitted * small + BUDGETS as u64 * large) + sending + left)
+        let directions = if self.memory.is_some() { 1 } else { 2 };
+        (peers as u64).saturating_mul(
+            directions * (permitted * small + BUDGETS as u64 * large) + sending + left,
+        )
     }
 
     /// The queues to all peers, counted twice because QUIC may hold copies of small chunks.
@@ -175,6 +186,14 @@ mod tests {
         // 2 peers x 8 lanes x 1 MiB are less than the node's budget, so that does not matter here.
         assert_eq!(limit(base().node_budget(100 << 20)), lowest);
         assert!(limit(base().node_budget(100 << 20).lane_budget(8 << 20)) > lowest);
+    }
+
+    #[test]
+    fn a_total_covers_the_endpoint() {
+        let handshakes = MAX_GREETING as u64 * HANDSHAKE + INCOMING_BUFFERS;
+        assert!(
+            NODE + BATCHES * PACKETS * 6500 + handshakes <= crate::config::memory_plan::ENDPOINT
+        );
     }
 
     #[test]

@@ -24,6 +24,8 @@ pub(crate) enum Refusal {
     Failed = 2,
     Undecodable = 3,
     ShuttingDown = 4,
+    /// Older nodes take it for `Failed`, and show its text.
+    Overloaded = 5,
 }
 
 /// A request as it was received.
@@ -153,6 +155,7 @@ pub(crate) fn read_response(message: &Bytes) -> Result<Bytes, (Refusal, String)>
         Some(1) => Refusal::NoHandler,
         Some(3) => Refusal::Undecodable,
         Some(4) => Refusal::ShuttingDown,
+        Some(5) => Refusal::Overloaded,
         _ => Refusal::Failed,
     };
     // The peer chose the text, and it ends up in our logs: keep it short and on one line.

@@ -57,6 +57,7 @@ mod runtime;
 mod simulated;
 mod stalled;
 mod streams;
+mod total_memory;
 #[path = "../kit/trickle.rs"]
 mod trickle;
 mod tuning;

@@ -67,7 +67,7 @@ fn the_defaults_in_the_table_are_the_defaults() {
                 continue;
             }
             // Not there without its feature, or nowhere.
-            "key_log" | "qlog" | "qlog_limits" => continue,
+            "total_memory" | "key_log" | "qlog" | "qlog_limits" => continue,
             name if name.ends_with("_budget")
                 || name.ends_with("_window")
                 || name == "socket_buffer" =>

@@ -1,6 +1,7 @@
 //! Lanes over QUIC: a unidirectional stream each.
 
 use std::future::poll_fn;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -77,6 +78,12 @@ pub(crate) struct QuicReader {
 }
 
 impl LaneReader for QuicReader {
+    fn read_buffered(&mut self, max: usize, chunks: &mut Vec<Bytes>) {
+        // The next `read` reports an end or an error again.
+        let cx = Context::from_waker(Waker::noop());
+        let _ = self.stream.poll_chunks(&cx, max, |chunk| chunks.push(chunk));
+    }
+
     async fn read(&mut self, chunks: &mut Vec<Bytes>) -> Result<bool, AssociationError> {
         let max = if self.begun { self.batch } else { self.batch / READ_BATCH };
         let read = poll_fn(|cx| self.stream.poll_chunks(cx, max, |chunk| chunks.push(chunk)));

@@ -17,6 +17,7 @@ use super::lane::{Parent, QuicReader, QuicWriter, READ_BATCH};
 use super::settings::streams;
 use super::timestamps::{Exchange, Timestamps};
 use crate::address::Address;
+use crate::config::memory_plan::SMALL_MESSAGE;
 use crate::error::AssociationError;
 use crate::identity::{Certificate, CertificateFailure, ShownBy, verify_peer_name};
 use crate::lane::{Lane, MAX_TELL_LANES};
@@ -111,7 +112,10 @@ impl Link for QuicLink {
             let stream = self.connection.accept_uni().await.map_err(|e| self.error(&e))?;
             if let Some(stream) = self.streams.flow.intercept(stream) {
                 let stream = Receiver::new(&self.streams, stream);
-                let batch = READ_BATCH * usize::from(self.common.config.max_udp_payload);
+                let batch = match self.common.config.memory {
+                    Some(_) => SMALL_MESSAGE,
+                    None => READ_BATCH * usize::from(self.common.config.max_udp_payload),
+                };
                 return Ok(QuicReader { parent: self.parent(), stream, batch, begun: false });
             }
         }

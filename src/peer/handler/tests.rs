@@ -39,7 +39,7 @@ fn run(tells: usize) -> Run {
         frame::encode_tell(&tell, tell.encoded_len() as u32, &mut buf);
     }
     let len = buf.len();
-    Run { frames: tells as u64, len, pieces: [buf.freeze()].into(), held: None }
+    Run { frames: tells as u64, len, pieces: [buf.freeze()].into(), ..Run::default() }
 }
 
 /// The sequence number up to which each lane was handled.

@@ -4,6 +4,9 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
+use crate::config::memory_plan::SMALL_MESSAGE;
+use crate::node::memory::{Class, Lease, PeerMemory};
+
 /// The room that all lanes from one peer share for large frames. A frame gets its room when it begins to
 /// arrive, and gives it back when the handler has finished with it. Without this limit every lane could hold a
 /// frame of the largest size.
@@ -14,11 +17,23 @@ pub(crate) struct LargeFrames {
     all: u32,
     /// Frames up to this length are not large. They need no room here.
     above: usize,
+    /// Under `total_memory`, frames need the node's memory too.
+    shared: Option<(Arc<PeerMemory>, Class)>,
 }
 
 /// The room of one large frame. Dropping it gives the room back.
 #[derive(Debug)]
-pub(crate) struct Grant(#[expect(dead_code, reason = "held")] OwnedSemaphorePermit);
+pub(crate) struct Grant {
+    _peer: Option<OwnedSemaphorePermit>,
+    node: Option<Box<Lease>>,
+}
+
+impl Grant {
+    /// Whether the node has set memory aside, so that the frame's buffer may be allocated at once.
+    pub(crate) fn is_backed(&self) -> bool {
+        self.node.is_some()
+    }
+}
 
 /// The unit in which the room is counted, in bytes.
 const GRAIN: usize = 1024;
@@ -27,18 +42,44 @@ impl LargeFrames {
     pub(crate) fn new(above: usize, bytes: usize) -> Self {
         let all = u32::try_from(bytes / GRAIN).unwrap_or(u32::MAX);
         let all = all.min(u32::try_from(Semaphore::MAX_PERMITS).unwrap_or(u32::MAX));
-        Self { room: Arc::new(Semaphore::new(all as usize)), all, above }
+        Self { room: Arc::new(Semaphore::new(all as usize)), all, above, shared: None }
+    }
+
+    /// Also draws on the node's memory, if that is bounded.
+    pub(crate) fn within(self, memory: Option<&Arc<PeerMemory>>, class: Class) -> Self {
+        Self { shared: memory.map(|memory| (Arc::clone(memory), class)), ..self }
+    }
+
+    pub(crate) fn memory(&self) -> Option<&PeerMemory> {
+        self.shared.as_ref().map(|(memory, _)| &**memory)
     }
 
     /// Waits for room for a frame of `len` bytes. Calls are served in order. Returns `None` if the frame is not
     /// large. Cancel-safe.
     pub(crate) async fn grant(&self, len: usize) -> Option<Grant> {
+        let shared = self.shared.as_ref().filter(|_| len > SMALL_MESSAGE);
+        if len <= self.above && shared.is_none() {
+            return None;
+        }
+        // Boxed, to keep the futures of small messages small.
+        Box::pin(async move {
+            // The peer's first, so that a frame which waits for it takes nothing from other peers.
+            let mut grant = Grant { _peer: self.of_peer(len).await, node: None };
+            if let Some((memory, class)) = shared {
+                grant.node = Some(memory.lease(*class, len).await.into());
+            }
+            Some(grant)
+        })
+        .await
+    }
+
+    async fn of_peer(&self, len: usize) -> Option<OwnedSemaphorePermit> {
         if len <= self.above {
             return None;
         }
         let grains = u32::try_from(len.div_ceil(GRAIN)).unwrap_or(u32::MAX).min(self.all);
-        // The semaphore is never closed. Boxed, to keep the futures of small messages small.
-        Box::pin(Arc::clone(&self.room).acquire_many_owned(grains)).await.ok().map(Grant)
+        // The semaphore is never closed.
+        Arc::clone(&self.room).acquire_many_owned(grains).await.ok()
     }
 }
 

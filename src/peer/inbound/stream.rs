@@ -6,13 +6,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Buf, Bytes, BytesMut};
 
+use crate::config::memory_plan::SMALL_MESSAGE;
 use crate::error::AssociationError;
 use crate::lane::{Lane, UnknownLane};
 use crate::link::LaneReader;
+use crate::node::memory::Charge;
 use crate::peer::inbound::{Grant, LargeFrames};
 use crate::wire::control::{Control, MAX_CONTROL, STREAM_HEADER, parse_stream_header};
 use crate::wire::first_release;
 use crate::wire::frame::{FrameDecoder, MAX_FRAME, PREFIX, Run, next_frame};
+
+/// How many bytes one read may borrow from the node's memory.
+const BATCH: usize = 192 * 1024;
 
 /// Reads one lane's stream.
 #[derive(Debug)]
@@ -26,6 +31,8 @@ pub(crate) struct Intake<R> {
     large: Option<LargeFrames>,
     /// The room of the large frame that is arriving.
     granted: Option<Grant>,
+    /// The memory of the latest read, until its incomplete frame has a grant.
+    batch: Option<Arc<Charge>>,
     /// Counts how often something has arrived, also of a frame that is not complete yet.
     arrivals: Arc<AtomicU64>,
 }
@@ -43,6 +50,7 @@ impl<R: LaneReader> Intake<R> {
             limit,
             large: None,
             granted: None,
+            batch: None,
             arrivals: Arc::default(),
         }
     }
@@ -54,6 +62,7 @@ impl<R: LaneReader> Intake<R> {
 
     /// Makes large frames get their room from `large` from now on.
     pub(crate) fn ask(&mut self, large: LargeFrames) {
+        self.decoder.frugal = large.memory().is_some();
         self.large = Some(large);
     }
 
@@ -71,8 +80,24 @@ impl<R: LaneReader> Intake<R> {
         let claimed = claimed.map_err(|e| AssociationError::Protocol(e.to_string()))?;
         if let Some(len) = claimed {
             self.granted = large.grant(len).await;
+            if self.granted.as_ref().is_some_and(Grant::is_backed) {
+                self.decoder.reserve(len);
+            }
         }
         Ok(())
+    }
+
+    /// Under `total_memory` reads are short. Extends a full one, if the node has memory to spare.
+    fn extend_read(&mut self) {
+        let len = |chunks: &[Bytes]| chunks.iter().map(Bytes::len).sum::<usize>();
+        if let Some(memory) = self.large.as_ref().and_then(LargeFrames::memory)
+            && len(&self.chunks) == SMALL_MESSAGE
+            && let Some(mut batch) = memory.batch(BATCH)
+        {
+            self.reader.read_buffered(BATCH, &mut self.chunks);
+            batch.shrink_to(len(&self.chunks) as u64);
+            self.batch = Some(batch.into());
+        }
     }
 
     /// Reads the stream's header. This must be the first call.
@@ -105,6 +130,7 @@ impl<R: LaneReader> Intake<R> {
                 if let Some(mut run) = self.decoder.push_all(&mut self.chunks).map_err(refused)? {
                     // If a large frame was arriving, it is the first one in this run.
                     run.held = self.granted.take().map(|grant| Arc::new(grant) as _);
+                    run.batch = self.batch.clone().map(|batch| batch as _);
                     return Ok(Some(run));
                 }
                 let held = self.decoder.pending();
@@ -113,12 +139,14 @@ impl<R: LaneReader> Intake<R> {
                 }
             }
             self.claim().await?;
+            self.batch = None;
             if !self.reader.read(&mut self.chunks).await? {
                 return match self.decoder.pending() {
                     0 => Ok(None),
                     _ => Err(AssociationError::Protocol("a lane ended in mid-frame".into())),
                 };
             }
+            self.extend_read();
             self.arrivals.fetch_add(1, Ordering::Relaxed);
         }
     }

@@ -25,7 +25,7 @@ fn run(numbers: std::ops::Range<u64>) -> Run {
     }
     let len = buf.len();
     let frames = numbers.end - numbers.start;
-    Run { frames, len, pieces: [buf.freeze()].into(), held: None }
+    Run { frames, len, pieces: [buf.freeze()].into(), ..Run::default() }
 }
 
 /// Handles all taken tells, and returns their numbers.
@@ -185,7 +185,7 @@ fn frames_can_be_skipped_across_pieces() {
     let len = pieces.iter().map(Bytes::len).sum();
     let bytes = |run: &Run| run.pieces.iter().flatten().copied().collect::<Vec<_>>();
     for skip in 0..12 {
-        let mut run = Run { pieces: pieces.clone(), frames: 9, len, held: None };
+        let mut run = Run { pieces: pieces.clone(), frames: 9, len, ..Run::default() };
         assert_eq!(run.skip(skip), Ok(skip.min(9)));
         assert_eq!(run.frames, 9 - skip.min(9));
         assert_eq!(run.len, self::run(skip.min(9)..9).len);

@@ -7,18 +7,26 @@ use std::sync::Arc;
 
 use super::CHUNK;
 use super::sync::{AcquireError, Semaphore, SemaphorePermit};
+use crate::config::Config;
+use crate::config::memory_plan::LANE_EXEMPTION;
 use crate::error::BudgetScope;
 
 #[derive(Debug)]
 pub(crate) struct Budget {
     grants: usize,
     free: Semaphore,
+    /// Under `total_memory` the node's budget is so small that one stalled peer could take most of it.
+    scarce: bool,
 }
 
 impl Budget {
     pub(crate) fn new(bytes: usize) -> Self {
         let grants = bytes / CHUNK;
-        Self { grants, free: Semaphore::new(grants) }
+        Self { grants, free: Semaphore::new(grants), scarce: false }
+    }
+
+    pub(crate) fn of_node(config: &Config) -> Self {
+        Self { scarce: config.memory.is_some(), ..Self::new(config.node_budget) }
     }
 
     /// How many bytes are reserved.
@@ -44,6 +52,16 @@ pub(crate) struct Room<'a> {
 impl PeerBudget {
     pub(crate) fn new(bytes: usize, node: &Arc<Budget>) -> Self {
         Self { peer: Budget::new(bytes), node: Arc::clone(node) }
+    }
+
+    /// How many bytes each lane may hold without a grant.
+    pub(crate) fn exemption(&self) -> usize {
+        if self.node.scarce { LANE_EXEMPTION } else { CHUNK }
+    }
+
+    /// Whether the peer holds more than half as much of a scarce budget as is free. Then its backlogs must not grow.
+    pub(crate) fn is_over_share(&self) -> bool {
+        self.node.scarce && self.peer.used() > self.node.free.available_permits() * CHUNK / 2
     }
 
     /// Reserves room for `bytes`, or returns which budget is used up.

@@ -34,6 +34,7 @@ pub(crate) struct TellLane {
     turn: Semaphore,
     shared: Arc<PeerBudget>,
     budget: usize,
+    exemption: usize,
 }
 
 impl TellLane {
@@ -43,6 +44,7 @@ impl TellLane {
             ready: Notify::new(),
             progress: Notify::new(),
             turn: Semaphore::new(1),
+            exemption: shared.exemption(),
             shared,
             budget,
         }
@@ -88,12 +90,14 @@ impl TellLane {
             return Err(Refused::Full(BudgetScope::Lane));
         }
         let held = q.held + len;
-        if limited && held > self.budget && q.held > 0 {
+        let missing = held.saturating_sub(self.exemption + q.granted);
+        let full = held > self.budget || missing > 0 && self.shared.is_over_share();
+        if limited && full && q.held > 0 {
             q.totals.refused_full += 1;
             return Err(Refused::Full(BudgetScope::Lane));
         }
-        if held > CHUNK + q.granted {
-            let reserve = || self.shared.try_reserve(held - CHUNK - q.granted);
+        if missing > 0 {
+            let reserve = || self.shared.try_reserve(missing);
             match room.map_or_else(reserve, Ok) {
                 Ok(room) => q.granted += room.keep(),
                 Err(scope) if limited => {
@@ -344,7 +348,7 @@ impl TellLane {
 
     /// Gives back the grants that the lane no longer needs, and wakes the senders that wait for the lane.
     fn freed(&self, mut queue: MutexGuard<'_, Queue>) {
-        let needed = queue.held.saturating_sub(CHUNK).next_multiple_of(CHUNK);
+        let needed = queue.held.saturating_sub(self.exemption).next_multiple_of(CHUNK);
         let surplus = queue.granted.saturating_sub(needed);
         queue.granted -= surplus;
         drop(queue);

@@ -114,7 +114,7 @@ impl<L: Link> ActiveLink<L> {
             read_exact(&mut arriving, &mut prefix).await?;
             let len = announced(prefix).ok_or(BidiError::Reset(0))?;
             let capacity = budgets.received.grant(len).await;
-            let response = receive(&mut arriving, len).await?.freeze();
+            let response = receive(&mut arriving, len, capacity.as_ref()).await?.freeze();
             expect_end(&mut arriving).await?;
             Ok((response, capacity))
         };
@@ -132,6 +132,7 @@ impl<L: Link> ActiveLink<L> {
             Err((Refusal::NoHandler, _)) => Err(CallError::NoHandler),
             Err((Refusal::Failed, text)) => Err(CallError::Failed(text)),
             Err((Refusal::Undecodable, text)) => Err(CallError::QuestionRefused(text)),
+            Err((Refusal::Overloaded, _)) => Err(CallError::TooMany),
             Err((Refusal::ShuttingDown, _)) => Err(CallError::ShuttingDown),
         }
     }

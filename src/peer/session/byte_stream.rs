@@ -46,19 +46,25 @@ pub(super) async fn serve<L: Link>(
     if len > MAX_OPENING {
         return;
     }
-    let Ok(fields) = receive(&mut arriving, len).await else { return };
+    let Ok(fields) = receive(&mut arriving, len, None).await else { return };
     let Some(name) = read_opening(&fields) else { return };
     let monitor = shared.link.monitor(&out, &arriving);
     let (open, dropped) = mpsc::channel(1);
+    // A window each way, and slack. A peer without verdicts would not notice a refusal.
+    let memory = shared.peer.memory.as_ref().filter(|_| shared.link.has_flow_stream());
+    let charge =
+        memory.map(|memory| memory.admit(tier, shared.peer.node.config.stream_window * 5 / 2));
+    let overloaded = matches!(charge, Some(None));
     let stream = RawStream {
         send: Box::new(out),
         receive: Box::new(arriving),
         monitor: Arc::clone(&monitor),
-        guard: Arc::new((open, shared.users.subscribe())),
+        guard: Arc::new((open, charge, shared.users.subscribe())),
     };
     let handler = match shared.handlers.streams.get_for_path(&name) {
         _ if !shared.peer.node.is_running() => return refuse(stream, SHUTTING_DOWN),
         None => return refuse(stream, NO_HANDLER),
+        Some(_) if overloaded => return refuse(stream, TOO_MANY),
         Some(handler) => handler,
     };
     let unfinished = shared.peer.limits().streams.unfinished.subscribe();

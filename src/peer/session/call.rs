@@ -12,7 +12,9 @@ use tracing::Instrument;
 
 use super::messages::{expect_end, receive, send, write_all};
 use super::{Shared, spans};
+use crate::config::memory_plan::SMALL_MESSAGE;
 use crate::link::{BidiError, Link, SendHalf, Traffic};
+use crate::node::memory::{Class, Overdrafts, PeerMemory};
 use crate::peer::limits::Budgets;
 use crate::peer::permits::Permit;
 use crate::peer::{Peer, nesting, trace};
@@ -31,11 +33,15 @@ pub(super) async fn serve<L: Link>(
     if tier == Tier::Reserved {
         out.set_traffic(Traffic::ReservedCall);
     }
+    // A small request itself, or the window of one that may have to wait, with slack.
+    let buffered = (len as u64).min(2 * shared.peer.node.config.stream_window);
+    let charge = shared.peer.memory.as_ref().map(|memory| memory.admit(tier, buffered));
+    let overloaded = matches!(charge, Some(None));
     let response = tokio::select! {
         biased;
         // First, so that a cancelled call takes neither a permit nor a handler.
         _ = poll_fn(|cx| out.poll_done(cx)) => return,
-        response = respond(shared, arriving, len, tier) => response,
+        response = respond(shared, arriving, len, tier, overloaded) => response,
     };
     // A malformed request gets an empty response, like one whose deadline has passed.
     let [head, body] = response.unwrap_or_default();
@@ -50,18 +56,22 @@ async fn respond<L: Link>(
     mut arriving: L::ReceiveHalf,
     len: usize,
     tier: Tier,
+    overloaded: bool,
 ) -> Result<[Bytes; 2], BidiError> {
-    let refused = |refusal| Ok([refuse(refusal, "").freeze(), Bytes::new()]);
+    let refused = |refusal| {
+        let text = if refusal == Refusal::Overloaded { "total_memory is exhausted" } else { "" };
+        Ok([refuse(refusal, text).freeze(), Bytes::new()])
+    };
     let refusal = match (shared.peer.node.is_running(), shared.handlers.calls.is_empty()) {
         (false, _) => Some(Refusal::ShuttingDown),
         (true, true) => Some(Refusal::NoHandler),
-        (true, false) => None,
+        (true, false) => overloaded.then_some(Refusal::Overloaded),
     };
     if let Some(refusal) = refusal {
         // Such a node holds no requests, so it needs no memory for calls.
         let mut left = len;
         while left > 0 {
-            left -= receive(&mut arriving, left.min(CHUNK)).await?.len();
+            left -= receive(&mut arriving, left.min(SMALL_MESSAGE), None).await?.len();
         }
         return refused(refusal);
     }
@@ -73,7 +83,7 @@ async fn respond<L: Link>(
     };
     let budgets = limits.budgets(tier);
     let capacity = budgets.received.grant(len).await;
-    let message = receive(&mut arriving, len).await?.freeze();
+    let message = receive(&mut arriving, len, capacity.as_ref()).await?.freeze();
     expect_end(&mut arriving).await?;
     let Request { name, time_left, trace, payload } =
         read_request(&message).ok_or(BidiError::Reset(0))?;
@@ -84,61 +94,93 @@ async fn respond<L: Link>(
     drop(message);
     let handling = async {
         let handling = handler.respond(Peer::new(Arc::clone(&shared.peer)), payload);
-        let response = nesting::serve(tier, capacity, throttled(budgets, &name, handling)).await;
-        reserve(budgets, &name, response, &permit).await
+        let throttle =
+            Throttle { budgets, memory: shared.peer.memory.as_deref(), name: &name, tier };
+        let response = nesting::serve(tier, capacity, throttle.run(handling)).await;
+        throttle.reserve(response, &permit).await
     };
     Ok(timeout(time_left, handling.instrument(span)).await.unwrap_or_default())
 }
 
-/// Runs a handler, but not while a copied response of the same name waits for capacity.
+/// Bounds the responses that wait to be sent.
 ///
 /// What a handler returns need not be `Send`, so it is encoded at once and cannot wait. Only a pause of the other
-/// handlers bounds the number of those copies.
-async fn throttled<F: Future>(budgets: &Budgets, name: &str, handling: F) -> F::Output {
-    let overdrawn = |names: &Vec<Box<str>>| names.iter().any(|other| **other == *name);
-    let mut handling = pin!(handling);
-    loop {
-        let step = poll_fn(|cx| {
-            // The pause would also stop a nested call, for which the overdraft may be waiting.
-            if overdrawn(&budgets.overdrafts.borrow()) && !nesting::has_reentered() {
-                return Poll::Ready(None);
-            }
-            handling.as_mut().poll(cx).map(Some)
-        });
-        if let Some(response) = step.await {
-            return response;
-        }
-        let _ = Box::pin(budgets.overdrafts.subscribe().wait_for(|names| !overdrawn(names))).await;
-    }
-}
-
-/// Waits for capacity to send a response.
-async fn reserve(budgets: &Budgets, name: &str, response: Response, permit: &Permit) -> [Bytes; 2] {
-    match response {
-        Response::Shared { head, payload } => [head, budgets.hold(payload, permit).await.into()],
-        Response::Copied(message) => {
-            let _overdraft = (message.len() > CHUNK).then(|| Overdraft::new(budgets, name));
-            [Bytes::new(), budgets.hold(message, permit).await.into()]
-        }
-    }
-}
-
-/// An entry in [`Budgets::overdrafts`].
-struct Overdraft<'a> {
+/// handlers of its name bounds the number of those copies.
+struct Throttle<'a> {
     budgets: &'a Budgets,
+    memory: Option<&'a PeerMemory>,
+    name: &'a str,
+    tier: Tier,
+}
+
+impl Throttle<'_> {
+    /// Runs a handler, but not while a response of the same name waits for capacity.
+    async fn run<F: Future>(&self, handling: F) -> F::Output {
+        let overdrawn = |names: &Vec<Box<str>>| names.iter().any(|other| **other == *self.name);
+        let lists = [Some(&self.budgets.overdrafts), self.memory.map(|m| m.overdrafts(self.tier))];
+        let mut handling = pin!(handling);
+        loop {
+            let step = poll_fn(|cx| {
+                match lists.into_iter().flatten().find(|list| overdrawn(&list.borrow())) {
+                    // The pause would also stop a nested call, for which the overdraft may be waiting.
+                    Some(list) if !nesting::has_reentered() => Poll::Ready(Err(list)),
+                    _ => handling.as_mut().poll(cx).map(Ok),
+                }
+            });
+            let list = match step.await {
+                Ok(response) => return response,
+                Err(list) => list,
+            };
+            let _ = Box::pin(list.subscribe().wait_for(|names| !overdrawn(names))).await;
+        }
+    }
+
+    /// Waits for capacity to send a response.
+    async fn reserve(&self, response: Response, permit: &Permit) -> [Bytes; 2] {
+        match response {
+            // `total_memory` also counts payloads that the handler has allocated.
+            Response::Shared { head, payload } => {
+                [head, self.hold(payload, self.memory.is_some(), permit).await]
+            }
+            Response::Copied(message) => [Bytes::new(), self.hold(message, true, permit).await],
+        }
+    }
+
+    async fn hold(
+        &self,
+        message: impl AsRef<[u8]> + Send + 'static,
+        pause: bool,
+        permit: &Permit,
+    ) -> Bytes {
+        let len = message.as_ref().len();
+        let _overdraft =
+            (pause && len > CHUNK).then(|| Overdraft::new(&self.budgets.overdrafts, self.name));
+        let mut held = self.budgets.hold(message, permit).await;
+        if let Some(memory) = self.memory.filter(|_| len > SMALL_MESSAGE) {
+            let _overdraft = Overdraft::new(memory.overdrafts(self.tier), self.name);
+            held.lease =
+                Some(Box::pin(memory.lease(Class::ResponseToSend(self.tier), len)).await.into());
+        }
+        held.into()
+    }
+}
+
+/// An entry in [`Overdrafts`].
+struct Overdraft<'a> {
+    list: &'a Overdrafts,
     name: &'a str,
 }
 
 impl<'a> Overdraft<'a> {
-    fn new(budgets: &'a Budgets, name: &'a str) -> Self {
-        budgets.overdrafts.send_modify(|names| names.push(name.into()));
-        Self { budgets, name }
+    fn new(list: &'a Overdrafts, name: &'a str) -> Self {
+        list.send_modify(|names| names.push(name.into()));
+        Self { list, name }
     }
 }
 
 impl Drop for Overdraft<'_> {
     fn drop(&mut self) {
-        self.budgets.overdrafts.send_modify(|names| {
+        self.list.send_modify(|names| {
             if let Some(n) = names.iter().position(|name| **name == *self.name) {
                 names.swap_remove(n);
             }

@@ -6,6 +6,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::io::ReadBuf;
 
 use crate::link::{BidiError, ReceiveHalf, SendHalf};
+use crate::peer::inbound::Grant;
 use crate::wire::frame::CHUNK;
 
 /// Sends a whole message, and ends this direction.
@@ -26,8 +27,12 @@ pub(super) async fn write_all(out: &mut impl SendHalf, mut bytes: Bytes) -> Resu
 pub(super) async fn receive(
     arriving: &mut impl ReceiveHalf,
     len: usize,
+    capacity: Option<&Grant>,
 ) -> Result<BytesMut, BidiError> {
     let mut message = BytesMut::new();
+    if capacity.is_some_and(Grant::is_backed) {
+        message.reserve(len);
+    }
     while message.len() < len {
         // In steps, because a peer may announce much and send little.
         let begin = message.len();

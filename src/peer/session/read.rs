@@ -16,10 +16,11 @@ use super::{Shared, bidi, spans, work};
 use crate::error::AssociationError;
 use crate::lane::Lane;
 use crate::link::Link;
+use crate::node::memory::Class;
 use crate::peer::Peer;
 use crate::peer::handler::{HandOver, Handler};
-use crate::peer::inbound::Fault;
 use crate::peer::inbound::stream::{ControlReader, Intake};
+use crate::peer::inbound::{Fault, LargeFrames};
 use crate::peer::limits::bidi_streams;
 use crate::stats::Lost;
 use crate::tasks::after_ready_tasks;
@@ -179,6 +180,10 @@ async fn read_gossip<L: Link>(
     let inbox = inbox.lock().unwrap_or_else(PoisonError::into_inner).clone();
     // `None`: the node has ended.
     let Some(inbox) = inbox else { return Ok(()) };
+    if let Some(memory) = &shared.peer.memory {
+        // A peer has one gossip lane, so it needs no budget of its own.
+        intake.ask(LargeFrames::new(usize::MAX, 0).within(Some(memory), Class::Gossip));
+    }
     while let Some(run) = intake.run().await? {
         for piece in &run.pieces {
             let mut rest = &piece[..];
@@ -215,7 +220,7 @@ async fn read_tells<L: Link>(
         let text = format!("the {id} lane begins at {first}, but this node asked for {next}");
         return Err(AssociationError::Protocol(text));
     }
-    intake.ask(inbound.large());
+    intake.ask(inbound.large().within(shared.peer.memory.as_ref(), Class::Tell));
     let mut next = first;
     loop {
         // Read nothing while the handler is busy. The connection's windows limit how much can wait there.

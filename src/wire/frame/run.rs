@@ -20,6 +20,8 @@ pub(crate) struct Run {
     pub(crate) len: usize,
     /// The room for the first frame, if that is a large one.
     pub(crate) held: Option<Arc<dyn Debug + Send + Sync>>,
+    /// The capacity for the other frames, if the node counts it.
+    pub(crate) batch: Option<Arc<dyn Debug + Send + Sync>>,
 }
 
 impl Run {
@@ -71,6 +73,8 @@ pub(crate) struct FrameDecoder {
     gathered: BytesMut,
     /// How many bytes of `gathered` belong to complete frames.
     whole: usize,
+    /// Whether to allocate only for bytes that have arrived, unless told to [`reserve`](Self::reserve).
+    pub(crate) frugal: bool,
 }
 
 /// [`Run::compact`] does not copy a piece of this size or more. It is as large as a whole batch of packets, so
@@ -92,12 +96,16 @@ impl FrameDecoder {
     /// any.
     pub(crate) fn push_all(&mut self, chunks: &mut Vec<Bytes>) -> Result<Option<Run>, FrameError> {
         let mut run = Run::default();
+        let mut left: usize = chunks.iter().map(Bytes::len).sum();
         for mut chunk in chunks.drain(..) {
+            let (credit, large) =
+                if self.frugal { (left, 2 * BLOCK) } else { (CREDIT, LARGE_PIECE) };
+            left -= chunk.len();
             if self.gathered.len() > self.whole {
-                if !self.finish_frame(&mut chunk, &mut run)? {
+                if !self.finish_frame(&mut chunk, credit, &mut run)? {
                     continue;
                 }
-                if self.whole >= LARGE_PIECE {
+                if self.whole >= large {
                     // Later frames get other memory, so that this is free when the large frame is handled.
                     self.seal(&mut run);
                     self.gathered = BytesMut::new();
@@ -115,7 +123,7 @@ impl FrameDecoder {
             }
             if !chunk.is_empty() {
                 let claimed = frame_len(&chunk)?.unwrap_or(PREFIX);
-                self.gather(&chunk, claimed.min(CREDIT));
+                self.gather(&chunk, claimed.min(credit));
             }
         }
         self.seal(&mut run);
@@ -124,6 +132,13 @@ impl FrameDecoder {
             self.gathered = BytesMut::new();
         }
         Ok((run.frames > 0).then_some(run))
+    }
+
+    /// Allocates for all `len` bytes of the incomplete frame.
+    pub(crate) fn reserve(&mut self, len: usize) {
+        // `BytesMut::reserve` may allocate up to twice as much.
+        let begun = std::mem::replace(&mut self.gathered, BytesMut::with_capacity(len));
+        self.gathered.extend_from_slice(&begun);
     }
 
     /// How many bytes of an incomplete frame have arrived.
@@ -139,14 +154,19 @@ impl FrameDecoder {
 
     /// Moves the missing bytes of the incomplete frame from `chunk` into the buffer. Returns `false` if the
     /// frame is still incomplete.
-    fn finish_frame(&mut self, chunk: &mut Bytes, run: &mut Run) -> Result<bool, FrameError> {
+    fn finish_frame(
+        &mut self,
+        chunk: &mut Bytes,
+        credit: usize,
+        run: &mut Run,
+    ) -> Result<bool, FrameError> {
         loop {
             // The first round may only complete the length prefix.
             let begun = &self.gathered[self.whole..];
             let known = frame_len(begun)?;
             let missing = known.unwrap_or(PREFIX) - begun.len();
             let part = chunk.split_to(missing.min(chunk.len()));
-            self.gather(&part, missing.min(CREDIT));
+            self.gather(&part, missing.min(credit));
             if part.len() < missing {
                 return Ok(false);
             }

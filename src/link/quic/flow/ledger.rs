@@ -19,6 +19,9 @@ const MIN_CHARGE: u64 = 1024;
 /// How many pieces of one stream quinn may hold, because it scans them for every packet.
 const MAX_PIECES: u32 = 8192;
 
+/// A window is tuned for at least this congestion window, because on a short path it also has to cover scheduling delays.
+const MIN_CWND: u64 = 64 * 1024;
+
 /// A stream whose priority can change between its writes.
 pub(super) trait Reprioritize: Send + Sync {
     /// Applies [`Ledger::priority`].
@@ -32,6 +35,8 @@ pub(super) struct Ledger {
     /// How many bytes quinn may hold of one stream, because a peer may claim a window of any size. The stream's extra
     /// window and a piece at each end come on top.
     send_buffer: u64,
+    /// Whether those pieces must fit into the send buffer too.
+    strict: bool,
     /// The unacknowledged bytes of all streams.
     unacked: u64,
     /// `None` while no streams compete.
@@ -81,12 +86,15 @@ impl Account {
         (self.unacked() > 0 && self.priority != Priority::Sparse).then_some(class)
     }
 
-    fn capacity(&self, window: u64, send_buffer: u64) -> u64 {
+    fn capacity(&self, window: u64, send_buffer: u64, strict: bool) -> u64 {
         let extra = self.tuner.extra();
         if self.charged > send_buffer + extra + PIECE as u64 || self.pieces >= MAX_PIECES {
             return 0;
         }
-        window.saturating_add(extra).saturating_sub(self.outstanding()).min(PIECE as u64)
+        let credit = window.saturating_add(extra).saturating_sub(self.outstanding());
+        let space =
+            if strict { (send_buffer + extra).saturating_sub(self.unacked()) } else { credit };
+        credit.min(space).min(PIECE as u64)
     }
 
     fn wake(&mut self) {
@@ -97,9 +105,9 @@ impl Account {
 }
 
 impl Ledger {
-    pub(super) fn new(base_window: u64, send_buffer: u64) -> Self {
+    pub(super) fn new(base_window: u64, send_buffer: u64, strict: bool) -> Self {
         let streams = BTreeMap::new();
-        Self { streams, base_window, send_buffer, unacked: 0, shares: None, closed: None }
+        Self { streams, base_window, send_buffer, strict, unacked: 0, shares: None, closed: None }
     }
 
     /// Whether no stream has a backlog.
@@ -143,8 +151,8 @@ impl Ledger {
         id: u64,
         cx: &Context<'_>,
     ) -> Poll<Result<usize, BidiError>> {
-        let (window, send_buffer) = (self.base_window, self.send_buffer);
-        self.poll(id, cx, |account| match account.capacity(window, send_buffer) {
+        let (window, send_buffer, strict) = (self.base_window, self.send_buffer, self.strict);
+        self.poll(id, cx, |account| match account.capacity(window, send_buffer, strict) {
             0 => None,
             bytes => Some(Ok(bytes as usize)),
         })
@@ -226,7 +234,7 @@ impl Ledger {
                 shares.on_ack(class, acked);
             }
         }
-        if account.capacity(self.base_window, self.send_buffer) > 0 {
+        if account.capacity(self.base_window, self.send_buffer, self.strict) > 0 {
             account.wake();
         }
     }
@@ -257,7 +265,7 @@ impl Ledger {
         let account = self.streams.get_mut(&id).filter(|account| !account.finished)?;
         // The stream's part is that of its unacknowledged bytes, but at least what the others leave.
         let part = cwnd.saturating_mul(account.unacked()) / self.unacked.max(1);
-        let part = part.max(cwnd.saturating_sub(self.unacked - account.unacked()));
+        let part = part.max(cwnd.saturating_sub(self.unacked - account.unacked())).max(MIN_CWND);
         let extra = account.tuner.grow(self.base_window.min(self.send_buffer), part, budget)?;
         Some(Message::Request { stream: id, extra })
     }

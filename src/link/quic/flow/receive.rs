@@ -312,8 +312,9 @@ impl Resize for Inbound {
             // The credit that was not due yet may be most of the smaller window.
             state.credited = state.consumed;
             self.flow.credit(self.id, state.consumed);
-        } else if unread <= window / 2 && state.stream.is_some() {
+        } else if unread <= INITIAL_WINDOW.max(window / 2) && state.stream.is_some() {
             // Only for a reader that keeps up. For a slow one, a larger window would only hold a longer backlog.
+            // The smallest window arrives in one burst, before any reader can run.
             extra.resize(wanted.min(MAX_EXTRA));
         }
         extra.bytes()

@@ -51,9 +51,13 @@ impl FlowTask {
             negotiated,
             closing: Closing::default(),
             base_window: INITIAL_WINDOW.into(),
-            budget: budget.clone(),
+            budget: if config.memory.is_some() { budget.for_connection() } else { budget.clone() },
             streams: 0.into(),
-            ledger: Mutex::new(Ledger::new(peer_window, config.stream_window)),
+            ledger: Mutex::new(Ledger::new(
+                peer_window,
+                config.stream_window,
+                config.memory.is_some(),
+            )),
             credits: Mutex::default(),
             jobs,
         });

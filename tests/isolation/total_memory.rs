@@ -1,0 +1,195 @@
+//! Under `total_memory` peers share the node's buffers, and neither starve nor deadlock each other.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cluster_quic::{ByteStream, CallError, MAX_FRAME, Peer, PeerError, Received};
+use tokio::io::AsyncWriteExt;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::network::Pipe;
+use crate::world::{NEVER, Node, Probe, World, fill, keep_full, targets, tell};
+
+const MIB: usize = 1 << 20;
+const SECOND: Duration = Duration::from_secs(1);
+
+/// The smallest total: pools of 3.5 MiB for messages and 2.4 MiB for calls, and reserves of 16 MiB.
+fn smallest(world: &World) -> Node {
+    world.silent(|config| config.total_memory(256 << 20))
+}
+
+async fn clients(world: &World, node: &Node, count: usize) -> Vec<(Node, Peer)> {
+    let mut clients = Vec::new();
+    for _ in 0..count {
+        let client = world.silent(|config| config);
+        let peer = client.connect(node).await;
+        clients.push((client, peer));
+    }
+    clients
+}
+
+/// Counts the bytes of tells. If `stall`, the handler finishes only those to `/healthy`.
+fn count_tells(node: &Node, stall: bool) -> Arc<AtomicUsize> {
+    let bytes = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&bytes);
+    let handler = move |tell: Received| {
+        counter.fetch_add(tell.payload().len(), Relaxed);
+        async move {
+            if stall && tell.target_path() != "/healthy" {
+                pending::<()>().await;
+            }
+        }
+    };
+    node.transport.on_tell(handler).unwrap();
+    bytes
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_peers_share_one_bound_and_starve_nobody() {
+    let world = World::new();
+    let mut node = smallest(&world);
+    let held = count_tells(&node, true);
+    let clients = clients(&world, &node, 6).await;
+    for (_, peer) in &clients[1..] {
+        targets(peer).iter().for_each(|target| peer.tell(tell(target, &vec![0; MIB])).unwrap());
+    }
+    sleep(5 * SECOND).await;
+    assert!((16..=19).contains(&(held.load(Relaxed) / MIB)), "{held:?} of 40 MiB");
+    for size in [100, 500_000] {
+        clients[0].1.tell(tell("/healthy", &vec![0; size])).unwrap();
+        timeout(SECOND, clients[0].1.flush()).await.unwrap().unwrap();
+    }
+    for size in [100, 2 * MIB] {
+        clients[1].1.send_gossip(&Probe::new(size, size)).unwrap();
+        assert_eq!(node.gossip("from a stalled peer").await, size);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_largest_tells_take_turns() {
+    let world = World::new();
+    let node = smallest(&world);
+    let received = count_tells(&node, false);
+    let (clients, payload) = (clients(&world, &node, 2).await, vec![0; MAX_FRAME - 11]);
+    clients.iter().for_each(|(_, peer)| peer.tell(tell("/a", &payload)).unwrap());
+    for (_, peer) in &clients {
+        timeout(NEVER, peer.flush()).await.unwrap().unwrap();
+    }
+    assert_eq!(received.load(Relaxed), 2 * payload.len());
+}
+
+#[tokio::test(start_paused = true)]
+async fn unreachable_peers_leave_send_queues_for_others() {
+    let world = World::new();
+    let node = smallest(&world);
+    for port in 1..=5 {
+        let peer = node.transport.peer_at(&format!("127.0.0.1:{port}")).unwrap();
+        peer.tell(tell("/first", &vec![0; MIB])).unwrap();
+        fill(&peer, &targets(&peer), 1000);
+    }
+    assert!(node.transport.held_bytes() < 17 * MIB);
+}
+
+#[tokio::test(start_paused = true)]
+async fn peers_beyond_the_capacity_are_refused() {
+    let node = smallest(&World::new());
+    let peer = |port| node.transport.peer_at(&format!("127.0.0.1:{port}"));
+    let refusal = (1..100).find_map(|port| peer(port).err());
+    assert!(matches!(refusal, Some(PeerError::TooMany { limit: 39, .. })), "{refusal:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn nested_calls_finish_while_outer_ones_hold_all_memory() {
+    let world = World::new();
+    let nodes = [smallest(&world), smallest(&world)];
+    let bounce = |from: Peer, request: Bytes| async move {
+        match request[0] {
+            0 => Ok(request),
+            depth => from.call_bytes("bounce", vec![depth - 1; request.len()]).await,
+        }
+    };
+    nodes.iter().for_each(|node| node.transport.on_call_bytes("bounce", bounce).unwrap());
+    let call = |n: usize| nodes[n].peer(&nodes[1 - n]).call_bytes("bounce", vec![1; 9 * MIB]);
+    for response in (0..2).map(call).collect::<JoinSet<_>>().join_all().await {
+        assert_eq!(response.unwrap().len(), 9 * MIB);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_of_calls_is_shed_and_a_quiet_peer_is_served() {
+    let world = World::new();
+    let node = smallest(&world);
+    node.transport.on_call_bytes("stall", |_, _| pending::<Result<Bytes, String>>()).unwrap();
+    node.transport.on_call("ping", |_, (): ()| async {}).unwrap();
+    let clients = clients(&world, &node, 11).await;
+    // The second round shows that cancelled calls have returned their memory.
+    for _ in 0..2 {
+        let call = |n: usize| clients[1 + n % 10].1.call_bytes("stall", [0; 32 * 1024]);
+        let mut calls: JoinSet<_> = (0..100).map(call).collect();
+        sleep(SECOND).await;
+        while let Some(result) = calls.try_join_next() {
+            assert!(matches!(result.unwrap(), Err(CallError::TooMany)));
+        }
+        assert!((40..50).contains(&calls.len()), "{} were admitted", calls.len());
+        clients[0].1.call::<()>("ping", &()).await.unwrap();
+        drop(calls);
+        sleep(SECOND).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn unread_responses_pause_their_handlers() {
+    let world = World::new();
+    let node = smallest(&world);
+    let responses = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&responses);
+    let respond = move |_, _| {
+        counter.fetch_add(1, Relaxed);
+        async { Ok::<_, String>(vec![0; 6 * MIB]) }
+    };
+    node.transport.on_call_bytes("get", respond).unwrap();
+    let clients = clients(&world, &node, 5).await;
+    let mut calls: Vec<_> = clients.iter().map(|(_, peer)| peer.call_bytes("get", [])).collect();
+    sleep(SECOND).await;
+    for call in &mut calls {
+        // Sends the request, and reads nothing.
+        tokio::select! { biased; _ = call => unreachable!(), () = async {} => {} }
+    }
+    sleep(SECOND).await;
+    assert_eq!(responses.load(Relaxed), 3, "two in the reserve, and one that waits");
+    assert!(JoinSet::from_iter(calls).join_all().await.iter().all(Result::is_ok));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_flood_of_byte_streams_is_shed() {
+    let world = World::new();
+    let node = smallest(&world);
+    let stall = |stream: ByteStream| async move { stream.closed().await };
+    node.transport.on_stream("stall", stall).unwrap();
+    let (clients, mut admitted) = (clients(&world, &node, 4).await, Vec::new());
+    for n in 0..64 {
+        let mut stream = clients[n % 4].1.open_stream("stall").await.unwrap();
+        match stream.shutdown().await {
+            Ok(()) => admitted.push(stream),
+            Err(error) => assert!(error.to_string().contains("too many"), "{error}"),
+        }
+    }
+    assert!((30..40).contains(&admitted.len()), "{}", admitted.len());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_pair_fills_a_long_link() {
+    let world = World::new();
+    let [a, b] = [(); 2].map(|()| world.silent(|config| config.total_memory(1 << 30)));
+    world.join(&a, &b, &Pipe { rate: Some(25e6), delay: SECOND * 3 / 100, ..Pipe::default() });
+    let received = count_tells(&b, false);
+    let _tells = keep_full(&a.peer(&b), &["/one".into()], 16 * 1024);
+    sleep(2 * SECOND).await;
+    received.store(0, Relaxed);
+    sleep(SECOND).await;
+    assert!(received.load(Relaxed) > 21_250_000, "{received:?} of 25 MB");
+}
