@@ -91,8 +91,12 @@ pub(crate) struct NodeProcess {
 
 impl NodeProcess {
     pub(crate) fn spawn(network: &Network, host: usize) -> Result<Self> {
+        Self::spawn_as("node", network, host)
+    }
+
+    pub(crate) fn spawn_as(mode: &str, network: &Network, host: usize) -> Result<Self> {
         let mut command = Command::new(std::env::current_exe()?);
-        command.arg("node").stdin(Stdio::piped()).stdout(Stdio::piped());
+        command.arg(mode).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = network.spawn(host, &mut command)?;
         let input = process.0.stdin.take().context("no standard input")?;
         let output = BufReader::new(process.0.stdout.take().context("no standard output")?);

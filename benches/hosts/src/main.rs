@@ -18,6 +18,7 @@ mod network;
 mod node;
 mod options;
 mod round;
+mod scale;
 #[path = "../../report/statistics.rs"]
 mod statistics;
 mod subject;
@@ -36,6 +37,7 @@ fn main() -> Result<()> {
     let arguments: Vec<_> = std::env::args().skip(1).collect();
     match arguments.first().map(String::as_str) {
         Some("node") => node::main(),
+        Some("scale-node") => scale::process::main(),
         Some("-h" | "--help") => {
             println!("{}", options::USAGE);
             Ok(())
@@ -47,7 +49,11 @@ fn main() -> Result<()> {
 fn run(options: &Options) -> Result<()> {
     let mut cases = case::all();
     cases.retain(|case| !options.subjects(case).is_empty());
-    ensure!(!cases.is_empty(), "no case matches\n\n{}", options::USAGE);
+    ensure!(
+        !cases.is_empty() || scale::is_selected(options),
+        "no case matches\n\n{}",
+        options::USAGE
+    );
     print_facts();
     let no_namespaces = hosts::Lan::new().err();
     if let Some(error) = &no_namespaces {
@@ -70,7 +76,7 @@ fn run(options: &Options) -> Result<()> {
             Err(error) => println!("Skipped: {error:#}"),
         }
     }
-    Ok(())
+    scale::run(options)
 }
 
 fn print_facts() {

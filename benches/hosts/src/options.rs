@@ -21,7 +21,8 @@ A case runs if it matches every WORD. `a,b` matches either. A part of a row's na
   MTUs      1500 9000
   lan       tells-64B tells-1KiB tells-64KiB stream call-idle call-serial call-64-callers call-first-1MB
   wan       tells-1KiB stream call-4MB
-  cluster   1to1 1to16 15to1";
+  cluster   1to1 1to16 15to1
+  scale     join-100 join-1000 join-1000-one-ip flood-slow-tells flood-stalled-tells flood-stalled-mixed";
 
 #[derive(Default)]
 pub(crate) struct Options {
@@ -62,11 +63,16 @@ impl Options {
             Path::Uplink | Path::Downlink => ("cluster", &[Kind::Ours][..]),
         };
         let wanted = |subject: &Kind| {
-            let words = format!("-{group}-{}-{}-{subject:?}-", case.path.mtu(), case.name);
-            let matches = |word| words.to_lowercase().contains(&format!("-{word}-"));
-            self.filters.iter().all(|filter| filter.split(',').any(matches))
+            self.matches(&format!("{group}-{}-{}-{subject:?}", case.path.mtu(), case.name))
         };
         subjects.iter().copied().filter(wanted).collect()
+    }
+
+    /// Whether these hyphenated words pass the filters.
+    pub(crate) fn matches(&self, words: &str) -> bool {
+        let words = format!("-{words}-").to_lowercase();
+        let matches = |word| words.contains(&format!("-{word}-"));
+        self.filters.iter().all(|filter| filter.split(',').any(matches))
     }
 
     pub(crate) fn rounds(&self, case: &Case) -> usize {
