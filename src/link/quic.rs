@@ -53,10 +53,11 @@ use windows::Windows;
 /// address (RFC 9000, section 8.1.2).
 const RETRY_ABOVE: usize = 32;
 
-/// How many new connections may wait for `accept`. quinn refuses further ones.
-const MAX_INCOMING: usize = 256;
+/// How many new connections may wait for their handshake. quinn ignores further ones.
+pub(crate) const MAX_INCOMING: usize = 1024;
 
 /// How many bytes quinn buffers for connections that wait for `accept`: for each one, and for all together.
+/// Half of the total is for their first packets and keys.
 const INCOMING_BUFFER: u64 = 64 * 1024;
 pub(crate) const INCOMING_BUFFERS: u64 = 8 * 1024 * 1024;
 
@@ -276,7 +277,7 @@ pub fn parts(
         .transport_config(Arc::new(unadmitted(config, Windows::Narrow)))
         .max_incoming(MAX_INCOMING)
         .incoming_buffer_size(INCOMING_BUFFER)
-        .incoming_buffer_size_total(INCOMING_BUFFERS);
+        .incoming_buffer_size_total(INCOMING_BUFFERS / 2);
     let mut client = ClientConfig::new(client_crypto(config, identity)?);
     client.transport_config(transport);
     let mut settings = endpoint_config(config, identity, port);

@@ -9,7 +9,9 @@ use std::future::pending;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
+
+use crate::link::quic::MAX_INCOMING;
 
 /// How many incoming connections may be in their handshake or greeting.
 pub(crate) const MAX_GREETING: usize = 256;
@@ -17,8 +19,50 @@ pub(crate) const MAX_GREETING: usize = 256;
 /// How many of them may be from one host.
 const MAX_OF_HOST: usize = MAX_GREETING / 2;
 
-#[derive(Default)]
+#[derive(Default, Clone)]
 pub(crate) struct Greetings(Arc<Shared>);
+
+/// Connections whose host has its share. If they were ignored, peers behind one address would back off exponentially and
+/// in step, and each wave would admit only one share.
+pub(crate) struct Backlog {
+    capacity: Arc<Semaphore>,
+    /// Only the oldest connection asks for a slot.
+    turnstile: Arc<Semaphore>,
+}
+
+/// A connection in the [`Backlog`].
+pub(crate) struct Queued {
+    _capacity: OwnedSemaphorePermit,
+    turnstile: Arc<Semaphore>,
+}
+
+impl Backlog {
+    pub(crate) fn new() -> Self {
+        // The rest of the backend's queue stays free for other hosts.
+        let [capacity, turnstile] =
+            [MAX_INCOMING - MAX_GREETING, 1].map(|n| Semaphore::new(n).into());
+        Self { capacity, turnstile }
+    }
+
+    pub(crate) fn join(&self) -> Option<Queued> {
+        let capacity = Arc::clone(&self.capacity).try_acquire_owned().ok()?;
+        Some(Queued { _capacity: capacity, turnstile: Arc::clone(&self.turnstile) })
+    }
+}
+
+impl Queued {
+    /// Waits until the host may have another slot. Cancel-safe.
+    pub(crate) async fn place(self, greetings: &Greetings, origin: Option<IpAddr>) -> Place {
+        let _turn = self.turnstile.acquire().await;
+        loop {
+            let freed = greetings.0.freed.notified();
+            if let Some(place) = greetings.place(origin).await {
+                return place;
+            }
+            freed.await;
+        }
+    }
+}
 
 #[derive(Default)]
 struct Shared {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dashmap::DashMap;
 use tokio::sync::mpsc;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::error::{AssociationError, PeerError};
 use crate::event::Event;
@@ -13,7 +13,7 @@ use crate::link::{Backend, Incoming, Link};
 use crate::node::{Node, Phase};
 use crate::peer::Origin;
 use crate::peer::PeerCore;
-use crate::peer::admission::{Greetings, Place};
+use crate::peer::admission::{Backlog, Greetings, Place, Queued};
 use crate::peer::driver::Driver;
 use crate::peer::greeting;
 use crate::peer::handler::Handlers;
@@ -60,6 +60,18 @@ impl<B: Backend> Hub<B> {
         if timeout_at(limit, self.registry.dead_letters.given_back()).await.is_err() {
             tracing::warn!("the deadline is over, and lost tells are still being given back");
         }
+    }
+
+    /// Lets a connection wait for a slot, but not until its dialler may have timed out.
+    async fn queue(self: Arc<Self>, incoming: B::Incoming, queued: Queued, greetings: Greetings) {
+        let place = tokio::select! {
+            biased;
+            () = self.node.shutting_down() => return incoming.put_off(),
+            () = sleep(self.node.config.dial_timeout / 2) => return incoming.put_off(),
+            place = queued.place(&greetings, incoming.origin()) => place,
+        };
+        // Boxed, to keep waiting connections small.
+        Box::pin(self.incoming(incoming, place)).await;
     }
 
     /// Completes an incoming connection, reads its greeting, and hands it over to its peer's driver.
@@ -133,7 +145,7 @@ async fn run<B: Backend>(hub: Arc<Hub<B>>) {
 /// Accepts connections until the node closes, or its socket fails.
 async fn accept<B: Backend>(hub: &Arc<Hub<B>>) -> Result<(), AssociationError> {
     let mut phase = hub.node.phase.subscribe();
-    let greetings = Greetings::default();
+    let (greetings, backlog) = (Greetings::default(), Backlog::new());
     loop {
         let next = async {
             let incoming = hub.backend.accept().await?;
@@ -151,7 +163,12 @@ async fn accept<B: Backend>(hub: &Arc<Hub<B>>) -> Result<(), AssociationError> {
                 let hub = Arc::clone(hub);
                 tokio::spawn(async move { hub.incoming(incoming, place).await });
             }
-            Some((None, incoming)) => incoming.put_off(),
+            Some((None, incoming)) => match backlog.join() {
+                Some(queued) => {
+                    tokio::spawn(Arc::clone(hub).queue(incoming, queued, greetings.clone()));
+                }
+                None => incoming.put_off(),
+            },
             None => {
                 tracing::error!(
                     address = %hub.node.address,

@@ -42,6 +42,7 @@ mod backlog;
 mod both;
 mod delays;
 mod gate;
+mod mass_join;
 #[path = "../simulated/network.rs"]
 mod network;
 mod pacing;
