@@ -28,6 +28,7 @@ use cut::Cut;
 use delay::Delays;
 pub(crate) use delay::{Mark, Measured};
 use pacer::Pacer;
+use thresholds::TOLERANCE;
 
 /// A new flow, and one that was idle, may send this many packets at once (RFC 9002).
 const INITIAL_PACKETS: f64 = 10.0;
@@ -92,6 +93,7 @@ pub(crate) struct LowDelay {
     pacer: Pacer,
     delays: Delays,
     growth: Growth,
+    slow_start: SlowStart,
     /// The last cut, until a packet has arrived that was sent after it.
     cut: Option<Cut>,
     losses: Losses,
@@ -102,6 +104,7 @@ pub(crate) struct LowDelay {
     lowered: Instant,
     /// `None` before the first acknowledgement.
     smoothed_rtt: Option<f64>,
+    least_rtt: f64,
     /// When the last round trip ended that shows a near peer, if that was within [`NEAR_FOR`].
     near: Option<Instant>,
     /// All bytes that were sent.
@@ -119,6 +122,15 @@ enum Growth {
     Startup,
     /// The next step is this many times the first one.
     Steps(f64),
+}
+
+/// While a whole RTT is shorter than the tolerated queue, the startup is not paced, like TCP's slow start. The pacer's timer
+/// would take several RTTs.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum SlowStart {
+    Possible,
+    Running,
+    Over,
 }
 
 /// One acknowledgement.
@@ -142,12 +154,14 @@ impl LowDelay {
             pacer: Pacer::new(now, INITIAL_PACKETS * mtu / SPARE, INITIAL_PACKETS * mtu),
             delays: Delays::default(),
             growth: Growth::Startup,
+            slow_start: SlowStart::Possible,
             cut: None,
             losses: Losses::default(),
             cut_at: now,
             rate_before: 0.0,
             lowered: now,
             smoothed_rtt: None,
+            least_rtt: f64::INFINITY,
             near: None,
             sent: 0,
             asked: begin,
@@ -169,7 +183,10 @@ impl LowDelay {
 
     /// How many bytes may leave now, or else when the next packet may.
     pub(crate) fn allowance(&self, now: Instant) -> Result<u64, Instant> {
-        self.pacer.allowance(now)
+        match self.slow_start {
+            SlowStart::Running => Ok(self.window()),
+            _ => self.pacer.allowance(now),
+        }
     }
 
     pub(crate) fn set_mtu(&mut self, mtu: u16) {
@@ -181,7 +198,9 @@ impl LowDelay {
     pub(crate) fn sent(&mut self, now: Instant, bytes: u64) -> Mark {
         let mark = Mark { at: now, bytes: self.sent };
         self.sent += bytes;
-        self.pacer.sent(now, bytes);
+        if self.slow_start != SlowStart::Running {
+            self.pacer.sent(now, bytes);
+        }
         mark
     }
 
@@ -210,15 +229,22 @@ impl LowDelay {
 
     pub(crate) fn acked(&mut self, now: Instant, ack: Ack) {
         let latest = now.duration_since(ack.newest).as_secs_f64();
+        let initial_rate = INITIAL_PACKETS * self.mtu / (latest + SPARE);
         if self.smoothed_rtt.is_none() {
-            self.pacer.set_rate(now, INITIAL_PACKETS * self.mtu / (latest + SPARE));
+            self.pacer.set_rate(now, initial_rate);
+        } else if self.growth == Growth::Startup && latest < self.least_rtt / 2.0 {
+            // The handshake has waited for the peer's CPU, and says nothing of the path.
+            self.pacer.set_rate(now, initial_rate.max(self.pacer.rate()));
+            self.smoothed_rtt = None;
         }
+        self.least_rtt = self.least_rtt.min(latest);
         let rtt = self.smoothed_rtt.map_or(latest, |smoothed| (smoothed * 7.0 + latest) / 8.0);
         self.smoothed_rtt = Some(rtt);
         self.near =
             if latest < NEAR { Some(now) } else { self.near.filter(|&at| now < at + NEAR_FOR) };
         self.losses.add_acked(ack.bytes as f64 / self.mtu);
         self.measure_round_trip(now, ack);
+        self.advance_slow_start(now, ack, latest);
 
         let rate = self.pacer.rate();
         if ack.app_limited {
@@ -244,6 +270,22 @@ impl LowDelay {
         self.losses.lost += bytes as f64 / self.mtu;
         if bytes == 0 || self.losses.are_many() {
             self.lower(now, AFTER_LOSS * self.rate_at(sent), Growth::Steps(1.0));
+        }
+    }
+
+    fn advance_slow_start(&mut self, now: Instant, ack: Ack, rtt: f64) {
+        let flight = (ack.in_flight + ack.bytes) as f64;
+        if self.growth != Growth::Startup || self.cut.is_some() {
+            self.slow_start = SlowStart::Over;
+        } else if self.slow_start == SlowStart::Possible && rtt < TOLERANCE && !ack.app_limited {
+            self.slow_start = SlowStart::Running;
+        // The acknowledgement of a few packets may be late without a queue.
+        } else if self.slow_start == SlowStart::Running
+            && rtt >= TOLERANCE
+            && flight > MIN_PACKETS * self.mtu
+        {
+            self.slow_start = SlowStart::Over;
+            self.pacer.set_rate(now, self.pacer.rate().max(flight / rtt));
         }
     }
 
@@ -324,6 +366,7 @@ impl LowDelay {
         let lower = rate.max(self.least_rate());
         self.pacer.set_rate(now, lower.min(self.pacer.rate()));
         (self.growth, self.cut, self.lowered) = (growth, None, now);
+        self.slow_start = SlowStart::Over;
         self.delays.interrupt(now);
         self.losses = Losses::default();
     }

@@ -116,6 +116,8 @@ pub(super) struct Delays {
     base_at_cut: f64,
     same_bases: u32,
     jitter: Jitter,
+    /// Whether a round trip was shorter than the tolerance. Unlike a radio link, such a path has no delay that lasts.
+    wired: bool,
     round_trip: f64,
     /// Whether the buffer has overflowed since the last cut.
     overflowed: bool,
@@ -145,6 +147,10 @@ impl Delays {
         }
         let sending = (sent.bytes_since(last.sent) / rate).min(passed);
         self.jitter.add(passed, sending, sample.arrived_after(last), delay - self.least);
+        self.wired |= round_trip < TOLERANCE;
+        if self.wired && self.base - self.least > TOLERANCE && !self.rivals.are_present() {
+            self.jitter.fade(passed);
+        }
         self.rivals.note_queue(self.others_queue());
         let remembered = self.round_trip * (-passed / ROUND_TRIP_MEMORY).exp();
         self.round_trip = remembered.max(round_trip - (delay - self.base));

@@ -9,6 +9,9 @@ const BUNCHED: f64 = 1.3;
 /// A gap is forgotten within about this time, and the jitter with it.
 const GAP_MEMORY: f64 = 4.0;
 
+/// Behind a standing queue, jitter is forgotten within about this time.
+const QUEUE_MEMORY: f64 = 0.25;
+
 /// The most jitter that counts, so that the tolerated queue has a limit.
 const MOST_JITTER: f64 = 0.25;
 
@@ -33,6 +36,12 @@ impl Jitter {
         self.bunch = if bunched { (self.bunch + sending - arriving).min(most) } else { 0.0 };
         // A bunch that leaves a long queue behind is no jitter either: other flows have cut their rates.
         self.size = self.size.max(self.bunch - queue / 2.0).min(most);
+    }
+
+    /// A queue has stood for `passed` seconds, so other flows have caused the bunches.
+    /// Tolerating those would lengthen the queue, which makes longer bunches.
+    pub(super) fn fade(&mut self, passed: f64) {
+        self.size *= (-passed / QUEUE_MEMORY).exp();
     }
 
     pub(super) fn size(&self) -> f64 {

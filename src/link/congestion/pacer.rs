@@ -58,8 +58,12 @@ impl Pacer {
     }
 
     fn bytes_at(&self, now: Instant) -> f64 {
-        let slow = self.slow_until.min(now).duration_since(self.at);
-        let time = now.duration_since(self.at) - slow / 2;
-        (self.bytes + self.rate * time.as_secs_f64()).min(self.burst.max(self.rate * CATCH_UP))
+        let mut bytes = self.bytes;
+        // This runs for each packet, and most follow another one at once.
+        if now > self.at {
+            let slow = self.slow_until.min(now).duration_since(self.at);
+            bytes += self.rate * (now.duration_since(self.at) - slow / 2).as_secs_f64();
+        }
+        bytes.min(self.burst.max(self.rate * CATCH_UP))
     }
 }

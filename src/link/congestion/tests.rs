@@ -9,9 +9,10 @@ mod shared;
 
 use std::time::{Duration, Instant};
 
+use super::delay::Delays;
 use super::pacer::Pacer;
 use super::rivals::Rivals;
-use super::{Ack, Growth, LowDelay, Measured};
+use super::{Ack, Growth, LowDelay, Mark, Measured};
 use pipe::Random;
 
 const MTU: u64 = 1452;
@@ -185,4 +186,65 @@ impl Hears {
         }
         self.rate()
     }
+}
+
+/// Sends all that is permitted, has it acknowledged after `rtt`, and returns how much it was.
+fn flight(control: &mut LowDelay, now: &mut Instant, rtt: Duration) -> u64 {
+    let (newest, mut bytes) = (*now, 0);
+    while bytes + MTU <= control.window() && control.allowance(*now).is_ok() {
+        control.sent(*now, MTU);
+        bytes += MTU;
+    }
+    *now += rtt;
+    control.acked(*now, Ack { bytes, newest, in_flight: 0, app_limited: false });
+    bytes
+}
+
+#[test]
+fn a_megabyte_to_a_near_peer_takes_few_round_trips_even_after_a_slow_handshake() {
+    for handshake in [ms(1), ms(120)] {
+        let (newest, rtt) = (Instant::now(), Duration::from_micros(300));
+        let (mut control, mut now) = (LowDelay::new(newest, MTU as u16), newest + handshake);
+        control.acked(now, Ack { bytes: MTU, newest, in_flight: 0, app_limited: true });
+        let sent: u64 = (0..9).map(|_| flight(&mut control, &mut now, rtt)).sum();
+        assert!(sent > 1_000_000, "{sent} bytes after a handshake of {handshake:?}");
+    }
+}
+
+#[test]
+fn the_first_queue_ends_the_slow_start_for_good() {
+    let mut now = Instant::now();
+    let mut control = LowDelay::new(now, MTU as u16);
+    let is_paced = |control: &LowDelay, now| {
+        let mut control = control.clone();
+        control.sent(now, control.window());
+        control.allowance(now).is_err()
+    };
+    for (micros, paced) in [(300, false), (300, false), (2000, true), (300, true)] {
+        flight(&mut control, &mut now, Duration::from_micros(micros));
+        assert_eq!(is_paced(&control, now), paced);
+    }
+}
+
+/// Many flows that lower their rates together look like jitter to each other.
+#[test]
+fn jitter_is_forgotten_behind_a_standing_queue() {
+    let tolerance_after = |queue_ms: i64| {
+        let (begin, mut delays) = (Instant::now(), Delays::default());
+        let mut add = |n: u64, delay_ms: i64| {
+            let sent = Mark { at: begin + ms(5 * n), bytes: 5_000 * n };
+            let measured =
+                Measured { sent, micros: 1000 * delay_ms, back: sent.at + ms(1 + delay_ms as u64) };
+            let sample = delays.add(measured, 1e6);
+            if n == 7 {
+                delays.set_base(sample, 1e6);
+            }
+        };
+        let burst = [0, 20, 15, 10, 5, 0, queue_ms];
+        (0..).zip(burst).for_each(|(n, delay)| add(n, delay));
+        (7..200).for_each(|n| add(n, queue_ms));
+        delays.tolerance()
+    };
+    assert!(tolerance_after(0) > 0.007, "{}", tolerance_after(0));
+    assert!(tolerance_after(4) < 0.003, "{}", tolerance_after(4));
 }
