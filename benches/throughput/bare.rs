@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use cluster_quic::{Config, Congestion, DevCa, RemoteTellRef, bench_support};
-use quinn::{Connection, Endpoint, RecvStream, SendStream, TokioRuntime};
+use quinn::{Connection, Endpoint, RecvStream, SendStream, TokioRuntime, VarInt};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
@@ -46,7 +46,10 @@ pub(crate) async fn between(from: &Endpoint, to: &Endpoint) -> Result<[Connectio
     let accepted = async { Ok::<_, Error>(to.accept().await.ok_or("closed")?.await?) };
     let both = async { tokio::join!(dialled, accepted) };
     let (dialled, accepted) = within(SET_UP, "a bare connection", both).await?;
-    Ok([dialled?, accepted?])
+    let accepted = accepted?;
+    // A node's settings limit a stranger to 64 KiB per RTT until its hello.
+    accepted.set_receive_window(VarInt::MAX);
+    Ok([dialled?, accepted])
 }
 
 impl Bare {
