@@ -1,14 +1,13 @@
 //! The QUIC backend. A node dials and accepts on one UDP port. Each link is a QUIC connection, and each lane
 //! is a unidirectional stream.
 
+mod batch;
 mod bidi;
 mod closable;
 mod close;
 mod congestion;
 mod dial;
 mod flow;
-#[cfg(feature = "custom-socket")]
-mod forgiving;
 pub(crate) mod lane;
 pub(crate) mod link;
 #[cfg(feature = "qlog")]
@@ -41,8 +40,6 @@ use closable::Closable;
 use close::handshake_error;
 use dial::{Dialler, Resolver, STARTS_AT_ONCE, first_of};
 use flow::WindowBudget;
-#[cfg(feature = "custom-socket")]
-use forgiving::Forgiving;
 use link::{QuicLink, canonical};
 pub use settings::open_socket;
 use settings::{client_crypto, endpoint_config, server_crypto, transport_config};
@@ -150,6 +147,8 @@ impl QuicBackend {
         // Before quinn has the socket, which it would not free at once.
         check_name(identity, &own)?;
         let Parts { settings, server, client } = parts(config, identity, bound.port(), seed)?;
+        // A process's first random number takes up to 0.1 s. In a handshake that would count as the path's RTT.
+        let _ = aws_lc_rs::rand::fill(&mut [0]);
         if config.key_log.is_some() {
             tracing::warn!(
                 "TLS secrets go to a key log: anyone who has it can read all that this node sends and receives"
@@ -170,7 +169,7 @@ impl QuicBackend {
             settings,
             Some(server.clone()),
             socket,
-            Arc::new(Tasks::default()),
+            Arc::new(Tasks::new(open.clone())),
         )
         .map_err(failed)?;
         let endpoint = RwLock::new(Some(endpoint));
@@ -193,7 +192,7 @@ impl QuicBackend {
         identity: &Identity,
         CustomSocket { socket, seed }: CustomSocket,
     ) -> Result<(Self, Address), BindError> {
-        Self::on_socket(config, identity, Arc::new(Forgiving(socket)), seed)
+        Self::on_socket(config, identity, socket, seed)
     }
 
     pub(crate) fn present(&self) -> &Arc<Present> {

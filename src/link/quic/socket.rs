@@ -140,9 +140,16 @@ impl AsyncUdpSocket for Socket {
         let group = self.group();
         for socket in group.receivers() {
             while socket.poll_recv_ready(cx)?.is_ready() {
-                let receive = || self.udp.recv(socket.into(), buffers, metas);
+                let mut count = 0;
                 // An error concerns one packet. Passed on, it would end the endpoint.
-                let Ok(count) = socket.try_io(Interest::READABLE, receive) else { continue };
+                let _ = socket.try_io(Interest::READABLE, || {
+                    count = self.udp.recv(socket.into(), buffers, metas)?;
+                    // A short read has emptied the socket. Saying so saves the system call that would find it out.
+                    if count < buffers.len() { Err(ErrorKind::WouldBlock.into()) } else { Ok(()) }
+                });
+                if count == 0 {
+                    continue;
+                }
                 let (now, mut unanswered) = (Instant::now(), lock(&self.unanswered));
                 for from_one in metas[..count].chunk_by(|a, b| a.addr == b.addr) {
                     unanswered.heard(from_one[0].addr.ip(), now);
