@@ -11,6 +11,9 @@ use crate::text::escape;
 /// The scheme of this transport's addresses.
 pub const SCHEME: &str = "akka.quic";
 
+/// The host of [`Address::any`]. No node can have it (RFC 6761).
+pub(crate) const ANY_HOST: &str = "any.invalid";
+
 /// The longest system name or host, in bytes.
 const MAX_NAME: usize = 255;
 
@@ -46,8 +49,16 @@ impl Address {
         Ok(Self { system, host, port })
     }
 
-    /// Reads `host:port` in this system, or a whole address.
-    pub(crate) fn of_system(system: &str, text: &str) -> Result<Self, AddressError> {
+    /// Stands for whichever node answers a dial.
+    pub(crate) fn any() -> Self {
+        Self { system: "any".into(), host: ANY_HOST.into(), port: 1 }
+    }
+
+    /// Reads `host:port` as an address in `system`, or a full address.
+    ///
+    /// # Errors
+    /// [`AddressError`] says which part cannot be used.
+    pub fn of_system(system: &str, text: &str) -> Result<Self, AddressError> {
         if text.contains("://") {
             text.parse()
         } else {

@@ -35,8 +35,8 @@
 //! # Addresses
 //!
 //! chitchat identifies nodes by socket address. So each node must advertise a numeric IP address, and its
-//! certificate must contain that address. All nodes of a cluster must have the same system name. Seeds can be
-//! given by host name: chitchat looks up their addresses.
+//! certificate must contain that address. All nodes of a cluster must have the same system name. Give the seeds
+//! to [`stay_joined`] instead of chitchat's `seed_nodes`: it learns their advertised addresses, and heals a partition at once.
 //!
 //! # What the gossip lane does to Scuttlebutt
 //!
@@ -59,7 +59,7 @@ use std::net::{IpAddr, SocketAddr};
 use anyhow::{Context, ensure};
 use async_trait::async_trait;
 use chitchat::transport::{Socket, Transport};
-use chitchat::{ChitchatId, ChitchatMessage, Deserializable, Serializable};
+use chitchat::{ChitchatHandle, ChitchatId, ChitchatMessage, Deserializable, Serializable};
 use serde_bytes::{ByteBuf, Bytes};
 use tokio::sync::mpsc;
 use tokio::task::coop;
@@ -69,6 +69,7 @@ use crate::error::{HandlerExists, SendError};
 use crate::sink::{Gossip, gossip_inbox};
 use crate::stats::{PeerState, PeerStats};
 use crate::text::escape;
+use crate::transport::seeds::Seeds;
 use crate::transport::{ClusterTransport, WeakTransport};
 
 /// How many received messages can wait for chitchat. Further ones wait at their senders.
@@ -120,6 +121,37 @@ impl ChitchatTransport {
     /// restarted process from the one before.
     pub fn chitchat_id(&self, node_id: &str) -> ChitchatId {
         ChitchatId::new(node_id.to_owned(), self.incarnation, self.own)
+    }
+}
+
+/// Has chitchat gossip with each of `seeds` that it does not take for alive, until chitchat or the node ends. chitchat's
+/// `live_nodes_watcher` lists the members with this node, and tells when it has joined.
+///
+/// ```no_run
+/// # fn example(node: cluster_quic::ClusterTransport, handle: chitchat::ChitchatHandle) -> anyhow::Result<()> {
+/// let (handle, seeds) = (std::sync::Arc::new(handle), node.seeds(["demo.internal:4400"])?);
+/// let chitchat = handle.clone();
+/// tokio::spawn(async move { cluster_quic::chitchat::stay_joined(&chitchat, seeds).await });
+/// # Ok(())
+/// # }
+/// ```
+pub async fn stay_joined(chitchat: &ChitchatHandle, mut seeds: Seeds) {
+    let live = chitchat.with_chitchat(|state| state.live_nodes_watcher()).await;
+    let is_member = |seed: &Address| {
+        live.borrow().keys().any(|id| Some(id.gossip_advertise_addr) == socket_address(seed))
+    };
+    let join = async {
+        while let Some(seed) = seeds.absent(is_member).await {
+            match socket_address(&seed) {
+                // This fails only when chitchat has ended.
+                Some(seed) => drop(chitchat.gossip(seed)),
+                None => tracing::debug!(%seed, "seed ignored: it has no numeric IP address"),
+            }
+        }
+    };
+    tokio::select! {
+        () = join => {}
+        _ = chitchat.termination_watcher() => {}
     }
 }
 

@@ -173,6 +173,22 @@ pub enum Event {
         /// In which lane.
         lane: Lane,
     },
+    /// The peer has stopped acknowledging packets, or cannot be connected to: see
+    /// [`Peer::is_reachable`](crate::Peer::is_reachable). This closes no connection and loses no tell. Comes once until
+    /// [`PeerReachable`](Event::PeerReachable), and not for a goodbye or a quarantine, which have their own events.
+    #[non_exhaustive]
+    PeerUnreachable {
+        /// The peer.
+        peer: Address,
+        /// Why.
+        reason: AssociationError,
+    },
+    /// A peer that was reported unreachable acknowledges packets again.
+    #[non_exhaustive]
+    PeerReachable {
+        /// The peer.
+        peer: Address,
+    },
 }
 
 /// Whose certificate an event is about.

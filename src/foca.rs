@@ -17,7 +17,8 @@
 //! let swim_a = Swim::start(&a, lan(2))?;
 //! let swim_b = Swim::start(&b, lan(2))?;
 //! let mut changes = swim_a.changes();
-//! swim_b.join([a.address().clone()]);
+//! swim_b.join_at(["node-a:1"])?;
+//! swim_b.joined().await;
 //! let Some(Change::Up(member)) = changes.recv().await else { panic!("nobody came") };
 //! assert_eq!(&member.address, b.address());
 //! swim_b.leave().await; // and then shut the transport down
@@ -73,7 +74,7 @@ mod engine;
 use engine::Engine;
 pub use foca::{Config, PeriodicParams};
 
-use crate::address::{Address, Incarnation};
+use crate::address::{Address, AddressError, Incarnation};
 use crate::error::HandlerExists;
 use crate::sink::gossip_inbox;
 use crate::transport::ClusterTransport;
@@ -168,7 +169,18 @@ pub enum Change {
 pub struct Swim {
     commands: mpsc::UnboundedSender<Command>,
     changes: broadcast::WeakSender<Change>,
-    members: watch::Receiver<Vec<NodeId>>,
+    view: watch::Receiver<View>,
+    system: String,
+}
+
+/// What the engine knows of the cluster.
+#[derive(Debug, Default)]
+struct View {
+    /// `None` once the node has left.
+    own: Option<NodeId>,
+    others: Vec<NodeId>,
+    /// Whether there are seeds, and all of them are this node.
+    founder: bool,
 }
 
 #[derive(Debug)]
@@ -196,18 +208,34 @@ impl Swim {
         };
         let (commands, receiver) = mpsc::unbounded_channel();
         let (changes, _) = broadcast::channel(CHANGES);
-        let (view, members) = watch::channel(Vec::new());
-        let swim = Self { commands, changes: changes.downgrade(), members };
+        let view = watch::Sender::new(View { own: Some(identity.clone()), ..View::default() });
+        let system = identity.address.system().to_owned();
+        let swim = Self { commands, changes: changes.downgrade(), view: view.subscribe(), system };
         let engine = Engine::new(transport, identity, config, changes, view);
         tokio::spawn(engine.run(receiver, packets));
         Ok(swim)
     }
 
-    /// Joins the cluster that `seeds` belong to. One seed that is up is enough. The node's own address may be
-    /// among them, and is ignored.
+    /// Joins the cluster that `seeds` belong to. Each is `host:port` or a full address, and a name may have
+    /// [many records](crate::Seeds). One seed that is up is enough. This node may be among them, so all nodes can have the
+    /// same.
     ///
-    /// Returns at once. As long as the node knows no other member, it asks the seeds again, once in a probe
-    /// period. It does the same if it later loses all members. It remembers the seeds of all calls.
+    /// Returns at once; [`joined`](Self::joined) waits. From now on the node asks each seed that is no member, which merges
+    /// the cluster after a partition or a seed's restart. It remembers the seeds of all calls.
+    ///
+    /// # Errors
+    /// [`AddressError`] for the first seed that has neither form. Then none of them is used.
+    pub fn join_at(
+        &self,
+        seeds: impl IntoIterator<Item = impl ToString>,
+    ) -> Result<(), AddressError> {
+        let parse = |seed: String| Address::of_system(&self.system, &seed);
+        let seeds = seeds.into_iter().map(|seed| parse(seed.to_string()));
+        self.join(seeds.collect::<Result<Vec<_>, _>>()?);
+        Ok(())
+    }
+
+    /// [`join_at`](Self::join_at) for addresses.
     pub fn join(&self, seeds: impl IntoIterator<Item = Address>) {
         // This fails only if the engine has ended with the transport, so there is no node left to join.
         let _ = self.commands.send(Command::Join(seeds.into_iter().collect()));
@@ -215,7 +243,22 @@ impl Swim {
 
     /// The other members, including suspected ones, in no particular order. Empty once this node has left.
     pub fn members(&self) -> Vec<NodeId> {
-        self.members.borrow().clone()
+        self.view.borrow().others.clone()
+    }
+
+    /// The [members](Self::members) and this node, sorted by address. Empty once this node has left.
+    pub fn all_members(&self) -> Vec<NodeId> {
+        let view = self.view.borrow();
+        let mut all: Vec<_> = view.others.iter().chain(&view.own).cloned().collect();
+        all.sort();
+        all
+    }
+
+    /// Waits until this node knows another member, or until all its seeds have turned out to be the node itself, which
+    /// makes it the first of its cluster. Returns `false` if the node leaves or ends before that. Cancel-safe.
+    pub async fn joined(&self) -> bool {
+        coop::consume_budget().await;
+        self.view.clone().wait_for(|view| view.founder || !view.others.is_empty()).await.is_ok()
     }
 
     /// Subscribes to all changes from now on.

@@ -145,7 +145,7 @@ impl Stranger {
         to: &Address,
     ) -> Result<Self, BindError> {
         let backend = InProcessBackend::register(network, from, 1 << 20)?;
-        match backend.dial(to).await {
+        match backend.dial(to, &Default::default()).await {
             Ok(link) => Ok(Self { link, _backend: backend }),
             Err(_) => Err(BindError::AddressTaken(to.clone())),
         }

@@ -15,6 +15,7 @@ pub(crate) mod redact;
 #[cfg(test)]
 mod tests;
 mod trust;
+mod verifier;
 pub(crate) mod wall_clock;
 
 use std::fmt;
@@ -23,7 +24,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
-use rustls::client::Resumption;
+use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::{self as provider, cipher_suite};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
@@ -190,10 +191,15 @@ impl Identity {
         clock: &WallClock,
     ) -> Result<ClientConfig, IdentityError> {
         let clock = Arc::new(clock.clone());
+        let roots = Arc::clone(&self.inner.roots);
+        let verifier = WebPkiServerVerifier::builder_with_provider(roots, crypto_provider())
+            .build()
+            .map_err(|error| IdentityError::Configuration { detail: error.to_string() })?;
         let mut config = ClientConfig::builder_with_details(crypto_provider(), clock)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(configuration)?
-            .with_root_certificates(Arc::clone(&self.inner.roots))
+            .dangerous()
+            .with_custom_certificate_verifier(Arc::new(verifier::AcceptorVerifier(verifier)))
             .with_client_auth_cert(self.inner.chain.clone(), self.inner.key.clone_key())
             .map_err(configuration)?;
         config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();

@@ -183,6 +183,7 @@ pub use stats::{
     PeerStats, ReceivedStats, ShutdownReport,
 };
 pub use transport::renewal::{IdentityFiles, IdentityWatch};
+pub use transport::seeds::Seeds;
 pub use transport::{ClusterTransport, Events, WeakTransport};
 pub use wire::frame::{ClusterFrame, FrameError, MAX_FRAME, RemoteTell, RemoteTellRef, Tell};
 

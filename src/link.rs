@@ -10,8 +10,9 @@ mod congestion;
 pub(crate) mod in_process;
 pub(crate) mod quic;
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 
@@ -32,7 +33,16 @@ pub(crate) trait Backend: Send + Sync + 'static {
     fn dial(
         &self,
         peer: &Address,
+        route: &Route,
     ) -> impl Future<Output = Result<Self::Link, AssociationError>> + Send;
+
+    /// An address for each record of the name in `seed`.
+    fn records(
+        &self,
+        seed: &Address,
+    ) -> impl Future<Output = Result<Vec<Address>, AssociationError>> + Send {
+        std::future::ready(Ok(vec![seed.clone()]))
+    }
 
     /// Waits for the next connection that another node opens. `None` once the backend is closed or its socket
     /// has failed. Cancel-safe.
@@ -40,6 +50,26 @@ pub(crate) trait Backend: Send + Sync + 'static {
 
     /// Stops dialling and accepting. Waits a moment until the last packets of closed links have left.
     fn close(&self) -> impl Future<Output = ()> + Send;
+}
+
+/// What a dial knows of the ways to a peer.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Route {
+    /// Where the peer was last found. It is tried if the peer's name does not resolve.
+    pub(crate) last: Option<SocketAddr>,
+    /// Where another node has answered.
+    pub(crate) refused: Vec<SocketAddr>,
+    /// The flow of a connection that the dial is to replace. If there is no other flow, the dial fails as superseded.
+    pub(crate) silent: Option<FlowId>,
+    /// Whether the certificate may be for another host than the dialled one. The caller checks [`Link::may_claim`].
+    pub(crate) any_name: bool,
+}
+
+/// What routers and firewalls tell a node's UDP flows apart by.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct FlowId {
+    pub(crate) local_port: u16,
+    pub(crate) remote: SocketAddr,
 }
 
 /// A connection that another node is opening. The handshake is not complete yet.
@@ -119,6 +149,11 @@ pub(crate) trait Link: Clone + Send + Sync + 'static {
     fn info(&self) -> ConnectionInfo;
 
     fn echo(&self) -> Echo;
+
+    /// `None` if the backend has no sockets.
+    fn flow_id(&self) -> Option<FlowId> {
+        None
+    }
 }
 
 /// Both directions of a bidirectional stream, or why there is none.
@@ -135,6 +170,8 @@ pub(crate) struct Echo {
     pub(crate) answered: u64,
     /// Packets received from the peer.
     pub(crate) heard: u64,
+    /// How long an acknowledgement may take, by the path's RTT and jitter (RFC 9002, section 6.2.1).
+    pub(crate) probe_timeout: Duration,
 }
 
 /// The sending end of a lane.

@@ -26,6 +26,7 @@ pub(crate) mod byte_stream;
 pub(crate) mod call;
 pub(crate) mod dead_letters;
 mod deadlock;
+pub(crate) mod discovery;
 pub(crate) mod driver;
 mod dyn_link;
 pub(crate) mod greeting;
@@ -254,6 +255,19 @@ impl Peer {
     /// something to send, and closes idle connections. To find out, use [`connect`](Self::connect) with a timeout.
     pub fn is_connected(&self) -> bool {
         self.0.status().state == Some(PeerState::Connected)
+    }
+
+    /// Whether nothing speaks against reaching the peer. It is `false`:
+    ///
+    /// * while the peer's QUIC stack acknowledges no packets. With traffic in flight on a LAN that shows within a second,
+    ///   and on an idle connection after the next keep-alive. Longer RTTs and jitter raise the limit. A backlog, a blocked
+    ///   handler and stalls of this node do not count.
+    /// * from a failed dial, a goodbye or a quarantine until the next connection.
+    ///
+    /// It is only a signal: tells still wait, and so do calls unless they [fail fast](crate::Call::fail_fast).
+    /// [`Event::PeerUnreachable`](crate::Event::PeerUnreachable) reports the change.
+    pub fn is_reachable(&self) -> bool {
+        self.0.status().why_unreachable().is_none()
     }
 
     /// Closes the connection, if there is one. No tell is lost: the node soon dials again, and sends

@@ -49,7 +49,7 @@ pub(crate) fn call<A: DeserializeOwned + 'static>(
         match timeout(patience * 3 / 4, peer.connect()).await {
             Ok(Ok(())) => call.await,
             Ok(Err(_)) => Err(CallError::ShuttingDown),
-            Err(_) => Err(CallError::NotConnected(peer.stats().last_error)),
+            Err(_) => Err(CallError::NotConnected(peer.0.status().why_not_connected())),
         }
     })
 }

@@ -4,6 +4,7 @@ mod end;
 mod handlers;
 mod memory;
 pub(crate) mod renewal;
+pub(crate) mod seeds;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -25,6 +26,7 @@ use crate::link::quic::QuicBackend;
 use crate::node::{Identities, Node};
 use crate::peer::Peer;
 use crate::peer::dead_letters::DeadLetter;
+use crate::peer::discovery::Discovery;
 use crate::peer::handler::Handlers;
 use crate::peer::hub::Hub;
 use crate::peer::inbound::activity::MadeIn;
@@ -46,6 +48,7 @@ pub struct ClusterTransport(Arc<Inner>, MadeIn);
 struct Inner {
     node: Arc<Node>,
     registry: Arc<Registry>,
+    discovery: std::sync::Weak<dyn Discovery>,
     handlers: Arc<Handlers>,
     own_runtime: OwnRuntime,
 }
@@ -147,11 +150,14 @@ impl ClusterTransport {
     ) -> Self {
         let node = Arc::new(Node::new(address, config, identities, runtime));
         let handlers = Arc::default();
-        let registry = Hub::start(&node, &handlers, backend);
+        let (registry, discovery) = Hub::start(&node, &handlers, backend);
         node.runtime.spawn(warn_of_own(Arc::clone(&node)));
         node.runtime.spawn(watch_runtime(Arc::clone(&node)));
         tracing::info!(address = %node.address, incarnation = %node.incarnation, "node up");
-        Self(Arc::new(Inner { node, registry, handlers, own_runtime: own }), MadeIn::default())
+        Self(
+            Arc::new(Inner { node, registry, discovery, handlers, own_runtime: own }),
+            MadeIn::default(),
+        )
     }
 
     /// Whether this node knows the peer, or still has more than half of

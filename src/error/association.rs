@@ -18,8 +18,10 @@ pub enum AssociationError {
         /// What the resolver said.
         reason: String,
     },
-    /// The peer did not answer in time: nobody listens there, or UDP is blocked on the way.
-    #[error("no answer within {0:?}: nobody listens there, or UDP is blocked on the way")]
+    /// The peer did not answer in time: nobody listens there, UDP is blocked, or the path's MTU is too small.
+    #[error(
+        "no answer within {0:?}: nobody listens there, or UDP is blocked on the way, or an MTU is too small for QUIC's packet size (1228 bytes, 1248 for IPv6)"
+    )]
     NoAnswer(Duration),
     /// The peer answered or began to connect, but its greeting did not come in time.
     #[error("no greeting within {0:?}")]
@@ -99,6 +101,9 @@ pub enum AssociationError {
     /// The connection failed for another reason.
     #[error("connection failed: {0}")]
     Connection(String),
+    /// The connection is open, but the peer's QUIC stack has acknowledged no packet for this long. This ends no connection.
+    #[error("the peer has acknowledged no packet for {0:.0?}")]
+    Silent(Duration),
 }
 
 impl AssociationError {
@@ -128,6 +133,7 @@ impl AssociationError {
             Self::Superseded => "superseded",
             Self::ShuttingDown => "shutting_down",
             Self::Connection(_) => "connection",
+            Self::Silent(_) => "silent",
         }
     }
 

@@ -21,8 +21,8 @@ pub enum CallError {
     /// The connection ended before the response came.
     #[error("the connection ended before the response came: {0}")]
     ConnectionLost(AssociationError),
-    /// There was no connection to the peer before the deadline. Holds the last error of a connection, if there
-    /// was one.
+    /// There was no connection to the peer before the deadline. Holds the reason, if one is known: the peer's
+    /// goodbye, its quarantine, or the last error of a connection.
     #[error("no connection before the deadline{}", .0.as_ref().map(|e| format!(": {e}")).unwrap_or_default())]
     NotConnected(Option<AssociationError>),
     /// Until the deadline the call waited for others to end, because
@@ -55,6 +55,15 @@ pub enum CallError {
     /// The call is nested in more than 16 handlers of calls and byte streams, which suggests a loop.
     #[error("the call is nested in more than {max} handlers", max = crate::wire::bidi::MAX_DEPTH)]
     TooDeep,
+    /// The call [fails fast](crate::Call::fail_fast), and the peer is not [reachable](crate::Peer::is_reachable).
+    #[error("the peer is unreachable, and {} the call: {reason}", if *.sent { "may have handled" } else { "has not got" })]
+    #[non_exhaustive]
+    Unreachable {
+        /// Why.
+        reason: AssociationError,
+        /// Whether the request was sent, so that the peer may have handled it.
+        sent: bool,
+    },
 }
 
 impl CallError {
@@ -64,7 +73,11 @@ impl CallError {
     pub fn is_unhandled(&self) -> bool {
         !matches!(
             self,
-            Self::Failed(_) | Self::DeadlinePassed | Self::ConnectionLost(_) | Self::Decode(_)
+            Self::Failed(_)
+                | Self::DeadlinePassed
+                | Self::ConnectionLost(_)
+                | Self::Decode(_)
+                | Self::Unreachable { sent: true, .. }
         )
     }
 }

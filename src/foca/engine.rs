@@ -11,12 +11,13 @@ use serde_bytes::{ByteBuf, Bytes};
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{Change, Command, INBOX, NodeId};
+use super::{Change, Command, INBOX, NodeId, View};
 use crate::address::{Address, Incarnation};
 use crate::error::SendError;
 use crate::sink::Gossip;
 use crate::tasks;
 use crate::text::escape;
+use crate::transport::seeds::Seeds;
 use crate::transport::{ClusterTransport, WeakTransport};
 
 /// How long a leaving node waits for its goodbyes to be sent.
@@ -27,11 +28,9 @@ pub(super) struct Engine {
     foca: Foca<NodeId, PostcardCodec, SmallRng, foca::NoCustomBroadcast>,
     outlet: Outlet,
     changes: broadcast::Sender<Change>,
-    /// The members, for [`Swim::members`].
-    view: watch::Sender<Vec<NodeId>>,
-    seeds: Vec<Address>,
-    /// How often to ask the seeds while there are no members.
-    retry: Duration,
+    view: watch::Sender<View>,
+    seeds: Seeds,
+    has_seeds: bool,
     /// Whether the warning about too large packets was logged. It is logged once.
     said_too_large: bool,
 }
@@ -42,13 +41,12 @@ impl Engine {
         identity: NodeId,
         config: Config,
         changes: broadcast::Sender<Change>,
-        view: watch::Sender<Vec<NodeId>>,
+        view: watch::Sender<View>,
     ) -> Self {
         // The seed decides in which order members are probed. It should differ between nodes, but is no secret.
         let mut seed = DefaultHasher::new();
         identity.hash(&mut seed);
         let rng = SmallRng::seed_from_u64(seed.finish());
-        let retry = config.probe_period;
         let outlet = Outlet {
             transport: transport.downgrade(),
             timers: BTreeSet::new(),
@@ -58,7 +56,8 @@ impl Engine {
             over: false,
         };
         let foca = Foca::new(identity, config, rng, PostcardCodec);
-        Self { foca, outlet, changes, view, seeds: Vec::new(), retry, said_too_large: false }
+        let seeds = Seeds::new(transport);
+        Self { foca, outlet, changes, view, seeds, has_seeds: false, said_too_large: false }
     }
 
     pub(super) async fn run(
@@ -66,12 +65,8 @@ impl Engine {
         mut commands: mpsc::UnboundedReceiver<Command>,
         mut packets: mpsc::Receiver<Gossip<ByteBuf>>,
     ) {
-        let mut again = Instant::now();
         let mut heard = 0;
         while !self.outlet.over {
-            if self.foca.num_members() > 0 || self.seeds.is_empty() {
-                again = Instant::now() + self.retry;
-            }
             let due = self.outlet.timers.first().map(|(at, ..)| *at);
             // Packets come before timers that are due: after a pause of the process an ack may have arrived, and
             // its timer must not report it as missing. After `INBOX` packets one timer gets its turn, so that a
@@ -81,16 +76,20 @@ impl Engine {
             }
             let mut run_timer = heard >= INBOX;
             if !run_timer {
+                let view = &self.view;
+                let is_member = |seed: &Address| {
+                    view.borrow().others.iter().any(|other| other.address == *seed)
+                };
                 tokio::select! {
                     biased;
                     command = commands.recv() => match command {
                         Some(Command::Join(seeds)) => {
-                            add_new(&mut self.seeds, seeds);
-                            self.ask_seeds();
+                            self.has_seeds |= !seeds.is_empty();
+                            seeds.into_iter().for_each(|seed| self.seeds.add(seed));
                         }
                         Some(Command::Leave(done)) => {
                             self.leave().await;
-                            self.view.send_replace(Vec::new());
+                            self.view.send_replace(View::default());
                             let _ = done.send(());
                             return;
                         }
@@ -104,10 +103,14 @@ impl Engine {
                         None => return,
                     },
                     () = wait_until(due) => run_timer = true,
-                    () = sleep_until(again), if !self.seeds.is_empty() => {
-                        again = Instant::now() + self.retry;
-                        self.ask_seeds();
-                    }
+                    step = self.seeds.step(&is_member), if self.has_seeds => match step {
+                        Some(Some(seed)) => self.ask(seed),
+                        Some(None) => {
+                            let founder = self.seeds.are_only_this_node();
+                            self.view.send_if_modified(|view| std::mem::replace(&mut view.founder, founder) != founder);
+                        }
+                        None => self.has_seeds = false,
+                    },
                 }
             }
             if run_timer {
@@ -151,19 +154,16 @@ impl Engine {
         }
     }
 
-    fn ask_seeds(&mut self) {
+    fn ask(&mut self, seed: Address) {
         let Some(transport) = self.outlet.transport.upgrade() else { return };
-        for seed in self.seeds.clone() {
-            // The last announcement still waits for a seed that is away, so another one would not help.
-            let waits = transport.peer_stats(&seed).is_some_and(|peer| peer.gossip.queued > 0);
-            if waits || &seed == transport.address() {
-                continue;
-            }
-            // Any process at the seed's address accepts an announcement, so its incarnation need not be known.
-            let anyone = NodeId { address: seed, incarnation: Incarnation(0), renewal: 0 };
-            let result = self.foca.announce(anyone, &mut self.outlet);
-            self.handled(result);
+        // The last announcement still waits for a connection, so another one would not help.
+        if transport.peer_stats(&seed).is_some_and(|peer| peer.gossip.queued > 0) {
+            return;
         }
+        // Any process at the seed's address accepts an announcement, so its incarnation need not be known.
+        let anyone = NodeId { address: seed, incarnation: Incarnation(0), renewal: 0 };
+        let result = self.foca.announce(anyone, &mut self.outlet);
+        self.handled(result);
     }
 
     fn receive(&mut self, packet: &Gossip<ByteBuf>) {
@@ -193,19 +193,15 @@ impl Engine {
         }
         // Before the changes, because whoever hears of one may look at the members at once.
         let members = self.foca.iter_members().map(|member| member.id().clone());
-        self.view.send_replace(members.collect());
+        let (own, others) = (Some(self.foca.identity().clone()), members.collect());
+        self.view.send_modify(|view| (view.own, view.others) = (own, others));
         for change in self.outlet.changed.drain(..) {
+            // A backoff from the member's absence would outlast the first probes, and have it suspected again.
+            if let Change::Up(member) | Change::Replaced { new: member, .. } = &change {
+                self.seeds.note_alive(&member.address);
+            }
             // This fails if there is no subscriber, which is fine.
             let _ = self.changes.send(change);
-        }
-    }
-}
-
-/// Adds the addresses that are not in the list yet.
-fn add_new(seeds: &mut Vec<Address>, more: Vec<Address>) {
-    for seed in more {
-        if !seeds.contains(&seed) {
-            seeds.push(seed);
         }
     }
 }
@@ -267,20 +263,5 @@ impl Runtime<NodeId> for Outlet {
     fn submit_after(&mut self, event: Timer<NodeId>, after: Duration) {
         self.submitted += 1;
         self.timers.insert((tasks::after(after), event, self.submitted));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_seed_is_kept_once_however_often_it_is_added() {
-        let seed = |port| Address::new("engines", "h", port).unwrap();
-        let mut seeds = Vec::new();
-        for _ in 0..100 {
-            add_new(&mut seeds, vec![seed(1), seed(2), seed(1)]);
-        }
-        assert_eq!(seeds, [seed(1), seed(2)]);
     }
 }

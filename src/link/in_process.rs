@@ -14,7 +14,7 @@ use crate::address::Address;
 use crate::error::{AssociationError, BindError};
 use crate::identity::{Certificate, CertificateFailure};
 use crate::lane::{Lane, MAX_STREAMS};
-use crate::link::{Backend, Echo, Incoming, Link, StreamMonitor, from_wire, to_wire};
+use crate::link::{Backend, Echo, Incoming, Link, Route, StreamMonitor, from_wire, to_wire};
 use crate::stats::{ConnectionInfo, LinkStats};
 
 mod bidi;
@@ -192,7 +192,7 @@ impl Backend for InProcessBackend {
     type Link = InProcessLink;
     type Incoming = Connecting;
 
-    async fn dial(&self, peer: &Address) -> Result<InProcessLink, AssociationError> {
+    async fn dial(&self, peer: &Address, _: &Route) -> Result<InProcessLink, AssociationError> {
         loop {
             let changed = self.network.0.changed.notified();
             tokio::pin!(changed);

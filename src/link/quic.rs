@@ -10,9 +10,11 @@ mod dial;
 mod flow;
 pub(crate) mod lane;
 pub(crate) mod link;
+mod port;
 #[cfg(feature = "qlog")]
 mod qlog;
 mod reset;
+mod resolver;
 mod settings;
 #[cfg(target_os = "linux")]
 mod socket;
@@ -21,29 +23,27 @@ mod timestamps;
 mod windows;
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::{Arc, PoisonError, RwLock, Weak};
-use std::time::Duration;
+use std::sync::{Arc, PoisonError, RwLock};
 
 use quinn::{
     AsyncUdpSocket, ClientConfig, Endpoint, EndpointConfig, ServerConfig, TransportConfig, VarInt,
 };
 use tokio::sync::Semaphore;
-use tokio::time::{sleep, timeout};
 
 use crate::address::Address;
 use crate::config::Config;
 use crate::error::{AssociationError, BindError, ConfigError};
 use crate::identity::{Identity, ShownBy};
-use crate::link::{Backend, Incoming, Link};
+use crate::link::{Backend, Incoming, Link, Route};
 use crate::node::Present;
-use closable::Closable;
 use close::handshake_error;
-use dial::{Dialler, Resolver, STARTS_AT_ONCE, first_of};
+use dial::{Dialler, STARTS_AT_ONCE};
 use flow::WindowBudget;
 use link::{QuicLink, canonical};
+use port::{Port, Spares, wrap_socket};
+use resolver::Resolver;
 pub use settings::open_socket;
 use settings::{client_crypto, endpoint_config, server_crypto, transport_config};
-use tasks::Tasks;
 use windows::Windows;
 
 /// While this many handshakes are under way, a new client must first prove that it receives packets at its
@@ -62,13 +62,6 @@ pub(crate) const INCOMING_BUFFERS: u64 = 8 * 1024 * 1024;
 /// fits.
 pub(crate) const UNADMITTED_WINDOW: u32 = 64 * 1024;
 
-/// How long `close` waits for the last packets of closed connections to leave. quinn would keep each connection
-/// for three probe timeouts to answer late packets, but peers that have said goodbye send none.
-const LINGER: Duration = Duration::from_millis(200);
-
-/// How long `close` then waits for the tasks of an idle endpoint to end. Each of them has to run once for that.
-const FREED: Duration = Duration::from_secs(2);
-
 /// A UDP socket that the caller provides, for
 /// [`ClusterTransport::bind_socket`](crate::ClusterTransport::bind_socket).
 #[cfg(feature = "custom-socket")]
@@ -83,15 +76,12 @@ pub struct CustomSocket {
 
 pub(crate) struct QuicBackend {
     /// `None` once closed.
-    endpoint: RwLock<Option<Endpoint>>,
-    /// Cannot be upgraded any more once quinn has released the socket.
-    socket: Weak<Closable>,
+    port: RwLock<Option<Arc<Port>>>,
     client: RwLock<ClientConfig>,
     /// The settings with which other nodes' connections are accepted. quinn would take those that were valid
     /// when a connection's first packet arrived, but the identity may have changed while the connection waited.
     server: RwLock<Arc<ServerConfig>>,
     common: Arc<Common>,
-    resolver: Resolver,
     /// Each handshake under way holds a clone.
     handshakes: Arc<()>,
 }
@@ -102,6 +92,11 @@ struct Common {
     window_budget: WindowBudget,
     /// The node's address, which its certificate must cover.
     own: Address,
+    /// Of the listening socket.
+    bound: SocketAddr,
+    /// `None` on a socket of the caller's.
+    spares: Option<Spares>,
+    resolver: Resolver,
     present: Arc<Present>,
     /// A dial holds a permit while it starts its handshake, and not while it waits for the peer.
     dial_starts: Semaphore,
@@ -110,6 +105,16 @@ struct Common {
 }
 
 impl Common {
+    async fn resolve(&self, peer: &Address) -> Result<Vec<SocketAddr>, AssociationError> {
+        // A little less than a dial may take, so that its error says that the name server has not answered.
+        self.resolver.resolve(peer, Some(self.bound), self.config.dial_timeout * 9 / 10).await
+    }
+
+    fn spare_port(&self, avoid: Option<u16>) -> Option<Arc<Port>> {
+        let spare = self.spares.as_ref()?.get(&self.config, &self.present.identity(), avoid);
+        spare.inspect_err(|error| tracing::debug!(%error, "cannot open a spare UDP port")).ok()
+    }
+
     /// Adds a qlog file to the settings of a connection, if the node writes them.
     #[cfg_attr(not(feature = "qlog"), expect(unused_mut, unused_variables))]
     fn logged(
@@ -130,7 +135,7 @@ impl QuicBackend {
     pub(crate) fn bind(config: &Config, identity: &Identity) -> Result<(Self, Address), BindError> {
         let failed = |error| BindError::socket(config.bind, error);
         let socket = open_socket(config).and_then(wrap_socket).map_err(failed)?;
-        Self::on_socket(config, identity, socket, None)
+        Self::on_socket(config, identity, socket, None, Some(Spares::default()))
     }
 
     fn on_socket(
@@ -138,6 +143,7 @@ impl QuicBackend {
         identity: &Identity,
         socket: Arc<dyn AsyncUdpSocket>,
         seed: Option<[u8; 32]>,
+        spares: Option<Spares>,
     ) -> Result<(Self, Address), BindError> {
         let failed = |error| BindError::socket(config.bind, error);
         let bound = socket.local_addr().map_err(failed)?;
@@ -158,27 +164,19 @@ impl QuicBackend {
             config: config.clone(),
             window_budget: WindowBudget::new(config.window_budget),
             own: own.clone(),
+            bound,
+            spares,
+            resolver: Resolver::default(),
             present: Present::new(identity),
             dial_starts: Semaphore::new(STARTS_AT_ONCE),
             #[cfg(feature = "qlog")]
             qlog: qlog::Qlog::open(config, bound.port())?,
         });
-        let socket = Arc::new(Closable::new(socket, bound));
-        let open = Arc::downgrade(&socket);
-        let endpoint = Endpoint::new_with_abstract_socket(
-            settings,
-            Some(server.clone()),
-            socket,
-            Arc::new(Tasks::new(open.clone())),
-        )
-        .map_err(failed)?;
-        let endpoint = RwLock::new(Some(endpoint));
+        let port = Port::new(socket, settings, Some(server.clone())).map_err(failed)?;
         let backend = Self {
-            endpoint,
-            socket: open,
+            port: RwLock::new(Some(port)),
             client: RwLock::new(client),
             server: RwLock::new(Arc::new(server)),
-            resolver: Resolver::default(),
             common,
             handshakes: Arc::default(),
         };
@@ -192,7 +190,7 @@ impl QuicBackend {
         identity: &Identity,
         CustomSocket { socket, seed }: CustomSocket,
     ) -> Result<(Self, Address), BindError> {
-        Self::on_socket(config, identity, socket, seed)
+        Self::on_socket(config, identity, socket, seed, None)
     }
 
     pub(crate) fn present(&self) -> &Arc<Present> {
@@ -203,7 +201,7 @@ impl QuicBackend {
     pub(crate) fn renew(&self, identity: &Identity) -> Result<(), BindError> {
         check_name(identity, &self.common.own)?;
         let Some(endpoint) = self.endpoint() else { return Ok(()) };
-        let port = endpoint.local_addr().map_or(0, |local| local.port());
+        let port = self.common.bound.port();
         // The endpoint keeps its own settings, because peers hold stateless reset tokens that were made with
         // its key.
         let parts = parts(&self.common.config, identity, port, None)?;
@@ -217,7 +215,8 @@ impl QuicBackend {
     }
 
     fn endpoint(&self) -> Option<Endpoint> {
-        self.endpoint.read().unwrap_or_else(PoisonError::into_inner).clone()
+        let port = self.port.read().unwrap_or_else(PoisonError::into_inner);
+        port.as_ref().map(|port| port.endpoint.clone())
     }
 
     /// Prepares another node's connection, which will be accepted with the identity that this node uses now.
@@ -233,14 +232,6 @@ impl QuicBackend {
             handshake: Arc::clone(&self.handshakes),
         }
     }
-}
-
-/// Prepares a bound socket for an endpoint. On Linux it needs protection from dead hosts.
-fn wrap_socket(socket: std::net::UdpSocket) -> std::io::Result<Arc<dyn AsyncUdpSocket>> {
-    #[cfg(target_os = "linux")]
-    return Ok(Arc::new(socket::Socket::new(socket)?));
-    #[cfg(not(target_os = "linux"))]
-    quinn::Runtime::wrap_udp_socket(&quinn::TokioRuntime, socket)
 }
 
 /// Checks that the certificate covers the node's own address. If it does not, every peer refuses the node.
@@ -295,19 +286,19 @@ impl Backend for QuicBackend {
     type Link = QuicLink;
     type Incoming = QuicIncoming;
 
-    async fn dial(&self, peer: &Address) -> Result<QuicLink, AssociationError> {
+    async fn dial(&self, peer: &Address, route: &Route) -> Result<QuicLink, AssociationError> {
         let endpoint = self.endpoint().ok_or(AssociationError::ShuttingDown)?;
-        // A little less than the dial may take, so that its error says that the name server has not answered.
-        let limit = self.common.config.dial_timeout * 9 / 10;
-        let addresses = self.resolver.resolve(peer, endpoint.local_addr().ok(), limit).await?;
         // As in `take_in`.
         let made = self.common.present.number();
         let client = self.client.read().unwrap_or_else(PoisonError::into_inner).clone();
-        let dialler = Dialler { endpoint, client, made, common: Arc::clone(&self.common) };
-        if let [only] = addresses[..] {
-            return dialler.connect(only, peer.host().to_owned()).await;
-        }
-        first_of(addresses, |to| dialler.clone().connect(to, peer.host().to_owned())).await
+        let common = Arc::clone(&self.common);
+        Dialler { endpoint, spare: None, client, made, common }.dial(peer, route).await
+    }
+
+    async fn records(&self, seed: &Address) -> Result<Vec<Address>, AssociationError> {
+        let record =
+            |at: SocketAddr| Address::new(seed.system(), at.ip().to_string(), at.port()).ok();
+        Ok(self.common.resolve(seed).await?.into_iter().filter_map(record).collect())
     }
 
     async fn accept(&self) -> Option<QuicIncoming> {
@@ -324,24 +315,12 @@ impl Backend for QuicBackend {
     }
 
     async fn close(&self) {
-        let endpoint = self.endpoint.write().unwrap_or_else(PoisonError::into_inner).take();
-        let Some(endpoint) = endpoint else { return };
-        endpoint.close(VarInt::from_u32(0), b"");
-        let idle = timeout(LINGER, endpoint.wait_idle()).await.is_ok();
-        drop(endpoint);
-        if idle {
-            // The endpoint's task ends now, and quinn does not report when, so look again and again.
-            let freed = async {
-                while self.socket.strong_count() > 0 {
-                    sleep(Duration::from_millis(1)).await;
-                }
-            };
-            let _ = timeout(FREED, freed).await;
+        let port = self.port.write().unwrap_or_else(PoisonError::into_inner).take();
+        if let Some(port) = port {
+            port.close().await;
         }
-        // quinn keeps the socket until its last connection is gone. With a distant or overloaded peer that
-        // takes seconds, in which no other node could bind the address.
-        if let Some(socket) = self.socket.upgrade() {
-            socket.close();
+        if let Some(spares) = &self.common.spares {
+            spares.close().await;
         }
     }
 }

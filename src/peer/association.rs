@@ -63,7 +63,7 @@ pub(crate) enum LinkId {
 pub(crate) enum Input {
     /// There is something to send, or the user wants a connection.
     Wanted,
-    /// This node ends soon and needs the peer, so it does not wait for the end of a backoff. The next waits are short again.
+    /// The peer is back, or this node ends soon and needs it. So it does not wait for the end of a backoff. The next waits are short again.
     Hurry,
     /// The time of [`Association::wake_at`] has come. `pending`: whether something waits to be sent or
     /// acknowledged.
@@ -81,8 +81,8 @@ pub(crate) enum Input {
     Lost { link: LinkId, reason: AssociationError },
     /// Nothing was sent or received for `idle_release`.
     Release,
-    /// This node has a new identity since the active link was made, so the link is to be replaced without a break.
-    /// `fresh`: this is the first try with that identity, so earlier failures do not delay it.
+    /// The active link is silent, or was made with an earlier identity, so it is to be replaced without a break.
+    /// `fresh`: this is the first try for that reason, so earlier failures do not delay it.
     Renew { fresh: bool },
     /// The user wants the connection closed. It is dialled again after a wait.
     Disconnect,

@@ -105,7 +105,7 @@ impl Peer {
         timeout(DEFAULT_TIMEOUT, opened).await.unwrap_or_else(|_| {
             Err(match late {
                 StreamError::NotConnected(_) => {
-                    StreamError::NotConnected(peer.status().last_error.clone())
+                    StreamError::NotConnected(peer.status().why_not_connected())
                 }
                 late => late,
             })

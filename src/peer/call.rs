@@ -27,6 +27,7 @@ pub struct Call<A> {
     peer: Peer,
     request: Result<BytesMut, CallError>,
     within: Duration,
+    fail_fast: bool,
     method: Arc<Method>,
     /// As seen from the task that made the call.
     tier: Tier,
@@ -48,6 +49,15 @@ impl<A> Call<A> {
         self
     }
 
+    /// Fails with [`CallError::Unreachable`] as soon as the peer is not [reachable](Peer::is_reachable), instead of waiting for
+    /// its return until the deadline. Use it when another node can take the request.
+    ///
+    /// The node goes on dialling the peer, so later calls succeed once it is back.
+    pub fn fail_fast(mut self) -> Self {
+        self.fail_fast = true;
+        self
+    }
+
     /// Does not wait for the application's calls, on either node.
     #[cfg(any(feature = "openraft", feature = "unstable-openraft-0_10"))]
     pub(crate) fn reserved(mut self) -> Self {
@@ -62,16 +72,17 @@ impl<A> Future for Call<A> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         // A loop of calls that fail at once must let other tasks run.
         let budget = ready!(coop::poll_proceed(cx));
-        let Self { peer, request, within, method, tier, decode, running } = &mut *self;
+        let Self { peer, request, within, fail_fast, method, tier, decode, running } = &mut *self;
         let running = running.get_or_insert_with(|| {
             let (peer, method, within) = (peer.clone(), Arc::clone(method), *within);
+            let fail_fast = *fail_fast;
             let tier = match (*tier, nesting::enter()) {
                 (Tier::Reserved, _) | (_, Some(Tier::OUTERMOST)) => Ok(*tier),
                 (_, nested) => nested.ok_or(CallError::TooDeep),
             };
             // Nothing reads what is left behind.
             let request = std::mem::replace(request, Err(CallError::DeadlinePassed));
-            Box::pin(async move { run(&peer.0, request?, &method, tier?, within).await })
+            Box::pin(async move { run(&peer.0, request?, &method, tier?, within, fail_fast).await })
         });
         budget.made_progress();
         let result = ready!(running.as_mut().poll(cx));
@@ -163,6 +174,7 @@ impl Peer {
             peer: self.clone(),
             request,
             within: DEFAULT_TIMEOUT,
+            fail_fast: false,
             method: self.0.limits().method(name),
             // A handler may spawn a call and return. Such a chain holds no permits, and may be of any length.
             tier: nesting::enter().unwrap_or(Tier::OUTERMOST),
@@ -178,6 +190,7 @@ async fn run(
     method: &Method,
     tier: Tier,
     within: Duration,
+    fail_fast: bool,
 ) -> CallResult {
     let deadline = tasks::after(within);
     let mut call = OutgoingCall { request: None, tier, deadline, on_timeout: CallError::TooMany };
@@ -202,15 +215,23 @@ async fn run(
             tried = Some(link);
         }
     };
-    let result = timeout_at(deadline, calling).await;
+    // Boxed, to keep the future of other calls small.
+    let unreachable = async { Box::pin(peer.unreachable()).await };
+    let result = tokio::select! {
+        biased;
+        reason = unreachable, if fail_fast => Err(reason),
+        result = timeout_at(deadline, calling) => Ok(result),
+    };
+    let sent = call.on_timeout == CallError::DeadlinePassed;
+    let result = result.map_err(|reason| CallError::Unreachable { reason, sent })?;
     result.unwrap_or_else(|_| {
         let status = peer.status();
         Err(match call.on_timeout {
             // The calls in flight wait for a connection themselves.
             CallError::TooMany if status.link.is_none() => {
-                CallError::NotConnected(status.last_error.clone())
+                CallError::NotConnected(status.why_not_connected())
             }
-            CallError::NotConnected(_) => CallError::NotConnected(status.last_error.clone()),
+            CallError::NotConnected(_) => CallError::NotConnected(status.why_not_connected()),
             error => error,
         })
     })

@@ -15,8 +15,10 @@ macro_rules! say {
 }
 
 mod certificates;
+mod detector;
 mod path;
 mod perform;
+mod reachability;
 mod silence;
 mod stuck;
 #[cfg(test)]
@@ -47,6 +49,7 @@ use crate::peer::session::Session;
 use crate::tasks::{Pulse, caught};
 use certificates::Certificates;
 use path::Path;
+use reachability::Reachability;
 use silence::Silence;
 use stuck::StuckLanes;
 
@@ -79,6 +82,7 @@ pub(crate) struct Driver<B: Backend> {
     /// When the peer's [`PeerState`](crate::PeerState) last changed.
     state_since: Instant,
     path: Path,
+    reachability: Reachability,
     certificates: Certificates,
     stuck: StuckLanes,
     silence: Silence,
@@ -133,6 +137,7 @@ impl<B: Backend> Driver<B> {
             pulse: Pulse::new(),
             state_since: Instant::now(),
             path: Path::default(),
+            reachability: Reachability::default(),
             certificates: Certificates::default(),
             stuck,
             silence: Silence::default(),
@@ -165,6 +170,7 @@ impl<B: Backend> Driver<B> {
         let peer = Arc::clone(&self.peer);
         let deadline = loop {
             let wake_at = self.association.wake_at().map(Instant::from_std);
+            let check_at = self.reachability.check_at;
             tokio::select! {
                 deadline = closing(phase) => break deadline,
                 input = self.inputs.recv() => {
@@ -175,6 +181,9 @@ impl<B: Backend> Driver<B> {
                 () = peer.wake.notified() => self.woken(),
                 () = sleep_until(wake_at.unwrap_or_else(Instant::now)), if wake_at.is_some() => {
                     self.feed(Input::Timer { pending: self.peer.has_pending() });
+                }
+                () = sleep_until(check_at.unwrap_or_else(Instant::now)), if check_at.is_some() => {
+                    self.watch_path();
                 }
                 _ = tick.tick() => {
                     self.tick();
@@ -196,6 +205,10 @@ impl<B: Backend> Driver<B> {
                 self.feed_greeted(LinkId::Incoming(self.accepted), greeted);
             }
             DriverInput::Answered { link, greet } => {
+                // A peer that was only frozen answers over the old link too, which cancels the detour.
+                if self.reachability.detour == Some(link) {
+                    self.watch_path();
+                }
                 // If the dial was given up meanwhile, it must not greet any more.
                 if self.dials.contains_key(&link) {
                     self.feed(Input::Answered { link });
@@ -247,6 +260,9 @@ impl<B: Backend> Driver<B> {
             self.feed(Input::Disconnect);
         }
         self.attach_writers();
+        if std::mem::take(&mut self.peer.status().hurry) {
+            self.feed(Input::Hurry);
+        }
         let connect = std::mem::take(&mut self.peer.status().connect);
         if connect || self.peer.has_pending() {
             self.feed(Input::Wanted);
@@ -256,6 +272,10 @@ impl<B: Backend> Driver<B> {
     fn feed(&mut self, input: Input) {
         for output in self.association.handle(Instant::now().into_std(), input) {
             self.perform(output);
+        }
+        // The detour avoids a flow that may work again.
+        if self.session.is_none() {
+            self.cancel_detour();
         }
     }
 

@@ -1,13 +1,12 @@
 //! The greeting: both nodes say on the control lane who they are, and check it, before they send anything else.
 
-use std::sync::Arc;
-
 use bytes::BytesMut;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout, timeout_at};
 
+use crate::address::Address;
 use crate::error::AssociationError;
 use crate::lane::{Lane, MAX_TELL_LANES};
-use crate::link::{Backend, Incoming, LaneWriter, Link};
+use crate::link::{Backend, Incoming, LaneWriter, Link, Route};
 use crate::node::Node;
 use crate::peer::PeerCore;
 use crate::peer::inbound::stream::ControlReader;
@@ -69,29 +68,89 @@ pub(crate) async fn open_control<L: Link>(
     Ok(writer)
 }
 
-/// Dials `peer` and exchanges greetings. Awaits `may_greet` before the first one. Dropping the future closes the
-/// link.
+/// Dials `peer` and exchanges hellos. Awaits `may_greet` before the first one. Dropping the future closes the link.
+///
+/// A name may have outdated records, which lead to other nodes. So after a refusal the other records are tried.
 pub(crate) async fn dial<B: Backend>(
     node: &Node,
     backend: &B,
-    peer: &Arc<PeerCore>,
+    peer: &PeerCore,
     attempt: u64,
+    mut route: Route,
     may_greet: impl Future<Output = Result<(), AssociationError>>,
 ) -> Result<Greeted<B::Link>, AssociationError> {
+    use AssociationError as E;
+    let until = Instant::now() + node.config.dial_timeout;
+    let mut link = connect(node, backend, &peer.address, &route).await?;
+    let (mut may_greet, mut first_refusal) = (Some(may_greet), None);
+    loop {
+        let mut open = CloseOnDrop::new(&link);
+        if let Some(may_greet) = may_greet.take() {
+            may_greet.await?;
+        }
+        let remote = link.info().remote;
+        let refusal = match greet(node, &link, peer, attempt).await {
+            Ok(greeted) => {
+                open.keep();
+                return Ok(greeted);
+            }
+            Err(error) => error,
+        };
+        link.close(&refusal);
+        // These come from the peer itself.
+        let is_final = matches!(refusal, E::Superseded | E::Quarantined | E::Outdated(_));
+        let Some(remote) = remote.filter(|_| !is_final) else { return Err(refusal) };
+        route.refused.push(remote);
+        let refusal = first_refusal.get_or_insert(refusal);
+        link = match timeout_at(until, backend.dial(&peer.address, &route)).await {
+            Ok(Ok(link)) => link,
+            Ok(Err(error @ E::Resolve { .. })) => return Err(error),
+            _ => return Err(refusal.clone()),
+        };
+    }
+}
+
+pub(super) async fn connect<B: Backend>(
+    node: &Node,
+    backend: &B,
+    to: &Address,
+    route: &Route,
+) -> Result<B::Link, AssociationError> {
     let limit = node.config.dial_timeout;
-    let link = timeout(limit, backend.dial(&peer.address)).await;
-    let link =
-        link.map_err(|_| AssociationError::NoAnswer(limit))?.map_err(|error| match error {
-            AssociationError::TimedOut => AssociationError::NoAnswer(node.config.idle_timeout),
-            error => error,
-        })?;
-    let mut open = CloseOnDrop { link: link.clone(), greeted: false };
-    may_greet.await?;
-    let hello = of_this_node(node, peer, &link, attempt);
+    let link = timeout(limit, backend.dial(to, route)).await;
+    link.map_err(|_| AssociationError::NoAnswer(limit))?.map_err(|error| match error {
+        AssociationError::TimedOut => AssociationError::NoAnswer(node.config.idle_timeout),
+        error => error,
+    })
+}
+
+async fn greet<L: Link>(
+    node: &Node,
+    link: &L,
+    peer: &PeerCore,
+    attempt: u64,
+) -> Result<Greeted<L>, AssociationError> {
+    let hello = of_this_node(node, peer, link, attempt);
     let resume = hello.resume.clone();
-    let hello = Control::Hello(hello);
+    let (greeting, reader, writer) = exchange(node, link, hello).await?;
+    if greeting.address != peer.address {
+        let text = format!("{} answered in place of {}", greeting.address, peer.address);
+        return Err(AssociationError::Claim(text));
+    }
+    link.may_claim(&greeting.address)?;
+    let remote = link.info().remote;
+    let remote = remote.map_or_else(|| peer.address.to_string(), |remote| remote.to_string());
+    Ok(Greeted { link: link.clone(), remote, greeting, reader, dialled: Some((writer, resume)) })
+}
+
+/// Sends `hello`, and returns the peer's `Accepted` with both control lanes. The caller checks the peer's address.
+pub(super) async fn exchange<L: Link>(
+    node: &Node,
+    link: &L,
+    hello: Greeting,
+) -> Result<(Greeting, ControlReader<L::Reader>, L::Writer), AssociationError> {
     let exchange = async {
-        let writer = open_control(&link, &hello).await?;
+        let writer = open_control(link, &Control::Hello(hello)).await?;
         let mut reader = ControlReader::open(link.accept_lane().await?).await?;
         match reader.next().await? {
             Some(Control::Accepted(greeting)) => Ok((greeting, reader, writer)),
@@ -101,29 +160,16 @@ pub(crate) async fn dial<B: Backend>(
     };
     // If the peer is dialling us at the same time, it may answer only after its own dial has failed. That takes up
     // to its whole limit, and it may have begun a little later than we did.
-    let limit = limit + limit / 4;
-    let result = async {
-        let exchanged = timeout(limit, exchange).await;
-        let (greeting, reader, writer) = exchanged
-            .map_err(|_| AssociationError::GreetingTimeout(limit))?
-            .map_err(|error| explain(node, error))?;
-        check(node, &greeting)?;
-        if greeting.address != peer.address {
-            let text = format!("{} answered in place of {}", greeting.address, peer.address);
-            return Err(AssociationError::Claim(text));
-        }
-        link.may_claim(&greeting.address)?;
-        Ok((greeting, reader, writer))
-    };
-    let (greeting, reader, writer) = result.await.inspect_err(|error| link.close(error))?;
-    open.greeted = true;
-    let remote = link.info().remote;
-    let remote = remote.map_or_else(|| peer.address.to_string(), |remote| remote.to_string());
-    Ok(Greeted { link, remote, greeting, reader, dialled: Some((writer, resume)) })
+    let limit = node.config.dial_timeout + node.config.dial_timeout / 4;
+    let exchanged = timeout(limit, exchange).await;
+    let exchanged = exchanged.map_err(|_| AssociationError::GreetingTimeout(limit))?;
+    let exchanged = exchanged.map_err(|error| explain(node, error))?;
+    check(node, &exchanged.0, &node.address)?;
+    Ok(exchanged)
 }
 
 /// Completes the handshake of an incoming connection, and reads and checks its `Hello`. The association decides
-/// later whether to accept it.
+/// later whether to accept it. The hello may be for [`Address::any`].
 pub(crate) async fn receive<I: Incoming>(
     node: &Node,
     incoming: I,
@@ -132,7 +178,7 @@ pub(crate) async fn receive<I: Incoming>(
     let remote = incoming.remote();
     let link = timeout(limit, incoming.complete()).await;
     let link = link.map_err(|_| AssociationError::GreetingTimeout(limit))??;
-    let mut open = CloseOnDrop { link: link.clone(), greeted: false };
+    let mut open = CloseOnDrop::new(&link);
     let hello = async {
         let mut reader = ControlReader::open(link.accept_lane().await?).await?;
         match reader.next().await? {
@@ -145,15 +191,16 @@ pub(crate) async fn receive<I: Incoming>(
         let received = timeout(limit, hello).await;
         let (greeting, reader) =
             received.map_err(|_| AssociationError::GreetingTimeout(limit))??;
-        check(node, &greeting)?;
-        if greeting.address == node.address {
+        let discovers = greeting.to == Address::any();
+        check(node, &greeting, if discovers { &greeting.to } else { &node.address })?;
+        if greeting.address == node.address && !discovers {
             return Err(AssociationError::Claim(format!("{} is this node", node.address)));
         }
         link.may_claim(&greeting.address)?;
         Ok((greeting, reader))
     };
     let (greeting, reader) = result.await.inspect_err(|error| link.close(error))?;
-    open.greeted = true;
+    open.keep();
     Ok(Greeted { link, remote, greeting, reader, dialled: None })
 }
 
@@ -169,7 +216,7 @@ fn explain(node: &Node, error: AssociationError) -> AssociationError {
     }
 }
 
-fn check(node: &Node, greeting: &Greeting) -> Result<(), AssociationError> {
+fn check(node: &Node, greeting: &Greeting, to: &Address) -> Result<(), AssociationError> {
     let ours = &node.config.cluster;
     if greeting.cluster != *ours {
         let theirs = escape_truncated(&greeting.cluster, 60);
@@ -178,7 +225,7 @@ fn check(node: &Node, greeting: &Greeting) -> Result<(), AssociationError> {
             format!("{} is in `{theirs}`, and {} in `{ours}`", greeting.address, node.address);
         return Err(AssociationError::Cluster(text));
     }
-    if greeting.to != node.address {
+    if greeting.to != *to {
         let text = format!("dialled as {}, but this is {}", greeting.to, node.address);
         return Err(AssociationError::Claim(text));
     }
@@ -190,9 +237,19 @@ fn check(node: &Node, greeting: &Greeting) -> Result<(), AssociationError> {
 
 /// Closes the link when its greeting is dropped. The peer must hear of it, because it may have put its own connection on
 /// hold until this dial is decided.
-struct CloseOnDrop<L: Link> {
+pub(super) struct CloseOnDrop<L: Link> {
     link: L,
     greeted: bool,
+}
+
+impl<L: Link> CloseOnDrop<L> {
+    pub(super) fn new(link: &L) -> Self {
+        Self { link: link.clone(), greeted: false }
+    }
+
+    fn keep(&mut self) {
+        self.greeted = true;
+    }
 }
 
 impl<L: Link> Drop for CloseOnDrop<L> {

@@ -7,6 +7,7 @@ use dashmap::DashMap;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use crate::address::Address;
 use crate::error::{AssociationError, PeerError};
 use crate::event::Event;
 use crate::link::{Backend, Incoming, Link};
@@ -14,6 +15,7 @@ use crate::node::{Node, Phase};
 use crate::peer::Origin;
 use crate::peer::PeerCore;
 use crate::peer::admission::{Backlog, Greetings, Place, Queued};
+use crate::peer::discovery::{self, Discovery};
 use crate::peer::driver::Driver;
 use crate::peer::greeting;
 use crate::peer::handler::Handlers;
@@ -32,16 +34,17 @@ const GIVE_BACK: Duration = Duration::from_millis(50);
 const DRIVER_INBOX: usize = 64;
 
 impl<B: Backend> Hub<B> {
-    /// Starts the node's tasks on its runtime; returns the register of its peers.
+    /// Starts the node's tasks on its runtime; returns the register of its peers, and the way to find seeds.
     pub(crate) fn start(
         node: &Arc<Node>,
         handlers: &Arc<Handlers>,
         backend: Arc<B>,
-    ) -> Arc<Registry> {
+    ) -> (Arc<Registry>, Weak<dyn Discovery>) {
         let hub = Self::new(node, handlers, backend);
         let registry = Arc::clone(&hub.registry);
+        let discovery = Arc::downgrade(&hub);
         node.runtime.spawn(run(hub));
-        registry
+        (registry, discovery)
     }
 
     fn new(node: &Arc<Node>, handlers: &Arc<Handlers>, backend: Arc<B>) -> Arc<Self> {
@@ -90,6 +93,13 @@ impl<B: Backend> Hub<B> {
             Err(error) => return self.node.refused(remote, error),
         };
         let peer = &greeted.greeting.address;
+        if greeted.greeting.to == Address::any() {
+            return tokio::select! {
+                () = discovery::answer(&self.node, &greeted.link, peer.clone()) => {}
+                () = place.taken_away() => {}
+                () = self.node.shutting_down() => {}
+            };
+        }
         let certificate = greeted.link.certificate();
         let origin = place.host().zip(certificate);
         let origin = origin.map(|(host, shown)| Origin { host, certificate: shown.fingerprint });
@@ -188,7 +198,6 @@ mod tests {
     use tokio::time::timeout;
 
     use super::*;
-    use crate::address::Address;
     use crate::config::Config;
     use crate::link::in_process::{InProcessBackend, InProcessNetwork};
     use crate::node::Identities;
@@ -222,7 +231,11 @@ mod tests {
         let dialler = Arc::clone(&a);
         let to = a.registry.peer(&b.node.address).unwrap();
         let dial = tokio::spawn(async move {
-            greeting::dial(&dialler.node, &*dialler.backend, &to, 1, async { Ok(()) }).await.err()
+            greeting::dial(&dialler.node, &*dialler.backend, &to, 1, Default::default(), async {
+                Ok(())
+            })
+            .await
+            .err()
         });
         let incoming = b.backend.accept().await.unwrap();
         let place = Greetings::default().place(incoming.origin()).await.unwrap();

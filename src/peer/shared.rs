@@ -1,6 +1,6 @@
 //! [`PeerCore`]: what the handles, the driver and the tasks of one peer share.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use super::limits::Limits;
 use super::outbound::{Budget, GossipQueue, PeerBudget, Pushed, Refused, TellLane, Wake};
 use super::status::Status;
 use crate::address::{Address, Incarnation};
-use crate::error::{PeerError, SendError};
+use crate::error::{AssociationError, PeerError, SendError};
 use crate::event::Event;
 use crate::lane::Lane;
 use crate::node::Node;
@@ -251,6 +251,31 @@ impl PeerCore {
             self.wake.notify_one();
             changed.await;
         }
+    }
+
+    /// Waits until the peer is unreachable, and returns why. Then has it dialled, or nobody would notice its return.
+    pub(super) async fn unreachable(&self) -> AssociationError {
+        loop {
+            let changed = self.changed.notified();
+            let reason = self.status().why_unreachable();
+            if let Some(reason) = reason {
+                self.status().connect = true;
+                self.wake.notify_one();
+                return reason;
+            }
+            changed.await;
+        }
+    }
+
+    /// The peer is alive, perhaps `at` this address, so the next dial need not wait for a backoff.
+    pub(crate) fn was_found(&self, at: Option<SocketAddr>) {
+        use AssociationError::{Outdated, Quarantined, Stale};
+        let mut status = self.status();
+        status.last_found = at.or(status.last_found);
+        // Only a restart mends these.
+        status.hurry = !matches!(status.last_error, Some(Quarantined | Outdated(_) | Stale { .. }));
+        drop(status);
+        self.wake.notify_one();
     }
 
     /// For `flush`: the next sequence number of each lane, and how many tells were lost so far.

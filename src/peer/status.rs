@@ -1,6 +1,7 @@
 //! The state of the association with one peer: the driver updates it, and users read it and leave requests in it.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -18,6 +19,12 @@ pub(crate) struct Status {
     /// Since when this node has wanted a connection and had none.
     pub(crate) wanted_since: Option<Instant>,
     pub(crate) last_error: Option<AssociationError>,
+    /// Why the peer is unreachable, apart from a quarantine.
+    pub(crate) unreachable: Option<AssociationError>,
+    /// Where the peer was last found.
+    pub(crate) last_found: Option<SocketAddr>,
+    /// Set when the peer is known to be back, to end a backoff. The driver resets it.
+    pub(crate) hurry: bool,
     /// How many associations there were so far.
     pub(crate) associations: u64,
     /// When the peer's latest certificate expires.
@@ -47,6 +54,19 @@ pub(crate) struct Status {
 }
 
 impl Status {
+    pub(crate) fn why_unreachable(&self) -> Option<AssociationError> {
+        let quarantined = self.quarantine.or(self.quarantined).is_some();
+        if quarantined { Some(AssociationError::Quarantined) } else { self.unreachable.clone() }
+    }
+
+    /// Why there is no connection, as far as that is known.
+    pub(crate) fn why_not_connected(&self) -> Option<AssociationError> {
+        let is_cause = |reason: &_| {
+            matches!(reason, AssociationError::Goodbye | AssociationError::Quarantined)
+        };
+        self.why_unreachable().filter(is_cause).or_else(|| self.last_error.clone())
+    }
+
     /// Leaves tells that the peer's handler has failed on for the driver to report.
     pub(crate) fn note_failed_tells(&mut self, lane: u8, more: Lost) {
         let failed = self.failed_tells.entry(lane).or_default();

@@ -12,9 +12,17 @@ mod foca;
 mod folder;
 #[path = "../kit/identity.rs"]
 mod identity;
+#[path = "../simulated/network.rs"]
+mod network;
 #[path = "../kit/port.rs"]
 mod port;
 mod process;
+mod seeds;
+#[allow(dead_code)] // It has more than these tests use.
+#[path = "../simulated/world.rs"]
+mod simulated;
+#[path = "../kit/until.rs"]
+mod simulated_until;
 mod upgrade;
 
 use std::fmt::Debug;

@@ -2,9 +2,14 @@
 //! What each test measured is printed (`--nocapture`).
 #![cfg(target_os = "linux")]
 
+mod cluster;
 mod dead_peers;
+#[path = "../kit/folder.rs"]
+mod folder;
+mod healing;
 #[path = "../kit/hosts.rs"]
 mod hosts;
 mod kit;
+mod member;
 mod node;
 mod socket;

@@ -51,6 +51,7 @@ mod priority;
 #[allow(dead_code)] // It has distributions that other programs use.
 #[path = "../simulation/random.rs"]
 mod random;
+mod reachability;
 mod receiver;
 mod room;
 mod runtime;

@@ -79,6 +79,11 @@ impl World {
         Node { transport, gossip }
     }
 
+    /// Starts a node without handlers at the address of the node that was started as the `number`th.
+    pub(crate) fn restart(&self, number: u8) -> ClusterTransport {
+        self.simulated.bind_at(number, Config::builder("isolation"), &self.identity)
+    }
+
     pub(crate) fn join(&self, a: &Node, b: &Node, pipe: &Pipe) -> [PipeId; 2] {
         self.simulated.join(&a.transport, &b.transport, pipe)
     }

@@ -41,16 +41,18 @@ impl Lan {
 
     /// Like [`new`](Self::new), but reports the test as skipped. With `CLUSTER_QUIC_HOSTS=required` it panics instead.
     pub(crate) fn or_skip() -> Option<Self> {
+        let with_dnsmasq = |lan: Self| lan.switch.try_run("dnsmasq --version", "").map(|_| lan);
         let skip = |error: &io::Error| {
             let required = std::env::var("CLUSTER_QUIC_HOSTS").is_ok_and(|v| v == "required");
             assert!(!required, "cannot make hosts: {error}");
             let thread = std::thread::current();
             let test = thread.name().unwrap_or("a test");
-            let line = format!("SKIPPED {test}: needs root, iproute2 and nftables: {error}\n");
+            let line =
+                format!("SKIPPED {test}: needs root, iproute2, nftables and dnsmasq: {error}\n");
             // The test harness would hide the output of `eprintln!`.
             let _ = io::stderr().write_all(line.as_bytes());
         };
-        Self::new().inspect_err(skip).ok()
+        Self::new().and_then(with_dnsmasq).inspect_err(skip).ok()
     }
 
     /// Adds a host whose `eth0` has the addresses [`ipv4(n)`](ipv4) and [`ipv6(n)`](ipv6), and an MTU of 1500.

@@ -168,6 +168,18 @@ fn tells_survive_certificate_renewals() {
     });
 }
 
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run by .ci/mixed-versions"]
+async fn a_released_node_is_found_as_a_seed() {
+    let certs = Folder::new();
+    let identity = DevCa::load_or_create(&*certs).unwrap().identity(&["127.0.0.1"]).unwrap();
+    let (_old, address) = Node::start(OLD, &certs, "demo");
+    let node = ClusterTransport::bind(Config::builder("demo").build().unwrap(), &identity).unwrap();
+    let mut seeds = node.seeds([address.replace("127.0.0.1", "localhost")]).unwrap();
+    let found = tokio::time::timeout(LIMIT, seeds.absent(|_| false)).await.unwrap();
+    assert_eq!(found.unwrap().to_string(), address);
+}
+
 /// The hello follows the TLS handshake, so the old node has also accepted the certificates.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by .ci/mixed-versions"]

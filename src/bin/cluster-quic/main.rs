@@ -15,6 +15,7 @@ mod ping;
 mod probes;
 mod report;
 mod stop;
+mod target;
 #[path = "../../text.rs"]
 mod text;
 mod visitor;

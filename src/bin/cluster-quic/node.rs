@@ -20,13 +20,14 @@ mod screen;
 mod view;
 
 pub(crate) use counter::LOAD;
+use std::collections::HashMap;
 use std::io;
 use std::time::{Duration, Instant, SystemTime};
 
-use cluster_quic::{Address, Config, Event, IdentityFiles};
+use cluster_quic::{Address, Config, Event, IdentityFiles, Seeds};
 use tokio::sync::Notify;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::failure::Failure;
 use crate::identity::Files;
@@ -43,8 +44,8 @@ const LOOK: Duration = Duration::from_millis(250);
 
 const NO_OUTPUT: &str = "the output is closed";
 
-/// How long to wait for a seed before trying the next one.
-const SEED: Duration = Duration::from_secs(10);
+/// How long to wait for the daemon of a seed that is alive, before trying the next one.
+const SEED: Duration = Duration::from_secs(3);
 
 /// Runs a node until the user or a signal stops it.
 pub(crate) fn run(args: &NodeArgs) -> Result<(), Failure> {
@@ -60,6 +61,9 @@ async fn watch(args: &NodeArgs, config: Config) -> Result<(), Failure> {
     let (node, mut events, mut delays) =
         ClusterNode::start(config, files, args.down_after.0).await?;
     let address = node.transport.address();
+    let seeds: Result<Vec<_>, _> =
+        args.join.iter().map(|seed| seed.in_system(address.system())).collect();
+    let seeds = seeds.and_then(|seeds| node.transport.seeds(seeds)).map_err(Failure::usage)?;
     let incarnation = node.transport.incarnation().to_string();
     let mut model =
         Model::new(address.to_string(), words::short(address), incarnation.clone(), Instant::now());
@@ -75,7 +79,7 @@ async fn watch(args: &NodeArgs, config: Config) -> Result<(), Failure> {
         }
     };
     let (joined, mut joins) = unbounded_channel();
-    let join = join_any(&node, &args.join, joined);
+    let join = stay_joined(&node, Some(seeds).filter(|_| !args.join.is_empty()), joined);
     tokio::pin!(join);
     let mut tick = interval(LOOK);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -170,26 +174,35 @@ fn unseen(error: &io::Error) -> bool {
     fault
 }
 
-/// Tries one seed after the other until one answers, and reports each result. Then waits for ever.
-async fn join_any(node: &ClusterNode, seeds: &[Address], tell: UnboundedSender<(Level, String)>) {
-    // Leave out this node's own address, so that all nodes of a cluster can have the same list of seeds.
-    let own = node.transport.address();
-    let others: Vec<_> = seeds.iter().filter(|seed| *seed != own).collect();
-    if others.is_empty() && !seeds.is_empty() {
-        let text = "no --join but this node itself: it is the first of its cluster";
-        let _ = tell.send((Level::Good, text.into()));
-    }
-    for seed in others.into_iter().cycle() {
-        match node.join(seed, SEED).await {
-            Ok(()) => {
-                let text = format!("joined through {}", words::short(seed));
-                let _ = tell.send((Level::Good, text));
-                break;
+/// Joins through each seed that is no member, and reports each new result. Never returns.
+async fn stay_joined(
+    node: &ClusterNode,
+    seeds: Option<Seeds>,
+    tell: UnboundedSender<(Level, String)>,
+) {
+    let Some(mut seeds) = seeds else { return std::future::pending().await };
+    let mut said = HashMap::new();
+    let mut say = |about: Option<Address>, level, text: String| {
+        if said.insert(about, text.clone()).as_ref() != Some(&text) {
+            let _ = tell.send((level, text));
+        }
+    };
+    loop {
+        match timeout(LOOK, seeds.absent(|seed| node.is_settled_with(seed))).await {
+            Ok(Some(seed)) => match node.join(&seed, SEED).await {
+                Ok(()) => say(
+                    Some(seed.clone()),
+                    Level::Good,
+                    format!("joined through {}", words::short(&seed)),
+                ),
+                Err(silent) => say(Some(seed), Level::Bad, format!("{silent}; trying on")),
+            },
+            Ok(None) => std::future::pending().await,
+            Err(_) if seeds.are_only_this_node() => {
+                let text = "no --join but this node itself: it is the first of its cluster";
+                say(None, Level::Good, text.into());
             }
-            Err(silent) => {
-                let _ = tell.send((Level::Bad, format!("{silent}; trying on")));
-            }
+            Err(_) => {}
         }
     }
-    std::future::pending().await
 }

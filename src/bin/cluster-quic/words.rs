@@ -2,7 +2,7 @@
 
 use std::time::SystemTime;
 
-use cluster_quic::{Address, CertificateOf, Event, LostReason};
+use cluster_quic::{Address, AssociationError, CertificateOf, Event, LostReason};
 
 use crate::certificate::{day, valid_until};
 use crate::figures::{bytes, span, thousands};
@@ -41,6 +41,13 @@ fn say(event: &Event, now: SystemTime) -> Option<(Level, String)> {
         Event::PeerDown { peer, reason } => {
             let level = if reason.is_orderly() { Level::Plain } else { Level::Bad };
             (level, format!("connection to {} ended: {reason}", short(peer)))
+        }
+        // Other reasons come with `PeerDown` or `DialFailed`.
+        Event::PeerUnreachable { peer, reason: reason @ AssociationError::Silent(_), .. } => {
+            (Level::Bad, format!("{} is unreachable: {reason}", short(peer)))
+        }
+        Event::PeerReachable { peer, .. } => {
+            (Level::Good, format!("{} is reachable again", short(peer)))
         }
         Event::PeerRestarted { peer, old, new } => (
             Level::Plain,

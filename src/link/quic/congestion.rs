@@ -146,18 +146,41 @@ pub(super) struct CountingFactory(pub(super) Arc<dyn ControllerFactory + Send + 
 impl ControllerFactory for CountingFactory {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
         let inner = Arc::clone(&self.0).build(now, current_mtu);
-        Box::new(Counting { inner, acknowledged: 0, unlimited: Arc::default() })
+        Box::new(Counting { inner, acks: Acks::default(), unlimited: Arc::default() })
     }
 }
 
-/// Packets acknowledged on the path whose controller this is.
-pub(super) fn acknowledged(controller: Box<dyn Controller>) -> u64 {
-    controller.into_any().downcast::<Counting>().map_or(0, |counting| counting.acknowledged)
+/// The acknowledgements on the path whose controller this is.
+pub(super) fn acks(controller: Box<dyn Controller>) -> Acks {
+    controller.into_any().downcast::<Counting>().map(|counting| counting.acks).unwrap_or_default()
+}
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Acks {
+    pub(super) packets: u64,
+    /// When the newest packet of the present acknowledgement was sent.
+    newest: Option<Instant>,
+    /// The smoothed RTT and its variation, with the peer's delays. quinn does not show its own.
+    rtt: Option<(Duration, Duration)>,
+}
+
+impl Acks {
+    pub(super) fn probe_timeout(&self) -> Duration {
+        self.rtt.map_or(Duration::ZERO, |(smoothed, variation)| smoothed + 4 * variation)
+    }
+
+    /// RFC 9002, section 5.3.
+    fn end(&mut self, now: Instant) {
+        let Some(latest) = self.newest.take().map(|sent| now.duration_since(sent)) else { return };
+        let (smoothed, variation) = self.rtt.unwrap_or((latest, latest / 2));
+        let variation = (3 * variation + smoothed.abs_diff(latest)) / 4;
+        self.rtt = Some(((7 * smoothed + latest) / 8, variation));
+    }
 }
 
 struct Counting {
     inner: Box<dyn Controller>,
-    acknowledged: u64,
+    acks: Acks,
     /// Whether the window is lifted. Clones share it.
     unlimited: Arc<AtomicBool>,
 }
@@ -175,7 +198,8 @@ impl Controller for Counting {
         app_limited: bool,
         rtt: &RttEstimator,
     ) {
-        self.acknowledged += 1;
+        self.acks.packets += 1;
+        self.acks.newest = self.acks.newest.max(Some(sent));
         self.inner.on_ack(now, sent, bytes, app_limited, rtt);
     }
 
@@ -186,6 +210,7 @@ impl Controller for Counting {
         app_limited: bool,
         largest: Option<u64>,
     ) {
+        self.acks.end(now);
         self.inner.on_end_acks(now, in_flight, app_limited, largest);
     }
 
@@ -211,7 +236,7 @@ impl Controller for Counting {
 
     fn clone_box(&self) -> Box<dyn Controller> {
         let (inner, unlimited) = (self.inner.clone_box(), Arc::clone(&self.unlimited));
-        Box::new(Self { inner, acknowledged: self.acknowledged, unlimited })
+        Box::new(Self { inner, acks: self.acks, unlimited })
     }
 
     fn into_any(self: Box<Self>) -> Box<dyn Any> {

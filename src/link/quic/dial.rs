@@ -1,36 +1,37 @@
-//! Looks up a peer's socket addresses, and connects to the first one that answers.
+//! Connects to a peer over the first of its addresses, and of this node's ports, that works.
 
-use std::collections::HashMap;
-use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::collections::VecDeque;
+use std::future::pending;
+use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::{ClientConfig, Endpoint};
-use tokio::sync::{Semaphore, SetOnce};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::Common;
 use super::close::connection_error;
-use super::link::QuicLink;
+use super::link::{QuicLink, canonical};
+use super::port::Port;
 use super::windows::Windows;
-use crate::address::Address;
+use crate::address::{ANY_HOST, Address};
 use crate::error::AssociationError;
 use crate::identity::{ShownBy, bare_host};
-use crate::link::Link;
-use crate::tasks::on_thread;
+use crate::link::{FlowId, Link, Route};
 
 /// How long a dial waits for one address of a host before it tries the next one as well (RFC 8305, section 5).
 const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
+
+/// A dial tries a spare port as well after half of `dial_timeout`, or after this time. Until then a busy peer may have it
+/// in its queue, and a second handshake would add to its load.
+const SPARE_PORT_AFTER: Duration = Duration::from_millis(2500);
 
 /// How much time the other addresses get after one has failed with an error that somebody has to fix. They get
 /// some, because an outdated DNS entry may have led to another node. They get little, because an address that
 /// never answers would delay the error.
 const OTHERS: Duration = Duration::from_secs(1);
-
-/// How many host names are looked up at the same time. A resolver that hangs blocks a thread for up to half a minute.
-const LOOK_UPS: usize = 64;
 
 /// How many handshakes a node starts before it lets its other tasks run. Each generates keys, and hundreds in a row
 /// would delay the traffic of connected peers.
@@ -39,18 +40,97 @@ pub(super) const STARTS_AT_ONCE: usize = 8;
 /// What is needed to connect to a socket address.
 #[derive(Clone)]
 pub(super) struct Dialler {
+    /// The listening one, or that of `spare`.
     pub(super) endpoint: Endpoint,
+    pub(super) spare: Option<Arc<Port>>,
     pub(super) client: ClientConfig,
     pub(super) made: u64,
     pub(super) common: Arc<Common>,
 }
 
 impl Dialler {
-    pub(super) async fn connect(
-        self,
-        to: SocketAddr,
-        host: String,
+    pub(super) async fn dial(
+        &self,
+        peer: &Address,
+        route: &Route,
     ) -> Result<QuicLink, AssociationError> {
+        let host = if route.any_name { ANY_HOST } else { peer.host() };
+        let begin = Instant::now();
+        let mut lookup = pin!(self.common.resolve(peer));
+        let last = route.last.filter(|_| peer.host().parse::<IpAddr>().is_err());
+        let Some(last) = last.filter(|last| !route.refused.contains(last)) else {
+            return self.race(lookup.await?, host, route).await;
+        };
+        // Its errors do not count, because the address may belong to another node by now.
+        let mut fallback = pin!(async {
+            let Ok(link) = self.race(vec![last], host, route).await else { return pending().await };
+            link
+        });
+        let found = match timeout(NEXT_ADDRESS_AFTER, &mut lookup).await {
+            Ok(found) => found,
+            Err(_) => tokio::select! {
+                biased;
+                found = lookup => found,
+                link = &mut fallback => return Ok(link),
+            },
+        };
+        match found {
+            Ok(addresses) => self.race(addresses, host, route).await,
+            Err(error) => {
+                let until = begin + self.common.config.dial_timeout / 2;
+                timeout_at(until, fallback).await.map_err(|_| error)
+            }
+        }
+    }
+
+    /// Dials from the listening port, which may be the only one that a firewall permits, and later from a spare one too.
+    async fn race(
+        &self,
+        mut addresses: Vec<SocketAddr>,
+        host: &str,
+        route: &Route,
+    ) -> Result<QuicLink, AssociationError> {
+        addresses.retain(|to| !route.refused.contains(&canonical(*to)));
+        let is_silent = |to: &SocketAddr| {
+            route.silent
+                == Some(FlowId { local_port: self.common.bound.port(), remote: canonical(*to) })
+        };
+        let usual: Vec<_> = addresses.iter().copied().filter(|to| !is_silent(to)).collect();
+        let from_spare = async {
+            let avoid = route.silent.map(|flow| flow.local_port);
+            let spare = self.common.spare_port(avoid).ok_or(AssociationError::Superseded)?;
+            let dialler =
+                Self { endpoint: spare.endpoint.clone(), spare: Some(spare), ..self.clone() };
+            first_of(addresses, |to| dialler.clone().connect(to, host.to_owned())).await
+        };
+        if usual.is_empty() {
+            return if route.silent.is_some() {
+                from_spare.await
+            } else {
+                Err(AssociationError::Superseded)
+            };
+        }
+        let later = async {
+            let delay = if route.silent.is_some() { NEXT_ADDRESS_AFTER } else { SPARE_PORT_AFTER };
+            sleep(delay.min(self.common.config.dial_timeout / 2)).await;
+            match from_spare.await {
+                Err(error) if !error.is_misconfiguration() => pending().await,
+                // A refusal tells more than the silence on the listening port.
+                Err(error) => {
+                    sleep(OTHERS).await;
+                    Err(error)
+                }
+                link => link,
+            }
+        };
+        tokio::select! {
+            biased;
+            dialled = first_of(usual, |to| self.clone().connect(to, host.to_owned())) => dialled,
+            dialled = later => dialled,
+        }
+    }
+
+    async fn connect(self, to: SocketAddr, host: String) -> Result<QuicLink, AssociationError> {
         let link = self.handshake(to, &host, Windows::Wide).await?;
         if link.has_flow_stream() {
             return Ok(link);
@@ -79,165 +159,52 @@ impl Dialler {
         tokio::task::yield_now().await;
         drop(permit);
         let connection = connecting.await.map_err(|e| connection_error(&e))?;
-        Ok(QuicLink::new(connection, Arc::clone(&self.common), self.made, ShownBy::Acceptor))
+        let mut link =
+            QuicLink::new(connection, Arc::clone(&self.common), self.made, ShownBy::Acceptor);
+        link.spare.clone_from(&self.spare);
+        Ok(link)
     }
 }
 
-/// Connects to all `addresses`, each one [`NEXT_ADDRESS_AFTER`] later than the one before, and returns the
-/// first link. If all fail, it returns the first error that somebody has to fix, or else the last error.
-pub(super) async fn first_of<L: Send + 'static, F>(
+/// Connects to all `addresses`, each one [`NEXT_ADDRESS_AFTER`] after the one before or when an attempt fails.
+/// Returns the first link. If all fail, it returns the first error that somebody has to fix, or else the last error.
+async fn first_of<L: Send + 'static, F>(
     addresses: Vec<SocketAddr>,
     connect: impl Fn(SocketAddr) -> F,
 ) -> Result<L, AssociationError>
 where
     F: Future<Output = Result<L, AssociationError>> + Send + 'static,
 {
-    let mut attempts = JoinSet::new();
-    for (n, to) in (0..).zip(addresses) {
-        let attempt = connect(to);
-        attempts.spawn(async move {
-            sleep(NEXT_ADDRESS_AFTER * n).await;
-            attempt.await
-        });
+    if let [only] = addresses[..] {
+        return connect(only).await;
     }
+    let (mut waiting, mut attempts) = (VecDeque::from(addresses), JoinSet::new());
     let mut failure = AssociationError::Connection("no attempt ended".into());
-    let mut until: Option<Instant> = None;
+    // When the latest attempt began, or the first error came that somebody has to fix.
+    let mut since = Instant::now();
     loop {
-        let ended = match until {
-            None => attempts.join_next().await,
-            Some(until) => timeout_at(until, attempts.join_next()).await.ok().flatten(),
-        };
-        match ended {
-            Some(Ok(Ok(link))) => return Ok(link),
-            Some(Ok(Err(error))) if until.is_none() => {
-                until = error.is_misconfiguration().then(|| Instant::now() + OTHERS);
-                failure = error;
-            }
-            // Either an error that somebody has to fix is already known, or the runtime has ended the attempt.
-            Some(_) => {}
-            None => return Err(failure),
+        if let Some(to) = waiting.pop_front() {
+            attempts.spawn(connect(to));
+            since = Instant::now();
         }
-    }
-}
-
-/// Looks up host names.
-pub(super) struct Resolver {
-    /// One permit for each lookup that may still begin.
-    turns: Arc<Semaphore>,
-    /// The lookups whose result no dial has got yet. If a dial is given up, the next one gets it: if the first name server is
-    /// dead, every lookup may take longer than a dial.
-    look_ups: Mutex<HashMap<String, Arc<LookUp>>>,
-}
-
-/// When a lookup has ended, and what it has found.
-type LookUp = SetOnce<(Instant, Result<Vec<SocketAddr>, String>)>;
-
-/// How long late addresses count, and a late failure.
-const LATE: Duration = Duration::from_secs(60);
-const LATE_FAILURE: Duration = Duration::from_secs(10);
-
-impl Default for Resolver {
-    fn default() -> Self {
-        Self { turns: Arc::new(Semaphore::new(LOOK_UPS)), look_ups: Mutex::default() }
-    }
-}
-
-impl Resolver {
-    /// Finds the peer's socket addresses. Leaves out those that this node's own address cannot reach.
-    pub(super) async fn resolve(
-        &self,
-        peer: &Address,
-        local: Option<SocketAddr>,
-        limit: Duration,
-    ) -> Result<Vec<SocketAddr>, AssociationError> {
-        let failed =
-            |reason: String| AssociationError::Resolve { host: peer.host().into(), reason };
-        let found: Vec<_> = match peer.host().parse() {
-            Ok(ip) => vec![SocketAddr::new(ip, peer.port())],
-            Err(_) => {
-                let host = peer.host().to_owned();
-                let look_up = move || (host, 0).to_socket_addrs().map(Iterator::collect);
-                let found = timeout(limit, self.addresses(peer.host().into(), look_up)).await;
-                let found = found.unwrap_or_else(|_| Err("no name server has answered yet".into()));
-                let found = found.map_err(failed)?.into_iter();
-                let with_port = |mut at: SocketAddr| {
-                    at.set_port(peer.port());
-                    at
-                };
-                found.map(with_port).collect()
-            }
-        };
-        // A socket that is bound to no certain address of IPv6 also reaches IPv4.
-        let only = local.map(|local| local.ip().to_canonical());
-        let only = only.filter(|own| own.is_ipv4() || !own.is_unspecified());
-        let reaches = |to: &SocketAddr| only.is_none_or(|own| own.is_ipv4() == to.is_ipv4());
-        let usable: Vec<_> = found.iter().copied().filter(reaches).collect();
-        match (usable.is_empty(), only) {
-            (false, _) => Ok(usable),
-            (true, Some(own)) if !found.is_empty() => {
-                let family = if own.is_ipv4() { "IPv4" } else { "IPv6" };
-                let reason = format!("it has no {family} address, and this node is bound to {own}");
-                Err(failed(reason))
-            }
-            _ => Err(failed("no address".into())),
+        let refused = failure.is_misconfiguration();
+        tokio::select! {
+            biased;
+            ended = attempts.join_next() => match ended {
+                Some(Ok(Ok(link))) => return Ok(link),
+                Some(Ok(Err(error))) if !refused => (failure, since) = (error, Instant::now()),
+                // Either an error that somebody has to fix is already known, or the runtime has ended the attempt.
+                Some(_) => {}
+                None => return Err(failure),
+            },
+            () = sleep(NEXT_ADDRESS_AFTER), if !waiting.is_empty() => {}
+            () = sleep_until(since + OTHERS), if refused && waiting.is_empty() => return Err(failure),
         }
-    }
-
-    /// Looks up the host `name`, or waits for the lookup that an earlier dial has begun.
-    async fn addresses(
-        &self,
-        name: String,
-        look_up: impl FnOnce() -> io::Result<Vec<SocketAddr>> + Send + 'static,
-    ) -> Result<Vec<SocketAddr>, String> {
-        let one = {
-            let mut look_ups = self.lock();
-            look_ups.retain(|_, one| {
-                let lasts = |found: &Result<_, _>| if found.is_ok() { LATE } else { LATE_FAILURE };
-                one.get().is_none_or(|(at, found)| at.elapsed() < lasts(found))
-            });
-            Arc::clone(look_ups.entry(name.clone()).or_insert_with(|| self.begin(look_up)))
-        };
-        let (_, found) = one.wait().await;
-        let mut look_ups = self.lock();
-        if look_ups.get(&name).is_some_and(|known| Arc::ptr_eq(known, &one)) {
-            look_ups.remove(&name);
-        }
-        found.clone()
-    }
-
-    /// Runs `look_up` on a thread of its own, as soon as fewer than [`LOOK_UPS`] others run.
-    fn begin(
-        &self,
-        look_up: impl FnOnce() -> io::Result<Vec<SocketAddr>> + Send + 'static,
-    ) -> Arc<LookUp> {
-        let (turns, one) = (Arc::clone(&self.turns), Arc::new(LookUp::new()));
-        let ended = Arc::clone(&one);
-        tokio::spawn(async move {
-            let found = async {
-                // The semaphore is never closed.
-                let turn = turns.acquire_owned().await.map_err(io::Error::other)?;
-                let look_up = move || {
-                    let _turn = turn;
-                    look_up()
-                };
-                on_thread("cluster-quic-dns", look_up).await?
-            };
-            let found = found.await.map_err(|error| error.to_string());
-            let _ = ended.set((Instant::now(), found));
-        });
-        one
-    }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Arc<LookUp>>> {
-        self.look_ups.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::future::pending;
-    use std::sync::mpsc;
-
     use super::*;
     use crate::identity::{CertificateFailure, CertificateProblem, Side};
 
@@ -276,22 +243,16 @@ mod tests {
         assert_eq!(begin.elapsed(), NEXT_ADDRESS_AFTER);
     }
 
-    #[tokio::test]
-    async fn an_address_that_is_found_too_late_helps_the_next_dial() {
-        let resolver = Resolver::default();
-        let (answer, answered) = mpsc::channel::<()>();
-        let slow = move || {
-            let _ = answered.recv();
-            Ok(addresses(1))
-        };
-        let dial = timeout(Duration::from_millis(10), resolver.addresses("a:1".into(), slow));
-        assert!(dial.await.is_err(), "the dial is given up");
-        drop(answer);
-        let next = resolver.addresses("a:1".into(), || panic!("it is known already"));
-        assert_eq!(next.await.unwrap(), addresses(1));
-        let again = resolver.addresses("a:1".into(), || Ok(addresses(2)));
-        assert_eq!(again.await.unwrap(), addresses(2), "looked up again");
-        assert!(resolver.lock().is_empty());
+    #[tokio::test(start_paused = true)]
+    async fn a_refusal_does_not_keep_the_last_of_many_records_from_being_tried() {
+        let result = first_of(addresses(12), |to| async move {
+            match to.port() {
+                1 => Err(untrusted()),
+                12 => Ok(()),
+                _ => pending().await,
+            }
+        });
+        assert_eq!(result.await, Ok(()));
     }
 
     #[tokio::test(start_paused = true)]
@@ -305,38 +266,5 @@ mod tests {
         })
         .await;
         assert_eq!(result.unwrap(), 3);
-    }
-
-    #[tokio::test]
-    async fn a_resolver_that_hangs_blocks_a_limited_number_of_threads() {
-        let resolver = Resolver::default();
-        let (begun, began) = mpsc::channel();
-        let mut held = Vec::new();
-        let mut hang = || {
-            let (release, hanging) = mpsc::channel::<()>();
-            held.push(release);
-            let begun = begun.clone();
-            move || {
-                begun.send(()).unwrap();
-                let _ = hanging.recv();
-                Ok(Vec::new())
-            }
-        };
-        let limit = Duration::from_secs(10);
-        // Drop each call while its thread hangs, as a dial that is given up does.
-        for n in 0..LOOK_UPS {
-            for _ in 0..2 {
-                let call = resolver.addresses(n.to_string(), hang());
-                assert!(timeout(Duration::ZERO, call).await.is_err());
-            }
-            while began.try_recv().is_err() {
-                tokio::task::yield_now().await;
-            }
-        }
-        let mut next = Box::pin(resolver.addresses("next".into(), hang()));
-        assert!(timeout(Duration::from_millis(50), &mut next).await.is_err());
-        assert!(began.try_recv().is_err(), "one thread too many");
-        drop(held);
-        timeout(limit, next).await.unwrap().unwrap();
     }
 }

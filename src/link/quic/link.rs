@@ -11,9 +11,10 @@ use tokio::time::timeout;
 
 use super::Common;
 use super::bidi::QuicMonitor;
-use super::congestion::{acknowledged, timestamps};
+use super::congestion::{acks, timestamps};
 use super::flow::{FlowTask, Receiver, Sender};
 use super::lane::{Parent, QuicReader, QuicWriter, READ_BATCH};
+use super::port::Port;
 use super::settings::streams;
 use super::timestamps::{Exchange, Timestamps};
 use crate::address::Address;
@@ -21,7 +22,7 @@ use crate::config::memory_plan::SMALL_MESSAGE;
 use crate::error::AssociationError;
 use crate::identity::{Certificate, CertificateFailure, ShownBy, verify_peer_name};
 use crate::lane::{Lane, MAX_TELL_LANES};
-use crate::link::{Echo, Link, SendHalf, StreamMonitor, Traffic};
+use crate::link::{Echo, FlowId, Link, SendHalf, StreamMonitor, Traffic};
 use crate::stats::{ConnectionInfo, LinkStats};
 use crate::wire::flow;
 
@@ -43,6 +44,8 @@ pub(crate) struct QuicLink {
     since: SystemTime,
     _timestamps: Arc<Exchange>,
     streams: Arc<FlowTask>,
+    /// The port of the link, unless it is the listening one.
+    pub(super) spare: Option<Arc<Port>>,
 }
 
 impl QuicLink {
@@ -60,7 +63,16 @@ impl QuicLink {
         let negotiated = alpn(&connection) == flow::ALPN;
         let streams =
             FlowTask::start(&connection, &common.config, &common.window_budget, negotiated);
-        Self { connection, common, made, peer, since, _timestamps: timestamps, streams }
+        Self {
+            connection,
+            common,
+            made,
+            peer,
+            since,
+            _timestamps: timestamps,
+            streams,
+            spare: None,
+        }
     }
 
     fn error(&self, error: &ConnectionError) -> AssociationError {
@@ -213,8 +225,14 @@ impl Link for QuicLink {
         let frames = stats.frame_tx;
         // quinn sends the last two kinds to probe a silent path.
         let asked = frames.stream + frames.max_stream_data + frames.ping + frames.immediate_ack;
-        let answered = acknowledged(self.connection.congestion_state());
-        Echo { asked, answered, heard: stats.udp_rx.datagrams }
+        let acks = acks(self.connection.congestion_state());
+        let heard = stats.udp_rx.datagrams;
+        Echo { asked, answered: acks.packets, heard, probe_timeout: acks.probe_timeout() }
+    }
+
+    fn flow_id(&self) -> Option<FlowId> {
+        let local_port = self.spare.as_ref().map_or(self.common.bound, |spare| spare.local).port();
+        Some(FlowId { local_port, remote: canonical(self.connection.remote_address()) })
     }
 }
 

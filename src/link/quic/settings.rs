@@ -1,6 +1,6 @@
 //! Opens the UDP socket and chooses quinn's settings.
 
-use std::net::UdpSocket;
+use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -26,15 +26,8 @@ const DATAGRAMS: usize = 1024;
 /// # Errors
 /// The operating system's error.
 pub fn open_socket(config: &Config) -> std::io::Result<UdpSocket> {
-    let domain = socket2::Domain::for_address(config.bind);
-    let socket = socket2::Socket::new(domain, socket2::Type::DGRAM, Some(socket2::Protocol::UDP))?;
-    if config.bind.is_ipv6() {
-        // Makes `[::]` accept IPv4 too, on every system.
-        let _ = socket.set_only_v6(false);
-    }
-    // Small buffers lose packets even on loopback. The system may grant less than requested.
-    let _ = socket.set_recv_buffer_size(config.socket_buffer);
-    let _ = socket.set_send_buffer_size(config.socket_buffer);
+    let udp = bind_socket(config.bind, config.socket_buffer)?;
+    let socket = socket2::SockRef::from(&udp);
     // Linux doubles the requested size for its own bookkeeping, and reports the doubled size.
     let overhead = if cfg!(any(target_os = "linux", target_os = "android")) { 2 } else { 1 };
     let granted = socket.recv_buffer_size()?.min(socket.send_buffer_size()?) / overhead;
@@ -45,7 +38,20 @@ pub fn open_socket(config: &Config) -> std::io::Result<UdpSocket> {
             "the system limits UDP socket buffers (on Linux: net.core.rmem_max, wmem_max)"
         );
     }
-    socket.bind(&config.bind.into())?;
+    Ok(udp)
+}
+
+pub(super) fn bind_socket(address: SocketAddr, buffer: usize) -> std::io::Result<UdpSocket> {
+    let domain = socket2::Domain::for_address(address);
+    let socket = socket2::Socket::new(domain, socket2::Type::DGRAM, Some(socket2::Protocol::UDP))?;
+    if address.is_ipv6() {
+        // Makes `[::]` accept IPv4 too, on every system.
+        let _ = socket.set_only_v6(false);
+    }
+    // Small buffers lose packets even on loopback. The system may grant less than requested.
+    let _ = socket.set_recv_buffer_size(buffer);
+    let _ = socket.set_send_buffer_size(buffer);
+    socket.bind(&address.into())?;
     Ok(socket.into())
 }
 

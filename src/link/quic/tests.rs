@@ -14,7 +14,9 @@ async fn a_connection_that_waited_through_a_renewal_is_made_with_the_new_identit
     let (dialler, _) = QuicBackend::bind(&config, &other).unwrap();
     let dialled = tokio::spawn({
         let own = own.clone();
-        async move { dialler.dial(&own).await.map(|link| (link.certificate(), dialler)) }
+        async move {
+            dialler.dial(&own, &Route::default()).await.map(|link| (link.certificate(), dialler))
+        }
     });
     let limit = Duration::from_secs(10);
     let waiting = timeout(limit, backend.endpoint().unwrap().accept()).await.unwrap().unwrap();
@@ -35,7 +37,7 @@ async fn other_tasks_run_while_many_dials_start() {
     let peer = Address::new("test", "127.0.0.1", silent.local_addr().unwrap().port()).unwrap();
     for _ in 0..100 {
         let (backend, peer) = (Arc::clone(&backend), peer.clone());
-        tokio::spawn(async move { backend.dial(&peer).await.is_ok() });
+        tokio::spawn(async move { backend.dial(&peer, &Route::default()).await.is_ok() });
     }
     let other = tokio::spawn(async move {
         let mut started = 0;

@@ -56,7 +56,7 @@ mod tests {
         let begin = Instant::now();
         let mut path = Path::default();
         let mut note = |second: u32, asked, answered, heard| {
-            path.note(begin + SECOND * second, Echo { asked, answered, heard })
+            path.note(begin + SECOND * second, Echo { asked, answered, heard, ..Echo::default() })
         };
         assert_eq!(note(0, 5, 5, 5), Duration::ZERO);
         // The peer has nothing to acknowledge.

@@ -8,12 +8,13 @@ use tokio::time::Instant;
 use tracing::{Instrument, debug, warn};
 
 use super::Driver;
+use super::detector::Detector;
 use super::path::Path;
 use crate::address::Incarnation;
 use crate::error::AssociationError;
 use crate::event::Event;
 use crate::lane::Lane;
-use crate::link::{Backend, Link};
+use crate::link::{Backend, Link, Route};
 use crate::peer::association::{Input, LinkId, Output};
 use crate::peer::greeting;
 use crate::peer::input::DriverInput;
@@ -53,13 +54,18 @@ impl<B: Backend> Driver<B> {
         let (hub, peer, inbox) =
             (Arc::clone(&self.hub), Arc::clone(&self.peer), self.inbox.clone());
         let attempt = self.association.attempt();
+        let silent = self.session.as_ref().filter(|_| self.is_silent());
+        let silent = silent.and_then(|session| session.link().flow_id());
+        self.reachability.detour = silent.map(|_| link);
+        let route = Route { last: peer.status().last_found, silent, ..Route::default() };
         let dial = async move {
             let may_greet = async {
                 let (greet, told) = oneshot::channel();
                 let _ = inbox.send(Box::new(DriverInput::Answered { link, greet })).await;
                 told.await.map_err(|_| AssociationError::Superseded)
             };
-            let dial = || greeting::dial(&hub.node, &*hub.backend, &peer, attempt, may_greet);
+            let dial =
+                || greeting::dial(&hub.node, &*hub.backend, &peer, attempt, route, may_greet);
             let result = caught(dial).await;
             let input = match result {
                 Ok(greeted) => DriverInput::Dialled { link, greeted: Box::new(greeted) },
@@ -100,12 +106,18 @@ impl<B: Backend> Driver<B> {
         }
         self.session = Some(session);
         self.path = Path::default();
+        self.reachability.detector = Detector::default();
         self.note_certificate(&handle);
         let mut status = peer.status();
         status.warned.clear();
         status.associations += 1;
         status.incarnation = Some(instance.incarnation);
         status.last_error = None;
+        status.unreachable = None;
+        status.last_found = handle.flow_id().map(|flow| match link {
+            LinkId::Dialled(_) => flow.remote,
+            LinkId::Incoming(_) => (flow.remote.ip(), peer.address.port()).into(),
+        });
         status.end_link();
         status.link = Some(Arc::new(ActiveLink::new(handle, &self.node.config, &greeting, user)));
         drop(status);
@@ -118,6 +130,7 @@ impl<B: Backend> Driver<B> {
         self.note_status();
         let (peer, incarnation) = (peer.address.clone(), instance.incarnation);
         self.node.emit(Event::PeerUp { peer, incarnation });
+        self.set_reachable();
         self.attach_writers();
     }
 
@@ -136,6 +149,7 @@ impl<B: Backend> Driver<B> {
         self.end_replaced.send_replace(AssociationError::Quarantined);
         warn!(%incarnation, "peer quarantined");
         self.peer.status().quarantined = Some(incarnation);
+        self.peer.changed.notify_waiters();
         let peer = self.peer.address.clone();
         self.node.emit(Event::PeerQuarantined { peer, incarnation });
         self.give_up(TellLane::quarantine);
@@ -251,7 +265,17 @@ impl<B: Backend> Driver<B> {
         say!(self.log, info, %reason, "peer down");
         // Before the event, because its subscribers may look at the status at once.
         self.note_status();
-        self.node.emit(Event::PeerDown { peer: self.peer.address.clone(), reason });
+        let gone = matches!(
+            reason,
+            AssociationError::TimedOut | AssociationError::Unheard | AssociationError::Goodbye
+        );
+        if gone {
+            self.peer.status().unreachable = Some(reason.clone());
+        }
+        self.node.emit(Event::PeerDown { peer: self.peer.address.clone(), reason: reason.clone() });
+        if gone {
+            self.set_unreachable(reason);
+        }
     }
 
     pub(super) fn close_link(&mut self, link: LinkId, reason: &AssociationError) {
@@ -266,6 +290,9 @@ impl<B: Backend> Driver<B> {
     }
 
     pub(super) fn dial_failed(&mut self, error: AssociationError, retry_in: Duration) {
+        if self.is_silent() {
+            return debug!(%error, ?retry_in, "no other flow reaches the silent peer");
+        }
         if self.up && self.session.is_none() {
             // The peer had closed the link as replaced by another one, which has not come.
             self.say_down(error.clone());
@@ -292,6 +319,9 @@ impl<B: Backend> Driver<B> {
             debug!(%error, ?retry_in, "dial failed");
         }
         let peer = self.peer.address.clone();
-        self.node.emit(Event::DialFailed { peer, error, retry_in });
+        self.node.emit(Event::DialFailed { peer, error: error.clone(), retry_in });
+        if self.session.is_none() && self.association.quarantined().is_none() {
+            self.set_unreachable(error);
+        }
     }
 }

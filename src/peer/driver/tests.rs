@@ -21,9 +21,13 @@ impl Backend for Fragile {
     type Link = InProcessLink;
     type Incoming = Connecting;
 
-    async fn dial(&self, peer: &Address) -> Result<InProcessLink, AssociationError> {
+    async fn dial(
+        &self,
+        peer: &Address,
+        route: &crate::link::Route,
+    ) -> Result<InProcessLink, AssociationError> {
         assert!(self.panicked.swap(true, Ordering::Relaxed), "on purpose");
-        self.backend.dial(peer).await
+        self.backend.dial(peer, route).await
     }
 
     async fn accept(&self) -> Option<Connecting> {

@@ -74,8 +74,7 @@ impl<B: Backend> Driver<B> {
     /// Ends a connection over which the peer's packets arrive and ours do not. The peer, which hears nothing,
     /// gives it up at about the same time.
     fn give_up_one_way(&mut self, now: Instant) {
-        let Some(session) = &self.session else { return };
-        let (link, echo) = (session.id(), session.link().echo());
+        let Some((link, echo)) = self.association.active().zip(self.watch_path()) else { return };
         let config = &self.node.config;
         // The path may have broken up to one keep-alive before the first packet that the peer did not acknowledge.
         let limit = config.idle_timeout - config.keep_alive;

@@ -4,18 +4,16 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use clap::Args;
-use cluster_quic::{Address, Config};
+use cluster_quic::Config;
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use crate::failure::Failure;
 use crate::identity::{IdentityArgs, duration};
+use crate::target::{SYSTEM, Target};
 
 /// How long the lookup of a seed's host name may take when the command line is checked.
 const RESOLVE: Duration = Duration::from_secs(2);
-
-/// The default name of the actor system.
-const SYSTEM: &str = "cluster";
 
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP)]
@@ -38,10 +36,10 @@ pub(crate) struct NodeArgs {
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
 
-    /// A node of the cluster to join; several are tried in turn, until one answers. This node's own
-    /// address is passed over, so that all nodes can be given the same
-    #[arg(long, value_name = "ADDRESS")]
-    pub(super) join: Vec<Address>,
+    /// Seeds of the cluster: HOST:PORT or a full address. A name may have many records. Seeds that are no
+    /// members are asked again and again; this node is skipped, so all nodes can be given the same
+    #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
+    pub(super) join: Vec<Target>,
 
     /// Down a member that cannot be reached for so long, and keep it out until it is started anew;
     /// 0 for never
@@ -131,7 +129,7 @@ impl NodeArgs {
                 return Err(Failure::usage(NO_IPV6));
             }
         }
-        let of_seed = self.join.first().map_or(SYSTEM, Address::system);
+        let of_seed = self.join.iter().find_map(Target::system).unwrap_or(SYSTEM);
         let mut config = Config::builder(self.system.as_deref().unwrap_or(of_seed)).bind(listen);
         if let Some(cluster) = &self.cluster {
             config = config.cluster(cluster);
@@ -154,7 +152,7 @@ impl NodeArgs {
         if !listen.ip().is_loopback() {
             return Ok(());
         }
-        for seed in &self.join {
+        for seed in self.join.iter().map(Target::address) {
             // Ignore failures: the host name may be found later, and otherwise dialling the seed reports it.
             let found = timeout(RESOLVE, lookup_host((seed.host(), seed.port()))).await;
             let Ok(Ok(found)) = found else { continue };

@@ -97,6 +97,12 @@ impl ClusterNode {
         join_through(&self.transport, &self.daemon, vec![], &seed.into(), within).await
     }
 
+    /// Whether `seed` is a member, or was downed. `Seeds` returns either again when it has restarted.
+    pub(crate) fn is_settled_with(&self, seed: &Address) -> bool {
+        others(&self.daemon, &self.own).contains(seed)
+            || self.transport.peer_stats(seed).is_some_and(|peer| peer.quarantined.is_some())
+    }
+
     /// Reads the present statistics.
     pub(crate) fn sample(&self) -> Sample {
         let (load, others) = self.counter.read();

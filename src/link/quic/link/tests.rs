@@ -23,7 +23,8 @@ async fn a_read_of_a_reset_lane_waits_until_the_connection_is_closed() {
     let ((a, _), (b, bound)) = (node(), node());
     let to = Address::new("sys", "127.0.0.1", bound.port()).unwrap();
     let accepted = async { b.accept().await.unwrap().complete().await.unwrap() };
-    let (ours, theirs) = tokio::join!(a.dial(&to), accepted);
+    let route = Default::default();
+    let (ours, theirs) = tokio::join!(a.dial(&to, &route), accepted);
     let ours = ours.unwrap();
     let mut writer = ours.open_lane(Lane::Tell(0)).await.unwrap();
     writer.write(Bytes::from_static(b"half a fr")).await.unwrap();

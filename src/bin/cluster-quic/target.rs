@@ -1,0 +1,40 @@
+//! Another node, as the command line names it.
+
+use std::str::FromStr;
+
+use cluster_quic::{Address, AddressError};
+
+/// The default name of the actor system.
+pub(crate) const SYSTEM: &str = "cluster";
+
+/// `host:port`, or a full address.
+#[derive(Debug, Clone)]
+pub(crate) struct Target {
+    address: Address,
+    has_system: bool,
+}
+
+impl FromStr for Target {
+    type Err = AddressError;
+
+    fn from_str(text: &str) -> Result<Self, AddressError> {
+        Ok(Self { address: Address::of_system(SYSTEM, text)?, has_system: text.contains("://") })
+    }
+}
+
+impl Target {
+    /// `None` for `host:port`.
+    pub(crate) fn system(&self) -> Option<&str> {
+        self.has_system.then(|| self.address.system())
+    }
+
+    /// In the [default system](SYSTEM), if none was given.
+    pub(crate) fn address(&self) -> &Address {
+        &self.address
+    }
+
+    /// The address, in `system` if none was given.
+    pub(crate) fn in_system(&self, system: &str) -> Result<Address, AddressError> {
+        Address::new(self.system().unwrap_or(system), self.address.host(), self.address.port())
+    }
+}

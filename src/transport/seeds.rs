@@ -1,0 +1,311 @@
+//! [`Seeds`]: finds the nodes behind a few names, for a membership protocol.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::fmt;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio::task::{JoinSet, coop};
+use tokio::time::{Instant, sleep_until};
+
+use super::ClusterTransport;
+use crate::address::{Address, AddressError};
+use crate::error::AssociationError;
+use crate::event::Event;
+use crate::peer::discovery::{Discovery, Found, Pending};
+use crate::peer::registry::Registry;
+
+/// How often an absent seed is tried, and a name is resolved that leads to no member.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How often a name is resolved that leads to a member. A new node does not wait for that, because it has seeds too.
+const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Limits the handshakes for a name with many records.
+const MAX_PROBES: usize = 32;
+
+impl ClusterTransport {
+    /// Begins to look for the nodes at `seeds`, for a membership protocol of your own. Each seed is `host:port` or a full
+    /// address. A name may have many records, and need not be in any certificate.
+    ///
+    /// ```no_run
+    /// # use std::collections::HashSet;
+    /// # async fn example(node: cluster_quic::ClusterTransport) -> Result<(), Box<dyn std::error::Error>> {
+    /// # let members = HashSet::<cluster_quic::Address>::new();
+    /// let mut seeds = node.seeds(["demo.default.svc.cluster.local:4400"])?;
+    /// while let Some(seed) = seeds.absent(|address| members.contains(address)).await {
+    ///     node.send_gossip(&seed, "let me join")?;
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`AddressError`] for the first seed that has neither form.
+    pub fn seeds(
+        &self,
+        seeds: impl IntoIterator<Item = impl ToString>,
+    ) -> Result<Seeds, AddressError> {
+        let mut found = Seeds::new(self);
+        for seed in seeds {
+            found.add(Address::of_system(self.address().system(), &seed.to_string())?);
+        }
+        Ok(found)
+    }
+}
+
+/// The nodes that a cluster is joined through; made by [`ClusterTransport::seeds`].
+///
+/// It resolves each name again and again, and asks the node behind each record for its advertised address. The node's
+/// certificate must cover that address. [`Event::DialFailed`] says why a seed cannot be used, once for each kind of error.
+/// It does not keep the node alive.
+#[must_use = "call `absent` in a loop"]
+pub struct Seeds {
+    registry: Arc<Registry>,
+    discovery: Weak<dyn Discovery>,
+    /// The records of each name. They stay while it cannot be resolved.
+    names: BTreeMap<Address, Entry<Vec<Address>>>,
+    records: BTreeMap<Address, Entry<Found>>,
+    tasks: JoinSet<Done>,
+    absent: VecDeque<Address>,
+}
+
+/// Something that is found out again and again.
+struct Entry<T> {
+    value: Option<T>,
+    /// The next attempt. `None` while one is in flight.
+    due: Option<Instant>,
+    attempted: Instant,
+    /// The kind of the last attempt's error.
+    error: Option<&'static str>,
+}
+
+impl<T> Entry<T> {
+    fn new() -> Self {
+        let now = Instant::now();
+        Self { value: None, due: Some(now), attempted: now, error: None }
+    }
+
+    fn is_due(&self, now: Instant) -> bool {
+        self.due.is_some_and(|due| due <= now)
+    }
+
+    /// Ends an attempt to use `seed`, and reports an error that is new.
+    fn end(&mut self, registry: &Registry, seed: &Address, error: Option<&AssociationError>) {
+        let node = &registry.node;
+        let futile = error.is_some_and(AssociationError::is_misconfiguration);
+        let retry_in = if futile { node.config.backoff_max } else { RETRY_INTERVAL };
+        self.due = Some(Instant::now() + retry_in);
+        let before = std::mem::replace(&mut self.error, error.map(AssociationError::kind));
+        if let Some(error) = error.filter(|_| before != self.error).cloned() {
+            if node.may_log(Instant::now().into_std()) {
+                tracing::warn!(%seed, %error, ?retry_in, "dial failed");
+            }
+            node.emit(Event::DialFailed { peer: seed.clone(), error, retry_in });
+        }
+    }
+}
+
+enum Done {
+    Resolved(Address, Result<Vec<Address>, AssociationError>),
+    Identified(Address, Result<Found, AssociationError>),
+}
+
+impl fmt::Debug for Seeds {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.names.keys().map(Address::to_string)).finish()
+    }
+}
+
+impl Seeds {
+    pub(crate) fn new(transport: &ClusterTransport) -> Self {
+        Self {
+            registry: Arc::clone(&transport.0.registry),
+            discovery: transport.0.discovery.clone(),
+            names: BTreeMap::new(),
+            records: BTreeMap::new(),
+            tasks: JoinSet::new(),
+            absent: VecDeque::new(),
+        }
+    }
+
+    pub(crate) fn add(&mut self, seed: Address) {
+        self.names.entry(seed).or_insert_with(Entry::new);
+    }
+
+    /// The membership protocol has heard of this node, so a dial to it need not wait for a backoff.
+    #[cfg(feature = "foca")]
+    pub(crate) fn note_alive(&self, member: &Address) {
+        if let Some(peer) = self.registry.get(member) {
+            peer.was_found(None);
+        }
+    }
+
+    /// Waits for a seed that is alive, and either is no member or has restarted. Returns its advertised address, to which
+    /// you send your protocol's join request. Returns `None` once this node shuts down.
+    ///
+    /// A seed comes again every second until it is a member, and whenever it is none any more. So keep calling this after
+    /// you have joined: that is what merges the cluster after a partition. This node itself never comes.
+    ///
+    /// Cancel-safe.
+    pub async fn absent(&mut self, is_member: impl Fn(&Address) -> bool) -> Option<Address> {
+        loop {
+            if let Some(seed) = self.step(&is_member).await? {
+                return Some(seed);
+            }
+        }
+    }
+
+    /// Whether all seeds are known to be this node itself, as for the first node of a cluster.
+    pub fn are_only_this_node(&self) -> bool {
+        let own = &self.registry.node.address;
+        let is_own = |entry: &Entry<Found>| entry.value.as_ref().is_some_and(|f| f.address == *own);
+        self.names.values().all(|name| name.value.is_some()) && self.records.values().all(is_own)
+    }
+
+    /// Like [`absent`](Self::absent), but also returns, without a seed, whenever it has learnt something.
+    pub(crate) async fn step(
+        &mut self,
+        is_member: &impl Fn(&Address) -> bool,
+    ) -> Option<Option<Address>> {
+        coop::consume_budget().await;
+        self.start_due(is_member)?;
+        if let Some(seed) = self.absent.pop_front() {
+            return Some(Some(seed));
+        }
+        let now = Instant::now();
+        // A record that is overdue waits for the end of another probe.
+        let records = self.records.values().map(|record| record.due);
+        let dues = self.names.values().map(|name| name.due).chain(records).flatten();
+        let next = dues.filter(|due| *due > now || self.tasks.is_empty()).min();
+        let next = next.unwrap_or(now + RETRY_INTERVAL).min(now + RETRY_INTERVAL);
+        tokio::select! {
+            biased;
+            () = self.registry.node.shutting_down() => return None,
+            Some(Ok(done)) = self.tasks.join_next() => match done {
+                Done::Resolved(name, records) => self.resolved(&name, records),
+                Done::Identified(record, found) => self.identified(&record, found, is_member),
+            },
+            () = sleep_until(next) => {}
+        }
+        Some(None)
+    }
+
+    /// `None` if the node shuts down.
+    fn start_due(&mut self, is_member: &impl Fn(&Address) -> bool) -> Option<()> {
+        let discovery = self.discovery.upgrade().filter(|_| self.registry.node.is_running())?;
+        let Self { registry, names, records, tasks, absent, .. } = self;
+        let now = Instant::now();
+        for (name, entry) in names.iter_mut().filter(|(_, entry)| entry.is_due(now)) {
+            let found = entry.value.iter().flatten().filter_map(|r| records.get(r)?.value.as_ref());
+            let joined = found.into_iter().any(|found| is_member(&found.address));
+            if joined && entry.error.is_none() && now < entry.attempted + RESOLVE_INTERVAL {
+                entry.due = Some(now + RETRY_INTERVAL);
+            } else {
+                (entry.due, entry.attempted) = (None, now);
+                let lookup = Arc::clone(&discovery).records(name.clone());
+                spawn(tasks, registry, lookup, name.clone(), Done::Resolved);
+            }
+        }
+        let mut due: Vec<_> = records.iter_mut().filter(|(_, entry)| entry.is_due(now)).collect();
+        due.sort_by_key(|(_, entry)| entry.due);
+        for (record, entry) in due {
+            let settled = entry.value.as_mut().and_then(|f| check(registry, f, is_member));
+            if let Some(is_absent) = settled {
+                absent.extend(entry.value.iter().filter(|_| is_absent).map(|f| f.address.clone()));
+                entry.due = Some(now + RETRY_INTERVAL);
+            } else if tasks.len() < MAX_PROBES {
+                entry.due = None;
+                let probe = Arc::clone(&discovery).identify(record.clone());
+                spawn(tasks, registry, probe, record.clone(), Done::Identified);
+            }
+        }
+        Some(())
+    }
+
+    fn resolved(&mut self, name: &Address, records: Result<Vec<Address>, AssociationError>) {
+        let Some(entry) = self.names.get_mut(name) else { return };
+        let own = &self.registry.node.address;
+        // Its own name need not resolve on the node itself.
+        let records = if name == own { Ok(vec![own.clone()]) } else { records };
+        entry.end(&self.registry, name, records.as_ref().err());
+        let Ok(records) = records else { return };
+        entry.value = Some(records);
+        let mut known = std::mem::take(&mut self.records);
+        for record in self.names.values().flat_map(|name| name.value.iter().flatten()) {
+            let new = || {
+                // Most often a numeric seed is the advertised address. A connection to it then saves the probe.
+                let is_known = record == own || self.registry.get(record).is_some();
+                let found = Found { address: record.clone(), incarnation: None, at: None };
+                Entry { value: is_known.then_some(found), ..Entry::new() }
+            };
+            self.records
+                .entry(record.clone())
+                .or_insert_with(|| known.remove(record).unwrap_or_else(new));
+        }
+    }
+
+    fn identified(
+        &mut self,
+        record: &Address,
+        found: Result<Found, AssociationError>,
+        is_member: &impl Fn(&Address) -> bool,
+    ) {
+        let Some(entry) = self.records.get_mut(record) else { return };
+        entry.end(&self.registry, record, found.as_ref().err());
+        let Ok(found) = found else { return };
+        let before = entry.value.replace(found.clone()).filter(|f| f.address == found.address);
+        if !self.registry.has_room_for(&found.address) {
+            return;
+        }
+        // This fails for the node itself.
+        let Ok(peer) = self.registry.peer(&found.address) else { return };
+        peer.was_found(found.at);
+        let restarted =
+            before.and_then(|f| f.incarnation).is_some_and(|i| Some(i) < found.incarnation);
+        if restarted || !is_member(&found.address) {
+            self.absent.push_back(found.address);
+        }
+    }
+}
+
+/// Whether a seed that was found before is absent. `None` if only a probe can tell.
+fn check(
+    registry: &Registry,
+    found: &mut Found,
+    is_member: &impl Fn(&Address) -> bool,
+) -> Option<bool> {
+    if found.address == registry.node.address {
+        return Some(false);
+    }
+    let member = is_member(&found.address);
+    let Some(peer) = registry.get(&found.address) else { return member.then_some(false) };
+    let status = peer.status();
+    match (status.why_unreachable(), &status.link) {
+        (None, Some(_)) => {
+            let before = std::mem::replace(&mut found.incarnation, status.incarnation);
+            Some(!member || before.is_some_and(|before| Some(before) < status.incarnation))
+        }
+        (None, None) => member.then_some(false),
+        (Some(_), _) => None,
+    }
+}
+
+/// Runs `work` on the node's runtime. It ends with the node, whose socket it holds.
+fn spawn<T: 'static>(
+    tasks: &mut JoinSet<Done>,
+    registry: &Registry,
+    work: Pending<T>,
+    about: Address,
+    done: fn(Address, Result<T, AssociationError>) -> Done,
+) {
+    let shutting_down = registry.node.shutting_down();
+    let task = async move {
+        tokio::select! {
+            biased;
+            () = shutting_down => done(about, Err(AssociationError::ShuttingDown)),
+            result = work => done(about, result),
+        }
+    };
+    tasks.spawn_on(task, &registry.node.runtime);
+}
