@@ -1,19 +1,16 @@
 //! Runs quinn's tasks, so that small messages share packets, and so that paced packets leave on time.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::io;
 use std::net::UdpSocket;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Instant;
 
-use quinn::udp::Transmit;
-use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime, UdpPoller};
+use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 use tokio::time::{Sleep, sleep_until};
-
-use super::batch::Batch;
 
 /// quinn's runtime for one endpoint: tokio's, with another order.
 ///
@@ -25,14 +22,6 @@ pub(super) struct Tasks {
     /// Whether quinn has started the endpoint's own task, which is the first. It receives for all connections, and does not
     /// wait for others.
     has_first: AtomicBool,
-    /// The endpoint's socket, if it merges sends through [`send`].
-    socket: Option<Weak<dyn AsyncUdpSocket>>,
-}
-
-impl Tasks {
-    pub(super) fn new(socket: Weak<dyn AsyncUdpSocket>) -> Self {
-        Self { has_first: AtomicBool::new(false), socket: Some(socket) }
-    }
 }
 
 impl Runtime for Tasks {
@@ -42,8 +31,7 @@ impl Runtime for Tasks {
 
     fn spawn(&self, task: Task) {
         if self.has_first.swap(true, Ordering::Relaxed) {
-            let outlet = Outlet { socket: self.socket.clone(), ..Outlet::default() };
-            tokio::spawn(ConnectionTask { task, waited: false, timer: None, outlet });
+            tokio::spawn(ConnectionTask { task, waited: false, timer: None });
         } else {
             tokio::spawn(task);
         }
@@ -74,13 +62,6 @@ struct Turn {
     again: Cell<Option<Instant>>,
     /// Whether the pacer has refused the latest request.
     refused: Cell<bool>,
-    batch: RefCell<Batch>,
-}
-
-/// Sends on `socket`. In a connection's task the packets may wait for more until the end of the run.
-pub(super) fn send(socket: &dyn AsyncUdpSocket, transmit: &Transmit<'_>) -> io::Result<()> {
-    let batched = TURN.try_with(|turn| turn.batch.borrow_mut().send(socket, transmit));
-    batched.unwrap_or_else(|_| socket.try_send(transmit))
 }
 
 /// When the present run of a connection's task began. `None` in other tasks.
@@ -115,30 +96,6 @@ struct ConnectionTask {
     waited: bool,
     /// The pacer's timer, while a packet waits for it.
     timer: Option<Pin<Box<Sleep>>>,
-    outlet: Outlet,
-}
-
-/// Sends what a run has left in its batch.
-#[derive(Default)]
-struct Outlet {
-    socket: Option<Weak<dyn AsyncUdpSocket>>,
-    batch: Batch,
-    /// Made when the socket is full for the first time.
-    poller: Option<Pin<Box<dyn UdpPoller>>>,
-}
-
-impl Outlet {
-    fn flush(&mut self, cx: &mut Context<'_>) {
-        while self.batch.len() > 0
-            && let Some(socket) = self.socket.as_ref().and_then(Weak::upgrade)
-            && self.batch.flush(&*socket).is_err()
-        {
-            let poller = self.poller.get_or_insert_with(|| socket.create_io_poller());
-            if !matches!(poller.as_mut().poll_writable(cx), Poll::Ready(Ok(()))) {
-                return;
-            }
-        }
-    }
 }
 
 impl ConnectionTask {
@@ -166,29 +123,15 @@ impl Future for ConnectionTask {
             requested: false.into(),
             again: None.into(),
             refused: false.into(),
-            batch: std::mem::take(&mut self.outlet.batch).into(),
         };
-        let polled = TURN.sync_scope(turn, || {
-            let batched = || TURN.with(|turn| turn.batch.borrow().len());
-            let polled = loop {
-                // One poll sends 20 packets at most.
-                let before = batched();
-                let polled = self.task.as_mut().poll(cx);
-                let has_more =
-                    batched() > before && TURN.with(|turn| turn.batch.borrow().is_open());
-                if polled.is_ready() || !has_more {
-                    break polled;
-                }
-            };
-            self.outlet.batch = TURN.with(|turn| turn.batch.take());
+        TURN.sync_scope(turn, || {
+            let polled = self.task.as_mut().poll(cx);
             match TURN.with(|turn| turn.again.get()) {
                 Some(at) => self.wake_at(at.into(), cx),
                 None => self.timer = None,
             }
             polled
-        });
-        self.outlet.flush(cx);
-        polled
+        })
     }
 }
 

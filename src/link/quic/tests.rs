@@ -1,5 +1,11 @@
 mod quinn_assumptions;
 
+use std::time::Duration;
+
+use tokio::time::{sleep, timeout};
+
+use super::closable::Closable;
+use super::tasks::Tasks;
 use super::*;
 use crate::identity::dev_certs::DevCa;
 
@@ -65,7 +71,7 @@ fn closing_with_an_unread_stateless_reset_frees_the_port_and_does_not_panic() {
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let start_peer = || async {
         let socket = wrap_socket(socket.try_clone().unwrap()).unwrap();
-        QuicBackend::on_socket(&config, &identity, socket, None).unwrap().0
+        QuicBackend::on_socket(&config, &identity, socket, None, None).unwrap().0
     };
     let peer = crashing.block_on(start_peer()).endpoint().unwrap();
     let _accepted = crashing.spawn(async move { peer.accept().await.unwrap().await });
