@@ -59,11 +59,28 @@ impl Address {
     /// # Errors
     /// [`AddressError`] says which part cannot be used.
     pub fn of_system(system: &str, text: &str) -> Result<Self, AddressError> {
-        if text.contains("://") {
-            text.parse()
-        } else {
-            format!("{SCHEME}://{system}@{text}").parse()
+        if text.contains("://") { text.parse() } else { Self::at(system, text.trim()) }
+    }
+
+    fn parse(text: &str) -> Result<Self, AddressError> {
+        let malformed = || AddressError::Malformed { text: text.chars().take(300).collect() };
+        let (scheme, rest) = text.split_once("://").ok_or_else(malformed)?;
+        if scheme != SCHEME {
+            return Err(AddressError::Scheme { scheme: scheme.chars().take(40).collect() });
         }
+        let (system, host_port) = rest.split_once('@').ok_or_else(malformed)?;
+        Self::at(system, host_port)
+    }
+
+    fn at(system: &str, host_port: &str) -> Result<Self, AddressError> {
+        let parts =
+            host_port.rsplit_once(':').filter(|(_, port)| !port.is_empty() && !port.ends_with(']'));
+        let (host, port) = parts.ok_or(AddressError::NoPort)?;
+        if host.contains(':') && !(host.starts_with('[') && host.ends_with(']')) {
+            return Err(AddressError::Brackets);
+        }
+        let refused = |_| AddressError::Port { port: port.chars().take(20).collect() };
+        Self::new(system, host, port.parse().map_err(refused)?)
     }
 
     /// The actor system's (or cluster member's) name.
@@ -93,22 +110,12 @@ impl fmt::Display for Address {
     }
 }
 
+/// White space around the text does not count.
 impl FromStr for Address {
     type Err = AddressError;
 
     fn from_str(text: &str) -> Result<Self, AddressError> {
-        let malformed = || AddressError::Malformed { text: text.chars().take(300).collect() };
-        let (scheme, rest) = text.split_once("://").ok_or_else(malformed)?;
-        if scheme != SCHEME {
-            return Err(AddressError::Scheme { scheme: scheme.chars().take(40).collect() });
-        }
-        let (system, host_port) = rest.split_once('@').ok_or_else(malformed)?;
-        let (host, port) = host_port.rsplit_once(':').ok_or_else(malformed)?;
-        if host.contains(':') && !(host.starts_with('[') && host.ends_with(']')) {
-            return Err(AddressError::Brackets);
-        }
-        let port = port.parse().map_err(|_| malformed())?;
-        Self::new(system, host, port)
+        Self::parse(text.trim())
     }
 }
 
@@ -122,7 +129,7 @@ impl TryFrom<String> for Address {
     type Error = AddressError;
 
     fn try_from(text: String) -> Result<Self, AddressError> {
-        text.parse()
+        Self::parse(&text)
     }
 }
 
@@ -224,6 +231,16 @@ pub enum AddressError {
         /// The address given.
         address: String,
     },
+    /// The host has no port after it.
+    #[error("the port is missing: write HOST:PORT")]
+    NoPort,
+    /// The port is no number, or too large.
+    #[error("port `{}` must be a number from 1 to 65535", escape(.port))]
+    #[non_exhaustive]
+    Port {
+        /// The port given (shortened).
+        port: String,
+    },
 }
 
 #[cfg(test)]
@@ -268,7 +285,7 @@ mod tests {
         assert!(matches!(of("akka.quic://s@1.2.3.400:1"), AddressError::Host { .. }));
         assert!(matches!(of("akka.quic://s@::1:1"), AddressError::Brackets));
         assert!(matches!(of("akka.quic://s@h:0"), AddressError::PortZero));
-        assert!(matches!(of("akka.quic://s@h:70000"), AddressError::Malformed { .. }));
+        assert!(matches!(of("akka.quic://s@h:70000"), AddressError::Port { .. }));
         assert!(matches!(of("akka.quic://s@0.0.0.0:1"), AddressError::NotReachable { .. }));
     }
 }

@@ -161,7 +161,7 @@ fn no_room_uses_one_above_it() {
         &["node", "stats"],
         &["link"],
         &["peer"],
-        &["bench_support", "fuzz_support", "raft", "transport"],
+        &["bench_support", "fuzz_support", "raft", "settings", "transport"],
         &["atomr", "chitchat", "foca", "metrics", "openraft", "openraft_0_10"],
     ];
     let rooms: Vec<_> =

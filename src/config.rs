@@ -7,14 +7,17 @@ use std::time::Duration;
 use crate::address::{Address, Incarnation, check_system};
 use crate::error::ConfigError;
 use crate::identity::KeyLog;
+use crate::identity::peer::Policy;
 use crate::identity::wall_clock::WallClock;
 use crate::lane::MAX_TELL_LANES;
 use crate::wire::frame::{CHUNK, MAX_FRAME, PIECE};
 
+mod admission;
 mod choices;
 mod deprecated;
 pub(crate) mod memory_plan;
 mod recording;
+pub(crate) mod values;
 
 pub use choices::{Congestion, OnExpiry, Runtime};
 use memory_plan::MemoryPlan;
@@ -79,6 +82,7 @@ pub struct Config {
     pub(crate) expiry_warning: Duration,
     pub(crate) on_expiry: OnExpiry,
     pub(crate) wall_clock: WallClock,
+    pub(crate) policy: Policy,
     pub(crate) key_log: Option<KeyLog>,
     #[cfg(feature = "qlog")]
     pub(crate) qlog: QlogSettings,
@@ -88,7 +92,7 @@ impl Config {
     /// Starts a configuration with the defaults. `system` can be your application's name. It is a part of each address, so it
     /// is the same on all nodes.
     pub fn builder(system: impl Into<String>) -> ConfigBuilder {
-        let system = system.into();
+        let system = system.into().trim().to_owned();
         ConfigBuilder(Self {
             cluster: system.clone(),
             system,
@@ -125,6 +129,7 @@ impl Config {
             expiry_warning: Duration::from_secs(7 * 86_400),
             on_expiry: OnExpiry::GoOn,
             wall_clock: WallClock::default(),
+            policy: Policy::default(),
             key_log: None,
             #[cfg(feature = "qlog")]
             qlog: QlogSettings::default(),
@@ -149,6 +154,7 @@ impl Config {
             Address::new(&self.system, host, self.advertise_port.unwrap_or(1))
                 .map_err(ConfigError::Address)?;
         }
+        self.check_policy()?;
         range("tell_lanes", self.tell_lanes, 1, MAX_TELL_LANES)?;
         if self.cluster.is_empty() || self.cluster.len() > 255 {
             return Err(ConfigError::OutOfRange {
@@ -321,7 +327,7 @@ settings! {
 }
 
 impl ConfigBuilder {
-    /// The cluster's name. Nodes of different clusters refuse each other. Default: the system's name.
+    /// The cluster's name. Nodes of different clusters refuse each other; white space around the name does not count. Default: the system's name.
     pub fn cluster(mut self, cluster: impl Into<String>) -> Self {
         self.0.cluster = cluster.into();
         self
@@ -357,7 +363,7 @@ impl ConfigBuilder {
     /// The host that peers dial, if it is not the bound address: a DNS name or an IP address. Necessary if a
     /// wildcard address is bound.
     pub fn advertise_host(mut self, host: impl Into<String>) -> Self {
-        self.0.advertise_host = Some(host.into());
+        self.0.advertise_host = Some(host.into().trim().to_owned());
         self
     }
 

@@ -93,6 +93,9 @@ pub enum BindError {
         /// What the certificate covers.
         mismatch: crate::identity::NameMismatch,
     },
+    /// The node's own certificate does not suit [`naming`](crate::ConfigBuilder::naming). Every peer would refuse it.
+    #[error("the node's certificate does not suit `naming`: {0}")]
+    Naming(String),
     /// The folder for qlog files could not be made.
     #[cfg(feature = "qlog")]
     #[error("cannot make the folder {} for qlog files: {error}", folder.display())]

@@ -19,6 +19,12 @@ use crate::wire::control::{Control, Greeting, Instance, extensions, stream_heade
 use crate::wire::frame::FrameError;
 use crate::wire::frame::{self, FrameDecoder, RemoteTellRef, TellDecoder, next_frame};
 
+/// The certificates that the PEM reader finds, and the parts that it reports.
+pub fn pem(bytes: &[u8]) -> (Vec<Vec<u8>>, Vec<String>) {
+    let blocks = crate::identity::pem::Blocks::read(bytes);
+    (blocks.certificates.iter().map(|der| der.to_vec()).collect(), blocks.problems)
+}
+
 /// Splits a stream's chunks into frames.
 #[derive(Debug, Default)]
 pub struct Cutter(FrameDecoder);

@@ -4,13 +4,15 @@
 //! CA bundle. No setting turns that off.
 
 pub(crate) mod dev_certs;
+mod diagnosis;
 pub(crate) mod error;
 mod expiry;
 mod failure;
 mod key_log;
 mod load;
 mod name;
-mod pem_text;
+pub(crate) mod peer;
+pub(crate) mod pem;
 pub(crate) mod redact;
 #[cfg(test)]
 mod tests;
@@ -24,12 +26,14 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
-use rustls::client::{Resumption, WebPkiServerVerifier};
+use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::{self as provider, cipher_suite};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
-use rustls::{ClientConfig, RootCertStore, ServerConfig, SupportedCipherSuite};
+use rustls::server::NoServerSessionStorage;
+use rustls::{
+    ClientConfig, ClientConnection, ServerConfig, ServerConnection, SupportedCipherSuite,
+};
 
 pub use error::IdentityError;
 pub(crate) use expiry::Warnings;
@@ -39,6 +43,8 @@ pub use key_log::KeyLog;
 pub(crate) use load::Pem;
 pub use name::NameMismatch;
 pub(crate) use name::{bare_host, verify_peer_name};
+pub use peer::{Naming, PeerIdentity};
+use trust::Trust;
 pub(crate) use trust::{Certificate, ShownBy, sha256};
 
 use crate::identity::wall_clock::WallClock;
@@ -49,8 +55,8 @@ use crate::identity::wall_clock::WallClock;
 /// under which other nodes dial this one (subject alternative names). If it limits its extended key usage, it
 /// must allow both server and client authentication.
 ///
-/// Loading an identity checks everything that can be checked without a peer. It does not check that a CA of the
-/// bundle issued the node's own certificate. While a cluster moves from one CA to another, that may not be the
+/// Loading an identity verifies the certificate as a peer with the same bundle would. It does not demand that a CA of the
+/// bundle issued it. While a cluster moves from one CA to another, that may not be the
 /// case.
 ///
 /// A CA is trusted for as long as it is in the bundle, even after the CA's own certificate has expired. To end
@@ -66,7 +72,9 @@ pub struct Identity {
 struct Inner {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
-    roots: Arc<RootCertStore>,
+    trust: Trust,
+    own: PeerIdentity,
+    warnings: Vec<String>,
     names: Vec<String>,
     certificate: Certificate,
 }
@@ -79,7 +87,10 @@ impl Identity {
     /// - `private_key`: the one private key of the first certificate, unencrypted; PKCS #8
     ///   (`PRIVATE KEY`), SEC 1 (`EC PRIVATE KEY`) or PKCS #1 (`RSA PRIVATE KEY`).
     /// - `ca_bundle`: one or more CA certificates. A peer is accepted if any of them issued its
-    ///   certificate.
+    ///   certificate, and no revocation list (`X509 CRL`) in this file names it.
+    ///
+    /// A file may have up to 16 MiB. Byte order marks, UTF-16, indentation, lost or escaped line breaks and a wrapping in
+    /// base64 do not matter. Parts that cannot be read are logged, and listed by [`warnings`](Self::warnings).
     ///
     /// The files are read now and not watched; [`ClusterTransport::watch_identity`] does that.
     ///
@@ -97,7 +108,7 @@ impl Identity {
         let chain = Pem::read("certificate chain", certificate_chain.as_ref())?;
         let key = Pem::read("private key", private_key.as_ref())?;
         let ca_bundle = Pem::read("CA bundle", ca_bundle.as_ref())?;
-        Self::load(&chain, &key, &ca_bundle, SystemTime::now())
+        Self::load([chain, key, ca_bundle], SystemTime::now())
     }
 
     /// Loads an identity from PEM text in memory; the three arguments hold what the three files of
@@ -107,16 +118,66 @@ impl Identity {
     ///
     /// The same as for files, except [`IdentityError::Read`].
     pub fn from_pem(chain: &[u8], key: &[u8], ca_bundle: &[u8]) -> Result<Self, IdentityError> {
-        Self::load(
-            &Pem::in_memory("certificate chain", chain),
-            &Pem::in_memory("private key", key),
-            &Pem::in_memory("CA bundle", ca_bundle),
-            SystemTime::now(),
-        )
+        let chain = Pem::in_memory("certificate chain", chain);
+        let files =
+            [chain, Pem::in_memory("private key", key), Pem::in_memory("CA bundle", ca_bundle)];
+        Self::load(files, SystemTime::now())
+    }
+
+    /// The parts of the three files that could not be read, each with its file and its remedy.
+    pub fn warnings(&self) -> &[String] {
+        &self.inner.warnings
+    }
+
+    /// Runs the TLS handshake between two nodes with this identity, in memory.
+    ///
+    /// # Errors
+    /// Why they would refuse each other. Loading tolerates a bundle without the certificate's own CA; this does not.
+    pub fn check_handshake(&self) -> Result<(), CertificateFailure> {
+        let handshake = || {
+            let clock = WallClock::default();
+            let general = |error: IdentityError| rustls::Error::General(error.to_string());
+            let client = Arc::new(self.client_config(&[], &clock).map_err(general)?);
+            let server = Arc::new(self.server_config(&[], &clock).map_err(general)?);
+            let mut sides: [rustls::Connection; 2] = [
+                ClientConnection::new(client, trust::any_host())?.into(),
+                ServerConnection::new(server)?.into(),
+            ];
+            while sides.iter().any(|side| side.is_handshaking()) {
+                let failed = |error: std::io::Error| rustls::Error::General(error.to_string());
+                let mut flight = Vec::new();
+                while sides[0].write_tls(&mut flight).map_err(failed)? > 0 {}
+                let mut flight = &flight[..];
+                while !flight.is_empty() {
+                    sides[1].read_tls(&mut flight).map_err(failed)?;
+                    sides[1].process_new_packets()?;
+                }
+                sides.reverse();
+            }
+            Ok(())
+        };
+        handshake().map_err(|error| failure::refused_by_us(&error))
+    }
+
+    /// What peers see of this identity.
+    pub(crate) fn as_peer(&self) -> &PeerIdentity {
+        &self.inner.own
+    }
+
+    /// Checks that this identity does not drop one of `old`'s CAs by accident.
+    pub(crate) fn may_replace(&self, old: &Self) -> Result<(), IdentityError> {
+        let [new_roots, old_roots] = [self, old].map(|one| &one.inner.trust.roots.roots);
+        let is_new = |warning: &&String| !old.warnings().contains(warning);
+        match self.warnings().iter().find(is_new) {
+            Some(warning) if old_roots.iter().any(|ca| !new_roots.contains(ca)) => {
+                Err(IdentityError::Incomplete { warning: warning.clone() })
+            }
+            _ => Ok(()),
+        }
     }
 
     /// The host names and IP addresses that the certificate covers, as written in it (a wildcard
-    /// stays `*.example.com`; an IPv6 address has no brackets). Never empty.
+    /// stays `*.example.com`; an IPv6 address has no brackets). Empty only if it names a URI instead.
     pub fn names(&self) -> &[String] {
         &self.inner.names
     }
@@ -142,9 +203,12 @@ impl Identity {
         self.inner.certificate
     }
 
-    /// Whether `other` has the same certificate chain, and trusts the same CAs in the same order.
+    /// Whether `other` has the same certificate chain, and the same CAs and revocation lists in the same order.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
-        self.inner.chain == other.inner.chain && self.inner.roots.roots == other.inner.roots.roots
+        let (ours, theirs) = (&self.inner.trust, &other.inner.trust);
+        self.inner.chain == other.inner.chain
+            && ours.roots.roots == theirs.roots.roots
+            && ours.crls == theirs.crls
     }
 
     /// The cipher suite and the key exchange that a dial offers first. quinn does not report the negotiated ones.
@@ -163,16 +227,10 @@ impl Identity {
         clock: &WallClock,
     ) -> Result<ServerConfig, IdentityError> {
         let provider = crypto_provider();
-        let verifier = WebPkiClientVerifier::builder_with_provider(
-            Arc::clone(&self.inner.roots),
-            Arc::clone(&provider),
-        )
-        .build()
-        .map_err(|error| IdentityError::Configuration { detail: error.to_string() })?;
         let mut config = ServerConfig::builder_with_details(provider, Arc::new(clock.clone()))
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(configuration)?
-            .with_client_cert_verifier(verifier)
+            .with_client_cert_verifier(Arc::clone(&self.inner.trust.of_diallers))
             .with_single_cert(self.inner.chain.clone(), self.inner.key.clone_key())
             .map_err(configuration)?;
         config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
@@ -191,15 +249,11 @@ impl Identity {
         clock: &WallClock,
     ) -> Result<ClientConfig, IdentityError> {
         let clock = Arc::new(clock.clone());
-        let roots = Arc::clone(&self.inner.roots);
-        let verifier = WebPkiServerVerifier::builder_with_provider(roots, crypto_provider())
-            .build()
-            .map_err(|error| IdentityError::Configuration { detail: error.to_string() })?;
         let mut config = ClientConfig::builder_with_details(crypto_provider(), clock)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(configuration)?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier::AcceptorVerifier(verifier)))
+            .with_custom_certificate_verifier(self.inner.trust.of_acceptors.clone())
             .with_client_auth_cert(self.inner.chain.clone(), self.inner.key.clone_key())
             .map_err(configuration)?;
         config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
@@ -217,27 +271,63 @@ impl Identity {
     }
 
     /// Loads an identity and checks its certificate. The certificate's dates are compared with `now`.
-    pub(crate) fn load(
-        chain: &Pem,
-        key: &Pem,
-        ca_bundle: &Pem,
-        now: SystemTime,
-    ) -> Result<Self, IdentityError> {
-        let certificates = chain.certificates()?;
+    pub(crate) fn load(mut files: [Pem; 3], now: SystemTime) -> Result<Self, IdentityError> {
+        let mut inner = match Inner::new(&files, now) {
+            Ok(inner) => inner,
+            // Strict PEM ignores an indented block, for example. If the files work without it, they must still load.
+            Err(error) if files.each_mut().map(Pem::make_strict).contains(&true) => {
+                let Ok(inner) = Inner::new(&files, now) else { return Err(error) };
+                Inner {
+                    warnings: vec![format!("blocks that are not strict PEM are left out: {error}")],
+                    ..inner
+                }
+            }
+            Err(error) => return Err(error),
+        };
+        inner.warnings.extend(files.iter().flat_map(|file| file.warnings(&inner.trust.crls)));
+        inner.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        Ok(Self { inner: Arc::new(inner) })
+    }
+}
+
+impl Inner {
+    fn new([chain, key, ca_bundle]: &[Pem; 3], now: SystemTime) -> Result<Self, IdentityError> {
+        let (certificates, parsed) = (chain.certificates()?, chain.parsed()?);
+        let refused = |reason| IdentityError::Refused { place: chain.place().into(), reason };
         let private_key = key.private_key()?;
-        load::check_key(&certificates, &private_key, chain.place(), key.place())?;
+        if !diagnosis::is_version_1(&parsed[0]) {
+            load::check_key(&certificates, &private_key, chain.place(), key.place()).map_err(
+                |error| {
+                    let of_key = diagnosis::of_key(&parsed[0])
+                        .map(|cause| format!("the certificate's key cannot be used: {cause}"));
+                    let unparsed = matches!(error, IdentityError::MalformedCertificate { .. });
+                    let of_extensions = diagnosis::of_extensions(&parsed[0]).filter(|_| unparsed);
+                    of_key
+                        .or(of_extensions.map(|cause| format!("the certificate {cause}")))
+                        .map_or(error, refused)
+                },
+            )?;
+        }
         load::check_leaf(&certificates[0], chain.place(), now)?;
-        // Last, because it warns of a CA that has expired, and files that are refused are tried again and again.
-        let roots = Arc::new(ca_bundle.roots()?);
-        let (names, certificate) = load::describe(&certificates, chain.place(), &roots)?;
+        // Late, because it warns of a CA that has expired, and files that are refused are tried again and again.
+        let trust = Trust::with_usable(ca_bundle.roots()?, ca_bundle.crls(), &certificates, now)?;
+        for by in [ShownBy::Dialler, ShownBy::Acceptor] {
+            if let Err(error) = trust.vouch(&certificates, by, now)
+                && let Some(reason) = diagnosis::of_chain(&parsed, &ca_bundle.parsed()?, &error)
+            {
+                return Err(refused(reason));
+            }
+        }
+        let (names, certificate) = load::describe(&certificates, chain.place(), &trust)?;
+        let own = PeerIdentity::read(certificates[0].clone());
         Ok(Self {
-            inner: Arc::new(Inner {
-                chain: certificates,
-                key: private_key,
-                roots,
-                names,
-                certificate,
-            }),
+            chain: certificates,
+            key: private_key,
+            trust,
+            own,
+            warnings: Vec::new(),
+            names,
+            certificate,
         })
     }
 }

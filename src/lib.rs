@@ -146,6 +146,7 @@ pub mod openraft_0_10;
 mod peer;
 #[cfg(any(feature = "openraft", feature = "unstable-openraft-0_10"))]
 mod raft;
+mod settings;
 mod sink;
 mod stats;
 mod tasks;
@@ -166,7 +167,8 @@ pub use event::{CertificateOf, Event, LostReason};
 pub use identity::dev_certs::DevCertOptions;
 pub use identity::dev_certs::{DevCa, DevCertError, DevCertificate, DevFiles};
 pub use identity::{
-    CertificateFailure, CertificateProblem, Identity, IdentityError, KeyLog, NameMismatch, Side,
+    CertificateFailure, CertificateProblem, Identity, IdentityError, KeyLog, NameMismatch, Naming,
+    PeerIdentity, Side,
 };
 pub use lane::{Lane, MAX_TELL_LANES, UnknownLane};
 pub use link::in_process::InProcessNetwork;
@@ -177,6 +179,7 @@ pub use peer::byte_stream::{ByteStream, StreamReader, StreamWriter};
 pub use peer::call::Call;
 pub use peer::dead_letters::DeadLetter;
 pub use peer::handler::{Outcome, Received, Tells};
+pub use settings::Settings;
 pub use sink::{Gossip, GossipInbox, RecordingSink, RemoteMessageSink, TellSink, gossip_inbox};
 pub use stats::{
     CallStats, ConnectionInfo, GossipStats, LaneStats, LinkStats, Lost, PairStats, PeerState,
@@ -195,7 +198,7 @@ struct Readme;
 /// Runs the page's examples: its profiles are valid.
 #[cfg(doctest)]
 #[doc = include_str!("../docs/settings.md")]
-struct Settings;
+struct SettingsPage;
 
 /// Runs the page's examples: its configurations need as much memory as it says.
 #[cfg(doctest)]

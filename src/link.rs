@@ -18,7 +18,7 @@ use bytes::Bytes;
 
 use crate::address::Address;
 use crate::error::AssociationError;
-use crate::identity::{Certificate, CertificateFailure, CertificateProblem, Side};
+use crate::identity::{Certificate, CertificateFailure, CertificateProblem, PeerIdentity, Side};
 use crate::lane::Lane;
 use crate::stats::{ConnectionInfo, LinkStats};
 pub(crate) use bidi::{BidiError, Ends, ReceiveHalf, SendHalf, StreamMonitor, Traffic, Waiting};
@@ -139,6 +139,11 @@ pub(crate) trait Link: Clone + Send + Sync + 'static {
     /// The certificate that the peer showed; `None` if the backend has no certificates.
     fn certificate(&self) -> Option<Certificate>;
 
+    /// Who the peer is; `None` if the backend has no certificates.
+    fn identity(&self) -> Option<Arc<PeerIdentity>> {
+        None
+    }
+
     /// Checks the peer's certificate against the CA bundle that the node uses now. A certificate that has
     /// expired since the handshake passes.
     fn is_trusted(&self) -> Result<(), CertificateFailure>;
@@ -227,6 +232,12 @@ pub(crate) fn to_wire(reason: &AssociationError) -> (u32, String) {
         E::Certificate(CertificateFailure { problem: CertificateProblem::Expired, .. }) => {
             (13, String::new())
         }
+        E::Certificate(CertificateFailure { problem: CertificateProblem::NotAllowed, .. }) => {
+            (15, "your certificate's holder may not join this cluster".into())
+        }
+        E::Certificate(CertificateFailure { problem: CertificateProblem::Revoked, .. }) => {
+            (16, "your certificate is revoked".into())
+        }
         E::Certificate(_) => (14, String::new()),
         other => (11, other.to_string()),
     }
@@ -253,6 +264,8 @@ pub(crate) fn from_wire(code: u64, text: &str) -> AssociationError {
         12 => E::Quarantined,
         13 => refused_by_peer(CertificateProblem::Expired),
         14 => refused_by_peer(CertificateProblem::UnknownIssuer),
+        15 => refused_by_peer(CertificateProblem::NotAllowed),
+        16 => refused_by_peer(CertificateProblem::Revoked),
         code => E::Refused(format!("the peer says: code {code} {text}")),
     }
 }

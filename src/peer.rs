@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use crate::address::{Address, Incarnation};
 use crate::error::{Cycle, FlushError, PeerError, SendError};
+use crate::identity::PeerIdentity;
 use crate::lane::Lane;
 use crate::peer::outbound::{Pushed, Refused, TellLane, Wake};
 use crate::stats::{ConnectionInfo, PeerState, PeerStats};
@@ -65,7 +66,12 @@ fn use_up_unit() {
 /// The handle does not keep the transport alive. After a shutdown it hands back everything, with
 /// [`SendError::ShuttingDown`].
 #[derive(Clone)]
-pub struct Peer(pub(crate) Arc<PeerCore>, pub(crate) MadeIn);
+pub struct Peer(
+    pub(crate) Arc<PeerCore>,
+    pub(crate) MadeIn,
+    /// For a handler: the identity behind the connection that brought its message.
+    pub(crate) Option<Arc<PeerIdentity>>,
+);
 
 /// Two handles are equal if their peers have the same address.
 impl PartialEq for Peer {
@@ -90,7 +96,15 @@ impl fmt::Debug for Peer {
 
 impl Peer {
     pub(crate) fn new(core: Arc<PeerCore>) -> Self {
-        Self(core, MadeIn::default())
+        Self(core, MadeIn::default(), None)
+    }
+
+    /// What the peer's verified certificate says. A handler's handle has the identity that sent its message, also after that
+    /// peer has disconnected. Other handles have that of the latest connection.
+    ///
+    /// `None` before the first connection, and on the in-process network.
+    pub fn identity(&self) -> Option<Arc<PeerIdentity>> {
+        self.2.clone().or_else(|| self.0.status().identity.clone())
     }
 
     /// The peer's address.
@@ -265,9 +279,10 @@ impl Peer {
     /// * from a failed dial, a goodbye or a quarantine until the next connection.
     ///
     /// It is only a signal: tells still wait, and so do calls unless they [fail fast](crate::Call::fail_fast).
-    /// [`Event::PeerUnreachable`](crate::Event::PeerUnreachable) reports the change.
+    /// [`Event::PeerUnreachable`](crate::Event::PeerUnreachable) reports the change. A `false` has the peer dialled for
+    /// another [`retention`](crate::ConfigBuilder::retention), so whoever keeps asking notices its return.
     pub fn is_reachable(&self) -> bool {
-        self.0.status().why_unreachable().is_none()
+        self.0.why_unreachable().is_none()
     }
 
     /// Closes the connection, if there is one. No tell is lost: the node soon dials again, and sends

@@ -164,11 +164,7 @@ impl ClusterTransport {
     /// [`max_peers`](crate::ConfigBuilder::max_peers) free. Ask this before you
     /// send to an address that another node has named, because one faulty node could name any number of them.
     pub fn has_room_for(&self, address: &Address) -> bool {
-        let has_room = self.0.registry.has_room_for(address);
-        if !has_room && self.0.node.may_log(std::time::Instant::now()) {
-            tracing::warn!(%address, "nothing is sent to this address, which a peer has named: half of max_peers is taken");
-        }
-        has_room
+        self.0.registry.has_room_for(address)
     }
 
     pub(crate) fn node(&self) -> &Arc<Node> {
@@ -219,7 +215,7 @@ impl ClusterTransport {
     /// # Errors
     /// [`PeerError`]: this is the node's own address, too many peers are known, or the node shuts down.
     pub fn peer(&self, address: &Address) -> Result<Peer, PeerError> {
-        self.0.registry.peer(address).map(|core| Peer(core, self.1.clone()))
+        self.0.registry.peer(address).map(|core| Peer(core, self.1.clone(), None))
     }
 
     /// Like [`peer`](Self::peer), for the node that listens at `place`: `10.0.0.2:4400` or `db-2.lan:4400`. It has the same

@@ -50,3 +50,8 @@ fn control() {
 fn node() {
     replay("node", targets::node);
 }
+
+#[test]
+fn pem() {
+    replay("pem", targets::pem);
+}

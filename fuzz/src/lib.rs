@@ -6,7 +6,7 @@
 //! RUSTC_BOOTSTRAP=1 cargo fuzz run --sanitizer none frames -- -max_total_time=300 -timeout=5
 //! ```
 //!
-//! The targets are `frames`, `control` and `node`. The variable lets a stable compiler take the flags for
+//! The targets are `frames`, `control`, `node` and `pem`. The variable lets a stable compiler take the flags for
 //! coverage; with a nightly one it is not needed. The crate has no unsafe code of its own, so there is
 //! little for a sanitizer to find.
 
@@ -259,4 +259,12 @@ impl RemoteMessageSink for Counted {
         let healthy = from.host() == "healthy";
         self.healthy.fetch_add(healthy.into(), Ordering::Relaxed);
     }
+}
+
+/// Reads `data` as each of an identity's files. Whatever precedes a certificate, it is found or something is reported.
+pub fn pem(data: &[u8]) {
+    let _ = cluster_quic::Identity::from_pem(data, data, data);
+    let file = [data, b"\n-----BEGIN CERTIFICATE-----\nAQID\n-----END CERTIFICATE-----\n"].concat();
+    let (certificates, problems) = cluster_quic::fuzz_support::pem(&file);
+    assert!(certificates.last().is_some_and(|last| *last == [1, 2, 3]) || !problems.is_empty());
 }

@@ -21,7 +21,7 @@ use x509_parser::prelude::{FromDer, Pem};
 use crate::identity::{Identity, iso_utc, redact};
 pub use error::DevCertError;
 use error::{describe, not_generated};
-use files::{Access, Existing, file_error, read, write};
+use files::{Access, Existing, await_placement, file_error, read, write};
 use names::{check_node_name, san_text, subject_alt_names};
 
 /// A certificate authority for development and tests.
@@ -141,7 +141,8 @@ impl DevCa {
     /// Loads the CA from `ca.pem` and `ca-key.pem` in `dir`. If neither file exists, it makes a new CA and
     /// writes it there. The folder is created if it does not exist.
     ///
-    /// A CA that exists is never overwritten. Only its owner can read the key file (on Unix).
+    /// A CA that exists is never overwritten. Only its owner can read the key file (on Unix). Processes that start together
+    /// get the same CA.
     ///
     /// # Errors
     ///
@@ -153,8 +154,11 @@ impl DevCa {
             return Ok(ca);
         }
         let ca = Self::new("cluster-quic")?;
-        ca.save(dir.as_ref())?;
-        Ok(ca)
+        match ca.save(dir.as_ref()) {
+            Ok(()) => Ok(ca),
+            // Another process may have been faster.
+            Err(error) => files.load()?.ok_or(error),
+        }
     }
 
     /// Loads the CA from `ca.pem` and `ca-key.pem` in `dir`. `None` if neither file exists.
@@ -367,6 +371,16 @@ impl CaFiles {
 
     /// Loads the CA. `None` if neither file exists.
     fn load(&self) -> Result<Option<DevCa>, DevCertError> {
+        match self.load_now() {
+            Err(DevCertError::IncompleteCa { .. }) => {
+                await_placement(&self.certificate);
+                self.load_now()
+            }
+            loaded => loaded,
+        }
+    }
+
+    fn load_now(&self) -> Result<Option<DevCa>, DevCertError> {
         let (certificate, key) = match (read(&self.certificate)?, read(&self.key)?) {
             (Some(certificate), Some(key)) => (certificate, key),
             (None, None) => return Ok(None),

@@ -164,8 +164,8 @@ pub enum IdentityError {
 
     /// The node's certificate is a CA certificate, which no peer accepts from a node.
     #[error(
-        "{place}: the first certificate ({subject}) is a CA certificate. The node's own \
-         certificate, issued by the CA, comes first"
+        "{place}: the first certificate ({subject}) is a CA certificate. {}",
+        ca_hint(*.self_signed)
     )]
     #[non_exhaustive]
     LeafIsCa {
@@ -173,6 +173,8 @@ pub enum IdentityError {
         place: String,
         /// The subject of the certificate.
         subject: String,
+        /// Whether it has issued itself.
+        self_signed: bool,
     },
 
     /// A certificate of the CA bundle cannot issue other certificates.
@@ -198,6 +200,25 @@ pub enum IdentityError {
     Configuration {
         /// What the TLS library said.
         detail: String,
+    },
+
+    /// Peers with the same CA bundle would refuse the certificate: it is revoked, or has an algorithm, an extension or a name
+    /// that they do not accept.
+    #[error("{place}: {reason}")]
+    #[non_exhaustive]
+    Refused {
+        /// The file, or what was given in memory.
+        place: String,
+        /// The cause and its remedy.
+        reason: String,
+    },
+
+    /// A renewal would end the trust in a CA, which may be in a part of the bundle that cannot be read.
+    #[error("{warning}. A CA that is trusted now may be in that part")]
+    #[non_exhaustive]
+    Incomplete {
+        /// The first of the new identity's [warnings](super::Identity::warnings).
+        warning: String,
     },
 }
 
@@ -230,6 +251,14 @@ fn der_hint(looks_like_der: &bool) -> &'static str {
          `openssl x509 -inform der` or `openssl pkey -inform der`"
     } else {
         ""
+    }
+}
+
+fn ca_hint(self_signed: bool) -> &'static str {
+    if self_signed {
+        "It is self-signed: make a CA, for example with `cluster-quic certs init`, and let that issue the node's own certificate, which comes first"
+    } else {
+        "If it is the node's own, issue it with CA:FALSE. Otherwise put the node's own first"
     }
 }
 

@@ -118,6 +118,11 @@ pub enum CertificateProblem {
     /// Something else, in the words of the TLS library.
     #[error("{0}")]
     Other(String),
+
+    /// It is trusted, but [`naming`](crate::ConfigBuilder::naming), [`allow`](crate::ConfigBuilder::allow) or
+    /// [`authorize`](crate::ConfigBuilder::authorize) does not admit its holder.
+    #[error("its holder may not join this cluster")]
+    NotAllowed,
 }
 
 /// The reason with which this node closes a connection whose certificate has expired.

@@ -1,13 +1,11 @@
 //! Reads certificates and keys from PEM, and checks them.
 
-use std::fs;
 use std::net::IpAddr;
 use std::path::Path;
-use std::sync::Arc;
 use std::time::SystemTime;
 
 use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
 use rustls::{InconsistentKeys, RootCertStore};
 use x509_parser::certificate::X509Certificate;
@@ -15,19 +13,23 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::FromDer;
 
 use super::error::IdentityError;
-use super::trust::{Certificate, ShownBy};
-use super::{crypto_provider, iso_utc, pem_text, redact};
+use super::name::{SHORT_WILDCARD, is_short_wildcard};
+use super::pem::{self, Blocks};
+use super::trust::{Certificate, ShownBy, Trust};
+use super::{PeerIdentity, crypto_provider, diagnosis, iso_utc, redact};
 use crate::text::escape;
 
 /// PEM text and where it came from.
 pub(crate) struct Pem {
     place: String,
-    bytes: Vec<u8>,
+    blocks: Blocks,
+    /// The certificates and keys that strict PEM has, if that differs.
+    strict: Option<(Vec<CertificateDer<'static>>, Vec<PrivateKeyDer<'static>>)>,
 }
 
 impl Pem {
     pub(super) fn read(role: &str, path: &Path) -> Result<Self, IdentityError> {
-        Self::found(role, path, fs::read(path))
+        Self::found(role, path, pem::read_file(path))
     }
 
     /// Takes the result of reading the file at `path`.
@@ -38,47 +40,78 @@ impl Pem {
     ) -> Result<Self, IdentityError> {
         let place = format!("{role} {}", redact::path(path).display());
         match read {
-            Ok(bytes) => Ok(Self { place, bytes }),
+            Ok(bytes) => Ok(Self::new(place, &bytes)),
             Err(error) => Err(IdentityError::read(place, error)),
         }
     }
 
     pub(super) fn in_memory(role: &str, bytes: &[u8]) -> Self {
-        Self { place: format!("the {role} given in memory"), bytes: bytes.to_vec() }
+        Self::new(format!("the {role} given in memory"), bytes)
+    }
+
+    fn new(place: String, bytes: &[u8]) -> Self {
+        let blocks = Blocks::read(bytes);
+        let strict = || {
+            let bytes = Some(bytes).filter(|bytes| bytes.len() <= pem::MAX_FILE)?;
+            let certificates =
+                CertificateDer::pem_slice_iter(bytes).collect::<Result<_, _>>().ok()?;
+            Some((
+                certificates,
+                PrivateKeyDer::pem_slice_iter(bytes).collect::<Result<_, _>>().ok()?,
+            ))
+        };
+        let differs = |(certificates, keys): &(Vec<_>, Vec<_>)| {
+            *certificates != blocks.certificates || *keys != blocks.keys
+        };
+        Self { place, strict: strict().filter(differs), blocks }
+    }
+
+    /// Leaves out the blocks that are not strict PEM. Returns whether there were any.
+    pub(super) fn make_strict(&mut self) -> bool {
+        let strict = self.strict.take();
+        strict.map(|strict| (self.blocks.certificates, self.blocks.keys) = strict).is_some()
     }
 
     pub(super) fn place(&self) -> &str {
         &self.place
     }
 
+    /// The parts that were not read. `used`: the revocation lists that count.
+    pub(super) fn warnings(&self, used: &[CertificateRevocationListDer<'_>]) -> Vec<String> {
+        let unused = self.blocks.crls.iter().any(|crl| !used.contains(crl));
+        let crl = unused.then_some("a CRL is not applied: it must be in the CA bundle, be a full list, and be signed by its CA");
+        let problems = self.blocks.problems.iter().map(String::as_str).chain(crl);
+        problems.map(|problem| format!("{}: {problem}", self.place)).collect()
+    }
+
+    pub(super) fn crls(&self) -> &[CertificateRevocationListDer<'static>] {
+        &self.blocks.crls
+    }
+
+    /// All certificates, parsed.
+    pub(super) fn parsed(&self) -> Result<Vec<X509Certificate<'_>>, IdentityError> {
+        let numbered = (1..).zip(&self.blocks.certificates);
+        numbered.map(|(position, certificate)| parse(certificate, &self.place, position)).collect()
+    }
+
     /// All certificates. There is at least one.
     pub(super) fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, IdentityError> {
-        let certificates = CertificateDer::pem_slice_iter(&self.bytes)
-            .collect::<Result<Vec<_>, _>>()
-            .map_err(|error| self.malformed(pem_text::describe(&error)))?;
-        if certificates.is_empty() {
-            return Err(self.no_pem("CERTIFICATE"));
+        if self.parsed()?.is_empty() {
+            return Err(self.missing("CERTIFICATE"));
         }
-        if pem_text::lacks_line_break(&self.bytes) {
-            return Err(self.malformed(pem_text::NO_LINE_BREAK.to_owned()));
-        }
-        for (index, certificate) in certificates.iter().enumerate() {
-            parse(certificate, &self.place, index + 1)?;
-        }
-        Ok(certificates)
+        Ok(self.blocks.certificates.clone())
     }
 
     pub(super) fn private_key(&self) -> Result<PrivateKeyDer<'static>, IdentityError> {
-        if pem_text::has_encrypted_key(&self.bytes) {
-            return Err(IdentityError::EncryptedKey { place: self.place.clone() });
-        }
-        let mut keys = PrivateKeyDer::pem_slice_iter(&self.bytes)
-            .collect::<Result<Vec<_>, _>>()
-            .map_err(|error| self.malformed(pem_text::describe(&error)))?;
-        match keys.len() {
-            0 => Err(self.no_pem("PRIVATE KEY")),
-            1 => Ok(keys.remove(0)),
-            count => Err(IdentityError::SeveralKeys { place: self.place.clone(), count }),
+        match &self.blocks.keys[..] {
+            _ if self.blocks.encrypted => {
+                Err(IdentityError::EncryptedKey { place: self.place.clone() })
+            }
+            [] => Err(self.missing("PRIVATE KEY")),
+            [key] => Ok(key.clone_key()),
+            keys => {
+                Err(IdentityError::SeveralKeys { place: self.place.clone(), count: keys.len() })
+            }
         }
     }
 
@@ -92,7 +125,7 @@ impl Pem {
             roots.add(certificate).map_err(|error| IdentityError::MalformedCertificate {
                 place: self.place.clone(),
                 position,
-                detail: error.to_string(),
+                detail: diagnosis::in_words(&error.to_string()),
             })?;
         }
         Ok(roots)
@@ -109,7 +142,12 @@ impl Pem {
         let basic_constraints = parsed.basic_constraints().map_err(malformed)?;
         let key_usage = parsed.key_usage().map_err(malformed)?;
         let detail = match (basic_constraints, key_usage) {
-            (None, _) => "it has no basic constraints",
+            (None, _) => {
+                "it has no basic constraints; make the CA again from its key with `openssl req -x509 -key KEY -subj SUBJECT -addext basicConstraints=critical,CA:TRUE`"
+            }
+            (Some(basic), _) if !basic.value.ca && parsed.subject() == parsed.issuer() => {
+                "it is self-signed with CA:FALSE; make a CA, for example with `cluster-quic certs init`, and let that issue the nodes' certificates"
+            }
             (Some(basic), _) if !basic.value.ca => "its basic constraints say CA:FALSE",
             (_, Some(usage)) if !usage.value.key_cert_sign() => {
                 "its key usage does not allow it to sign certificates"
@@ -136,17 +174,17 @@ impl Pem {
         })
     }
 
-    fn no_pem(&self, expected: &'static str) -> IdentityError {
-        IdentityError::NoPem {
-            place: self.place.clone(),
-            expected,
-            found: pem_text::labels(&self.bytes),
-            looks_like_der: pem_text::looks_like_der(&self.bytes),
+    fn missing(&self, expected: &'static str) -> IdentityError {
+        let (place, Blocks { labels, der, problems, .. }) = (self.place.clone(), &self.blocks);
+        match problems.first() {
+            Some(problem) => IdentityError::MalformedPem { place, detail: problem.clone() },
+            None => IdentityError::NoPem {
+                place,
+                expected,
+                found: labels.clone(),
+                looks_like_der: *der,
+            },
         }
-    }
-
-    fn malformed(&self, detail: String) -> IdentityError {
-        IdentityError::MalformedPem { place: self.place.clone(), detail }
     }
 }
 
@@ -184,11 +222,11 @@ pub(super) fn check_key(
 pub(super) fn describe(
     chain: &[CertificateDer<'_>],
     place: &str,
-    roots: &Arc<RootCertStore>,
+    trust: &Trust,
 ) -> Result<(Vec<String>, Certificate), IdentityError> {
     let parsed = parse(&chain[0], place, 1)?;
     let names = names(&parsed).map_err(|error| malformed_certificate(place, 1, &error))?;
-    let described = Certificate::read(chain, ShownBy::Acceptor, roots)
+    let described = Certificate::read(chain, ShownBy::Acceptor, trust)
         .ok_or_else(|| malformed_certificate(place, 1, &"it cannot be read"))?;
     Ok((names, described))
 }
@@ -213,7 +251,11 @@ pub(super) fn check_leaf(
         return Err(IdentityError::LeafIsCa {
             place,
             subject: escape(&parsed.subject().to_string()),
+            self_signed: parsed.subject() == parsed.issuer(),
         });
+    }
+    if diagnosis::is_version_1(&parsed) {
+        return Err(IdentityError::Refused { place, reason: diagnosis::VERSION_1.into() });
     }
 
     let not_before = SystemTime::from(parsed.validity().not_before.to_datetime());
@@ -227,7 +269,14 @@ pub(super) fn check_leaf(
 
     match names(&parsed) {
         Err(error) => return Err(malformed_certificate(&place, 1, &error)),
+        Ok(_) if !PeerIdentity::read(certificate.clone().into_owned()).uris().is_empty() => {}
         Ok(names) if names.is_empty() => return Err(IdentityError::NoNames { place }),
+        Ok(names) if names.iter().all(|name| is_short_wildcard(name)) => {
+            return Err(IdentityError::Refused {
+                place,
+                reason: format!("{} covers no host: {SHORT_WILDCARD}", names[0]),
+            });
+        }
         Ok(_) => {}
     }
 
@@ -296,41 +345,6 @@ fn malformed_certificate(
     IdentityError::MalformedCertificate {
         place: place.to_owned(),
         position,
-        detail: detail.to_string(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn der_is_recognised_by_its_first_bytes() {
-        let key = rcgen::KeyPair::generate().unwrap();
-        // A P-256 key in PKCS #8 has the longer form of the length. The SEC 1 key inside it has the short form.
-        let pkcs8 = key.serialize_der();
-        assert_eq!(pkcs8[..2], [0x30, 0x81]);
-        let sec1 = pkcs8.windows(2).rposition(|pair| pair == [0x30, 0x6b]);
-        let sec1 = &pkcs8[sec1.expect("an ECPrivateKey without parameters")..];
-        let certificate = [0x30, 0x82, 1, 2, 3];
-        for der in [&pkcs8, sec1, &certificate] {
-            assert!(pem_text::looks_like_der(der), "{der:02x?}");
-        }
-        for other in
-            [&b""[..], b"0", b"0k", b"0w and some text", b"-----BEGIN", &[0x31, 0x82, 0, 0]]
-        {
-            assert!(!pem_text::looks_like_der(other), "{other:02x?}");
-        }
-    }
-
-    /// `cat a.pem b.pem` makes this of a file without a line break at its end.
-    #[test]
-    fn certificates_without_a_line_break_between_them_are_an_error() {
-        let pem = rcgen::generate_simple_self_signed(["a".to_owned()]).unwrap().cert.pem();
-        let joined = [pem.trim_end(), &pem].concat();
-        let error = Pem::in_memory("CA bundle", joined.as_bytes()).certificates().unwrap_err();
-        assert!(error.to_string().contains("a line break is missing"), "{error}");
-        let two = [&pem[..], &pem].concat();
-        assert_eq!(Pem::in_memory("CA bundle", two.as_bytes()).certificates().unwrap().len(), 2);
+        detail: diagnosis::in_words(&detail.to_string()),
     }
 }

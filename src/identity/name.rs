@@ -8,6 +8,13 @@ use rustls::server::ParsedCertificate;
 
 use super::load::covered_names;
 
+pub(super) const SHORT_WILDCARD: &str =
+    "a wildcard needs two labels after it, as in *.nodes.internal";
+
+pub(super) fn is_short_wildcard(name: &str) -> bool {
+    name.strip_prefix("*.").is_some_and(|rest| !rest.contains('.'))
+}
+
 /// A certificate does not cover the host that its node claims to be.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -25,8 +32,12 @@ impl fmt::Display for NameMismatch {
             return write!(
                 f,
                 "the certificate covers no host at all, so not {host:?} either; issue it with \
-                 {host:?} as a subject alternative name"
+                 {host:?} as a subject alternative name, or set `naming` for SPIFFE certificates"
             );
+        }
+        let fits = |name: &&String| is_short_wildcard(name) && host.ends_with(&name[1..]);
+        if let Some(name) = names.iter().find(fits) {
+            return write!(f, "the certificate's {name} does not cover {host:?}: {SHORT_WILDCARD}");
         }
         if names.iter().any(|name| name == bare_host(host)) {
             return write!(

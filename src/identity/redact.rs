@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use super::pem_text::may_hold_key;
+use super::pem::may_hold_key;
 
 const PLACEHOLDER: &str = "<PEM or key text, not shown>";
 

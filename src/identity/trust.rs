@@ -5,15 +5,20 @@ use std::time::{Duration, SystemTime};
 
 use aws_lc_rs::digest;
 use rustls::RootCertStore;
-use rustls::client::verify_server_cert_signed_by_trust_anchor;
-use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::ServerCertVerifier;
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::ClientCertVerifier;
 use rustls::time_provider::TimeProvider;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
+use x509_parser::revocation_list::CertificateRevocationList;
 
 use super::failure::{CertificateFailure, refused_by_us};
-use super::{Identity, crypto_provider};
+use super::verifier::{AcceptorVerifier, DiallerVerifier, PlainCrls};
+use super::{Identity, IdentityError, crypto_provider};
+use crate::address::ANY_HOST;
 use crate::identity::wall_clock::WallClock;
 
 /// The dates of a certificate chain, and the fingerprint of its first certificate.
@@ -29,11 +34,7 @@ pub(crate) struct Certificate {
 
 impl Certificate {
     /// `None` if the first certificate cannot be read.
-    pub(crate) fn read(
-        chain: &[CertificateDer<'_>],
-        by: ShownBy,
-        roots: &Arc<RootCertStore>,
-    ) -> Option<Self> {
+    pub(crate) fn read(chain: &[CertificateDer<'_>], by: ShownBy, trust: &Trust) -> Option<Self> {
         let dates = |der: &CertificateDer<'_>| {
             let (_, parsed) = X509Certificate::from_der(der).ok()?;
             let [from, to] = [parsed.validity().not_before, parsed.validity().not_after];
@@ -45,7 +46,7 @@ impl Certificate {
         for (_, until) in intermediates.iter().take(6).filter_map(dates) {
             // The bundle may not need this one. It may have expired before the others were issued.
             let after = not_before.max(until + Duration::from_secs(1));
-            if until < not_after && vouch(roots, chain, by, after).is_err() {
+            if until < not_after && trust.vouch(chain, by, after).is_err() {
                 not_after = until;
             }
         }
@@ -63,11 +64,11 @@ pub(crate) enum ShownBy {
 impl Identity {
     /// Reads a peer's certificate chain.
     pub(crate) fn read(&self, chain: &[CertificateDer<'_>], by: ShownBy) -> Option<Certificate> {
-        Certificate::read(chain, by, &self.inner.roots)
+        Certificate::read(chain, by, &self.inner.trust)
     }
 
     /// Checks a peer's certificate chain against this identity's CA bundle, as a handshake at the time `at`
-    /// would do it. So this fails if the CA is no longer in the bundle, but not if a certificate has expired
+    /// would do it. So this fails if the CA is no longer in the bundle or has revoked it, but not if a certificate has expired
     /// since then.
     pub(crate) fn vouches_for(
         &self,
@@ -75,34 +76,93 @@ impl Identity {
         by: ShownBy,
         at: SystemTime,
     ) -> Result<(), CertificateFailure> {
-        vouch(&self.inner.roots, chain, by, at).map_err(|error| refused_by_us(&error))
+        self.inner.trust.vouch(chain, by, at).map_err(|error| refused_by_us(&error))
     }
 }
 
-/// Whether a handshake at the time `at` would accept the chain.
-fn vouch(
-    roots: &Arc<RootCertStore>,
-    chain: &[CertificateDer<'_>],
-    by: ShownBy,
-    at: SystemTime,
-) -> Result<(), rustls::Error> {
-    let (leaf, intermediates) =
-        chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
-    let (provider, at) = (crypto_provider(), unix_time(at));
-    match by {
-        ShownBy::Dialler => WebPkiClientVerifier::builder_with_provider(roots.clone(), provider)
-            .build()
-            .map_err(|error| rustls::Error::General(error.to_string()))?
-            .verify_client_cert(leaf, intermediates, at)
-            .map(|_| ()),
-        ShownBy::Acceptor => verify_server_cert_signed_by_trust_anchor(
-            &ParsedCertificate::try_from(leaf)?,
-            roots,
-            intermediates,
-            at,
-            provider.signature_verification_algorithms.all,
-        ),
+/// The CAs and revocation lists of a bundle, and the verifiers for both sides of a handshake.
+pub(crate) struct Trust {
+    pub(super) roots: Arc<RootCertStore>,
+    /// The newest first, because the verifiers use an issuer's first one.
+    pub(super) crls: Vec<CertificateRevocationListDer<'static>>,
+    pub(super) of_diallers: Arc<dyn ClientCertVerifier>,
+    pub(super) of_acceptors: Arc<AcceptorVerifier>,
+}
+
+impl Trust {
+    /// Leaves out each list that cannot be parsed, or whose signature fails for the node's own `chain`.
+    pub(super) fn with_usable(
+        roots: RootCertStore,
+        crls: &[CertificateRevocationListDer<'static>],
+        chain: &[CertificateDer<'_>],
+        now: SystemTime,
+    ) -> Result<Self, IdentityError> {
+        let roots = Arc::new(roots);
+        let is_usable = |crl: &&CertificateRevocationListDer<'static>| {
+            let alone = Self::new(&roots, vec![(*crl).clone()]);
+            let verdict = alone.map(|alone| alone.vouch(chain, ShownBy::Dialler, now));
+            !matches!(verdict, Err(_) | Ok(Err(rustls::Error::InvalidCertRevocationList(_))))
+        };
+        let mut crls: Vec<_> = crls.iter().filter(is_usable).cloned().collect();
+        crls.sort_by_cached_key(|crl| {
+            let parsed = CertificateRevocationList::from_der(crl).ok();
+            std::cmp::Reverse(parsed.map(|(_, crl)| (crl.last_update(), crl.crl_number().cloned())))
+        });
+        Self::new(&roots, crls)
     }
+
+    /// A CA without a list revokes nothing, and a list stays in force after its next update is due.
+    fn new(
+        roots: &Arc<RootCertStore>,
+        crls: Vec<CertificateRevocationListDer<'static>>,
+    ) -> Result<Self, IdentityError> {
+        let mut plain = PlainCrls::default();
+        let others: Vec<_> = crls.iter().filter(|crl| !plain.add(crl)).cloned().collect();
+        let plain = Arc::new(plain);
+        let failed = |error: rustls::server::VerifierBuilderError| IdentityError::Configuration {
+            detail: error.to_string(),
+        };
+        let of_diallers =
+            WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), crypto_provider());
+        let of_diallers = of_diallers.with_crls(others.clone()).allow_unknown_revocation_status();
+        let of_acceptors =
+            WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), crypto_provider());
+        let of_acceptors = of_acceptors.with_crls(others.clone()).allow_unknown_revocation_status();
+        Ok(Self {
+            roots: Arc::clone(roots),
+            crls,
+            of_diallers: Arc::new(DiallerVerifier(
+                of_diallers.build().map_err(failed)?,
+                Arc::clone(&plain),
+            )),
+            of_acceptors: Arc::new(AcceptorVerifier(of_acceptors.build().map_err(failed)?, plain)),
+        })
+    }
+
+    /// Whether a handshake at the time `at` would accept the chain.
+    pub(super) fn vouch(
+        &self,
+        chain: &[CertificateDer<'_>],
+        by: ShownBy,
+        at: SystemTime,
+    ) -> Result<(), rustls::Error> {
+        let (leaf, intermediates) =
+            chain.split_first().ok_or(rustls::Error::NoCertificatesPresented)?;
+        let at = unix_time(at);
+        match by {
+            ShownBy::Dialler => {
+                self.of_diallers.verify_client_cert(leaf, intermediates, at).map(drop)
+            }
+            ShownBy::Acceptor => self
+                .of_acceptors
+                .verify_server_cert(leaf, intermediates, &any_host(), &[], at)
+                .map(drop),
+        }
+    }
+}
+
+pub(super) fn any_host() -> ServerName<'static> {
+    ServerName::try_from(ANY_HOST).expect("a DNS name")
 }
 
 pub(crate) fn sha256(bytes: &[u8]) -> [u8; 32] {

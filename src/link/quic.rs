@@ -32,7 +32,7 @@ use tokio::sync::Semaphore;
 use crate::address::Address;
 use crate::config::Config;
 use crate::error::{AssociationError, BindError, ConfigError};
-use crate::identity::{Identity, ShownBy};
+use crate::identity::{Identity, Naming, ShownBy};
 use crate::link::{Backend, Incoming, Link, Route};
 use crate::node::Present;
 use close::handshake_error;
@@ -150,7 +150,7 @@ impl QuicBackend {
         let port = config.advertise_port.unwrap_or(bound.port());
         let own = Address::new(&config.system, host, port).map_err(ConfigError::Address)?;
         // Before quinn has the socket, which it would not free at once.
-        check_name(identity, &own)?;
+        check_name(config, identity, &own)?;
         let Parts { settings, server, client } = parts(config, identity, bound.port(), seed)?;
         // A process's first random number takes up to 0.1 s. In a handshake that would count as the path's RTT.
         let _ = aws_lc_rs::rand::fill(&mut [0]);
@@ -198,7 +198,8 @@ impl QuicBackend {
 
     /// Uses `identity` for all connections made from now on. After an error the old identity stays in use.
     pub(crate) fn renew(&self, identity: &Identity) -> Result<(), BindError> {
-        check_name(identity, &self.common.own)?;
+        check_name(&self.common.config, identity, &self.common.own)?;
+        identity.may_replace(&self.common.present.identity())?;
         let Some(endpoint) = self.endpoint() else { return Ok(()) };
         let port = self.common.bound.port();
         // The endpoint keeps its own settings, because peers hold stateless reset tokens that were made with
@@ -234,7 +235,10 @@ impl QuicBackend {
 }
 
 /// Checks that the certificate covers the node's own address. If it does not, every peer refuses the node.
-fn check_name(identity: &Identity, own: &Address) -> Result<(), BindError> {
+fn check_name(config: &Config, identity: &Identity, own: &Address) -> Result<(), BindError> {
+    if config.policy.naming != Naming::Host {
+        return config.policy.check_naming(identity.as_peer()).map_err(BindError::Naming);
+    }
     let own_name = |mismatch| BindError::OwnName { address: own.clone(), mismatch };
     identity.covers(own.host()).map_err(own_name)
 }
@@ -357,7 +361,7 @@ impl Incoming for QuicIncoming {
         let connecting = incoming.accept_with(server.into()).map_err(|e| handshake_error(&e))?;
         let connection = connecting.await.map_err(|e| handshake_error(&e))?;
         drop(handshake);
-        let link = QuicLink::new(connection, common, made, ShownBy::Dialler);
+        let link = QuicLink::new(connection, common, made, ShownBy::Dialler).authorize()?;
         if windows == Windows::Wide && !link.has_flow_stream() {
             let breach = AssociationError::Protocol(
                 "it asked for wide windows without a flow stream".into(),

@@ -63,6 +63,8 @@ pub(crate) enum LinkId {
 pub(crate) enum Input {
     /// There is something to send, or the user wants a connection.
     Wanted,
+    /// The user waits for the peer's return, so it is dialled as after a lost connection.
+    Missed,
     /// The peer is back, or this node ends soon and needs it. So it does not wait for the end of a backoff. The next waits are short again.
     Hurry,
     /// The time of [`Association::wake_at`] has come. `pending`: whether something waits to be sent or
@@ -241,6 +243,10 @@ impl Association {
                 if self.state == State::Idle {
                     self.dial(&mut out);
                 }
+            }
+            Input::Missed => {
+                self.reconnect_until = Some(now + self.timing.reconnect_for);
+                return self.handle(now, Input::Wanted);
             }
             Input::Hurry => {
                 self.failures = 0;

@@ -12,8 +12,8 @@ use serde::de::DeserializeOwned;
 use tokio::task::coop;
 use tokio::time::timeout_at;
 
-use crate::error::CallError;
-use crate::peer::dyn_link::{BoxFuture, CallResult, OutgoingCall};
+use crate::error::{AssociationError, CallError};
+use crate::peer::dyn_link::{BoxFuture, CallResult, DynLink, OutgoingCall};
 use crate::peer::limits::{DEFAULT_TIMEOUT, Method};
 use crate::peer::{Peer, PeerCore, nesting, trace};
 use crate::tasks;
@@ -52,7 +52,8 @@ impl<A> Call<A> {
     /// Fails with [`CallError::Unreachable`] as soon as the peer is not [reachable](Peer::is_reachable), instead of waiting for
     /// its return until the deadline. Use it when another node can take the request.
     ///
-    /// The node goes on dialling the peer, so later calls succeed once it is back.
+    /// Each such failure has the peer dialled for another [`retention`](crate::ConfigBuilder::retention), so later calls
+    /// succeed once it is back.
     pub fn fail_fast(mut self) -> Self {
         self.fail_fast = true;
         self
@@ -194,36 +195,40 @@ async fn run(
 ) -> CallResult {
     let deadline = tasks::after(within);
     let mut call = OutgoingCall { request: None, tier, deadline, on_timeout: CallError::TooMany };
+    let watched = fail_fast.then_some(peer);
     let calling = async {
         if peer.gossip.is_closed() {
             return Err(CallError::ShuttingDown);
         }
-        let admitted = peer.limits().admit(method, tier).await;
-        let budgets = peer.limits().outgoing.budgets(admitted.tier);
-        call.tier = admitted.tier;
-        call.request = Some(budgets.hold(request, &admitted.permit).await);
+        let unreachable = |reason| CallError::Unreachable { reason, sent: false };
+        if let Some(reason) = fail_fast.then(|| peer.why_unreachable()).flatten() {
+            return Err(unreachable(reason));
+        }
+        let admission = async {
+            let admitted = peer.limits().admit(method, tier).await;
+            let budgets = peer.limits().outgoing.budgets(admitted.tier);
+            (budgets.hold(request, &admitted.permit).await, admitted, budgets)
+        };
+        let (request, admitted, budgets) =
+            unless_unreachable(admission, watched, None).await.map_err(unreachable)?;
+        (call.request, call.tier) = (Some(request), admitted.tier);
         let mut tried = None;
         loop {
             call.on_timeout = CallError::NotConnected(None);
-            let link = peer.link(tried.as_ref()).await;
-            let link = link.map_err(|_| CallError::ShuttingDown)?;
-            let result = link.call(&mut call, budgets).await;
+            let link = unless_unreachable(peer.link(tried.as_ref()), watched, None).await;
+            let link = link.map_err(unreachable)?.map_err(|_| CallError::ShuttingDown)?;
+            let result =
+                unless_unreachable(link.call(&mut call, budgets), watched, Some(&link)).await;
+            let sent = call.request.is_none();
+            let result = result.map_err(|reason| CallError::Unreachable { reason, sent })?;
             // If the connection ended before the request was sent, wait for the next one.
-            if call.request.is_none() || !matches!(result, Err(CallError::ConnectionLost(_))) {
+            if sent || !matches!(result, Err(CallError::ConnectionLost(_))) {
                 return result;
             }
             tried = Some(link);
         }
     };
-    // Boxed, to keep the future of other calls small.
-    let unreachable = async { Box::pin(peer.unreachable()).await };
-    let result = tokio::select! {
-        biased;
-        reason = unreachable, if fail_fast => Err(reason),
-        result = timeout_at(deadline, calling) => Ok(result),
-    };
-    let sent = call.on_timeout == CallError::DeadlinePassed;
-    let result = result.map_err(|reason| CallError::Unreachable { reason, sent })?;
+    let result = timeout_at(deadline, calling).await;
     result.unwrap_or_else(|_| {
         let status = peer.status();
         Err(match call.on_timeout {
@@ -235,4 +240,19 @@ async fn run(
             error => error,
         })
     })
+}
+
+/// Runs `work`, unless the `watched` peer becomes unreachable first. `over` is the link that the work uses.
+async fn unless_unreachable<T>(
+    work: impl Future<Output = T>,
+    watched: Option<&PeerCore>,
+    over: Option<&Arc<dyn DynLink>>,
+) -> Result<T, AssociationError> {
+    // Boxed, to keep the future of other calls small.
+    let unreachable = async { Some(Box::pin(watched?.unreachable(over)).await) };
+    tokio::select! {
+        biased;
+        done = work => Ok(done),
+        Some(reason) = unreachable => Err(reason),
+    }
 }

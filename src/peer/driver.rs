@@ -18,7 +18,7 @@ mod certificates;
 mod detector;
 mod path;
 mod perform;
-mod reachability;
+pub(super) mod reachability;
 mod silence;
 mod stuck;
 #[cfg(test)]
@@ -172,18 +172,11 @@ impl<B: Backend> Driver<B> {
             let wake_at = self.association.wake_at().map(Instant::from_std);
             let check_at = self.reachability.check_at;
             tokio::select! {
+                // In this order, so that a simulation can be repeated exactly. Timers cannot starve the others.
+                biased;
                 deadline = closing(phase) => break deadline,
-                input = self.inputs.recv() => {
-                    if let Some(input) = input {
-                        self.input(*input);
-                    }
-                }
-                () = peer.wake.notified() => self.woken(),
                 () = sleep_until(wake_at.unwrap_or_else(Instant::now)), if wake_at.is_some() => {
                     self.feed(Input::Timer { pending: self.peer.has_pending() });
-                }
-                () = sleep_until(check_at.unwrap_or_else(Instant::now)), if check_at.is_some() => {
-                    self.watch_path();
                 }
                 _ = tick.tick() => {
                     self.tick();
@@ -191,6 +184,15 @@ impl<B: Backend> Driver<B> {
                         return;
                     }
                 }
+                () = sleep_until(check_at.unwrap_or_else(Instant::now)), if check_at.is_some() => {
+                    self.watch_path();
+                }
+                input = self.inputs.recv() => {
+                    if let Some(input) = input {
+                        self.input(*input);
+                    }
+                }
+                () = peer.wake.notified() => self.woken(),
             }
             self.note_status();
         };
@@ -262,6 +264,9 @@ impl<B: Backend> Driver<B> {
         self.attach_writers();
         if std::mem::take(&mut self.peer.status().hurry) {
             self.feed(Input::Hurry);
+        }
+        if std::mem::take(&mut self.peer.status().missed) {
+            self.feed(Input::Missed);
         }
         let connect = std::mem::take(&mut self.peer.status().connect);
         if connect || self.peer.has_pending() {

@@ -8,7 +8,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 
 use crate::error::{CallError, StreamError};
-use crate::link::{ReceiveHalf, SendHalf, StreamMonitor};
+use crate::link::{Echo, ReceiveHalf, SendHalf, StreamMonitor};
 use crate::peer::inbound::Grant;
 use crate::peer::limits::{Budgets, Held};
 use crate::stats::{ConnectionInfo, LinkStats};
@@ -18,6 +18,8 @@ pub(crate) trait DynLink: Send + Sync {
     fn stats(&self) -> LinkStats;
 
     fn info(&self) -> ConnectionInfo;
+
+    fn echo(&self) -> Echo;
 
     /// Sends the request, and waits for the response.
     fn call<'a>(

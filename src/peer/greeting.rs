@@ -218,8 +218,8 @@ fn explain(node: &Node, error: AssociationError) -> AssociationError {
 
 fn check(node: &Node, greeting: &Greeting, to: &Address) -> Result<(), AssociationError> {
     let ours = &node.config.cluster;
-    if greeting.cluster != *ours {
-        let theirs = escape_truncated(&greeting.cluster, 60);
+    if greeting.cluster.trim() != ours.trim() {
+        let [theirs, ours] = [&greeting.cluster, ours].map(|name| escape_truncated(name, 60));
         // The other node logs the same text.
         let text =
             format!("{} is in `{theirs}`, and {} in `{ours}`", greeting.address, node.address);

@@ -24,12 +24,12 @@ use crate::error::AssociationError;
 use crate::identity::has_expired;
 use crate::lane::Lane;
 use crate::link::Link;
-use crate::peer::PeerCore;
 use crate::peer::association::LinkId;
 use crate::peer::greeting::Greeted;
 use crate::peer::handler::Handlers;
 use crate::peer::input::DriverInput;
 use crate::peer::outbound::Attached;
+use crate::peer::{Peer, PeerCore};
 use crate::tasks::caught;
 use crate::wire::control::{Control, GoodbyeReason, Greeting, Instance, PROBES, Resume};
 
@@ -282,6 +282,11 @@ impl<L: Link> Drop for Session<L> {
 }
 
 impl<L: Link> Shared<L> {
+    /// The handle that handlers get with a message from this link.
+    fn sender(&self) -> Peer {
+        Peer(Arc::clone(&self.peer), Default::default(), self.link.identity())
+    }
+
     /// Waits until the peer's certificate is not good any more, and says why.
     async fn distrusted(&self) -> AssociationError {
         let config = &self.peer.node.config;

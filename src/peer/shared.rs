@@ -8,6 +8,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::deadlock::{Detector, Outbox};
+use super::driver::reachability;
 use super::dyn_link::DynLink;
 use super::inbound::{Fault, Inbound};
 use super::limits::Limits;
@@ -253,14 +254,28 @@ impl PeerCore {
         }
     }
 
-    /// Waits until the peer is unreachable, and returns why. Then has it dialled, or nobody would notice its return.
-    pub(super) async fn unreachable(&self) -> AssociationError {
+    /// Has an unreachable peer dialled, or nobody would notice its return.
+    pub(super) fn why_unreachable(&self) -> Option<AssociationError> {
+        let mut status = self.status();
+        let reason = status.why_unreachable()?;
+        status.missed = true;
+        drop(status);
+        self.wake.notify_one();
+        Some(reason)
+    }
+
+    /// Waits until the peer is unreachable, or a call `over` this link can expect no response. Returns why.
+    pub(super) async fn unreachable(&self, over: Option<&Arc<dyn DynLink>>) -> AssociationError {
         loop {
             let changed = self.changed.notified();
-            let reason = self.status().why_unreachable();
-            if let Some(reason) = reason {
-                self.status().connect = true;
-                self.wake.notify_one();
+            // The driver watches only the active link. After a goodbye the response may still come.
+            let active = self.status().link.clone();
+            let left_behind =
+                |link: &&Arc<_>| !active.as_ref().is_some_and(|a| Arc::ptr_eq(a, link));
+            if let Some(link) = over.filter(left_behind) {
+                return AssociationError::Silent(reachability::silence(|| link.echo()).await);
+            }
+            if let Some(reason) = self.why_unreachable() {
                 return reason;
             }
             changed.await;
@@ -274,6 +289,7 @@ impl PeerCore {
         status.last_found = at.or(status.last_found);
         // Only a restart mends these.
         status.hurry = !matches!(status.last_error, Some(Quarantined | Outdated(_) | Stale { .. }));
+        status.connect |= status.hurry && status.unreachable.is_some();
         drop(status);
         self.wake.notify_one();
     }

@@ -9,6 +9,7 @@ use tokio::time::Instant;
 
 use crate::address::Incarnation;
 use crate::error::AssociationError;
+use crate::identity::PeerIdentity;
 use crate::peer::dyn_link::DynLink;
 use crate::stats::{Lost, PeerState};
 
@@ -25,10 +26,14 @@ pub(crate) struct Status {
     pub(crate) last_found: Option<SocketAddr>,
     /// Set when the peer is known to be back, to end a backoff. The driver resets it.
     pub(crate) hurry: bool,
+    /// Set when the user has found the peer unreachable. The driver resets it.
+    pub(crate) missed: bool,
     /// How many associations there were so far.
     pub(crate) associations: u64,
     /// When the peer's latest certificate expires.
     pub(crate) certificate_expires: Option<SystemTime>,
+    /// Of the latest connection.
+    pub(crate) identity: Option<Arc<PeerIdentity>>,
     /// The present connection.
     pub(crate) link: Option<Arc<dyn DynLink>>,
     /// Packets sent and lost over earlier connections.

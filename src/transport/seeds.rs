@@ -210,12 +210,19 @@ impl Seeds {
         let mut due: Vec<_> = records.iter_mut().filter(|(_, entry)| entry.is_due(now)).collect();
         due.sort_by_key(|(_, entry)| entry.due);
         for (record, entry) in due {
-            let settled = entry.value.as_mut().and_then(|f| check(registry, f, is_member));
-            if let Some(is_absent) = settled {
-                absent.extend(entry.value.iter().filter(|_| is_absent).map(|f| f.address.clone()));
+            let own = &registry.node.address;
+            // Behind a load balancer, a record that has led to this node may lead to another one next time.
+            let is_stale = record != own && now >= entry.attempted + RESOLVE_INTERVAL;
+            let found = entry.value.as_mut().filter(|f| !(is_stale && f.address == *own));
+            if let Some((is_absent, found)) =
+                found.and_then(|f| Some((check(registry, f, is_member)?, f)))
+            {
+                if is_absent && !absent.contains(&found.address) {
+                    absent.push_back(found.address.clone());
+                }
                 entry.due = Some(now + RETRY_INTERVAL);
             } else if tasks.len() < MAX_PROBES {
-                entry.due = None;
+                (entry.due, entry.attempted) = (None, now);
                 let probe = Arc::clone(&discovery).identify(record.clone());
                 spawn(tasks, registry, probe, record.clone(), Done::Identified);
             }
@@ -263,7 +270,7 @@ impl Seeds {
         peer.was_found(found.at);
         let restarted =
             before.and_then(|f| f.incarnation).is_some_and(|i| Some(i) < found.incarnation);
-        if restarted || !is_member(&found.address) {
+        if (restarted || !is_member(&found.address)) && !self.absent.contains(&found.address) {
             self.absent.push_back(found.address);
         }
     }

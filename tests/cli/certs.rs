@@ -216,7 +216,7 @@ fn an_intermediate_is_part_of_the_chain() {
     write_issued(&dir, &rcgen::Issuer::new(params, key), |_| {});
     let leaf = dir.read("cert.pem");
     dir.write("cert.pem", leaf + &intermediate);
-    check(&dir, &[]).expect(1).says(&["certificate 2, the intermediate", "expired on"]);
+    check(&dir, &[]).expect(1).says(&["the intermediate CN=the intermediate expired on"]);
 }
 
 #[test]
@@ -311,7 +311,7 @@ fn files_that_are_not_what_they_should_be() {
     check(&dir, &[]).expect(1).says(&["begins with a CA's certificate"]);
     dir.write("cert.pem", &good[0]);
     dir.write("ca.pem", &good[0]);
-    wrong(&dir, &[], "CA", "is no CA's certificate");
+    wrong(&dir, &[], "CA", "is not a usable CA");
 }
 
 #[test]
@@ -338,7 +338,7 @@ fn a_private_key_that_others_can_read() {
     set(&dir);
     for mode in [0o604, 0o644, 0o660, 0o602, 0o620] {
         dir.mode("key.pem", mode);
-        wrong(&dir, &[], "key", &format!("(mode {mode:04o})")).says(&["chmod 600 key.pem"]);
+        check(&dir, &[]).expect(0).says(&[&format!("(mode {mode:04o})"), "chmod 600 key.pem"]);
     }
     for mode in [0o640, 0o440] {
         dir.mode("key.pem", mode);

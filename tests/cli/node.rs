@@ -149,14 +149,14 @@ fn a_killed_member_is_downed_and_lines_can_be_json() {
 #[test]
 fn a_node_that_finds_no_seed_says_so_and_tries_on() {
     let dir = node_certificate();
-    let seed = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-    let seed = format!("akka.quic://shop@{}", seed.local_addr().unwrap());
-    let (mut node, address) = Running::node(&dir, &["--join", &seed]);
+    let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+    let at = silent.local_addr().unwrap().to_string();
+    let (mut node, address) = Running::node(&dir, &["--join", &format!("akka.quic://shop@{at}")]);
     assert!(address.starts_with("akka.quic://shop@"), "the seed's system: {address}");
     node.until("the reason", |text| text.contains("cannot connect to shop@127.0.0.1"));
-    node.until("another try", |text| {
-        text.contains("no gossip from seed") && text.contains("trying on")
-    });
+    drop(silent);
+    let _seed = Running::node(&dir, &["--system", "shop", "--listen", &at]);
+    node.until("the seed", |text| text.contains("joined through"));
     node.signal(Signal::TERM);
     assert_eq!(node.end().code(), Some(0));
 }
@@ -265,4 +265,15 @@ fn ctrl_c_ends_the_live_view_too() {
     terminal.until("the report", |text| text.contains("nothing lost"));
     assert_eq!(terminal.is_taken(), (false, false));
     assert_eq!(terminal.settings(), terminal.before);
+}
+
+#[test]
+fn nodes_take_a_settings_file_and_values_as_people_type_them() {
+    let dir = node_certificate();
+    dir.write("node.toml", "system = 'shop'\nretention = '1m30s'\nlane_budget = '4MiB'\n");
+    let (_a, address) = Running::node(&dir, &["--config", "node.toml", "--listen", "localhost:0"]);
+    let seed = address.strip_prefix("akka.quic://shop@").expect("the file's system");
+    let (b, _) =
+        Running::node(&dir, &["--config", "node.toml", "--join", &format!("127.0.0.1:1, {seed}")]);
+    b.until("the seed", |text| text.contains("joined through"));
 }

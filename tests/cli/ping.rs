@@ -468,3 +468,20 @@ async fn addresses_of_both_families() {
     ran.says(&["✓ name ::1 is an address", &format!("✓ QUIC [::1]:{}", scene.port())]);
     let _: &Address = scene.node.address();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn host_and_port_are_enough_and_a_file_names_the_certificates() {
+    let scene = Scene::with(&[HOST], |config| config.cluster("another name"));
+    scene.ca.write_to(scene.dir.join("certs"), "x", &[HOST]).unwrap();
+    let target = format!(" localhost:{}\r", scene.node.address().port());
+    run(&scene.dir, &["ping", &target]).expect(0).says(&["demo@127.0.0.1"]);
+
+    scene.ca.write_to(scene.dir.join("tls"), "x", &[HOST]).unwrap();
+    std::fs::remove_dir_all(scene.dir.join("certs")).unwrap();
+    let identity = "[identity]\ncert = 'tls/x.pem'\nkey = 'tls/x-key.pem'\nca = 'tls/ca.pem'\n";
+    scene.dir.write("node.toml", identity);
+    run(&scene.dir, &["ping", &target, "--config", "node.toml"]).expect(0);
+    scene.dir.write("node.toml", &format!("retension = '1s'\n{identity}"));
+    run(&scene.dir, &["ping", &target, "--config", "node.toml"]).expect(2).says(&["retension"]);
+    run(&scene.dir, &["ping", "localhost:70000"]).expect(2).says(&["port", "65535"]);
+}

@@ -153,3 +153,33 @@ async fn a_goodbye_and_a_quarantine_are_named_until_the_peer_is_back() {
         timeout(15 * SECOND, retried).await.expect("calls that fail fast have the peer dialled");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_response_that_comes_with_a_goodbye_is_not_discarded() {
+    let world = World::new();
+    let [a, b] = pair(&world);
+    b.transport.on_call("slow", |_, (): ()| sleep(SECOND / 10)).unwrap();
+    let peer = a.connect(&b).await;
+    let mut call = peer.call::<()>("slow", &()).fail_fast();
+    timeout(SECOND / 20, &mut call).await.unwrap_err();
+    b.transport.shutdown(SECOND).await;
+    until("unreachable", || !peer.is_reachable()).await;
+    assert_eq!(call.await, Ok(()));
+
+    a.transport.shutdown(SECOND).await;
+    assert_eq!(peer.call::<()>("slow", &()).fail_fast().await, Err(CallError::ShuttingDown));
+}
+
+#[tokio::test(start_paused = true)]
+async fn who_has_found_a_peer_unreachable_notices_its_return() {
+    let world = World::new();
+    let [a, b] = pair(&world);
+    let peer = a.connect(&b).await;
+    b.transport.shutdown(SECOND).await;
+    sleep(3600 * SECOND).await;
+    assert!(!peer.is_reachable());
+    sleep(20 * SECOND).await;
+    let _back = world.restart(2);
+    sleep(20 * SECOND).await;
+    assert!(peer.is_reachable());
+}

@@ -1,5 +1,6 @@
 //! What a few nodes do together: over real sockets, on the in-process network, and on a simulated one.
 
+mod admission;
 mod busy_end;
 mod certificates;
 #[path = "../kit/child.rs"]
@@ -27,6 +28,9 @@ mod network;
 mod node;
 mod own_mistakes;
 mod path_mtu;
+mod pem_forms;
+#[path = "../kit/pki.rs"]
+mod pki;
 mod profiles;
 #[cfg(feature = "qlog")]
 mod qlog;
@@ -34,6 +38,7 @@ mod revoked;
 mod rotation;
 mod rotation_files;
 mod secrets;
+mod settings;
 #[path = "../simulated/world.rs"]
 mod simulated;
 #[path = "../kit/until.rs"]

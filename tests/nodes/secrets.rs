@@ -21,8 +21,12 @@ fn a_damaged_key_is_not_quoted_in_any_slot() {
         for slot in 0..3 {
             let mut pem = [&issued.chain, &issued.key, ca.certificate()].map(str::as_bytes);
             pem[slot] = text.as_bytes();
-            let error = Identity::from_pem(pem[0], pem[1], pem[2]).unwrap_err();
-            assert_hidden(&issued.key, &both(error));
+            let loaded = Identity::from_pem(pem[0], pem[1], pem[2]);
+            assert!(slot == 1 || loaded.is_err());
+            assert_hidden(
+                &issued.key,
+                &loaded.map_or_else(both, |one| format!("{one:?} {:?}", one.warnings())),
+            );
         }
     }
 }
@@ -60,7 +64,7 @@ fn a_damaged_key_of_a_development_ca_is_not_quoted() {
 }
 
 #[tokio::test]
-async fn a_reload_names_the_lost_line_breaks_and_not_the_key() {
+async fn a_reload_names_the_damage_and_not_the_key() {
     let (log, _guard) = Log::begin(tracing::Level::TRACE);
     let dir = Folder::new();
     let paths = DevCa::new("secrets").unwrap().write_to(&*dir, "a", &["127.0.0.1"]).unwrap();
@@ -68,7 +72,7 @@ async fn a_reload_names_the_lost_line_breaks_and_not_the_key() {
     let config = Config::builder("sys").build().unwrap();
     let node = ClusterTransport::bind(config, &files.load().unwrap()).unwrap();
     let key = fs::read_to_string(&paths.private_key).unwrap();
-    fs::write(&paths.private_key, key.replace('\n', " ")).unwrap();
+    fs::write(&paths.private_key, key.replacen("KEY-----", "KEY", 1)).unwrap();
     let mut events = node.events();
     let _watch = node.watch_identity(files, Duration::from_millis(10));
     let reason = loop {
@@ -78,6 +82,6 @@ async fn a_reload_names_the_lost_line_breaks_and_not_the_key() {
     };
     for text in [reason, log.text()] {
         assert_hidden(&key, &text);
-        assert!(text.contains("line breaks"), "{text}");
+        assert!(text.contains("five dashes"), "{text}");
     }
 }

@@ -37,11 +37,19 @@ impl World {
         identity: &Identity,
         adapt: impl FnOnce(ConfigBuilder) -> ConfigBuilder,
     ) -> Node {
+        Node::start(self.without_handlers(identity, adapt))
+    }
+
+    pub(crate) fn without_handlers(
+        &self,
+        identity: &Identity,
+        adapt: impl FnOnce(ConfigBuilder) -> ConfigBuilder,
+    ) -> ClusterTransport {
         let ahead = Arc::clone(&self.ahead);
         let now = move || SystemTime::now() + Duration::from_secs(ahead.load(Ordering::Relaxed));
         let config = Config::builder("rotation").runtime(Runtime::Simulated);
         let config = config.idle_release(None).wall_clock(now);
-        Node::start(self.world.bind(adapt(config), identity))
+        self.world.bind(adapt(config), identity)
     }
 
     pub(crate) fn join(&self, a: &Node, b: &Node) -> [PipeId; 2] {

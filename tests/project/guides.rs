@@ -16,7 +16,9 @@ fn read(path: impl AsRef<Path>) -> String {
 
 /// The options of `ConfigBuilder`, as `src/config.rs` and its folder declare them.
 fn options() -> BTreeSet<String> {
-    let source = read("src/config.rs") + &read("src/config/recording.rs");
+    let source = ["config", "config/admission", "config/recording"]
+        .map(|file| read(&format!("src/{file}.rs")))
+        .concat();
     let (_, settings) = source.split_once("\nsettings! {\n").expect("the list of settings");
     let (settings, _) = settings.split_once("\n}\n").expect("its end");
     let listed = settings.lines().map(str::trim).filter(|line| !line.starts_with("///"));
@@ -66,6 +68,7 @@ fn the_defaults_in_the_table_are_the_defaults() {
             "cluster" | "advertise_host" | "advertise_port" | "incarnation" | "wall_clock" => {
                 continue;
             }
+            "naming" | "allow" | "authorize" => continue,
             // Not there without its feature, or nowhere.
             "total_memory" | "key_log" | "qlog" | "qlog_limits" => continue,
             name if name.ends_with("_budget")

@@ -3,8 +3,9 @@
 mod check;
 mod contents;
 mod make;
-#[path = "../../identity/pem_text.rs"]
-mod pem_text;
+#[allow(dead_code, reason = "shared with the library")]
+#[path = "../../identity/pem.rs"]
+mod pem;
 mod show;
 mod trust;
 
@@ -14,6 +15,7 @@ use clap::{Args, Subcommand};
 
 use crate::failure::Failure;
 use crate::identity::{CERTS, IdentityArgs};
+pub(crate) use pem::read_file;
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -115,7 +117,8 @@ struct Show {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Says all that is wrong, not only the first.
+Loads the files as a node does, and runs the handshake between two such nodes in memory. A part of a \
+file that cannot be read fails the check too.
 
 Examples:
   cluster-quic certs check --as node-a --name node-a.lan
@@ -148,5 +151,10 @@ pub(crate) fn run(certs: &Certs) -> Result<(), Failure> {
 
 /// Whether a command-line argument may hold a private key, so that no message may quote it.
 pub(crate) fn may_hold_key(argument: &std::ffi::OsStr) -> bool {
-    pem_text::may_hold_key(argument.as_encoded_bytes())
+    pem::may_hold_key(argument.as_encoded_bytes())
+}
+
+/// The first certificate in a file.
+pub(crate) fn first_certificate(path: &std::path::Path) -> Option<Vec<u8>> {
+    contents::Contents::read(path).certificates.first().map(|der| der.to_vec())
 }

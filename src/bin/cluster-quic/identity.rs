@@ -4,9 +4,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use cluster_quic::Identity;
+use cluster_quic::{Identity, Settings};
 
+use crate::certs::may_hold_key;
 use crate::failure::Failure;
+use crate::values;
 
 /// The folder that `certs` writes to.
 pub(crate) const CERTS: &str = "certs";
@@ -36,6 +38,10 @@ pub(crate) struct IdentityArgs {
     /// The CA certificates to trust (PEM)
     #[arg(long, help_heading = HEADING, value_name = "FILE", requires_all = ["cert", "key"])]
     ca: Option<PathBuf>,
+
+    /// The node's settings and the paths of its certificates (TOML); other options override them
+    #[arg(long, help_heading = HEADING, value_name = "FILE")]
+    config: Option<PathBuf>,
 }
 
 /// The paths of an identity's three files.
@@ -58,6 +64,28 @@ impl Files {
 }
 
 impl IdentityArgs {
+    /// The settings in `--config`; none without that option.
+    ///
+    /// # Errors
+    /// Usage, if the file cannot be read or has a wrong key or value.
+    pub(crate) fn settings(&self) -> Result<Settings, Failure> {
+        let Some(path) = &self.config else { return Ok(Settings::default()) };
+        let failed =
+            |why: &dyn std::fmt::Display| Failure::usage(format!("{}: {why}", path.display()));
+        let bytes = crate::certs::read_file(path).map_err(|error| failed(&error))?;
+        let text = std::str::from_utf8(&bytes).map_err(|_| failed(&"it is not UTF-8"))?;
+        if may_hold_key(text.as_ref()) {
+            return Err(failed(&"it holds PEM or key text: give the paths of files instead"));
+        }
+        toml::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
+            let start = error.span().map(|span| span.start).filter(|start| *start > 0);
+            let line = start.map(|start| {
+                format!("line {}: ", 1 + bytes[..start].iter().filter(|b| **b == b'\n').count())
+            });
+            failed(&format!("{}{}", line.unwrap_or_default(), error.message()))
+        })
+    }
+
     /// Loads the identity that the options name.
     ///
     /// # Errors
@@ -74,6 +102,10 @@ impl IdentityArgs {
     pub(crate) fn files(&self) -> Result<Files, Failure> {
         if let (Some(cert), Some(key), Some(ca)) = (&self.cert, &self.key, &self.ca) {
             return Ok(Files { cert: cert.clone(), key: key.clone(), ca: ca.clone() });
+        }
+        if let (None, None, Some(files)) = (&self.certs, &self.name, self.settings()?.identity) {
+            let [cert, key, ca] = files.paths().map(Path::to_owned);
+            return Ok(Files { cert, key, ca });
         }
         let dir = self.certs.as_deref().unwrap_or(Path::new(CERTS));
         if let Some(name) = &self.name {
@@ -120,25 +152,19 @@ fn names_in(dir: &Path) -> Result<Vec<String>, Failure> {
     Ok(names)
 }
 
-/// Parses a time on the command line: `5`, `5s`, `250ms` or `2m`. It must be positive and at most a day.
+/// Parses a time on the command line. It must be positive and at most a day.
 ///
 /// # Errors
 /// A text that says how to write a time.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let number = text.trim_end_matches(|c: char| c.is_ascii_alphabetic());
-    let unit = match &text[number.len()..] {
-        "" | "s" => 1.0,
-        "ms" => 0.001,
-        "m" => 60.0,
-        _ => return Err("a time is written as 5s, 250ms or 2m".into()),
-    };
-    let seconds = number.parse::<f64>().map_err(|_| "a time is written as 5s, 250ms or 2m")?;
-    let seconds = seconds * unit;
-    if seconds > 0.0 && seconds <= 86_400.0 {
-        Ok(Duration::from_secs_f64(seconds))
-    } else {
-        Err("it must be more than nothing and at most a day".into())
-    }
+    let time = Some(duration_or_zero(text)?).filter(|time| !time.is_zero());
+    time.ok_or_else(|| "it must be more than nothing".into())
+}
+
+/// Like [`duration`], where no time at all has a meaning.
+pub(crate) fn duration_or_zero(text: &str) -> Result<Duration, String> {
+    let time = Some(values::duration(text)?).filter(|time| *time <= Duration::from_secs(86_400));
+    time.ok_or_else(|| "it must be at most a day".into())
 }
 
 /// Parses a time that must lie between `least` and `most`, which are written in the same way.
@@ -166,7 +192,9 @@ mod tests {
         assert_eq!(duration("1.5s"), Ok(Duration::from_millis(1500)));
         assert_eq!(duration("250ms"), Ok(Duration::from_millis(250)));
         assert_eq!(duration("2m"), Ok(Duration::from_secs(120)));
-        for wrong in ["", "s", "0", "-1s", "5 s", "1h", "inf", "nan", "1e9", "ms"] {
+        assert_eq!(duration(" 1h1m30s\r"), Ok(Duration::from_secs(3690)));
+        assert_eq!(duration_or_zero("0s"), Ok(Duration::ZERO));
+        for wrong in ["", "s", "0", "-1s", "25h", "inf", "nan", "1e9", "ms"] {
             assert!(duration(wrong).is_err(), "{wrong}");
         }
     }

@@ -16,14 +16,15 @@ use std::time::Duration;
 use atomr_cluster::GossipPdu;
 use clap::Args;
 use cluster_quic::{
-    Address, BindError, ClusterTransport, Config, Event, Events, Identity, MAX_FRAME, Peer,
+    Address, BindError, ClusterTransport, Event, Events, Identity, MAX_FRAME, Peer,
     RemoteMessageSink, RemoteTellRef, gossip_inbox,
 };
 use tokio::time::timeout;
 
 use crate::failure::{Failure, verdict};
-use crate::identity::{IdentityArgs, between, duration};
+use crate::identity::{IdentityArgs, between, duration, duration_or_zero};
 use crate::stop::Stop;
+use crate::target::Target;
 use crate::visitor;
 use meter::Meter;
 use outcome::{Ending, Outcome};
@@ -40,10 +41,11 @@ const MAX_SIZE: u64 = MAX_FRAME as u64 - 1024;
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct LoadArgs {
-    /// The node: akka.quic://SYSTEM@HOST:PORT, as it advertises itself
-    address: Address,
+    /// The node: HOST:PORT, or akka.quic://SYSTEM@HOST:PORT as it advertises itself
+    #[arg(value_name = "ADDRESS")]
+    target: Target,
 
-    /// Bytes of payload of a tell; k and M are 1024 and 1024 k
+    /// Bytes of payload of a tell; k and KiB are 1024, kB is 1000
     #[arg(long, short = 's', value_name = "BYTES", default_value = "1k", value_parser = size)]
     size: u64,
 
@@ -64,7 +66,7 @@ pub(crate) struct LoadArgs {
     targets: u16,
 
     /// For how long to measure gossip alone before, to compare with
-    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = "2s", value_parser = duration_or_zero)]
     idle: Duration,
 
     /// Do not measure gossip: for a node whose gossip is not atomr's, which cannot decode the questions
@@ -105,19 +107,9 @@ Examples:
 
 Exit codes: 0 every tell was acknowledged, 1 the node was not reached or tells were lost, 2 usage.";
 
-/// Parses a size: `64`, `1k` or `2M`.
 fn size(text: &str) -> Result<u64, String> {
-    let (number, unit) = match text.as_bytes().last() {
-        Some(b'k' | b'K') => (&text[..text.len() - 1], 1024),
-        Some(b'm' | b'M') => (&text[..text.len() - 1], 1024 * 1024),
-        _ => (text, 1),
-    };
-    let bytes = number.parse::<u64>().ok().and_then(|number| number.checked_mul(unit));
-    match bytes {
-        Some(bytes) if bytes <= MAX_SIZE => Ok(bytes),
-        Some(_) => Err(format!("at most {MAX_SIZE} bytes fit into a tell")),
-        None => Err("a size is written as 64, 1k or 2M".into()),
-    }
+    let bytes = Some(crate::values::size(text)?).filter(|bytes| *bytes <= MAX_SIZE);
+    bytes.ok_or_else(|| format!("at most {MAX_SIZE} bytes fit into a tell"))
 }
 
 /// A sink that ignores all tells.
@@ -127,15 +119,18 @@ impl RemoteMessageSink for Ignore {
     fn deliver(&self, _from: &Address, _tell: RemoteTellRef<'_>) {}
 }
 
-pub(crate) fn run(args: &LoadArgs) -> Result<(), Failure> {
-    crate::block_on(load(args))
+pub(crate) fn run(mut args: LoadArgs) -> Result<(), Failure> {
+    crate::block_on(async {
+        visitor::locate(&mut args.target, &mut args.cluster, &args.identity, args.patience).await?;
+        load(&args).await
+    })
 }
 
 async fn load(args: &LoadArgs) -> Result<(), Failure> {
     let identity = args.identity.load()?;
     let mut stop = Stop::new();
     let resolved = tokio::select! {
-        resolved = visitor::resolve(&args.address, args.patience) => resolved,
+        resolved = visitor::resolve(args.target.address(), args.patience) => resolved,
         name = stop.wait() => Err(interrupted(name)),
     };
     let addresses = match resolved {
@@ -145,7 +140,7 @@ async fn load(args: &LoadArgs) -> Result<(), Failure> {
     let node = args.node(&identity, &addresses)?;
     let (inbox, received) = gossip_inbox::<GossipPdu>(1024);
     node.start(inbox, Arc::new(Ignore)).map_err(Failure::wrong)?;
-    let peer = node.peer(&args.address).map_err(Failure::wrong)?;
+    let peer = node.peer(args.target.address()).map_err(Failure::wrong)?;
     let mut events = node.events();
     if let Err(reason) = reach(args, &peer, &mut events, &mut stop).await {
         node.shutdown(Duration::ZERO).await;
@@ -167,7 +162,7 @@ async fn load(args: &LoadArgs) -> Result<(), Failure> {
     let deadline = if ending == Ending::Done && !run.hurry { LEAVE } else { Duration::ZERO };
     leave(&node, deadline, &mut stop).await;
     let outcome = Outcome {
-        node: args.address.to_string(),
+        node: args.target.address().to_string(),
         size: args.size,
         targets: args.targets,
         ending,
@@ -192,7 +187,7 @@ async fn leave(node: &ClusterTransport, deadline: Duration, stop: &mut Stop) {
 
 /// Returns the failure for a node that was not reached. With `--json` it also prints the reason as JSON.
 fn not_reached(args: &LoadArgs, reason: &str) -> Result<Failure, Failure> {
-    let address = &args.address;
+    let address = args.target.address();
     if args.json {
         let value = serde_json::json!({ "node": address.to_string(), "error": reason });
         crate::report::json(&mut std::io::stdout(), &value)?;
@@ -242,15 +237,10 @@ impl LoadArgs {
     /// Makes the temporary node that sends the load. Its address has a host name that its certificate covers, and
     /// a port from [`visitor::port`].
     fn node(&self, identity: &Identity, to: &[SocketAddr]) -> Result<ClusterTransport, Failure> {
-        // Avoid IPv6 addresses: atomr's daemons send their answers to this address, and cannot read those.
-        let names = identity.names();
-        let plain = |name: &&String| !name.starts_with('*') && !name.contains(':');
-        let name = names.iter().find(plain).or(names.first());
-        let host = name.map(|name| name.replacen('*', "load", 1)).unwrap_or_default();
-        let config = Config::builder(self.address.system())
-            .cluster(self.cluster.as_deref().unwrap_or(self.address.system()))
-            .advertise_host(host)
-            .advertise_port(visitor::port(&self.address)?)
+        let system = self.target.address().system();
+        let config = visitor::config(system, identity, &self.identity.settings()?, to, "load")
+            .cluster(self.cluster.as_deref().unwrap_or(self.target.address().system()))
+            .advertise_port(visitor::port(self.target.address())?)
             .dial_timeout(self.patience.min(Duration::from_secs(5)))
             .retention(self.patience.max(Duration::from_millis(100)))
             .idle_timeout(self.silence())
@@ -295,7 +285,7 @@ impl LoadArgs {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use cluster_quic::{InProcessNetwork, RecordingSink, RemoteTell};
+    use cluster_quic::{Config, InProcessNetwork, RecordingSink, RemoteTell};
 
     /// Runs in simulated time.
     #[tokio::test(start_paused = true)]
@@ -322,7 +312,7 @@ mod tests {
         assert_eq!(size("0"), Ok(0));
         assert_eq!(size("4k"), Ok(4096));
         assert_eq!(size("1M"), Ok(1 << 20));
-        for wrong in ["", "k", "-1", "1g", "1.5k", "99999M", "99999999999999999999"] {
+        for wrong in ["", "k", "-1", "1g", "99999M", "99999999999999999999"] {
             assert!(size(wrong).is_err(), "{wrong}");
         }
     }

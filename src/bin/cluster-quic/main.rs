@@ -18,6 +18,8 @@ mod stop;
 mod target;
 #[path = "../../text.rs"]
 mod text;
+#[path = "../../config/values.rs"]
+mod values;
 mod visitor;
 mod words;
 
@@ -88,9 +90,9 @@ fn main() -> ExitCode {
     }
     let result = match Cli::parse().command {
         Command::Certs(certs) => certs::run(&certs),
-        Command::Ping(ping) => ping::run(&ping),
-        Command::Node(args) => node::run(&args),
-        Command::Load(args) => load::run(&args),
+        Command::Ping(ping) => ping::run(ping),
+        Command::Node(args) => node::run(args),
+        Command::Load(args) => load::run(args),
         Command::Completions { shell } => completions(shell),
     };
     match result {

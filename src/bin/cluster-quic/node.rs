@@ -48,9 +48,10 @@ const NO_OUTPUT: &str = "the output is closed";
 const SEED: Duration = Duration::from_secs(3);
 
 /// Runs a node until the user or a signal stops it.
-pub(crate) fn run(args: &NodeArgs) -> Result<(), Failure> {
-    let config = args.config()?;
-    crate::block_on(watch(args, config))
+pub(crate) fn run(mut args: NodeArgs) -> Result<(), Failure> {
+    let settings = args.complete()?;
+    let config = args.config(&settings)?;
+    crate::block_on(watch(&args, config))
 }
 
 async fn watch(args: &NodeArgs, config: Config) -> Result<(), Failure> {

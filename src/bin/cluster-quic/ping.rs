@@ -14,11 +14,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use cluster_quic::{
-    Address, AssociationError, ClusterTransport, Config, Event, Events, Identity, Peer,
-};
-use rustls::pki_types::CertificateDer;
-use rustls::pki_types::pem::PemObject;
+use cluster_quic::{AssociationError, ClusterTransport, Event, Events, Identity, Peer};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -27,6 +23,7 @@ use crate::failure::Failure;
 use crate::identity::{IdentityArgs, between, duration};
 use crate::report::Line;
 use crate::stop::Stop;
+use crate::target::Target;
 use crate::visitor;
 use hint::{Known, explain};
 use outcome::{Outcome, Probes};
@@ -42,8 +39,9 @@ const LEAVE: Duration = Duration::from_secs(1);
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct Ping {
-    /// The node: akka.quic://SYSTEM@HOST:PORT, as it advertises itself
-    address: Address,
+    /// The node: HOST:PORT, or akka.quic://SYSTEM@HOST:PORT as it advertises itself
+    #[arg(value_name = "ADDRESS")]
+    target: Target,
 
     #[command(flatten)]
     identity: IdentityArgs,
@@ -86,21 +84,30 @@ Examples:
 
 Exit codes: 0 associated, 1 not (the last line says why), 2 usage.";
 
-pub(crate) fn run(ping: &Ping) -> Result<(), Failure> {
-    crate::block_on(ping.run())
+pub(crate) fn run(mut ping: Ping) -> Result<(), Failure> {
+    crate::block_on(async {
+        visitor::locate(
+            &mut ping.target,
+            &mut ping.cluster,
+            &ping.identity,
+            ping.timeout.min(PROBE),
+        )
+        .await?;
+        ping.run().await
+    })
 }
 
 impl Ping {
     async fn run(&self) -> Result<(), Failure> {
         let files = self.identity.files()?;
         let identity = self.identity.load()?;
-        let ours = CertificateDer::from_pem_file(&files.cert)
-            // The parser's message quotes the file, which may hold a key.
-            .map_err(|_| {
-                Failure::wrong(format!("{} holds no certificate", files.cert.display()))
-            })?;
+        let ours = crate::certs::first_certificate(&files.cert);
+        let ours = ours.ok_or_else(|| {
+            Failure::wrong(format!("{} holds no certificate", files.cert.display()))
+        })?;
+        identity.warnings().iter().for_each(|warning| crate::say(warning));
         let ours = Description::of(&ours, SystemTime::now()).map_err(Failure::wrong)?;
-        let mut outcome = Outcome::new(&self.address, self.json);
+        let mut outcome = Outcome::new(self.target.address(), self.json);
         outcome.begin(&ours)?;
         self.steps(&identity, &ours, &mut outcome).await?;
         outcome.end()
@@ -115,7 +122,7 @@ impl Ping {
     ) -> Result<(), Failure> {
         // Do this before the first time limit starts: the first random number of a process takes a tenth of a
         // second, and seconds on a busy machine.
-        let port = visitor::port(&self.address)?;
+        let port = visitor::port(self.target.address())?;
         let Some(addresses) = self.resolve(outcome).await? else { return Ok(()) };
         // Leave out what cannot be reached: the host may have IPv6 addresses although this machine has no IPv6.
         let (answered, tried) = match self.ask(&addresses, outcome).await? {
@@ -143,7 +150,7 @@ impl Ping {
     }
 
     async fn resolve(&self, outcome: &mut Outcome) -> Result<Option<Vec<SocketAddr>>, Failure> {
-        let addresses = match visitor::resolve(&self.address, self.timeout).await {
+        let addresses = match visitor::resolve(self.target.address(), self.timeout).await {
             Ok(addresses) => addresses,
             Err(text) => {
                 outcome.line(Line::wrong("name", text).hint(hint::NO_NAME))?;
@@ -151,7 +158,7 @@ impl Ping {
             }
         };
         outcome.resolved = addresses.iter().map(ToString::to_string).collect();
-        let host = self.address.host();
+        let host = self.target.address().host();
         let text = if host.parse::<std::net::IpAddr>().is_ok() {
             format!("{host} is an address")
         } else {
@@ -209,16 +216,14 @@ impl Ping {
         addresses: &[SocketAddr],
         port: u16,
     ) -> Result<ClusterTransport, Failure> {
-        let plain = identity.names().iter().find(|name| !name.starts_with('*'));
-        let host = plain.or(identity.names().first()).map(|name| name.replacen('*', "ping", 1));
-        let config = Config::builder(self.address.system())
-            .cluster(self.cluster.as_deref().unwrap_or(self.address.system()))
-            .bind(SocketAddr::new(visitor::any(addresses), 0))
-            .advertise_host(host.unwrap_or_default())
-            .advertise_port(port)
-            .dial_timeout(self.timeout)
-            .build()
-            .map_err(Failure::usage)?;
+        let system = self.target.address().system();
+        let config =
+            visitor::config(system, identity, &self.identity.settings()?, addresses, "ping")
+                .cluster(self.cluster.as_deref().unwrap_or(system))
+                .advertise_port(port)
+                .dial_timeout(self.timeout)
+                .build()
+                .map_err(Failure::usage)?;
         ClusterTransport::bind(config, identity).map_err(Failure::wrong)
     }
 
@@ -231,7 +236,7 @@ impl Ping {
         outcome: &mut Outcome,
     ) -> Result<Option<(Peer, SocketAddr)>, Failure> {
         let mut events = node.events();
-        let peer = node.peer(&self.address).map_err(Failure::wrong)?;
+        let peer = node.peer(self.target.address()).map_err(Failure::wrong)?;
         let error = tokio::select! {
             connected = peer.connect() => connected.err().map(|error| AssociationError::Refused(error.to_string())),
             error = failed(&mut events) => Some(error),
@@ -248,14 +253,14 @@ impl Ping {
         };
         let theirs = match (&error, answered.or(addresses.first().copied())) {
             (AssociationError::Certificate(_), Some(to)) => {
-                peek::certificate(to, self.address.host(), self.timeout).await
+                peek::certificate(to, self.target.address().host(), self.timeout).await
             }
             _ => None,
         };
         let theirs = theirs.and_then(|der| Description::of(&der, SystemTime::now()).ok());
         let known = Known {
-            address: &self.address,
-            cluster: self.cluster.as_deref().unwrap_or(self.address.system()),
+            address: self.target.address(),
+            cluster: self.cluster.as_deref().unwrap_or(self.target.address().system()),
             answered: answered.is_some(),
             theirs: theirs.as_ref(),
             ours,
@@ -272,7 +277,7 @@ impl Ping {
     /// would see a superseded connection in place of a goodbye, and would dial back.
     async fn settle(&self, node: &ClusterTransport) {
         let mut events = node.events();
-        let Ok(peer) = node.peer(&self.address) else { return };
+        let Ok(peer) = node.peer(self.target.address()) else { return };
         let settled = async {
             tokio::select! {
                 _ = peer.connect() => {}

@@ -22,6 +22,12 @@ impl FromStr for Target {
     }
 }
 
+impl From<Address> for Target {
+    fn from(address: Address) -> Self {
+        Self { address, has_system: true }
+    }
+}
+
 impl Target {
     /// `None` for `host:port`.
     pub(crate) fn system(&self) -> Option<&str> {

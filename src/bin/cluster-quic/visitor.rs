@@ -4,12 +4,16 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use aws_lc_rs::rand;
-use cluster_quic::Address;
+use cluster_quic::{
+    Address, AssociationError, ClusterTransport, Config, ConfigBuilder, Event, Identity, Settings,
+};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use crate::failure::Failure;
+use crate::identity::IdentityArgs;
 use crate::report::tame;
+use crate::target::{SYSTEM, Target};
 
 /// Looks up the host of an address. The result is never empty.
 ///
@@ -25,6 +29,83 @@ pub(crate) async fn resolve(address: &Address, limit: Duration) -> Result<Vec<So
             if found.is_empty() { Err(format!("{host} has no address")) } else { Ok(found) }
         }
     }
+}
+
+/// The configuration of a temporary node that visits a node at one of `to`. It takes from `settings` only whom to trust.
+/// `label` stands for the wildcard in a name of its certificate.
+pub(crate) fn config(
+    system: &str,
+    identity: &Identity,
+    settings: &Settings,
+    to: &[SocketAddr],
+    label: &str,
+) -> ConfigBuilder {
+    // Avoid IPv6 addresses: atomr's daemons send their responses to this address, and cannot read those.
+    let is_plain = |name: &&String| !name.starts_with('*') && !name.contains(':');
+    let name = identity.names().iter().find(is_plain).or(identity.names().first());
+    let host = name.map_or("*.invalid", String::as_str).replacen('*', label, 1);
+    let config = Config::builder(system).bind(SocketAddr::new(any(to), 0)).advertise_host(host);
+    let config = config.naming(settings.naming.clone().unwrap_or_default());
+    match &settings.allow {
+        Some(allow) => config.allow(allow),
+        None => config,
+    }
+}
+
+/// Completes `host:port` and the cluster's name by asking the node. If that fails, it returns the defaults, so that the
+/// command itself finds and explains the fault.
+pub(crate) async fn locate(
+    target: &mut Target,
+    cluster: &mut Option<String>,
+    options: &IdentityArgs,
+    limit: Duration,
+) -> Result<(), Failure> {
+    let settings = options.settings()?;
+    *cluster = cluster.take().or(settings.cluster.clone());
+    if target.system().is_some() {
+        return Ok(());
+    }
+    let system = settings.system.as_deref().unwrap_or(SYSTEM);
+    let guess = target.in_system(system).map_err(Failure::usage)?;
+    *target = guess.clone().into();
+    let (identity, port) = (options.load()?, port(&guess)?);
+    let Ok(to) = resolve(&guess, limit).await else { return Ok(()) };
+    // The node's refusal names its cluster.
+    for may_learn in [cluster.is_none(), false] {
+        let name = cluster.clone().unwrap_or_else(|| system.into());
+        let config =
+            config(system, &identity, &settings, &to, "ask").cluster(&name).advertise_port(port);
+        let node = ClusterTransport::bind(config.build().map_err(Failure::usage)?, &identity);
+        let node = node.map_err(Failure::wrong)?;
+        let (mut events, mut seeds) =
+            (node.events(), node.seeds([&guess]).map_err(Failure::usage)?);
+        let refused = async {
+            while let Some(event) = events.recv().await {
+                if let Event::DialFailed { error, .. } = event {
+                    return Some(error);
+                }
+            }
+            None
+        };
+        let asked = async {
+            tokio::select! {
+                found = seeds.absent(|_| false) => found.ok_or(None),
+                error = refused => Err(error),
+            }
+        };
+        let answer = timeout(limit, asked).await;
+        node.shutdown(Duration::ZERO).await;
+        match answer {
+            Ok(Ok(address)) => (*target, *cluster) = (address.into(), Some(name)),
+            Ok(Err(Some(AssociationError::Cluster(text)))) if may_learn => {
+                *cluster = text.rsplit('`').nth(1).map(Into::into);
+                continue;
+            }
+            _ => {}
+        }
+        break;
+    }
+    Ok(())
 }
 
 /// Returns the local IP address to bind, so that the socket can reach all of `to`. An IPv6 socket reaches IPv4

@@ -7,7 +7,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::SystemTime;
+use std::time::{Duration, Instant, SystemTime};
 
 use super::DevCertError;
 use crate::identity::redact;
@@ -97,6 +97,19 @@ pub(super) fn create(path: &Path, access: Access) -> io::Result<File> {
     #[cfg(not(unix))]
     let _ = access;
     options.open(path)
+}
+
+/// Waits while another process has written the file for `path`, and not placed it yet. The limit is for one that has died.
+pub(super) fn await_placement(path: &Path) {
+    let prefix = format!(".{}.", path.file_name().unwrap_or_default().display());
+    let is_written = || {
+        let mut entries = fs::read_dir(path.with_file_name(".")).into_iter().flatten().flatten();
+        entries.any(|entry| entry.file_name().to_string_lossy().starts_with(&prefix))
+    };
+    let until = Instant::now() + Duration::from_secs(10);
+    while !path.exists() && is_written() && Instant::now() < until {
+        std::thread::sleep(Duration::from_millis(2));
+    }
 }
 
 /// A path in the same folder, because a rename works only within one file system.

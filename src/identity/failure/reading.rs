@@ -5,7 +5,7 @@ use std::time::{Duration, SystemTime};
 use quinn::ConnectionError;
 
 use super::{CertificateFailure, CertificateProblem, Side};
-use crate::identity::iso_utc;
+use crate::identity::{diagnosis, iso_utc};
 use crate::text::escape_truncated;
 
 /// Returns the failure if a connection was lost because of a certificate, and `None` if there was another
@@ -82,7 +82,7 @@ fn from_text(text: &str) -> Option<(CertificateProblem, Option<String>)> {
     } else if words == "BadEncoding" || words == "UnhandledCriticalExtension" {
         (CertificateProblem::Malformed, context(words))
     } else {
-        (CertificateProblem::Other(words.to_owned()), None)
+        (CertificateProblem::Other(diagnosis::in_words(words)), None)
     };
     Some(problem)
 }
@@ -119,6 +119,7 @@ fn alerts(problem: &CertificateProblem) -> &'static [u8] {
         | CertificateProblem::Malformed => &[BAD_CERTIFICATE],
         CertificateProblem::WrongUsage => &[UNSUPPORTED_CERTIFICATE],
         CertificateProblem::Revoked => &[CERTIFICATE_REVOKED],
+        CertificateProblem::NotAllowed => &[],
         CertificateProblem::Other(_) => &[
             CERTIFICATE_UNKNOWN,
             ACCESS_DENIED,

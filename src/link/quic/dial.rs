@@ -18,7 +18,7 @@ use super::port::Port;
 use super::windows::Windows;
 use crate::address::{ANY_HOST, Address};
 use crate::error::AssociationError;
-use crate::identity::{ShownBy, bare_host};
+use crate::identity::{Naming, ShownBy, bare_host};
 use crate::link::{FlowId, Link, Route};
 
 /// How long a dial waits for one address of a host before it tries the next one as well (RFC 8305, section 5).
@@ -54,7 +54,8 @@ impl Dialler {
         peer: &Address,
         route: &Route,
     ) -> Result<QuicLink, AssociationError> {
-        let host = if route.any_name { ANY_HOST } else { peer.host() };
+        let by_host = self.common.config.policy.naming == Naming::Host;
+        let host = if route.any_name || !by_host { ANY_HOST } else { peer.host() };
         let begin = Instant::now();
         let mut lookup = pin!(self.common.resolve(peer));
         let last = route.last.filter(|_| peer.host().parse::<IpAddr>().is_err());
@@ -162,7 +163,7 @@ impl Dialler {
         let mut link =
             QuicLink::new(connection, Arc::clone(&self.common), self.made, ShownBy::Acceptor);
         link.spare.clone_from(&self.spare);
-        Ok(link)
+        link.authorize()
     }
 }
 
@@ -240,7 +241,7 @@ mod tests {
         })
         .await;
         assert_eq!(result.unwrap_err(), untrusted());
-        assert_eq!(begin.elapsed(), NEXT_ADDRESS_AFTER);
+        assert_eq!(begin.elapsed(), Duration::ZERO);
     }
 
     #[tokio::test(start_paused = true)]

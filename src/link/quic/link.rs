@@ -20,7 +20,10 @@ use super::timestamps::{Exchange, Timestamps};
 use crate::address::Address;
 use crate::config::memory_plan::SMALL_MESSAGE;
 use crate::error::AssociationError;
-use crate::identity::{Certificate, CertificateFailure, ShownBy, verify_peer_name};
+use crate::identity::{
+    Certificate, CertificateFailure, CertificateProblem, Naming, PeerIdentity, ShownBy, Side,
+    verify_peer_name,
+};
 use crate::lane::{Lane, MAX_TELL_LANES};
 use crate::link::{Echo, FlowId, Link, SendHalf, StreamMonitor, Traffic};
 use crate::stats::{ConnectionInfo, LinkStats};
@@ -44,6 +47,8 @@ pub(crate) struct QuicLink {
     since: SystemTime,
     _timestamps: Arc<Exchange>,
     streams: Arc<FlowTask>,
+    /// `None` until it is authorized.
+    identity: Option<Arc<PeerIdentity>>,
     /// The port of the link, unless it is the listening one.
     pub(super) spare: Option<Arc<Port>>,
 }
@@ -71,7 +76,30 @@ impl QuicLink {
             since,
             _timestamps: timestamps,
             streams,
+            identity: None,
             spare: None,
+        }
+    }
+
+    /// Reads who the peer is, and closes the link unless the node's policy admits that peer.
+    pub(super) fn authorize(mut self) -> Result<Self, AssociationError> {
+        let own = self.common.present.identity();
+        let peer = self.chain().into_iter().next().map(PeerIdentity::read);
+        let peer = peer.ok_or_else(|| "it showed no certificate".to_owned());
+        let admitted = peer
+            .and_then(|peer| self.common.config.policy.admit(own.as_peer(), &peer).map(|()| peer));
+        match admitted {
+            Ok(peer) => {
+                self.identity = Some(Arc::new(peer));
+                Ok(self)
+            }
+            Err(detail) => {
+                let problem = CertificateProblem::NotAllowed;
+                let error =
+                    CertificateFailure { by: Side::Us, problem, detail: Some(detail) }.into();
+                self.close(&error);
+                Err(error)
+            }
         }
     }
 
@@ -171,6 +199,9 @@ impl Link for QuicLink {
     }
 
     fn may_claim(&self, address: &Address) -> Result<(), AssociationError> {
+        if self.common.config.policy.naming != Naming::Host {
+            return Ok(());
+        }
         verify_peer_name(&self.chain(), address.host())
             .map_err(|e| AssociationError::Claim(e.to_string()))
     }
@@ -190,6 +221,10 @@ impl Link for QuicLink {
 
     fn certificate(&self) -> Option<Certificate> {
         self.common.present.identity().read(&self.chain(), self.peer)
+    }
+
+    fn identity(&self) -> Option<Arc<PeerIdentity>> {
+        self.identity.clone()
     }
 
     fn is_trusted(&self) -> Result<(), CertificateFailure> {

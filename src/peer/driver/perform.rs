@@ -114,6 +114,7 @@ impl<B: Backend> Driver<B> {
         status.incarnation = Some(instance.incarnation);
         status.last_error = None;
         status.unreachable = None;
+        status.identity = handle.identity();
         status.last_found = handle.flow_id().map(|flow| match link {
             LinkId::Dialled(_) => flow.remote,
             LinkId::Incoming(_) => (flow.remote.ip(), peer.address.port()).into(),

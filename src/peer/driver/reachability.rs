@@ -89,3 +89,14 @@ impl<B: Backend> Driver<B> {
         }
     }
 }
+
+/// Waits until a connection with these counts is silent, and returns for how long it has been.
+pub(in crate::peer) async fn silence(echo: impl Fn() -> Echo) -> std::time::Duration {
+    let mut detector = detector::Detector::default();
+    loop {
+        if let Some(silence) = detector.note(Instant::now().into_std(), echo()) {
+            return silence;
+        }
+        tokio::time::sleep(detector::INTERVAL).await;
+    }
+}

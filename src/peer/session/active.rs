@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout};
 use super::messages::{expect_end, read_exact, receive, send, write_all};
 use crate::config::Config;
 use crate::error::{AssociationError, CallError, StreamError};
-use crate::link::{BidiError, Link, SendHalf, Traffic};
+use crate::link::{BidiError, Echo, Link, SendHalf, Traffic};
 use crate::peer::dyn_link::{BoxFuture, CallResult, DynLink, OutgoingCall, RawStream};
 use crate::peer::limits::{Budgets, streams_from_peer};
 use crate::peer::permits::{Permit, Pool};
@@ -159,6 +159,10 @@ impl<L: Link> ActiveLink<L> {
 impl<L: Link> DynLink for ActiveLink<L> {
     fn stats(&self) -> LinkStats {
         self.link.stats()
+    }
+
+    fn echo(&self) -> Echo {
+        self.link.echo()
     }
 
     #[allow(deprecated)]

@@ -68,7 +68,7 @@ pub(super) async fn serve<L: Link>(
         Some(handler) => handler,
     };
     let unfinished = shared.peer.limits().streams.unfinished.subscribe();
-    let peer = Peer::new(Arc::clone(&shared.peer));
+    let peer = shared.sender();
     let incoming = Incoming { peer, link: shared.link.clone(), monitor, name, tier, handler };
     // In a task of its own, because the handler may still read what has arrived after the connection has ended.
     let task = async move {

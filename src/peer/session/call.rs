@@ -2,7 +2,6 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
 
@@ -17,7 +16,7 @@ use crate::link::{BidiError, Link, SendHalf, Traffic};
 use crate::node::memory::{Class, Overdrafts, PeerMemory};
 use crate::peer::limits::Budgets;
 use crate::peer::permits::Permit;
-use crate::peer::{Peer, nesting, trace};
+use crate::peer::{nesting, trace};
 use crate::wire::bidi::Tier;
 use crate::wire::call::{Refusal, Request, Response, read_request, refuse};
 use crate::wire::frame::CHUNK;
@@ -93,7 +92,7 @@ async fn respond<L: Link>(
     let name: Box<str> = name.into();
     drop(message);
     let handling = async {
-        let handling = handler.respond(Peer::new(Arc::clone(&shared.peer)), payload);
+        let handling = handler.respond(shared.sender(), payload);
         let throttle =
             Throttle { budgets, memory: shared.peer.memory.as_deref(), name: &name, tier };
         let response = nesting::serve(tier, capacity, throttle.run(handling)).await;

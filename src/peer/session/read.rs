@@ -17,7 +17,6 @@ use crate::error::AssociationError;
 use crate::lane::Lane;
 use crate::link::Link;
 use crate::node::memory::Class;
-use crate::peer::Peer;
 use crate::peer::handler::{HandOver, Handler};
 use crate::peer::inbound::stream::{ControlReader, Intake};
 use crate::peer::inbound::{Fault, LargeFrames};
@@ -242,7 +241,7 @@ async fn read_tells<L: Link>(
             return Err(shared.link.closed().await);
         };
         next += frames;
-        hand_over(shared, handler, HandOver::new(Peer::new(Arc::clone(&shared.peer)), taken)).await;
+        hand_over(shared, handler, HandOver::new(shared.sender(), taken)).await;
         // Let other tasks run now and then, even if this lane always has something to read.
         coop::consume_budget().await;
     }

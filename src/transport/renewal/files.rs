@@ -5,7 +5,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use crate::identity::{Identity, IdentityError, Pem, redact, sha256};
+use serde::Deserialize;
+
+use crate::identity::{Identity, IdentityError, Pem, pem, redact, sha256};
 
 /// The paths of the three PEM files that make an [`Identity`], so that a node can load them again when they
 /// change. [`Identity::from_pem_files`] describes the files.
@@ -20,10 +22,14 @@ use crate::identity::{Identity, IdentityError, Pem, redact, sha256};
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields, expecting = "the paths `cert`, `key` and `ca`")]
 pub struct IdentityFiles {
+    #[serde(rename = "cert")]
     certificate_chain: PathBuf,
+    #[serde(rename = "key")]
     private_key: PathBuf,
+    #[serde(rename = "ca")]
     ca_bundle: PathBuf,
 }
 
@@ -59,7 +65,8 @@ impl IdentityFiles {
         self.identity(self.read(), now)
     }
 
-    fn paths(&self) -> [&Path; 3] {
+    /// The certificate chain, the private key and the CA bundle.
+    pub fn paths(&self) -> [&Path; 3] {
         [&self.certificate_chain, &self.private_key, &self.ca_bundle]
     }
 
@@ -70,7 +77,7 @@ impl IdentityFiles {
     }
 
     pub(super) fn read(&self) -> Contents {
-        Contents(self.paths().map(std::fs::read))
+        Contents(self.paths().map(pem::read_file))
     }
 
     /// Makes an identity of what was read.
@@ -84,7 +91,7 @@ impl IdentityFiles {
         let chain = Pem::found(ROLES[0], chain_at, chain)?;
         let key = Pem::found(ROLES[1], key_at, key)?;
         let ca_bundle = Pem::found(ROLES[2], ca_bundle_at, ca_bundle)?;
-        Identity::load(&chain, &key, &ca_bundle, now)
+        Identity::load([chain, key, ca_bundle], now)
     }
 }
 

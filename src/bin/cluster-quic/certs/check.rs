@@ -1,9 +1,10 @@
-//! `certs check`: lists everything that is wrong with a certificate, its key and a CA bundle.
+//! `certs check`: the library decides whether two nodes with these files can connect. The checks here describe the files, and
+//! list further faults beside the one that the library stops at.
 
 use std::io::{self, Write};
 use std::time::{Duration, SystemTime};
 
-use cluster_quic::Identity;
+use cluster_quic::{Identity, IdentityError};
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use serde::Serialize;
@@ -13,7 +14,7 @@ use super::trust::{self, Trust};
 use crate::certificate::Description;
 use crate::failure::{Failure, verdict};
 use crate::identity::Files;
-use crate::report::{Line, json};
+use crate::report::{Line, Mark, json};
 
 /// How long before a certificate expires the command recommends to renew it.
 const SOON: Duration = Duration::from_secs(7 * 86_400);
@@ -31,14 +32,10 @@ pub(super) fn run(files: &Files, names: &[String], as_json: bool) -> Result<(), 
     let read = [&files.cert, &files.key, &files.ca].map(|path| Contents::read(path));
     let mut lines = Vec::new();
     let (cert, key, ca) = in_order(read, now, &mut lines);
-    let leaf = check(&cert, &key, &ca, names, now, &mut lines);
-    if lines.iter().all(|line| !line.is_wrong()) {
-        // Finally load the files as a node does, in case the checks above have missed something.
-        let loaded = Identity::from_pem_files(&cert.path, &key.path, &ca.path);
-        if let Err(error) = loaded {
-            lines.push(Line::wrong("node", format!("a node refuses them: {error}")));
-        }
-    }
+    let mut described = Vec::new();
+    let leaf = check(&cert, &key, &ca, names, now, &mut described);
+    judge(Identity::from_pem_files(&cert.path, &key.path, &ca.path), &mut described);
+    lines.extend(described);
     let ok = lines.iter().all(|line| !line.is_wrong());
     let out = &mut io::stdout().lock();
     let printed = match as_json {
@@ -46,6 +43,40 @@ pub(super) fn run(files: &Files, names: &[String], as_json: bool) -> Result<(), 
         false => print(out, &lines),
     };
     verdict(printed, ok)
+}
+
+/// Makes `lines` agree with what a node does with the files.
+fn judge(loaded: Result<Identity, IdentityError>, lines: &mut Vec<Line>) {
+    let refusal = match loaded {
+        Ok(identity) => {
+            let refusal = identity.check_handshake().err();
+            if refusal.is_none() {
+                // Only the command line knows the hosts.
+                let harmless =
+                    lines.iter_mut().filter(|line| line.is_wrong() && line.what != "names");
+                harmless.for_each(|line| line.mark = Mark::Note);
+                lines.push(Line::good("TLS", "two nodes with these files complete the handshake"));
+            }
+            lines.extend(identity.warnings().iter().map(|warning| Line::wrong("files", warning)));
+            refusal.map(|failure| failure.to_string())
+        }
+        // The library knows the cause of these, where the lines would guess.
+        Err(
+            error @ (IdentityError::Refused { .. }
+            | IdentityError::LeafIsCa { .. }
+            | IdentityError::NotACa { .. }),
+        ) => {
+            let what = if matches!(error, IdentityError::NotACa { .. }) { "CA" } else { "cert" };
+            lines
+                .retain(|line| line.what != "issuer" && (!line.is_wrong() || line.what == "dates"));
+            lines.push(Line::wrong(what, error.to_string()));
+            None
+        }
+        Err(error) => Some(error.to_string()),
+    };
+    if let Some(refusal) = refusal.filter(|_| !lines.iter().any(Line::is_wrong)) {
+        lines.push(Line::wrong("node", format!("a node refuses them: {refusal}")));
+    }
 }
 
 fn print(out: &mut impl Write, lines: &[Line]) -> io::Result<()> {
@@ -106,6 +137,8 @@ fn check(
     let roots = check_bundle(ca, now, lines);
     let leaf = leaf?;
     if leaf.ca {
+        // The library stops at the key, if that is the node's.
+        lines.push(Line::wrong("cert", format!("{} begins with a CA's certificate", cert.name())));
         return Some(leaf);
     }
     if let Some(roots) = roots {
@@ -123,35 +156,15 @@ fn check(
 
 fn check_chain(cert: &Contents, now: SystemTime, lines: &mut Vec<Line>) -> Option<Description> {
     let wrong = |text: String| Line::wrong("cert", format!("{} {text}", cert.name()));
-    let [leaf, intermediates @ ..] = &cert.certificates[..] else {
+    let Some(leaf) = cert.certificates.first() else {
         let line = wrong(cert.instead("CERTIFICATE"));
         lines.push(hinted(line, cert.hint()));
         return None;
     };
-    for (position, der) in (2..).zip(intermediates) {
-        match Description::of(der, now) {
-            Err(error) => {
-                lines.push(wrong(format!("certificate {position} is malformed: {error}")))
-            }
-            Ok(other) if !other.is_current() => lines.push(wrong(format!(
-                "certificate {position}, the intermediate {}, is {}",
-                other.subject,
-                other.validity()
-            ))),
-            Ok(_) => {}
-        }
-    }
     match Description::of(leaf, now) {
         Err(error) => {
             lines.push(wrong(format!("is malformed: {error}")));
             None
-        }
-        Ok(leaf) if leaf.ca => {
-            let line = wrong(format!("begins with a CA's certificate, {}", leaf.subject));
-            lines.push(line.hint(
-                "the node's own certificate comes first, then intermediates; the CA goes to --ca",
-            ));
-            Some(leaf)
         }
         Ok(leaf) => {
             lines.push(Line::good("cert", format!("{}: {}", cert.name(), leaf.subject)));
@@ -211,7 +224,7 @@ fn access(key: &Contents, mode: u32) -> Option<Line> {
     if mode & 0o027 != 0 {
         let text =
             format!("{name} can be read or written by others than its owner (mode {mode:04o})");
-        return Some(Line::wrong("key", text).hint(format!("chmod 600 {name}")));
+        return Some(Line::note("key", text).hint(format!("chmod 600 {name}")));
     }
     // Kubernetes mounts secrets like this for processes that do not run as root (fsGroup), so it is only a note.
     (mode & 0o040 != 0).then(|| {
@@ -228,27 +241,13 @@ fn check_bundle(ca: &Contents, now: SystemTime, lines: &mut Vec<Line>) -> Option
         return None;
     }
     let mut roots = RootCertStore::empty();
-    for (position, der) in (1..).zip(&ca.certificates) {
-        match Description::of(der, now) {
-            Err(error) => {
-                lines.push(wrong(format!("certificate {position} is malformed: {error}")))
-            }
-            Ok(other) if !other.ca => lines.push(
-                wrong(format!("holds {}, which is no CA's certificate", other.subject))
-                    .hint("the bundle takes the certificates of CAs, not of nodes"),
-            ),
-            Ok(other) => {
-                if !other.is_current() {
-                    let text = format!("{} is {}", other.subject, other.validity());
-                    lines.push(Line::note("CA", text).hint(
-                        "nodes do not look at a CA's dates: it is trusted while it is in the bundle",
-                    ));
-                }
-                if let Err(error) = roots.add(der.clone()) {
-                    lines.push(wrong(format!("{} cannot be used: {error}", other.subject)));
-                }
-            }
-        }
+    roots.add_parsable_certificates(ca.certificates.iter().cloned());
+    let described = ca.certificates.iter().filter_map(|der| Description::of(der, now).ok());
+    for other in described.filter(|other| !other.is_current()) {
+        let note = Line::note("CA", format!("{} is {}", other.subject, other.validity()));
+        lines.push(
+            note.hint("nodes do not look at a CA's dates: it is trusted while it is in the bundle"),
+        );
     }
     (!roots.is_empty()).then_some(roots)
 }
@@ -286,8 +285,7 @@ fn signature(
             Line::wrong("issuer", text)
                 .hint("most often the CA was made anew; issue the certificate again under it")
         }
-        Trust::Unclear => Line::note("issuer", "not looked at, for what is wrong with the usages"),
-        Trust::Other(text) => Line::wrong("issuer", format!("peers refuse it: {text}")),
+        Trust::Unclear => Line::note("issuer", "not looked at, because of another fault"),
     }
 }
 

@@ -4,10 +4,9 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-use super::pem_text;
+use super::pem::{Blocks, read_file};
 use crate::certificate::Description;
 
 /// The contents of a file.
@@ -39,39 +38,22 @@ pub(super) enum Kind {
 
 impl Contents {
     pub(super) fn read(path: &Path) -> Self {
-        let bytes = fs::read(path);
-        let mut contents = Self::of(path, bytes.as_deref().unwrap_or_default());
-        contents.mode = mode(path);
-        if let Err(error) = bytes {
-            contents.problem = Some(format!("cannot be read: {error}"));
-        }
-        contents
-    }
-
-    fn of(path: &Path, bytes: &[u8]) -> Self {
-        let mut problem = None;
-        let mut malformed = |error: rustls::pki_types::pem::Error| {
-            problem
-                .get_or_insert_with(|| format!("is not valid PEM: {}", pem_text::describe(&error)));
+        let bytes = read_file(path);
+        let Blocks { certificates, keys, encrypted, labels, der, problems, .. } =
+            Blocks::read(bytes.as_deref().unwrap_or_default());
+        let problem = match bytes {
+            Ok(_) => problems.first().map(|problem| format!("is not valid PEM: {problem}")),
+            Err(error) => Some(format!("cannot be read: {error}")),
         };
-        let certificates = CertificateDer::pem_slice_iter(bytes)
-            .collect::<Result<Vec<_>, _>>()
-            .map_err(&mut malformed);
-        let keys = PrivateKeyDer::pem_slice_iter(bytes)
-            .collect::<Result<Vec<_>, _>>()
-            .map_err(&mut malformed);
-        if pem_text::lacks_line_break(bytes) {
-            problem.get_or_insert(format!("is not valid PEM: {}", pem_text::NO_LINE_BREAK));
-        }
         Self {
-            path: path.to_owned(),
-            certificates: certificates.unwrap_or_default(),
-            keys: keys.unwrap_or_default(),
-            encrypted: pem_text::has_encrypted_key(bytes),
-            labels: pem_text::labels(bytes),
-            der: pem_text::looks_like_der(bytes),
+            path: path.into(),
+            certificates,
+            keys,
+            encrypted,
+            labels,
+            der,
             problem,
-            mode: None,
+            mode: mode(path),
         }
     }
 

@@ -23,7 +23,6 @@ pub(super) enum Trust {
     BadSignature,
     /// The TLS library has found another fault first, so it does not say who signed the certificate.
     Unclear,
-    Other(String),
 }
 
 /// Whether `chain` leads to one of `roots` at the time `at`.
@@ -59,10 +58,9 @@ fn judge(result: Result<(), Error>) -> Trust {
             E::NotValidForName | E::NotValidForNameContext { .. } => Trust::Signed,
             E::UnknownIssuer => Trust::UnknownIssuer,
             E::BadSignature => Trust::BadSignature,
-            E::InvalidPurpose | E::InvalidPurposeContext { .. } => Trust::Unclear,
-            other => Trust::Other(other.to_string()),
+            _ => Trust::Unclear,
         },
-        Err(other) => Trust::Other(other.to_string()),
+        Err(_) => Trust::Unclear,
     }
 }
 

@@ -4,12 +4,12 @@ use std::net::{IpAddr, SocketAddr, UdpSocket};
 use std::time::Duration;
 
 use clap::Args;
-use cluster_quic::Config;
+use cluster_quic::{Config, Settings};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use crate::failure::Failure;
-use crate::identity::{IdentityArgs, duration};
+use crate::identity::{IdentityArgs, duration, duration_or_zero};
 use crate::target::{SYSTEM, Target};
 
 /// How long the lookup of a seed's host name may take when the command line is checked.
@@ -18,9 +18,9 @@ const RESOLVE: Duration = Duration::from_secs(2);
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct NodeArgs {
-    /// IP address and UDP port to listen on; 127.0.0.1 is for nodes of this machine alone, port 0 for any
+    /// Host and UDP port to listen on; no host is all IPv4 addresses, 127.0.0.1 is for nodes of this machine alone, port 0 for any
     /// port [default: 127.0.0.1:4400, or 127.0.0.1:0 with --join]
-    #[arg(long, value_name = "IP:PORT")]
+    #[arg(long, value_name = "[HOST]:PORT", value_parser = crate::values::listen)]
     listen: Option<SocketAddr>,
 
     /// Host name or IPv4 address (and port) that the others reach the node by, if not the one it listens
@@ -47,7 +47,7 @@ pub(crate) struct NodeArgs {
     pub(super) down_after: Never,
 
     /// At the end: how long to wait until everything is sent and acknowledged
-    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
+    #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration_or_zero)]
     pub(super) drain: Duration,
 
     /// Lines in place of the live view, as always where standard output is no terminal
@@ -71,11 +71,12 @@ pub(crate) struct NodeArgs {
 pub(super) struct Never(pub(super) Option<Duration>);
 
 fn duration_or_never(text: &str) -> Result<Never, String> {
-    if text == "0" { Ok(Never(None)) } else { duration(text).map(|time| Never(Some(time))) }
+    duration_or_zero(text).map(|time| Never(Some(time).filter(|time| !time.is_zero())))
 }
 
 /// Parses `HOST` or `HOST:PORT`. Refuses numeric IPv6 addresses, because atomr's daemons cannot read them.
 fn advertised(text: &str) -> Result<(String, Option<u16>), String> {
+    let text = text.trim();
     if text.starts_with('[') || text.matches(':').count() > 1 {
         return Err(NO_IPV6.into());
     }
@@ -83,7 +84,7 @@ fn advertised(text: &str) -> Result<(String, Option<u16>), String> {
         None => Ok((text.to_owned(), None)),
         Some((host, port)) => match port.parse() {
             Ok(port) if port > 0 => Ok((host.to_owned(), Some(port))),
-            _ => Err(format!("`{port}` is no port")),
+            _ => Err(format!("`{port}` is no port: that is a number from 1 to 65535")),
         },
     }
 }
@@ -107,6 +108,21 @@ Examples:
 Exit codes: 0 ended in order, 1 it could not start or tells were lost, 2 usage.";
 
 impl NodeArgs {
+    /// Fills the options that were not given from `--config`, and returns its other settings.
+    pub(super) fn complete(&mut self) -> Result<Settings, Failure> {
+        let mut settings = self.identity.settings()?;
+        self.listen = self.listen.or(settings.bind);
+        self.system = self.system.take().or(settings.system.take());
+        self.advertise =
+            self.advertise.take().or(settings.advertise_host.take().map(|host| (host, None)));
+        if self.join.is_empty() {
+            let seeds = settings.seeds.iter().flatten().map(|seed| seed.parse());
+            let failed = |error| Failure::usage(format!("`seeds`: {error}"));
+            self.join = seeds.collect::<Result<_, _>>().map_err(failed)?;
+        }
+        Ok(settings)
+    }
+
     fn listen(&self) -> SocketAddr {
         let port = if self.join.is_empty() { 4400 } else { 0 };
         self.listen.unwrap_or(SocketAddr::from(([127, 0, 0, 1], port)))
@@ -116,7 +132,7 @@ impl NodeArgs {
     ///
     /// # Errors
     /// Usage, if other nodes could not reach the node.
-    pub(super) fn config(&self) -> Result<Config, Failure> {
+    pub(super) fn config(&self, settings: &Settings) -> Result<Config, Failure> {
         let listen = self.listen();
         if self.advertise.is_none() {
             if listen.ip().is_unspecified() {
@@ -130,7 +146,7 @@ impl NodeArgs {
             }
         }
         let of_seed = self.join.iter().find_map(Target::system).unwrap_or(SYSTEM);
-        let mut config = Config::builder(self.system.as_deref().unwrap_or(of_seed)).bind(listen);
+        let mut config = settings.builder(self.system.as_deref().unwrap_or(of_seed)).bind(listen);
         if let Some(cluster) = &self.cluster {
             config = config.cluster(cluster);
         }

@@ -1,0 +1,42 @@
+//! Reads values as people type them, in settings and on the command line.
+//!
+//! The CLI includes this file too, so it uses nothing else of the library.
+
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
+use std::time::Duration;
+
+/// `10s`, `1m30s`, `250ms`, or a number of seconds.
+pub(crate) fn duration(text: &str) -> Result<Duration, String> {
+    let text = text.trim();
+    let seconds = text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
+    let parsed = seconds.or_else(|| humantime::parse_duration(text).ok());
+    parsed.ok_or_else(|| "a time is written as 5s, 250ms or 1m30s".into())
+}
+
+/// `64`, `4MiB` or `10MB`. A bare `k`, `M` or `G` is binary.
+pub(crate) fn size(text: &str) -> Result<u64, String> {
+    let text = text.trim();
+    let binary = if text.ends_with(['k', 'K', 'm', 'M', 'g', 'G']) { "iB" } else { "" };
+    let parsed = format!("{text}{binary}").parse::<bytesize::ByteSize>();
+    parsed.map(|size| size.0).map_err(|_| "a size is written as 64, 1k or 2MiB".into())
+}
+
+/// `IP:PORT`, `NAME:PORT`, or `:PORT` for all IPv4 addresses. Blocks to look a name up, and prefers its IPv4 address.
+pub(crate) fn listen(text: &str) -> Result<SocketAddr, String> {
+    let text = text.trim();
+    if let Ok(address) = text.parse() {
+        return Ok(address);
+    }
+    let parts = text.rsplit_once(':').filter(|(_, port)| !port.is_empty() && !port.ends_with(']'));
+    let (host, port) = parts.ok_or("the port is missing: write HOST:PORT, or :PORT")?;
+    let port = port.parse().map_err(|_| "the port must be a number up to 65535")?;
+    if host.is_empty() {
+        return Ok((IpAddr::from(Ipv4Addr::UNSPECIFIED), port).into());
+    }
+    if host.contains(':') {
+        return Err("an IPv6 address stands in brackets: [::1]:4400".into());
+    }
+    let found =
+        (host, port).to_socket_addrs().ok().and_then(|all| all.min_by_key(SocketAddr::is_ipv6));
+    found.ok_or_else(|| "the host is neither an IP address nor a name that resolves".into())
+}

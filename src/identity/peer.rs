@@ -1,0 +1,197 @@
+//! Who a peer is, by its certificate, and which peers a node admits.
+
+use std::fmt;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use rustls::pki_types::CertificateDer;
+use x509_parser::certificate::X509Certificate;
+use x509_parser::extensions::GeneralName;
+use x509_parser::prelude::FromDer;
+
+use super::load::covered_names;
+use super::verify_peer_name;
+use crate::text::escape_truncated;
+
+/// What a peer's verified certificate says of it; see [`Peer::identity`](crate::Peer::identity).
+#[derive(Clone, PartialEq, Eq)]
+pub struct PeerIdentity {
+    certificate: CertificateDer<'static>,
+    names: Vec<String>,
+    uris: Vec<String>,
+    is_svid: bool,
+}
+
+impl PeerIdentity {
+    pub(crate) fn read(certificate: CertificateDer<'static>) -> Self {
+        let parsed = X509Certificate::from_der(&certificate).ok().map(|(_, parsed)| parsed);
+        let alternative =
+            parsed.as_ref().and_then(|parsed| parsed.subject_alternative_name().ok()?);
+        let uri = |name: &GeneralName<'_>| match name {
+            GeneralName::URI(uri) => Some((*uri).to_owned()),
+            _ => None,
+        };
+        let uris: Vec<_> =
+            alternative.iter().flat_map(|a| &a.value.general_names).filter_map(uri).collect();
+        // The X.509-SVID specification, sections 2, 4.3 and 5.2.
+        let is_leaf = |parsed: &X509Certificate<'_>| {
+            let usage = parsed.key_usage().ok().flatten().map(|usage| *usage.value);
+            !parsed.is_ca()
+                && usage
+                    .is_none_or(|u| u.digital_signature() && !u.key_cert_sign() && !u.crl_sign())
+        };
+        let is_svid = matches!(&uris[..], [id] if trust_domain(id).is_some())
+            && parsed.as_ref().is_some_and(is_leaf);
+        Self { names: covered_names(&certificate), uris, is_svid, certificate }
+    }
+
+    /// The DNS names and IP addresses among its subject alternative names.
+    pub fn names(&self) -> &[String] {
+        &self.names
+    }
+
+    /// The URIs among its subject alternative names.
+    pub fn uris(&self) -> &[String] {
+        &self.uris
+    }
+
+    /// The SPIFFE ID, if the certificate is a valid X.509-SVID of a workload.
+    pub fn spiffe_id(&self) -> Option<&str> {
+        self.uris.first().filter(|_| self.is_svid).map(String::as_str)
+    }
+
+    /// The certificate as DER, for anything else that a policy needs.
+    pub fn certificate(&self) -> &[u8] {
+        &self.certificate
+    }
+
+    fn covers(&self, host: &str) -> bool {
+        verify_peer_name(std::slice::from_ref(&self.certificate), host).is_ok()
+    }
+
+    /// Whether one of its names or URIs fits an entry of an allow-list.
+    fn matches(&self, pattern: &str) -> bool {
+        if pattern.contains("://") {
+            let below = |uri: &str, parent| {
+                uri.strip_prefix(parent)
+                    .is_some_and(|rest: &str| !rest.is_empty() && !rest.contains(".."))
+            };
+            let parent = pattern.strip_suffix('*').filter(|parent| parent.ends_with('/'));
+            return self
+                .uris
+                .iter()
+                .any(|uri| uri == pattern || parent.is_some_and(|parent| below(uri, parent)));
+        }
+        match pattern.strip_prefix("*.") {
+            Some(parent) => self.names.iter().any(|name| {
+                name.split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(parent))
+            }),
+            None => self.covers(pattern),
+        }
+    }
+}
+
+/// Lists the names and URIs, escaped.
+impl fmt::Display for PeerIdentity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&escape_truncated(&[&self.names[..], &self.uris].concat().join(", "), 300))
+    }
+}
+
+impl fmt::Debug for PeerIdentity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "PeerIdentity({self})")
+    }
+}
+
+/// The trust domain, if `id` is the SPIFFE ID of a workload (the SPIFFE ID specification, section 2).
+fn trust_domain(id: &str) -> Option<&str> {
+    let (domain, path) = id.strip_prefix("spiffe://")?.split_once('/')?;
+    let is_word = |word: &str| {
+        !word.is_empty() && word.bytes().all(|b| b.is_ascii_alphanumeric() || b".-_".contains(&b))
+    };
+    let is_segment = |segment: &str| is_word(segment) && segment != "." && segment != "..";
+    let is_domain = is_word(domain) && !domain.contains(char::is_uppercase);
+    (id.len() <= 2048 && is_domain && path.split('/').all(is_segment)).then_some(domain)
+}
+
+/// What the certificates of a cluster's nodes name; set with [`naming`](crate::ConfigBuilder::naming).
+///
+/// Only `Host` binds a node to its address. With the others, any admitted node can pose as any other one.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub enum Naming {
+    /// Each certificate covers the host that its node advertises.
+    #[default]
+    Host,
+    /// Each certificate covers this name, whatever its node's host, as with Consul's `server.dc1.consul`.
+    Shared(String),
+    /// Each certificate is an X.509-SVID of this node's trust domain. Peers must also have this node's SPIFFE ID, unless
+    /// [`allow`](crate::ConfigBuilder::allow) or [`authorize`](crate::ConfigBuilder::authorize) says who may join.
+    Spiffe,
+}
+
+type Hook = Arc<dyn Fn(&PeerIdentity) -> bool + Send + Sync>;
+
+/// Which holders of a trusted certificate may connect.
+#[derive(Clone, Default)]
+pub(crate) struct Policy {
+    pub(crate) naming: Naming,
+    pub(crate) allow: Option<Vec<String>>,
+    pub(crate) hook: Option<Hook>,
+}
+
+impl fmt::Debug for Policy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mut fields = f.debug_struct("Policy");
+        fields.field("naming", &self.naming).field("allow", &self.allow).finish_non_exhaustive()
+    }
+}
+
+impl Policy {
+    /// Checks that a certificate suits the naming, unless that is by host. Returns what it is instead.
+    pub(crate) fn check_naming(&self, identity: &PeerIdentity) -> Result<(), String> {
+        match &self.naming {
+            Naming::Shared(name) if !identity.covers(name) => {
+                Err(format!("it names {identity}, and not the shared name {name}"))
+            }
+            Naming::Spiffe if identity.spiffe_id().is_none() => Err(format!(
+                "it names {identity}, and is no X.509-SVID: that has one URI, a SPIFFE ID with a path, and a key that signs no certificates"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    /// Returns the reason if a node with the identity `own` refuses `peer`.
+    pub(crate) fn admit(&self, own: &PeerIdentity, peer: &PeerIdentity) -> Result<(), String> {
+        self.check_naming(peer)?;
+        let spiffe = self.naming == Naming::Spiffe;
+        let ids = [own, peer].map(PeerIdentity::spiffe_id);
+        let domains = ids.map(|id| id.and_then(trust_domain));
+        let is_listed = |list: &Vec<String>| list.iter().any(|pattern| peer.matches(pattern));
+        let approves = |hook: &Hook| catch_unwind(AssertUnwindSafe(|| hook(peer))).unwrap_or(false);
+        let reason = if spiffe && domains[0] != domains[1] {
+            "is in another trust domain"
+        } else if spiffe && self.allow.is_none() && self.hook.is_none() && ids[0] != ids[1] {
+            "is another workload, and there is no `allow` list"
+        } else if !self.allow.as_ref().is_none_or(is_listed) {
+            "is not on the `allow` list"
+        } else if !self.hook.as_ref().is_none_or(approves) {
+            "was refused by the `authorize` hook"
+        } else {
+            return Ok(());
+        };
+        Err(format!("{peer} {reason}"))
+    }
+}
+
+/// Whether `pattern` can be an entry of an allow-list. A misplaced `*` would match nothing, in silence.
+pub(crate) fn is_pattern(pattern: &str) -> bool {
+    match pattern.contains("://") {
+        true => !pattern.strip_suffix("/*").unwrap_or(pattern).contains(['*', ' ']),
+        false => {
+            crate::address::Address::new("any", pattern.strip_prefix("*.").unwrap_or(pattern), 1)
+                .is_ok()
+        }
+    }
+}

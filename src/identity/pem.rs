@@ -1,0 +1,226 @@
+//! Reads PEM as editors, YAML and environment variables leave it, and reports every part that it cannot read.
+//!
+//! No message quotes the file, which may hold a key. The CLI includes this file too, so it uses nothing else of the library.
+
+use std::fs::File;
+use std::io::{self, Read};
+use std::path::Path;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD_NO_PAD;
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+
+/// The largest file, in bytes. Only revocation lists come near it.
+pub(crate) const MAX_FILE: usize = 16 * 1024 * 1024;
+
+/// Further problems of a file are not reported.
+const MAX_PROBLEMS: usize = 8;
+
+const BEGIN: &str = "-----BEGIN ";
+const END: &str = "-----END ";
+const DASHES: &str = "-----";
+/// `-----BEGIN` in base64, as a Kubernetes secret holds it.
+const BEGIN_IN_BASE64: &str = "LS0tLS1CRUdJTi";
+
+/// Reads a file up to [`MAX_FILE`], so that a device or a log file fails at once.
+pub(crate) fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(MAX_FILE as u64 + 1).read_to_end(&mut bytes)?;
+    if bytes.len() > MAX_FILE {
+        return Err(io::Error::new(io::ErrorKind::FileTooLarge, too_large()));
+    }
+    Ok(bytes)
+}
+
+fn too_large() -> String {
+    format!("it is larger than the limit of {} MiB", MAX_FILE >> 20)
+}
+
+/// What a file holds.
+#[derive(Default)]
+pub(crate) struct Blocks {
+    pub(crate) certificates: Vec<CertificateDer<'static>>,
+    pub(crate) keys: Vec<PrivateKeyDer<'static>>,
+    pub(crate) crls: Vec<CertificateRevocationListDer<'static>>,
+    /// Whether there is a private key that needs a passphrase.
+    pub(crate) encrypted: bool,
+    /// The labels of all blocks, each once.
+    pub(crate) labels: Vec<String>,
+    /// Whether the file is one certificate or key in DER.
+    pub(crate) der: bool,
+    /// The parts that cannot be read, each with its remedy.
+    pub(crate) problems: Vec<String>,
+}
+
+impl Blocks {
+    pub(crate) fn read(bytes: &[u8]) -> Self {
+        let mut blocks = Self::default();
+        if bytes.len() > MAX_FILE {
+            blocks.report(too_large());
+            return blocks;
+        }
+        let text = normalize(bytes);
+        let is_wrapped = text.contains(BEGIN_IN_BASE64) && !text.contains(BEGIN);
+        let unwrapped = is_wrapped.then(|| decode(text.trim().trim_matches(['"', '\''])));
+        let text = unwrapped.flatten().map_or(text, |bytes| normalize(&bytes));
+        let mut rest = &text[..];
+        while let Some((between, block)) = rest.split_once(BEGIN) {
+            blocks.check_between(between);
+            let disabled = between.ends_with(|c: char| c.is_ascii_alphanumeric());
+            rest = blocks.take(block, disabled);
+        }
+        blocks.der = rest.len() == text.len() && container(rest).is_none() && looks_like_der(bytes);
+        if !blocks.der {
+            blocks.check_between(rest);
+        }
+        blocks
+    }
+
+    /// Takes the block that begins with its label in `text`, and returns what follows it.
+    fn take<'a>(&mut self, text: &'a str, disabled: bool) -> &'a str {
+        let (block, next) = text.split_at(text.find(BEGIN).unwrap_or(text.len()));
+        let Some((label, body)) = block.split_once(DASHES).filter(|(label, _)| is_label(label))
+        else {
+            self.report("a BEGIN line has no label that ends in five dashes: copy the file again");
+            return next;
+        };
+        if !self.labels.iter().any(|known| known == label) && self.labels.len() < MAX_PROBLEMS {
+            self.labels.push(label.into());
+        }
+        let Some((body, after)) = body.split_once(&format!("{END}{label}{DASHES}")) else {
+            self.report(format!("the block {label} has no end line: copy the file again"));
+            return next;
+        };
+        if disabled {
+            self.report(format!(
+                "text touches the BEGIN line of a {label}: insert a line break, or remove the block"
+            ));
+        } else if label == "ENCRYPTED PRIVATE KEY" || body.contains("Proc-Type: 4,ENCRYPTED") {
+            self.encrypted = true;
+        } else if let Some(der) = decode(body) {
+            self.add(label, der);
+        } else {
+            self.report(format!("the block {label} is not valid base64: copy the file again"));
+        }
+        &text[block.len() - after.len()..]
+    }
+
+    fn add(&mut self, label: &str, der: Vec<u8>) {
+        match label {
+            "CERTIFICATE" | "X509 CERTIFICATE" => self.certificates.push(der.into()),
+            "TRUSTED CERTIFICATE" if is_one_sequence(&der) => self.certificates.push(der.into()),
+            "TRUSTED CERTIFICATE" => self.report(
+                "a TRUSTED CERTIFICATE has trust settings that only OpenSSL knows: remove them with `openssl x509 -in FILE`",
+            ),
+            "PRIVATE KEY" => self.keys.push(PrivateKeyDer::Pkcs8(der.into())),
+            "RSA PRIVATE KEY" => self.keys.push(PrivateKeyDer::Pkcs1(der.into())),
+            "EC PRIVATE KEY" => self.keys.push(PrivateKeyDer::Sec1(der.into())),
+            "X509 CRL" => self.crls.push(der.into()),
+            // Tools write these beside keys and certificates, and they hold neither.
+            "EC PARAMETERS" | "DH PARAMETERS" | "PUBLIC KEY" | "CERTIFICATE REQUEST" | "NEW CERTIFICATE REQUEST" => {}
+            "PKCS7" | "CMS" => self.report("a block is PKCS #7: convert it with `openssl pkcs7 -print_certs -in FILE`"),
+            "OPENSSH PRIVATE KEY" => self.report("the key has OpenSSH's format: convert it with `ssh-keygen -p -m PKCS8 -f FILE`"),
+            _ => self.report(format!("the block {label} is of no known kind: remove it")),
+        }
+    }
+
+    /// Text between blocks is a comment, unless it looks like something that was meant to be read.
+    fn check_between(&mut self, text: &str) {
+        let is_binary =
+            |c: char| c.is_ascii_control() && !c.is_ascii_whitespace() && !"\x1a\x1b".contains(c);
+        let is_bare =
+            |word: &str| word.len() >= 60 && word.starts_with('M') && decode(word).is_some();
+        if let Some(container) = container(text) {
+            self.report(container);
+        } else if text.contains(is_binary) {
+            self.report("a part is binary, probably DER: convert it with `openssl x509 -inform der -in FILE`, or `openssl crl` or `openssl pkey` likewise");
+        } else if text.contains(BEGIN_IN_BASE64) {
+            self.report("a part is PEM in base64: decode it with `base64 -d FILE`");
+        } else if text.contains("BEGIN CERTIFICATE")
+            || text.contains(END)
+            || text.split_whitespace().any(is_bare)
+        {
+            self.report("a block has no intact BEGIN line: copy the file again");
+        }
+    }
+
+    fn report(&mut self, problem: impl Into<String>) {
+        if self.problems.len() < MAX_PROBLEMS {
+            self.problems.push(problem.into());
+        }
+    }
+}
+
+/// Undoes UTF-16 and escaped line breaks, and drops comment lines. Each byte becomes one character.
+fn normalize(bytes: &[u8]) -> String {
+    let text: String = bytes.iter().filter(|byte| **byte != 0).copied().map(char::from).collect();
+    let text = text.replace("\\n", "\n").replace("\\r", "\n").replace("\\/", "/");
+    let is_comment = |line: &&str| {
+        // Byte order marks are not ASCII.
+        let start = line.trim_start_matches(|c: char| c.is_whitespace() || !c.is_ascii());
+        // A line of base64 may begin with two slashes too.
+        start.starts_with(['#', ';']) || (start.starts_with("//") && start.contains(BEGIN))
+    };
+    text.split_inclusive(['\n', '\r']).filter(|line| !is_comment(line)).collect()
+}
+
+fn decode(text: &str) -> Option<Vec<u8>> {
+    let compact: String = text.chars().filter(|c| !c.is_whitespace()).collect();
+    STANDARD_NO_PAD.decode(compact.trim_end_matches('=')).ok()
+}
+
+/// Names a binary container by the object identifier of its content.
+fn container(text: &str) -> Option<&'static str> {
+    const PKCS7: &str = "\x2a\u{86}\x48\u{86}\u{f7}\x0d\x01\x07";
+    match text.split_once(PKCS7).and_then(|(_, rest)| rest.chars().next()) {
+        Some('\x02') => {
+            Some("it is PKCS #7: convert it with `openssl pkcs7 -inform der -print_certs -in FILE`")
+        }
+        Some(_) => Some("it is PKCS #12: convert it with `openssl pkcs12 -noenc -in FILE`"),
+        None if text.starts_with("\u{fe}\u{ed}\u{fe}\u{ed}") => Some(
+            "it is a Java key store: convert it with `keytool -importkeystore`, and then `openssl pkcs12`",
+        ),
+        None => None,
+    }
+}
+
+/// Whether `text` is a few short words in capitals. If dashes were lost, a whole key may stand in the label's position.
+fn is_label(text: &str) -> bool {
+    let allowed = |byte: u8| matches!(byte, b'A'..=b'Z' | b'0'..=b'9' | b'#' | b'.');
+    text.len() <= 40 && text.split(' ').all(|word| word.len() <= 12 && word.bytes().all(allowed))
+}
+
+fn is_one_sequence(der: &[u8]) -> bool {
+    matches!(der, [0x30, 0x82, high, low, content @ ..] if usize::from(u16::from_be_bytes([*high, *low])) == content.len())
+}
+
+/// Whether `bytes` begin like a certificate or a key in DER: with a sequence and its length, which has two
+/// forms.
+fn looks_like_der(bytes: &[u8]) -> bool {
+    match bytes {
+        [0x30, 0x81 | 0x82, ..] => true,
+        // The shortest keys have a length of one byte. A text can begin with the same two bytes, so also
+        // compare the length with the file's.
+        [0x30, length, content @ ..] => *length < 0x80 && usize::from(*length) == content.len(),
+        _ => false,
+    }
+}
+
+/// Whether a path or a name contains PEM, PEM in base64, or a key's bare base64.
+pub(crate) fn may_hold_key(text: &[u8]) -> bool {
+    let contains =
+        |marker: &str| text.windows(marker.len()).any(|window| window == marker.as_bytes());
+    [BEGIN.trim_end(), END.trim_end(), BEGIN_IN_BASE64].into_iter().any(contains)
+        || text.windows(64).any(begins_key)
+}
+
+/// Whether `line` is the base64 of a DER sequence that starts with a version number, as PKCS #1, PKCS #8 and
+/// SEC 1 do. There is one pattern for each size of the sequence's length field.
+fn begins_key(line: &[u8]) -> bool {
+    matches!(
+        line,
+        [b'M', _, _, b'C', b'A', b'Q', ..]
+            | [b'M', b'I', _, _, b'A', b'g', b'E', ..]
+            | [b'M', b'I', b'I', _, _, _, b'I', b'B', ..]
+    ) && line.iter().all(|byte| byte.is_ascii_alphanumeric() || b"+/-_".contains(byte))
+}

@@ -1,0 +1,192 @@
+//! Who may join: revocation lists, SPIFFE, a shared name, the allow-list and the hook.
+
+use std::time::Duration;
+
+use cluster_quic::{
+    AssociationError, BindError, CertificateProblem, ClusterTransport, Config, ConfigBuilder,
+    Event, Identity, Naming, Peer, Side,
+};
+use tokio::sync::mpsc;
+use tokio::time::sleep;
+
+use crate::events::event;
+use crate::network::Pipe;
+use crate::node::{HOST, Node, problem, tell};
+use crate::pki::Ca;
+use crate::until::until;
+use crate::world::World;
+
+const CACHE: &str = "spiffe://example.org/cache";
+
+fn spiffe(config: ConfigBuilder) -> ConfigBuilder {
+    config.naming(Naming::Spiffe)
+}
+
+async fn dial_error(from: &Node, to: &Node) -> AssociationError {
+    let mut events = from.events();
+    from.to(to).tell(tell(0)).unwrap();
+    let failed = |event: &Event| match event {
+        Event::DialFailed { error, .. } => Some(error.clone()),
+        _ => None,
+    };
+    event(&mut events, failed).await
+}
+
+/// Checks that `strict` refuses `other`, whichever of them dials. Returns its reason.
+async fn refuses(strict: &Node, other: &Node, expected: CertificateProblem) -> String {
+    assert_eq!(problem(&dial_error(other, strict).await, Side::Peer), expected);
+    let error = dial_error(strict, other).await;
+    assert_eq!(problem(&error, Side::Us), expected);
+    sleep(Duration::from_secs(20)).await;
+    assert!(strict.sink.is_empty() && other.sink.is_empty());
+    error.to_string()
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_crl_disconnects_the_revoked_peer_and_no_other() {
+    revokes(str::to_owned).await;
+    revokes(crate::pki::as_version_1).await;
+}
+
+async fn revokes(form: fn(&str) -> String) {
+    let (ca, world) = (Ca::new("ca"), World::new(Pipe::default()));
+    let leaves =
+        [1_u64, 2, 3].map(|n| ca.issue(&[HOST], |leaf| leaf.serial_number = Some(n.into())));
+    let [mut strict, revoked, good] =
+        leaves.each_ref().map(|leaf| world.node(&leaf.load(&ca.pem()).unwrap(), |c| c));
+    strict.connect(&revoked).await;
+    strict.connect(&good).await;
+    let bundle = ca.pem() + &form(&ca.revoke(2));
+    strict.renew(&leaves[0].load(&bundle).unwrap()).unwrap();
+    assert_eq!(problem(&strict.down().await, Side::Us), CertificateProblem::Revoked);
+    refuses(&strict, &revoked, CertificateProblem::Revoked).await;
+    assert!(strict.to(&good).is_connected());
+    let own = leaves[1].load(&bundle).unwrap_err().to_string();
+    assert!(own.contains("revoked"), "{own}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cluster_on_spiffe_certificates_loses_nothing_when_they_and_their_ca_are_rotated() {
+    let (old, new, world) = (Ca::new("old"), Ca::new("new"), World::new(Pipe::default()));
+    let nodes = [(); 3].map(|()| world.node(&old.identity(&[CACHE]), spiffe));
+    let both = old.pem() + &new.pem();
+    let mut sent = 0;
+    for (ca, bundle) in [(&old, &both), (&new, &both), (&new, &new.pem())] {
+        for node in &nodes {
+            node.renew(&ca.issue(&[CACHE], |_| {}).load(bundle).unwrap()).unwrap();
+            for n in 0..3 {
+                nodes[n].to(&nodes[(n + 1) % 3]).tell(tell(sent)).unwrap();
+            }
+            sent += 1;
+            sleep(Duration::from_secs(2)).await;
+        }
+    }
+    for n in 0..3 {
+        assert_eq!(nodes[(n + 1) % 3].numbers(&nodes[n]), Vec::from_iter(0..sent));
+    }
+    assert!(nodes[0].renew(&new.identity(&[HOST])).is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn spiffe_admits_only_the_same_workload_or_the_listed_ones_of_its_trust_domain() {
+    let (ca, world) = (Ca::new("ca"), World::new(Pipe::default()));
+    let lenient = |id| world.node(&ca.identity(&[id]), |c| spiffe(c).authorize(|_| true));
+    let strict = world.node(&ca.identity(&[CACHE]), spiffe);
+    let billing = lenient("spiffe://example.org/billing");
+    let reason = refuses(&strict, &billing, CertificateProblem::NotAllowed).await;
+    assert!(reason.contains("example.org/billing is another workload"), "{reason}");
+    let foreign = dial_error(&lenient(CACHE), &lenient("spiffe://example.com/cache")).await;
+    assert!(foreign.to_string().contains("another trust domain"), "{foreign}");
+
+    let listed =
+        world.node(&ca.identity(&[CACHE]), |c| spiffe(c).allow(["spiffe://example.org/cache/*"]));
+    refuses(&listed, &lenient("spiffe://example.org/cache-2"), CertificateProblem::NotAllowed)
+        .await;
+    let peer = listed.connect(&lenient("spiffe://example.org/cache/7")).await;
+    assert_eq!(peer.identity().unwrap().spiffe_id(), Some("spiffe://example.org/cache/7"));
+}
+
+#[tokio::test]
+async fn a_certificate_that_does_not_suit_the_naming_is_refused_at_the_start() {
+    let ca = Ca::new("ca");
+    let bind = |naming, identity: Identity| {
+        ClusterTransport::bind(Config::builder("sys").naming(naming).build().unwrap(), &identity)
+            .unwrap_err()
+    };
+    for names in [
+        &[HOST][..],
+        &["spiffe://example.org"],
+        &[CACHE, "https://example.org/"],
+        &["spiffe://example.org/a/../b"],
+    ] {
+        assert!(
+            matches!(bind(Naming::Spiffe, ca.identity(names)), BindError::Naming { .. }),
+            "{names:?}"
+        );
+    }
+    assert!(matches!(
+        bind(Naming::Shared("b.test".into()), ca.identity(&["a.test"])),
+        BindError::Naming { .. }
+    ));
+    let error = bind(Naming::Host, ca.identity(&[CACHE])).to_string();
+    assert!(error.to_lowercase().contains("spiffe"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_with_a_shared_name_connect_and_refuse_other_names() {
+    let (ca, world) = (Ca::new("ca"), World::new(Pipe::default()));
+    let shared = |c: ConfigBuilder| c.naming(Naming::Shared("server.dc1.consul".into()));
+    let [a, b] = [(); 2].map(|()| world.node(&ca.identity(&["server.dc1.consul"]), shared));
+    a.connect(&b).await;
+    let client = world.node(&ca.identity(&["client.dc1.consul", HOST]), |c| c);
+    assert!(dial_error(&a, &client).await.to_string().contains("server.dc1.consul"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_allow_list_and_the_hook_apply_in_both_directions() {
+    let policies: [fn(ConfigBuilder) -> ConfigBuilder; 3] = [
+        |c| c.allow(["*.db.test"]),
+        |c| c.authorize(|peer| peer.names().iter().any(|name| name == "a.db.test")),
+        |c| c.authorize(|peer| peer.names()[1] == "a.db.test" || panic!("the hook's own fault")),
+    ];
+    for policy in policies {
+        let (ca, world) = (Ca::new("ca"), World::new(Pipe::default()));
+        let strict = world.node(&ca.identity(&[HOST]), policy);
+        let [web, db] = ["web.a.db.test", "a.db.test"]
+            .map(|name| world.node(&ca.identity(&[HOST, name]), |c| c));
+        let reason = refuses(&strict, &web, CertificateProblem::NotAllowed).await;
+        assert!(reason.contains("web.a.db.test"), "{reason}");
+        db.connect(&strict).await;
+    }
+    for bad in [&[][..], &["db.*.test"], &["spiffe://example.org/*/db"], &[""]] {
+        assert!(Config::builder("sys").allow(bad).build().is_err(), "{bad:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn handlers_know_the_sender_s_identity_also_after_it_has_left() {
+    let (ca, world) = (Ca::new("ca"), World::new(Pipe::default()));
+    let server = world.without_handlers(&ca.identity(&[HOST]), |c| c);
+    let (seen, mut senders) = mpsc::unbounded_channel::<Peer>();
+    let [tells, calls, streams] = [(); 3].map(|()| seen.clone());
+    server.on_tell(move |tell| std::future::ready(tells.send(tell.peer().clone()))).unwrap();
+    server.on_call("c", move |peer, (): ()| std::future::ready(calls.send(peer).is_ok())).unwrap();
+    server
+        .on_stream("s", move |stream| {
+            std::future::ready(streams.send(stream.peer().clone()).map_err(std::io::Error::other))
+        })
+        .unwrap();
+    let client = world.node(&ca.identity(&[HOST, "urn://client"]), |c| c);
+    let peer = client.peer(server.address()).unwrap();
+    peer.tell(tell(0)).unwrap();
+    peer.call::<bool>("c", &()).await.unwrap();
+    let stream = peer.open_stream("s").await.unwrap();
+    until("three handlers", || senders.len() == 3).await;
+    drop(stream);
+    client.shutdown(Duration::from_secs(1)).await;
+    sleep(Duration::from_secs(1)).await;
+    while let Ok(sender) = senders.try_recv() {
+        assert!(!sender.is_connected());
+        assert_eq!(sender.identity().unwrap().uris(), ["urn://client"]);
+    }
+}

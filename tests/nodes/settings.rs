@@ -1,0 +1,78 @@
+//! Settings from a file, and values as people type them.
+
+use std::time::Duration;
+
+use cluster_quic::{Address, AddressError, Config, InProcessNetwork, Naming, Settings};
+use serde_json::json;
+
+use crate::node::Node;
+
+fn read(value: serde_json::Value) -> Result<Settings, String> {
+    serde_json::from_value(value).map_err(|error| error.to_string())
+}
+
+#[test]
+fn a_file_and_the_environment_give_the_builder_s_configuration() {
+    let built = Config::builder("shop")
+        .bind(([0, 0, 0, 0], 4500).into())
+        .advertise_host("a.test")
+        .retention(Duration::from_secs(90))
+        .lane_budget(4 << 20)
+        .tell_lanes(4)
+        .idle_release(None)
+        .naming(Naming::Shared("x.test".into()))
+        .allow(["a.test", "b.test"]);
+    let expected = format!("{:?}", built.build().unwrap());
+    // The environment has only text.
+    for (lanes, budget, allow) in [
+        (json!(4), json!(4 << 20), json!(["a.test", "b.test"])),
+        (json!(" 4\r"), json!("4MiB"), json!("a.test, b.test")),
+    ] {
+        let settings = read(json!({
+            "system": "shop", "bind": ":4500", "advertise_host": "a.test\n", "retention": "1m30s", "lane_budget": budget,
+            "tell_lanes": lanes, "idle_release": "never", "naming": "shared:x.test", "allow": allow,
+            "identity": { "cert": "a.pem", "key": "a-key.pem", "ca": "ca.pem" },
+        }));
+        let settings = settings.unwrap();
+        assert_eq!(format!("{:?}", settings.builder("other").build().unwrap()), expected);
+        assert!(settings.identity.unwrap().load().unwrap_err().to_string().contains("a.pem"));
+    }
+}
+
+#[test]
+fn a_bad_setting_is_named() {
+    for (value, words) in [
+        (json!({ "retension": "1s" }), "unknown field `retension`"),
+        (json!({ "identity": { "crt": "a.pem" } }), "unknown field `crt`"),
+        (json!({ "retention": "soon" }), "`retention`"),
+        (json!({ "lane_budget": "lots" }), "`lane_budget`"),
+        (json!({ "tell_lanes": 300 }), "`tell_lanes`: 300 is too large"),
+        (json!({ "max_calls": -1 }), "`max_calls`"),
+        (json!({ "naming": "spife" }), "host or spiffe"),
+        (json!({ "bind": "0.0.0.0:70000" }), "port"),
+        (json!({ "bind": "localhost" }), "port"),
+    ] {
+        let error = read(value).unwrap_err();
+        assert!(error.contains(words), "{words}: {error}");
+    }
+}
+
+#[test]
+fn an_address_may_have_spaces_around_it_and_a_bad_port_is_named() {
+    let parse = str::parse::<Address>;
+    assert_eq!(
+        parse(" akka.quic://s@a.test:1\r\n").unwrap(),
+        parse("akka.quic://s@a.test:1").unwrap()
+    );
+    assert!(matches!(parse("akka.quic://s@a.test"), Err(AddressError::NoPort { .. })));
+    assert!(matches!(parse("akka.quic://s@a.test:65536"), Err(AddressError::Port { .. })));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_line_break_after_the_cluster_s_name_does_not_count() {
+    let net = InProcessNetwork::new();
+    let [a, b] = [("a", "demo\n"), ("b", "demo")]
+        .map(|(host, cluster)| Node::in_process(Config::builder("s").cluster(cluster), &net, host));
+    a.connect(&b).await;
+    assert!(a.to(&b).is_connected());
+}
