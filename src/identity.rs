@@ -14,6 +14,7 @@ mod name;
 pub(crate) mod peer;
 pub(crate) mod pem;
 pub(crate) mod redact;
+mod revocation;
 #[cfg(test)]
 mod tests;
 mod trust;
@@ -164,14 +165,15 @@ impl Identity {
         &self.inner.own
     }
 
-    /// Checks that this identity does not drop one of `old`'s CAs by accident.
+    /// Checks that this identity does not drop one of `old`'s CAs or CRLs by accident.
     pub(crate) fn may_replace(&self, old: &Self) -> Result<(), IdentityError> {
         let [new_roots, old_roots] = [self, old].map(|one| &one.inner.trust.roots.roots);
+        let [new_crls, old_crls] = [self, old].map(|one| &one.inner.trust.revocations.crls);
+        let drops = old_roots.iter().any(|ca| !new_roots.contains(ca))
+            || old_crls.iter().any(|crl| !new_crls.contains(crl));
         let is_new = |warning: &&String| !old.warnings().contains(warning);
         match self.warnings().iter().find(is_new) {
-            Some(warning) if old_roots.iter().any(|ca| !new_roots.contains(ca)) => {
-                Err(IdentityError::Incomplete { warning: warning.clone() })
-            }
+            Some(warning) if drops => Err(IdentityError::Incomplete { warning: warning.clone() }),
             _ => Ok(()),
         }
     }
@@ -208,7 +210,7 @@ impl Identity {
         let (ours, theirs) = (&self.inner.trust, &other.inner.trust);
         self.inner.chain == other.inner.chain
             && ours.roots.roots == theirs.roots.roots
-            && ours.crls == theirs.crls
+            && ours.revocations.crls == theirs.revocations.crls
     }
 
     /// The cipher suite and the key exchange that a dial offers first. quinn does not report the negotiated ones.
@@ -284,7 +286,9 @@ impl Identity {
             }
             Err(error) => return Err(error),
         };
-        inner.warnings.extend(files.iter().flat_map(|file| file.warnings(&inner.trust.crls)));
+        inner
+            .warnings
+            .extend(files.iter().flat_map(|file| file.warnings(&inner.trust.revocations.crls)));
         inner.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         Ok(Self { inner: Arc::new(inner) })
     }
@@ -310,7 +314,10 @@ impl Inner {
         }
         load::check_leaf(&certificates[0], chain.place(), now)?;
         // Late, because it warns of a CA that has expired, and files that are refused are tried again and again.
-        let trust = Trust::with_usable(ca_bundle.roots()?, ca_bundle.crls(), &certificates, now)?;
+        let trust = Trust::new(
+            ca_bundle.roots()?,
+            revocation::Revocations::new(ca_bundle.crls(), ca_bundle.certificates()?),
+        )?;
         for by in [ShownBy::Dialler, ShownBy::Acceptor] {
             if let Err(error) = trust.vouch(&certificates, by, now)
                 && let Some(reason) = diagnosis::of_chain(&parsed, &ca_bundle.parsed()?, &error)

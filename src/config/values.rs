@@ -8,8 +8,12 @@ use std::time::Duration;
 /// `10s`, `1m30s`, `250ms`, or a number of seconds.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let text = text.trim();
-    let seconds = text.parse().ok().and_then(|seconds| Duration::try_from_secs_f64(seconds).ok());
-    let parsed = seconds.or_else(|| humantime::parse_duration(text).ok());
+    // humantime takes neither a bare number nor `.5s`.
+    let of = |(unit, seconds): (&str, f64)| {
+        Duration::try_from_secs_f64(text.strip_suffix(unit)?.parse::<f64>().ok()? * seconds).ok()
+    };
+    let units = [("", 1.0), ("ms", 0.001), ("s", 1.0), ("m", 60.0)];
+    let parsed = humantime::parse_duration(text).ok().or_else(|| units.into_iter().find_map(of));
     parsed.ok_or_else(|| "a time is written as 5s, 250ms or 1m30s".into())
 }
 

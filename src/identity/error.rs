@@ -213,8 +213,8 @@ pub enum IdentityError {
         reason: String,
     },
 
-    /// A renewal would end the trust in a CA, which may be in a part of the bundle that cannot be read.
-    #[error("{warning}. A CA that is trusted now may be in that part")]
+    /// A renewal would drop a CA or a CRL, which may be in a part of the bundle that cannot be read.
+    #[error("{warning}. A CA or CRL that applies now may be in that part")]
     #[non_exhaustive]
     Incomplete {
         /// The first of the new identity's [warnings](super::Identity::warnings).

@@ -79,7 +79,7 @@ impl Pem {
     /// The parts that were not read. `used`: the revocation lists that count.
     pub(super) fn warnings(&self, used: &[CertificateRevocationListDer<'_>]) -> Vec<String> {
         let unused = self.blocks.crls.iter().any(|crl| !used.contains(crl));
-        let crl = unused.then_some("a CRL is not applied: it must be in the CA bundle, be a full list, and be signed by its CA");
+        let crl = unused.then_some("a CRL is not applied: it must be in the CA bundle, and be signed by the CA whose certificates it lists");
         let problems = self.blocks.problems.iter().map(String::as_str).chain(crl);
         problems.map(|problem| format!("{}: {problem}", self.place)).collect()
     }

@@ -86,7 +86,15 @@ impl PeerIdentity {
             Some(parent) => self.names.iter().any(|name| {
                 name.split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(parent))
             }),
-            None => self.covers(pattern),
+            // Not by a wildcard in the certificate, which another service may have.
+            None => {
+                self.covers(pattern)
+                    && (pattern.contains(':')
+                        || self
+                            .names
+                            .iter()
+                            .any(|name| name.eq_ignore_ascii_case(pattern.trim_end_matches('.'))))
+            }
         }
     }
 }

@@ -59,10 +59,10 @@ impl Blocks {
             blocks.report(too_large());
             return blocks;
         }
-        let text = normalize(bytes);
+        let text = blocks.normalize(bytes);
         let is_wrapped = text.contains(BEGIN_IN_BASE64) && !text.contains(BEGIN);
         let unwrapped = is_wrapped.then(|| decode(text.trim().trim_matches(['"', '\''])));
-        let text = unwrapped.flatten().map_or(text, |bytes| normalize(&bytes));
+        let text = unwrapped.flatten().map_or(text, |bytes| blocks.normalize(&bytes));
         let mut rest = &text[..];
         while let Some((between, block)) = rest.split_once(BEGIN) {
             blocks.check_between(between);
@@ -74,6 +74,25 @@ impl Blocks {
             blocks.check_between(rest);
         }
         blocks
+    }
+
+    /// Undoes UTF-16 and escaped line breaks, and drops comment lines. Each byte becomes one character.
+    fn normalize(&mut self, bytes: &[u8]) -> String {
+        let text: String =
+            bytes.iter().filter(|byte| **byte != 0).copied().map(char::from).collect();
+        let text = text.replace("\\n", "\n").replace("\\r", "\n").replace("\\/", "/");
+        let is_comment = |line: &&str| {
+            // Byte order marks are not ASCII.
+            let start = line.trim_start_matches(|c: char| c.is_whitespace() || !c.is_ascii());
+            // A line of base64 may begin with two slashes too.
+            start.starts_with(['#', ';']) || (start.starts_with("//") && start.contains(BEGIN))
+        };
+        let (comments, lines): (Vec<_>, Vec<_>) =
+            text.split_inclusive(['\n', '\r']).partition(is_comment);
+        if comments.iter().any(|line| line.contains(BEGIN) && line.contains(END)) {
+            self.report("a whole block stands in a comment line: insert a line break before it, or remove it");
+        }
+        lines.concat()
     }
 
     /// Takes the block that begins with its label in `text`, and returns what follows it.
@@ -149,19 +168,6 @@ impl Blocks {
             self.problems.push(problem.into());
         }
     }
-}
-
-/// Undoes UTF-16 and escaped line breaks, and drops comment lines. Each byte becomes one character.
-fn normalize(bytes: &[u8]) -> String {
-    let text: String = bytes.iter().filter(|byte| **byte != 0).copied().map(char::from).collect();
-    let text = text.replace("\\n", "\n").replace("\\r", "\n").replace("\\/", "/");
-    let is_comment = |line: &&str| {
-        // Byte order marks are not ASCII.
-        let start = line.trim_start_matches(|c: char| c.is_whitespace() || !c.is_ascii());
-        // A line of base64 may begin with two slashes too.
-        start.starts_with(['#', ';']) || (start.starts_with("//") && start.contains(BEGIN))
-    };
-    text.split_inclusive(['\n', '\r']).filter(|line| !is_comment(line)).collect()
 }
 
 fn decode(text: &str) -> Option<Vec<u8>> {

@@ -7,16 +7,16 @@ use aws_lc_rs::digest;
 use rustls::RootCertStore;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, ServerName, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::time_provider::TimeProvider;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
-use x509_parser::revocation_list::CertificateRevocationList;
 
 use super::failure::{CertificateFailure, refused_by_us};
-use super::verifier::{AcceptorVerifier, DiallerVerifier, PlainCrls};
+use super::revocation::Revocations;
+use super::verifier::{AcceptorVerifier, DiallerVerifier};
 use super::{Identity, IdentityError, crypto_provider};
 use crate::address::ANY_HOST;
 use crate::identity::wall_clock::WallClock;
@@ -83,59 +83,37 @@ impl Identity {
 /// The CAs and revocation lists of a bundle, and the verifiers for both sides of a handshake.
 pub(crate) struct Trust {
     pub(super) roots: Arc<RootCertStore>,
-    /// The newest first, because the verifiers use an issuer's first one.
-    pub(super) crls: Vec<CertificateRevocationListDer<'static>>,
+    pub(super) revocations: Arc<Revocations>,
     pub(super) of_diallers: Arc<dyn ClientCertVerifier>,
     pub(super) of_acceptors: Arc<AcceptorVerifier>,
 }
 
 impl Trust {
-    /// Leaves out each list that cannot be parsed, or whose signature fails for the node's own `chain`.
-    pub(super) fn with_usable(
+    pub(super) fn new(
         roots: RootCertStore,
-        crls: &[CertificateRevocationListDer<'static>],
-        chain: &[CertificateDer<'_>],
-        now: SystemTime,
+        revocations: Revocations,
     ) -> Result<Self, IdentityError> {
-        let roots = Arc::new(roots);
-        let is_usable = |crl: &&CertificateRevocationListDer<'static>| {
-            let alone = Self::new(&roots, vec![(*crl).clone()]);
-            let verdict = alone.map(|alone| alone.vouch(chain, ShownBy::Dialler, now));
-            !matches!(verdict, Err(_) | Ok(Err(rustls::Error::InvalidCertRevocationList(_))))
-        };
-        let mut crls: Vec<_> = crls.iter().filter(is_usable).cloned().collect();
-        crls.sort_by_cached_key(|crl| {
-            let parsed = CertificateRevocationList::from_der(crl).ok();
-            std::cmp::Reverse(parsed.map(|(_, crl)| (crl.last_update(), crl.crl_number().cloned())))
-        });
-        Self::new(&roots, crls)
-    }
-
-    /// A CA without a list revokes nothing, and a list stays in force after its next update is due.
-    fn new(
-        roots: &Arc<RootCertStore>,
-        crls: Vec<CertificateRevocationListDer<'static>>,
-    ) -> Result<Self, IdentityError> {
-        let mut plain = PlainCrls::default();
-        let others: Vec<_> = crls.iter().filter(|crl| !plain.add(crl)).cloned().collect();
-        let plain = Arc::new(plain);
+        let (roots, revocations) = (Arc::new(roots), Arc::new(revocations));
         let failed = |error: rustls::server::VerifierBuilderError| IdentityError::Configuration {
             detail: error.to_string(),
         };
         let of_diallers =
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), crypto_provider());
-        let of_diallers = of_diallers.with_crls(others.clone()).allow_unknown_revocation_status();
+            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), crypto_provider())
+                .build();
         let of_acceptors =
-            WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), crypto_provider());
-        let of_acceptors = of_acceptors.with_crls(others.clone()).allow_unknown_revocation_status();
+            WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), crypto_provider())
+                .build();
         Ok(Self {
-            roots: Arc::clone(roots),
-            crls,
             of_diallers: Arc::new(DiallerVerifier(
-                of_diallers.build().map_err(failed)?,
-                Arc::clone(&plain),
+                of_diallers.map_err(failed)?,
+                Arc::clone(&revocations),
             )),
-            of_acceptors: Arc::new(AcceptorVerifier(of_acceptors.build().map_err(failed)?, plain)),
+            of_acceptors: Arc::new(AcceptorVerifier(
+                of_acceptors.map_err(failed)?,
+                Arc::clone(&revocations),
+            )),
+            roots,
+            revocations,
         })
     }
 

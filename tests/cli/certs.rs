@@ -463,3 +463,15 @@ fn assert_private(dir: &Folder, file: &str) {
 
 #[cfg(not(unix))]
 fn assert_private(_: &Folder, _: &str) {}
+
+#[test]
+fn the_settings_file_counts() {
+    let dir = Folder::new();
+    set(&dir);
+    for (settings, code) in
+        [("naming = 'shared:a.test'", 0), ("naming = 'spiffe'", 1), ("bogus = 1", 2)]
+    {
+        dir.write("node.toml", settings);
+        check(&dir, &["--config", "node.toml"]).expect(code);
+    }
+}

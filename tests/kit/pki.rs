@@ -5,7 +5,8 @@ use base64::engine::general_purpose::STANDARD;
 use cluster_quic::{Identity, IdentityError};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
-    IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SanType, date_time_ymd,
+    IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SanType, SigningKey,
+    date_time_ymd,
 };
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject;
@@ -65,6 +66,35 @@ impl Ca {
         self.issue(names, |_| {}).load(&self.pem()).unwrap()
     }
 
+    /// Like [`revoke`](Self::revoke) without extensions, as `openssl ca` writes it by default.
+    pub(crate) fn revoke_in_version_1(&self, serial: u64) -> String {
+        /// The encodings of a sequence's elements.
+        fn elements(sequence: &[u8]) -> Vec<&[u8]> {
+            let header = |der: &[u8]| match der[1] {
+                0x81 => (3, usize::from(der[2])),
+                0x82 => (4, usize::from(der[2]) << 8 | usize::from(der[3])),
+                len => (2, usize::from(len)),
+            };
+            let mut rest = &sequence[header(sequence).0..];
+            std::iter::from_fn(|| {
+                let (head, len) = (!rest.is_empty()).then(|| header(rest))?;
+                rest.split_off(..head + len)
+            })
+            .collect()
+        }
+        let sequence = |parts: &[&[u8]]| {
+            let (content, len) = (parts.concat(), u8::try_from(parts.concat().len()).unwrap());
+            [if len < 128 { vec![0x30, len] } else { vec![0x30, 0x81, len] }, content].concat()
+        };
+        let der =
+            CertificateRevocationListDer::from_pem_slice(self.revoke(serial).as_bytes()).unwrap();
+        let outer = elements(&der);
+        let list = sequence(&elements(outer[0])[1..6]);
+        let signature = self.0.key().sign(&list).unwrap();
+        let der = sequence(&[&list, outer[1], &[3, signature.len() as u8 + 1, 0], &signature]);
+        format!("-----BEGIN X509 CRL-----\n{}\n-----END X509 CRL-----\n", STANDARD.encode(der))
+    }
+
     /// A CRL whose next update was due long ago.
     pub(crate) fn revoke(&self, serial: u64) -> String {
         let long_ago = date_time_ymd(2020, 1, 1);
@@ -84,32 +114,6 @@ impl Ca {
         };
         list.signed_by(&self.0).unwrap().pem().unwrap()
     }
-}
-
-/// The same list without its extensions, as `openssl ca` writes it by default. Its signature no longer fits.
-pub(crate) fn as_version_1(crl: &str) -> String {
-    /// The encodings of a sequence's elements.
-    fn elements(sequence: &[u8]) -> Vec<&[u8]> {
-        let header = |der: &[u8]| match der[1] {
-            0x81 => (3, usize::from(der[2])),
-            0x82 => (4, usize::from(der[2]) << 8 | usize::from(der[3])),
-            len => (2, usize::from(len)),
-        };
-        let mut rest = &sequence[header(sequence).0..];
-        std::iter::from_fn(|| {
-            let (head, len) = (!rest.is_empty()).then(|| header(rest))?;
-            rest.split_off(..head + len)
-        })
-        .collect()
-    }
-    let sequence = |parts: &[&[u8]]| {
-        let (content, len) = (parts.concat(), u8::try_from(parts.concat().len()).unwrap());
-        [if len < 128 { vec![0x30, len] } else { vec![0x30, 0x81, len] }, content].concat()
-    };
-    let der = CertificateRevocationListDer::from_pem_slice(crl.as_bytes()).unwrap();
-    let outer = elements(&der);
-    let der = sequence(&[&sequence(&elements(outer[0])[1..6]), outer[1], outer[2]]);
-    format!("-----BEGIN X509 CRL-----\n{}\n-----END X509 CRL-----\n", STANDARD.encode(der))
 }
 
 impl Leaf {

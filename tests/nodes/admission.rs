@@ -44,11 +44,11 @@ async fn refuses(strict: &Node, other: &Node, expected: CertificateProblem) -> S
 
 #[tokio::test(start_paused = true)]
 async fn a_new_crl_disconnects_the_revoked_peer_and_no_other() {
-    revokes(str::to_owned).await;
-    revokes(crate::pki::as_version_1).await;
+    revokes(Ca::revoke).await;
+    revokes(Ca::revoke_in_version_1).await;
 }
 
-async fn revokes(form: fn(&str) -> String) {
+async fn revokes(revoke: fn(&Ca, u64) -> String) {
     let (ca, world) = (Ca::new("ca"), World::new(Pipe::default()));
     let leaves =
         [1_u64, 2, 3].map(|n| ca.issue(&[HOST], |leaf| leaf.serial_number = Some(n.into())));
@@ -56,13 +56,37 @@ async fn revokes(form: fn(&str) -> String) {
         leaves.each_ref().map(|leaf| world.node(&leaf.load(&ca.pem()).unwrap(), |c| c));
     strict.connect(&revoked).await;
     strict.connect(&good).await;
-    let bundle = ca.pem() + &form(&ca.revoke(2));
+    let bundle = ca.pem() + &revoke(&ca, 2) + &ca.revoke(9);
     strict.renew(&leaves[0].load(&bundle).unwrap()).unwrap();
     assert_eq!(problem(&strict.down().await, Side::Us), CertificateProblem::Revoked);
     refuses(&strict, &revoked, CertificateProblem::Revoked).await;
     assert!(strict.to(&good).is_connected());
+    let damaged = leaves[0].load(&bundle.replace("END X509", "")).unwrap();
+    assert!(strict.renew(&damaged).is_err(), "a damaged CRL lifts no revocation");
     let own = leaves[1].load(&bundle).unwrap_err().to_string();
     assert!(own.contains("revoked"), "{own}");
+}
+
+#[test]
+fn a_crl_reaches_intermediates_in_the_bundle_and_no_other_ca_of_its_name() {
+    let serial = |params: &mut rcgen::CertificateParams| params.serial_number = Some(2_u64.into());
+    let (old, new) = (Ca::new("ca"), Ca::new("ca"));
+    let middle = old.intermediate(serial);
+    let bundle = [old.pem(), new.pem(), middle.pem(), old.revoke(2)].concat();
+    let error = middle.issue(&[HOST], |_| {}).load(&bundle).unwrap_err().to_string();
+    assert!(error.contains("revoked"), "{error}");
+    let namesake = new.issue(&[HOST], serial).load(&bundle).unwrap();
+    assert!(namesake.check_handshake().is_ok() && namesake.warnings().is_empty());
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_exact_name_on_the_allow_list_admits_no_wildcard() {
+    let (ca, world) = (Ca::new("ca"), World::new(Pipe::default()));
+    let strict = world.node(&ca.identity(&[HOST]), |c| c.allow(["DB.x.test"]));
+    let [any, db] =
+        ["*.x.test", "db.x.test"].map(|name| world.node(&ca.identity(&[HOST, name]), |c| c));
+    refuses(&strict, &any, CertificateProblem::NotAllowed).await;
+    db.connect(&strict).await;
 }
 
 #[tokio::test(start_paused = true)]

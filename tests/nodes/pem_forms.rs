@@ -70,6 +70,7 @@ fn an_unreadable_part_of_a_working_bundle_is_a_warning_with_its_remedy() {
         (STANDARD.encode(other.pem()).into(), "base64 -d"),
         (other.pem().replace("CERTIFICATE", "PKCS7").into(), "openssl pkcs7"),
         (other.pem().replace("-----BEGIN", "----BEGIN").into(), "no intact BEGIN line"),
+        (format!("# new {}", other.pem().replace('\n', " ")).into(), "in a comment line"),
         (Ca::new("ca").revoke(7).into(), "a CRL is not applied"),
     ] {
         let bundle = [ca.pem().as_bytes(), &part].concat();

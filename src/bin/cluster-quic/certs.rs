@@ -145,7 +145,12 @@ pub(crate) fn run(certs: &Certs) -> Result<(), Failure> {
             make::issue(&issue.certs, issue.name.as_deref(), &issue.hosts, issue.force)
         }
         Command::Show(show) => show::run(&show.files, show.json),
-        Command::Check(check) => check::run(&check.identity.files()?, &check.names, check.json),
+        Command::Check(check) => check::run(
+            &check.identity.files()?,
+            &check.identity.settings()?,
+            &check.names,
+            check.json,
+        ),
     }
 }
 

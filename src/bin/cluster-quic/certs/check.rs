@@ -4,7 +4,9 @@
 use std::io::{self, Write};
 use std::time::{Duration, SystemTime};
 
-use cluster_quic::{Identity, IdentityError};
+use cluster_quic::{
+    BindError, ClusterTransport, Config, Identity, IdentityError, Naming, Runtime, Settings,
+};
 use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 use serde::Serialize;
@@ -27,14 +29,22 @@ struct Report<'a> {
     certificate: Option<Description>,
 }
 
-pub(super) fn run(files: &Files, names: &[String], as_json: bool) -> Result<(), Failure> {
+pub(super) fn run(
+    files: &Files,
+    settings: &Settings,
+    names: &[String],
+    as_json: bool,
+) -> Result<(), Failure> {
     let now = SystemTime::now();
     let read = [&files.cert, &files.key, &files.ca].map(|path| Contents::read(path));
     let mut lines = Vec::new();
     let (cert, key, ca) = in_order(read, now, &mut lines);
     let mut described = Vec::new();
     let leaf = check(&cert, &key, &ca, names, now, &mut described);
-    judge(Identity::from_pem_files(&cert.path, &key.path, &ca.path), &mut described);
+    let loaded = Identity::from_pem_files(&cert.path, &key.path, &ca.path);
+    let naming = loaded.as_ref().ok().and_then(|identity| check_naming(identity, settings));
+    judge(loaded, &mut described);
+    described.extend(naming);
     lines.extend(described);
     let ok = lines.iter().all(|line| !line.is_wrong());
     let out = &mut io::stdout().lock();
@@ -43,6 +53,25 @@ pub(super) fn run(files: &Files, names: &[String], as_json: bool) -> Result<(), 
         false => print(out, &lines),
     };
     verdict(printed, ok)
+}
+
+/// Starts a node on loopback, to see whether the certificate suits `naming`.
+fn check_naming(identity: &Identity, settings: &Settings) -> Option<Line> {
+    let naming = settings.naming.clone().unwrap_or_default();
+    if naming == Naming::Host {
+        let text = "it names no host, so nodes need the setting `naming`";
+        return identity
+            .names()
+            .is_empty()
+            .then(|| Line { mark: Mark::Note, ..Line::wrong("names", text) });
+    }
+    let config = Config::builder("check")
+        .naming(naming)
+        .runtime(Runtime::Dedicated { threads: 1 })
+        .build()
+        .ok()?;
+    let error = ClusterTransport::bind(config, identity).err()?;
+    matches!(error, BindError::Naming { .. }).then(|| Line::wrong("names", error.to_string()))
 }
 
 /// Makes `lines` agree with what a node does with the files.
