@@ -96,6 +96,7 @@ fn tasks_are_spawned_where_a_peer_is_driven() {
         "peer/session",
         "tasks.rs",
         "transport",
+        "typed/feed/",
     ];
     let naming = naming("spawn(");
     assert!(naming.iter().all(|file| rooms.iter().any(|r| file.starts_with(r))), "{naming:?}");

@@ -273,6 +273,21 @@ impl<T> SendError<T> {
     pub fn is_full(&self) -> bool {
         matches!(self, Self::Full { .. })
     }
+
+    #[allow(deprecated)]
+    pub(crate) fn without_message(self) -> SendError<()> {
+        let message = ();
+        match self {
+            Self::ShuttingDown(_) => SendError::ShuttingDown(message),
+            Self::Quarantined(_) => SendError::Quarantined(message),
+            Self::NoSender(_) => SendError::NoSender(message),
+            Self::Full { scope, .. } => SendError::Full { message, scope },
+            Self::TooLarge { len, .. } => SendError::TooLarge { message, len },
+            Self::Encode { error, .. } => SendError::Encode { message, error },
+            Self::Cycle { cycle, .. } => SendError::Cycle { message, cycle },
+            Self::Peer { error, source, .. } => SendError::Peer { message, error, source },
+        }
+    }
 }
 
 /// Why a flush did not end with everything acknowledged.

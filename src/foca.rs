@@ -105,6 +105,12 @@ pub struct NodeId {
     pub renewal: u32,
 }
 
+impl AsRef<Address> for NodeId {
+    fn as_ref(&self) -> &Address {
+        &self.address
+    }
+}
+
 impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}{}", self.address, self.incarnation)?;

@@ -6,13 +6,15 @@
 //!
 //! | job | send | receive | delivery |
 //! |---|---|---|---|
-//! | one-way message | [`Peer::tell`] | [`on_tell`](ClusterTransport::on_tell) | in order per target, and exactly once while both processes live |
-//! | RPC | [`Peer::call`] | [`on_call`](ClusterTransport::on_call) | at most once, with a deadline |
-//! | heartbeat, membership state | [`Peer::send_gossip`] | [`on_gossip`](ClusterTransport::on_gossip) | best effort; a full queue drops the oldest |
+//! | RPC | [`Method::call`] | [`Method::serve`] | at most once, with a deadline |
+//! | streaming response | [`Feed::subscribe`] | [`Feed::serve`] | in order, with backpressure |
+//! | one-way message | [`Topic::tell`] | [`Topic::serve`] | in order, and exactly once while both processes live |
+//! | heartbeat, membership state | [`GossipTopic::send`] | [`GossipTopic::serve`] | best effort; a full queue drops the oldest |
 //! | bulk data | [`Peer::open_stream`] | [`on_stream`](ClusterTransport::on_stream) | `AsyncRead` and `AsyncWrite`, with flow control |
 //!
-//! Queues are bounded in bytes. When a lane is full, `tell` returns the message in [`SendError::Full`];
-//! [`Peer::tell_when_ready`] applies backpressure instead.
+//! Queues are bounded in bytes. When a lane is full, `tell` fails with [`SendError::Full`], and `tell_when_ready` applies
+//! backpressure. Below the typed declarations, [`Peer`] sends raw bytes and bincode, and [`on_tell`](ClusterTransport::on_tell),
+//! [`on_call`](ClusterTransport::on_call) and [`on_gossip`](ClusterTransport::on_gossip) receive them.
 //!
 //! A *peer* is another node. An *association* is a connection that has completed the application handshake. An
 //! *incarnation* identifies one run of a node.
@@ -22,7 +24,10 @@
 //!
 //! ```
 //! use std::time::Duration;
-//! use cluster_quic::{ClusterTransport, Config, InProcessNetwork, Peer, Received, RemoteTell};
+//! use cluster_quic::{ClusterTransport, Config, InProcessNetwork, Method, Topic};
+//!
+//! const DOUBLE: Method<u32, u32> = Method::new("demo/double");
+//! const GREET: Topic<String> = Topic::new("demo/greet");
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -31,20 +36,12 @@
 //! let a = ClusterTransport::in_process(config()?, &network, "node-a")?;
 //! let b = ClusterTransport::in_process(config()?, &network, "node-b")?;
 //!
-//! // What b does with what it receives.
-//! b.on_call("double", |_from: Peer, n: u32| async move { 2 * n })?;
-//! b.on_tell(|tell: Received| async move { println!("{}: {:?}", tell.target_path(), tell.payload()) })?;
-//! let (inbox, mut gossip) = tokio::sync::mpsc::channel::<String>(64);
-//! b.on_gossip(inbox)?;
+//! DOUBLE.serve(&b, |_from, n| async move { Ok(2 * n) })?;
+//! GREET.serve(&b, |_from, name| async move { println!("{name} says hello") })?;
 //!
-//! // a sends. The two connect by themselves.
-//! let peer = a.peer(b.address())?;
-//! let twice: u32 = peer.call("double", &21_u32).await?;
-//! assert_eq!(twice, 42);
-//! peer.tell(RemoteTell::new("/user/greeter", "text", "hello"))?;
-//! peer.flush().await?; // b has handled the tell
-//! peer.send_gossip("node-a is up")?;
-//! assert_eq!(gossip.recv().await.as_deref(), Some("node-a is up"));
+//! // The two connect by themselves.
+//! assert_eq!(DOUBLE.call(&a, b.address(), &21).await?, 42);
+//! GREET.tell(&a, b.address(), &"Ada".into())?;
 //!
 //! assert!(a.shutdown(Duration::from_secs(5)).await.is_clean());
 //! # Ok(())
@@ -56,10 +53,11 @@
 //!
 //! # Special cases for receiving tells
 //!
-//! A node has one tell handler. Use `on_tell` unless one of these applies:
+//! Tells that belong to no [`Topic`] go to one handler. Use `on_tell` unless one of these applies:
 //!
 //! | case | use |
 //! |---|---|
+//! | a module handles the paths below a prefix | [`on_tell_at`](ClusterTransport::on_tell_at) |
 //! | the handler blocks its thread | [`on_tell_blocking`](ClusterTransport::on_tell_blocking) |
 //! | your own `select!` loop receives | [`tell_channel`](ClusterTransport::tell_channel) |
 //! | the handler never awaits, and needs the highest rate | [`on_tell_sink`](ClusterTransport::on_tell_sink) |
@@ -78,6 +76,7 @@
 //! | `foca`, `chitchat` | `foca`, `chitchat`: adapters for these gossip engines |
 //! | `openraft` | `openraft`: Raft, with heartbeats that wait for no snapshot |
 //! | `unstable-openraft-0_10` | `openraft_0_10`: the same for a pre-release of openraft 0.10, instead of 0.9 |
+//! | `tower` | `Method::client` and `Method::serve_service`: methods as tower services |
 //! | `custom-socket` | `ClusterTransport::bind_socket`: QUIC over a socket of your own; ties you to quinn's version |
 //! | `cli` | the CLI, `cluster-quic` |
 //!
@@ -93,6 +92,7 @@
 //! | [`on_tell`](ClusterTransport::on_tell), [`on_gossip`](ClusterTransport::on_gossip), [`on_call`](ClusterTransport::on_call), [`on_stream`](ClusterTransport::on_stream) | [`HandlerExists`] | a handler is already set |
 //! | addresses, [`ClusterTransport::peer`] | [`AddressError`], [`PeerError`] | |
 //! | [`Peer::tell`], [`Peer::tell_when_ready`], [`Peer::send_gossip`] | [`SendError`] | hands back a tell that was not accepted |
+//! | [`Method::call`], [`Feed::subscribe`] | [`MethodError`] | the application's own error, or the method's name and a [`CallError`] |
 //! | [`Peer::call`] | [`CallError`] | says whether the peer may have handled the call |
 //! | [`Peer::open_stream`], reading and writing a [`ByteStream`] | [`StreamError`] | reading and writing return it in an [`io::Error`](std::io::Error) |
 //! | [`Peer::flush`] | [`FlushError`] | tells were lost meanwhile, or handlers wait for each other |
@@ -152,6 +152,7 @@ mod stats;
 mod tasks;
 mod text;
 mod transport;
+mod typed;
 mod wire;
 
 pub use address::{Address, AddressError, Incarnation, SCHEME};
@@ -188,6 +189,9 @@ pub use stats::{
 pub use transport::renewal::{IdentityFiles, IdentityWatch};
 pub use transport::seeds::Seeds;
 pub use transport::{ClusterTransport, Events, WeakTransport};
+#[cfg(feature = "tower")]
+pub use typed::MethodClient;
+pub use typed::{Feed, GossipTopic, Method, MethodCall, MethodError, Subscription, Topic};
 pub use wire::frame::{ClusterFrame, FrameError, MAX_FRAME, RemoteTell, RemoteTellRef, Tell};
 
 /// Compiles the README's examples.

@@ -53,6 +53,8 @@ pub(crate) struct Node {
     /// For the warning that handlers block threads.
     pub(crate) log_of_blocking: Mutex<LogLimit>,
     pub(crate) identities: Identities,
+    /// If this is a hidden node: the one whose messages to itself it carries.
+    pub(crate) parent: Option<Arc<Node>>,
     started: tokio::time::Instant,
 }
 
@@ -65,6 +67,7 @@ impl Node {
     ) -> Self {
         Self {
             identities,
+            parent: None,
             incarnation: config.incarnation.unwrap_or_else(incarnation_now),
             memory: config.memory.as_ref().map(NodeMemory::new),
             phase: watch::Sender::new(Phase::Running),
@@ -91,7 +94,11 @@ impl Node {
         async move { drop(phase.wait_for(|phase| *phase != Phase::Running).await) }
     }
 
-    pub(crate) fn emit(&self, event: Event) {
+    pub(crate) fn emit(&self, mut event: Event) {
+        if let (Some(parent), Event::TellsLost { peer, .. }) = (&self.parent, &mut event) {
+            peer.clone_from(&parent.address);
+            return parent.emit(event);
+        }
         if let Some(events) = &*self.events.read().unwrap_or_else(PoisonError::into_inner) {
             // It does not matter if nobody subscribes.
             let _ = events.send(event);

@@ -29,7 +29,7 @@ pub(crate) mod dead_letters;
 mod deadlock;
 pub(crate) mod discovery;
 pub(crate) mod driver;
-mod dyn_link;
+pub(crate) mod dyn_link;
 pub(crate) mod greeting;
 pub(crate) mod handler;
 pub(crate) mod hub;
@@ -104,7 +104,9 @@ impl Peer {
     ///
     /// `None` before the first connection, and on the in-process network.
     pub fn identity(&self) -> Option<Arc<PeerIdentity>> {
-        self.2.clone().or_else(|| self.0.status().identity.clone())
+        let own =
+            || Some(Arc::new(self.0.node.parent.as_ref()?.identities.present()?.as_peer().clone()));
+        self.2.clone().or_else(|| self.0.status().identity.clone()).or_else(own)
     }
 
     /// The peer's address.
@@ -185,12 +187,27 @@ impl Peer {
     /// If the peer is away, its gossip waits for up to [`retention`](crate::ConfigBuilder::retention), and may reach the
     /// process that comes after it. So put the time into messages that age.
     ///
+    /// The encoding is bincode, with [its limits](Self::call#bincode). A node has one type of this gossip, which a membership
+    /// adapter takes for itself. [`GossipTopic`](crate::GossipTopic) has neither restriction.
+    ///
     /// # Errors
     /// [`Encode`](SendError::Encode), [`TooLarge`](SendError::TooLarge),
     /// [`ShuttingDown`](SendError::ShuttingDown).
     pub fn send_gossip<G: Serialize + ?Sized>(&self, gossip: &G) -> Result<(), SendError<()>> {
-        let wake = self.0.gossip.push(gossip).map_err(|refused| refusal(refused, ()))?;
-        if wake == Wake::Driver {
+        self.gossip_pushed(self.0.gossip.push(gossip))
+    }
+
+    /// Queues a message of a gossip topic.
+    pub(crate) fn send_topic(
+        &self,
+        topic: &'static str,
+        message: &RemoteTellRef<'_>,
+    ) -> Result<(), SendError<()>> {
+        self.gossip_pushed(self.0.gossip.push_topic(topic, message))
+    }
+
+    fn gossip_pushed(&self, pushed: Result<Wake, Refused>) -> Result<(), SendError<()>> {
+        if pushed.map_err(|refused| refusal(refused, ()))? == Wake::Driver {
             self.0.wake.notify_one();
         }
         Ok(())
@@ -212,8 +229,25 @@ impl Peer {
     /// [`FlushError::Lost`] if tells to this peer were reported lost during the call. [`FlushError::Cycle`] if
     /// handlers wait for each other.
     pub async fn flush(&self) -> Result<(), FlushError> {
+        self.flush_lanes(None, self.0.positions(None)).await
+    }
+
+    /// Like [`flush`](Self::flush) for the lane of one path. It counts from now, and not from its first poll.
+    pub(crate) fn flush_lane(
+        &self,
+        path: &str,
+    ) -> impl Future<Output = Result<(), FlushError>> + use<> {
+        let (peer, only) = (self.clone(), Some(self.0.lane_number(path)));
+        let positions = self.0.positions(only);
+        async move { peer.flush_lanes(only, positions).await }
+    }
+
+    async fn flush_lanes(
+        &self,
+        only: Option<u8>,
+        (until, lost_before): (Vec<u64>, u64),
+    ) -> Result<(), FlushError> {
         let core = &*self.0;
-        let (until, lost_before) = core.positions();
         coop::consume_budget().await;
         let acknowledged = pin!(async {
             for (lane, &until) in core.lanes.iter().zip(&until) {
@@ -230,7 +264,7 @@ impl Peer {
         });
         let waited = self.unless_cycle(acknowledged, || Goal::Flush(until.clone())).await;
         waited.map_err(|cycle| FlushError::Cycle { cycle })?;
-        match core.positions().1 - lost_before {
+        match core.positions(only).1 - lost_before {
             0 => Ok(()),
             frames => Err(FlushError::Lost { frames }),
         }

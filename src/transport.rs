@@ -2,13 +2,15 @@
 
 mod end;
 mod handlers;
+mod loopback;
 mod memory;
 pub(crate) mod renewal;
 pub(crate) mod seeds;
 
+use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use serde::Serialize;
 use tokio::runtime::Handle;
@@ -50,6 +52,10 @@ struct Inner {
     registry: Arc<Registry>,
     discovery: std::sync::Weak<dyn Discovery>,
     handlers: Arc<Handlers>,
+    /// Started with the first message to the node itself.
+    loopback: OnceLock<Option<loopback::Loopback>>,
+    /// The state of the typed layer.
+    extension: OnceLock<Arc<dyn Any + Send + Sync>>,
     own_runtime: OwnRuntime,
 }
 
@@ -155,7 +161,15 @@ impl ClusterTransport {
         node.runtime.spawn(watch_runtime(Arc::clone(&node)));
         tracing::info!(address = %node.address, incarnation = %node.incarnation, "node up");
         Self(
-            Arc::new(Inner { node, registry, discovery, handlers, own_runtime: own }),
+            Arc::new(Inner {
+                node,
+                registry,
+                discovery,
+                handlers,
+                loopback: OnceLock::new(),
+                extension: OnceLock::new(),
+                own_runtime: own,
+            }),
             MadeIn::default(),
         )
     }
@@ -169,6 +183,16 @@ impl ClusterTransport {
 
     pub(crate) fn node(&self) -> &Arc<Node> {
         &self.0.node
+    }
+
+    pub(crate) fn handlers(&self) -> &Handlers {
+        &self.0.handlers
+    }
+
+    /// The state of the layer above. There is only one such type.
+    pub(crate) fn extension<T: Any + Default + Send + Sync>(&self) -> Arc<T> {
+        let state = self.0.extension.get_or_init(|| Arc::new(T::default()));
+        Arc::clone(state).downcast().expect("one type")
     }
 
     /// The address that other nodes dial.
@@ -357,6 +381,18 @@ impl WeakTransport {
     /// The transport; `None` if its last handle was dropped.
     pub fn upgrade(&self) -> Option<ClusterTransport> {
         self.0.upgrade().map(|inner| ClusterTransport(inner, self.1.clone()))
+    }
+}
+
+impl From<&ClusterTransport> for WeakTransport {
+    fn from(node: &ClusterTransport) -> Self {
+        node.downgrade()
+    }
+}
+
+impl From<&WeakTransport> for WeakTransport {
+    fn from(node: &WeakTransport) -> Self {
+        node.clone()
     }
 }
 

@@ -15,6 +15,7 @@
 //! | `idle` | `idle-1000` | memory and processor time of idle associations; see `idle.rs` |
 //! | `latency` | `quic`, `quinn`, `tcp`, `in-process`, each with `/latency` | one tell at a time on an idle association; see `latency.rs` |
 //! | `calls` | `call/idle`, `call/64-callers`, `stream/bulk` | calls and byte streams; see `calls.rs` |
+//! | | `call/typed` | a `Method` beside bincode; see `typed.rs` |
 //! | | `beside/tells`, `beside/everything` | gossip and calls beside others; see `beside.rs` |
 //! | `rates` | `quic` | this crate's `ClusterTransport`, one target path, hence one tell lane |
 //! | | `quic-8-targets` | the same with eight target paths, spread over the default lanes |
@@ -67,6 +68,7 @@ mod process;
 mod rates;
 mod report;
 mod senders;
+mod typed;
 
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -148,6 +150,7 @@ async fn single_tells(options: Arc<Options>, mut report: Report) -> Result<Repor
 async fn under_load(options: Arc<Options>, mut report: Report) -> Result<Report, Error> {
     if options.runs(Group::Calls) {
         calls::measure(&options, &mut report).await?;
+        typed::measure(&options, &mut report).await?;
         beside::measure(&options, &mut report).await?;
     }
     if options.runs(Group::Rates) {

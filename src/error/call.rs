@@ -1,6 +1,6 @@
 //! [`CallError`]: why a call has no response.
 
-use super::AssociationError;
+use super::{AssociationError, BudgetScope, PeerError};
 
 /// Why a call has no response.
 ///
@@ -28,7 +28,7 @@ pub enum CallError {
     /// Until the deadline the call waited for others to end, because
     /// [`max_calls`](crate::ConfigBuilder::max_calls) were in flight, or large ones took all the capacity. Or the
     /// peer has refused the call at once, because its [`total_memory`](crate::ConfigBuilder::total_memory) is exhausted.
-    #[error("too many calls are in flight")]
+    #[error("too many calls are in flight for max_calls or total_memory")]
     TooMany,
     /// The request is longer than [`MAX_FRAME`](crate::MAX_FRAME).
     #[error("a request of {len} bytes is over the limit of {max}", max = crate::wire::MAX_FRAME)]
@@ -64,6 +64,24 @@ pub enum CallError {
         /// Whether the request was sent, so that the peer may have handled it.
         sent: bool,
     },
+    /// This node has as many subscriptions to the peer as a [`Feed`](crate::Feed) permits.
+    #[error("4096 subscriptions to this peer are open, which is the limit")]
+    TooManySubscriptions,
+    /// The tell's lane is full.
+    #[error("the lane is full: {0} is used up")]
+    LaneFull(BudgetScope),
+    /// This node cannot add the peer.
+    #[error(transparent)]
+    Peer(PeerError),
+}
+
+impl From<PeerError> for CallError {
+    fn from(error: PeerError) -> Self {
+        match error {
+            PeerError::ShuttingDown => Self::ShuttingDown,
+            error => Self::Peer(error),
+        }
+    }
 }
 
 impl CallError {

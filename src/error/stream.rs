@@ -35,7 +35,7 @@ pub enum StreamError {
     NotConnected(Option<AssociationError>),
     /// [`max_streams`](crate::ConfigBuilder::max_streams) were open for 10 s, or the peer's handlers were busy with
     /// twice as many, and none of them ended for 10 s. Or the peer's `total_memory` is exhausted.
-    #[error("too many streams are open")]
+    #[error("too many streams are open for max_streams or total_memory")]
     TooMany,
     /// The name has more than 4096 bytes.
     #[error("a name of {0} bytes is over the limit of {max}", max = crate::wire::bidi::MAX_NAME)]

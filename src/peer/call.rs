@@ -93,8 +93,8 @@ impl<A> Future for Call<A> {
 
 impl Peer {
     /// Sends the peer a request, and waits for the response of the handler that it has for `name`
-    /// ([`on_call`](crate::ClusterTransport::on_call)). Request and response are `serde` types. Both nodes must
-    /// name the same ones, because the encoding does not say what it holds: `21_i32` may arrive as `42_u32`.
+    /// ([`on_call`](crate::ClusterTransport::on_call)). Prefer [`Method`](crate::Method), which checks the
+    /// types and lets them change.
     ///
     /// The call may take 10 s; [`within`](Call::within) sets another limit. If the peer is away, the call waits for it until
     /// then. The call also waits while [`max_calls`](crate::ConfigBuilder::max_calls) are in flight. Messages over 64 KiB
@@ -134,6 +134,12 @@ impl Peer {
     /// # }
     /// ```
     ///
+    /// # bincode
+    /// Request and response are encoded with bincode, which has neither names nor types. So both nodes must use exactly the
+    /// same types, or values change in silence: `21_i32` arrives as `42_u32`. So do enums with `#[serde(skip)]` on a variant,
+    /// and structs with `skip_serializing_if`, which logs a warning. `flatten`, tagged and untagged enums and
+    /// `serde_json::Value` fail, and so does a new field, even with a default. A decoded value may take 32 MiB, 128 levels deep.
+    ///
     /// # Errors
     /// [`CallError`] says what happened, and whether the peer may have handled the call.
     pub fn call<A: DeserializeOwned>(
@@ -160,7 +166,7 @@ impl Peer {
         self.calling(name, put, Ok)
     }
 
-    fn calling<A>(
+    pub(crate) fn calling<A>(
         &self,
         name: &str,
         payload: impl FnOnce(&mut BytesMut) -> Result<(), FrameError>,

@@ -12,7 +12,9 @@ use crate::peer::PeerCore;
 use crate::peer::inbound::stream::ControlReader;
 use crate::text::escape_truncated;
 use crate::wire::bidi::Concurrency;
-use crate::wire::control::{Control, Greeting, PROBES, Resume, TIERS, extensions, stream_header};
+use crate::wire::control::{
+    Control, Greeting, PROBES, Resume, TIERS, TOPICS, extensions, stream_header,
+};
 use crate::wire::first_release;
 
 /// A link whose peer has greeted. Its greeting is checked, and its certificate covers its address.
@@ -41,7 +43,7 @@ pub(crate) fn of_this_node(
         if let Some(memory) = &peer.memory {
             limits.max_calls = memory.concurrency(limits.max_calls, node.config.stream_window);
         }
-        extensions.extend([(TIERS, limits.encode()), (PROBES, Vec::new())]);
+        extensions.extend([(TIERS, limits.encode()), (PROBES, Vec::new()), (TOPICS, Vec::new())]);
     }
     Greeting {
         cluster: node.config.cluster.clone(),

@@ -5,6 +5,7 @@
 //! does not finish at once, the rest runs in a task of its own. A handler that blocks runs on a thread of its
 //! own.
 
+use std::any::type_name;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,13 +13,16 @@ use std::task::Poll;
 
 use tokio::sync::{SetOnce, mpsc, oneshot};
 
+use crate::peer::dyn_link::BoxFuture;
 use crate::peer::inbound::activity::{Activity, HANDLING};
 use crate::sink::{GossipReceiver, RemoteMessageSink};
+use crate::wire::frame::Tell;
 
 mod call;
 mod hand_over;
 mod named;
 mod received;
+mod routes;
 mod stream;
 #[cfg(test)]
 mod tests;
@@ -38,6 +42,11 @@ pub(crate) struct Handlers {
     pub(crate) tells: SetOnce<Handler>,
     /// The lock is empty once the node has ended, so that whoever reads the inbox learns of it.
     pub(crate) gossip: SetOnce<Mutex<Option<Arc<dyn GossipReceiver>>>>,
+    /// By the prefix of the target path. They come before `tells`.
+    routes: Named<Handler>,
+    pub(crate) routed_since: SetOnce<tokio::time::Instant>,
+    pub(crate) topics: Named<routes::TopicHandler>,
+    pub(crate) has_topics: SetOnce<()>,
     pub(crate) calls: Named<CallHandler>,
     pub(crate) streams: Named<StreamHandler>,
 }
@@ -59,6 +68,9 @@ impl Handlers {
 /// A user's handler for tells.
 pub(crate) struct Handler {
     take: Box<dyn Fn(HandOver) -> Handling + Send + Sync>,
+    /// For a lane whose tells go to several handlers. Returns the error, if any.
+    take_one:
+        Box<dyn Fn(Received, Arc<Activity>) -> BoxFuture<'static, Option<String>> + Send + Sync>,
     /// The type name of the user's handler, for the log.
     pub(crate) name: &'static str,
 }
@@ -67,8 +79,19 @@ pub(crate) struct Handler {
 pub(crate) type Handling = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 impl Handler {
-    fn new<H>(take: impl Fn(HandOver) -> Handling + Send + Sync + 'static) -> Self {
-        Self { take: Box::new(take), name: std::any::type_name::<H>() }
+    fn new<F>(
+        name: &'static str,
+        take_one: impl Fn(Received, Arc<Activity>) -> F + Send + Sync + 'static,
+        take: impl Fn(HandOver) -> Handling + Send + Sync + 'static,
+    ) -> Self
+    where
+        F: Future<Output = Option<String>> + Send + 'static,
+    {
+        Self {
+            take: Box::new(take),
+            take_one: Box::new(move |tell, lane| Box::pin(take_one(tell, lane))),
+            name,
+        }
     }
 
     /// Passes `tells` to the handler, one after another.
@@ -83,13 +106,17 @@ impl Handler {
         R: Future<Output: Outcome> + Send + 'static,
     {
         let handler = Arc::new(handler);
-        Self::new::<F>(move |tells| {
+        let shared = Arc::clone(&handler);
+        let one = move |tell, _| {
+            let handler = Arc::clone(&shared);
+            async move { handle(&*handler, tell).await }
+        };
+        Self::new(type_name::<F>(), one, move |tells| {
             let (handler, mut tells) = (Arc::clone(&handler), tells.for_long());
             in_task(tells.activity(), async move {
                 while let Some(tell) = tells.next().await {
-                    // Within `finish`, because making the error's text may panic too.
-                    let failure = finish(|| async { handler(tell).await.error() }).await;
-                    tells.handled(failure.unwrap_or_else(|| Some(PANICKED.into())));
+                    let failure = handle(&*handler, tell).await;
+                    tells.handled(failure);
                 }
             })
         })
@@ -102,7 +129,12 @@ impl Handler {
         R: Outcome,
     {
         let handler = Arc::new(handler);
-        Self::new::<F>(move |tells| {
+        let shared = Arc::clone(&handler);
+        let one = move |tell, lane| {
+            let handler = Arc::clone(&shared);
+            once(Some(threads), lane, move || handler(tell).error())
+        };
+        Self::new(type_name::<F>(), one, move |tells| {
             let (handler, mut tells) = (Arc::clone(&handler), tells.for_long());
             on_thread(threads, tells.activity(), move || {
                 while let Some(tell) = tells.try_next() {
@@ -120,6 +152,13 @@ impl Handler {
         name: &'static str,
         threads: Option<Threads>,
     ) -> Self {
+        let shared = Arc::clone(&sink);
+        let one = move |tell: Received, lane| {
+            let sink = Arc::clone(&shared);
+            once(threads, lane, move || {
+                sink.try_deliver(tell.peer().address(), tell.as_tell()).err()
+            })
+        };
         let take = move |mut tells: HandOver| -> Handling {
             match &threads {
                 None => {
@@ -136,24 +175,61 @@ impl Handler {
                 }
             }
         };
-        Self { take: Box::new(take), name }
+        Self::new(name, one, take)
     }
 
     /// For a channel that the application reads.
     pub(crate) fn from_channel(channel: mpsc::UnboundedSender<Unread>) -> Self {
-        Self::new::<Tells>(move |tells| {
-            let (channel, mut tells) = (channel.clone(), tells.for_long());
-            in_task(tells.activity(), async move {
-                while let Some(tell) = tells.next().await {
-                    let (done, finished) = oneshot::channel();
-                    let _ = channel.send(Unread { tell, done });
-                    // Fails if the tell went down with the channel, or with a task that has panicked.
-                    let read = finished.await.is_ok();
-                    tells.handled((!read).then(|| UNREAD.into()));
-                }
-            })
-        })
+        let shared = channel.clone();
+        Self::new(
+            type_name::<Tells>(),
+            move |tell, _| lend(&shared, tell),
+            move |tells| {
+                let (channel, mut tells) = (channel.clone(), tells.for_long());
+                in_task(tells.activity(), async move {
+                    while let Some(tell) = tells.next().await {
+                        let failure = lend(&channel, tell).await;
+                        tells.handled(failure);
+                    }
+                })
+            },
+        )
     }
+}
+
+/// Calls an asynchronous handler of tells, and returns its error.
+async fn handle<R: Future<Output: Outcome>>(
+    handler: &impl Fn(Received) -> R,
+    tell: Received,
+) -> Option<String> {
+    // Within `finish`, because making the error's text may panic too.
+    finish(|| async { handler(tell).await.error() }).await.unwrap_or_else(|| Some(PANICKED.into()))
+}
+
+/// Puts a tell into the application's channel, and waits until it is dropped.
+fn lend(
+    channel: &mpsc::UnboundedSender<Unread>,
+    tell: Received,
+) -> impl Future<Output = Option<String>> + use<> {
+    let (done, finished) = oneshot::channel();
+    let _ = channel.send(Unread { tell, done });
+    // Fails if the tell went down with the channel, or with a task that has panicked.
+    async { finished.await.err().map(|_| UNREAD.into()) }
+}
+
+/// Calls a synchronous handler for one tell, and returns its error.
+async fn once(
+    threads: Option<Threads>,
+    lane: Arc<Activity>,
+    handler: impl FnOnce() -> Option<String> + Send + 'static,
+) -> Option<String> {
+    let (done, failure) = oneshot::channel();
+    let work = move || drop(catch_unwind(AssertUnwindSafe(|| done.send(handler()))));
+    match threads {
+        Some(threads) => on_thread(threads, lane, work).await,
+        None => work(),
+    }
+    failure.await.unwrap_or_else(|_| Some(PANICKED.into()))
 }
 
 /// Runs `work` as the handler of `lane`, so that the deadlock detector can attribute its waits.
@@ -170,11 +246,11 @@ fn on_thread(
     Box::pin(threads.run(move || HANDLING.sync_scope(lane, work)))
 }
 
-const PANICKED: &str = "the handler panicked";
+pub(crate) const PANICKED: &str = "the handler panicked";
 const UNREAD: &str = "nobody reads the channel of `tell_channel`, or its reader panicked";
 
 /// Calls an asynchronous handler and waits until it has finished. `None` if it panics.
-async fn finish<R: Future>(handler: impl FnOnce() -> R) -> Option<R::Output> {
+pub(crate) async fn finish<R: Future>(handler: impl FnOnce() -> R) -> Option<R::Output> {
     let mut handling = pin!(catch_unwind(AssertUnwindSafe(handler)).ok()?);
     std::future::poll_fn(|context| {
         let polled = catch_unwind(AssertUnwindSafe(|| handling.as_mut().poll(context)));

@@ -31,7 +31,7 @@ use crate::peer::input::DriverInput;
 use crate::peer::outbound::Attached;
 use crate::peer::{Peer, PeerCore};
 use crate::tasks::caught;
-use crate::wire::control::{Control, GoodbyeReason, Greeting, Instance, PROBES, Resume};
+use crate::wire::control::{Control, GoodbyeReason, Greeting, Instance, PROBES, Resume, TOPICS};
 
 pub(crate) use active::ActiveLink;
 
@@ -87,6 +87,8 @@ struct Shared<L: Link> {
     signs: AtomicU64,
     /// Whether the peer reads deadlock probes.
     probes: bool,
+    /// Whether it knows gossip topics.
+    topics: bool,
     inputs: mpsc::Sender<Box<DriverInput<L>>>,
 }
 
@@ -112,6 +114,7 @@ impl<L: Link> Session<L> {
         };
         let span = spans::association(greeting.instance.incarnation, id, &remote);
         let probes = link.has_flow_stream() && greeting.extension(PROBES).is_some();
+        let topics = link.has_flow_stream() && greeting.extension(TOPICS).is_some();
         let shared = Arc::new(Shared {
             handlers: Arc::clone(handlers),
             peer: Arc::clone(peer),
@@ -127,6 +130,7 @@ impl<L: Link> Session<L> {
             users: watch::Sender::default(),
             signs: AtomicU64::new(0),
             probes,
+            topics,
             inputs,
         });
         let (goodbye, said) = oneshot::channel();

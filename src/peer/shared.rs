@@ -40,7 +40,7 @@ pub(crate) struct Origin {
 }
 
 pub(crate) struct PeerCore {
-    pub(super) node: Arc<Node>,
+    pub(crate) node: Arc<Node>,
     pub(crate) address: Address,
     /// The origin of the connection by which the peer made itself known; `None` if a call on this node did.
     pub(crate) origin: Option<Origin>,
@@ -265,7 +265,7 @@ impl PeerCore {
     }
 
     /// Waits until the peer is unreachable, or a call `over` this link can expect no response. Returns why.
-    pub(super) async fn unreachable(&self, over: Option<&Arc<dyn DynLink>>) -> AssociationError {
+    pub(crate) async fn unreachable(&self, over: Option<&Arc<dyn DynLink>>) -> AssociationError {
         loop {
             let changed = self.changed.notified();
             // The driver watches only the active link. After a goodbye the response may still come.
@@ -295,8 +295,12 @@ impl PeerCore {
     }
 
     /// For `flush`: the next sequence number of each lane, and how many tells were lost so far.
-    pub(super) fn positions(&self) -> (Vec<u64>, u64) {
-        let positions = self.lanes.iter().map(TellLane::positions);
+    /// With `only`, the other lanes count as empty.
+    pub(super) fn positions(&self, only: Option<u8>) -> (Vec<u64>, u64) {
+        let of = |(n, lane): (u8, &TellLane)| {
+            if only.is_none_or(|only| only == n) { lane.positions() } else { (0, 0, 0) }
+        };
+        let positions = (0..).zip(&self.lanes).map(of);
         let mut lost = 0;
         let next = positions.map(|(_, next, gone)| {
             lost += gone;

@@ -52,7 +52,8 @@ impl ClusterTransport {
             }
             running
         });
-        let peers: Vec<_> = self.0.registry.all().into_iter().map(Peer::new).collect();
+        let mut peers: Vec<_> = self.0.registry.all().into_iter().map(Peer::new).collect();
+        peers.extend(self.0.loopback().into_iter().flat_map(|own| own.peers.clone()));
         let lost_before: Vec<_> = peers.iter().map(lost_before).collect();
         // `end` needs the timers of the node's runtime. If that runtime is gone, so is the node, and the task
         // ends at once.
@@ -70,6 +71,7 @@ impl ClusterTransport {
                     tracing::warn!("the shutdown was given up: handlers block the threads of the node's runtime");
                     peers.iter().for_each(|peer| peer.0.close());
                     node.close(std::time::Instant::now());
+                    close_loopback(&peers, std::time::Instant::now());
                 }
             }
         }
@@ -99,7 +101,8 @@ impl ClusterTransport {
                 bytes: lost.bytes - before.bytes + pending.bytes,
             };
             if lost.frames > 0 {
-                report.lost.push((peer.address().clone(), lost));
+                let to = peer.0.node.parent.as_ref().map_or(peer.address(), |own| &own.address);
+                report.lost.push((to.clone(), lost));
             }
         }
         report
@@ -125,6 +128,12 @@ impl Drop for Open {
 
 fn limits(peers: &[Peer]) -> Vec<&Limits> {
     peers.iter().filter_map(|peer| peer.0.limits_in_use()).collect()
+}
+
+/// Ends the hidden nodes behind those of `peers` that are the node itself.
+fn close_loopback(peers: &[Peer], deadline: std::time::Instant) {
+    let nodes = peers.iter().map(|peer| &peer.0.node);
+    nodes.filter(|node| node.parent.is_some()).for_each(|node| node.close(deadline));
 }
 
 async fn flush(peers: &[Peer]) {
@@ -181,8 +190,14 @@ async fn end(node: Arc<Node>, peers: Vec<Peer>, open: Open, deadline: Instant) {
         limits.interrupted();
     }
     node.close(deadline.into_std());
+    close_loopback(&peers, deadline.into_std());
     let ended = async {
-        if timeout_at(deadline, node.ended.wait()).await.is_err() {
+        let all = async {
+            for node in peers.iter().map(|peer| &peer.0.node).chain([&node]) {
+                node.ended.wait().await;
+            }
+        };
+        if timeout_at(deadline, all).await.is_err() {
             // An earlier call may have a later deadline, and handlers would go on until then.
             peers.iter().for_each(|peer| peer.0.inbound.end());
             node.ended.wait().await;
@@ -205,6 +220,7 @@ impl Drop for Inner {
             );
         }
         self.node.close(std::time::Instant::now());
+        close_loopback(self.loopback().map_or(&[], |own| &own.peers), std::time::Instant::now());
         let own = std::mem::replace(&mut self.own_runtime, OwnRuntime(None));
         if own.0.is_some() {
             let node = Arc::clone(&self.node);

@@ -58,6 +58,22 @@ impl ClusterTransport {
         self.set_tells(Handler::from_async(handler))
     }
 
+    /// Like [`on_tell`](Self::on_tell), for the tells whose target path is `prefix`, or continues it after a `/`. The longest
+    /// prefix counts, and `on_tell` or its relatives get the rest.
+    ///
+    /// Once a node has such a handler or a [`Topic`](crate::Topic), a tell without any handler is reported lost to its sender.
+    /// It waits for one only during the first 3 s, while other modules start.
+    ///
+    /// # Errors
+    /// [`HandlerExists`]: this prefix already has a handler.
+    pub fn on_tell_at<F, R>(&self, prefix: &str, handler: F) -> Result<(), HandlerExists>
+    where
+        F: Fn(Received) -> R + Send + Sync + 'static,
+        R: Future<Output: Outcome> + Send + 'static,
+    {
+        self.0.handlers.set_route(prefix, Handler::from_async(handler))
+    }
+
     /// Like [`on_tell`](Self::on_tell), for a function that may block. It runs on threads of its own, one for
     /// each lane that has tells for it at the moment.
     ///
@@ -190,7 +206,8 @@ impl ClusterTransport {
     /// # }
     /// ```
     ///
-    /// A node cannot call itself, so answer such questions without a call.
+    /// The encoding is bincode, with [its limits](Peer::call#bincode), and a node cannot call itself this way.
+    /// [`Method`](crate::Method) has neither restriction.
     ///
     /// ```
     /// # use cluster_quic::{ClusterTransport, Config, InProcessNetwork, Peer};

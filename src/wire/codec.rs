@@ -21,6 +21,7 @@ use crate::wire::MAX_FRAME;
 
 mod budget;
 mod guard;
+mod skips;
 
 const ENCODE: Configuration = bincode::config::standard();
 const DECODE: Configuration<LittleEndian, Varint, Limit<DECODE_LIMIT>> =
@@ -32,6 +33,8 @@ const DECODE: Configuration<LittleEndian, Varint, Limit<DECODE_LIMIT>> =
 /// The elements of a frame's sequences and maps may also take this many bytes of memory.
 const DECODE_LIMIT: usize = 2 * MAX_FRAME;
 
+const TYPED: &str = "use `Method`, `Topic` or `GossipTopic`";
+
 /// Appends the encoding of `value` to `buf`. After an error `buf` may hold a part of it, which the caller has
 /// to cut off.
 pub(crate) fn encode<T: Serialize + ?Sized>(
@@ -39,9 +42,13 @@ pub(crate) fn encode<T: Serialize + ?Sized>(
     buf: &mut BytesMut,
 ) -> Result<(), FrameError> {
     let mut appender = Appender { buf, len: 0 };
-    let encoded = bincode::serde::encode_into_writer(value, &mut appender, ENCODE);
+    let encoded =
+        bincode::serde::encode_into_writer(skips::Watched(value, ""), &mut appender, ENCODE);
     encoded.map(drop).map_err(|e| match e {
         EncodeError::UnexpectedEnd => FrameError::TooLarge { len: appender.len, max: MAX_FRAME },
+        EncodeError::Serde(_) => FrameError::Encode(format!(
+            "bincode needs every length beforehand, which `flatten` lacks: {TYPED}"
+        )),
         EncodeError::OtherString(text) => FrameError::Encode(text),
         other => FrameError::Encode(other.to_string()),
     })
@@ -67,6 +74,9 @@ fn undecodable(error: DecodeError) -> FrameError {
         DecodeError::OtherString(text) => escape(&text),
         DecodeError::UnexpectedEnd { additional } => format!("{additional} bytes are missing"),
         DecodeError::LimitExceeded => "it claims more than a frame may hold".into(),
+        DecodeError::Serde(_) => {
+            format!("the type needs a self-describing format, and bincode is none: {TYPED}")
+        }
         DecodeError::Utf8 { inner } => inner.to_string(),
         other => other.to_string(),
     })

@@ -30,6 +30,9 @@ pub(crate) const TIERS: u16 = 2;
 /// The extension of nodes that read [`Control::Probe`].
 pub(crate) const PROBES: u16 = 3;
 
+/// The extension of nodes that read gossip topics.
+pub(crate) const TOPICS: u16 = 4;
+
 /// The greatest length of a control message in bytes, without its length prefix.
 pub(crate) const MAX_CONTROL: usize = 8 * 1024;
 

@@ -299,6 +299,11 @@ impl<'a> TellDecoder<'a> {
     }
 }
 
+/// The message of a gossip topic, if this frame of the gossip lane is one. It has a tell's encoding.
+pub(crate) fn topic_message(frame: &[u8]) -> Option<RemoteTellRef<'_>> {
+    TellDecoder::default().body(frame.strip_prefix(&[TELL_BYTE])?).ok()
+}
+
 /// Decodes a frame of the gossip lane, without its length prefix.
 pub(crate) fn decode_gossip<G: serde::de::DeserializeOwned>(frame: &[u8]) -> Result<G, FrameError> {
     match codec::split_tag(frame)? {

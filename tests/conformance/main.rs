@@ -13,6 +13,7 @@ mod nesting;
 mod stream_handlers;
 mod streams;
 mod traffic;
+mod typed;
 #[path = "../kit/until.rs"]
 mod until;
 mod watchdog;
@@ -47,6 +48,15 @@ async fn limit(test: impl Future<Output = ()>) {
 
 on_every_backend! {
     paused {
+        typed::a_method_has_typed_results_and_errors_that_name_it
+        typed::bincode_and_typed_calls_of_one_name_refuse_each_other
+        typed::a_method_s_handler_ends_with_its_deadline_and_nesting_is_limited
+        typed::a_feed_has_backpressure_and_ends_with_its_stream
+        typed::a_thousand_idle_subscriptions_block_nothing_and_end_when_dropped
+        typed::a_subscription_ends_with_either_node_and_with_its_connection
+        typed::a_topic_keeps_its_order_and_reports_what_was_not_handled
+        typed::a_broadcast_names_the_members_that_have_not_handled_it
+        typed::a_gossip_topic_pushes_out_only_its_own_messages
         traffic::both_directions_share_one_association
         traffic::order_is_kept_per_target
         traffic::a_frame_of_the_largest_size_passes
@@ -108,6 +118,7 @@ on_every_backend! {
         losses::a_quarantined_peer_is_refused_until_it_restarts
     }
     real {
+        typed::tells_go_to_the_longest_prefix_and_the_rest_to_any_kind_of_handler
         calls::calls_do_not_wait_for_tells
         limits::a_full_lane_hands_the_tell_back
         limits::who_waits_for_room_is_not_overtaken

@@ -75,3 +75,25 @@ async fn a_runtime_that_stood_still() {
     said(&log, "the runtime did not run this node's tasks").await;
     node.shutdown(Duration::from_secs(1)).await;
 }
+
+#[test]
+fn a_field_that_bincode_skips_is_logged_once_and_other_limits_point_to_the_typed_layer() {
+    #[derive(serde::Serialize)]
+    struct Layout {
+        #[serde(skip_serializing_if = "Option::is_none")]
+        replicas: Option<u8>,
+    }
+    #[derive(serde::Serialize)]
+    struct Flat {
+        #[serde(flatten)]
+        layout: Layout,
+    }
+    let (log, _guard) = crate::log::Log::begin(tracing::Level::WARN);
+    let typed = [Some(Layout { replicas: None }), Some(Layout { replicas: None })];
+    cluster_quic::RemoteTell::typed("/a", "", &typed).unwrap();
+    assert_eq!(log.text().matches("replicas").count(), 1, "{}", log.text());
+    let error =
+        cluster_quic::RemoteTell::typed("/a", "", &Flat { layout: Layout { replicas: Some(1) } })
+            .unwrap_err();
+    assert!(error.to_string().contains("use `Method`"), "{error}");
+}

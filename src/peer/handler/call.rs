@@ -11,7 +11,6 @@ use serde::de::DeserializeOwned;
 
 use super::{PANICKED, finish};
 use crate::peer::Peer;
-use crate::wire::FrameError;
 use crate::wire::call::{Refusal, Response, refuse, response};
 use crate::wire::codec;
 use crate::wire::frame::CHUNK;
@@ -89,8 +88,8 @@ impl CallHandler {
     }
 
     /// `encode` makes the response of what the handler returns, or says why there is none.
-    fn new<Q, F, R>(
-        decode: fn(Bytes) -> Result<Q, FrameError>,
+    pub(crate) fn new<Q, F, R>(
+        decode: fn(Bytes) -> Result<Q, String>,
         handler: F,
         encode: fn(R::Output) -> Result<Response, String>,
     ) -> Self
@@ -107,7 +106,7 @@ impl CallHandler {
                     match decode(request) {
                         Ok(request) => encode(handler(from, request).await)
                             .unwrap_or_else(|error| refused(Refusal::Failed, &error)),
-                        Err(error) => refused(Refusal::Undecodable, &error.to_string()),
+                        Err(error) => refused(Refusal::Undecodable, &error),
                     }
                 };
                 finish(responding).await.unwrap_or_else(|| refused(Refusal::Failed, PANICKED))
@@ -141,8 +140,8 @@ fn encode(value: &impl Serialize) -> Result<Response, String> {
     response(|buf| codec::encode(value, buf)).map(Response::Copied).map_err(text)
 }
 
-fn decode<Q: DeserializeOwned>(request: Bytes) -> Result<Q, FrameError> {
-    codec::decode(&request)
+fn decode<Q: DeserializeOwned>(request: Bytes) -> Result<Q, String> {
+    codec::decode(&request).map_err(text)
 }
 
 fn text(error: impl Display) -> String {

@@ -11,9 +11,9 @@ use tokio::time::Instant;
 
 use super::{CHUNK, Next, Refused, Wake};
 use crate::stats::GossipStats;
-use crate::wire::frame;
+use crate::wire::frame::{self, RemoteTellRef};
 
-/// A bounded queue. If it is full, the oldest gossip is dropped. Sent gossip is not kept.
+/// A bounded queue for each topic. If one is full, its oldest gossip is dropped. Sent gossip is not kept.
 #[derive(Debug)]
 pub(crate) struct GossipQueue {
     queue: Mutex<Queue>,
@@ -23,13 +23,21 @@ pub(crate) struct GossipQueue {
 
 #[derive(Debug, Default)]
 struct Queue {
-    /// Each frame with the time when it was accepted, the oldest first.
-    frames: VecDeque<(Instant, Bytes)>,
-    held: usize,
+    /// Those with frames, in the order of their turns.
+    topics: VecDeque<Topic>,
     writer: Option<u64>,
     epoch: u64,
     closed: bool,
     stats: GossipStats,
+}
+
+#[derive(Debug, Default)]
+struct Topic {
+    /// `None` for `send_gossip`.
+    name: Option<&'static str>,
+    /// Each frame with the time when it was accepted, the oldest first.
+    frames: VecDeque<(Instant, Bytes)>,
+    held: usize,
 }
 
 impl GossipQueue {
@@ -43,21 +51,37 @@ impl GossipQueue {
         // Encoding runs the user's code, so it happens before the lock is taken.
         let mut buf = BytesMut::new();
         frame::encode_gossip(gossip, &mut buf).map_err(Refused::Frame)?;
-        let bytes = buf.freeze();
+        self.push_frame(None, buf.freeze())
+    }
+
+    pub(crate) fn push_topic(
+        &self,
+        name: &'static str,
+        message: &RemoteTellRef<'_>,
+    ) -> Result<Wake, Refused> {
+        let len = frame::check_len(message.encoded_len()).map_err(Refused::Frame)?;
+        let mut buf = BytesMut::with_capacity(frame::PREFIX + len as usize);
+        frame::encode_tell(message, len, &mut buf);
+        self.push_frame(Some(name), buf.freeze())
+    }
+
+    fn push_frame(&self, name: Option<&'static str>, bytes: Bytes) -> Result<Wake, Refused> {
         let mut queue = self.lock();
         let q = &mut *queue;
         if q.closed {
             return Err(Refused::Closed);
         }
-        while q.held + bytes.len() > self.budget {
-            if q.pop().is_none() {
-                break;
-            }
+        let at = q.topics.iter().position(|topic| topic.name == name).unwrap_or_else(|| {
+            q.topics.push_back(Topic { name, ..Topic::default() });
+            q.topics.len() - 1
+        });
+        let topic = &mut q.topics[at];
+        while topic.held + bytes.len() > self.budget && topic.pop().is_some() {
             q.stats.dropped += 1;
         }
-        q.held += bytes.len();
+        topic.held += bytes.len();
+        topic.frames.push_back((Instant::now(), bytes));
         q.stats.accepted += 1;
-        q.frames.push_back((Instant::now(), bytes));
         let wake = if q.writer.is_some() { Wake::Writer } else { Wake::Driver };
         drop(queue);
         if wake == Wake::Writer {
@@ -78,41 +102,38 @@ impl GossipQueue {
         self.lock().writer = None;
     }
 
-    /// Takes all gossip that waits, up to one chunk.
-    pub(crate) fn take(&self, epoch: u64) -> Next {
+    /// Takes all gossip that waits, up to one chunk. Topics take turns, and are dropped unless the peer `knows_topics`.
+    pub(crate) fn take(&self, epoch: u64, knows_topics: bool) -> Next {
         let mut q = self.lock();
         if q.writer != Some(epoch) {
             return Next::Detached;
         }
-        let Some(first) = q.pop() else {
+        if !knows_topics {
+            q.drop_while(|name, _| name.is_some());
+        }
+        let Some(first) = q.pop(usize::MAX) else {
             return if q.closed { Next::Closed } else { Next::Nothing };
         };
-        q.stats.sent += 1;
-        if q.frames.is_empty() {
+        if q.topics.is_empty() {
             return Next::Chunk { bytes: first, crowded: false };
         }
         let mut chunk = BytesMut::from(&first[..]);
-        while q.frames.front().is_some_and(|(_, frame)| chunk.len() + frame.len() <= CHUNK) {
-            if let Some(frame) = q.pop() {
-                q.stats.sent += 1;
-                chunk.extend_from_slice(&frame);
-            }
+        while let Some(frame) = q.pop(CHUNK.saturating_sub(chunk.len())) {
+            chunk.extend_from_slice(&frame);
         }
         Next::Chunk { bytes: chunk.freeze(), crowded: false }
     }
 
     pub(crate) fn needs_writer(&self) -> bool {
         let q = self.lock();
-        q.writer.is_none() && !q.frames.is_empty()
+        q.writer.is_none() && !q.topics.is_empty()
     }
 
     /// Drops gossip that has waited for `age`, unless there is a writer to send it.
     pub(crate) fn expire(&self, now: Instant, age: Duration) {
         let mut q = self.lock();
-        let is_old = |&(accepted, _): &(Instant, Bytes)| now.duration_since(accepted) >= age;
-        while q.writer.is_none() && q.frames.front().is_some_and(is_old) {
-            q.pop();
-            q.stats.dropped += 1;
+        if q.writer.is_none() {
+            q.drop_while(|_, accepted| now.duration_since(accepted) >= age);
         }
     }
 
@@ -130,15 +151,14 @@ impl GossipQueue {
     pub(crate) fn abandon(&self) {
         let mut q = self.lock();
         q.closed = true;
-        let left = q.frames.len() as u64;
-        q.stats.dropped += left;
-        q.held = 0;
-        q.frames.clear();
+        q.drop_while(|_, _| true);
     }
 
     pub(crate) fn stats(&self) -> GossipStats {
         let q = self.lock();
-        GossipStats { queued: q.frames.len() as u64, queued_bytes: q.held as u64, ..q.stats }
+        let queued = q.topics.iter().map(|topic| topic.frames.len() as u64).sum();
+        let queued_bytes = q.topics.iter().map(|topic| topic.held as u64).sum();
+        GossipStats { queued, queued_bytes, ..q.stats }
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
@@ -147,6 +167,31 @@ impl GossipQueue {
 }
 
 impl Queue {
+    /// Takes the frame whose turn it is to be sent, unless it is longer than `limit`.
+    fn pop(&mut self, limit: usize) -> Option<Bytes> {
+        let fits = |topic: &&mut Topic| {
+            topic.frames.front().is_some_and(|(_, frame)| frame.len() <= limit)
+        };
+        let frame = self.topics.front_mut().filter(fits)?.pop();
+        let topic = self.topics.pop_front().filter(|topic| !topic.frames.is_empty());
+        self.topics.extend(topic);
+        self.stats.sent += 1;
+        frame
+    }
+
+    /// Drops each topic's oldest frames, by its name and the time when they were accepted.
+    fn drop_while(&mut self, drops: impl Fn(Option<&str>, Instant) -> bool) {
+        self.topics.retain_mut(|topic| {
+            while topic.frames.front().is_some_and(|(accepted, _)| drops(topic.name, *accepted)) {
+                topic.pop();
+                self.stats.dropped += 1;
+            }
+            !topic.frames.is_empty()
+        });
+    }
+}
+
+impl Topic {
     fn pop(&mut self) -> Option<Bytes> {
         let (_, frame) = self.frames.pop_front()?;
         self.held -= frame.len();

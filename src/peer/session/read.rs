@@ -17,14 +17,14 @@ use crate::error::AssociationError;
 use crate::lane::Lane;
 use crate::link::Link;
 use crate::node::memory::Class;
-use crate::peer::handler::{HandOver, Handler};
+use crate::peer::handler::HandOver;
 use crate::peer::inbound::stream::{ControlReader, Intake};
 use crate::peer::inbound::{Fault, LargeFrames};
 use crate::peer::limits::bidi_streams;
 use crate::stats::Lost;
 use crate::tasks::after_ready_tasks;
 use crate::wire::control::{Control, GoodbyeReason};
-use crate::wire::frame::next_frame;
+use crate::wire::frame::{FrameError, next_frame, topic_message};
 
 /// How long received tells wait for the user to set a handler before the node logs a warning.
 const NO_HANDLER: Duration = Duration::from_secs(3);
@@ -175,10 +175,15 @@ async fn read_gossip<L: Link>(
     shared: &Shared<L>,
     mut intake: Intake<L::Reader>,
 ) -> Result<(), AssociationError> {
-    let inbox = shared.handlers.gossip.wait().await;
-    let inbox = inbox.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    // `None`: the node has ended.
-    let Some(inbox) = inbox else { return Ok(()) };
+    let handlers = &shared.handlers;
+    tokio::select! {
+        biased;
+        _ = handlers.gossip.wait() => {}
+        _ = handlers.has_topics.wait() => {}
+    }
+    let find_inbox =
+        || handlers.gossip.get()?.lock().unwrap_or_else(PoisonError::into_inner).clone();
+    let (mut inbox, from) = (None, shared.sender());
     if let Some(memory) = &shared.peer.memory {
         // A peer has one gossip lane, so it needs no budget of its own.
         intake.ask(LargeFrames::new(usize::MAX, 0).within(Some(memory), Class::Gossip));
@@ -187,7 +192,22 @@ async fn read_gossip<L: Link>(
         for piece in &run.pieces {
             let mut rest = &piece[..];
             while let Some(frame) = next_frame(&mut rest) {
-                if let Err(error) = inbox.receive(&shared.peer.address, frame).await {
+                if inbox.is_none() {
+                    inbox = find_inbox();
+                }
+                let topic = shared.topics.then(|| topic_message(frame)).flatten();
+                let received = match (topic, &inbox) {
+                    (Some(message), _) => {
+                        handlers.take_topic(&from, &message).map_err(FrameError::Decode)
+                    }
+                    (None, Some(inbox)) => inbox.receive(&shared.peer.address, frame).await,
+                    // The node has ended.
+                    (None, None) if handlers.gossip.initialized() => continue,
+                    (None, None) => {
+                        Err(FrameError::Decode("this node has no inbox: call `on_gossip`".into()))
+                    }
+                };
+                if let Err(error) = received {
                     shared.peer.inbound.gossip_refused.fetch_add(1, Ordering::Relaxed);
                     shared.peer.report(Fault::Frame { lane: Lane::Gossip, error });
                 }
@@ -208,7 +228,7 @@ async fn read_tells<L: Link>(
     first: u64,
 ) -> Result<(), AssociationError> {
     // Until the user has set a handler, nothing is read, so tells wait at the sender.
-    let handler = handler(shared).await;
+    wait_for_handler(shared).await;
     let inbound = &shared.peer.inbound;
     let Some(lane) = inbound.lane(shared.inbound_epoch, id) else {
         // A newer connection has taken over. Stopping this stream before the link closes would break the protocol.
@@ -241,18 +261,23 @@ async fn read_tells<L: Link>(
             return Err(shared.link.closed().await);
         };
         next += frames;
-        hand_over(shared, handler, HandOver::new(shared.sender(), taken)).await;
+        hand_over(shared, HandOver::new(shared.sender(), taken)).await;
         // Let other tasks run now and then, even if this lane always has something to read.
         coop::consume_budget().await;
     }
 }
 
-/// Waits until the user has set a handler for tells, and returns it.
-async fn handler<L: Link>(shared: &Shared<L>) -> &Handler {
-    let handler = shared.handlers.tells.wait();
-    tokio::pin!(handler);
+/// Waits until the user has set any handler for tells.
+async fn wait_for_handler<L: Link>(shared: &Shared<L>) {
+    let mut handler = pin!(async {
+        tokio::select! {
+            biased;
+            _ = shared.handlers.tells.wait() => {}
+            _ = shared.handlers.routed_since.wait() => {}
+        }
+    });
     match timeout(NO_HANDLER, &mut handler).await {
-        Ok(handler) => handler,
+        Ok(()) => {}
         Err(_) => {
             if shared.peer.node.may_log(Instant::now()) {
                 tracing::warn!(
@@ -266,9 +291,9 @@ async fn handler<L: Link>(shared: &Shared<L>) -> &Handler {
 
 /// Calls the handler. If it has to wait, it goes on in a task of its own, because it must not end with the
 /// connection.
-async fn hand_over<L: Link>(shared: &Shared<L>, handler: &Handler, tells: HandOver) {
-    let mut handling = handler.take(tells);
-    let (name, node) = (handler.name, Arc::clone(&shared.peer.node));
+async fn hand_over<L: Link>(shared: &Shared<L>, tells: HandOver) {
+    let (name, mut handling) = shared.handlers.take(tells);
+    let node = Arc::clone(&shared.peer.node);
     let mut watched = move |context: &mut Context<'_>| {
         let begun = Instant::now();
         let polled = handling.as_mut().poll(context);

@@ -40,7 +40,7 @@ pub(super) async fn write_gossip<L: Link>(
     epoch: u64,
 ) -> Result<(), AssociationError> {
     let gossip = &shared.peer.gossip;
-    write(shared, Lane::Gossip, 0, &gossip.ready, || gossip.take(epoch)).await
+    write(shared, Lane::Gossip, 0, &gossip.ready, || gossip.take(epoch, shared.topics)).await
 }
 
 /// Opens a lane whose first message has the number `first`, and writes all that `take` returns. `ready` says when there

@@ -1,0 +1,211 @@
+//! A sharded cache in three processes goes through a rolling upgrade that adds a field, and then loses a node. The service
+//! is in `service.rs`; this file starts the processes and is their client.
+//!
+//! ```sh
+//! cargo run --example sharded_cache --features foca
+//! ```
+
+mod service;
+
+use std::error::Error;
+use std::path::Path;
+use std::process::Stdio;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use cluster_quic::foca::{Swim, lan};
+use cluster_quic::{Address, ClusterTransport, Config, DevCa, Method};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use service::{Cache, WATCH};
+use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::process::{Child, Command};
+use tokio::time::{sleep, timeout};
+
+type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
+
+/// The cached type before the upgrade.
+#[derive(Clone, Serialize, Deserialize)]
+struct Old {
+    stock: u64,
+}
+
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct New {
+    #[serde(default)]
+    note: Option<String>,
+    stock: u64,
+}
+
+const MEMBERS: Method<(), usize> = Method::new("admin/members");
+const KEYS: u64 = 200;
+const LIMIT: Duration = Duration::from_secs(60);
+
+#[tokio::main]
+async fn main() -> Result {
+    match &std::env::args().skip(1).collect::<Vec<_>>()[..] {
+        [version, certs, port, seed] if version == "old" => member::<Old>(certs, port, seed).await,
+        [_, certs, port, seed] => member::<New>(certs, port, seed).await,
+        _ => {
+            let certs = std::env::temp_dir().join(format!("sharded-cache-{}", std::process::id()));
+            let result = demo(&certs).await;
+            std::fs::remove_dir_all(certs)?;
+            result
+        }
+    }
+}
+
+fn bind(certs: &Path, port: u16) -> Result<ClusterTransport> {
+    let config = Config::builder("cache").bind(([127, 0, 0, 1], port).into()).build()?;
+    Ok(ClusterTransport::bind(config, &DevCa::load_or_create(certs)?.identity(&["127.0.0.1"])?)?)
+}
+
+/// Runs a member until its standard input ends.
+async fn member<V>(certs: &str, port: &str, seed: &str) -> Result
+where
+    V: Clone + Serialize + DeserializeOwned + Send + Sync + 'static,
+{
+    let node = bind(certs.as_ref(), port.parse()?)?;
+    let swim = Arc::new(Swim::start(&node, lan(3))?);
+    let cache = Cache::<V>::start(&node, Arc::clone(&swim))?;
+    swim.join_at((!seed.is_empty()).then_some(seed))?;
+    MEMBERS.serve(&node, move |_, ()| std::future::ready(Ok(swim.all_members().len())))?;
+    println!("{}", node.address());
+    tokio::io::stdin().read_to_end(&mut Vec::new()).await?;
+    cache.leave().await;
+    node.shutdown(Duration::from_secs(5)).await;
+    Ok(())
+}
+
+async fn spawn(version: &str, certs: &Path, port: u16, seed: &str) -> Result<(Child, Address)> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.arg(version).arg(certs).args([&port.to_string(), seed]).kill_on_drop(true);
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    let mut lines = BufReader::new(child.stdout.take().ok_or("no pipe")?).lines();
+    Ok((child, lines.next_line().await?.ok_or("a member did not start")?.parse()?))
+}
+
+struct Client {
+    node: ClusterTransport,
+    requests: u64,
+}
+
+impl Client {
+    /// Writes through one member and reads through another, without retries, until `done`.
+    async fn keep_busy<T>(
+        &mut self,
+        through: [&Address; 2],
+        done: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let (finished, is_finished) = tokio::sync::watch::channel(false);
+        let busy = async {
+            while !*is_finished.borrow() {
+                let key = format!("busy/{}", self.requests % KEYS);
+                let item = New { stock: self.requests, note: Some("new".into()) };
+                Cache::PUT
+                    .call(&self.node, through[0], &(key.clone(), item))
+                    .await
+                    .map_err(debug)?;
+                Cache::<New>::GET.call(&self.node, through[1], &key).await.map_err(debug)?;
+                self.requests += 2;
+            }
+            Ok(())
+        };
+        let done = async {
+            let done = timeout(LIMIT, done).await?;
+            finished.send_replace(true);
+            done
+        };
+        Ok(tokio::try_join!(busy, done)?.1)
+    }
+
+    /// How many of the first keys have their value.
+    async fn hits(&self, through: &Address) -> Result<u64> {
+        let mut hits = 0;
+        for n in 0..KEYS {
+            let item = Cache::<New>::GET
+                .call(&self.node, through, &format!("item/{n}"))
+                .await
+                .map_err(debug)?;
+            hits += u64::from(item.is_some_and(|item| item.stock == n));
+        }
+        Ok(hits)
+    }
+}
+
+fn debug(error: impl std::fmt::Debug) -> Box<dyn Error> {
+    format!("a request failed: {error:?}").into()
+}
+
+/// Waits until each of `members` counts so many, and shards have had time to move.
+async fn agreed(node: &ClusterTransport, members: &[Address]) -> Result {
+    for member in members {
+        while MEMBERS.call(node, member, &()).await != Ok(members.len()) {
+            sleep(Duration::from_millis(20)).await;
+        }
+    }
+    sleep(Duration::from_millis(500)).await;
+    Ok(())
+}
+
+async fn demo(certs: &Path) -> Result {
+    let (node, begin) = (bind(certs, 0)?, Instant::now());
+    let say = |text: String| println!("{:5.1} s  {text}", begin.elapsed().as_secs_f64());
+    let (mut processes, mut members, mut seed) = (Vec::new(), Vec::<Address>::new(), String::new());
+    for _ in 0..3 {
+        let (process, address) = spawn("old", certs, 0, &seed).await?;
+        processes.push(process);
+        members.push(address);
+        seed = members[0].to_string();
+    }
+    timeout(LIMIT, agreed(&node, &members)).await??;
+    for n in 0..KEYS {
+        Cache::PUT
+            .call(&node, &members[0], &(format!("item/{n}"), Old { stock: n }))
+            .await
+            .map_err(debug)?;
+    }
+    say(format!("three members with one seed hold {KEYS} keys"));
+
+    let (key, mut changes) =
+        ("price".to_owned(), WATCH.subscribe(&node, &members[1], &"price".into()).await?);
+    for stock in [1, 2] {
+        Cache::PUT.call(&node, &members[0], &(key.clone(), Old { stock })).await.map_err(debug)?;
+        let changed = timeout(LIMIT, changes.recv()).await?.ok_or("the watch has ended")??;
+        let read = Cache::<Old>::GET.call(&node, &members[2], &changed).await.map_err(debug)?;
+        read.filter(|item| item.stock == stock).ok_or("a copy was not invalidated")?;
+    }
+    say("a watch has seen both changes of a key, and its copy was invalidated".into());
+
+    let mut client = Client { node: node.clone(), requests: 0 };
+    for (n, process) in processes.iter_mut().enumerate() {
+        let others = [(n + 1) % 3, (n + 2) % 3].map(|other| members[other].clone());
+        let upgrade = async {
+            // This closes its standard input.
+            process.wait().await?;
+            agreed(&node, &others).await?;
+            *process = spawn("new", certs, members[n].port(), &seed).await?.0;
+            agreed(&node, &members).await
+        };
+        client.keep_busy(others.each_ref(), upgrade).await?;
+        say(format!(
+            "{} is upgraded; {} requests so far, and none has failed",
+            members[n], client.requests
+        ));
+    }
+    let hits = client.hits(&members[2]).await?;
+    say(format!("{hits} of {KEYS} keys have survived the shard transfers"));
+    (hits == KEYS).then_some(()).ok_or("keys were lost")?;
+
+    processes[2].kill().await?;
+    timeout(LIMIT, agreed(&node, &members[..2])).await??;
+    say(format!(
+        "{} was killed; the others still have {} keys",
+        members[2],
+        client.hits(&members[0]).await?
+    ));
+    client.keep_busy([&members[0], &members[1]], agreed(&node, &members[..2])).await?;
+    say("they own its keys now, and take requests".into());
+    node.shutdown(Duration::from_secs(5)).await;
+    Ok(())
+}

@@ -1,0 +1,71 @@
+//! Lets the typed layer send to the node itself.
+//!
+//! Two hidden in-process nodes share the node's handlers, so its own messages meet the same queues, limits and deadlines as
+//! a peer's. The sender has the node's address, which is what handlers see.
+
+use std::sync::Arc;
+
+use super::{Inner, WeakTransport};
+use crate::address::Address;
+use crate::error::PeerError;
+use crate::link::in_process::{InProcessBackend, InProcessNetwork};
+use crate::node::{Identities, Node};
+use crate::peer::Peer;
+use crate::peer::hub::Hub;
+
+pub(super) struct Loopback {
+    /// The sender's handle for the receiver, and the receiver's for the sender.
+    pub(super) peers: [Peer; 2],
+}
+
+impl Loopback {
+    fn start(inner: &Inner) -> Option<Self> {
+        let own = &inner.node.address;
+        let alias = Address::new(
+            if own.system() == "self" { "own" } else { "self" },
+            own.host(),
+            own.port(),
+        )
+        .ok()?;
+        let network = InProcessNetwork::new();
+        let start = |address: &Address, other: &Address| {
+            let config = inner.node.config.clone().in_process();
+            let backend =
+                InProcessBackend::register(&network, address, config.stream_window).ok()?;
+            let mut node = Node::new(
+                address.clone(),
+                config,
+                Identities::default(),
+                inner.node.runtime.clone(),
+            );
+            node.parent = Some(Arc::clone(&inner.node));
+            let node = Arc::new(node);
+            let (registry, _) = Hub::start(&node, &inner.handlers, Arc::new(backend));
+            registry.peer(other).ok().map(Peer::new)
+        };
+        Some(Self { peers: [start(own, &alias)?, start(&alias, own)?] })
+    }
+}
+
+impl Inner {
+    /// `None` until the node has sent to itself.
+    pub(super) fn loopback(&self) -> Option<&Loopback> {
+        self.loopback.get()?.as_ref()
+    }
+}
+
+impl WeakTransport {
+    /// Like [`peer`](super::ClusterTransport::peer), but also for the node's own address.
+    pub(crate) fn peer_or_self(&self, address: &Address) -> Result<Peer, PeerError> {
+        let inner = self.0.upgrade().ok_or(PeerError::ShuttingDown)?;
+        let core = if *address == inner.node.address {
+            let loopback = inner
+                .loopback
+                .get_or_init(|| inner.node.is_running().then(|| Loopback::start(&inner))?);
+            Arc::clone(&loopback.as_ref().ok_or(PeerError::ShuttingDown)?.peers[0].0)
+        } else {
+            inner.registry.peer(address)?
+        };
+        Ok(Peer(core, self.1.clone(), None))
+    }
+}

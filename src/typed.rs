@@ -1,0 +1,48 @@
+//! Typed services: one declaration serves sender and handler, and payloads describe themselves.
+//!
+//! It is a layer on calls, byte streams, tells and gossip, and adds no delivery rules to theirs.
+
+mod cbor;
+mod feed;
+mod method;
+#[cfg(feature = "tower")]
+mod service;
+mod topic;
+
+pub use feed::{Feed, Subscription};
+pub use method::{Method, MethodCall, MethodError};
+#[cfg(feature = "tower")]
+pub use service::MethodClient;
+pub use topic::{GossipTopic, Topic};
+
+/// Gives a declaration its constructor and its traits, without bounds on its types.
+macro_rules! declaration {
+    ($name:ident<$($type:ident),*>) => {
+        impl<$($type),*> $name<$($type),*> {
+            /// `name` identifies it on the wire, so never change it. Begin it with your module's, as in `cache/put`.
+            pub const fn new(name: &'static str) -> Self {
+                Self { name, types: std::marker::PhantomData }
+            }
+
+            /// Its name on the wire.
+            pub const fn name(self) -> &'static str {
+                self.name
+            }
+        }
+
+        impl<$($type),*> Clone for $name<$($type),*> {
+            fn clone(&self) -> Self {
+                *self
+            }
+        }
+
+        impl<$($type),*> Copy for $name<$($type),*> {}
+
+        impl<$($type),*> std::fmt::Debug for $name<$($type),*> {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                write!(f, "{}({})", stringify!($name), self.name)
+            }
+        }
+    };
+}
+use declaration;

@@ -1,0 +1,96 @@
+//! The payloads of the typed layer: self-described CBOR (RFC 8949), compressed if that makes it fit into a message.
+//!
+//! cbor4ii reads and writes the items. Its own serde mapping is not used, because it turns JSON's `null` into `[]` and
+//! `Some(None)` into `None`, and does not limit memory.
+
+mod de;
+mod ser;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+
+use bytes::BytesMut;
+use miniz_oxide::deflate::compress_to_vec_zlib;
+use miniz_oxide::inflate::decompress_to_vec_zlib_with_limit;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::text::escape_truncated;
+use crate::wire::{FrameError, MAX_FRAME};
+
+/// Tag 55799, with which every payload begins. No bincode value of an ordinary type is mistaken for one.
+const MAGIC: [u8; 3] = [0xd9, 0xd9, 0xf7];
+/// The first byte of a zlib stream.
+const ZLIB: u8 = 0x78;
+
+const NULL: u8 = 0xf6;
+const UNDEFINED: u8 = 0xf7;
+/// Tag 122 marks a `Some` whose content would be taken for `None`.
+const SOME: [u8; 2] = [0xd8, 122];
+
+/// Longer payloads are compressed. The rest of a message is for its header.
+const MAX_PLAIN: usize = MAX_FRAME - 16 * 1024;
+/// The limit before compression. The names of fields can make a list of small structs ten times as long as its values.
+const MAX_ENCODED: usize = 128 << 20;
+/// How much memory the collections and boxes of a decoded value may take.
+const MAX_MEMORY: usize = 256 << 20;
+const MAX_DEPTH: usize = 128;
+
+/// Appends the payload for `value`.
+pub(super) fn encode<T: Serialize + ?Sized>(
+    value: &T,
+    buf: &mut BytesMut,
+) -> Result<(), FrameError> {
+    let start = buf.len();
+    buf.extend_from_slice(&MAGIC);
+    let encoded = value.serialize(&mut ser::Encoder::new(buf));
+    let len = buf.len() - start;
+    if len > MAX_ENCODED {
+        return Err(FrameError::TooLarge { len, max: MAX_FRAME });
+    }
+    encoded.map_err(|error| FrameError::Encode(error.0.into()))?;
+    if len > MAX_PLAIN {
+        let compressed = compress_to_vec_zlib(&buf[start..], 1);
+        if compressed.len() > MAX_PLAIN {
+            return Err(FrameError::TooLarge { len, max: MAX_FRAME });
+        }
+        // A new buffer, because budgets count the length and not the capacity.
+        *buf = BytesMut::from(&buf[..start]);
+        buf.extend_from_slice(&compressed);
+    }
+    Ok(())
+}
+
+/// Returns the value, or the cause in words.
+pub(super) fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, String> {
+    let inflate = || decompress_to_vec_zlib_with_limit(payload, MAX_ENCODED).ok();
+    let inflated = if payload.first() == Some(&ZLIB) { inflate() } else { None };
+    let Some(item) = inflated.as_deref().unwrap_or(payload).strip_prefix(&MAGIC) else {
+        return Err("it is no typed payload: both nodes must use the declaration".into());
+    };
+    de::Decoder::new(item).whole().map_err(|error| escape_truncated(&error.0, 500))
+}
+
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Error(Box<str>);
+
+impl Error {
+    #[cold]
+    fn new(text: impl fmt::Display) -> Self {
+        Self(text.to_string().into())
+    }
+}
+
+impl serde::ser::Error for Error {
+    fn custom<T: fmt::Display>(text: T) -> Self {
+        Self::new(text)
+    }
+}
+
+impl serde::de::Error for Error {
+    fn custom<T: fmt::Display>(text: T) -> Self {
+        Self::new(text)
+    }
+}

@@ -1,0 +1,201 @@
+//! [`Feed`]: a typed RPC whose response is a stream.
+//!
+//! All subscriptions to one peer share a byte stream, and each has its own flow control. So an idle one takes no permit,
+//! and no buffers of QUIC.
+
+mod client;
+mod frame;
+mod server;
+
+use std::fmt;
+use std::future::poll_fn;
+use std::marker::PhantomData;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use futures_core::Stream;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::timeout;
+
+use self::frame::{Frame, Kind};
+use super::{MethodError, cbor, declaration};
+use crate::address::Address;
+use crate::error::{CallError, HandlerExists};
+use crate::peer::Peer;
+use crate::peer::handler::Named;
+use crate::peer::limits::DEFAULT_TIMEOUT;
+use crate::transport::{ClusterTransport, WeakTransport};
+use crate::wire::FrameError;
+
+/// The name of the byte stream.
+const STREAM: &str = "cluster-quic/feeds";
+
+/// A node's state for all feeds.
+#[derive(Default)]
+struct Feeds {
+    handlers: Named<server::Handler>,
+    clients: client::Clients,
+}
+
+/// An RPC with the request `Q`, whose handler returns a `Stream` of `T` or the application's error `E`. The types can change as
+/// for a [`Method`](crate::Method).
+///
+/// The handler's stream is polled only while the subscriber has less than 64 KiB unread. It is dropped when the subscriber
+/// drops its [`Subscription`], the connection ends, or either node shuts down. A node may have 4096 subscriptions to each peer,
+/// which together count as one byte stream. A request may have 64 KiB.
+///
+/// ```
+/// use cluster_quic::{ClusterTransport, Config, Feed, InProcessNetwork};
+///
+/// const COUNT: Feed<u32, u32> = Feed::new("math/count");
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let (network, config) = (InProcessNetwork::new(), || Config::builder("demo").build());
+/// # let a = ClusterTransport::in_process(config()?, &network, "a")?;
+/// # let b = ClusterTransport::in_process(config()?, &network, "b")?;
+/// COUNT.serve(&b, |_from, first| async move { Ok(futures_util::stream::iter(first..)) })?;
+/// let mut numbers = COUNT.subscribe(&a, b.address(), &7).await?;
+/// assert_eq!(numbers.recv().await, Some(Ok(7)));
+/// # Ok(())
+/// # }
+/// ```
+pub struct Feed<Q, T, E = String> {
+    name: &'static str,
+    types: PhantomData<fn(Q, T, E)>,
+}
+
+declaration!(Feed<Q, T, E>);
+
+impl<Q, T, E> Feed<Q, T, E> {
+    /// Subscribes at the node at `to`, which may be this node itself. Waits up to 10 s until the handler has returned its
+    /// stream, so that no later change is missed. Cancel-safe.
+    ///
+    /// # Errors
+    /// The handler's error, or why it was not reached.
+    pub async fn subscribe(
+        self,
+        node: impl Into<WeakTransport>,
+        to: &Address,
+        request: &Q,
+    ) -> Result<Subscription<T, E>, MethodError<E>>
+    where
+        Q: Serialize,
+        E: DeserializeOwned,
+    {
+        tokio::task::consume_budget().await;
+        let failed = |error| MethodError::Call { method: self.name, error };
+        let request = frame::request(self.name, request).map_err(|error| match error {
+            FrameError::TooLarge { len, .. } => {
+                CallError::Encode(format!("it has {len} bytes, and a feed takes 64 KiB"))
+            }
+            error => CallError::Encode(error.to_string()),
+        });
+        let mut items =
+            client::subscribe(&node.into(), to, request.map_err(failed)?).map_err(failed)?;
+        let first = timeout(DEFAULT_TIMEOUT, poll_fn(|cx| items.poll(cx))).await;
+        let first = first.unwrap_or_else(|_| Err(items.why_late())).map_err(failed)?;
+        match first.kind {
+            Kind::Accepted => {
+                Ok(Subscription { name: self.name, items: Some(items), types: PhantomData })
+            }
+            Kind::Error => Err(cbor::decode(&first.body)
+                .map_or_else(|error| failed(CallError::Decode(error)), MethodError::Application)),
+            _ => Err(failed(first.error())),
+        }
+    }
+
+    /// Sets the handler, which gets the subscriber and the request. Each subscription has a task of its own.
+    ///
+    /// # Errors
+    /// [`HandlerExists`]: this feed already has a handler.
+    pub fn serve<F, A, S>(self, node: &ClusterTransport, handler: F) -> Result<(), HandlerExists>
+    where
+        Q: DeserializeOwned + Send + 'static,
+        T: Serialize + Send + 'static,
+        E: Serialize + Send + 'static,
+        F: Fn(Peer, Q) -> A + Send + Sync + 'static,
+        A: Future<Output = Result<S, E>> + Send + 'static,
+        S: Stream<Item = T> + Send + 'static,
+    {
+        let handler = Arc::new(handler);
+        let handle = move |from, request: bytes::Bytes, mut out: server::Out| {
+            let handler = Arc::clone(&handler);
+            Box::pin(async move {
+                let decoded = cbor::decode(&request);
+                drop(request);
+                let accepted = match decoded {
+                    Ok(request) => handler(from, request).await,
+                    Err(error) => return out.send_text(Kind::Undecodable, &error).await,
+                };
+                let mut items = pin!(match accepted {
+                    Ok(items) => items,
+                    Err(error) => return out.send(Kind::Error, error).await,
+                });
+                out.send_text(Kind::Accepted, "").await;
+                while out.has_credit().await {
+                    match poll_fn(|cx| items.as_mut().poll_next(cx)).await {
+                        Some(item) => out.send(Kind::Item, item).await,
+                        None => return out.send_text(Kind::End, "").await,
+                    }
+                }
+            }) as server::Handling
+        };
+        let feeds = node.extension::<Feeds>();
+        feeds.handlers.set(self.name, Box::new(handle))?;
+        let (feeds, own) = (Arc::downgrade(&feeds), Arc::clone(node.node()));
+        // The node's first feed has set this already.
+        let _ = node.on_stream(STREAM, move |stream| {
+            server::serve(stream, feeds.clone(), own.shutting_down())
+        });
+        Ok(())
+    }
+}
+
+/// The items of a [`Feed`], as a `Stream`. Dropping it cancels the handler's stream.
+///
+/// It ends without an error only if the handler's stream has ended. After an error it ends, unless only one item could not be
+/// decoded. Subscribe again to go on; items in between are not repeated.
+#[must_use = "dropping it cancels the subscription"]
+pub struct Subscription<T, E = String> {
+    name: &'static str,
+    items: Option<client::Items>,
+    types: PhantomData<fn(T, E)>,
+}
+
+impl<T: DeserializeOwned, E> Subscription<T, E> {
+    /// Waits for the next item, as `StreamExt::next` does. Cancel-safe.
+    pub async fn recv(&mut self) -> Option<Result<T, MethodError<E>>> {
+        tokio::task::consume_budget().await;
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+    }
+}
+
+impl<T: DeserializeOwned, E> Stream for Subscription<T, E> {
+    type Item = Result<T, MethodError<E>>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let Some(items) = &mut self.items else { return Poll::Ready(None) };
+        let next = ready!(items.poll(cx));
+        if !matches!(next, Ok(Frame { kind: Kind::Item, .. })) {
+            self.items = None;
+        }
+        let item = match next {
+            Ok(Frame { kind: Kind::End, .. }) => return Poll::Ready(None),
+            Ok(Frame { kind: Kind::Item, body, .. }) => {
+                cbor::decode(&body).map_err(CallError::Decode)
+            }
+            Ok(frame) => Err(frame.error()),
+            Err(error) => Err(error),
+        };
+        Poll::Ready(Some(item.map_err(|error| MethodError::Call { method: self.name, error })))
+    }
+}
+
+impl<T, E> fmt::Debug for Subscription<T, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Subscription({})", self.name)
+    }
+}

@@ -1,0 +1,225 @@
+//! The subscriptions of this node to one peer.
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use tokio::io::{AsyncWriteExt, BufReader, BufWriter};
+use tokio::sync::mpsc;
+
+use super::frame::{Frame, Kind, MAX_SUBSCRIPTIONS, WINDOW, breach};
+use super::{Feeds, STREAM};
+use crate::address::Address;
+use crate::error::{AssociationError, CallError, StreamError};
+use crate::peer::Peer;
+use crate::transport::WeakTransport;
+use crate::wire::MAX_FRAME;
+
+pub(super) type Clients = Mutex<HashMap<Address, Weak<Client>>>;
+
+/// Its byte stream ends when the last subscription has dropped it.
+pub(super) struct Client {
+    peer: Peer,
+    /// Unbounded, because `Drop` cannot wait. Each subscription has few frames in it.
+    frames: mpsc::UnboundedSender<Frame>,
+    table: Arc<Mutex<Table>>,
+}
+
+#[derive(Default)]
+struct Table {
+    last_id: u64,
+    open: HashMap<u64, Entry>,
+    ended: Option<CallError>,
+}
+
+struct Entry {
+    frames: mpsc::UnboundedSender<Frame>,
+    /// The cost of the frames for which no new credit was granted yet.
+    owed: u64,
+    /// How many frames have come that are no items.
+    others: u8,
+}
+
+/// The frames of one subscription.
+pub(super) struct Items {
+    client: Arc<Client>,
+    id: u64,
+    frames: mpsc::UnboundedReceiver<Frame>,
+    /// The cost of what was read since the last credit.
+    read: u64,
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+pub(super) fn subscribe(
+    node: &WeakTransport,
+    to: &Address,
+    request: Bytes,
+) -> Result<Items, CallError> {
+    let peer = node.peer_or_self(to)?;
+    let node =
+        node.upgrade().filter(|node| node.node().is_running()).ok_or(CallError::ShuttingDown)?;
+    let feeds = node.extension::<Feeds>();
+    let mut clients = lock(&feeds.clients);
+    let known = clients
+        .get(to)
+        .and_then(Weak::upgrade)
+        .filter(|client| lock(&client.table).ended.is_none());
+    let client = known.unwrap_or_else(|| {
+        let (frames, queue) = mpsc::unbounded_channel();
+        let client = Arc::new(Client { peer: peer.clone(), frames, table: Arc::default() });
+        let ending = Ending(Arc::clone(&client.table));
+        node.node().runtime.spawn(run(peer, queue, ending, node.node().shutting_down()));
+        clients.retain(|_, client| client.strong_count() > 0);
+        clients.insert(to.clone(), Arc::downgrade(&client));
+        client
+    });
+    let mut table = lock(&client.table);
+    if table.open.len() == MAX_SUBSCRIPTIONS {
+        return Err(CallError::TooManySubscriptions);
+    }
+    table.last_id += 1;
+    let (id, (sender, frames)) = (table.last_id, mpsc::unbounded_channel());
+    if table.ended.is_none() {
+        table.open.insert(id, Entry { frames: sender, owed: 0, others: 0 });
+    }
+    let _ = client.frames.send(Frame { kind: Kind::Subscribe, id, body: request });
+    drop(table);
+    Ok(Items { client, id, frames, read: 0 })
+}
+
+impl Items {
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Frame, CallError>> {
+        let Some(frame) = ready!(self.frames.poll_recv(cx)) else {
+            return Poll::Ready(Err(lock(&self.client.table)
+                .ended
+                .clone()
+                .unwrap_or(CallError::ShuttingDown)));
+        };
+        self.read += frame.cost();
+        if self.read >= WINDOW / 2 {
+            let read = std::mem::take(&mut self.read);
+            lock(&self.client.table).open.entry(self.id).and_modify(|entry| entry.owed -= read);
+            let body = Bytes::copy_from_slice(&read.to_be_bytes());
+            let _ = self.client.frames.send(Frame { kind: Kind::Credit, id: self.id, body });
+        }
+        Poll::Ready(Ok(frame))
+    }
+
+    /// The error if the first frame has not come in time.
+    pub(super) fn why_late(&self) -> CallError {
+        match self.client.peer.is_connected() {
+            true => CallError::DeadlinePassed,
+            false => CallError::NotConnected(self.client.peer.0.status().why_not_connected()),
+        }
+    }
+}
+
+impl Drop for Items {
+    fn drop(&mut self) {
+        // Under the lock, so that the peer never counts more subscriptions than this node.
+        let mut table = lock(&self.client.table);
+        table.open.remove(&self.id);
+        let _ =
+            self.client.frames.send(Frame { kind: Kind::Cancel, id: self.id, body: Bytes::new() });
+    }
+}
+
+/// Ends all subscriptions, at the latest when it is dropped with the runtime.
+struct Ending(Arc<Mutex<Table>>);
+
+impl Ending {
+    fn end(&self, error: CallError) {
+        let mut table = lock(&self.0);
+        table.ended.get_or_insert(error);
+        table.open.clear();
+    }
+
+    fn deliver(&self, frame: Frame) -> io::Result<()> {
+        let mut table = lock(&self.0);
+        // Frames of a cancelled subscription may still be in flight.
+        let Some(entry) = table.open.get_mut(&frame.id) else { return Ok(()) };
+        let in_excess = match frame.kind {
+            Kind::Item => entry.owed >= WINDOW,
+            // `Accepted`, an end, and a panic while the handler's stream is dropped.
+            _ => {
+                entry.others += 1;
+                entry.others > 3
+            }
+        };
+        if in_excess {
+            return Err(breach("a subscription has got more than its credit"));
+        }
+        entry.owed += frame.cost();
+        let _ = entry.frames.send(frame);
+        Ok(())
+    }
+}
+
+impl Drop for Ending {
+    fn drop(&mut self) {
+        self.end(CallError::ShuttingDown);
+    }
+}
+
+async fn run(
+    peer: Peer,
+    mut queue: mpsc::UnboundedReceiver<Frame>,
+    ending: Ending,
+    shutting_down: impl Future<Output = ()>,
+) {
+    let mut shutting_down = std::pin::pin!(shutting_down);
+    let opened = tokio::select! {
+        opened = peer.open_stream(STREAM) => opened,
+        () = &mut shutting_down => return,
+    };
+    let (reader, writer) = match opened {
+        Ok(stream) => stream.into_split(),
+        Err(error) => return ending.end(call_error(&error.into())),
+    };
+    let (mut reader, mut writer) = (BufReader::new(reader), BufWriter::new(writer));
+    let (reading_ends, mut reading_ended) = mpsc::channel::<()>(1);
+    let reading = async {
+        let _ends = reading_ends;
+        while let Some(frame) = Frame::read(&mut reader, MAX_FRAME).await? {
+            ending.deliver(frame)?;
+        }
+        ending.end(CallError::ShuttingDown);
+        Ok(())
+    };
+    let writing = async {
+        loop {
+            let frame = tokio::select! {
+                frame = queue.recv() => frame,
+                _ = reading_ended.recv() => None,
+                () = &mut shutting_down => None,
+            };
+            let Some(frame) = frame else { break };
+            frame.write(&mut writer).await?;
+            if queue.is_empty() {
+                writer.flush().await?;
+            }
+        }
+        ending.end(CallError::ShuttingDown);
+        writer.shutdown().await
+    };
+    if let Err(error) = tokio::try_join!(biased; reading, writing) {
+        ending.end(call_error(&error));
+    }
+}
+
+fn call_error(error: &io::Error) -> CallError {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        Some(StreamError::NoHandler) => CallError::NoHandler,
+        Some(StreamError::ShuttingDown) => CallError::ShuttingDown,
+        Some(StreamError::Unsupported) => CallError::Unsupported,
+        Some(StreamError::TooMany) => CallError::TooMany,
+        Some(StreamError::NotConnected(reason)) => CallError::NotConnected(reason.clone()),
+        Some(StreamError::ConnectionLost(reason)) => CallError::ConnectionLost(reason.clone()),
+        _ => CallError::ConnectionLost(AssociationError::Protocol(error.to_string())),
+    }
+}

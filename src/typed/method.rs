@@ -1,0 +1,161 @@
+//! [`Method`]: a typed RPC.
+
+use std::fmt;
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::task::coop;
+
+use super::{cbor, declaration};
+use crate::address::Address;
+use crate::error::{CallError, HandlerExists};
+use crate::peer::Peer;
+use crate::peer::call::Call;
+use crate::peer::handler::CallHandler;
+use crate::transport::{ClusterTransport, WeakTransport};
+use crate::wire::call::{Response, response};
+
+/// An RPC with the request `Q`, the response `R` and the application's error `E`. Caller and handler use one declaration,
+/// so a mismatch does not compile.
+///
+/// Payloads are CBOR, with fields and variants by name. So nodes of different versions understand each other after you add
+/// an optional field, reorder fields or insert a variant. What does not fit is an error that names the cause.
+///
+/// ```
+/// use cluster_quic::{ClusterTransport, Config, InProcessNetwork, Method, MethodError};
+///
+/// const HALVE: Method<u32, u32> = Method::new("math/halve");
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let (network, config) = (InProcessNetwork::new(), || Config::builder("demo").build());
+/// # let a = ClusterTransport::in_process(config()?, &network, "a")?;
+/// # let b = ClusterTransport::in_process(config()?, &network, "b")?;
+/// HALVE.serve(&b, |_from, n| async move { if n % 2 == 0 { Ok(n / 2) } else { Err("odd".into()) } })?;
+/// assert_eq!(HALVE.call(&a, b.address(), &42).await?, 21);
+/// assert_eq!(HALVE.call(&b, b.address(), &7).await, Err(MethodError::Application("odd".into())));
+/// # Ok(())
+/// # }
+/// ```
+///
+/// ```compile_fail
+/// # fn example(a: &cluster_quic::ClusterTransport) {
+/// const HALVE: cluster_quic::Method<u32, u32> = cluster_quic::Method::new("math/halve");
+/// HALVE.call(a, a.address(), &42_i32);
+/// # }
+/// ```
+pub struct Method<Q, R, E = String> {
+    name: &'static str,
+    types: PhantomData<fn(Q, R, E)>,
+}
+
+declaration!(Method<Q, R, E>);
+
+impl<Q, R, E> Method<Q, R, E> {
+    /// Calls the node at `to`, which may be this node itself. `node` is a `&ClusterTransport` or a `&WeakTransport`.
+    ///
+    /// Deadlines, limits and cancellation are those of [`Peer::call`]. The call is handled at most once.
+    pub fn call(self, node: impl Into<WeakTransport>, to: &Address, request: &Q) -> MethodCall<R, E>
+    where
+        Q: Serialize,
+        R: DeserializeOwned,
+        E: DeserializeOwned,
+    {
+        let decode = |response: Bytes| cbor::decode(&response).map_err(CallError::Decode);
+        let call = |peer: Peer| peer.calling(self.name, |buf| cbor::encode(request, buf), decode);
+        let call = node.into().peer_or_self(to).map(call).map_err(CallError::from);
+        MethodCall { method: self.name, call }
+    }
+
+    /// Sets the handler, which gets the caller and the request. It runs as described at
+    /// [`on_call`](ClusterTransport::on_call): in a task of its own, which ends if the caller gives up.
+    ///
+    /// # Errors
+    /// [`HandlerExists`]: calls of this name already have a handler.
+    pub fn serve<F, A>(self, node: &ClusterTransport, handler: F) -> Result<(), HandlerExists>
+    where
+        Q: DeserializeOwned + Send + 'static,
+        R: Serialize + 'static,
+        E: Serialize + 'static,
+        F: Fn(Peer, Q) -> A + Send + Sync + 'static,
+        A: Future<Output = Result<R, E>> + Send + 'static,
+    {
+        let encode = |result: Result<R, E>| {
+            let encoded = response(|buf| cbor::encode(&result, buf));
+            encoded.map(Response::Copied).map_err(|error| format!("its response: {error}"))
+        };
+        let decode = |request: Bytes| cbor::decode(&request);
+        node.handlers().calls.set(self.name, CallHandler::new(decode, handler, encode))
+    }
+}
+
+/// A call of a [`Method`]. It begins when it is first polled.
+#[must_use = "await it to make the call"]
+pub struct MethodCall<R, E = String> {
+    method: &'static str,
+    call: Result<Call<Result<R, E>>, CallError>,
+}
+
+impl<R, E> MethodCall<R, E> {
+    /// Sets how long the call may take, with all waiting. Default 10 s.
+    pub fn within(self, limit: Duration) -> Self {
+        Self { call: self.call.map(|call| call.within(limit)), ..self }
+    }
+
+    /// Fails as soon as the peer is unreachable; see [`Call::fail_fast`].
+    pub fn fail_fast(self) -> Self {
+        Self { call: self.call.map(Call::fail_fast), ..self }
+    }
+}
+
+impl<R, E> Future for MethodCall<R, E> {
+    type Output = Result<R, MethodError<E>>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let result = match &mut self.call {
+            Ok(call) => ready!(Pin::new(call).poll(cx)),
+            Err(error) => {
+                ready!(coop::poll_proceed(cx)).made_progress();
+                Err(error.clone())
+            }
+        };
+        let result = result.map_err(|error| MethodError::Call { method: self.method, error })?;
+        Poll::Ready(result.map_err(MethodError::Application))
+    }
+}
+
+impl<R, E> fmt::Debug for MethodCall<R, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "MethodCall({})", self.method)
+    }
+}
+
+/// Why a [`Method`] has no response, or a [`Feed`](crate::Feed) no further item.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum MethodError<E = String> {
+    /// The handler has returned this error.
+    #[error("{0}")]
+    Application(E),
+    /// The call itself has failed.
+    #[error("`{method}`: {error}")]
+    #[non_exhaustive]
+    Call {
+        /// The declaration's name.
+        method: &'static str,
+        /// The cause.
+        error: CallError,
+    },
+}
+
+impl<E> MethodError<E> {
+    /// Whether the handler certainly never ran, so that a retry is safe.
+    pub fn is_unhandled(&self) -> bool {
+        matches!(self, Self::Call { error, .. } if error.is_unhandled())
+    }
+}

@@ -1,0 +1,72 @@
+//! Methods as tower services.
+
+use std::future::poll_fn;
+use std::sync::{Mutex, PoisonError};
+use std::task::{Context, Poll};
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tower_service::Service;
+
+use super::{Method, MethodCall, MethodError};
+use crate::address::Address;
+use crate::error::HandlerExists;
+use crate::transport::{ClusterTransport, WeakTransport};
+
+impl<Q, R, E> Method<Q, R, E> {
+    /// A tower `Service` that calls the node at `to`. It is always ready; a call waits for its permit within its deadline.
+    pub fn client(self, node: impl Into<WeakTransport>, to: Address) -> MethodClient<Q, R, E> {
+        MethodClient { method: self, node: node.into(), to }
+    }
+
+    /// Sets a tower `Service` as the handler. Each call waits until a clone of it is ready. If its layers have errors of their
+    /// own, convert them with `map_err`.
+    ///
+    /// # Errors
+    /// [`HandlerExists`]: calls of this name already have a handler.
+    pub fn serve_service<S>(self, node: &ClusterTransport, service: S) -> Result<(), HandlerExists>
+    where
+        Q: DeserializeOwned + Send + 'static,
+        R: Serialize + 'static,
+        E: Serialize + 'static,
+        S: Service<Q, Response = R, Error: Into<E>, Future: Send> + Clone + Send + 'static,
+    {
+        // A service need not be `Sync`.
+        let service = Mutex::new(service);
+        self.serve(node, move |_, request| {
+            let mut service = service.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            async move {
+                poll_fn(|cx| service.poll_ready(cx)).await.map_err(Into::into)?;
+                service.call(request).await.map_err(Into::into)
+            }
+        })
+    }
+}
+
+/// Calls one [`Method`] of one node; made by [`Method::client`]. It does not keep the node alive.
+#[derive(Debug)]
+pub struct MethodClient<Q, R, E = String> {
+    method: Method<Q, R, E>,
+    node: WeakTransport,
+    to: Address,
+}
+
+impl<Q, R, E> Clone for MethodClient<Q, R, E> {
+    fn clone(&self) -> Self {
+        self.method.client(&self.node, self.to.clone())
+    }
+}
+
+impl<Q: Serialize, R: DeserializeOwned, E: DeserializeOwned> Service<Q> for MethodClient<Q, R, E> {
+    type Response = R;
+    type Error = MethodError<E>;
+    type Future = MethodCall<R, E>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Q) -> Self::Future {
+        self.method.call(&self.node, &self.to, &request)
+    }
+}

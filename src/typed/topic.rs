@@ -1,0 +1,251 @@
+//! [`Topic`] and [`GossipTopic`]: typed one-way messages.
+
+use std::marker::PhantomData;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::timeout_at;
+
+use super::{cbor, declaration};
+use crate::address::Address;
+use crate::error::{CallError, FlushError, HandlerExists, SendError};
+use crate::peer::Peer;
+use crate::peer::handler::{Outcome, Received};
+use crate::peer::limits::DEFAULT_TIMEOUT;
+use crate::tasks::after;
+use crate::transport::{ClusterTransport, WeakTransport, no_peer};
+use crate::wire::FrameError;
+use crate::wire::frame::RemoteTellRef;
+
+/// A kind of tell, with messages of the type `T`. They arrive in order, and exactly once while both processes live. `T` can
+/// change as for a [`Method`](crate::Method).
+///
+/// ```
+/// # async fn example(node: cluster_quic::ClusterTransport, members: Vec<cluster_quic::Address>) -> Result<(), Box<dyn std::error::Error>> {
+/// const EVICT: cluster_quic::Topic<u64> = cluster_quic::Topic::new("cache/evict");
+///
+/// EVICT.serve(&node, |from, key| async move { println!("{} evicts {key}", from.address()) })?;
+/// for (member, error) in EVICT.broadcast(&node, &members, &7).await {
+///     println!("{member} has not confirmed it: {error}");
+/// }
+/// # Ok(())
+/// # }
+/// ```
+pub struct Topic<T> {
+    name: &'static str,
+    types: PhantomData<fn(T)>,
+}
+
+declaration!(Topic<T>);
+
+impl<T> Topic<T> {
+    /// Queues a message for the node at `to`, which may be this node itself. Never waits.
+    ///
+    /// # Errors
+    /// Those of [`ClusterTransport::tell`], and [`SendError::Encode`].
+    pub fn tell(
+        self,
+        node: impl Into<WeakTransport>,
+        to: &Address,
+        message: &T,
+    ) -> Result<(), SendError<()>>
+    where
+        T: Serialize,
+    {
+        peer(&node.into(), to)?.send(&frame(self.name, &encode(self.name, message)?))
+    }
+
+    /// Like [`tell`](Self::tell), but waits while the lane is full; see [`Peer::tell_when_ready`]. Cancel-safe.
+    ///
+    /// # Errors
+    /// Those of [`ClusterTransport::tell_when_ready`], and [`SendError::Encode`].
+    pub async fn tell_when_ready(
+        self,
+        node: impl Into<WeakTransport>,
+        to: &Address,
+        message: &T,
+    ) -> Result<(), SendError<()>>
+    where
+        T: Serialize,
+    {
+        tokio::task::consume_budget().await;
+        let (peer, payload) = (peer(&node.into(), to)?, encode(self.name, message)?);
+        peer.tell_when_ready(frame(self.name, &payload)).await.map_err(SendError::without_message)
+    }
+
+    /// Sends a message to each of `members`, and waits up to 10 s until they have handled it. Returns those that have not,
+    /// each with the reason. It does not wait for an [unreachable](Peer::is_reachable) one.
+    ///
+    /// Unless the error [`is_unhandled`](CallError::is_unhandled), the message may still arrive.
+    #[must_use = "these members have not confirmed the message"]
+    pub async fn broadcast(
+        self,
+        node: impl Into<WeakTransport>,
+        members: impl IntoIterator<Item = impl AsRef<Address>>,
+        message: &T,
+    ) -> Vec<(Address, CallError)>
+    where
+        T: Serialize,
+    {
+        tokio::task::consume_budget().await;
+        let (node, payload) = (node.into(), encode(self.name, message));
+        let send = |member: &Address| {
+            let peer = node.peer_or_self(member)?;
+            let payload = payload.as_ref().map_err(refusal)?;
+            let tell = frame(self.name, payload);
+            peer.send(&tell).map_err(|error| refusal(&error))?;
+            let flushed = peer.flush_lane(self.name);
+            Ok((peer, flushed))
+        };
+        let sent: Vec<(_, Result<_, CallError>)> = members
+            .into_iter()
+            .map(|member| (member.as_ref().clone(), send(member.as_ref())))
+            .collect();
+        let (deadline, mut failed) = (after(DEFAULT_TIMEOUT), Vec::new());
+        for (member, sent) in sent {
+            let confirmed = async {
+                let (peer, flushed) = sent?;
+                tokio::select! {
+                    biased;
+                    flushed = timeout_at(deadline, flushed) => match flushed {
+                        Ok(flushed) => flushed.map_err(|error: FlushError| CallError::Failed(error.to_string())),
+                        Err(_) => Err(CallError::DeadlinePassed),
+                    },
+                    reason = peer.0.unreachable(None) => Err(CallError::Unreachable { reason, sent: true }),
+                }
+            };
+            failed.extend(confirmed.await.err().map(|error| (member, error)));
+        }
+        failed
+    }
+
+    /// Sets the handler, which gets the sender and the message. It runs as described at
+    /// [`on_tell`](ClusterTransport::on_tell). A message that cannot be decoded is reported lost to its sender.
+    ///
+    /// # Errors
+    /// [`HandlerExists`]: tells to this name already have a handler.
+    pub fn serve<F, A>(self, node: &ClusterTransport, handler: F) -> Result<(), HandlerExists>
+    where
+        T: DeserializeOwned + 'static,
+        F: Fn(Peer, T) -> A + Send + Sync + 'static,
+        A: Future<Output: Outcome> + Send + 'static,
+    {
+        let name = self.name;
+        node.on_tell_at(name, move |tell: Received| {
+            let message = match tell.target_path() == name {
+                true => cbor::decode(tell.payload()),
+                false => Err("the message is for another topic below this one".into()),
+            };
+            let handling = message.map(|message| handler(tell.peer().clone(), message));
+            async move {
+                let error = match handling {
+                    Ok(handling) => handling.await.error(),
+                    Err(error) => Some(error),
+                };
+                error.map_or(Ok(()), |error| Err(format!("`{name}`: {error}")))
+            }
+        })
+    }
+}
+
+/// A kind of gossip, with messages of the type `T`: best effort, and never behind tells. `T` can change as for a
+/// [`Method`](crate::Method).
+///
+/// Topics work beside a membership adapter and [`send_gossip`](Peer::send_gossip). Each has a queue of its own, with
+/// [`gossip_budget`](crate::ConfigBuilder::gossip_budget) bytes for each peer, so it can only push out its own messages.
+/// Messages to a node of 0.1.0 are dropped.
+pub struct GossipTopic<T> {
+    name: &'static str,
+    types: PhantomData<fn(T)>,
+}
+
+declaration!(GossipTopic<T>);
+
+impl<T> GossipTopic<T> {
+    /// Queues a message for the node at `to`, which may be this node itself. Never waits.
+    ///
+    /// # Errors
+    /// Those of [`ClusterTransport::send_gossip`].
+    pub fn send(
+        self,
+        node: impl Into<WeakTransport>,
+        to: &Address,
+        message: &T,
+    ) -> Result<(), SendError<()>>
+    where
+        T: Serialize,
+    {
+        peer(&node.into(), to)?
+            .send_topic(self.name, &frame(self.name, &encode(self.name, message)?))
+    }
+
+    /// Queues a message for each of `members`. Returns those for which that failed.
+    #[must_use = "these members do not get the message"]
+    pub fn broadcast(
+        self,
+        node: impl Into<WeakTransport>,
+        members: impl IntoIterator<Item = impl AsRef<Address>>,
+        message: &T,
+    ) -> Vec<(Address, SendError<()>)>
+    where
+        T: Serialize,
+    {
+        let node = node.into();
+        let send = |to: &Address| Some((to.clone(), self.send(&node, to, message).err()?));
+        members.into_iter().filter_map(|member| send(member.as_ref())).collect()
+    }
+
+    /// Sets the handler, which gets the sender and the message. It must not block, because all gossip from that peer waits
+    /// for it.
+    ///
+    /// # Errors
+    /// [`HandlerExists`]: this topic already has a handler.
+    pub fn serve(
+        self,
+        node: &ClusterTransport,
+        handler: impl Fn(&Peer, T) + Send + Sync + 'static,
+    ) -> Result<(), HandlerExists>
+    where
+        T: DeserializeOwned + 'static,
+    {
+        let handler = move |from: &Peer, payload: &[u8]| {
+            cbor::decode(payload).map(|message| handler(from, message))
+        };
+        node.handlers().topics.set(self.name, Arc::new(handler))?;
+        let _ = node.handlers().has_topics.set(());
+        Ok(())
+    }
+}
+
+fn peer(node: &WeakTransport, to: &Address) -> Result<Peer, SendError<()>> {
+    node.peer_or_self(to).map_err(|error| no_peer(error, ()))
+}
+
+fn encode<T: Serialize>(topic: &str, message: &T) -> Result<BytesMut, SendError<()>> {
+    let mut payload = BytesMut::new();
+    match cbor::encode(message, &mut payload) {
+        Ok(()) => Ok(payload),
+        Err(FrameError::TooLarge { len, .. }) => Err(SendError::TooLarge { message: (), len }),
+        Err(error) => Err(SendError::Encode { message: (), error: format!("`{topic}`: {error}") }),
+    }
+}
+
+fn frame<'a>(topic: &'a str, payload: &'a [u8]) -> RemoteTellRef<'a> {
+    RemoteTellRef { target_path: topic, manifest: "cbor", payload, sender_path: None }
+}
+
+/// Why a message was not queued.
+fn refusal(error: &SendError<()>) -> CallError {
+    match error {
+        SendError::TooLarge { len, .. } => CallError::TooLarge { len: *len },
+        SendError::Encode { error, .. } => CallError::Encode(error.clone()),
+        SendError::Full { scope, .. } => CallError::LaneFull(*scope),
+        SendError::Quarantined(()) => CallError::Unreachable {
+            reason: crate::error::AssociationError::Quarantined,
+            sent: false,
+        },
+        _ => CallError::ShuttingDown,
+    }
+}
