@@ -93,9 +93,6 @@ pub enum BindError {
         /// What the certificate covers.
         mismatch: crate::identity::NameMismatch,
     },
-    /// The node's own certificate does not suit [`naming`](crate::ConfigBuilder::naming). Every peer would refuse it.
-    #[error("the node's certificate does not suit `naming`: {0}")]
-    Naming(String),
     /// The folder for qlog files could not be made.
     #[cfg(feature = "qlog")]
     #[error("cannot make the folder {} for qlog files: {error}", folder.display())]
@@ -119,6 +116,9 @@ pub enum BindError {
     /// Another node of the in-process network has this address.
     #[error("address {0} is taken by another node of this network")]
     AddressTaken(Address),
+    /// The node's own certificate does not suit [`naming`](crate::ConfigBuilder::naming). Every peer would refuse it.
+    #[error("the node's certificate does not suit `naming`: {0}")]
+    Naming(String),
 }
 
 #[allow(deprecated)]

@@ -43,6 +43,8 @@ pub(crate) struct Node {
     /// `None` without `total_memory`.
     pub(crate) memory: Option<Arc<NodeMemory>>,
     pub(crate) phase: watch::Sender<Phase>,
+    /// Set when it stops running. The node's end waits for all receivers of `phase`, so the application's futures get none.
+    stopping: Arc<SetOnce<()>>,
     /// Set when all tasks have ended and the socket is closed.
     pub(crate) ended: SetOnce<()>,
     pub(crate) runtime: Handle,
@@ -71,6 +73,7 @@ impl Node {
             incarnation: config.incarnation.unwrap_or_else(incarnation_now),
             memory: config.memory.as_ref().map(NodeMemory::new),
             phase: watch::Sender::new(Phase::Running),
+            stopping: Arc::default(),
             ended: SetOnce::new(),
             runtime,
             events: RwLock::new(Some(broadcast::Sender::new(EVENT_BUFFER))),
@@ -90,8 +93,8 @@ impl Node {
 
     /// Waits until the node begins to end.
     pub(crate) fn shutting_down(&self) -> impl Future<Output = ()> + Send + use<> {
-        let mut phase = self.phase.subscribe();
-        async move { drop(phase.wait_for(|phase| *phase != Phase::Running).await) }
+        let stopping = Arc::clone(&self.stopping);
+        async move { *stopping.wait().await }
     }
 
     pub(crate) fn emit(&self, mut event: Event) {
@@ -114,6 +117,18 @@ impl Node {
         }
     }
 
+    /// Begins an orderly end, unless the node is ending already.
+    pub(crate) fn drain(&self) {
+        self.phase.send_if_modified(|phase| {
+            let running = *phase == Phase::Running;
+            if running {
+                *phase = Phase::Draining;
+            }
+            running
+        });
+        let _ = self.stopping.set(());
+    }
+
     /// Tells all tasks to end by `deadline`, unless they were told before.
     pub(crate) fn close(&self, deadline: Instant) {
         self.phase.send_if_modified(|phase| {
@@ -123,6 +138,7 @@ impl Node {
             }
             open
         });
+        let _ = self.stopping.set(());
     }
 
     /// Marks the node as ended: all tasks have ended, and the socket is closed.

@@ -232,14 +232,16 @@ impl Peer {
         self.flush_lanes(None, self.0.positions(None)).await
     }
 
-    /// Like [`flush`](Self::flush) for the lane of one path. It counts from now, and not from its first poll.
-    pub(crate) fn flush_lane(
+    /// Sends a tell. The future waits until its lane is flushed, and counts the lane's losses from before the tell.
+    pub(crate) fn send_flushed(
         &self,
-        path: &str,
-    ) -> impl Future<Output = Result<(), FlushError>> + use<> {
-        let (peer, only) = (self.clone(), Some(self.0.lane_number(path)));
-        let positions = self.0.positions(only);
-        async move { peer.flush_lanes(only, positions).await }
+        tell: &RemoteTellRef<'_>,
+    ) -> Result<impl Future<Output = Result<(), FlushError>> + use<>, SendError<()>> {
+        let (peer, only) = (self.clone(), Some(self.0.lane_number(tell.target_path)));
+        let (_, lost) = self.0.positions(only);
+        self.send(tell)?;
+        let (until, _) = self.0.positions(only);
+        Ok(async move { peer.flush_lanes(only, (until, lost)).await })
     }
 
     async fn flush_lanes(

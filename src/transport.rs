@@ -5,6 +5,7 @@ mod handlers;
 mod loopback;
 mod memory;
 pub(crate) mod renewal;
+mod runtime;
 pub(crate) mod seeds;
 
 use std::any::Any;
@@ -16,10 +17,9 @@ use serde::Serialize;
 use tokio::runtime::Handle;
 use tokio::sync::broadcast;
 use tokio::task::coop;
-use tokio::time::{Instant, sleep};
 
 use crate::address::{Address, Incarnation};
-use crate::config::{Config, Runtime};
+use crate::config::Config;
 use crate::error::{BindError, ConfigError, FlushError, HandlerExists, PeerError, SendError};
 use crate::event::Event;
 use crate::identity::Identity;
@@ -34,8 +34,8 @@ use crate::peer::hub::Hub;
 use crate::peer::inbound::activity::MadeIn;
 use crate::peer::registry::Registry;
 use crate::stats::PeerStats;
-use crate::tasks::check_threads;
 use crate::transport::renewal::warn_of_own;
+use crate::transport::runtime::{OwnRuntime, runtime, watch_runtime};
 use crate::wire::frame::Tell;
 
 /// A node: sends gossip and tells to other nodes, and passes what they send to your handlers.
@@ -52,7 +52,7 @@ struct Inner {
     registry: Arc<Registry>,
     discovery: std::sync::Weak<dyn Discovery>,
     handlers: Arc<Handlers>,
-    /// Started with the first message to the node itself.
+    /// Started with the first typed handler, or message to the node itself.
     loopback: OnceLock<Option<loopback::Loopback>>,
     /// The state of the typed layer.
     extension: OnceLock<Arc<dyn Any + Send + Sync>>,
@@ -297,7 +297,8 @@ impl ClusterTransport {
     /// # Errors
     /// The errors of [`Peer::flush`], and [`FlushError::Peer`].
     pub async fn flush(&self, to: &Address) -> Result<(), FlushError> {
-        match self.peer(to) {
+        let is_typed = self.0.loopback().is_some();
+        match if is_typed { self.downgrade().peer_or_self(to) } else { self.peer(to) } {
             Ok(peer) => peer.flush().await,
             Err(error) => {
                 coop::consume_budget().await;
@@ -347,26 +348,6 @@ impl ClusterTransport {
     }
 }
 
-/// Reports that the runtime did not run the node's tasks for so long that peers may have given the node up. They
-/// would only see that it was silent.
-async fn watch_runtime(node: Arc<Node>) {
-    let step = node.config.idle_timeout / 4;
-    loop {
-        let begun = Instant::now();
-        tokio::select! {
-            _ = node.ended.wait() => return,
-            () = sleep(step) => {}
-        }
-        let late = begun.elapsed().saturating_sub(step);
-        if late > node.config.idle_timeout / 2 {
-            tracing::warn!(
-                ?late,
-                "the runtime did not run this node's tasks, and peers may take the node for dead: something blocks its threads, or the whole process stood still"
-            );
-        }
-    }
-}
-
 /// A handle that does not keep its node alive; made by [`ClusterTransport::downgrade`].
 #[derive(Clone)]
 pub struct WeakTransport(std::sync::Weak<Inner>, MadeIn);
@@ -399,42 +380,11 @@ impl From<&WeakTransport> for WeakTransport {
 /// The port in in-process addresses, where it has no meaning. `advertise_port` replaces it.
 const IN_PROCESS_PORT: u16 = 1;
 
-/// The transport's own runtime, if it has one. It ends in the background, because tokio panics if a runtime is
-/// dropped within another.
-struct OwnRuntime(Option<tokio::runtime::Runtime>);
-
-impl Drop for OwnRuntime {
-    fn drop(&mut self) {
-        if let Some(runtime) = self.0.take() {
-            runtime.shutdown_background();
-        }
-    }
-}
-
 pub(crate) fn no_peer<T>(error: PeerError, message: T) -> SendError<T> {
     match error {
         PeerError::ShuttingDown => SendError::ShuttingDown(message),
         #[allow(deprecated)]
         error => SendError::Peer { message, source: error.clone(), error },
-    }
-}
-
-fn runtime(config: &Config) -> Result<(Handle, OwnRuntime), BindError> {
-    match config.runtime {
-        Runtime::Current | Runtime::Simulated => {
-            Ok((Handle::try_current().map_err(|_| BindError::NoRuntime)?, OwnRuntime(None)))
-        }
-        Runtime::Dedicated { threads } => {
-            // If the system refuses one, tokio panics or waits for ever.
-            check_threads(threads).map_err(BindError::Runtime)?;
-            let runtime = tokio::runtime::Builder::new_multi_thread()
-                .worker_threads(threads)
-                .thread_name("cluster-quic")
-                .enable_all()
-                .build()
-                .map_err(BindError::Runtime)?;
-            Ok((runtime.handle().clone(), OwnRuntime(Some(runtime))))
-        }
     }
 }
 

@@ -88,6 +88,10 @@ pub(crate) struct Trust {
     pub(super) of_acceptors: Arc<AcceptorVerifier>,
 }
 
+// The verifiers never change, and programs may rely on these traits of `Identity`.
+impl std::panic::UnwindSafe for Trust {}
+impl std::panic::RefUnwindSafe for Trust {}
+
 impl Trust {
     pub(super) fn new(
         roots: RootCertStore,

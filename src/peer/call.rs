@@ -203,7 +203,10 @@ async fn run(
     let mut call = OutgoingCall { request: None, tier, deadline, on_timeout: CallError::TooMany };
     let watched = fail_fast.then_some(peer);
     let calling = async {
-        if peer.gossip.is_closed() {
+        // A node that drains refuses new calls from itself too, unless a handler makes them.
+        let drains = tier == Tier::OUTERMOST
+            && peer.node.parent.as_ref().is_some_and(|own| !own.is_running());
+        if drains || peer.gossip.is_closed() {
             return Err(CallError::ShuttingDown);
         }
         let unreachable = |reason| CallError::Unreachable { reason, sent: false };

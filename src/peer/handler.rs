@@ -69,11 +69,13 @@ impl Handlers {
 pub(crate) struct Handler {
     take: Box<dyn Fn(HandOver) -> Handling + Send + Sync>,
     /// For a lane whose tells go to several handlers. Returns the error, if any.
-    take_one:
-        Box<dyn Fn(Received, Arc<Activity>) -> BoxFuture<'static, Option<String>> + Send + Sync>,
+    take_one: TakeOne,
     /// The type name of the user's handler, for the log.
     pub(crate) name: &'static str,
 }
+
+type TakeOne =
+    Box<dyn Fn(Received, Arc<Activity>) -> BoxFuture<'static, Option<String>> + Send + Sync>;
 
 /// Handles the tells that were received together.
 pub(crate) type Handling = Pin<Box<dyn Future<Output = ()> + Send>>;

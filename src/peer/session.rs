@@ -5,6 +5,7 @@ mod active;
 mod bidi;
 mod byte_stream;
 mod call;
+mod gossip;
 mod messages;
 mod read;
 mod spans;

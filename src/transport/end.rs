@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use super::{ClusterTransport, Inner, OwnRuntime};
 use crate::config::Runtime;
 use crate::event::LostReason;
-use crate::node::{Node, Phase};
+use crate::node::Node;
 use crate::peer::Peer;
 use crate::peer::limits::Limits;
 use crate::stats::{Lost, ShutdownReport};
@@ -45,13 +45,7 @@ impl ClusterTransport {
         let node = &self.0.node;
         let begin = Instant::now();
         let deadline = after(deadline);
-        node.phase.send_if_modified(|phase| {
-            let running = *phase == Phase::Running;
-            if running {
-                *phase = Phase::Draining;
-            }
-            running
-        });
+        node.drain();
         let mut peers: Vec<_> = self.0.registry.all().into_iter().map(Peer::new).collect();
         peers.extend(self.0.loopback().into_iter().flat_map(|own| own.peers.clone()));
         let lost_before: Vec<_> = peers.iter().map(lost_before).collect();

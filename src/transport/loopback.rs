@@ -11,6 +11,7 @@ use crate::error::PeerError;
 use crate::link::in_process::{InProcessBackend, InProcessNetwork};
 use crate::node::{Identities, Node};
 use crate::peer::Peer;
+use crate::peer::dead_letters::DeadLetter;
 use crate::peer::hub::Hub;
 
 pub(super) struct Loopback {
@@ -41,6 +42,15 @@ impl Loopback {
             node.parent = Some(Arc::clone(&inner.node));
             let node = Arc::new(node);
             let (registry, _) = Hub::start(&node, &inner.handlers, Arc::new(backend));
+            let (parent, own) = (Arc::clone(&inner.registry), own.clone());
+            let _ = registry.dead_letters.hook.set(Box::new(move |letter| {
+                parent
+                    .dead_letters
+                    .hook
+                    .get()
+                    .into_iter()
+                    .for_each(|hook| hook(DeadLetter { to: &own, ..letter }));
+            }));
             registry.peer(other).ok().map(Peer::new)
         };
         Some(Self { peers: [start(own, &alias)?, start(&alias, own)?] })
@@ -48,9 +58,16 @@ impl Loopback {
 }
 
 impl Inner {
-    /// `None` until the node has sent to itself.
+    /// `None` until the node uses the typed layer.
     pub(super) fn loopback(&self) -> Option<&Loopback> {
         self.loopback.get()?.as_ref()
+    }
+}
+
+impl super::ClusterTransport {
+    /// Before a handler needs it, because a node that drains starts nothing.
+    pub(crate) fn start_loopback(&self) {
+        let _ = self.downgrade().peer_or_self(self.address());
     }
 }
 

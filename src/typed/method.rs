@@ -90,6 +90,7 @@ impl<Q, R, E> Method<Q, R, E> {
             encoded.map(Response::Copied).map_err(|error| format!("its response: {error}"))
         };
         let decode = |request: Bytes| cbor::decode(&request);
+        node.start_loopback();
         node.handlers().calls.set(self.name, CallHandler::new(decode, handler, encode))
     }
 }

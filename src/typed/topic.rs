@@ -78,7 +78,9 @@ impl<T> Topic<T> {
     /// Sends a message to each of `members`, and waits up to 10 s until they have handled it. Returns those that have not,
     /// each with the reason. It does not wait for an [unreachable](Peer::is_reachable) one.
     ///
-    /// Unless the error [`is_unhandled`](CallError::is_unhandled), the message may still arrive.
+    /// Unless the error [`is_unhandled`](CallError::is_unhandled), the message may still arrive. A member also counts as
+    /// failed if another tell in the topic's lane fails meanwhile. In a topic's handler, leave this node out of `members`, because
+    /// the message may wait behind that handler.
     #[must_use = "these members have not confirmed the message"]
     pub async fn broadcast(
         self,
@@ -95,8 +97,7 @@ impl<T> Topic<T> {
             let peer = node.peer_or_self(member)?;
             let payload = payload.as_ref().map_err(refusal)?;
             let tell = frame(self.name, payload);
-            peer.send(&tell).map_err(|error| refusal(&error))?;
-            let flushed = peer.flush_lane(self.name);
+            let flushed = peer.send_flushed(&tell).map_err(|error| refusal(&error))?;
             Ok((peer, flushed))
         };
         let sent: Vec<(_, Result<_, CallError>)> = members
@@ -133,6 +134,7 @@ impl<T> Topic<T> {
         A: Future<Output: Outcome> + Send + 'static,
     {
         let name = self.name;
+        node.start_loopback();
         node.on_tell_at(name, move |tell: Received| {
             let message = match tell.target_path() == name {
                 true => cbor::decode(tell.payload()),

@@ -481,7 +481,7 @@ async fn host_and_port_are_enough_and_a_file_names_the_certificates() {
     let identity = "[identity]\ncert = 'tls/x.pem'\nkey = 'tls/x-key.pem'\nca = 'tls/ca.pem'\n";
     scene.dir.write("node.toml", identity);
     run(&scene.dir, &["ping", &target, "--config", "node.toml"]).expect(0);
-    scene.dir.write("node.toml", &format!("retension = '1s'\n{identity}"));
+    scene.dir.write("node.toml", format!("retension = '1s'\n{identity}"));
     run(&scene.dir, &["ping", &target, "--config", "node.toml"]).expect(2).says(&["retension"]);
     run(&scene.dir, &["ping", "localhost:70000"]).expect(2).says(&["port", "65535"]);
 }

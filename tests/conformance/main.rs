@@ -118,6 +118,7 @@ on_every_backend! {
         losses::a_quarantined_peer_is_refused_until_it_restarts
     }
     real {
+        typed::a_node_that_drains_refuses_its_own_new_calls_and_returns_its_lost_tells
         typed::tells_go_to_the_longest_prefix_and_the_rest_to_any_kind_of_handler
         calls::calls_do_not_wait_for_tells
         limits::a_full_lane_hands_the_tell_back

@@ -130,6 +130,22 @@ pub(crate) async fn a_method_s_handler_ends_with_its_deadline_and_nesting_is_lim
     }
 }
 
+pub(crate) async fn a_node_that_drains_refuses_its_own_new_calls_and_returns_its_lost_tells(
+    net: impl Net,
+) {
+    let node = net.node("a", |c| c);
+    HALVE.serve(&node, |_, n| halve(n)).unwrap();
+    NOTE.serve(&node, |_, _| pending::<()>()).unwrap();
+    let (lost, mut letters) = mpsc::unbounded_channel();
+    node.on_dead_letter(move |letter| drop(lost.send(letter.to.clone()))).unwrap();
+    NOTE.tell(&node, node.address(), &1).unwrap();
+    let (report, call) =
+        tokio::join!(biased; node.shutdown(SECOND), HALVE.call(&node, node.address(), &2));
+    assert_eq!(cause(call), CallError::ShuttingDown);
+    assert_eq!(&report.lost[0].0, node.address());
+    assert_eq!(letters.recv().await.as_ref(), Some(node.address()));
+}
+
 pub(crate) async fn a_feed_has_backpressure_and_ends_with_its_stream(net: impl Net) {
     for [a, b] in pairs(&net) {
         let (to, made) = (b.address(), Arc::new(AtomicU64::new(0)));
@@ -201,7 +217,7 @@ pub(crate) async fn a_subscription_ends_with_either_node_and_with_its_connection
         let mut subscription = IDLE.subscribe(client, server.address(), &()).await.unwrap();
         let report = ending.shutdown(20 * SECOND).await;
         assert!(report.is_clean() && report.took < 10 * SECOND, "{report:?}");
-        assert_eq!(cause(subscription.recv().await.unwrap()), CallError::ShuttingDown);
+        assert!(matches!(cause(subscription.recv().await.unwrap()), CallError::ConnectionLost(_)));
         assert!(subscription.recv().await.is_none());
         until("cancelled", || Arc::strong_count(&alive) <= 2).await;
     }
@@ -220,6 +236,7 @@ pub(crate) async fn a_topic_keeps_its_order_and_reports_what_was_not_handled(net
             NOTE.tell(&a, to, &(2 * n)).unwrap();
             NOTE.tell_when_ready(&a, to, &(2 * n + 1)).await.unwrap();
         }
+        a.flush(to).await.unwrap();
         assert!(a.shutdown(20 * SECOND).await.is_clean());
         assert_eq!(
             Vec::from_iter(std::iter::from_fn(|| notes.try_recv().ok())),
@@ -300,7 +317,6 @@ pub(crate) async fn a_gossip_topic_pushes_out_only_its_own_messages(net: impl Ne
     let [a, b] = ["a", "b"].map(|name| net.node(name, |c| c.gossip_budget(4096)));
     let ((inbox, mut plain), (sender, mut loads)) =
         (mpsc::channel::<u8>(1), mpsc::unbounded_channel());
-    b.on_gossip(inbox).unwrap();
     FLOOD.serve(&b, |_, _| panic!("the handler's own fault")).unwrap();
     for node in [&a, &b] {
         let sender = sender.clone();
@@ -311,10 +327,12 @@ pub(crate) async fn a_gossip_topic_pushes_out_only_its_own_messages(net: impl Ne
     assert!(LOAD.broadcast(&a, [a.address(), b.address()], &1).is_empty());
     (0..100).for_each(|_| FLOOD.send(&a, b.address(), &"x".repeat(1000)).unwrap());
     assert_eq!(a.peer_stats(b.address()).unwrap().gossip.dropped, 97);
-    assert_eq!(plain.recv().await, Some(7));
     for _ in 0..2 {
         assert_eq!(loads.recv().await, Some((a.address().clone(), 1)));
     }
+    // A late inbox has held up no topic, and misses nothing.
+    b.on_gossip(inbox).unwrap();
+    assert_eq!(plain.recv().await, Some(7));
 }
 
 #[cfg(feature = "tower")]

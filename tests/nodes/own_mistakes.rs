@@ -97,3 +97,13 @@ fn a_field_that_bincode_skips_is_logged_once_and_other_limits_point_to_the_typed
             .unwrap_err();
     assert!(error.to_string().contains("use `Method`"), "{error}");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_search_for_seeds_that_is_no_longer_polled_does_not_delay_the_shutdown() {
+    let [node] = crate::world::in_process(|config| config);
+    let (mut seeds, second) =
+        (node.seeds(["nobody:1"]).unwrap(), std::time::Duration::from_secs(1));
+    let mut absent = std::pin::pin!(seeds.absent(|_| false));
+    tokio::time::timeout(second, &mut absent).await.unwrap_err();
+    assert!(node.shutdown(10 * second).await.took < second);
+}

@@ -64,7 +64,7 @@ fn an_address_may_have_spaces_around_it_and_a_bad_port_is_named() {
         parse(" akka.quic://s@a.test:1\r\n").unwrap(),
         parse("akka.quic://s@a.test:1").unwrap()
     );
-    assert!(matches!(parse("akka.quic://s@a.test"), Err(AddressError::NoPort { .. })));
+    assert!(matches!(parse("akka.quic://s@a.test"), Err(AddressError::NoPort)));
     assert!(matches!(parse("akka.quic://s@a.test:65536"), Err(AddressError::Port { .. })));
 }
 

@@ -17,7 +17,7 @@ fn read(path: impl AsRef<Path>) -> String {
 /// The options of `ConfigBuilder`, as `src/config.rs` and its folder declare them.
 fn options() -> BTreeSet<String> {
     let source = ["config", "config/admission", "config/recording"]
-        .map(|file| read(&format!("src/{file}.rs")))
+        .map(|file| read(format!("src/{file}.rs")))
         .concat();
     let (_, settings) = source.split_once("\nsettings! {\n").expect("the list of settings");
     let (settings, _) = settings.split_once("\n}\n").expect("its end");

@@ -12,19 +12,17 @@ use tokio::task::{JoinSet, coop};
 use tokio::time::{sleep, timeout};
 use tracing::{Instrument, Span};
 
-use super::{Shared, bidi, spans, work};
+use super::{Shared, bidi, gossip, spans, work};
 use crate::error::AssociationError;
 use crate::lane::Lane;
 use crate::link::Link;
 use crate::node::memory::Class;
 use crate::peer::handler::HandOver;
 use crate::peer::inbound::stream::{ControlReader, Intake};
-use crate::peer::inbound::{Fault, LargeFrames};
 use crate::peer::limits::bidi_streams;
 use crate::stats::Lost;
 use crate::tasks::after_ready_tasks;
 use crate::wire::control::{Control, GoodbyeReason};
-use crate::wire::frame::{FrameError, next_frame, topic_message};
 
 /// How long received tells wait for the user to set a handler before the node logs a warning.
 const NO_HANDLER: Duration = Duration::from_secs(3);
@@ -166,59 +164,9 @@ async fn read_lane<L: Link>(
     intake.count(&shared.peer.inbound.arrivals);
     match lane {
         Lane::Control => Err(AssociationError::Protocol("a second control lane".into())),
-        Lane::Gossip => read_gossip(shared, intake).await,
+        Lane::Gossip => gossip::read(shared, intake).await,
         Lane::Tell(_) => read_tells(shared, intake, lane, first).await,
     }
-}
-
-async fn read_gossip<L: Link>(
-    shared: &Shared<L>,
-    mut intake: Intake<L::Reader>,
-) -> Result<(), AssociationError> {
-    let handlers = &shared.handlers;
-    tokio::select! {
-        biased;
-        _ = handlers.gossip.wait() => {}
-        _ = handlers.has_topics.wait() => {}
-    }
-    let find_inbox =
-        || handlers.gossip.get()?.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    let (mut inbox, from) = (None, shared.sender());
-    if let Some(memory) = &shared.peer.memory {
-        // A peer has one gossip lane, so it needs no budget of its own.
-        intake.ask(LargeFrames::new(usize::MAX, 0).within(Some(memory), Class::Gossip));
-    }
-    while let Some(run) = intake.run().await? {
-        for piece in &run.pieces {
-            let mut rest = &piece[..];
-            while let Some(frame) = next_frame(&mut rest) {
-                if inbox.is_none() {
-                    inbox = find_inbox();
-                }
-                let topic = shared.topics.then(|| topic_message(frame)).flatten();
-                let received = match (topic, &inbox) {
-                    (Some(message), _) => {
-                        handlers.take_topic(&from, &message).map_err(FrameError::Decode)
-                    }
-                    (None, Some(inbox)) => inbox.receive(&shared.peer.address, frame).await,
-                    // The node has ended.
-                    (None, None) if handlers.gossip.initialized() => continue,
-                    (None, None) => {
-                        Err(FrameError::Decode("this node has no inbox: call `on_gossip`".into()))
-                    }
-                };
-                if let Err(error) = received {
-                    shared.peer.inbound.gossip_refused.fetch_add(1, Ordering::Relaxed);
-                    shared.peer.report(Fault::Frame { lane: Lane::Gossip, error });
-                }
-            }
-        }
-        let received = &shared.peer.inbound.gossip_received;
-        received.fetch_add(run.frames, Ordering::Relaxed);
-        // Gossip that cannot be decoded waits for nothing, so let other tasks run now and then.
-        coop::consume_budget().await;
-    }
-    Ok(())
 }
 
 async fn read_tells<L: Link>(

@@ -74,6 +74,25 @@ impl<'de> Decoder<'de> {
         Ok(())
     }
 
+    /// Decodes a number, unless `narrow` would change it. serde itself would round.
+    fn float(&mut self, narrow: fn(f64) -> f64) -> Result<f64, Error> {
+        let is_integer = self.next_is(major::UNSIGNED) || self.next_is(major::NEGATIVE);
+        let integer = is_integer.then(|| i128::decode(self)).transpose()?;
+        let number = match (integer, self.rest.first()) {
+            (Some(integer), _) => integer as f64,
+            (_, Some(&marker::F32)) => f32::decode(self)?.into(),
+            (_, Some(&marker::F64)) => f64::decode(self)?,
+            _ => return Err(Error::new("invalid type: expected a number")),
+        };
+        let is_exact = integer.is_none_or(|integer| number as i128 == integer)
+            && (number.is_nan() || narrow(number) == number);
+        if is_exact {
+            Ok(number)
+        } else {
+            Err(Error::new(format_args!("the number {number:e} would be rounded")))
+        }
+    }
+
     /// Decodes a value with inner values.
     #[inline]
     fn nested<T>(
@@ -194,8 +213,14 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         }
     }
 
-    fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, Error> {
+    fn deserialize_tuple<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Error> {
         if self.next_is(major::ARRAY) {
+            // With defaults, serde would accept fewer elements, and not know which ones were skipped.
+            if let Some(found) =
+                types::Array::len(&mut Decoder::new(self.rest))?.filter(|found| *found < len)
+            {
+                return Err(de::Error::invalid_length(found, &visitor));
+            }
             self.compound(false, visitor)
         } else {
             self.deserialize_any(visitor)
@@ -214,12 +239,14 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     fn deserialize_enum<V: Visitor<'de>>(
         self,
         _: &'static str,
-        _: &'static [&'static str],
+        variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
         let has_content = self.eat(&[MAP_OF_ONE]);
         if has_content || self.next_is(major::STRING) {
-            self.nested(|decoder| visitor.visit_enum(Variant { decoder, has_content }))
+            self.nested(|decoder| {
+                visitor.visit_enum(Variant { name: decoder.rest, variants, decoder, has_content })
+            })
         } else {
             self.deserialize_any(visitor)
         }
@@ -236,8 +263,25 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         self.deserialize_any(visitor)
     }
 
+    fn deserialize_f32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_f32(self.float(|number| f64::from(number as f32))? as f32)
+    }
+
+    fn deserialize_f64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        visitor.visit_f64(self.float(|number| number)?)
+    }
+
+    /// The sender's `Vec<u8>` may have gained `serde_bytes`.
+    fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        if self.next_is(major::BYTES) {
+            let bytes = <types::Bytes<&[u8]>>::decode(self)?.0;
+            return de::value::SeqDeserializer::new(bytes.iter().copied()).deserialize_any(visitor);
+        }
+        self.deserialize_any(visitor)
+    }
+
     forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string bytes byte_buf unit seq map ignored_any
+        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 char str string bytes byte_buf unit map ignored_any
     }
 }
 
@@ -320,6 +364,9 @@ impl<'de> de::MapAccess<'de> for Elements<'_, 'de> {
 struct Variant<'d, 'de> {
     decoder: &'d mut Decoder<'de>,
     has_content: bool,
+    /// Where its name begins.
+    name: &'de [u8],
+    variants: &'static [&'static str],
 }
 
 impl<'d, 'de> Variant<'d, 'de> {
@@ -342,8 +389,15 @@ impl<'de> de::EnumAccess<'de> for Variant<'_, 'de> {
 impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
     type Error = Error;
 
-    /// `#[serde(other)]` also stands for variants with content.
+    /// Ignores fields that the variant has gained, and the content of one that `#[serde(other)]` stands for.
     fn unit_variant(self) -> Result<(), Error> {
+        let is_known = || {
+            <&str>::decode(&mut Decoder::new(self.name))
+                .is_ok_and(|name| self.variants.contains(&name))
+        };
+        if self.has_content && !self.decoder.next_is(major::MAP) && is_known() {
+            return Err(de::Error::invalid_type(de::Unexpected::NewtypeVariant, &"a unit variant"));
+        }
         self.has_content.then(|| IgnoredAny::deserialize(self.decoder)).transpose().map(drop)
     }
 

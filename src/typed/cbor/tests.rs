@@ -61,6 +61,7 @@ types! {
     enum Before { Get, Ping, #[serde(other)] Unknown }
     enum After { Scan(Vec<u8>), Get, Ping { #[serde(default)] load: u8 } }
     struct Unit;
+    struct Sparse(#[serde(default, skip_serializing_if = "Option::is_none")] Option<u8>, #[serde(default)] Option<u8>);
     struct Grown { ttl: Option<u8> }
     struct Chain(Option<Box<Chain>>, u8);
 }
@@ -96,6 +97,12 @@ fn what_bincode_gets_wrong_or_refuses_survives() {
 fn another_type_gives_the_same_value_or_says_why_not() {
     assert_eq!(convert(&21_i32), Ok(21_u32));
     refused::<u32>(-21, "integer `-21`, expected u32");
+    assert_eq!(convert(&(3, 0.5_f32, 0.5_f64)), Ok((3.0_f32, 0.5_f64, 0.5_f32)));
+    assert_eq!(convert(&serde_bytes::Bytes::new(&[1, 2])), Ok(vec![1_u8, 2]));
+    refused::<f32>(1e300, "rounded");
+    refused::<f64>(u64::MAX - 1, "rounded");
+    refused::<Op>(json!({ "Put": "key" }), "expected a unit variant");
+    refused::<Sparse>(Sparse(None, Some(3)), "invalid length 1");
     refused::<u8>(256, "expected u8");
     refused::<Option<String>>(Err::<(), _>("disk full"), "expected a string");
     refused::<(u8, u8)>((1, 2, 3), "more elements");

@@ -31,6 +31,8 @@ pub(super) struct Client {
 struct Table {
     last_id: u64,
     open: HashMap<u64, Entry>,
+    /// Whether the byte stream has been opened, so that requests may have been sent.
+    opened: bool,
     ended: Option<CallError>,
 }
 
@@ -112,7 +114,7 @@ impl Items {
 
     /// The error if the first frame has not come in time.
     pub(super) fn why_late(&self) -> CallError {
-        match self.client.peer.is_connected() {
+        match lock(&self.client.table).opened {
             true => CallError::DeadlinePassed,
             false => CallError::NotConnected(self.client.peer.0.status().why_not_connected()),
         }
@@ -162,7 +164,7 @@ impl Ending {
 
 impl Drop for Ending {
     fn drop(&mut self) {
-        self.end(CallError::ShuttingDown);
+        self.end(CallError::ConnectionLost(AssociationError::ShuttingDown));
     }
 }
 
@@ -173,14 +175,19 @@ async fn run(
     shutting_down: impl Future<Output = ()>,
 ) {
     let mut shutting_down = std::pin::pin!(shutting_down);
-    let opened = tokio::select! {
-        opened = peer.open_stream(STREAM) => opened,
-        () = &mut shutting_down => return,
+    let (reader, writer) = loop {
+        let opened = tokio::select! {
+            opened = peer.open_stream(STREAM) => opened,
+            () = &mut shutting_down => Err(StreamError::ShuttingDown),
+        };
+        match opened {
+            Ok(stream) => break stream.into_split(),
+            // Each subscription has its own deadline.
+            Err(StreamError::NotConnected(_)) if !lock(&ending.0).open.is_empty() => {}
+            Err(error) => return ending.end(call_error(&error.into())),
+        }
     };
-    let (reader, writer) = match opened {
-        Ok(stream) => stream.into_split(),
-        Err(error) => return ending.end(call_error(&error.into())),
-    };
+    lock(&ending.0).opened = true;
     let (mut reader, mut writer) = (BufReader::new(reader), BufWriter::new(writer));
     let (reading_ends, mut reading_ended) = mpsc::channel::<()>(1);
     let reading = async {
@@ -188,7 +195,7 @@ async fn run(
         while let Some(frame) = Frame::read(&mut reader, MAX_FRAME).await? {
             ending.deliver(frame)?;
         }
-        ending.end(CallError::ShuttingDown);
+        ending.end(CallError::ConnectionLost(AssociationError::Goodbye));
         Ok(())
     };
     let writing = async {
@@ -199,12 +206,14 @@ async fn run(
                 () = &mut shutting_down => None,
             };
             let Some(frame) = frame else { break };
-            frame.write(&mut writer).await?;
+            if frame.kind != Kind::Subscribe || lock(&ending.0).open.contains_key(&frame.id) {
+                frame.write(&mut writer).await?;
+            }
             if queue.is_empty() {
                 writer.flush().await?;
             }
         }
-        ending.end(CallError::ShuttingDown);
+        ending.end(CallError::ConnectionLost(AssociationError::ShuttingDown));
         writer.shutdown().await
     };
     if let Err(error) = tokio::try_join!(biased; reading, writing) {

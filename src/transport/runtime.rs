@@ -1,0 +1,62 @@
+//! The runtime on which a node's tasks run.
+
+use std::sync::Arc;
+
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep};
+
+use crate::config::{Config, Runtime};
+use crate::error::BindError;
+use crate::node::Node;
+use crate::tasks::check_threads;
+
+/// The transport's own runtime, if it has one. It ends in the background, because tokio panics if a runtime is
+/// dropped within another.
+pub(super) struct OwnRuntime(pub(super) Option<tokio::runtime::Runtime>);
+
+impl Drop for OwnRuntime {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+pub(super) fn runtime(config: &Config) -> Result<(Handle, OwnRuntime), BindError> {
+    match config.runtime {
+        Runtime::Current | Runtime::Simulated => {
+            Ok((Handle::try_current().map_err(|_| BindError::NoRuntime)?, OwnRuntime(None)))
+        }
+        Runtime::Dedicated { threads } => {
+            // If the system refuses one, tokio panics or waits for ever.
+            check_threads(threads).map_err(BindError::Runtime)?;
+            let runtime = tokio::runtime::Builder::new_multi_thread()
+                .worker_threads(threads)
+                .thread_name("cluster-quic")
+                .enable_all()
+                .build()
+                .map_err(BindError::Runtime)?;
+            Ok((runtime.handle().clone(), OwnRuntime(Some(runtime))))
+        }
+    }
+}
+
+/// Reports that the runtime did not run the node's tasks for so long that peers may have given the node up. They
+/// would only see that it was silent.
+pub(super) async fn watch_runtime(node: Arc<Node>) {
+    let step = node.config.idle_timeout / 4;
+    loop {
+        let begun = Instant::now();
+        tokio::select! {
+            _ = node.ended.wait() => return,
+            () = sleep(step) => {}
+        }
+        let late = begun.elapsed().saturating_sub(step);
+        if late > node.config.idle_timeout / 2 {
+            tracing::warn!(
+                ?late,
+                "the runtime did not run this node's tasks, and peers may take the node for dead: something blocks its threads, or the whole process stood still"
+            );
+        }
+    }
+}
