@@ -187,7 +187,7 @@ impl Peer {
     /// If the peer is away, its gossip waits for up to [`retention`](crate::ConfigBuilder::retention), and may reach the
     /// process that comes after it. So put the time into messages that age.
     ///
-    /// The encoding is bincode, with [its limits](Self::call#bincode). A node has one type of this gossip, which a membership
+    /// The encoding is bincode, with [its limits](Self::call). A node has one type of this gossip, which a membership
     /// adapter takes for itself. [`GossipTopic`](crate::GossipTopic) has neither restriction.
     ///
     /// # Errors

@@ -206,7 +206,7 @@ impl ClusterTransport {
     /// # }
     /// ```
     ///
-    /// The encoding is bincode, with [its limits](Peer::call#bincode), and a node cannot call itself this way.
+    /// The encoding is bincode, with [its limits](Peer::call), and a node cannot call itself this way.
     /// [`Method`](crate::Method) has neither restriction.
     ///
     /// ```

@@ -95,7 +95,7 @@ impl Received {
     }
 
     /// Decodes a message that was sent with [`RemoteTell::typed`]. It may borrow from the tell.
-    /// Both nodes must name the same type, because [bincode](Peer::call#bincode) does not say what it holds. So look at the
+    /// Both nodes must name the same type, because [bincode](Peer::call) does not say what it holds. So look at the
     /// [`manifest`](Self::manifest) first if there are several.
     ///
     /// # Errors
