@@ -89,7 +89,7 @@ async fn each_reason_has_its_own_error() {
 
     let silent = silent.address().to_string();
     for (address, reason) in [
-        ("no address", "`akka.quic://raft@no address` is not an address"),
+        ("no address", "the port is missing"),
         ("nobody:1", "no connection before the deadline"),
         (&silent, "the peer has no handler for calls of this name"),
     ] {

@@ -239,17 +239,18 @@ async fn a_node_can_be_b() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn beside_a_flow_stream_the_hello_also_lists_tiers_and_probes() {
-    let hello: [&[u8]; 9] = [
+async fn beside_a_flow_stream_the_hello_also_lists_tiers_probes_and_topics() {
+    let hello: [&[u8]; 10] = [
         &[0; HEADER],
-        b"\0\0\0\x67\0\x04demo",
+        b"\0\0\0\x69\0\x04demo",
         b"\x1fakka.quic://demo@127.0.0.1:4400",
         b"\x1fakka.quic://demo@127.0.0.1:4401",
         &[0xfd, 0, 0x9c, 0x14, 0x2e, 0x7c, 0x44, 6, 0], // incarnation
         &[0, 1, 8, 0xfc, 0, 0, 4, 0, 0],                // session, attempt, lanes, window, resume
-        &[3, 1, 0],                                     // three extensions: calls,
+        &[4, 1, 0],                                     // four extensions: calls,
         &[2, 8, 0, 0, 1, 0, 0, 0, 0, 16],               // tiers,
-        &[3, 0],                                        // probes
+        &[3, 0],                                        // probes,
+        &[4, 0],                                        // topics
     ];
     let stage = Stage::new(0, "cluster-quic/1+flow");
     let mut talk = stage.connect(false).await;
