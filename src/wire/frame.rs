@@ -107,7 +107,7 @@ impl RemoteTell {
         }
     }
 
-    /// Like [`new`](Self::new), for a message of any `serde` type.
+    /// Like [`new`](Self::new), for a `serde` type that [bincode can carry](crate::Peer::call).
     /// [`Received::decode`](crate::Received::decode) reads it.
     ///
     /// # Errors
