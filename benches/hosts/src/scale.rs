@@ -92,10 +92,8 @@ fn flood(name: &str, load: Load) -> Result<Vec<String>> {
     let mut cluster = Cluster::start(1000, false, Some(GIB))?;
     cluster.join()?;
     cluster.gossip()?;
-    cluster.sample()?;
     cluster.peers.request::<()>(&Request::Flood(load))?;
-    sleep(10 * SECOND);
-    let [node, peers] = cluster.sample()?;
+    let [node, peers] = cluster.observe(10 * SECOND)?;
     let cells = [
         name.into(),
         node.peak_rss_mib.to_string(),

@@ -23,6 +23,8 @@ use crate::meter::{self, Snapshot};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const SLOW_HANDLER: Duration = Duration::from_secs(1);
+/// Between the starts of two peers. Filling 8000 send queues at once would stall their one worker for ten seconds.
+const FLOOD_STAGGER: Duration = Duration::from_millis(20);
 static PAYLOAD: [u8; 256 << 10] = [0; 256 << 10];
 static SAMPLE: LazyLock<Mutex<Sample>> = LazyLock::new(Mutex::default);
 
@@ -107,6 +109,7 @@ impl Nodes {
             Request::Flood(load) => {
                 for (peer, kib) in self.peers.iter().zip([1, 16, 256].into_iter().cycle()) {
                     flood(peer, load, &PAYLOAD[..kib << 10]);
+                    sleep(FLOOD_STAGGER).await;
                 }
             }
         }
