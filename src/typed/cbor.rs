@@ -31,9 +31,14 @@ const SOME: [u8; 2] = [0xd8, 122];
 
 /// Longer payloads are compressed. The rest of a message is for its header.
 const MAX_PLAIN: usize = MAX_FRAME - 16 * 1024;
-/// The limit before compression. The names of fields can make a list of small structs ten times as long as its values.
-const MAX_ENCODED: usize = 128 << 20;
-/// How much memory the collections and boxes of a decoded value may take.
+/// A compressed payload inflates to at most so many times its length, because the node's budgets count only that length.
+/// The names of fields can make a list of small structs that much longer than its values.
+const MAX_INFLATION: usize = 8;
+/// The limit before compression.
+const MAX_ENCODED: usize = MAX_INFLATION * MAX_PLAIN;
+/// A decoded value may take so many times its payload's length, within these bounds.
+const MEMORY_PER_BYTE: usize = 128;
+const MIN_MEMORY: usize = 32 << 20;
 const MAX_MEMORY: usize = 256 << 20;
 const MAX_DEPTH: usize = 128;
 
@@ -51,7 +56,8 @@ pub(super) fn encode<T: Serialize + ?Sized>(
     }
     encoded.map_err(|error| FrameError::Encode(error.0.into()))?;
     if len > MAX_PLAIN {
-        let compressed = compress_to_vec_zlib(&buf[start..], 1);
+        let mut compressed = compress_to_vec_zlib(&buf[start..], 1);
+        compressed.resize(compressed.len().max(len.div_ceil(MAX_INFLATION)), 0);
         if compressed.len() > MAX_PLAIN {
             return Err(FrameError::TooLarge { len, max: MAX_FRAME });
         }
@@ -64,12 +70,16 @@ pub(super) fn encode<T: Serialize + ?Sized>(
 
 /// Returns the value, or the cause in words.
 pub(super) fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, String> {
-    let inflate = || decompress_to_vec_zlib_with_limit(payload, MAX_ENCODED).ok();
-    let inflated = if payload.first() == Some(&ZLIB) { inflate() } else { None };
+    let inflate = || {
+        decompress_to_vec_zlib_with_limit(payload, MAX_INFLATION * payload.len())
+            .map_err(|error| format!("it cannot be inflated: {error}"))
+    };
+    let inflated = (payload.first() == Some(&ZLIB)).then(inflate).transpose()?;
     let Some(item) = inflated.as_deref().unwrap_or(payload).strip_prefix(&MAGIC) else {
         return Err("it is no typed payload: both nodes must use the declaration".into());
     };
-    de::Decoder::new(item).whole().map_err(|error| escape_truncated(&error.0, 500))
+    let memory = payload.len().saturating_mul(MEMORY_PER_BYTE).clamp(MIN_MEMORY, MAX_MEMORY);
+    de::Decoder::new(item).whole(memory).map_err(|error| escape_truncated(&error.0, 500))
 }
 
 #[derive(Debug, thiserror::Error)]

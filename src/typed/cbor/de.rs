@@ -7,16 +7,22 @@ use cbor4ii::core::{major, marker, types};
 use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, Visitor};
 use serde::{Deserialize, forward_to_deserialize_any};
 
-use super::{Error, MAX_DEPTH, MAX_MEMORY, NULL, SOME, UNDEFINED};
+use super::{Error, MAX_DEPTH, NULL, SOME, UNDEFINED};
 
 const POSITIVE_BIGNUM: u8 = 0xc2;
 const MAP_OF_ONE: u8 = major::MAP << 5 | 1;
 
+/// A `BTreeMap` allocates nodes of 11 entries, and fills about half of each. Hash maps take no more.
+const MAP_NODE: usize = 11;
+/// A `Vec` that is not given its length begins with 4 elements.
+const MIN_VEC: usize = 4;
+
 pub(super) struct Decoder<'de> {
     rest: &'de [u8],
     depth: usize,
-    /// What is left of [`MAX_MEMORY`].
+    /// How many bytes the value's collections, strings and boxes take so far, and how many they may.
     memory: usize,
+    limit: usize,
     /// The size of the place where the next value goes. A larger value must be in a box, which takes memory.
     inline: usize,
 }
@@ -47,10 +53,11 @@ fn malformed() -> Error {
 
 impl<'de> Decoder<'de> {
     pub(super) fn new(item: &'de [u8]) -> Self {
-        Self { rest: item, depth: 0, memory: MAX_MEMORY, inline: 0 }
+        Self { rest: item, depth: 0, memory: 0, limit: usize::MAX, inline: 0 }
     }
 
-    pub(super) fn whole<T: Deserialize<'de>>(mut self) -> Result<T, Error> {
+    pub(super) fn whole<T: Deserialize<'de>>(mut self, limit: usize) -> Result<T, Error> {
+        self.limit = limit;
         let value = T::deserialize(&mut self)?;
         if self.rest.is_empty() { Ok(value) } else { Err(malformed()) }
     }
@@ -68,9 +75,11 @@ impl<'de> Decoder<'de> {
 
     #[inline]
     fn allocate(&mut self, bytes: usize) -> Result<(), Error> {
-        let too_much =
-            || Error::new(format_args!("it takes more than {} MiB of memory", MAX_MEMORY >> 20));
-        self.memory = self.memory.checked_sub(bytes).ok_or_else(too_much)?;
+        self.memory = self.memory.saturating_add(bytes);
+        if self.memory > self.limit {
+            let limit = self.limit >> 20;
+            return Err(Error::new(format_args!("it takes more than {limit} MiB of memory")));
+        }
         Ok(())
     }
 
@@ -121,7 +130,12 @@ impl<'de> Decoder<'de> {
         let is_map = self.next_is(major::MAP);
         self.nested(|decoder| {
             let left = if is_map { types::Map::len(decoder)? } else { types::Array::len(decoder)? };
-            let mut elements = Elements { decoder, left, collection, key: &[] };
+            let slots = match (collection, is_map) {
+                (false, _) => Slots::NONE,
+                (true, true) => Slots { next: MAP_NODE, later: 2 },
+                (true, false) => Slots { next: MIN_VEC, later: 1 },
+            };
+            let mut elements = Elements { decoder, left, slots, key: &[] };
             let value = if is_map {
                 visitor.visit_map(&mut elements)
             } else {
@@ -142,9 +156,15 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         let first = *self.rest.first().ok_or_else(malformed)?;
         match (first >> 5, first) {
             (major::UNSIGNED, _) => visitor.visit_u64(u64::decode(self)?),
-            (major::STRING, _) => visitor.visit_borrowed_str(<&str>::decode(self)?),
+            (major::STRING, _) => {
+                let text = <&str>::decode(self)?;
+                self.allocate(text.len())?;
+                visitor.visit_borrowed_str(text)
+            }
             (major::BYTES, _) => {
-                visitor.visit_borrowed_bytes(<types::Bytes<&[u8]>>::decode(self)?.0)
+                let bytes = <types::Bytes<&[u8]>>::decode(self)?.0;
+                self.allocate(bytes.len())?;
+                visitor.visit_borrowed_bytes(bytes)
             }
             (major::ARRAY | major::MAP, _) => self.compound(true, visitor),
             (_, POSITIVE_BIGNUM) => visitor.visit_u128(u128::decode(self)?),
@@ -206,7 +226,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
             Err(de::Error::invalid_type(de::Unexpected::Seq, &visitor))
         } else if self.eat(&[UNDEFINED]) {
             self.nested(|decoder| {
-                visitor.visit_map(Elements { decoder, left: Some(0), collection: false, key: &[] })
+                visitor.visit_map(Elements { decoder, left: Some(0), slots: Slots::NONE, key: &[] })
             })
         } else {
             self.deserialize_any(visitor)
@@ -254,6 +274,9 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
 
     /// serde would take a number for the position of a field or variant.
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        if self.next_is(major::STRING) {
+            return visitor.visit_borrowed_str(<&str>::decode(self)?);
+        }
         if self.next_is(major::UNSIGNED) {
             return Err(de::Error::invalid_type(
                 de::Unexpected::Unsigned(u64::decode(self)?),
@@ -289,9 +312,19 @@ struct Elements<'d, 'de> {
     decoder: &'d mut Decoder<'de>,
     /// `None` while the length is indefinite.
     left: Option<usize>,
-    collection: bool,
+    slots: Slots,
     /// Where the last key begins, for error messages.
     key: &'de [u8],
+}
+
+/// For how many elements a collection allocates when it gets its next one, and each later one.
+struct Slots {
+    next: usize,
+    later: usize,
+}
+
+impl Slots {
+    const NONE: Self = Self { next: 0, later: 0 };
 }
 
 impl<'de> Elements<'_, 'de> {
@@ -308,10 +341,16 @@ impl<'de> Elements<'_, 'de> {
     #[inline]
     fn element<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
         self.decoder.inline = size_of::<S::Value>();
-        if self.collection {
-            self.decoder.allocate(size_of::<S::Value>())?;
-        }
+        self.decoder.allocate(self.slots.next * size_of::<S::Value>())?;
         seed.deserialize(&mut *self.decoder)
+    }
+
+    /// Decodes an element of an array, or the value that completes an entry of a map.
+    #[inline]
+    fn value<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
+        let value = self.element(seed);
+        self.slots.next = self.slots.later;
+        value
     }
 
     /// Each element takes a byte at least.
@@ -328,7 +367,7 @@ impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
         &mut self,
         seed: S,
     ) -> Result<Option<S::Value>, Error> {
-        self.has_next().then(|| self.element(seed)).transpose()
+        self.has_next().then(|| self.value(seed)).transpose()
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -348,7 +387,7 @@ impl<'de> de::MapAccess<'de> for Elements<'_, 'de> {
     }
 
     fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
-        self.element(seed).map_err(|error| match <&str>::decode(&mut Decoder::new(self.key)) {
+        self.value(seed).map_err(|error| match <&str>::decode(&mut Decoder::new(self.key)) {
             Ok(key) if key.len() + error.0.len() < 300 => {
                 Error::new(format_args!("in `{key}`: {error}"))
             }

@@ -135,10 +135,20 @@ fn depth_and_memory_are_limited() {
     }
     assert!(decode::<Vec<()>>(&payload(&[0x9b, 0x10, 0, 0, 0, 0, 0, 0, 0])).is_err());
     type Large = Option<[[[u64; 32]; 32]; 4]>;
-    refused::<Vec<Large>>(vec![None::<u8>; 10_000], "256 MiB");
-    let bomb = compress_to_vec_zlib(&payload(&[0x81, 0]), 1);
-    assert_eq!(decode(&bomb), Ok([0]));
-    assert!(decode::<[u8; 1]>(&bomb[..bomb.len() - 1]).is_err());
+    refused::<Vec<Large>>(vec![None::<u8>; 10_000], "32 MiB");
+    // Each takes a whole node of a `BTreeMap`.
+    refused::<Vec<BTreeMap<String, Value>>>(vec![json!({ "": 0 }); 80_000], "32 MiB");
+}
+
+#[test]
+fn a_payload_is_at_least_an_eighth_of_what_it_inflates_to() {
+    let zeros = serde_bytes::ByteBuf::from(vec![0; MAX_FRAME]);
+    let mut buf = BytesMut::new();
+    encode(&zeros, &mut buf).unwrap();
+    assert_eq!(buf.len(), MAX_FRAME / 8 + 1);
+    assert!(decode(&buf) == Ok(zeros));
+    let bomb = &buf[..MAX_FRAME / 16];
+    assert!(decode::<serde_bytes::ByteBuf>(bomb).unwrap_err().contains("cannot be inflated"));
 }
 
 #[test]
