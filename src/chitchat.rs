@@ -60,7 +60,7 @@ use anyhow::{Context, ensure};
 use async_trait::async_trait;
 use chitchat::transport::{Socket, Transport};
 use chitchat::{ChitchatHandle, ChitchatId, ChitchatMessage, Deserializable, Serializable};
-use serde_bytes::{ByteBuf, Bytes};
+use serde_bytes::ByteBuf;
 use tokio::sync::mpsc;
 use tokio::task::coop;
 
@@ -204,7 +204,7 @@ impl Socket for Lane {
         if transport.peer_stats(&peer).is_some_and(waits) || !transport.has_room_for(&peer) {
             return Ok(());
         }
-        match transport.send_gossip(&peer, Bytes::new(&message.serialize_to_vec())) {
+        match transport.send_membership(&peer, &message.serialize_to_vec()) {
             Err(SendError::ShuttingDown(())) => anyhow::bail!("the node is shutting down"),
             Err(error) => tracing::debug!(%to, %error, "message not sent"),
             Ok(()) => {}

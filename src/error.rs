@@ -252,6 +252,9 @@ pub enum SendError<T> {
         /// The nodes whose handlers wait for each other.
         cycle: Cycle,
     },
+    /// The peer's inbox for `send_gossip` belongs to a membership adapter, which would discard the message.
+    #[error("a membership adapter owns this gossip: send yours with a `GossipTopic`")]
+    Membership(T),
 }
 
 impl<T> SendError<T> {
@@ -261,6 +264,7 @@ impl<T> SendError<T> {
             Self::ShuttingDown(message)
             | Self::Quarantined(message)
             | Self::NoSender(message)
+            | Self::Membership(message)
             | Self::Full { message, .. }
             | Self::TooLarge { message, .. }
             | Self::Encode { message, .. }
@@ -281,6 +285,7 @@ impl<T> SendError<T> {
             Self::ShuttingDown(_) => SendError::ShuttingDown(message),
             Self::Quarantined(_) => SendError::Quarantined(message),
             Self::NoSender(_) => SendError::NoSender(message),
+            Self::Membership(_) => SendError::Membership(message),
             Self::Full { scope, .. } => SendError::Full { message, scope },
             Self::TooLarge { len, .. } => SendError::TooLarge { message, len },
             Self::Encode { error, .. } => SendError::Encode { message, error },

@@ -1,8 +1,8 @@
 //! SWIM membership by [`foca`] (feature `foca`): tells you which nodes are in the cluster, which are new and which
 //! are down. It uses the gossip lane, so a backlog of tells does not delay it.
 //!
-//! [`Swim::start`] takes the node's gossip, so do not call [`ClusterTransport::on_gossip`] too. Tells, calls and byte
-//! streams are sent and received as usual.
+//! [`Swim::start`] takes [`ClusterTransport::on_gossip`], and `send_gossip` to members fails. Send your own gossip with a
+//! [`GossipTopic`](crate::GossipTopic). Tells, calls and byte streams work as usual.
 //!
 //! ```
 //! use cluster_quic::foca::{Change, Swim, lan};

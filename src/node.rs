@@ -86,6 +86,11 @@ impl Node {
         }
     }
 
+    /// The address that users see: a hidden node has its parent's.
+    pub(crate) fn public_address(&self) -> &Address {
+        &self.parent.as_deref().unwrap_or(self).address
+    }
+
     /// Whether the node accepts new peers, calls and byte streams.
     pub(crate) fn is_running(&self) -> bool {
         *self.phase.borrow() == Phase::Running
@@ -98,9 +103,15 @@ impl Node {
     }
 
     pub(crate) fn emit(&self, mut event: Event) {
-        if let (Some(parent), Event::TellsLost { peer, .. }) = (&self.parent, &mut event) {
-            peer.clone_from(&parent.address);
-            return parent.emit(event);
+        if let Some(parent) = &self.parent {
+            if let Event::TellsLost { peer, .. }
+            | Event::HandlerFailed { peer, .. }
+            | Event::FrameRefused { peer, .. } = &mut event
+            {
+                peer.clone_from(&parent.address);
+                parent.emit(event);
+            }
+            return;
         }
         if let Some(events) = &*self.events.read().unwrap_or_else(PoisonError::into_inner) {
             // It does not matter if nobody subscribes.

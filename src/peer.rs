@@ -90,7 +90,7 @@ impl Hash for Peer {
 
 impl fmt::Debug for Peer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Peer({})", self.0.address)
+        write!(f, "Peer({})", self.address())
     }
 }
 
@@ -111,7 +111,7 @@ impl Peer {
 
     /// The peer's address.
     pub fn address(&self) -> &Address {
-        &self.0.address
+        self.0.public_address()
     }
 
     /// Sends a tell: puts it into its lane's queue and returns. Never blocks or waits. If there is no
@@ -192,9 +192,20 @@ impl Peer {
     ///
     /// # Errors
     /// [`Encode`](SendError::Encode), [`TooLarge`](SendError::TooLarge),
-    /// [`ShuttingDown`](SendError::ShuttingDown).
+    /// [`ShuttingDown`](SendError::ShuttingDown). [`Membership`](SendError::Membership) if this node's adapter talks to
+    /// the peer's.
     pub fn send_gossip<G: Serialize + ?Sized>(&self, gossip: &G) -> Result<(), SendError<()>> {
+        if self.0.has_adapter.load(Ordering::Relaxed) {
+            return Err(SendError::Membership(()));
+        }
         self.gossip_pushed(self.0.gossip.push(gossip))
+    }
+
+    /// Queues a packet of a membership adapter.
+    #[cfg(any(feature = "foca", feature = "chitchat"))]
+    pub(crate) fn send_membership(&self, packet: &[u8]) -> Result<(), SendError<()>> {
+        self.0.has_adapter.store(true, Ordering::Relaxed);
+        self.gossip_pushed(self.0.gossip.push(serde_bytes::Bytes::new(packet)))
     }
 
     /// Queues a message of a gossip topic.
@@ -382,7 +393,7 @@ impl Peer {
         }
         let (sent_packets, lost_packets) = status.packets();
         PeerStats {
-            address: core.address.clone(),
+            address: self.address().clone(),
             state: status.state.unwrap_or(PeerState::Idle),
             incarnation: status.incarnation,
             quarantined: status.quarantined,

@@ -156,7 +156,7 @@ impl ClusterTransport {
     ) -> Self {
         let node = Arc::new(Node::new(address, config, identities, runtime));
         let handlers = Arc::default();
-        let (registry, discovery) = Hub::start(&node, &handlers, backend);
+        let (registry, discovery) = Hub::start(&node, &handlers, backend, None);
         node.runtime.spawn(warn_of_own(Arc::clone(&node)));
         node.runtime.spawn(watch_runtime(Arc::clone(&node)));
         tracing::info!(address = %node.address, incarnation = %node.incarnation, "node up");
@@ -290,6 +290,11 @@ impl ClusterTransport {
         gossip: &G,
     ) -> Result<(), SendError<()>> {
         self.peer(to).map_err(|error| no_peer(error, ()))?.send_gossip(gossip)
+    }
+
+    #[cfg(any(feature = "foca", feature = "chitchat"))]
+    pub(crate) fn send_membership(&self, to: &Address, packet: &[u8]) -> Result<(), SendError<()>> {
+        self.peer(to).map_err(|error| no_peer(error, ()))?.send_membership(packet)
     }
 
     /// Calls [`Peer::flush`] for the peer at `to`. Cancel-safe.

@@ -9,7 +9,8 @@ use super::{AssociationError, BudgetScope, PeerError};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallError {
-    /// The peer has no handler for calls of this name.
+    /// The peer has no handler for calls of this name. A [`MethodError`](crate::MethodError) has the name, and the log
+    /// has it once.
     #[error("the peer has no handler for calls of this name")]
     NoHandler,
     /// The peer's handler returned an error or panicked, or its response cannot be sent. Holds the error's text.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use foca::{Codec, Config, Error, Foca, Header, Notification, PostcardCodec, Runtime, Timer};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
-use serde_bytes::{ByteBuf, Bytes};
+use serde_bytes::ByteBuf;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -253,7 +253,7 @@ impl Runtime<NodeId> for Outlet {
         if !transport.has_room_for(&to.address) {
             return;
         }
-        match transport.send_gossip(&to.address, Bytes::new(data)) {
+        match transport.send_membership(&to.address, data) {
             Ok(()) => {}
             Err(SendError::ShuttingDown(_)) => self.over = true,
             Err(error) => tracing::debug!(peer = %to.address, %error, "packet not sent"),

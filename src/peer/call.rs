@@ -87,6 +87,13 @@ impl<A> Future for Call<A> {
         });
         budget.made_progress();
         let result = ready!(running.as_mut().poll(cx));
+        // The released variant has no field for the name.
+        if matches!(result, Err(CallError::NoHandler))
+            && let Some(name) = method.take_name()
+            && peer.0.node.may_log(tokio::time::Instant::now().into_std())
+        {
+            tracing::warn!(peer = %peer.address(), ?name, "the peer has no handler for this call");
+        }
         Poll::Ready(result.and_then(|(response, _capacity)| decode(response)))
     }
 }

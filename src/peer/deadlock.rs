@@ -43,7 +43,7 @@ const MAX_INTERVAL: Duration = Duration::from_secs(1);
 /// How many probes a wait forwards between two of its own.
 const MAX_FORWARDED: usize = 1024;
 
-/// The waits on one node that may hold up a handler.
+/// The waits on one node, and on its hidden nodes, that may hold up a handler.
 #[derive(Default)]
 pub(crate) struct Detector {
     state: Mutex<State>,
@@ -178,7 +178,7 @@ impl Detector {
             let confirmed = wait.is_certain() || stalled.min(wait.stalled_for()) >= GRACE;
             Some(confirmed && probe.confirmed)
         };
-        if probe.path.first() == Some(&from.node.address) {
+        if probe.path.first() == Some(from.node.public_address()) {
             let Some(origin) = state.waits.get_mut(&probe.wait) else { return };
             if let Some(confirmed) = confirmed(&mut origin.wait)
                 && state.accept_cycle(from, probe, confirmed)

@@ -79,9 +79,18 @@ pub(crate) struct StreamLimits {
 
 /// The outgoing calls of one name.
 pub(crate) struct Method {
+    /// The name, until the log has said that the peer has no handler for it.
+    unreported: Mutex<Option<Box<str>>>,
     /// Counts those that hold an ordinary permit.
     in_flight: Arc<()>,
     spare: Permits,
+}
+
+impl Method {
+    /// Returns the name, the first time only.
+    pub(crate) fn take_name(&self) -> Option<Box<str>> {
+        self.unreported.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
 }
 
 /// What an outgoing call holds while it is in flight.
@@ -150,7 +159,11 @@ impl Limits {
         if methods.len() == methods.capacity() {
             methods.retain(|_, method| Arc::strong_count(method) > 1);
         }
-        let method = Method { in_flight: Arc::default(), spare: Permits::new(self.max_calls / 32) };
+        let method = Method {
+            unreported: Mutex::new(Some(name.into())),
+            in_flight: Arc::default(),
+            spare: Permits::new(self.max_calls / 32),
+        };
         Arc::clone(methods.entry(name.into()).or_insert(Arc::new(method)))
     }
 

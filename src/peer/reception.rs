@@ -39,19 +39,25 @@ impl<B: Backend> Hub<B> {
         node: &Arc<Node>,
         handlers: &Arc<Handlers>,
         backend: Arc<B>,
+        parent: Option<&Registry>,
     ) -> (Arc<Registry>, Weak<dyn Discovery>) {
-        let hub = Self::new(node, handlers, backend);
+        let hub = Self::new(node, handlers, backend, parent);
         let registry = Arc::clone(&hub.registry);
         let discovery = Arc::downgrade(&hub);
         node.runtime.spawn(run(hub));
         (registry, discovery)
     }
 
-    fn new(node: &Arc<Node>, handlers: &Arc<Handlers>, backend: Arc<B>) -> Arc<Self> {
+    fn new(
+        node: &Arc<Node>,
+        handlers: &Arc<Handlers>,
+        backend: Arc<B>,
+        parent: Option<&Registry>,
+    ) -> Arc<Self> {
         let (node, handlers) = (Arc::clone(node), Arc::clone(handlers));
         Arc::new_cyclic(|hub: &Weak<Self>| {
             let hub = hub.clone();
-            let registry = Registry::new(&node, move |peer| spawn_driver(&hub, peer));
+            let registry = Registry::new(&node, parent, move |peer| spawn_driver(&hub, peer));
             Self { node, registry, handlers, backend, inboxes: DashMap::new() }
         })
     }
@@ -211,7 +217,7 @@ mod tests {
         let backend = InProcessBackend::register(network, &address, 1 << 18).unwrap();
         let node = Arc::new(Node::new(address, config, Identities::default(), Handle::current()));
         // Starts no drivers, because the test acts as the driver.
-        let registry = Registry::new(&node, |_| {});
+        let registry = Registry::new(&node, None, |_| {});
         let (handlers, backend) = (Arc::default(), Arc::new(backend));
         Arc::new(Hub { node, registry, handlers, backend, inboxes: DashMap::new() })
     }

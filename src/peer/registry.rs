@@ -34,8 +34,10 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
+    /// A hidden node has a `parent`, whose handlers it runs. So they share the deadlock detector.
     pub(crate) fn new(
         node: &Arc<Node>,
+        parent: Option<&Self>,
         start_driver: impl Fn(Arc<PeerCore>) + Send + Sync + 'static,
     ) -> Arc<Self> {
         let config = &node.config;
@@ -43,7 +45,7 @@ impl Registry {
             node: Arc::clone(node),
             budget: Arc::new(Budget::of_node(config)),
             dead_letters: DeadLetters::new(config.runtime == Runtime::Simulated),
-            detector: Arc::default(),
+            detector: parent.map(|parent| Arc::clone(&parent.detector)).unwrap_or_default(),
             known: DashMap::new(),
             outcasts: Outcasts::new(config.max_peers),
             sessions: AtomicU64::new(0),

@@ -1,6 +1,7 @@
 //! [`PeerCore`]: what the handles, the driver and the tasks of one peer share.
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -51,6 +52,8 @@ pub(crate) struct PeerCore {
     pub(super) probes: Outbox,
     pub(crate) lanes: Box<[TellLane]>,
     pub(crate) gossip: GossipQueue,
+    /// Whether a membership adapter sends to this peer, whose inbox therefore takes no other gossip.
+    pub(super) has_adapter: AtomicBool,
     pub(crate) inbound: Inbound,
     /// `None` without `total_memory`.
     pub(super) memory: Option<Arc<PeerMemory>>,
@@ -88,6 +91,7 @@ impl PeerCore {
             probes: Outbox::default(),
             lanes: (0..config.tell_lanes).map(lane).collect(),
             gossip: GossipQueue::new(config.gossip_budget),
+            has_adapter: AtomicBool::new(false),
             inbound: Inbound::new(
                 usize::try_from(config.stream_window).unwrap_or(usize::MAX),
                 config.large_budget,
@@ -100,6 +104,11 @@ impl PeerCore {
             log: Mutex::new(LogLimit::new(LOG_BURST, LOG_REFILL)),
             log_of_tells: Mutex::new(LogLimit::new(LOG_BURST / 2, Duration::from_secs(60))),
         }
+    }
+
+    /// The address that users see. The hidden nodes that carry a node's messages to itself both stand for that node.
+    pub(crate) fn public_address(&self) -> &Address {
+        self.node.parent.as_ref().map_or(&self.address, |own| &own.address)
     }
 
     /// Quarantines `life` from the start: the peer was forgotten and is known again, but its quarantine still

@@ -95,8 +95,7 @@ impl ClusterTransport {
                 bytes: lost.bytes - before.bytes + pending.bytes,
             };
             if lost.frames > 0 {
-                let to = peer.0.node.parent.as_ref().map_or(peer.address(), |own| &own.address);
-                report.lost.push((to.clone(), lost));
+                report.lost.push((peer.address().clone(), lost));
             }
         }
         report

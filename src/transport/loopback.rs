@@ -1,7 +1,7 @@
 //! Lets the typed layer send to the node itself.
 //!
 //! Two hidden in-process nodes share the node's handlers, so its own messages meet the same queues, limits and deadlines as
-//! a peer's. The sender has the node's address, which is what handlers see.
+//! a peer's. Users see the node's own address for both.
 
 use std::sync::Arc;
 
@@ -41,7 +41,8 @@ impl Loopback {
             );
             node.parent = Some(Arc::clone(&inner.node));
             let node = Arc::new(node);
-            let (registry, _) = Hub::start(&node, &inner.handlers, Arc::new(backend));
+            let (registry, _) =
+                Hub::start(&node, &inner.handlers, Arc::new(backend), Some(&inner.registry));
             let (parent, own) = (Arc::clone(&inner.registry), own.clone());
             let _ = registry.dead_letters.hook.set(Box::new(move |letter| {
                 parent

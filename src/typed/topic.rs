@@ -79,8 +79,8 @@ impl<T> Topic<T> {
     /// each with the reason. It does not wait for an [unreachable](Peer::is_reachable) one.
     ///
     /// Unless the error [`is_unhandled`](CallError::is_unhandled), the message may still arrive. A member also counts as
-    /// failed if another tell in the topic's lane fails meanwhile. In a topic's handler, leave this node out of `members`, because
-    /// the message may wait behind that handler.
+    /// failed if another tell in the topic's lane fails meanwhile. So does one whose handler [waits for the caller](Peer::flush),
+    /// such as this node itself if the caller is the topic's handler.
     #[must_use = "these members have not confirmed the message"]
     pub async fn broadcast(
         self,

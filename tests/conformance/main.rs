@@ -56,6 +56,8 @@ on_every_backend! {
         typed::a_subscription_ends_with_either_node_and_with_its_connection
         typed::a_topic_keeps_its_order_and_reports_what_was_not_handled
         typed::a_broadcast_names_the_members_that_have_not_handled_it
+        typed::a_handler_that_broadcasts_to_its_own_lane_gets_a_cycle_at_once
+        typed::a_node_s_own_messages_show_its_address_at_every_hop
         typed::a_gossip_topic_pushes_out_only_its_own_messages
         traffic::both_directions_share_one_association
         traffic::order_is_kept_per_target

@@ -311,6 +311,40 @@ pub(crate) async fn a_broadcast_names_the_members_that_have_not_handled_it(net: 
     assert!(matches!(unknown[..], [(_, CallError::Failed(_))]), "{unknown:?}");
 }
 
+pub(crate) async fn a_handler_that_broadcasts_to_its_own_lane_gets_a_cycle_at_once(net: impl Net) {
+    let node = net.node("a", |c| c);
+    let (own, (sender, mut results)) = (node.downgrade(), mpsc::unbounded_channel());
+    NOTE.serve(&node, move |from, n| {
+        let (own, sender) = (own.clone(), sender.clone());
+        async move {
+            let members = (n == 1).then(|| from.address());
+            sender.send(NOTE.broadcast(&own, members, &0).await)
+        }
+    })
+    .unwrap();
+    let begin = tokio::time::Instant::now();
+    NOTE.tell(&node, node.address(), &1).unwrap();
+    let failed = results.recv().await.unwrap();
+    assert!(matches!(failed[..], [(_, CallError::Failed(_))]), "{failed:?}");
+    assert!(begin.elapsed() < SECOND);
+    assert_eq!(results.recv().await, Some(vec![]), "the message arrives afterwards");
+}
+
+pub(crate) async fn a_node_s_own_messages_show_its_address_at_every_hop(net: impl Net) {
+    const WHO: Method<(), String> = Method::new("who");
+    let node = net.node("a", |c| c);
+    let mut events = node.events();
+    node.on_call("who/raw", |from, (): ()| ready(from.address().to_string())).unwrap();
+    WHO.serve(&node, |from, ()| async move { Ok(from.call("who/raw", &()).await.unwrap()) })
+        .unwrap();
+    assert_eq!(WHO.call(&node, node.address(), &()).await, Ok(node.address().to_string()));
+    NOTE.serve(&node, |_, _| ready(Err("full"))).unwrap();
+    NOTE.tell(&node, node.address(), &1).unwrap();
+    let event = events.recv().await.unwrap();
+    let is_own = matches!(&event, Event::HandlerFailed { peer, .. } if peer == node.address());
+    assert!(is_own, "{event:?}");
+}
+
 pub(crate) async fn a_gossip_topic_pushes_out_only_its_own_messages(net: impl Net) {
     const LOAD: GossipTopic<u32> = GossipTopic::new("load");
     const FLOOD: GossipTopic<String> = GossipTopic::new("flood");

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use cluster_quic::foca::{Change, Changes, NodeId, Swim, lan};
 use cluster_quic::{
-    Address, ClusterTransport, Config, Identity, InProcessNetwork, Incarnation, RecordingSink,
-    RemoteTell, TellSink, gossip_inbox,
+    Address, ClusterTransport, Config, GossipTopic, Identity, InProcessNetwork, Incarnation,
+    RecordingSink, RemoteTell, SendError, TellSink, gossip_inbox,
 };
 use foca::{Codec, Header, Message, PostcardCodec};
 use serde_bytes::{ByteBuf, Bytes};
@@ -308,4 +308,28 @@ async fn a_node_that_shuts_down_takes_nobody_for_dead() {
     a.transport.tell(&"akka.quic://engines@nobody:1".parse().unwrap(), tell).unwrap();
     a.transport.shutdown(Duration::from_secs(60)).await;
     assert_eq!(timeout(crate::LIMIT, a.changes.recv()).await.expect("an end"), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn own_gossip_needs_a_topic_beside_swim() {
+    const LOAD: GossipTopic<u8> = GossipTopic::new("load");
+    let network = InProcessNetwork::new();
+    let node = |host| {
+        let config = Config::builder("test").build().unwrap();
+        ClusterTransport::in_process(config, &network, host).unwrap()
+    };
+    let a = Node::on(node("a"), &[], lan(2));
+    let b = Node::on(node("b"), &[a.address()], lan(2));
+    let (sender, mut loads) = tokio::sync::mpsc::unbounded_channel();
+    LOAD.serve(&a.transport, move |_, load| sender.send(load).unwrap()).unwrap();
+    assert!(b.swim.joined().await);
+    assert_eq!(b.transport.send_gossip(&a.address(), &7_u8), Err(SendError::Membership(())));
+    LOAD.send(&b.transport, &a.address(), &7).unwrap();
+    assert_eq!(loads.recv().await, Some(7));
+
+    // A node outside the membership has an inbox of its own.
+    let (monitor, (inbox, mut gossip)) = (node("monitor"), gossip_inbox::<u8>(1));
+    monitor.on_gossip(inbox).unwrap();
+    b.transport.send_gossip(monitor.address(), &8_u8).unwrap();
+    assert_eq!(gossip.recv().await.unwrap().message, 8);
 }

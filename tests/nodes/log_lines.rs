@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_quic::{ClusterTransport, Config, InProcessNetwork};
+use cluster_quic::{CallError, ClusterTransport, Config, InProcessNetwork};
 use tokio::time::sleep;
 
 use crate::log::Log;
@@ -55,4 +55,16 @@ async fn who_is_refused_again_and_again_is_reported_once() {
     assert_eq!(lines(&log, said).len(), 2, "on both nodes: {}", log.text());
     sleep(40 * MINUTE).await;
     assert_eq!(lines(&log, "connection refused").len(), 2, "once an hour");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_without_a_handler_is_named_once() {
+    let (log, _guard) = Log::begin(tracing::Level::WARN);
+    let network = InProcessNetwork::new();
+    let [a, b] = ["a", "b"].map(|host| Node::in_process(Config::builder("test"), &network, host));
+    let peer = a.connect(&b).await;
+    for name in ["kv/put", "kv/put", "kv/get"] {
+        assert_eq!(peer.call::<()>(name, &()).await, Err(CallError::NoHandler));
+    }
+    assert_eq!([lines(&log, "kv/put").len(), lines(&log, "kv/get").len()], [1, 1]);
 }

@@ -6,7 +6,10 @@ use std::process::{Child, Command, Stdio};
 use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
-use cluster_quic::{AssociationError, ClusterTransport, Config, DevCa, Event, IdentityFiles};
+use cluster_quic::{
+    AssociationError, ClusterTransport, Config, DevCa, Event, Feed, GossipTopic, IdentityFiles,
+    Method,
+};
 
 use crate::folder::Folder;
 
@@ -178,6 +181,26 @@ async fn a_released_node_is_found_as_a_seed() {
     let mut seeds = node.seeds([address.replace("127.0.0.1", "localhost")]).unwrap();
     let found = tokio::time::timeout(LIMIT, seeds.absent(|_| false)).await.unwrap();
     assert_eq!(found.unwrap().to_string(), address);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run by .ci/mixed-versions"]
+async fn a_released_node_refuses_declarations_and_gets_no_gossip_topics() {
+    let certs = Folder::new();
+    let identity = DevCa::load_or_create(&*certs).unwrap().identity(&["127.0.0.1"]).unwrap();
+    let (old, address) = Node::start(OLD, &certs, "demo");
+    let node = ClusterTransport::bind(Config::builder("demo").build().unwrap(), &identity).unwrap();
+    old.run(&node.address().to_string());
+    let to = address.parse().unwrap();
+    let call = Method::<u32, u32>::new("nest").call(&node, &to, &0).await.unwrap_err();
+    let feed = Feed::<(), ()>::new("watch").subscribe(&node, &to, &()).await.unwrap_err();
+    assert!(call.is_unhandled() && feed.is_unhandled(), "{call}, {feed}");
+    for n in 0..3_u32 {
+        GossipTopic::new("load").send(&node, &to, &n).unwrap();
+        node.send_gossip(&to, &n).unwrap();
+    }
+    old.until("gossip?", |count| count == "3");
+    assert_eq!(node.peer_stats(&to).unwrap().gossip.dropped, 3);
 }
 
 /// The hello follows the TLS handshake, so the old node has also accepted the certificates.

@@ -42,7 +42,7 @@ impl Wait {
     pub(super) fn send(&self, mut probe: Probe) {
         let Some(hops) = probe.hops.checked_add(1) else { return };
         probe.hops = hops;
-        probe.path.push(self.peer.node.address.clone());
+        probe.path.push(self.peer.node.public_address().clone());
         probe.path.truncate(Probe::MAX_PATH);
         let awaited = self.goal.awaited(&self.peer.lanes);
         probe.lanes = awaited.map(|(n, _, until)| (Lane::Tell(n), until)).collect();

@@ -89,7 +89,7 @@ async fn deliver<L: Link>(shared: &Shared<L>, frame: &[u8]) {
     let inbox = inbox.lock().unwrap_or_else(PoisonError::into_inner).clone();
     // `None`: the node has ended.
     if let Some(inbox) = inbox {
-        report(shared, inbox.receive(&shared.peer.address, frame).await);
+        report(shared, inbox.receive(shared.peer.public_address(), frame).await);
     }
 }
 
