@@ -116,7 +116,7 @@ fn the_pure_rooms_know_no_clock_and_no_runtime() {
         "address.rs",
         "lane.rs",
         "link/congestion.rs",
-        "link/congestion/cut.rs",
+        "link/congestion/decrease.rs",
         "link/congestion/delay.rs",
         "link/congestion/jitter.rs",
         "link/congestion/pacer.rs",

@@ -25,7 +25,7 @@ use memory_plan::MemoryPlan;
 #[cfg(feature = "qlog")]
 pub(crate) use recording::QlogSettings;
 
-/// A budget must have room for the largest frame in whole grants. Otherwise the largest tell would wait for
+/// A budget must have capacity for the largest frame in whole grants. Otherwise the largest tell would wait for
 /// ever.
 const MIN_BUDGET: u64 = (MAX_FRAME + CHUNK) as u64;
 
@@ -194,7 +194,7 @@ impl Config {
         range("expiry_warning", self.expiry_warning, Duration::ZERO, 3650 * day)
     }
 
-    /// Adapts the settings for the in-process backend. What a lane has under way there is the sender's own
+    /// Adapts the settings for the in-process backend. What a lane has in flight there is the sender's own
     /// memory, so a larger window costs nothing, and reader and sink switch threads less often.
     pub(crate) fn in_process(mut self) -> Self {
         let window = (16 * self.stream_window).min(IN_PROCESS_WINDOW);
@@ -249,13 +249,13 @@ settings! {
     /// How many bytes one tell lane to one peer may hold, queued and in flight together. Default 32 MiB. Beyond
     /// that, `tell` refuses.
     lane_budget: usize,
-    /// How many bytes all tell lanes to one peer may hold together. Default 128 MiB; at least room for one
+    /// How many bytes all tell lanes to one peer may hold together. Default 128 MiB; at least capacity for one
     /// frame of the largest size.
     ///
     /// Lanes reserve this budget in steps of 64 KiB. The first 64 KiB of each lane come on top, and no other
     /// lane can take them.
     peer_budget: usize,
-    /// How many bytes all tell lanes of the node may hold together. Default 1 GiB; at least room for one frame
+    /// How many bytes all tell lanes of the node may hold together. Default 1 GiB; at least capacity for one frame
     /// of the largest size.
     ///
     /// Lanes reserve this budget in steps of 64 KiB. The first 64 KiB of each lane come on top. So small tells
@@ -265,8 +265,8 @@ settings! {
     /// dropped.
     gossip_budget: usize,
     /// How many bytes of large tells from one peer this node holds at a time. Large tells are those longer than
-    /// `stream_window`. Default 32 MiB; at least room for one tell of the largest size. A tell counts from its
-    /// first byte until the handler has finished with it. If there is no room, the lane waits for the large
+    /// `stream_window`. Default 32 MiB; at least capacity for one tell of the largest size. A tell counts from its
+    /// first byte until the handler has finished with it. If there is no capacity, the lane waits for the large
     /// tells of other lanes.
     large_budget: usize,
     /// How many calls to one peer may be in flight at a time, and how many from it. Default 256. Further calls wait.
@@ -278,7 +278,7 @@ settings! {
     /// count. [`Config::memory_limit_of_calls`] includes the streams.
     max_streams: u32,
     /// How many peers the node may know at a time. Default 4096. Peers that connect with the same certificate
-    /// from the same host get at most half of the places, so that others find room.
+    /// from the same host get at most half of the slots, so that others find a slot.
     ///
     /// The node forgets a peer when it was not connected and nothing was sent to it for `retention` plus
     /// `backoff_max`, and nobody holds a [`Peer`](crate::Peer) of it. It still remembers quarantines, for as
@@ -290,7 +290,7 @@ settings! {
     /// Tells are given up after this time too if the peer comes back but takes no notice of them
     /// ([`Unresponsive`](crate::AssociationError::Unresponsive)).
     retention: Duration,
-    /// How long a dial waits for the handshake. Default 5 s. Then it waits for the greeting, up to a quarter
+    /// How long a dial waits for the handshake. Default 5 s. Then it waits for the hello, up to a quarter
     /// longer than that.
     dial_timeout: Duration,
     /// A connection is given up when nothing was heard for this long. Default 10 s. The smaller setting of both

@@ -150,7 +150,7 @@ pub enum PeerError {
         limit: usize,
     },
     /// Half of `max_peers` is taken by peers with the same certificate on the same host, so that others find
-    /// room too. Only a peer that connects can get this error, never a call on this node.
+    /// capacity too. Only a peer that connects can get this error, never a call on this node.
     #[error(
         "max_peers ({limit}) leaves no room for more peers with one certificate on one host, and {known} are \
          known: raise it to twice their number, or give each a certificate of its own"
@@ -171,9 +171,9 @@ pub enum PeerError {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum BudgetScope {
-    /// One lane to one peer; other lanes have room.
+    /// One lane to one peer; other lanes have capacity.
     Lane,
-    /// All tell lanes to one peer; other peers have room.
+    /// All tell lanes to one peer; other peers have capacity.
     Peer,
     /// All tell lanes of the node.
     Node,

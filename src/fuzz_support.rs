@@ -157,7 +157,7 @@ impl Stranger {
         }
     }
 
-    /// Returns the first bytes of a control lane, with a greeting that `to` accepts.
+    /// Returns the first bytes of a control lane, with a hello that `to` accepts.
     pub fn hello(cluster: &str, from: &Address, to: &Address) -> Bytes {
         let hello = Control::Hello(Greeting {
             cluster: cluster.into(),

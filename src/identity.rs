@@ -374,7 +374,7 @@ fn crypto_provider() -> Arc<CryptoProvider> {
 
 /// The cipher suites in order of preference. The dialler's order decides.
 ///
-/// If the processor has instructions for AES, AES with a 128-bit key comes first: it is faster than with a
+/// If the CPU has instructions for AES, AES with a 128-bit key comes first: it is faster than with a
 /// 256-bit key, and every implementation of TLS 1.3 has it. Otherwise ChaCha20 comes first, because AES is slow
 /// without these instructions.
 fn cipher_suites() -> Vec<SupportedCipherSuite> {

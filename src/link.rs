@@ -129,7 +129,7 @@ pub(crate) trait Link: Clone + Send + Sync + 'static {
     /// Checks that the peer may call itself `address`. In QUIC its certificate must cover the host.
     fn may_claim(&self, address: &Address) -> Result<(), AssociationError>;
 
-    /// Lifts the limits for strangers after the peer's greeting was accepted. The peer may then send in `lanes`
+    /// Lifts the limits for strangers after the peer's hello was accepted. The peer may then send in `lanes`
     /// tell lanes, as much as each lane's window allows.
     fn admit(&self, lanes: u8);
 
@@ -150,7 +150,7 @@ pub(crate) trait Link: Clone + Send + Sync + 'static {
 
     fn stats(&self) -> LinkStats;
 
-    /// What the backend knows of the connection. The fields that the greeting fills stay at their defaults.
+    /// What the backend knows of the connection. The fields that the hello fills stay at their defaults.
     fn info(&self) -> ConnectionInfo;
 
     fn echo(&self) -> Echo;

@@ -30,16 +30,16 @@ mod deadlock;
 pub(crate) mod discovery;
 pub(crate) mod driver;
 pub(crate) mod dyn_link;
-pub(crate) mod greeting;
 pub(crate) mod handler;
+pub(crate) mod hello;
 pub(crate) mod hub;
 pub(crate) mod inbound;
 pub(crate) mod input;
 pub(crate) mod limits;
 mod nesting;
 pub(crate) mod outbound;
-pub(crate) mod outcasts;
 pub(crate) mod permits;
+pub(crate) mod quarantine_list;
 pub(crate) mod reception;
 pub(crate) mod registry;
 pub(crate) mod session;
@@ -144,7 +144,7 @@ impl Peer {
 
     /// Sends a tell. Waits while a budget is used up, or while 1 MiB of the tell's lane is unsent.
     ///
-    /// Senders that wait for the same lane get room in the order in which they came. So do not
+    /// Senders that wait for the same lane get capacity in the order in which they came. So do not
     /// keep this future without polling it, because the senders behind it would wait. A sender that need
     /// not wait still yields to the runtime now and then, as tokio's own do.
     ///
@@ -182,7 +182,7 @@ impl Peer {
     }
 
     /// Sends gossip. Never blocks or waits. If the gossip queue is full, the oldest gossip in it is dropped to
-    /// make room.
+    /// make space.
     ///
     /// If the peer is away, its gossip waits for up to [`retention`](crate::ConfigBuilder::retention), and may reach the
     /// process that comes after it. So put the time into messages that age.

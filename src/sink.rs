@@ -103,7 +103,7 @@ impl TellSink {
         Self { sink, blocks, name: std::any::type_name::<S>() }
     }
 
-    /// Says that the sink may block: for a lock, a disk, or room in a queue. The node then calls it on threads
+    /// Says that the sink may block: for a lock, a disk, or capacity in a queue. The node then calls it on threads
     /// of its own.
     ///
     /// ```

@@ -111,7 +111,7 @@ pub struct CallStats {
     pub streams_opened: u64,
     /// How many streams the peer has opened that this node has a handler for.
     pub streams_accepted: u64,
-    /// How many calls and streams of all these are under way.
+    /// How many calls and streams of all these are in flight.
     pub under_way: u64,
 }
 
@@ -121,7 +121,7 @@ pub struct CallStats {
 pub enum PeerState {
     /// There is no connection, and none is needed.
     Idle,
-    /// A dial is under way, or the node waits before the next one.
+    /// A dial is in flight, or the node waits before the next one.
     Connecting,
     /// The peer is connected, and lanes flow.
     Connected,

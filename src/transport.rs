@@ -242,13 +242,13 @@ impl ClusterTransport {
         self.0.registry.peer(address).map(|core| Peer(core, self.1.clone(), None))
     }
 
-    /// Like [`peer`](Self::peer), for the node that listens at `place`: `10.0.0.2:4400` or `db-2.lan:4400`. It has the same
+    /// Like [`peer`](Self::peer), for the node that listens at `host_and_port`: `10.0.0.2:4400` or `db-2.lan:4400`. It has the same
     /// system as this node. A whole address is fine too.
     ///
     /// # Errors
     /// The errors of [`peer`](Self::peer), and [`PeerError::Address`].
-    pub fn peer_at(&self, place: &str) -> Result<Peer, PeerError> {
-        self.peer(&Address::of_system(self.address().system(), place)?)
+    pub fn peer_at(&self, host_and_port: &str) -> Result<Peer, PeerError> {
+        self.peer(&Address::of_system(self.address().system(), host_and_port)?)
     }
 
     /// Calls [`Peer::tell`] for the peer at `to`.

@@ -5,26 +5,26 @@
 //! packets take to the peer ([`Delays`]). It repeats three steps:
 //!
 //! 1. The rate **grows**, slowly at first and then faster, until the delay has risen by a small tolerance.
-//! 2. The rate is **cut** to a little less than what arrives at the peer ([`Cut`]).
+//! 2. The rate **decreases** to a little less than what arrives at the peer ([`Decrease`]).
 //! 3. The rate **stays** while the delay falls. The delay that remains is the new base for step 1.
 //!
-//! Alone on a link, the flow empties the queue each time. Beside a flow that fills the buffer ([`rivals`]), it grows
+//! Alone on a link, the flow empties the queue each time. Beside a flow that fills the buffer ([`competition`]), it grows
 //! faster. If its share is small, the delay rises only after much growth. So it gets about half of the link.
 //!
 //! Pure: time comes in as an argument. Rates are bytes per second, and times in `f64` are seconds.
 
-mod cut;
+mod competition;
+mod decrease;
 mod delay;
 mod jitter;
 mod pacer;
-mod rivals;
 #[cfg(test)]
 mod tests;
 mod thresholds;
 
 use std::time::{Duration, Instant};
 
-use cut::Cut;
+use decrease::Decrease;
 use delay::Delays;
 pub(crate) use delay::{Mark, Measured};
 use pacer::Pacer;
@@ -37,13 +37,13 @@ const INITIAL_PACKETS: f64 = 10.0;
 /// would stop.
 const MIN_PACKETS: f64 = 4.0;
 
-/// The window has room for acknowledgements that are late by this time.
+/// The window allows for acknowledgements that are late by this time.
 const SPARE: f64 = 0.008;
 
-/// A shorter round trip shows a near peer, and limits the window for [`NEAR_FOR`]. Processors limit the rate to such a peer.
+/// A shorter round trip shows a near peer, and limits the window for [`NEAR_FOR`]. CPUs limit the rate to such a peer.
 const NEAR: f64 = 0.00025;
 const NEAR_FOR: Duration = Duration::from_secs(1);
-/// The largest window to a near peer: 8 Gbit/s at that round trip. More packets would only wait for the peer's processor, and
+/// The largest window to a near peer: 8 Gbit/s at that round trip. More packets would only wait for the peer's CPU, and
 /// gossip would wait behind them.
 const NEAR_WINDOW: f64 = 256_000.0;
 
@@ -51,7 +51,7 @@ const NEAR_WINDOW: f64 = 256_000.0;
 const STANDSTILL: f64 = 0.1;
 
 /// In the startup, the rate grows by about this part in each round trip. Faster growth would build a longer queue before the
-/// first cut.
+/// first decrease.
 const STARTUP: f64 = 0.75;
 
 /// The rate grows by one step in a round trip plus this time. So a short round trip is only a small advantage.
@@ -59,13 +59,13 @@ const STEP_TIME: f64 = 0.07;
 /// No step takes longer than this. Cubic too grows with time, and not only with round trips.
 const LONGEST_STEP: f64 = 0.35;
 
-/// The first step after a cut. A cut takes more from a faster flow, but a step does not give it as much more. So the rates
+/// The first step after a decrease. A decrease takes more from a faster flow, but a step does not give it as much more. So the rates
 /// of several flows converge.
 const FIRST_STEP: f64 = 24_000.0;
 /// Below this rate the first step is smaller, because the steps of many slow flows add up to a long queue.
 const SLOW: f64 = 1_000_000.0;
 
-/// Beside a rival, a step is larger by up to this part of the rate.
+/// Beside a competing flow, a step is larger by up to this part of the rate.
 const CONTESTED_STEP: f64 = 0.5;
 
 /// The step doubles after this many steps, so that the flow finds any rate within seconds.
@@ -94,11 +94,11 @@ pub(crate) struct LowDelay {
     delays: Delays,
     growth: Growth,
     slow_start: SlowStart,
-    /// The last cut, until a packet has arrived that was sent after it.
-    cut: Option<Cut>,
+    /// The last decrease, until a packet has arrived that was sent after it.
+    decrease: Option<Decrease>,
     losses: Losses,
-    /// When the last cut began, and the rate before it.
-    cut_at: Instant,
+    /// When the last decrease began, and the rate before it.
+    decrease_at: Instant,
     rate_before: f64,
     /// When losses last lowered the rate. Packets that were sent earlier cannot do that again.
     lowered: Instant,
@@ -155,9 +155,9 @@ impl LowDelay {
             delays: Delays::default(),
             growth: Growth::Startup,
             slow_start: SlowStart::Possible,
-            cut: None,
+            decrease: None,
             losses: Losses::default(),
-            cut_at: now,
+            decrease_at: now,
             rate_before: 0.0,
             lowered: now,
             smoothed_rtt: None,
@@ -194,7 +194,7 @@ impl LowDelay {
         self.pacer.burst = INITIAL_PACKETS * self.mtu;
     }
 
-    /// Packets leave that the peer has to acknowledge. Returns their place in the flow.
+    /// Packets leave that the peer has to acknowledge. Returns their position in the flow.
     pub(crate) fn sent(&mut self, now: Instant, bytes: u64) -> Mark {
         let mark = Mark { at: now, bytes: self.sent };
         self.sent += bytes;
@@ -252,7 +252,8 @@ impl LowDelay {
             if ack.in_flight as f64 <= rate * self.round_trip() / 4.0 {
                 self.delays.interrupt(now);
             }
-        } else if (ack.in_flight + ack.bytes) as f64 >= rate * rtt / 2.0 && self.cut.is_none() {
+        } else if (ack.in_flight + ack.bytes) as f64 >= rate * rtt / 2.0 && self.decrease.is_none()
+        {
             self.grow(now, ack.bytes as f64, rtt);
         }
     }
@@ -263,7 +264,7 @@ impl LowDelay {
         if persistent {
             return self.lower(now, 0.0, Growth::Startup);
         }
-        self.delays.note_loss(sent >= self.cut_at);
+        self.delays.note_loss(sent >= self.decrease_at);
         if sent < self.lowered {
             return;
         }
@@ -275,7 +276,7 @@ impl LowDelay {
 
     fn advance_slow_start(&mut self, now: Instant, ack: Ack, rtt: f64) {
         let flight = (ack.in_flight + ack.bytes) as f64;
-        if self.growth != Growth::Startup || self.cut.is_some() {
+        if self.growth != Growth::Startup || self.decrease.is_some() {
             self.slow_start = SlowStart::Over;
         } else if self.slow_start == SlowStart::Possible && rtt < TOLERANCE && !ack.app_limited {
             self.slow_start = SlowStart::Running;
@@ -307,7 +308,7 @@ impl LowDelay {
 
     /// Round trips cannot be compared with the delays of timestamps.
     fn forget_delays(&mut self) {
-        (self.delays, self.cut) = (Delays::default(), None);
+        (self.delays, self.decrease) = (Delays::default(), None);
     }
 
     fn grow(&mut self, now: Instant, acked: f64, rtt: f64) {
@@ -329,7 +330,7 @@ impl LowDelay {
     fn first_step(&self, rtt: f64) -> f64 {
         let rate = self.pacer.rate();
         let usual = FIRST_STEP * (rate / SLOW).min(1.0).sqrt();
-        match self.delays.rivals_queue() {
+        match self.delays.competing_queue() {
             Some(queue) => usual + CONTESTED_STEP * (queue / (rtt + SPARE)).min(1.0) * rate,
             None => usual * self.delays.roughness(),
         }
@@ -338,34 +339,34 @@ impl LowDelay {
     fn measured(&mut self, now: Instant, measured: Measured) {
         let rate = self.rate_at(measured.sent.at);
         let sample = self.delays.add(measured, rate);
-        if self.cut.is_none()
+        if self.decrease.is_none()
             && let Some(rise) = self.delays.rise()
         {
-            self.cut = Some(Cut::new(rise, rate, self.smoothed_rtt.unwrap_or_default()));
-            (self.cut_at, self.rate_before) = (now, rate);
+            self.decrease = Some(Decrease::new(rise, rate, self.smoothed_rtt.unwrap_or_default()));
+            (self.decrease_at, self.rate_before) = (now, rate);
         }
         let least = self.least_rate().min(self.rate_before);
         let first_step = self.first_step(self.smoothed_rtt.unwrap_or_default());
-        let Some(cut) = &mut self.cut else { return };
-        if sample.sent.at < self.cut_at {
-            cut.add(sample);
-            self.pacer.set_rate(now, cut.rate().max(least));
-            self.pacer.hold_back(now, cut.queue(Mark { at: now, bytes: self.sent }));
+        let Some(decrease) = &mut self.decrease else { return };
+        if sample.sent.at < self.decrease_at {
+            decrease.add(sample);
+            self.pacer.set_rate(now, decrease.rate().max(least));
+            self.pacer.hold_back(now, decrease.queue(Mark { at: now, bytes: self.sent }));
             return;
         }
-        if cut.was_needed(self.growth == Growth::Startup) {
-            self.growth = Growth::Steps((cut.recovery_step() / first_step).max(1.0));
+        if decrease.was_needed(self.growth == Growth::Startup) {
+            self.growth = Growth::Steps((decrease.recovery_step() / first_step).max(1.0));
         } else {
-            self.pacer.set_rate(now, cut.arriving().max(least));
+            self.pacer.set_rate(now, decrease.arriving().max(least));
         }
-        self.cut = None;
+        self.decrease = None;
         self.delays.set_base(sample, rate);
     }
 
     fn lower(&mut self, now: Instant, rate: f64, growth: Growth) {
         let lower = rate.max(self.least_rate());
         self.pacer.set_rate(now, lower.min(self.pacer.rate()));
-        (self.growth, self.cut, self.lowered) = (growth, None, now);
+        (self.growth, self.decrease, self.lowered) = (growth, None, now);
         self.slow_start = SlowStart::Over;
         self.delays.interrupt(now);
         self.losses = Losses::default();
@@ -379,7 +380,7 @@ impl LowDelay {
 
     /// The rate at which a packet was sent, roughly.
     fn rate_at(&self, sent: Instant) -> f64 {
-        if sent < self.cut_at { self.rate_before } else { self.pacer.rate() }
+        if sent < self.decrease_at { self.rate_before } else { self.pacer.rate() }
     }
 
     /// Two packets in a round trip, which is the least that TCP sends too.

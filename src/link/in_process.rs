@@ -1,6 +1,6 @@
 //! Connects the nodes of one process by channels: for tests, and for clusters within one process.
 //!
-//! Encoding, queues, greetings and acknowledgements are the same as with QUIC. A test can cut the connection
+//! Encoding, queues, hellos and acknowledgements are the same as with QUIC. A test can cut the connection
 //! between two nodes, heal it, and kill nodes.
 
 use std::collections::{HashMap, HashSet};
@@ -72,7 +72,7 @@ impl InProcessNetwork {
         Self::default()
     }
 
-    /// Disconnects two nodes. Their connection breaks and loses the bytes that are under way, and dials between
+    /// Disconnects two nodes. Their connection breaks and loses the bytes that are in flight, and dials between
     /// them get no answer.
     pub fn cut(&self, a: &Address, b: &Address) {
         let mut network = self.lock();

@@ -45,7 +45,7 @@ pub use settings::open_socket;
 use settings::{client_crypto, endpoint_config, server_crypto, transport_config};
 use windows::Windows;
 
-/// While this many handshakes are under way, a new client must first prove that it receives packets at its
+/// While this many handshakes are in flight, a new client must first prove that it receives packets at its
 /// address (RFC 9000, section 8.1.2).
 const RETRY_ABOVE: usize = 32;
 
@@ -57,7 +57,7 @@ pub(crate) const MAX_INCOMING: usize = 1024;
 const INCOMING_BUFFER: u64 = 64 * 1024;
 pub(crate) const INCOMING_BUFFERS: u64 = 8 * 1024 * 1024;
 
-/// How many bytes another node may send, in all streams together, before its greeting is accepted. The greeting
+/// How many bytes another node may send, in all streams together, before its hello is accepted. The hello
 /// fits.
 pub(crate) const UNADMITTED_WINDOW: u32 = 64 * 1024;
 
@@ -81,7 +81,7 @@ pub(crate) struct QuicBackend {
     /// when a connection's first packet arrived, but the identity may have changed while the connection waited.
     server: RwLock<Arc<ServerConfig>>,
     common: Arc<Common>,
-    /// Each handshake under way holds a clone.
+    /// Each handshake in flight holds a clone.
     handshakes: Arc<()>,
 }
 
@@ -278,7 +278,7 @@ pub fn parts(
     Ok(Parts { settings, server, client })
 }
 
-/// The transport settings of another node's connection until its greeting is accepted.
+/// The transport settings of another node's connection until its hello is accepted.
 fn unadmitted(config: &Config, windows: Windows) -> TransportConfig {
     let mut transport = windows.transport_config(config);
     transport.receive_window(VarInt::from_u32(UNADMITTED_WINDOW));

@@ -29,11 +29,11 @@ pub(super) enum Unanswered {
 pub(super) fn ask<N: NodeId, A: DeserializeOwned + 'static>(
     peer: &Result<Peer, Unreachable>,
     name: &str,
-    question: &impl Serialize,
+    request: &impl Serialize,
     patience: Duration,
     within: Duration,
 ) -> Asking<N, A> {
     let peer = peer.as_ref().map_err(Clone::clone);
-    let response = peer.map(|peer| call(peer, name, question, patience, within));
+    let response = peer.map(|peer| call(peer, name, request, patience, within));
     Box::pin(async move { response.map_err(Unanswered::Address)?.await.map_err(Unanswered::Call) })
 }

@@ -93,7 +93,7 @@ impl<C: RaftTypeConfig> RaftPeer<C> {
         self.peer = Ok(found);
     }
 
-    /// openraft sends a follower no heartbeat while a snapshot is under way. Without any, the follower would take its
+    /// openraft sends a follower no heartbeat while a snapshot is in flight. Without any, the follower would take its
     /// leader for dead. Returns the vote of a later leader, if the follower knows one.
     async fn send_heartbeats(&self, vote: &Vote<C::NodeId>) -> Vote<C::NodeId> {
         let heartbeat = AppendEntriesRequest::<C> {

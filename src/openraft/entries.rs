@@ -1,6 +1,6 @@
 //! Sends entries to a follower, and heartbeats beside them.
 //!
-//! openraft sends a follower no heartbeat while entries are under way, and gives entries up after one heartbeat
+//! openraft sends a follower no heartbeat while entries are in flight, and gives entries up after one heartbeat
 //! interval. Over a slow link, the follower would miss its leader and start an election, and large entries would
 //! never get through.
 //!
@@ -25,7 +25,7 @@ use crate::raft::ENTRIES_TIMEOUT;
 
 type Answer<C> = AppendEntriesResponse<<C as RaftTypeConfig>::NodeId>;
 
-/// The entries that are under way to a follower, if there are some.
+/// The entries that are in flight to a follower, if there are some.
 pub(super) struct Entries<C: RaftTypeConfig> {
     /// Never locked. The mutex makes this type `Sync`, as openraft wants.
     sent: Mutex<Option<Sent<C>>>,
@@ -47,10 +47,10 @@ impl<C: RaftTypeConfig> Default for Entries<C> {
 }
 
 impl<C: RaftTypeConfig> Entries<C> {
-    /// Sends the entries of `request`, unless they are under way already. Returns the answer to them, or to a
+    /// Sends the entries of `request`, unless they are in flight already. Returns the answer to them, or to a
     /// heartbeat if that comes first.
     ///
-    /// Cancel-safe: the entries stay under way.
+    /// Cancel-safe: the entries stay in flight.
     pub(super) async fn send(
         &mut self,
         peer: &Result<Peer, Unreachable>,

@@ -1,8 +1,8 @@
-//! Limits how many incoming connections may be in their handshake or greeting: in all, and from one host.
+//! Limits how many incoming connections may be in their handshake or hello exchange: in all, and from one host.
 //!
-//! A connection that says nothing keeps its place for seconds. So that one host cannot keep the others out, a
-//! newcomer gets the busiest host's oldest place if all are taken. An attacker therefore needs as many hosts as
-//! there are places.
+//! A connection that says nothing keeps its slot for seconds. So that one host cannot keep the others out, a
+//! newcomer gets the busiest host's oldest slot if all are taken. An attacker therefore needs as many hosts as
+//! there are slots.
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::pending;
@@ -13,14 +13,14 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::link::quic::MAX_INCOMING;
 
-/// How many incoming connections may be in their handshake or greeting.
-pub(crate) const MAX_GREETING: usize = 256;
+/// How many incoming connections may be in their handshake or hello exchange.
+pub(crate) const MAX_HANDSHAKES: usize = 256;
 
 /// How many of them may be from one host.
-const MAX_OF_HOST: usize = MAX_GREETING / 2;
+const MAX_OF_HOST: usize = MAX_HANDSHAKES / 2;
 
 #[derive(Default, Clone)]
-pub(crate) struct Greetings(Arc<Shared>);
+pub(crate) struct Handshakes(Arc<Shared>);
 
 /// Connections whose host has its share. If they were ignored, peers behind one address would back off exponentially and
 /// in step, and each wave would admit only one share.
@@ -40,7 +40,7 @@ impl Backlog {
     pub(crate) fn new() -> Self {
         // The rest of the backend's queue stays free for other hosts.
         let [capacity, turnstile] =
-            [MAX_INCOMING - MAX_GREETING, 1].map(|n| Semaphore::new(n).into());
+            [MAX_INCOMING - MAX_HANDSHAKES, 1].map(|n| Semaphore::new(n).into());
         Self { capacity, turnstile }
     }
 
@@ -52,12 +52,12 @@ impl Backlog {
 
 impl Queued {
     /// Waits until the host may have another slot. Cancel-safe.
-    pub(crate) async fn place(self, greetings: &Greetings, origin: Option<IpAddr>) -> Place {
+    pub(crate) async fn acquire(self, handshakes: &Handshakes, origin: Option<IpAddr>) -> Slot {
         let _turn = self.turnstile.acquire().await;
         loop {
-            let freed = greetings.0.freed.notified();
-            if let Some(place) = greetings.place(origin).await {
-                return place;
+            let freed = handshakes.0.freed.notified();
+            if let Some(slot) = handshakes.acquire(origin).await {
+                return slot;
             }
             freed.await;
         }
@@ -66,22 +66,22 @@ impl Queued {
 
 #[derive(Default)]
 struct Shared {
-    places: Mutex<Places>,
-    /// Notified when a place is free again.
+    slots: Mutex<Slots>,
+    /// Notified when a slot is free again.
     freed: Notify,
 }
 
 #[derive(Default)]
-struct Places {
+struct Slots {
     taken: usize,
-    /// How many places were given out so far. Each gets the next number.
+    /// How many slots were given out so far. Each gets the next number.
     given: u64,
-    /// The places of each host by number, so the oldest comes first. Dropping the sender takes the place away.
+    /// The slots of each host by number, so the oldest comes first. Dropping the sender takes the slot away.
     hosts: HashMap<IpAddr, BTreeMap<u64, oneshot::Sender<()>>>,
 }
 
-/// A place for one incoming connection. Dropping it makes the place free.
-pub(crate) struct Place {
+/// A slot for one incoming connection. Dropping it makes the slot free.
+pub(crate) struct Slot {
     shared: Arc<Shared>,
     number: u64,
     host: Option<Host>,
@@ -89,23 +89,23 @@ pub(crate) struct Place {
 
 struct Host {
     ip: IpAddr,
-    /// Completes when the place is taken away.
+    /// Completes when the slot is taken away.
     kept: oneshot::Receiver<()>,
 }
 
 enum Answer {
-    /// The place's number, and the host that gets it.
+    /// The slot's number, and the host that gets it.
     Take(u64, Option<Host>),
     /// The host has its share. The connection may try again later.
     PutOff,
-    /// Wait until a place is free.
+    /// Wait until a slot is free.
     Wait,
 }
 
-impl Greetings {
-    /// Gets a place for a connection from `origin`; `None` if that host already has its share. Waits if all places
+impl Handshakes {
+    /// Gets a slot for a connection from `origin`; `None` if that host already has its share. Waits if all slots
     /// are taken and no host has more than one. Cancel-safe.
-    pub(crate) async fn place(&self, origin: Option<IpAddr>) -> Option<Place> {
+    pub(crate) async fn acquire(&self, origin: Option<IpAddr>) -> Option<Slot> {
         let ip = origin.map(host);
         loop {
             let freed = self.0.freed.notified();
@@ -114,7 +114,7 @@ impl Greetings {
             let answer = self.0.lock().ask(ip);
             match answer {
                 Answer::Take(number, host) => {
-                    return Some(Place { shared: Arc::clone(&self.0), number, host });
+                    return Some(Slot { shared: Arc::clone(&self.0), number, host });
                 }
                 Answer::PutOff => return None,
                 Answer::Wait => freed.await,
@@ -123,13 +123,13 @@ impl Greetings {
     }
 }
 
-impl Place {
-    /// The host that has the place.
+impl Slot {
+    /// The host that has the slot.
     pub(crate) fn host(&self) -> Option<IpAddr> {
         self.host.as_ref().map(|host| host.ip)
     }
 
-    /// Waits until the place is taken away for another host. Cancel-safe.
+    /// Waits until the slot is taken away for another host. Cancel-safe.
     pub(crate) async fn taken_away(&mut self) {
         match &mut self.host {
             Some(host) => drop((&mut host.kept).await),
@@ -138,7 +138,7 @@ impl Place {
     }
 }
 
-impl Drop for Place {
+impl Drop for Slot {
     fn drop(&mut self) {
         self.shared.lock().give_back(self.number, self.host.as_ref().map(|host| host.ip));
         self.shared.freed.notify_waiters();
@@ -146,19 +146,19 @@ impl Drop for Place {
 }
 
 impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Places> {
-        self.places.lock().unwrap_or_else(PoisonError::into_inner)
+    fn lock(&self) -> MutexGuard<'_, Slots> {
+        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Places {
+impl Slots {
     fn ask(&mut self, ip: Option<IpAddr>) -> Answer {
         let of_host = ip.and_then(|ip| self.hosts.get(&ip)).map_or(0, BTreeMap::len);
         if of_host >= MAX_OF_HOST {
             return Answer::PutOff;
         }
-        if self.taken >= MAX_GREETING && !(ip.is_some() && self.make_room(of_host)) {
-            // A connection that waits holds up those behind it. So a host that has a place already does not wait.
+        if self.taken >= MAX_HANDSHAKES && !(ip.is_some() && self.evict(of_host)) {
+            // A connection that waits holds up those behind it. So a host that has a slot already does not wait.
             return if of_host > 0 { Answer::PutOff } else { Answer::Wait };
         }
         self.taken += 1;
@@ -171,10 +171,10 @@ impl Places {
         Answer::Take(self.given, host)
     }
 
-    /// Evicts the busiest host's oldest greeting, if that host still has at least as many as the newcomer's.
+    /// Evicts the busiest host's oldest hello, if that host still has at least as many as the newcomer's.
     /// `of_host`: how many the newcomer's host has now.
-    fn make_room(&mut self, of_host: usize) -> bool {
-        let most = self.hosts.values_mut().max_by_key(|places| places.len());
+    fn evict(&mut self, of_host: usize) -> bool {
+        let most = self.hosts.values_mut().max_by_key(|slots| slots.len());
         let Some(most) = most.filter(|most| most.len() > of_host + 1) else { return false };
         self.taken -= 1;
         most.pop_first().is_some()
@@ -186,7 +186,7 @@ impl Places {
             return;
         };
         let Some(of_host) = self.hosts.get_mut(&ip) else { return };
-        // A place that was taken away is already counted as free.
+        // A slot that was taken away is already counted as free.
         if of_host.remove(&number).is_some() {
             self.taken -= 1;
         }
@@ -215,92 +215,92 @@ mod tests {
 
     use super::*;
 
-    async fn take(greetings: &Greetings, ip: &str) -> Option<Place> {
-        let place = greetings.place(Some(ip.parse().unwrap()));
-        timeout(Duration::from_secs(5), place).await.expect("an answer")
+    async fn take(handshakes: &Handshakes, ip: &str) -> Option<Slot> {
+        let slot = handshakes.acquire(Some(ip.parse().unwrap()));
+        timeout(Duration::from_secs(5), slot).await.expect("an answer")
     }
 
-    async fn waits(greetings: &Greetings, origin: Option<IpAddr>) -> bool {
-        timeout(Duration::from_millis(1), greetings.place(origin)).await.is_err()
+    async fn waits(handshakes: &Handshakes, origin: Option<IpAddr>) -> bool {
+        timeout(Duration::from_millis(1), handshakes.acquire(origin)).await.is_err()
     }
 
-    /// Whether a place was taken away.
-    fn is_lost(place: &mut Place) -> bool {
+    /// Whether a slot was taken away.
+    fn is_lost(slot: &mut Slot) -> bool {
         let closed =
             |host: &mut Host| host.kept.try_recv() == Err(oneshot::error::TryRecvError::Closed);
-        place.host.as_mut().is_some_and(closed)
+        slot.host.as_mut().is_some_and(closed)
     }
 
     #[tokio::test]
-    async fn one_host_gets_half_of_the_places_at_most() {
-        let greetings = Greetings::default();
-        let mut places = Vec::new();
-        while let Some(place) = take(&greetings, "192.0.2.1").await {
-            places.push(place);
+    async fn one_host_gets_half_of_the_slots_at_most() {
+        let handshakes = Handshakes::default();
+        let mut slots = Vec::new();
+        while let Some(slot) = take(&handshakes, "192.0.2.1").await {
+            slots.push(slot);
         }
-        assert_eq!(places.len(), MAX_OF_HOST);
-        assert!(take(&greetings, "::ffff:192.0.2.1").await.is_none(), "the same host in IPv6");
-        places.remove(0);
-        places.push(take(&greetings, "192.0.2.1").await.expect("a place is free again"));
-        drop(places);
-        assert!(greetings.0.lock().hosts.is_empty(), "hosts are forgotten");
-        assert_eq!(greetings.0.lock().taken, 0);
+        assert_eq!(slots.len(), MAX_OF_HOST);
+        assert!(take(&handshakes, "::ffff:192.0.2.1").await.is_none(), "the same host in IPv6");
+        slots.remove(0);
+        slots.push(take(&handshakes, "192.0.2.1").await.expect("a place is free again"));
+        drop(slots);
+        assert!(handshakes.0.lock().hosts.is_empty(), "hosts are forgotten");
+        assert_eq!(handshakes.0.lock().taken, 0);
     }
 
     #[tokio::test]
-    async fn hosts_with_many_places_lose_their_oldest_ones_to_others() {
-        let greetings = Greetings::default();
+    async fn hosts_with_many_slots_lose_their_oldest_ones_to_others() {
+        let handshakes = Handshakes::default();
         let mut hostile = Vec::new();
-        for n in 0..MAX_GREETING {
-            let place = take(&greetings, ["192.0.2.1", "192.0.2.2"][n % 2]).await;
-            hostile.push(place.expect("room"));
+        for n in 0..MAX_HANDSHAKES {
+            let slot = take(&handshakes, ["192.0.2.1", "192.0.2.2"][n % 2]).await;
+            hostile.push(slot.expect("room"));
         }
         let mut others = Vec::new();
         for n in 0..20 {
-            others.push(take(&greetings, &format!("198.51.100.{n}")).await.expect("room is made"));
-            assert_eq!(greetings.0.lock().taken, MAX_GREETING);
+            others.push(take(&handshakes, &format!("198.51.100.{n}")).await.expect("room is made"));
+            assert_eq!(handshakes.0.lock().taken, MAX_HANDSHAKES);
         }
         timeout(Duration::from_secs(1), hostile[0].taken_away()).await.expect("the oldest");
         let lost = hostile.iter_mut().map(is_lost).take_while(|lost| *lost).count();
         assert_eq!((lost, hostile.iter_mut().map(is_lost).filter(|lost| *lost).count()), (20, 20));
         assert!(!others.iter_mut().any(is_lost));
-        // The first hosts cannot take these places back.
-        assert!(take(&greetings, "192.0.2.1").await.is_none());
+        // The first hosts cannot take these slots back.
+        assert!(take(&handshakes, "192.0.2.1").await.is_none());
         assert!(!others.iter_mut().any(is_lost));
         drop((hostile, others));
-        assert_eq!(greetings.0.lock().taken, 0);
-        assert!(greetings.0.lock().hosts.is_empty());
+        assert_eq!(handshakes.0.lock().taken, 0);
+        assert!(handshakes.0.lock().hosts.is_empty());
     }
 
     #[tokio::test]
-    async fn a_host_without_a_place_waits_if_no_host_has_more_than_one() {
-        let greetings = Greetings::default();
+    async fn a_host_without_a_slot_waits_if_no_host_has_more_than_one() {
+        let handshakes = Handshakes::default();
         let ip = |n: usize| Some(IpAddr::from([198, 51, (n / 200) as u8, (n % 200) as u8]));
-        let mut places = Vec::new();
-        for n in 0..MAX_GREETING {
-            places.push(greetings.place(ip(n)).await.expect("room"));
+        let mut slots = Vec::new();
+        for n in 0..MAX_HANDSHAKES {
+            slots.push(handshakes.acquire(ip(n)).await.expect("room"));
         }
-        assert!(greetings.place(ip(0)).await.is_none(), "it has one");
-        assert!(waits(&greetings, ip(MAX_GREETING)).await);
-        let next = greetings.place(ip(MAX_GREETING));
-        let (next, ()) = tokio::join!(next, async { drop(places.pop()) });
+        assert!(handshakes.acquire(ip(0)).await.is_none(), "it has one");
+        assert!(waits(&handshakes, ip(MAX_HANDSHAKES)).await);
+        let next = handshakes.acquire(ip(MAX_HANDSHAKES));
+        let (next, ()) = tokio::join!(next, async { drop(slots.pop()) });
         assert!(next.is_some());
     }
 
     #[tokio::test]
     async fn an_ipv6_site_is_one_host_and_connections_without_a_host_have_no_limit_of_their_own() {
-        let greetings = Greetings::default();
-        let mut places = Vec::new();
+        let handshakes = Handshakes::default();
+        let mut slots = Vec::new();
         for n in 0..MAX_OF_HOST {
-            places.push(take(&greetings, &format!("2001:db8:1:{n:x}::1")).await.expect("room"));
+            slots.push(take(&handshakes, &format!("2001:db8:1:{n:x}::1")).await.expect("room"));
         }
-        assert!(take(&greetings, "2001:db8:1:ffff::1").await.is_none());
-        assert!(take(&greetings, "2001:db8:2::1").await.is_some());
-        while places.len() < MAX_GREETING {
-            places.push(greetings.place(None).await.expect("room"));
+        assert!(take(&handshakes, "2001:db8:1:ffff::1").await.is_none());
+        assert!(take(&handshakes, "2001:db8:2::1").await.is_some());
+        while slots.len() < MAX_HANDSHAKES {
+            slots.push(handshakes.acquire(None).await.expect("room"));
         }
-        assert!(waits(&greetings, None).await);
-        places.pop();
-        assert!(!waits(&greetings, None).await);
+        assert!(waits(&handshakes, None).await);
+        slots.pop();
+        assert!(!waits(&handshakes, None).await);
     }
 }

@@ -2,10 +2,10 @@
 //!
 //! This is a state machine without any I/O: [`Association::handle`] takes the time and an input, and returns outputs. The driver
 //! reports what happens as inputs, and carries out the outputs. There is no socket and no clock in here, so
-//! `association/tests.rs` can try dials, greetings and losses in any order.
+//! `association/tests.rs` can try dials, hellos and losses in any order.
 //!
 //! ```text
-//!            Wanted                Greeted
+//!            Wanted                Accepted
 //!   Idle ──────────────► Dialing ───────────► Active
 //!    ▲                    │   ▲                 │ ▲
 //!    │ Timer, nothing     │   │ Timer           │ │ Incoming (any state, unless parked)
@@ -18,14 +18,14 @@
 //! one closes after its last call and byte stream. The peer cannot tell this from a dial of a node that has lost its link.
 //!
 //! **Both nodes dial at once.** Only one of the two connections may stay. A node accepts the connection that comes
-//! in, and gives up its own dial. But if the peer may have this node's greeting already, the peer does the same, and
+//! in, and gives up its own dial. But if the peer may have this node's hello already, the peer does the same, and
 //! no connection would be left. Then the connection stays that was dialled by the node with the lesser address: that
 //! node parks the other's connection, and uses it only if its own dial fails. So a pair connects even if only one of
 //! them can reach the other, and a node that cannot be dialled does not wait for the other's dial.
 //!
-//! **Late greetings.** Each node numbers its dials to a peer. When it accepts a connection, it also sends the
-//! number of its last dial, which it has given up. A greeting with a number up to the last known one is from such
-//! a dial, and is refused. A greeting with a greater number means that the peer has lost the old connection, so
+//! **Late hellos.** Each node numbers its dials to a peer. When it accepts a connection, it also sends the
+//! number of its last dial, which it has given up. A hello with a number up to the last known one is from such
+//! a dial, and is refused. A hello with a greater number means that the peer has lost the old connection, so
 //! the new one replaces it.
 
 use std::time::{Duration, Instant};
@@ -72,12 +72,12 @@ pub(crate) enum Input {
     Timer { pending: bool },
     /// The peer accepted our dial. `attempt`: the number of its own last dial, which it has given up with all
     /// before.
-    Greeted { link: LinkId, instance: Instance, attempt: u64 },
-    /// The peer's transport has answered our dial. From now on the peer may have our greeting.
+    Accepted { link: LinkId, instance: Instance, attempt: u64 },
+    /// The peer's transport has answered our dial. From now on the peer may have our hello.
     Answered { link: LinkId },
     /// Our dial has failed.
     DialFailed { link: LinkId, error: AssociationError },
-    /// The peer has dialled, and its greeting is valid. `attempt`: the number of this dial.
+    /// The peer has dialled, and its hello is valid. `attempt`: the number of this dial.
     Incoming { link: LinkId, instance: Instance, attempt: u64 },
     /// A connection broke, or the peer closed it.
     Lost { link: LinkId, reason: AssociationError },
@@ -97,7 +97,7 @@ pub(crate) enum Input {
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum Output {
-    /// Dial the peer. The driver reports the result as `Greeted` or `DialFailed`, unless a `Close` comes first.
+    /// Dial the peer. The driver reports the result as `Accepted` or `DialFailed`, unless a `Close` comes first.
     Dial { link: LinkId },
     /// Send and receive over this link from now on. If the peer dialled it, answer with `Accepted` first.
     Activate { link: LinkId, instance: Instance },
@@ -126,7 +126,7 @@ pub(crate) struct Timing {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum State {
     Idle,
-    /// `answered`: whether the peer may have our greeting. `parked`: a connection from the peer, to be used if our
+    /// `answered`: whether the peer may have our hello. `parked`: a connection from the peer, to be used if our
     /// dial fails. `old`: the active link until the dialled one replaces it.
     Dialing {
         link: LinkId,
@@ -156,7 +156,7 @@ struct Parked {
 
 #[derive(Debug)]
 pub(crate) struct Association {
-    /// Whether our dial is kept if both nodes have greeted: this node has the lesser address.
+    /// Whether our dial is kept if both nodes have sent their hellos: this node has the lesser address.
     preferred: bool,
     timing: Timing,
     state: State,
@@ -256,8 +256,8 @@ impl Association {
             }
             Input::Timer { pending } => self.timer(now, pending, &mut out),
             Input::Answered { link } => self.answered(link),
-            Input::Greeted { link, instance, attempt } => {
-                self.greeted(now, link, instance, attempt, &mut out);
+            Input::Accepted { link, instance, attempt } => {
+                self.accepted(now, link, instance, attempt, &mut out);
             }
             Input::DialFailed { link, error } => self.dial_failed(now, link, error, &mut out),
             Input::Incoming { link, instance, attempt } => {

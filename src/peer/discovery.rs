@@ -8,7 +8,7 @@ use std::sync::Arc;
 use tokio::time::timeout;
 
 use super::dyn_link::BoxFuture;
-use super::greeting::{self, CloseOnDrop};
+use super::hello::{self, CloseOnDrop};
 use super::hub::Hub;
 use crate::address::{Address, Incarnation};
 use crate::error::AssociationError;
@@ -43,10 +43,10 @@ impl<B: Backend> Discovery for Hub<B> {
     fn identify(self: Arc<Self>, record: Address) -> Pending<Found> {
         Box::pin(async move {
             let (node, route) = (&self.node, Route { any_name: true, ..Route::default() });
-            let link = greeting::connect(node, &*self.backend, &record, &route).await?;
+            let link = hello::connect(node, &*self.backend, &record, &route).await?;
             let _open = CloseOnDrop::new(&link);
             let (address, incarnation) =
-                match greeting::exchange(node, &link, hello(node, Address::any())).await {
+                match hello::exchange(node, &link, hello(node, Address::any())).await {
                     Ok((accepted, ..)) => (accepted.address, Some(accepted.instance.incarnation)),
                     Err(error) => (named_in_refusal(&error).ok_or(error)?, None),
                 };
@@ -66,7 +66,7 @@ fn named_in_refusal(error: &AssociationError) -> Option<Address> {
 pub(super) async fn answer(node: &Node, link: &impl Link, to: Address) {
     let _open = CloseOnDrop::new(link);
     let answer = async {
-        let _lane = greeting::open_control(link, &Control::Accepted(hello(node, to))).await;
+        let _lane = hello::open_control(link, &Control::Accepted(hello(node, to))).await;
         link.closed().await
     };
     let _ = timeout(node.config.dial_timeout, answer).await;

@@ -41,7 +41,7 @@ use crate::link::{Backend, Link};
 use crate::node::{Node, Phase};
 use crate::peer::PeerCore;
 use crate::peer::association::{Association, Input, LinkId, Timing};
-use crate::peer::greeting::Greeted;
+use crate::peer::hello::Candidate;
 use crate::peer::hub::Hub;
 use crate::peer::input::DriverInput;
 use crate::peer::outbound::{Loss, TellLane};
@@ -65,8 +65,8 @@ pub(crate) struct Driver<B: Backend> {
     inbox: mpsc::Sender<Box<DriverInput<B::Link>>>,
     inputs: mpsc::Receiver<Box<DriverInput<B::Link>>>,
     dials: HashMap<LinkId, AbortHandle>,
-    /// Links whose peer has greeted. The association has not activated or closed them yet.
-    candidates: HashMap<LinkId, Box<Greeted<B::Link>>>,
+    /// Links whose peer has sent its hello. The association has not activated or closed them yet.
+    candidates: HashMap<LinkId, Box<Candidate<B::Link>>>,
     session: Option<Session<B::Link>>,
     /// Whether `PeerUp` was emitted, and no `PeerDown` since.
     up: bool,
@@ -93,7 +93,7 @@ pub(crate) struct Driver<B: Backend> {
     end_replaced: watch::Sender<AssociationError>,
 }
 
-/// When the peer was last in use: a message was queued for it or received from it, a call was under way, or a
+/// When the peer was last in use: a message was queued for it or received from it, a call was in flight, or a
 /// connection began or ended.
 struct Activity {
     /// The state at the last check: how many messages and calls there were so far, and the active link.
@@ -202,24 +202,24 @@ impl<B: Backend> Driver<B> {
 
     fn input(&mut self, input: DriverInput<B::Link>) {
         match input {
-            DriverInput::Incoming(greeted) => {
+            DriverInput::Incoming(candidate) => {
                 self.accepted += 1;
-                self.feed_greeted(LinkId::Incoming(self.accepted), greeted);
+                self.feed_candidate(LinkId::Incoming(self.accepted), candidate);
             }
-            DriverInput::Answered { link, greet } => {
+            DriverInput::Answered { link, proceed } => {
                 // A peer that was only frozen answers over the old link too, which cancels the detour.
                 if self.reachability.detour == Some(link) {
                     self.watch_path();
                 }
-                // If the dial was given up meanwhile, it must not greet any more.
+                // If the dial was given up meanwhile, it must not send its hello.
                 if self.dials.contains_key(&link) {
                     self.feed(Input::Answered { link });
-                    let _ = greet.send(());
+                    let _ = proceed.send(());
                 }
             }
-            DriverInput::Dialled { link, greeted } => {
+            DriverInput::Dialled { link, candidate } => {
                 self.dials.remove(&link);
-                self.feed_greeted(link, greeted);
+                self.feed_candidate(link, candidate);
             }
             DriverInput::DialFailed { link, error } => {
                 self.dials.remove(&link);
@@ -233,12 +233,12 @@ impl<B: Backend> Driver<B> {
         }
     }
 
-    fn feed_greeted(&mut self, link: LinkId, greeted: Box<Greeted<B::Link>>) {
-        self.watch(link, greeted.link.clone());
-        let (instance, attempt) = (greeted.greeting.instance, greeted.greeting.attempt);
-        self.candidates.insert(link, greeted);
+    fn feed_candidate(&mut self, link: LinkId, candidate: Box<Candidate<B::Link>>) {
+        self.watch(link, candidate.link.clone());
+        let (instance, attempt) = (candidate.hello.instance, candidate.hello.attempt);
+        self.candidates.insert(link, candidate);
         self.feed(match link {
-            LinkId::Dialled(_) => Input::Greeted { link, instance, attempt },
+            LinkId::Dialled(_) => Input::Accepted { link, instance, attempt },
             LinkId::Incoming(_) => Input::Incoming { link, instance, attempt },
         });
     }

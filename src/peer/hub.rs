@@ -11,7 +11,7 @@ use crate::node::Node;
 use crate::peer::PeerCore;
 use crate::peer::handler::Handlers;
 use crate::peer::input::DriverInput;
-use crate::peer::outcasts::Outcasts;
+use crate::peer::quarantine_list::QuarantineList;
 use crate::peer::registry::Registry;
 
 pub(crate) struct Hub<B: Backend> {
@@ -28,7 +28,7 @@ impl<B: Backend> Hub<B> {
         &self,
         peer: &Arc<PeerCore>,
         inbox: &mpsc::Sender<Box<DriverInput<B::Link>>>,
-        unneeded: impl Fn(usize, &Outcasts) -> bool,
+        unneeded: impl Fn(usize, &QuarantineList) -> bool,
     ) -> bool {
         let forgotten = self.registry.forget(peer, unneeded);
         if forgotten {

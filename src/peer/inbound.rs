@@ -29,7 +29,7 @@ use activity::Activity;
 pub(crate) use large::{Grant, LargeFrames};
 
 /// From so many handled bytes on, the acknowledgement is sent at once. Few, so that the sender can use their memory again
-/// while it is still in its processor's caches.
+/// while it is still in its CPU's caches.
 const ACKNOWLEDGE: usize = 512 * 1024;
 
 /// All lanes from one peer.
@@ -79,7 +79,7 @@ impl Inbound {
         }
     }
 
-    /// The room for large frames, which all lanes share.
+    /// The capacity for large frames, which all lanes share.
     pub(crate) fn large(&self) -> LargeFrames {
         self.large.clone()
     }

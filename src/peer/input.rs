@@ -5,21 +5,21 @@ use tokio::sync::oneshot;
 use crate::error::AssociationError;
 use crate::link::Link;
 use crate::peer::association::LinkId;
-use crate::peer::greeting::Greeted;
+use crate::peer::hello::Candidate;
 
 /// A message to a peer's driver. It is sent in a box, because each driver's inbox reserves memory for 32 messages.
 pub(crate) enum DriverInput<L: Link> {
-    /// The peer has dialled this node and greeted.
-    Incoming(Box<Greeted<L>>),
-    /// The peer's transport has answered our dial. The dial goes on when `greet` is sent.
+    /// The peer has dialled this node and sent its hello.
+    Incoming(Box<Candidate<L>>),
+    /// The peer's transport has answered our dial. The dial goes on when `proceed` is sent.
     Answered {
         link: LinkId,
-        greet: oneshot::Sender<()>,
+        proceed: oneshot::Sender<()>,
     },
     /// Our dial was accepted.
     Dialled {
         link: LinkId,
-        greeted: Box<Greeted<L>>,
+        candidate: Box<Candidate<L>>,
     },
     DialFailed {
         link: LinkId,

@@ -14,18 +14,18 @@ use crate::link::{Backend, Incoming, Link};
 use crate::node::{Node, Phase};
 use crate::peer::Origin;
 use crate::peer::PeerCore;
-use crate::peer::admission::{Backlog, Greetings, Place, Queued};
+use crate::peer::admission::{Backlog, Handshakes, Queued, Slot};
 use crate::peer::discovery::{self, Discovery};
 use crate::peer::driver::Driver;
-use crate::peer::greeting;
 use crate::peer::handler::Handlers;
+use crate::peer::hello;
 use crate::peer::hub::Hub;
 use crate::peer::input::DriverInput;
 use crate::peer::registry::Registry;
 use crate::tasks::caught;
 
-/// The error of a connection that has not greeted yet when another host gets its place.
-const TAKEN_AWAY: &str = "its host has the most greetings under way, and others need room";
+/// The error of a connection that has sent no hello yet when another host gets its slot.
+const TAKEN_AWAY: &str = "its host has the most handshakes in flight, and others need a slot";
 
 /// The least time that the dead letters' hook gets for the last tells, even after the shutdown's deadline.
 const GIVE_BACK: Duration = Duration::from_millis(50);
@@ -72,53 +72,53 @@ impl<B: Backend> Hub<B> {
     }
 
     /// Lets a connection wait for a slot, but not until its dialler may have timed out.
-    async fn queue(self: Arc<Self>, incoming: B::Incoming, queued: Queued, greetings: Greetings) {
-        let place = tokio::select! {
+    async fn queue(self: Arc<Self>, incoming: B::Incoming, queued: Queued, handshakes: Handshakes) {
+        let slot = tokio::select! {
             biased;
             () = self.node.shutting_down() => return incoming.put_off(),
             () = sleep(self.node.config.dial_timeout / 2) => return incoming.put_off(),
-            place = queued.place(&greetings, incoming.origin()) => place,
+            slot = queued.acquire(&handshakes, incoming.origin()) => slot,
         };
         // Boxed, to keep waiting connections small.
-        Box::pin(self.incoming(incoming, place)).await;
+        Box::pin(self.incoming(incoming, slot)).await;
     }
 
-    /// Completes an incoming connection, reads its greeting, and hands it over to its peer's driver.
-    async fn incoming(&self, incoming: B::Incoming, mut place: Place) {
+    /// Completes an incoming connection, reads its hello, and hands it over to its peer's driver.
+    async fn incoming(&self, incoming: B::Incoming, mut slot: Slot) {
         let remote = incoming.remote();
-        let greeted = tokio::select! {
-            greeted = greeting::receive(&self.node, incoming) => greeted,
-            () = place.taken_away() => Err(AssociationError::Refused(TAKEN_AWAY.into())),
+        let candidate = tokio::select! {
+            candidate = hello::receive(&self.node, incoming) => candidate,
+            () = slot.taken_away() => Err(AssociationError::Refused(TAKEN_AWAY.into())),
         };
-        let greeted = match greeted {
-            Ok(greeted) => Box::new(greeted),
+        let candidate = match candidate {
+            Ok(candidate) => Box::new(candidate),
             // The peer gave up its own dial, or one of the two processes was replaced. That is no refusal.
             Err(error @ (AssociationError::Superseded | AssociationError::Reset)) => {
                 return tracing::debug!(remote, %error, "a dial came to nothing");
             }
             Err(error) => return self.node.refused(remote, error),
         };
-        let peer = &greeted.greeting.address;
-        if greeted.greeting.to == Address::any() {
+        let peer = &candidate.hello.address;
+        if candidate.hello.to == Address::any() {
             return tokio::select! {
-                () = discovery::answer(&self.node, &greeted.link, peer.clone()) => {}
-                () = place.taken_away() => {}
+                () = discovery::answer(&self.node, &candidate.link, peer.clone()) => {}
+                () = slot.taken_away() => {}
                 () = self.node.shutting_down() => {}
             };
         }
-        let certificate = greeted.link.certificate();
-        let origin = place.host().zip(certificate);
+        let certificate = candidate.link.certificate();
+        let origin = slot.host().zip(certificate);
         let origin = origin.map(|(host, shown)| Origin { host, certificate: shown.fingerprint });
         // Kept until the link is handed over, so that the peer is not forgotten meanwhile.
         let known = self.registry.peer_from(peer, origin);
         let inbox_of = |peer: &Arc<PeerCore>| self.inboxes.get(&peer.address).map(|i| i.clone());
         let inbox = known.as_ref().map(inbox_of);
         let (link, error) = match inbox {
-            Ok(Some(inbox)) => match inbox.send(Box::new(DriverInput::Incoming(greeted))).await {
+            Ok(Some(inbox)) => match inbox.send(Box::new(DriverInput::Incoming(candidate))).await {
                 Ok(()) => return,
                 Err(unsent) => match *unsent.0 {
-                    DriverInput::Incoming(greeted) => {
-                        (greeted.link, AssociationError::ShuttingDown)
+                    DriverInput::Incoming(candidate) => {
+                        (candidate.link, AssociationError::ShuttingDown)
                     }
                     _ => return,
                 },
@@ -126,9 +126,9 @@ impl<B: Backend> Hub<B> {
             Err(e @ &(PeerError::TooMany { .. } | PeerError::TooManyOfOne { .. })) => {
                 let error = AssociationError::Refused(e.to_string());
                 self.node.refused(remote, error.clone());
-                (greeted.link, error)
+                (candidate.link, error)
             }
-            Ok(None) | Err(_) => (greeted.link, AssociationError::ShuttingDown),
+            Ok(None) | Err(_) => (candidate.link, AssociationError::ShuttingDown),
         };
         link.close(&error);
     }
@@ -161,13 +161,13 @@ async fn run<B: Backend>(hub: Arc<Hub<B>>) {
 /// Accepts connections until the node closes, or its socket fails.
 async fn accept<B: Backend>(hub: &Arc<Hub<B>>) -> Result<(), AssociationError> {
     let mut phase = hub.node.phase.subscribe();
-    let (greetings, backlog) = (Greetings::default(), Backlog::new());
+    let (handshakes, backlog) = (Handshakes::default(), Backlog::new());
     loop {
         let next = async {
             let incoming = hub.backend.accept().await?;
-            // While this waits for a place, other connections wait too. If they are too many, the backend drops
+            // While this waits for a slot, other connections wait too. If they are too many, the backend drops
             // some.
-            Some((greetings.place(incoming.origin()).await, incoming))
+            Some((handshakes.acquire(incoming.origin()).await, incoming))
         };
         let next = tokio::select! {
             biased;
@@ -175,13 +175,13 @@ async fn accept<B: Backend>(hub: &Arc<Hub<B>>) -> Result<(), AssociationError> {
             next = next => next,
         };
         match next {
-            Some((Some(place), incoming)) => {
+            Some((Some(slot), incoming)) => {
                 let hub = Arc::clone(hub);
-                tokio::spawn(async move { hub.incoming(incoming, place).await });
+                tokio::spawn(async move { hub.incoming(incoming, slot).await });
             }
             Some((None, incoming)) => match backlog.join() {
                 Some(queued) => {
-                    tokio::spawn(Arc::clone(hub).queue(incoming, queued, greetings.clone()));
+                    tokio::spawn(Arc::clone(hub).queue(incoming, queued, handshakes.clone()));
                 }
                 None => incoming.put_off(),
             },
@@ -237,16 +237,16 @@ mod tests {
         let dialler = Arc::clone(&a);
         let to = a.registry.peer(&b.node.address).unwrap();
         let dial = tokio::spawn(async move {
-            greeting::dial(&dialler.node, &*dialler.backend, &to, 1, Default::default(), async {
+            hello::dial(&dialler.node, &*dialler.backend, &to, 1, Default::default(), async {
                 Ok(())
             })
             .await
             .err()
         });
         let incoming = b.backend.accept().await.unwrap();
-        let place = Greetings::default().place(incoming.origin()).await.unwrap();
+        let slot = Handshakes::default().acquire(incoming.origin()).await.unwrap();
         let hub = Arc::clone(&b);
-        let handed_over = tokio::spawn(async move { hub.incoming(incoming, place).await });
+        let handed_over = tokio::spawn(async move { hub.incoming(incoming, slot).await });
         let on_its_way = async {
             while Arc::strong_count(&peer) < 3 {
                 yield_now().await;
@@ -256,10 +256,10 @@ mod tests {
         assert!(!b.forget(&peer, &inbox, |held, _| held == 1), "on its way");
 
         assert!(matches!(inputs.recv().await.as_deref(), Some(DriverInput::Ended { .. })));
-        let greeted = timeout(LIMIT, inputs.recv()).await.expect("handed over");
-        assert!(matches!(greeted.as_deref(), Some(DriverInput::Incoming(_))));
+        let candidate = timeout(LIMIT, inputs.recv()).await.expect("handed over");
+        assert!(matches!(candidate.as_deref(), Some(DriverInput::Incoming(_))));
         handed_over.await.unwrap();
-        drop(greeted);
+        drop(candidate);
         dial.await.unwrap();
         assert!(b.forget(&peer, &inbox, |held, _| held == 1 && inputs.is_empty()));
         assert!(b.registry.all().is_empty() && b.inboxes.is_empty());

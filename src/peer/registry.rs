@@ -12,7 +12,7 @@ use crate::node::{Node, Phase};
 use crate::peer::dead_letters::DeadLetters;
 use crate::peer::deadlock::Detector;
 use crate::peer::outbound::Budget;
-use crate::peer::outcasts::Outcasts;
+use crate::peer::quarantine_list::QuarantineList;
 use crate::peer::{Origin, PeerCore};
 
 /// Starts the task that drives a peer.
@@ -25,7 +25,7 @@ pub(crate) struct Registry {
     pub(crate) dead_letters: Arc<DeadLetters>,
     detector: Arc<Detector>,
     known: DashMap<Address, Arc<PeerCore>>,
-    outcasts: Outcasts,
+    quarantined: QuarantineList,
     /// How many peers were added so far. One that was forgotten and added again counts again.
     sessions: AtomicU64,
     /// How many tells were acknowledged by peers that are now forgotten.
@@ -47,7 +47,7 @@ impl Registry {
             dead_letters: DeadLetters::new(config.runtime == Runtime::Simulated),
             detector: parent.map(|parent| Arc::clone(&parent.detector)).unwrap_or_default(),
             known: DashMap::new(),
-            outcasts: Outcasts::new(config.max_peers),
+            quarantined: QuarantineList::new(config.max_peers),
             sessions: AtomicU64::new(0),
             acknowledged: AtomicU64::new(0),
             start_driver: Box::new(start_driver),
@@ -63,7 +63,7 @@ impl Registry {
         self.known.get(address).map(|peer| Arc::clone(&peer))
     }
 
-    /// Whether the peer is known, or half of the places are free.
+    /// Whether the peer is known, or half of the slots are free.
     pub(crate) fn has_room_for(&self, address: &Address) -> bool {
         let has_room = self.known.len() < self.node.config.max_peers.div_ceil(2)
             || self.known.contains_key(address);
@@ -78,9 +78,9 @@ impl Registry {
         self.peer_from(address, None)
     }
 
-    /// Like [`peer`](Self::peer), for a peer that has greeted from `origin`. Refuses to add it if peers with
-    /// the same certificate, and the same IP address or host name, already take as many places as are left for others.
-    /// Without this limit one member could take all places, because it can claim any port and system name, and have several
+    /// Like [`peer`](Self::peer), for a peer that connects from `origin`. Refuses to add it if peers with
+    /// the same certificate, and the same IP address or host name, already take as many slots as are left for others.
+    /// Without this limit one member could take all slots, because it can claim any port and system name, and have several
     /// IP addresses.
     pub(crate) fn peer_from(
         &self,
@@ -136,7 +136,7 @@ impl Registry {
                 &self.detector,
             );
             let peer = Arc::new(peer);
-            if let Some(life) = self.outcasts.take(address) {
+            if let Some(life) = self.quarantined.take(address) {
                 peer.refuse(life);
             }
             (self.start_driver)(Arc::clone(&peer));
@@ -150,13 +150,13 @@ impl Registry {
     pub(crate) fn forget(
         &self,
         peer: &Arc<PeerCore>,
-        unneeded: impl Fn(usize, &Outcasts) -> bool,
+        unneeded: impl Fn(usize, &QuarantineList) -> bool,
     ) -> bool {
         let unneeded = |_: &Address, known: &Arc<PeerCore>| {
             let held = Arc::strong_count(known) - 1;
             // Makes visible here what other threads did before they dropped their references.
             fence(Ordering::Acquire);
-            unneeded(held, &self.outcasts)
+            unneeded(held, &self.quarantined)
         };
         let forgotten = self.known.remove_if(&peer.address, unneeded).is_some();
         if forgotten {

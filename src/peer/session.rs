@@ -26,8 +26,8 @@ use crate::identity::has_expired;
 use crate::lane::Lane;
 use crate::link::Link;
 use crate::peer::association::LinkId;
-use crate::peer::greeting::Greeted;
 use crate::peer::handler::Handlers;
+use crate::peer::hello::Candidate;
 use crate::peer::input::DriverInput;
 use crate::peer::outbound::Attached;
 use crate::peer::{Peer, PeerCore};
@@ -72,7 +72,7 @@ struct Shared<L: Link> {
     /// The association's tracing span. The spans of its lanes are children of it.
     span: Span,
     inbound_epoch: u64,
-    /// Where our greeting asked the peer to continue its lanes.
+    /// Where our hello asked the peer to continue its lanes.
     resume: Option<Resume>,
     /// The peer's instance.
     instance: Instance,
@@ -100,11 +100,11 @@ impl<L: Link> Session<L> {
         handlers: &Arc<Handlers>,
         peer: &Arc<PeerCore>,
         id: LinkId,
-        greeted: Greeted<L>,
+        candidate: Candidate<L>,
         accept: impl FnOnce() -> Greeting,
         inputs: mpsc::Sender<Box<DriverInput<L>>>,
     ) -> Self {
-        let Greeted { link, remote, reader, dialled, greeting } = greeted;
+        let Candidate { link, remote, reader, dialled, hello } = candidate;
         let (opening, resume) = match dialled {
             Some((writer, resume)) => (ControlStart::Open(writer), resume),
             None => {
@@ -113,9 +113,9 @@ impl<L: Link> Session<L> {
                 (ControlStart::Answer(Box::new(Control::Accepted(answer))), resume)
             }
         };
-        let span = spans::association(greeting.instance.incarnation, id, &remote);
-        let probes = link.has_flow_stream() && greeting.extension(PROBES).is_some();
-        let topics = link.has_flow_stream() && greeting.extension(TOPICS).is_some();
+        let span = spans::association(hello.instance.incarnation, id, &remote);
+        let probes = link.has_flow_stream() && hello.extension(PROBES).is_some();
+        let topics = link.has_flow_stream() && hello.extension(TOPICS).is_some();
         let shared = Arc::new(Shared {
             handlers: Arc::clone(handlers),
             peer: Arc::clone(peer),
@@ -124,7 +124,7 @@ impl<L: Link> Session<L> {
             span,
             inbound_epoch: peer.inbound.epoch(),
             resume,
-            instance: greeting.instance,
+            instance: hello.instance,
             control_open: SetOnce::new(),
             heard_out: SetOnce::new(),
             replaced: SetOnce::new(),

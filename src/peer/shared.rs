@@ -190,7 +190,7 @@ impl PeerCore {
 
     /// Whether gossip or an acknowledgement waits for a connection that this node has been trying to make for less than
     /// `limit`.
-    pub(crate) fn is_dialled_for_last_words(&self, limit: Duration) -> bool {
+    pub(crate) fn is_dialled_for_goodbye(&self, limit: Duration) -> bool {
         let status = self.status();
         let (state, since) = (status.state, status.wanted_since);
         drop(status);

@@ -172,7 +172,7 @@ async fn end(node: Arc<Node>, peers: Vec<Peer>, open: Open, deadline: Instant) {
     };
     let _ = timeout_at(soon, explained(&peers, drained)).await;
     let said = async {
-        while peers.iter().any(|peer| peer.0.is_dialled_for_last_words(LINGER)) {
+        while peers.iter().any(|peer| peer.0.is_dialled_for_goodbye(LINGER)) {
             sleep(Duration::from_millis(5)).await;
         }
     };

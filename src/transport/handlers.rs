@@ -157,7 +157,7 @@ impl ClusterTransport {
     }
 
     /// Answers the calls of `name`. `handler` is an `async fn`, or a closure that returns a future. It gets the
-    /// peer that asks, and the question. What it returns is the answer.
+    /// caller and the request. What it returns is the response.
     ///
     /// Each call has a task of its own, so handlers run at the same time, and none waits for a tell. If the
     /// caller gives up, if its deadline passes, or if the connection ends, the handler's future is dropped. If
@@ -257,7 +257,7 @@ impl ClusterTransport {
     }
 
     /// Like [`on_fallible_call`](Self::on_fallible_call), for applications with a codec of their own. The
-    /// question and the answer are bytes, as in [`Peer::call_bytes`].
+    /// request and the response are bytes, as in [`Peer::call_bytes`].
     ///
     /// # Errors
     /// [`HandlerExists`]: calls of this name already have a handler.

@@ -4,7 +4,7 @@ use crate::config::Config;
 use crate::lane::{MAX_STREAMS, MAX_TELL_LANES};
 use crate::link::quic::lane::READ_BATCH;
 use crate::link::quic::{INCOMING_BUFFERS, UNADMITTED_WINDOW};
-use crate::peer::admission::MAX_GREETING;
+use crate::peer::admission::MAX_HANDSHAKES;
 use crate::peer::limits::{BUDGETS, bidi_streams};
 use crate::peer::permits::Pool;
 use crate::wire::frame::CHUNK;
@@ -64,7 +64,8 @@ impl Config {
         let peers = peers as u64;
         let node = NODE
             + BATCHES * PACKETS * u64::from(self.max_udp_payload)
-            + MAX_GREETING as u64 * (ASSOCIATION + HANDSHAKE + buffered(UNADMITTED_WINDOW.into()))
+            + MAX_HANDSHAKES as u64
+                * (ASSOCIATION + HANDSHAKE + buffered(UNADMITTED_WINDOW.into()))
             + INCOMING_BUFFERS;
         node + self.window_budget + self.outbound(peers) + peers.saturating_mul(self.for_peer())
     }
@@ -153,7 +154,7 @@ mod tests {
         let limit = |peers| config.memory_limit(peers);
         assert_eq!(limit(0) / MIB, 368);
         assert_eq!(config.for_peer() / MIB, 103);
-        // The room of eight lanes counts twice. With up to eight peers, each can also use its whole peer
+        // The capacity of eight lanes counts twice. With up to eight peers, each can also use its whole peer
         // budget, twice. With more peers the node's budget is the limit.
         let peer = config.for_peer() + MIB;
         assert_eq!(limit(8) - limit(0), 8 * (peer + 256 * MIB));
@@ -190,7 +191,7 @@ mod tests {
 
     #[test]
     fn a_total_covers_the_endpoint() {
-        let handshakes = MAX_GREETING as u64 * HANDSHAKE + INCOMING_BUFFERS;
+        let handshakes = MAX_HANDSHAKES as u64 * HANDSHAKE + INCOMING_BUFFERS;
         assert!(
             NODE + BATCHES * PACKETS * 6500 + handshakes <= crate::config::memory_plan::ENDPOINT
         );

@@ -51,7 +51,7 @@ pub(crate) struct Greeting {
     pub(crate) cluster: String,
     /// The sender's advertised address.
     pub(crate) address: Address,
-    /// The address that the sender wants to reach. The receiver refuses the greeting if that is not its own
+    /// The address that the sender wants to reach. The receiver refuses the hello if that is not its own
     /// address.
     pub(crate) to: Address,
     pub(crate) instance: Instance,
@@ -61,9 +61,9 @@ pub(crate) struct Greeting {
     pub(crate) attempt: u64,
     /// How many tell lanes the sender uses for sending.
     pub(crate) lanes: u8,
-    /// How many unread bytes the sender of the greeting accepts per stream.
+    /// How many unread bytes the sender of the hello accepts per stream.
     pub(crate) stream_window: u64,
-    /// Where the receiver of this greeting continues its tell lanes. `None` if the sender does not know the
+    /// Where the receiver of this hello continues its tell lanes. `None` if the sender does not know the
     /// receiver yet.
     pub(crate) resume: Option<Resume>,
     /// See [`EXTENSIONS`]. The receiver ignores those that it does not know.
@@ -77,7 +77,7 @@ impl Greeting {
     }
 }
 
-/// [`EXTENSIONS`], as a greeting contains them.
+/// [`EXTENSIONS`], as a hello contains them.
 pub(crate) fn extensions() -> Vec<(u16, Vec<u8>)> {
     EXTENSIONS.iter().map(|(id, content)| (*id, content.to_vec())).collect()
 }
@@ -231,7 +231,7 @@ pub(crate) fn parse_stream_header(
 mod tests {
     use super::*;
 
-    fn greeting() -> Greeting {
+    fn hello() -> Greeting {
         let instance = Instance { incarnation: Incarnation(7), session: 1 };
         Greeting {
             cluster: "c".into(),
@@ -262,8 +262,8 @@ mod tests {
     #[test]
     fn messages_are_the_same_after_encoding_and_decoding() {
         for message in [
-            Control::Hello(greeting()),
-            Control::Accepted(greeting()),
+            Control::Hello(hello()),
+            Control::Accepted(hello()),
             Control::Ack { lane: Lane::Tell(15), next: u64::MAX },
             Control::Goodbye { reason: GoodbyeReason::Idle },
             Control::Failed { lane: Lane::Tell(3), tells: 2, bytes: 300 },
@@ -275,15 +275,15 @@ mod tests {
 
     #[test]
     fn an_extension_is_found_by_its_id() {
-        let greeting = greeting();
-        let found = [9, 10, 11].map(|id| greeting.extension(id));
+        let hello = hello();
+        let found = [9, 10, 11].map(|id| hello.extension(id));
         assert_eq!(found, [Some(&b"later"[..]), Some(&[]), None]);
     }
 
     #[test]
     fn a_lane_continues_where_the_receiver_says_and_lanes_of_a_later_version_are_ignored() {
-        let greeting = greeting();
-        let next = greeting.resume.unwrap().next_of(greeting.instance, Lane::Tell(2));
+        let hello = hello();
+        let next = hello.resume.unwrap().next_of(hello.instance, Lane::Tell(2));
         assert_eq!(next, Some(99));
     }
 
@@ -299,7 +299,7 @@ mod tests {
 
     #[test]
     fn hostile_messages_are_errors() {
-        let hello = body(&Control::Hello(greeting()));
+        let hello = body(&Control::Hello(hello()));
         for cut in 0..hello.len() {
             assert!(Control::decode(&hello[..cut]).is_err(), "cut at {cut}");
         }

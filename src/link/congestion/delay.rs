@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!  base + tolerance ┄┄┄┄┄┄┄╱╲┄┄┄┄┄┄┄╱╲┄┄┄   a delay that stays above this line is a rise
-//!  base             ______╱  ╲_____╱  ╲__   the least delay since the last cut
+//!  base             ______╱  ╲_____╱  ╲__   the least delay since the last decrease
 //!                      the queue of other flows
 //!  least            ┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄   the empty link
 //! ```
@@ -10,8 +10,8 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
+use super::competition::Competition;
 use super::jitter::Jitter;
-use super::rivals::Rivals;
 use super::thresholds::{FLAT, TOLERANCE};
 
 /// The delay has risen once it has stayed above the tolerance for this long.
@@ -30,7 +30,7 @@ const FALLING: f64 = 0.05;
 /// The least delay rises by this much in a second, because clocks drift.
 const DRIFT: f64 = 0.0001;
 
-/// A base that is this far above the least delay, and the same after so many cuts in a row, is a longer route. A queue
+/// A base that is this far above the least delay, and the same after so many decreases in a row, is a longer route. A queue
 /// would have changed.
 const LONGER_ROUTE: f64 = 0.008;
 const SAME_BASES: u32 = 4;
@@ -41,7 +41,7 @@ const ROUND_TRIP_MEMORY: f64 = 3.0;
 /// Enough samples for the longest patience.
 const MOST_SAMPLES: usize = 255;
 
-/// A packet's place in the flow: when it was sent, and how many bytes were sent before it.
+/// A packet's position in the flow: when it was sent, and how many bytes were sent before it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Mark {
     pub(crate) at: Instant,
@@ -94,7 +94,7 @@ pub(super) struct Rise {
     pub(super) sudden: bool,
     /// Whether the buffer has overflowed.
     pub(super) overflowed: bool,
-    /// Whether a rival fills the buffer.
+    /// Whether a competing flow fills the buffer.
     pub(super) contested: bool,
 }
 
@@ -112,16 +112,16 @@ pub(super) struct Delays {
     base: f64,
     /// For how long the base has been the same.
     base_age: f64,
-    /// The base at the last cut, and at how many cuts in a row it was the same.
-    base_at_cut: f64,
+    /// The base at the last decrease, and at how many decreases in a row it was the same.
+    base_at_decrease: f64,
     same_bases: u32,
     jitter: Jitter,
     /// Whether a round trip was shorter than the tolerance. Unlike a radio link, such a path has no delay that lasts.
     wired: bool,
     round_trip: f64,
-    /// Whether the buffer has overflowed since the last cut.
+    /// Whether the buffer has overflowed since the last decrease.
     overflowed: bool,
-    rivals: Rivals,
+    competition: Competition,
 }
 
 impl Delays {
@@ -138,7 +138,7 @@ impl Delays {
         let sample = Sample { sent, delay };
         self.last = Some((measured, sample));
 
-        self.rivals.note_delay(delay - self.least, passed, round_trip);
+        self.competition.note_delay(delay - self.least, passed, round_trip);
         self.least = self.least.min(delay);
         self.base = self.base.max(self.least);
         self.base_age += passed;
@@ -148,10 +148,10 @@ impl Delays {
         let sending = (sent.bytes_since(last.sent) / rate).min(passed);
         self.jitter.add(passed, sending, sample.arrived_after(last), delay - self.least);
         self.wired |= round_trip < TOLERANCE;
-        if self.wired && self.base - self.least > TOLERANCE && !self.rivals.are_present() {
+        if self.wired && self.base - self.least > TOLERANCE && !self.competition.is_present() {
             self.jitter.fade(passed);
         }
-        self.rivals.note_queue(self.others_queue());
+        self.competition.note_queue(self.others_queue());
         let remembered = self.round_trip * (-passed / ROUND_TRIP_MEMORY).exp();
         self.round_trip = remembered.max(round_trip - (delay - self.base));
 
@@ -175,25 +175,27 @@ impl Delays {
     }
 
     /// A packet was lost. Without a queue, that is a fault of the link and no reason to send less.
-    /// `new`: it was sent after the last cut.
+    /// `new`: it was sent after the last decrease.
     pub(super) fn note_loss(&mut self, new: bool) {
         let queue = self.last.map_or(0.0, |(_, last)| self.queue(last.delay));
-        self.overflowed |= self.rivals.note_loss(queue) && new;
+        self.overflowed |= self.competition.note_loss(queue) && new;
     }
 
-    /// The queue of rivals, if there are any. Jitter is not taken off, because their bursts look like jitter.
-    pub(super) fn rivals_queue(&self) -> Option<f64> {
-        self.rivals.are_present().then(|| self.base - self.least + self.rivals.hidden_queue())
+    /// The queue of competing flows, if there are any. Jitter is not taken off, because their bursts look like jitter.
+    pub(super) fn competing_queue(&self) -> Option<f64> {
+        self.competition
+            .is_present()
+            .then(|| self.base - self.least + self.competition.hidden_queue())
     }
 
-    /// A cut to `rate` is over, and has left this delay.
+    /// A decrease to `rate` is over, and has left this delay.
     pub(super) fn set_base(&mut self, sample: Sample, rate: f64) {
-        let growth = self.base - std::mem::replace(&mut self.base_at_cut, self.base);
+        let growth = self.base - std::mem::replace(&mut self.base_at_decrease, self.base);
         self.same_bases = if growth.abs() < FLAT { SAME_BASES.min(self.same_bases + 1) } else { 0 };
         if self.same_bases >= SAME_BASES && self.others_queue() > LONGER_ROUTE {
-            (self.least, self.rivals) = (self.base, Rivals::default());
+            (self.least, self.competition) = (self.base, Competition::default());
         }
-        self.rivals.note_cut(growth, self.others_queue(), rate);
+        self.competition.note_decrease(growth, self.others_queue(), rate);
         (self.base, self.base_age, self.overflowed) = (sample.delay, 0.0, false);
     }
 
@@ -213,7 +215,7 @@ impl Delays {
             others,
             sudden,
             overflowed,
-            contested: self.rivals.are_present(),
+            contested: self.competition.is_present(),
         })
     }
 
@@ -232,7 +234,7 @@ impl Delays {
         TOLERANCE + JITTER_TOLERANCE * self.jitter.size() + OTHERS_TOLERANCE * self.others_queue()
     }
 
-    /// How many times faster the rate has to grow than on an even link, because cuts come more often.
+    /// How many times faster the rate has to grow than on an even link, because decreases come more often.
     pub(super) fn roughness(&self) -> f64 {
         1.0 + JITTER_TOLERANCE * self.jitter.size() / TOLERANCE
     }
@@ -246,13 +248,13 @@ impl Delays {
         PATIENCE + JITTER_PATIENCE * self.jitter.size()
     }
 
-    /// The queue that remains after this flow's cut. Other flows cause it.
+    /// The queue that remains after this flow's decrease. Other flows cause it.
     fn others_queue(&self) -> f64 {
         self.queue(self.base)
     }
 
     /// The part of a delay that jitter does not explain.
     fn queue(&self, delay: f64) -> f64 {
-        (delay - self.least + self.rivals.hidden_queue() - self.jitter.size()).max(0.0)
+        (delay - self.least + self.competition.hidden_queue() - self.jitter.size()).max(0.0)
     }
 }

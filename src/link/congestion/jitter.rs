@@ -34,7 +34,7 @@ impl Jitter {
         let most = MOST_JITTER.min(2.0 * self.gap);
         let bunched = sending > BUNCHED * arriving;
         self.bunch = if bunched { (self.bunch + sending - arriving).min(most) } else { 0.0 };
-        // A bunch that leaves a long queue behind is no jitter either: other flows have cut their rates.
+        // A bunch that leaves a long queue behind is no jitter either: other flows have lowered their rates.
         self.size = self.size.max(self.bunch - queue / 2.0).min(most);
     }
 

@@ -1,17 +1,17 @@
 //! The controller's rules one by one. `links.rs` and `shared.rs` have whole flows through simulated links.
 
+mod controllers;
 mod links;
 mod model;
 #[path = "../../../tests/simulated/pipe.rs"]
 mod pipe;
-mod rival;
 mod shared;
 
 use std::time::{Duration, Instant};
 
+use super::competition::Competition;
 use super::delay::Delays;
 use super::pacer::Pacer;
-use super::rivals::Rivals;
 use super::{Ack, Growth, LowDelay, Mark, Measured};
 use pipe::Random;
 
@@ -71,14 +71,14 @@ fn a_rate_that_is_not_used_does_not_grow() {
 }
 
 #[test]
-fn a_sender_with_nothing_more_to_send_is_cut_only_if_it_has_much_in_flight() {
-    for (packets, is_cut) in [(10, true), (1, false)] {
+fn a_sender_with_nothing_more_to_send_slows_down_only_if_it_has_much_in_flight() {
+    for (packets, slows_down) in [(10, true), (1, false)] {
         let mut hears = Hears::new();
         let before = hears.acks(100, 10, ms(10), false);
         for rtt in 10..20 {
             hears.acks(10, packets, ms(rtt), true);
         }
-        assert_eq!(hears.rate() < before, is_cut, "{packets} packets in a millisecond");
+        assert_eq!(hears.rate() < before, slows_down, "{packets} packets in a millisecond");
     }
 }
 
@@ -117,17 +117,17 @@ fn lost_timestamps_do_not_make_the_controller_forget_the_empty_link() {
 }
 
 #[test]
-fn a_queue_that_grows_in_spite_of_cuts_shows_a_rival() {
-    for (name, growth, rate, is_rival) in [
+fn a_queue_that_grows_in_spite_of_decreases_shows_a_competitor() {
+    for (name, growth, rate, is_competitor) in [
         ("a growing queue", 0.002, 2e6, true),
         ("a queue that stays the same", 0.0, 2e6, false),
         ("a few packets among many slow flows", 0.002, 1e5, false),
     ] {
-        let mut rivals = Rivals::default();
+        let mut competition = Competition::default();
         for _ in 0..4 {
-            rivals.note_cut(growth, 0.03, rate);
+            competition.note_decrease(growth, 0.03, rate);
         }
-        assert_eq!(rivals.are_present(), is_rival, "{name}");
+        assert_eq!(competition.is_present(), is_competitor, "{name}");
     }
 }
 

@@ -17,7 +17,7 @@ use crate::link::congestion::{Ack, LowDelay};
 pub(super) const BATCH: u64 = 10;
 
 /// When to look again if the pacer permits a packet and quinn sends none.
-const AGAIN: Duration = Duration::from_millis(1);
+const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
 pub(super) struct LowDelayFactory;
 
@@ -53,7 +53,7 @@ struct Adapter {
 
 impl Controller for Adapter {
     fn on_sent(&mut self, now: Instant, bytes: u64, _: u64) {
-        // quinn asks for no room if a packet only acknowledges others, or probes a silent path. Such packets do not count. But a
+        // quinn does not consult the window if a packet only acknowledges others, or probes a silent path. Such packets do not count. But a
         // probe may carry a timestamp.
         let bytes = if tasks::take_request() { bytes } else { 0 };
         self.in_flight += bytes;
@@ -95,7 +95,7 @@ impl Controller for Adapter {
         let (paced, again) = match self.control.allowance(now) {
             Ok(bytes) if bytes >= BATCH * self.mtu => (window, now),
             // quinn sends a packet if it fits below the window.
-            Ok(bytes) => (self.in_flight + bytes + self.mtu + 1, now + AGAIN),
+            Ok(bytes) => (self.in_flight + bytes + self.mtu + 1, now + RETRY_INTERVAL),
             Err(until) => (1, until),
         };
         tasks::note_request((paced < window).then_some(again), paced < self.mtu);

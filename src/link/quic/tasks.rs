@@ -56,7 +56,7 @@ tokio::task_local! {
 /// One run of a connection's task.
 struct Turn {
     began: Instant,
-    /// Whether quinn has asked the controller for room, and has sent nothing since.
+    /// Whether quinn has read the controller's window, and has sent nothing since.
     requested: Cell<bool>,
     /// When the task has to run again, because the pacer holds a packet back.
     again: Cell<Option<Instant>>,
@@ -69,7 +69,7 @@ pub(super) fn turn_began() -> Option<Instant> {
     TURN.try_with(|turn| turn.began).ok()
 }
 
-/// quinn asks for room for a packet. If it is `refused` or then sends none, the task runs `again` at that time.
+/// quinn reads the window for a packet. If it is `refused` or then sends none, the task runs `again` at that time.
 pub(super) fn note_request(again: Option<Instant>, refused: bool) {
     let _ = TURN.try_with(|turn| {
         turn.requested.set(true);
@@ -78,7 +78,7 @@ pub(super) fn note_request(again: Option<Instant>, refused: bool) {
     });
 }
 
-/// quinn has sent packets. Returns whether it had asked for room.
+/// quinn has sent packets. Returns whether it had read the window.
 pub(super) fn take_request() -> bool {
     let take = |turn: &Turn| {
         // A refused packet still waits. quinn asks for it again at once, but does not promise to.

@@ -9,7 +9,7 @@ use super::tasks::Tasks;
 use super::*;
 use crate::identity::dev_certs::DevCa;
 
-/// Connections wait while many others greet. A hostile member could make its own connection wait until its
+/// Connections wait while many others exchange hellos. A hostile member could make its own connection wait until its
 /// certificate is no longer trusted.
 #[tokio::test]
 async fn a_connection_that_waited_through_a_renewal_is_made_with_the_new_identity() {

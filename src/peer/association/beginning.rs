@@ -41,7 +41,7 @@ impl Association {
         }
     }
 
-    pub(super) fn greeted(
+    pub(super) fn accepted(
         &mut self,
         now: Instant,
         link: LinkId,
@@ -137,7 +137,7 @@ impl Association {
                 out.push(Output::ReportRefused { error });
                 return;
             }
-            // This is a late greeting: the peer has given up that dial.
+            // This is a late hello: the peer has given up that dial.
             if (instance, attempt) <= (known, seen) {
                 return superseded(link, out);
             }

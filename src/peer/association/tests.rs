@@ -231,7 +231,7 @@ fn a_quarantined_incarnation_is_refused_and_the_next_one_is_not() {
     assert_eq!(association.handle(now, incoming(2, 5)), refused);
     let link = dial(&mut association, now);
     let outputs =
-        association.handle(now, Input::Greeted { link, instance: instance(5), attempt: 2 });
+        association.handle(now, Input::Accepted { link, instance: instance(5), attempt: 2 });
     let [Output::Close { reason: told, .. }, Output::ReportDialFailed { error, retry_in }] =
         &outputs[..]
     else {

@@ -16,7 +16,7 @@ use crate::event::Event;
 use crate::lane::Lane;
 use crate::link::{Backend, Link, Route};
 use crate::peer::association::{Input, LinkId, Output};
-use crate::peer::greeting;
+use crate::peer::hello;
 use crate::peer::input::DriverInput;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::outbound::TellLane;
@@ -59,16 +59,15 @@ impl<B: Backend> Driver<B> {
         self.reachability.detour = silent.map(|_| link);
         let route = Route { last: peer.status().last_found, silent, ..Route::default() };
         let dial = async move {
-            let may_greet = async {
-                let (greet, told) = oneshot::channel();
-                let _ = inbox.send(Box::new(DriverInput::Answered { link, greet })).await;
+            let may_proceed = async {
+                let (proceed, told) = oneshot::channel();
+                let _ = inbox.send(Box::new(DriverInput::Answered { link, proceed })).await;
                 told.await.map_err(|_| AssociationError::Superseded)
             };
-            let dial =
-                || greeting::dial(&hub.node, &*hub.backend, &peer, attempt, route, may_greet);
+            let dial = || hello::dial(&hub.node, &*hub.backend, &peer, attempt, route, may_proceed);
             let result = caught(dial).await;
             let input = match result {
-                Ok(greeted) => DriverInput::Dialled { link, greeted: Box::new(greeted) },
+                Ok(candidate) => DriverInput::Dialled { link, candidate: Box::new(candidate) },
                 Err(error) => DriverInput::DialFailed { link, error },
             };
             let _ = inbox.send(Box::new(input)).await;
@@ -78,7 +77,7 @@ impl<B: Backend> Driver<B> {
     }
 
     pub(super) fn activate(&mut self, link: LinkId, instance: Instance) {
-        let Some(greeted) = self.candidates.remove(&link) else {
+        let Some(candidate) = self.candidates.remove(&link) else {
             // Never happens: a candidate goes only with the link.
             return self.feed(Input::Lost { link, reason: AssociationError::Superseded });
         };
@@ -90,17 +89,17 @@ impl<B: Backend> Driver<B> {
         if peer.status().quarantined.take().is_some() {
             peer.admit();
         }
-        let (greeting, handle) = (greeted.greeting.clone(), greeted.link.clone());
-        handle.admit(greeting.lanes);
+        let (hello, handle) = (candidate.hello.clone(), candidate.link.clone());
+        handle.admit(hello.lanes);
         let attempt = self.association.attempt();
-        let accept = || greeting::of_this_node(&self.node, &peer, &handle, attempt);
+        let accept = || hello::of_this_node(&self.node, &peer, &handle, attempt);
         let inputs = self.inbox.clone();
         let handlers = &self.hub.handlers;
-        let remote = greeted.remote.clone();
-        let mut session = Session::start(handlers, &peer, link, *greeted, accept, inputs);
+        let remote = candidate.remote.clone();
+        let mut session = Session::start(handlers, &peer, link, *candidate, accept, inputs);
         let user = session.user();
         for (n, lane) in (0..).zip(peer.lanes.iter()).filter(|(_, lane)| lane.needs_writer()) {
-            let resume = greeting.resume.as_ref();
+            let resume = hello.resume.as_ref();
             let resume = resume.and_then(|resume| resume.next_of(peer.instance, Lane::Tell(n)));
             session.write_tells(n, lane.attach(resume));
         }
@@ -120,7 +119,7 @@ impl<B: Backend> Driver<B> {
             LinkId::Incoming(_) => (flow.remote.ip(), peer.address.port()).into(),
         });
         status.end_link();
-        status.link = Some(Arc::new(ActiveLink::new(handle, &self.node.config, &greeting, user)));
+        status.link = Some(Arc::new(ActiveLink::new(handle, &self.node.config, &hello, user)));
         drop(status);
         let away = self.down_since.take().map(|since| since.elapsed());
         let away = away.filter(|away| *away > AWAY).map(tracing::field::debug);
@@ -284,9 +283,9 @@ impl<B: Backend> Driver<B> {
             // Dropping the dial closes its link, if it has one already, as superseded.
             dial.abort();
         }
-        if let Some(greeted) = self.candidates.remove(&link) {
-            debug!(remote = greeted.remote, %reason, "a connection is not used");
-            greeted.link.close(reason);
+        if let Some(candidate) = self.candidates.remove(&link) {
+            debug!(remote = candidate.remote, %reason, "a connection is not used");
+            candidate.link.close(reason);
         }
     }
 

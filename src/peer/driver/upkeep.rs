@@ -15,7 +15,7 @@ use crate::link::{Backend, Link};
 use crate::peer::PeerCore;
 use crate::peer::association::Input;
 use crate::peer::outbound::TellLane;
-use crate::peer::outcasts::Outcasts;
+use crate::peer::quarantine_list::QuarantineList;
 use crate::peer::session::UNRESPONSIVE;
 use crate::stats::{Lost, PeerState};
 
@@ -24,10 +24,10 @@ const UNWANTED: Duration = Duration::from_secs(5);
 
 /// The least time that a goodbye gets, even after the shutdown's deadline. Without a goodbye the peer would notice
 /// only after its idle timeout.
-const LAST_WORDS: Duration = Duration::from_millis(50);
+const GOODBYE_GRACE: Duration = Duration::from_millis(50);
 
 /// The most time that a goodbye gets after the deadline, if the round trip to the peer is long.
-const LONG_LAST_WORDS: Duration = Duration::from_millis(500);
+const MAX_GOODBYE_GRACE: Duration = Duration::from_millis(500);
 
 impl<B: Backend> Driver<B> {
     pub(super) fn tick(&mut self) {
@@ -183,14 +183,14 @@ impl<B: Backend> Driver<B> {
         if self.association.active().is_some() || self.activity.at.elapsed() < after {
             return false;
         }
-        let unneeded = |held, outcasts: &Outcasts| {
+        let unneeded = |held, quarantined: &QuarantineList| {
             let unneeded = held == HELD
                 && self.inputs.is_empty()
                 && !self.peer.has_pending()
                 && self.peer.inbound.is_settled()
                 && self.peer.status().quarantine.is_none();
             if let Some(life) = self.association.quarantined().filter(|_| unneeded) {
-                outcasts.put(&self.peer.address, life);
+                quarantined.put(&self.peer.address, life);
             }
             unneeded
         };
@@ -246,9 +246,9 @@ impl<B: Backend> Driver<B> {
         }
         if let Some(session) = self.session.take() {
             // A goodbye that leaves at the deadline still has to get there, and its acknowledgement back.
-            let round_trips = (session.link().stats().rtt * 3).min(LONG_LAST_WORDS);
+            let round_trips = (session.link().stats().rtt * 3).min(MAX_GOODBYE_GRACE);
             let limit = deadline.saturating_duration_since(Instant::now());
-            let limit = limit.max(LAST_WORDS).max(round_trips);
+            let limit = limit.max(GOODBYE_GRACE).max(round_trips);
             session.say_goodbye(AssociationError::ShuttingDown, limit).await;
             let mut status = self.peer.status();
             status.end_link();

@@ -23,10 +23,10 @@ pub struct Received {
     from: Peer,
     frame: Bytes,
     /// Where the parts of the tell are in `frame`.
-    target_path: Place,
-    manifest: Place,
-    payload: Place,
-    sender_path: Option<Place>,
+    target_path: Span,
+    manifest: Span,
+    payload: Span,
+    sender_path: Option<Span>,
     /// For a tell from a channel.
     handled: Option<Handled>,
 }
@@ -52,21 +52,21 @@ pub(crate) struct Unread {
 impl Received {
     /// `tell` must have been decoded from `frame`.
     pub(super) fn new(from: Peer, frame: Bytes, tell: &RemoteTellRef<'_>) -> Self {
-        let place = |part: &[u8]| Place::of(part, &frame);
+        let span = |part: &[u8]| Span::of(part, &frame);
         Self {
             from,
-            target_path: place(tell.target_path.as_bytes()),
-            manifest: place(tell.manifest.as_bytes()),
-            payload: place(tell.payload),
-            sender_path: tell.sender_path.map(|path| place(path.as_bytes())),
+            target_path: span(tell.target_path.as_bytes()),
+            manifest: span(tell.manifest.as_bytes()),
+            payload: span(tell.payload),
+            sender_path: tell.sender_path.map(|path| span(path.as_bytes())),
             frame,
             handled: None,
         }
     }
 
-    fn text(&self, place: Place) -> &str {
+    fn text(&self, span: Span) -> &str {
         // Decoding has already checked that this is UTF-8.
-        std::str::from_utf8(place.within(&self.frame)).unwrap_or_default()
+        std::str::from_utf8(span.within(&self.frame)).unwrap_or_default()
     }
 
     /// The peer that sent the tell. You can send to it directly. Its address is authenticated.
@@ -109,8 +109,8 @@ impl Received {
         self.sender_path.map(|path| self.text(path))
     }
 
-    /// Sends an answer to the actor that sent the tell. Does not wait for room: if the handlers of two nodes
-    /// waited for each other's room, both would wait for ever. At the end of a shutdown, this node accepts
+    /// Sends an answer to the actor that sent the tell. Does not wait for capacity: if the handlers of two nodes
+    /// waited for each other's capacity, both would wait for ever. At the end of a shutdown, this node accepts
     /// nothing new, and answers fail too.
     ///
     /// # Errors
@@ -135,12 +135,12 @@ impl Tell for Received {
 
 /// Where a part of a frame begins and ends.
 #[derive(Clone, Copy)]
-struct Place {
+struct Span {
     begin: u32,
     end: u32,
 }
 
-impl Place {
+impl Span {
     /// The casts are safe, because a frame is no longer than 16 MiB.
     fn of(part: &[u8], frame: &[u8]) -> Self {
         let begin = part.as_ptr().addr().saturating_sub(frame.as_ptr().addr());

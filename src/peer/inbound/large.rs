@@ -7,21 +7,21 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use crate::config::memory_plan::SMALL_MESSAGE;
 use crate::node::memory::{Class, Lease, PeerMemory};
 
-/// The room that all lanes from one peer share for large frames. A frame gets its room when it begins to
+/// The capacity that all lanes from one peer share for large frames. A frame gets its capacity when it begins to
 /// arrive, and gives it back when the handler has finished with it. Without this limit every lane could hold a
 /// frame of the largest size.
 #[derive(Debug, Clone)]
 pub(crate) struct LargeFrames {
     /// Counted in units of [`GRAIN`] bytes.
-    room: Arc<Semaphore>,
+    capacity: Arc<Semaphore>,
     all: u32,
-    /// Frames up to this length are not large. They need no room here.
+    /// Frames up to this length are not large. They need no capacity here.
     above: usize,
     /// Under `total_memory`, frames need the node's memory too.
     shared: Option<(Arc<PeerMemory>, Class)>,
 }
 
-/// The room of one large frame. Dropping it gives the room back.
+/// The capacity of one large frame. Dropping it gives the capacity back.
 #[derive(Debug)]
 pub(crate) struct Grant {
     _peer: Option<OwnedSemaphorePermit>,
@@ -35,14 +35,14 @@ impl Grant {
     }
 }
 
-/// The unit in which the room is counted, in bytes.
+/// The unit in which the capacity is counted, in bytes.
 const GRAIN: usize = 1024;
 
 impl LargeFrames {
     pub(crate) fn new(above: usize, bytes: usize) -> Self {
         let all = u32::try_from(bytes / GRAIN).unwrap_or(u32::MAX);
         let all = all.min(u32::try_from(Semaphore::MAX_PERMITS).unwrap_or(u32::MAX));
-        Self { room: Arc::new(Semaphore::new(all as usize)), all, above, shared: None }
+        Self { capacity: Arc::new(Semaphore::new(all as usize)), all, above, shared: None }
     }
 
     /// Also draws on the node's memory, if that is bounded.
@@ -54,7 +54,7 @@ impl LargeFrames {
         self.shared.as_ref().map(|(memory, _)| &**memory)
     }
 
-    /// Waits for room for a frame of `len` bytes. Calls are served in order. Returns `None` if the frame is not
+    /// Waits for capacity for a frame of `len` bytes. Calls are served in order. Returns `None` if the frame is not
     /// large. Cancel-safe.
     pub(crate) async fn grant(&self, len: usize) -> Option<Grant> {
         let shared = self.shared.as_ref().filter(|_| len > SMALL_MESSAGE);
@@ -79,7 +79,7 @@ impl LargeFrames {
         }
         let grains = u32::try_from(len.div_ceil(GRAIN)).unwrap_or(u32::MAX).min(self.all);
         // The semaphore is never closed.
-        Arc::clone(&self.room).acquire_many_owned(grains).await.ok()
+        Arc::clone(&self.capacity).acquire_many_owned(grains).await.ok()
     }
 }
 
@@ -95,9 +95,9 @@ mod tests {
         let first = large.grant(16 * MIB + 4).await.expect("a large one");
         let limit = std::time::Duration::from_secs(1);
         let second = tokio::time::timeout(limit, large.grant(16 * MIB)).await;
-        assert!(second.is_err(), "no room for a second one");
+        assert!(second.is_err(), "no capacity for a second one");
         assert!(large.grant(MIB).await.is_none(), "small ones do not wait");
         drop(first);
-        large.grant(usize::MAX).await.expect("all of the room, for one larger than it");
+        large.grant(usize::MAX).await.expect("all of the capacity, for one larger than it");
     }
 }

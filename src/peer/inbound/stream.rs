@@ -27,9 +27,9 @@ pub(crate) struct Intake<R> {
     decoder: FrameDecoder,
     /// How many bytes of an incomplete frame may be gathered.
     limit: usize,
-    /// Where the lane gets room for large frames; `None` if it needs none.
+    /// Where the lane gets capacity for large frames; `None` if it needs none.
     large: Option<LargeFrames>,
-    /// The room of the large frame that is arriving.
+    /// The capacity of the large frame that is arriving.
     granted: Option<Grant>,
     /// The memory of the latest read, until its incomplete frame has a grant.
     batch: Option<Arc<Charge>>,
@@ -60,18 +60,18 @@ impl<R: LaneReader> Intake<R> {
         self.arrivals = Arc::clone(arrivals);
     }
 
-    /// Makes large frames get their room from `large` from now on.
+    /// Makes large frames get their capacity from `large` from now on.
     pub(crate) fn ask(&mut self, large: LargeFrames) {
         self.decoder.frugal = large.memory().is_some();
         self.large = Some(large);
     }
 
-    /// Forgets what has arrived, and gives its room back.
+    /// Forgets what has arrived, and gives its capacity back.
     pub(crate) fn into_reader(self) -> R {
         self.reader
     }
 
-    /// If a large frame has begun to arrive, waits for its room.
+    /// If a large frame has begun to arrive, waits for its capacity.
     async fn claim(&mut self) -> Result<(), AssociationError> {
         let Some(large) = self.large.as_ref().filter(|_| self.granted.is_none()) else {
             return Ok(());

@@ -44,7 +44,7 @@ pub(crate) struct PeerBudget {
 
 /// Grants from both budgets. Dropping them gives them back.
 #[derive(Debug)]
-pub(crate) struct Room<'a> {
+pub(crate) struct Reservation<'a> {
     peer: SemaphorePermit<'a>,
     node: SemaphorePermit<'a>,
 }
@@ -64,31 +64,31 @@ impl PeerBudget {
         self.node.scarce && self.peer.used() > self.node.free.available_permits() * CHUNK / 2
     }
 
-    /// Reserves room for `bytes`, or returns which budget is used up.
-    pub(crate) fn try_reserve(&self, bytes: usize) -> Result<Room<'_>, BudgetScope> {
+    /// Reserves capacity for `bytes`, or returns which budget is used up.
+    pub(crate) fn try_reserve(&self, bytes: usize) -> Result<Reservation<'_>, BudgetScope> {
         let grants = grants(bytes);
         let peer = self.peer.free.try_acquire_many(grants).map_err(|_| BudgetScope::Peer)?;
         let node = self.node.free.try_acquire_many(grants).map_err(|_| BudgetScope::Node)?;
-        Ok(Room { peer, node })
+        Ok(Reservation { peer, node })
     }
 
-    /// Waits for room for `bytes`. It asks the node's budget last. So a sender that waits for its peer's budget
+    /// Waits for capacity for `bytes`. It asks the node's budget last. So a sender that waits for its peer's budget
     /// takes nothing from other peers.
-    pub(crate) async fn reserve(&self, bytes: usize) -> Result<Room<'_>, AcquireError> {
+    pub(crate) async fn reserve(&self, bytes: usize) -> Result<Reservation<'_>, AcquireError> {
         let grants = grants(bytes);
         let peer = self.peer.free.acquire_many(grants).await?;
         let node = self.node.free.acquire_many(grants).await?;
-        Ok(Room { peer, node })
+        Ok(Reservation { peer, node })
     }
 
-    /// Takes back grants of `bytes` that a lane has [kept](Room::keep).
+    /// Takes back grants of `bytes` that a lane has [kept](Reservation::keep).
     pub(crate) fn give_back(&self, bytes: usize) {
         self.peer.free.add_permits(bytes / CHUNK);
         self.node.free.add_permits(bytes / CHUNK);
     }
 }
 
-impl Room<'_> {
+impl Reservation<'_> {
     /// Hands the grants to a lane, which must give them back with [`PeerBudget::give_back`]. Returns their
     /// bytes.
     pub(crate) fn keep(self) -> usize {

@@ -45,7 +45,7 @@ impl GossipQueue {
         Self { queue: Mutex::default(), ready: Notify::new(), budget }
     }
 
-    /// Queues gossip. If there is no room, drops the oldest. A frame larger than the whole budget is accepted,
+    /// Queues gossip. If there is no capacity, drops the oldest. A frame larger than the whole budget is accepted,
     /// and waits alone.
     pub(crate) fn push<G: Serialize + ?Sized>(&self, gossip: &G) -> Result<Wake, Refused> {
         // Encoding runs the user's code, so it happens before the lock is taken.

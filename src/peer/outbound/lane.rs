@@ -1,10 +1,10 @@
-//! One tell lane to a peer: its queue behind a lock, and the senders that wait for room.
+//! One tell lane to a peer: its queue behind a lock, and the senders that wait for capacity.
 
 use std::pin::pin;
 use std::sync::{Arc, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::budget::{PeerBudget, Room};
+use super::budget::{PeerBudget, Reservation};
 use super::queue::{Queue, Writer};
 use super::sync::{AcquireError, Mutex, MutexGuard, Notify, Semaphore};
 use super::{AHEAD, Attached, CHUNK, CROWD, Loss, Next, Pushed, Refused, SMALL, UNIT, Wake};
@@ -69,14 +69,14 @@ impl TellLane {
     }
 
     /// Queues a tell, unless `ahead` bytes or more are unsent, or a budget is used up. If `ahead` is `None`, neither
-    /// limit counts. `room` is what the caller has reserved in the shared budgets. Without it, the lane tries to
+    /// limit counts. `reservation` is what the caller has reserved in the shared budgets. Without it, the lane tries to
     /// reserve what it needs.
     fn try_push(
         &self,
         tell: &RemoteTellRef<'_>,
         len: usize,
         ahead: Option<usize>,
-        room: Option<Room<'_>>,
+        reservation: Option<Reservation<'_>>,
     ) -> Result<Pushed, Refused> {
         let frame_len = frame::check_len(len).map_err(Refused::Frame)?;
         let len = len + PREFIX;
@@ -98,8 +98,8 @@ impl TellLane {
         }
         if missing > 0 {
             let reserve = || self.shared.try_reserve(missing);
-            match room.map_or_else(reserve, Ok) {
-                Ok(room) => q.granted += room.keep(),
+            match reservation.map_or_else(reserve, Ok) {
+                Ok(reservation) => q.granted += reservation.keep(),
                 Err(scope) if limited => {
                     q.totals.refused_full += 1;
                     return Err(Refused::Full(scope));
@@ -126,7 +126,7 @@ impl TellLane {
         Ok(Pushed { wake, unit })
     }
 
-    /// Like [`push`](Self::push), but waits while there is no room, or while earlier senders wait.
+    /// Like [`push`](Self::push), but waits while there is no capacity, or while earlier senders wait.
     pub(crate) async fn push_when_ready(
         &self,
         tell: &RemoteTellRef<'_>,
@@ -142,27 +142,27 @@ impl TellLane {
         Box::pin(self.push_in_turn(tell, len)).await
     }
 
-    /// Waits until earlier senders have queued their tells, and then until there is room for this one.
+    /// Waits until earlier senders have queued their tells, and then until there is capacity for this one.
     async fn push_in_turn(&self, tell: &RemoteTellRef<'_>, len: usize) -> Result<Pushed, Refused> {
         let _turn = self.turn.acquire().await?;
         let mut reserving = pin!(self.shared.reserve(len + PREFIX));
-        let mut room = None;
+        let mut reservation = None;
         loop {
             // Created before the attempt, so that no change after it is missed.
             let progress = self.progress.notified();
-            let scope = match self.try_push(tell, len, Some(AHEAD), room.take()) {
+            let scope = match self.try_push(tell, len, Some(AHEAD), reservation.take()) {
                 Err(Refused::Full(scope)) => scope,
                 done => return done,
             };
             let lane_is_full = scope == BudgetScope::Lane;
             if lane_is_full {
-                // The lane itself is full. Gives up the place in the shared budgets, so that other lanes can
-                // have the room.
+                // The lane itself is full. Leaves the queue in the shared budgets, so that other lanes can
+                // have the capacity.
                 reserving.set(self.shared.reserve(len + PREFIX));
             }
             tokio::select! {
                 biased;
-                reserved = &mut reserving, if !lane_is_full => room = Some(reserved?),
+                reserved = &mut reserving, if !lane_is_full => reservation = Some(reserved?),
                 () = progress => {}
             }
         }

@@ -195,7 +195,7 @@ async fn read_tells<L: Link>(
         let run = tokio::select! {
             biased;
             _ = shared.replaced.wait() => {
-                // The new connection needs the room of a large tell. The stream itself stays open, because the peer may
+                // The new connection needs the capacity of a large tell. The stream itself stays open, because the peer may
                 // not have moved over yet.
                 let _reader = intake.into_reader();
                 return Err(shared.link.closed().await);

@@ -10,7 +10,7 @@ use super::{ControlStart, SIGN_OF_LIFE, Shared};
 use crate::error::AssociationError;
 use crate::lane::Lane;
 use crate::link::{LaneWriter, Link};
-use crate::peer::greeting;
+use crate::peer::hello;
 use crate::peer::inbound::{Handled, Inbound};
 use crate::peer::outbound::{Attached, Next};
 use crate::stats::Lost;
@@ -83,7 +83,7 @@ pub(super) async fn write_control<L: Link>(
 ) -> Result<(), AssociationError> {
     let mut writer = match opening {
         ControlStart::Open(writer) => writer,
-        ControlStart::Answer(accepted) => greeting::open_control(&shared.link, &accepted).await?,
+        ControlStart::Answer(accepted) => hello::open_control(&shared.link, &accepted).await?,
     };
     let _ = shared.control_open.set(());
     let inbound = &shared.peer.inbound;

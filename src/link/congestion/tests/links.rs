@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use super::controllers::Ours;
 use super::model::{Control, End, Model};
 use super::ms;
 use super::pipe::{Jitter, Pipe};
-use super::rival::Ours;
 
 pub(super) fn link(megabits: f64, rtt_ms: u64, queue: u64) -> Pipe {
     Pipe { rate: Some(megabits * 125_000.0), delay: ms(rtt_ms) / 2, queue, ..Pipe::default() }
@@ -218,9 +218,9 @@ fn round_trips_keep_the_queue_short_if_the_peer_answers_no_timestamps() {
     assert!(share > 0.9 && delay < ms(20), "{share}, {delay:?}");
 }
 
-/// A very long delay looks like the queue of a rival at first.
+/// A very long delay looks like the queue of a competing flow at first.
 #[test]
-fn a_much_longer_route_is_told_from_a_rival_after_some_cuts() {
+fn a_much_longer_route_is_told_from_a_competitor_after_some_decreases() {
     let model = model(tenth()).change(4, |pipe| pipe.delay = ms(300));
     let model = model.connect(ours(0), quiet()).run(45);
     let (share, delay) = (share(&model, 0, 10.0, 35, 45), model.ends[0].way(0.5, 35, 45));

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use super::controllers::LossBased;
 use super::links::{end, hundred, link, model, ours, quiet, share, tenth};
 use super::model::{End, Model};
 use super::ms;
-use super::rival::Rival;
 
 /// An end that connects and tells at this second. Its controller has never seen the empty link.
 fn newcomer(from: u64) -> End {
@@ -14,12 +14,14 @@ fn newcomer(from: u64) -> End {
     end
 }
 
-/// The rival sends over a connection of its own, so our controller does not learn how much that is.
+/// The competing flow sends over a connection of its own, so our controller does not learn how much that is.
 #[test]
-fn gossip_goes_on_between_two_busy_directions_and_a_rival() {
-    let rival = end(Rival::new(), Some(2));
-    let model =
-        model(link(4.0, 20, 200_000)).connect(ours(0), ours(0)).connect(rival, quiet()).run(20);
+fn gossip_goes_on_between_two_busy_directions_and_a_competitor() {
+    let competitor = end(LossBased::new(), Some(2));
+    let model = model(link(4.0, 20, 200_000))
+        .connect(ours(0), ours(0))
+        .connect(competitor, quiet())
+        .run(20);
     for end in &model.ends[..2] {
         let delay = end.delay(1.0, 3, 18);
         assert!(delay < ms(2000), "{delay:?}");
@@ -42,8 +44,8 @@ fn two_flows_share_fairly() {
 #[test]
 fn a_flow_that_fills_the_buffer_does_not_push_it_aside() {
     let tells = vec![(Duration::from_secs(2), Duration::from_secs(20))];
-    let rival = End::new(Box::new(Rival::new()), tells);
-    let model = model(hundred()).connect(ours(0), quiet()).connect(rival, quiet()).run(30);
+    let competitor = End::new(Box::new(LossBased::new()), tells);
+    let model = model(hundred()).connect(ours(0), quiet()).connect(competitor, quiet()).run(30);
     assert!(share(&model, 0, 100.0, 4, 20) > 0.2, "{}", share(&model, 0, 100.0, 4, 20));
     // Once it is gone, so is the queue.
     assert!(share(&model, 0, 100.0, 27, 30) > 0.9);
@@ -59,8 +61,8 @@ fn a_short_buffer_that_is_kept_full_is_shared() {
         (link(100.0, 10, 250_000), 100.0),
         (link(200.0, 4, 200_000), 200.0),
     ] {
-        let rival = end(Rival::new(), Some(2));
-        let model = model(pipe).connect(ours(0), quiet()).connect(rival, quiet()).run(30);
+        let competitor = end(LossBased::new(), Some(2));
+        let model = model(pipe).connect(ours(0), quiet()).connect(competitor, quiet()).run(30);
         let share = share(&model, 0, megabits, 6, 30);
         println!("{megabits} Mbit/s: {share:.2}");
         assert!(share > 0.33, "{megabits} Mbit/s: {share}");
@@ -70,9 +72,9 @@ fn a_short_buffer_that_is_kept_full_is_shared() {
 /// The other flow loses nothing for a long time, so only the queue tells of it.
 #[test]
 fn a_flow_that_fills_a_buffer_of_a_second_does_not_take_the_link() {
-    let rival = end(Rival::new(), Some(2));
+    let competitor = end(LossBased::new(), Some(2));
     let pipe = link(16.0, 20, 2_000_000);
-    let model = model(pipe).connect(ours(0), quiet()).connect(rival, quiet()).run(30);
+    let model = model(pipe).connect(ours(0), quiet()).connect(competitor, quiet()).run(30);
     let share = share(&model, 0, 16.0, 15, 30);
     println!("{share:.2}");
     assert!(share > 0.33, "{share}");
@@ -84,14 +86,14 @@ fn a_flow_that_fills_the_buffer_and_this_one_get_at_least_a_third_each() {
     for (megabits, rtt, buffer) in [(20.0, 10, 500_000), (40.0, 20, 100_000), (20.0, 40, 250_000)] {
         for (first, second) in [(0, 3), (3, 0)] {
             let tells = vec![(Duration::from_secs(second), Duration::from_secs(40))];
-            let rival = End::new(Box::new(Rival::new()), tells);
+            let competitor = End::new(Box::new(LossBased::new()), tells);
             let model = model(link(megabits, rtt, buffer));
-            let model = model.connect(ours(first), quiet()).connect(rival, quiet()).run(50);
-            let [own, rival] = [0, 2].map(|end| share(&model, end, megabits, 10, 40));
+            let model = model.connect(ours(first), quiet()).connect(competitor, quiet()).run(50);
+            let [own, competitor] = [0, 2].map(|end| share(&model, end, megabits, 10, 40));
             println!(
-                "{megabits} Mbit/s, {rtt} ms, {buffer} B, from {first} s: {own:.2}, {rival:.2}"
+                "{megabits} Mbit/s, {rtt} ms, {buffer} B, from {first} s: {own:.2}, {competitor:.2}"
             );
-            assert!(own > 0.33 && rival > 0.33, "{own}, {rival}");
+            assert!(own > 0.33 && competitor > 0.33, "{own}, {competitor}");
             // Once it is gone, so is the queue.
             assert!(share(&model, 0, megabits, 45, 50) > 0.9);
             let after = model.ends[0].delay(0.99, 45, 50);
@@ -108,7 +110,7 @@ fn two_flows_do_not_keep_the_buffer_full_after_a_download_has_ended() {
         let download = vec![(Duration::from_secs(3), Duration::from_secs(30))];
         let model =
             model(link(megabits, rtt, buffer)).connect(ours(0), quiet()).connect(ours(0), quiet());
-        let model = model.connect(End::new(Box::new(Rival::new()), download), quiet()).run(50);
+        let model = model.connect(End::new(Box::new(LossBased::new()), download), quiet()).run(50);
         for end in [0, 2] {
             let (part, delay) =
                 (share(&model, end, megabits, 35, 50), model.ends[end].delay(0.5, 35, 50));
@@ -118,13 +120,13 @@ fn two_flows_do_not_keep_the_buffer_full_after_a_download_has_ended() {
     }
 }
 
-/// A link that a rival keeps full has a queue that nobody can shorten.
+/// A link that a competing flow keeps full has a queue that nobody can shorten.
 #[test]
-fn a_rival_that_was_there_first_leaves_a_part_of_the_link() {
+fn a_competitor_that_was_there_first_leaves_a_part_of_the_link() {
     let pipe = link(100.0, 20, 250_000);
-    let rival = end(Rival::new(), Some(0));
+    let competitor = end(LossBased::new(), Some(0));
     let model =
-        Model::new([pipe.clone(), pipe], 7).connect(ours(3), quiet()).connect(rival, quiet());
+        Model::new([pipe.clone(), pipe], 7).connect(ours(3), quiet()).connect(competitor, quiet());
     let share = model.run(20).ends[0].rate(8, 20) / 12.5e6;
     assert!(share > 0.33, "{share}");
 }
@@ -144,9 +146,9 @@ fn twelve_flows_do_not_take_each_other_for_a_download() {
 #[test]
 fn a_connection_that_begins_on_a_full_link_gets_a_third_and_later_empties_the_queue() {
     for (megabits, rtt, buffer) in [(20.0, 10, 500_000), (30.0, 20, 375_000), (10.0, 40, 600_000)] {
-        let rival = End::new(Box::new(Rival::new()), vec![(ms(0), ms(40_000))]);
+        let competitor = End::new(Box::new(LossBased::new()), vec![(ms(0), ms(40_000))]);
         let model = model(link(megabits, rtt, buffer)).connect(newcomer(3), quiet());
-        let model = model.connect(rival, quiet()).run(50);
+        let model = model.connect(competitor, quiet()).run(50);
         let shares = [0, 2].map(|end| share(&model, end, megabits, 15, 40));
         assert!(shares.iter().all(|share| *share > 0.33), "{megabits} Mbit/s: {shares:.2?}");
         let after = model.ends[0].delay(0.99, 45, 50);
@@ -157,7 +159,7 @@ fn a_connection_that_begins_on_a_full_link_gets_a_third_and_later_empties_the_qu
 #[test]
 fn a_connection_that_begins_behind_a_queue_of_two_seconds_gets_a_third() {
     let model = model(link(16.0, 20, 4_000_000)).connect(newcomer(3), quiet());
-    let model = model.connect(end(Rival::new(), Some(0)), quiet()).run(60);
+    let model = model.connect(end(LossBased::new(), Some(0)), quiet()).run(60);
     let share = share(&model, 0, 16.0, 25, 60);
     assert!(share > 0.33, "{share}");
 }
@@ -171,14 +173,14 @@ fn many_slow_flows_do_not_fill_the_buffer() {
     assert!(delay < ms(200), "{delay:?}");
 }
 
-/// Each flow competes with the download, so each looks like a rival to the others.
+/// Each flow competes with the download, so each looks like a competing flow to the others.
 #[test]
 fn eight_flows_empty_the_buffer_after_a_download_has_ended() {
     for (megabits, rtt, buffer) in
         [(10.0, 20, 1_000_000), (16.0, 6, 1_000_000), (12.0, 50, 600_000)]
     {
         let add = |model: Model, n: u64| model.connect(newcomer(n % 4), quiet());
-        let download = End::new(Box::new(Rival::new()), vec![(ms(2_000), ms(20_000))]);
+        let download = End::new(Box::new(LossBased::new()), vec![(ms(2_000), ms(20_000))]);
         let model = (0..8).fold(model(link(megabits, rtt, buffer)), add);
         let delay = model.connect(download, quiet()).run(45).ends[0].delay(0.95, 30, 45);
         assert!(delay < ms(100), "{megabits} Mbit/s: {delay:?}");

@@ -17,8 +17,8 @@ struct Wire {
     dialler: usize,
     /// What each node calls it. `None`: the node does not know it yet, or has closed it.
     names: [Option<LinkId>; 2],
-    /// Whether the node that was dialled has received the greeting.
-    greeted: bool,
+    /// Whether the node that was dialled has received the hello.
+    has_hello: bool,
     dead: bool,
     /// The messages on their way to each node, in order.
     mail: [VecDeque<Mail>; 2],
@@ -107,7 +107,7 @@ impl Model {
                 mail[1 - side].push_back(Mail::Knock);
                 let mut names = [None; 2];
                 names[side] = Some(link);
-                let wire = Wire { dialler: side, names, greeted: false, dead: false, mail };
+                let wire = Wire { dialler: side, names, has_hello: false, dead: false, mail };
                 self.wires.insert(self.next_wire, wire);
                 self.next_wire += 1;
             }
@@ -183,7 +183,7 @@ impl Model {
                 self.wires.get_mut(&n).unwrap().mail[1 - side].push_back(hello);
             }
             Mail::Hello { instance, attempt } => {
-                wire.greeted = true;
+                wire.has_hello = true;
                 self.accepted[side] += 1;
                 let link = LinkId::Incoming(self.accepted[side]);
                 self.wires.get_mut(&n).unwrap().names[side] = Some(link);
@@ -191,7 +191,7 @@ impl Model {
             }
             Mail::Accepted { instance, attempt } => {
                 if let Some(link) = wire.names[side] {
-                    self.feed(side, Input::Greeted { link, instance, attempt });
+                    self.feed(side, Input::Accepted { link, instance, attempt });
                 }
             }
             Mail::Closed(reason) => {
@@ -340,7 +340,7 @@ proptest! {
         prop_assert_eq!(model.breaks, 0);
     }
 
-    /// Both nodes dial at the same time. In whatever order the greetings arrive, neither node has to dial again.
+    /// Both nodes dial at the same time. In whatever order the hellos arrive, neither node has to dial again.
     #[test]
     fn simultaneous_dials_need_no_third_dial(seed: u64, order in proptest::collection::vec(0..8_usize, 0..20)) {
         let mut model = Model::new(seed);

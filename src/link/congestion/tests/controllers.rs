@@ -63,7 +63,7 @@ impl Control for Ours {
 }
 
 /// quinn's Cubic, which other programs use.
-pub(super) struct Rival {
+pub(super) struct LossBased {
     /// In packets, as `most`, where the last loss was, and `step`, what has grown since the last packet.
     window: f64,
     most: f64,
@@ -72,13 +72,13 @@ pub(super) struct Rival {
     reduced: Option<Duration>,
 }
 
-impl Rival {
+impl LossBased {
     pub(super) fn new() -> Self {
         Self { window: 10.0, most: 0.0, step: 0.0, slow_start: true, reduced: None }
     }
 }
 
-impl Control for Rival {
+impl Control for LossBased {
     fn acked(&mut self, now: Duration, sent: Duration, _: u64, limited: bool, srtt: Duration) {
         if limited || self.reduced.is_some_and(|reduced| sent <= reduced) {
             return;

@@ -1,4 +1,4 @@
-//! The greeting: both nodes say on the control lane who they are, and check it, before they send anything else.
+//! The hello: both nodes say on the control lane who they are, and check it, before they send anything else.
 
 use bytes::BytesMut;
 use tokio::time::{Instant, timeout, timeout_at};
@@ -17,18 +17,18 @@ use crate::wire::control::{
 };
 use crate::wire::first_release;
 
-/// A link whose peer has greeted. Its greeting is checked, and its certificate covers its address.
-pub(crate) struct Greeted<L: Link> {
+/// A link whose peer has sent its hello. Its hello is checked, and its certificate covers its address.
+pub(crate) struct Candidate<L: Link> {
     pub(crate) link: L,
     /// The other end, for the log.
     pub(crate) remote: String,
-    pub(crate) greeting: Greeting,
+    pub(crate) hello: Greeting,
     pub(crate) reader: ControlReader<L::Reader>,
     /// If we dialled: our control lane, which is already open, and where our `Hello` asked the peer to resume.
     pub(crate) dialled: Option<(L::Writer, Option<Resume>)>,
 }
 
-/// This node's greeting to a peer.
+/// This node's hello to a peer.
 pub(crate) fn of_this_node(
     node: &Node,
     peer: &PeerCore,
@@ -70,7 +70,7 @@ pub(crate) async fn open_control<L: Link>(
     Ok(writer)
 }
 
-/// Dials `peer` and exchanges hellos. Awaits `may_greet` before the first one. Dropping the future closes the link.
+/// Dials `peer` and exchanges hellos. Awaits `may_proceed` before the first one. Dropping the future closes the link.
 ///
 /// A name may have outdated records, which lead to other nodes. So after a refusal the other records are tried.
 pub(crate) async fn dial<B: Backend>(
@@ -79,22 +79,22 @@ pub(crate) async fn dial<B: Backend>(
     peer: &PeerCore,
     attempt: u64,
     mut route: Route,
-    may_greet: impl Future<Output = Result<(), AssociationError>>,
-) -> Result<Greeted<B::Link>, AssociationError> {
+    may_proceed: impl Future<Output = Result<(), AssociationError>>,
+) -> Result<Candidate<B::Link>, AssociationError> {
     use AssociationError as E;
     let until = Instant::now() + node.config.dial_timeout;
     let mut link = connect(node, backend, &peer.address, &route).await?;
-    let (mut may_greet, mut first_refusal) = (Some(may_greet), None);
+    let (mut may_proceed, mut first_refusal) = (Some(may_proceed), None);
     loop {
         let mut open = CloseOnDrop::new(&link);
-        if let Some(may_greet) = may_greet.take() {
-            may_greet.await?;
+        if let Some(may_proceed) = may_proceed.take() {
+            may_proceed.await?;
         }
         let remote = link.info().remote;
-        let refusal = match greet(node, &link, peer, attempt).await {
-            Ok(greeted) => {
+        let refusal = match proceed(node, &link, peer, attempt).await {
+            Ok(candidate) => {
                 open.keep();
-                return Ok(greeted);
+                return Ok(candidate);
             }
             Err(error) => error,
         };
@@ -126,23 +126,23 @@ pub(super) async fn connect<B: Backend>(
     })
 }
 
-async fn greet<L: Link>(
+async fn proceed<L: Link>(
     node: &Node,
     link: &L,
     peer: &PeerCore,
     attempt: u64,
-) -> Result<Greeted<L>, AssociationError> {
-    let hello = of_this_node(node, peer, link, attempt);
-    let resume = hello.resume.clone();
-    let (greeting, reader, writer) = exchange(node, link, hello).await?;
-    if greeting.address != peer.address {
-        let text = format!("{} answered in place of {}", greeting.address, peer.address);
+) -> Result<Candidate<L>, AssociationError> {
+    let own = of_this_node(node, peer, link, attempt);
+    let resume = own.resume.clone();
+    let (hello, reader, writer) = exchange(node, link, own).await?;
+    if hello.address != peer.address {
+        let text = format!("{} answered in place of {}", hello.address, peer.address);
         return Err(AssociationError::Claim(text));
     }
-    link.may_claim(&greeting.address)?;
+    link.may_claim(&hello.address)?;
     let remote = link.info().remote;
     let remote = remote.map_or_else(|| peer.address.to_string(), |remote| remote.to_string());
-    Ok(Greeted { link: link.clone(), remote, greeting, reader, dialled: Some((writer, resume)) })
+    Ok(Candidate { link: link.clone(), remote, hello, reader, dialled: Some((writer, resume)) })
 }
 
 /// Sends `hello`, and returns the peer's `Accepted` with both control lanes. The caller checks the peer's address.
@@ -155,7 +155,7 @@ pub(super) async fn exchange<L: Link>(
         let writer = open_control(link, &Control::Hello(hello)).await?;
         let mut reader = ControlReader::open(link.accept_lane().await?).await?;
         match reader.next().await? {
-            Some(Control::Accepted(greeting)) => Ok((greeting, reader, writer)),
+            Some(Control::Accepted(hello)) => Ok((hello, reader, writer)),
             Some(_) => Err(AssociationError::Protocol("an answer other than `Accepted`".into())),
             None => Err(AssociationError::Protocol("the control lane ended at once".into())),
         }
@@ -175,35 +175,34 @@ pub(super) async fn exchange<L: Link>(
 pub(crate) async fn receive<I: Incoming>(
     node: &Node,
     incoming: I,
-) -> Result<Greeted<I::Link>, AssociationError> {
+) -> Result<Candidate<I::Link>, AssociationError> {
     let limit = node.config.dial_timeout;
     let remote = incoming.remote();
     let link = timeout(limit, incoming.complete()).await;
     let link = link.map_err(|_| AssociationError::GreetingTimeout(limit))??;
     let mut open = CloseOnDrop::new(&link);
-    let hello = async {
+    let receive = async {
         let mut reader = ControlReader::open(link.accept_lane().await?).await?;
         match reader.next().await? {
-            Some(Control::Hello(greeting)) => Ok((greeting, reader)),
+            Some(Control::Hello(hello)) => Ok((hello, reader)),
             Some(_) => Err(AssociationError::Protocol("something other than `Hello`".into())),
             None => Err(AssociationError::Protocol("the control lane ended at once".into())),
         }
     };
     let result = async {
-        let received = timeout(limit, hello).await;
-        let (greeting, reader) =
-            received.map_err(|_| AssociationError::GreetingTimeout(limit))??;
-        let discovers = greeting.to == Address::any();
-        check(node, &greeting, if discovers { &greeting.to } else { &node.address })?;
-        if greeting.address == node.address && !discovers {
+        let received = timeout(limit, receive).await;
+        let (hello, reader) = received.map_err(|_| AssociationError::GreetingTimeout(limit))??;
+        let discovers = hello.to == Address::any();
+        check(node, &hello, if discovers { &hello.to } else { &node.address })?;
+        if hello.address == node.address && !discovers {
             return Err(AssociationError::Claim(format!("{} is this node", node.address)));
         }
-        link.may_claim(&greeting.address)?;
-        Ok((greeting, reader))
+        link.may_claim(&hello.address)?;
+        Ok((hello, reader))
     };
-    let (greeting, reader) = result.await.inspect_err(|error| link.close(error))?;
+    let (hello, reader) = result.await.inspect_err(|error| link.close(error))?;
     open.keep();
-    Ok(Greeted { link, remote, greeting, reader, dialled: None })
+    Ok(Candidate { link, remote, hello, reader, dialled: None })
 }
 
 /// Names the cause if the peer has refused our hello because it is too old.
@@ -218,45 +217,44 @@ fn explain(node: &Node, error: AssociationError) -> AssociationError {
     }
 }
 
-fn check(node: &Node, greeting: &Greeting, to: &Address) -> Result<(), AssociationError> {
+fn check(node: &Node, hello: &Greeting, to: &Address) -> Result<(), AssociationError> {
     let ours = &node.config.cluster;
-    if greeting.cluster.trim() != ours.trim() {
-        let [theirs, ours] = [&greeting.cluster, ours].map(|name| escape_truncated(name, 60));
+    if hello.cluster.trim() != ours.trim() {
+        let [theirs, ours] = [&hello.cluster, ours].map(|name| escape_truncated(name, 60));
         // The other node logs the same text.
-        let text =
-            format!("{} is in `{theirs}`, and {} in `{ours}`", greeting.address, node.address);
+        let text = format!("{} is in `{theirs}`, and {} in `{ours}`", hello.address, node.address);
         return Err(AssociationError::Cluster(text));
     }
-    if greeting.to != *to {
-        let text = format!("dialled as {}, but this is {}", greeting.to, node.address);
+    if hello.to != *to {
+        let text = format!("dialled as {}, but this is {}", hello.to, node.address);
         return Err(AssociationError::Claim(text));
     }
-    if !(1..=MAX_TELL_LANES).contains(&greeting.lanes) {
-        return Err(AssociationError::Protocol(format!("{} tell lanes", greeting.lanes)));
+    if !(1..=MAX_TELL_LANES).contains(&hello.lanes) {
+        return Err(AssociationError::Protocol(format!("{} tell lanes", hello.lanes)));
     }
     Ok(())
 }
 
-/// Closes the link when its greeting is dropped. The peer must hear of it, because it may have put its own connection on
+/// Closes the link when its hello is dropped. The peer must hear of it, because it may have put its own connection on
 /// hold until this dial is decided.
 pub(super) struct CloseOnDrop<L: Link> {
     link: L,
-    greeted: bool,
+    candidate: bool,
 }
 
 impl<L: Link> CloseOnDrop<L> {
     pub(super) fn new(link: &L) -> Self {
-        Self { link: link.clone(), greeted: false }
+        Self { link: link.clone(), candidate: false }
     }
 
     fn keep(&mut self) {
-        self.greeted = true;
+        self.candidate = true;
     }
 }
 
 impl<L: Link> Drop for CloseOnDrop<L> {
     fn drop(&mut self) {
-        if !self.greeted {
+        if !self.candidate {
             // Most often it is closed already, with a better reason.
             self.link.close(&AssociationError::Superseded);
         }

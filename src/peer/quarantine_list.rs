@@ -6,13 +6,13 @@ use std::sync::{Mutex, PoisonError};
 use crate::address::{Address, Incarnation};
 
 /// Which incarnation is refused at each address, with all earlier ones. The oldest entry comes first.
-pub(crate) struct Outcasts {
+pub(crate) struct QuarantineList {
     /// How many addresses are remembered. Beyond that the oldest entry is dropped.
     limit: usize,
     known: Mutex<VecDeque<(Address, Incarnation)>>,
 }
 
-impl Outcasts {
+impl QuarantineList {
     pub(crate) fn new(limit: usize) -> Self {
         Self { limit, known: Mutex::default() }
     }
@@ -42,18 +42,18 @@ mod tests {
 
     #[test]
     fn the_newest_entries_are_remembered() {
-        let outcasts = Outcasts::new(2);
+        let quarantined = QuarantineList::new(2);
         let address = |port| Address::new("test", "h", port).unwrap();
         for port in 1..=3 {
-            outcasts.put(&address(port), Incarnation(port.into()));
+            quarantined.put(&address(port), Incarnation(port.into()));
         }
-        assert_eq!(outcasts.take(&address(1)), None);
-        outcasts.put(&address(2), Incarnation(9));
-        outcasts.put(&address(4), Incarnation(4));
-        assert_eq!(outcasts.take(&address(3)), None, "now the oldest entry");
-        assert_eq!(outcasts.take(&address(2)), Some(Incarnation(9)));
-        assert_eq!(outcasts.take(&address(2)), None, "taken");
-        assert_eq!(outcasts.take(&address(4)), Some(Incarnation(4)));
-        assert!(outcasts.known.lock().unwrap().is_empty());
+        assert_eq!(quarantined.take(&address(1)), None);
+        quarantined.put(&address(2), Incarnation(9));
+        quarantined.put(&address(4), Incarnation(4));
+        assert_eq!(quarantined.take(&address(3)), None, "now the oldest entry");
+        assert_eq!(quarantined.take(&address(2)), Some(Incarnation(9)));
+        assert_eq!(quarantined.take(&address(2)), None, "taken");
+        assert_eq!(quarantined.take(&address(4)), Some(Incarnation(4)));
+        assert!(quarantined.known.lock().unwrap().is_empty());
     }
 }

@@ -3,26 +3,26 @@
 use super::delay::{Mark, Rise, Sample};
 use super::thresholds::FLAT;
 
-/// A cut goes at least this far below what arrives, so that the queue empties and other flows can grow.
-const LEAST_CUT: f64 = 0.04;
-/// A cut goes this far below it if the queue of other flows is all of the round trip. Cubic cuts about as much.
-const MOST_CUT: f64 = 0.33;
+/// A decrease goes at least this far below what arrives, so that the queue empties and other flows can grow.
+const LEAST_DECREASE: f64 = 0.04;
+/// A decrease goes this far below it if the queue of other flows is all of the round trip. Cubic decreases by about as much.
+const MOST_DECREASE: f64 = 0.33;
 
-/// One cut leaves at least this part of the rate, because a link that has stopped may come back at once.
+/// One decrease leaves at least this part of the rate, because a link that has stopped may come back at once.
 const LEAST_KEPT: f64 = 0.1;
-/// The same beside a rival. A round trip is long there, so the arrivals show a rate of long ago.
+/// The same beside a competing flow. A round trip is long there, so the arrivals show a rate of long ago.
 const LEAST_KEPT_CONTESTED: f64 = 0.4;
 
 /// The startup ends if the delay grows by this many seconds in a second. A slower rise is another flow's.
 const STEEP: f64 = 0.15;
 
-/// One cut empties a queue of at most this length. The rest of a longer one is likely to be a rival's.
+/// One decrease empties a queue of at most this length. The rest of a longer one is likely to be a competing flow's.
 const LONGEST_QUEUE: f64 = 0.2;
 
-/// A cut lasts for a round trip. The packets that arrive meanwhile were sent before it, and have waited in the queue. So they
+/// A decrease lasts for a round trip. The packets that arrive meanwhile were sent before it, and have waited in the queue. So they
 /// arrive as fast as the link carries them.
 #[derive(Debug, Clone)]
-pub(super) struct Cut {
+pub(super) struct Decrease {
     rise: Rise,
     rate_before: f64,
     /// By which part the new rate is below what arrives.
@@ -32,14 +32,14 @@ pub(super) struct Cut {
     queued: Sample,
 }
 
-impl Cut {
+impl Decrease {
     pub(super) fn new(rise: Rise, rate_before: f64, rtt: f64) -> Self {
         // `max` also replaces the result of 0 / 0, in a simulation whose round trip takes no time.
-        let depth = LEAST_CUT.max(MOST_CUT * rise.others / rtt.max(rise.others));
+        let depth = LEAST_DECREASE.max(MOST_DECREASE * rise.others / rtt.max(rise.others));
         Self { rise, rate_before, depth, newest: rise.last, queued: rise.last }
     }
 
-    /// Adds a sample that was sent before the cut.
+    /// Adds a sample that was sent before the decrease.
     pub(super) fn add(&mut self, sample: Sample) {
         self.newest = sample;
         if sample.delay > self.rise.base + self.rise.tolerance {
@@ -61,11 +61,11 @@ impl Cut {
         self.arriving() * (1.0 - self.depth)
     }
 
-    /// The first step of growth after a deep cut, which is large because the link may soon be as fast as before. Negative after
-    /// a usual cut.
+    /// The first step of growth after a deep decrease, which is large because the link may soon be as fast as before. Negative after
+    /// a usual decrease.
     pub(super) fn recovery_step(&self) -> f64 {
         let lost = 1.0 - self.arriving() / self.rate_before;
-        self.arriving() * (lost - 2.0 * LEAST_CUT) / 10.0
+        self.arriving() * (lost - 2.0 * LEAST_DECREASE) / 10.0
     }
 
     /// How long a packet will wait in this flow's queue if it leaves at `next`.
