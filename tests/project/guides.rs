@@ -14,9 +14,9 @@ fn read(path: impl AsRef<Path>) -> String {
     std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
 }
 
-/// The options of `ConfigBuilder`, as `src/config.rs` and its folder declare them.
+/// The options of `ConfigBuilder`, as `src/config/` declares them.
 fn options() -> BTreeSet<String> {
-    let source = ["config", "config/admission", "config/recording"]
+    let source = ["config/builder", "config/admission", "config/recording"]
         .map(|file| read(format!("src/{file}.rs")))
         .concat();
     let (_, settings) = source.split_once("\nsettings! {\n").expect("the list of settings");
