@@ -1,5 +1,7 @@
 //! Numbers: summed up, and written for people.
 
+use hdrhistogram::Histogram;
+
 pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     match values.len() {
@@ -9,10 +11,14 @@ pub(crate) fn median(mut values: Vec<f64>) -> f64 {
     }
 }
 
-/// The smallest of the sorted values that `percent` of them do not exceed; NaN if there are none.
-pub(crate) fn percentile(sorted: &[f64], percent: f64) -> f64 {
-    let rank = (percent / 100.0 * sorted.len() as f64).ceil() as usize;
-    sorted.get(rank.saturating_sub(1)).or(sorted.last()).copied().unwrap_or(f64::NAN)
+/// The value that `percent` of `values` do not exceed, rounded up to four significant digits; NaN if there are none.
+pub(crate) fn percentile(values: &[f64], percent: f64) -> f64 {
+    const SCALE: f64 = 1e9;
+    let mut histogram = Histogram::<u32>::new(4).expect("a valid precision");
+    for value in values {
+        histogram.record((value * SCALE) as u64).expect("a finite value");
+    }
+    if values.is_empty() { f64::NAN } else { histogram.value_at_percentile(percent) as f64 / SCALE }
 }
 
 /// `1234567` as `1 234 567`.

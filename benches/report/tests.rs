@@ -184,11 +184,11 @@ fn numbers_are_for_people() {
 fn values_are_summed_up() {
     assert_eq!(median(vec![3.0, 1.0, 2.0]), 2.0);
     assert_eq!(median(vec![4.0, 1.0, 2.0, 3.0]), 2.5);
-    let sorted: Vec<_> = (1..=200).map(f64::from).collect();
-    assert_eq!(
-        [0.0, 50.0, 99.0, 100.0].map(|p| percentile(&sorted, p)),
-        [1.0, 100.0, 198.0, 200.0]
-    );
+    let values: Vec<_> = (1..=200).rev().map(f64::from).collect();
+    for (percent, expected) in [(50.0, 100.0), (99.0, 198.0), (100.0, 200.0)] {
+        let found = percentile(&values, percent);
+        assert!((expected..expected * 1.0001).contains(&found), "p{percent}: {found}");
+    }
     assert!(percentile(&[], 50.0).is_nan());
 }
 

@@ -180,13 +180,11 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
     }
     progress("");
     let mut figures = Vec::new();
-    for (case, mut delays) in CASES.into_iter().zip(delays) {
-        delays.iter_mut().for_each(|delays| delays.sort_by(f64::total_cmp));
+    for (case, delays) in CASES.into_iter().zip(delays) {
         let [gossip, call] = delays.map(|delays| percentile(&delays, 99.0));
         figures.push(Figure::new(case, "gossip p99", "ms", gossip));
         figures.push(Figure::new(case, "call p99", "ms", call));
     }
-    bare.sort_by(f64::total_cmp);
     let call = percentile(&bare, 99.0);
     figures.push(Figure::new("quinn/beside/streams", "call p99", "ms", call));
     report.add_table("gossip and calls beside others", figures);

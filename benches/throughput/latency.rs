@@ -134,11 +134,7 @@ async fn several(case: &str, pinger: &dyn Pinger, count: usize) -> Result<[Vec<f
 
 /// In the order of [`METRICS`].
 fn percentiles(times: &[Vec<f64>; 2]) -> [f64; 4] {
-    let at = |n: usize, part| {
-        let mut times = times[n].clone();
-        times.sort_by(f64::total_cmp);
-        percentile(&times, part)
-    };
+    let at = |n: usize, part| percentile(&times[n], part);
     [at(0, 50.0), at(0, 99.0), at(1, 50.0), at(1, 99.0)]
 }
 

@@ -9,6 +9,7 @@ use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use crate::hosts::{Host, Lan, ipv4, ipv6};
 use crate::node::{Node, PORT, Probe, bind, config, tell};
+use crate::percentile::percentile;
 
 const DEAD: u16 = 500;
 const PROBES: [Probe; 4] = [Probe::Gossip, Probe::Call, Probe::Tell, Probe::Stream];
@@ -168,7 +169,7 @@ fn firewalled(lan: &Lan, n: u16) -> Host {
 }
 
 fn quantiles(delays: impl Iterator<Item = Duration>) -> [Duration; 3] {
-    let mut delays: Vec<_> = delays.collect();
-    delays.sort();
-    [50, 99, 100].map(|percent| delays[(delays.len() - 1) * percent / 100])
+    let delays: Vec<_> = delays.collect();
+    assert!(!delays.is_empty());
+    [50.0, 99.0, 100.0].map(|percent| percentile(delays.iter().copied(), percent))
 }

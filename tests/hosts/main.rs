@@ -12,4 +12,6 @@ mod hosts;
 mod kit;
 mod member;
 mod node;
+#[path = "../kit/percentile.rs"]
+mod percentile;
 mod socket;

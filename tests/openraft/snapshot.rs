@@ -18,6 +18,7 @@ use crate::cluster::{LIMIT, Node, found, leader};
 use crate::network::Pipe;
 use crate::noted::{Noted, Sent};
 use crate::ordered::{self, Ordered, Waiting};
+use crate::percentile::percentile;
 use crate::store::{Log, State, Write};
 use crate::world::World;
 
@@ -118,8 +119,7 @@ async fn a_member_comes_late(
 
     let sent = std::mem::take(&mut *sent.lock().unwrap());
     let to_late = sent.heartbeats.iter().filter(|(to, _)| *to == late.id);
-    let mut heartbeats: Vec<_> = to_late.map(|(_, took)| *took).collect();
-    heartbeats.sort();
+    let heartbeats = to_late.map(|(_, took)| *took).collect();
     let elections = nodes.iter().chain([&late]).map(term).max().unwrap() - before;
     Outcome { took, entries: written.load(Relaxed), heartbeats, votes: sent.votes, elections }
 }
@@ -141,8 +141,9 @@ impl fmt::Display for Outcome {
 
 impl Outcome {
     /// The time within which so many percent of the heartbeats were answered.
-    fn heartbeat(&self, percent: usize) -> Duration {
-        self.heartbeats[(self.heartbeats.len() * percent / 100).min(self.heartbeats.len() - 1)]
+    fn heartbeat(&self, percent: u8) -> Duration {
+        assert!(!self.heartbeats.is_empty());
+        percentile(self.heartbeats.iter().copied(), percent.into())
     }
 }
 

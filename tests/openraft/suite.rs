@@ -10,6 +10,8 @@ mod mixed;
 mod network;
 mod noted;
 mod ordered;
+#[path = "../kit/percentile.rs"]
+mod percentile;
 #[allow(dead_code)] // It has distributions that other programs use.
 #[path = "../simulation/random.rs"]
 mod random;

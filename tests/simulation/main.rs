@@ -30,6 +30,8 @@ mod life;
 mod mixed;
 #[path = "../simulated/network.rs"]
 mod network;
+#[path = "../kit/percentile.rs"]
+mod percentile;
 mod random;
 mod raw;
 mod rows;

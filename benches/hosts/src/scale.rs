@@ -110,11 +110,10 @@ fn utilisation(sample: &Sample) -> String {
 }
 
 fn gossip_cells(sample: Sample) -> [String; 3] {
-    let [peers, quiet] = sample.gossip_delays.map(|mut delays| {
+    let [peers, quiet] = sample.gossip_delays.map(|delays| {
         if delays.is_empty() {
             return "none arrived".into();
         }
-        delays.sort_by(f64::total_cmp);
         format!("{:.1} / {:.1}", percentile(&delays, 50.0), percentile(&delays, 99.0))
     });
     [sample.heard.len().to_string(), peers, quiet]

@@ -3,6 +3,8 @@
 mod controllers;
 mod links;
 mod model;
+#[path = "../../../tests/kit/percentile.rs"]
+mod percentile;
 #[path = "../../../tests/simulated/pipe.rs"]
 mod pipe;
 mod shared;

@@ -11,6 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::{Data, Node, RTT, client, option, uplink};
+use crate::percentile::percentile;
 use crate::world::World;
 
 /// Returns the leader, a follower, and the transport of a third voter that has not started.
@@ -118,8 +119,8 @@ async fn a_large_snapshot_causes_no_election() {
     }
     assert!(clients.try_join_next().is_none(), "a write failed");
     clients.shutdown().await;
-    rtts.sort();
-    let p99 = rtts[rtts.len() * 99 / 100];
+    assert!(!rtts.is_empty());
+    let p99 = percentile(rtts, 99.0);
     let entries = leader.metrics().last_log_index.unwrap() - before.last_log_index.unwrap();
     println!(
         "{megabytes} MB in {:.1?} beside {entries} entries; heartbeat p99 {p99:?}",

@@ -27,6 +27,7 @@ use cluster_quic::ConfigBuilder;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::network::Pipe;
+use crate::percentile::percentile;
 use crate::world::World;
 
 pub(crate) const MS: fn(u64) -> Duration = Duration::from_millis;
@@ -61,10 +62,9 @@ pub(crate) async fn talk(world: &mut World, count: u64, time: Duration) {
 }
 
 /// Describes how long gossip took.
-pub(crate) fn percentiles(mut delays: Vec<Duration>) -> String {
-    delays.sort();
-    let at = |percent: usize| delays[(delays.len() - 1) * percent / 100];
-    format!("gossip p50 {:?}, p99 {:?} of {}", at(50), at(99), delays.len())
+pub(crate) fn percentiles(delays: Vec<Duration>) -> String {
+    let at = |percent| percentile(delays.iter().copied(), percent);
+    format!("gossip p50 {:?}, p99 {:?} of {}", at(50.0), at(99.0), delays.len())
 }
 
 /// Waits until both nodes are connected, and returns how long that took.

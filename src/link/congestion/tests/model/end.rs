@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::super::percentile::percentile;
 use super::{MAX_ACK_DELAY, MTU, Mark};
 
 /// A congestion controller: it decides how much may be in flight.
@@ -160,19 +161,16 @@ impl End {
 
     /// The part `p` of the gossip between two seconds took no longer than this.
     pub(in crate::link::congestion) fn delay(&self, p: f64, from: u64, to: u64) -> Duration {
-        percentile(&self.delays, p, from, to)
+        percentile_within(&self.delays, p, from, to)
     }
 
     /// The same of the packets that carry tells, without the time for which they wait to be sent.
     pub(in crate::link::congestion) fn way(&self, p: f64, from: u64, to: u64) -> Duration {
-        percentile(&self.ways, p, from, to)
+        percentile_within(&self.ways, p, from, to)
     }
 }
 
-fn percentile(samples: &[(Duration, Duration)], p: f64, from: u64, to: u64) -> Duration {
+fn percentile_within(samples: &[(Duration, Duration)], p: f64, from: u64, to: u64) -> Duration {
     let within = samples.iter().filter(|(at, _)| (from..to).contains(&at.as_secs()));
-    let mut took: Vec<_> = within.map(|&(_, took)| took).collect();
-    took.sort();
-    let n = (took.len() as f64 * p) as usize;
-    took.get(n.min(took.len().saturating_sub(1))).copied().unwrap_or_default()
+    percentile(within.map(|&(_, took)| took), 100.0 * p)
 }
