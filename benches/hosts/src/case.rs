@@ -52,6 +52,7 @@ pub(crate) fn all() -> Vec<Case> {
             case(lan, "call-idle", Work::Calls(Calls::Idle), [max(1.6), None]),
             case(lan, "call-serial", Work::Calls(Calls::Serial(64)), [max(1.6), None]),
             case(lan, "call-64-callers", Work::Calls(Calls::Concurrent(64)), [None; 2]),
+            case(lan, "call-64-typed", Work::Calls(Calls::Typed(64)), [None, min(2.0)]),
             case(lan, "call-first-1MB", Work::Calls(Calls::First(1_000_000)), [max(4.0), None]),
         ]
     };

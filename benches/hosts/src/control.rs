@@ -72,6 +72,8 @@ pub(crate) enum Calls {
     Serial(usize),
     /// Small requests from so many tasks.
     Concurrent(usize),
+    /// The same through a typed method.
+    Typed(usize),
     /// One request of this size, right after the handshake.
     First(usize),
 }

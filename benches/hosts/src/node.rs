@@ -83,8 +83,11 @@ async fn handle<S: Subject>(
             Value::Null
         }
         Request::Calls(calls, timing) => {
-            let caller = S::caller(peers.pop().context("not connected")?);
-            json!(measure_calls(&caller, calls, timing).await?)
+            let peer = peers.pop().context("not connected")?;
+            json!(match calls {
+                Calls::Typed(_) => measure_calls(&node.typed_caller(peer), calls, timing).await?,
+                _ => measure_calls(&S::caller(peer), calls, timing).await?,
+            })
         }
         Request::Snapshot => json!(meter::snapshot()?),
         Request::GossipDelays { senders, sent } => json!(meter::gossip_delays(senders, sent).await),
@@ -96,7 +99,7 @@ async fn measure_calls(caller: &impl Caller, calls: Calls, timing: Timing) -> Re
         Calls::First(size) => return timed_call(caller, &vec![0x5a; size].into()).await,
         Calls::Idle => (SMALL, Some(IDLE_PAUSE), 1),
         Calls::Serial(size) => (size, None, 1),
-        Calls::Concurrent(tasks) => (SMALL, None, tasks),
+        Calls::Concurrent(tasks) | Calls::Typed(tasks) => (SMALL, None, tasks),
     };
     let run = |duration| async move {
         let end = Instant::now() + duration;
@@ -108,7 +111,9 @@ async fn measure_calls(caller: &impl Caller, calls: Calls, timing: Timing) -> Re
     let start = Instant::now();
     let times = run(timing.measure).await?.concat();
     Ok(match calls {
-        Calls::Concurrent(_) => times.len() as f64 / start.elapsed().as_secs_f64(),
+        Calls::Concurrent(_) | Calls::Typed(_) => {
+            times.len() as f64 / start.elapsed().as_secs_f64()
+        }
         _ => median(times),
     })
 }

@@ -19,7 +19,7 @@ usage: cargo run --release -p cluster-quic-hosts -- [--quick] [--rounds N] [--se
 A case runs if it matches every WORD. `a,b` matches either. A part of a row's name, such as `tells`, matches too.
   subjects  ours tcp tonic
   MTUs      1500 9000
-  lan       tells-64B tells-1KiB tells-64KiB stream call-idle call-serial call-64-callers call-first-1MB
+  lan       tells-64B tells-1KiB tells-64KiB stream call-idle call-serial call-64-callers call-64-typed call-first-1MB
   wan       tells-1KiB stream call-4MB
   cluster   1to1 1to16 15to1
   scale     join-100 join-1000 join-1000-one-ip flood-slow-tells flood-stalled-tells flood-stalled-mixed";

@@ -57,6 +57,11 @@ pub(crate) trait Subject: Sized + Send + Sync + 'static {
 
     fn caller(to: Self::Connection) -> impl Caller;
 
+    /// tonic's calls are always typed, and TCP has no types.
+    fn typed_caller(&self, to: Self::Connection) -> impl Caller {
+        Self::caller(to)
+    }
+
     /// The baselines have no gossip.
     fn start_gossip(_to: &[Self::Connection], _sender: u8) {}
 }

@@ -43,7 +43,7 @@ impl Measured {
         let (unit, scale) = match self.case.work {
             Work::Flood { load: Flood::Tells(SMALL), .. } => ("million/s", 1e-6 / SMALL as f64),
             Work::Flood { .. } => ("Mbit/s", MBIT_PER_BYTE),
-            Work::Calls(Calls::Concurrent(_)) => ("calls/s", 1.0),
+            Work::Calls(Calls::Concurrent(_) | Calls::Typed(_)) => ("calls/s", 1.0),
             Work::Calls(Calls::Idle | Calls::Serial(SMALL)) => ("µs", 1e6),
             Work::Calls(_) => ("ms", 1e3),
         };
@@ -99,9 +99,8 @@ impl Measured {
 
     /// p50 and p99 of the messages of all rounds.
     fn gossip(&self) -> Option<[f64; 2]> {
-        let mut delays: Vec<_> =
+        let delays: Vec<_> =
             self.rounds_of(Kind::Ours).flat_map(|r| r.gossip_delays.clone()).collect();
-        delays.sort_by(f64::total_cmp);
         (!delays.is_empty()).then(|| [50.0, 99.0].map(|percent| percentile(&delays, percent)))
     }
 

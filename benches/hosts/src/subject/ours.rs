@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, anyhow};
 use bytes::Bytes;
 use cluster_quic::{
-    Address, ByteStream, ClusterTransport, Config, Identity, Peer, RemoteMessageSink,
+    Address, ByteStream, ClusterTransport, Config, Identity, Method, Peer, RemoteMessageSink,
     RemoteTellRef, gossip_inbox,
 };
 use serde::{Deserialize, Serialize};
@@ -32,6 +32,18 @@ struct Probe {
     #[serde(with = "serde_bytes")]
     padding: [u8; 188],
 }
+
+/// The request and the response of a typed call.
+#[derive(Serialize, Deserialize)]
+struct Message {
+    #[serde(with = "serde_bytes")]
+    payload: Vec<u8>,
+}
+
+const TYPED: Method<Message, Message> = Method::new("typed");
+
+#[derive(Clone)]
+struct TypedCaller(ClusterTransport, Peer);
 
 struct Sink;
 
@@ -61,6 +73,9 @@ impl Subject for Ours {
         });
         node.on_call_bytes("call", |_: Peer, request: Bytes| async move {
             Ok::<_, String>(Bytes::copy_from_slice(&response(&request)))
+        })?;
+        TYPED.serve(&node, |_, request| async move {
+            Ok(Message { payload: response(&request.payload).into() })
         })?;
         node.on_stream("stream", |stream: ByteStream| read_stream(stream))?;
         let address = SocketAddr::new(setup.ip, node.address().port());
@@ -96,6 +111,10 @@ impl Subject for Ours {
         to
     }
 
+    fn typed_caller(&self, to: Peer) -> impl Caller {
+        TypedCaller(self.0.clone(), to)
+    }
+
     /// Sends from a thread, so that the wait for the busy worker counts as delay.
     fn start_gossip(to: &[Peer], sender: u8) {
         let peers = to.to_vec();
@@ -114,5 +133,12 @@ impl Subject for Ours {
 impl Caller for Peer {
     async fn request(&self, request: Bytes) -> Result<Bytes> {
         Ok(self.call_bytes("call", request).await?)
+    }
+}
+
+impl Caller for TypedCaller {
+    async fn request(&self, request: Bytes) -> Result<Bytes> {
+        let call = TYPED.call(&self.0, self.1.address(), &Message { payload: request.into() });
+        Ok(call.await?.payload.into())
     }
 }
