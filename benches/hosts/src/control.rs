@@ -13,7 +13,18 @@ use serde::{Deserialize, Serialize};
 
 use crate::hosts::Process;
 use crate::network::Network;
-use crate::subject::Kind;
+
+/// The transports that are compared.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Kind {
+    Ours,
+    Tcp,
+    Tonic,
+}
+
+impl Kind {
+    pub(crate) const ALL: [Self; 3] = [Self::Ours, Self::Tcp, Self::Tonic];
+}
 
 /// The first line. The node responds with the address that it listens on.
 #[derive(Serialize, Deserialize)]

@@ -7,12 +7,9 @@ use std::process::Command;
 use anyhow::Result;
 
 use crate::hosts::{Host, Lan, Process, ipv4};
-use crate::wan::{QUEUE, RTT, Wan};
+use crate::wan::{MBIT, MTU, QUEUE, RTT, Wan};
 
 pub(crate) const MAX_HOSTS: u16 = 17;
-/// Of the paths with a bottleneck.
-pub(crate) const MTU: u16 = 1500;
-pub(crate) const MBIT: u32 = 200;
 const QUEUE_MS: u32 = 100;
 
 #[derive(Clone, Copy, PartialEq)]

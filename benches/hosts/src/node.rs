@@ -9,10 +9,10 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::control::{Calls, Flood, Request, Setup, Timing};
+use crate::control::{Calls, Flood, Kind, Request, Setup, Timing};
 use crate::meter;
 use crate::statistics::median;
-use crate::subject::{self, Caller, Kind, Ours, SMALL, Subject, Tcp, Tonic};
+use crate::subject::{self, Caller, Ours, SMALL, Subject, Tcp, Tonic};
 
 /// A request fails if it takes this much longer than planned.
 const TIMEOUT: Duration = Duration::from_secs(20);

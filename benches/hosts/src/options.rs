@@ -5,9 +5,8 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 
 use crate::case::{Case, Work};
-use crate::control::{Calls, Timing};
+use crate::control::{Calls, Kind, Timing};
 use crate::network::Path;
-use crate::subject::Kind;
 
 pub(crate) const USAGE: &str = "\
 usage: cargo run --release -p cluster-quic-hosts -- [--quick] [--rounds N] [--seconds S] [WORD]...

@@ -7,10 +7,9 @@ use std::thread::sleep;
 use anyhow::{Result, ensure};
 
 use crate::case::{Case, Work};
-use crate::control::{Credentials, Flood, NodeProcess, Request, Setup, Timing};
+use crate::control::{Credentials, Flood, Kind, NodeProcess, Request, Setup, Timing};
 use crate::meter::{self, Snapshot};
 use crate::network::Network;
-use crate::subject::Kind;
 
 /// Calls have only a `value`.
 #[derive(Default)]

@@ -8,7 +8,6 @@ use std::net::SocketAddr;
 
 use anyhow::{Result, anyhow};
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_rustls::rustls::crypto::aws_lc_rs;
 
@@ -24,17 +23,6 @@ pub(crate) const SMALL: usize = 64;
 pub(crate) const CHUNK: usize = 64 * 1024;
 const TARGET_PATH: &str = "/user/target-00";
 const MANIFEST: &str = "bench";
-
-#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) enum Kind {
-    Ours,
-    Tcp,
-    Tonic,
-}
-
-impl Kind {
-    pub(crate) const ALL: [Self; 3] = [Self::Ours, Self::Tcp, Self::Tonic];
-}
 
 pub(crate) trait Subject: Sized + Send + Sync + 'static {
     type Connection: Send + 'static;

@@ -12,8 +12,10 @@ use anyhow::{Context, Result};
 use tun_rs::{DeviceBuilder, SyncDevice};
 
 use crate::hosts::Host;
-use crate::network::{MBIT, MTU};
 
+/// Of all paths with a bottleneck.
+pub(crate) const MTU: u16 = 1500;
+pub(crate) const MBIT: u32 = 200;
 pub(crate) const RTT: Duration = Duration::from_millis(60);
 /// Twice the bandwidth-delay product. With half of this, BBR retransmits 15 % of its packets and does not fill the link.
 pub(crate) const QUEUE: Duration = RTT.saturating_mul(2);
