@@ -47,10 +47,10 @@ fn only_the_codec_knows_bincode() {
 
 #[test]
 fn only_the_quic_backend_and_its_certificates_know_quinn() {
-    let rooms = ["link/quic.rs", "link/quic/", "identity/failure/reading.rs"];
+    let modules = ["link/quic.rs", "link/quic/", "identity/failure/reading.rs"];
     let naming = naming("quinn");
     assert!(
-        naming.iter().all(|file| rooms.iter().any(|room| file.starts_with(room))),
+        naming.iter().all(|file| modules.iter().any(|module| file.starts_with(module))),
         "{naming:?}"
     );
 }
@@ -80,7 +80,7 @@ fn only_its_adapter_knows_openraft() {
 
 #[test]
 fn tasks_are_spawned_where_a_peer_is_driven() {
-    let rooms = [
+    let modules = [
         "atomr",
         "foca.rs",
         "link/quic/dial.rs",
@@ -99,7 +99,7 @@ fn tasks_are_spawned_where_a_peer_is_driven() {
         "typed/feed/",
     ];
     let naming = naming("spawn(");
-    assert!(naming.iter().all(|file| rooms.iter().any(|r| file.starts_with(r))), "{naming:?}");
+    assert!(naming.iter().all(|file| modules.iter().any(|r| file.starts_with(r))), "{naming:?}");
 }
 
 /// The others, of tokio's and of the standard library's, panic when the system refuses a thread.
@@ -111,7 +111,7 @@ fn threads_are_started_where_a_refusal_is_an_error() {
 }
 
 #[test]
-fn the_pure_rooms_know_no_clock_and_no_runtime() {
+fn the_pure_modules_know_no_clock_and_no_runtime() {
     let pure = [
         "address.rs",
         "lane.rs",
@@ -151,10 +151,10 @@ fn the_pure_rooms_know_no_clock_and_no_runtime() {
     }
 }
 
-/// The rooms from the ground up. A file uses its own room and those below, so there are no circles.
+/// The layers from the bottom up. A module uses its own layer and those below, so there are no circles.
 #[test]
-fn no_room_uses_one_above_it() {
-    let floors: [&[&str]; 9] = [
+fn no_module_imports_a_higher_layer() {
+    let layers: [&[&str]; 9] = [
         &["address", "identity", "lane", "text"],
         &["wire"],
         &["error", "sink"],
@@ -163,16 +163,16 @@ fn no_room_uses_one_above_it() {
         &["link"],
         &["peer"],
         &["bench_support", "fuzz_support", "raft", "settings", "transport"],
-        &["atomr", "chitchat", "foca", "metrics", "openraft", "openraft_0_10"],
+        &["atomr", "chitchat", "foca", "metrics", "openraft", "openraft_0_10", "typed"],
     ];
-    let rooms: Vec<_> =
-        (0..).zip(floors).flat_map(|(n, on)| on.iter().map(move |r| (n, *r))).collect();
-    for (above, other) in &rooms {
+    let modules: Vec<_> =
+        (0..).zip(layers).flat_map(|(n, on)| on.iter().map(move |r| (n, *r))).collect();
+    for (above, other) in &modules {
         let naming = naming(&format!("crate::{other}::"));
-        for (_, room) in rooms.iter().filter(|(floor, _)| floor < above) {
-            let own = |file: &&String| file.split(['/', '.']).next() == Some(room);
+        for (_, module) in modules.iter().filter(|(layer, _)| layer < above) {
+            let own = |file: &&String| file.split(['/', '.']).next() == Some(module);
             let using: Vec<_> = naming.iter().filter(own).collect();
-            assert!(using.is_empty(), "{using:?} use {other}, which is on floor {above}");
+            assert!(using.is_empty(), "{using:?} use {other}, which is in layer {above}");
         }
     }
 }

@@ -303,7 +303,7 @@ async fn watch(
     let mut pulse = Pulse::new();
     loop {
         let settling = |lost: &Lost| lost.down.is_some_and(|at| at.elapsed() < SETTLING);
-        sleep(if lost.values().any(settling) { AGAIN } else { period }).await;
+        sleep(if lost.values().any(settling) { RETRY_INTERVAL } else { period }).await;
         let (Some(transport), Some(daemon)) = (transport.upgrade(), daemon.upgrade()) else {
             return;
         };
@@ -346,7 +346,7 @@ async fn watch(
 
 /// The period of the checks after a member was downed. It is much shorter than a gossip interval, so a member that
 /// gossip brings back is usually downed again before the next round spreads it.
-const AGAIN: Duration = Duration::from_millis(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 
 /// How long after a downing the checks come that often.
 const SETTLING: Duration = Duration::from_secs(5);

@@ -71,11 +71,11 @@
 //! |---|---|
 //! | `atomr` | `atomr`: replaces the transports of atomr-cluster and atomr-remote |
 //! | `metrics` | `metrics`: counters and gauges through the `metrics` facade |
-//! | `opentelemetry` | the span of a call is a child of the caller's, over the nodes |
+//! | `opentelemetry` | the span of a call is a child of the caller's, across nodes |
 //! | `qlog` | `ConfigBuilder::qlog`: a qlog file for each connection |
 //! | `foca`, `chitchat` | `foca`, `chitchat`: adapters for these gossip engines |
 //! | `openraft` | `openraft`: Raft, with heartbeats that wait for no snapshot |
-//! | `unstable-openraft-0_10` | `openraft_0_10`: the same for a pre-release of openraft 0.10, instead of 0.9 |
+//! | `unstable-openraft-0_10` | `openraft_0_10`: the same for a pre-release of openraft 0.10 |
 //! | `tower` | `Method::client` and `Method::serve_service`: methods as tower services |
 //! | `custom-socket` | `ClusterTransport::bind_socket`: QUIC over a socket of your own; ties you to quinn's version |
 //! | `cli` | the CLI, `cluster-quic` |

@@ -79,14 +79,14 @@ metrics! {
     GOSSIP_SENT = Counter "gossip_sent_total" Count Peer, "Gossip messages handed to a connection.";
     GOSSIP_DROPPED = Counter "gossip_dropped_total" Count Peer, "Gossip messages dropped before they were sent: newer ones displaced them, or they had waited for `retention`.";
     GOSSIP_RECEIVED = Counter "gossip_received_total" Count Peer, "Gossip messages received.";
-    GOSSIP_REFUSED = Counter "gossip_refused_total" Count Peer, "Gossip messages received that could not be decoded.";
+    GOSSIP_REFUSED = Counter "gossip_refused_total" Count Peer, "Gossip messages received and dropped: undecodable, or without a handler.";
     GOSSIP_QUEUED = Gauge "gossip_queued" Count Peer, "Gossip messages that wait to be sent.";
     GOSSIP_QUEUED_BYTES = Gauge "gossip_queued_bytes" Bytes Peer, "Bytes of gossip that wait to be sent.";
     CALLS_MADE = Counter "calls_made_total" Count Peer, "Calls to the peer.";
     CALLS_RECEIVED = Counter "calls_received_total" Count Peer, "Calls from the peer. A node without any handler for calls counts none.";
     STREAMS_OPENED = Counter "streams_opened_total" Count Peer, "Byte streams to the peer.";
     STREAMS_ACCEPTED = Counter "streams_accepted_total" Count Peer, "Byte streams from the peer that the node has a handler for.";
-    CALLS_UNDER_WAY = Gauge "calls_under_way" Count Peer, "Calls and byte streams that are under way, in both directions.";
+    CALLS_UNDER_WAY = Gauge "calls_under_way" Count Peer, "Calls and byte streams that are in flight, in both directions.";
 
     ACCEPTED = Counter "tells_accepted_total" Count Lane, "Tells accepted for sending: the sum of acknowledged, lost, queued and in flight.";
     ACCEPTED_BYTES = Counter "tells_accepted_bytes_total" Bytes Lane, "Bytes of accepted tells, as sent on the wire.";

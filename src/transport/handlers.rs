@@ -160,7 +160,7 @@ impl ClusterTransport {
     /// caller and the request. What it returns is the response.
     ///
     /// Each call has a task of its own, so handlers run at the same time, and none waits for a tell. If the
-    /// caller gives up, if its deadline passes, or if the connection ends, the handler's future is dropped. If
+    /// caller cancels, if its deadline passes, or if the connection ends, the handler's future is dropped. If
     /// the handler panics, the caller gets [`CallError::Failed`](crate::CallError::Failed).
     ///
     /// So a handler can end at any `.await`, also between two steps of a write. Give what must not stop halfway a task of its
@@ -236,7 +236,7 @@ impl ClusterTransport {
 
     /// Like [`on_call`](Self::on_call), for a handler that may fail. The caller gets the error's text, with
     /// [`CallError::Failed`](crate::CallError::Failed). If the caller needs the error itself, use `on_call` with a
-    /// handler that returns a `Result`: it is an answer like any other `serde` type. The caller names it, as in
+    /// handler that returns a `Result`: it is a response like any other `serde` type. The caller names it, as in
     /// `peer.call::<Result<Value, StoreError>>(..)`.
     ///
     /// # Errors

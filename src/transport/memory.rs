@@ -32,7 +32,7 @@ impl Config {
     /// inbox, tells in its sink) comes on top, and so does the process without a node.
     ///
     /// ```text
-    /// node       4 MiB + 2048 x max_udp_payload + 256 greetings x (96 + 96 + 2.5 x 64) KiB + 8 MiB
+    /// node       4 MiB + 2048 x max_udp_payload + 256 handshakes x (96 + 96 + 2.5 x 64) KiB + 8 MiB
     ///            + 256 MiB for windows that grow, unless stream_window is set
     /// to peers   2 x min(lanes x lane_budget, lanes x 64 KiB + min(node_budget, peers x peer_budget)),
     ///            with lanes = peers x tell_lanes

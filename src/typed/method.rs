@@ -73,7 +73,7 @@ impl<Q, R, E> Method<Q, R, E> {
     }
 
     /// Sets the handler, which gets the caller and the request. It runs as described at
-    /// [`on_call`](ClusterTransport::on_call): in a task of its own, which ends if the caller gives up.
+    /// [`on_call`](ClusterTransport::on_call): in a task of its own, which ends if the caller cancels.
     ///
     /// # Errors
     /// [`HandlerExists`]: calls of this name already have a handler.

@@ -1,10 +1,12 @@
-use cluster_quic::{ClusterTransport, Config, Event, InProcessNetwork, Peer};
+use cluster_quic::{ClusterTransport, Config, Event, InProcessNetwork, Method};
 
-/// Starts one of your nodes. This one only answers a call.
+const DOUBLE: Method<u32, u32> = Method::new("double");
+
+/// Starts one of your nodes. This one only serves a call.
 fn start(network: &InProcessNetwork, name: &str) -> ClusterTransport {
     let config = Config::builder("demo").build().unwrap();
     let node = ClusterTransport::in_process(config, network, name).unwrap();
-    node.on_call("double", |_from: Peer, n: u32| async move { 2 * n }).unwrap();
+    DOUBLE.serve(&node, |_from, n| async move { Ok(2 * n) }).unwrap();
     node
 }
 
@@ -13,8 +15,8 @@ async fn calls_go_on_after_a_cut_and_after_a_crash() {
     let network = InProcessNetwork::new();
     let (a, b) = (start(&network, "a"), start(&network, "b"));
     let mut events = a.events();
-    let peer = a.peer(b.address()).unwrap();
-    let double = async || peer.call::<u32>("double", &21_u32).await;
+    let to = b.address().clone();
+    let double = async || DOUBLE.call(&a, &to, &21).await;
     assert_eq!(double().await.unwrap(), 42);
 
     // From now on nothing passes between the two, and both notice it at once.
