@@ -23,6 +23,8 @@ pub(super) struct Decoder<'de> {
     /// How many bytes the value's collections, strings and boxes take so far, and how many they may.
     memory: usize,
     limit: usize,
+    /// The part of `memory` that is in serde's [buffers](is_buffer).
+    buffered: usize,
     /// The size of the place where the next value goes. A larger value must be in a box, which takes memory.
     inline: usize,
 }
@@ -53,7 +55,7 @@ fn malformed() -> Error {
 
 impl<'de> Decoder<'de> {
     pub(super) fn new(item: &'de [u8]) -> Self {
-        Self { rest: item, depth: 0, memory: 0, limit: usize::MAX, inline: 0 }
+        Self { rest: item, depth: 0, memory: 0, limit: usize::MAX, buffered: 0, inline: 0 }
     }
 
     pub(super) fn whole<T: Deserialize<'de>>(mut self, limit: usize) -> Result<T, Error> {
@@ -132,8 +134,8 @@ impl<'de> Decoder<'de> {
             let left = if is_map { types::Map::len(decoder)? } else { types::Array::len(decoder)? };
             let slots = match (collection, is_map) {
                 (false, _) => Slots::NONE,
-                (true, true) => Slots { next: MAP_NODE, later: 2 },
-                (true, false) => Slots { next: MIN_VEC, later: 1 },
+                (true, true) => Slots { next: MAP_NODE, later: 2, buffer: false },
+                (true, false) => Slots { next: MIN_VEC, later: 1, buffer: false },
             };
             let mut elements = Elements { decoder, left, slots, key: &[] };
             let value = if is_map {
@@ -321,10 +323,21 @@ struct Elements<'d, 'de> {
 struct Slots {
     next: usize,
     later: usize,
+    /// Whether the collection is a [buffer](is_buffer).
+    buffer: bool,
 }
 
 impl Slots {
-    const NONE: Self = Self { next: 0, later: 0 };
+    const NONE: Self = Self { next: 0, later: 0, buffer: false };
+}
+
+/// serde reads tagged and untagged enums and flattened structs into a temporary buffer first. Only the names of its
+/// private element types show that. If they change, such values merely reach the limit sooner.
+#[inline]
+fn is_buffer<T>() -> bool {
+    let name = std::any::type_name::<T>();
+    let name = name.strip_suffix("<'_>").unwrap_or(name);
+    name.ends_with("::__Field") || name.ends_with("Content") && name.starts_with("serde")
 }
 
 impl<'de> Elements<'_, 'de> {
@@ -340,9 +353,20 @@ impl<'de> Elements<'_, 'de> {
 
     #[inline]
     fn element<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
-        self.decoder.inline = size_of::<S::Value>();
-        self.decoder.allocate(self.slots.next * size_of::<S::Value>())?;
-        seed.deserialize(&mut *self.decoder)
+        let (decoder, size) = (&mut *self.decoder, size_of::<S::Value>());
+        decoder.inline = size;
+        if self.slots.next > 0 && (self.slots.buffer || is_buffer::<S::Value>()) {
+            self.slots.buffer = true;
+            decoder.buffered += size;
+            decoder.allocate(size)?;
+            return seed.deserialize(decoder);
+        }
+        decoder.allocate(self.slots.next * size)?;
+        let buffered = decoder.buffered;
+        let value = seed.deserialize(&mut *decoder);
+        // The element's buffers are freed. An eighth stands for what was made of them.
+        decoder.memory -= (std::mem::replace(&mut decoder.buffered, buffered) - buffered) / 8 * 7;
+        value
     }
 
     /// Decodes an element of an array, or the value that completes an entry of a map.

@@ -163,6 +163,28 @@ fn a_million_small_structs_fit() {
     assert!(decode::<Vec<Row>>(&buf).unwrap() == rows);
 }
 
+#[test]
+fn serde_s_temporary_buffers_do_not_add_up() {
+    types! {
+        #[serde(tag = "op")]
+        enum Tagged { Put { key: String, rev: u8, ttl: u8 } }
+        #[serde(untagged)]
+        enum Untagged { Point { x: u8, y: u8 } }
+        struct Flat { key: String, #[serde(flatten)] rest: Grown }
+    }
+    fn a_million_fit<T: Serialize + DeserializeOwned>(element: T) {
+        let mut buf = BytesMut::new();
+        let elements = [&element; 1000];
+        elements[..].serialize(&mut ser::Encoder::new(&mut buf)).unwrap();
+        // Of the limit for a million, which compress to an eighth at best.
+        let limit = (MAX_MEMORY / 1000).min(buf.len() / MAX_INFLATION * MEMORY_PER_BYTE);
+        de::Decoder::new(&buf).whole::<Vec<T>>(limit).unwrap();
+    }
+    a_million_fit(Tagged::Put { key: "k".into(), rev: 1, ttl: 2 });
+    a_million_fit(Untagged::Point { x: 1, y: 2 });
+    a_million_fit(Flat { key: "k".into(), rest: Grown { ttl: Some(1) } });
+}
+
 proptest! {
     #[test]
     fn no_bytes_cause_a_panic(item: Vec<u8>) {
