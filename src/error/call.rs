@@ -29,7 +29,10 @@ pub enum CallError {
     /// Until the deadline the call waited for others to end, because
     /// [`max_calls`](crate::ConfigBuilder::max_calls) were in flight, or large ones took all the capacity. Or the
     /// peer has refused the call at once, because its [`total_memory`](crate::ConfigBuilder::total_memory) is exhausted.
-    #[error("too many calls are in flight for max_calls or total_memory")]
+    /// The first subscription to a peer also needs one of [`max_streams`](crate::ConfigBuilder::max_streams).
+    #[error(
+        "too many calls are in flight for max_calls or total_memory, or for a feed too many streams for max_streams"
+    )]
     TooMany,
     /// The request is longer than [`MAX_FRAME`](crate::MAX_FRAME).
     #[error("a request of {len} bytes is over the limit of {max}", max = crate::wire::MAX_FRAME)]

@@ -42,7 +42,8 @@ struct Feeds {
 /// An RPC with the request `Q`, whose handler returns a `Stream` of `T` or the application's error `E`. The types can change as
 /// for a [`Method`](crate::Method).
 ///
-/// The handler's stream is polled only while the subscriber has less than 64 KiB unread. It is dropped when the subscriber
+/// The handler's stream is polled only while the subscriber has less than 64 KiB unread, so the subscriber holds that much
+/// and one item. Items to one peer are sent in turn, so large ones delay the others. The stream is dropped when the subscriber
 /// drops its [`Subscription`], the connection ends, or either node shuts down. A node may have 4096 subscriptions to each peer,
 /// which together count as one byte stream. A request may have 64 KiB.
 ///
@@ -134,7 +135,7 @@ impl<Q, T, E> Feed<Q, T, E> {
                     Ok(items) => items,
                     Err(error) => return out.send(Kind::Error, error).await,
                 });
-                out.send_text(Kind::Accepted, "").await;
+                out.accept().await;
                 while out.has_credit().await {
                     match poll_fn(|cx| items.as_mut().poll_next(cx)).await {
                         Some(item) => out.send(Kind::Item, item).await,

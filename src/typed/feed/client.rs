@@ -114,9 +114,12 @@ impl Items {
 
     /// The error if the first frame has not come in time.
     pub(super) fn why_late(&self) -> CallError {
-        match lock(&self.client.table).opened {
+        let peer = &self.client.peer;
+        let opened = lock(&self.client.table).opened;
+        match opened {
             true => CallError::DeadlinePassed,
-            false => CallError::NotConnected(self.client.peer.0.status().why_not_connected()),
+            false if peer.is_connected() => CallError::TooMany,
+            false => CallError::NotConnected(peer.0.status().why_not_connected()),
         }
     }
 }

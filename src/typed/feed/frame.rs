@@ -76,7 +76,7 @@ impl Frame {
         if from.take(len as u64).read_to_end(&mut body).await? < len {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        Ok(Some(Self { kind, id, body: body.into() }))
+        Ok(Some(Self { kind, id, body: body.into_boxed_slice().into() }))
     }
 
     pub(super) async fn write(&self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {

@@ -30,6 +30,8 @@ pub(super) type Handling = Pin<Box<dyn Future<Output = ()> + Send>>;
 pub(super) struct Out {
     id: u64,
     frames: mpsc::Sender<Frame>,
+    /// Overtakes `frames`, so that a new subscriber does not wait for the items of others.
+    accepted: mpsc::Sender<u64>,
     /// All credit so far.
     granted: watch::Receiver<u64>,
     used: u64,
@@ -60,6 +62,10 @@ impl Out {
         slot.send(frame);
     }
 
+    pub(super) async fn accept(&self) {
+        let _ = self.accepted.send(self.id).await;
+    }
+
     pub(super) async fn send_text(&self, kind: Kind, text: &str) {
         let body = Bytes::copy_from_slice(text.as_bytes());
         let _ = self.frames.send(Frame { kind, id: self.id, body }).await;
@@ -75,18 +81,32 @@ pub(super) async fn serve(
     let (reader, writer) = stream.into_split();
     let (mut reader, mut writer) = (BufReader::new(reader), BufWriter::new(writer));
     let (frames, mut queue) = mpsc::channel::<Frame>(QUEUE);
+    let (accepted, mut accepts) = mpsc::channel(QUEUE);
     let reading = async {
         // Either way all subscriptions end, and with them the queue.
         tokio::select! {
-            read = dispatch(&mut reader, &from, &feeds, frames) => return read,
+            read = dispatch(&mut reader, &from, &feeds, frames, accepted) => return read,
             () = shutting_down => {}
         }
         tokio::io::copy(&mut reader, &mut tokio::io::sink()).await.map(drop)
     };
     let writing = async {
-        while let Some(frame) = queue.recv().await {
+        let accept = |id| Frame { kind: Kind::Accepted, id, body: Bytes::new() };
+        loop {
+            let frame = tokio::select! {
+                biased;
+                Some(id) = accepts.recv() => accept(id),
+                frame = queue.recv() => match frame {
+                    Some(frame) => frame,
+                    None => break,
+                },
+            };
+            // The frame's own subscription may have been accepted after `accepts` was polled.
+            while let Ok(id) = accepts.try_recv() {
+                accept(id).write(&mut writer).await?;
+            }
             frame.write(&mut writer).await?;
-            if queue.is_empty() {
+            if queue.is_empty() || frame.kind == Kind::Accepted {
                 writer.flush().await?;
             }
         }
@@ -102,6 +122,7 @@ async fn dispatch(
     from: &Peer,
     feeds: &Weak<Feeds>,
     frames: mpsc::Sender<Frame>,
+    accepted: mpsc::Sender<u64>,
 ) -> io::Result<()> {
     let (mut tasks, mut open) = (JoinSet::new(), HashMap::new());
     while let Some(Frame { kind, id, mut body }) = Frame::read(reader, MAX_REQUEST).await? {
@@ -112,7 +133,8 @@ async fn dispatch(
                 let name = fields.text("").map_err(|_| breach("a malformed request"))?;
                 let handler = feeds.upgrade().and_then(|feeds| feeds.handlers.get(name));
                 let (credit, granted) = watch::channel(WINDOW);
-                let out = Out { id, frames: frames.clone(), granted, used: 0, failed: false };
+                let (frames, accepted) = (frames.clone(), accepted.clone());
+                let out = Out { id, frames, accepted, granted, used: 0, failed: false };
                 let (from, request) = (from.clone(), body.slice_ref(fields.rest()));
                 let task = tasks.spawn(async move {
                     let Some(handler) = handler else {
