@@ -197,8 +197,12 @@ impl Config {
     }
 
     /// Adapts the settings for the in-process backend. What a lane has in flight there is the sender's own
-    /// memory, so a larger window costs nothing, and reader and sink switch threads less often.
+    /// memory, so a larger window costs nothing, and reader and sink switch threads less often. The pools of
+    /// `total_memory` are sized for the window as it is.
     pub(crate) fn in_process(mut self) -> Self {
+        if self.memory.is_some() {
+            return self;
+        }
         let window = (16 * self.stream_window).min(IN_PROCESS_WINDOW);
         self.stream_window = self.stream_window.max(window);
         self

@@ -98,7 +98,7 @@ impl Node {
 
     /// Waits until the node begins to end.
     pub(crate) fn shutting_down(&self) -> impl Future<Output = ()> + Send + use<> {
-        let stopping = Arc::clone(&self.stopping);
+        let stopping = Arc::clone(&self.parent.as_deref().unwrap_or(self).stopping);
         async move { *stopping.wait().await }
     }
 
@@ -106,6 +106,8 @@ impl Node {
         if let Some(parent) = &self.parent {
             if let Event::TellsLost { peer, .. }
             | Event::HandlerFailed { peer, .. }
+            | Event::LaneStuck { peer, .. }
+            | Event::LaneUnstuck { peer, .. }
             | Event::FrameRefused { peer, .. } = &mut event
             {
                 peer.clone_from(&parent.address);

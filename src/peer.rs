@@ -99,6 +99,14 @@ impl Peer {
         Self(core, MadeIn::default(), None)
     }
 
+    /// The handle that a handler gets for a message from this peer.
+    pub(crate) fn for_handler(mut self) -> Self {
+        if let Some(core) = self.0.reply_through.get() {
+            self.0 = Arc::clone(core);
+        }
+        self
+    }
+
     /// What the peer's verified certificate says. A handler's handle has the identity that sent its message, also after that
     /// peer has disconnected. Other handles have that of the latest connection.
     ///
@@ -204,8 +212,14 @@ impl Peer {
     /// Queues a packet of a membership adapter.
     #[cfg(any(feature = "foca", feature = "chitchat"))]
     pub(crate) fn send_membership(&self, packet: &[u8]) -> Result<(), SendError<()>> {
-        self.0.has_adapter.store(true, Ordering::Relaxed);
+        self.note_adapter();
         self.gossip_pushed(self.0.gossip.push(serde_bytes::Bytes::new(packet)))
+    }
+
+    /// Notes that the peer runs a membership adapter.
+    #[cfg(any(feature = "foca", feature = "chitchat"))]
+    pub(crate) fn note_adapter(&self) {
+        self.0.has_adapter.store(true, Ordering::Relaxed);
     }
 
     /// Queues a message of a gossip topic.

@@ -133,7 +133,8 @@ impl ConfigBuilder {
     /// By default windows tune themselves. They start at 256 KiB, grow with the path's bandwidth-delay product out of
     /// 256 MiB for the whole node, and shrink when idle. Towards a node of version 0.1.0 they stay at 256 KiB.
     ///
-    /// The in-process backend uses 16 times this value, up to 4 MiB, because it costs no extra memory there.
+    /// The in-process backend uses 16 times this value, up to 4 MiB, because it costs no extra memory there, unless
+    /// `total_memory` is set.
     pub fn stream_window(mut self, stream_window: u64) -> Self {
         (self.0.stream_window, self.0.window_budget) = (stream_window, 0);
         self

@@ -230,7 +230,14 @@ struct Outlet {
 impl Runtime<NodeId> for Outlet {
     fn notify(&mut self, notification: Notification<'_, NodeId>) {
         let change = match notification {
-            Notification::MemberUp(member) => Change::Up(member.clone()),
+            Notification::MemberUp(member) => {
+                let transport =
+                    self.transport.upgrade().filter(|t| t.has_room_for(&member.address));
+                if let Some(Ok(peer)) = transport.map(|transport| transport.peer(&member.address)) {
+                    peer.note_adapter();
+                }
+                Change::Up(member.clone())
+            }
             Notification::MemberDown(member) => {
                 self.mute = false;
                 Change::Down(member.clone())

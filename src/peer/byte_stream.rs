@@ -116,7 +116,7 @@ impl Peer {
 impl ByteStream {
     pub(crate) fn new(raw: RawStream, name: &str, peer: &Peer) -> Self {
         let (reader, writer) = halves::split(raw);
-        Self { reader, writer, name: name.into(), peer: peer.clone() }
+        Self { reader, writer, name: name.into(), peer: peer.clone().for_handler() }
     }
 
     /// The name with which the stream was opened.

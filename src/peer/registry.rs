@@ -34,7 +34,7 @@ pub(crate) struct Registry {
 }
 
 impl Registry {
-    /// A hidden node has a `parent`, whose handlers it runs. So they share the deadlock detector.
+    /// A hidden node has a `parent`, whose handlers it runs. They share the deadlock detector and the budget.
     pub(crate) fn new(
         node: &Arc<Node>,
         parent: Option<&Self>,
@@ -43,7 +43,10 @@ impl Registry {
         let config = &node.config;
         Arc::new(Self {
             node: Arc::clone(node),
-            budget: Arc::new(Budget::of_node(config)),
+            budget: parent.map_or_else(
+                || Arc::new(Budget::of_node(config)),
+                |parent| Arc::clone(&parent.budget),
+            ),
             dead_letters: DeadLetters::new(config.runtime == Runtime::Simulated),
             detector: parent.map(|parent| Arc::clone(&parent.detector)).unwrap_or_default(),
             known: DashMap::new(),

@@ -287,7 +287,7 @@ impl<L: Link> Drop for Session<L> {
 }
 
 impl<L: Link> Shared<L> {
-    /// The handle that handlers get with a message from this link.
+    /// The peer, with this link's identity.
     fn sender(&self) -> Peer {
         Peer(Arc::clone(&self.peer), Default::default(), self.link.identity())
     }

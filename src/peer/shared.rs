@@ -52,9 +52,12 @@ pub(crate) struct PeerCore {
     pub(super) probes: Outbox,
     pub(crate) lanes: Box<[TellLane]>,
     pub(crate) gossip: GossipQueue,
-    /// Whether a membership adapter sends to this peer, whose inbox therefore takes no other gossip.
+    /// Whether the peer runs a membership adapter, so that its inbox takes no other gossip.
     pub(super) has_adapter: AtomicBool,
     pub(crate) inbound: Inbound,
+    /// On the hidden node that receives a node's own messages: the sender's record. Handlers get that one, so that all of
+    /// those messages share their lanes.
+    pub(crate) reply_through: OnceLock<Arc<Self>>,
     /// `None` without `total_memory`.
     pub(super) memory: Option<Arc<PeerMemory>>,
     /// `None` until there is a call to or from the peer, because most peers have none.
@@ -92,6 +95,7 @@ impl PeerCore {
             lanes: (0..config.tell_lanes).map(lane).collect(),
             gossip: GossipQueue::new(config.gossip_budget),
             has_adapter: AtomicBool::new(false),
+            reply_through: OnceLock::new(),
             inbound: Inbound::new(
                 usize::try_from(config.stream_window).unwrap_or(usize::MAX),
                 config.large_budget,

@@ -40,6 +40,7 @@ impl Loopback {
                 inner.node.runtime.clone(),
             );
             node.parent = Some(Arc::clone(&inner.node));
+            node.memory.clone_from(&inner.node.memory);
             let node = Arc::new(node);
             let (registry, _) =
                 Hub::start(&node, &inner.handlers, Arc::new(backend), Some(&inner.registry));
@@ -54,7 +55,9 @@ impl Loopback {
             }));
             registry.peer(other).ok().map(Peer::new)
         };
-        Some(Self { peers: [start(own, &alias)?, start(&alias, own)?] })
+        let [sender, receiver] = [start(own, &alias)?, start(&alias, own)?];
+        let _ = receiver.0.reply_through.set(Arc::clone(&sender.0));
+        Some(Self { peers: [sender, receiver] })
     }
 }
 

@@ -58,6 +58,9 @@ on_every_backend! {
         typed::a_broadcast_names_the_members_that_have_not_handled_it
         typed::a_handler_that_broadcasts_to_its_own_lane_gets_a_cycle_at_once
         typed::a_node_s_own_messages_show_its_address_at_every_hop
+        typed::a_handler_s_peer_flushes_and_ends_alike_for_the_node_itself
+        typed::a_subscription_names_the_limit_on_streams
+        typed::a_node_with_total_memory_serves_itself
         typed::a_gossip_topic_pushes_out_only_its_own_messages
         traffic::both_directions_share_one_association
         traffic::order_is_kept_per_target

@@ -345,6 +345,57 @@ pub(crate) async fn a_node_s_own_messages_show_its_address_at_every_hop(net: imp
     assert!(is_own, "{event:?}");
 }
 
+pub(crate) async fn a_handler_s_peer_flushes_and_ends_alike_for_the_node_itself(net: impl Net) {
+    for [a, b] in pairs(&net) {
+        let (own, handled) = (b.downgrade(), Arc::new(AtomicU64::new(0)));
+        let count = Arc::clone(&handled);
+        NOTE.serve(&a, move |_, _| {
+            let count = Arc::clone(&count);
+            async move {
+                sleep(SECOND / 10).await;
+                count.fetch_add(1, SeqCst);
+            }
+        })
+        .unwrap();
+        a.on_stream("watch", |mut stream| async move {
+            stream.write_u8(1).await?;
+            stream.shutting_down().await;
+            stream.shutdown().await
+        })
+        .unwrap();
+        HANG.serve(&b, move |from, ()| {
+            NOTE.tell(&own, from.address(), &1).unwrap();
+            async move {
+                from.flush().await.unwrap();
+                let mut stream = from.open_stream("watch").await.unwrap();
+                stream.read_u8().await.unwrap();
+                tokio::spawn(async move { stream.read_to_end(&mut Vec::new()).await });
+                Ok(())
+            }
+        })
+        .unwrap();
+        HANG.call(&a, b.address(), &()).await.unwrap();
+        assert_eq!(handled.load(SeqCst), 1);
+        let report = a.shutdown(20 * SECOND).await;
+        assert!(report.took < 10 * SECOND, "{report:?}");
+    }
+}
+
+pub(crate) async fn a_subscription_names_the_limit_on_streams(net: impl Net) {
+    let [a, b] = ["a", "b"].map(|name| net.node(name, |c| c.max_streams(1)));
+    serve_idle(&b);
+    b.on_stream("held", |stream| async move { stream.closed().await }).unwrap();
+    let _held = a.peer(b.address()).unwrap().open_stream("held").await.unwrap();
+    let error = cause(IDLE.subscribe(&a, b.address(), &()).await);
+    assert!(error == CallError::TooMany && error.to_string().contains("max_streams"), "{error}");
+}
+
+pub(crate) async fn a_node_with_total_memory_serves_itself(net: impl Net) {
+    let node = net.node("a", |c| c.total_memory(400 << 20).stream_window(256 << 10));
+    serve_idle(&node);
+    IDLE.subscribe(&node, node.address(), &()).await.unwrap();
+}
+
 pub(crate) async fn a_gossip_topic_pushes_out_only_its_own_messages(net: impl Net) {
     const LOAD: GossipTopic<u32> = GossipTopic::new("load");
     const FLOOD: GossipTopic<String> = GossipTopic::new("flood");

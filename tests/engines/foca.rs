@@ -327,6 +327,14 @@ async fn own_gossip_needs_a_topic_beside_swim() {
     LOAD.send(&b.transport, &a.address(), &7).unwrap();
     assert_eq!(loads.recv().await, Some(7));
 
+    // Also to members that this node has only heard of.
+    let more = ["c", "d", "e", "f", "g"].map(|host| Node::on(node(host), &[a.address()], lan(7)));
+    let last = &more[4];
+    assert!(last.swim.joined().await);
+    for member in last.members() {
+        assert_eq!(last.transport.send_gossip(&member, &7_u8), Err(SendError::Membership(())));
+    }
+
     // A node outside the membership has an inbox of its own.
     let (monitor, (inbox, mut gossip)) = (node("monitor"), gossip_inbox::<u8>(1));
     monitor.on_gossip(inbox).unwrap();

@@ -54,7 +54,7 @@ impl Received {
     pub(super) fn new(from: Peer, frame: Bytes, tell: &RemoteTellRef<'_>) -> Self {
         let span = |part: &[u8]| Span::of(part, &frame);
         Self {
-            from,
+            from: from.for_handler(),
             target_path: span(tell.target_path.as_bytes()),
             manifest: span(tell.manifest.as_bytes()),
             payload: span(tell.payload),

@@ -92,7 +92,7 @@ async fn respond<L: Link>(
     let name: Box<str> = name.into();
     drop(message);
     let handling = async {
-        let handling = handler.respond(shared.sender(), payload);
+        let handling = handler.respond(shared.sender().for_handler(), payload);
         let throttle =
             Throttle { budgets, memory: shared.peer.memory.as_deref(), name: &name, tier };
         let response = nesting::serve(tier, capacity, throttle.run(handling)).await;

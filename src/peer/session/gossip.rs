@@ -38,7 +38,7 @@ pub(super) async fn read<L: Link>(
     let held = AtomicUsize::new(0);
     let is_full = || held.load(Ordering::Relaxed) >= shared.peer.node.config.gossip_budget;
     let reading = async {
-        let (backlog, from) = (backlog, shared.sender());
+        let (backlog, from) = (backlog, shared.sender().for_handler());
         while let Some(run) = intake.run().await? {
             for piece in &run.pieces {
                 let mut rest = &piece[..];
