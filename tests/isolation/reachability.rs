@@ -93,8 +93,9 @@ async fn saturation_raises_no_alarm() {
         let world = World::new();
         let [a, b] = pair(&world);
         world.join(&a, &b, &pipe);
-        let mut events = [a.transport.events(), b.transport.events()];
         let peers = [a.connect(&b).await, b.connect(&a).await];
+        // From here on, because at an RTT of 600 ms one lost handshake packet can cost a dial.
+        let mut events = [a.transport.events(), b.transport.events()];
         let _load = peers.each_ref().map(|peer| keep_full(peer, &targets(peer)[..2], 1000));
         sleep(minutes.clone().map_or(10, |minutes| 60 * minutes) * SECOND).await;
         for events in &mut events {

@@ -15,7 +15,7 @@ use std::collections::BinaryHeap;
 use std::time::Duration;
 
 use super::super::Mark;
-use super::pipe::{Pipe, Random, Running};
+use super::pipe::{Pipe, Running};
 use end::Sent;
 pub(in crate::link::congestion) use end::{Control, End, Pacer};
 
@@ -105,8 +105,7 @@ impl Model {
     pub(in crate::link::congestion) fn run(mut self, seconds: u64) -> Self {
         for n in 0..self.ends.len() {
             // They do not gossip in step.
-            let begin =
-                self.ends[n - n % 2].connects + GOSSIPS.mul_f64(Random::new(n as u64).chance());
+            let begin = self.ends[n - n % 2].connects + GOSSIPS * n as u32 / self.ends.len() as u32;
             self.at(begin, Event::Gossip(n));
             self.at(begin, Event::Check(n));
             for (from, _) in self.ends[n].tells.clone() {
