@@ -6,7 +6,7 @@ export CARGO_TERM_COLOR=never RUST_BACKTRACE=1
 # One folder for the workspace, the package and the fuzz targets, which share most dependencies.
 export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
 # Nothing is edited or debugged here.
-export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG="${CARGO_PROFILE_DEV_DEBUG:-line-tables-only}"
+export CARGO_INCREMENTAL=0 CARGO_PROFILE_DEV_DEBUG="${CARGO_PROFILE_DEV_DEBUG:-false}"
 
 tools="${XDG_CACHE_HOME:-$HOME/.cache}/cluster-quic-ci"
 
