@@ -393,7 +393,7 @@ pub(crate) async fn a_subscription_names_the_limit_on_streams(net: impl Net) {
 pub(crate) async fn a_node_with_total_memory_serves_itself(net: impl Net) {
     let node = net.node("a", |c| c.total_memory(400 << 20).stream_window(256 << 10));
     serve_idle(&node);
-    IDLE.subscribe(&node, node.address(), &()).await.unwrap();
+    assert!(IDLE.subscribe(&node, node.address(), &()).await.is_ok());
 }
 
 pub(crate) async fn a_gossip_topic_pushes_out_only_its_own_messages(net: impl Net) {
