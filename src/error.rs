@@ -150,7 +150,7 @@ pub enum PeerError {
         limit: usize,
     },
     /// Half of `max_peers` is taken by peers with the same certificate on the same host, so that others find
-    /// capacity too. Only a peer that connects can get this error, never a call on this node.
+    /// a slot too. Only a peer that connects can get this error, never a call on this node.
     #[error(
         "max_peers ({limit}) leaves no room for more peers with one certificate on one host, and {known} are \
          known: raise it to twice their number, or give each a certificate of its own"

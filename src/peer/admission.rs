@@ -171,7 +171,7 @@ impl Slots {
         Answer::Take(self.given, host)
     }
 
-    /// Evicts the busiest host's oldest hello, if that host still has at least as many as the newcomer's.
+    /// Evicts the busiest host's oldest handshake, if that host still has at least as many as the newcomer's.
     /// `of_host`: how many the newcomer's host has now.
     fn evict(&mut self, of_host: usize) -> bool {
         let most = self.hosts.values_mut().max_by_key(|slots| slots.len());

@@ -91,7 +91,7 @@ pub(crate) async fn dial<B: Backend>(
             may_proceed.await?;
         }
         let remote = link.info().remote;
-        let refusal = match proceed(node, &link, peer, attempt).await {
+        let refusal = match introduce(node, &link, peer, attempt).await {
             Ok(candidate) => {
                 open.keep();
                 return Ok(candidate);
@@ -126,7 +126,7 @@ pub(super) async fn connect<B: Backend>(
     })
 }
 
-async fn proceed<L: Link>(
+async fn introduce<L: Link>(
     node: &Node,
     link: &L,
     peer: &PeerCore,
@@ -235,26 +235,26 @@ fn check(node: &Node, hello: &Greeting, to: &Address) -> Result<(), AssociationE
     Ok(())
 }
 
-/// Closes the link when its hello is dropped. The peer must hear of it, because it may have put its own connection on
+/// Closes the link when its hello exchange is dropped. The peer must hear of it, because it may have put its own connection on
 /// hold until this dial is decided.
 pub(super) struct CloseOnDrop<L: Link> {
     link: L,
-    candidate: bool,
+    kept: bool,
 }
 
 impl<L: Link> CloseOnDrop<L> {
     pub(super) fn new(link: &L) -> Self {
-        Self { link: link.clone(), candidate: false }
+        Self { link: link.clone(), kept: false }
     }
 
     fn keep(&mut self) {
-        self.candidate = true;
+        self.kept = true;
     }
 }
 
 impl<L: Link> Drop for CloseOnDrop<L> {
     fn drop(&mut self) {
-        if !self.candidate {
+        if !self.kept {
             // Most often it is closed already, with a better reason.
             self.link.close(&AssociationError::Superseded);
         }
