@@ -4,6 +4,7 @@
 //! `Some(None)` into `None`, and does not limit memory.
 
 mod de;
+mod memory;
 mod ser;
 #[cfg(test)]
 mod tests;

@@ -7,24 +7,16 @@ use cbor4ii::core::{major, marker, types};
 use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, Visitor};
 use serde::{Deserialize, forward_to_deserialize_any};
 
+use super::memory::{Memory, Slots};
 use super::{Error, MAX_DEPTH, NULL, SOME, UNDEFINED};
 
 const POSITIVE_BIGNUM: u8 = 0xc2;
 const MAP_OF_ONE: u8 = major::MAP << 5 | 1;
 
-/// A `BTreeMap` allocates nodes of 11 entries, and fills about half of each. Hash maps take no more.
-const MAP_NODE: usize = 11;
-/// A `Vec` that is not given its length begins with 4 elements.
-const MIN_VEC: usize = 4;
-
 pub(super) struct Decoder<'de> {
     rest: &'de [u8],
     depth: usize,
-    /// How many bytes the value's collections, strings and boxes take so far, and how many they may.
-    memory: usize,
-    limit: usize,
-    /// The part of `memory` that is in serde's [buffers](is_buffer).
-    buffered: usize,
+    memory: Memory,
     /// The size of the place where the next value goes. A larger value must be in a box, which takes memory.
     inline: usize,
 }
@@ -55,11 +47,11 @@ fn malformed() -> Error {
 
 impl<'de> Decoder<'de> {
     pub(super) fn new(item: &'de [u8]) -> Self {
-        Self { rest: item, depth: 0, memory: 0, limit: usize::MAX, buffered: 0, inline: 0 }
+        Self { rest: item, depth: 0, memory: Memory::new(usize::MAX), inline: 0 }
     }
 
     pub(super) fn whole<T: Deserialize<'de>>(mut self, limit: usize) -> Result<T, Error> {
-        self.limit = limit;
+        self.memory = Memory::new(limit);
         let value = T::deserialize(&mut self)?;
         if self.rest.is_empty() { Ok(value) } else { Err(malformed()) }
     }
@@ -73,16 +65,6 @@ impl<'de> Decoder<'de> {
     #[inline]
     fn next_is(&self, major: u8) -> bool {
         self.rest.first().is_some_and(|byte| byte >> 5 == major)
-    }
-
-    #[inline]
-    fn allocate(&mut self, bytes: usize) -> Result<(), Error> {
-        self.memory = self.memory.saturating_add(bytes);
-        if self.memory > self.limit {
-            let limit = self.limit >> 20;
-            return Err(Error::new(format_args!("it takes more than {limit} MiB of memory")));
-        }
-        Ok(())
     }
 
     /// Decodes a number, unless `narrow` would change it. serde itself would round.
@@ -114,7 +96,7 @@ impl<'de> Decoder<'de> {
             return Err(Error::new(format_args!("it is nested more than {MAX_DEPTH} deep")));
         }
         if size_of::<T>() > self.inline {
-            self.allocate(size_of::<T>())?;
+            self.memory.allocate(size_of::<T>())?;
             self.inline = size_of::<T>();
         }
         self.depth += 1;
@@ -134,8 +116,8 @@ impl<'de> Decoder<'de> {
             let left = if is_map { types::Map::len(decoder)? } else { types::Array::len(decoder)? };
             let slots = match (collection, is_map) {
                 (false, _) => Slots::NONE,
-                (true, true) => Slots { next: MAP_NODE, later: 2, buffer: false },
-                (true, false) => Slots { next: MIN_VEC, later: 1, buffer: false },
+                (true, true) => Slots::MAP,
+                (true, false) => Slots::VEC,
             };
             let mut elements = Elements { decoder, left, slots, key: &[] };
             let value = if is_map {
@@ -160,12 +142,12 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
             (major::UNSIGNED, _) => visitor.visit_u64(u64::decode(self)?),
             (major::STRING, _) => {
                 let text = <&str>::decode(self)?;
-                self.allocate(text.len())?;
+                self.memory.allocate(text.len())?;
                 visitor.visit_borrowed_str(text)
             }
             (major::BYTES, _) => {
                 let bytes = <types::Bytes<&[u8]>>::decode(self)?.0;
-                self.allocate(bytes.len())?;
+                self.memory.allocate(bytes.len())?;
                 visitor.visit_borrowed_bytes(bytes)
             }
             (major::ARRAY | major::MAP, _) => self.compound(true, visitor),
@@ -319,27 +301,6 @@ struct Elements<'d, 'de> {
     key: &'de [u8],
 }
 
-/// For how many elements a collection allocates when it gets its next one, and each later one.
-struct Slots {
-    next: usize,
-    later: usize,
-    /// Whether the collection is a [buffer](is_buffer).
-    buffer: bool,
-}
-
-impl Slots {
-    const NONE: Self = Self { next: 0, later: 0, buffer: false };
-}
-
-/// serde reads tagged and untagged enums and flattened structs into a temporary buffer first. Only the names of its
-/// private element types show that. If they change, such values merely reach the limit sooner.
-#[inline]
-fn is_buffer<T>() -> bool {
-    let name = std::any::type_name::<T>();
-    let name = name.strip_suffix("<'_>").unwrap_or(name);
-    name.ends_with("::__Field") || name.ends_with("Content") && name.starts_with("serde")
-}
-
 impl<'de> Elements<'_, 'de> {
     #[inline]
     fn has_next(&mut self) -> bool {
@@ -353,19 +314,10 @@ impl<'de> Elements<'_, 'de> {
 
     #[inline]
     fn element<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
-        let (decoder, size) = (&mut *self.decoder, size_of::<S::Value>());
-        decoder.inline = size;
-        if self.slots.next > 0 && (self.slots.buffer || is_buffer::<S::Value>()) {
-            self.slots.buffer = true;
-            decoder.buffered += size;
-            decoder.allocate(size)?;
-            return seed.deserialize(decoder);
-        }
-        decoder.allocate(self.slots.next * size)?;
-        let buffered = decoder.buffered;
-        let value = seed.deserialize(&mut *decoder);
-        // The element's buffers are freed. An eighth stands for what was made of them.
-        decoder.memory -= (std::mem::replace(&mut decoder.buffered, buffered) - buffered) / 8 * 7;
+        self.decoder.inline = size_of::<S::Value>();
+        let scope = self.decoder.memory.begin::<S::Value>(&mut self.slots)?;
+        let value = seed.deserialize(&mut *self.decoder);
+        self.decoder.memory.end(scope);
         value
     }
 
@@ -373,7 +325,7 @@ impl<'de> Elements<'_, 'de> {
     #[inline]
     fn value<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
         let value = self.element(seed);
-        self.slots.next = self.slots.later;
+        self.slots.advance();
         value
     }
 
