@@ -10,7 +10,7 @@ pub(crate) const ZENOH: &str = "zenoh";
 pub(crate) const TONIC: &str = "tonic";
 
 /// How many times zenoh's rate ours is to be at least.
-const AIMS: [(&str, f64); 4] = [("64B", 2.0), ("1KiB", 2.0), ("64KiB", 2.0), ("1MiB", 2.0)];
+const AIMS: [(&str, f64); 4] = [("64B", 4.0), ("1KiB", 2.0), ("64KiB", 2.0), ("1MiB", 2.0)];
 
 pub(crate) struct Results {
     /// Begun before anything is measured.

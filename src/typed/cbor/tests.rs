@@ -136,6 +136,11 @@ fn depth_and_memory_are_limited() {
     assert!(decode::<Vec<()>>(&payload(&[0x9b, 0x10, 0, 0, 0, 0, 0, 0, 0])).is_err());
     type Large = Option<[[[u64; 32]; 32]; 4]>;
     refused::<Vec<Large>>(vec![None::<u8>; 10_000], "32 MiB");
+    let long = (serde_bytes::ByteBuf::from(vec![0; 4 << 20]), vec![None::<u8>; 10_000]);
+    refused::<(serde::de::IgnoredAny, Vec<Large>)>(long, "256 MiB");
+    let compressed = compress_to_vec_zlib(&payload(&[0x81, 0]), 1);
+    assert_eq!(decode(&compressed), Ok([0]));
+    assert!(decode::<[u8; 1]>(&compressed[..compressed.len() - 1]).is_err());
     // Each takes a whole node of a `BTreeMap`.
     refused::<Vec<BTreeMap<String, Value>>>(vec![json!({ "": 0 }); 80_000], "32 MiB");
 }
