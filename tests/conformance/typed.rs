@@ -381,6 +381,15 @@ pub(crate) async fn a_handler_s_peer_flushes_and_ends_alike_for_the_node_itself(
     }
 }
 
+pub(crate) async fn a_node_s_own_stuck_lane_is_reported(net: impl Net) {
+    let node = net.node("a", |c| c);
+    let mut events = node.events();
+    NOTE.serve(&node, |_, _| pending::<()>()).unwrap();
+    NOTE.tell(&node, node.address(), &1).unwrap();
+    let event = events.recv().await.unwrap();
+    assert!(matches!(&event, Event::LaneStuck { peer, .. } if peer == node.address()), "{event:?}");
+}
+
 pub(crate) async fn a_subscription_names_the_limit_on_streams(net: impl Net) {
     let [a, b] = ["a", "b"].map(|name| net.node(name, |c| c.max_streams(1)));
     serve_idle(&b);

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_quic::Peer;
+use cluster_quic::{Feed, Peer};
+use futures_util::{StreamExt, stream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -136,4 +137,22 @@ async fn acknowledgements_go_before_gossip() {
         assert!(took < Duration::from_millis(100), "acknowledged after {took:?}");
     }
     assert!(ba.stats().gossip.queued > 0 || a.gossip.len() < 400, "gossip is still under way");
+}
+
+/// Sixteen items of 0.2 s each are queued at any time.
+#[tokio::test(start_paused = true)]
+async fn a_new_subscription_overtakes_the_items_of_others() {
+    const BLOBS: Feed<usize, String> = Feed::new("blobs");
+    let world = World::new();
+    let [a, b] = [(); 2].map(|()| world.node(|c| c, Arc::new(Nowhere)));
+    world.join(&a, &b, &narrow());
+    BLOBS.serve(&b.transport, |_, len| async move { Ok(stream::repeat("x".repeat(len))) }).unwrap();
+    let (to, mut readers) = (b.transport.address(), JoinSet::new());
+    for _ in 0..16 {
+        readers.spawn(BLOBS.subscribe(&a.transport, to, &250_000).await.unwrap().count());
+    }
+    sleep(Duration::from_secs(2)).await;
+    let begin = Instant::now();
+    let _new = BLOBS.subscribe(&a.transport, to, &1).await.unwrap();
+    assert!(begin.elapsed() < Duration::from_secs(1), "{:?}", begin.elapsed());
 }
