@@ -13,6 +13,7 @@
 //!
 //! Pure: time comes in as an argument. Rates are bytes per second, and times in `f64` are seconds.
 
+mod cap;
 mod competition;
 mod decrease;
 mod delay;
@@ -24,6 +25,7 @@ mod thresholds;
 
 use std::time::{Duration, Instant};
 
+use cap::Cap;
 use decrease::Decrease;
 use delay::Delays;
 pub(crate) use delay::{Mark, Measured};
@@ -39,13 +41,6 @@ const MIN_PACKETS: f64 = 4.0;
 
 /// The window allows for acknowledgements that are late by this time.
 const SPARE: f64 = 0.008;
-
-/// A shorter round trip shows a near peer, and limits the window for [`NEAR_FOR`]. CPUs limit the rate to such a peer.
-const NEAR: f64 = 0.00025;
-const NEAR_FOR: Duration = Duration::from_secs(1);
-/// The largest window to a near peer: 8 Gbit/s at that round trip. More packets would only wait for the peer's CPU, and
-/// gossip would wait behind them.
-const NEAR_WINDOW: f64 = 256_000.0;
 
 /// An answer that is later than usual by more than this shows that a process stood still. It says nothing of the link.
 const STANDSTILL: f64 = 0.1;
@@ -105,8 +100,7 @@ pub(crate) struct LowDelay {
     /// `None` before the first acknowledgement.
     smoothed_rtt: Option<f64>,
     least_rtt: f64,
-    /// When the last round trip ended that shows a near peer, if that was within [`NEAR_FOR`].
-    near: Option<Instant>,
+    cap: Cap,
     /// All bytes that were sent.
     sent: u64,
     /// When the last timestamp was due.
@@ -162,7 +156,7 @@ impl LowDelay {
             lowered: now,
             smoothed_rtt: None,
             least_rtt: f64::INFINITY,
-            near: None,
+            cap: Cap::new(now),
             sent: 0,
             asked: begin,
             intervals_left: INTERVALS_TO_FIRST_ANSWER,
@@ -173,8 +167,7 @@ impl LowDelay {
     /// Bytes that may be in flight. The pacer keeps a flow below this, unless the link stops or suddenly becomes slower.
     pub(crate) fn window(&self) -> u64 {
         let time = self.round_trip() + self.delays.tolerance() + SPARE;
-        let most = if self.near.is_some() { NEAR_WINDOW } else { f64::MAX };
-        (self.pacer.rate() * time + MIN_PACKETS * self.mtu).min(most) as u64
+        (self.pacer.rate() * time + MIN_PACKETS * self.mtu).min(self.cap.bytes()) as u64
     }
 
     pub(crate) fn initial_window(&self) -> u64 {
@@ -240,8 +233,16 @@ impl LowDelay {
         self.least_rtt = self.least_rtt.min(latest);
         let rtt = self.smoothed_rtt.map_or(latest, |smoothed| (smoothed * 7.0 + latest) / 8.0);
         self.smoothed_rtt = Some(rtt);
-        self.near =
-            if latest < NEAR { Some(now) } else { self.near.filter(|&at| now < at + NEAR_FOR) };
+        if let Some(cap) = self.cap.note_rtt(now, latest)
+            && (ack.in_flight + ack.bytes) as f64 >= cap / 2.0
+        {
+            // The cap has limited the flow, so the path has never carried the pacer's rate.
+            self.pacer.set_rate(now, self.pacer.rate().min(cap / rtt));
+            self.slow_start = SlowStart::Over;
+            if let Growth::Steps(factor) = &mut self.growth {
+                *factor = 1.0;
+            }
+        }
         self.losses.add_acked(ack.bytes as f64 / self.mtu);
         self.measure_round_trip(now, ack);
         self.advance_slow_start(now, ack, latest);

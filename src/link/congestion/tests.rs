@@ -109,6 +109,32 @@ fn the_window_is_small_while_the_peer_is_near() {
 }
 
 #[test]
+fn packets_that_wait_for_the_peer_s_cpu_do_not_raise_the_cap() {
+    for (base_micros, cap) in [(100, 256_000), (500, 512_000), (1000, 1_024_000)] {
+        let (mut hears, base) = (Hears::new(), Duration::from_micros(base_micros));
+        hears.acks(1, 500, base, false);
+        hears.acks(5000, 500, base + ms(1), false);
+        assert_eq!(hears.control.window(), cap, "a base RTT of {base:?}");
+    }
+}
+
+#[test]
+fn a_flow_that_the_cap_releases_goes_on_at_the_rate_that_it_had() {
+    for (packets, was_limited) in [(58, true), (1, false)] {
+        let mut hears = Hears::new();
+        hears.answers = false;
+        hears.acks(200, 170, ms(1) / 10, false);
+        hears.acks(990, packets, ms(3), true);
+        let unproven = hears.rate();
+        let rate = hears.acks(20, packets, ms(3), true);
+        let capped = 256_000.0 / 0.003;
+        assert!(unproven > 2.0 * capped, "{unproven}");
+        let expected = if was_limited { capped } else { unproven };
+        assert!((rate / expected - 1.0).abs() < 0.01, "{rate} with {packets} packets a ms");
+    }
+}
+
+#[test]
 fn lost_timestamps_do_not_make_the_controller_forget_the_empty_link() {
     let mut hears = Hears::new();
     hears.acks(100, 10, ms(10), false);
