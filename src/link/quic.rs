@@ -1,6 +1,7 @@
 //! The QUIC backend. A node dials and accepts on one UDP port. Each link is a QUIC connection, and each lane
 //! is a unidirectional stream.
 
+mod batch;
 mod bidi;
 mod closable;
 mod close;

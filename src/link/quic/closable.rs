@@ -12,7 +12,8 @@ use std::task::{Context, Poll};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 
-use super::congestion::BATCH;
+use super::batch::QUINN_BATCH;
+use super::tasks;
 
 /// Once closed, it discards what is sent and receives nothing.
 #[derive(Debug)]
@@ -57,7 +58,7 @@ impl AsyncUdpSocket for Closable {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        match self.if_open(|socket| socket.try_send(transmit)).unwrap_or(Ok(())) {
+        match self.if_open(|socket| tasks::send(&**socket, transmit)).unwrap_or(Ok(())) {
             // That is a lost packet. On an error quinn would end the connection's task but not the connection.
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
                 tracing::debug!(%error, to = %transmit.destination, "a packet was not sent");
@@ -82,7 +83,7 @@ impl AsyncUdpSocket for Closable {
 
     fn max_transmit_segments(&self) -> usize {
         // The pacer and the range of `max_udp_payload` need this limit, which quinn has but does not promise.
-        self.if_open(|socket| socket.max_transmit_segments()).unwrap_or(1).min(BATCH as usize)
+        self.if_open(|socket| socket.max_transmit_segments()).unwrap_or(1).min(QUINN_BATCH)
     }
 
     fn max_receive_segments(&self) -> usize {

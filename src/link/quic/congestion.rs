@@ -9,12 +9,13 @@ use std::time::{Duration, Instant};
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics};
 use quinn_proto::RttEstimator;
 
+use super::batch::QUINN_BATCH;
 use super::tasks;
 use super::timestamps::Timestamps;
 use crate::link::congestion::{Ack, LowDelay};
 
 /// quinn sends up to so many packets before it tells the controller of them.
-pub(super) const BATCH: u64 = 10;
+pub(super) const BATCH: u64 = QUINN_BATCH as u64;
 
 /// When to look again if the pacer permits a packet and quinn sends none.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);

@@ -45,7 +45,7 @@ impl Port {
         let local = socket.local_addr()?;
         let closable = Arc::new(Closable::new(socket, local));
         let socket = Arc::downgrade(&closable);
-        let tasks = Arc::new(Tasks::default());
+        let tasks = Arc::new(Tasks::new(socket.clone()));
         let endpoint = Endpoint::new_with_abstract_socket(settings, server, closable, tasks)?;
         Ok(Arc::new(Self { endpoint, local, socket, opened: Instant::now() }))
     }

@@ -1,16 +1,19 @@
 //! Runs quinn's tasks, so that small messages share packets, and so that paced packets leave on time.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::net::UdpSocket;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 use std::time::Instant;
 
+use quinn::udp::Transmit;
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 use tokio::time::{Sleep, sleep_until};
+
+use super::batch::{Batch, Outlet};
 
 /// quinn's runtime for one endpoint: tokio's, with another order.
 ///
@@ -22,6 +25,14 @@ pub(super) struct Tasks {
     /// Whether quinn has started the endpoint's own task, which is the first. It receives for all connections, and does not
     /// wait for others.
     has_first: AtomicBool,
+    /// The endpoint's socket, if it merges sends through [`send`].
+    socket: Option<Weak<dyn AsyncUdpSocket>>,
+}
+
+impl Tasks {
+    pub(super) fn new(socket: Weak<dyn AsyncUdpSocket>) -> Self {
+        Self { has_first: AtomicBool::new(false), socket: Some(socket) }
+    }
 }
 
 impl Runtime for Tasks {
@@ -31,7 +42,8 @@ impl Runtime for Tasks {
 
     fn spawn(&self, task: Task) {
         if self.has_first.swap(true, Ordering::Relaxed) {
-            tokio::spawn(ConnectionTask { task, waited: false, timer: None });
+            let outlet = Outlet::new(self.socket.clone());
+            tokio::spawn(ConnectionTask { task, waited: false, timer: None, outlet });
         } else {
             tokio::spawn(task);
         }
@@ -62,6 +74,13 @@ struct Turn {
     again: Cell<Option<Instant>>,
     /// Whether the pacer has refused the latest request.
     refused: Cell<bool>,
+    batch: RefCell<Batch>,
+}
+
+/// Sends on `socket`. In a connection's task the packets may wait for more until the end of the run.
+pub(super) fn send(socket: &dyn AsyncUdpSocket, transmit: &Transmit<'_>) -> io::Result<()> {
+    let batched = TURN.try_with(|turn| turn.batch.borrow_mut().send(socket, transmit));
+    batched.unwrap_or_else(|_| socket.try_send(transmit))
 }
 
 /// When the present run of a connection's task began. `None` in other tasks.
@@ -96,6 +115,7 @@ struct ConnectionTask {
     waited: bool,
     /// The pacer's timer, while a packet waits for it.
     timer: Option<Pin<Box<Sleep>>>,
+    outlet: Outlet,
 }
 
 impl ConnectionTask {
@@ -123,15 +143,19 @@ impl Future for ConnectionTask {
             requested: false.into(),
             again: None.into(),
             refused: false.into(),
+            batch: std::mem::take(&mut self.outlet.batch).into(),
         };
-        TURN.sync_scope(turn, || {
+        let polled = TURN.sync_scope(turn, || {
             let polled = self.task.as_mut().poll(cx);
+            self.outlet.batch = TURN.with(|turn| turn.batch.take());
             match TURN.with(|turn| turn.again.get()) {
                 Some(at) => self.wake_at(at.into(), cx),
                 None => self.timer = None,
             }
             polled
-        })
+        });
+        self.outlet.flush(cx);
+        polled
     }
 }
 
