@@ -55,8 +55,8 @@ impl Drop for Running {
 /// An example in `folder`, built as this test was.
 fn start(name: &str, folder: &Path) -> Running {
     let mut cargo = Command::new(env!("CARGO"));
-    cargo.args(["build", "--locked", "--quiet", "--example", name]);
-    // Other features would build the dependencies again.
+    cargo.args(["build", "--locked", "--quiet", "--profile", "test", "--example", name]);
+    // Another profile or other features would build the dependencies again.
     cargo.args(cfg!(feature = "cli").then_some("--all-features"));
     cargo.arg("--manifest-path").arg(concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml"));
     assert!(cargo.status().unwrap().success(), "{name} does not build");
