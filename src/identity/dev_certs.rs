@@ -1,11 +1,12 @@
 //! Makes certificates for development and tests.
 
+mod ca_files;
 mod error;
 mod files;
 mod names;
 
 use std::fmt;
-use std::fs::{self};
+use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
@@ -15,13 +16,12 @@ use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SerialNumber,
 };
-use x509_parser::certificate::X509Certificate;
-use x509_parser::prelude::{FromDer, Pem};
 
 use crate::identity::{Identity, iso_utc, redact};
+use ca_files::CaFiles;
 pub use error::DevCertError;
-use error::{describe, not_generated};
-use files::{Access, Existing, await_placement, file_error, read, write};
+use error::not_generated;
+use files::{Access, Existing, file_error, write};
 use names::{check_node_name, san_text, subject_alt_names};
 
 /// A certificate authority for development and tests.
@@ -355,75 +355,6 @@ impl fmt::Debug for DevCertificate {
             .field("names", &self.names)
             .field("not_after", &format_args!("{}", iso_utc(self.not_after)))
             .finish_non_exhaustive()
-    }
-}
-
-/// The paths of the CA's two files in a folder.
-struct CaFiles {
-    certificate: PathBuf,
-    key: PathBuf,
-}
-
-impl CaFiles {
-    fn within(dir: &Path) -> Self {
-        Self { certificate: dir.join("ca.pem"), key: dir.join("ca-key.pem") }
-    }
-
-    /// Loads the CA. `None` if neither file exists.
-    fn load(&self) -> Result<Option<DevCa>, DevCertError> {
-        match self.load_now() {
-            Err(DevCertError::IncompleteCa { .. }) => {
-                await_placement(&self.certificate);
-                self.load_now()
-            }
-            loaded => loaded,
-        }
-    }
-
-    fn load_now(&self) -> Result<Option<DevCa>, DevCertError> {
-        let (certificate, key) = match (read(&self.certificate)?, read(&self.key)?) {
-            (Some(certificate), Some(key)) => (certificate, key),
-            (None, None) => return Ok(None),
-            (Some(_), None) => {
-                return Err(DevCertError::IncompleteCa {
-                    present: self.certificate.clone(),
-                    missing: self.key.clone(),
-                });
-            }
-            (None, Some(_)) => {
-                return Err(DevCertError::IncompleteCa {
-                    present: self.key.clone(),
-                    missing: self.certificate.clone(),
-                });
-            }
-        };
-        let unusable = |path: &Path, problem: &dyn fmt::Display| DevCertError::UnusableCa {
-            path: path.to_owned(),
-            problem: problem.to_string(),
-        };
-
-        let key =
-            KeyPair::from_pem(&key).map_err(|error| unusable(&self.key, &describe(&error)))?;
-        let block = Pem::iter_from_buffer(certificate.as_bytes())
-            .next()
-            .and_then(Result::ok)
-            .ok_or_else(|| unusable(&self.certificate, &"it contains no PEM block"))?;
-        let (_, parsed) = X509Certificate::from_der(&block.contents)
-            .map_err(|error| unusable(&self.certificate, &error))?;
-        if !parsed.is_ca() {
-            return Err(unusable(&self.certificate, &"it is not a CA certificate"));
-        }
-        if parsed.public_key().raw != key.subject_public_key_info() {
-            return Err(unusable(&self.key, &"it is not the key of ca.pem"));
-        }
-        let not_after = SystemTime::from(parsed.validity().not_after.to_datetime());
-        if not_after < SystemTime::now() {
-            let problem = format!("it expired on {}", iso_utc(not_after));
-            return Err(unusable(&self.certificate, &problem));
-        }
-        let issuer = Issuer::from_ca_cert_pem(&certificate, key)
-            .map_err(|error| unusable(&self.certificate, &describe(&error)))?;
-        Ok(Some(DevCa { certificate, not_after, issuer }))
     }
 }
 

@@ -144,7 +144,7 @@ impl Drop for HandOver {
     fn drop(&mut self) {
         // Tells that a fault has left behind must not be acknowledged with the next ones. After the node's end nothing is.
         if !self.from.0.inbound.is_over()
-            && let Some(fault) = self.taken.give_up()
+            && let Some(fault) = self.taken.fail_rest()
         {
             self.from.0.report(fault);
         }

@@ -7,7 +7,8 @@ use tokio::time::timeout;
 
 use super::*;
 use crate::address::Incarnation;
-use crate::wire::frame::{self, FrameDecoder, RemoteTellRef, TellDecoder};
+use crate::stats::Lost;
+use crate::wire::frame::{self, FrameDecoder, RemoteTellRef, Run, TellDecoder};
 
 const LANE: Lane = Lane::Tell(0);
 

@@ -1,0 +1,255 @@
+//! One lane from one peer: drops duplicates, and records how far the handler has got.
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::Fault;
+use super::activity::Activity;
+use crate::lane::Lane;
+use crate::stats::{Lost, ReceivedStats};
+use crate::wire::frame::{FrameError, Run};
+
+#[derive(Debug)]
+pub(crate) struct InboundLane {
+    lane: Lane,
+    state: Mutex<LaneState>,
+    /// Has one permit, which a busy handler holds.
+    turn: Arc<Semaphore>,
+    activity: Arc<Activity>,
+}
+
+#[derive(Debug)]
+struct LaneState {
+    epoch: u64,
+    /// The sequence number of the next frame to pass to the handler; `None` before the first frame of the
+    /// peer's present instance.
+    next: Option<u64>,
+    /// How far the present instance's tells have been handled.
+    progress: Arc<Progress>,
+    stats: ReceivedStats,
+}
+
+/// How far the tells of one instance of the peer have been handled.
+#[derive(Debug, Default)]
+struct Progress {
+    /// The sequence number of the next tell to be handled.
+    next: AtomicU64,
+    /// Tells that the handler has failed on, or that could not be decoded. Locked while `next` passes such a tell, so
+    /// that both are read together.
+    failed: Mutex<Lost>,
+}
+
+/// What an acknowledgement says about one lane.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Handled {
+    pub(crate) lane: Lane,
+    /// All tells before this number have been handled.
+    pub(crate) next: u64,
+    /// How many of them the handler has failed on.
+    pub(crate) failed: Lost,
+}
+
+impl InboundLane {
+    pub(super) fn new(lane: Lane, epoch: u64) -> Self {
+        let state =
+            LaneState { epoch, next: None, progress: Arc::default(), stats: <_>::default() };
+        Self {
+            lane,
+            state: Mutex::new(state),
+            turn: Arc::new(Semaphore::new(1)),
+            activity: Arc::default(),
+        }
+    }
+
+    /// From now on only readers of `epoch` can take frames.
+    pub(super) fn fence(&self, epoch: u64) {
+        self.lock().epoch = epoch;
+    }
+
+    /// The peer has restarted, so its sequence numbers do too.
+    pub(super) fn restart(&self) {
+        let mut state = self.lock();
+        (state.next, state.progress) = (None, Arc::default());
+    }
+
+    pub(super) fn next(&self) -> Option<u64> {
+        self.lock().next
+    }
+
+    pub(super) fn stats(&self) -> ReceivedStats {
+        self.lock().stats
+    }
+
+    /// `None` before the first frame.
+    pub(super) fn handled(&self) -> Option<Handled> {
+        let state = self.lock();
+        state.next?;
+        let failed = state.progress.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let next = state.progress.next.load(Ordering::Acquire);
+        Some(Handled { lane: self.lane, next, failed: *failed })
+    }
+
+    pub(super) fn busy_before(&self, until: u64) -> Option<Arc<Activity>> {
+        let state = self.lock();
+        let behind = state.progress.next.load(Ordering::Acquire) < until;
+        (behind && state.stats.waiting_frames > 0).then(|| Arc::clone(&self.activity))
+    }
+
+    pub(super) fn is_free(&self) -> bool {
+        self.turn.available_permits() > 0
+    }
+
+    /// Waits until no handler is busy with this lane's tells. Cancel-safe.
+    pub(crate) async fn free(&self) {
+        // The semaphore is never closed.
+        let _ = self.turn.acquire().await;
+    }
+
+    /// Takes frames for the handler; the first has the sequence number `first`. Waits while the handler is
+    /// busy. Returns `None` if a newer connection has replaced the reader's.
+    ///
+    /// Frames that were taken before are left out. Missing numbers are frames that the sender has dropped and
+    /// reported.
+    ///
+    /// Cancel-safe: a dropped call has taken nothing.
+    pub(crate) async fn take(
+        self: &Arc<Self>,
+        epoch: u64,
+        first: u64,
+        mut run: Run,
+    ) -> Result<Option<Taken>, FrameError> {
+        let Ok(turn) = Arc::clone(&self.turn).acquire_owned().await else { return Ok(None) };
+        let mut state = self.lock();
+        if state.epoch != epoch {
+            return Ok(None);
+        }
+        let mut first = first;
+        let next = match state.next {
+            Some(next) => next,
+            None => {
+                state.progress.next.store(first, Ordering::Release);
+                first
+            }
+        };
+        if first < next {
+            state.stats.duplicates += run.skip(next - first)?;
+            first = next;
+        }
+        state.next = Some(first + run.frames);
+        state.stats.waiting_frames = run.frames;
+        state.stats.waiting_bytes = run.len as u64;
+        let progress = Arc::clone(&state.progress);
+        drop(state);
+        let lane = Arc::clone(self);
+        Ok(Some(Taken {
+            left: Lost { frames: run.frames, bytes: run.len as u64 },
+            run,
+            lane,
+            next: first,
+            progress,
+            done: <_>::default(),
+            _turn: turn,
+        }))
+    }
+
+    fn lock(&self) -> MutexGuard<'_, LaneState> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Frames that the handler is busy with. The next ones of the lane wait until this is dropped.
+#[derive(Debug)]
+pub(crate) struct Taken {
+    pub(crate) run: Run,
+    lane: Arc<InboundLane>,
+    /// The sequence number of the next frame to be handled.
+    next: u64,
+    /// Frames that are not handled yet.
+    left: Lost,
+    /// The progress of the instance that sent the frames.
+    progress: Arc<Progress>,
+    done: ReceivedStats,
+    _turn: OwnedSemaphorePermit,
+}
+
+impl Taken {
+    pub(crate) fn activity(&self) -> Arc<Activity> {
+        Arc::clone(&self.lane.activity)
+    }
+
+    /// Notes that the handler has finished with the next frame, which has so many `bytes`. Frames are noted one by one, so
+    /// that a slow handler's progress can be acknowledged.
+    pub(crate) fn handled(&mut self, bytes: usize) {
+        self.done.delivered_frames += 1;
+        self.done.delivered_bytes += bytes as u64;
+        self.pass(1, bytes as u64);
+    }
+
+    /// Notes that the next frame is not a valid tell. Its sender learns that it is lost.
+    pub(crate) fn refused(&mut self, bytes: usize, error: FrameError) -> Fault {
+        self.done.refused_frames += 1;
+        self.lose(1, bytes as u64);
+        Fault::Frame { lane: self.lane.lane, error }
+    }
+
+    /// Notes that the handler failed on the next frame.
+    pub(crate) fn failed(&mut self, bytes: usize, error: String) -> Fault {
+        self.fail(1, bytes as u64, error, false)
+    }
+
+    /// Notes that a sink panicked on the next frame.
+    #[allow(deprecated)]
+    pub(crate) fn sink_panicked(&mut self, bytes: usize, error: String) -> Fault {
+        self.done.sink_panics += 1;
+        self.fail(1, bytes as u64, error, true)
+    }
+
+    /// Notes that nobody will handle the frames that are left, if there are any.
+    pub(crate) fn fail_rest(&mut self) -> Option<Fault> {
+        let Lost { frames, bytes } = self.left;
+        (frames > 0).then(|| self.fail(frames, bytes, "the handler did not finish".into(), false))
+    }
+
+    fn fail(&mut self, frames: u64, bytes: u64, error: String, sink_panicked: bool) -> Fault {
+        self.done.delivered_frames += frames;
+        self.done.delivered_bytes += bytes;
+        self.done.handler_failures += frames;
+        self.lose(frames, bytes);
+        Fault::Handler { lane: self.lane.lane, error, sink_panicked }
+    }
+
+    fn lose(&mut self, frames: u64, bytes: u64) {
+        let progress = Arc::clone(&self.progress);
+        let mut failed = progress.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        failed.frames += frames;
+        failed.bytes += bytes;
+        self.pass(frames, bytes);
+    }
+
+    fn pass(&mut self, frames: u64, bytes: u64) {
+        self.left.frames = self.left.frames.saturating_sub(frames);
+        self.left.bytes = self.left.bytes.saturating_sub(bytes);
+        self.next += frames;
+        self.lane.activity.advance();
+        self.progress.next.store(self.next, Ordering::Release);
+        // If there was a large frame, it was the first.
+        self.run.held = None;
+    }
+
+    /// Brings the lane's statistics up to date.
+    pub(crate) fn publish(&mut self) {
+        let mut state = self.lane.lock();
+        state.stats.add(&std::mem::take(&mut self.done));
+        let Lost { frames, bytes } = self.left;
+        (state.stats.waiting_frames, state.stats.waiting_bytes) = (frames, bytes);
+    }
+}
+
+impl Drop for Taken {
+    fn drop(&mut self) {
+        self.left = Lost::default();
+        self.publish();
+    }
+}
