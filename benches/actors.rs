@@ -6,7 +6,7 @@
 //!
 //! All nodes live in this process and talk over 127.0.0.1. Both transports run in turn, in each round with new nodes:
 //!
-//! * **first answer**: from an actor's first `tell` until it has the other actor's answer. This includes connecting.
+//! * **first response**: from an actor's first `tell` until it has the other actor's response. This includes connecting.
 //! * **rate**: one actor sends 200 000 numbers to another with `ActorRef::tell`, as fast as it can.
 //! * **out of order**: how many of them arrive behind a number that was sent later.
 //! * **lost**: how many have not arrived when none has come for two seconds.
@@ -110,7 +110,7 @@ async fn over_tcp() -> Result<Node> {
 
 #[derive(Default)]
 struct Figures {
-    first_answers: Vec<Duration>,
+    first_responses: Vec<Duration>,
     rates: Vec<f64>,
     out_of_order: u64,
     lost: u64,
@@ -122,7 +122,7 @@ impl Figures {
         let begun = Instant::now();
         worker.tell(Message::Question(a.path.clone()));
         timeout(Duration::from_secs(20), a.got.recv()).await?;
-        self.first_answers.push(begun.elapsed());
+        self.first_responses.push(begun.elapsed());
 
         let begun = Instant::now();
         let sending = tokio::spawn(async move {
@@ -143,15 +143,14 @@ impl Figures {
         Ok(())
     }
 
-    fn row(mut self, name: &str) -> [String; 5] {
-        self.first_answers.sort();
-        self.rates.sort_by(f64::total_cmp);
+    fn row(self, name: &str) -> [String; 5] {
+        let first = self.first_responses.iter().map(Duration::as_secs_f64).collect();
         let all = NUMBERS as f64 * ROUNDS as f64;
         let percent = |messages: u64| format!("{:.1} %", messages as f64 / all * 100.0);
         [
             name.into(),
-            format!("{:.1} ms", self.first_answers[ROUNDS / 2].as_secs_f64() * 1e3),
-            format!("{:.0} /s", self.rates[ROUNDS / 2]),
+            format!("{:.1} ms", report::median(first) * 1e3),
+            format!("{:.0} /s", report::median(self.rates.clone())),
             percent(self.out_of_order),
             percent(self.lost),
         ]
@@ -166,7 +165,7 @@ async fn main() -> Result<()> {
         quic.measure(over_quic(&identity).await?, over_quic(&identity).await?).await?;
         tcp.measure(over_tcp().await?, over_tcp().await?).await?;
     }
-    let table = report::Table::new(["", "first answer", "rate", "out of order", "lost"]);
+    let table = report::Table::new(["", "first response", "rate", "out of order", "lost"]);
     println!("{}", table.row(quic.row("this library")).row(tcp.row("atomr-remote over TCP")));
     Ok(())
 }

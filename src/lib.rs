@@ -53,7 +53,8 @@
 //!
 //! # Special cases for receiving tells
 //!
-//! Tells that belong to no [`Topic`] go to one handler. Use `on_tell` unless one of these applies:
+//! Tells that belong to no [`Topic`] go to the handler of the longest matching prefix, or else to the default handler.
+//! Use `on_tell` unless one of these applies:
 //!
 //! | case | use |
 //! |---|---|

@@ -57,7 +57,7 @@ pub(crate) trait Backend: Send + Sync + 'static {
 pub(crate) struct Route {
     /// Where the peer was last found. It is tried if the peer's name does not resolve.
     pub(crate) last: Option<SocketAddr>,
-    /// Where another node has answered.
+    /// Where another node has responded.
     pub(crate) refused: Vec<SocketAddr>,
     /// The flow of a connection that the dial is to replace. If there is no other flow, the dial fails as superseded.
     pub(crate) silent: Option<FlowId>,
@@ -82,8 +82,8 @@ pub(crate) trait Incoming: Send + 'static {
     /// The IP address that the connection comes from; `None` if the backend has no IP addresses.
     fn origin(&self) -> Option<IpAddr>;
 
-    /// Does not answer now. The other side repeats its first packet after a moment, and is heard then.
-    fn put_off(self);
+    /// Does not respond now. The other side repeats its first packet after a moment, and is heard then.
+    fn defer(self);
 
     /// Completes the handshake.
     fn complete(self) -> impl Future<Output = Result<Self::Link, AssociationError>> + Send;
@@ -170,9 +170,9 @@ type Opened<L> = Result<(<L as Link>::SendHalf, <L as Link>::ReceiveHalf), Assoc
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Echo {
     /// Frames sent that the peer's transport must acknowledge.
-    pub(crate) asked: u64,
+    pub(crate) ack_eliciting: u64,
     /// Packets that the peer's transport has acknowledged.
-    pub(crate) answered: u64,
+    pub(crate) acked: u64,
     /// Packets received from the peer.
     pub(crate) heard: u64,
     /// How long an acknowledgement may take, by the path's RTT and jitter (RFC 9002, section 6.2.1).

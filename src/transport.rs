@@ -79,8 +79,8 @@ impl ClusterTransport {
     /// let a = ClusterTransport::bind(config.clone(), &identity)?;
     /// let b = ClusterTransport::bind(config, &identity)?;
     /// b.on_call("double", |_from: Peer, number: u32| async move { 2 * number })?;
-    /// let answer: u32 = a.peer(b.address())?.call("double", &21_u32).await?;
-    /// assert_eq!(answer, 42);
+    /// let response: u32 = a.peer(b.address())?.call("double", &21_u32).await?;
+    /// assert_eq!(response, 42);
     /// # Ok(())
     /// # }
     /// ```

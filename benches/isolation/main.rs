@@ -9,7 +9,7 @@
 //! ```
 //!
 //! Two halves: [`simulated`] links, where the network is what gossip could wait for, and [`loopback`],
-//! where it is queues, locks, threads and the processor.
+//! where it is queues, locks, threads and the CPU.
 //!
 //! A missed target is reported, and does not fail the run. The figures also go to
 //! `bench/isolation.json` in cargo's target directory, and with pictures to `bench/isolation.html`.

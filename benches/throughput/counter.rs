@@ -41,7 +41,7 @@ impl Load {
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Outcome {
     pub(crate) took: Duration,
-    /// Processor time of the whole process meanwhile, where the system tells.
+    /// CPU time of the whole process meanwhile, where the system tells.
     pub(crate) cpu: Option<Duration>,
     pub(crate) tells: u64,
     pub(crate) bytes: u64,

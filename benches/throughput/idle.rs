@@ -1,4 +1,4 @@
-//! What idle associations cost: memory, and processor time.
+//! What idle associations cost: memory, and CPU time.
 //!
 //! All nodes are in this process, each with its own socket on 127.0.0.1: what an association costs is
 //! half of what one more between two of them does. In this order:
@@ -42,7 +42,7 @@ impl RemoteMessageSink for Nobody {
     fn deliver(&self, _: &Address, _: RemoteTellRef<'_>) {}
 }
 
-/// Bytes in use, and processor time per second.
+/// Bytes in use, and CPU time per second.
 #[derive(Clone, Copy)]
 struct Usage {
     memory: f64,

@@ -12,7 +12,7 @@
 //!
 //! | group | case | what |
 //! |---|---|---|
-//! | `idle` | `idle-1000` | memory and processor time of idle associations; see `idle.rs` |
+//! | `idle` | `idle-1000` | memory and CPU time of idle associations; see `idle.rs` |
 //! | `latency` | `quic`, `quinn`, `tcp`, `in-process`, each with `/latency` | one tell at a time on an idle association; see `latency.rs` |
 //! | `calls` | `call/idle`, `call/64-callers`, `stream/bulk` | calls and byte streams; see `calls.rs` |
 //! | | `call/typed` | a `Method` beside bincode; see `typed.rs` |
@@ -36,7 +36,7 @@
 //! A round lasts from the first send until the sink has the last tell. Its number of tells comes
 //! from a warm-up; the rounds of all cases of one payload size are interleaved, so that whatever
 //! else the machine does hits all of them alike, and a ratio is the median of the rounds' ratios.
-//! Rates are of payload. Processor time ("CPU") is the whole process's, sender and receiver, per tell;
+//! Rates are of payload. CPU time is the whole process's, sender and receiver, per tell;
 //! it varies less than a rate, and is left out where the system is not Linux. Every payload begins
 //! with a sequence number per target, by which the sink counts inversions (a tell behind one that was
 //! sent later) and losses. If one of this crate's transports shows any, or something that is waited for

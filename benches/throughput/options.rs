@@ -7,7 +7,7 @@ usage: cargo bench --bench throughput -- [--quick] [GROUP]... [NAME]...
 
   --quick   shorter and fewer rounds: all groups in under a minute, and rougher
   GROUP     only these groups:
-              idle      memory and processor time of 1000 idle associations (200 if quick)
+              idle      memory and CPU time of 1000 idle associations (200 if quick)
               latency   a single tell on an idle association
               calls     calls and byte streams
               rates     one sender, one peer

@@ -1,17 +1,16 @@
 //! What was measured: tables on the console, figures as JSON, and a page of both.
 
 mod charts;
+mod row;
 #[path = "../report/mod.rs"]
 mod shared;
 mod table;
 mod targets;
 
-pub(crate) use shared::{Figure, grouped, median, percentile, progress};
+pub(crate) use row::Row;
+pub(crate) use shared::{Figure, median, percentile, progress};
 
 use shared::{Table, Written, chart};
-
-use crate::counter::Outcome;
-use crate::names::named;
 
 const RATES: &str = "\
     How many tells a second reach the receiver's sink, all nodes in one process: the median of the \
@@ -29,106 +28,6 @@ pub(crate) struct Report {
     shown: usize,
     tables: Vec<String>,
     unsound: bool,
-}
-
-/// A case's rounds with one payload size.
-pub(crate) struct Row {
-    case: String,
-    name: String,
-    payload: usize,
-    /// Tells per second, round by round.
-    rates: Vec<f64>,
-    /// Nanoseconds of processor time per tell, round by round.
-    cpu: Vec<f64>,
-    megabytes: f64,
-    inversions: u64,
-    lost: u64,
-    pub(crate) ours: bool,
-    ratios: Vec<Ratio>,
-}
-
-/// How a row compares with another of its payload.
-struct Ratio {
-    column: &'static str,
-    against: String,
-    /// Of the rates, and of processor time per tell.
-    of: Option<(f64, Option<f64>)>,
-}
-
-impl Row {
-    pub(crate) fn new(
-        case: &str,
-        payload: usize,
-        ours: bool,
-        against: &[(&'static str, &'static str)],
-        outcomes: &[Outcome],
-    ) -> Self {
-        let per_second = |n: u64, outcome: &Outcome| n as f64 / outcome.took.as_secs_f64();
-        let megabytes = outcomes.iter().map(|outcome| per_second(outcome.bytes, outcome) / 1e6);
-        let cpu =
-            |outcome: &Outcome| Some(outcome.cpu?.as_nanos() as f64 / outcome.tells.max(1) as f64);
-        let against = against.iter().filter(|(_, other)| *other != case);
-        let ratio = |(column, other): &(&'static str, &str)| Ratio {
-            column,
-            against: named(other, payload),
-            of: None,
-        };
-        Self {
-            case: case.into(),
-            name: named(case, payload),
-            payload,
-            ours,
-            rates: outcomes.iter().map(|outcome| per_second(outcome.tells, outcome)).collect(),
-            cpu: outcomes.iter().filter_map(cpu).collect(),
-            megabytes: median(megabytes.collect()),
-            inversions: outcomes.iter().map(|outcome| outcome.inversions).sum(),
-            lost: outcomes.iter().map(|outcome| outcome.lost).sum(),
-            ratios: against.map(ratio).collect(),
-        }
-    }
-
-    /// The finished case in a line.
-    pub(crate) fn line(&self) -> String {
-        format!("{}: {} msg/s, {:.1} MB/s", self.name, grouped(self.rate()), self.megabytes)
-    }
-
-    fn rate(&self) -> f64 {
-        median(self.rates.clone())
-    }
-
-    /// Nanoseconds of processor time per tell.
-    fn cpu(&self) -> Option<f64> {
-        (!self.cpu.is_empty()).then(|| median(self.cpu.clone()))
-    }
-
-    fn bounds(&self) -> (f64, f64) {
-        let fold = |of: fn(f64, f64) -> f64| self.rates.iter().copied().reduce(of).unwrap_or(0.0);
-        (fold(f64::min), fold(f64::max))
-    }
-
-    fn figures(&self) -> Vec<Figure> {
-        let figure = |metric, unit, value| Figure::new(&self.name, metric, unit, value);
-        let (min, max) = self.bounds();
-        let mut figures = vec![
-            figure("rate", "msg/s", self.rate()),
-            figure("rate min", "msg/s", min),
-            figure("rate max", "msg/s", max),
-            figure("payload rate", "MB/s", self.megabytes),
-            figure("inversions", "tells", self.inversions as f64),
-            figure("lost", "tells", self.lost as f64),
-        ];
-        let cpu = self.cpu();
-        figures.extend(cpu.map(|cpu| figure("CPU per tell", "ns", cpu)));
-        for ratio in &self.ratios {
-            let Some((rates, cpus)) = ratio.of else { continue };
-            let against = &ratio.against;
-            figures.push(figure("rate", "msg/s", self.rate()).against(against, rates));
-            if let Some((cpus, cpu)) = cpus.zip(cpu) {
-                figures.push(figure("CPU per tell", "ns", cpu).against(against, cpus));
-            }
-        }
-        figures
-    }
 }
 
 impl Report {

@@ -42,14 +42,12 @@ settings! {
     /// How many bytes one tell lane to one peer may hold, queued and in flight together. Default 32 MiB. Beyond
     /// that, `tell` refuses.
     lane_budget: usize,
-    /// How many bytes all tell lanes to one peer may hold together. Default 128 MiB; at least capacity for one
-    /// frame of the largest size.
+    /// How many bytes all tell lanes to one peer may hold together. Default 128 MiB; the largest frame must fit.
     ///
     /// Lanes reserve this budget in steps of 64 KiB. The first 64 KiB of each lane come on top, and no other
     /// lane can take them.
     peer_budget: usize,
-    /// How many bytes all tell lanes of the node may hold together. Default 1 GiB; at least capacity for one frame
-    /// of the largest size.
+    /// How many bytes all tell lanes of the node may hold together. Default 1 GiB; the largest frame must fit.
     ///
     /// Lanes reserve this budget in steps of 64 KiB. The first 64 KiB of each lane come on top. So small tells
     /// to healthy peers still go out when unreachable peers have used up the budget.
@@ -58,7 +56,7 @@ settings! {
     /// dropped.
     gossip_budget: usize,
     /// How many bytes of large tells from one peer this node holds at a time. Large tells are those longer than
-    /// `stream_window`. Default 32 MiB; at least capacity for one tell of the largest size. A tell counts from its
+    /// `stream_window`. Default 32 MiB; the largest tell must fit. A tell counts from its
     /// first byte until the handler has finished with it. If there is no capacity, the lane waits for the large
     /// tells of other lanes.
     large_budget: usize,
@@ -80,13 +78,13 @@ settings! {
     /// How long tells and gossip wait for a peer that is away. Default 60 s. The node also dials a lost peer
     /// for this long, even if there is nothing to send.
     ///
-    /// Tells are given up after this time too if the peer comes back but takes no notice of them
+    /// Tells expire after this time too if the peer comes back but takes no notice of them
     /// ([`Unresponsive`](crate::AssociationError::Unresponsive)).
     retention: Duration,
     /// How long a dial waits for the handshake. Default 5 s. Then it waits for the hello, up to a quarter
     /// longer than that.
     dial_timeout: Duration,
-    /// A connection is given up when nothing was heard for this long. Default 10 s. The smaller setting of both
+    /// A connection is closed when nothing was heard for this long. Default 10 s. The smaller setting of both
     /// sides counts.
     idle_timeout: Duration,
     /// How often the node probes an idle connection. Default 2 s, at most half of `idle_timeout`.

@@ -42,7 +42,7 @@ const MIN_PACKETS: f64 = 4.0;
 /// The window allows for acknowledgements that are late by this time.
 const SPARE: f64 = 0.008;
 
-/// An answer that is later than usual by more than this shows that a process stood still. It says nothing of the link.
+/// An echo that is later than usual by more than this shows that a process stood still. It says nothing of the link.
 const STANDSTILL: f64 = 0.1;
 
 /// In the startup, the rate grows by about this part in each round trip. Faster growth would build a longer queue before the
@@ -76,10 +76,10 @@ const MEASURE_EVERY: Duration = Duration::from_millis(5);
 /// A flow that has sent less than one full packet meanwhile measures this often, so that it knows the delay of an empty link.
 const MEASURE_QUIET: Duration = Duration::from_secs(4);
 
-/// After this many measuring intervals with acknowledgements but no answer to a timestamp, the controller goes by round trips.
-const INTERVALS_TO_FIRST_ANSWER: u32 = 8;
-/// The same if the peer has answered before. A full buffer can drop many timestamps in a row.
-const INTERVALS_TO_NEXT_ANSWER: u32 = 64;
+/// After this many measuring intervals with acknowledgements but no echo of a timestamp, the controller goes by round trips.
+const INTERVALS_TO_FIRST_ECHO: u32 = 8;
+/// The same if the peer has echoed before. A full buffer can drop many timestamps in a row.
+const INTERVALS_TO_NEXT_ECHO: u32 = 64;
 
 /// The controller of one path; see the module's documentation.
 #[derive(Debug, Clone)]
@@ -104,8 +104,8 @@ pub(crate) struct LowDelay {
     /// All bytes that were sent.
     sent: u64,
     /// When the last timestamp was due.
-    asked: Mark,
-    /// How many more measuring intervals may be acknowledged without an answer to a timestamp, and the end of the last one.
+    stamped: Mark,
+    /// How many more measuring intervals may be acknowledged without an echo of a timestamp, and the end of the last one.
     intervals_left: u32,
     counted: Mark,
 }
@@ -158,8 +158,8 @@ impl LowDelay {
             least_rtt: f64::INFINITY,
             cap: Cap::new(now),
             sent: 0,
-            asked: begin,
-            intervals_left: INTERVALS_TO_FIRST_ANSWER,
+            stamped: begin,
+            intervals_left: INTERVALS_TO_FIRST_ECHO,
             counted: begin,
         }
     }
@@ -200,9 +200,9 @@ impl LowDelay {
     /// Whether the next packet should carry a timestamp. Returns `true` once in each measuring interval.
     pub(crate) fn wants_timestamp(&mut self, now: Instant) -> bool {
         let mark = Mark { at: now, bytes: self.sent };
-        let due = self.is_due(self.asked, mark);
+        let due = self.is_due(self.stamped, mark);
         if due {
-            self.asked = mark;
+            self.stamped = mark;
         }
         due
     }
@@ -212,9 +212,9 @@ impl LowDelay {
         next.at.duration_since(last.at) >= if busy { MEASURE_EVERY } else { MEASURE_QUIET }
     }
 
-    /// The peer has answered a timestamp.
-    pub(crate) fn answered(&mut self, now: Instant, measured: Measured) {
-        if std::mem::replace(&mut self.intervals_left, INTERVALS_TO_NEXT_ANSWER) == 0 {
+    /// The peer has echoed a timestamp.
+    pub(crate) fn on_echo(&mut self, now: Instant, measured: Measured) {
+        if std::mem::replace(&mut self.intervals_left, INTERVALS_TO_NEXT_ECHO) == 0 {
             self.forget_delays();
         }
         self.measured(now, measured);
@@ -291,7 +291,7 @@ impl LowDelay {
         }
     }
 
-    /// Takes the round trip for the delay if the peer answers no timestamps.
+    /// Takes the round trip for the delay if the peer echoes no timestamps.
     fn measure_round_trip(&mut self, now: Instant, ack: Ack) {
         let sent = Mark { at: ack.newest, bytes: self.sent.saturating_sub(ack.in_flight) };
         if !self.is_due(self.counted, sent) {

@@ -1,7 +1,7 @@
 //! Connects the nodes of one process by channels: for tests, and for clusters within one process.
 //!
-//! Encoding, queues, hellos and acknowledgements are the same as with QUIC. A test can cut the connection
-//! between two nodes, heal it, and kill nodes.
+//! Encoding, queues, hellos and acknowledgements are the same as with QUIC. A test can partition
+//! two nodes, heal the partition, and kill nodes.
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
@@ -34,7 +34,7 @@ pub struct InProcessNetwork(Arc<Shared>);
 #[derive(Default)]
 struct Shared {
     network: Mutex<Network>,
-    /// Wakes waiting dials when a node joins or a cut is healed.
+    /// Wakes waiting dials when a node joins or a partition is healed.
     changed: Notify,
 }
 
@@ -73,7 +73,7 @@ impl InProcessNetwork {
     }
 
     /// Disconnects two nodes. Their connection breaks and loses the bytes that are in flight, and dials between
-    /// them get no answer.
+    /// them get no response.
     pub fn cut(&self, a: &Address, b: &Address) {
         let mut network = self.lock();
         network.cuts.insert(pair(a, b));
@@ -202,8 +202,8 @@ impl Backend for InProcessBackend {
             {
                 return Ok(link);
             }
-            // As on a real network, a node that cannot be reached does not answer. Try again when the network
-            // has changed, until the caller gives up.
+            // As on a real network, a node that cannot be reached does not respond. Try again when the network
+            // has changed, until the caller cancels.
             changed.await;
         }
     }
@@ -230,7 +230,7 @@ impl Incoming for Connecting {
         None
     }
 
-    fn put_off(self) {}
+    fn defer(self) {}
 
     async fn complete(self) -> Result<InProcessLink, AssociationError> {
         Ok(self.0)

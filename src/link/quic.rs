@@ -5,6 +5,7 @@ mod batch;
 mod bidi;
 mod closable;
 mod close;
+mod common;
 mod congestion;
 mod dial;
 mod flow;
@@ -37,6 +38,7 @@ use crate::identity::{Identity, Naming, ShownBy};
 use crate::link::{Backend, Incoming, Link, Route};
 use crate::node::Present;
 use close::handshake_error;
+use common::Common;
 use dial::{Dialler, STARTS_AT_ONCE};
 use flow::WindowBudget;
 use link::{QuicLink, canonical};
@@ -84,50 +86,6 @@ pub(crate) struct QuicBackend {
     common: Arc<Common>,
     /// Each handshake in flight holds a clone.
     handshakes: Arc<()>,
-}
-
-/// The configuration and the present identity of a node. All its links share them.
-struct Common {
-    config: Config,
-    window_budget: WindowBudget,
-    /// The node's address, which its certificate must cover.
-    own: Address,
-    /// Of the listening socket.
-    bound: SocketAddr,
-    /// `None` on a socket of the caller's.
-    spares: Option<Spares>,
-    resolver: Resolver,
-    present: Arc<Present>,
-    /// A dial holds a permit while it starts its handshake, and not while it waits for the peer.
-    dial_starts: Semaphore,
-    #[cfg(feature = "qlog")]
-    qlog: Option<qlog::Qlog>,
-}
-
-impl Common {
-    async fn resolve(&self, peer: &Address) -> Result<Vec<SocketAddr>, AssociationError> {
-        // A little less than a dial may take, so that its error says that the name server has not answered.
-        self.resolver.resolve(peer, Some(self.bound), self.config.dial_timeout * 9 / 10).await
-    }
-
-    fn spare_port(&self, avoid: Option<u16>) -> Option<Arc<Port>> {
-        let spare = self.spares.as_ref()?.get(&self.config, &self.present.identity(), avoid);
-        spare.inspect_err(|error| tracing::debug!(%error, "cannot open a spare UDP port")).ok()
-    }
-
-    /// Adds a qlog file to the settings of a connection, if the node writes them.
-    #[cfg_attr(not(feature = "qlog"), expect(unused_mut, unused_variables))]
-    fn logged(
-        &self,
-        mut transport: TransportConfig,
-        role: &str,
-        peer: SocketAddr,
-    ) -> Arc<TransportConfig> {
-        #[cfg(feature = "qlog")]
-        transport
-            .qlog_stream(self.qlog.as_ref().and_then(|qlog| qlog.stream(role, &peer.to_string())));
-        Arc::new(transport)
-    }
 }
 
 impl QuicBackend {
@@ -348,8 +306,8 @@ impl Incoming for QuicIncoming {
         Some(self.incoming.remote_address().ip())
     }
 
-    fn put_off(self) {
-        // Without an answer the other side soon repeats its first packet (RFC 9002, section 6.2).
+    fn defer(self) {
+        // Without a response the other side soon repeats its first packet (RFC 9002, section 6.2).
         self.incoming.ignore();
     }
 

@@ -31,7 +31,8 @@ impl<C: RaftTypeConfig> Head<C> {
     }
 }
 
-type Answer<C> = Result<Vote<<C as RaftTypeConfig>::NodeId>, Fatal<<C as RaftTypeConfig>::NodeId>>;
+type Response<C> =
+    Result<Vote<<C as RaftTypeConfig>::NodeId>, Fatal<<C as RaftTypeConfig>::NodeId>>;
 
 /// Sends a snapshot, and waits until the follower has installed it.
 pub(super) async fn send<C: RaftTypeConfig>(
@@ -39,7 +40,7 @@ pub(super) async fn send<C: RaftTypeConfig>(
     name: &str,
     vote: &Vote<C::NodeId>,
     snapshot: Snapshot<C>,
-) -> Result<Answer<C>, StreamingError<C, Fatal<C::NodeId>>>
+) -> Result<Response<C>, StreamingError<C, Fatal<C::NodeId>>>
 where
     C::SnapshotData: AsyncRead + AsyncSeek + Unpin,
 {
@@ -68,16 +69,16 @@ where
 
     pub(super) async fn receive(&self, mut stream: ByteStream) -> io::Result<()> {
         let head: Head<C> = snapshot::read_head(&mut stream).await?;
-        let answer: Answer<C> =
+        let response: Response<C> =
             match self.raft.with_raft_state(|state| state.vote_ref().clone()).await {
                 Ok(own) if head.vote < own => Ok(own),
                 Ok(_) => self.latest.run(self.install(head, &mut stream)).await?,
                 Err(error) => Err(error),
             };
-        snapshot::respond(stream, &answer).await
+        snapshot::respond(stream, &response).await
     }
 
-    async fn install(&self, head: Head<C>, stream: &mut ByteStream) -> io::Result<Answer<C>> {
+    async fn install(&self, head: Head<C>, stream: &mut ByteStream) -> io::Result<Response<C>> {
         let mut data = match self.raft.begin_receiving_snapshot().await {
             Ok(data) => data,
             Err(error) => return Ok(Err(error.into_fatal().unwrap_or(Fatal::Stopped))),
@@ -86,7 +87,7 @@ where
             Ok(()) => {
                 let snapshot = Snapshot { meta: head.meta, snapshot: data };
                 let installed = self.raft.install_full_snapshot(head.vote, snapshot).await;
-                Ok(installed.map(|answer| answer.vote))
+                Ok(installed.map(|response| response.vote))
             }
             Err(TransferError::Storage(error)) => {
                 Ok(Err(head.storage_error(ErrorVerb::Write, error).into()))

@@ -93,11 +93,11 @@ struct Host {
     kept: oneshot::Receiver<()>,
 }
 
-enum Answer {
+enum Decision {
     /// The slot's number, and the host that gets it.
-    Take(u64, Option<Host>),
+    Admit(u64, Option<Host>),
     /// The host has its share. The connection may try again later.
-    PutOff,
+    Defer,
     /// Wait until a slot is free.
     Wait,
 }
@@ -111,13 +111,13 @@ impl Handshakes {
             let freed = self.0.freed.notified();
             tokio::pin!(freed);
             freed.as_mut().enable();
-            let answer = self.0.lock().ask(ip);
-            match answer {
-                Answer::Take(number, host) => {
+            let decision = self.0.lock().decide(ip);
+            match decision {
+                Decision::Admit(number, host) => {
                     return Some(Slot { shared: Arc::clone(&self.0), number, host });
                 }
-                Answer::PutOff => return None,
-                Answer::Wait => freed.await,
+                Decision::Defer => return None,
+                Decision::Wait => freed.await,
             }
         }
     }
@@ -152,14 +152,14 @@ impl Shared {
 }
 
 impl Slots {
-    fn ask(&mut self, ip: Option<IpAddr>) -> Answer {
+    fn decide(&mut self, ip: Option<IpAddr>) -> Decision {
         let of_host = ip.and_then(|ip| self.hosts.get(&ip)).map_or(0, BTreeMap::len);
         if of_host >= MAX_OF_HOST {
-            return Answer::PutOff;
+            return Decision::Defer;
         }
         if self.taken >= MAX_HANDSHAKES && !(ip.is_some() && self.evict(of_host)) {
             // A connection that waits holds up those behind it. So a host that has a slot already does not wait.
-            return if of_host > 0 { Answer::PutOff } else { Answer::Wait };
+            return if of_host > 0 { Decision::Defer } else { Decision::Wait };
         }
         self.taken += 1;
         self.given += 1;
@@ -168,7 +168,7 @@ impl Slots {
             self.hosts.entry(ip).or_default().insert(self.given, keep);
             Host { ip, kept }
         });
-        Answer::Take(self.given, host)
+        Decision::Admit(self.given, host)
     }
 
     /// Evicts the busiest host's oldest handshake, if that host still has at least as many as the newcomer's.
@@ -217,7 +217,7 @@ mod tests {
 
     async fn take(handshakes: &Handshakes, ip: &str) -> Option<Slot> {
         let slot = handshakes.acquire(Some(ip.parse().unwrap()));
-        timeout(Duration::from_secs(5), slot).await.expect("an answer")
+        timeout(Duration::from_secs(5), slot).await.expect("a decision")
     }
 
     async fn waits(handshakes: &Handshakes, origin: Option<IpAddr>) -> bool {
@@ -241,7 +241,7 @@ mod tests {
         assert_eq!(slots.len(), MAX_OF_HOST);
         assert!(take(&handshakes, "::ffff:192.0.2.1").await.is_none(), "the same host in IPv6");
         slots.remove(0);
-        slots.push(take(&handshakes, "192.0.2.1").await.expect("a place is free again"));
+        slots.push(take(&handshakes, "192.0.2.1").await.expect("a slot is free again"));
         drop(slots);
         assert!(handshakes.0.lock().hosts.is_empty(), "hosts are forgotten");
         assert_eq!(handshakes.0.lock().taken, 0);
@@ -253,11 +253,13 @@ mod tests {
         let mut hostile = Vec::new();
         for n in 0..MAX_HANDSHAKES {
             let slot = take(&handshakes, ["192.0.2.1", "192.0.2.2"][n % 2]).await;
-            hostile.push(slot.expect("room"));
+            hostile.push(slot.expect("a slot"));
         }
         let mut others = Vec::new();
         for n in 0..20 {
-            others.push(take(&handshakes, &format!("198.51.100.{n}")).await.expect("room is made"));
+            others.push(
+                take(&handshakes, &format!("198.51.100.{n}")).await.expect("a slot is freed"),
+            );
             assert_eq!(handshakes.0.lock().taken, MAX_HANDSHAKES);
         }
         timeout(Duration::from_secs(1), hostile[0].taken_away()).await.expect("the oldest");
@@ -278,7 +280,7 @@ mod tests {
         let ip = |n: usize| Some(IpAddr::from([198, 51, (n / 200) as u8, (n % 200) as u8]));
         let mut slots = Vec::new();
         for n in 0..MAX_HANDSHAKES {
-            slots.push(handshakes.acquire(ip(n)).await.expect("room"));
+            slots.push(handshakes.acquire(ip(n)).await.expect("a slot"));
         }
         assert!(handshakes.acquire(ip(0)).await.is_none(), "it has one");
         assert!(waits(&handshakes, ip(MAX_HANDSHAKES)).await);
@@ -292,12 +294,12 @@ mod tests {
         let handshakes = Handshakes::default();
         let mut slots = Vec::new();
         for n in 0..MAX_OF_HOST {
-            slots.push(take(&handshakes, &format!("2001:db8:1:{n:x}::1")).await.expect("room"));
+            slots.push(take(&handshakes, &format!("2001:db8:1:{n:x}::1")).await.expect("a slot"));
         }
         assert!(take(&handshakes, "2001:db8:1:ffff::1").await.is_none());
         assert!(take(&handshakes, "2001:db8:2::1").await.is_some());
         while slots.len() < MAX_HANDSHAKES {
-            slots.push(handshakes.acquire(None).await.expect("room"));
+            slots.push(handshakes.acquire(None).await.expect("a slot"));
         }
         assert!(waits(&handshakes, None).await);
         slots.pop();

@@ -18,13 +18,13 @@
 //! one closes after its last call and byte stream. The peer cannot tell this from a dial of a node that has lost its link.
 //!
 //! **Both nodes dial at once.** Only one of the two connections may stay. A node accepts the connection that comes
-//! in, and gives up its own dial. But if the peer may have this node's hello already, the peer does the same, and
+//! in, and cancels its own dial. But if the peer may have this node's hello already, the peer does the same, and
 //! no connection would be left. Then the connection stays that was dialled by the node with the lesser address: that
 //! node parks the other's connection, and uses it only if its own dial fails. So a pair connects even if only one of
 //! them can reach the other, and a node that cannot be dialled does not wait for the other's dial.
 //!
 //! **Late hellos.** Each node numbers its dials to a peer. When it accepts a connection, it also sends the
-//! number of its last dial, which it has given up. A hello with a number up to the last known one is from such
+//! number of its last dial, which it has cancelled. A hello with a number up to the last known one is from such
 //! a dial, and is refused. A hello with a greater number means that the peer has lost the old connection, so
 //! the new one replaces it.
 
@@ -70,11 +70,11 @@ pub(crate) enum Input {
     /// The time of [`Association::wake_at`] has come. `pending`: whether something waits to be sent or
     /// acknowledged.
     Timer { pending: bool },
-    /// The peer accepted our dial. `attempt`: the number of its own last dial, which it has given up with all
+    /// The peer accepted our dial. `attempt`: the number of its own last dial, which it has cancelled with all
     /// before.
     Accepted { link: LinkId, instance: Instance, attempt: u64 },
-    /// The peer's transport has answered our dial. From now on the peer may have our hello.
-    Answered { link: LinkId },
+    /// The peer's transport has completed the handshake of our dial. From now on the peer may have our hello.
+    HandshakeDone { link: LinkId },
     /// Our dial has failed.
     DialFailed { link: LinkId, error: AssociationError },
     /// The peer has dialled, and its hello is valid. `attempt`: the number of this dial.
@@ -99,7 +99,7 @@ pub(crate) enum Input {
 pub(crate) enum Output {
     /// Dial the peer. The driver reports the result as `Accepted` or `DialFailed`, unless a `Close` comes first.
     Dial { link: LinkId },
-    /// Send and receive over this link from now on. If the peer dialled it, answer with `Accepted` first.
+    /// Send and receive over this link from now on. If the peer dialled it, respond with `Accepted` first.
     Activate { link: LinkId, instance: Instance },
     /// Stop sending and receiving over the active link. Keep what is not acknowledged. Close the link, or let its calls and
     /// byte streams end if another one has replaced it (`Superseded`).
@@ -126,11 +126,11 @@ pub(crate) struct Timing {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum State {
     Idle,
-    /// `answered`: whether the peer may have our hello. `parked`: a connection from the peer, to be used if our
+    /// `hello_sent`: whether the peer may have our hello. `parked`: a connection from the peer, to be used if our
     /// dial fails. `old`: the active link until the dialled one replaces it.
     Dialing {
         link: LinkId,
-        answered: bool,
+        hello_sent: bool,
         parked: Option<Parked>,
         old: Option<Lived>,
     },
@@ -220,7 +220,7 @@ impl Association {
         }
     }
 
-    /// The number of this node's last dial. All before it are given up.
+    /// The number of this node's last dial. All before it are cancelled.
     pub(crate) fn attempt(&self) -> u64 {
         self.attempt
     }
@@ -255,7 +255,7 @@ impl Association {
                 }
             }
             Input::Timer { pending } => self.timer(now, pending, &mut out),
-            Input::Answered { link } => self.answered(link),
+            Input::HandshakeDone { link } => self.on_handshake(link),
             Input::Accepted { link, instance, attempt } => {
                 self.accepted(now, link, instance, attempt, &mut out);
             }

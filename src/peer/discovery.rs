@@ -1,4 +1,4 @@
-//! Asks whoever listens at a socket address for its advertised address, and answers that request.
+//! Asks whoever listens at a socket address for its advertised address, and responds to that request.
 //!
 //! The request is a hello to [`Address::any`]. It makes no association.
 
@@ -16,7 +16,7 @@ use crate::link::{Backend, Link, Route};
 use crate::node::Node;
 use crate::wire::control::{Control, Greeting, Instance, extensions};
 
-/// A node that has answered, and whose certificate covers its address.
+/// A node that has responded, and whose certificate covers its address.
 #[derive(Debug, Clone)]
 pub(crate) struct Found {
     pub(crate) address: Address,
@@ -63,13 +63,13 @@ fn named_in_refusal(error: &AssociationError) -> Option<Address> {
 }
 
 /// Tells the node at `to` this node's address, and waits until it closes the link.
-pub(super) async fn answer(node: &Node, link: &impl Link, to: Address) {
+pub(super) async fn respond(node: &Node, link: &impl Link, to: Address) {
     let _open = CloseOnDrop::new(link);
-    let answer = async {
+    let response = async {
         let _lane = hello::open_control(link, &Control::Accepted(hello(node, to))).await;
         link.closed().await
     };
-    let _ = timeout(node.config.dial_timeout, answer).await;
+    let _ = timeout(node.config.dial_timeout, response).await;
 }
 
 fn hello(node: &Node, to: Address) -> Greeting {

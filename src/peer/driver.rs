@@ -206,14 +206,14 @@ impl<B: Backend> Driver<B> {
                 self.accepted += 1;
                 self.feed_candidate(LinkId::Incoming(self.accepted), candidate);
             }
-            DriverInput::Answered { link, proceed } => {
-                // A peer that was only frozen answers over the old link too, which cancels the detour.
+            DriverInput::HandshakeDone { link, proceed } => {
+                // A peer that was only frozen responds over the old link too, which cancels the detour.
                 if self.reachability.detour == Some(link) {
                     self.watch_path();
                 }
-                // If the dial was given up meanwhile, it must not send its hello.
+                // If the dial was cancelled meanwhile, it must not send its hello.
                 if self.dials.contains_key(&link) {
-                    self.feed(Input::Answered { link });
+                    self.feed(Input::HandshakeDone { link });
                     let _ = proceed.send(());
                 }
             }
@@ -284,12 +284,12 @@ impl<B: Backend> Driver<B> {
         }
     }
 
-    /// Lets each lane give up tells, and reports them as lost.
-    fn give_up(&mut self, tells: impl Fn(&TellLane) -> Option<Loss>) {
+    /// Lets each lane drop tells, and reports them as lost.
+    fn drop_tells(&mut self, tells: impl Fn(&TellLane) -> Option<Loss>) {
         self.report_lost(self.losses(tells));
     }
 
-    /// Lets each lane give up tells, and returns those of each lane.
+    /// Lets each lane drop tells, and returns those of each lane.
     fn losses(&self, tells: impl Fn(&TellLane) -> Option<Loss>) -> Vec<(u8, Loss)> {
         let lanes = (0..).zip(self.peer.lanes.iter());
         lanes.filter_map(|(n, lane)| Some((n, tells(lane)?))).collect()

@@ -160,7 +160,7 @@ pub(super) async fn exchange<L: Link>(
             None => Err(AssociationError::Protocol("the control lane ended at once".into())),
         }
     };
-    // If the peer is dialling us at the same time, it may answer only after its own dial has failed. That takes up
+    // If the peer is dialling us at the same time, it may respond only after its own dial has failed. That takes up
     // to its whole limit, and it may have begun a little later than we did.
     let limit = node.config.dial_timeout + node.config.dial_timeout / 4;
     let exchanged = timeout(limit, exchange).await;

@@ -101,7 +101,7 @@ impl Inbound {
         self.lock().epoch
     }
 
-    /// Notes which instance of the peer sends now, and returns the last one. If it is a new one, its sequence numbers begin anew.
+    /// Notes which instance of the peer sends now, and returns the last one. If it is a new one, its sequence numbers restart.
     /// Handlers still finish what the old one sent, and get the new tells afterwards.
     pub(crate) fn adopt(&self, instance: Instance) -> Option<Instance> {
         let mut state = self.lock();

@@ -12,7 +12,7 @@ pub(crate) enum DriverInput<L: Link> {
     /// The peer has dialled this node and sent its hello.
     Incoming(Box<Candidate<L>>),
     /// The peer's transport has answered our dial. The dial goes on when `proceed` is sent.
-    Answered {
+    HandshakeDone {
         link: LinkId,
         proceed: oneshot::Sender<()>,
     },

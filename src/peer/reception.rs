@@ -75,8 +75,8 @@ impl<B: Backend> Hub<B> {
     async fn queue(self: Arc<Self>, incoming: B::Incoming, queued: Queued, handshakes: Handshakes) {
         let slot = tokio::select! {
             biased;
-            () = self.node.shutting_down() => return incoming.put_off(),
-            () = sleep(self.node.config.dial_timeout / 2) => return incoming.put_off(),
+            () = self.node.shutting_down() => return incoming.defer(),
+            () = sleep(self.node.config.dial_timeout / 2) => return incoming.defer(),
             slot = queued.acquire(&handshakes, incoming.origin()) => slot,
         };
         // Boxed, to keep waiting connections small.
@@ -92,7 +92,7 @@ impl<B: Backend> Hub<B> {
         };
         let candidate = match candidate {
             Ok(candidate) => Box::new(candidate),
-            // The peer gave up its own dial, or one of the two processes was replaced. That is no refusal.
+            // The peer cancelled its own dial, or one of the two processes was replaced. That is no refusal.
             Err(error @ (AssociationError::Superseded | AssociationError::Reset)) => {
                 return tracing::debug!(remote, %error, "a dial came to nothing");
             }
@@ -101,7 +101,7 @@ impl<B: Backend> Hub<B> {
         let peer = &candidate.hello.address;
         if candidate.hello.to == Address::any() {
             return tokio::select! {
-                () = discovery::answer(&self.node, &candidate.link, peer.clone()) => {}
+                () = discovery::respond(&self.node, &candidate.link, peer.clone()) => {}
                 () = slot.taken_away() => {}
                 () = self.node.shutting_down() => {}
             };
@@ -183,7 +183,7 @@ async fn accept<B: Backend>(hub: &Arc<Hub<B>>) -> Result<(), AssociationError> {
                 Some(queued) => {
                     tokio::spawn(Arc::clone(hub).queue(incoming, queued, handshakes.clone()));
                 }
-                None => incoming.put_off(),
+                None => incoming.defer(),
             },
             None => {
                 tracing::error!(

@@ -68,12 +68,12 @@ impl Registry {
 
     /// Whether the peer is known, or half of the slots are free.
     pub(crate) fn has_room_for(&self, address: &Address) -> bool {
-        let has_room = self.known.len() < self.node.config.max_peers.div_ceil(2)
+        let has_capacity = self.known.len() < self.node.config.max_peers.div_ceil(2)
             || self.known.contains_key(address);
-        if !has_room && self.node.may_log(std::time::Instant::now()) {
+        if !has_capacity && self.node.may_log(std::time::Instant::now()) {
             tracing::warn!(%address, "nothing is sent to this address, which a peer has named: half of max_peers is taken");
         }
-        has_room
+        has_capacity
     }
 
     /// The peer at `address`. Adds it if it is not known.

@@ -45,7 +45,7 @@ pub(crate) struct PeerCore {
     pub(crate) address: Address,
     /// The origin of the connection by which the peer made itself known; `None` if a call on this node did.
     pub(crate) origin: Option<Origin>,
-    /// This node's incarnation and session. When one of them changes, sequence numbers begin anew.
+    /// This node's incarnation and session. When one of them changes, sequence numbers restart.
     pub(crate) instance: Instance,
     /// The node's deadlock detector.
     pub(super) detector: Arc<Detector>,

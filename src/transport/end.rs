@@ -24,7 +24,7 @@ const LINGER: Duration = Duration::from_secs(1);
 impl ClusterTransport {
     /// Ends the node in order, within `deadline`:
     ///
-    /// * The node refuses new calls and byte streams from its peers. Handlers still answer earlier calls.
+    /// * The node refuses new calls and byte streams from its peers. Handlers still respond to earlier calls.
     /// * It sends what it has accepted, and waits for the acknowledgements. Until then you and the handlers can send to the
     ///   peers that the node knows.
     /// * Then it accepts nothing new, and waits for the end of calls and byte streams that are in flight.

@@ -156,7 +156,7 @@ impl ClusterTransport {
         self.on_tell_sink(sink)
     }
 
-    /// Answers the calls of `name`. `handler` is an `async fn`, or a closure that returns a future. It gets the
+    /// Handles the calls of `name`. `handler` is an `async fn`, or a closure that returns a future. It gets the
     /// caller and the request. What it returns is the response.
     ///
     /// Each call has a task of its own, so handlers run at the same time, and none waits for a tell. If the
@@ -217,8 +217,8 @@ impl ClusterTransport {
     /// # let a = ClusterTransport::in_process(config()?, &network, "a")?;
     /// # let b = ClusterTransport::in_process(config()?, &network, "b")?;
     /// b.on_call("double", |_from: Peer, number: u32| async move { 2 * number })?;
-    /// let answer: u32 = a.peer(b.address())?.call("double", &21_u32).await?;
-    /// assert_eq!(answer, 42);
+    /// let response: u32 = a.peer(b.address())?.call("double", &21_u32).await?;
+    /// assert_eq!(response, 42);
     /// # Ok(())
     /// # }
     /// ```
@@ -279,7 +279,7 @@ impl ClusterTransport {
     /// then gets an error. An idle handler learns of the end from [`ByteStream::closed`] and [`ByteStream::shutting_down`].
     /// Its future is dropped when this node has ended, and with a warning if too many outlive their streams: 1024 that the
     /// peer has left, or twice [`max_streams`](crate::ConfigBuilder::max_streams) that a disconnect has truncated. If the handler
-    /// returns an error or panics, this node logs it. A handler that answers must end with `shutdown().await`, or the other side gets
+    /// returns an error or panics, this node logs it. A handler that responds must end with `shutdown().await`, or the other side gets
     /// [`StreamError::Dropped`](crate::StreamError::Dropped) in place of the end.
     ///
     /// As with [`on_call`](Self::on_call), you can set handlers at any time. A handler must not hold a
@@ -304,9 +304,9 @@ impl ClusterTransport {
     /// let mut stream = a.peer(b.address())?.open_stream("snapshot/17").await?;
     /// stream.write_all(&[7; 1_000_000]).await?;
     /// stream.shutdown().await?;
-    /// let mut answer = String::new();
-    /// stream.read_to_string(&mut answer).await?;
-    /// assert_eq!(answer, "1000000 bytes");
+    /// let mut response = String::new();
+    /// stream.read_to_string(&mut response).await?;
+    /// assert_eq!(response, "1000000 bytes");
     /// # Ok(())
     /// # }
     /// ```

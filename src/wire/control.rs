@@ -45,7 +45,7 @@ pub(crate) const STREAM_HEADER: usize = 9;
 const MAX_SEQUENCE: u64 = 1 << 62;
 
 /// The first message of each side on its control lane. The dialler sends it as `Hello`, and the acceptor
-/// answers with its own as `Accepted`. Gossip and tells flow only after `Accepted`.
+/// responds with its own as `Accepted`. Gossip and tells flow only after `Accepted`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Greeting {
     pub(crate) cluster: String,
@@ -56,7 +56,7 @@ pub(crate) struct Greeting {
     pub(crate) to: Address,
     pub(crate) instance: Instance,
     /// The sender numbers its dials to this peer. In a `Hello` this is the number of this dial. In an
-    /// `Accepted` it is the number of the sender's own latest dial, which it has given up with all earlier
+    /// `Accepted` it is the number of the sender's own latest dial, which it has cancelled with all earlier
     /// ones.
     pub(crate) attempt: u64,
     /// How many tell lanes the sender uses for sending.

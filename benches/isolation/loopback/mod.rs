@@ -1,5 +1,5 @@
 //! Loopback: real sockets on 127.0.0.1, where what gossip could wait for is queues, locks, threads and the
-//! processor. Each case is run with
+//! CPU. Each case is run with
 //!
 //! | subject | what |
 //! |---|---|

@@ -27,7 +27,7 @@ pub(super) fn overview(report: &mut Report, all: &[Compared]) {
          Gossip's delay is to depend neither on the tells' size, nor on their number, nor on a sink that \
          blocks, nor on an application that never lets go of its runtime. `tcp` is \
          `atomr_cluster::TcpClusterTransport`, where gossip stands behind the tells.\n\n\
-         “of TCP's” is of the p99, “× Cubic” of the rate. “cores” is what this process used of the processor, “others” what the rest of the machine used \
+         “of TCP's” is of the p99, “× Cubic” of the rate. “cores” is what this process used of the CPU, “others” what the rest of the machine used \
          meanwhile: delays beside much of the latter are that machine's. “>” marks a case in which some \
          gossip had not come when it was waited for no longer.",
     );

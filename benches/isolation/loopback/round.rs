@@ -34,7 +34,7 @@ pub(super) struct Outcome {
     /// How many of them are of gossip that has not come, and are only as long as it was waited for.
     pub(super) missing: usize,
     pub(super) tells_per_second: f64,
-    /// Processor time over time, of this process.
+    /// CPU time over time, of this process.
     pub(super) cores: Option<f64>,
     /// And of all others.
     pub(super) others: Option<f64>,

@@ -45,8 +45,8 @@ impl Node for Receiving {
         Ok(Response::new(Done {}))
     }
 
-    async fn call(&self, question: Request<Tell>) -> Result<Response<Tell>, Status> {
-        Ok(Response::new(question.into_inner()))
+    async fn call(&self, request: Request<Tell>) -> Result<Response<Tell>, Status> {
+        Ok(Response::new(request.into_inner()))
     }
 
     async fn gossip(&self, messages: Request<Streaming<Tell>>) -> Result<Response<Done>, Status> {
@@ -127,12 +127,12 @@ impl Subject for Grpc {
 
     fn call(&self) -> Option<Sending> {
         let mut client = self.client.clone();
-        let question = Tell {
+        let request = Tell {
             target_path: String::new(),
             manifest: String::new(),
             payload: Bytes::from_static(&[0x5a; 64]),
         };
-        Some(Box::pin(async move { Ok(client.call(question).await.map(drop)?) }))
+        Some(Box::pin(async move { Ok(client.call(request).await.map(drop)?) }))
     }
 
     fn receiver(&self) -> &Receiver {

@@ -31,7 +31,7 @@
 //! `bench/peers.json`, and with charts to `bench/peers.html`, in cargo's target directory.
 
 #[path = "../../throughput/counter.rs"]
-#[allow(dead_code, reason = "only throughput has windows and processor time")]
+#[allow(dead_code, reason = "only throughput has windows and CPU time")]
 mod counter;
 mod grpc;
 mod grpc_service;

@@ -1,7 +1,7 @@
 //! The page's charts.
 
-use super::shared::{Axis, Bar, Bars, Unit};
-use super::{Figure, Row};
+use super::row::Row;
+use super::shared::{Axis, Bar, Bars, Figure, Unit};
 use crate::names::size;
 
 /// A bar for each case, in groups by payload.
@@ -24,7 +24,7 @@ pub(super) fn rates(rows: &[Row]) -> Bars {
 pub(super) fn cpu(rows: &[Row]) -> Option<Bars> {
     rows.iter().find_map(Row::cpu)?;
     let axis = Axis::log("CPU per tell; shorter is better", Unit::Milliseconds);
-    let chart = Bars::new("Processor time per tell, sender and receiver", axis);
+    let chart = Bars::new("CPU time per tell, sender and receiver", axis);
     Some(by_payload(chart, rows, |row| Some(Bar::new(&row.case, row.cpu()? / NANOSECONDS))))
 }
 

@@ -1,7 +1,7 @@
 //! Tables, for the console and for the page.
 
-use super::shared::{Table, list};
-use super::{Figure, Row, grouped};
+use super::row::Row;
+use super::shared::{Figure, Table, grouped, list};
 
 /// Cases as the rows of a table.
 pub(super) fn rows(rows: &[Row]) -> Table {

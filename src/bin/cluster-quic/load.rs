@@ -69,11 +69,11 @@ pub(crate) struct LoadArgs {
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = duration_or_zero)]
     idle: Duration,
 
-    /// Do not measure gossip: for a node whose gossip is not atomr's, which cannot decode the questions
+    /// Do not measure gossip: for a node whose gossip is not atomr's, which cannot decode the probes
     #[arg(long)]
     no_gossip: bool,
 
-    /// How long to wait for the node: to be reached at first, to come back after a cut, and for any
+    /// How long to wait for the node: to be reached at first, to come back after a disconnect, and for any
     /// tell to be acknowledged
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = between("10ms", "1440m"))]
     patience: Duration,
@@ -91,7 +91,7 @@ pub(crate) struct LoadArgs {
 }
 
 const AFTER_HELP: &str = "\
-The tells wait for room in their lanes (back-pressure), and at the end for their acknowledgements: \
+The tells wait for capacity in their lanes (backpressure), and at the end for their acknowledgements: \
 each says that the node's sink has returned. `cluster-quic node` counts them; an application's node \
 treats them as tells to actors that are not there. The sender is no member of the cluster.
 
@@ -262,7 +262,7 @@ impl LoadArgs {
         })
     }
 
-    /// How long the node may be silent before the connection is given up.
+    /// How long the node may be silent before the connection is closed.
     fn silence(&self) -> Duration {
         self.patience.clamp(Duration::from_secs(2), Duration::from_secs(10))
     }

@@ -172,12 +172,12 @@ impl Ping {
     /// Asks all addresses at once whether they speak QUIC.
     async fn ask(&self, addresses: &[SocketAddr], outcome: &mut Outcome) -> Result<Asked, Failure> {
         let limit = self.timeout.min(PROBE);
-        let mut questions = JoinSet::new();
+        let mut probes = JoinSet::new();
         for &to in addresses {
-            questions.spawn(async move { (to, probe::ask(to, limit).await) });
+            probes.spawn(async move { (to, probe::ask(to, limit).await) });
         }
         let mut failed = Vec::new();
-        while let Some(answer) = questions.join_next().await {
+        while let Some(answer) = probes.join_next().await {
             match answer.map_err(Failure::wrong)? {
                 (to, Answer::Quic { rtt, versions }) => {
                     outcome.versions = versions;
@@ -273,7 +273,7 @@ impl Ping {
         Ok(None)
     }
 
-    /// Waits for a dial that is under way to end. If the dial was cancelled while the node accepts it, the node
+    /// Waits for a dial that is in flight to end. If the dial was cancelled while the node accepts it, the node
     /// would see a superseded connection in place of a goodbye, and would dial back.
     async fn settle(&self, node: &ClusterTransport) {
         let mut events = node.events();

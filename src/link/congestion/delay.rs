@@ -58,13 +58,13 @@ impl Mark {
     }
 }
 
-/// The peer's answer to a timestamp.
+/// The peer's echo of a timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Measured {
     pub(crate) sent: Mark,
     /// The peer's clock when the timestamp arrived, minus this node's when it left. The peer may say anything.
     pub(crate) micros: i64,
-    /// When the answer came.
+    /// When the echo came.
     pub(crate) back: Instant,
 }
 

@@ -122,7 +122,7 @@ fn packets_that_wait_for_the_peer_s_cpu_do_not_raise_the_cap() {
 fn a_flow_that_the_cap_releases_goes_on_at_the_rate_that_it_had() {
     for (packets, was_limited) in [(58, true), (1, false)] {
         let mut hears = Hears::new();
-        hears.answers = false;
+        hears.echoes = false;
         hears.acks(200, 170, ms(1) / 10, false);
         hears.acks(990, packets, ms(3), true);
         let unproven = hears.rate();
@@ -139,7 +139,7 @@ fn lost_timestamps_do_not_make_the_controller_forget_the_empty_link() {
     let mut hears = Hears::new();
     hears.acks(100, 10, ms(10), false);
     hears.acks(1000, 10, ms(100), false);
-    hears.answers = false;
+    hears.echoes = false;
     hears.acks(200, 10, ms(100), false);
     assert!(hears.control.delays.tolerance() > 0.02, "a quarter of the queue of other flows");
 }
@@ -174,14 +174,14 @@ fn the_pacer_lets_a_burst_pass_and_then_one_packet_after_the_other() {
     assert_eq!([(); 4].map(|()| next(&mut pacer)), [5, 7, 8, 9]);
 }
 
-/// A controller that gets an acknowledgement every millisecond, and answers to its timestamps.
+/// A controller that gets an acknowledgement every millisecond, and echoes of its timestamps.
 struct Hears {
     control: LowDelay,
     now: Instant,
     /// How many microseconds the peer's clock is ahead.
     clock: i64,
-    /// Whether timestamps are answered.
-    answers: bool,
+    /// Whether timestamps are echoed.
+    echoes: bool,
 }
 
 impl Hears {
@@ -191,7 +191,7 @@ impl Hears {
             control: LowDelay::new(begin, MTU as u16),
             now: begin + ms(1000),
             clock: 0,
-            answers: true,
+            echoes: true,
         }
     }
 
@@ -205,9 +205,9 @@ impl Hears {
             self.now += ms(1);
             let (bytes, newest) = (packets * MTU, self.now - rtt);
             let sent = self.control.sent(newest, bytes);
-            if self.control.wants_timestamp(newest) && self.answers {
+            if self.control.wants_timestamp(newest) && self.echoes {
                 let micros = self.clock.wrapping_add(rtt.as_micros() as i64);
-                self.control.answered(self.now, Measured { sent, micros, back: self.now });
+                self.control.on_echo(self.now, Measured { sent, micros, back: self.now });
             }
             let in_flight = bytes * rtt.as_millis() as u64;
             self.control.acked(self.now, Ack { bytes, newest, in_flight, app_limited });

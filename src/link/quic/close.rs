@@ -44,7 +44,7 @@ impl Closing {
 /// Why the handshake of a connection that another node opened has failed.
 pub(super) fn handshake_error(error: &ConnectionError) -> AssociationError {
     match error {
-        // The dialler gave up, and QUIC cannot carry its reason this early (RFC 9000, section 10.2.3). Most
+        // The dialler has cancelled, and QUIC cannot carry its reason this early (RFC 9000, section 10.2.3). Most
         // often both nodes have dialled, and the dialler keeps the other connection.
         ConnectionError::ConnectionClosed(close)
             if u64::from(close.error_code) == APPLICATION_ERROR =>

@@ -72,7 +72,7 @@ impl Controller for Adapter {
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, _: Option<u64>) {
         self.in_flight = in_flight;
         while let Some(measured) = self.timestamps.take() {
-            self.control.answered(now, measured);
+            self.control.on_echo(now, measured);
         }
         if let Some((bytes, newest)) = self.acked.take() {
             self.control.acked(now, Ack { bytes, newest, in_flight, app_limited });

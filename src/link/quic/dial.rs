@@ -11,8 +11,8 @@ use quinn::{ClientConfig, Endpoint};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use super::Common;
 use super::close::connection_error;
+use super::common::Common;
 use super::link::{QuicLink, canonical};
 use super::port::Port;
 use super::windows::Windows;

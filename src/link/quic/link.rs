@@ -9,8 +9,8 @@ use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
 use rustls::pki_types::CertificateDer;
 use tokio::time::timeout;
 
-use super::Common;
 use super::bidi::QuicMonitor;
+use super::common::Common;
 use super::congestion::{acks, timestamps};
 use super::flow::{FlowTask, Receiver, Sender};
 use super::lane::{Parent, QuicReader, QuicWriter, READ_BATCH};
@@ -259,10 +259,11 @@ impl Link for QuicLink {
         let stats = self.connection.stats();
         let frames = stats.frame_tx;
         // quinn sends the last two kinds to probe a silent path.
-        let asked = frames.stream + frames.max_stream_data + frames.ping + frames.immediate_ack;
+        let ack_eliciting =
+            frames.stream + frames.max_stream_data + frames.ping + frames.immediate_ack;
         let acks = acks(self.connection.congestion_state());
         let heard = stats.udp_rx.datagrams;
-        Echo { asked, answered: acks.packets, heard, probe_timeout: acks.probe_timeout() }
+        Echo { ack_eliciting, acked: acks.packets, heard, probe_timeout: acks.probe_timeout() }
     }
 
     fn flow_id(&self) -> Option<FlowId> {

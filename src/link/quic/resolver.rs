@@ -147,7 +147,7 @@ mod tests {
             Ok(addresses(1))
         };
         let dial = timeout(Duration::from_millis(10), resolver.addresses("a:1".into(), slow));
-        assert!(dial.await.is_err(), "the dial is given up");
+        assert!(dial.await.is_err(), "the dial is cancelled");
         drop(answer);
         let next = resolver.addresses("a:1".into(), || panic!("it is known already"));
         assert_eq!(next.await.unwrap(), addresses(1));
@@ -172,7 +172,7 @@ mod tests {
             }
         };
         let limit = Duration::from_secs(10);
-        // Drop each call while its thread hangs, as a dial that is given up does.
+        // Drop each call while its thread hangs, as a dial that is cancelled does.
         for n in 0..LOOK_UPS {
             for _ in 0..2 {
                 let call = resolver.addresses(n.to_string(), hang());

@@ -14,13 +14,13 @@ impl Association {
             State::Active(old) => Some(old),
             _ => None,
         };
-        self.state = State::Dialing { link, answered: false, parked: None, old };
+        self.state = State::Dialing { link, hello_sent: false, parked: None, old };
         out.push(Output::Dial { link });
     }
 
-    pub(super) fn answered(&mut self, link: LinkId) {
-        if let State::Dialing { link: ours, answered, .. } = &mut self.state {
-            *answered |= *ours == link;
+    pub(super) fn on_handshake(&mut self, link: LinkId) {
+        if let State::Dialing { link: ours, hello_sent, .. } = &mut self.state {
+            *hello_sent |= *ours == link;
         }
     }
 
@@ -137,7 +137,7 @@ impl Association {
                 out.push(Output::ReportRefused { error });
                 return;
             }
-            // This is a late hello: the peer has given up that dial.
+            // This is a late hello: the peer has cancelled that dial.
             if (instance, attempt) <= (known, seen) {
                 return superseded(link, out);
             }
@@ -156,7 +156,7 @@ impl Association {
         let restarted = previous.is_some_and(|(known, _)| known != instance);
         match self.state {
             // If the peer has restarted, our dial went to its earlier process and will fail. So use the new link.
-            State::Dialing { answered: true, ref mut parked, .. }
+            State::Dialing { hello_sent: true, ref mut parked, .. }
                 if self.preferred && !restarted =>
             {
                 if let Some(parked) = parked.replace(Parked { link, instance }) {

@@ -21,15 +21,17 @@ impl Association {
                 self.back_off(now);
                 out.push(Output::Deactivate { link, reason });
             }
-            State::Dialing { link: ours, answered, parked: Some(parked), old }
+            State::Dialing { link: ours, hello_sent, parked: Some(parked), old }
                 if parked.link == link =>
             {
-                self.state = State::Dialing { link: ours, answered, parked: None, old };
+                self.state = State::Dialing { link: ours, hello_sent, parked: None, old };
             }
             // The active link is lost while its replacement is being dialled. That dial goes on.
-            State::Dialing { link: ours, answered, parked, old: Some(old) } if old.link == link => {
+            State::Dialing { link: ours, hello_sent, parked, old: Some(old) }
+                if old.link == link =>
+            {
                 self.note_lost(now, old, &reason);
-                self.state = State::Dialing { link: ours, answered, parked, old: None };
+                self.state = State::Dialing { link: ours, hello_sent, parked, old: None };
                 out.push(Output::Deactivate { link, reason });
             }
             _ => {}
@@ -67,8 +69,8 @@ impl Association {
                 out.push(Output::Deactivate { link, reason });
             }
             // Our dial goes on, because a later incarnation may answer it. The other links are to the refused one.
-            State::Dialing { link, answered, parked, old } => {
-                self.state = State::Dialing { link, answered, parked: None, old: None };
+            State::Dialing { link, hello_sent, parked, old } => {
+                self.state = State::Dialing { link, hello_sent, parked: None, old: None };
                 if let Some(Lived { link, .. }) = old {
                     out.push(Output::Deactivate { link, reason: reason.clone() });
                 }

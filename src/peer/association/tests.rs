@@ -170,7 +170,7 @@ fn a_parked_connection_is_taken_when_the_preferred_dial_fails() {
     let mut association = Association::new(true, timing(), 7);
     let now = Instant::now();
     let ours = dial(&mut association, now);
-    association.handle(now, Input::Answered { link: ours });
+    association.handle(now, Input::HandshakeDone { link: ours });
     let parked = LinkId::Incoming(1);
     let incoming = Input::Incoming { link: parked, instance: instance(1), attempt: 1 };
     assert_eq!(association.handle(now, incoming), []);
@@ -197,7 +197,7 @@ fn shutdown_closes_all_links_and_refuses_new_ones() {
     let now = Instant::now();
     let mut association = Association::new(true, timing(), 7);
     let link = dial(&mut association, now);
-    association.handle(now, Input::Answered { link });
+    association.handle(now, Input::HandshakeDone { link });
     let incoming =
         |n| Input::Incoming { link: LinkId::Incoming(n), instance: instance(1), attempt: n };
     association.handle(now, incoming(1));

@@ -20,7 +20,7 @@ const PROBE_TIMEOUTS: u32 = 8;
 pub(super) struct Detector {
     last: Echo,
     /// How much had been sent when the peer last acknowledged something.
-    answered_to: u64,
+    acked_to: u64,
     /// When an unacknowledged packet was last seen, and the silence up to then.
     silence: Option<(Instant, Duration)>,
     busy: bool,
@@ -31,9 +31,9 @@ impl Detector {
     /// Takes the connection's present counts. Returns the length of the silence if the peer counts as unreachable.
     pub(super) fn note(&mut self, now: Instant, echo: Echo) -> Option<Duration> {
         let last = std::mem::replace(&mut self.last, echo);
-        if echo.answered != last.answered {
-            (self.answered_to, self.silence, self.silent) = (echo.asked, None, false);
-        } else if echo.asked != self.answered_to {
+        if echo.acked != last.acked {
+            (self.acked_to, self.silence, self.silent) = (echo.ack_eliciting, None, false);
+        } else if echo.ack_eliciting != self.acked_to {
             // If this node has stalled, the acknowledgements may wait in its socket. So a long gap counts as a usual one.
             let grown = |(at, silence): (Instant, Duration)| {
                 silence + now.saturating_duration_since(at).min(INTERVAL)
@@ -42,7 +42,8 @@ impl Detector {
             self.silence = Some((now, silence));
             self.silent |= silence >= MIN_SILENCE.max(PROBE_TIMEOUTS * echo.probe_timeout);
         }
-        self.busy = !self.silent && (echo.asked != last.asked || self.silence.is_some());
+        self.busy =
+            !self.silent && (echo.ack_eliciting != last.ack_eliciting || self.silence.is_some());
         self.silence.filter(|_| self.silent).map(|(_, silence)| silence)
     }
 
@@ -59,7 +60,8 @@ mod tests {
     /// Sends something in each step, and gets no acknowledgement. Returns the number of the first step with an alarm.
     fn first_alarm(step: Duration, probe_timeout: Duration) -> u32 {
         let (begin, mut detector) = (Instant::now(), Detector::default());
-        let echo = |n: u32| Echo { asked: 1 + u64::from(n), probe_timeout, ..Echo::default() };
+        let echo =
+            |n: u32| Echo { ack_eliciting: 1 + u64::from(n), probe_timeout, ..Echo::default() };
         (0..).find(|&n| detector.note(begin + step * n, echo(n)).is_some()).unwrap()
     }
 
@@ -77,8 +79,8 @@ mod tests {
     #[test]
     fn an_idle_connection_raises_no_alarm_and_an_acknowledgement_ends_one() {
         let (begin, mut detector) = (Instant::now(), Detector::default());
-        let mut note = |steps: std::ops::Range<u32>, asked, answered| {
-            let echo = Echo { asked, answered, ..Echo::default() };
+        let mut note = |steps: std::ops::Range<u32>, ack_eliciting, acked| {
+            let echo = Echo { ack_eliciting, acked, ..Echo::default() };
             steps.map(|n| detector.note(begin + INTERVAL * n, echo)).last().unwrap()
         };
         assert_eq!(note(0..100, 5, 5), None);

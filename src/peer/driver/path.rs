@@ -1,6 +1,6 @@
 //! Watches whether packets pass in both directions of a connection.
 //!
-//! If only the peer's packets arrive, QUIC's idle timeout does not notice it until the peer gives up as well.
+//! If only the peer's packets arrive, QUIC's idle timeout does not notice it until the peer times out as well.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ pub(super) struct Path {
     /// The connection's counts at the last call of `note`.
     last: Echo,
     /// How many packets had been sent when the peer last acknowledged one.
-    answered_to: u64,
+    acked_to: u64,
     /// When the peer last showed that it receives our packets.
     pub(super) alive: Option<Instant>,
     /// Since when packets arrive that acknowledge nothing.
@@ -23,20 +23,20 @@ impl Path {
     /// Takes the connection's present counts. Returns for how long the peer's packets have acknowledged nothing.
     pub(super) fn note(&mut self, now: Instant, echo: Echo) -> Duration {
         let heard = echo.heard != self.last.heard;
-        let answered = echo.answered != self.last.answered;
+        let acked = echo.acked != self.last.acked;
         self.last = echo;
-        if answered {
-            self.answered_to = echo.asked;
+        if acked {
+            self.acked_to = echo.ack_eliciting;
         }
-        let nothing_asked = echo.asked == self.answered_to;
-        if answered || nothing_asked {
+        let all_acked = echo.ack_eliciting == self.acked_to;
+        if acked || all_acked {
             self.deaf = None;
         } else if heard {
             self.deaf.get_or_insert(now);
         }
         // A peer that acknowledges nothing may not be receiving us, so hearing it proves nothing. It does prove
         // that the peer is alive if the peer has acknowledged all we sent.
-        let alive = answered || (heard && nothing_asked);
+        let alive = acked || (heard && all_acked);
         // The in-process backend counts nothing. Its connections always break in both directions at once.
         if alive || echo == Echo::default() {
             self.alive = Some(now);
@@ -55,8 +55,11 @@ mod tests {
     fn a_peer_is_deaf_while_its_packets_acknowledge_nothing() {
         let begin = Instant::now();
         let mut path = Path::default();
-        let mut note = |second: u32, asked, answered, heard| {
-            path.note(begin + SECOND * second, Echo { asked, answered, heard, ..Echo::default() })
+        let mut note = |second: u32, ack_eliciting, acked, heard| {
+            path.note(
+                begin + SECOND * second,
+                Echo { ack_eliciting, acked, heard, ..Echo::default() },
+            )
         };
         assert_eq!(note(0, 5, 5, 5), Duration::ZERO);
         // The peer has nothing to acknowledge.

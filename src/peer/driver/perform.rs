@@ -25,7 +25,7 @@ use crate::tasks::caught;
 use crate::wire::control::Instance;
 
 /// How long this node tries to deliver its last acknowledgements to a peer that has said goodbye.
-const ANSWER: Duration = Duration::from_secs(1);
+const FINAL_ACK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// If a peer was away for longer than this, the log says for how long.
 const AWAY: Duration = Duration::from_secs(10);
@@ -61,7 +61,7 @@ impl<B: Backend> Driver<B> {
         let dial = async move {
             let may_proceed = async {
                 let (proceed, told) = oneshot::channel();
-                let _ = inbox.send(Box::new(DriverInput::Answered { link, proceed })).await;
+                let _ = inbox.send(Box::new(DriverInput::HandshakeDone { link, proceed })).await;
                 told.await.map_err(|_| AssociationError::Superseded)
             };
             let dial = || hello::dial(&hub.node, &*hub.backend, &peer, attempt, route, may_proceed);
@@ -82,7 +82,7 @@ impl<B: Backend> Driver<B> {
             return self.feed(Input::Lost { link, reason: AssociationError::Superseded });
         };
         let peer = Arc::clone(&self.peer);
-        // Stop the old connection's readers. If the peer dialled, our answer then says where it resumes. If we dialled, our
+        // Stop the old connection's readers. If the peer dialled, our response then says where it resumes. If we dialled, our
         // `Hello` may be out of date, and what arrives twice is left out.
         peer.inbound.fence();
         self.adopt(instance);
@@ -152,7 +152,7 @@ impl<B: Backend> Driver<B> {
         self.peer.changed.notify_waiters();
         let peer = self.peer.address.clone();
         self.node.emit(Event::PeerQuarantined { peer, incarnation });
-        self.give_up(TellLane::quarantine);
+        self.drop_tells(TellLane::quarantine);
         if self.up && self.session.is_none() {
             // The peer had closed the link as replaced by another one, which would be refused now.
             self.say_down(AssociationError::Quarantined);
@@ -211,13 +211,13 @@ impl<B: Backend> Driver<B> {
         debug_assert_eq!(session.id(), link);
         session.note_end(reason);
         if *reason != AssociationError::Superseded {
-            // After a goodbye nobody waits for an answer, so these connections end like any other that was replaced.
+            // After a goodbye nobody waits for a response, so these connections end like any other that was replaced.
             let left = matches!(reason, AssociationError::Goodbye | AssociationError::Idle);
             let end = if left { &AssociationError::Superseded } else { reason };
             self.end_replaced.send_replace(end.clone());
         }
         let limit = self.node.config.dial_timeout.max(DEFAULT_TIMEOUT);
-        // The peer still waits for our last acknowledgements, or answers a call, so the link stays open for a while.
+        // The peer still waits for our last acknowledgements, or responds to a call, so the link stays open for a while.
         let leaving = match reason {
             AssociationError::Superseded => {
                 let dialled = matches!(self.association.active(), Some(LinkId::Dialled(_)));
@@ -233,7 +233,7 @@ impl<B: Backend> Driver<B> {
                 tokio::spawn(session.say_goodbye(AssociationError::Idle, limit).in_current_span())
             }
             AssociationError::Goodbye => {
-                tokio::spawn(session.say_goodbye(AssociationError::Goodbye, ANSWER))
+                tokio::spawn(session.say_goodbye(AssociationError::Goodbye, FINAL_ACK_TIMEOUT))
             }
             _ => return session.link().close(reason),
         };

@@ -113,15 +113,15 @@ mod tests {
 
         /// A second in which the peer acknowledges a keep-alive.
         fn answered(&mut self, lanes: [(u64, u64); 2]) -> Vec<Change> {
-            self.echo.asked += 1;
-            self.echo.answered += 1;
+            self.echo.ack_eliciting += 1;
+            self.echo.acked += 1;
             self.echo.heard += 1;
             self.second(Some(self.echo), lanes)
         }
 
         /// A second in which the peer does not acknowledge a keep-alive, as when the path is broken.
         fn silent(&mut self, lanes: [(u64, u64); 2]) -> Vec<Change> {
-            self.echo.asked += 1;
+            self.echo.ack_eliciting += 1;
             self.second(Some(self.echo), lanes)
         }
 

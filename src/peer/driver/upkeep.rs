@@ -117,7 +117,7 @@ impl<B: Backend> Driver<B> {
     /// Gives up tells and gossip that have waited for `retention`, if there is no connection to send them over.
     pub(super) fn expire(&mut self, now: std::time::Instant) {
         let retention = self.node.config.retention;
-        self.give_up(|lane| lane.expire(now, retention));
+        self.drop_tells(|lane| lane.expire(now, retention));
         self.peer.gossip.expire(now.into(), retention);
     }
 
@@ -270,7 +270,7 @@ impl<B: Backend> Drop for Driver<B> {
         self.peer.inbound.end();
         self.feed(Input::Shutdown);
         self.peer.gossip.abandon();
-        self.give_up(TellLane::abandon);
+        self.drop_tells(TellLane::abandon);
         self.report_failed_tells();
         self.note_stuck(Instant::now());
         self.note_status();

@@ -104,14 +104,14 @@ impl Received {
         codec::decode(self.payload())
     }
 
-    /// The path of the actor that waits for an answer; `None` if nobody does.
+    /// The path of the actor that waits for a reply; `None` if nobody does.
     pub fn sender_path(&self) -> Option<&str> {
         self.sender_path.map(|path| self.text(path))
     }
 
-    /// Sends an answer to the actor that sent the tell. Does not wait for capacity: if the handlers of two nodes
+    /// Sends a reply to the actor that sent the tell. Does not wait for capacity: if the handlers of two nodes
     /// waited for each other's capacity, both would wait for ever. At the end of a shutdown, this node accepts
-    /// nothing new, and answers fail too.
+    /// nothing new, and replies fail too.
     ///
     /// # Errors
     /// The errors of [`Peer::tell`], and [`SendError::NoSender`] if the tell has no sender path.

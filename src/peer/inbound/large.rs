@@ -88,7 +88,7 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn large_frames_share_their_room_and_small_ones_need_none() {
+    async fn large_frames_share_their_budget_and_small_ones_need_none() {
         const MIB: usize = 1 << 20;
         let large = LargeFrames::new(MIB, 32 * MIB);
         assert!(large.grant(MIB).await.is_none());

@@ -7,7 +7,6 @@ use tokio::time::timeout;
 
 use super::*;
 use crate::address::Incarnation;
-use crate::stats::Lost;
 use crate::wire::frame::{self, FrameDecoder, RemoteTellRef, Run, TellDecoder};
 
 const LANE: Lane = Lane::Tell(0);

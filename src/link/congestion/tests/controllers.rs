@@ -48,7 +48,7 @@ impl Control for Ours {
     fn took(&mut self, now: Duration, sent: Mark, took: Duration) {
         let back = self.epoch + now;
         if let Some(micros) = (self.peer)(took.as_micros() as i64) {
-            self.control.answered(back, Measured { sent, micros, back });
+            self.control.on_echo(back, Measured { sent, micros, back });
         }
     }
 

@@ -12,7 +12,8 @@ use tokio::sync::SetOnce;
 
 use super::ledger::Reprioritize;
 use super::shares::{Policy, Priority};
-use super::{Flow, FlowTask, Job, lock};
+use super::state::{Flow, Job, lock};
+use super::task::FlowTask;
 use crate::link::{BidiError, SendHalf, Traffic, Waiting};
 use crate::wire::flow::Message;
 use crate::wire::frame::CHUNK;

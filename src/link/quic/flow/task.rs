@@ -16,7 +16,7 @@ use super::budget::WindowBudget;
 use super::grants::Grants;
 use super::ledger::Ledger;
 use super::shares::Priority;
-use super::{Flow, Job, lock};
+use super::state::{Flow, Job, lock};
 use crate::config::Config;
 use crate::error::AssociationError;
 use crate::link::quic::close::Closing;

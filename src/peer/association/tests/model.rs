@@ -177,7 +177,7 @@ impl Model {
             Mail::Knock => wire.mail[1 - side].push_back(Mail::Answer),
             Mail::Answer => {
                 let Some(link) = wire.names[side] else { return };
-                self.feed(side, Input::Answered { link });
+                self.feed(side, Input::HandshakeDone { link });
                 let attempt = self.nodes[side].attempt();
                 let hello = Mail::Hello { instance: self.instances[side], attempt };
                 self.wires.get_mut(&n).unwrap().mail[1 - side].push_back(hello);
