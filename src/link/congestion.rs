@@ -233,15 +233,9 @@ impl LowDelay {
         self.least_rtt = self.least_rtt.min(latest);
         let rtt = self.smoothed_rtt.map_or(latest, |smoothed| (smoothed * 7.0 + latest) / 8.0);
         self.smoothed_rtt = Some(rtt);
-        if let Some(cap) = self.cap.note_rtt(now, latest)
-            && (ack.in_flight + ack.bytes) as f64 >= cap / 2.0
-        {
+        if let Some(cap) = self.cap.acked(now, latest, (ack.in_flight + ack.bytes) as f64) {
             // The cap has limited the flow, so the path has never carried the pacer's rate.
-            self.pacer.set_rate(now, self.pacer.rate().min(cap / rtt));
-            self.slow_start = SlowStart::Over;
-            if let Growth::Steps(factor) = &mut self.growth {
-                *factor = 1.0;
-            }
+            self.lower(now, cap / rtt, Growth::Startup);
         }
         self.losses.add_acked(ack.bytes as f64 / self.mtu);
         self.measure_round_trip(now, ack);

@@ -118,19 +118,42 @@ fn packets_that_wait_for_the_peer_s_cpu_do_not_raise_the_cap() {
     }
 }
 
+/// A flow to a near peer, whose rate is far above what the cap lets it send.
+fn capped() -> Hears {
+    let mut hears = Hears::new();
+    hears.echoes = false;
+    hears.acks(200, 170, ms(1) / 10, false);
+    assert!(hears.rate() > 200e6 && hears.control.window() == 256_000);
+    hears
+}
+
 #[test]
-fn a_flow_that_the_cap_releases_goes_on_at_the_rate_that_it_had() {
-    for (packets, was_limited) in [(58, true), (1, false)] {
-        let mut hears = Hears::new();
-        hears.echoes = false;
-        hears.acks(200, 170, ms(1) / 10, false);
-        hears.acks(990, packets, ms(3), true);
-        let unproven = hears.rate();
-        let rate = hears.acks(20, packets, ms(3), true);
-        let capped = 256_000.0 / 0.003;
-        assert!(unproven > 2.0 * capped, "{unproven}");
-        let expected = if was_limited { capped } else { unproven };
-        assert!((rate / expected - 1.0).abs() < 0.01, "{rate} with {packets} packets a ms");
+fn when_the_cap_is_lifted_a_startup_begins_at_the_rate_that_it_allowed() {
+    let mut hears = capped();
+    let rate = hears.acks(1000, 58, ms(3), true);
+    assert!((rate * 0.003 / 256_000.0 - 1.0).abs() < 0.01, "{rate}");
+    assert_eq!(hears.control.growth, Growth::Startup);
+    assert!(hears.control.window() > 256_000);
+}
+
+#[test]
+fn pauses_and_delayed_acknowledgements_do_not_lift_the_cap() {
+    let mut hears = capped();
+    hears.now += ms(5000);
+    hears.acks(1, 1, ms(5000), true);
+    hears.acks(5000, 1, ms(5), true);
+    assert_eq!(hears.control.cap.bytes(), 256_000.0);
+}
+
+#[test]
+fn the_cap_follows_the_rtts_that_prevail() {
+    let mut hears = capped();
+    for (long, short, cap) in [(750, 50, f64::INFINITY), (50, 750, 256_000.0)] {
+        for _ in 0..3 {
+            hears.acks(long, 50, ms(20), true);
+            hears.acks(short, 50, ms(1) / 10, true);
+        }
+        assert_eq!(hears.control.cap.bytes(), cap, "{long} ms of long RTTs, {short} of short");
     }
 }
 

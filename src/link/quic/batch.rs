@@ -102,7 +102,7 @@ impl Batch {
 pub(super) struct Outlet {
     pub(super) batch: Batch,
     socket: Option<Weak<dyn AsyncUdpSocket>>,
-    /// Made when the socket is full for the first time.
+    /// Exists while the socket is full.
     poller: Option<Pin<Box<dyn UdpPoller>>>,
 }
 
@@ -122,6 +122,8 @@ impl Outlet {
                 return;
             }
         }
+        // It may keep a replaced socket open.
+        self.poller = None;
     }
 }
 
@@ -223,6 +225,7 @@ mod tests {
         socket.full.store(false, Ordering::Relaxed);
         outlet.flush(cx);
         assert_eq!(socket.calls.lock().unwrap().concat().len(), 10);
+        assert_eq!(Arc::strong_count(&socket), 1, "the outlet holds on to the socket");
     }
 
     proptest! {
