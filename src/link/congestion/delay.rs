@@ -148,7 +148,7 @@ impl Delays {
         let sending = (sent.bytes_since(last.sent) / rate).min(passed);
         self.jitter.add(passed, sending, sample.arrived_after(last), delay - self.least);
         self.wired |= round_trip < TOLERANCE;
-        if self.wired && self.base - self.least > TOLERANCE && !self.competition.is_present() {
+        if self.wired && self.base - self.least > FLAT && !self.competition.is_present() {
             self.jitter.fade(passed);
         }
         self.competition.note_queue(self.others_queue());

@@ -10,7 +10,7 @@ const BUNCHED: f64 = 1.3;
 const GAP_MEMORY: f64 = 4.0;
 
 /// Behind a standing queue, jitter is forgotten within about this time.
-const QUEUE_MEMORY: f64 = 0.25;
+const QUEUE_MEMORY: f64 = 0.05;
 
 /// The most jitter that counts, so that the tolerated queue has a limit.
 const MOST_JITTER: f64 = 0.25;

@@ -297,5 +297,7 @@ fn jitter_is_forgotten_behind_a_standing_queue() {
         delays.tolerance()
     };
     assert!(tolerance_after(0) > 0.007, "{}", tolerance_after(0));
-    assert!(tolerance_after(4) < 0.003, "{}", tolerance_after(4));
+    for queue_ms in [1, 4] {
+        assert!(tolerance_after(queue_ms) < 0.003, "{}", tolerance_after(queue_ms));
+    }
 }

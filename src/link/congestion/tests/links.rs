@@ -83,6 +83,19 @@ fn jitter_bursts_and_overtaking_cost_no_rate() {
     }
 }
 
+/// Forgetting jitter without a standing queue would suit many flows, but cost these links up to a third.
+#[test]
+fn bursts_on_a_lan_cost_no_rate() {
+    let lan = || Pipe { delay: ms(1) / 10, ..link(100.0, 0, 1_250_000) };
+    for (name, pipe) in [
+        ("bursts", Pipe { bursts: Some([ms(0), ms(10)]), ..lan() }),
+        ("rarely late", Pipe { jitter: Jitter::Heavy(ms(1) / 10), ..lan() }),
+    ] {
+        let share = share(&alone(pipe, 10), 0, 100.0, 2, 10);
+        assert!(share > 0.88, "{name}: {share}");
+    }
+}
+
 #[test]
 fn flows_in_both_directions_do_not_take_each_other_s_queue_for_their_own() {
     for (pipe, megabits) in
