@@ -288,8 +288,8 @@ impl Peer {
     /// it dial and so find the later incarnation. Tells that were already received from the peer still go to
     /// the handler.
     ///
-    /// If this node has already met a later incarnation, nothing happens. If it has not met `incarnation` yet,
-    /// it will refuse it.
+    /// If this node has already met a later incarnation, that one is not affected. If it has not met `incarnation` yet,
+    /// it will refuse it. A restart with the clock behind has an earlier incarnation, so it is refused too.
     ///
     /// Tells are refused as soon as this returns. The rest follows at once, and
     /// [`Event::PeerQuarantined`](crate::Event::PeerQuarantined) reports it. The node remembers the quarantine
@@ -299,12 +299,15 @@ impl Peer {
         let mut status = core.status();
         let asked = status.quarantine.max(status.quarantined);
         if status.incarnation > Some(incarnation) || asked >= Some(incarnation) {
+            status.keep_out.push(incarnation);
+            core.wake.notify_one();
             return;
         }
         // The status stays locked here, as in `admit`. Otherwise the driver, which may know a later
         // incarnation, could accept tells again in between.
         core.lanes.iter().for_each(TellLane::refuse);
-        status.quarantine = Some(incarnation);
+        let earlier = status.quarantine.replace(incarnation);
+        status.keep_out.extend(earlier);
         drop(status);
         core.wake.notify_one();
     }

@@ -200,7 +200,7 @@ impl ClusterTransport {
         &self.0.node.address
     }
 
-    /// This node's incarnation: a number that grows with each start.
+    /// This node's incarnation: a number that grows with each start, unless the clock has gone back.
     pub fn incarnation(&self) -> Incarnation {
         self.0.node.incarnation
     }

@@ -166,8 +166,8 @@ impl ConfigBuilder {
         self
     }
 
-    /// The node's incarnation. Set it if the clock may go back between two starts. It must be greater at each
-    /// start. Default: microseconds since the Unix epoch.
+    /// The node's incarnation. It must differ from all earlier ones, and should be greater: peers accept a lower one only
+    /// after a delay, and never past a [quarantine](crate::Peer::quarantine). Default: microseconds since the Unix epoch.
     ///
     /// If a node comes back with the same incarnation, its peers do not notice the restart. They first refuse
     /// its dials as old ones ([`Superseded`](crate::AssociationError::Superseded)). Later they silently drop

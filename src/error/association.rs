@@ -39,7 +39,7 @@ pub enum AssociationError {
     /// dialled.
     #[error("claimed address refused: {0}")]
     Claim(String),
-    /// The peer's incarnation is older than the latest one that this node knows.
+    /// The peer's incarnation is older than the latest one that this node knows, which may still be alive.
     #[error("incarnation {claimed} of the peer is older than the known {known}")]
     #[non_exhaustive]
     Stale {
@@ -49,7 +49,7 @@ pub enum AssociationError {
         known: Incarnation,
     },
     /// The peer knows a newer incarnation of this node. Either this node's clock went back over a restart, or
-    /// another process has its address. Holds the peer's message.
+    /// another process has its address. In the first case a later dial succeeds. Holds the peer's message.
     #[error("the peer knows a newer incarnation of this node: {0}")]
     Outdated(String),
     /// One of the two nodes has quarantined this incarnation of the other. Only a restart of the quarantined

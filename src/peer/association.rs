@@ -36,9 +36,11 @@ use rand_xoshiro::rand_core::SeedableRng;
 use crate::address::Incarnation;
 use crate::error::AssociationError;
 use crate::wire::control::Instance;
+use succession::Succession;
 
 mod beginning;
 mod ending;
+mod succession;
 #[cfg(test)]
 mod tests;
 mod wait;
@@ -121,6 +123,8 @@ pub(crate) struct Timing {
     pub(crate) stable_after: Duration,
     /// For how long to dial a lost peer again although there is nothing to send.
     pub(crate) reconnect_for: Duration,
+    /// How long the known incarnation has to connect before a lower one succeeds it.
+    pub(crate) gone_after: Duration,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -164,6 +168,7 @@ pub(crate) struct Association {
     attempt: u64,
     /// The peer's latest instance, and the greatest number of its dials that this node knows of.
     seen: Option<(Instance, u64)>,
+    succession: Succession,
     /// Failed dials and short-lived links since the last link that lasted.
     failures: u32,
     /// How many dials in a row the peer has refused in favour of another connection.
@@ -188,6 +193,7 @@ impl Association {
             state: State::Idle,
             attempt: 0,
             seen: None,
+            succession: Succession::default(),
             failures: 0,
             superseded: 0,
             reconnect_until: None,
@@ -199,7 +205,10 @@ impl Association {
     }
 
     /// Refuses an incarnation of the peer from the start.
-    pub(crate) fn refusing(self, quarantined: Option<Incarnation>) -> Self {
+    pub(crate) fn refusing(mut self, quarantined: Option<Incarnation>) -> Self {
+        if let Some(incarnation) = quarantined {
+            self.succession.retire(incarnation);
+        }
         Self { quarantined, ..self }
     }
 

@@ -114,6 +114,7 @@ impl<B: Backend> Driver<B> {
             backoff_max: node.config.backoff_max,
             stable_after: node.config.backoff_max.min(Duration::from_secs(5)),
             reconnect_for: node.config.retention,
+            gone_after: node.config.dial_timeout,
         };
         let stuck = StuckLanes::new(node.config.lane_stuck_after, node.config.tell_lanes);
         let seed = node.incarnation.0 ^ (u64::from(peer.address.port()) << 48);
@@ -258,6 +259,8 @@ impl<B: Backend> Driver<B> {
         if let Some(incarnation) = quarantine {
             self.quarantine(incarnation);
         }
+        let retired = std::mem::take(&mut self.peer.status().keep_out);
+        retired.into_iter().for_each(|incarnation| self.association.keep_out(incarnation));
         if std::mem::take(&mut self.peer.status().disconnect) {
             self.feed(Input::Disconnect);
         }

@@ -7,7 +7,7 @@
 //! Each connection has a number, its epoch. When a new connection begins the next epoch, the old connection's readers
 //! can pass nothing on any more. What then arrives twice is left out.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -26,13 +26,16 @@ pub(crate) mod stream;
 mod tests;
 
 use activity::Activity;
-use lane::InboundLane;
 pub(crate) use lane::{Handled, Taken};
+use lane::{InboundLane, Position};
 pub(crate) use large::{Grant, LargeFrames};
 
 /// From so many handled bytes on, the acknowledgement is sent at once. Few, so that the sender can use their memory again
 /// while it is still in its CPU's caches.
 const ACKNOWLEDGE: usize = 512 * 1024;
+
+/// For how many of the peer's former processes the positions are kept.
+const FORMER: usize = 16;
 
 /// All lanes from one peer.
 #[derive(Debug)]
@@ -61,6 +64,8 @@ struct InboundState {
     epoch: u64,
     instance: Option<Instance>,
     lanes: BTreeMap<Lane, Arc<InboundLane>>,
+    /// Where former processes had got to, the latest first. One that was only cut off resends tells when it returns.
+    former: VecDeque<(Instance, BTreeMap<Lane, Position>)>,
 }
 
 impl Inbound {
@@ -106,9 +111,18 @@ impl Inbound {
     pub(crate) fn adopt(&self, instance: Instance) -> Option<Instance> {
         let mut state = self.lock();
         let old = state.instance.replace(instance);
-        if old.is_some_and(|old| old != instance) {
-            for lane in state.lanes.values() {
-                lane.restart();
+        if let Some(old) = old.filter(|old| *old != instance) {
+            let at = state.former.iter().position(|(former, _)| *former == instance);
+            let mut kept = at
+                .and_then(|at| state.former.remove(at))
+                .map_or_else(BTreeMap::new, |(_, kept)| kept);
+            let switch = |(id, lane): (&Lane, &Arc<InboundLane>)| {
+                (*id, lane.switch_to(kept.remove(id).unwrap_or_default()))
+            };
+            let positions = state.lanes.iter().map(switch).collect();
+            if old.incarnation != instance.incarnation {
+                state.former.truncate(FORMER - 1);
+                state.former.push_front((old, positions));
             }
         }
         old

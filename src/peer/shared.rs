@@ -300,7 +300,7 @@ impl PeerCore {
         use AssociationError::{Outdated, Quarantined, Stale};
         let mut status = self.status();
         status.last_found = at.or(status.last_found);
-        // Only a restart mends these.
+        // The peer was there when it refused, or was refused, so an earlier dial would not help.
         status.hurry = !matches!(status.last_error, Some(Quarantined | Outdated(_) | Stale { .. }));
         status.connect |= status.hurry && status.unreachable.is_some();
         drop(status);

@@ -50,6 +50,8 @@ pub(crate) struct Status {
     pub(crate) connect: bool,
     /// Set by the user to refuse an incarnation of the peer. The driver moves it to `quarantined`.
     pub(crate) quarantine: Option<Incarnation>,
+    /// Incarnations that the user has quarantined, although a later one is known or refused. The driver takes them.
+    pub(crate) keep_out: Vec<Incarnation>,
     /// The incarnation of the peer that is refused, with all earlier ones.
     pub(crate) quarantined: Option<Incarnation>,
     /// The lanes that are or were stuck.

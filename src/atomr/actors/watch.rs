@@ -206,8 +206,9 @@ async fn look_after(actors: Weak<Inner>, mut events: Events, patience: Duration)
         let Some(actors) = actors.upgrade() else { return };
         match event {
             None => return,
-            Some(Event::PeerRestarted { peer, new, .. }) => {
-                actors.processes_have_ended(&peer, |watch| watch.is_before(new));
+            Some(Event::PeerRestarted { peer, old, new }) => {
+                let has_ended = |watch: &Watch| watch.process == Some(old) || watch.is_before(new);
+                actors.processes_have_ended(&peer, has_ended);
             }
             Some(Event::PeerUp { peer, incarnation, .. }) => {
                 if let Some(node) = actors.watched().nodes.get_mut(&peer) {

@@ -55,22 +55,19 @@ impl Association {
         if ours != link {
             return superseded(link, out);
         }
-        if self.refuses(instance) {
-            let error = AssociationError::Quarantined;
+        let checked = match self.seen {
+            _ if self.refuses(instance) => Err(AssociationError::Quarantined),
+            Some((known, _)) if instance.incarnation == known.incarnation && instance < known => {
+                Err(stale(instance, known))
+            }
+            _ => self.check_succession(now, instance, out),
+        };
+        if let Err(error) = checked {
             out.push(Output::Close { link, reason: error.clone() });
             return self.dial_failed(now, link, error, out);
         }
-        match self.seen {
-            Some((known, _)) if instance < known => {
-                let error = stale(instance, known);
-                out.push(Output::Close { link, reason: error.clone() });
-                return self.dial_failed(now, link, error, out);
-            }
-            Some((known, seen)) if instance == known => {
-                self.seen = Some((instance, attempt.max(seen)));
-            }
-            _ => self.seen = Some((instance, attempt)),
-        }
+        let seen = self.seen.filter(|(known, _)| *known == instance);
+        self.see(instance, seen.map_or(attempt, |(_, seen)| attempt.max(seen)));
         if let Some(parked) = parked {
             superseded(parked.link, out);
         }
@@ -113,10 +110,17 @@ impl Association {
             }
         }
         self.failures = self.failures.saturating_add(1);
-        let retry_in = if error.is_misconfiguration() {
-            self.back_off_for(now, self.timing.backoff_max)
-        } else {
-            self.back_off(now)
+        let retry_in = match (&error, self.succession.gone_at) {
+            (AssociationError::Stale { .. }, Some(until)) if now < until => {
+                self.state = State::Backoff { until };
+                until - now
+            }
+            // The peer is looking for the newer incarnation, and may be unable to dial this node.
+            (AssociationError::Outdated(_), _) => {
+                self.back_off_for(now, self.timing.backoff_max.min(self.timing.gone_after))
+            }
+            _ if error.is_misconfiguration() => self.back_off_for(now, self.timing.backoff_max),
+            _ => self.back_off(now),
         };
         out.push(Output::ReportDialFailed { error, retry_in });
     }
@@ -130,17 +134,15 @@ impl Association {
         out: &mut Vec<Output>,
     ) {
         let previous = self.seen;
-        if let Some((known, seen)) = previous {
-            if instance.incarnation < known.incarnation {
-                let error = stale(instance, known);
-                out.push(Output::Close { link, reason: error.clone() });
-                out.push(Output::ReportRefused { error });
-                return;
-            }
-            // This is a late hello: the peer has cancelled that dial.
-            if (instance, attempt) <= (known, seen) {
-                return superseded(link, out);
-            }
+        if let Err(error) = self.check_succession(now, instance, out) {
+            out.push(Output::Close { link, reason: error.clone() });
+            out.push(Output::ReportRefused { error });
+            return;
+        }
+        let of_process = previous.filter(|(known, _)| known.incarnation == instance.incarnation);
+        // This is a late hello: the peer has cancelled that dial.
+        if Some((instance, attempt)) <= of_process {
+            return superseded(link, out);
         }
         if self.state == State::Closed {
             out.push(Output::Close { link, reason: AssociationError::ShuttingDown });
@@ -152,7 +154,7 @@ impl Association {
             out.push(Output::ReportRefused { error });
             return;
         }
-        self.seen = Some((instance, attempt));
+        self.see(instance, attempt);
         let restarted = previous.is_some_and(|(known, _)| known != instance);
         match self.state {
             // If the peer has restarted, our dial went to its earlier process and will fail. So use the new link.
@@ -184,6 +186,7 @@ impl Association {
     fn activate(&mut self, now: Instant, link: LinkId, instance: Instance, out: &mut Vec<Output>) {
         // The quarantined incarnation was refused before, so this is a later one.
         self.quarantined = None;
+        self.succession.gone_at = None;
         (self.renewals_failed, self.renew_at, self.superseded) = (0, None, 0);
         self.state = State::Active(Lived { link, since: now });
         out.push(Output::Activate { link, instance });

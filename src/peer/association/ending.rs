@@ -47,6 +47,7 @@ impl Association {
             AssociationError::Idle => self.failures,
             _ => self.failures.saturating_add(1),
         };
+        self.succession.gone_at = (*reason == AssociationError::Goodbye).then_some(now);
         let left = matches!(reason, AssociationError::Goodbye | AssociationError::Idle);
         self.reconnect_until = (!left).then(|| now + self.timing.reconnect_for);
     }
@@ -56,7 +57,11 @@ impl Association {
     }
 
     pub(super) fn quarantine(&mut self, incarnation: Incarnation, out: &mut Vec<Output>) {
-        let is_over = self.seen.is_some_and(|(known, _)| known.incarnation > incarnation);
+        self.keep_out(incarnation);
+        let is_over = self.seen.is_some_and(|(known, _)| {
+            let is_succeeded = self.succession.greatest == Some(incarnation);
+            known.incarnation > incarnation || (known.incarnation < incarnation && is_succeeded)
+        });
         if is_over || self.quarantined >= Some(incarnation) {
             return;
         }

@@ -11,6 +11,7 @@ fn timing() -> Timing {
         backoff_max: Duration::from_secs(10),
         stable_after: Duration::from_secs(5),
         reconnect_for: Duration::from_secs(60),
+        gone_after: Duration::from_secs(5),
     }
 }
 

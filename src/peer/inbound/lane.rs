@@ -31,6 +31,13 @@ struct LaneState {
     stats: ReceivedStats,
 }
 
+/// A lane's state for an instance that is not the present one.
+#[derive(Debug, Default)]
+pub(super) struct Position {
+    next: Option<u64>,
+    progress: Arc<Progress>,
+}
+
 /// How far the tells of one instance of the peer have been handled.
 #[derive(Debug, Default)]
 struct Progress {
@@ -68,10 +75,11 @@ impl InboundLane {
         self.lock().epoch = epoch;
     }
 
-    /// The peer has restarted, so its sequence numbers do too.
-    pub(super) fn restart(&self) {
+    /// Goes on with the tells of another instance, and returns the position of the last one.
+    pub(super) fn switch_to(&self, to: Position) -> Position {
         let mut state = self.lock();
-        (state.next, state.progress) = (None, Arc::default());
+        let next = std::mem::replace(&mut state.next, to.next);
+        Position { next, progress: std::mem::replace(&mut state.progress, to.progress) }
     }
 
     pub(super) fn next(&self) -> Option<u64> {

@@ -51,8 +51,8 @@ enum Step {
     Fire(usize),
     /// Break the n-th open connection. Both nodes will notice.
     Cut(usize),
-    /// Restart a node.
-    Restart(usize),
+    /// Restart a node, perhaps with its clock behind.
+    Restart(usize, bool),
     Disconnect(usize),
     Release(usize),
     Renew(usize),
@@ -81,7 +81,7 @@ impl Model {
                 Association::new(true, timing(), seed),
                 Association::new(false, timing(), !seed),
             ],
-            instances: [instance(1), instance(1)],
+            instances: [instance(10_000); 2],
             wires: BTreeMap::new(),
             next_wire: 0,
             accepted: [0; 2],
@@ -228,7 +228,7 @@ impl Model {
                     self.cut(*n);
                 }
             }
-            Step::Restart(side) => self.restart(side),
+            Step::Restart(side, behind) => self.restart(side, behind),
             Step::Disconnect(side) => self.feed(side, Input::Disconnect),
             Step::Release(side) => self.feed(side, Input::Release),
             Step::Renew(side) => self.feed(side, Input::Renew { fresh: false }),
@@ -251,7 +251,7 @@ impl Model {
         }
     }
 
-    fn restart(&mut self, side: usize) {
+    fn restart(&mut self, side: usize, behind: bool) {
         let all: Vec<_> = self.wires.keys().copied().collect();
         for n in all {
             let wire = self.wires.get_mut(&n).unwrap();
@@ -262,7 +262,10 @@ impl Model {
             wire.mail[1 - side].push_back(Mail::Closed(AssociationError::Reset));
         }
         self.active[side] = None;
-        self.instances[side] = instance(self.instances[side].incarnation.0 + 1);
+        // No number comes twice, because there are fewer than 100 steps.
+        let step = if behind { -99 } else { 101 };
+        self.instances[side] =
+            instance(self.instances[side].incarnation.0.saturating_add_signed(step));
         self.nodes[side] = Association::new(side == LOW, timing(), self.next_wire as u64);
     }
 
@@ -292,7 +295,7 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
         1 => side().prop_map(Step::Hurry),
         3 => side().prop_map(Step::Fire),
         2 => (0..4_usize).prop_map(Step::Cut),
-        1 => side().prop_map(Step::Restart),
+        1 => (side(), any::<bool>()).prop_map(|(side, behind)| Step::Restart(side, behind)),
         1 => side().prop_map(Step::Disconnect),
         1 => side().prop_map(Step::Release),
         1 => side().prop_map(Step::Renew),
