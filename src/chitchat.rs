@@ -53,8 +53,10 @@
 //! This module needs chitchat 0.11. In 0.12 and 0.13 the encoding of messages is private, so only chitchat's own
 //! transports can carry them.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
+use std::time::Duration;
 
 use anyhow::{Context, ensure};
 use async_trait::async_trait;
@@ -74,6 +76,9 @@ use crate::transport::{ClusterTransport, WeakTransport};
 
 /// How many received messages can wait for chitchat. Further ones wait at their senders.
 const INBOX: usize = 64;
+
+/// For how long [`stay_joined`] looks for a dead node: as long as chitchat remembers one by default.
+const LOOK_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Lets chitchat send over a [`ClusterTransport`]. Each value works for one call of `spawn_chitchat`.
 ///
@@ -127,6 +132,8 @@ impl ChitchatTransport {
 /// Has chitchat gossip with each of `seeds` that it does not take for alive, until chitchat or the node ends. chitchat's
 /// `live_nodes_watcher` lists the members with this node, and tells when it has joined.
 ///
+/// The last four nodes that died serve as seeds for a day, so a partition also heals when the seeds are gone.
+///
 /// ```no_run
 /// # fn example(node: cluster_quic::ClusterTransport, handle: chitchat::ChitchatHandle) -> anyhow::Result<()> {
 /// let (handle, seeds) = (std::sync::Arc::new(handle), node.seeds(["demo.internal:4400"])?);
@@ -141,7 +148,22 @@ pub async fn stay_joined(chitchat: &ChitchatHandle, mut seeds: Seeds) {
         live.borrow().keys().any(|id| Some(id.gossip_advertise_addr) == socket_address(seed))
     };
     let join = async {
-        while let Some(seed) = seeds.absent(is_member).await {
+        let (mut changes, mut members) = (live.clone(), BTreeSet::new());
+        loop {
+            let addresses =
+                changes.borrow_and_update().keys().map(|id| id.gossip_advertise_addr).collect();
+            let before: BTreeSet<_> = std::mem::replace(&mut members, addresses);
+            for lost in before.difference(&members) {
+                if let Ok(lost) = Address::new(seeds.system(), lost.ip().to_string(), lost.port()) {
+                    seeds.look_for(lost, Some(LOOK_FOR));
+                }
+            }
+            let seed = tokio::select! {
+                biased;
+                seed = seeds.absent(is_member) => seed,
+                Ok(()) = changes.changed() => continue,
+            };
+            let Some(seed) = seed else { return };
             match socket_address(&seed) {
                 // This fails only when chitchat has ended.
                 Some(seed) => drop(chitchat.gossip(seed)),

@@ -46,17 +46,19 @@
 //! # What a member cannot do
 //!
 //! A member cannot send packets in another member's name: the sender that a packet names must be the node whose
-//! certificate was checked. What a member says about *others* is believed, as always in SWIM.
+//! certificate was checked. What a member says about *others* is believed, as always in SWIM, with one exception:
+//! a reachable member that is said to be down has one probe period to respond.
 //!
 //! # Nodes that were down and come back
 //!
 //! A node that was declared down although it is alive finds out. It comes back with the next
 //! [`renewal`](NodeId::renewal) of its identity. The other nodes see [`Change::Down`], then [`Change::Replaced`]
-//! and [`Change::Up`].
+//! and [`Change::Up`]. After a partition this concerns both sides, so a node that never saw a member go down may see
+//! [`Change::Replaced`] alone, with the same incarnation.
 //!
 //! To keep a downed process out, call `peer.quarantine(member.incarnation)` on [`Change::Down`]
 //! ([`Peer::quarantine`](crate::Peer::quarantine)). The incarnation limits this to the downed process: if the node
-//! has restarted, its new process is let in.
+//! has restarted with a greater one, its new process is let in.
 //!
 //! SWIM does not affect tells. They wait for a peer for [`retention`](crate::ConfigBuilder::retention), even if
 //! SWIM reports it as down.
@@ -70,6 +72,8 @@ use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::task::coop;
 
 mod engine;
+mod outlet;
+mod packet;
 
 use engine::Engine;
 pub use foca::{Config, PeriodicParams};
@@ -92,7 +96,7 @@ pub fn lan(nodes: u32) -> Config {
 }
 
 /// The identity of a member: one process at one address. Of several identities with the same address, the greatest
-/// is the present one.
+/// is the present one, unless it is down and the node has restarted with its clock behind.
 ///
 /// This type is not `non_exhaustive`, because it is part of every packet: a new field would change the format.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]

@@ -1,24 +1,26 @@
 //! The task that runs foca: gives it packets, timers and commands, and carries out what it asks for.
 
-use std::collections::BTreeSet;
+mod merge;
+
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
-use foca::{Codec, Config, Error, Foca, Header, Notification, PostcardCodec, Runtime, Timer};
+use foca::{Config, Error, Foca, PostcardCodec, Timer};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use serde_bytes::ByteBuf;
 use tokio::sync::{broadcast, mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::outlet::{Due, Outlet};
+use super::packet::Packet;
 use super::{Change, Command, INBOX, NodeId, View};
 use crate::address::{Address, Incarnation};
-use crate::error::SendError;
 use crate::sink::Gossip;
-use crate::tasks;
 use crate::text::escape;
+use crate::transport::ClusterTransport;
 use crate::transport::seeds::Seeds;
-use crate::transport::{ClusterTransport, WeakTransport};
+use merge::Merge;
 
 /// How long a leaving node waits for its goodbyes to be sent.
 const LEAVE_WITHIN: Duration = Duration::from_secs(1);
@@ -26,7 +28,10 @@ const LEAVE_WITHIN: Duration = Duration::from_secs(1);
 /// The task that runs foca.
 pub(super) struct Engine {
     foca: Foca<NodeId, PostcardCodec, SmallRng, foca::NoCustomBroadcast>,
+    config: Config,
     outlet: Outlet,
+    merge: Merge,
+    rng: SmallRng,
     changes: broadcast::Sender<Change>,
     view: watch::Sender<View>,
     seeds: Seeds,
@@ -47,17 +52,18 @@ impl Engine {
         let mut seed = DefaultHasher::new();
         identity.hash(&mut seed);
         let rng = SmallRng::seed_from_u64(seed.finish());
-        let outlet = Outlet {
-            transport: transport.downgrade(),
-            timers: BTreeSet::new(),
-            submitted: 0,
-            changed: Vec::new(),
-            mute: false,
-            over: false,
-        };
-        let foca = Foca::new(identity, config, rng, PostcardCodec);
-        let seeds = Seeds::new(transport);
-        Self { foca, outlet, changes, view, seeds, has_seeds: false, said_too_large: false }
+        Self {
+            foca: Foca::new(identity, config.clone(), rng, PostcardCodec),
+            config,
+            outlet: Outlet::new(transport.downgrade()),
+            merge: Merge::default(),
+            rng: SmallRng::seed_from_u64(!seed.finish()),
+            changes,
+            view,
+            seeds: Seeds::new(transport),
+            has_seeds: false,
+            said_too_large: false,
+        }
     }
 
     pub(super) async fn run(
@@ -65,9 +71,9 @@ impl Engine {
         mut commands: mpsc::UnboundedReceiver<Command>,
         mut packets: mpsc::Receiver<Gossip<ByteBuf>>,
     ) {
-        let mut heard = 0;
+        let (mut heard, mut seeking) = (0, true);
         while !self.outlet.over {
-            let due = self.outlet.timers.first().map(|(at, ..)| *at);
+            let due = self.outlet.timers.first_key_value().map(|((at, _), _)| *at);
             // Packets come before timers that are due: after a pause of the process an ack may have arrived, and
             // its timer must not report it as missing. After `INBOX` packets one timer gets its turn, so that a
             // flood of packets cannot hold up the timers.
@@ -103,20 +109,25 @@ impl Engine {
                         None => return,
                     },
                     () = wait_until(due) => run_timer = true,
-                    step = self.seeds.step(&is_member), if self.has_seeds => match step {
+                    step = self.seeds.step(&is_member), if seeking => match step {
                         Some(Some(seed)) => self.ask(seed),
                         Some(None) => {
-                            let founder = self.seeds.are_only_this_node();
+                            let founder = self.has_seeds && self.seeds.are_only_this_node();
                             self.view.send_if_modified(|view| std::mem::replace(&mut view.founder, founder) != founder);
                         }
-                        None => self.has_seeds = false,
+                        None => seeking = false,
                     },
                 }
             }
             if run_timer {
                 heard = 0;
-                if let Some((_, timer, _)) = self.outlet.timers.pop_first() {
-                    self.remind(timer);
+                match self.outlet.timers.pop_first().map(|(_, due)| due) {
+                    Some(Due::Foca(timer)) => self.remind(timer),
+                    Some(Due::Confirm(id)) => self.confirm(id),
+                    Some(Due::Succeed { old, new }) => self.succeed(old, new),
+                    Some(Due::Forget(old)) => self.forget(&old),
+                    Some(Due::Pull) => self.pull(),
+                    None => {}
                 }
             }
         }
@@ -129,6 +140,14 @@ impl Engine {
         self.outlet.mute = matches!(timer, Timer::ChangeSuspectToDown { .. });
         let result = self.foca.handle_timer(timer, &mut self.outlet);
         self.outlet.mute = false;
+        // Only the node that has declared a member down looks for it. That is at least one on each side of a partition.
+        for change in &self.outlet.changed {
+            if let Change::Down(member) = change
+                && self.config.periodic_announce_to_down_members.is_some()
+            {
+                self.seeds.look_for(member.address.clone(), self.config.remove_down_after);
+            }
+        }
         self.handled(result);
     }
 
@@ -154,33 +173,39 @@ impl Engine {
         }
     }
 
-    fn ask(&mut self, seed: Address) {
+    /// Like `announce`, unless a packet still waits for a connection. Then another one would not help.
+    fn ask(&mut self, address: Address) {
         let Some(transport) = self.outlet.transport.upgrade() else { return };
-        // The last announcement still waits for a connection, so another one would not help.
-        if transport.peer_stats(&seed).is_some_and(|peer| peer.gossip.queued > 0) {
-            return;
+        if transport.peer_stats(&address).is_none_or(|peer| peer.gossip.queued == 0) {
+            self.announce(address);
         }
-        // Any process at the seed's address accepts an announcement, so its incarnation need not be known.
-        let anyone = NodeId { address: seed, incarnation: Incarnation(0), renewal: 0 };
+    }
+
+    /// Asks to be a member at `address`, and for the member list.
+    fn announce(&mut self, address: Address) {
+        // Any process at the address accepts an announcement, so its incarnation need not be known.
+        let anyone = NodeId { address, incarnation: Incarnation(0), renewal: 0 };
         let result = self.foca.announce(anyone, &mut self.outlet);
         self.handled(result);
     }
 
-    fn receive(&mut self, packet: &Gossip<ByteBuf>) {
-        let header: Result<Header<NodeId>, _> = PostcardCodec.decode_header(&packet.message[..]);
-        if let Ok(header) = header
-            && header.src.address != packet.from
-        {
-            tracing::debug!(peer = %packet.from, claimed = %header.src, "packet refused: it names another node as its sender");
+    fn receive(&mut self, gossip: &Gossip<ByteBuf>) {
+        let (peer, bytes) = (&gossip.from, gossip.message.len());
+        if bytes > self.config.max_packet_size.get() {
+            if !std::mem::replace(&mut self.said_too_large, true) {
+                tracing::warn!(%peer, bytes, "packet refused: the peer's max_packet_size is larger than ours");
+            }
             return;
         }
-        match self.foca.handle_data(&packet.message, &mut self.outlet) {
-            Err(Error::DataTooBig) if !self.said_too_large => {
-                self.said_too_large = true;
-                let bytes = packet.message.len();
-                tracing::warn!(peer = %packet.from, bytes, "packet refused: the peer's max_packet_size is larger than ours");
-            }
-            result => self.handled(result),
+        let Some(packet) = Packet::decode(&gossip.message) else {
+            return tracing::debug!(%peer, "packet refused: it is malformed");
+        };
+        if packet.header.src.address != *peer {
+            return tracing::debug!(%peer, claimed = %packet.header.src, "packet refused: it names another node as its sender");
+        }
+        if let Some(bytes) = self.screen(packet).and_then(|packet| packet.encode()) {
+            let result = self.foca.handle_data(&bytes, &mut self.outlet);
+            self.handled(result);
         }
     }
 
@@ -195,10 +220,11 @@ impl Engine {
         let members = self.foca.iter_members().map(|member| member.id().clone());
         let (own, others) = (Some(self.foca.identity().clone()), members.collect());
         self.view.send_modify(|view| (view.own, view.others) = (own, others));
-        for change in self.outlet.changed.drain(..) {
+        for change in std::mem::take(&mut self.outlet.changed) {
             // A backoff from the member's absence would outlast the first probes, and have it suspected again.
             if let Change::Up(member) | Change::Replaced { new: member, .. } = &change {
                 self.seeds.note_alive(&member.address);
+                self.start_pulls();
             }
             // This fails if there is no subscriber, which is fine.
             let _ = self.changes.send(change);
@@ -210,65 +236,5 @@ async fn wait_until(due: Option<Instant>) {
     match due {
         Some(due) => sleep_until(due).await,
         None => std::future::pending().await,
-    }
-}
-
-/// Carries out what foca asks for: it sends packets, keeps timers and passes on notifications.
-struct Outlet {
-    transport: WeakTransport,
-    /// When each timer that foca has asked for is due, the next one first. The numbers keep equal ones apart.
-    timers: BTreeSet<(Instant, Timer<NodeId>, u64)>,
-    submitted: u64,
-    /// Changes that the published list of members does not show yet.
-    changed: Vec<Change>,
-    /// Drops packets, until foca reports a member as down. `Engine::remind` has the reason.
-    mute: bool,
-    /// Set when the node shuts down. Nobody can answer this node any more, which must not make the others look dead.
-    over: bool,
-}
-
-impl Runtime<NodeId> for Outlet {
-    fn notify(&mut self, notification: Notification<'_, NodeId>) {
-        let change = match notification {
-            Notification::MemberUp(member) => {
-                let transport =
-                    self.transport.upgrade().filter(|t| t.has_room_for(&member.address));
-                if let Some(Ok(peer)) = transport.map(|transport| transport.peer(&member.address)) {
-                    peer.note_adapter();
-                }
-                Change::Up(member.clone())
-            }
-            Notification::MemberDown(member) => {
-                self.mute = false;
-                Change::Down(member.clone())
-            }
-            Notification::Rename(old, new) => {
-                Change::Replaced { old: old.clone(), new: new.clone() }
-            }
-            Notification::Rejoin(identity) => Change::Rejoined(identity.clone()),
-            Notification::Active | Notification::Idle | Notification::Defunct => return,
-        };
-        tracing::debug!(?change, "membership");
-        self.changed.push(change);
-    }
-
-    fn send_to(&mut self, to: NodeId, data: &[u8]) {
-        if self.mute {
-            return;
-        }
-        let Some(transport) = self.transport.upgrade() else { return };
-        if !transport.has_room_for(&to.address) {
-            return;
-        }
-        match transport.send_membership(&to.address, data) {
-            Ok(()) => {}
-            Err(SendError::ShuttingDown(_)) => self.over = true,
-            Err(error) => tracing::debug!(peer = %to.address, %error, "packet not sent"),
-        }
-    }
-
-    fn submit_after(&mut self, event: Timer<NodeId>, after: Duration) {
-        self.submitted += 1;
-        self.timers.insert((tasks::after(after), event, self.submitted));
     }
 }

@@ -9,7 +9,7 @@ use tokio::task::{JoinSet, coop};
 use tokio::time::{Instant, sleep_until};
 
 use super::ClusterTransport;
-use crate::address::{Address, AddressError};
+use crate::address::{Address, AddressError, Incarnation};
 use crate::error::AssociationError;
 use crate::event::Event;
 use crate::peer::discovery::{Discovery, Found, Pending};
@@ -23,6 +23,10 @@ const RESOLVE_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Limits the handshakes for a name with many records.
 const MAX_PROBES: usize = 32;
+
+/// How many lost members are looked for. One of the other side is enough to end a partition.
+#[cfg(any(feature = "foca", feature = "chitchat"))]
+const MAX_LOST: usize = 4;
 
 impl ClusterTransport {
     /// Begins to look for the nodes at `seeds`, for a membership protocol of your own. Each seed is `host:port` or a full
@@ -65,6 +69,8 @@ pub struct Seeds {
     discovery: Weak<dyn Discovery>,
     /// The records of each name. They stay while it cannot be resolved.
     names: BTreeMap<Address, Entry<Vec<Address>>>,
+    /// Lost members, the latest first, and until when they serve as seeds.
+    lost: VecDeque<(Address, Option<Instant>)>,
     records: BTreeMap<Address, Entry<Found>>,
     tasks: JoinSet<Done>,
     absent: VecDeque<Address>,
@@ -123,6 +129,7 @@ impl Seeds {
             registry: Arc::clone(&transport.0.registry),
             discovery: transport.0.discovery.clone(),
             names: BTreeMap::new(),
+            lost: VecDeque::new(),
             records: BTreeMap::new(),
             tasks: JoinSet::new(),
             absent: VecDeque::new(),
@@ -131,6 +138,21 @@ impl Seeds {
 
     pub(crate) fn add(&mut self, seed: Address) {
         self.names.entry(seed).or_insert_with(Entry::new);
+    }
+
+    /// Treats a lost member as a seed until it is a member again, or `limit` has passed. The real seeds may be dead, or all on
+    /// one side of a partition.
+    #[cfg(any(feature = "foca", feature = "chitchat"))]
+    pub(crate) fn look_for(&mut self, member: Address, limit: Option<Duration>) {
+        self.lost.retain(|(other, _)| *other != member);
+        self.lost.truncate(MAX_LOST - 1);
+        self.lost.push_front((member, limit.map(crate::tasks::after)));
+        self.update_records();
+    }
+
+    #[cfg(feature = "chitchat")]
+    pub(crate) fn system(&self) -> &str {
+        self.registry.node.address.system()
     }
 
     /// The membership protocol has heard of this node, so a dial to it need not wait for a backoff.
@@ -159,8 +181,13 @@ impl Seeds {
     /// Whether all seeds are known to be this node itself, as for the first node of a cluster.
     pub fn are_only_this_node(&self) -> bool {
         let own = &self.registry.node.address;
-        let is_own = |entry: &Entry<Found>| entry.value.as_ref().is_some_and(|f| f.address == *own);
-        self.names.values().all(|name| name.value.is_some()) && self.records.values().all(is_own)
+        let is_own = |record| {
+            let found = self.records.get(record).and_then(|entry| entry.value.as_ref());
+            found.is_some_and(|found| found.address == *own)
+        };
+        self.names
+            .values()
+            .all(|name| name.value.as_ref().is_some_and(|all| all.iter().all(is_own)))
     }
 
     /// Like [`absent`](Self::absent), but also returns, without a seed, whenever it has learnt something.
@@ -194,8 +221,12 @@ impl Seeds {
     /// `None` if the node shuts down.
     fn start_due(&mut self, is_member: &impl Fn(&Address) -> bool) -> Option<()> {
         let discovery = self.discovery.upgrade().filter(|_| self.registry.node.is_running())?;
+        let (now, lost) = (Instant::now(), self.lost.len());
+        self.lost.retain(|(member, until)| !is_member(member) && until.is_none_or(|at| now < at));
+        if self.lost.len() < lost {
+            self.update_records();
+        }
         let Self { registry, names, records, tasks, absent, .. } = self;
-        let now = Instant::now();
         for (name, entry) in names.iter_mut().filter(|(_, entry)| entry.is_due(now)) {
             let found = entry.value.iter().flatten().filter_map(|r| records.get(r)?.value.as_ref());
             let joined = found.into_iter().any(|found| is_member(&found.address));
@@ -238,8 +269,14 @@ impl Seeds {
         entry.end(&self.registry, name, records.as_ref().err());
         let Ok(records) = records else { return };
         entry.value = Some(records);
+        self.update_records();
+    }
+
+    fn update_records(&mut self) {
+        let own = &self.registry.node.address;
         let mut known = std::mem::take(&mut self.records);
-        for record in self.names.values().flat_map(|name| name.value.iter().flatten()) {
+        let of_names = self.names.values().flat_map(|name| name.value.iter().flatten());
+        for record in of_names.chain(self.lost.iter().map(|(member, _)| member)) {
             let new = || {
                 // Most often a numeric seed is the advertised address. A connection to it then saves the probe.
                 let is_known = record == own || self.registry.get(record).is_some();
@@ -259,6 +296,10 @@ impl Seeds {
         is_member: &impl Fn(&Address) -> bool,
     ) {
         let Some(entry) = self.records.get_mut(record) else { return };
+        if !self.names.values().any(|name| name.value.iter().flatten().any(|r| r == record)) {
+            // The absence of a lost member is no news.
+            entry.error = found.as_ref().err().map(AssociationError::kind);
+        }
         entry.end(&self.registry, record, found.as_ref().err());
         let Ok(found) = found else { return };
         let before = entry.value.replace(found.clone()).filter(|f| f.address == found.address);
@@ -268,12 +309,16 @@ impl Seeds {
         // This fails for the node itself.
         let Ok(peer) = self.registry.peer(&found.address) else { return };
         peer.was_found(found.at);
-        let restarted =
-            before.and_then(|f| f.incarnation).is_some_and(|i| Some(i) < found.incarnation);
+        let restarted = differ(before.and_then(|f| f.incarnation), found.incarnation);
         if (restarted || !is_member(&found.address)) && !self.absent.contains(&found.address) {
             self.absent.push_back(found.address);
         }
     }
+}
+
+/// Whether both are known, and are different processes.
+fn differ(before: Option<Incarnation>, now: Option<Incarnation>) -> bool {
+    before.zip(now).is_some_and(|(before, now)| before != now)
 }
 
 /// Whether a seed that was found before is absent. `None` if only a probe can tell.
@@ -291,7 +336,7 @@ fn check(
     match (status.why_unreachable(), &status.link) {
         (None, Some(_)) => {
             let before = std::mem::replace(&mut found.incarnation, status.incarnation);
-            Some(!member || before.is_some_and(|before| Some(before) < status.incarnation))
+            Some(!member || differ(before, status.incarnation))
         }
         (None, None) => member.then_some(false),
         (Some(_), _) => None,

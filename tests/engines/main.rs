@@ -7,6 +7,8 @@ mod backlog;
 #[path = "../kit/child.rs"]
 mod child;
 mod chitchat;
+mod clocks;
+mod cluster;
 mod foca;
 #[path = "../kit/folder.rs"]
 mod folder;
@@ -14,9 +16,13 @@ mod folder;
 mod identity;
 #[path = "../simulated/network.rs"]
 mod network;
+mod partitions;
 #[path = "../kit/port.rs"]
 mod port;
 mod process;
+#[allow(dead_code)] // It has more than these tests use.
+#[path = "../simulation/random.rs"]
+mod random;
 mod seeds;
 #[allow(dead_code)] // It has more than these tests use.
 #[path = "../simulated/world.rs"]
