@@ -59,17 +59,10 @@ pub(crate) struct Route {
     pub(crate) last: Option<SocketAddr>,
     /// Where another node has responded.
     pub(crate) refused: Vec<SocketAddr>,
-    /// The flow of a connection that the dial is to replace. If there is no other flow, the dial fails as superseded.
-    pub(crate) silent: Option<FlowId>,
+    /// Whether a spare port is tried before the listening one, whose flow may be dropped.
+    pub(crate) spare_first: bool,
     /// Whether the certificate may be for another host than the dialled one. The caller checks [`Link::may_claim`].
     pub(crate) any_name: bool,
-}
-
-/// What routers and firewalls tell a node's UDP flows apart by.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct FlowId {
-    pub(crate) local_port: u16,
-    pub(crate) remote: SocketAddr,
 }
 
 /// A connection that another node is opening. The handshake is not complete yet.
@@ -153,12 +146,12 @@ pub(crate) trait Link: Clone + Send + Sync + 'static {
     /// What the backend knows of the connection. The fields that the hello fills stay at their defaults.
     fn info(&self) -> ConnectionInfo;
 
-    fn echo(&self) -> Echo;
-
-    /// `None` if the backend has no sockets.
-    fn flow_id(&self) -> Option<FlowId> {
-        None
+    fn echo(&self) -> Echo {
+        Echo::default()
     }
+
+    /// Sends a packet that the peer must acknowledge, even if the congestion window is full.
+    fn probe(&self, _probe: Probe) {}
 }
 
 /// Both directions of a bidirectional stream, or why there is none.
@@ -169,14 +162,24 @@ type Opened<L> = Result<(<L as Link>::SendHalf, <L as Link>::ReceiveHalf), Assoc
 /// directions at once.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Echo {
-    /// Frames sent that the peer's transport must acknowledge.
-    pub(crate) ack_eliciting: u64,
-    /// Packets that the peer's transport has acknowledged.
-    pub(crate) acked: u64,
+    /// Whether a packet waits for its acknowledgement, or for the congestion window.
+    pub(crate) outstanding: bool,
+    /// Acknowledgements of new ack-eliciting packets.
+    pub(crate) acks: u64,
     /// Packets received from the peer.
     pub(crate) heard: u64,
-    /// How long an acknowledgement may take, by the path's RTT and jitter (RFC 9002, section 6.2.1).
-    pub(crate) probe_timeout: Duration,
+    /// The latest RTT sample, with the peer's delays.
+    pub(crate) latest_rtt: Option<Duration>,
+    /// For a link that this node has dialled: handshakes that the peer may have made with this node.
+    pub(crate) handshakes: u32,
+}
+
+/// Where a probe leaves from.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Probe {
+    SamePort,
+    /// If the peer responds, the link migrates to that port. Only a dialler can; an acceptor uses its port.
+    OtherPort,
 }
 
 /// The sending end of a lane.
@@ -215,7 +218,8 @@ pub(crate) fn to_wire(reason: &AssociationError) -> (u32, String) {
         E::Idle => (1, String::new()),
         E::Superseded => (2, SUPERSEDED.into()),
         E::Disconnected => (3, String::new()),
-        E::GreetingTimeout(_) | E::NoAnswer(_) | E::TimedOut => (4, reason.to_string()),
+        E::GreetingTimeout(_) | E::NoAnswer(_) => (4, reason.to_string()),
+        E::TimedOut | E::Unheard => (17, "your node has acknowledged no packets".into()),
         E::Protocol(text) => (5, text.clone()),
         E::Version(text) => (6, text.clone()),
         E::Cluster(text) => (7, text.clone()),
@@ -266,6 +270,7 @@ pub(crate) fn from_wire(code: u64, text: &str) -> AssociationError {
         14 => refused_by_peer(CertificateProblem::UnknownIssuer),
         15 => refused_by_peer(CertificateProblem::NotAllowed),
         16 => refused_by_peer(CertificateProblem::Revoked),
+        17 => E::Unheard,
         code => E::Refused(format!("the peer says: code {code} {text}")),
     }
 }

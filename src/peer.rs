@@ -31,6 +31,7 @@ pub(crate) mod driver;
 pub(crate) mod dyn_link;
 mod flush;
 pub(crate) mod handler;
+mod health;
 pub(crate) mod hello;
 pub(crate) mod hub;
 pub(crate) mod inbound;

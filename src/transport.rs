@@ -105,7 +105,25 @@ impl ClusterTransport {
         socket: crate::link::quic::CustomSocket,
     ) -> Result<Self, BindError> {
         Self::over_quic(config, identity, |config, identity| {
-            QuicBackend::bind_socket(config, identity, socket)
+            QuicBackend::bind_socket(config, identity, socket, None)
+        })
+    }
+
+    /// Like [`bind_socket`](Self::bind_socket), and a connection can migrate to another local port when the network drops
+    /// its UDP flow, as after [`bind`](Self::bind). `open_spare` returns a socket like the first one on an unused port. The
+    /// node holds up to eight of them, and drops those that no connection uses.
+    ///
+    /// # Errors
+    /// As for [`bind`](Self::bind).
+    #[cfg(feature = "custom-socket")]
+    pub fn bind_socket_with_spares(
+        config: Config,
+        identity: &Identity,
+        socket: crate::link::quic::CustomSocket,
+        open_spare: impl Fn() -> crate::link::quic::SpareSocket + Send + Sync + 'static,
+    ) -> Result<Self, BindError> {
+        Self::over_quic(config, identity, |config, identity| {
+            QuicBackend::bind_socket(config, identity, socket, Some(Box::new(open_spare)))
         })
     }
 

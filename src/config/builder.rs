@@ -84,8 +84,8 @@ settings! {
     /// How long a dial waits for the handshake. Default 5 s. Then it waits for the hello, up to a quarter
     /// longer than that.
     dial_timeout: Duration,
-    /// A connection is closed when nothing was heard for this long. Default 10 s. The smaller setting of both
-    /// sides counts.
+    /// A connection is closed when the peer has acknowledged no packet for this long. Default 10 s. The smaller
+    /// setting of both sides counts.
     idle_timeout: Duration,
     /// How often the node probes an idle connection. Default 2 s, at most half of `idle_timeout`.
     keep_alive: Duration,

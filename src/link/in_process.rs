@@ -14,7 +14,7 @@ use crate::address::Address;
 use crate::error::{AssociationError, BindError};
 use crate::identity::{Certificate, CertificateFailure};
 use crate::lane::{Lane, MAX_STREAMS};
-use crate::link::{Backend, Echo, Incoming, Link, Route, StreamMonitor, from_wire, to_wire};
+use crate::link::{Backend, Incoming, Link, Route, StreamMonitor, from_wire, to_wire};
 use crate::stats::{ConnectionInfo, LinkStats};
 
 mod bidi;
@@ -427,9 +427,5 @@ impl Link for InProcessLink {
 
     fn info(&self) -> ConnectionInfo {
         ConnectionInfo::default()
-    }
-
-    fn echo(&self) -> Echo {
-        Echo::default()
     }
 }

@@ -11,7 +11,8 @@ mod dial;
 mod flow;
 pub(crate) mod lane;
 pub(crate) mod link;
-mod port;
+mod path;
+mod ports;
 #[cfg(feature = "qlog")]
 mod qlog;
 mod reset;
@@ -24,12 +25,15 @@ mod timestamps;
 mod windows;
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, PoisonError, RwLock};
+use std::time::Duration;
 
 use quinn::{
     AsyncUdpSocket, ClientConfig, Endpoint, EndpointConfig, ServerConfig, TransportConfig, VarInt,
 };
 use tokio::sync::Semaphore;
+use tokio::time::timeout;
 
 use crate::address::Address;
 use crate::config::Config;
@@ -42,10 +46,14 @@ use common::Common;
 use dial::{Dialler, STARTS_AT_ONCE};
 use flow::WindowBudget;
 use link::{QuicLink, canonical};
-use port::{Port, Spares, wrap_socket};
+use path::{Path, Port};
+#[cfg(feature = "custom-socket")]
+pub(crate) use ports::SpareSocket;
+use ports::{OpenSpare, Ports, wrap_socket};
 use resolver::Resolver;
 pub use settings::open_socket;
-use settings::{client_crypto, endpoint_config, server_crypto, transport_config};
+use settings::{bind_socket, client_crypto, endpoint_config, server_crypto, transport_config};
+use tasks::Tasks;
 use windows::Windows;
 
 /// While this many handshakes are in flight, a new client must first prove that it receives packets at its
@@ -64,6 +72,13 @@ pub(crate) const INCOMING_BUFFERS: u64 = 8 * 1024 * 1024;
 /// fits.
 pub(crate) const UNADMITTED_WINDOW: u32 = 64 * 1024;
 
+/// How long `close` waits for the last packets of closed connections to leave. quinn would keep each connection
+/// for three probe timeouts to answer late packets, but peers that have said goodbye send none.
+const LINGER: Duration = Duration::from_millis(200);
+
+/// How long `close` then waits for the tasks of an idle endpoint to end. Each of them has to run once for that.
+const FREED: Duration = Duration::from_secs(2);
+
 /// A UDP socket that the caller provides, for
 /// [`ClusterTransport::bind_socket`](crate::ClusterTransport::bind_socket).
 #[cfg(feature = "custom-socket")]
@@ -78,7 +93,7 @@ pub struct CustomSocket {
 
 pub(crate) struct QuicBackend {
     /// `None` once closed.
-    port: RwLock<Option<Arc<Port>>>,
+    endpoint: RwLock<Option<Endpoint>>,
     client: RwLock<ClientConfig>,
     /// The settings with which other nodes' connections are accepted. quinn would take those that were valid
     /// when a connection's first packet arrived, but the identity may have changed while the connection waited.
@@ -93,7 +108,10 @@ impl QuicBackend {
     pub(crate) fn bind(config: &Config, identity: &Identity) -> Result<(Self, Address), BindError> {
         let failed = |error| BindError::socket(config.bind, error);
         let socket = open_socket(config).and_then(wrap_socket).map_err(failed)?;
-        Self::on_socket(config, identity, socket, None, Some(Spares::default()))
+        let (mut any_port, buffer) = (config.bind, config.socket_buffer);
+        any_port.set_port(0);
+        let open_spare = move || bind_socket(any_port, buffer).and_then(wrap_socket);
+        Self::on_socket(config, identity, socket, None, Some(Box::new(open_spare)))
     }
 
     fn on_socket(
@@ -101,7 +119,7 @@ impl QuicBackend {
         identity: &Identity,
         socket: Arc<dyn AsyncUdpSocket>,
         seed: Option<[u8; 32]>,
-        spares: Option<Spares>,
+        open_spare: Option<OpenSpare>,
     ) -> Result<(Self, Address), BindError> {
         let failed = |error| BindError::socket(config.bind, error);
         let bound = socket.local_addr().map_err(failed)?;
@@ -118,21 +136,25 @@ impl QuicBackend {
                 "TLS secrets go to a key log: anyone who has it can read all that this node sends and receives"
             );
         }
+        let ports = Ports::new(socket, open_spare).map_err(failed)?;
         let common = Arc::new(Common {
             config: config.clone(),
             window_budget: WindowBudget::new(config.window_budget),
             own: own.clone(),
             bound,
-            spares,
+            ports: Arc::downgrade(&ports),
+            handshakes: [const { AtomicU32::new(0) }; 256],
             resolver: Resolver::default(),
             present: Present::new(identity),
             dial_starts: Semaphore::new(STARTS_AT_ONCE),
             #[cfg(feature = "qlog")]
             qlog: qlog::Qlog::open(config, bound.port())?,
         });
-        let port = Port::new(socket, settings, Some(server.clone())).map_err(failed)?;
+        let tasks = Arc::new(Tasks::new(&ports.listening));
+        let endpoint =
+            Endpoint::new_with_abstract_socket(settings, Some(server.clone()), ports, tasks);
         let backend = Self {
-            port: RwLock::new(Some(port)),
+            endpoint: RwLock::new(Some(endpoint.map_err(failed)?)),
             client: RwLock::new(client),
             server: RwLock::new(Arc::new(server)),
             common,
@@ -147,8 +169,9 @@ impl QuicBackend {
         config: &Config,
         identity: &Identity,
         CustomSocket { socket, seed }: CustomSocket,
+        open_spare: Option<OpenSpare>,
     ) -> Result<(Self, Address), BindError> {
-        Self::on_socket(config, identity, socket, seed, None)
+        Self::on_socket(config, identity, socket, seed, open_spare)
     }
 
     pub(crate) fn present(&self) -> &Arc<Present> {
@@ -174,8 +197,7 @@ impl QuicBackend {
     }
 
     fn endpoint(&self) -> Option<Endpoint> {
-        let port = self.port.read().unwrap_or_else(PoisonError::into_inner);
-        port.as_ref().map(|port| port.endpoint.clone())
+        self.endpoint.read().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
     /// Prepares another node's connection, which will be accepted with the identity that this node uses now.
@@ -254,7 +276,7 @@ impl Backend for QuicBackend {
         let made = self.common.present.number();
         let client = self.client.read().unwrap_or_else(PoisonError::into_inner).clone();
         let common = Arc::clone(&self.common);
-        Dialler { endpoint, spare: None, client, made, common }.dial(peer, route).await
+        Dialler { endpoint, port: Port::Listening, client, made, common }.dial(peer, route).await
     }
 
     async fn records(&self, seed: &Address) -> Result<Vec<Address>, AssociationError> {
@@ -277,13 +299,12 @@ impl Backend for QuicBackend {
     }
 
     async fn close(&self) {
-        let port = self.port.write().unwrap_or_else(PoisonError::into_inner).take();
-        if let Some(port) = port {
-            port.close().await;
-        }
-        if let Some(spares) = &self.common.spares {
-            spares.close().await;
-        }
+        let endpoint = self.endpoint.write().unwrap_or_else(PoisonError::into_inner).take();
+        let Some(endpoint) = endpoint else { return };
+        endpoint.close(VarInt::from_u32(0), b"");
+        let idle = timeout(LINGER, endpoint.wait_idle()).await.is_ok();
+        drop(endpoint);
+        Ports::release(&self.common.ports, if idle { FREED } else { Duration::ZERO }).await;
     }
 }
 
@@ -316,11 +337,12 @@ impl Incoming for QuicIncoming {
         let windows = Windows::requested_by(incoming.orig_dst_cid());
         let transport = unadmitted(&common.config, windows);
         let mut server = ServerConfig::clone(&server);
-        server.transport_config(common.logged(transport, "server", incoming.remote_address()));
+        let (path, remote) = (Path::new(Port::Listening), incoming.remote_address());
+        server.transport_config(common.for_connection(transport, &path, "server", remote));
         let connecting = incoming.accept_with(server.into()).map_err(|e| handshake_error(&e))?;
         let connection = connecting.await.map_err(|e| handshake_error(&e))?;
         drop(handshake);
-        let link = QuicLink::new(connection, common, made, ShownBy::Dialler).authorize()?;
+        let link = QuicLink::new(connection, path, common, made, ShownBy::Dialler).authorize()?;
         if windows == Windows::Wide && !link.has_flow_stream() {
             let breach = AssociationError::Protocol(
                 "it asked for wide windows without a flow stream".into(),

@@ -15,21 +15,19 @@ macro_rules! say {
 }
 
 mod certificates;
-mod detector;
-mod path;
 mod perform;
-pub(super) mod reachability;
+mod reachability;
 mod silence;
 mod stuck;
 #[cfg(test)]
 mod tests;
 mod upkeep;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tracing::Instrument;
@@ -48,7 +46,6 @@ use crate::peer::outbound::{Loss, TellLane};
 use crate::peer::session::Session;
 use crate::tasks::{Pulse, caught};
 use certificates::Certificates;
-use path::Path;
 use reachability::Reachability;
 use silence::Silence;
 use stuck::StuckLanes;
@@ -81,16 +78,14 @@ pub(crate) struct Driver<B: Backend> {
     pulse: Pulse,
     /// When the peer's [`PeerState`](crate::PeerState) last changed.
     state_since: Instant,
-    path: Path,
-    reachability: Reachability,
+    reachability: Reachability<B::Link>,
     certificates: Certificates,
     stuck: StuckLanes,
     silence: Silence,
     /// The task that says goodbye over the previous connection.
     leaving: Option<JoinHandle<()>>,
-    /// Ends the connections that were replaced and are still in use by calls and byte streams, for the reason that is sent.
-    /// Each of them has a receiver.
-    end_replaced: watch::Sender<AssociationError>,
+    /// Each ends a connection that was replaced and is still in use by calls and byte streams. Oldest first.
+    replaced: VecDeque<oneshot::Sender<AssociationError>>,
 }
 
 /// When the peer was last in use: a message was queued for it or received from it, a call was in flight, or a
@@ -137,13 +132,12 @@ impl<B: Backend> Driver<B> {
             hurried: false,
             pulse: Pulse::new(),
             state_since: Instant::now(),
-            path: Path::default(),
             reachability: Reachability::default(),
             certificates: Certificates::default(),
             stuck,
             silence: Silence::default(),
             leaving: None,
-            end_replaced: watch::Sender::new(AssociationError::ShuttingDown),
+            replaced: VecDeque::new(),
         }
     }
 
@@ -186,7 +180,7 @@ impl<B: Backend> Driver<B> {
                     }
                 }
                 () = sleep_until(check_at.unwrap_or_else(Instant::now)), if check_at.is_some() => {
-                    self.watch_path();
+                    self.check_path();
                 }
                 input = self.inputs.recv() => {
                     if let Some(input) = input {
@@ -207,16 +201,8 @@ impl<B: Backend> Driver<B> {
                 self.accepted += 1;
                 self.feed_candidate(LinkId::Incoming(self.accepted), candidate);
             }
-            DriverInput::HandshakeDone { link, proceed } => {
-                // A peer that was only frozen responds over the old link too, which cancels the detour.
-                if self.reachability.detour == Some(link) {
-                    self.watch_path();
-                }
-                // If the dial was cancelled meanwhile, it must not send its hello.
-                if self.dials.contains_key(&link) {
-                    self.feed(Input::HandshakeDone { link });
-                    let _ = proceed.send(());
-                }
+            DriverInput::HandshakeDone { id, link, proceed } => {
+                self.on_handshake(id, link, proceed)
             }
             DriverInput::Dialled { link, candidate } => {
                 self.dials.remove(&link);
@@ -281,9 +267,8 @@ impl<B: Backend> Driver<B> {
         for output in self.association.handle(Instant::now().into_std(), input) {
             self.perform(output);
         }
-        // The detour avoids a flow that may work again.
         if self.session.is_none() {
-            self.cancel_detour();
+            self.release_redial();
         }
     }
 

@@ -19,7 +19,8 @@ pub(crate) trait DynLink: Send + Sync {
 
     fn info(&self) -> ConnectionInfo;
 
-    fn echo(&self) -> Echo;
+    /// Sends a probe, and returns the link's counters.
+    fn probe(&self) -> Echo;
 
     /// Sends the request, and waits for the response.
     fn call<'a>(

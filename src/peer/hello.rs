@@ -73,13 +73,13 @@ pub(crate) async fn open_control<L: Link>(
 /// Dials `peer` and exchanges hellos. Awaits `may_proceed` before the first one. Dropping the future closes the link.
 ///
 /// A name may have outdated records, which lead to other nodes. So after a refusal the other records are tried.
-pub(crate) async fn dial<B: Backend>(
+pub(crate) async fn dial<B: Backend, F: Future<Output = Result<(), AssociationError>>>(
     node: &Node,
     backend: &B,
     peer: &PeerCore,
     attempt: u64,
     mut route: Route,
-    may_proceed: impl Future<Output = Result<(), AssociationError>>,
+    may_proceed: impl FnOnce(B::Link) -> F,
 ) -> Result<Candidate<B::Link>, AssociationError> {
     use AssociationError as E;
     let until = Instant::now() + node.config.dial_timeout;
@@ -88,7 +88,7 @@ pub(crate) async fn dial<B: Backend>(
     loop {
         let mut open = CloseOnDrop::new(&link);
         if let Some(may_proceed) = may_proceed.take() {
-            may_proceed.await?;
+            may_proceed(link.clone()).await?;
         }
         let remote = link.info().remote;
         let refusal = match introduce(node, &link, peer, attempt).await {

@@ -13,7 +13,8 @@ pub(crate) enum DriverInput<L: Link> {
     Incoming(Box<Candidate<L>>),
     /// The peer's transport has answered our dial. The dial goes on when `proceed` is sent.
     HandshakeDone {
-        link: LinkId,
+        id: LinkId,
+        link: L,
         proceed: oneshot::Sender<()>,
     },
     /// Our dial was accepted.

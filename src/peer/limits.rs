@@ -215,7 +215,7 @@ impl Limits {
         *self.interrupted.get_or_init(|| (self.calls_in_flight(), self.streams.unfinished()))
     }
 
-    fn calls_in_flight(&self) -> u64 {
+    pub(crate) fn calls_in_flight(&self) -> u64 {
         self.outgoing.permits.in_use() + self.incoming.permits.in_use()
     }
 

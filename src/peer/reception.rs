@@ -237,7 +237,7 @@ mod tests {
         let dialler = Arc::clone(&a);
         let to = a.registry.peer(&b.node.address).unwrap();
         let dial = tokio::spawn(async move {
-            hello::dial(&dialler.node, &*dialler.backend, &to, 1, Default::default(), async {
+            hello::dial(&dialler.node, &*dialler.backend, &to, 1, Default::default(), |_| async {
                 Ok(())
             })
             .await

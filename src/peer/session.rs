@@ -27,6 +27,7 @@ use crate::lane::Lane;
 use crate::link::Link;
 use crate::peer::association::LinkId;
 use crate::peer::handler::Handlers;
+use crate::peer::health::{Health, INTERVAL, Verdict};
 use crate::peer::hello::Candidate;
 use crate::peer::input::DriverInput;
 use crate::peer::outbound::Attached;
@@ -54,6 +55,7 @@ pub(crate) struct Session<L: Link> {
     control: JoinHandle<()>,
     gossip: Option<JoinHandle<()>>,
     tasks: JoinSet<()>,
+    pub(super) health: Health,
 }
 
 /// How the writer of our control lane begins.
@@ -149,11 +151,18 @@ impl<L: Link> Session<L> {
         tasks.spawn(work(&shared, shared.span.clone(), |shared| async move {
             read::accept_streams(shared).await
         }));
-        Self { shared, goodbye, control, gossip: None, tasks }
+        let health = Health::new(peer.node.config.idle_timeout, matches!(id, LinkId::Dialled(_)));
+        Self { shared, goodbye, control, gossip: None, tasks, health }
     }
 
     pub(crate) fn link(&self) -> &L {
         &self.shared.link
+    }
+
+    pub(super) fn check_path(&mut self) -> Verdict {
+        let awaited =
+            self.shared.peer.limits_in_use().is_some_and(|limits| limits.calls_in_flight() > 0);
+        self.shared.check_path(&mut self.health, awaited)
     }
 
     /// Records in the association's span why the association has ended.
@@ -214,18 +223,20 @@ impl<L: Link> Session<L> {
     }
 
     /// Ends a connection that another one has replaced, as soon as no call and no byte stream uses it any more. Ends it
-    /// at once when `end` changes, with that reason, or when the peer's certificate is not good any more.
+    /// at once when `end` is sent, with that reason, or when the peer's certificate is not good any more, or
+    /// when its path is lost.
     ///
     /// `dialled`: whether this node has dialled the new connection. Then the peer uses that already, and this node says
     /// goodbye first. Otherwise the peer does, because it might take our goodbye for the end of the association.
     pub(crate) fn retire(
         mut self,
         dialled: bool,
-        mut end: watch::Receiver<AssociationError>,
+        end: oneshot::Receiver<AssociationError>,
     ) -> impl Future<Output = ()> + Send {
         let _ = self.shared.replaced.set(());
         async move {
             let shared = Arc::clone(&self.shared);
+            let health = self.health.clone();
             let over = async {
                 // If both nodes dialled, each may wait for the other.
                 let limit = shared.peer.node.config.dial_timeout;
@@ -241,12 +252,14 @@ impl<L: Link> Session<L> {
                 }
             };
             let reason = tokio::select! {
+                biased;
                 () = over => AssociationError::Superseded,
                 // The peer may not know yet that it has another connection. It must not take this for its end.
                 _ = shared.distrusted(), if !dialled => AssociationError::Superseded,
                 reason = shared.distrusted(), if dialled => reason,
+                reason = shared.path_lost(health) => reason,
                 // After an error too: then the driver has ended.
-                _ = end.changed() => end.borrow().clone(),
+                reason = end => reason.unwrap_or(AssociationError::ShuttingDown),
                 reason = shared.link.closed() => reason,
             };
             shared.link.close(&reason);
@@ -290,6 +303,34 @@ impl<L: Link> Shared<L> {
     /// The peer, with this link's identity.
     fn sender(&self) -> Peer {
         Peer(Arc::clone(&self.peer), Default::default(), self.link.identity())
+    }
+
+    fn check_path(&self, health: &mut Health, awaited: bool) -> Verdict {
+        if let Some(probe) = health.check(Instant::now().into_std(), self.link.echo(), awaited) {
+            self.link.probe(probe);
+        }
+        health.verdict()
+    }
+
+    /// Watches the path of a replaced connection, and returns why its calls and byte streams can expect nothing more.
+    async fn path_lost(&self, mut health: Health) -> AssociationError {
+        loop {
+            sleep(INTERVAL).await;
+            // As if awaited, because the dialler must migrate before the acceptor finds the connection outlived.
+            match self.check_path(&mut health, true) {
+                Verdict::Healthy => {}
+                Verdict::Silent(silence) if health.is_outlived() => {
+                    return AssociationError::Silent(silence);
+                }
+                Verdict::Silent(_) => {
+                    let active = self.peer.status().link.clone();
+                    if let Some(active) = active {
+                        health.compare(active.probe());
+                    }
+                }
+                Verdict::Dead(reason) => return reason,
+            }
+        }
     }
 
     /// Waits until the peer's certificate is not good any more, and says why.

@@ -9,7 +9,6 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::deadlock::{Detector, Outbox};
-use super::driver::reachability;
 use super::dyn_link::DynLink;
 use super::inbound::{Fault, Inbound};
 use super::limits::Limits;
@@ -281,14 +280,9 @@ impl PeerCore {
     pub(crate) async fn unreachable(&self, over: Option<&Arc<dyn DynLink>>) -> AssociationError {
         loop {
             let changed = self.changed.notified();
-            // The driver watches only the active link. After a goodbye the response may still come.
-            let active = self.status().link.clone();
-            let left_behind =
-                |link: &&Arc<_>| !active.as_ref().is_some_and(|a| Arc::ptr_eq(a, link));
-            if let Some(link) = over.filter(left_behind) {
-                return AssociationError::Silent(reachability::silence(|| link.echo()).await);
-            }
-            if let Some(reason) = self.why_unreachable() {
+            // Without an active link, `over` is closed soon. After a goodbye the response may still come.
+            let is_ending = over.is_some() && self.status().link.is_none();
+            if let Some(reason) = self.why_unreachable().filter(|_| !is_ending) {
                 return reason;
             }
             changed.await;

@@ -12,6 +12,7 @@ mod hosts;
 mod kit;
 mod member;
 mod node;
+mod paths;
 #[path = "../kit/percentile.rs"]
 mod percentile;
 mod socket;

@@ -43,6 +43,7 @@ mod both;
 mod delays;
 mod gate;
 mod mass_join;
+mod migration;
 #[path = "../simulated/network.rs"]
 mod network;
 mod pacing;

@@ -77,6 +77,32 @@ async fn a_silent_peer_is_reported_within_a_second_and_nothing_is_closed_or_lost
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn an_earlier_stall_does_not_delay_the_alarm() {
+    for stall in [400, 3000, 8000].map(Duration::from_millis) {
+        let world = World::new();
+        let [a, b] = pair(&world);
+        let [there, _] = world.join(&a, &b, &Pipe::default());
+        let network = &world.simulated.network;
+        let peer = a.connect(&b).await;
+        sleep(SECOND).await;
+        // One packet waits in the peer's socket, which drops the others.
+        network.change(there, |pipe| pipe.delay = stall);
+        peer.tell(tell("/one", b"")).unwrap();
+        sleep(SECOND / 1000).await;
+        network.change(there, |pipe| pipe.cut = true);
+        sleep(stall).await;
+        network.change(there, |pipe| *pipe = Pipe::default());
+        peer.flush().await.unwrap();
+        sleep(2 * SECOND).await;
+        assert!(peer.is_reachable());
+        network.change(there, |pipe| pipe.cut = true);
+        peer.tell(tell("/two", b"")).unwrap();
+        let took = until("unreachable", || !peer.is_reachable()).await;
+        assert!(took < SECOND, "{took:?} after a stall of {stall:?}");
+    }
+}
+
 /// `CLUSTER_QUIC_MINUTES=60` runs each link for an hour.
 #[tokio::test(start_paused = true)]
 async fn saturation_raises_no_alarm() {

@@ -45,6 +45,7 @@ pub(crate) fn narrow() -> Pipe {
 
 pub(crate) struct World {
     pub(crate) simulated: simulated::World,
+    pub(crate) ca: DevCa,
     identity: Identity,
 }
 
@@ -56,8 +57,9 @@ pub(crate) struct Node {
 impl World {
     /// Makes a network whose links are unlimited, except those made by [`join`](Self::join).
     pub(crate) fn new() -> Self {
-        let identity = DevCa::new("isolation").unwrap().identity(&["127.0.0.1"]).unwrap();
-        Self { simulated: simulated::World::new(Pipe::default()), identity }
+        let ca = DevCa::new("isolation").unwrap();
+        let identity = ca.identity(&["127.0.0.1"]).unwrap();
+        Self { simulated: simulated::World::new(Pipe::default()), ca, identity }
     }
 
     pub(crate) fn node(

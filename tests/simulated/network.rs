@@ -10,11 +10,13 @@
 pub(crate) mod pipe;
 mod socket;
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
+use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use quinn::AsyncUdpSocket;
 use quinn::udp::Transmit;
 use tokio::time::Instant;
 
@@ -36,6 +38,14 @@ struct State {
     seen_as: HashMap<SocketAddr, SocketAddr>,
     /// Whom packets to an address reach, if not the socket of that address; `None` is nobody.
     leads_to: HashMap<SocketAddr, Option<SocketAddr>>,
+    /// The listening socket that each spare one belongs to. They share pipes and faults.
+    owners: HashMap<SocketAddr, (SocketAddr, SharedInbox)>,
+    /// How many spare sockets were opened.
+    spares: u16,
+    /// Sources and destinations whose packets are dropped.
+    dropped: HashSet<(SocketAddr, SocketAddr)>,
+    /// The source and destination of the latest packet from one node to another, by their listening addresses.
+    flows: HashMap<(SocketAddr, SocketAddr), (SocketAddr, SocketAddr)>,
     sent: u64,
     /// Packets that closed sockets have sent.
     late: u64,
@@ -63,6 +73,10 @@ impl Network {
             inboxes: HashMap::new(),
             seen_as: HashMap::new(),
             leads_to: HashMap::new(),
+            owners: HashMap::new(),
+            spares: 0,
+            dropped: HashSet::new(),
+            flows: HashMap::new(),
             sent: 0,
             late: 0,
             trace: None,
@@ -105,6 +119,46 @@ impl Network {
         let inbox = SharedInbox::default();
         self.state().inboxes.insert(address, Arc::clone(&inbox));
         Arc::new(Socket { network: self.clone(), address, inbox })
+    }
+
+    /// Opens spare sockets for the node that now has the socket at `owner`, for `bind_socket_with_spares`.
+    pub(crate) fn spares(
+        &self,
+        owner: SocketAddr,
+    ) -> impl Fn() -> io::Result<Arc<dyn AsyncUdpSocket>> + Send + Sync + use<> {
+        let (network, inbox) = (self.clone(), Arc::clone(&self.state().inboxes[&owner]));
+        move || {
+            let mut state = network.state();
+            state.spares = state.spares.wrapping_add(1);
+            let address = SocketAddr::new(owner.ip(), state.spares | 0x8000);
+            state.owners.insert(address, (owner, Arc::clone(&inbox)));
+            drop(state);
+            Ok(network.socket(address))
+        }
+    }
+
+    /// How many spare sockets are open.
+    pub(crate) fn open_spares(&self) -> usize {
+        self.state().owners.len()
+    }
+
+    /// Forgets a spare socket that was dropped.
+    fn release(&self, address: SocketAddr) {
+        let mut state = self.state();
+        if state.owners.remove(&address).is_some() {
+            state.inboxes.remove(&address);
+        }
+    }
+
+    /// The source and destination of the latest packet from the node at `from` to the node at `to`.
+    pub(crate) fn flow(&self, from: SocketAddr, to: SocketAddr) -> (SocketAddr, SocketAddr) {
+        self.state().flows[&(from, to)]
+    }
+
+    /// Drops the packets with this source and destination, or no longer. Other ports of the nodes still work.
+    pub(crate) fn drop_flow(&self, flow: (SocketAddr, SocketAddr), drop: bool) {
+        let dropped = &mut self.state().dropped;
+        _ = if drop { dropped.insert(flow) } else { dropped.remove(&flow) };
     }
 
     /// Takes the socket at an address off the network: it neither sends nor receives any more.
@@ -169,10 +223,15 @@ impl Network {
     fn send(&self, socket: &Socket, transmit: &Transmit<'_>) {
         let mut state = self.state();
         // One that was unplugged, or whose place was taken.
-        if !state.inboxes.get(&socket.address).is_some_and(|own| Arc::ptr_eq(own, &socket.inbox)) {
+        let (owner, inbox) = state
+            .owners
+            .get(&socket.address)
+            .map_or((socket.address, &socket.inbox), |(owner, inbox)| (*owner, inbox));
+        if !state.inboxes.get(&owner).is_some_and(|own| Arc::ptr_eq(own, inbox)) {
             return;
         }
-        state.late += u64::from(lock(&socket.inbox).closed);
+        let closed = lock(inbox).closed;
+        state.late += u64::from(closed);
         let segment = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
         for contents in transmit.contents.chunks(segment) {
             state.send(socket.address, contents, transmit);
@@ -184,9 +243,13 @@ impl State {
     fn send(&mut self, from: SocketAddr, contents: &[u8], transmit: &Transmit<'_>) {
         let (now, dialled) = (self.begin.elapsed(), transmit.destination);
         let to = self.leads_to.get(&dialled).copied().unwrap_or(Some(dialled));
-        let route = to.and_then(|to| self.routes.get(&(from, to)).copied());
+        let owner = |at| self.owners.get(&at).map_or(at, |(owner, _)| *owner);
+        let nodes = to.map(|to| (owner(from), owner(to)));
+        let route = nodes.and_then(|nodes| self.routes.get(&nodes).copied());
+        self.flows.extend(nodes.map(|nodes| (nodes, (from, dialled))));
         let running = &mut self.pipes[route.unwrap_or(PipeId(0)).0];
-        let passage = running.pass(now, contents.len());
+        let dropped = self.dropped.contains(&(from, dialled));
+        let passage = if dropped { None } else { running.pass(now, contents.len()) };
         if let Some(trace) = &mut self.trace {
             let arrives = passage.as_ref().map(|passage| passage.at);
             let ports = (from.port(), dialled.port());

@@ -108,6 +108,12 @@ pub(crate) struct Socket {
     pub(super) inbox: SharedInbox,
 }
 
+impl Drop for Socket {
+    fn drop(&mut self) {
+        self.network.release(self.address);
+    }
+}
+
 impl fmt::Debug for Socket {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "Socket({})", self.address)

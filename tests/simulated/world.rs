@@ -35,9 +35,11 @@ impl World {
         config: ConfigBuilder,
         identity: &Identity,
     ) -> ClusterTransport {
-        let socket = self.network.socket(([127, 0, 0, 1], 1000 + u16::from(number)).into());
-        let socket = CustomSocket { socket, seed: Some([SEED ^ number; 32]) };
-        ClusterTransport::bind_socket(config.build().unwrap(), identity, socket).unwrap()
+        let address = ([127, 0, 0, 1], 1000 + u16::from(number)).into();
+        let socket =
+            CustomSocket { socket: self.network.socket(address), seed: Some([SEED ^ number; 32]) };
+        let (config, spares) = (config.build().unwrap(), self.network.spares(address));
+        ClusterTransport::bind_socket_with_spares(config, identity, socket, spares).unwrap()
     }
 
     /// Gives two nodes a link of their own, with the same settings in both directions. Returns the pipe from `a`

@@ -7,7 +7,7 @@
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::pin::Pin;
-use std::sync::Weak;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use quinn::udp::{EcnCodepoint, Transmit};
@@ -99,39 +99,40 @@ impl Batch {
 }
 
 /// Sends what a run of a connection's task has left in its batch.
+#[derive(Default)]
 pub(super) struct Outlet {
     pub(super) batch: Batch,
-    socket: Option<Weak<dyn AsyncUdpSocket>>,
     /// Exists while the socket is full.
     poller: Option<Pin<Box<dyn UdpPoller>>>,
 }
 
 impl Outlet {
-    pub(super) fn new(socket: Option<Weak<dyn AsyncUdpSocket>>) -> Self {
-        Self { batch: Batch::default(), socket, poller: None }
-    }
-
     /// If the socket is full, the task is woken when it is writable.
-    pub(super) fn flush(&mut self, cx: &mut Context<'_>) {
+    pub(super) fn flush<S: AsyncUdpSocket>(
+        &mut self,
+        cx: &mut Context<'_>,
+        socket: impl Fn() -> Option<Arc<S>>,
+    ) {
+        // It may be another port's, or keep a replaced socket open.
+        self.poller = None;
         while !self.batch.is_empty()
-            && let Some(socket) = self.socket.as_ref().and_then(Weak::upgrade)
+            && let Some(socket) = socket()
             && self.batch.flush(&*socket).is_err()
         {
-            let poller = self.poller.get_or_insert_with(|| socket.create_io_poller());
+            let mut poller = socket.create_io_poller();
             if !matches!(poller.as_mut().poll_writable(cx), Poll::Ready(Ok(()))) {
+                self.poller = Some(poller);
                 return;
             }
         }
-        // It may keep a replaced socket open.
-        self.poller = None;
     }
 }
 
 #[cfg(test)]
 mod tests {
     use std::io::IoSliceMut;
+    use std::sync::Mutex;
     use std::sync::atomic::{AtomicBool, Ordering};
-    use std::sync::{Arc, Mutex};
     use std::task::Waker;
 
     use proptest::prelude::*;
@@ -217,13 +218,13 @@ mod tests {
     #[test]
     fn packets_that_a_full_socket_refuses_wait_until_it_is_writable() {
         let socket = Arc::new(Recorder { full: true.into(), ..Recorder::default() });
-        let mut outlet = Outlet::new(Some(Arc::downgrade(&socket) as _));
+        let mut outlet = Outlet::default();
         let cx = &mut Context::from_waker(Waker::noop());
         outlet.batch.send(&*socket, &transmit(1, &[0; 14_520], 1452)).unwrap();
-        outlet.flush(cx);
+        outlet.flush(cx, || Some(Arc::clone(&socket)));
         assert!(socket.waiting.lock().unwrap().is_some(), "nothing would wake the task");
         socket.full.store(false, Ordering::Relaxed);
-        outlet.flush(cx);
+        outlet.flush(cx, || Some(Arc::clone(&socket)));
         assert_eq!(socket.calls.lock().unwrap().concat().len(), 10);
         assert_eq!(Arc::strong_count(&socket), 1, "the outlet holds on to the socket");
     }

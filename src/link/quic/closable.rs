@@ -12,9 +12,6 @@ use std::task::{Context, Poll};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 
-use super::batch::QUINN_BATCH;
-use super::tasks;
-
 /// Once closed, it discards what is sent and receives nothing.
 #[derive(Debug)]
 pub(super) struct Closable {
@@ -28,8 +25,9 @@ pub(super) struct Closable {
 type Slot = Mutex<Option<Pin<Box<dyn UdpPoller>>>>;
 
 impl Closable {
-    pub(super) fn new(socket: Arc<dyn AsyncUdpSocket>, local: SocketAddr) -> Self {
-        Self { socket: RwLock::new(Some(socket)), pollers: Mutex::default(), local }
+    pub(super) fn new(socket: Arc<dyn AsyncUdpSocket>) -> io::Result<Arc<Self>> {
+        let local = socket.local_addr()?;
+        Ok(Arc::new(Self { socket: RwLock::new(Some(socket)), pollers: Mutex::default(), local }))
     }
 
     /// Releases the socket at once. Wakes no task: closed connections end by their timers.
@@ -42,6 +40,12 @@ impl Closable {
 
     fn if_open<T>(&self, action: impl FnOnce(&Arc<dyn AsyncUdpSocket>) -> T) -> Option<T> {
         self.socket.read().unwrap_or_else(PoisonError::into_inner).as_ref().map(action)
+    }
+}
+
+impl Drop for Closable {
+    fn drop(&mut self) {
+        self.close();
     }
 }
 
@@ -58,7 +62,7 @@ impl AsyncUdpSocket for Closable {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        match self.if_open(|socket| tasks::send(&**socket, transmit)).unwrap_or(Ok(())) {
+        match self.if_open(|socket| socket.try_send(transmit)).unwrap_or(Ok(())) {
             // That is a lost packet. On an error quinn would end the connection's task but not the connection.
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
                 tracing::debug!(%error, to = %transmit.destination, "a packet was not sent");
@@ -82,8 +86,7 @@ impl AsyncUdpSocket for Closable {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        // The pacer and the range of `max_udp_payload` need this limit, which quinn has but does not promise.
-        self.if_open(|socket| socket.max_transmit_segments()).unwrap_or(1).min(QUINN_BATCH)
+        self.if_open(|socket| socket.max_transmit_segments()).unwrap_or(1)
     }
 
     fn max_receive_segments(&self) -> usize {

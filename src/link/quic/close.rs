@@ -29,7 +29,7 @@ impl Closing {
         }
         let _ = self.0.set(reason.clone());
         let (code, text) = to_wire(reason);
-        lift_window(connection.congestion_state());
+        lift_window(connection);
         connection.close(VarInt::from_u32(code), text.as_bytes());
     }
 

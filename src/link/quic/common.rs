@@ -1,13 +1,16 @@
 //! What all dials and links of a node share: its configuration, its present identity and its ports.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+use std::sync::{Arc, Weak};
 
 use quinn::TransportConfig;
 use tokio::sync::Semaphore;
 
+use super::congestion::Factory;
 use super::flow::WindowBudget;
-use super::port::{Port, Spares};
+use super::path::Path;
+use super::ports::Ports;
 use super::resolver::Resolver;
 use crate::address::Address;
 use crate::config::Config;
@@ -21,8 +24,10 @@ pub(super) struct Common {
     pub(super) own: Address,
     /// Of the listening socket.
     pub(super) bound: SocketAddr,
-    /// `None` on a socket of the caller's.
-    pub(super) spares: Option<Spares>,
+    /// Cannot be upgraded any more once quinn has released them.
+    pub(super) ports: Weak<Ports>,
+    /// Counts accepted handshakes, by the last byte of their certificate's signature. A collision costs a probe.
+    pub(super) handshakes: [AtomicU32; 256],
     pub(super) resolver: Resolver,
     pub(super) present: Arc<Present>,
     /// A dial holds a permit while it starts its handshake, and not while it waits for the peer.
@@ -40,19 +45,16 @@ impl Common {
         self.resolver.resolve(peer, Some(self.bound), self.config.dial_timeout * 9 / 10).await
     }
 
-    pub(super) fn spare_port(&self, avoid: Option<u16>) -> Option<Arc<Port>> {
-        let spare = self.spares.as_ref()?.get(&self.config, &self.present.identity(), avoid);
-        spare.inspect_err(|error| tracing::debug!(%error, "cannot open a spare UDP port")).ok()
-    }
-
-    /// Adds a qlog file to the settings of a connection, if the node writes them.
-    #[cfg_attr(not(feature = "qlog"), expect(unused_mut, unused_variables))]
-    pub(super) fn logged(
+    /// Completes the settings of one connection: its path, and a qlog file if the node writes them.
+    #[cfg_attr(not(feature = "qlog"), expect(unused_variables))]
+    pub(super) fn for_connection(
         &self,
         mut transport: TransportConfig,
+        path: &Arc<Path>,
         role: &str,
         peer: SocketAddr,
     ) -> Arc<TransportConfig> {
+        transport.congestion_controller_factory(Factory::new(&self.config, Some(Arc::clone(path))));
         #[cfg(feature = "qlog")]
         transport
             .qlog_stream(self.qlog.as_ref().and_then(|qlog| qlog.stream(role, &peer.to_string())));

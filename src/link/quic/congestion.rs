@@ -1,17 +1,18 @@
-//! The low-delay controller as quinn wants it, and what any controller needs beside: a count of acknowledgements, and a
-//! way to lift the window before a connection is closed.
+//! The low-delay controller as quinn wants it, and a wrapper around any controller that keeps the connection's [`Path`] informed.
 
 use std::any::Any;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics};
+use quinn::Connection;
+use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
 
 use super::batch::QUINN_BATCH;
+use super::path::{Path, Port};
 use super::tasks;
 use super::timestamps::Timestamps;
+use crate::config::{Config, Congestion};
 use crate::link::congestion::{Ack, LowDelay};
 
 /// quinn sends up to so many packets before it tells the controller of them.
@@ -20,20 +21,45 @@ pub(super) const BATCH: u64 = QUINN_BATCH as u64;
 /// When to look again if the pacer permits a packet and quinn sends none.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
-pub(super) struct LowDelayFactory;
+/// Makes the controllers of a connection.
+pub(super) struct Factory {
+    /// `None` for the low-delay controller.
+    cubic: Option<Arc<CubicConfig>>,
+    /// `None` in settings that several connections share.
+    path: Option<Arc<Path>>,
+}
 
-impl ControllerFactory for LowDelayFactory {
+impl Factory {
+    pub(super) fn new(config: &Config, path: Option<Arc<Path>>) -> Arc<Self> {
+        let cubic = match config.congestion {
+            Congestion::LowDelay => None,
+            Congestion::Cubic => {
+                let mut cubic = CubicConfig::default();
+                cubic.initial_window((10 * u64::from(config.max_udp_payload)).max(14_720));
+                Some(Arc::new(cubic))
+            }
+        };
+        Arc::new(Self { cubic, path })
+    }
+}
+
+impl ControllerFactory for Factory {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
-        let timestamps = Arc::new(Timestamps::new(now));
-        // The first one shows the delay of the link before this connection has loaded it.
-        timestamps.want();
-        Box::new(Adapter {
-            control: LowDelay::new(now, current_mtu),
-            timestamps,
-            mtu: current_mtu.into(),
-            in_flight: 0,
-            acked: None,
-        })
+        let path = self.path.clone().unwrap_or_else(|| Path::new(Port::Listening));
+        let inner = match self.cubic.clone() {
+            Some(cubic) => cubic.build(now, current_mtu),
+            None => {
+                path.timestamps.restart();
+                Box::new(Adapter {
+                    control: LowDelay::new(now, current_mtu),
+                    timestamps: Arc::clone(&path.timestamps),
+                    mtu: current_mtu.into(),
+                    in_flight: 0,
+                    acked: None,
+                })
+            }
+        };
+        Box::new(Observed { inner, path, newest: None })
     }
 }
 
@@ -42,8 +68,6 @@ impl ControllerFactory for LowDelayFactory {
 #[derive(Clone)]
 struct Adapter {
     control: LowDelay,
-    /// Shared by clones. If the peer's IP address changes, quinn makes a new controller, which gets no timestamps and goes
-    /// by round-trip times.
     timestamps: Arc<Timestamps>,
     mtu: u64,
     /// Bytes in flight. quinn corrects this count with each acknowledgement.
@@ -122,71 +146,27 @@ impl Controller for Adapter {
     }
 }
 
-/// The timestamps that the controller of a connection uses; `None` if it needs none.
-pub(super) fn timestamps(controller: Box<dyn Controller>) -> Option<Arc<Timestamps>> {
-    let counting = controller.into_any().downcast::<Counting>().ok()?;
-    let adapter = counting.inner.into_any().downcast::<Adapter>().ok()?;
-    Some(Arc::clone(&adapter.timestamps))
-}
-
 /// A window that limits nothing. quinn does not pace windows over 4 GiB.
 const UNLIMITED: u64 = 1 << 40;
 
-/// Lets the connection send whatever it has. Call this before it is closed: while the window is full, quinn does not tell
-/// the peer that the connection is closed (quinn-rs/quinn#2785).
-pub(super) fn lift_window(controller: Box<dyn Controller>) {
-    if let Ok(counting) = controller.into_any().downcast::<Counting>() {
-        counting.unlimited.store(true, Ordering::Relaxed);
+/// Lets the connection send whatever it has. Call this before it is closed.
+pub(super) fn lift_window(connection: &Connection) {
+    if let Ok(observed) = connection.congestion_state().into_any().downcast::<Observed>() {
+        observed.path.on_close();
     }
 }
 
-/// Counts acknowledged packets, which quinn's statistics do not, beside a controller.
-pub(super) struct CountingFactory(pub(super) Arc<dyn ControllerFactory + Send + Sync>);
-
-impl ControllerFactory for CountingFactory {
-    fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
-        let inner = Arc::clone(&self.0).build(now, current_mtu);
-        Box::new(Counting { inner, acks: Acks::default(), unlimited: Arc::default() })
-    }
-}
-
-/// The acknowledgements on the path whose controller this is.
-pub(super) fn acks(controller: Box<dyn Controller>) -> Acks {
-    controller.into_any().downcast::<Counting>().map(|counting| counting.acks).unwrap_or_default()
-}
-
-#[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Acks {
-    pub(super) packets: u64,
+/// quinn shows what it sends and what is acknowledged only to its congestion controller.
+struct Observed {
+    inner: Box<dyn Controller>,
+    path: Arc<Path>,
     /// When the newest packet of the present acknowledgement was sent.
     newest: Option<Instant>,
-    /// The smoothed RTT and its variation, with the peer's delays. quinn does not show its own.
-    rtt: Option<(Duration, Duration)>,
 }
 
-impl Acks {
-    pub(super) fn probe_timeout(&self) -> Duration {
-        self.rtt.map_or(Duration::ZERO, |(smoothed, variation)| smoothed + 4 * variation)
-    }
-
-    /// RFC 9002, section 5.3.
-    fn end(&mut self, now: Instant) {
-        let Some(latest) = self.newest.take().map(|sent| now.duration_since(sent)) else { return };
-        let (smoothed, variation) = self.rtt.unwrap_or((latest, latest / 2));
-        let variation = (3 * variation + smoothed.abs_diff(latest)) / 4;
-        self.rtt = Some(((7 * smoothed + latest) / 8, variation));
-    }
-}
-
-struct Counting {
-    inner: Box<dyn Controller>,
-    acks: Acks,
-    /// Whether the window is lifted. Clones share it.
-    unlimited: Arc<AtomicBool>,
-}
-
-impl Controller for Counting {
+impl Controller for Observed {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
+        tasks::set_port(self.path.on_sent(now));
         self.inner.on_sent(now, bytes, last_packet_number);
     }
 
@@ -198,8 +178,7 @@ impl Controller for Counting {
         app_limited: bool,
         rtt: &RttEstimator,
     ) {
-        self.acks.packets += 1;
-        self.acks.newest = self.acks.newest.max(Some(sent));
+        self.newest = self.newest.max(Some(sent));
         self.inner.on_ack(now, sent, bytes, app_limited, rtt);
     }
 
@@ -210,7 +189,7 @@ impl Controller for Counting {
         app_limited: bool,
         largest: Option<u64>,
     ) {
-        self.acks.end(now);
+        tasks::set_port(self.path.on_ack(now, self.newest.take(), in_flight));
         self.inner.on_end_acks(now, in_flight, app_limited, largest);
     }
 
@@ -223,7 +202,9 @@ impl Controller for Counting {
     }
 
     fn window(&self) -> u64 {
-        if self.unlimited.load(Ordering::Relaxed) { UNLIMITED } else { self.inner.window() }
+        // Outside the connection's task, somebody only reads the statistics.
+        let lifted = tasks::turn_began().is_some() && self.path.on_send_request();
+        if lifted { UNLIMITED } else { self.inner.window() }
     }
 
     fn metrics(&self) -> ControllerMetrics {
@@ -235,8 +216,7 @@ impl Controller for Counting {
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
-        let (inner, unlimited) = (self.inner.clone_box(), Arc::clone(&self.unlimited));
-        Box::new(Self { inner, acks: self.acks, unlimited })
+        Box::new(Self { inner: self.inner.clone_box(), path: Arc::clone(&self.path), newest: None })
     }
 
     fn into_any(self: Box<Self>) -> Box<dyn Any> {

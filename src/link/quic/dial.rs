@@ -14,19 +14,19 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use super::close::connection_error;
 use super::common::Common;
 use super::link::{QuicLink, canonical};
-use super::port::Port;
+use super::path::{Path, Port};
 use super::windows::Windows;
 use crate::address::{ANY_HOST, Address};
 use crate::error::AssociationError;
 use crate::identity::{Naming, ShownBy, bare_host};
-use crate::link::{FlowId, Link, Route};
+use crate::link::{Link, Route};
 
 /// How long a dial waits for one address of a host before it tries the next one as well (RFC 8305, section 5).
 const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
 
-/// A dial tries a spare port as well after half of `dial_timeout`, or after this time. Until then a busy peer may have it
+/// A dial tries its second port as well after half of `dial_timeout`, or after this time. Until then a busy peer may have it
 /// in its queue, and a second handshake would add to its load.
-const SPARE_PORT_AFTER: Duration = Duration::from_millis(2500);
+const SECOND_PORT_AFTER: Duration = Duration::from_millis(2500);
 
 /// How much time the other addresses get after one has failed with an error that somebody has to fix. They get
 /// some, because an outdated DNS entry may have led to another node. They get little, because an address that
@@ -40,9 +40,8 @@ pub(super) const STARTS_AT_ONCE: usize = 8;
 /// What is needed to connect to a socket address.
 #[derive(Clone)]
 pub(super) struct Dialler {
-    /// The listening one, or that of `spare`.
     pub(super) endpoint: Endpoint,
-    pub(super) spare: Option<Arc<Port>>,
+    pub(super) port: Port,
     pub(super) client: ClientConfig,
     pub(super) made: u64,
     pub(super) common: Arc<Common>,
@@ -84,7 +83,7 @@ impl Dialler {
         }
     }
 
-    /// Dials from the listening port, which may be the only one that a firewall permits, and later from a spare one too.
+    /// Dials from the listening port, which may be the only one that a firewall permits, and from a spare one.
     async fn race(
         &self,
         mut addresses: Vec<SocketAddr>,
@@ -92,31 +91,23 @@ impl Dialler {
         route: &Route,
     ) -> Result<QuicLink, AssociationError> {
         addresses.retain(|to| !route.refused.contains(&canonical(*to)));
-        let is_silent = |to: &SocketAddr| {
-            route.silent
-                == Some(FlowId { local_port: self.common.bound.port(), remote: canonical(*to) })
-        };
-        let usual: Vec<_> = addresses.iter().copied().filter(|to| !is_silent(to)).collect();
-        let from_spare = async {
-            let avoid = route.silent.map(|flow| flow.local_port);
-            let spare = self.common.spare_port(avoid).ok_or(AssociationError::Superseded)?;
-            let dialler =
-                Self { endpoint: spare.endpoint.clone(), spare: Some(spare), ..self.clone() };
-            first_of(addresses, |to| dialler.clone().connect(to, host.to_owned())).await
-        };
-        if usual.is_empty() {
-            return if route.silent.is_some() {
-                from_spare.await
-            } else {
-                Err(AssociationError::Superseded)
-            };
+        if addresses.is_empty() {
+            return Err(AssociationError::Superseded);
         }
+        let spare = || self.common.ports.upgrade()?.spare(None).map(Port::Spare);
+        let from = async |port| {
+            let dialler = Self { port, ..self.clone() };
+            first_of(addresses.clone(), |to| dialler.clone().connect(to, host.to_owned())).await
+        };
+        let first = route.spare_first.then(spare).flatten().unwrap_or_default();
+        let listening_second = matches!(first, Port::Spare(_));
         let later = async {
-            let delay = if route.silent.is_some() { NEXT_ADDRESS_AFTER } else { SPARE_PORT_AFTER };
-            sleep(delay.min(self.common.config.dial_timeout / 2)).await;
-            match from_spare.await {
+            sleep(SECOND_PORT_AFTER.min(self.common.config.dial_timeout / 2)).await;
+            let second = if listening_second { Some(Port::Listening) } else { spare() };
+            let Some(second) = second else { return pending().await };
+            match from(second).await {
                 Err(error) if !error.is_misconfiguration() => pending().await,
-                // A refusal tells more than the silence on the listening port.
+                // A refusal tells more than the silence on the first port.
                 Err(error) => {
                     sleep(OTHERS).await;
                     Err(error)
@@ -126,7 +117,7 @@ impl Dialler {
         };
         tokio::select! {
             biased;
-            dialled = first_of(usual, |to| self.clone().connect(to, host.to_owned())) => dialled,
+            dialled = from(first) => dialled,
             dialled = later => dialled,
         }
     }
@@ -151,7 +142,8 @@ impl Dialler {
         let permit = self.common.dial_starts.acquire().await;
         let transport = windows.transport_config(&self.common.config);
         let mut client = self.client.clone();
-        client.transport_config(self.common.logged(transport, "client", to));
+        let path = Path::new(self.port.clone());
+        client.transport_config(self.common.for_connection(transport, &path, "client", to));
         client.initial_dst_cid_provider(Arc::new(move || windows.initial_id()));
         let connecting = self
             .endpoint
@@ -160,10 +152,8 @@ impl Dialler {
         tokio::task::yield_now().await;
         drop(permit);
         let connection = connecting.await.map_err(|e| connection_error(&e))?;
-        let mut link =
-            QuicLink::new(connection, Arc::clone(&self.common), self.made, ShownBy::Acceptor);
-        link.spare.clone_from(&self.spare);
-        link.authorize()
+        QuicLink::new(connection, path, Arc::clone(&self.common), self.made, ShownBy::Acceptor)
+            .authorize()
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, SystemTime};
 
 use quinn::crypto::rustls::HandshakeData;
@@ -11,12 +12,11 @@ use tokio::time::timeout;
 
 use super::bidi::QuicMonitor;
 use super::common::Common;
-use super::congestion::{acks, timestamps};
 use super::flow::{FlowTask, Receiver, Sender};
 use super::lane::{Parent, QuicReader, QuicWriter, READ_BATCH};
-use super::port::Port;
+use super::path::Path;
 use super::settings::streams;
-use super::timestamps::{Exchange, Timestamps};
+use super::timestamps::{Exchange, PROBE};
 use crate::address::Address;
 use crate::config::memory_plan::SMALL_MESSAGE;
 use crate::error::AssociationError;
@@ -25,7 +25,7 @@ use crate::identity::{
     verify_peer_name,
 };
 use crate::lane::{Lane, MAX_TELL_LANES};
-use crate::link::{Echo, FlowId, Link, SendHalf, StreamMonitor, Traffic};
+use crate::link::{Echo, Link, Probe, SendHalf, StreamMonitor, Traffic};
 use crate::stats::{ConnectionInfo, LinkStats};
 use crate::wire::flow;
 
@@ -49,21 +49,21 @@ pub(crate) struct QuicLink {
     streams: Arc<FlowTask>,
     /// `None` until it is authorized.
     identity: Option<Arc<PeerIdentity>>,
-    /// The port of the link, unless it is the listening one.
-    pub(super) spare: Option<Arc<Port>>,
+    path: Arc<Path>,
+    /// The peer's index in [`Common::handshakes`].
+    bucket: u8,
 }
 
 impl QuicLink {
     pub(super) fn new(
         connection: Connection,
+        path: Arc<Path>,
         common: Arc<Common>,
         made: u64,
         peer: ShownBy,
     ) -> Self {
         // The peer's controller may need them even if ours does not.
-        let timestamps = timestamps(connection.congestion_state())
-            .unwrap_or_else(|| Arc::new(Timestamps::new(tokio::time::Instant::now().into_std())));
-        let timestamps = Exchange::start(connection.clone(), timestamps);
+        let timestamps = Exchange::start(connection.clone(), Arc::clone(&path.timestamps));
         let since = common.config.wall_clock.now();
         let negotiated = alpn(&connection) == flow::ALPN;
         let streams =
@@ -77,19 +77,25 @@ impl QuicLink {
             _timestamps: timestamps,
             streams,
             identity: None,
-            spare: None,
+            path,
+            bucket: 0,
         }
     }
 
     /// Reads who the peer is, and closes the link unless the node's policy admits that peer.
     pub(super) fn authorize(mut self) -> Result<Self, AssociationError> {
         let own = self.common.present.identity();
-        let peer = self.chain().into_iter().next().map(PeerIdentity::read);
+        let certificate = self.chain().into_iter().next();
+        self.bucket = certificate.as_ref().and_then(|der| der.last().copied()).unwrap_or(0);
+        let peer = certificate.map(PeerIdentity::read);
         let peer = peer.ok_or_else(|| "it showed no certificate".to_owned());
         let admitted = peer
             .and_then(|peer| self.common.config.policy.admit(own.as_peer(), &peer).map(|()| peer));
         match admitted {
             Ok(peer) => {
+                if self.peer == ShownBy::Dialler {
+                    self.handshakes().fetch_add(1, Ordering::Relaxed);
+                }
                 self.identity = Some(Arc::new(peer));
                 Ok(self)
             }
@@ -101,6 +107,10 @@ impl QuicLink {
                 Err(error)
             }
         }
+    }
+
+    fn handshakes(&self) -> &AtomicU32 {
+        &self.common.handshakes[usize::from(self.bucket)]
     }
 
     fn error(&self, error: &ConnectionError) -> AssociationError {
@@ -256,19 +266,18 @@ impl Link for QuicLink {
     }
 
     fn echo(&self) -> Echo {
-        let stats = self.connection.stats();
-        let frames = stats.frame_tx;
-        // quinn sends the last two kinds to probe a silent path.
-        let ack_eliciting =
-            frames.stream + frames.max_stream_data + frames.ping + frames.immediate_ack;
-        let acks = acks(self.connection.congestion_state());
-        let heard = stats.udp_rx.datagrams;
-        Echo { ack_eliciting, acked: acks.packets, heard, probe_timeout: acks.probe_timeout() }
+        let dialled = self.peer == ShownBy::Acceptor;
+        let handshakes = if dialled { self.handshakes().load(Ordering::Relaxed) } else { 0 };
+        Echo { heard: self.connection.stats().udp_rx.datagrams, handshakes, ..self.path.echo() }
     }
 
-    fn flow_id(&self) -> Option<FlowId> {
-        let local_port = self.spare.as_ref().map_or(self.common.bound, |spare| spare.local).port();
-        Some(FlowId { local_port, remote: canonical(self.connection.remote_address()) })
+    fn probe(&self, probe: Probe) {
+        if probe == Probe::OtherPort && self.peer == ShownBy::Acceptor {
+            self.path.try_other_port(|avoid| self.common.ports.upgrade()?.spare(avoid));
+        }
+        self.path.probe();
+        // Fails if the peer takes no datagrams. Then QUIC's own probes remain.
+        let _ = self.connection.send_datagram(PROBE);
     }
 }
 

@@ -4,16 +4,15 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quinn::congestion::{ControllerFactory, CubicConfig};
 use quinn::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig, QuicServerConfig};
 use quinn::{
     AckFrequencyConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt,
 };
 use quinn_proto::RandomConnectionIdGenerator;
 
-use super::congestion::{CountingFactory, LowDelayFactory};
+use super::congestion::Factory;
 use super::reset::ResetKey;
-use crate::config::{Config, Congestion};
+use crate::config::Config;
 use crate::error::BindError;
 use crate::identity::{Identity, IdentityError};
 use crate::wire::control::ALPN;
@@ -88,22 +87,13 @@ pub(super) fn transport_config(config: &Config) -> TransportConfig {
         // The first packet is repeated after a multiple of this time. quinn's default suits the internet, and a
         // cluster's network is faster.
         .initial_rtt(Duration::from_millis(50))
-        .max_idle_timeout(IdleTimeout::try_from(config.idle_timeout).ok())
+        // The failure detector enforces `idle_timeout`. QUIC's timer also runs while this node is paused, and from its last
+        // packet, which may have come a keep-alive earlier.
+        .max_idle_timeout(IdleTimeout::try_from(config.idle_timeout + config.keep_alive).ok())
         .keep_alive_interval(Some(config.keep_alive))
         .mtu_discovery_config(Some(mtu))
-        .congestion_controller_factory(Arc::new(CountingFactory(controllers(config))));
+        .congestion_controller_factory(Factory::new(config, None));
     transport
-}
-
-fn controllers(config: &Config) -> Arc<dyn ControllerFactory + Send + Sync> {
-    match config.congestion {
-        Congestion::LowDelay => Arc::new(LowDelayFactory),
-        Congestion::Cubic => {
-            let mut cubic = CubicConfig::default();
-            cubic.initial_window((10 * u64::from(config.max_udp_payload)).max(14_720));
-            Arc::new(cubic)
-        }
-    }
 }
 
 /// The tell lanes, control, gossip and the flow stream.

@@ -14,6 +14,8 @@ use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 use tokio::time::{Sleep, sleep_until};
 
 use super::batch::{Batch, Outlet};
+use super::closable::Closable;
+use super::path::Port;
 
 /// quinn's runtime for one endpoint: tokio's, with another order.
 ///
@@ -25,13 +27,13 @@ pub(super) struct Tasks {
     /// Whether quinn has started the endpoint's own task, which is the first. It receives for all connections, and does not
     /// wait for others.
     has_first: AtomicBool,
-    /// The endpoint's socket, if it merges sends through [`send`].
-    socket: Option<Weak<dyn AsyncUdpSocket>>,
+    /// The listening socket, if the endpoint merges sends through [`send`].
+    listening: Weak<Closable>,
 }
 
 impl Tasks {
-    pub(super) fn new(socket: Weak<dyn AsyncUdpSocket>) -> Self {
-        Self { has_first: AtomicBool::new(false), socket: Some(socket) }
+    pub(super) fn new(listening: &Arc<Closable>) -> Self {
+        Self { has_first: AtomicBool::new(false), listening: Arc::downgrade(listening) }
     }
 }
 
@@ -42,8 +44,14 @@ impl Runtime for Tasks {
 
     fn spawn(&self, task: Task) {
         if self.has_first.swap(true, Ordering::Relaxed) {
-            let outlet = Outlet::new(self.socket.clone());
-            tokio::spawn(ConnectionTask { task, waited: false, timer: None, outlet });
+            tokio::spawn(ConnectionTask {
+                task,
+                waited: false,
+                timer: None,
+                outlet: Outlet::default(),
+                listening: self.listening.clone(),
+                port: Port::Listening,
+            });
         } else {
             tokio::spawn(task);
         }
@@ -75,12 +83,23 @@ struct Turn {
     /// Whether the pacer has refused the latest request.
     refused: Cell<bool>,
     batch: RefCell<Batch>,
+    port: RefCell<Port>,
 }
 
 /// Sends on `socket`. In a connection's task the packets may wait for more until the end of the run.
 pub(super) fn send(socket: &dyn AsyncUdpSocket, transmit: &Transmit<'_>) -> io::Result<()> {
     let batched = TURN.try_with(|turn| turn.batch.borrow_mut().send(socket, transmit));
     batched.unwrap_or_else(|_| socket.try_send(transmit))
+}
+
+/// The port that the running task sends from.
+pub(super) fn port() -> Port {
+    TURN.try_with(|turn| turn.port.borrow().clone()).unwrap_or_default()
+}
+
+/// The running connection sends from `port` until further notice.
+pub(super) fn set_port(port: Port) {
+    let _ = TURN.try_with(|turn| turn.port.replace(port));
 }
 
 /// When the present run of a connection's task began. `None` in other tasks.
@@ -116,6 +135,8 @@ struct ConnectionTask {
     /// The pacer's timer, while a packet waits for it.
     timer: Option<Pin<Box<Sleep>>>,
     outlet: Outlet,
+    listening: Weak<Closable>,
+    port: Port,
 }
 
 impl ConnectionTask {
@@ -144,17 +165,23 @@ impl Future for ConnectionTask {
             again: None.into(),
             refused: false.into(),
             batch: std::mem::take(&mut self.outlet.batch).into(),
+            port: std::mem::take(&mut self.port).into(),
         };
         let polled = TURN.sync_scope(turn, || {
             let polled = self.task.as_mut().poll(cx);
-            self.outlet.batch = TURN.with(|turn| turn.batch.take());
+            (self.outlet.batch, self.port) =
+                TURN.with(|turn| (turn.batch.take(), turn.port.take()));
             match TURN.with(|turn| turn.again.get()) {
                 Some(at) => self.wake_at(at.into(), cx),
                 None => self.timer = None,
             }
             polled
         });
-        self.outlet.flush(cx);
+        let Self { outlet, listening, port, .. } = &mut *self;
+        outlet.flush(cx, || match &*port {
+            Port::Listening => listening.upgrade(),
+            Port::Spare(socket) => Some(Arc::clone(socket)),
+        });
         polled
     }
 }

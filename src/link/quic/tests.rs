@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::closable::Closable;
 use super::tasks::Tasks;
 use super::*;
 use crate::identity::dev_certs::DevCa;

@@ -18,6 +18,9 @@ use crate::link::congestion::{Mark, Measured};
 /// How many timestamps may wait for their answers: those of five seconds. The oldest are forgotten.
 const UNANSWERED: usize = 1024;
 
+/// A timestamp that is never written otherwise. So the peer responds, and its response is ignored.
+pub(super) const PROBE: Bytes = Bytes::from_static(&[0xff; 8]);
+
 /// Shared by a connection's congestion controller and the task that sends and receives its timestamps.
 #[derive(Debug)]
 pub(super) struct Timestamps {
@@ -46,6 +49,12 @@ struct Asked {
 impl Timestamps {
     pub(super) fn new(now: Instant) -> Self {
         Self { begin: now, wanted: Notify::new(), state: Mutex::default() }
+    }
+
+    /// Starts over for a new controller. The first timestamp shows the path's delay before the connection has loaded it.
+    pub(super) fn restart(&self) {
+        *self.lock() = State::default();
+        self.want();
     }
 
     pub(super) fn want(&self) {

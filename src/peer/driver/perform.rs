@@ -8,8 +8,7 @@ use tokio::time::Instant;
 use tracing::{Instrument, debug, warn};
 
 use super::Driver;
-use super::detector::Detector;
-use super::path::Path;
+use super::reachability::Redial;
 use crate::address::Incarnation;
 use crate::error::AssociationError;
 use crate::event::Event;
@@ -31,7 +30,7 @@ const FINAL_ACK_TIMEOUT: Duration = Duration::from_secs(1);
 const AWAY: Duration = Duration::from_secs(10);
 
 /// How many replaced connections may stay open for their calls and byte streams: both nodes may renew their certificates
-/// while a stream goes on. One more ends them all, so that a hostile peer cannot pile up connections.
+/// while a stream goes on. One more ends the oldest, so that a hostile peer cannot pile up connections.
 const MAX_REPLACED: usize = 3;
 
 impl<B: Backend> Driver<B> {
@@ -54,14 +53,16 @@ impl<B: Backend> Driver<B> {
         let (hub, peer, inbox) =
             (Arc::clone(&self.hub), Arc::clone(&self.peer), self.inbox.clone());
         let attempt = self.association.attempt();
-        let silent = self.session.as_ref().filter(|_| self.is_silent());
-        let silent = silent.and_then(|session| session.link().flow_id());
-        self.reachability.detour = silent.map(|_| link);
-        let route = Route { last: peer.status().last_found, silent, ..Route::default() };
+        let silent = self.is_silent();
+        self.reachability.redial = silent.then(|| Redial::new(link));
+        // A dialler's connection tries other ports by itself.
+        let spare_first = silent && matches!(self.association.active(), Some(LinkId::Incoming(_)));
+        let route = Route { last: peer.status().last_found, spare_first, ..Route::default() };
         let dial = async move {
-            let may_proceed = async {
+            let may_proceed = |handle| async {
                 let (proceed, told) = oneshot::channel();
-                let _ = inbox.send(Box::new(DriverInput::HandshakeDone { link, proceed })).await;
+                let done = DriverInput::HandshakeDone { id: link, link: handle, proceed };
+                let _ = inbox.send(Box::new(done)).await;
                 told.await.map_err(|_| AssociationError::Superseded)
             };
             let dial = || hello::dial(&hub.node, &*hub.backend, &peer, attempt, route, may_proceed);
@@ -104,8 +105,7 @@ impl<B: Backend> Driver<B> {
             session.write_tells(n, lane.attach(resume));
         }
         self.session = Some(session);
-        self.path = Path::default();
-        self.reachability.detector = Detector::default();
+        self.reachability.redial = None;
         self.note_certificate(&handle);
         let mut status = peer.status();
         status.warned.clear();
@@ -114,9 +114,9 @@ impl<B: Backend> Driver<B> {
         status.last_error = None;
         status.unreachable = None;
         status.identity = handle.identity();
-        status.last_found = handle.flow_id().map(|flow| match link {
-            LinkId::Dialled(_) => flow.remote,
-            LinkId::Incoming(_) => (flow.remote.ip(), peer.address.port()).into(),
+        status.last_found = handle.info().remote.map(|remote| match link {
+            LinkId::Dialled(_) => remote,
+            LinkId::Incoming(_) => (remote.ip(), peer.address.port()).into(),
         });
         status.end_link();
         status.link = Some(Arc::new(ActiveLink::new(handle, &self.node.config, &hello, user)));
@@ -146,7 +146,7 @@ impl<B: Backend> Driver<B> {
         if refused == before {
             return;
         }
-        self.end_replaced.send_replace(AssociationError::Quarantined);
+        self.end_replaced(0, &AssociationError::Quarantined);
         warn!(%incarnation, "peer quarantined");
         self.peer.status().quarantined = Some(incarnation);
         self.peer.changed.notify_waiters();
@@ -168,7 +168,7 @@ impl<B: Backend> Driver<B> {
         }
         self.report_failed_tells();
         // These connections lead to the old process.
-        self.end_replaced.send_replace(AssociationError::Reset);
+        self.end_replaced(0, &AssociationError::Reset);
         let new = instance.incarnation;
         // The lanes count their losses before the event, because its subscribers may call `flush` at once.
         let losses = self.losses(|lane| lane.restart(new));
@@ -214,17 +214,16 @@ impl<B: Backend> Driver<B> {
             // After a goodbye nobody waits for a response, so these connections end like any other that was replaced.
             let left = matches!(reason, AssociationError::Goodbye | AssociationError::Idle);
             let end = if left { &AssociationError::Superseded } else { reason };
-            self.end_replaced.send_replace(end.clone());
+            self.end_replaced(0, end);
         }
         let limit = self.node.config.dial_timeout.max(DEFAULT_TIMEOUT);
         // The peer still waits for our last acknowledgements, or responds to a call, so the link stays open for a while.
         let leaving = match reason {
             AssociationError::Superseded => {
                 let dialled = matches!(self.association.active(), Some(LinkId::Dialled(_)));
-                if self.end_replaced.receiver_count() >= MAX_REPLACED {
-                    self.end_replaced.send_replace(AssociationError::Superseded);
-                }
-                let end = self.end_replaced.subscribe();
+                self.end_replaced(MAX_REPLACED - 1, reason);
+                let (sender, end) = oneshot::channel();
+                self.replaced.push_back(sender);
                 tokio::spawn(session.retire(dialled, end).in_current_span());
                 return;
             }
@@ -240,6 +239,14 @@ impl<B: Backend> Driver<B> {
         if let Some(earlier) = self.leaving.replace(leaving) {
             // Without this, a peer that connects and leaves again and again could pile up connections.
             earlier.abort();
+        }
+    }
+
+    /// Closes the replaced connections, except the newest `keep`.
+    pub(super) fn end_replaced(&mut self, keep: usize, reason: &AssociationError) {
+        self.replaced.retain(|end| !end.is_closed());
+        for end in self.replaced.drain(..self.replaced.len().saturating_sub(keep)) {
+            let _ = end.send(reason.clone());
         }
     }
 
@@ -291,7 +298,7 @@ impl<B: Backend> Driver<B> {
 
     pub(super) fn dial_failed(&mut self, error: AssociationError, retry_in: Duration) {
         if self.is_silent() {
-            return debug!(%error, ?retry_in, "no other flow reaches the silent peer");
+            return debug!(%error, ?retry_in, "no new connection reaches the silent peer");
         }
         if self.up && self.session.is_none() {
             // The peer had closed the link as replaced by another one, which has not come.

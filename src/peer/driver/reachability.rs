@@ -1,44 +1,77 @@
-//! Reports whether the peer is reachable, and replaces a silent connection by one over another flow.
+//! Reports whether the peer is reachable, and dials it again while its connection is silent.
+//!
+//! A silent connection usually recovers: the peer was paused, or the dialler migrates. But the peer may have another address
+//! or process by now, and only a dial finds that out. Such a dial holds back its hello, which would replace the connection,
+//! until the silent one has proved to be lost.
 
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::{Driver, detector};
+use super::Driver;
 use crate::error::AssociationError;
 use crate::event::Event;
-use crate::link::{Backend, Echo, Link};
+use crate::link::{Backend, Link, Probe};
 use crate::peer::association::{Input, LinkId};
+use crate::peer::health::{INTERVAL, Verdict};
 
-#[derive(Default)]
-pub(super) struct Reachability {
-    /// Of the active link.
-    pub(super) detector: detector::Detector,
-    /// When the detector has to look, if that is before the next tick.
+pub(super) struct Reachability<L> {
+    /// When the active link is checked next, if that is before the next tick.
     pub(super) check_at: Option<Instant>,
     /// Whether `PeerUnreachable` was emitted, and no `PeerReachable` since.
     reported: bool,
-    /// The dial that is to replace a silent link.
-    pub(super) detour: Option<LinkId>,
+    /// The dial that began because of a silence, until it may send its hello.
+    pub(super) redial: Option<Redial<L>>,
+}
+
+pub(super) struct Redial<L> {
+    id: LinkId,
+    /// Set once its handshake is done.
+    held: Option<Held<L>>,
+}
+
+struct Held<L> {
+    link: L,
+    proceed: oneshot::Sender<()>,
+    /// Whether the peer has shown another certificate or IP address than on the silent link.
+    changed: bool,
+    since: Instant,
+}
+
+impl<L> Default for Reachability<L> {
+    fn default() -> Self {
+        Self { check_at: None, reported: false, redial: None }
+    }
+}
+
+impl<L> Redial<L> {
+    pub(super) fn new(id: LinkId) -> Self {
+        Self { id, held: None }
+    }
 }
 
 impl<B: Backend> Driver<B> {
-    /// Asks the failure detector about the active link, and returns the link's counts.
-    pub(super) fn watch_path(&mut self) -> Option<Echo> {
+    /// Checks the path of the active link, and acts on the verdict.
+    pub(super) fn check_path(&mut self) {
         self.reachability.check_at = None;
-        let (now, echo) = (Instant::now(), self.session.as_ref()?.link().echo());
-        let silence = self.reachability.detector.note(now.into_std(), echo);
-        let busy = self.reachability.detector.is_busy();
-        self.reachability.check_at = busy.then(|| now + detector::INTERVAL);
-        let fresh = silence.is_some() && !self.is_silent();
-        if silence.is_none() && self.is_silent() {
-            self.set_reachable();
-            self.cancel_detour();
-        } else if let Some(silence) = silence {
-            if fresh {
-                self.set_unreachable(AssociationError::Silent(silence));
+        let Some(session) = &mut self.session else { return };
+        let (verdict, link) = (session.check_path(), session.id());
+        self.reachability.check_at = session.health.is_busy().then(|| Instant::now() + INTERVAL);
+        match verdict {
+            Verdict::Healthy if self.is_silent() => {
+                self.set_reachable();
+                self.cancel_redial();
             }
-            self.feed(Input::Renew { fresh });
+            Verdict::Healthy => {}
+            Verdict::Silent(silence) => {
+                let fresh = !self.is_silent();
+                if fresh {
+                    self.set_unreachable(AssociationError::Silent(silence));
+                }
+                self.judge_redial();
+                self.feed(Input::Renew { fresh });
+            }
+            Verdict::Dead(reason) => self.feed(Input::Lost { link, reason }),
         }
-        Some(echo)
     }
 
     /// Whether there is an active link over which the peer acknowledges nothing.
@@ -47,9 +80,58 @@ impl<B: Backend> Driver<B> {
         silent && self.session.is_some()
     }
 
-    /// The silent link has recovered or ended, so there is nothing to replace.
-    pub(super) fn cancel_detour(&mut self) {
-        if let Some(link) = self.reachability.detour
+    /// The handshake of dial `id` is done. It sends its hello when `proceed` is sent.
+    pub(super) fn on_handshake(&mut self, id: LinkId, link: B::Link, proceed: oneshot::Sender<()>) {
+        match (&mut self.reachability.redial, &mut self.session) {
+            (Some(redial), Some(session)) if redial.id == id => {
+                let host = |link: &B::Link| {
+                    let certificate = link.certificate().map(|one| one.fingerprint);
+                    (link.info().remote.map(|remote| remote.ip()), certificate)
+                };
+                let changed = host(&link) != host(session.link());
+                session.health.compare(link.echo());
+                link.probe(Probe::SamePort);
+                redial.held = Some(Held { link, proceed, changed, since: Instant::now() });
+            }
+            _ => self.send_hello(id, proceed),
+        }
+    }
+
+    /// Lets a held dial replace the silent link, if that is lost.
+    fn judge_redial(&mut self) {
+        let (Some(Redial { held: Some(held), .. }), Some(session)) =
+            (&self.reachability.redial, &mut self.session)
+        else {
+            return;
+        };
+        let responded = session.health.compare(held.link.echo());
+        held.link.probe(Probe::SamePort);
+        // The peer waits only `dial_timeout` for the hello.
+        let is_late = held.since.elapsed() >= self.node.config.dial_timeout / 2;
+        if session.health.is_outlived() || (responded && (held.changed || is_late)) {
+            self.release_redial();
+        }
+    }
+
+    /// Lets the redial send its hello, or cancels it if it is not that far.
+    pub(super) fn release_redial(&mut self) {
+        match self.reachability.redial.take_if(|redial| redial.held.is_some()) {
+            Some(Redial { id, held: Some(held) }) => self.send_hello(id, held.proceed),
+            // A new dial does not wait for the backoff of this one's handshake.
+            _ => self.cancel_redial(),
+        }
+    }
+
+    fn send_hello(&mut self, link: LinkId, proceed: oneshot::Sender<()>) {
+        // If the dial was cancelled meanwhile, it must not send its hello.
+        if self.dials.contains_key(&link) {
+            self.feed(Input::HandshakeDone { link });
+            let _ = proceed.send(());
+        }
+    }
+
+    fn cancel_redial(&mut self) {
+        if let Some(Redial { id: link, .. }) = self.reachability.redial.take()
             && let Some(dial) = self.dials.remove(&link)
         {
             dial.abort();
@@ -87,16 +169,5 @@ impl<B: Backend> Driver<B> {
             }
             self.node.emit(Event::PeerUnreachable { peer: self.peer.address.clone(), reason });
         }
-    }
-}
-
-/// Waits until a connection with these counts is silent, and returns for how long it has been.
-pub(in crate::peer) async fn silence(echo: impl Fn() -> Echo) -> std::time::Duration {
-    let mut detector = detector::Detector::default();
-    loop {
-        if let Some(silence) = detector.note(Instant::now().into_std(), echo()) {
-            return silence;
-        }
-        tokio::time::sleep(detector::INTERVAL).await;
     }
 }

@@ -6,7 +6,7 @@
 
 use std::time::{Duration, Instant};
 
-use super::path::Path;
+use crate::peer::health::Health;
 
 /// How far one lane has got.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -53,7 +53,7 @@ impl StuckLanes {
     pub(super) fn note(
         &mut self,
         now: Instant,
-        path: Option<&Path>,
+        path: Option<&Health>,
         positions: impl Iterator<Item = Position>,
     ) -> Vec<Change> {
         // An old sign of life is not enough, because the path may have broken since.
@@ -100,28 +100,28 @@ mod tests {
         begin: Instant,
         now: Instant,
         stuck: StuckLanes,
-        path: Path,
+        path: Health,
         echo: Echo,
     }
 
     impl Scene {
         fn new() -> Self {
             let begin = Instant::now();
-            let (stuck, path) = (StuckLanes::new(AFTER, 2), Path::default());
+            let (stuck, path) = (StuckLanes::new(AFTER, 2), Health::new(AFTER, true));
             Self { begin, now: begin, stuck, path, echo: Echo::default() }
         }
 
         /// A second in which the peer acknowledges a keep-alive.
         fn answered(&mut self, lanes: [(u64, u64); 2]) -> Vec<Change> {
-            self.echo.ack_eliciting += 1;
-            self.echo.acked += 1;
+            self.echo.outstanding = false;
+            self.echo.acks += 1;
             self.echo.heard += 1;
             self.second(Some(self.echo), lanes)
         }
 
         /// A second in which the peer does not acknowledge a keep-alive, as when the path is broken.
         fn silent(&mut self, lanes: [(u64, u64); 2]) -> Vec<Change> {
-            self.echo.ack_eliciting += 1;
+            self.echo.outstanding = true;
             self.second(Some(self.echo), lanes)
         }
 
@@ -129,7 +129,7 @@ mod tests {
             self.now += SECOND;
             let positions = lanes.map(|(acked, pending)| Position { acked, pending });
             if let Some(echo) = echo {
-                self.path.note(self.now, echo);
+                self.path.check(self.now, echo, false);
             }
             self.stuck.note(self.now, echo.map(|_| &self.path), positions.into_iter())
         }

@@ -45,7 +45,9 @@ impl<B: Backend> Driver<B> {
         self.expire(now.into_std());
         self.report_failed_tells();
         self.hub.registry.dead_letters.attend();
-        self.give_up_one_way(now);
+        if self.reachability.check_at.is_none() {
+            self.check_path();
+        }
         self.note_stuck(now);
         self.give_up_silent(now);
         self.peer.say_left_out();
@@ -71,21 +73,9 @@ impl<B: Backend> Driver<B> {
         }
     }
 
-    /// Ends a connection over which the peer's packets arrive and ours do not. The peer, which hears nothing,
-    /// gives it up at about the same time.
-    fn give_up_one_way(&mut self, now: Instant) {
-        let Some((link, echo)) = self.association.active().zip(self.watch_path()) else { return };
-        let config = &self.node.config;
-        // The path may have broken up to one keep-alive before the first packet that the peer did not acknowledge.
-        let limit = config.idle_timeout - config.keep_alive;
-        if self.path.note(now.into_std(), echo) >= limit {
-            self.feed(Input::Lost { link, reason: AssociationError::Unheard });
-        }
-    }
-
     /// Reports lanes that are stuck now, or are not any more.
     pub(super) fn note_stuck(&mut self, now: Instant) {
-        let path = self.session.as_ref().map(|_| &self.path);
+        let path = self.session.as_ref().map(|session| &session.health);
         let position = |lane: &TellLane| {
             let (acked, next, _) = lane.positions();
             Position { acked, pending: next - acked }
@@ -240,7 +230,7 @@ impl<B: Backend> Driver<B> {
         let _ = timeout_at(deadline, settled(&self.peer)).await;
         // From here on no handler is called, even if there are still received tells.
         self.peer.inbound.end();
-        self.end_replaced.send_replace(AssociationError::ShuttingDown);
+        self.end_replaced(0, &AssociationError::ShuttingDown);
         if let Some(leaving) = self.leaving.take() {
             let _ = timeout_at(deadline, leaving).await;
         }

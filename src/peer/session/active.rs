@@ -10,7 +10,7 @@ use tokio::time::{Instant, timeout};
 use super::messages::{expect_end, read_exact, receive, send, write_all};
 use crate::config::Config;
 use crate::error::{AssociationError, CallError, StreamError};
-use crate::link::{BidiError, Echo, Link, SendHalf, Traffic};
+use crate::link::{BidiError, Echo, Link, Probe, SendHalf, Traffic};
 use crate::peer::dyn_link::{BoxFuture, CallResult, DynLink, OutgoingCall, RawStream};
 use crate::peer::limits::{Budgets, streams_from_peer};
 use crate::peer::permits::{Permit, Pool};
@@ -161,7 +161,8 @@ impl<L: Link> DynLink for ActiveLink<L> {
         self.link.stats()
     }
 
-    fn echo(&self) -> Echo {
+    fn probe(&self) -> Echo {
+        self.link.probe(Probe::SamePort);
         self.link.echo()
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use cluster_quic::{AssociationError, LostReason};
 use tokio::time::{Instant, sleep};
 
-use super::{IDLE, MS, SECS, associated, defaults, pair};
+use super::{MS, SECS, associated, defaults, pair};
 use crate::identity::Ca;
 use crate::network::Pipe;
 use crate::seeds::{over_seeds, simulate};
@@ -124,10 +124,10 @@ fn row_10_who_was_away_for_seconds_is_noticed_with_what_is_sent_next() {
     }
 }
 
-/// If the new process has another key, node 0 does not recognise its resets. It notices the restart only when the
-/// new process dials, or after the idle timeout.
+/// If the new process has another key, node 0 does not recognise its resets. It notices the restart when either
+/// of them dials.
 #[test]
-fn row_10_who_comes_back_with_another_key_is_noticed_by_its_dial_or_the_idle_timeout() {
+fn row_10_a_restart_with_another_key_is_noticed_by_a_dial() {
     for sent in [Sent::ItsOwn, Sent::Tells, Sent::Gossip, Sent::Nothing] {
         let noticed = simulate(async || {
             let ca = Ca::new();
@@ -137,7 +137,8 @@ fn row_10_who_comes_back_with_another_key_is_noticed_by_its_dial_or_the_idle_tim
             back_after(&mut world, MS(200), sent).await
         });
         println!("row 10: another key, then {sent:?}: known after {noticed:?}");
-        let limit = if sent == Sent::ItsOwn { SECS(1) } else { IDLE + MS(500) };
+        // An idle connection is silent only after its next keep-alive.
+        let limit = if sent == Sent::Nothing { SECS(3) } else { SECS(1) };
         assert!(noticed <= limit, "{noticed:?}");
     }
 }

@@ -30,8 +30,12 @@ fn row_09_failed_sends_are_outlived_without_spinning() {
                     "row 9: {fault:?} for {seconds} s: {failed} sends failed; through {took:?} \
                      later, {associations:?} associations"
                 );
-                // In each of ten steps a second the node may send, acknowledge and probe.
-                assert!(failed <= seconds * 10 * 4, "{failed} in {seconds} s is spinning");
+                // In each of ten steps a second the node may send, acknowledge and probe. The failure detector of
+                // each side adds eight probes a second.
+                assert!(
+                    failed <= seconds * (10 * 4 + 2 * 8),
+                    "{failed} in {seconds} s is spinning"
+                );
                 assert!(took <= SECS(15), "{took:?}");
                 if seconds == 3 {
                     assert_eq!(associations, [1, 1]);

@@ -206,7 +206,9 @@ async fn a_paced_packet_still_leaves_if_the_window_is_not_read_again_after_a_sen
     let (polled, mut polls) = tokio::sync::mpsc::unbounded_channel();
     tasks.spawn(Box::pin(std::future::poll_fn(move |_| {
         let now = TokioRuntime.now();
-        let mut controller = Arc::new(congestion::LowDelayFactory).build(now, MTU as u16);
+        let mut controller =
+            congestion::Factory::new(&Config::builder("sys").build().unwrap(), None)
+                .build(now, MTU as u16);
         while controller.window() > MTU {
             controller.on_sent(now, MTU, 0);
         }
@@ -247,8 +249,7 @@ async fn the_controller_hears_of_packets_in_batches_of_at_most_ten() {
 #[tokio::test]
 async fn the_socket_limits_batches_if_quinn_does_not() {
     let socket = wrap_socket(std::net::UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap();
-    let bound = socket.local_addr().unwrap();
-    assert!(Closable::new(socket, bound).max_transmit_segments() as u64 <= congestion::BATCH);
+    assert!(Ports::new(socket, None).unwrap().max_transmit_segments() as u64 <= congestion::BATCH);
 }
 
 /// Otherwise the shares of traffic classes are inexact, and only the peer's window limits the send buffer.

@@ -1,0 +1,131 @@
+//! A connection's network path: what the peer has acknowledged, probes, and the local port that packets leave from.
+//!
+//! A dialler migrates by sending from another port, which the acceptor takes for NAT rebinding (RFC 9000, section 9.3). It
+//! tries the port with single probes, and keeps it only if the peer acknowledges one as the newest packet it has: the
+//! acceptor replies to the source of that packet, so the new 4-tuple works in both directions.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use super::closable::Closable;
+use super::timestamps::Timestamps;
+use crate::link::Echo;
+
+/// How many probes from other ports may be in flight: those of two seconds.
+const MAX_TRIALS: usize = 8;
+
+/// Where packets leave from.
+#[derive(Debug, Clone, Default)]
+pub(super) enum Port {
+    #[default]
+    Listening,
+    Spare(Arc<Closable>),
+}
+
+/// Shared by a link and its congestion controllers. quinn makes a new controller when the peer migrates.
+#[derive(Debug)]
+pub(super) struct Path {
+    pub(super) timestamps: Arc<Timestamps>,
+    state: Mutex<State>,
+    outstanding: AtomicBool,
+    /// Whether the next packet ignores the congestion window, and whether all do.
+    probing: AtomicBool,
+    closing: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    acks: u64,
+    latest_rtt: Option<Duration>,
+    port: Port,
+    /// For the next packet only.
+    next: Option<Port>,
+    /// The unacknowledged probes from other ports, with their send times.
+    trials: VecDeque<(Instant, Port)>,
+}
+
+impl Path {
+    pub(super) fn new(port: Port) -> Arc<Self> {
+        Arc::new(Self {
+            timestamps: Arc::new(Timestamps::new(tokio::time::Instant::now().into_std())),
+            state: Mutex::new(State { port, ..State::default() }),
+            outstanding: AtomicBool::new(false),
+            probing: AtomicBool::new(false),
+            closing: AtomicBool::new(false),
+        })
+    }
+
+    /// The counters that the path knows.
+    pub(super) fn echo(&self) -> Echo {
+        let State { acks, latest_rtt, .. } = *self.state();
+        Echo { outstanding: self.outstanding.load(Relaxed), acks, latest_rtt, ..Echo::default() }
+    }
+
+    /// Lets the next packet leave even if the congestion window is full, as QUIC's own probes do.
+    pub(super) fn probe(&self) {
+        self.probing.store(true, Relaxed);
+    }
+
+    /// Sends the next packet from another port: a `spare` one other than the given one, and the listening one in turn.
+    pub(super) fn try_other_port(
+        &self,
+        spare: impl FnOnce(Option<&Arc<Closable>>) -> Option<Arc<Closable>>,
+    ) {
+        let state = self.state();
+        let port = state.port.clone();
+        let tried_listening = matches!(state.trials.back(), Some((_, Port::Listening)));
+        drop(state);
+        self.state().next = match &port {
+            Port::Listening => spare(None).map(Port::Spare),
+            Port::Spare(own) if tried_listening => {
+                Some(spare(Some(own)).map_or(Port::Listening, Port::Spare))
+            }
+            Port::Spare(_) => Some(Port::Listening),
+        };
+    }
+
+    /// Lifts the congestion window for good. While it is full, quinn does not tell the peer that the connection is closed
+    /// (quinn-rs/quinn#2785).
+    pub(super) fn on_close(&self) {
+        self.closing.store(true, Relaxed);
+    }
+
+    /// quinn has an ack-eliciting packet to send. Returns whether it ignores the congestion window.
+    pub(super) fn on_send_request(&self) -> bool {
+        self.outstanding.store(true, Relaxed);
+        self.closing.load(Relaxed)
+            || (self.probing.load(Relaxed) && self.probing.swap(false, Relaxed))
+    }
+
+    /// Returns the port for the packets that quinn has just made.
+    pub(super) fn on_sent(&self, now: Instant) -> Port {
+        let mut state = self.state();
+        let Some(port) = state.next.take() else { return state.port.clone() };
+        if state.trials.len() == MAX_TRIALS {
+            state.trials.pop_front();
+        }
+        state.trials.push_back((now, port.clone()));
+        port
+    }
+
+    /// Returns the port for further packets. `newest`: when the newest ack-eliciting packet of this ACK was sent.
+    pub(super) fn on_ack(&self, now: Instant, newest: Option<Instant>, in_flight: u64) -> Port {
+        self.outstanding.store(in_flight > 0, Relaxed);
+        let state = &mut *self.state();
+        if let Some(newest) = newest {
+            state.acks += 1;
+            state.latest_rtt = Some(now.saturating_duration_since(newest));
+            if let Some((_, port)) = state.trials.iter().find(|(sent, _)| *sent == newest) {
+                state.port = port.clone();
+            }
+            (state.next, state.trials) = Default::default();
+        }
+        state.port.clone()
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

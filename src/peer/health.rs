@@ -1,0 +1,313 @@
+//! The failure detector: judges a connection's path by whether the peer's QUIC stack acknowledges packets.
+//!
+//! A backlog or a blocked handler does not delay those acknowledgements. While they are missing:
+//!
+//! | silence on a LAN | what follows |
+//! |---|---|
+//! | 125 ms | probes, because QUIC's own back off exponentially |
+//! | 250 ms | every second probe tries another local port |
+//! | 500 ms | the path is [silent](Verdict::Silent) |
+//! | `idle_timeout` | it is [dead](Verdict::Dead) |
+//!
+//! Silence is counted in checks, not read from a clock. So a stall of this node, in which acknowledgements wait in its
+//! socket, counts as one [`INTERVAL`].
+
+use std::time::{Duration, Instant};
+
+use crate::error::AssociationError;
+use crate::link::{Echo, Probe};
+
+/// The time between two checks while packets are in flight.
+pub(super) const INTERVAL: Duration = Duration::from_millis(125);
+
+/// So many probes get an RTT each for their response before the path is silent.
+const PROBES: u32 = 3;
+
+/// A silent connection is lost if the peer has responded on another one in so many checks. In that time the dialler tries
+/// three ports. The acceptor also has to wait until the dialler has noticed the silence.
+const OUTLIVED_AS_DIALLER: u32 = 6;
+const OUTLIVED_AS_ACCEPTOR: u32 = 8;
+
+/// A connection that somebody waits on is probed when it has been quiet for so long, and not only by keep-alives.
+const QUIET: Duration = Duration::from_millis(250);
+
+/// A peer whose packets arrived within this time is still heard.
+const HEARD: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Healthy,
+    /// The peer is unreachable, and has been silent for this long.
+    Silent(Duration),
+    /// The connection is to be closed.
+    Dead(AssociationError),
+}
+
+/// One for each connection.
+#[derive(Debug, Clone)]
+pub(super) struct Health {
+    idle_timeout: Duration,
+    dialled: bool,
+    last: Echo,
+    rtt: Rtt,
+    /// `None` while nothing waits for an acknowledgement.
+    silence: Option<Silence>,
+    /// When the peer last showed that it receives our packets.
+    pub(super) alive: Option<Instant>,
+}
+
+#[derive(Debug, Clone, Default)]
+struct Silence {
+    length: Duration,
+    probes: u32,
+    /// The length when a packet of the peer last arrived.
+    heard: Option<Duration>,
+    /// The other connection's count of acknowledgements, and in how many checks it has changed.
+    other: Option<u64>,
+    outlived: u32,
+}
+
+impl Health {
+    /// `dialled`: whether this node has dialled the connection.
+    pub(super) fn new(idle_timeout: Duration, dialled: bool) -> Self {
+        Self {
+            idle_timeout,
+            dialled,
+            last: Echo::default(),
+            rtt: Rtt::default(),
+            silence: None,
+            alive: None,
+        }
+    }
+
+    /// Takes the connection's present counters, and returns the probe to send. Call it every [`INTERVAL`] while
+    /// [`is_busy`](Self::is_busy), and never more often. `awaited`: whether a response is expected on the connection.
+    pub(super) fn check(&mut self, now: Instant, echo: Echo, awaited: bool) -> Option<Probe> {
+        let last = std::mem::replace(&mut self.last, echo);
+        let (acked, heard) = (echo.acks != last.acks, echo.heard != last.heard);
+        // The in-process backend counts nothing. Its connections always break in both directions at once.
+        if acked || (heard && !echo.outstanding) || echo == Echo::default() {
+            self.alive = Some(now);
+        }
+        if let Some(sample) = echo.latest_rtt.filter(|_| acked) {
+            self.rtt.update(now, sample);
+        }
+        match &mut self.silence {
+            Some(silence) if !acked => {
+                silence.length += INTERVAL;
+                silence.heard = if heard { Some(silence.length) } else { silence.heard };
+                if silence.length < 2 * self.rtt.prevailing {
+                    return None;
+                }
+                silence.probes += 1;
+                Some(if silence.probes % 2 == 0 { Probe::OtherPort } else { Probe::SamePort })
+            }
+            silence => {
+                // The acceptor cannot migrate. If it runs into a silence, the dialler sees only its new handshake.
+                let knocked = !acked && echo.handshakes != last.handshakes;
+                let quiet = self.alive.is_none_or(|at| now.saturating_duration_since(at) >= QUIET);
+                let suspect = !echo.outstanding && (knocked || (awaited && quiet));
+                *silence = (echo.outstanding || suspect).then(Silence::default);
+                suspect.then_some(Probe::SamePort)
+            }
+        }
+    }
+
+    /// Takes the counters of a newer connection to the peer, after a check that found this one silent. Returns whether the
+    /// peer has responded on it since the last time.
+    pub(super) fn compare(&mut self, other: Echo) -> bool {
+        let Some(silence) = &mut self.silence else { return false };
+        let responded = silence.other.replace(other.acks).is_some_and(|n| n != other.acks);
+        silence.outlived += u32::from(responded);
+        responded
+    }
+
+    /// Whether the peer runs and responds, but not on this connection. A paused peer responds on none.
+    pub(super) fn is_outlived(&self) -> bool {
+        let limit = if self.dialled { OUTLIVED_AS_DIALLER } else { OUTLIVED_AS_ACCEPTOR };
+        self.silence.as_ref().is_some_and(|silence| silence.outlived >= limit)
+    }
+
+    pub(super) fn is_busy(&self) -> bool {
+        self.silence.is_some()
+    }
+
+    pub(super) fn verdict(&self) -> Verdict {
+        let rtt = self.rtt.prevailing;
+        // Half a check of slack, so that the RTT of a LAN does not cost a whole one.
+        let limit = INTERVAL.max(2 * rtt) + PROBES * INTERVAL + rtt - INTERVAL / 2;
+        match &self.silence {
+            Some(Silence { length, heard, .. }) if *length >= limit.max(self.idle_timeout) => {
+                let recent = HEARD.min(*length / 2);
+                Verdict::Dead(match heard {
+                    Some(at) if *length - *at < recent => AssociationError::Unheard,
+                    _ => AssociationError::TimedOut,
+                })
+            }
+            Some(Silence { length, .. }) if *length >= limit => Verdict::Silent(*length),
+            _ => Verdict::Healthy,
+        }
+    }
+}
+
+/// The RTT of the path, without the peer's pauses.
+///
+/// A pause lengthens the samples of all packets that were sent during it. So a sample counts only if its packet left after
+/// the last sample was taken, and only as far as that one agrees.
+#[derive(Debug, Clone, Default)]
+struct Rtt {
+    prevailing: Duration,
+    last: Option<(Instant, Duration)>,
+}
+
+impl Rtt {
+    fn update(&mut self, now: Instant, sample: Duration) {
+        let confirmed = match self.last {
+            Some((taken, _)) if now.saturating_duration_since(taken) < sample => return,
+            Some((_, last)) => last.min(sample),
+            None => sample,
+        };
+        self.prevailing = confirmed.max(self.prevailing / 2);
+        self.last = Some((now, sample));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+    const IDLE: Duration = Duration::from_secs(10);
+
+    struct Connection {
+        health: Health,
+        echo: Echo,
+        now: Instant,
+    }
+
+    impl Connection {
+        fn with_rtt(rtt: Duration) -> Self {
+            let mut this = Self {
+                health: Health::new(IDLE, true),
+                echo: Echo::default(),
+                now: Instant::now(),
+            };
+            this.ack(rtt);
+            this
+        }
+
+        fn check(&mut self) -> Option<Probe> {
+            self.now += INTERVAL;
+            self.health.check(self.now, self.echo, false)
+        }
+
+        fn ack(&mut self, rtt: Duration) {
+            let Echo { acks, heard, .. } = self.echo;
+            self.echo =
+                Echo { acks: acks + 1, heard: heard + 1, latest_rtt: Some(rtt), ..self.echo };
+            self.echo.outstanding = false;
+            assert_eq!((self.check(), self.health.verdict()), (None, Verdict::Healthy));
+        }
+
+        /// Sends a packet, and checks until the verdict changes.
+        fn next_verdict(&mut self) -> Verdict {
+            self.echo.outstanding = true;
+            let before = std::mem::discriminant(&self.health.verdict());
+            while std::mem::discriminant(&self.health.verdict()) == before {
+                self.check();
+            }
+            self.health.verdict()
+        }
+    }
+
+    #[test]
+    fn limit_follows_rtt() {
+        assert_eq!(Connection::with_rtt(MS).next_verdict(), Verdict::Silent(500 * MS));
+        assert_eq!(Connection::with_rtt(600 * MS).next_verdict(), Verdict::Silent(2125 * MS));
+    }
+
+    #[test]
+    fn probes_alternate_ports() {
+        let mut connection = Connection::with_rtt(MS);
+        assert!((0..100).all(|_| connection.check().is_none()), "an idle connection");
+        connection.echo.outstanding = true;
+        let (same, other) = (Some(Probe::SamePort), Some(Probe::OtherPort));
+        assert_eq!([(); 5].map(|()| connection.check()), [None, same, other, same, other]);
+    }
+
+    #[test]
+    fn handshake_prompts_probe() {
+        let mut connection = Connection::with_rtt(MS);
+        connection.echo.handshakes += 1;
+        assert_eq!(connection.check(), Some(Probe::SamePort));
+        assert!(connection.health.is_busy());
+    }
+
+    #[test]
+    fn awaited_connection_is_probed() {
+        let Connection { mut health, echo, now } = Connection::with_rtt(MS);
+        assert_eq!(health.check(now + INTERVAL, echo, true), None);
+        assert_eq!(health.check(now + QUIET, echo, true), Some(Probe::SamePort));
+    }
+
+    #[test]
+    fn local_stall_is_one_check() {
+        let mut connection = Connection::with_rtt(MS);
+        connection.echo.outstanding = true;
+        connection.check();
+        connection.now += 6 * IDLE;
+        connection.check();
+        assert_eq!(connection.health.verdict(), Verdict::Healthy);
+    }
+
+    #[test]
+    fn pause_leaves_limit() {
+        for pause in [300, 450, 3000, 9000].map(|ms| ms * MS) {
+            let mut connection = Connection::with_rtt(MS);
+            connection.now += pause;
+            // The peer works through what has waited.
+            (0..2).for_each(|_| connection.ack(pause));
+            assert_eq!(connection.next_verdict(), Verdict::Silent(500 * MS), "{pause:?}");
+        }
+    }
+
+    #[test]
+    fn longer_route_raises_limit() {
+        let mut connection = Connection::with_rtt(MS);
+        for _ in 0..2 {
+            connection.now += 600 * MS;
+            connection.ack(600 * MS);
+        }
+        assert_eq!(connection.next_verdict(), Verdict::Silent(2125 * MS));
+    }
+
+    #[test]
+    fn dead_after_idle_timeout() {
+        use AssociationError::{TimedOut, Unheard};
+        for (heard_for, reason) in [(0, TimedOut), (2, TimedOut), (70, Unheard)] {
+            let mut connection = Connection::with_rtt(MS);
+            let begin = connection.now + INTERVAL;
+            connection.next_verdict();
+            for _ in 0..heard_for {
+                connection.echo.heard += 1;
+                connection.check();
+            }
+            assert_eq!(connection.next_verdict(), Verdict::Dead(reason));
+            assert_eq!(connection.now - begin, IDLE);
+        }
+    }
+
+    #[test]
+    fn outlived_only_by_a_responsive_connection() {
+        let mut connection = Connection::with_rtt(MS);
+        connection.next_verdict();
+        assert!((0..50).all(|_| !connection.health.compare(Echo::default())));
+        for acks in 1..=u64::from(OUTLIVED_AS_DIALLER) {
+            assert!(!connection.health.is_outlived());
+            connection.health.compare(Echo { acks, ..Echo::default() });
+        }
+        assert!(connection.health.is_outlived());
+        connection.ack(MS);
+        assert!(!connection.health.is_outlived());
+    }
+}

@@ -1,0 +1,194 @@
+//! A connection survives a silence, migrates off a dropped flow, and is replaced only if it is lost.
+
+use std::future::pending;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_quic::{ByteStream, CallError, Peer};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::network::{Network, Pipe, PipeId};
+use crate::until::until;
+use crate::world::{Node, Nowhere, World, keep_full, narrow, targets};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Node 0 has dialled node 1.
+struct Pair {
+    world: World,
+    nodes: [Node; 2],
+    /// Each node's handle for the other, and its pipe there.
+    peers: [Peer; 2],
+    pipes: [PipeId; 2],
+}
+
+impl Pair {
+    async fn new(pipe: &Pipe) -> Self {
+        let world = World::new();
+        let nodes = [(); 2].map(|()| {
+            let node = world.node(|config| config, Arc::new(Nowhere));
+            node.transport.on_call("echo", |_, n: u8| async move { n }).unwrap();
+            node.transport.on_call("hang", |_, (): ()| pending::<()>()).unwrap();
+            let echo = |stream: ByteStream| async {
+                let (mut reader, mut writer) = stream.into_split();
+                tokio::io::copy(&mut reader, &mut writer).await.map(drop)
+            };
+            node.transport.on_stream("echo", echo).unwrap();
+            node
+        });
+        let [a, b] = &nodes;
+        let pipes = world.join(a, b, pipe);
+        let peers = [a.connect(b).await, b.connect(a).await];
+        sleep(SECOND).await;
+        Self { world, nodes, peers, pipes }
+    }
+
+    fn network(&self) -> &Network {
+        &self.world.simulated.network
+    }
+
+    fn address(&self, n: usize) -> SocketAddr {
+        ([127, 0, 0, 1], self.nodes[n].address().port()).into()
+    }
+
+    /// The flows on which these nodes last sent.
+    fn flows(&self, senders: &[usize]) -> Vec<(SocketAddr, SocketAddr)> {
+        senders.iter().map(|&n| self.network().flow(self.address(n), self.address(1 - n))).collect()
+    }
+
+    fn drop_flows(&self, flows: &[(SocketAddr, SocketAddr)], drop: bool) {
+        flows.iter().for_each(|flow| self.network().drop_flow(*flow, drop));
+    }
+
+    fn partition(&self, cut: bool) {
+        self.pipes.iter().for_each(|pipe| self.network().change(*pipe, |pipe| pipe.cut = cut));
+    }
+
+    fn connections(&self) -> [u64; 2] {
+        self.peers.each_ref().map(|peer| peer.stats().associations)
+    }
+
+    async fn stream(&self, from: usize) -> ByteStream {
+        let mut stream = self.peers[from].open_stream("echo").await.unwrap();
+        echo(&mut stream).await;
+        stream
+    }
+}
+
+/// Returns how long a round trip took.
+async fn echo(stream: &mut ByteStream) -> Duration {
+    let begin = Instant::now();
+    stream.write_u32(0xc0ffee).await.unwrap();
+    assert_eq!(timeout(20 * SECOND, stream.read_u32()).await.unwrap().unwrap(), 0xc0ffee);
+    begin.elapsed()
+}
+
+fn lan() -> Pipe {
+    Pipe { delay: SECOND / 1000, rate: Some(250_000.0), ..narrow() }
+}
+
+#[tokio::test(start_paused = true)]
+async fn dropped_flows_break_nothing() {
+    for (dropped, caller, lasting) in [&[0, 1][..], &[0], &[1]]
+        .into_iter()
+        .flat_map(|dropped| [0, 1].map(|caller| (dropped, caller)))
+        .flat_map(|(dropped, caller)| [false, true].map(|lasting| (dropped, caller, lasting)))
+    {
+        let case = format!("flows of {dropped:?}, caller {caller}, lasting: {lasting}");
+        let pair = Pair::new(&lan()).await;
+        let mut streams = Vec::new();
+        for _ in 0..10 {
+            streams.push(pair.stream(caller).await);
+            sleep(SECOND / 10).await;
+            let (flows, begin) = (pair.flows(dropped), Instant::now());
+            pair.drop_flows(&flows, true);
+            assert_eq!(pair.peers[caller].call("echo", &7_u8).await, Ok(7_u8), "{case}");
+            assert!(begin.elapsed() < 2 * SECOND, "{case}: {:?}", begin.elapsed());
+            sleep(2 * SECOND).await;
+            pair.drop_flows(&flows, lasting);
+        }
+        for stream in &mut streams {
+            assert!(echo(stream).await < SECOND / 10, "{case}");
+        }
+        assert_eq!(pair.connections(), [1, 1], "{case}");
+        sleep(10 * SECOND).await;
+        assert!(pair.network().open_spares() <= 1, "{case}: unused ports are closed");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_saturated_connection_migrates() {
+    for (sender, delay) in [(0, 1), (1, 1), (0, 100), (1, 100)] {
+        let pair = Pair::new(&Pipe { delay: Duration::from_millis(delay), ..lan() }).await;
+        let peer = &pair.peers[sender];
+        let load = keep_full(peer, &targets(peer)[..1], 1000);
+        sleep(3 * SECOND).await;
+        let mut stream = pair.stream(sender).await;
+        pair.drop_flows(&pair.flows(&[0, 1]), true);
+        let took = echo(&mut stream).await;
+        assert!(took < 3 * SECOND, "sender {sender}, {delay} ms: {took:?}");
+        drop(load);
+        peer.flush().await.unwrap();
+        assert_eq!(pair.connections(), [1, 1]);
+    }
+}
+
+/// QUIC's own probes would come 6 and 12 s after the last acknowledgement.
+#[tokio::test(start_paused = true)]
+async fn traffic_resumes_right_after_a_partition() {
+    for (tenths, saturated) in [(7, false), (32, false), (95, false), (15, true), (65, true)] {
+        let pair = Pair::new(&lan()).await;
+        let mut stream = pair.stream(1).await;
+        let peers = pair.peers.iter().filter(|_| saturated);
+        let load: Vec<_> = peers.map(|peer| keep_full(peer, &targets(peer)[..1], 1000)).collect();
+        // Nearly a keep-alive.
+        sleep(19 * SECOND / 10).await;
+        pair.partition(true);
+        sleep(tenths * SECOND / 10).await;
+        pair.partition(false);
+        let took = echo(&mut stream).await;
+        assert!(took < SECOND, "{took:?} after {tenths} tenths, saturated: {saturated}");
+        drop(load);
+        sleep(3 * SECOND).await;
+        assert_eq!(pair.connections(), [1, 1]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_on_a_lost_connection_fail_soon() {
+    for (caller, phase) in (1..12).flat_map(|phase| [(0, phase), (1, phase)]) {
+        let pair = Pair::new(&lan()).await;
+        let call = tokio::spawn(pair.peers[caller].call::<()>("hang", &()));
+        sleep(phase * SECOND / 14).await;
+        // QUIC does not follow an acceptor to another address.
+        pair.network().rebind(pair.address(1), ([127, 0, 0, 2], 20_000).into(), true);
+        let begin = Instant::now();
+        let result = call.await.unwrap();
+        assert!(matches!(result, Err(CallError::ConnectionLost(_))), "{result:?}");
+        assert!(begin.elapsed() < 3 * SECOND, "caller {caller}: {:?}", begin.elapsed());
+        assert_eq!(pair.peers[caller].call("echo", &7_u8).await, Ok(7_u8));
+        assert_eq!(pair.connections(), [2, 2]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replaced_connection_migrates_too() {
+    for opener in [0, 1] {
+        let pair = Pair::new(&lan()).await;
+        let mut stream = pair.stream(opener).await;
+        pair.nodes[0].transport.renew(&pair.world.ca.identity(&["127.0.0.1"]).unwrap()).unwrap();
+        until("a new connection", || pair.connections() == [2, 2]).await;
+        sleep(SECOND).await;
+        pair.partition(true);
+        sleep(5 * SECOND).await;
+        pair.partition(false);
+        echo(&mut stream).await;
+        for _ in 0..3 {
+            pair.drop_flows(&pair.flows(&[0, 1]), true);
+            assert!(echo(&mut stream).await < 2 * SECOND);
+        }
+        assert_eq!(pair.connections(), [2, 2]);
+    }
+}
