@@ -300,9 +300,9 @@ impl<T> SendError<T> {
 #[non_exhaustive]
 pub enum FlushError {
     /// Some tells were lost. [`Event::TellsLost`](crate::Event::TellsLost) reports each loss.
-    #[error("{frames} tells were lost while waiting for their acknowledgement")]
+    #[error("{frames} tells were lost since the last flush")]
     Lost {
-        /// How many tells to this peer were reported lost since the call.
+        /// How many tells to this peer were lost that no earlier flush has reported.
         frames: u64,
     },
     /// The node cannot send to the peer.

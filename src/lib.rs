@@ -96,7 +96,7 @@
 //! | [`Method::call`], [`Feed::subscribe`] | [`MethodError`] | the application's own error, or the method's name and a [`CallError`] |
 //! | [`Peer::call`] | [`CallError`] | says whether the peer may have handled the call |
 //! | [`Peer::open_stream`], reading and writing a [`ByteStream`] | [`StreamError`] | reading and writing return it in an [`io::Error`](std::io::Error) |
-//! | [`Peer::flush`] | [`FlushError`] | tells were lost meanwhile, or handlers wait for each other |
+//! | [`Peer::flush`] | [`FlushError`] | tells were lost since the last flush, or handlers wait for each other |
 //! | [`ClusterFrame`] | [`FrameError`] | the bytes are not a valid frame |
 //!
 //! Some things go wrong after a function has returned:

@@ -47,6 +47,7 @@ pub(crate) mod session;
 mod shared;
 mod status;
 mod trace;
+mod unreported;
 
 use deadlock::Goal;
 use inbound::activity::MadeIn;

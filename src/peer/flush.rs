@@ -2,17 +2,23 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
+use std::sync::atomic::Ordering;
 use std::task::Poll;
 
 use tokio::task::coop;
 
-use super::Peer;
 use super::deadlock::Goal;
+use super::{Peer, PeerCore};
 use crate::error::{Cycle, FlushError, SendError};
 use crate::wire::frame::RemoteTellRef;
 
 impl Peer {
     /// Waits until the peer has handled and acknowledged every tell accepted so far. Cancel-safe.
+    ///
+    /// Like `fsync`, it reports every loss of tells to this peer that no earlier flush has reported, however long ago that
+    /// was. All handles of the node share this. Flushes that are waiting at the same time each report the loss, and a
+    /// cancelled one leaves it to the next. Of the peers that the node has forgotten, it keeps this for the last 65 536
+    /// with such a loss.
     ///
     /// If there is no association, this waits until `retention` gives the tells up. If the peer is connected
     /// and its handler blocks, it waits without limit. Put a timeout on it if that matters.
@@ -25,10 +31,23 @@ impl Peer {
     /// still running, count as handlers once the cycle has made no progress for 5 s.
     ///
     /// # Errors
-    /// [`FlushError::Lost`] if tells to this peer were reported lost during the call. [`FlushError::Cycle`] if
-    /// handlers wait for each other.
+    /// [`FlushError::Lost`] for unreported losses. [`FlushError::Cycle`] if handlers wait for each other.
     pub async fn flush(&self) -> Result<(), FlushError> {
-        self.flush_lanes(None, self.0.positions(None)).await
+        let core = &*self.0;
+        let reported = core.reported_losses.load(Ordering::Acquire);
+        self.settled().await.map_err(|cycle| FlushError::Cycle { cycle })?;
+        // No `await` follows, so a cancelled flush has reported nothing.
+        let lost = core.losses();
+        core.reported_losses.fetch_max(lost, Ordering::AcqRel);
+        match lost - reported {
+            0 => Ok(()),
+            frames => Err(FlushError::Lost { frames }),
+        }
+    }
+
+    /// Waits until every tell accepted so far is acknowledged or lost. Leaves the losses for a flush to report.
+    pub(crate) async fn settled(&self) -> Result<(), Cycle> {
+        self.settled_before(self.0.lanes.iter().map(|lane| lane.positions().1).collect()).await
     }
 
     /// Sends a tell. The future waits until its lane is flushed, and counts the lane's losses from before the tell.
@@ -36,22 +55,25 @@ impl Peer {
         &self,
         tell: &RemoteTellRef<'_>,
     ) -> Result<impl Future<Output = Result<(), FlushError>> + use<>, SendError<()>> {
-        let (peer, only) = (self.clone(), Some(self.0.lane_number(tell.target_path)));
-        let (_, lost) = self.0.positions(only);
+        let (peer, lane) = (self.clone(), usize::from(self.0.lane_number(tell.target_path)));
+        let (.., lost) = self.0.lanes[lane].positions();
         self.send(tell)?;
-        let (until, _) = self.0.positions(only);
-        Ok(async move { peer.flush_lanes(only, (until, lost)).await })
+        let mut until = vec![0; self.0.lanes.len()];
+        until[lane] = self.0.lanes[lane].positions().1;
+        Ok(async move {
+            peer.settled_before(until).await.map_err(|cycle| FlushError::Cycle { cycle })?;
+            match peer.0.lanes[lane].positions().2 - lost {
+                0 => Ok(()),
+                frames => Err(FlushError::Lost { frames }),
+            }
+        })
     }
 
-    async fn flush_lanes(
-        &self,
-        only: Option<u8>,
-        (until, lost_before): (Vec<u64>, u64),
-    ) -> Result<(), FlushError> {
-        let core = &*self.0;
+    /// Waits for the tells of each lane before its sequence number in `until`.
+    async fn settled_before(&self, until: Vec<u64>) -> Result<(), Cycle> {
         coop::consume_budget().await;
         let acknowledged = pin!(async {
-            for (lane, &until) in core.lanes.iter().zip(&until) {
+            for (lane, &until) in self.0.lanes.iter().zip(&until) {
                 loop {
                     let progress = lane.progress.notified();
                     tokio::pin!(progress);
@@ -63,12 +85,7 @@ impl Peer {
                 }
             }
         });
-        let waited = self.unless_cycle(acknowledged, || Goal::Flush(until.clone())).await;
-        waited.map_err(|cycle| FlushError::Cycle { cycle })?;
-        match core.positions(only).1 - lost_before {
-            0 => Ok(()),
-            frames => Err(FlushError::Lost { frames }),
-        }
+        self.unless_cycle(acknowledged, || Goal::Flush(until.clone())).await
     }
 
     /// Awaits `wait`, unless it is part of a deadlock. Allocates nothing if `wait` is ready at once.
@@ -85,5 +102,19 @@ impl Peer {
             let detect = || Box::pin(self.0.detector.cycle(&self.0, &self.1, goal()));
             cycle.get_or_insert_with(detect).as_mut().poll(context).map(Err)
         })
+    }
+}
+
+impl PeerCore {
+    fn losses(&self) -> u64 {
+        self.inherited_losses + self.lanes.iter().map(|lane| lane.positions().2).sum::<u64>()
+    }
+
+    /// How many tells a later flush must report if this record is forgotten now. Pending ones are lost with it.
+    pub(super) fn unreported(&self) -> u64 {
+        let reported = self.reported_losses.load(Ordering::Acquire);
+        let lanes = self.lanes.iter().map(|lane| lane.positions());
+        let lost: u64 = lanes.map(|(acked, next, lost)| lost + next - acked).sum();
+        self.inherited_losses + lost - reported
     }
 }

@@ -13,6 +13,7 @@ use crate::peer::dead_letters::DeadLetters;
 use crate::peer::deadlock::Detector;
 use crate::peer::outbound::Budget;
 use crate::peer::quarantine_list::QuarantineList;
+use crate::peer::unreported::Unreported;
 use crate::peer::{Origin, PeerCore};
 
 /// Starts the task that drives a peer.
@@ -26,6 +27,7 @@ pub(crate) struct Registry {
     detector: Arc<Detector>,
     known: DashMap<Address, Arc<PeerCore>>,
     quarantined: QuarantineList,
+    unreported: Unreported,
     /// How many peers were added so far. One that was forgotten and added again counts again.
     sessions: AtomicU64,
     /// How many tells were acknowledged by peers that are now forgotten.
@@ -51,6 +53,7 @@ impl Registry {
             detector: parent.map(|parent| Arc::clone(&parent.detector)).unwrap_or_default(),
             known: DashMap::new(),
             quarantined: QuarantineList::new(config.max_peers),
+            unreported: Unreported::default(),
             sessions: AtomicU64::new(0),
             acknowledged: AtomicU64::new(0),
             start_driver: Box::new(start_driver),
@@ -130,7 +133,7 @@ impl Registry {
         }
         let peer = entry.or_insert_with(|| {
             let session = self.sessions.fetch_add(1, Ordering::Relaxed);
-            let peer = PeerCore::new(
+            let mut peer = PeerCore::new(
                 address.clone(),
                 session,
                 origin,
@@ -138,6 +141,7 @@ impl Registry {
                 &self.budget,
                 &self.detector,
             );
+            peer.inherited_losses = self.unreported.take(address);
             let peer = Arc::new(peer);
             if let Some(life) = self.quarantined.take(address) {
                 peer.refuse(life);
@@ -159,7 +163,12 @@ impl Registry {
             let held = Arc::strong_count(known) - 1;
             // Makes visible here what other threads did before they dropped their references.
             fence(Ordering::Acquire);
-            unneeded(held, &self.quarantined)
+            let unneeded = unneeded(held, &self.quarantined);
+            if unneeded {
+                // While the entry is locked, so that the peer's next record finds them.
+                self.unreported.put(&known.address, known.unreported());
+            }
+            unneeded
         };
         let forgotten = self.known.remove_if(&peer.address, unneeded).is_some();
         if forgotten {

@@ -1,7 +1,7 @@
 //! [`PeerCore`]: what the handles, the driver and the tasks of one peer share.
 
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 
@@ -50,6 +50,10 @@ pub(crate) struct PeerCore {
     pub(super) detector: Arc<Detector>,
     pub(super) probes: Outbox,
     pub(crate) lanes: Box<[TellLane]>,
+    /// The lost tells of the peer's earlier records that no flush had reported.
+    pub(super) inherited_losses: u64,
+    /// How many of these and of the lanes' lost tells a flush has reported.
+    pub(super) reported_losses: AtomicU64,
     pub(crate) gossip: GossipQueue,
     /// Whether the peer runs a membership adapter, so that its inbox takes no other gossip.
     pub(super) has_adapter: AtomicBool,
@@ -92,6 +96,8 @@ impl PeerCore {
             detector: Arc::clone(detector),
             probes: Outbox::default(),
             lanes: (0..config.tell_lanes).map(lane).collect(),
+            inherited_losses: 0,
+            reported_losses: AtomicU64::new(0),
             gossip: GossipQueue::new(config.gossip_budget),
             has_adapter: AtomicBool::new(false),
             reply_through: OnceLock::new(),
@@ -299,21 +305,6 @@ impl PeerCore {
         status.connect |= status.hurry && status.unreachable.is_some();
         drop(status);
         self.wake.notify_one();
-    }
-
-    /// For `flush`: the next sequence number of each lane, and how many tells were lost so far.
-    /// With `only`, the other lanes count as empty.
-    pub(super) fn positions(&self, only: Option<u8>) -> (Vec<u64>, u64) {
-        let of = |(n, lane): (u8, &TellLane)| {
-            if only.is_none_or(|only| only == n) { lane.positions() } else { (0, 0, 0) }
-        };
-        let positions = (0..).zip(&self.lanes).map(of);
-        let mut lost = 0;
-        let next = positions.map(|(_, next, gone)| {
-            lost += gone;
-            next
-        });
-        (next.collect(), lost)
     }
 
     /// Handles the result of a push. If the lane has no writer yet, wakes the driver to connect. If the tell

@@ -129,9 +129,9 @@ fn close_loopback(peers: &[Peer], deadline: std::time::Instant) {
     nodes.filter(|node| node.parent.is_some()).for_each(|node| node.close(deadline));
 }
 
-async fn flush(peers: &[Peer]) {
+async fn settle_tells(peers: &[Peer]) {
     for peer in peers {
-        let _ = peer.flush().await;
+        let _ = peer.settled().await;
     }
 }
 
@@ -160,12 +160,12 @@ async fn end(node: Arc<Node>, peers: Vec<Peer>, open: Open, deadline: Instant) {
         for limits in limits(&peers) {
             limits.responded().await;
         }
-        flush(&peers).await;
+        settle_tells(&peers).await;
     };
     let _ = timeout_at(soon - rest, explained(&peers, settled)).await;
     drop(open);
     let drained = async {
-        flush(&peers).await;
+        settle_tells(&peers).await;
         for limits in limits(&peers) {
             limits.settled().await;
         }

@@ -3,7 +3,9 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_quic::{AssociationError, DeadLetter, Event, LostReason, RemoteTell, SendError};
+use cluster_quic::{
+    AssociationError, DeadLetter, Event, FlushError, LostReason, RemoteTell, SendError,
+};
 
 use crate::harness::{Net, Node, number, tell};
 use crate::until::until;
@@ -64,7 +66,7 @@ pub(crate) async fn a_quarantined_peer_is_refused_until_it_restarts(net: impl Ne
     peer.send_gossip(&"are you there?").unwrap();
     until("the quarantine ends", || peer.stats().quarantined.is_none()).await;
     peer.tell(tell(102)).unwrap();
-    peer.flush().await.unwrap();
+    assert_eq!(peer.flush().await, Err(FlushError::Lost { frames: lost }));
     b.check_received(a.address(), 1);
 }
 

@@ -6,6 +6,7 @@
 mod calls;
 mod endings;
 mod faults;
+mod flush;
 mod harness;
 mod limits;
 mod losses;
@@ -122,6 +123,11 @@ on_every_backend! {
         faults::peers_that_are_not_needed_are_forgotten
         endings::dropping_the_last_handle_reports_what_is_pending
         losses::a_quarantined_peer_is_refused_until_it_restarts
+        flush::an_earlier_loss_is_reported_once
+        flush::the_first_of_many_tells_fails
+        flush::concurrent_flushes_all_report_and_a_cancelled_one_does_not
+        flush::a_loss_outlives_the_record_of_its_peer
+        flush::a_shutdown_leaves_its_losses_to_the_next_flush
     }
     real {
         typed::a_node_that_drains_refuses_its_own_new_calls_and_returns_its_lost_tells

@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use std::time::Duration;
 
 use cluster_quic::{
-    CallError, ClusterTransport, Event, Feed, GossipTopic, Method, MethodError, Received,
-    RecordingSink, RemoteTell, SendError, Topic,
+    CallError, ClusterTransport, Event, Feed, FlushError, GossipTopic, Method, MethodError,
+    Received, RecordingSink, RemoteTell, SendError, Topic,
 };
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
@@ -32,7 +32,7 @@ const IDLE: Feed<(), ()> = Feed::new("idle");
 const NOTE: Topic<u32> = Topic::new("notes/number");
 
 /// A client and a server: two nodes, and then one node that is both.
-fn pairs(net: &impl Net) -> [[ClusterTransport; 2]; 2] {
+pub(crate) fn pairs(net: &impl Net) -> [[ClusterTransport; 2]; 2] {
     let [a, b, both] = ["a", "b", "both"].map(|name| net.node(name, |c| c));
     [[a, b], [both.clone(), both]]
 }
@@ -236,7 +236,7 @@ pub(crate) async fn a_topic_keeps_its_order_and_reports_what_was_not_handled(net
             NOTE.tell(&a, to, &(2 * n)).unwrap();
             NOTE.tell_when_ready(&a, to, &(2 * n + 1)).await.unwrap();
         }
-        a.flush(to).await.unwrap();
+        assert_eq!(a.flush(to).await, Err(FlushError::Lost { frames: 1 }));
         assert!(a.shutdown(20 * SECOND).await.is_clean());
         assert_eq!(
             Vec::from_iter(std::iter::from_fn(|| notes.try_recv().ok())),

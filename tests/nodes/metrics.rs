@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use cluster_quic::metrics::{Options, Reporter};
 use cluster_quic::{
-    ClusterTransport, Config, ConfigBuilder, DevCa, Event, InProcessNetwork, LostReason, RemoteTell,
+    ClusterTransport, Config, ConfigBuilder, DevCa, Event, FlushError, InProcessNetwork,
+    LostReason, RemoteTell,
 };
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use metrics_util::MetricKindMask;
@@ -297,7 +298,7 @@ async fn failures_have_reasons_and_a_peer_that_goes_leaves_no_gauge() {
     for _ in 0..3 {
         a.tell(b.address(), tell(0)).unwrap();
     }
-    a.flush(b.address()).await.unwrap();
+    assert_eq!(a.flush(b.address()).await, Err(FlushError::Lost { frames: 1 }), "the expired one");
     assert_eq!(a.peer_stats(b.address()).unwrap().tells().accepted_frames, 3);
     let text = scrape.text();
     assert_eq!(text.value("tells_accepted_total", &[("lane", &lane), peer]), 5.0);

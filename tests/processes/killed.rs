@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use cluster_quic::{AssociationError, Event, LostReason};
+use cluster_quic::{AssociationError, Event, FlushError, LostReason};
 
 use crate::folder::Folder;
 use crate::identity::identity;
@@ -60,7 +60,7 @@ async fn a_killed_receiver_s_return_is_noticed_by_its_reset_and_it_gets_nothing_
     for n in 130..230 {
         peer.tell(tell(n, 100)).unwrap();
     }
-    peer.flush().await.unwrap();
+    assert_eq!(peer.flush().await, Err(FlushError::Lost { frames: 30 }));
     let received = second.report().await.received;
     println!(
         "kill -9 of the receiver: noticed in {noticed:?}; the new process received {received:?}"
