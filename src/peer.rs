@@ -29,7 +29,7 @@ mod deadlock;
 pub(crate) mod discovery;
 pub(crate) mod driver;
 pub(crate) mod dyn_link;
-mod flush;
+pub(crate) mod flush;
 pub(crate) mod handler;
 mod health;
 pub(crate) mod hello;

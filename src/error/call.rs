@@ -1,6 +1,6 @@
 //! [`CallError`]: why a call has no response.
 
-use super::{AssociationError, BudgetScope, PeerError};
+use super::{AssociationError, BudgetScope, Cycle, PeerError};
 
 /// Why a call has no response.
 ///
@@ -77,6 +77,14 @@ pub enum CallError {
     /// This node cannot add the peer.
     #[error(transparent)]
     Peer(PeerError),
+    /// The message of a [broadcast](crate::Topic::broadcast) cannot be handled before the tell handler that waits for it
+    /// returns. It stays queued, and is delivered afterwards.
+    #[error("{cycle}")]
+    #[non_exhaustive]
+    Cycle {
+        /// The nodes whose handlers wait for each other.
+        cycle: Cycle,
+    },
 }
 
 impl From<PeerError> for CallError {
@@ -99,6 +107,7 @@ impl CallError {
                 | Self::DeadlinePassed
                 | Self::ConnectionLost(_)
                 | Self::Decode(_)
+                | Self::Cycle { .. }
                 | Self::Unreachable { sent: true, .. }
         )
     }

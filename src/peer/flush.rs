@@ -8,9 +8,16 @@ use std::task::Poll;
 use tokio::task::coop;
 
 use super::deadlock::Goal;
+use super::outbound::{LostTell, Receipt};
 use super::{Peer, PeerCore};
 use crate::error::{Cycle, FlushError, SendError};
 use crate::wire::frame::RemoteTellRef;
+
+/// Why a tell was not confirmed.
+pub(crate) enum Unconfirmed {
+    Lost(LostTell),
+    Cycle(Cycle),
+}
 
 impl Peer {
     /// Waits until the peer has handled and acknowledged every tell accepted so far. Cancel-safe.
@@ -47,30 +54,7 @@ impl Peer {
 
     /// Waits until every tell accepted so far is acknowledged or lost. Leaves the losses for a flush to report.
     pub(crate) async fn settled(&self) -> Result<(), Cycle> {
-        self.settled_before(self.0.lanes.iter().map(|lane| lane.positions().1).collect()).await
-    }
-
-    /// Sends a tell. The future waits until its lane is flushed, and counts the lane's losses from before the tell.
-    pub(crate) fn send_flushed(
-        &self,
-        tell: &RemoteTellRef<'_>,
-    ) -> Result<impl Future<Output = Result<(), FlushError>> + use<>, SendError<()>> {
-        let (peer, lane) = (self.clone(), usize::from(self.0.lane_number(tell.target_path)));
-        let (.., lost) = self.0.lanes[lane].positions();
-        self.send(tell)?;
-        let mut until = vec![0; self.0.lanes.len()];
-        until[lane] = self.0.lanes[lane].positions().1;
-        Ok(async move {
-            peer.settled_before(until).await.map_err(|cycle| FlushError::Cycle { cycle })?;
-            match peer.0.lanes[lane].positions().2 - lost {
-                0 => Ok(()),
-                frames => Err(FlushError::Lost { frames }),
-            }
-        })
-    }
-
-    /// Waits for the tells of each lane before its sequence number in `until`.
-    async fn settled_before(&self, until: Vec<u64>) -> Result<(), Cycle> {
+        let until: Vec<_> = self.0.lanes.iter().map(|lane| lane.positions().1).collect();
         coop::consume_budget().await;
         let acknowledged = pin!(async {
             for (lane, &until) in self.0.lanes.iter().zip(&until) {
@@ -86,6 +70,31 @@ impl Peer {
             }
         });
         self.unless_cycle(acknowledged, || Goal::Flush(until.clone())).await
+    }
+
+    /// Sends a tell. The future waits until it is acknowledged or lost, and leaves a loss for a flush to report too.
+    pub(crate) fn send_confirmed(
+        &self,
+        tell: &RemoteTellRef<'_>,
+    ) -> Result<impl Future<Output = Result<(), Unconfirmed>> + use<>, SendError<()>> {
+        let (peer, receipt) = (self.clone(), Receipt::default());
+        let lane = usize::from(self.0.lane_number(tell.target_path));
+        self.0.pushed(self.0.lanes[lane].push_with_receipt(tell, &receipt), ())?;
+        let mut until = vec![0; self.0.lanes.len()];
+        until[lane] = self.0.lanes[lane].positions().1;
+        Ok(async move {
+            let settled = pin!(async {
+                loop {
+                    let progress = peer.0.lanes[lane].progress.notified();
+                    match receipt.get() {
+                        Some(result) => return *result,
+                        None => progress.await,
+                    }
+                }
+            });
+            let result = peer.unless_cycle(settled, || Goal::Flush(until.clone())).await;
+            result.map_err(Unconfirmed::Cycle)?.map_err(Unconfirmed::Lost)
+        })
     }
 
     /// Awaits `wait`, unless it is part of a deadlock. Allocates nothing if `wait` is ready at once.

@@ -151,11 +151,11 @@ impl Inbound {
         lane.busy_before(until)
     }
 
-    /// What can be acknowledged in each lane.
+    /// What can be acknowledged in each lane, in order. Runs of failed tells are set apart, once.
     pub(crate) fn handled(&self) -> Vec<Handled> {
         // If a handler adds to it after this, it wakes the writer again.
         self.unacknowledged.swap(0, Ordering::AcqRel);
-        self.lock().lanes.values().filter_map(|lane| lane.handled()).collect()
+        self.lock().lanes.values().flat_map(|lane| lane.handled()).collect()
     }
 
     /// Has everything that was handled acknowledged now, however little it is.

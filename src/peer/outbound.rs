@@ -22,6 +22,7 @@ mod budget;
 mod gossip;
 mod lane;
 mod queue;
+mod receipts;
 #[cfg(test)]
 mod tests;
 
@@ -36,6 +37,7 @@ use crate::wire::frame::CHUNK;
 pub(crate) use budget::{Budget, PeerBudget};
 pub(crate) use gossip::GossipQueue;
 pub(crate) use lane::TellLane;
+pub(crate) use receipts::{LostTell, Receipt};
 
 /// How many bytes `tell_when_ready` may run ahead of its lane's writer. With more, tells would no longer be in
 /// the processor's caches when they are sent.

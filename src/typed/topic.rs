@@ -10,10 +10,13 @@ use tokio::time::timeout_at;
 
 use super::{cbor, declaration};
 use crate::address::Address;
-use crate::error::{CallError, FlushError, HandlerExists, SendError};
+use crate::error::{AssociationError, CallError, HandlerExists, SendError};
+use crate::event::LostReason;
 use crate::peer::Peer;
+use crate::peer::flush::Unconfirmed;
 use crate::peer::handler::{Outcome, Received};
 use crate::peer::limits::DEFAULT_TIMEOUT;
+use crate::peer::outbound::LostTell;
 use crate::tasks::after;
 use crate::transport::{ClusterTransport, WeakTransport, no_peer};
 use crate::wire::FrameError;
@@ -78,9 +81,13 @@ impl<T> Topic<T> {
     /// Sends a message to each of `members`, and waits up to 10 s until they have handled it. Returns those that have not,
     /// each with the reason. It does not wait for an [unreachable](Peer::is_reachable) one.
     ///
-    /// Unless the error [`is_unhandled`](CallError::is_unhandled), the message may still arrive. A member also counts as
-    /// failed if another tell in the topic's lane fails meanwhile. So does one whose handler [waits for the caller](Peer::flush),
-    /// such as this node itself if the caller is the topic's handler.
+    /// Unless the error [`is_unhandled`](CallError::is_unhandled), the message may still arrive, or have been handled.
+    /// [`Failed`](CallError::Failed) means that the member does not serve the topic, cannot decode the message, or that its
+    /// handler failed. Another tell that fails just before or after it can cause that too, across a reconnect, among hundreds
+    /// of failures, or if the member runs an earlier release. [`Cycle`](CallError::Cycle) means that the handler
+    /// [waits for the caller](Peer::flush), such as on this node itself if the caller is the topic's handler.
+    ///
+    /// The next [flush](Peer::flush) reports a lost message too.
     #[must_use = "these members have not confirmed the message"]
     pub async fn broadcast(
         self,
@@ -97,8 +104,8 @@ impl<T> Topic<T> {
             let peer = node.peer_or_self(member)?;
             let payload = payload.as_ref().map_err(refusal)?;
             let tell = frame(self.name, payload);
-            let flushed = peer.send_flushed(&tell).map_err(|error| refusal(&error))?;
-            Ok((peer, flushed))
+            let receipt = peer.send_confirmed(&tell).map_err(|error| refusal(&error))?;
+            Ok((peer, receipt))
         };
         let sent: Vec<(_, Result<_, CallError>)> = members
             .into_iter()
@@ -107,11 +114,11 @@ impl<T> Topic<T> {
         let (deadline, mut failed) = (after(DEFAULT_TIMEOUT), Vec::new());
         for (member, sent) in sent {
             let confirmed = async {
-                let (peer, flushed) = sent?;
+                let (peer, receipt) = sent?;
                 tokio::select! {
                     biased;
-                    flushed = timeout_at(deadline, flushed) => match flushed {
-                        Ok(flushed) => flushed.map_err(|error: FlushError| CallError::Failed(error.to_string())),
+                    receipt = timeout_at(deadline, receipt) => match receipt {
+                        Ok(receipt) => receipt.map_err(|why| unconfirmed(why, &peer)),
                         Err(_) => Err(CallError::DeadlinePassed),
                     },
                     reason = peer.0.unreachable(None) => Err(CallError::Unreachable { reason, sent: true }),
@@ -244,10 +251,31 @@ fn refusal(error: &SendError<()>) -> CallError {
         SendError::TooLarge { len, .. } => CallError::TooLarge { len: *len },
         SendError::Encode { error, .. } => CallError::Encode(error.clone()),
         SendError::Full { scope, .. } => CallError::LaneFull(*scope),
-        SendError::Quarantined(()) => CallError::Unreachable {
-            reason: crate::error::AssociationError::Quarantined,
-            sent: false,
-        },
+        SendError::Quarantined(()) => {
+            CallError::Unreachable { reason: AssociationError::Quarantined, sent: false }
+        }
         _ => CallError::ShuttingDown,
+    }
+}
+
+/// Why `peer` has not confirmed a message that was queued.
+fn unconfirmed(why: Unconfirmed, peer: &Peer) -> CallError {
+    let LostTell { reason, sent } = match why {
+        Unconfirmed::Lost(lost) => lost,
+        Unconfirmed::Cycle(cycle) => return CallError::Cycle { cycle },
+    };
+    match reason {
+        LostReason::HandlerFailed => CallError::Failed(
+            "the topic has no handler there, or that failed on the message: see the peer's log"
+                .into(),
+        ),
+        LostReason::Expired if sent => CallError::DeadlinePassed,
+        LostReason::Expired => CallError::NotConnected(peer.0.status().why_not_connected()),
+        LostReason::PeerRestarted => CallError::ConnectionLost(AssociationError::Reset),
+        LostReason::ShutDown if sent => CallError::ConnectionLost(AssociationError::ShuttingDown),
+        LostReason::ShutDown => CallError::ShuttingDown,
+        LostReason::Quarantined => {
+            CallError::Unreachable { reason: AssociationError::Quarantined, sent }
+        }
     }
 }

@@ -3,6 +3,7 @@
 //! On the in-process network the clock is simulated, except for the tests under `real`. Those wait for other
 //! threads, which does not work with a simulated clock.
 
+mod broadcast;
 mod calls;
 mod endings;
 mod faults;
@@ -57,6 +58,8 @@ on_every_backend! {
         typed::a_subscription_ends_with_either_node_and_with_its_connection
         typed::a_topic_keeps_its_order_and_reports_what_was_not_handled
         typed::a_broadcast_names_the_members_that_have_not_handled_it
+        broadcast::a_broadcast_fails_by_its_own_message_alone
+        broadcast::a_broadcast_names_the_cause_of_a_loss
         typed::a_handler_that_broadcasts_to_its_own_lane_gets_a_cycle_at_once
         typed::a_node_s_own_messages_show_its_address_at_every_hop
         typed::a_handler_s_peer_flushes_and_ends_alike_for_the_node_itself

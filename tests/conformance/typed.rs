@@ -325,7 +325,7 @@ pub(crate) async fn a_handler_that_broadcasts_to_its_own_lane_gets_a_cycle_at_on
     let begin = tokio::time::Instant::now();
     NOTE.tell(&node, node.address(), &1).unwrap();
     let failed = results.recv().await.unwrap();
-    assert!(matches!(failed[..], [(_, CallError::Failed(_))]), "{failed:?}");
+    assert!(matches!(failed[..], [(_, CallError::Cycle { .. })]), "{failed:?}");
     assert!(begin.elapsed() < SECOND);
     assert_eq!(results.recv().await, Some(vec![]), "the message arrives afterwards");
 }

@@ -222,7 +222,7 @@ async fn tells_that_nobody_reads_from_a_channel_count_as_failed() {
     drop(timeout(LIMIT, tells.recv()).await.unwrap().expect("the first"));
     drop(tells);
     timeout(LIMIT, handling).await.unwrap().unwrap();
-    let handled = peer.0.inbound.handled()[0];
+    let handled = peer.0.inbound.handled().pop().unwrap();
     assert_eq!((handled.next, handled.failed.frames), (5, 4));
 }
 
@@ -235,7 +235,7 @@ async fn what_a_lost_handler_leaves_behind_counts_as_failed() {
     assert!(tells.next().await.is_some());
     tells.handled(None);
     drop(tells);
-    let handled = peer.0.inbound.handled()[0];
+    let handled = peer.0.inbound.handled().pop().unwrap();
     assert_eq!((handled.next, handled.failed.frames, handled.failed.bytes), (5, 4, len / 5 * 4));
 }
 

@@ -45,8 +45,19 @@ struct Progress {
     next: AtomicU64,
     /// Tells that the handler has failed on, or that could not be decoded. Locked while `next` passes such a tell, so
     /// that both are read together.
-    failed: Mutex<Lost>,
+    failed: Mutex<Failures>,
 }
+
+#[derive(Debug, Default)]
+struct Failures {
+    total: Lost,
+    /// Where runs of failed tells began and ended since the last acknowledgement. Each gets one of its own, so that the
+    /// sender learns which tells failed.
+    edges: Vec<Handled>,
+}
+
+/// Beyond so many [edges](Failures::edges), failed and handled tells share an acknowledgement.
+const MAX_EDGES: usize = 256;
 
 /// What an acknowledgement says about one lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,13 +101,18 @@ impl InboundLane {
         self.lock().stats
     }
 
-    /// `None` before the first frame.
-    pub(super) fn handled(&self) -> Option<Handled> {
+    /// The acknowledgements to send, in order; none before the first frame. Only the last one is returned again.
+    pub(super) fn handled(&self) -> Vec<Handled> {
         let state = self.lock();
-        state.next?;
-        let failed = state.progress.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        if state.next.is_none() {
+            return Vec::new();
+        }
+        let mut failed = state.progress.failed.lock().unwrap_or_else(PoisonError::into_inner);
         let next = state.progress.next.load(Ordering::Acquire);
-        Some(Handled { lane: self.lane, next, failed: *failed })
+        let mut handled = std::mem::take(&mut failed.edges);
+        handled.push(Handled { lane: self.lane, next, failed: failed.total });
+        handled.dedup();
+        handled
     }
 
     pub(super) fn busy_before(&self, until: u64) -> Option<Arc<Activity>> {
@@ -231,9 +247,17 @@ impl Taken {
     fn lose(&mut self, frames: u64, bytes: u64) {
         let progress = Arc::clone(&self.progress);
         let mut failed = progress.failed.lock().unwrap_or_else(PoisonError::into_inner);
-        failed.frames += frames;
-        failed.bytes += bytes;
+        let Failures { total, edges } = &mut *failed;
+        let before = Handled { lane: self.lane.lane, next: self.next, failed: *total };
+        total.frames += frames;
+        total.bytes += bytes;
         self.pass(frames, bytes);
+        let after = Handled { next: self.next, failed: *total, ..before };
+        if let Some(last) = edges.last_mut().filter(|last| **last == before) {
+            *last = after;
+        } else if edges.len() < MAX_EDGES {
+            edges.extend([before, after]);
+        }
     }
 
     fn pass(&mut self, frames: u64, bytes: u64) {

@@ -7,7 +7,9 @@ use std::time::{Duration, Instant};
 use super::budget::{PeerBudget, Reservation};
 use super::queue::{Queue, Writer};
 use super::sync::{AcquireError, Mutex, MutexGuard, Notify, Semaphore};
-use super::{AHEAD, Attached, CHUNK, CROWD, Loss, Next, Pushed, Refused, SMALL, UNIT, Wake};
+use super::{
+    AHEAD, Attached, CHUNK, CROWD, Loss, Next, Pushed, Receipt, Refused, SMALL, UNIT, Wake,
+};
 use crate::address::Incarnation;
 use crate::error::BudgetScope;
 use crate::event::LostReason;
@@ -55,7 +57,16 @@ impl TellLane {
     /// An empty lane accepts a frame that is larger than the lane's whole budget. So the limit on frames does
     /// not depend on the budget.
     pub(crate) fn push(&self, tell: &RemoteTellRef<'_>, len: usize) -> Result<Pushed, Refused> {
-        self.try_push(tell, len, Some(usize::MAX), None)
+        self.try_push(tell, len, Some(usize::MAX), None, None)
+    }
+
+    /// Like [`push`](Self::push), and sets `receipt` when the tell is acknowledged or lost.
+    pub(crate) fn push_with_receipt(
+        &self,
+        tell: &RemoteTellRef<'_>,
+        receipt: &Receipt,
+    ) -> Result<Pushed, Refused> {
+        self.try_push(tell, tell.encoded_len(), Some(usize::MAX), None, Some(receipt))
     }
 
     /// Queues a tell even if all budgets are used up, for a caller that can neither wait nor take it back.
@@ -65,7 +76,7 @@ impl TellLane {
         tell: &RemoteTellRef<'_>,
         len: usize,
     ) -> Result<Pushed, Refused> {
-        self.try_push(tell, len, None, None)
+        self.try_push(tell, len, None, None, None)
     }
 
     /// Queues a tell, unless `ahead` bytes or more are unsent, or a budget is used up. If `ahead` is `None`, neither
@@ -77,6 +88,7 @@ impl TellLane {
         len: usize,
         ahead: Option<usize>,
         reservation: Option<Reservation<'_>>,
+        receipt: Option<&Receipt>,
     ) -> Result<Pushed, Refused> {
         let frame_len = frame::check_len(len).map_err(Refused::Frame)?;
         let len = len + PREFIX;
@@ -107,6 +119,9 @@ impl TellLane {
                 Err(_) => {}
             }
         }
+        if let Some(receipt) = receipt {
+            q.receipts.add(q.next, receipt);
+        }
         q.append(tell, frame_len, len);
         q.held = held;
         let before = q.totals.accepted_bytes;
@@ -133,7 +148,7 @@ impl TellLane {
         len: usize,
     ) -> Result<Pushed, Refused> {
         if self.turn.available_permits() > 0 {
-            match self.try_push(tell, len, Some(AHEAD), None) {
+            match self.try_push(tell, len, Some(AHEAD), None, None) {
                 Err(Refused::Full(_)) => {}
                 done => return done,
             }
@@ -150,7 +165,7 @@ impl TellLane {
         loop {
             // Created before the attempt, so that no change after it is missed.
             let progress = self.progress.notified();
-            let scope = match self.try_push(tell, len, Some(AHEAD), reservation.take()) {
+            let scope = match self.try_push(tell, len, Some(AHEAD), reservation.take(), None) {
                 Err(Refused::Full(scope)) => scope,
                 done => return done,
             };
@@ -240,6 +255,8 @@ impl TellLane {
         }
         let (frames, bytes) = q.acknowledge(next);
         let failed = q.note_failed(frames, bytes);
+        // The peer acknowledges failed tells apart from the others. If it has not, any of these may be the failed one.
+        q.receipts.settle(next, (failed.frames > 0).then_some(LostReason::HandlerFailed), next);
         q.totals.acked_frames += frames - failed.frames;
         q.totals.acked_bytes += bytes - failed.bytes;
         self.freed(q);

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use bytes::{Buf, Bytes, BytesMut};
 
+use super::receipts::Receipts;
 use super::{CHUNK, Loss, SMALL};
 use crate::address::Incarnation;
 use crate::event::LostReason;
@@ -68,6 +69,7 @@ pub(super) struct Queue {
     pub(super) failed: Lost,
     /// How many of them are counted as lost already.
     failed_noted: Lost,
+    pub(super) receipts: Receipts,
     pub(super) totals: Totals,
     /// The pairs of incarnations before the current one.
     pub(super) pairs: Pairs,
@@ -122,6 +124,7 @@ impl Queue {
             quarantined: false,
             failed: Lost::default(),
             failed_noted: Lost::default(),
+            receipts: Receipts::default(),
             totals: Totals::default(),
             pairs: Pairs::default(),
         }
@@ -207,6 +210,7 @@ impl Queue {
     /// Gives up the frames before `next`.
     pub(super) fn lose(&mut self, next: u64, reason: LostReason) -> Option<Loss> {
         let sent = self.sent.min(next).saturating_sub(self.acked);
+        self.receipts.settle(next, Some(reason), self.sent);
         let mut chunks = Vec::new();
         let (frames, bytes) = self.take_before(next, |gone, _| chunks.push(gone.bytes));
         let lost = &mut self.totals.lost[reason as usize];

@@ -1,5 +1,6 @@
 //! The writers of a session: for tells, for gossip, and for the acknowledgements on the control lane.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -87,7 +88,7 @@ pub(super) async fn write_control<L: Link>(
     };
     let _ = shared.control_open.set(());
     let inbound = &shared.peer.inbound;
-    let mut said: Vec<Handled> = Vec::new();
+    let mut said = BTreeMap::new();
     let mut tick = interval(SIGN_OF_LIFE);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // Whether anything was written since the last tick.
@@ -141,15 +142,18 @@ fn refused(error: FrameError) -> AssociationError {
 /// Encodes what was handled since the last time. As a sign of life, repeats the last acknowledgements.
 fn acknowledge(
     inbound: &Inbound,
-    said: &mut Vec<Handled>,
+    said: &mut BTreeMap<Lane, Handled>,
     sign: bool,
 ) -> Result<BytesMut, AssociationError> {
     let mut buf = BytesMut::new();
     let handled = inbound.handled();
-    for now in handled.iter().filter(|now| sign || !said.contains(*now)) {
+    for now in &handled {
         let &Handled { lane, next, failed: Lost { frames: tells, bytes } } = now;
-        let known = said.iter().find(|said| said.lane == lane).map_or(0, |s| s.failed.frames);
-        if tells > known {
+        let last = said.insert(lane, *now);
+        if last == Some(*now) && !sign {
+            continue;
+        }
+        if tells > last.map_or(0, |last| last.failed.frames) {
             // Before the acknowledgement, so that the sender does not take the failed tells for handled.
             Control::Failed { lane, tells, bytes }.encode(&mut buf).map_err(refused)?;
         }
@@ -160,6 +164,5 @@ fn acknowledge(
         // a sign of life.
         Control::Ack { lane: Lane::Tell(0), next: 0 }.encode(&mut buf).map_err(refused)?;
     }
-    *said = handled;
     Ok(buf)
 }

@@ -9,7 +9,9 @@ use shuttle::rand::{Rng, thread_rng};
 use shuttle::scheduler::{PctScheduler, RandomScheduler};
 use shuttle::{Config, MaxSteps, Runner};
 
-use super::super::{Attached, CHUNK, CROWD, Loss, Next, Pushed, Refused, SMALL, UNIT, Wake, queue};
+use super::super::{
+    Attached, CHUNK, CROWD, Loss, Next, Pushed, Receipt, Refused, SMALL, UNIT, Wake, queue,
+};
 use super::numbers;
 use crate::wire::frame::RemoteTellRef;
 use budget::{Budget, PeerBudget};
