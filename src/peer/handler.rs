@@ -39,7 +39,8 @@ pub(crate) use threads::Threads;
 /// The node's handlers. Users set each of them once; there is one for each name of a call or a byte stream.
 #[derive(Default)]
 pub(crate) struct Handlers {
-    pub(crate) tells: SetOnce<Handler>,
+    /// With the time when it was set.
+    pub(crate) tells: SetOnce<(Handler, tokio::time::Instant)>,
     /// The lock is empty once the node has ended, so that whoever reads the inbox learns of it.
     pub(crate) gossip: SetOnce<Mutex<Option<Arc<dyn GossipReceiver>>>>,
     /// By the prefix of the target path. They come before `tells`.

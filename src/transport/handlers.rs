@@ -24,7 +24,7 @@ impl ClusterTransport {
     /// While a handler is busy, only its lane waits. Tells to one target path are handled in the order in which
     /// they were sent; handlers of different lanes run at the same time. The sender gets its acknowledgement
     /// when the handler has finished. If the handler returns an error or panics, this node logs it, and the
-    /// sender learns that the tell was not handled.
+    /// sender learns that the tell was not handled. The messages of a [`Topic`](crate::Topic) do not come here.
     ///
     /// The node holds the handler, so a handler that held a [`ClusterTransport`] would keep the node alive. To
     /// send, use [`Received::reply`], [`Received::peer`] or a
@@ -329,7 +329,7 @@ impl ClusterTransport {
     }
 
     fn set_tells(&self, handler: Handler) -> Result<(), HandlerExists> {
-        self.0.handlers.tells.set(handler).map_err(|_| HandlerExists)
+        self.0.handlers.tells.set((handler, tokio::time::Instant::now())).map_err(|_| HandlerExists)
     }
 
     fn threads(&self) -> Threads {

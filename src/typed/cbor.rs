@@ -18,12 +18,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::text::escape_truncated;
+use crate::wire::typed::{MAGIC, ZLIB};
 use crate::wire::{FrameError, MAX_FRAME};
-
-/// Tag 55799, with which every payload begins. No bincode value of an ordinary type is mistaken for one.
-const MAGIC: [u8; 3] = [0xd9, 0xd9, 0xf7];
-/// The first byte of a zlib stream.
-const ZLIB: u8 = 0x78;
 
 const NULL: u8 = 0xf6;
 const UNDEFINED: u8 = 0xf7;

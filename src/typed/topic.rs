@@ -21,6 +21,7 @@ use crate::tasks::after;
 use crate::transport::{ClusterTransport, WeakTransport, no_peer};
 use crate::wire::FrameError;
 use crate::wire::frame::RemoteTellRef;
+use crate::wire::typed::MANIFEST;
 
 /// A kind of tell, with messages of the type `T`. They arrive in order, and exactly once while both processes live. `T` can
 /// change as for a [`Method`](crate::Method).
@@ -130,7 +131,8 @@ impl<T> Topic<T> {
     }
 
     /// Sets the handler, which gets the sender and the message. It runs as described at
-    /// [`on_tell`](ClusterTransport::on_tell). A message that cannot be decoded is reported lost to its sender.
+    /// [`on_tell`](ClusterTransport::on_tell). A message that cannot be decoded is reported lost to its sender. So is one to
+    /// a node that does not serve the topic: `on_tell` does not get it.
     ///
     /// # Errors
     /// [`HandlerExists`]: tells to this name already have a handler.
@@ -242,7 +244,7 @@ fn encode<T: Serialize>(topic: &str, message: &T) -> Result<BytesMut, SendError<
 }
 
 fn frame<'a>(topic: &'a str, payload: &'a [u8]) -> RemoteTellRef<'a> {
-    RemoteTellRef { target_path: topic, manifest: "cbor", payload, sender_path: None }
+    RemoteTellRef { target_path: topic, manifest: MANIFEST, payload, sender_path: None }
 }
 
 /// Why a message was not queued.

@@ -60,6 +60,8 @@ on_every_backend! {
         typed::a_broadcast_names_the_members_that_have_not_handled_it
         broadcast::a_broadcast_fails_by_its_own_message_alone
         broadcast::a_broadcast_names_the_cause_of_a_loss
+        broadcast::only_its_own_handler_confirms_a_topic
+        broadcast::a_topic_may_be_served_a_moment_after_on_tell
         typed::a_handler_that_broadcasts_to_its_own_lane_gets_a_cycle_at_once
         typed::a_node_s_own_messages_show_its_address_at_every_hop
         typed::a_handler_s_peer_flushes_and_ends_alike_for_the_node_itself

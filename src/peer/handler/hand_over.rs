@@ -13,6 +13,7 @@ use crate::peer::inbound::Taken;
 use crate::peer::inbound::activity::Activity;
 use crate::sink::RemoteMessageSink;
 use crate::wire::frame::{PREFIX, TellDecoder, next_frame};
+use crate::wire::typed::is_topic_frame;
 
 /// After so long the handler lets other tasks run. tokio interrupts no task, and gossip may need the same thread.
 pub(super) const TURN: Duration = Duration::from_millis(1);
@@ -40,6 +41,14 @@ impl HandOver {
 
     pub(super) fn activity(&self) -> Arc<Activity> {
         self.taken.activity()
+    }
+
+    /// Whether one of the tells is a topic's message.
+    pub(super) fn has_topic(&self) -> bool {
+        self.taken.run.pieces.iter().any(|piece| {
+            let mut rest = &piece[..];
+            std::iter::from_fn(|| next_frame(&mut rest)).any(is_topic_frame)
+        })
     }
 
     /// Copies small tells, for a handler that may keep them for long. Otherwise they would keep the memory of
