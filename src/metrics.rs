@@ -160,14 +160,16 @@ impl Reporter {
     }
 
     fn read(&self, node: &ClusterTransport) -> (Vec<Seen>, samples::Samples) {
-        let peers = node.peers();
+        // The node's messages to itself count, but it adds nothing to the number of peers.
+        let (itself, peers): (Vec<_>, Vec<_>) =
+            node.peers().into_iter().partition(|peer| peer.address == *node.address());
         let refused = node.refused_connections_by_kind();
         let now = node.node().config.wall_clock.now();
         let (held, expires) = (node.held_bytes(), node.identity_expires());
         let own = samples::of_node(&peers, &refused, held, expires, now);
-        let seen = peers.into_iter().map(|stats| Seen {
+        let seen = peers.into_iter().chain(itself).map(|stats| Seen {
             only_passed: samples::came_and_went(&stats),
-            samples: samples::of_peer(&stats, self.by_lane, now),
+            samples: samples::of_peer(&stats, stats.address == *node.address(), self.by_lane, now),
             session: stats.session,
             address: stats.address,
         });

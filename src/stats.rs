@@ -46,7 +46,7 @@ pub struct PeerStats {
     pub sent_packets: u64,
     /// How many of these packets were taken for lost.
     pub lost_packets: u64,
-    /// The present connection; `None` while there is none.
+    /// The present connection; `None` while there is none, and for the node itself.
     pub link: Option<LinkStats>,
     /// Gossip that this node sends to the peer.
     pub gossip: GossipStats,

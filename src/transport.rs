@@ -335,14 +335,17 @@ impl ClusterTransport {
         Events(self.0.node.subscribe())
     }
 
-    /// The statistics of all known peers.
+    /// The statistics of all known peers. The node itself is among them once it has sent itself a message.
     pub fn peers(&self) -> Vec<PeerStats> {
         let peers = self.0.registry.all().into_iter();
-        peers.map(|peer| Peer::new(Arc::clone(&peer)).stats()).collect()
+        peers.map(|peer| Peer::new(peer).stats()).chain(self.peer_stats(self.address())).collect()
     }
 
-    /// The statistics of one peer; `None` if the node does not know it.
+    /// The statistics of one of the [`peers`](Self::peers); `None` if the node does not know it.
     pub fn peer_stats(&self, address: &Address) -> Option<PeerStats> {
+        if address == self.address() {
+            return self.0.loopback()?.stats();
+        }
         Some(Peer::new(self.0.registry.get(address)?).stats())
     }
 

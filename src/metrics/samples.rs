@@ -109,7 +109,7 @@ pub(super) fn fold_in(gauges: &mut Gauges, series: Series, value: f64) {
 
 /// Returns the values of one peer, without the lanes that were never used. `now` is for the time until its
 /// certificate expires.
-pub(super) fn of_peer(stats: &PeerStats, by_lane: bool, now: SystemTime) -> Samples {
+pub(super) fn of_peer(stats: &PeerStats, is_own: bool, by_lane: bool, now: SystemTime) -> Samples {
     let mut taker = Taker { samples: Samples::default(), by_lane };
     let take = &mut taker;
     take.count(&t::ASSOCIATIONS, None, stats.associations);
@@ -143,7 +143,9 @@ pub(super) fn of_peer(stats: &PeerStats, by_lane: bool, now: SystemTime) -> Samp
     take.gauge(&t::GOSSIP_QUEUED, None, stats.gossip.queued as f64);
     take.gauge(&t::GOSSIP_QUEUED_BYTES, None, stats.gossip.queued_bytes as f64);
     let connected = stats.state == PeerState::Connected;
-    take.gauge(&t::CONNECTED, None, f64::from(u8::from(connected)));
+    if !is_own {
+        take.gauge(&t::CONNECTED, None, f64::from(u8::from(connected)));
+    }
     take.gauge(&t::QUARANTINED, None, f64::from(u8::from(stats.quarantined.is_some())));
     take.gauge(&t::UNREACHABLE, None, seconds(stats.unreachable_for));
     if let Some(at) = stats.certificate_expires {

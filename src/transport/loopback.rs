@@ -13,6 +13,7 @@ use crate::node::{Identities, Node};
 use crate::peer::Peer;
 use crate::peer::dead_letters::DeadLetter;
 use crate::peer::hub::Hub;
+use crate::stats::{CallStats, PeerStats};
 
 pub(super) struct Loopback {
     /// The sender's handle for the receiver, and the receiver's for the sender.
@@ -58,6 +59,27 @@ impl Loopback {
         let [sender, receiver] = [start(own, &alias)?, start(&alias, own)?];
         let _ = receiver.0.reply_through.set(Arc::clone(&sender.0));
         Some(Self { peers: [sender, receiver] })
+    }
+
+    /// The statistics of the node as its own peer; `None` until it has sent itself something.
+    pub(super) fn stats(&self) -> Option<PeerStats> {
+        let [sender, receiver] = self.peers.each_ref().map(Peer::stats);
+        let calls = CallStats {
+            received: receiver.calls.received,
+            streams_accepted: receiver.calls.streams_accepted,
+            under_way: sender.calls.under_way + receiver.calls.under_way,
+            ..sender.calls
+        };
+        let sent = sender.tells().accepted_frames + sender.gossip.accepted;
+        (sent + calls.made + calls.streams_opened > 0).then(|| PeerStats {
+            incarnation: self.peers[0].0.node.parent.as_ref().map(|own| own.incarnation),
+            link: None,
+            calls,
+            received: receiver.received,
+            gossip_received: receiver.gossip_received,
+            gossip_refused: receiver.gossip_refused,
+            ..sender
+        })
     }
 }
 

@@ -66,6 +66,7 @@ on_every_backend! {
         typed::a_node_s_own_messages_show_its_address_at_every_hop
         typed::a_handler_s_peer_flushes_and_ends_alike_for_the_node_itself
         typed::a_node_s_own_stuck_lane_is_reported
+        typed::a_node_s_own_messages_are_in_its_statistics
         typed::a_subscription_names_the_limit_on_streams
         typed::a_node_with_total_memory_serves_itself
         typed::a_gossip_topic_pushes_out_only_its_own_messages

@@ -390,6 +390,25 @@ pub(crate) async fn a_node_s_own_stuck_lane_is_reported(net: impl Net) {
     assert!(matches!(&event, Event::LaneStuck { peer, .. } if peer == node.address()), "{event:?}");
 }
 
+pub(crate) async fn a_node_s_own_messages_are_in_its_statistics(net: impl Net) {
+    let node = net.node("a", |c| c);
+    let own = node.address();
+    NOTE.serve(&node, |_, n| ready(if n == 0 { Err("zero") } else { Ok(()) })).unwrap();
+    HALVE.serve(&node, |_, n| halve(n)).unwrap();
+    assert_eq!((node.peers(), node.peer_stats(own)), (vec![], None));
+    (0..3).for_each(|n| NOTE.tell(&node, own, &n).unwrap());
+    node.flush(own).await.unwrap_err();
+    HALVE.call(&node, own, &2).await.unwrap();
+    assert_eq!(node.peers().len(), 1);
+    for stats in [node.peer_stats(own).unwrap(), node.peers().remove(0)] {
+        let (sent, received) = (stats.tells(), stats.tells_received());
+        assert!(stats.address == *own && stats.is_balanced(), "{stats:?}");
+        assert_eq!((sent.acknowledged_frames, sent.lost_in_all().frames), (2, 1));
+        assert_eq!((received.delivered_frames, received.handler_failures), (3, 1));
+        assert_eq!((stats.calls.made, stats.calls.received), (1, 1));
+    }
+}
+
 pub(crate) async fn a_subscription_names_the_limit_on_streams(net: impl Net) {
     let [a, b] = ["a", "b"].map(|name| net.node(name, |c| c.max_streams(1)));
     serve_idle(&b);

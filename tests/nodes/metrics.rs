@@ -433,3 +433,17 @@ async fn a_certificate_that_has_expired_is_so_for_ever_longer() {
     let text = Scrape::new(&node, Options::new()).text();
     assert_eq!(text.value("identity_expires_seconds", &[]), -2.0 * 86_400.0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_tell_to_the_node_itself_is_counted_and_adds_no_peer() {
+    let config = Config::builder("metrics").build().unwrap();
+    let node = ClusterTransport::in_process(config, &InProcessNetwork::new(), "a").unwrap();
+    let topic = cluster_quic::Topic::<()>::new("fails");
+    topic.serve(&node, |_, ()| async { Err("always") }).unwrap();
+    topic.tell(&node, node.address(), &()).unwrap();
+    node.flush(node.address()).await.unwrap_err();
+    let text = Scrape::new(&node, Options::new().all_peers_together()).text();
+    assert_eq!(text.value("tells_lost_total", &[("reason", "handler_failed")]), 1.0);
+    assert_eq!(text.value("peers", &[("state", "connected")]), 0.0);
+    assert!(!text.types.contains_key("cluster_quic_peer_connected"));
+}
