@@ -353,6 +353,7 @@ impl Peer {
             gossip: core.gossip.stats(),
             gossip_received: core.inbound.gossip_received.load(Ordering::Relaxed),
             gossip_refused: core.inbound.gossip_refused.load(Ordering::Relaxed),
+            gossip_displaced: core.inbound.gossip_displaced.load(Ordering::Relaxed),
             calls: core.call_stats(),
             lanes,
             pairs,

@@ -171,6 +171,10 @@ impl<G> fmt::Debug for GossipInbox<G> {
 ///
 /// While it is full, the gossip lanes of all peers wait. At the senders newer gossip then replaces older, so
 /// memory is bounded on both sides and the latest gossip arrives.
+///
+/// Once the node serves a [`GossipTopic`](crate::GossipTopic), the lanes go on. Then each peer's latest
+/// [`gossip_budget`](crate::ConfigBuilder::gossip_budget) bytes wait on this node, and
+/// [`gossip_displaced`](crate::PeerStats::gossip_displaced) counts the older messages.
 pub fn gossip_inbox<G>(capacity: usize) -> (GossipInbox<G>, mpsc::Receiver<Gossip<G>>) {
     let (sender, receiver) = mpsc::channel(capacity.max(1));
     (GossipInbox(Inbox::Named(sender)), receiver)

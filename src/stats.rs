@@ -54,6 +54,8 @@ pub struct PeerStats {
     pub gossip_received: u64,
     /// How many of them could not be decoded.
     pub gossip_refused: u64,
+    /// How many of them newer ones displaced while they waited for a missing or full [inbox](crate::gossip_inbox).
+    pub gossip_displaced: u64,
     /// Calls to and from the peer, and byte streams.
     pub calls: CallStats,
     /// Tells to the peer, by lane, over all its incarnations.

@@ -135,6 +135,7 @@ pub(super) fn of_peer(stats: &PeerStats, is_own: bool, by_lane: bool, now: Syste
     take.count(&t::GOSSIP_DROPPED, None, stats.gossip.dropped);
     take.count(&t::GOSSIP_RECEIVED, None, stats.gossip_received);
     take.count(&t::GOSSIP_REFUSED, None, stats.gossip_refused);
+    take.count(&t::GOSSIP_DISPLACED, None, stats.gossip_displaced);
     take.count(&t::CALLS_MADE, None, stats.calls.made);
     take.count(&t::CALLS_RECEIVED, None, stats.calls.received);
     take.count(&t::STREAMS_OPENED, None, stats.calls.streams_opened);

@@ -80,6 +80,7 @@ metrics! {
     GOSSIP_DROPPED = Counter "gossip_dropped_total" Count Peer, "Gossip messages dropped before they were sent: newer ones displaced them, or they had waited for `retention`.";
     GOSSIP_RECEIVED = Counter "gossip_received_total" Count Peer, "Gossip messages received.";
     GOSSIP_REFUSED = Counter "gossip_refused_total" Count Peer, "Gossip messages received and dropped: undecodable, or without a handler.";
+    GOSSIP_DISPLACED = Counter "gossip_displaced_total" Count Peer, "Gossip messages received and dropped: newer ones displaced them while the inbox was full.";
     GOSSIP_QUEUED = Gauge "gossip_queued" Count Peer, "Gossip messages that wait to be sent.";
     GOSSIP_QUEUED_BYTES = Gauge "gossip_queued_bytes" Bytes Peer, "Bytes of gossip that wait to be sent.";
     CALLS_MADE = Counter "calls_made_total" Count Peer, "Calls to the peer.";

@@ -55,6 +55,8 @@ pub(crate) struct Inbound {
     pub(crate) gossip_received: AtomicU64,
     /// How many of them could not be decoded.
     pub(crate) gossip_refused: AtomicU64,
+    /// How many of them newer ones displaced while they waited for the inbox.
+    pub(crate) gossip_displaced: AtomicU64,
     /// How often something has arrived in the lanes for gossip and tells.
     pub(crate) arrivals: Arc<AtomicU64>,
 }
@@ -83,6 +85,7 @@ impl Inbound {
             gossip_received: AtomicU64::new(0),
             arrivals: Arc::default(),
             gossip_refused: AtomicU64::new(0),
+            gossip_displaced: AtomicU64::new(0),
         }
     }
 

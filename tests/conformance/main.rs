@@ -70,6 +70,7 @@ on_every_backend! {
         typed::a_subscription_names_the_limit_on_streams
         typed::a_node_with_total_memory_serves_itself
         typed::a_gossip_topic_pushes_out_only_its_own_messages
+        typed::beside_a_topic_a_full_inbox_gets_the_latest_gossip
         traffic::both_directions_share_one_association
         traffic::order_is_kept_per_target
         traffic::a_frame_of_the_largest_size_passes

@@ -13,7 +13,7 @@ use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::harness::Net;
 use crate::until::until;
@@ -446,6 +446,28 @@ pub(crate) async fn a_gossip_topic_pushes_out_only_its_own_messages(net: impl Ne
     // A late inbox has held up no topic, and misses nothing.
     b.on_gossip(inbox).unwrap();
     assert_eq!(plain.recv().await, Some(7));
+}
+
+pub(crate) async fn beside_a_topic_a_full_inbox_gets_the_latest_gossip(net: impl Net) {
+    const LOAD: GossipTopic<u32> = GossipTopic::new("load");
+    let (a, b) = (net.node("a", |c| c), net.node("b", |c| c.gossip_budget(4096)));
+    let ((inbox, mut plain), (sender, mut loads)) =
+        (mpsc::channel::<u32>(1), mpsc::unbounded_channel());
+    b.on_gossip(inbox).unwrap();
+    (0..1000_u32).for_each(|n| a.send_gossip(b.address(), &n).unwrap());
+    // The lane waits for the inbox already when the topic is served.
+    until("the inbox is full", || !plain.is_empty()).await;
+    LOAD.serve(&b, move |_, n| sender.send(n).unwrap()).unwrap();
+    LOAD.send(&a, b.address(), &1).unwrap();
+    assert_eq!(timeout(10 * SECOND, loads.recv()).await, Ok(Some(1)));
+    let mut got = Vec::new();
+    while got.last() != Some(&999) {
+        got.push(timeout(10 * SECOND, plain.recv()).await.expect("the latest").unwrap());
+    }
+    assert!(got.is_sorted() && got.len() < 100, "{got:?}");
+    let stats = b.peer_stats(a.address()).unwrap();
+    assert_eq!(stats.gossip_refused, 0);
+    assert_eq!(stats.gossip_displaced, 1000 - got.len() as u64);
 }
 
 #[cfg(feature = "tower")]

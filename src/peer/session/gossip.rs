@@ -1,7 +1,8 @@
 //! Reads the gossip lane, for the node's inbox and its topics.
 
-use std::sync::PoisonError;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::collections::VecDeque;
+use std::sync::atomic::Ordering;
+use std::sync::{Mutex, PoisonError};
 
 use tokio::sync::mpsc;
 use tokio::task::{coop, yield_now};
@@ -18,8 +19,40 @@ use crate::wire::frame::{FrameError, next_frame, topic_message};
 /// What a frame in the backlog takes beyond its bytes.
 const OVERHEAD: usize = 48;
 
+/// The latest frames that wait for the inbox.
+#[derive(Default)]
+struct Backlog {
+    frames: VecDeque<Vec<u8>>,
+    held: usize,
+}
+
+impl Backlog {
+    /// A frame larger than the whole budget waits alone.
+    fn has_capacity(&self, frame: &[u8], budget: usize) -> bool {
+        self.frames.is_empty() || self.held + frame.len() + OVERHEAD <= budget
+    }
+
+    /// Returns how many older frames it has displaced.
+    fn push(&mut self, frame: &[u8], budget: usize) -> u64 {
+        let mut displaced = 0;
+        while !self.has_capacity(frame, budget) {
+            self.pop();
+            displaced += 1;
+        }
+        self.held += frame.len() + OVERHEAD;
+        self.frames.push_back(frame.to_vec());
+        displaced
+    }
+
+    fn pop(&mut self) -> Option<Vec<u8>> {
+        let frame = self.frames.pop_front()?;
+        self.held -= frame.len() + OVERHEAD;
+        Some(frame)
+    }
+}
+
 /// Without topics, a missing or full inbox causes backpressure. With them, its frames wait in a backlog of `gossip_budget`
-/// bytes, so that the topics go on.
+/// bytes, in which newer ones displace the oldest, so that the topics go on.
 pub(super) async fn read<L: Link>(
     shared: &Shared<L>,
     mut intake: Intake<L::Reader>,
@@ -34,11 +67,12 @@ pub(super) async fn read<L: Link>(
         // A peer has one gossip lane, so it needs no budget of its own.
         intake.ask(LargeFrames::new(usize::MAX, 0).within(Some(memory), Class::Gossip));
     }
-    let (backlog, mut waiting) = mpsc::unbounded_channel::<Vec<u8>>();
-    let held = AtomicUsize::new(0);
-    let is_full = || held.load(Ordering::Relaxed) >= shared.peer.node.config.gossip_budget;
+    let (backlog, budget) = (Mutex::<Backlog>::default(), shared.peer.node.config.gossip_budget);
+    let backlog = || backlog.lock().unwrap_or_else(PoisonError::into_inner);
+    // Closes with the lane.
+    let (pushed, mut waiting) = mpsc::channel(1);
     let reading = async {
-        let (backlog, from) = (backlog, shared.sender().for_handler());
+        let (pushed, from) = (pushed, shared.sender().for_handler());
         while let Some(run) = intake.run().await? {
             for piece in &run.pieces {
                 let mut rest = &piece[..];
@@ -48,23 +82,14 @@ pub(super) async fn read<L: Link>(
                             shared,
                             handlers.take_topic(&from, &message).map_err(FrameError::Decode),
                         );
-                    } else if !handlers.has_topics.initialized() {
-                        deliver(shared, frame).await;
-                    } else {
-                        if is_full() {
+                    } else if !deliver_unless_topics(shared, frame).await {
+                        if !backlog().has_capacity(frame, budget) {
+                            // The inbox may have capacity.
                             yield_now().await;
                         }
-                        if is_full() {
-                            report(
-                                shared,
-                                Err(FrameError::Decode(
-                                    "the inbox of `on_gossip` is missing or full".into(),
-                                )),
-                            );
-                            continue;
-                        }
-                        held.fetch_add(frame.len() + OVERHEAD, Ordering::Relaxed);
-                        let _ = backlog.send(frame.to_vec());
+                        let displaced = backlog().push(frame, budget);
+                        inbound.gossip_displaced.fetch_add(displaced, Ordering::Relaxed);
+                        let _ = pushed.try_send(());
                     }
                 }
             }
@@ -75,13 +100,26 @@ pub(super) async fn read<L: Link>(
         Ok(())
     };
     let delivering = async {
-        while let Some(frame) = waiting.recv().await {
-            deliver(shared, &frame).await;
-            held.fetch_sub(frame.len() + OVERHEAD, Ordering::Relaxed);
+        let pop = || backlog().pop();
+        while waiting.recv().await.is_some() {
+            while let Some(frame) = pop() {
+                deliver(shared, &frame).await;
+            }
         }
         Ok(())
     };
     tokio::try_join!(biased; reading, delivering).map(drop)
+}
+
+/// Returns `false`, and has not delivered `frame`, as soon as the node serves a topic.
+async fn deliver_unless_topics<L: Link>(shared: &Shared<L>, frame: &[u8]) -> bool {
+    let has_topics = &shared.handlers.has_topics;
+    !has_topics.initialized()
+        && tokio::select! {
+            biased;
+            () = deliver(shared, frame) => true,
+            _ = has_topics.wait() => false,
+        }
 }
 
 async fn deliver<L: Link>(shared: &Shared<L>, frame: &[u8]) {
