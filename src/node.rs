@@ -19,8 +19,10 @@ use crate::node::memory::NodeMemory;
 mod identities;
 pub(crate) mod log_limit;
 pub(crate) mod memory;
+mod subscriptions;
 
 pub(crate) use identities::{Identities, Present};
+pub(crate) use subscriptions::{OpenSubscription, Subscriptions};
 
 /// How many events an [`Events`](crate::Events) may lag behind before it misses some.
 const EVENT_BUFFER: usize = 1024;
@@ -55,6 +57,7 @@ pub(crate) struct Node {
     /// For the warning that handlers block threads.
     pub(crate) log_of_blocking: Mutex<LogLimit>,
     pub(crate) identities: Identities,
+    pub(crate) subscriptions: Subscriptions,
     /// If this is a hidden node: the one whose messages to itself it carries.
     pub(crate) parent: Option<Arc<Node>>,
     started: tokio::time::Instant,
@@ -69,6 +72,7 @@ impl Node {
     ) -> Self {
         Self {
             identities,
+            subscriptions: Subscriptions::default(),
             parent: None,
             incarnation: config.incarnation.unwrap_or_else(incarnation_now),
             memory: config.memory.as_ref().map(NodeMemory::new),

@@ -355,12 +355,16 @@ pub struct ShutdownReport {
     pub interrupted_streams: u64,
     /// How many calls to and from peers were still in flight at the deadline.
     pub interrupted_calls: u64,
+    /// How many subscriptions, to this node's feeds or by this node, ended before their stream did. That is how an endless feed
+    /// ends, so the report is still [clean](Self::is_clean). A [finite](crate::Feed::finite) feed that outlasts the deadline
+    /// also interrupts its byte stream.
+    pub interrupted_subscriptions: u64,
     /// How long the shutdown took.
     pub took: Duration,
 }
 
 impl ShutdownReport {
-    /// Whether every accepted tell was acknowledged, and no call or byte stream was interrupted.
+    /// Whether every accepted tell was acknowledged, and no call, byte stream or finite feed was interrupted.
     pub fn is_clean(&self) -> bool {
         self.lost.is_empty() && self.interrupted_streams == 0 && self.interrupted_calls == 0
     }

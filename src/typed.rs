@@ -17,11 +17,11 @@ pub use topic::{GossipTopic, Topic};
 
 /// Gives a declaration its constructor and its traits, without bounds on its types.
 macro_rules! declaration {
-    ($name:ident<$($type:ident),*>) => {
+    ($name:ident<$($type:ident),*> $(, $field:ident: $default:expr)*) => {
         impl<$($type),*> $name<$($type),*> {
             /// `name` identifies it on the wire, so never change it. Begin it with your module's, as in `cache/put`.
             pub const fn new(name: &'static str) -> Self {
-                Self { name, types: std::marker::PhantomData }
+                Self { name, $($field: $default,)* types: std::marker::PhantomData }
             }
 
             /// Its name on the wire.

@@ -24,7 +24,8 @@ const LINGER: Duration = Duration::from_secs(1);
 impl ClusterTransport {
     /// Ends the node in order, within `deadline`:
     ///
-    /// * The node refuses new calls and byte streams from its peers. Handlers still respond to earlier calls.
+    /// * The node refuses new calls and byte streams from its peers. Handlers still respond to earlier calls, and
+    ///   [finite](crate::Feed::finite) feeds go on. Other feeds send the items that are ready, and end.
     /// * It sends what it has accepted, and waits for the acknowledgements. Until then you and the handlers can send to the
     ///   peers that the node knows.
     /// * Then it accepts nothing new, and waits for the end of calls and byte streams that are in flight.
@@ -82,6 +83,7 @@ impl ClusterTransport {
     ) -> ShutdownReport {
         let acknowledged = self.0.registry.acknowledged_by_forgotten();
         let mut report = ShutdownReport { acknowledged, took, ..ShutdownReport::default() };
+        report.interrupted_subscriptions = self.0.node.subscriptions.interrupted();
         for (peer, before) in peers {
             let tells = peer.stats().tells();
             let (calls, streams) = peer.0.limits_in_use().map_or((0, 0), Limits::interrupted);
@@ -160,6 +162,7 @@ async fn end(node: Arc<Node>, peers: Vec<Peer>, open: Open, deadline: Instant) {
         for limits in limits(&peers) {
             limits.responded().await;
         }
+        node.subscriptions.drained().await;
         settle_tells(&peers).await;
     };
     let _ = timeout_at(soon - rest, explained(&peers, settled)).await;

@@ -5,12 +5,13 @@
 
 mod client;
 mod frame;
+mod outlet;
 mod server;
 
 use std::fmt;
 use std::future::poll_fn;
 use std::marker::PhantomData;
-use std::pin::{Pin, pin};
+use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
@@ -47,6 +48,11 @@ struct Feeds {
 /// drops its [`Subscription`], the connection ends, or either node shuts down. A node may have 4096 subscriptions to each peer,
 /// which together count as one byte stream. A request may have 64 KiB.
 ///
+/// A server that [shuts down](ClusterTransport::shutdown) delivers every item that the stream has yielded. It also takes those
+/// that are ready, such as the rest of a channel, for up to 250 ms and 1 MiB. Then the subscriber gets an error, and the
+/// [report](crate::ShutdownReport::interrupted_subscriptions) counts it. To wait for a stream's end, declare the feed
+/// [`finite`](Self::finite).
+///
 /// ```
 /// use cluster_quic::{ClusterTransport, Config, Feed, InProcessNetwork};
 ///
@@ -65,12 +71,41 @@ struct Feeds {
 /// ```
 pub struct Feed<Q, T, E = String> {
     name: &'static str,
+    finite: bool,
     types: PhantomData<fn(Q, T, E)>,
 }
 
-declaration!(Feed<Q, T, E>);
+declaration!(Feed<Q, T, E>, finite: false);
 
 impl<Q, T, E> Feed<Q, T, E> {
+    /// Says that the handler's streams end by themselves, as the rows of a query do. A [shutdown](ClusterTransport::shutdown) of
+    /// either node then waits for them until its deadline, as for a call. So keep reading such a subscription, or drop it.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use cluster_quic::{ClusterTransport, Config, Feed, InProcessNetwork};
+    /// use futures_util::{StreamExt, stream};
+    ///
+    /// const EXPORT: Feed<u32, u32> = Feed::new("db/export").finite();
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (network, config) = (InProcessNetwork::new(), || Config::builder("demo").build());
+    /// # let a = ClusterTransport::in_process(config()?, &network, "a")?;
+    /// # let b = ClusterTransport::in_process(config()?, &network, "b")?;
+    /// # async fn read_row(n: u32) -> u32 { tokio::time::sleep(Duration::from_millis(1)).await; n }
+    /// EXPORT.serve(&b, |_from, rows| async move { Ok(stream::iter(0..rows).then(read_row)) })?;
+    /// let rows = EXPORT.subscribe(&a, b.address(), &10).await?;
+    /// let (report, rows) = tokio::join!(b.shutdown(Duration::from_secs(15)), rows.collect::<Vec<_>>());
+    /// assert_eq!((rows.len(), report.interrupted_subscriptions), (10, 0));
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[must_use]
+    pub const fn finite(self) -> Self {
+        Self { finite: true, ..self }
+    }
+
     /// Subscribes at the node at `to`, which may be this node itself. Waits up to 10 s until the handler has returned its
     /// stream, so that no later change is missed. Cancel-safe.
     ///
@@ -94,8 +129,8 @@ impl<Q, T, E> Feed<Q, T, E> {
             }
             error => CallError::Encode(error.to_string()),
         });
-        let mut items =
-            client::subscribe(&node.into(), to, request.map_err(failed)?).map_err(failed)?;
+        let mut items = client::subscribe(&node.into(), to, request.map_err(failed)?, self.finite)
+            .map_err(failed)?;
         let first = timeout(DEFAULT_TIMEOUT, poll_fn(|cx| items.poll(cx))).await;
         let first = first.unwrap_or_else(|_| Err(items.why_late())).map_err(failed)?;
         match first.kind {
@@ -121,26 +156,15 @@ impl<Q, T, E> Feed<Q, T, E> {
         A: Future<Output = Result<S, E>> + Send + 'static,
         S: Stream<Item = T> + Send + 'static,
     {
-        let handler = Arc::new(handler);
-        let handle = move |from, request: bytes::Bytes, mut out: server::Out| {
+        let (handler, finite) = (Arc::new(handler), self.finite);
+        let handle = move |from, request: bytes::Bytes, out: outlet::Out| {
             let handler = Arc::clone(&handler);
             Box::pin(async move {
                 let decoded = cbor::decode(&request);
                 drop(request);
-                let accepted = match decoded {
-                    Ok(request) => handler(from, request).await,
-                    Err(error) => return out.send_text(Kind::Undecodable, &error).await,
-                };
-                let mut items = pin!(match accepted {
-                    Ok(items) => items,
-                    Err(error) => return out.send(Kind::Error, error).await,
-                });
-                out.accept().await;
-                while out.has_credit().await {
-                    match poll_fn(|cx| items.as_mut().poll_next(cx)).await {
-                        Some(item) => out.send(Kind::Item, item).await,
-                        None => return out.send_text(Kind::End, "").await,
-                    }
+                match decoded {
+                    Ok(request) => out.serve(handler(from, request), finite).await,
+                    Err(error) => out.send_text(Kind::Undecodable, &error).await,
                 }
             }) as server::Handling
         };
@@ -149,7 +173,7 @@ impl<Q, T, E> Feed<Q, T, E> {
         let (feeds, own) = (Arc::downgrade(&feeds), Arc::clone(node.node()));
         // The node's first feed has set this already.
         let _ = node.on_stream(STREAM, move |stream| {
-            server::serve(stream, feeds.clone(), own.shutting_down())
+            server::serve(stream, feeds.clone(), Arc::clone(&own))
         });
         Ok(())
     }

@@ -7,6 +7,7 @@ mod broadcast;
 mod calls;
 mod endings;
 mod faults;
+mod feeds;
 mod flush;
 mod harness;
 mod limits;
@@ -56,6 +57,11 @@ on_every_backend! {
         typed::a_feed_has_backpressure_and_ends_with_its_stream
         typed::a_thousand_idle_subscriptions_block_nothing_and_end_when_dropped
         typed::a_subscription_ends_with_either_node_and_with_its_connection
+        feeds::a_shutdown_delivers_the_items_that_are_ready
+        feeds::an_endless_feed_does_not_delay_a_shutdown
+        feeds::a_finite_feed_is_drained_by_either_node
+        feeds::a_finite_feed_can_make_calls_while_it_is_drained
+        feeds::a_finite_feed_that_outlasts_the_deadline_is_not_clean
         typed::a_topic_keeps_its_order_and_reports_what_was_not_handled
         typed::a_broadcast_names_the_members_that_have_not_handled_it
         broadcast::a_broadcast_fails_by_its_own_message_alone

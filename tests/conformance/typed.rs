@@ -38,7 +38,7 @@ pub(crate) fn pairs(net: &impl Net) -> [[ClusterTransport; 2]; 2] {
 }
 
 #[track_caller]
-fn cause<T, E>(result: Result<T, MethodError<E>>) -> CallError {
+pub(crate) fn cause<T, E>(result: Result<T, MethodError<E>>) -> CallError {
     match result {
         Err(MethodError::Call { error, .. }) => error,
         _ => panic!("the call has not failed"),

@@ -1,18 +1,20 @@
 //! The subscriptions of this node to one peer.
 
 use std::collections::HashMap;
+use std::future::pending;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use tokio::io::{AsyncWriteExt, BufReader, BufWriter};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use super::frame::{Frame, Kind, MAX_SUBSCRIPTIONS, WINDOW, breach};
 use super::{Feeds, STREAM};
 use crate::address::Address;
 use crate::error::{AssociationError, CallError, StreamError};
+use crate::node::OpenSubscription;
 use crate::peer::Peer;
 use crate::transport::WeakTransport;
 use crate::wire::MAX_FRAME;
@@ -34,6 +36,8 @@ struct Table {
     /// Whether the byte stream has been opened, so that requests may have been sent.
     opened: bool,
     ended: Option<CallError>,
+    /// Each subscription of a finite feed holds a receiver until its last frame has come.
+    finite: watch::Sender<()>,
 }
 
 struct Entry {
@@ -42,6 +46,9 @@ struct Entry {
     owed: u64,
     /// How many frames have come that are no items.
     others: u8,
+    /// `None` once its last frame has come, and for a subscription to the node itself, which the server counts.
+    open: Option<OpenSubscription>,
+    finite: Option<watch::Receiver<()>>,
 }
 
 /// The frames of one subscription.
@@ -61,10 +68,12 @@ pub(super) fn subscribe(
     node: &WeakTransport,
     to: &Address,
     request: Bytes,
+    finite: bool,
 ) -> Result<Items, CallError> {
     let peer = node.peer_or_self(to)?;
     let node =
         node.upgrade().filter(|node| node.node().is_running()).ok_or(CallError::ShuttingDown)?;
+    let is_own = to == node.address();
     let feeds = node.extension::<Feeds>();
     let mut clients = lock(&feeds.clients);
     let known = clients
@@ -75,7 +84,7 @@ pub(super) fn subscribe(
         let (frames, queue) = mpsc::unbounded_channel();
         let client = Arc::new(Client { peer: peer.clone(), frames, table: Arc::default() });
         let ending = Ending(Arc::clone(&client.table));
-        node.node().runtime.spawn(run(peer, queue, ending, node.node().shutting_down()));
+        node.node().runtime.spawn(run(peer, queue, ending, is_own, node.node().shutting_down()));
         clients.retain(|_, client| client.strong_count() > 0);
         clients.insert(to.clone(), Arc::downgrade(&client));
         client
@@ -87,7 +96,9 @@ pub(super) fn subscribe(
     table.last_id += 1;
     let (id, (sender, frames)) = (table.last_id, mpsc::unbounded_channel());
     if table.ended.is_none() {
-        table.open.insert(id, Entry { frames: sender, owed: 0, others: 0 });
+        let open = (!is_own).then(|| OpenSubscription::new(node.node(), finite));
+        let finite = finite.then(|| table.finite.subscribe());
+        table.open.insert(id, Entry { frames: sender, owed: 0, others: 0, open, finite });
     }
     let _ = client.frames.send(Frame { kind: Kind::Subscribe, id, body: request });
     drop(table);
@@ -100,7 +111,7 @@ impl Items {
             return Poll::Ready(Err(lock(&self.client.table)
                 .ended
                 .clone()
-                .unwrap_or(CallError::ShuttingDown)));
+                .unwrap_or(CallError::ConnectionLost(AssociationError::ShuttingDown))));
         };
         self.read += frame.cost();
         if self.read >= WINDOW / 2 {
@@ -144,6 +155,17 @@ impl Ending {
         table.open.clear();
     }
 
+    /// Ends the subscriptions that a shutdown does not wait for, and waits for the others.
+    async fn drain(&self) {
+        let finite = {
+            let mut table = lock(&self.0);
+            let others = table.open.extract_if(|_, entry| entry.finite.is_none());
+            others.filter_map(|(_, entry)| entry.open).for_each(OpenSubscription::interrupt);
+            table.finite.clone()
+        };
+        finite.closed().await;
+    }
+
     fn deliver(&self, frame: Frame) -> io::Result<()> {
         let mut table = lock(&self.0);
         // Frames of a cancelled subscription may still be in flight.
@@ -160,6 +182,9 @@ impl Ending {
             return Err(breach("a subscription has got more than its credit"));
         }
         entry.owed += frame.cost();
+        if !matches!(frame.kind, Kind::Accepted | Kind::Item) {
+            (entry.open, entry.finite) = (None, None);
+        }
         let _ = entry.frames.send(frame);
         Ok(())
     }
@@ -175,6 +200,7 @@ async fn run(
     peer: Peer,
     mut queue: mpsc::UnboundedReceiver<Frame>,
     ending: Ending,
+    is_own: bool,
     shutting_down: impl Future<Output = ()>,
 ) {
     let mut shutting_down = std::pin::pin!(shutting_down);
@@ -201,12 +227,18 @@ async fn run(
         ending.end(CallError::ConnectionLost(AssociationError::Goodbye));
         Ok(())
     };
+    let drained = async {
+        shutting_down.await;
+        // The node's own server ends the byte stream, after its last items.
+        if is_own { pending().await } else { ending.drain().await }
+    };
     let writing = async {
+        let mut drained = std::pin::pin!(drained);
         loop {
             let frame = tokio::select! {
                 frame = queue.recv() => frame,
                 _ = reading_ended.recv() => None,
-                () = &mut shutting_down => None,
+                () = &mut drained => None,
             };
             let Some(frame) = frame else { break };
             if frame.kind != Kind::Subscribe || lock(&ending.0).open.contains_key(&frame.id) {

@@ -6,7 +6,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use serde::Serialize;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::error::CallError;
+use crate::error::{AssociationError, CallError};
 use crate::text::escape_truncated;
 use crate::typed::cbor;
 use crate::wire::FrameError;
@@ -17,6 +17,8 @@ pub(super) const WINDOW: u64 = 64 * 1024;
 /// The longest frame from a subscriber.
 pub(super) const MAX_REQUEST: usize = 64 * 1024;
 pub(super) const MAX_SUBSCRIPTIONS: usize = 4096;
+/// The reason with which a server that shuts down refuses or ends a subscription, while it drains others.
+pub(super) const SHUTTING_DOWN: &str = "the node is shutting down";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -47,7 +49,10 @@ impl Frame {
     /// The error for a frame that ends a subscription.
     pub(super) fn error(&self) -> CallError {
         let text = || escape_truncated(&String::from_utf8_lossy(&self.body), 1024);
+        let is_shutdown = self.body == SHUTTING_DOWN;
         match self.kind {
+            Kind::NoHandler if is_shutdown => CallError::ShuttingDown,
+            Kind::Failed if is_shutdown => CallError::ConnectionLost(AssociationError::Goodbye),
             Kind::NoHandler => CallError::NoHandler,
             Kind::Undecodable => CallError::QuestionRefused(text()),
             _ => CallError::Failed(text()),
