@@ -14,7 +14,8 @@ use cluster_quic::{
 use crate::folder::Folder;
 
 const LIMIT: Duration = Duration::from_secs(60);
-const OLD: &str = "mixed_ae4daab";
+const V0_1_0: &str = "mixed_ae4daab";
+const V0_1_1: &str = "mixed_e46622f";
 const NEW: &str = "mixed_node";
 
 /// A process that runs one of the programs in `mixed/`.
@@ -73,11 +74,16 @@ impl Drop for Node {
     }
 }
 
-/// Runs `scenario(sender, receiver)` on four new pairs: each version sends, and each dials.
 fn in_each_mix(scenario: impl Fn(&Node, &Node)) {
+    in_each_mix_with(V0_1_0, &scenario);
+    in_each_mix_with(V0_1_1, &scenario);
+}
+
+/// Runs `scenario(sender, receiver)` on four new pairs: each version sends, and each dials.
+fn in_each_mix_with(old: &'static str, scenario: impl Fn(&Node, &Node)) {
     let certs = Folder::new();
     DevCa::load_or_create(&*certs).unwrap();
-    for programs in [[OLD, NEW], [NEW, OLD]] {
+    for programs in [[old, NEW], [NEW, old]] {
         for dialler in 0..2 {
             println!("{} sends, {} dials", programs[0], programs[dialler]);
             let [(sender, from), (receiver, to)] = programs.map(|p| Node::start(p, &certs, "demo"));
@@ -146,8 +152,8 @@ fn byte_streams_come_back_intact() {
 #[ignore = "run by .ci/mixed-versions"]
 fn short_uploads_wait_for_a_slow_handler() {
     in_each_mix(|sender, receiver| {
-        // An old node refuses more than `max_streams`.
-        let count = if receiver.program == NEW { "100" } else { "16" };
+        // A node of 0.1.0 refuses more than `max_streams`.
+        let count = if receiver.program == V0_1_0 { "16" } else { "100" };
         sender.run(&format!("upload {count}"));
         receiver.until("uploads?", |stored| stored == count);
     });
@@ -171,24 +177,36 @@ fn tells_survive_certificate_renewals() {
     });
 }
 
+#[test]
+#[ignore = "run by .ci/mixed-versions"]
+fn typed_declarations_work() {
+    in_each_mix_with(V0_1_1, |sender, receiver| {
+        sender.run("typed 50");
+        receiver.until("typed?", |counts| counts == "50 50");
+    });
+}
+
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by .ci/mixed-versions"]
 async fn a_released_node_is_found_as_a_seed() {
     let certs = Folder::new();
     let identity = DevCa::load_or_create(&*certs).unwrap().identity(&["127.0.0.1"]).unwrap();
-    let (_old, address) = Node::start(OLD, &certs, "demo");
-    let node = ClusterTransport::bind(Config::builder("demo").build().unwrap(), &identity).unwrap();
-    let mut seeds = node.seeds([address.replace("127.0.0.1", "localhost")]).unwrap();
-    let found = tokio::time::timeout(LIMIT, seeds.absent(|_| false)).await.unwrap();
-    assert_eq!(found.unwrap().to_string(), address);
+    for old in [V0_1_0, V0_1_1] {
+        let (_old, address) = Node::start(old, &certs, "demo");
+        let node =
+            ClusterTransport::bind(Config::builder("demo").build().unwrap(), &identity).unwrap();
+        let mut seeds = node.seeds([address.replace("127.0.0.1", "localhost")]).unwrap();
+        let found = tokio::time::timeout(LIMIT, seeds.absent(|_| false)).await.unwrap();
+        assert_eq!(found.unwrap().to_string(), address);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by .ci/mixed-versions"]
-async fn a_released_node_refuses_declarations_and_gets_no_gossip_topics() {
+async fn a_node_of_0_1_0_refuses_declarations_and_gets_no_gossip_topics() {
     let certs = Folder::new();
     let identity = DevCa::load_or_create(&*certs).unwrap().identity(&["127.0.0.1"]).unwrap();
-    let (old, address) = Node::start(OLD, &certs, "demo");
+    let (old, address) = Node::start(V0_1_0, &certs, "demo");
     let node = ClusterTransport::bind(Config::builder("demo").build().unwrap(), &identity).unwrap();
     old.run(&node.address().to_string());
     let to = address.parse().unwrap();

@@ -1,5 +1,11 @@
-//! A node that compiles against ae4daab and the present code. It prints its address, and then one line for each command
-//! on its input. It exits if anything arrives damaged, twice or out of order.
+//! A node that compiles against ae4daab, e46622f and the present code. It prints its address, and then one line for each
+//! command on its input. It exits if anything arrives damaged, twice or out of order.
+
+// `.ci/mixed-versions` defines the feature `untyped` for a release without typed declarations.
+#![allow(unexpected_cfgs)]
+
+#[cfg(not(feature = "untyped"))]
+mod typed;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::{Arc, Mutex};
@@ -42,6 +48,8 @@ async fn main() {
     let node = ClusterTransport::bind(config, &identity()).unwrap();
     let state: &State = Box::leak(Box::default());
     serve(&node, state);
+    #[cfg(not(feature = "untyped"))]
+    typed::serve(&node);
     println!("{}", node.address());
 
     let mut lines = std::io::stdin().lines().map(Result::unwrap);
@@ -67,6 +75,8 @@ async fn main() {
             "call-nested" => assert_eq!(nest(peer.clone(), count).await, count),
             "stream" => concurrently(count, |n| stream(peer.clone(), n)).await,
             "upload" => upload(&peer, count).await,
+            #[cfg(not(feature = "untyped"))]
+            "typed" => typed::send(&node, peer.address(), count).await,
             "shutdown" => assert!(node.shutdown(DEADLINE).await.is_clean()),
             _ => panic!("unknown command {command}"),
         }
@@ -82,6 +92,8 @@ fn report(query: &str, peer: &Peer, ledger: &Ledger) -> Option<String> {
         "uploads?" => ledger.uploads.len().to_string(),
         "resent?" => (peer.stats().tells().resent_frames > 0).to_string(),
         "certificate?" => format!("{:?}", peer.connection().map(|info| info.certificates)),
+        #[cfg(not(feature = "untyped"))]
+        "typed?" => typed::report(),
         _ => return None,
     })
 }
