@@ -181,9 +181,11 @@ impl AsyncUdpSocket for Ports {
 /// Makes a connection wait while its port's socket is full.
 #[derive(Debug)]
 struct Poller {
-    listening: Pin<Box<dyn UdpPoller>>,
-    spare: Option<(Weak<Closable>, Pin<Box<dyn UdpPoller>>)>,
+    listening: SocketPoller,
+    spare: Option<(Weak<Closable>, SocketPoller)>,
 }
+
+type SocketPoller = Pin<Box<dyn UdpPoller>>;
 
 impl UdpPoller for Poller {
     fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
