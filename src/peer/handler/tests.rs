@@ -120,6 +120,8 @@ async fn all_kinds_of_handlers_behave_the_same() {
         assert_eq!(std::mem::take(&mut *seen.lock().unwrap()), [0, 1, 2, 3, 4], "{}", handler.name);
         let stats = peer.0.inbound.stats()[0].1;
         assert_eq!((stats.delivered_frames, stats.handler_failures), (5, 2), "{}", handler.name);
+        // Each failed tell is acknowledged apart from the others, once.
+        assert_eq!(positions(&peer), [1, 2, 3, 4, 5].map(|next| (LANE, next)));
         assert_eq!(positions(&peer), [(LANE, 5)]);
         assert!(peer.0.inbound.is_settled());
     }
