@@ -1,20 +1,16 @@
-//! [Members](crate::member) on hosts of their own, behind a real dnsmasq.
+//! [Members](crate::member) on the hosts of a [`Site`].
 
 use std::collections::{HashMap, HashSet};
-use std::fmt::Write as _;
 use std::io::{BufRead, BufReader, Write as _};
-use std::net::IpAddr;
-use std::process::{Command, Stdio};
+use std::ops::{Deref, DerefMut};
+use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
-use cluster_quic::DevCa;
-
-use crate::folder::Folder;
-use crate::hosts::{Host, Lan, Process, ipv4};
-use crate::member::DOMAIN;
+use crate::hosts::Process;
 use crate::node::PORT;
+use crate::site::{SEED_NAME, Site};
 
 /// What the processes have printed. Each is known by its incarnation.
 #[derive(Default)]
@@ -36,68 +32,35 @@ struct Member {
 }
 
 pub(crate) struct Cluster {
-    pub(crate) lan: Lan,
-    /// By the number in the member's name.
-    pub(crate) hosts: Vec<(IpAddr, Host)>,
-    pub(crate) dns: Host,
     pub(crate) log: Arc<Mutex<Log>>,
     members: Vec<Option<Member>>,
     seed: String,
-    made: u16,
-    dnsmasq: Option<Process>,
-    folder: Folder,
+    site: Site,
+}
+
+impl Deref for Cluster {
+    type Target = Site;
+
+    fn deref(&self) -> &Site {
+        &self.site
+    }
+}
+
+impl DerefMut for Cluster {
+    fn deref_mut(&mut self) -> &mut Site {
+        &mut self.site
+    }
 }
 
 impl Cluster {
     /// Makes the hosts and their records. With `swim` the seed is one name for all; otherwise there is none.
     pub(crate) fn new(size: u16, swim: bool) -> Option<Self> {
-        let (lan, folder) = (Lan::or_skip()?, Folder::new());
-        DevCa::load_or_create(&*folder).unwrap();
-        std::fs::write(folder.join("resolv.conf"), format!("nameserver {}\n", ipv4(1000))).unwrap();
-        let mut cluster = Self {
-            hosts: (1..=size).map(|n| (ipv4(n), lan.host(n))).collect(),
-            dns: lan.host(1000),
+        Some(Self {
+            site: Site::new(size)?,
             log: Arc::default(),
             members: (0..size).map(|_| None).collect(),
-            seed: if swim { format!("seed.all.{DOMAIN}:{PORT}") } else { String::new() },
-            made: size,
-            dnsmasq: None,
-            lan,
-            folder,
-        };
-        cluster.publish(|name, host| name == host);
-        Some(cluster)
-    }
-
-    /// Starts the name server again. The seed has a record for each host, and a member's name where `has_record` says so.
-    pub(crate) fn publish(&mut self, has_record: impl Fn(usize, usize) -> bool) {
-        let mut records = String::new();
-        for (host, (ip, _)) in self.hosts.iter().enumerate() {
-            writeln!(records, "{ip} seed.all.{DOMAIN}").unwrap();
-            for name in (0..self.hosts.len()).filter(|name| has_record(*name, host)) {
-                writeln!(records, "{ip} n{name}.{DOMAIN}").unwrap();
-            }
-        }
-        let file = self.folder.join("hosts");
-        std::fs::write(&file, records).unwrap();
-        self.stop_dns();
-        let mut dnsmasq = Command::new("dnsmasq");
-        dnsmasq.args([
-            "--no-daemon",
-            "--conf-file=/dev/null",
-            "--no-resolv",
-            "--no-hosts",
-            "--local=/#/",
-        ]);
-        dnsmasq.arg(format!("--addn-hosts={}", file.display())).stderr(Stdio::piped());
-        let mut process = self.dns.spawn(&mut dnsmasq);
-        let mut lines = BufReader::new(process.0.stderr.as_mut().unwrap()).lines();
-        assert!(lines.any(|line| line.unwrap().contains(": read ")), "dnsmasq has not started");
-        self.dnsmasq = Some(process);
-    }
-
-    pub(crate) fn stop_dns(&mut self) {
-        self.dnsmasq = None;
+            seed: if swim { format!("{SEED_NAME}:{PORT}") } else { String::new() },
+        })
     }
 
     pub(crate) fn start_all(&mut self) {
@@ -106,15 +69,12 @@ impl Cluster {
 
     pub(crate) fn start(&mut self, n: usize) {
         let others = (0..self.hosts.len()).filter(|other| *other != n);
-        let mut command = Command::new("unshare");
+        let mut command = self.command("member::process");
         command
-            .args(["--mount", "sh", "-c", r#"mount --bind "$0" /etc/resolv.conf && exec "$@""#])
-            .args([self.folder.join("resolv.conf"), std::env::current_exe().unwrap()])
-            .args(["member::process", "--exact", "--ignored", "--nocapture"])
             .env("MEMBER_NAME", format!("n{n}"))
             .env("MEMBER_OTHERS", others.map(|n| format!("n{n}")).collect::<Vec<_>>().join(" "))
             .env("MEMBER_SEED", &self.seed)
-            .env("MEMBER_CERTS", &*self.folder);
+            .env("MEMBER_CERTS", self.certs());
         let mut process =
             self.hosts[n].1.spawn(command.stdin(Stdio::piped()).stdout(Stdio::piped()));
         let mut lines =
@@ -138,13 +98,6 @@ impl Cluster {
             assert!(process.0.wait().unwrap().success());
         }
         reader.join().unwrap();
-    }
-
-    /// Gives a stopped member a new host. Its old address is silent from now on.
-    pub(crate) fn relocate(&mut self, n: usize) {
-        self.made += 1;
-        self.hosts[n] = (ipv4(self.made), self.lan.host(self.made));
-        self.publish(|name, host| name == host);
     }
 
     /// Waits until a tell of each member has reached each other one from now on, and with a seed until all list all.

@@ -3,17 +3,10 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use rand_xoshiro::SplitMix64;
-use rand_xoshiro::rand_core::{Rng, SeedableRng};
-
 use crate::cluster::{Cluster, Log};
 use crate::node::PORT;
 
 const SECOND: Duration = Duration::from_secs(1);
-
-fn setting(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |value| value.parse().unwrap())
-}
 
 fn has_event(text: &str) -> impl Fn(&Log) -> bool {
     move |log| log.events.iter().any(|event| event.contains(text))
@@ -109,61 +102,4 @@ fn a_busy_machine_raises_no_alarm() {
     let events = cluster.log.lock().unwrap().events.clone();
     assert!(!events.iter().any(|event| event.contains("PeerUnreachable")), "{events:#?}");
     assert_eq!(cluster.check_ledger(), 0);
-}
-
-/// `CLUSTER_QUIC_SEED` chooses the schedule, and `CLUSTER_QUIC_FAULTS` its length.
-#[test]
-fn five_members_heal_after_each_fault_of_a_schedule() {
-    let (seed, faults) = (setting("CLUSTER_QUIC_SEED", 1), setting("CLUSTER_QUIC_FAULTS", 4));
-    println!("seed {seed}");
-    let mut random = SplitMix64::seed_from_u64(seed);
-    let mut below = |limit: usize| (random.next_u64() % limit as u64) as usize;
-    let Some(mut cluster) = Cluster::new(5, true) else { return };
-    cluster.start_all();
-    cluster.converges(10 * SECOND);
-    let mut kinds = Vec::new();
-    for _ in 0..faults {
-        // Each kind comes once in four faults.
-        if kinds.is_empty() {
-            kinds = vec!["rolling restart", "partition", "dropped flow", "DNS outage"];
-        }
-        let kind = kinds.swap_remove(below(kinds.len()));
-        let (a, lasts) = (below(5), Duration::from_millis(1000 + below(14_000) as u64));
-        let b = (a + 1 + below(4)) % 5;
-        println!("{kind}: n{a}, n{b}, {lasts:.1?}");
-        match kind {
-            "rolling restart" => {
-                for n in (a..a + 5).map(|n| n % 5) {
-                    cluster.converges(10 * SECOND);
-                    cluster.stop(n, n == b);
-                    cluster.relocate(n);
-                    cluster.start(n);
-                }
-            }
-            "partition" => {
-                for (n, (_, host)) in cluster.hosts.iter().enumerate() {
-                    let side = |n| n == a || n == b;
-                    let others = (0..5).filter(|other| side(*other) != side(n));
-                    let rules: Vec<_> =
-                        others.map(|n| format!("ip saddr {} drop", cluster.hosts[n].0)).collect();
-                    host.set_firewall(&[&rules.join("\n")]);
-                }
-                sleep(lasts);
-            }
-            "dropped flow" => {
-                drop_flow(&cluster, a, b);
-                sleep(lasts / 3);
-            }
-            _ => {
-                cluster.dns.set_firewall(&["udp dport 53 drop"]);
-                cluster.stop(a, true);
-                cluster.start(a);
-                sleep(lasts);
-            }
-        }
-        cluster.dns.set_firewall(&[]);
-        cluster.hosts.iter().for_each(|(_, host)| host.set_firewall(&[]));
-        println!("one cluster after {:.1?}", cluster.converges(10 * SECOND));
-    }
-    cluster.check_ledger();
 }

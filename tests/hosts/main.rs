@@ -15,4 +15,6 @@ mod node;
 mod paths;
 #[path = "../kit/percentile.rs"]
 mod percentile;
+#[path = "../kit/site.rs"]
+mod site;
 mod socket;

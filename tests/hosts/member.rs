@@ -8,8 +8,7 @@ use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::node::PORT;
-
-pub(crate) const DOMAIN: &str = "demo.test";
+use crate::site::DOMAIN;
 
 /// Any line on the standard input shuts it down.
 #[tokio::test]

@@ -1,0 +1,246 @@
+//! What each fault may do, to which members, and for how long. The figures are those of the manual, for default settings.
+//!
+//! | fault | delays operations | may end the connection |
+//! |---|---|---|
+//! | pause below `idle_timeout` | while it lasts | no |
+//! | flow outage of any length | by 3 s | no |
+//! | partition below `idle_timeout` less `keep_alive` | until 3 s after it | no |
+//! | longer pause or partition | until 10 s after it | yes |
+//! | restart, new IP address | until 3 s after it | yes |
+//! | restart during a DNS outage | until 10 s after the outage | yes |
+//! | loss | by 1 s | no |
+//! | renewal | no | replaces it, and breaks nothing |
+//! | busy cores, DNS outage | no | no |
+//!
+//! A starved host gets no allowance. Only the stalls that a process has measured count, for as long as they lasted.
+
+use super::{Applied, History};
+use crate::MEMBERS;
+use crate::journal::{Entry, Seconds, Span};
+use crate::operation::{Kind, Operation};
+use crate::schedule::Fault;
+
+const IDLE_TIMEOUT: Seconds = 10.0;
+const KEEP_ALIVE: Seconds = 2.0;
+const RETENTION: Seconds = 60.0;
+/// The failure detector's least limit is 0.5 s. A stall is measured up to a tick short.
+const ALARMING_STALL: Seconds = 0.4;
+
+/// What any operation may take without an excuse. The next two limits include it.
+const PROMPT: Seconds = 1.0;
+/// From a usable path until operations in flight are answered, or fail.
+const RECOVERY: Seconds = 3.0;
+/// From the end of any fault until there is one cluster.
+const HEALING: Seconds = 10.0;
+
+/// Bytes per second that an unoptimized build moves at least.
+const RATE: f64 = 8e6;
+/// Smaller calls do not wait for the capacity of larger ones.
+const LARGE: usize = 64 * 1024;
+
+type Pair = (usize, usize);
+
+/// When a fault may have each effect on the pairs that it affects.
+#[derive(Clone)]
+struct Effects {
+    fault: Fault,
+    delays: Option<Span>,
+    breaks: Option<Span>,
+    replaces: Option<Span>,
+    loses_tells: Option<Span>,
+    splits_cluster: Option<Span>,
+    loses_packets: Option<Span>,
+}
+
+pub(super) struct Excuses {
+    effects: Vec<Effects>,
+    /// By member, in order.
+    stalls: [Vec<Span>; MEMBERS],
+    /// Who moved how many bytes, in large messages.
+    transfers: Vec<(Pair, Span, usize)>,
+}
+
+fn overlap(a: &Span, b: &Span) -> bool {
+    a.start <= b.end && b.start <= a.end
+}
+
+/// How much of `span` the `parts` cover.
+fn covered(span: &Span, parts: impl Iterator<Item = Span>) -> Seconds {
+    let mut parts: Vec<_> = parts.filter(|part| overlap(part, span)).collect();
+    parts.sort_by(|a, b| a.start.total_cmp(&b.start));
+    let (mut sum, mut reached) = (0.0, span.start);
+    for part in parts {
+        let end = part.end.min(span.end);
+        sum += (end - part.start.max(reached)).max(0.0);
+        reached = reached.max(end);
+    }
+    sum
+}
+
+impl Excuses {
+    pub(super) fn new(history: &History) -> Self {
+        let mut this =
+            Self { effects: Vec::new(), stalls: Default::default(), transfers: Vec::new() };
+        let mut faults = history.faults.clone();
+        for process in &history.processes {
+            let member = process.life.member;
+            for (at, entry) in &process.entries {
+                match *entry {
+                    Entry::Stalled(lasted) => {
+                        let (fault, span) = (Fault::Pause(member), at - lasted..*at);
+                        this.stalls[member].push(span.clone());
+                        // The host has paused the process, or has made a pause longer.
+                        if lasted > PROMPT {
+                            faults.push(Applied { fault, applied: span.start, span });
+                        }
+                    }
+                    Entry::Operation(Operation { to, began, bytes, .. }) if bytes > LARGE => {
+                        this.transfers.push(((member, to), began..at + bytes as f64 / RATE, bytes));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        this.effects = faults.iter().map(|fault| this.effects_of(fault, history)).collect();
+        this
+    }
+
+    fn effects_of(&self, Applied { fault, span, applied }: &Applied, history: &History) -> Effects {
+        let (fault, Span { start, end }) = (*fault, span.clone());
+        let all: Vec<_> = (0..MEMBERS).collect();
+        // From the fault's start until the members have had `time` to run since `from`.
+        let until = |from: Seconds, time: Seconds| {
+            let stalled = all.iter().map(|member| self.stalled(&[*member], &(from..from + time)));
+            Some(start..from + time + stalled.fold(0.0, f64::max))
+        };
+        let none = Effects {
+            fault,
+            delays: None,
+            breaks: None,
+            replaces: None,
+            loses_tells: None,
+            splits_cluster: None,
+            loses_packets: None,
+        };
+        let outage = |end, recovery| Effects {
+            delays: until(end, recovery - PROMPT),
+            splits_cluster: until(end, HEALING),
+            ..none.clone()
+        };
+        let disconnect = |end, recovery| Effects {
+            breaks: until(end, recovery),
+            replaces: until(end, recovery),
+            ..outage(end, recovery)
+        };
+        let silence = |limit: Seconds, recovery| {
+            // The stall that a pause itself causes is recorded up to a tick after it.
+            let lasted = until(end + 0.1, 0.5).unwrap().end - 0.6 - start;
+            if lasted < limit {
+                return outage(end, recovery);
+            }
+            let loses_tells = until(end, HEALING).filter(|_| lasted + HEALING >= RETENTION);
+            Effects { loses_tells, ..disconnect(end, HEALING) }
+        };
+        match fault {
+            Fault::Start => Effects { replaces: until(end, RECOVERY), ..outage(end, RECOVERY) },
+            Fault::Stop(_) => Effects {
+                loses_tells: Some(start..f64::MAX),
+                ..disconnect(f64::from(u32::MAX), RECOVERY)
+            },
+            Fault::Restart { .. } => {
+                let is_outage = |other: &&Applied| {
+                    other.fault == Fault::DnsOutage && overlap(&other.span, span)
+                };
+                let effects = match history.faults.iter().find(is_outage) {
+                    Some(outage) => disconnect(outage.span.end, HEALING),
+                    None => disconnect(end, RECOVERY),
+                };
+                Effects { loses_tells: effects.breaks.clone(), ..effects }
+            }
+            Fault::NewIp(_) => disconnect(*applied, RECOVERY),
+            Fault::Pause(_) => silence(IDLE_TIMEOUT, PROMPT),
+            Fault::Partition(_) => silence(IDLE_TIMEOUT - KEEP_ALIVE, RECOVERY),
+            Fault::FlowOutage { .. } => {
+                Effects { delays: until(*applied, RECOVERY - PROMPT), ..none }
+            }
+            Fault::Renewal(_) => Effects { replaces: until(*applied, RECOVERY), ..none },
+            Fault::Loss { .. } => Effects { loses_packets: Some(span.clone()), ..none },
+            Fault::BusyCores | Fault::DnsOutage => none,
+        }
+    }
+
+    fn spans(
+        &self,
+        pair: Pair,
+        effect: fn(&Effects) -> &Option<Span>,
+    ) -> impl Iterator<Item = Span> {
+        let effects = self.effects.iter().filter(move |effects| effects.fault.affects(pair));
+        effects.filter_map(move |effects| effect(effects).clone())
+    }
+
+    fn stalls(&self, members: &[usize], span: &Span) -> impl Iterator<Item = Span> {
+        members.iter().flat_map(move |member| {
+            let stalls = &self.stalls[*member];
+            let stalls = &stalls[stalls.partition_point(|stall| stall.end < span.start)..];
+            stalls.iter().take_while(move |stall| stall.start <= span.end).cloned()
+        })
+    }
+
+    /// For how much of `span` one of these members did not run.
+    pub(super) fn stalled(&self, members: &[usize], span: &Span) -> Seconds {
+        covered(span, self.stalls(members, span))
+    }
+
+    /// Whether an operation of `member` took longer than its size, the faults and the stalls explain.
+    pub(super) fn is_slow(&self, member: usize, operation: &Operation, span: &Span) -> bool {
+        let beyond = span.end - span.start - operation.takes - PROMPT;
+        if beyond <= 0.0 {
+            return false;
+        }
+        let pairs = [&[(member, operation.to)], &*operation.also].concat();
+        let members: Vec<_> = pairs.iter().flat_map(|(a, b)| [*a, *b]).collect();
+        // A member's own end is no reason for its drain to take long.
+        let excusing =
+            pairs.iter().filter(|pair| operation.kind != Kind::Shutdown || pair.0 != member);
+        let delays = excusing.flat_map(|pair| self.spans(*pair, |e| &e.delays));
+        let held_up = covered(span, delays.chain(self.stalls(&members, span)));
+        let is_lossy = self.spans(pairs[0], |e| &e.loses_packets).any(|loss| overlap(&loss, span));
+        // Tells wait for those before them in their lane, and large calls for capacity.
+        let queues = operation.bytes > LARGE
+            || matches!(
+                operation.kind,
+                Kind::Tell | Kind::Reply | Kind::Flush | Kind::FlushOfFailure | Kind::Broadcast
+            );
+        let transfers = self.transfers.iter();
+        let beside = transfers
+            .filter(|(pair, during, _)| queues && pairs.contains(pair) && overlap(during, span));
+        let bytes: usize = beside.map(|(.., bytes)| bytes).sum();
+        beyond > held_up + bytes as f64 / RATE + if is_lossy { PROMPT } else { 0.0 }
+    }
+
+    pub(super) fn may_break(&self, pair: Pair, span: &Span) -> bool {
+        self.spans(pair, |e| &e.breaks).any(|breaks| overlap(&breaks, span))
+    }
+
+    pub(super) fn may_replace(&self, pair: Pair, at: Seconds) -> bool {
+        self.spans(pair, |e| &e.replaces).any(|replaces| replaces.contains(&at))
+    }
+
+    pub(super) fn may_lose_tells(&self, pair: Pair, span: &Span) -> bool {
+        self.spans(pair, |e| &e.loses_tells).any(|loses| overlap(&loses, span))
+    }
+
+    pub(super) fn may_be_split(&self, at: Seconds) -> bool {
+        self.effects.iter().flat_map(|e| &e.splits_cluster).any(|split| split.contains(&at))
+    }
+
+    /// Whether `member` may find `peer` unreachable. Its own pause is no reason, unless that ends the connection.
+    pub(super) fn may_be_unreachable(&self, (member, peer): Pair, span: &Span) -> bool {
+        let recently = span.start - PROMPT..span.end;
+        let others = self.effects.iter().filter(|e| e.fault != Fault::Pause(member));
+        let mut delays = others.filter(|e| e.fault.affects((member, peer))).flat_map(|e| &e.delays);
+        delays.any(|delays| overlap(delays, &recently))
+            || self.may_break((member, peer), span)
+            || self.stalled(&[peer], &recently) >= ALARMING_STALL
+    }
+}

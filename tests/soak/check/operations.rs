@@ -1,0 +1,66 @@
+//! An operation fails or is slow only if a fault that excuses it overlapped it, and none outlives its deadline.
+
+use super::{Excuses, History, Violation};
+use crate::journal::{Entry, Seconds, Span};
+use crate::operation::{Cause, Kind, Operation, Outcome};
+
+/// How late a timer may fire on a runtime that has other work, such as copying megabytes.
+const TIMER_SLACK: Seconds = 0.3;
+
+pub(super) fn check(history: &History, excuses: &Excuses, found: &mut Vec<Violation>) {
+    for process in &history.processes {
+        for (span, operation) in process.operations() {
+            if let Some(rule) = broken_rule(process.life.member, operation, &span, excuses) {
+                let Operation { kind, to, bytes, outcome, .. } = operation;
+                let took = span.end - span.start;
+                let text = format!("{kind:?} to n{to}, {bytes} B, after {took:.2} s: {outcome:?}");
+                found.push(process.violation(rule, span, text));
+            }
+        }
+        for (at, entry) in &process.entries {
+            if let Entry::Wrong(text) = entry {
+                found.push(process.violation("wrong result", *at..*at, text));
+            }
+        }
+    }
+}
+
+fn broken_rule(
+    member: usize,
+    operation: &Operation,
+    span: &Span,
+    excuses: &Excuses,
+) -> Option<&'static str> {
+    let (pair, took) = ((member, operation.to), span.end - span.start);
+    let exposed = operation.since..span.end;
+    if let Outcome::Failed(failure) = &operation.outcome {
+        let is_tell = matches!(operation.kind, Kind::Flush | Kind::Broadcast);
+        let fails_fast = matches!(operation.kind, Kind::FailFastCall | Kind::Broadcast);
+        let (excused, rule) = match failure.cause {
+            Cause::Wrong => (false, "wrong result"),
+            Cause::Broken if is_tell => (excuses.may_lose_tells(pair, &exposed), "lost tell"),
+            Cause::Broken => (excuses.may_break(pair, &exposed), "broken"),
+            Cause::Unreachable => {
+                (fails_fast && excuses.may_be_unreachable(pair, span), "false alarm")
+            }
+            // A drain keeps a fifth of its time for the goodbye.
+            Cause::Deadline if operation.kind == Kind::Shutdown => {
+                (operation.limit.is_some_and(|limit| took > limit * 0.79), "early timeout")
+            }
+            // If it has waited for its deadline, it is judged as slow.
+            Cause::Deadline => {
+                (operation.limit.is_none_or(|limit| took > limit - 0.01), "early timeout")
+            }
+        };
+        if !excused {
+            return Some(rule);
+        }
+    }
+    if let Some(late) = operation.limit.map(|limit| took - limit - TIMER_SLACK)
+        && late > 0.0
+        && late > excuses.stalled(&[member], span)
+    {
+        return Some("outlived its deadline");
+    }
+    excuses.is_slow(member, operation, span).then_some("slow")
+}

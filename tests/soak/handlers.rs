@@ -1,0 +1,144 @@
+//! What a member serves. Each handler checks its bytes, and records that it ran.
+
+use std::io;
+use std::sync::Arc;
+
+use cluster_quic::{
+    ByteStream, ClusterTransport, Feed, GossipTopic, Method, Peer, Received, Topic,
+};
+use futures_util::{StreamExt, stream};
+use serde_bytes::ByteBuf;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::sleep;
+
+use crate::journal::Entry;
+use crate::member::Context;
+use crate::operation::Kind;
+use crate::payload::Request;
+use crate::workload::calls::{self, Form};
+
+pub(crate) const TELL: &str = "/user/tell";
+pub(crate) const REPLY: &str = "/user/reply";
+pub(crate) const TOPIC: Topic<ByteBuf> = Topic::new("soak/topic");
+pub(crate) const BROADCAST: Topic<ByteBuf> = Topic::new("soak/broadcast");
+pub(crate) const GOSSIP: GossipTopic<ByteBuf> = GossipTopic::new("soak/gossip");
+pub(crate) const CALL: &str = "soak/call";
+pub(crate) const CALL_BYTES: &str = "soak/call-bytes";
+pub(crate) const METHOD: Method<ByteBuf, ByteBuf> = Method::new("soak/method");
+pub(crate) const FEED: Feed<ByteBuf, ByteBuf> = Feed::new("soak/feed");
+pub(crate) const ECHO: &str = "soak/echo";
+pub(crate) const UPLOAD: &str = "soak/upload";
+
+pub(crate) fn serve(node: &ClusterTransport, context: &Arc<Context>) {
+    let own = || Arc::clone(context);
+    let cx = own();
+    node.on_tell(move |tell| raw_tell(Arc::clone(&cx), tell)).unwrap();
+    for (topic, path) in [(TOPIC, "topic"), (BROADCAST, "broadcast")] {
+        let cx = own();
+        let handler = move |_, bytes: ByteBuf| {
+            let request = handle(&cx, &bytes, Some(path));
+            async move { if request.fails { Err("as requested") } else { Ok(()) } }
+        };
+        topic.serve(node, handler).unwrap();
+    }
+    let cx = own();
+    node.on_dead_letter(move |letter| {
+        // A topic's payload has a CBOR header before the request.
+        let payload = letter.tell.payload;
+        let request = (0..=8).find_map(|skip| Request::decode(payload.get(skip..)?));
+        cx.journal.write(request.map_or(Entry::Wrong("a damaged dead letter".into()), |request| {
+            let (to, reason) = (cx.member_at(letter.to), letter.reason.kind().into());
+            Entry::DeadLetter { id: request.id, to, sent: letter.sent, reason }
+        }));
+    })
+    .unwrap();
+    let cx = own();
+    let gossip = move |from: &Peer, bytes: ByteBuf| {
+        decode(&cx, &bytes);
+        cx.gossip[cx.member_at(from.address())].notify_one();
+    };
+    GOSSIP.serve(node, gossip).unwrap();
+
+    let cx = own();
+    node.on_call(CALL, move |_, bytes: ByteBuf| call(Arc::clone(&cx), bytes)).unwrap();
+    let cx = own();
+    node.on_call_bytes(CALL_BYTES, move |_, bytes| fallible_call(Arc::clone(&cx), bytes)).unwrap();
+    let cx = own();
+    METHOD.serve(node, move |_, bytes| fallible_call(Arc::clone(&cx), bytes)).unwrap();
+
+    let cx = own();
+    let feed = move |_, bytes: ByteBuf| {
+        let request = handle(&cx, &bytes, None);
+        let item = move |n| async move {
+            sleep(request.delay).await;
+            ByteBuf::from(request.item(n))
+        };
+        async move { Ok(stream::iter(0..request.response).then(item)) }
+    };
+    FEED.serve(node, feed).unwrap();
+    node.on_stream(ECHO, echo).unwrap();
+    let cx = own();
+    node.on_stream(UPLOAD, move |stream| upload(Arc::clone(&cx), stream)).unwrap();
+}
+
+fn decode(cx: &Context, bytes: &[u8]) -> Request {
+    Request::decode(bytes).unwrap_or_else(|| {
+        cx.journal.write(Entry::Wrong(format!("a damaged message of {} bytes", bytes.len())));
+        Request::default()
+    })
+}
+
+/// Messages with the same `path` have an order.
+fn handle(cx: &Context, bytes: &[u8], path: Option<&str>) -> Request {
+    let request = decode(cx, bytes);
+    let path = path.map(String::from);
+    cx.journal.write(Entry::Handled { id: request.id, path, fails: request.fails });
+    request
+}
+
+async fn raw_tell(cx: Arc<Context>, tell: Received) {
+    handle(&cx, tell.payload(), Some(tell.target_path()));
+    if tell.sender_path() == Some(REPLY) {
+        let operation = cx.operation(Kind::Reply, cx.member_at(tell.peer().address()));
+        let reply = Request { id: operation.id, ..Request::default() }.encode();
+        cx.attempt(operation, async { Ok(tell.reply("", reply)?) }).await;
+    }
+}
+
+async fn call(cx: Arc<Context>, bytes: impl AsRef<[u8]>) -> ByteBuf {
+    let request = handle(&cx, bytes.as_ref(), None);
+    if let Some(to) = request.forward {
+        // The inner call is judged as an operation of its own.
+        calls::call(&cx, to, Form::Method, Request { forward: None, ..request }, calls::DEADLINE)
+            .await;
+    } else if !request.delay.is_zero() {
+        sleep(request.delay).await;
+    }
+    request.answer().into()
+}
+
+async fn fallible_call(cx: Arc<Context>, bytes: impl AsRef<[u8]>) -> Result<ByteBuf, String> {
+    Ok(call(cx, bytes).await)
+}
+
+async fn echo(stream: ByteStream) -> io::Result<()> {
+    let shutting_down = stream.shutting_down();
+    let (mut reader, mut writer) = stream.into_split();
+    let echo = async {
+        tokio::io::copy(&mut reader, &mut writer).await?;
+        writer.shutdown().await
+    };
+    tokio::select! {
+        biased;
+        () = shutting_down => Ok(()),
+        result = echo => result,
+    }
+}
+
+/// A stream that was cut short must end with an error, or it counts as a damaged message.
+async fn upload(cx: Arc<Context>, mut stream: ByteStream) -> io::Result<()> {
+    let mut bytes = Vec::new();
+    stream.read_to_end(&mut bytes).await?;
+    handle(&cx, &bytes, None);
+    stream.shutdown().await
+}

@@ -1,0 +1,79 @@
+//! The soak test: five SWIM members use every way to send, while a seeded schedule applies faults. The same workload and
+//! checks run in two worlds: processes in network namespaces, and a simulated network with a paused clock.
+//!
+//! ```text
+//! CLUSTER_QUIC_SEED=7 CLUSTER_QUIC_MINUTES=30 cargo test --test soak on_hosts -- --nocapture
+//! CLUSTER_QUIC_SEED=7 CLUSTER_QUIC_MINUTES=120 cargo test --test soak simulated -- --nocapture
+//! ```
+//!
+//! Members only write down what happens, in the [`journal`]. [`check`] judges it after the run. A failed run keeps the
+//! journal's folder, which on hosts also has each process's log (`RUST_LOG`).
+#![cfg(target_os = "linux")]
+
+mod check;
+#[path = "../kit/folder.rs"]
+mod folder;
+mod handlers;
+#[allow(dead_code, reason = "shared with tests/hosts")]
+#[path = "../kit/hosts.rs"]
+mod hosts;
+mod journal;
+mod member;
+#[path = "../simulated/network.rs"]
+mod network;
+mod on_hosts;
+mod operation;
+mod payload;
+mod process;
+#[allow(dead_code, reason = "shared with tests/simulation")]
+#[path = "../simulation/random.rs"]
+mod random;
+mod report;
+mod runner;
+mod schedule;
+#[allow(dead_code, reason = "shared with tests/simulation")]
+#[path = "../simulation/seeds.rs"]
+mod seeds;
+mod simulated;
+#[allow(dead_code, reason = "shared with tests/hosts")]
+#[path = "../kit/site.rs"]
+mod site;
+#[path = "../conformance/watchdog.rs"]
+mod watchdog;
+mod workload;
+#[allow(dead_code, reason = "shared with other programs")]
+#[path = "../simulated/world.rs"]
+mod world;
+
+use std::sync::{Mutex, PoisonError};
+
+use folder::Folder;
+use runner::Plan;
+
+const MEMBERS: usize = 5;
+
+#[global_allocator]
+static HEAP: peak_alloc::PeakAlloc = peak_alloc::PeakAlloc;
+
+/// The simulation measures this process's heap, so the tests take turns.
+static TURN: Mutex<()> = Mutex::new(());
+
+#[test]
+fn on_hosts() {
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let (plan, folder) = (Plan::from_env(1), Folder::new());
+    let Some(world) = on_hosts::Hosts::new(&folder) else { return };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap();
+    runtime.block_on(runner::run(world, plan, &folder));
+    report::conclude(plan, folder);
+}
+
+#[test]
+fn simulated() {
+    let _turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let (plan, folder) = (Plan::from_env(2), Folder::new());
+    seeds::simulate(async || {
+        runner::run(simulated::Simulation::new(plan.seed, &folder), plan, &folder).await;
+    });
+    report::conclude(plan, folder);
+}

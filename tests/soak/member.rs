@@ -1,0 +1,194 @@
+//! A member in either world: a node with SWIM, the handlers and the workload, which records what it sees.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use cluster_quic::foca::{Swim, lan};
+use cluster_quic::{
+    Address, ClusterTransport, Config, ConfigBuilder, Event, Events, Peer, WeakTransport,
+};
+use tokio::sync::Notify;
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::journal::{Entry, EventKind, Journal, Life, Usage, View};
+use crate::operation::{Cause, Failure, Kind, Operation, Outcome};
+use crate::{HEAP, MEMBERS, handlers, workload};
+
+const DRAIN: Duration = Duration::from_secs(5);
+
+/// An operation is cancelled after this long, so that one that hangs is in the journal before its process is killed.
+const HANG: Duration = Duration::from_secs(30);
+
+/// The settings that both worlds share. All others are the defaults.
+pub(crate) fn config(life: Life) -> ConfigBuilder {
+    let config = Config::builder("soak").incarnation(life.incarnation);
+    if life.stock_buffers { config.socket_buffer(212_992) } else { config }
+}
+
+/// What handlers and workload share.
+pub(crate) struct Context {
+    pub(crate) life: Life,
+    pub(crate) node: WeakTransport,
+    pub(crate) addresses: [Address; MEMBERS],
+    pub(crate) journal: Arc<Journal>,
+    /// Notified by each member's gossip.
+    pub(crate) gossip: [Notify; MEMBERS],
+    ids: AtomicU64,
+}
+
+impl Context {
+    /// Ids grow, and begin with the incarnation.
+    pub(crate) fn id(&self) -> u64 {
+        self.life.incarnation * IDS + self.ids.fetch_add(1, Ordering::Relaxed)
+    }
+
+    pub(crate) fn member_at(&self, address: &Address) -> usize {
+        self.addresses.iter().position(|known| known == address).unwrap()
+    }
+
+    /// For the workload, which ends before the node does.
+    pub(crate) fn peer(&self, member: usize) -> Peer {
+        self.node.upgrade().unwrap().peer(&self.addresses[member]).unwrap()
+    }
+
+    /// Describes an operation that begins now.
+    pub(crate) fn operation(&self, kind: Kind, to: usize) -> Operation {
+        let now = self.journal.now();
+        Operation {
+            kind,
+            id: self.id(),
+            to,
+            also: Vec::new(),
+            began: now,
+            since: now,
+            limit: None,
+            takes: 0.0,
+            bytes: 0,
+            outcome: Outcome::Cancelled,
+        }
+    }
+
+    /// Runs `work`, and records the operation however it ends.
+    pub(crate) async fn attempt<T>(
+        &self,
+        operation: Operation,
+        work: impl Future<Output = Result<T, Failure>>,
+    ) -> Option<T> {
+        struct Recorded<'a>(&'a Journal, Operation);
+        impl Drop for Recorded<'_> {
+            fn drop(&mut self) {
+                self.0.write(Entry::Operation(self.1.clone()));
+            }
+        }
+        let mut recorded = Recorded(&self.journal, operation);
+        let result = timeout(HANG, work).await.ok()?;
+        recorded.1.outcome = result.as_ref().err().cloned().map_or(Outcome::Ok, Outcome::Failed);
+        result.ok()
+    }
+}
+
+/// How many ids each process has.
+pub(crate) const IDS: u64 = 1_000_000_000;
+
+/// Dropping it ends its tasks and its node.
+pub(crate) struct Member {
+    pub(crate) node: ClusterTransport,
+    pub(crate) context: Arc<Context>,
+    swim: Arc<Swim>,
+    workload: JoinSet<()>,
+    observers: JoinSet<()>,
+}
+
+impl Member {
+    pub(crate) fn start(
+        life: Life,
+        node: ClusterTransport,
+        addresses: [Address; MEMBERS],
+        seeds: &[String],
+        journal: Arc<Journal>,
+    ) -> Self {
+        journal.write(Entry::Started(life));
+        let (gossip, ids) = Default::default();
+        let context =
+            Arc::new(Context { life, node: node.downgrade(), addresses, journal, gossip, ids });
+        handlers::serve(&node, &context);
+        let swim = Arc::new(Swim::start(&node, lan(MEMBERS as u32)).unwrap());
+        swim.join_at(seeds).unwrap();
+        let mut observers = JoinSet::new();
+        observers.spawn(record_events(Arc::clone(&context), node.events()));
+        observers.spawn(record_state(Arc::clone(&context), Arc::clone(&swim)));
+        Self { workload: workload::start(&context), node, context, swim, observers }
+    }
+
+    pub(crate) async fn shut_down(mut self) {
+        self.workload.shutdown().await;
+        self.observers.shutdown().await;
+        self.swim.leave().await;
+        let context = &self.context;
+        let operation = Operation {
+            also: (0..MEMBERS).map(|other| (other, other)).collect(),
+            limit: Some(DRAIN.as_secs_f64()),
+            takes: workload::calls::LONGEST_HANDLER.as_secs_f64(),
+            ..context.operation(Kind::Shutdown, context.life.member)
+        };
+        let drain = async {
+            let report = self.node.shutdown(DRAIN).await;
+            let cut =
+                report.interrupted_calls + report.interrupted_streams + report.lost.len() as u64;
+            if cut == 0 {
+                Ok(())
+            } else {
+                Err(Failure::new(Cause::Deadline, format!("{report:?}")))
+            }
+        };
+        context.attempt(operation, drain).await;
+        context.journal.write(Entry::ShutDown);
+    }
+}
+
+async fn record_events(context: Arc<Context>, mut events: Events) {
+    while let Some(event) = events.recv().await {
+        let text = format!("{event:?}");
+        let (kind, peer) = match &event {
+            Event::PeerUp { peer, .. } => (EventKind::Up, Some(peer)),
+            Event::PeerDown { peer, .. } => (EventKind::Down, Some(peer)),
+            Event::PeerUnreachable { peer, .. } => (EventKind::Unreachable, Some(peer)),
+            Event::FrameRefused { .. } | Event::SocketFailed | Event::Missed { .. } => {
+                context.journal.write(Entry::Wrong(text));
+                continue;
+            }
+            _ => (EventKind::Other, None),
+        };
+        let peer = peer.map(|peer| context.member_at(peer));
+        context.journal.write(Entry::Event { peer, kind, text });
+    }
+}
+
+/// Records each change of the view, and the usage once a second.
+async fn record_state(context: Arc<Context>, swim: Arc<Swim>) {
+    let metrics = tokio::runtime::Handle::current().metrics();
+    let others = (0..MEMBERS).filter(|member| *member != context.life.member);
+    let peers: Vec<_> = others.map(|member| (member, context.peer(member))).collect();
+    let mut last = None;
+    loop {
+        let (mut heap, mut tasks) = (usize::MAX, usize::MAX);
+        for _ in 0..5 {
+            let mut view = View::default();
+            for id in swim.all_members() {
+                view.members[context.member_at(&id.address)] = Some(id.incarnation.0);
+            }
+            for (member, peer) in &peers {
+                view.remotes[*member] = peer.connection().and_then(|connection| connection.remote);
+            }
+            if last.replace(view.clone()).as_ref() != Some(&view) {
+                context.journal.write(Entry::View(view));
+            }
+            sleep(Duration::from_millis(200)).await;
+            (heap, tasks) = (heap.min(HEAP.current_usage()), tasks.min(metrics.num_alive_tasks()));
+        }
+        let descriptors = std::fs::read_dir("/proc/self/fd").unwrap().count();
+        context.journal.write(Entry::Usage(Usage { heap, tasks, descriptors }));
+    }
+}

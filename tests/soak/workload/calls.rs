@@ -1,0 +1,159 @@
+//! Calls in each form, and each way to stop waiting for them.
+
+use std::time::Duration;
+
+use futures_util::future::try_join_all;
+use futures_util::{FutureExt, StreamExt, stream};
+use serde_bytes::ByteBuf;
+use tokio::time::timeout;
+
+use super::Worker;
+use crate::MEMBERS;
+use crate::handlers::{CALL, CALL_BYTES, METHOD};
+use crate::member::Context;
+use crate::operation::{Failure, Kind, Operation, ensure};
+use crate::payload::{Request, size, size_between};
+use crate::random::Random;
+
+/// The library's default.
+pub(crate) const DEADLINE: Duration = Duration::from_secs(10);
+
+pub(crate) const LONGEST_HANDLER: Duration = Duration::from_millis(600);
+
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Form {
+    Method,
+    FailFast,
+    Bincode,
+    Bytes,
+}
+
+const FORMS: [Form; 4] = [Form::Method, Form::FailFast, Form::Bincode, Form::Bytes];
+
+/// Makes a call, and checks its response.
+async fn exchange(
+    cx: &Context,
+    to: usize,
+    form: Form,
+    request: Request,
+    limit: Duration,
+) -> Result<(), Failure> {
+    let bytes = ByteBuf::from(request.encode());
+    let method = || METHOD.call(&cx.node, &cx.addresses[to], &bytes).within(limit);
+    let response: Vec<u8> = match form {
+        Form::Method => method().await?.into_vec(),
+        Form::FailFast => method().fail_fast().await?.into_vec(),
+        Form::Bincode => cx.peer(to).call::<ByteBuf>(CALL, &bytes).within(limit).await?.into_vec(),
+        Form::Bytes => cx.peer(to).call_bytes(CALL_BYTES, &bytes).within(limit).await?.into(),
+    };
+    ensure(response == request.answer(), "a wrong response")
+}
+
+/// Makes a call as an operation, with an id of its own.
+pub(crate) async fn call(cx: &Context, to: usize, form: Form, request: Request, limit: Duration) {
+    let kind = match (form, request.forward) {
+        (Form::FailFast, _) => Kind::FailFastCall,
+        (_, Some(_)) => Kind::NestedCall,
+        _ => Kind::Call,
+    };
+    let operation = Operation {
+        also: request.forward.map(|next| (to, next)).into_iter().collect(),
+        limit: Some(limit.as_secs_f64()),
+        takes: request.delay.as_secs_f64(),
+        bytes: (request.len + request.response) * (1 + usize::from(request.forward.is_some())),
+        ..cx.operation(kind, to)
+    };
+    let request = Request { id: operation.id, ..request };
+    cx.attempt(operation, exchange(cx, to, form, request, limit)).await;
+}
+
+fn request(random: &mut Random) -> Request {
+    let delay =
+        if random.chance(0.5) { LONGEST_HANDLER.mul_f64(random.unit()) } else { Duration::ZERO };
+    Request { len: size(random), response: size(random), delay, ..Request::default() }
+}
+
+/// Some of these calls are nested, some miss a short deadline, and some are dropped by a timeout.
+pub(super) async fn one_by_one(mut worker: Worker, to: usize) {
+    loop {
+        let Worker { cx, random } = &mut worker;
+        let form = if to == cx.life.member { Form::Method } else { random.pick(&FORMS) };
+        let (request, short) = (request(random), random.millis(1, 300));
+        let forward = Some(random.below(MEMBERS));
+        match random.below(10) {
+            0 => call(cx, to, form, Request { forward, ..request }, DEADLINE).await,
+            1 => call(cx, to, form, request, short).await,
+            2 => _ = timeout(short, call(cx, to, form, request, DEADLINE)).await,
+            _ => call(cx, to, form, request, DEADLINE).await,
+        }
+        worker.rest(0, 300).await;
+    }
+}
+
+/// Asks two members, and takes the first response.
+pub(super) async fn hedged(mut worker: Worker) {
+    loop {
+        let (first, second) = (worker.other(), worker.other());
+        let Worker { cx, random } = &mut worker;
+        tokio::select! {
+            biased;
+            () = call(cx, first, random.pick(&FORMS), request(random), DEADLINE) => {}
+            () = call(cx, second, random.pick(&FORMS), request(random), DEADLINE) => {}
+        }
+        worker.rest(200, 1000).await;
+    }
+}
+
+/// Starts many calls, and drops them after their first poll or a little later.
+pub(super) async fn cancelled(mut worker: Worker) {
+    loop {
+        let to = worker.other();
+        let Worker { cx, random } = &mut worker;
+        let (form, wait) = (random.pick(&[Form::Method, Form::Bytes]), random.millis(1, 30));
+        let calls = try_join_all((0..20).map(|_| {
+            let request = Request { id: cx.id(), delay: DEADLINE, ..Request::default() };
+            exchange(cx, to, form, request, DEADLINE)
+        }));
+        let calls = cx.attempt(cx.operation(Kind::CancelledCalls, to), calls);
+        if random.chance(0.5) {
+            calls.now_or_never();
+        } else {
+            _ = timeout(wait, calls).await;
+        }
+        worker.rest(150, 500).await;
+    }
+}
+
+/// While the loop's body runs, nothing polls the buffered calls.
+pub(super) async fn buffered(mut worker: Worker) {
+    const CALLS: usize = 6;
+    loop {
+        worker.rest(5000, 40_000).await;
+        let to = worker.other();
+        let Worker { cx, random } = &mut worker;
+        let (form, response) =
+            (random.pick(&[Form::Method, Form::Bytes]), size_between(random, 20_000, 5_000_000));
+        let call = || {
+            exchange(
+                cx,
+                to,
+                form,
+                Request { id: cx.id(), response, ..Request::default() },
+                DEADLINE,
+            )
+        };
+        let work = async {
+            let mut calls = stream::repeat_with(call).take(CALLS).buffer_unordered(CALLS);
+            let mut first = true;
+            while let Some(result) = calls.next().await {
+                result?;
+                if std::mem::take(&mut first) {
+                    call().await?;
+                }
+            }
+            Ok(())
+        };
+        let bytes = (CALLS + 1) * response;
+        cx.attempt(Operation { bytes, ..cx.operation(Kind::BufferedCalls, to) }, work).await;
+    }
+}
