@@ -19,7 +19,8 @@ pub(crate) enum Traffic {
     ByteStream,
 }
 
-/// The sending direction of a stream. Dropping it resets the stream, unless the peer's transport has received everything.
+/// The sending direction of a stream. Dropping it resets the stream. After [`finish`](Self::finish) the peer may get
+/// everything nevertheless.
 pub(crate) trait SendHalf: Send + Sync + 'static {
     /// Call this before the first write. The default is [`Traffic::Call`].
     fn set_traffic(&mut self, traffic: Traffic);
@@ -38,6 +39,7 @@ pub(crate) trait SendHalf: Send + Sync + 'static {
     fn finish(&mut self);
 
     /// Waits until the peer's transport has received everything, the peer has stopped the stream, or the link has ended.
+    /// After this the stream must be finished, because QUIC's backend would leak memory for a reset.
     fn poll_done(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BidiError>>;
 
     /// Discards what is not delivered, and tells the peer `code`.

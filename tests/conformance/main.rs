@@ -13,6 +13,7 @@ mod harness;
 mod limits;
 mod losses;
 mod nesting;
+mod runtime;
 mod stream_handlers;
 mod streams;
 mod traffic;
@@ -159,6 +160,7 @@ on_every_backend! {
         endings::what_lasts_too_long_does_not_end_handlers_early
         endings::gossip_before_a_shutdown_makes_a_connection
         endings::a_node_ends_with_its_runtime
+        runtime::every_operation_fails_when_the_runtime_is_dropped
         losses::what_is_lost_in_a_drain_is_given_back
     }
 }

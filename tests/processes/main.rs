@@ -14,6 +14,7 @@ mod folder;
 #[path = "../kit/identity.rs"]
 mod identity;
 mod killed;
+mod leaks;
 mod ledger;
 mod message;
 mod mixed;

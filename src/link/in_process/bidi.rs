@@ -147,6 +147,9 @@ impl SendHalf for InProcessSendHalf {
     }
 
     fn finish(&mut self) {
+        if self.end.link.reason().is_some() {
+            return;
+        }
         self.out.change(|state| state.finished = true);
         let _ = self.out.end.set(End::Finished);
     }

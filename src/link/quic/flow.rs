@@ -17,6 +17,7 @@ mod receive;
 mod send;
 mod shares;
 mod state;
+mod stop;
 mod task;
 mod tuner;
 

@@ -127,7 +127,8 @@ impl QuicLink {
     }
 
     fn halves(&self, (send, receive): (SendStream, RecvStream)) -> (Sender, Receiver) {
-        (Sender::new(&self.streams, send), Receiver::new(&self.streams, receive))
+        let receive = Receiver::new(&self.streams, receive);
+        (Sender::new(&self.streams, send, Some(receive.shared())), receive)
     }
 
     /// The certificate chain that the peer showed, with the peer's own certificate first. Empty if it showed
@@ -152,7 +153,7 @@ impl Link for QuicLink {
         let stream = timeout(limit, self.connection.open_uni()).await;
         let stream = stream.map_err(|_| AssociationError::Protocol(few.into()))?;
         let stream = stream.map_err(|e| self.error(&e))?;
-        let mut stream = Sender::new(&self.streams, stream);
+        let mut stream = Sender::new(&self.streams, stream, None);
         stream.set_traffic(Traffic::Lane(lane));
         Ok(QuicWriter { parent: self.parent(), stream })
     }

@@ -75,8 +75,8 @@ impl AsyncRead for StreamReader {
     }
 }
 
-/// The half of a [`ByteStream`](crate::ByteStream) that writes. Dropping it before `shutdown().await` has returned resets the
-/// stream.
+/// The half of a [`ByteStream`](crate::ByteStream) that writes. Dropping it before `shutdown` resets the stream. If you cancel a
+/// `shutdown`, the other side may still get everything.
 pub struct StreamWriter {
     direction: Direction<dyn SendHalf>,
     monitor: Arc<dyn StreamMonitor>,
@@ -105,7 +105,7 @@ impl AsRef<[u8]> for Piece {
 
 impl StreamWriter {
     /// Discards what was written and is not received yet. The other side gets `reason` with [`StreamError::Reset`] when it
-    /// reads.
+    /// reads. Has no effect once `shutdown` has begun.
     pub fn reset(mut self, reason: u32) {
         if let Direction::Open { half, .. } = &mut self.direction {
             half.reset(OWN_CODES + u64::from(reason));

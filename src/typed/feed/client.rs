@@ -1,6 +1,6 @@
 //! The subscriptions of this node to one peer.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::future::pending;
 use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
@@ -33,6 +33,8 @@ pub(super) struct Client {
 struct Table {
     last_id: u64,
     open: HashMap<u64, Entry>,
+    /// The requests that wait for the byte stream. In the queue, cancelled ones would pile up while the peer is away.
+    unsent: BTreeMap<u64, Bytes>,
     /// Whether the byte stream has been opened, so that requests may have been sent.
     opened: bool,
     ended: Option<CallError>,
@@ -100,7 +102,11 @@ pub(super) fn subscribe(
         let finite = finite.then(|| table.finite.subscribe());
         table.open.insert(id, Entry { frames: sender, owed: 0, others: 0, open, finite });
     }
-    let _ = client.frames.send(Frame { kind: Kind::Subscribe, id, body: request });
+    if table.opened {
+        let _ = client.frames.send(Frame { kind: Kind::Subscribe, id, body: request });
+    } else {
+        table.unsent.insert(id, request);
+    }
     drop(table);
     Ok(Items { client, id, frames, read: 0 })
 }
@@ -140,6 +146,9 @@ impl Drop for Items {
         // Under the lock, so that the peer never counts more subscriptions than this node.
         let mut table = lock(&self.client.table);
         table.open.remove(&self.id);
+        if table.unsent.remove(&self.id).is_some() {
+            return;
+        }
         let _ =
             self.client.frames.send(Frame { kind: Kind::Cancel, id: self.id, body: Bytes::new() });
     }
@@ -216,7 +225,11 @@ async fn run(
             Err(error) => return ending.end(call_error(&error.into())),
         }
     };
-    lock(&ending.0).opened = true;
+    let unsent = {
+        let mut table = lock(&ending.0);
+        table.opened = true;
+        std::mem::take(&mut table.unsent)
+    };
     let (mut reader, mut writer) = (BufReader::new(reader), BufWriter::new(writer));
     let (reading_ends, mut reading_ended) = mpsc::channel::<()>(1);
     let reading = async {
@@ -233,6 +246,10 @@ async fn run(
         if is_own { pending().await } else { ending.drain().await }
     };
     let writing = async {
+        for (id, body) in unsent {
+            Frame { kind: Kind::Subscribe, id, body }.write(&mut writer).await?;
+        }
+        writer.flush().await?;
         let mut drained = std::pin::pin!(drained);
         loop {
             let frame = tokio::select! {

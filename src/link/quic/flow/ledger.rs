@@ -139,6 +139,11 @@ impl Ledger {
         self.update(id, |account| account.finished = true);
     }
 
+    /// Wakes the stream's writer.
+    pub(super) fn wake(&mut self, id: u64) {
+        self.update(id, |_| {});
+    }
+
     pub(super) fn remove(&mut self, id: u64) {
         if let Some(account) = self.streams.remove(&id) {
             self.unacked -= account.unacked();
@@ -292,7 +297,7 @@ impl Ledger {
     }
 
     pub(super) fn close(&mut self, reason: AssociationError) {
-        self.closed = Some(reason);
+        self.closed.get_or_insert(reason);
         self.streams.values_mut().for_each(Account::wake);
     }
 

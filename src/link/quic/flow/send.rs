@@ -4,16 +4,19 @@ use std::future::poll_fn;
 use std::ops::Range;
 use std::pin::{Pin, pin};
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf, Bytes};
 use quinn::{SendStream, StoppedError, VarInt, WriteError};
 use tokio::sync::SetOnce;
 
 use super::ledger::Reprioritize;
+use super::receive::Inbound;
 use super::shares::{Policy, Priority};
 use super::state::{Flow, Job, lock};
+use super::stop::StopWatcher;
 use super::task::FlowTask;
+use crate::error::AssociationError;
 use crate::link::{BidiError, SendHalf, Traffic, Waiting};
 use crate::wire::flow::Message;
 use crate::wire::frame::CHUNK;
@@ -21,7 +24,7 @@ use crate::wire::frame::CHUNK;
 /// A message up to this length gets no account while the link is idle, because that would cost a tenth of its CPU time.
 const TINY: usize = 256;
 
-/// Writes a stream. Dropping it resets the stream, unless the peer has received everything.
+/// Writes a stream. Dropping it resets the stream, unless it is finished and its end was awaited.
 pub(crate) struct Sender {
     outbound: Arc<Outbound>,
     policy: Policy,
@@ -36,17 +39,24 @@ pub(in crate::link::quic) struct Outbound {
     flow: Arc<Flow>,
     id: u64,
     /// `None` after the end.
-    stream: Mutex<Option<Prioritized>>,
+    stream: Mutex<Option<Open>>,
     /// Set when nothing more can be sent.
     end: SetOnce<Result<(), BidiError>>,
 }
 
-struct Prioritized {
+struct Open {
     stream: SendStream,
     priority: Priority,
+    finished: bool,
+    /// Whether quinn has a record of the stream, which a reset would [leak](super::stop).
+    recorded: bool,
+    /// The writer that quinn has blocked last.
+    writer: Option<Waker>,
+    /// The other direction, until a [`StopWatcher`] takes it.
+    reverse: Option<Arc<Inbound>>,
 }
 
-impl Prioritized {
+impl Open {
     /// If the stream is queued in quinn, this takes effect after its next packet.
     fn set(&mut self, priority: Priority) {
         if std::mem::replace(&mut self.priority, priority) != priority {
@@ -76,11 +86,23 @@ impl Drop for Piece {
 }
 
 impl Sender {
-    pub(in crate::link::quic) fn new(task: &Arc<FlowTask>, stream: SendStream) -> Self {
+    /// `reverse` is the other direction of a bidirectional stream.
+    pub(in crate::link::quic) fn new(
+        task: &Arc<FlowTask>,
+        stream: SendStream,
+        reverse: Option<Arc<Inbound>>,
+    ) -> Self {
         let outbound = Arc::new(Outbound {
             flow: Arc::clone(&task.flow),
             id: stream.id().into(),
-            stream: Mutex::new(Some(Prioritized { stream, priority: Priority::Shared })),
+            stream: Mutex::new(Some(Open {
+                stream,
+                priority: Priority::Shared,
+                finished: false,
+                recorded: false,
+                writer: None,
+                reverse,
+            })),
             end: SetOnce::new(),
         });
         Self {
@@ -117,7 +139,13 @@ impl SendHalf for Sender {
             return capacity;
         }
         // A peer that has stopped the stream returns no credit.
-        ready!(self.poll_done(cx))?;
+        if self.stopped.is_some() || self.outbound.is_lane() {
+            ready!(self.poll_done(cx))?;
+        } else {
+            self.outbound.watch();
+            let Some(end) = self.outbound.end.get() else { return Poll::Pending };
+            end.clone()?;
+        }
         Poll::Ready(Err(BidiError::Reset(0)))
     }
 
@@ -161,6 +189,7 @@ impl SendHalf for Sender {
 
     fn finish(&mut self) {
         if let Some(out) = &mut *lock(&self.outbound.stream) {
+            out.finished = true;
             let _ = out.stream.finish();
         }
         if self.unbooked.is_none() {
@@ -170,7 +199,10 @@ impl SendHalf for Sender {
 
     fn poll_done(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BidiError>> {
         if self.stopped.is_none() {
-            self.stopped = self.outbound.stopped();
+            self.stopped = lock(&self.outbound.stream).as_mut().map(|out| {
+                out.recorded = true;
+                Box::pin(out.stream.stopped()) as _
+            });
         }
         if let Some(stopped) = &mut self.stopped {
             self.outbound.on_stopped(ready!(Pin::new(stopped).poll(cx)));
@@ -196,15 +228,13 @@ impl Drop for Sender {
 
 impl Outbound {
     /// Waits until nothing more can be sent. An error if the peer has stopped the stream, or the connection has ended.
-    pub(in crate::link::quic) async fn end(&self) -> Result<(), BidiError> {
-        if let Some(stopped) = self.stopped() {
-            tokio::select! {
-                biased;
-                _ = self.end.wait() => {}
-                stopped = stopped => self.on_stopped(stopped),
-            }
-        }
-        self.outcome()
+    pub(in crate::link::quic) async fn end(self: &Arc<Self>) -> Result<(), BidiError> {
+        self.watch();
+        self.end.wait().await.clone()
+    }
+
+    pub(super) async fn ended(&self) {
+        self.end.wait().await;
     }
 
     pub(in crate::link::quic) fn send_verdict(&self, verdict: Result<(), u64>) {
@@ -217,7 +247,7 @@ impl Outbound {
 
     fn write(
         &self,
-        stream: &mut Option<Prioritized>,
+        stream: &mut Option<Open>,
         cx: &mut Context<'_>,
         bytes: &mut Bytes,
     ) -> Poll<Result<(), BidiError>> {
@@ -225,21 +255,68 @@ impl Outbound {
             return Poll::Ready(self.outcome().and(Err(BidiError::Reset(0))));
         };
         // quinn remembers the waker, so the future may be dropped.
-        let error =
-            match ready!(pin!(out.stream.write_chunks(std::slice::from_mut(bytes))).poll(cx)) {
-                Ok(_) => return Poll::Ready(Ok(())),
-                Err(WriteError::ConnectionLost(e)) => BidiError::Link(self.flow.closing.error(&e)),
-                Err(WriteError::Stopped(code)) => BidiError::Reset(code.into()),
-                Err(_) => BidiError::Reset(0),
-            };
+        let written = pin!(out.stream.write_chunks(std::slice::from_mut(bytes))).poll(cx);
+        out.writer = written.is_pending().then(|| cx.waker().clone());
+        let error = match ready!(written) {
+            Ok(_) => return Poll::Ready(Ok(())),
+            Err(WriteError::ConnectionLost(e)) => BidiError::Link(self.flow.closing.error(&e)),
+            Err(WriteError::Stopped(code)) => BidiError::Reset(code.into()),
+            Err(_) => BidiError::Reset(0),
+        };
         let _ = self.end.set(Err(error.clone()));
         Poll::Ready(Err(error))
     }
 
-    /// Use this sparingly: if the future was polled and this side then resets the stream, quinn keeps a small record until
-    /// the connection ends.
-    fn stopped(&self) -> Option<Waiting<Result<Option<VarInt>, StoppedError>>> {
-        Some(Box::pin(lock(&self.stream).as_ref()?.stream.stopped()))
+    /// Lanes are few, so their records in quinn do not matter. Bit 1 of an id marks them.
+    fn is_lane(&self) -> bool {
+        self.id & 2 != 0
+    }
+
+    /// Starts the stream's watcher, unless it has one.
+    fn watch(self: &Arc<Self>) {
+        let reverse = lock(&self.stream).as_mut().and_then(|out| out.reverse.take());
+        if let Some(reverse) = reverse {
+            self.flow.submit(Job::Watch(StopWatcher { outbound: Arc::clone(self), reverse }));
+        }
+    }
+
+    /// Ends the stream if it is acknowledged to its end, or was stopped. Returns `false` if quinn does not tell now.
+    ///
+    /// Probing an open stream sends an empty frame, so that needs a STOP_SENDING on the connection as a `suspicion`.
+    pub(super) fn probe(&self, suspicion: bool) -> bool {
+        let over = match &mut *lock(&self.stream) {
+            // quinn forgets an acknowledged stream, and refuses a second `finish` unless the stream was stopped.
+            Some(out) if out.finished => {
+                Poll::Ready(out.stream.priority().is_err() || out.stream.finish().is_ok())
+            }
+            Some(out) if suspicion => {
+                // quinn keeps one waker for each stream.
+                let cx = &mut Context::from_waker(out.writer.as_ref().unwrap_or(Waker::noop()));
+                Pin::new(&mut out.stream).poll_write(cx, &[]).map(|written| written.is_err())
+            }
+            _ => Poll::Ready(false),
+        };
+        if over == Poll::Ready(true) {
+            self.settle();
+        }
+        over.is_ready()
+    }
+
+    /// Takes the end that quinn knows already, which leaves no record.
+    pub(super) fn settle(&self) {
+        let Some(stopped) = lock(&self.stream).as_ref().map(|out| out.stream.stopped()) else {
+            return;
+        };
+        if let Poll::Ready(stopped) = pin!(stopped).poll(&mut Context::from_waker(Waker::noop())) {
+            self.on_stopped(stopped);
+        }
+    }
+
+    /// Ends the stream if it is still open when its watcher ends, which happens with the runtime.
+    pub(super) fn abandon(&self) {
+        if !self.end.initialized() {
+            self.close(Err(BidiError::Link(AssociationError::ShuttingDown)), 0);
+        }
     }
 
     fn on_stopped(&self, stopped: Result<Option<VarInt>, StoppedError>) {
@@ -261,9 +338,17 @@ impl Outbound {
     /// Frees the stream in quinn. The reset has no effect if the peer has received everything.
     fn close(&self, end: Result<(), BidiError>, code: u64) {
         let mut stream = lock(&self.stream);
-        if let Some(mut out) = stream.take() {
-            let _ = self.end.set(end);
+        let Some(mut out) = stream.take() else { return };
+        let failed = end.is_err();
+        let _ = self.end.set(end);
+        // What is left of a finished stream is within its credit, so it is soon acknowledged, and quinn drops its record.
+        if failed || !(out.finished && out.recorded) {
             let _ = out.stream.reset(VarInt::try_from(code).unwrap_or(VarInt::MAX));
+        }
+        if failed {
+            // Its writer may wait for credit, or in quinn.
+            self.flow.ledger().wake(self.id);
+            out.writer.into_iter().for_each(Waker::wake);
         }
     }
 

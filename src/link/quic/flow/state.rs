@@ -10,6 +10,7 @@ use tokio::sync::mpsc;
 use super::budget::WindowBudget;
 use super::grants::Resize;
 use super::ledger::Ledger;
+use super::stop::StopWatcher;
 use crate::error::AssociationError;
 use crate::link::Waiting;
 use crate::link::quic::close::Closing;
@@ -42,6 +43,8 @@ pub(super) enum Job {
     Listen(RecvStream),
     /// Run this on the node's runtime, for as long as the flow task at most.
     Spawn(Waiting<()>),
+    /// Somebody waits for the end of this sending stream.
+    Watch(StopWatcher),
     /// Streams have begun to compete for the link.
     Schedule,
     /// This sending stream uses most of its window.

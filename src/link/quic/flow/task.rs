@@ -134,10 +134,8 @@ impl Task {
                     let (flow, connection) = (Arc::clone(&self.flow), self.connection.clone());
                     self.children.spawn(listen(flow, connection, stream));
                 }
-                Job::Spawn(task) => {
-                    while self.children.try_join_next().is_some() {}
-                    self.children.spawn(task);
-                }
+                Job::Spawn(task) => self.spawn(task),
+                Job::Watch(watcher) => self.spawn(watcher.run(self.connection.clone())),
                 Job::Schedule => {
                     self.sent = self.connection.stats().udp_tx.bytes;
                     self.timer = Some(Box::pin(sleep(SCHEDULE_INTERVAL)));
@@ -159,6 +157,11 @@ impl Task {
         self.update_connection_window();
         self.flush(cx);
         Poll::Pending
+    }
+
+    fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        while self.children.try_join_next().is_some() {}
+        self.children.spawn(task);
     }
 
     fn send(&mut self, messages: impl IntoIterator<Item = Message>) {
@@ -244,6 +247,16 @@ impl Drop for Task {
     fn drop(&mut self) {
         // As quinn does with its last handle, but before the peer sees the flow streams end.
         self.flow.closing.close(&self.connection, &AssociationError::Goodbye);
+        // If the runtime is being dropped, streams may be in use on another. The close has queued each that waits for data.
+        self.queue.close();
+        while let Ok(job) = self.queue.try_recv() {
+            if let Job::Drain(stream) = job {
+                stream.drain();
+            }
+        }
+        if let Some(error) = self.connection.close_reason() {
+            self.flow.ledger().close(self.flow.closing.error(&error));
+        }
     }
 }
 

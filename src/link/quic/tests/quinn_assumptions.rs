@@ -297,6 +297,25 @@ async fn written_pieces_are_dropped_in_order_once_acknowledged() {
     assert!(pair.client.stats().path.lost_packets > 0);
 }
 
+/// Otherwise a blocked write or `ByteStream::closed` would miss the end of its stream.
+#[tokio::test]
+async fn a_stop_and_a_last_acknowledgement_show_without_awaiting_stopped() {
+    let pair = Pair::new(TokioRuntime, None, false).await;
+    let mut stream = pair.client.open_uni().await.unwrap();
+    stream.write_all(b"x").await.unwrap();
+    let mut reader = pair.server.accept_uni().await.unwrap();
+    assert_eq!(stream.write(&[]).await, Ok(0));
+    reader.stop(7_u32.into()).unwrap();
+    until(|| pair.client.stats().frame_rx.stop_sending > 0).await;
+    assert_eq!(stream.write(&[]).await, Err(quinn::WriteError::Stopped(7_u32.into())));
+    assert_eq!([stream.finish(), stream.finish()], [Ok(()), Ok(())]);
+
+    let mut stream = pair.client.open_uni().await.unwrap();
+    stream.finish().unwrap();
+    assert!(stream.finish().is_err() && stream.priority().is_ok());
+    until(|| stream.priority().is_err()).await;
+}
+
 /// If it applied later, a traffic class would exceed its share by up to a send buffer.
 #[tokio::test]
 async fn a_priority_change_applies_after_the_streams_next_packet() {

@@ -1,0 +1,51 @@
+//! Notices that the peer has stopped a sending stream, without `SendStream::stopped`.
+//!
+//! Once that future is pending, quinn keeps a record until the stream is acknowledged to its end, or stopped. If this side
+//! resets the stream, the record stays for the life of the connection. So a stream that may yet be reset is probed instead.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use quinn::Connection;
+use tokio::time::sleep;
+
+use super::receive::Inbound;
+use super::send::Outbound;
+
+/// The time between probes doubles from the first to the last.
+const FIRST_INTERVAL: Duration = Duration::from_millis(5);
+const LAST_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Watches one stream until it has ended. Dropping it ends the stream, because nobody else would wake its waiters.
+pub(super) struct StopWatcher {
+    pub(super) outbound: Arc<Outbound>,
+    /// The other direction. A peer that drops the stream resets it in the same packet, which saves the wait for a probe.
+    pub(super) reverse: Arc<Inbound>,
+}
+
+impl StopWatcher {
+    pub(super) async fn run(self, connection: Connection) {
+        let (mut seen, mut interval, mut reverse_ended) = (0, FIRST_INTERVAL, false);
+        loop {
+            let stops = connection.stats().frame_rx.stop_sending;
+            if self.outbound.probe(stops != seen) {
+                seen = stops;
+            }
+            tokio::select! {
+                biased;
+                () = self.outbound.ended() => return,
+                _ = connection.closed() => return self.outbound.settle(),
+                _ = self.reverse.end().wait(), if !reverse_ended => {
+                    (interval, reverse_ended) = (FIRST_INTERVAL, true);
+                }
+                () = sleep(interval) => interval = LAST_INTERVAL.min(2 * interval),
+            }
+        }
+    }
+}
+
+impl Drop for StopWatcher {
+    fn drop(&mut self) {
+        self.outbound.abandon();
+    }
+}
