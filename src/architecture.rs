@@ -89,6 +89,8 @@ fn tasks_are_spawned_where_a_peer_is_driven() {
         "link/quic/tasks.rs",
         "link/quic/timestamps.rs",
         "openraft/entries.rs",
+        "peer/byte_stream/opening.rs",
+        "peer/call/exchange.rs",
         "peer/deadlock.rs",
         "peer/driver",
         "peer/handler/threads.rs",

@@ -1,6 +1,7 @@
 //! Byte streams to and from a peer.
 
 mod halves;
+mod opening;
 
 use std::fmt;
 use std::io;
@@ -8,16 +9,18 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::coop;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 
 use crate::error::StreamError;
 use crate::peer::dyn_link::RawStream;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::{Peer, nesting};
-use crate::wire::bidi::opening;
+use crate::wire::bidi::{Tier, opening};
 pub use halves::{StreamReader, StreamWriter};
+use opening::while_polled;
 
 /// A stream of bytes in both directions, between two nodes; made by [`Peer::open_stream`]. Read and write it with
 /// tokio's [`AsyncReadExt`](tokio::io::AsyncReadExt) and [`AsyncWriteExt`](tokio::io::AsyncWriteExt).
@@ -50,7 +53,8 @@ impl Peer {
     /// Opens a stream of bytes to the handler that the peer has for `name`
     /// ([`on_stream`](crate::ClusterTransport::on_stream)). Use it for what is too large for a message, such as a
     /// snapshot. If there is no connection, or too many streams are open, this waits, for up to 10 s.
-    /// To wait longer for a peer that is away, await [`connect`](Self::connect) first.
+    /// To wait longer for a peer that is away, await [`connect`](Self::connect) first. If you stop polling the future, it
+    /// leaves the queue within 100 ms, and joins it again at the next poll.
     ///
     /// It does not wait for the peer. While the peer's handlers are busy, the stream waits there, and so does `shutdown`.
     /// If the peer refuses the stream, reading, writing and `shutdown` return the reason.
@@ -74,6 +78,21 @@ impl Peer {
         coop::consume_budget().await;
         let tier = nesting::enter().ok_or(StreamError::TooDeep)?;
         let opening = opening(name).ok_or(StreamError::NameTooLong(name.len()))?;
+        let deadline = Instant::now() + DEFAULT_TIMEOUT;
+        let attempt = || self.clone().open(opening.clone(), tier, deadline);
+        let raw = while_polled(&self.0.node.runtime, attempt).await?;
+        let mut stream = ByteStream::new(raw, name, self);
+        stream.writer.await_verdict();
+        Ok(stream)
+    }
+
+    /// Cancel-safe.
+    async fn open(
+        self,
+        opening: BytesMut,
+        tier: Tier,
+        deadline: Instant,
+    ) -> Result<RawStream, StreamError> {
         let peer = &*self.0;
         if peer.gossip.is_closed() {
             return Err(StreamError::ShuttingDown);
@@ -95,14 +114,12 @@ impl Peer {
                         let mut raw = opened?;
                         raw.guard = Arc::new((permit, raw.guard));
                         limits.track(&raw.monitor);
-                        let mut stream = ByteStream::new(raw, name, self);
-                        stream.writer.await_verdict();
-                        return Ok(stream);
+                        return Ok(raw);
                     }
                 }
             }
         };
-        timeout(DEFAULT_TIMEOUT, opened).await.unwrap_or_else(|_| {
+        timeout_at(deadline, opened).await.unwrap_or_else(|_| {
             Err(match late {
                 StreamError::NotConnected(_) => {
                     StreamError::NotConnected(peer.status().why_not_connected())

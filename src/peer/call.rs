@@ -1,5 +1,7 @@
 //! [`Call`]: an RPC to a peer.
 
+pub(super) mod exchange;
+
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -12,8 +14,9 @@ use serde::de::DeserializeOwned;
 use tokio::task::coop;
 use tokio::time::timeout_at;
 
+use self::exchange::{Exchange, Progress};
 use crate::error::{AssociationError, CallError};
-use crate::peer::dyn_link::{BoxFuture, CallResult, DynLink, OutgoingCall};
+use crate::peer::dyn_link::{CallResult, DynLink, OutgoingCall};
 use crate::peer::limits::{DEFAULT_TIMEOUT, Method};
 use crate::peer::{Peer, PeerCore, nesting, trace};
 use crate::tasks;
@@ -21,7 +24,8 @@ use crate::wire::bidi::Tier;
 use crate::wire::{FrameError, call, codec};
 
 /// A call to a peer; made by [`Peer::call`]. It begins when it is first polled, for example by `.await`, or in `tokio::spawn` or
-/// `join_all`.
+/// `join_all`. From then on it runs to its end or its deadline even if you stop polling it, so it holds up no other call.
+/// It keeps its response until you take it. Dropping it cancels the call.
 #[must_use = "await it to make the call"]
 pub struct Call<A> {
     peer: Peer,
@@ -33,7 +37,7 @@ pub struct Call<A> {
     tier: Tier,
     decode: fn(Bytes) -> Result<A, CallError>,
     /// Set when the call begins.
-    running: Option<BoxFuture<'static, CallResult>>,
+    running: Option<Exchange>,
 }
 
 impl<A> fmt::Debug for Call<A> {
@@ -75,6 +79,7 @@ impl<A> Future for Call<A> {
         let budget = ready!(coop::poll_proceed(cx));
         let Self { peer, request, within, fail_fast, method, tier, decode, running } = &mut *self;
         let running = running.get_or_insert_with(|| {
+            let watchdog = &peer.0.limits().watchdog;
             let (peer, method, within) = (peer.clone(), Arc::clone(method), *within);
             let fail_fast = *fail_fast;
             let tier = match (*tier, nesting::enter()) {
@@ -83,10 +88,14 @@ impl<A> Future for Call<A> {
             };
             // Nothing reads what is left behind.
             let request = std::mem::replace(request, Err(CallError::DeadlinePassed));
-            Box::pin(async move { run(&peer.0, request?, &method, tier?, within, fail_fast).await })
+            Exchange::new(watchdog, |progress| {
+                Box::pin(async move {
+                    run(&peer.0, request?, &method, tier?, within, fail_fast, progress).await
+                })
+            })
         });
         budget.made_progress();
-        let result = ready!(running.as_mut().poll(cx));
+        let result = ready!(running.poll(cx));
         // The released variant has no field for the name.
         if matches!(result, Err(CallError::NoHandler))
             && let Some(name) = method.take_name()
@@ -94,7 +103,7 @@ impl<A> Future for Call<A> {
         {
             tracing::warn!(peer = %peer.address(), ?name, "the peer has no handler for this call");
         }
-        Poll::Ready(result.and_then(|(response, _capacity)| decode(response)))
+        Poll::Ready(result.and_then(*decode))
     }
 }
 
@@ -205,9 +214,11 @@ async fn run(
     tier: Tier,
     within: Duration,
     fail_fast: bool,
+    progress: Progress,
 ) -> CallResult {
     let deadline = tasks::after(within);
-    let mut call = OutgoingCall { request: None, tier, deadline, on_timeout: CallError::TooMany };
+    let mut call =
+        OutgoingCall { request: None, tier, deadline, on_timeout: CallError::TooMany, progress };
     let watched = fail_fast.then_some(peer);
     let calling = async {
         // A node that drains refuses new calls from itself too, unless a handler makes them.

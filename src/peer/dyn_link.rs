@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::error::{CallError, StreamError};
 use crate::link::{Echo, ReceiveHalf, SendHalf, StreamMonitor};
-use crate::peer::inbound::Grant;
+use crate::peer::call::exchange::Progress;
 use crate::peer::limits::{Budgets, Held};
 use crate::stats::{ConnectionInfo, LinkStats};
 use crate::wire::bidi::Tier;
@@ -35,8 +35,7 @@ pub(crate) trait DynLink: Send + Sync {
 
 pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// A response, and the capacity that it takes.
-pub(crate) type CallResult = Result<(Bytes, Option<Grant>), CallError>;
+pub(crate) type CallResult = Result<Bytes, CallError>;
 
 /// A call that is being made.
 pub(crate) struct OutgoingCall {
@@ -46,6 +45,7 @@ pub(crate) struct OutgoingCall {
     pub(crate) deadline: Instant,
     /// The error if the deadline passes now.
     pub(crate) on_timeout: CallError,
+    pub(crate) progress: Progress,
 }
 
 /// A byte stream of any backend.

@@ -12,7 +12,9 @@ use tokio::time::sleep;
 
 use crate::config::Config;
 use crate::link::StreamMonitor;
+use crate::node::Node;
 use crate::node::memory::{Class, Lease, Overdrafts, PeerMemory};
+use crate::peer::call::exchange::Watchdog;
 use crate::peer::inbound::{Grant, LargeFrames};
 use crate::peer::permits::{Permit, Permits, Pool};
 use crate::stats::CallStats;
@@ -34,6 +36,7 @@ pub(crate) struct Limits {
     pub(crate) outgoing: CallLimits,
     pub(crate) incoming: CallLimits,
     pub(crate) streams: StreamLimits,
+    pub(crate) watchdog: Arc<Watchdog>,
     interrupted: OnceLock<(u64, u64)>,
     max_calls: u32,
     /// The names of outgoing calls.
@@ -125,7 +128,8 @@ pub(crate) fn bidi_streams(config: &Config) -> u32 {
 }
 
 impl Limits {
-    pub(crate) fn new(config: &Config, memory: Option<&Arc<PeerMemory>>) -> Self {
+    pub(crate) fn new(node: &Node, memory: Option<&Arc<PeerMemory>>) -> Self {
+        let config = &node.config;
         let streams = StreamLimits {
             opened: Pool::for_streams(config.max_streams),
             // Twice as many, because a handler may go on when its stream has ended for the peer.
@@ -145,6 +149,7 @@ impl Limits {
             outgoing,
             incoming,
             streams,
+            watchdog: Watchdog::new(&node.runtime),
             interrupted: OnceLock::new(),
             max_calls,
             methods: Mutex::default(),

@@ -221,7 +221,7 @@ impl PeerCore {
     }
 
     pub(crate) fn limits(&self) -> &Limits {
-        self.limits.get_or_init(|| Box::new(Limits::new(&self.node.config, self.memory.as_ref())))
+        self.limits.get_or_init(|| Box::new(Limits::new(&self.node, self.memory.as_ref())))
     }
 
     /// `None` if there has been no call or byte stream.

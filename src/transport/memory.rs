@@ -85,8 +85,8 @@ impl Config {
     /// That is for what this node begins, and for what the peer begins: what QUIC has received, small messages
     /// in both directions, three messages of the largest size each way, and what each stream has to send. The last
     /// line is for streams whose connection has ended, and which are still read. What your callers and handlers
-    /// keep comes on top, such as the request in a [`Call`](crate::Call) that waits. So does one encoded response per name
-    /// and worker thread while it waits for capacity.
+    /// keep comes on top, such as the request in a [`Call`](crate::Call) that waits, or the response in one that is not polled.
+    /// So does one encoded response per name and worker thread while it waits for capacity.
     ///
     /// With [`total_memory`](crate::ConfigBuilder::total_memory), only the calls and streams that this node starts come on
     /// top, so the leading factor is 1.

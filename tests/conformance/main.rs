@@ -18,6 +18,7 @@ mod stream_handlers;
 mod streams;
 mod traffic;
 mod typed;
+mod unpolled;
 #[path = "../kit/until.rs"]
 mod until;
 mod watchdog;
@@ -96,6 +97,12 @@ on_every_backend! {
         calls::calls_of_the_largest_size_pass_beside_small_ones
         calls::a_shutdown_lets_calls_end
         calls::handlers_of_tells_can_ask_the_sender
+        unpolled::a_call_in_the_loop_over_buffered_calls_is_answered
+        unpolled::unpolled_large_calls_hold_no_capacity
+        unpolled::unpolled_small_calls_hold_no_permits
+        unpolled::unpolled_typed_own_and_nested_calls_hold_up_nobody
+        unpolled::an_unpolled_call_ends_with_its_deadline_or_when_dropped
+        unpolled::an_unpolled_open_stream_holds_no_permit
         streams::a_stream_carries_bytes_both_ways
         streams::each_end_of_a_stream_is_told_apart
         streams::a_reader_that_stands_still_stops_its_writer_alone

@@ -1,5 +1,6 @@
 //! Flow control towards raw peers, with and without a flow stream.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_quic::ByteStream;
@@ -19,7 +20,9 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// A byte stream from a raw peer to a node.
 struct Scene {
-    _alive: (World, Endpoint, RecvStream),
+    world: World,
+    _endpoint: Endpoint,
+    back: RecvStream,
     connection: Connection,
     raw: SendStream,
     accepted: ByteStream,
@@ -62,7 +65,7 @@ impl Scene {
         // A byte stream, its name, and no extensions.
         raw.write_all(&raw::framed(&[1, 1, b's', 0])).await.unwrap();
         let accepted = timeout(SECOND, accepted.recv()).await.unwrap().unwrap();
-        Self { _alive: (world, endpoint, back), connection, raw, accepted }
+        Self { world, _endpoint: endpoint, back, connection, raw, accepted }
     }
 }
 
@@ -101,5 +104,45 @@ async fn a_reset_behind_unread_bytes_is_noticed() {
         timeout(SECOND, &mut closed).await.expect_err("the peer still writes");
         scene.raw.reset(0_u32.into()).unwrap();
         timeout(SECOND, closed).await.unwrap();
+    }
+}
+
+/// The peer's own direction stays open or has ended long before, so only the STOP_SENDING tells.
+#[tokio::test(start_paused = true)]
+async fn a_stop_alone_ends_a_blocked_write_and_the_stream() {
+    for alpn in [ALPN, FLOW] {
+        let mut scene = Scene::new(alpn).await;
+        let large = vec![7; 4 << 20];
+        let mut writing = Box::pin(scene.accepted.write_all(&large));
+        timeout(SECOND, &mut writing).await.expect_err("the peer does not read");
+        scene.back.stop(0_u32.into()).unwrap();
+        timeout(SECOND / 5, writing).await.unwrap().unwrap_err();
+
+        let mut scene = Scene::new(alpn).await;
+        scene.raw.finish().unwrap();
+        let mut closed = Box::pin(scene.accepted.closed());
+        timeout(SECOND, &mut closed).await.expect_err("the peer still reads");
+        scene.back.stop(0_u32.into()).unwrap();
+        timeout(SECOND / 5, closed).await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unread_response_is_dropped_at_its_deadline() {
+    for alpn in [ALPN, FLOW] {
+        let scene = Scene::new(alpn).await;
+        let response: Arc<[u8]> = vec![7; 4 << 20].into();
+        let (node, shared) = (scene.world.nodes[0].life().transport().clone(), response.clone());
+        node.on_call_bytes("c", move |_, _| std::future::ready(Ok::<_, String>(shared.clone())))
+            .unwrap();
+        let (mut request, _unread) = scene.connection.open_bi().await.unwrap();
+        // A call, its time in milliseconds, its name, and no extensions.
+        let call = [&[0][..], &2000_u64.to_be_bytes(), &[1, b'c', 0]].concat();
+        request.write_all(&raw::framed(&call)).await.unwrap();
+        request.finish().unwrap();
+        sleep(SECOND).await;
+        assert_eq!(Arc::strong_count(&response), 3);
+        sleep(2 * SECOND).await;
+        assert_eq!(Arc::strong_count(&response), 2, "the test and the handler have it");
     }
 }

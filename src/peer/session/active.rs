@@ -99,6 +99,7 @@ impl<L: Link> ActiveLink<L> {
         let opened = self.open_bidi(self.calls.as_deref(), call.tier).await;
         let (mut out, mut arriving, _permit) = opened.map_err(CallError::ConnectionLost)?;
         let Some(mut request) = call.request.take() else { return Err(CallError::DeadlinePassed) };
+        call.progress.on_sent();
         Kind::Call(self.known(call.tier)).write_into(&mut request.message);
         set_time_left(
             &mut request.message,
@@ -116,19 +117,23 @@ impl<L: Link> ActiveLink<L> {
             let capacity = budgets.received.grant(len).await;
             let response = receive(&mut arriving, len, capacity.as_ref()).await?.freeze();
             expect_end(&mut arriving).await?;
-            Ok((response, capacity))
+            Ok(response)
         };
-        let (response, capacity) = match exchange.await {
-            Ok(received) => received,
+        let response = match exchange.await {
+            Ok(response) => response,
             Err(BidiError::Link(reason)) => return Err(CallError::ConnectionLost(reason)),
             Err(BidiError::Reset(_)) => {
                 let closed = Box::pin(timeout(CLOSE_GRACE, self.link.closed())).await;
+                // The deadline's timer does not fire while the caller's runtime is blocked.
+                if closed.is_err() && Instant::now() >= call.deadline {
+                    return Err(CallError::DeadlinePassed);
+                }
                 let breach = || AssociationError::Protocol("it reset a call".into());
                 return Err(CallError::ConnectionLost(closed.unwrap_or_else(|_| breach())));
             }
         };
         match read_response(&response) {
-            Ok(payload) => Ok((payload, capacity)),
+            Ok(payload) => Ok(payload),
             Err((Refusal::NoHandler, _)) => Err(CallError::NoHandler),
             Err((Refusal::Failed, text)) => Err(CallError::Failed(text)),
             Err((Refusal::Undecodable, text)) => Err(CallError::QuestionRefused(text)),

@@ -6,10 +6,10 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 
 use bytes::Bytes;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout_at};
 use tracing::Instrument;
 
-use super::messages::{expect_end, receive, send, write_all};
+use super::messages::{expect_end, receive, write_all};
 use super::{Shared, spans};
 use crate::config::memory_plan::SMALL_MESSAGE;
 use crate::link::{BidiError, Link, SendHalf, Traffic};
@@ -17,6 +17,7 @@ use crate::node::memory::{Class, Overdrafts, PeerMemory};
 use crate::peer::limits::Budgets;
 use crate::peer::permits::Permit;
 use crate::peer::{nesting, trace};
+use crate::tasks::after;
 use crate::wire::bidi::Tier;
 use crate::wire::call::{Refusal, Request, Response, read_request, refuse};
 use crate::wire::frame::CHUNK;
@@ -43,23 +44,33 @@ pub(super) async fn serve<L: Link>(
         response = respond(shared, arriving, len, tier, overloaded) => response,
     };
     // A malformed request gets an empty response, like one whose deadline has passed.
-    let [head, body] = response.unwrap_or_default();
-    if write_all(&mut out, head).await.is_ok() && send(&mut out, body).await.is_ok() {
+    let ([head, body], deadline) = response.unwrap_or_default();
+    let writing = async {
+        write_all(&mut out, head).await?;
+        write_all(&mut out, body).await
+    };
+    // A caller that neither reads nor cancels must not keep the response's capacity.
+    let written = match deadline {
+        Some(deadline) => timeout_at(deadline, writing).await.unwrap_or(Ok(())),
+        None => writing.await,
+    };
+    if written.is_ok() {
+        out.finish();
         let _ = poll_fn(|cx| out.poll_done(cx)).await;
     }
 }
 
-/// Returns the response in two parts.
+/// Returns the response in two parts, and the deadline of a handler's response.
 async fn respond<L: Link>(
     shared: &Shared<L>,
     mut arriving: L::ReceiveHalf,
     len: usize,
     tier: Tier,
     overloaded: bool,
-) -> Result<[Bytes; 2], BidiError> {
+) -> Result<([Bytes; 2], Option<Instant>), BidiError> {
     let refused = |refusal| {
         let text = if refusal == Refusal::Overloaded { "total_memory is exhausted" } else { "" };
-        Ok([refuse(refusal, text).freeze(), Bytes::new()])
+        Ok(([refuse(refusal, text).freeze(), Bytes::new()], None))
     };
     let refusal = match (shared.peer.node.is_running(), shared.handlers.calls.is_empty()) {
         (false, _) => Some(Refusal::ShuttingDown),
@@ -98,7 +109,8 @@ async fn respond<L: Link>(
         let response = nesting::serve(tier, capacity, throttle.run(handling)).await;
         throttle.reserve(response, &permit).await
     };
-    Ok(timeout(time_left, handling.instrument(span)).await.unwrap_or_default())
+    let deadline = after(time_left);
+    Ok((timeout_at(deadline, handling.instrument(span)).await.unwrap_or_default(), Some(deadline)))
 }
 
 /// Bounds the responses that wait to be sent.

@@ -1,0 +1,267 @@
+//! Keeps a call going while its owner does not poll it.
+//!
+//! A call holds permits and capacity on both nodes, and its place in their queues. Its owner may stop polling it and wait for
+//! another call that needs those, as a loop over `buffer_unordered` does. A task for each call would slow down the small ones.
+//! So the owner polls a call, and a helper task joins in only if the owner ignores a wake-up.
+
+use std::future::poll_fn;
+use std::mem;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::Duration;
+
+use tokio::runtime::Handle;
+use tokio::time::sleep;
+
+use crate::error::{AssociationError, CallError};
+use crate::peer::dyn_link::{BoxFuture, CallResult};
+use crate::tasks::after_ready_tasks;
+
+/// How long an owner may take to poll a call that was sent, and is woken.
+const POLL_GRACE: Duration = Duration::from_millis(2);
+
+/// A call that has begun, for its owner. Dropping it cancels the call.
+pub(super) struct Exchange(Arc<Shared>);
+
+/// Lets a call report that it has left all queues.
+pub(crate) struct Progress(Arc<Shared>);
+
+/// It is also the call's waker.
+struct Shared {
+    watchdog: Arc<Watchdog>,
+    /// Never held while the call is polled, woken or dropped.
+    state: Mutex<State>,
+}
+
+struct State {
+    stage: Stage,
+    /// Whether the call was woken after its latest poll began.
+    woken: bool,
+    polls: u64,
+    phase: Phase,
+    owner: Waker,
+    helper: Option<Waker>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// The call waits for a permit, capacity, a connection or a stream.
+    Queued,
+    Sent,
+}
+
+enum Stage {
+    Waiting(BoxFuture<'static, CallResult>),
+    /// The owner or the helper has taken the future.
+    Polling,
+    /// It holds no permit and no capacity any more.
+    Done(CallResult),
+    /// The owner has taken the result, or has cancelled.
+    Closed,
+}
+
+impl Exchange {
+    pub(super) fn new(
+        watchdog: &Arc<Watchdog>,
+        call: impl FnOnce(Progress) -> BoxFuture<'static, CallResult>,
+    ) -> Self {
+        let state = State {
+            stage: Stage::Polling,
+            woken: true,
+            polls: 0,
+            phase: Phase::Queued,
+            owner: Waker::noop().clone(),
+            helper: None,
+        };
+        let shared = Arc::new(Shared { watchdog: Arc::clone(watchdog), state: Mutex::new(state) });
+        let call = call(Progress(Arc::clone(&shared)));
+        shared.state().stage = Stage::Waiting(call);
+        Self(shared)
+    }
+
+    pub(super) fn poll(&self, cx: &Context<'_>) -> Poll<CallResult> {
+        let mut state = self.0.state();
+        state.owner.clone_from(cx.waker());
+        let mut state = self.0.advance(state);
+        match mem::replace(&mut state.stage, Stage::Closed) {
+            Stage::Done(result) => Poll::Ready(result),
+            Stage::Closed => panic!("a call was polled after its end"),
+            running => {
+                state.stage = running;
+                Poll::Pending
+            }
+        }
+    }
+}
+
+impl Drop for Exchange {
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        let (_call, helper) = (mem::replace(&mut state.stage, Stage::Closed), state.helper.take());
+        drop(state);
+        helper.into_iter().for_each(Waker::wake);
+    }
+}
+
+impl Progress {
+    pub(crate) fn on_sent(&self) {
+        self.0.state().phase = Phase::Sent;
+    }
+}
+
+impl State {
+    fn is_running(&self) -> bool {
+        matches!(self.stage, Stage::Waiting(_) | Stage::Polling)
+    }
+}
+
+impl Shared {
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    /// Polls the call if it was woken, unless the other task is doing that.
+    fn advance<'a>(self: &'a Arc<Self>, mut state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
+        let mut call = match mem::replace(&mut state.stage, Stage::Polling) {
+            Stage::Waiting(call) if state.woken => call,
+            stage => {
+                state.stage = stage;
+                return state;
+            }
+        };
+        state.woken = false;
+        state.polls += 1;
+        drop(state);
+        let polled = call.as_mut().poll(&mut Context::from_waker(&Arc::clone(self).into()));
+        let stage = match polled {
+            Poll::Ready(result) => Stage::Done(result),
+            Poll::Pending => Stage::Waiting(call),
+        };
+        let mut state = self.state();
+        if !state.is_running() {
+            drop((state, stage));
+            return self.state();
+        }
+        state.stage = stage;
+        // The helper may have been woken meanwhile, and have found nothing to poll.
+        if let Some(helper) = state.helper.clone().filter(|_| state.woken) {
+            let owner = state.owner.clone();
+            drop(state);
+            [helper, owner].into_iter().for_each(Waker::wake);
+            return self.state();
+        }
+        state
+    }
+
+    /// Starts the helper if the call has still been polled so many times.
+    fn help_unless_polled(self: &Arc<Self>, polls: u64) {
+        let mut state = self.state();
+        if state.polls == polls && state.helper.is_none() && state.is_running() {
+            state.helper = Some(Waker::noop().clone());
+            drop(state);
+            let helper = Helper(Arc::clone(self));
+            self.watchdog.runtime.spawn(poll_fn(move |cx| helper.poll(cx)));
+        }
+    }
+}
+
+impl Wake for Shared {
+    fn wake(self: Arc<Self>) {
+        let mut state = self.state();
+        if mem::replace(&mut state.woken, true) || !state.is_running() {
+            return;
+        }
+        let (owner, helper) = (state.owner.clone(), state.helper.clone());
+        let State { phase, polls, .. } = *state;
+        drop(state);
+        match helper {
+            Some(helper) => helper.wake(),
+            None => self.watchdog.watch(phase, Woken { call: Arc::downgrade(&self), polls }),
+        }
+        // Also beside a helper, so that the deadline holds while the node's runtime is blocked. Last, so that it runs next.
+        owner.wake();
+    }
+}
+
+/// Polls a call beside its owner.
+struct Helper(Arc<Shared>);
+
+impl Helper {
+    fn poll(&self, cx: &Context<'_>) -> Poll<()> {
+        let mut state = self.0.state();
+        state.helper = Some(cx.waker().clone());
+        if self.0.advance(state).is_running() { Poll::Pending } else { Poll::Ready(()) }
+    }
+}
+
+impl Drop for Helper {
+    /// Ends a call that outlives the node's runtime, because it may hold timers of that runtime.
+    fn drop(&mut self) {
+        let mut state = self.0.state();
+        let error = match state.stage {
+            Stage::Waiting(_) if state.phase == Phase::Queued => Some(CallError::ShuttingDown),
+            Stage::Waiting(_) | Stage::Polling => {
+                Some(CallError::ConnectionLost(AssociationError::ShuttingDown))
+            }
+            Stage::Done(_) => None,
+            Stage::Closed => return,
+        };
+        let call = error.map(|error| mem::replace(&mut state.stage, Stage::Done(Err(error))));
+        let owner = state.owner.clone();
+        drop((state, call));
+        owner.wake();
+    }
+}
+
+/// Finds the calls to one peer whose owners ignore a wake-up.
+pub(crate) struct Watchdog {
+    runtime: Handle,
+    /// The calls that were woken, by [`Phase`]. Each list has a task, except while it is `None`.
+    woken: [Mutex<Option<Vec<Woken>>>; 2],
+}
+
+struct Woken {
+    call: Weak<Shared>,
+    polls: u64,
+}
+
+impl Watchdog {
+    pub(crate) fn new(runtime: &Handle) -> Arc<Self> {
+        Arc::new(Self { runtime: runtime.clone(), woken: Default::default() })
+    }
+
+    fn watch(self: &Arc<Self>, phase: Phase, call: Woken) {
+        let mut woken = lock(&self.woken[phase as usize]);
+        let idle = woken.is_none();
+        woken.get_or_insert_default().push(call);
+        drop(woken);
+        if idle {
+            self.runtime.spawn(Arc::clone(self).run(phase));
+        }
+    }
+
+    async fn run(self: Arc<Self>, phase: Phase) {
+        while let Some(woken) = self.take(phase) {
+            match phase {
+                // Queued calls wake each other in turn, so delays would add up.
+                Phase::Queued => after_ready_tasks().await,
+                Phase::Sent => sleep(POLL_GRACE).await,
+            }
+            for Woken { call, polls } in woken {
+                if let Some(call) = call.upgrade() {
+                    call.help_unless_polled(polls);
+                }
+            }
+        }
+    }
+
+    fn take(&self, phase: Phase) -> Option<Vec<Woken>> {
+        let mut woken = lock(&self.woken[phase as usize]);
+        woken.take_if(|woken| woken.is_empty());
+        woken.as_mut().map(mem::take)
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
