@@ -49,7 +49,8 @@ struct Feeds {
 /// which together count as one byte stream. A request may have 64 KiB.
 ///
 /// A server that [shuts down](ClusterTransport::shutdown) delivers every item that the stream has yielded. It also takes those
-/// that are ready, such as the rest of a channel, for up to 250 ms and 1 MiB. Then the subscriber gets an error, and the
+/// that are ready, such as the rest of a channel, up to 1 MiB, and waits up to 250 ms for a subscriber that lags. Then
+/// the subscriber gets an error, and the
 /// [report](crate::ShutdownReport::interrupted_subscriptions) counts it. To wait for a stream's end, declare the feed
 /// [`finite`](Self::finite).
 ///

@@ -17,8 +17,9 @@ use super::frame::{Frame, Kind, SHUTTING_DOWN};
 use crate::node::{Node, OpenSubscription};
 use crate::typed::cbor;
 
-/// A shutdown takes ready items for so long, and for so much credit, because an endless stream may always be ready.
+/// How long a shutdown waits for more credit. Items with credit have no time limit, or a busy host would lose them.
 const GRACE: Duration = Duration::from_millis(250);
+/// How much credit the last items may take, because an endless stream may always be ready.
 const GRACE_CREDIT: u64 = 1 << 20;
 
 /// The sending side of one subscription.
@@ -95,7 +96,7 @@ impl Out {
         }
         let (deadline, limit) = (Instant::now() + GRACE, self.used + GRACE_CREDIT);
         loop {
-            if self.used >= limit || Instant::now() >= deadline {
+            if self.used >= limit {
                 return Err(Interrupted);
             }
             timeout_at(deadline, self.credit()).await.map_err(|_| Interrupted)?;
