@@ -5,7 +5,7 @@ mod merge;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
-use foca::{Config, Error, Foca, PostcardCodec, Timer};
+use foca::{Config, Error, Foca, Message, PostcardCodec, Timer};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use serde_bytes::ByteBuf;
@@ -140,6 +140,10 @@ impl Engine {
         self.outlet.mute = matches!(timer, Timer::ChangeSuspectToDown { .. });
         let result = self.foca.handle_timer(timer, &mut self.outlet);
         self.outlet.mute = false;
+        // Only the suspect can refute a suspicion, and gossip to random members may miss it.
+        for suspect in std::mem::take(&mut self.outlet.suspects) {
+            self.send(suspect.id().clone(), Message::Gossip, vec![suspect]);
+        }
         // Only the node that has declared a member down looks for it. That is at least one on each side of a partition.
         for change in &self.outlet.changed {
             if let Change::Down(member) = change

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use foca::{Notification, Runtime, Timer};
+use foca::{Member, Notification, Runtime, State, Timer};
 use tokio::time::Instant;
 
 use super::{Change, NodeId};
@@ -36,6 +36,8 @@ pub(super) struct Outlet {
     scheduled: u64,
     /// Changes that the published list of members does not show yet.
     pub(super) changed: Vec<Change>,
+    /// Members that have just failed a probe, and are to be told.
+    pub(super) suspects: Vec<Member<NodeId>>,
     /// Drops packets, until foca reports a member as down. `Engine::remind` has the reason.
     pub(super) mute: bool,
     /// Set when the node shuts down. Nobody can answer this node any more, which must not make the others look dead.
@@ -49,6 +51,7 @@ impl Outlet {
             timers: BTreeMap::new(),
             scheduled: 0,
             changed: Vec::new(),
+            suspects: Vec::new(),
             mute: false,
             over: false,
         }
@@ -103,6 +106,9 @@ impl Runtime<NodeId> for Outlet {
     }
 
     fn submit_after(&mut self, event: Timer<NodeId>, after: Duration) {
+        if let Timer::ChangeSuspectToDown { member_id, incarnation, .. } = &event {
+            self.suspects.push(Member::new(member_id.clone(), *incarnation, State::Suspect));
+        }
         self.schedule(Due::Foca(event), after);
     }
 }

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use foca::{Header, Identity, Member, Message, ProbeNumber, Runtime, State, Timer};
+use foca::{Header, Identity, Member, Message, Runtime, State, Timer};
 use rand::seq::IteratorRandom;
 
 use super::Engine;
@@ -50,7 +50,8 @@ impl Engine {
             && sender.incarnation < known.id().incarnation
         {
             if let Message::Ping(number) = packet.header.message {
-                self.acknowledge(sender.clone(), number);
+                // It is no member yet, and must not declare this node down meanwhile.
+                self.send(sender.clone(), Message::Ack(number), Vec::new());
             }
             if known.state() == State::Down {
                 self.prepare_succession(known.id().clone(), sender);
@@ -71,12 +72,16 @@ impl Engine {
         Some(packet)
     }
 
-    /// Responds to a process that is no member yet, so that it does not declare this node down meanwhile.
-    fn acknowledge(&mut self, dst: NodeId, probe: ProbeNumber) {
+    /// Sends a packet that foca would not. Its refutation count of 0 changes nothing at the receiver.
+    pub(super) fn send(
+        &mut self,
+        dst: NodeId,
+        message: Message<NodeId>,
+        updates: Vec<Member<NodeId>>,
+    ) {
         let src = self.foca.identity().clone();
-        let header =
-            Header { src, src_incarnation: 0, dst: dst.clone(), message: Message::Ack(probe) };
-        if let Some(bytes) = (Packet { header, updates: Vec::new() }).encode() {
+        let header = Header { src, src_incarnation: 0, dst: dst.clone(), message };
+        if let Some(bytes) = (Packet { header, updates }).encode() {
             self.outlet.send_to(dst, &bytes);
         }
     }
