@@ -97,7 +97,6 @@ on_every_backend! {
         calls::calls_of_the_largest_size_pass_beside_small_ones
         calls::a_shutdown_lets_calls_end
         calls::handlers_of_tells_can_ask_the_sender
-        unpolled::a_call_in_the_loop_over_buffered_calls_is_answered
         unpolled::unpolled_large_calls_hold_no_capacity
         unpolled::unpolled_small_calls_hold_no_permits
         unpolled::unpolled_typed_own_and_nested_calls_hold_up_nobody

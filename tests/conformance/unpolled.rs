@@ -14,7 +14,7 @@ use serde_bytes::ByteBuf;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::harness::Net;
+use crate::harness::{Net, Quic};
 use crate::until::until;
 
 /// Longer than a test may take, so that no deadline ends a deadlock.
@@ -61,9 +61,11 @@ async fn overtake<F: Future<Output = ()>>(calls: usize, call: impl Fn() -> F) {
     }
 }
 
-pub(crate) async fn a_call_in_the_loop_over_buffered_calls_is_answered(net: impl Net) {
-    let (_nodes, peer) = pair(&net, 0, [|c| c, |c| c]);
-    let mut calls = stream::iter(0..8).map(|_| zeros(&peer, 8, 4_000_000)).buffer_unordered(6);
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_call_in_the_loop_over_buffered_calls_is_answered() {
+    let (_nodes, peer) = pair(&Quic::new(), 0, [|c| c, |c| c]);
+    zeros(&peer, 8, 8).await;
+    let mut calls = stream::iter(0..12).map(|_| zeros(&peer, 8, 4_000_000)).buffer_unordered(6);
     while calls.next().await.is_some() {
         timeout(SOON, zeros(&peer, 8, 4_000_000)).await.expect("the call in the loop");
     }

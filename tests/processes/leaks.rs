@@ -104,7 +104,7 @@ async fn calls(meter: &mut Meter, peer: &Peer) {
     let call = |request: &[u8]| peer.call_bytes("call", request);
     let failed = async |request| assert!(matches!(call(request).await, Err(CallError::Failed(_))));
     meter.run("small call", async || drop(call(b"").await.unwrap())).await;
-    // One at a time, the response overtakes the acknowledgement of the request.
+    // One at a time, so that a response may overtake the acknowledgement of its request.
     meter.concurrent = 1;
     meter.run("large request", async || drop(call(&LARGE).await.unwrap())).await;
     meter.concurrent = BATCH;
@@ -162,7 +162,7 @@ async fn streams(meter: &mut Meter, peer: &Peer) {
 
 async fn poll_once(future: impl Future) {
     let mut future = pin!(tokio::task::coop::unconstrained(future));
-    poll_fn(|cx| Poll::Ready(drop(future.as_mut().poll(cx)))).await;
+    let _ = poll_fn(|cx| Poll::Ready(future.as_mut().poll(cx))).await;
 }
 
 struct Meter {
