@@ -163,7 +163,8 @@ impl Excuses {
             Fault::FlowOutage { .. } => {
                 Effects { delays: until(*applied, RECOVERY - PROMPT), ..none }
             }
-            Fault::Renewal(_) => Effects { replaces: until(*applied, RECOVERY), ..none },
+            // Beside another fault it lasts as long as that, which may delay the new connections.
+            Fault::Renewal(_) => Effects { replaces: until(end, RECOVERY), ..none },
             Fault::Loss { .. } => Effects { loses_packets: Some(span.clone()), ..none },
             Fault::BusyCores | Fault::DnsOutage => none,
         }
@@ -205,15 +206,16 @@ impl Excuses {
         let delays = excusing.flat_map(|pair| self.spans(*pair, |e| &e.delays));
         let held_up = covered(span, delays.chain(self.stalls(&members, span)));
         let is_lossy = self.spans(pairs[0], |e| &e.loses_packets).any(|loss| overlap(&loss, span));
-        // Tells wait for those before them in their lane, and large calls for capacity.
+        // Large messages share capacity and their member's thread. Tells wait for those in their lane, and a drain for all.
+        use Kind as K;
         let queues = operation.bytes > LARGE
             || matches!(
                 operation.kind,
-                Kind::Tell | Kind::Reply | Kind::Flush | Kind::FlushOfFailure | Kind::Broadcast
+                K::Tell | K::Reply | K::Flush | K::FlushOfFailure | K::Broadcast | K::Shutdown
             );
-        let transfers = self.transfers.iter();
-        let beside = transfers
-            .filter(|(pair, during, _)| queues && pairs.contains(pair) && overlap(during, span));
+        let beside = self.transfers.iter().filter(|((a, b), during, _)| {
+            queues && overlap(during, span) && (members.contains(a) || members.contains(b))
+        });
         let bytes: usize = beside.map(|(.., bytes)| bytes).sum();
         beyond > held_up + bytes as f64 / RATE + if is_lossy { PROMPT } else { 0.0 }
     }
