@@ -92,10 +92,11 @@ pub(crate) struct Violation {
 }
 
 pub(crate) fn violations(history: &History) -> Vec<Violation> {
-    let excuses = Excuses::new(history);
     let mut found = Vec::new();
+    let handled = ledger::handled(history, &mut found);
+    let excuses = Excuses::new(history, &handled);
     operations::check(history, &excuses, &mut found);
-    ledger::check(history, &excuses, &mut found);
+    ledger::check(history, &handled, &excuses, &mut found);
     connections::check(history, &excuses, &mut found);
     membership::check(history, &excuses, &mut found);
     trends::check(history, &mut found);

@@ -49,6 +49,8 @@ pub(crate) struct Life {
     pub(crate) stock_buffers: bool,
     /// Stretches the workload's waits.
     pub(crate) pace: u32,
+    /// How many nodes share its heap.
+    pub(crate) nodes: usize,
 }
 
 #[derive(Debug, Serialize, Deserialize)]

@@ -74,6 +74,7 @@ impl Hosts {
 impl World for Hosts {
     /// Takes a few tenths of a core, unoptimized.
     const PACE: u32 = 2;
+    const NODES: usize = 1;
 
     fn clock(&self) -> Clock {
         Clock::System(self.begin)

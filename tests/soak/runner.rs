@@ -43,6 +43,8 @@ pub(crate) type Flow = [SocketAddr; 2];
 pub(crate) trait World {
     /// See [`Life::pace`].
     const PACE: u32;
+    /// See [`Life::nodes`].
+    const NODES: usize;
 
     fn clock(&self) -> Clock;
 
@@ -157,7 +159,10 @@ impl<W: World> Runner<'_, W> {
         self.lives += 1;
         let (incarnation, seed) = (self.lives, self.random.next());
         let stock_buffers = self.random.chance(0.5);
-        self.world.start(Life { member, incarnation, seed, stock_buffers, pace: W::PACE }, new_ip);
+        self.world.start(
+            Life { member, incarnation, seed, stock_buffers, pace: W::PACE, nodes: W::NODES },
+            new_ip,
+        );
         let reader = Reader::open(self.folder, incarnation).unwrap();
         self.members[member] = Some(Watched { incarnation, reader, view: View::default() });
     }

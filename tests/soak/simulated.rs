@@ -73,6 +73,7 @@ impl Simulation {
 impl World for Simulation {
     /// The workload costs as much CPU time as on hosts, so it is slower here, to get through hours.
     const PACE: u32 = 6;
+    const NODES: usize = MEMBERS;
 
     fn clock(&self) -> Clock {
         Clock::Simulated(self.begin)

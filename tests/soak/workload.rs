@@ -58,6 +58,7 @@ pub(crate) fn start(cx: &Arc<Context>) -> JoinSet<()> {
     tasks.spawn(tells::gossip(worker()));
     tasks.spawn(calls::hedged(worker()));
     tasks.spawn(calls::cancelled(worker()));
+    tasks.spawn(calls::cancelled_large(worker()));
     tasks.spawn(calls::buffered(worker()));
     tasks.spawn(streams::upload(worker()));
     tasks

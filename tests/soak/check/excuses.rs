@@ -14,6 +14,7 @@
 //!
 //! A starved host gets no allowance. Only the stalls that a process has measured count, for as long as they lasted.
 
+use super::ledger::Handled;
 use super::{Applied, History};
 use crate::MEMBERS;
 use crate::journal::{Entry, Seconds, Span};
@@ -78,7 +79,7 @@ fn covered(span: &Span, parts: impl Iterator<Item = Span>) -> Seconds {
 }
 
 impl Excuses {
-    pub(super) fn new(history: &History) -> Self {
+    pub(super) fn new(history: &History, handled: &Handled) -> Self {
         let mut this =
             Self { effects: Vec::new(), stalls: Default::default(), transfers: Vec::new() };
         let mut faults = history.faults.clone();
@@ -94,8 +95,11 @@ impl Excuses {
                             faults.push(Applied { fault, applied: span.start, span });
                         }
                     }
-                    Entry::Operation(Operation { to, began, bytes, .. }) if bytes > LARGE => {
-                        this.transfers.push(((member, to), began..at + bytes as f64 / RATE, bytes));
+                    Entry::Operation(Operation { id, to, began, bytes, .. }) if bytes > LARGE => {
+                        // A tell is accepted long before it has arrived.
+                        let end =
+                            handled.get(&(id, to)).map_or(*at, |(handled, _)| handled.max(*at));
+                        this.transfers.push(((member, to), began..end, bytes));
                     }
                     _ => {}
                 }

@@ -12,18 +12,22 @@ use crate::member::IDS;
 use crate::operation::{Kind, Operation, Outcome};
 
 /// When each message was handled, and whether its handler failed, by id and receiver.
-type Handled = HashMap<(u64, usize), (Seconds, bool)>;
+pub(super) type Handled = HashMap<(u64, usize), (Seconds, bool)>;
 
-pub(super) fn check(history: &History, excuses: &Excuses, found: &mut Vec<Violation>) {
-    let handled = handled(history, found);
+pub(super) fn check(
+    history: &History,
+    handled: &Handled,
+    excuses: &Excuses,
+    found: &mut Vec<Violation>,
+) {
     for process in &history.processes {
-        results(process, &handled, excuses, found);
-        tells(process, &handled, excuses, found);
-        flushes(process, &handled, found);
+        results(process, handled, excuses, found);
+        tells(process, handled, excuses, found);
+        flushes(process, handled, found);
     }
 }
 
-fn handled(history: &History, found: &mut Vec<Violation>) -> Handled {
+pub(super) fn handled(history: &History, found: &mut Vec<Violation>) -> Handled {
     let mut handled = Handled::new();
     for process in &history.processes {
         let mut latest = HashMap::new();

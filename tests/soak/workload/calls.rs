@@ -1,10 +1,12 @@
 //! Calls in each form, and each way to stop waiting for them.
 
+use std::future::pending;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use futures_util::{FutureExt, StreamExt, stream};
 use serde_bytes::ByteBuf;
+use tokio::task::unconstrained;
 use tokio::time::timeout;
 
 use super::Worker;
@@ -104,7 +106,7 @@ pub(super) async fn hedged(mut worker: Worker) {
     }
 }
 
-/// Starts many calls, and drops them after their first poll or a little later.
+/// Starts many small calls, and drops them after their first poll or a little later.
 pub(super) async fn cancelled(mut worker: Worker) {
     loop {
         let to = worker.other();
@@ -120,7 +122,24 @@ pub(super) async fn cancelled(mut worker: Worker) {
         } else {
             _ = timeout(wait, calls).await;
         }
-        worker.rest(150, 500).await;
+        worker.rest(300, 1000).await;
+    }
+}
+
+/// Drops calls whose requests exceed the flow control window. Nothing yields in between, so that costs no traffic.
+pub(super) async fn cancelled_large(mut worker: Worker) {
+    let cx = worker.cx.clone();
+    let request = Request { id: cx.id(), len: 300_000, ..Request::default() }.encode();
+    loop {
+        let to = worker.other();
+        let calls = async {
+            for _ in 0..20 {
+                unconstrained(cx.peer(to).call_bytes(CALL_BYTES, &request)).now_or_never();
+            }
+            pending::<Result<(), Failure>>().await
+        };
+        cx.attempt(cx.operation(Kind::CancelledCalls, to), calls).now_or_never();
+        worker.rest(100, 300).await;
     }
 }
 
