@@ -204,22 +204,36 @@ impl<L: Link> Session<L> {
     /// Sends the last acknowledgements and a goodbye, waits until the peer has them, and closes the link. If tells
     /// are pending, also waits for the peer's last acknowledgements. All this takes at most `limit`.
     pub(crate) async fn say_goodbye(mut self, close: AssociationError, limit: Duration) {
+        tokio::select! {
+            biased;
+            _ = self.path_lost() => {}
+            () = self.send_last(&close, limit) => {}
+        }
+        self.shared.link.close(&close);
+    }
+
+    /// Watches the path while the driver does not, and returns why the connection is lost.
+    pub(crate) fn path_lost(&self) -> impl Future<Output = AssociationError> + use<L> {
+        let (shared, health) = (Arc::clone(&self.shared), self.health.clone());
+        async move { shared.path_lost(health).await }
+    }
+
+    async fn send_last(&mut self, close: &AssociationError, limit: Duration) {
         // The readers keep running, although what they read is not handled any more. If they ended now, the peer
         // would see its streams refused before it has our last acknowledgements, and take that for an error.
         let end = Instant::now() + limit;
         if let Some(gossip) = &mut self.gossip {
             // On a shutdown, wait until the last gossip is sent, because it often says that this node leaves. Wait for
             // half the time at most, because a peer that reads no gossip still needs our acknowledgements.
-            if close == AssociationError::ShuttingDown {
+            if *close == AssociationError::ShuttingDown {
                 let _ = timeout(limit / 2, gossip).await;
             } else {
                 gossip.abort();
             }
         }
-        let idle = close == AssociationError::Idle;
+        let idle = *close == AssociationError::Idle;
         let reason = if idle { GoodbyeReason::Idle } else { GoodbyeReason::ShutDown };
         let _ = timeout_at(end, self.exchange_goodbyes(reason)).await;
-        self.shared.link.close(&close);
     }
 
     /// Ends a connection that another one has replaced, as soon as no call and no byte stream uses it any more. Ends it
@@ -236,7 +250,7 @@ impl<L: Link> Session<L> {
         let _ = self.shared.replaced.set(());
         async move {
             let shared = Arc::clone(&self.shared);
-            let health = self.health.clone();
+            let path_lost = self.path_lost();
             let over = async {
                 // If both nodes dialled, each may wait for the other.
                 let limit = shared.peer.node.config.dial_timeout;
@@ -257,7 +271,7 @@ impl<L: Link> Session<L> {
                 // The peer may not know yet that it has another connection. It must not take this for its end.
                 _ = shared.distrusted(), if !dialled => AssociationError::Superseded,
                 reason = shared.distrusted(), if dialled => reason,
-                reason = shared.path_lost(health) => reason,
+                reason = path_lost => reason,
                 // After an error too: then the driver has ended.
                 reason = end => reason.unwrap_or(AssociationError::ShuttingDown),
                 reason = shared.link.closed() => reason,
@@ -312,7 +326,6 @@ impl<L: Link> Shared<L> {
         health.verdict()
     }
 
-    /// Watches the path of a replaced connection, and returns why its calls and byte streams can expect nothing more.
     async fn path_lost(&self, mut health: Health) -> AssociationError {
         loop {
             sleep(INTERVAL).await;

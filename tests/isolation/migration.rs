@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_quic::{ByteStream, CallError, Peer};
+use cluster_quic::{AssociationError, ByteStream, CallError, Peer};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -191,4 +191,35 @@ async fn a_replaced_connection_migrates_too() {
         }
         assert_eq!(pair.connections(), [2, 2]);
     }
+}
+
+/// As when one of several parallel routes has failed.
+#[tokio::test(start_paused = true)]
+async fn a_spare_port_may_be_dropped_too() {
+    for sender in [0, 1] {
+        let pair = Pair::new(&lan()).await;
+        let mut stream = pair.stream(sender).await;
+        sleep(SECOND / 10).await;
+        pair.drop_flows(&pair.flows(&[0, 1]), true);
+        let (dialler, acceptor) = (pair.address(0), pair.address(1));
+        let next_spare = async {
+            while pair.network().flow(dialler, acceptor).0 == dialler {
+                sleep(SECOND / 10_000).await;
+            }
+            let (spare, _) = pair.network().flow(dialler, acceptor);
+            pair.drop_flows(&[(spare, acceptor), (acceptor, spare)], true);
+        };
+        let (took, ()) = tokio::join!(echo(&mut stream), next_spare);
+        assert!(took < 2 * SECOND, "sender {sender}: {took:?}");
+        assert_eq!(pair.connections(), [1, 1]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_goodbye_gets_past_a_dropped_flow() {
+    let pair = Pair::new(&lan()).await;
+    pair.drop_flows(&pair.flows(&[0, 1]), true);
+    let report = pair.nodes[0].transport.shutdown(15 * SECOND).await;
+    assert!(report.took < 2 * SECOND, "{report:?}");
+    assert_eq!(pair.peers[1].stats().last_error, Some(AssociationError::Goodbye));
 }

@@ -94,7 +94,7 @@ impl Dialler {
         if addresses.is_empty() {
             return Err(AssociationError::Superseded);
         }
-        let spare = || self.common.ports.upgrade()?.spare(None).map(Port::Spare);
+        let spare = || self.common.ports.upgrade()?.spare(&[]).map(Port::Spare);
         let from = async |port| {
             let dialler = Self { port, ..self.clone() };
             first_of(addresses.clone(), |to| dialler.clone().connect(to, host.to_owned())).await

@@ -16,12 +16,24 @@ use crate::link::Echo;
 /// How many probes from other ports may be in flight: those of two seconds.
 const MAX_TRIALS: usize = 8;
 
+/// A probe avoids so many of the spare ports that were tried last. More would open more sockets for each paused peer.
+const AVOIDED: usize = 2;
+
 /// Where packets leave from.
 #[derive(Debug, Clone, Default)]
 pub(super) enum Port {
     #[default]
     Listening,
     Spare(Arc<Closable>),
+}
+
+impl Port {
+    fn spare(&self) -> Option<&Arc<Closable>> {
+        match self {
+            Self::Listening => None,
+            Self::Spare(socket) => Some(socket),
+        }
+    }
 }
 
 /// Shared by a link and its congestion controllers. quinn makes a new controller when the peer migrates.
@@ -68,22 +80,19 @@ impl Path {
         self.probing.store(true, Relaxed);
     }
 
-    /// Sends the next packet from another port: a `spare` one other than the given one, and the listening one in turn.
+    /// Sends the next packet from a port that was not tried lately: the listening one, or a `spare` other than the given ones.
     pub(super) fn try_other_port(
         &self,
-        spare: impl FnOnce(Option<&Arc<Closable>>) -> Option<Arc<Closable>>,
+        spare: impl FnOnce(&[Arc<Closable>]) -> Option<Arc<Closable>>,
     ) {
         let state = self.state();
-        let port = state.port.clone();
-        let tried_listening = matches!(state.trials.back(), Some((_, Port::Listening)));
+        let tried = || [&state.port].into_iter().chain(state.trials.iter().rev().map(|t| &t.1));
+        let listening_failed = tried().any(|port| matches!(port, Port::Listening));
+        let avoid: Vec<_> = tried().filter_map(Port::spare).take(AVOIDED).cloned().collect();
         drop(state);
-        self.state().next = match &port {
-            Port::Listening => spare(None).map(Port::Spare),
-            Port::Spare(own) if tried_listening => {
-                Some(spare(Some(own)).map_or(Port::Listening, Port::Spare))
-            }
-            Port::Spare(_) => Some(Port::Listening),
-        };
+        let port =
+            if listening_failed { spare(&avoid).map(Port::Spare) } else { Some(Port::Listening) };
+        self.state().next = port;
     }
 
     /// Lifts the congestion window for good. While it is full, quinn does not tell the peer that the connection is closed

@@ -54,8 +54,8 @@ impl Ports {
         Ok(Arc::new(Self { listening, open, spares: Mutex::default() }))
     }
 
-    /// A spare port other than `avoid`, if the node can have one.
-    pub(super) fn spare(&self, avoid: Option<&Arc<Closable>>) -> Option<Arc<Closable>> {
+    /// A spare port that is not in `avoid`, if the node can have one.
+    pub(super) fn spare(&self, avoid: &[Arc<Closable>]) -> Option<Arc<Closable>> {
         let mut spares = self.spares();
         let open = self.open.as_ref().filter(|_| !spares.closed)?;
         spares.sockets.retain(|(socket, _)| socket.strong_count() > 0);
@@ -64,7 +64,7 @@ impl Ports {
             spares.sockets.rotate_left(1);
         }
         let usable = |(socket, opened): &(Weak<Closable>, Instant)| {
-            let avoided = avoid.is_some_and(|avoid| Arc::as_ptr(avoid) == socket.as_ptr());
+            let avoided = avoid.iter().any(|avoid| Arc::as_ptr(avoid) == socket.as_ptr());
             socket.upgrade().filter(|_| !avoided && (full || opened.elapsed() < FRESH))
         };
         if let Some(socket) = spares.sockets.iter().find_map(usable) {

@@ -16,7 +16,7 @@ use crate::peer::PeerCore;
 use crate::peer::association::Input;
 use crate::peer::outbound::TellLane;
 use crate::peer::quarantine_list::QuarantineList;
-use crate::peer::session::UNRESPONSIVE;
+use crate::peer::session::{Session, UNRESPONSIVE};
 use crate::stats::{Lost, PeerState};
 
 /// A peer still counts as unreachable for so long after the last try, because applications pause between calls.
@@ -227,7 +227,19 @@ impl<B: Backend> Driver<B> {
         self.attach_writers();
         self.peer.close();
         self.peer.inbound.fence();
-        let _ = timeout_at(deadline, settled(&self.peer)).await;
+        // The handlers' acknowledgements may need another port. They finish even if the path is lost.
+        let path = self.session.as_ref().map(Session::path_lost);
+        let watched = async {
+            if let Some(path) = path {
+                path.await;
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            _ = timeout_at(deadline, settled(&self.peer)) => {}
+            () = watched => {}
+        }
         // From here on no handler is called, even if there are still received tells.
         self.peer.inbound.end();
         self.end_replaced(0, &AssociationError::ShuttingDown);
