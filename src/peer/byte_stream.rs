@@ -54,7 +54,7 @@ impl Peer {
     /// ([`on_stream`](crate::ClusterTransport::on_stream)). Use it for what is too large for a message, such as a
     /// snapshot. If there is no connection, or too many streams are open, this waits, for up to 10 s.
     /// To wait longer for a peer that is away, await [`connect`](Self::connect) first. If you stop polling the future, it
-    /// leaves the queue within 100 ms, and joins it again at the next poll.
+    /// leaves the queue within 100 ms, and joins it again at the next poll. Each time it then keeps its place twice as long.
     ///
     /// It does not wait for the peer. While the peer's handlers are busy, the stream waits there, and so does `shutdown`.
     /// If the peer refuses the stream, reading, writing and `shutdown` return the reason.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use cluster_quic::{ByteStream, CallError, Peer, Received};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::delays::{Delays, SMALL};
 use crate::network::Pipe;
@@ -181,4 +181,29 @@ async fn a_call_survives_the_end_of_an_idle_connection() {
         assert_eq!(peer.call::<usize>("len", "text").await, Ok(4), "after {millis} ms");
     }
     assert!(peer.stats().associations > 5, "the connection was released");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slowly_polled_open_stream_gets_its_turn() {
+    let world = World::new();
+    let a = world.node(|config| config.max_streams(1), Arc::new(Nowhere));
+    let b = world.node(|config| config, Arc::new(Nowhere));
+    b.transport.on_stream("idle", |stream: ByteStream| stream.closed()).unwrap();
+    let peer = a.connect(&b).await;
+    for peer in [peer.clone(), peer.clone()] {
+        tokio::spawn(async move {
+            while let Ok(_stream) = peer.open_stream("idle").await {
+                sleep(Duration::from_millis(200)).await;
+            }
+        });
+    }
+    sleep(Duration::from_secs(1)).await;
+    let mut opening = std::pin::pin!(peer.open_stream("idle"));
+    let opened = loop {
+        match timeout(Duration::from_millis(10), &mut opening).await {
+            Ok(opened) => break opened,
+            Err(_) => sleep(Duration::from_millis(150)).await,
+        }
+    };
+    opened.unwrap();
 }

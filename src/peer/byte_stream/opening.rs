@@ -11,7 +11,8 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
-/// How often the owner is woken, and how long it may take to poll.
+/// How often the owner is woken, and how long it may take to poll. It doubles with each attempt, or a slow owner would
+/// never keep its place for long enough.
 const PROBE_INTERVAL: Duration = Duration::from_millis(50);
 
 struct Slot<F> {
@@ -26,22 +27,24 @@ where
     F: Future + Send + 'static,
 {
     let slot = Arc::new(Mutex::new(Slot { attempt: None, owner: None }));
+    let mut interval = PROBE_INTERVAL;
     poll_fn(|cx| {
         let mut state = lock(&slot);
         let first = state.attempt.is_none();
         let polled = state.attempt.get_or_insert_with(|| Box::pin(start())).as_mut().poll(cx);
         state.owner = Some(cx.waker().clone());
         if first && polled.is_pending() {
-            runtime.spawn(probe(Arc::downgrade(&slot)));
+            runtime.spawn(probe(Arc::downgrade(&slot), interval));
+            interval *= 2;
         }
         polled
     })
     .await
 }
 
-async fn probe<F>(slot: Weak<Mutex<Slot<F>>>) {
+async fn probe<F>(slot: Weak<Mutex<Slot<F>>>, interval: Duration) {
     loop {
-        sleep(PROBE_INTERVAL).await;
+        sleep(interval).await;
         let Some(slot) = slot.upgrade() else { return };
         let mut state = lock(&slot);
         let Some(owner) = state.owner.take() else { return state.attempt = None };
