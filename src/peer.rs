@@ -37,7 +37,7 @@ pub(crate) mod hub;
 pub(crate) mod inbound;
 pub(crate) mod input;
 pub(crate) mod limits;
-mod nesting;
+pub(crate) mod nesting;
 pub(crate) mod outbound;
 pub(crate) mod permits;
 pub(crate) mod quarantine_list;

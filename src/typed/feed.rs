@@ -27,8 +27,10 @@ use crate::error::{CallError, HandlerExists};
 use crate::peer::Peer;
 use crate::peer::handler::Named;
 use crate::peer::limits::DEFAULT_TIMEOUT;
+use crate::peer::nesting;
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::wire::FrameError;
+use crate::wire::bidi::Tier;
 
 /// The name of the byte stream.
 const STREAM: &str = "cluster-quic/feeds";
@@ -164,7 +166,12 @@ impl<Q, T, E> Feed<Q, T, E> {
                 let decoded = cbor::decode(&request);
                 drop(request);
                 match decoded {
-                    Ok(request) => out.serve(handler(from, request), finite).await,
+                    // Like a call's handler, it may call its own node during a drain.
+                    Ok(request) if finite => {
+                        let serving = async { out.serve(handler(from, request), true).await };
+                        nesting::serve(Tier::OUTERMOST, None, serving).await;
+                    }
+                    Ok(request) => out.serve(handler(from, request), false).await,
                     Err(error) => out.send_text(Kind::Undecodable, &error).await,
                 }
             }) as server::Handling

@@ -103,11 +103,12 @@ pub(crate) async fn a_finite_feed_can_make_calls_while_it_is_drained(net: impl N
         Ok(n)
     })
     .unwrap();
-    let own = b.downgrade();
+    ROW.serve(&b, |_, n| ready(Ok(n))).unwrap();
+    let (own, itself) = (b.downgrade(), b.address().clone());
     EXPORT
         .serve(&b, move |from, rows| {
-            let own = own.clone();
-            let row = move |n| ROW.call(&own, from.address(), &n);
+            let (own, itself) = (own.clone(), itself.clone());
+            let row = move |n| ROW.call(&own, if n == 1 { &itself } else { from.address() }, &n);
             ready(Ok(stream::iter(0..rows).then(row).map(Result::unwrap)))
         })
         .unwrap();
