@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::Connection;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::receive::Inbound;
 use super::send::Outbound;
@@ -24,13 +24,15 @@ pub(super) struct StopWatcher {
 }
 
 impl StopWatcher {
-    pub(super) async fn run(self, connection: Connection) {
+    /// All watchers of a connection keep time from its `start`, so that their probes share packets.
+    pub(super) async fn run(self, connection: Connection, start: Instant) {
         let (mut seen, mut interval, mut reverse_ended) = (0, FIRST_INTERVAL, false);
         loop {
             let stops = connection.stats().frame_rx.stop_sending;
             if self.outbound.probe(stops != seen) {
                 seen = stops;
             }
+            let phase = (start.elapsed().as_nanos() % interval.as_nanos()) as u64;
             tokio::select! {
                 biased;
                 () = self.outbound.ended() => return,
@@ -38,7 +40,7 @@ impl StopWatcher {
                 _ = self.reverse.end().wait(), if !reverse_ended => {
                     (interval, reverse_ended) = (FIRST_INTERVAL, true);
                 }
-                () = sleep(interval) => interval = LAST_INTERVAL.min(2 * interval),
+                () = sleep(interval - Duration::from_nanos(phase)) => interval = LAST_INTERVAL.min(2 * interval),
             }
         }
     }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 use tokio::sync::mpsc;
 use tokio::task::{AbortHandle, JoinSet, coop};
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep};
 
 use super::budget::WindowBudget;
 use super::grants::Grants;
@@ -74,6 +74,7 @@ impl FlowTask {
             shrink: None,
             grants: Grants::default(),
             connection_window: 0,
+            start: Instant::now(),
         };
         if negotiated {
             task.open();
@@ -107,6 +108,7 @@ struct Task {
     shrink: Option<Pin<Box<Sleep>>>,
     grants: Grants,
     connection_window: u64,
+    start: Instant,
 }
 
 impl Task {
@@ -135,7 +137,7 @@ impl Task {
                     self.children.spawn(listen(flow, connection, stream));
                 }
                 Job::Spawn(task) => self.spawn(task),
-                Job::Watch(watcher) => self.spawn(watcher.run(self.connection.clone())),
+                Job::Watch(watcher) => self.spawn(watcher.run(self.connection.clone(), self.start)),
                 Job::Schedule => {
                     self.sent = self.connection.stats().udp_tx.bytes;
                     self.timer = Some(Box::pin(sleep(SCHEDULE_INTERVAL)));
@@ -246,7 +248,7 @@ impl Task {
 impl Drop for Task {
     fn drop(&mut self) {
         // As quinn does with its last handle, but before the peer sees the flow streams end.
-        self.flow.closing.close(&self.connection, &AssociationError::Goodbye);
+        self.flow.closing.close(&self.connection, &AssociationError::ShuttingDown);
         // If the runtime is being dropped, streams may be in use on another. The close has queued each that waits for data.
         self.queue.close();
         while let Ok(job) = self.queue.try_recv() {
