@@ -44,16 +44,8 @@ impl Config {
     ///            + 1.5 x large_budget + 1.5 x 16 MiB of gossip being gathered + 96 KiB
     /// ```
     ///
-    /// This is a limit, not a forecast: an idle association takes about 70 kB. Four things can exceed it:
-    ///
-    /// * **Packets of one batch share their memory.** The system delivers up to 64 KiB of packets together, and
-    ///   QUIC's buffers count single packets. If one lane does not move while other lanes of its peer do, it
-    ///   can keep more memory than its window: up to ten times as much, with batches as quinn sends them.
-    /// * **A large tell stays in memory until all of it is sent.** A hostile peer can acknowledge tells before
-    ///   it has received them. Then each lane can keep two large tells that `lane_budget` does not count.
-    /// * **A connection that was replaced stays open for its calls and byte streams.** Each peer can have three of them, and
-    ///   each keeps QUIC's buffers, and one gossip message that is being gathered.
-    /// * **Messages from atomr actors can wait without a limit**, because `ActorRef::tell` can neither wait nor refuse.
+    /// This is a limit, not a forecast: an idle association takes far less. `docs/memory.md` has that figure, and lists what
+    /// lies outside the limit.
     ///
     /// With [`total_memory`](crate::ConfigBuilder::total_memory), this is that total less the minimums of absent peers, under
     /// the assumptions stated there. It then includes the calls and byte streams that peers start.
