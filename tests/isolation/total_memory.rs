@@ -142,7 +142,7 @@ async fn a_flood_of_calls_is_shed_and_a_quiet_peer_is_served() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unread_responses_pause_their_handlers() {
+async fn unsent_responses_pause_their_handlers() {
     let world = World::new();
     let node = smallest(&world);
     let responses = Arc::new(AtomicUsize::new(0));
@@ -153,15 +153,16 @@ async fn unread_responses_pause_their_handlers() {
     };
     node.transport.on_call_bytes("get", respond).unwrap();
     let clients = clients(&world, &node, 5).await;
-    let mut calls: Vec<_> = clients.iter().map(|(_, peer)| peer.call_bytes("get", [])).collect();
-    sleep(SECOND).await;
-    for call in &mut calls {
-        // Sends the request, and reads nothing.
-        tokio::select! { biased; _ = call => unreachable!(), () = async {} => {} }
-    }
+    let slow = Pipe { rate: Some(100_000.0), ..Pipe::default() };
+    let pipes: Vec<_> =
+        clients.iter().map(|(client, _)| world.join(&node, client, &slow)[0]).collect();
+    let calls: JoinSet<_> = clients.iter().map(|(_, peer)| peer.call_bytes("get", [])).collect();
     sleep(SECOND).await;
     assert_eq!(responses.load(Relaxed), 3, "two in the reserve, and one that waits");
-    assert!(JoinSet::from_iter(calls).join_all().await.iter().all(Result::is_ok));
+    for pipe in pipes {
+        world.simulated.network.change(pipe, |pipe| pipe.rate = None);
+    }
+    assert!(calls.join_all().await.iter().all(Result::is_ok));
 }
 
 #[tokio::test(start_paused = true)]
