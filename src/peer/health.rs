@@ -10,7 +10,7 @@
 //! | `idle_timeout` | it is [dead](Verdict::Dead) |
 //!
 //! Silence is counted in checks, not read from a clock. So a stall of this node, in which acknowledgements wait in its
-//! socket, counts as one [`INTERVAL`].
+//! socket, counts as one [`INTERVAL`]. Checks that come late also raise the limit, because this node is then overloaded.
 
 use std::time::{Duration, Instant};
 
@@ -19,6 +19,11 @@ use crate::link::{Echo, Probe};
 
 /// The time between two checks while packets are in flight.
 pub(super) const INTERVAL: Duration = Duration::from_millis(125);
+
+const MAX_PROBE_GAP: Duration = Duration::from_millis(500);
+
+/// A probe and its acknowledgement wait so often for a task of this node to run.
+const SCHEDULING_ROUNDS: u32 = 5;
 
 /// So many probes get an RTT each for their response before the path is silent.
 const PROBES: u32 = 3;
@@ -49,6 +54,7 @@ pub(super) struct Health {
     idle_timeout: Duration,
     dialled: bool,
     last: Echo,
+    checked: Option<Instant>,
     rtt: Rtt,
     /// `None` while nothing waits for an acknowledgement.
     silence: Option<Silence>,
@@ -59,12 +65,25 @@ pub(super) struct Health {
 #[derive(Debug, Clone, Default)]
 struct Silence {
     length: Duration,
+    /// The most that a check was late, up to an [`INTERVAL`].
+    lag: Duration,
     probes: u32,
+    /// The length at the latest probe.
+    probed: Duration,
     /// The length when a packet of the peer last arrived.
     heard: Option<Duration>,
     /// The other connection's count of acknowledgements, and in how many checks it has changed.
     other: Option<u64>,
     outlived: u32,
+}
+
+impl Silence {
+    /// Probes thin out, because a node may have hundreds of dead peers. They do not while the connection is about to end.
+    fn is_due(&self, idle_timeout: Duration) -> bool {
+        let gap = (INTERVAL * self.probes.div_ceil(8).max(1)).min(MAX_PROBE_GAP);
+        let is_ending = self.outlived > 0 || self.length + 2 * gap >= idle_timeout;
+        is_ending || self.length >= self.probed + gap
+    }
 }
 
 impl Health {
@@ -74,6 +93,7 @@ impl Health {
             idle_timeout,
             dialled,
             last: Echo::default(),
+            checked: None,
             rtt: Rtt::default(),
             silence: None,
             alive: None,
@@ -84,6 +104,7 @@ impl Health {
     /// [`is_busy`](Self::is_busy), and never more often. `awaited`: whether a response is expected on the connection.
     pub(super) fn check(&mut self, now: Instant, echo: Echo, awaited: bool) -> Option<Probe> {
         let last = std::mem::replace(&mut self.last, echo);
+        let passed = now.saturating_duration_since(self.checked.replace(now).unwrap_or(now));
         let (acked, heard) = (echo.acks != last.acks, echo.heard != last.heard);
         // The in-process backend counts nothing. Its connections always break in both directions at once.
         if acked || (heard && !echo.outstanding) || echo == Echo::default() {
@@ -95,11 +116,12 @@ impl Health {
         match &mut self.silence {
             Some(silence) if !acked => {
                 silence.length += INTERVAL;
+                silence.lag = passed.saturating_sub(INTERVAL).clamp(silence.lag, INTERVAL);
                 silence.heard = if heard { Some(silence.length) } else { silence.heard };
-                if silence.length < 2 * self.rtt.prevailing {
+                if silence.length < 2 * self.rtt.prevailing || !silence.is_due(self.idle_timeout) {
                     return None;
                 }
-                silence.probes += 1;
+                (silence.probes, silence.probed) = (silence.probes + 1, silence.length);
                 Some(if silence.probes % 2 == 0 { Probe::OtherPort } else { Probe::SamePort })
             }
             silence => {
@@ -136,6 +158,8 @@ impl Health {
         let rtt = self.rtt.prevailing;
         // Half a check of slack, so that the RTT of a LAN does not cost a whole one.
         let limit = INTERVAL.max(2 * rtt) + PROBES * INTERVAL + rtt - INTERVAL / 2;
+        let lag = self.silence.as_ref().map_or(Duration::ZERO, |silence| silence.lag);
+        let limit = limit + SCHEDULING_ROUNDS * lag;
         match &self.silence {
             Some(Silence { length, heard, .. }) if *length >= limit.max(self.idle_timeout) => {
                 let recent = HEARD.min(*length / 2);
@@ -236,6 +260,16 @@ mod tests {
     }
 
     #[test]
+    fn probes_thin_out_until_the_last_second() {
+        let mut connection = Connection::with_rtt(MS);
+        connection.echo.outstanding = true;
+        connection.check();
+        let second = |()| (0..8).filter_map(|_| connection.check()).count();
+        let probes = [(); 10].map(second);
+        assert_eq!((probes[0], probes[7], probes[9]), (8, 2, 8));
+    }
+
+    #[test]
     fn handshake_prompts_probe() {
         let mut connection = Connection::with_rtt(MS);
         connection.echo.handshakes += 1;
@@ -258,6 +292,17 @@ mod tests {
         connection.now += 6 * IDLE;
         connection.check();
         assert_eq!(connection.health.verdict(), Verdict::Healthy);
+    }
+
+    #[test]
+    fn local_overload_raises_limit() {
+        for (lag, limit) in [(10, 500), (100, 1000), (5000, 1125)] {
+            let mut connection = Connection::with_rtt(MS);
+            connection.echo.outstanding = true;
+            connection.check();
+            connection.now += lag * MS;
+            assert_eq!(connection.next_verdict(), Verdict::Silent(limit * MS));
+        }
     }
 
     #[test]

@@ -31,7 +31,7 @@ fn row_09_failed_sends_are_outlived_without_spinning() {
                      later, {associations:?} associations"
                 );
                 // In each of ten steps a second the node may send, acknowledge and probe. The failure detector of
-                // each side adds eight probes a second.
+                // each side adds up to eight probes a second.
                 assert!(
                     failed <= seconds * (10 * 4 + 2 * 8),
                     "{failed} in {seconds} s is spinning"
