@@ -262,7 +262,7 @@ impl Peer {
     /// Whether nothing speaks against reaching the peer. It is `false`:
     ///
     /// * while the peer's QUIC stack acknowledges no packets. With traffic in flight on a LAN that shows within a second,
-    ///   and on an idle connection after the next keep-alive. Longer RTTs and jitter raise the limit. A backlog, a blocked
+    ///   and on an idle connection after the next keep-alive. Longer RTTs raise the limit. A backlog, a blocked
     ///   handler and stalls of this node do not count.
     /// * from a failed dial, a goodbye or a quarantine until the next connection.
     ///
