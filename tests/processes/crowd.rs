@@ -55,10 +55,12 @@ async fn a_crowd_of_256_joins_and_leaves_and_what_it_took_comes_back() {
         let joined = all(&mut crowd, || Command::Join { to: to.clone(), nodes: NODES }).await;
         let took = begin.elapsed();
         assert_eq!(joined, ALL as u64);
-        let up = node.until("all are associated", |report| report.connected == ALL).await;
+        // A process that is busy with its handshakes is dialled from a spare port for a moment.
+        let settled =
+            |report: &Report| report.connected == ALL && report.descriptors == before.descriptors;
+        let up = node.until("all are associated over one socket", settled).await;
         most = most.max(up.allocated);
         assert_eq!(up.received.tells, (round * ALL) as u64);
-        assert_eq!(up.descriptors, before.descriptors, "one socket for all");
         let clean = all(&mut crowd, || Command::Leave).await;
         assert_eq!(clean, ALL as u64);
         let begin = Instant::now();
