@@ -18,6 +18,9 @@ const LEFT: usize = ALL * 512;
 /// Times what they took at once that may stay resident: the allocator keeps pages, in an arena for each few threads.
 const KEPT: u64 = 4;
 
+/// The most that a node opens.
+const SPARE_PORTS: usize = 8;
+
 async fn all(crowd: &mut [Process], command: impl Fn() -> Command) -> u64 {
     for process in crowd.iter_mut() {
         process.say(&command()).await;
@@ -55,25 +58,28 @@ async fn a_crowd_of_256_joins_and_leaves_and_what_it_took_comes_back() {
         let joined = all(&mut crowd, || Command::Join { to: to.clone(), nodes: NODES }).await;
         let took = begin.elapsed();
         assert_eq!(joined, ALL as u64);
-        // A process that is busy with its handshakes is dialled from a spare port for a moment.
-        let settled =
-            |report: &Report| report.connected == ALL && report.descriptors == before.descriptors;
-        let up = node.until("all are associated over one socket", settled).await;
+        let up = node.until("all are associated", |report| report.connected == ALL).await;
+        // A process that stalls in its handshakes is dialled from a spare port.
+        assert!(up.descriptors <= before.descriptors + SPARE_PORTS, "shared sockets: {up:?}");
         most = most.max(up.allocated);
         assert_eq!(up.received.tells, (round * ALL) as u64);
         let clean = all(&mut crowd, || Command::Leave).await;
         assert_eq!(clean, ALL as u64);
         let begin = Instant::now();
-        let gone = |report: &Report| report.connected == 0 && report.tasks == before.tasks;
-        let after = node.until("their tasks are gone", gone).await;
+        let gone = |report: &Report| {
+            (report.connected, report.tasks, report.descriptors)
+                == (0, before.tasks, before.descriptors)
+        };
+        let after = node.until("their tasks and sockets are gone", gone).await;
         println!(
-            "round {round}: {ALL} up in {took:?}, and gone {:?} after; tasks {} -> {} -> {}, descriptors {} -> {}, \
+            "round {round}: {ALL} up in {took:?}, and gone {:?} after; tasks {} -> {} -> {}, descriptors {} -> {} -> {}, \
              allocated {} -> {} -> {} KiB, resident {} -> {} -> {} KiB",
             begin.elapsed(),
             before.tasks,
             up.tasks,
             after.tasks,
             before.descriptors,
+            up.descriptors,
             after.descriptors,
             before.allocated / 1024,
             up.allocated / 1024,
@@ -82,7 +88,6 @@ async fn a_crowd_of_256_joins_and_leaves_and_what_it_took_comes_back() {
             up.resident / 1024,
             after.resident / 1024,
         );
-        assert_eq!(after.descriptors, before.descriptors);
         left.push(after);
     }
     let last = left.last().unwrap();
