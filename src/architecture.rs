@@ -163,7 +163,7 @@ fn no_module_imports_a_higher_layer() {
         &["node", "stats"],
         &["link"],
         &["peer"],
-        &["bench_support", "fuzz_support", "raft", "settings", "transport"],
+        &["bench_support", "cli_support", "fuzz_support", "raft", "settings", "transport"],
         &["atomr", "chitchat", "foca", "metrics", "openraft", "openraft_0_10", "typed"],
     ];
     let modules: Vec<_> =

@@ -12,7 +12,7 @@ use crate::identity::wall_clock::WallClock;
 use crate::lane::MAX_TELL_LANES;
 use crate::wire::frame::{CHUNK, MAX_FRAME, PIECE};
 
-mod admission;
+pub(crate) mod admission;
 mod builder;
 mod choices;
 mod deprecated;
@@ -85,6 +85,7 @@ pub struct Config {
     pub(crate) on_expiry: OnExpiry,
     pub(crate) wall_clock: WallClock,
     pub(crate) policy: Policy,
+    pub(crate) warnings: Vec<String>,
     pub(crate) key_log: Option<KeyLog>,
     #[cfg(feature = "qlog")]
     pub(crate) qlog: QlogSettings,
@@ -132,6 +133,7 @@ impl Config {
             on_expiry: OnExpiry::GoOn,
             wall_clock: WallClock::default(),
             policy: Policy::default(),
+            warnings: Vec::new(),
             key_log: None,
             #[cfg(feature = "qlog")]
             qlog: QlogSettings::default(),
@@ -156,7 +158,7 @@ impl Config {
             Address::new(&self.system, host, self.advertise_port.unwrap_or(1))
                 .map_err(ConfigError::Address)?;
         }
-        self.check_policy()?;
+        self.policy.allow.iter().try_for_each(admission::check_allow_list)?;
         range("tell_lanes", self.tell_lanes, 1, MAX_TELL_LANES)?;
         if self.cluster.is_empty() || self.cluster.len() > 255 {
             return Err(ConfigError::OutOfRange {
@@ -200,6 +202,11 @@ impl Config {
     /// memory, so a larger window costs nothing, and reader and sink switch threads less often. The pools of
     /// `total_memory` are sized for the window as it is.
     pub(crate) fn in_process(mut self) -> Self {
+        if self.policy.allow.is_some() || self.policy.hook.is_some() {
+            tracing::warn!(
+                "`allow` and `authorize` have no effect in process, without certificates"
+            );
+        }
         if self.memory.is_some() {
             return self;
         }

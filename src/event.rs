@@ -132,7 +132,7 @@ pub enum Event {
         expires: SystemTime,
     },
     /// The [watched](crate::ClusterTransport::watch_identity) files changed to something that the node cannot
-    /// use, so it keeps its identity. Comes once while the files stay the same. Also comes each time that reading
+    /// use as a whole. It keeps its certificate, and [applies the bundle's revocations](crate::ClusterTransport::renew_from_files). Comes once while the files stay the same. Also comes each time that reading
     /// them takes more than a minute.
     IdentityRejected {
         /// Which file, what is wrong with it, and what to do.
@@ -188,6 +188,13 @@ pub enum Event {
     PeerReachable {
         /// The peer.
         peer: Address,
+    },
+    /// The node has reloaded an identity, of which a part has no effect: see [`Identity::warnings`](crate::Identity::warnings). Or a
+    /// CA's CRL is gone from the bundle. A peer that should be revoked may be admitted.
+    #[non_exhaustive]
+    IdentityWarning {
+        /// Which file, what is wrong with it, and what to do.
+        warning: String,
     },
 }
 

@@ -3,21 +3,30 @@
 //! Every connection uses mutual TLS 1.3: each side shows a certificate, and checks the other's against its own
 //! CA bundle. No setting turns that off.
 
+pub(crate) mod allow_list;
+mod bundle;
+mod crl;
 pub(crate) mod dev_certs;
 mod diagnosis;
+mod distinguished_name;
 pub(crate) mod error;
 mod expiry;
 mod failure;
+mod issuers;
 mod key_log;
 mod load;
 mod name;
 pub(crate) mod peer;
 pub(crate) mod pem;
 pub(crate) mod redact;
+mod replace;
+pub(crate) mod report;
 mod revocation;
+mod spiffe;
 #[cfg(test)]
 mod tests;
 mod trust;
+pub(crate) mod validate;
 mod verifier;
 pub(crate) mod wall_clock;
 
@@ -50,6 +59,9 @@ pub(crate) use trust::{Certificate, ShownBy, sha256};
 
 use crate::identity::wall_clock::WallClock;
 
+/// What messages call the three files.
+pub(crate) const ROLES: [&str; 3] = ["certificate chain", "private key", "CA bundle"];
+
 /// A node's certificate chain, the private key of its certificate, and the CA certificates that it trusts.
 ///
 /// A node uses the same certificate to accept connections and to dial. The certificate must name the hosts
@@ -74,6 +86,7 @@ struct Inner {
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
     trust: Trust,
+    findings: bundle::Findings,
     own: PeerIdentity,
     warnings: Vec<String>,
     names: Vec<String>,
@@ -88,7 +101,7 @@ impl Identity {
     /// - `private_key`: the one private key of the first certificate, unencrypted; PKCS #8
     ///   (`PRIVATE KEY`), SEC 1 (`EC PRIVATE KEY`) or PKCS #1 (`RSA PRIVATE KEY`).
     /// - `ca_bundle`: one or more CA certificates. A peer is accepted if any of them issued its
-    ///   certificate, and no revocation list (`X509 CRL`) in this file names it.
+    ///   certificate, and no revocation list in this file (PEM or DER) names it.
     ///
     /// A file may have up to 16 MiB. Byte order marks, UTF-16, indentation, lost or escaped line breaks and a wrapping in
     /// base64 do not matter. Parts that cannot be read are logged, and listed by [`warnings`](Self::warnings).
@@ -106,10 +119,10 @@ impl Identity {
         private_key: impl AsRef<Path>,
         ca_bundle: impl AsRef<Path>,
     ) -> Result<Self, IdentityError> {
-        let chain = Pem::read("certificate chain", certificate_chain.as_ref())?;
-        let key = Pem::read("private key", private_key.as_ref())?;
-        let ca_bundle = Pem::read("CA bundle", ca_bundle.as_ref())?;
-        Self::load([chain, key, ca_bundle], SystemTime::now())
+        let mut chain = Pem::read(ROLES[0], certificate_chain.as_ref())?;
+        let mut key = Pem::read(ROLES[1], private_key.as_ref())?;
+        let mut ca_bundle = Pem::read(ROLES[2], ca_bundle.as_ref())?;
+        Self::load([&mut chain, &mut key, &mut ca_bundle], SystemTime::now())
     }
 
     /// Loads an identity from PEM text in memory; the three arguments hold what the three files of
@@ -119,13 +132,13 @@ impl Identity {
     ///
     /// The same as for files, except [`IdentityError::Read`].
     pub fn from_pem(chain: &[u8], key: &[u8], ca_bundle: &[u8]) -> Result<Self, IdentityError> {
-        let chain = Pem::in_memory("certificate chain", chain);
-        let files =
-            [chain, Pem::in_memory("private key", key), Pem::in_memory("CA bundle", ca_bundle)];
-        Self::load(files, SystemTime::now())
+        let texts = [chain, key, ca_bundle];
+        let mut files = [0, 1, 2].map(|n| Pem::in_memory(ROLES[n], texts[n]));
+        Self::load(files.each_mut(), SystemTime::now())
     }
 
-    /// The parts of the three files that could not be read, each with its file and its remedy.
+    /// What the three files hold to no effect, each with its file and its remedy: a part that cannot be read, a CRL of no known CA,
+    /// or a CA that can issue this node's SPIFFE ID and may be another trust domain's.
     pub fn warnings(&self) -> &[String] {
         &self.inner.warnings
     }
@@ -165,19 +178,6 @@ impl Identity {
         &self.inner.own
     }
 
-    /// Checks that this identity does not drop one of `old`'s CAs or CRLs by accident.
-    pub(crate) fn may_replace(&self, old: &Self) -> Result<(), IdentityError> {
-        let [new_roots, old_roots] = [self, old].map(|one| &one.inner.trust.roots.roots);
-        let [new_crls, old_crls] = [self, old].map(|one| &one.inner.trust.revocations.crls);
-        let drops = old_roots.iter().any(|ca| !new_roots.contains(ca))
-            || old_crls.iter().any(|crl| !new_crls.contains(crl));
-        let is_new = |warning: &&String| !old.warnings().contains(warning);
-        match self.warnings().iter().find(is_new) {
-            Some(warning) if drops => Err(IdentityError::Incomplete { warning: warning.clone() }),
-            _ => Ok(()),
-        }
-    }
-
     /// The host names and IP addresses that the certificate covers, as written in it (a wildcard
     /// stays `*.example.com`; an IPv6 address has no brackets). Empty only if it names a URI instead.
     pub fn names(&self) -> &[String] {
@@ -203,14 +203,6 @@ impl Identity {
     /// The node's own certificate.
     pub(crate) fn certificate(&self) -> Certificate {
         self.inner.certificate
-    }
-
-    /// Whether `other` has the same certificate chain, and the same CAs and revocation lists in the same order.
-    pub(crate) fn is_same(&self, other: &Self) -> bool {
-        let (ours, theirs) = (&self.inner.trust, &other.inner.trust);
-        self.inner.chain == other.inner.chain
-            && ours.roots.roots == theirs.roots.roots
-            && ours.revocations.crls == theirs.revocations.crls
     }
 
     /// The cipher suite and the key exchange that a dial offers first. quinn does not report the negotiated ones.
@@ -273,69 +265,32 @@ impl Identity {
     }
 
     /// Loads an identity and checks its certificate. The certificate's dates are compared with `now`.
-    pub(crate) fn load(mut files: [Pem; 3], now: SystemTime) -> Result<Self, IdentityError> {
-        let mut inner = match Inner::new(&files, now) {
-            Ok(inner) => inner,
-            // Strict PEM ignores an indented block, for example. If the files work without it, they must still load.
-            Err(error) if files.each_mut().map(Pem::make_strict).contains(&true) => {
-                let Ok(inner) = Inner::new(&files, now) else { return Err(error) };
-                Inner {
-                    warnings: vec![format!("blocks that are not strict PEM are left out: {error}")],
-                    ..inner
-                }
-            }
-            Err(error) => return Err(error),
+    pub(crate) fn load(mut files: [&mut Pem; 3], now: SystemTime) -> Result<Self, IdentityError> {
+        let validate = |files: &[&mut Pem; 3]| {
+            let files = files.each_ref().map(|file| Some(&**file));
+            validate::validate(files, now).map_err(validate::Faults::first)
         };
-        inner
-            .warnings
-            .extend(files.iter().flat_map(|file| file.warnings(&inner.trust.revocations.crls)));
-        inner.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-        Ok(Self { inner: Arc::new(inner) })
+        let error = match validate(&files) {
+            Ok(inner) => return Ok(Self::logged(inner)),
+            Err(error) => error,
+        };
+        // Strict PEM ignores an indented block, for example. If the files work without it, they must still load.
+        let differs = files.each_mut().map(|file| file.swap_strict()).contains(&true);
+        let Some(Ok(mut inner)) = differs.then(|| validate(&files)) else {
+            files.iter_mut().for_each(|file| _ = file.swap_strict());
+            return Err(error);
+        };
+        let warning = format!("blocks that are not strict PEM are left out: {error}");
+        inner.findings.damage.insert(0, warning.clone());
+        inner.warnings.insert(0, warning);
+        Ok(Self::logged(inner))
     }
-}
 
-impl Inner {
-    fn new([chain, key, ca_bundle]: &[Pem; 3], now: SystemTime) -> Result<Self, IdentityError> {
-        let (certificates, parsed) = (chain.certificates()?, chain.parsed()?);
-        let refused = |reason| IdentityError::Refused { place: chain.place().into(), reason };
-        let private_key = key.private_key()?;
-        if !diagnosis::is_version_1(&parsed[0]) {
-            load::check_key(&certificates, &private_key, chain.place(), key.place()).map_err(
-                |error| {
-                    let of_key = diagnosis::of_key(&parsed[0])
-                        .map(|cause| format!("the certificate's key cannot be used: {cause}"));
-                    let unparsed = matches!(error, IdentityError::MalformedCertificate { .. });
-                    let of_extensions = diagnosis::of_extensions(&parsed[0]).filter(|_| unparsed);
-                    of_key
-                        .or(of_extensions.map(|cause| format!("the certificate {cause}")))
-                        .map_or(error, refused)
-                },
-            )?;
+    fn logged(inner: Inner) -> Self {
+        for warning in inner.warnings.iter().chain(&inner.findings.expired_cas) {
+            tracing::warn!("{warning}");
         }
-        load::check_leaf(&certificates[0], chain.place(), now)?;
-        // Late, because it warns of a CA that has expired, and files that are refused are tried again and again.
-        let trust = Trust::new(
-            ca_bundle.roots()?,
-            revocation::Revocations::new(ca_bundle.crls(), ca_bundle.certificates()?),
-        )?;
-        for by in [ShownBy::Dialler, ShownBy::Acceptor] {
-            if let Err(error) = trust.vouch(&certificates, by, now)
-                && let Some(reason) = diagnosis::of_chain(&parsed, &ca_bundle.parsed()?, &error)
-            {
-                return Err(refused(reason));
-            }
-        }
-        let (names, certificate) = load::describe(&certificates, chain.place(), &trust)?;
-        let own = PeerIdentity::read(certificates[0].clone());
-        Ok(Self {
-            chain: certificates,
-            key: private_key,
-            trust,
-            own,
-            warnings: Vec::new(),
-            names,
-            certificate,
-        })
+        Self { inner: Arc::new(inner) }
     }
 }
 

@@ -127,6 +127,8 @@ pub mod atomr;
 pub mod bench_support;
 #[cfg(feature = "chitchat")]
 pub mod chitchat;
+#[doc(hidden)]
+pub mod cli_support;
 mod config;
 mod error;
 mod event;

@@ -137,6 +137,9 @@ pub(crate) trait Link: Clone + Send + Sync + 'static {
         None
     }
 
+    /// Closes the link if the node's admission policy has changed, and refuses the peer now.
+    fn reauthorize(&self) {}
+
     /// Checks the peer's certificate against the CA bundle that the node uses now. A certificate that has
     /// expired since the handshake passes.
     fn is_trusted(&self) -> Result<(), CertificateFailure>;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
+use crate::config::admission::BLANK_ALLOW_LIST;
 use crate::config::{Config, ConfigBuilder, Congestion, OnExpiry, Runtime, values};
 use crate::identity::Naming;
 use crate::transport::renewal::IdentityFiles;
@@ -31,23 +32,31 @@ macro_rules! settings {
             $($(#[$doc])* pub $other: Option<$other_type>,)*
             /// The paths `cert`, `key` and `ca`.
             pub identity: Option<IdentityFiles>,
+            warnings: Vec<String>,
         }
 
         #[derive(Deserialize)]
         #[serde(deny_unknown_fields, rename = "Settings")]
         struct Texts {
-            $($name: Option<Text>,)*
-            $($other: Option<Text>,)*
+            $(#[serde(default)] $name: Value,)*
+            $(#[serde(default)] $other: Value,)*
             identity: Option<IdentityFiles>,
         }
 
         impl<'de> Deserialize<'de> for Settings {
             fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
-                let texts = Texts::deserialize(source)?;
+                let texts = Texts::deserialize(source).map_err(|error| {
+                    match values::lookalike(&error.to_string()) {
+                        Some(cause) => de::Error::custom(format_args!("{cause}; {error}")),
+                        None => error,
+                    }
+                })?;
+                let mut warnings = Vec::new();
                 Ok(Self {
-                    $($name: read(stringify!($name), texts.$name, $read)?,)*
-                    $($other: read(stringify!($other), texts.$other, $read_other)?,)*
+                    $($name: read(stringify!($name), texts.$name, $read, &mut warnings)?,)*
+                    $($other: read(stringify!($other), texts.$other, $read_other, &mut warnings)?,)*
                     identity: texts.identity,
+                    warnings,
                 })
             }
         }
@@ -93,7 +102,7 @@ settings! {
     max_udp_payload: u16 = size,
     socket_buffer: usize = size,
     lane_stuck_after: Duration = values::duration,
-    expiry_warning: Duration = values::duration,
+    expiry_warning: Duration = values::long_duration,
     on_expiry: OnExpiry = on_expiry,
     ;
     /// The system's name, instead of the one that the program gives to [`builder`](Self::builder).
@@ -105,10 +114,11 @@ settings! {
 }
 
 impl Settings {
-    /// A builder with these settings, which the program can still change. Its `build` checks their ranges. `system` applies
-    /// unless the settings name one.
+    /// A builder with these settings, which the program can still change. Its `build` checks their ranges, and
+    /// [warns](Config::warnings) of values that may be misread. `system` applies unless the settings name one.
     pub fn builder(&self, system: &str) -> ConfigBuilder {
         let builder = self.apply(Config::builder(self.system.as_deref().unwrap_or(system)));
+        let builder = builder.warn(&self.warnings);
         match self.threads {
             Some(threads) => builder.runtime(Runtime::Dedicated { threads }),
             None => builder,
@@ -118,11 +128,33 @@ impl Settings {
 
 fn read<T, E: de::Error>(
     key: &str,
-    text: Option<Text>,
+    value: Value,
     parse: impl Fn(&str) -> Result<T, String>,
+    warnings: &mut Vec<String>,
 ) -> Result<Option<T>, E> {
-    let parsed = text.map(|Text(text)| parse(text.trim()));
-    parsed.transpose().map_err(|problem| E::custom(format_args!("`{key}`: {problem}")))
+    let text = match (key, value) {
+        ("idle_release", Value::Null) => "never".into(),
+        ("allow", Value::Null) => {
+            warnings.push(BLANK_ALLOW_LIST.into());
+            return Ok(None);
+        }
+        (_, Value::Absent | Value::Null) => return Ok(None),
+        // Nodes that run with such a file go by this name, so it cannot change.
+        ("cluster" | "system", Value::Given(Text { text, is_fraction: true })) => {
+            warnings.push(format!(
+                "`{key}` is read as the number {text}, which may not be how it is written: put it in quotes"
+            ));
+            text
+        }
+        (_, Value::Given(Text { text, .. })) => text,
+    };
+    if matches!(key, "idle_release" | "expiry_warning") && values::has_months(&text) {
+        warnings.push(format!("`{key}`: {}", values::MONTHS));
+    }
+    parse(text.trim()).map(Some).map_err(|problem| {
+        let problem = values::lookalike(text.trim()).unwrap_or(problem);
+        E::custom(format_args!("`{key}`: {problem}"))
+    })
 }
 
 fn text(text: &str) -> Result<String, String> {
@@ -144,7 +176,15 @@ fn size<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
 }
 
 fn duration_or_never(text: &str) -> Result<Option<Duration>, String> {
-    if text.eq_ignore_ascii_case("never") { Ok(None) } else { values::duration(text).map(Some) }
+    const YEAR: Duration = Duration::from_secs(365 * 86_400);
+    if ["never", "none", "null"].iter().any(|word| text.eq_ignore_ascii_case(word)) {
+        return Ok(None);
+    }
+    match values::long_duration(text) {
+        Ok(time) if time > YEAR && values::has_months(text) => Err(values::MONTHS.into()),
+        Ok(time) => Ok(Some(time)),
+        Err(problem) => Err(problem + ", or never"),
+    }
 }
 
 fn naming(text: &str) -> Result<Naming, String> {
@@ -171,45 +211,69 @@ fn choice<T>(text: &str, choices: [(&str, T); 2]) -> Result<T, String> {
     found.map(|(_, choice)| choice).ok_or(problem)
 }
 
+#[derive(Default)]
+enum Value {
+    #[default]
+    Absent,
+    Null,
+    Given(Text),
+}
+
+impl<'de> Deserialize<'de> for Value {
+    fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
+        Ok(Option::deserialize(source)?.map_or(Self::Null, Self::Given))
+    }
+}
+
 /// A value as text. Sources differ in whether `10` from the environment is a number.
-struct Text(String);
+struct Text {
+    text: String,
+    /// Whether it was a floating-point number, whose spelling is lost.
+    is_fraction: bool,
+}
+
+impl From<String> for Text {
+    fn from(text: String) -> Self {
+        Self { text, is_fraction: false }
+    }
+}
 
 impl<'de> Deserialize<'de> for Text {
     fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
-        source.deserialize_any(TextVisitor).map(Self)
+        source.deserialize_any(TextVisitor)
     }
 }
 
 struct TextVisitor;
 
 impl<'de> Visitor<'de> for TextVisitor {
-    type Value = String;
+    type Value = Text;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("text, a number or a list")
     }
 
-    fn visit_str<E>(self, text: &str) -> Result<String, E> {
-        Ok(text.into())
+    fn visit_str<E>(self, text: &str) -> Result<Text, E> {
+        Ok(text.to_owned().into())
     }
 
-    fn visit_u64<E>(self, number: u64) -> Result<String, E> {
-        Ok(number.to_string())
+    fn visit_u64<E>(self, number: u64) -> Result<Text, E> {
+        Ok(number.to_string().into())
     }
 
-    fn visit_i64<E>(self, number: i64) -> Result<String, E> {
-        Ok(number.to_string())
+    fn visit_i64<E>(self, number: i64) -> Result<Text, E> {
+        Ok(number.to_string().into())
     }
 
-    fn visit_f64<E>(self, number: f64) -> Result<String, E> {
-        Ok(number.to_string())
+    fn visit_f64<E>(self, number: f64) -> Result<Text, E> {
+        Ok(Text { text: number.to_string(), is_fraction: true })
     }
 
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<String, A::Error> {
+    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Text, A::Error> {
         let mut all = Vec::new();
-        while let Some(Text(item)) = items.next_element()? {
-            all.push(item);
+        while let Some(Text { text, .. }) = items.next_element()? {
+            all.push(text);
         }
-        Ok(all.join(","))
+        Ok(all.join(",").into())
     }
 }

@@ -1,17 +1,15 @@
 //! Makes text from a peer safe for logs, errors and terminals.
-//!
-//! The CLI includes this file too, so it uses nothing else of the library.
 
 /// Replaces each character that could break a line, drive a terminal or reorder text with its Rust escape, such as
 /// `\n` or `\u{1b}`.
 ///
 /// Backslashes stay as they are, so an error that passes through several nodes is escaped only once.
-pub(crate) fn escape(text: &str) -> String {
+pub fn escape(text: &str) -> String {
     escape_truncated(text, usize::MAX)
 }
 
 /// Like [`escape`], but returns at most `limit` characters.
-pub(crate) fn escape_truncated(text: &str, mut limit: usize) -> String {
+pub fn escape_truncated(text: &str, mut limit: usize) -> String {
     let mut escaped = String::new();
     for c in text.chars() {
         let sequence = needs_escape(c).then(|| c.escape_default());

@@ -1,5 +1,6 @@
 //! [`ClusterTransport`]: starts a node, gives access to its peers, and shuts it down.
 
+mod admission;
 mod end;
 mod handlers;
 mod loopback;

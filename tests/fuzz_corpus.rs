@@ -55,3 +55,8 @@ fn node() {
 fn pem() {
     replay("pem", targets::pem);
 }
+
+#[test]
+fn crl() {
+    replay("crl", targets::crl);
+}

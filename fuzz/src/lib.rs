@@ -6,25 +6,29 @@
 //! RUSTC_BOOTSTRAP=1 cargo fuzz run --sanitizer none frames -- -max_total_time=300 -timeout=5
 //! ```
 //!
-//! The targets are `frames`, `control`, `node` and `pem`. The variable lets a stable compiler take the flags for
+//! The targets are `frames`, `control`, `node`, `pem` and `crl`. The variable lets a stable compiler take the flags for
 //! coverage; with a nightly one it is not needed. The crate has no unsafe code of its own, so there is
 //! little for a sanitizer to find.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use cluster_quic::fuzz_support::{
     Cutter, Stranger, StrangersStream, control as control_again, control_lane, gossip, stream,
     tells,
 };
 use cluster_quic::{
-    Address, ClusterFrame, ClusterTransport, Config, FrameError, InProcessNetwork,
+    Address, ClusterFrame, ClusterTransport, Config, FrameError, Identity, InProcessNetwork,
     RemoteMessageSink, RemoteTell, RemoteTellRef, gossip_inbox,
 };
+use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde::{Deserialize, Serialize};
+use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 /// A gossip type that has all that can go wrong: it nests in every way, has elements that take no bytes,
 /// and variants of very different sizes.
@@ -267,4 +271,32 @@ pub fn pem(data: &[u8]) {
     let file = [data, b"\n-----BEGIN CERTIFICATE-----\nAQID\n-----END CERTIFICATE-----\n"].concat();
     let (certificates, problems) = cluster_quic::fuzz_support::pem(&file);
     assert!(certificates.last().is_some_and(|last| *last == [1, 2, 3]) || !problems.is_empty());
+}
+
+/// Reads `data` as a CRL beside a CA, in DER and in PEM. What is no CRL must be reported, in printable text.
+pub fn crl(data: &[u8]) {
+    // The corpus has this issuer and this serial number, so that signatures are verified too.
+    static FILES: LazyLock<[String; 3]> = LazyLock::new(|| {
+        let key = || KeyPair::generate().unwrap();
+        let mut params = CertificateParams::default();
+        params.distinguished_name.push(DnType::CommonName, "fuzz");
+        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+        let ca = CertifiedIssuer::self_signed(params, key()).unwrap();
+        let (mut leaf, key) = (CertificateParams::new(["a.test".into()]).unwrap(), key());
+        leaf.serial_number = Some(2_u64.into());
+        [leaf.signed_by(&key, &ca).unwrap().pem(), key.serialize_pem(), ca.pem()]
+    });
+    let [chain, key, ca] = FILES.each_ref().map(String::as_bytes);
+    let load = |crl: &[u8]| Identity::from_pem(chain, key, &[ca, crl].concat());
+    let _ = load(data);
+    let pem =
+        format!("-----BEGIN X509 CRL-----\n{}\n-----END X509 CRL-----\n", STANDARD.encode(data));
+    let said = match load(pem.as_bytes()) {
+        Ok(identity) => identity.warnings().concat(),
+        Err(error) => error.to_string(),
+    };
+    assert!(!said.contains(char::is_control));
+    // A signature of an unknown algorithm counts, so the list may apply and name another certificate.
+    let may_apply = CertificateRevocationList::from_der(data).is_ok();
+    assert!(may_apply || said.contains("CA bundle"), "{said}");
 }

@@ -1,12 +1,16 @@
 //! The settings that say who may join.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 
 use super::{Config, ConfigBuilder};
-use crate::error::ConfigError;
-use crate::identity::peer::is_pattern;
-use crate::identity::{Naming, PeerIdentity, redact};
-use crate::text::escape;
+use crate::address::Address;
+use crate::error::{BindError, ConfigError};
+use crate::identity::allow_list::AllowList;
+use crate::identity::{Identity, Naming, PeerIdentity};
+
+/// The warning for a settings file whose `allow` is null.
+pub(crate) const BLANK_ALLOW_LIST: &str = "`allow` has no entries, so everyone with a trusted certificate is admitted: add some, or remove the key";
 
 impl ConfigBuilder {
     /// What the nodes' certificates name. Default [`Naming::Host`]. Set it alike on all nodes.
@@ -20,15 +24,14 @@ impl ConfigBuilder {
     ///
     /// `*.db.internal` stands for one label, and `spiffe://example.org/db/*` for all paths below. The list applies to
     /// dialled and accepted connections, before the hello exchange. The in-process backend has no certificates, and
-    /// ignores it.
+    /// ignores it. [`set_allow_list`](crate::ClusterTransport::set_allow_list) replaces it while the node runs.
     pub fn allow(mut self, names: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
-        let names = names.into_iter().map(|name| name.as_ref().trim().to_owned());
         self.0.policy.allow.get_or_insert_default().extend(names);
         self
     }
 
     /// Admits only peers for which `hook` returns `true`, besides [`allow`](Self::allow). It is called once for each new
-    /// connection, and must not block. A panic refuses the peer.
+    /// connection and again by [`reauthorize`](crate::ClusterTransport::reauthorize), and must not block. A panic refuses the peer.
     pub fn authorize(
         mut self,
         hook: impl Fn(&PeerIdentity) -> bool + Send + Sync + 'static,
@@ -39,16 +42,41 @@ impl ConfigBuilder {
 }
 
 impl Config {
-    pub(super) fn check_policy(&self) -> Result<(), ConfigError> {
-        let value = match self.policy.allow.as_deref() {
-            None => return Ok(()),
-            Some([]) => "empty".into(),
-            Some(list) => match list.iter().find(|pattern| !is_pattern(pattern)) {
-                Some(pattern) => format!("`{}`", escape(&redact::name(pattern))),
-                None => return Ok(()),
-            },
-        };
-        let must = "hosts, `*.DOMAIN`, URIs or `URI/*`".into();
-        Err(ConfigError::OutOfRange { field: "allow", value, must })
+    /// Settings that were accepted but may not do what was meant, such as an [`allow`](ConfigBuilder::allow) entry that can match
+    /// no peer. [`build`](ConfigBuilder::build) logs them.
+    pub fn warnings(&self) -> &[String] {
+        &self.warnings
     }
+
+    /// The same, and those that depend on the node's certificate.
+    pub(crate) fn warnings_with(&self, identity: &Identity) -> Vec<String> {
+        let more = self.policy.warnings(Some(identity.as_peer()));
+        let more = more.iter().filter(|warning| !self.warnings.contains(warning));
+        self.warnings.iter().chain(more).cloned().collect()
+    }
+
+    /// The address that the node advertises if its socket is `bound` so.
+    pub(crate) fn address(&self, bound: SocketAddr) -> Result<Address, ConfigError> {
+        let host = self.advertise_host.clone().unwrap_or_else(|| bound.ip().to_string());
+        let port = self.advertise_port.unwrap_or(bound.port());
+        Address::new(&self.system, host, port).map_err(ConfigError::Address)
+    }
+
+    /// Checks that the certificate suits a node at `own`. If it does not, every peer refuses the node.
+    pub(crate) fn check_identity(
+        &self,
+        identity: &Identity,
+        own: &Address,
+    ) -> Result<(), BindError> {
+        if self.policy.naming != Naming::Host {
+            return self.policy.check_naming(identity.as_peer()).map_err(BindError::Naming);
+        }
+        let own_name = |mismatch| BindError::OwnName { address: own.clone(), mismatch };
+        identity.covers(own.host()).map_err(own_name)
+    }
+}
+
+pub(crate) fn check_allow_list(list: &AllowList) -> Result<(), ConfigError> {
+    let must = "hosts, `*.DOMAIN`, URIs or `URI/*`".into();
+    list.check().map_err(|value| ConfigError::OutOfRange { field: "allow", value, must })
 }

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use super::admission::BLANK_ALLOW_LIST;
 use super::memory_plan::MemoryPlan;
 use super::{Config, Congestion, KEEP_ALIVE, NOT_SET, OnExpiry, Runtime};
 use crate::address::Incarnation;
@@ -200,6 +201,16 @@ impl ConfigBuilder {
         if let Some(total) = config.total_memory {
             config.memory = Some(MemoryPlan::fit(&mut config, total)?);
         }
+        if config.policy.allow.is_some() {
+            config.warnings.retain(|warning| warning != BLANK_ALLOW_LIST);
+        }
+        config.warnings.extend(config.policy.warnings(None));
+        config.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
         Ok(config)
+    }
+
+    pub(crate) fn warn(mut self, warnings: &[String]) -> Self {
+        self.0.warnings.extend_from_slice(warnings);
+        self
     }
 }

@@ -1,13 +1,26 @@
 //! Reads values as people type them, in settings and on the command line.
-//!
-//! The CLI includes this file too, so it uses nothing else of the library.
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 /// `10s`, `1m30s`, `250ms`, or a number of seconds.
-pub(crate) fn duration(text: &str) -> Result<Duration, String> {
-    let text = text.trim();
+pub fn duration(text: &str) -> Result<Duration, String> {
+    if has_months(text) {
+        return Err(MONTHS.into());
+    }
+    long_duration(text)
+}
+
+pub(crate) const MONTHS: &str = "`M` stands for months: write `m` for minutes, or `d` for days";
+
+/// Whether a time has the unit `M`.
+pub(crate) fn has_months(text: &str) -> bool {
+    text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M")
+}
+
+/// Like [`duration`], for times that may be months.
+pub(crate) fn long_duration(text: &str) -> Result<Duration, String> {
+    let text = &plain_spaces(text);
     // humantime takes neither a bare number nor `.5s`.
     let of = |(unit, seconds): (&str, f64)| {
         Duration::try_from_secs_f64(text.strip_suffix(unit)?.parse::<f64>().ok()? * seconds).ok()
@@ -18,15 +31,34 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 }
 
 /// `64`, `4MiB` or `10MB`. A bare `k`, `M` or `G` is binary.
-pub(crate) fn size(text: &str) -> Result<u64, String> {
-    let text = text.trim();
+pub fn size(text: &str) -> Result<u64, String> {
+    let text = plain_spaces(text);
     let binary = if text.ends_with(['k', 'K', 'm', 'M', 'g', 'G']) { "iB" } else { "" };
     let parsed = format!("{text}{binary}").parse::<bytesize::ByteSize>();
     parsed.map(|size| size.0).map_err(|_| "a size is written as 64, 1k or 2MiB".into())
 }
 
+/// Trims, and replaces no-break spaces, which come with text that is copied from a web page.
+fn plain_spaces(text: &str) -> String {
+    text.trim().replace(char::is_whitespace, " ")
+}
+
+/// Names the first character of `text` that looks like a space or a quotation mark, and is none.
+pub fn lookalike(text: &str) -> Option<String> {
+    text.chars().find_map(|c| {
+        let name = match c {
+            '\u{a0}' | '\u{2007}' | '\u{202f}' => "a no-break space",
+            '\u{200b}'..='\u{200d}' | '\u{2060}' | '\u{feff}' => "a zero-width character",
+            '\u{2018}'..='\u{201f}' => "a typographic quotation mark",
+            _ if c.is_whitespace() && !c.is_ascii() => "a typographic space",
+            _ => return None,
+        };
+        Some(format!("there is {name} (U+{:04X}): type it again", u32::from(c)))
+    })
+}
+
 /// `IP:PORT`, `NAME:PORT`, or `:PORT` for all IPv4 addresses. Blocks to look a name up, and prefers its IPv4 address.
-pub(crate) fn listen(text: &str) -> Result<SocketAddr, String> {
+pub fn listen(text: &str) -> Result<SocketAddr, String> {
     let text = text.trim();
     if let Ok(address) = text.parse() {
         return Ok(address);

@@ -4,6 +4,7 @@ use rustls::{CertificateError, Error};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::der_parser::der::Tag;
 use x509_parser::der_parser::oid::Oid;
+use x509_parser::extensions::GeneralName;
 use x509_parser::objects::{oid_registry, oid2sn};
 use x509_parser::public_key::PublicKey;
 use x509_parser::x509::X509Version;
@@ -15,6 +16,8 @@ const KEYS: &str = "Use ECDSA P-256, P-384 or P-521, Ed25519, or RSA of 2048 to 
 
 pub(super) const VERSION_1: &str =
     "the certificate has X.509 version 1, which has no extensions. Issue it with a subjectAltName";
+
+pub(super) const URI_CONSTRAINT: &str = "has a name constraint on URIs, which is unsupported: every certificate with a URI under it is refused. Use a CA without one";
 
 /// Explains why `chain` was refused under `cas`. `None` if the bundle only lacks the issuer.
 pub(super) fn of_chain(
@@ -53,6 +56,10 @@ pub(super) fn of_chain(
                 weak_issuer.or_else(|| blame(&of_signature))
             }
             _ if error.to_string().contains("UnsupportedCriticalExtension") => blame(&of_extensions),
+            _ if error.to_string().contains("NameConstraintViolation") && has_uri(&chain[0]) => {
+                let ca = chain.iter().chain(cas).filter(issues).find(|ca| constrains_uris(ca));
+                ca.map(|ca| format!("the CA {} {URI_CONSTRAINT}", name(ca)))
+            }
             _ => None,
         },
         _ => None,
@@ -73,7 +80,7 @@ pub(super) fn in_words(error: &str) -> String {
         ),
         (
             "NameConstraintViolation",
-            "the CA may not issue one of the certificate's names, because of its name constraints",
+            "the CA may not issue one of the certificate's names, because of its name constraints. Those on URIs are unsupported, and refuse every URI",
         ),
         (
             "PathLenConstraintViolated",
@@ -120,6 +127,21 @@ pub(super) fn of_key(certificate: &X509Certificate<'_>) -> Option<String> {
         _ => name_of(&key.algorithm.algorithm),
     };
     Some(format!("it is {kind}, which is not supported. {KEYS}"))
+}
+
+fn has_uri(certificate: &X509Certificate<'_>) -> bool {
+    let names = certificate.subject_alternative_name().ok().flatten();
+    names.is_some_and(|names| names.value.general_names.iter().any(is_uri))
+}
+
+pub(super) fn constrains_uris(ca: &X509Certificate<'_>) -> bool {
+    let Ok(Some(constraints)) = ca.name_constraints() else { return false };
+    let subtrees = [&constraints.value.permitted_subtrees, &constraints.value.excluded_subtrees];
+    subtrees.into_iter().flatten().flatten().any(|subtree| is_uri(&subtree.base))
+}
+
+fn is_uri(name: &GeneralName<'_>) -> bool {
+    matches!(name, GeneralName::URI(_))
 }
 
 pub(super) fn is_version_1(certificate: &X509Certificate<'_>) -> bool {

@@ -220,6 +220,14 @@ pub enum IdentityError {
         /// The first of the new identity's [warnings](super::Identity::warnings).
         warning: String,
     },
+
+    /// [Watched](crate::ClusterTransport::watch_identity) files have changed and are in use, but a part of them has no effect.
+    #[error("{warning}")]
+    #[non_exhaustive]
+    Ineffective {
+        /// The first of the new identity's [warnings](super::Identity::warnings).
+        warning: String,
+    },
 }
 
 impl IdentityError {

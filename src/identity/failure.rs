@@ -120,7 +120,7 @@ pub enum CertificateProblem {
     Other(String),
 
     /// It is trusted, but [`naming`](crate::ConfigBuilder::naming), [`allow`](crate::ConfigBuilder::allow) or
-    /// [`authorize`](crate::ConfigBuilder::authorize) does not admit its holder.
+    /// [`authorize`](crate::ConfigBuilder::authorize) does not admit its holder. Or its CA belongs to another SPIFFE trust domain.
     #[error("its holder may not join this cluster")]
     NotAllowed,
 }

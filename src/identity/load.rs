@@ -16,7 +16,8 @@ use super::error::IdentityError;
 use super::name::{SHORT_WILDCARD, is_short_wildcard};
 use super::pem::{self, Blocks};
 use super::trust::{Certificate, ShownBy, Trust};
-use super::{PeerIdentity, crypto_provider, diagnosis, iso_utc, redact};
+use super::validate::{Faults, Part};
+use super::{PeerIdentity, crypto_provider, diagnosis, redact};
 use crate::text::escape;
 
 /// PEM text and where it came from.
@@ -66,22 +67,21 @@ impl Pem {
         Self { place, strict: strict().filter(differs), blocks }
     }
 
-    /// Leaves out the blocks that are not strict PEM. Returns whether there were any.
-    pub(super) fn make_strict(&mut self) -> bool {
-        let strict = self.strict.take();
-        strict.map(|strict| (self.blocks.certificates, self.blocks.keys) = strict).is_some()
+    /// Leaves out the blocks that are not strict PEM, or takes them back in. Returns whether there are any.
+    pub(super) fn swap_strict(&mut self) -> bool {
+        let Some((certificates, keys)) = &mut self.strict else { return false };
+        std::mem::swap(certificates, &mut self.blocks.certificates);
+        std::mem::swap(keys, &mut self.blocks.keys);
+        true
     }
 
     pub(super) fn place(&self) -> &str {
         &self.place
     }
 
-    /// The parts that were not read. `used`: the revocation lists that count.
-    pub(super) fn warnings(&self, used: &[CertificateRevocationListDer<'_>]) -> Vec<String> {
-        let unused = self.blocks.crls.iter().any(|crl| !used.contains(crl));
-        let crl = unused.then_some("a CRL is not applied: it must be in the CA bundle, and be signed by the CA whose certificates it lists");
-        let problems = self.blocks.problems.iter().map(String::as_str).chain(crl);
-        problems.map(|problem| format!("{}: {problem}", self.place)).collect()
+    /// The parts that cannot be read.
+    pub(super) fn problems(&self) -> impl Iterator<Item = String> {
+        self.blocks.problems.iter().map(|problem| format!("{}: {problem}", self.place))
     }
 
     pub(super) fn crls(&self) -> &[CertificateRevocationListDer<'static>] {
@@ -90,8 +90,7 @@ impl Pem {
 
     /// All certificates, parsed.
     pub(super) fn parsed(&self) -> Result<Vec<X509Certificate<'_>>, IdentityError> {
-        let numbered = (1..).zip(&self.blocks.certificates);
-        numbered.map(|(position, certificate)| parse(certificate, &self.place, position)).collect()
+        parse_all(&self.blocks.certificates, &self.place)
     }
 
     /// All certificates. There is at least one.
@@ -118,10 +117,9 @@ impl Pem {
     /// The certificates of a CA bundle. There is at least one, and each is a CA's.
     pub(super) fn roots(&self) -> Result<RootCertStore, IdentityError> {
         let mut roots = RootCertStore::empty();
-        let now = SystemTime::now();
         for (index, certificate) in self.certificates()?.into_iter().enumerate() {
             let position = index + 1;
-            self.check_ca(&certificate, position, now)?;
+            self.check_ca(&certificate, position)?;
             roots.add(certificate).map_err(|error| IdentityError::MalformedCertificate {
                 place: self.place.clone(),
                 position,
@@ -135,7 +133,6 @@ impl Pem {
         &self,
         certificate: &CertificateDer<'_>,
         position: usize,
-        now: SystemTime,
     ) -> Result<(), IdentityError> {
         let parsed = parse(certificate, &self.place, position)?;
         let malformed = |error| malformed_certificate(&self.place, position, &error);
@@ -152,19 +149,7 @@ impl Pem {
             (_, Some(usage)) if !usage.value.key_cert_sign() => {
                 "its key usage does not allow it to sign certificates"
             }
-            _ => {
-                let not_after = SystemTime::from(parsed.validity().not_after.to_datetime());
-                if not_after < now {
-                    tracing::warn!(
-                        ca = %escape(&parsed.subject().to_string()),
-                        "{}: this CA expired on {} and is still trusted; take it out of the \
-                         bundle if that is not meant",
-                        self.place,
-                        iso_utc(not_after),
-                    );
-                }
-                return Ok(());
-            }
+            _ => return Ok(()),
         };
         Err(IdentityError::NotACa {
             place: self.place.clone(),
@@ -242,11 +227,19 @@ pub(super) fn covered_names(certificate: &CertificateDer<'_>) -> Vec<String> {
 /// Checks that peers will accept the node's own certificate, as far as the node can know that.
 pub(super) fn check_leaf(
     certificate: &CertificateDer<'_>,
+    parsed: &X509Certificate<'_>,
     place: &str,
     now: SystemTime,
-) -> Result<(), IdentityError> {
-    let parsed = parse(certificate, place, 1)?;
-    let place = place.to_owned();
+    faults: &mut Faults,
+) {
+    if faults.note(Part::Chain, check_kind(parsed, place.into())).is_some() {
+        faults.note(Part::Dates, check_dates(parsed, place.into(), now));
+        faults.note(Part::Names, check_names(certificate, parsed, place.into()));
+        faults.note(Part::Usages, check_usages(parsed, place.into()));
+    }
+}
+
+fn check_kind(parsed: &X509Certificate<'_>, place: String) -> Result<(), IdentityError> {
     if parsed.is_ca() {
         return Err(IdentityError::LeafIsCa {
             place,
@@ -254,10 +247,17 @@ pub(super) fn check_leaf(
             self_signed: parsed.subject() == parsed.issuer(),
         });
     }
-    if diagnosis::is_version_1(&parsed) {
+    if diagnosis::is_version_1(parsed) {
         return Err(IdentityError::Refused { place, reason: diagnosis::VERSION_1.into() });
     }
+    Ok(())
+}
 
+fn check_dates(
+    parsed: &X509Certificate<'_>,
+    place: String,
+    now: SystemTime,
+) -> Result<(), IdentityError> {
     let not_before = SystemTime::from(parsed.validity().not_before.to_datetime());
     let not_after = SystemTime::from(parsed.validity().not_after.to_datetime());
     if now > not_after {
@@ -266,20 +266,27 @@ pub(super) fn check_leaf(
     if now < not_before {
         return Err(IdentityError::NotYetValid { place, not_before, now });
     }
+    Ok(())
+}
 
-    match names(&parsed) {
-        Err(error) => return Err(malformed_certificate(&place, 1, &error)),
-        Ok(_) if !PeerIdentity::read(certificate.clone().into_owned()).uris().is_empty() => {}
-        Ok(names) if names.is_empty() => return Err(IdentityError::NoNames { place }),
+fn check_names(
+    certificate: &CertificateDer<'_>,
+    parsed: &X509Certificate<'_>,
+    place: String,
+) -> Result<(), IdentityError> {
+    match names(parsed) {
+        Err(error) => Err(malformed_certificate(&place, 1, &error)),
+        Ok(_) if !PeerIdentity::read(certificate.clone().into_owned()).uris().is_empty() => Ok(()),
+        Ok(names) if names.is_empty() => Err(IdentityError::NoNames { place }),
         Ok(names) if names.iter().all(|name| is_short_wildcard(name)) => {
-            return Err(IdentityError::Refused {
-                place,
-                reason: format!("{} covers no host: {SHORT_WILDCARD}", names[0]),
-            });
+            let reason = format!("{} covers no host: {SHORT_WILDCARD}", names[0]);
+            Err(IdentityError::Refused { place, reason })
         }
-        Ok(_) => {}
+        Ok(_) => Ok(()),
     }
+}
 
+fn check_usages(parsed: &X509Certificate<'_>, place: String) -> Result<(), IdentityError> {
     match parsed.extended_key_usage() {
         Err(error) => Err(malformed_certificate(&place, 1, &error)),
         // Without the extension every usage is allowed.
@@ -300,6 +307,13 @@ pub(super) fn check_leaf(
             }
         }
     }
+}
+
+pub(super) fn parse_all<'a>(
+    certificates: &'a [CertificateDer<'_>],
+    place: &str,
+) -> Result<Vec<X509Certificate<'a>>, IdentityError> {
+    (1..).zip(certificates).map(|(position, one)| parse(one, place, position)).collect()
 }
 
 fn parse<'a>(

@@ -9,7 +9,9 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::FromDer;
 
+use super::allow_list::AllowList;
 use super::load::covered_names;
+use super::spiffe::trust_domain;
 use super::verify_peer_name;
 use crate::text::escape_truncated;
 
@@ -65,37 +67,8 @@ impl PeerIdentity {
         &self.certificate
     }
 
-    fn covers(&self, host: &str) -> bool {
+    pub(super) fn covers(&self, host: &str) -> bool {
         verify_peer_name(std::slice::from_ref(&self.certificate), host).is_ok()
-    }
-
-    /// Whether one of its names or URIs fits an entry of an allow-list.
-    fn matches(&self, pattern: &str) -> bool {
-        if pattern.contains("://") {
-            let below = |uri: &str, parent| {
-                uri.strip_prefix(parent)
-                    .is_some_and(|rest: &str| !rest.is_empty() && !rest.contains(".."))
-            };
-            let parent = pattern.strip_suffix('*').filter(|parent| parent.ends_with('/'));
-            return self
-                .uris
-                .iter()
-                .any(|uri| uri == pattern || parent.is_some_and(|parent| below(uri, parent)));
-        }
-        match pattern.strip_prefix("*.") {
-            Some(parent) => self.names.iter().any(|name| {
-                name.split_once('.').is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(parent))
-            }),
-            // Not by a wildcard in the certificate, which another service may have.
-            None => {
-                self.covers(pattern)
-                    && (pattern.contains(':')
-                        || self
-                            .names
-                            .iter()
-                            .any(|name| name.eq_ignore_ascii_case(pattern.trim_end_matches('.'))))
-            }
-        }
     }
 }
 
@@ -110,17 +83,6 @@ impl fmt::Debug for PeerIdentity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "PeerIdentity({self})")
     }
-}
-
-/// The trust domain, if `id` is the SPIFFE ID of a workload (the SPIFFE ID specification, section 2).
-fn trust_domain(id: &str) -> Option<&str> {
-    let (domain, path) = id.strip_prefix("spiffe://")?.split_once('/')?;
-    let is_word = |word: &str| {
-        !word.is_empty() && word.bytes().all(|b| b.is_ascii_alphanumeric() || b".-_".contains(&b))
-    };
-    let is_segment = |segment: &str| is_word(segment) && segment != "." && segment != "..";
-    let is_domain = is_word(domain) && !domain.contains(char::is_uppercase);
-    (id.len() <= 2048 && is_domain && path.split('/').all(is_segment)).then_some(domain)
 }
 
 /// What the certificates of a cluster's nodes name; set with [`naming`](crate::ConfigBuilder::naming).
@@ -145,7 +107,7 @@ type Hook = Arc<dyn Fn(&PeerIdentity) -> bool + Send + Sync>;
 #[derive(Clone, Default)]
 pub(crate) struct Policy {
     pub(crate) naming: Naming,
-    pub(crate) allow: Option<Vec<String>>,
+    pub(crate) allow: Option<AllowList>,
     pub(crate) hook: Option<Hook>,
 }
 
@@ -170,19 +132,23 @@ impl Policy {
         }
     }
 
+    /// A warning for each entry of the allow-list that can match no peer. `own`: the node's identity, once that is known.
+    pub(crate) fn warnings(&self, own: Option<&PeerIdentity>) -> Vec<String> {
+        self.allow.iter().flat_map(|list| list.warnings(&self.naming, own)).collect()
+    }
+
     /// Returns the reason if a node with the identity `own` refuses `peer`.
     pub(crate) fn admit(&self, own: &PeerIdentity, peer: &PeerIdentity) -> Result<(), String> {
         self.check_naming(peer)?;
         let spiffe = self.naming == Naming::Spiffe;
         let ids = [own, peer].map(PeerIdentity::spiffe_id);
         let domains = ids.map(|id| id.and_then(trust_domain));
-        let is_listed = |list: &Vec<String>| list.iter().any(|pattern| peer.matches(pattern));
         let approves = |hook: &Hook| catch_unwind(AssertUnwindSafe(|| hook(peer))).unwrap_or(false);
         let reason = if spiffe && domains[0] != domains[1] {
             "is in another trust domain"
         } else if spiffe && self.allow.is_none() && self.hook.is_none() && ids[0] != ids[1] {
             "is another workload, and there is no `allow` list"
-        } else if !self.allow.as_ref().is_none_or(is_listed) {
+        } else if !self.allow.as_ref().is_none_or(|list| list.admits(peer)) {
             "is not on the `allow` list"
         } else if !self.hook.as_ref().is_none_or(approves) {
             "was refused by the `authorize` hook"
@@ -190,16 +156,5 @@ impl Policy {
             return Ok(());
         };
         Err(format!("{peer} {reason}"))
-    }
-}
-
-/// Whether `pattern` can be an entry of an allow-list. A misplaced `*` would match nothing, in silence.
-pub(crate) fn is_pattern(pattern: &str) -> bool {
-    match pattern.contains("://") {
-        true => !pattern.strip_suffix("/*").unwrap_or(pattern).contains(['*', ' ']),
-        false => {
-            crate::address::Address::new("any", pattern.strip_prefix("*.").unwrap_or(pattern), 1)
-                .is_ok()
-        }
     }
 }

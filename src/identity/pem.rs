@@ -1,6 +1,6 @@
 //! Reads PEM as editors, YAML and environment variables leave it, and reports every part that it cannot read.
 //!
-//! No message quotes the file, which may hold a key. The CLI includes this file too, so it uses nothing else of the library.
+//! No message quotes the file, which may hold a key.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -9,6 +9,7 @@ use std::path::Path;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD_NO_PAD;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 /// The largest file, in bytes. Only revocation lists come near it.
 pub(crate) const MAX_FILE: usize = 16 * 1024 * 1024;
@@ -22,8 +23,11 @@ const DASHES: &str = "-----";
 /// `-----BEGIN` in base64, as a Kubernetes secret holds it.
 const BEGIN_IN_BASE64: &str = "LS0tLS1CRUdJTi";
 
-/// Reads a file up to [`MAX_FILE`], so that a device or a log file fails at once.
-pub(crate) fn read_file(path: &Path) -> io::Result<Vec<u8>> {
+/// How the object identifiers of PKCS #7's content types begin.
+const PKCS7: [u8; 8] = [0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x07];
+
+/// Reads a file up to 16 MiB, so that a device or a log file fails at once.
+pub fn read_file(path: &Path) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
     File::open(path)?.take(MAX_FILE as u64 + 1).read_to_end(&mut bytes)?;
     if bytes.len() > MAX_FILE {
@@ -38,27 +42,32 @@ fn too_large() -> String {
 
 /// What a file holds.
 #[derive(Default)]
-pub(crate) struct Blocks {
-    pub(crate) certificates: Vec<CertificateDer<'static>>,
-    pub(crate) keys: Vec<PrivateKeyDer<'static>>,
-    pub(crate) crls: Vec<CertificateRevocationListDer<'static>>,
+pub struct Blocks {
+    /// The certificates, in their order.
+    pub certificates: Vec<CertificateDer<'static>>,
+    /// The private keys that are not encrypted.
+    pub keys: Vec<PrivateKeyDer<'static>>,
+    /// The CRLs, whether they were PEM or DER.
+    pub crls: Vec<CertificateRevocationListDer<'static>>,
     /// Whether there is a private key that needs a passphrase.
-    pub(crate) encrypted: bool,
+    pub encrypted: bool,
     /// The labels of all blocks, each once.
-    pub(crate) labels: Vec<String>,
+    pub labels: Vec<String>,
     /// Whether the file is one certificate or key in DER.
-    pub(crate) der: bool,
+    pub der: bool,
     /// The parts that cannot be read, each with its remedy.
-    pub(crate) problems: Vec<String>,
+    pub problems: Vec<String>,
 }
 
 impl Blocks {
-    pub(crate) fn read(bytes: &[u8]) -> Self {
+    /// Never fails: see [`problems`](Self::problems).
+    pub fn read(bytes: &[u8]) -> Self {
         let mut blocks = Self::default();
         if bytes.len() > MAX_FILE {
             blocks.report(too_large());
             return blocks;
         }
+        let bytes = &blocks.take_der_crls(bytes);
         let text = blocks.normalize(bytes);
         let is_wrapped = text.contains(BEGIN_IN_BASE64) && !text.contains(BEGIN);
         let unwrapped = is_wrapped.then(|| decode(text.trim().trim_matches(['"', '\''])));
@@ -73,7 +82,41 @@ impl Blocks {
         if !blocks.der {
             blocks.check_between(rest);
         }
+        if (1..BEGIN.len()).any(|len| rest.rsplit(['\n', '\r']).next() == Some(&BEGIN[..len])) {
+            blocks.report("it ends within a BEGIN line: copy the file again");
+        }
         blocks
+    }
+
+    /// Takes the CRLs in DER, which is how CAs serve them, and returns the rest.
+    fn take_der_crls(&mut self, mut bytes: &[u8]) -> Vec<u8> {
+        let (mut rest, mut misses) = (Vec::with_capacity(bytes.len()), 0);
+        // These two bytes begin a long sequence, and occur in no UTF-8 text.
+        let is_sequence = |pair: &[u8]| matches!(pair, [0x30, 0x81..=0x84]);
+        while misses < MAX_PROBLEMS
+            && let Some(start) = bytes.windows(2).position(is_sequence)
+        {
+            let (before, from) = bytes.split_at(start);
+            rest.extend_from_slice(before);
+            if let Ok((after, _)) = CertificateRevocationList::from_der(from) {
+                self.crls.push(from[..from.len() - after.len()].to_vec().into());
+                self.label("X509 CRL");
+                rest.push(b'\n');
+                bytes = after;
+            } else {
+                misses += 1;
+                rest.push(from[0]);
+                bytes = &from[1..];
+            }
+        }
+        rest.extend_from_slice(bytes);
+        rest
+    }
+
+    fn label(&mut self, label: &str) {
+        if !self.labels.iter().any(|known| known == label) && self.labels.len() < MAX_PROBLEMS {
+            self.labels.push(label.into());
+        }
     }
 
     /// Undoes UTF-16 and escaped line breaks, and drops comment lines. Each byte becomes one character.
@@ -103,9 +146,7 @@ impl Blocks {
             self.report("a BEGIN line has no label that ends in five dashes: copy the file again");
             return next;
         };
-        if !self.labels.iter().any(|known| known == label) && self.labels.len() < MAX_PROBLEMS {
-            self.labels.push(label.into());
-        }
+        self.label(label);
         let Some((body, after)) = body.split_once(&format!("{END}{label}{DASHES}")) else {
             self.report(format!("the block {label} has no end line: copy the file again"));
             return next;
@@ -125,7 +166,9 @@ impl Blocks {
     }
 
     fn add(&mut self, label: &str, der: Vec<u8>) {
-        match label {
+        // Windows CAs label a PKCS #7 chain as a certificate.
+        let is_pkcs7 = der.windows(PKCS7.len()).take(9).any(|window| window == PKCS7);
+        match if is_pkcs7 { "PKCS7" } else { label } {
             "CERTIFICATE" | "X509 CERTIFICATE" => self.certificates.push(der.into()),
             "TRUSTED CERTIFICATE" if is_one_sequence(&der) => self.certificates.push(der.into()),
             "TRUSTED CERTIFICATE" => self.report(
@@ -147,12 +190,13 @@ impl Blocks {
     fn check_between(&mut self, text: &str) {
         let is_binary =
             |c: char| c.is_ascii_control() && !c.is_ascii_whitespace() && !"\x1a\x1b".contains(c);
+        let has_sequence = ["0\u{81}", "0\u{82}", "0\u{83}"].iter().any(|der| text.contains(der));
         let is_bare =
             |word: &str| word.len() >= 60 && word.starts_with('M') && decode(word).is_some();
         if let Some(container) = container(text) {
             self.report(container);
-        } else if text.contains(is_binary) {
-            self.report("a part is binary, probably DER: convert it with `openssl x509 -inform der -in FILE`, or `openssl crl` or `openssl pkey` likewise");
+        } else if text.contains(is_binary) || has_sequence {
+            self.report("a part is binary, probably DER: convert it with `openssl x509 -inform der -in FILE`, or `openssl pkey` likewise. If it is a CRL, it is damaged");
         } else if text.contains(BEGIN_IN_BASE64) {
             self.report("a part is PEM in base64: decode it with `base64 -d FILE`");
         } else if text.contains("BEGIN CERTIFICATE")
@@ -177,8 +221,10 @@ fn decode(text: &str) -> Option<Vec<u8>> {
 
 /// Names a binary container by the object identifier of its content.
 fn container(text: &str) -> Option<&'static str> {
-    const PKCS7: &str = "\x2a\u{86}\x48\u{86}\u{f7}\x0d\x01\x07";
-    match text.split_once(PKCS7).and_then(|(_, rest)| rest.chars().next()) {
+    match text
+        .split_once(&String::from_iter(PKCS7.map(char::from)))
+        .and_then(|(_, rest)| rest.chars().next())
+    {
         Some('\x02') => {
             Some("it is PKCS #7: convert it with `openssl pkcs7 -inform der -print_certs -in FILE`")
         }
@@ -213,7 +259,7 @@ fn looks_like_der(bytes: &[u8]) -> bool {
 }
 
 /// Whether a path or a name contains PEM, PEM in base64, or a key's bare base64.
-pub(crate) fn may_hold_key(text: &[u8]) -> bool {
+pub fn may_hold_key(text: &[u8]) -> bool {
     let contains =
         |marker: &str| text.windows(marker.len()).any(|window| window == marker.as_bytes());
     [BEGIN.trim_end(), END.trim_end(), BEGIN_IN_BASE64].into_iter().any(contains)

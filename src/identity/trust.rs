@@ -4,7 +4,6 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use aws_lc_rs::digest;
-use rustls::RootCertStore;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -14,9 +13,9 @@ use rustls::time_provider::TimeProvider;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
+use super::bundle::Bundle;
 use super::failure::{CertificateFailure, refused_by_us};
-use super::revocation::Revocations;
-use super::verifier::{AcceptorVerifier, DiallerVerifier};
+use super::verifier::{AcceptorVerifier, DiallerVerifier, Restrictions};
 use super::{Identity, IdentityError, crypto_provider};
 use crate::address::ANY_HOST;
 use crate::identity::wall_clock::WallClock;
@@ -80,10 +79,10 @@ impl Identity {
     }
 }
 
-/// The CAs and revocation lists of a bundle, and the verifiers for both sides of a handshake.
+/// A bundle, and its verifiers for both sides of a handshake.
 pub(crate) struct Trust {
-    pub(super) roots: Arc<RootCertStore>,
-    pub(super) revocations: Arc<Revocations>,
+    pub(super) bundle: Bundle,
+    pub(super) restrictions: Arc<Restrictions>,
     pub(super) of_diallers: Arc<dyn ClientCertVerifier>,
     pub(super) of_acceptors: Arc<AcceptorVerifier>,
 }
@@ -93,31 +92,29 @@ impl std::panic::UnwindSafe for Trust {}
 impl std::panic::RefUnwindSafe for Trust {}
 
 impl Trust {
-    pub(super) fn new(
-        roots: RootCertStore,
-        revocations: Revocations,
-    ) -> Result<Self, IdentityError> {
-        let (roots, revocations) = (Arc::new(roots), Arc::new(revocations));
+    /// `own`: the node's certificate chain.
+    pub(super) fn new(bundle: Bundle, own: &[CertificateDer<'_>]) -> Result<Self, IdentityError> {
+        let (roots, restrictions) = (&bundle.roots, Arc::new(Restrictions::new(&bundle, own)));
         let failed = |error: rustls::server::VerifierBuilderError| IdentityError::Configuration {
             detail: error.to_string(),
         };
         let of_diallers =
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), crypto_provider())
+            WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), crypto_provider())
                 .build();
         let of_acceptors =
-            WebPkiServerVerifier::builder_with_provider(Arc::clone(&roots), crypto_provider())
+            WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), crypto_provider())
                 .build();
         Ok(Self {
             of_diallers: Arc::new(DiallerVerifier(
                 of_diallers.map_err(failed)?,
-                Arc::clone(&revocations),
+                Arc::clone(&restrictions),
             )),
             of_acceptors: Arc::new(AcceptorVerifier(
                 of_acceptors.map_err(failed)?,
-                Arc::clone(&revocations),
+                Arc::clone(&restrictions),
             )),
-            roots,
-            revocations,
+            bundle,
+            restrictions,
         })
     }
 

@@ -2,26 +2,67 @@
 
 use std::sync::Arc;
 
-use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::{WebPkiServerVerifier, verify_server_cert_signed_by_trust_anchor};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
+use super::bundle::Bundle;
+use super::issuers::Linked;
 use super::revocation::Revocations;
+use super::spiffe::TrustDomains;
+use super::{ShownBy, crypto_provider};
 use crate::address::ANY_HOST;
+
+/// What may refuse a chain that rustls accepts.
+#[derive(Debug)]
+pub(super) struct Restrictions {
+    pub(super) revocations: Revocations,
+    pub(super) domains: TrustDomains,
+}
+
+impl Restrictions {
+    pub(super) fn new(bundle: &Bundle, own: &[CertificateDer<'_>]) -> Self {
+        let cas = [Linked::cas(&bundle.cas), Linked::cas(own)].concat();
+        let domains = TrustDomains::new(&bundle.cas, own.first(), &cas);
+        Self { revocations: Revocations { crls: bundle.crls.clone(), cas }, domains }
+    }
+
+    fn check(
+        &self,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        by: ShownBy,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        self.revocations.check(leaf, intermediates)?;
+        self.domains.check(leaf, intermediates, |roots, between| match by {
+            ShownBy::Dialler => {
+                WebPkiClientVerifier::builder_with_provider(roots.into(), crypto_provider())
+                    .build()
+                    .is_ok_and(|verifier| verifier.verify_client_cert(leaf, between, now).is_ok())
+            }
+            ShownBy::Acceptor => ParsedCertificate::try_from(leaf).is_ok_and(|leaf| {
+                let all = crypto_provider().signature_verification_algorithms.all;
+                verify_server_cert_signed_by_trust_anchor(&leaf, &roots, between, now, all).is_ok()
+            }),
+        })
+    }
+}
 
 /// For [`ANY_HOST`] it leaves the name to the hello exchange, which says what it has to be.
 #[derive(Debug)]
 pub(super) struct AcceptorVerifier(
     pub(super) Arc<WebPkiServerVerifier>,
-    pub(super) Arc<Revocations>,
+    pub(super) Arc<Restrictions>,
 );
 
 #[derive(Debug)]
 pub(super) struct DiallerVerifier(
     pub(super) Arc<dyn ClientCertVerifier>,
-    pub(super) Arc<Revocations>,
+    pub(super) Arc<Restrictions>,
 );
 
 impl ServerCertVerifier for AcceptorVerifier {
@@ -43,7 +84,7 @@ impl ServerCertVerifier for AcceptorVerifier {
             }
             verified => verified,
         }?;
-        self.1.check(leaf, intermediates).map(|()| verified)
+        self.1.check(leaf, intermediates, ShownBy::Acceptor, now).map(|()| verified)
     }
 
     fn verify_tls12_signature(
@@ -81,7 +122,7 @@ impl ClientCertVerifier for DiallerVerifier {
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
         let verified = self.0.verify_client_cert(leaf, intermediates, now)?;
-        self.1.check(leaf, intermediates).map(|()| verified)
+        self.1.check(leaf, intermediates, ShownBy::Dialler, now).map(|()| verified)
     }
 
     fn verify_tls12_signature(

@@ -37,8 +37,8 @@ use tokio::time::timeout;
 
 use crate::address::Address;
 use crate::config::Config;
-use crate::error::{AssociationError, BindError, ConfigError};
-use crate::identity::{Identity, Naming, ShownBy};
+use crate::error::{AssociationError, BindError};
+use crate::identity::{Identity, ShownBy};
 use crate::link::{Backend, Incoming, Link, Route};
 use crate::node::Present;
 use close::handshake_error;
@@ -123,11 +123,14 @@ impl QuicBackend {
     ) -> Result<(Self, Address), BindError> {
         let failed = |error| BindError::socket(config.bind, error);
         let bound = socket.local_addr().map_err(failed)?;
-        let host = config.advertise_host.clone().unwrap_or_else(|| bound.ip().to_string());
-        let port = config.advertise_port.unwrap_or(bound.port());
-        let own = Address::new(&config.system, host, port).map_err(ConfigError::Address)?;
+        let own = config.address(bound)?;
         // Before quinn has the socket, which it would not free at once.
-        check_name(config, identity, &own)?;
+        config.check_identity(identity, &own)?;
+        for warning in
+            config.warnings_with(identity).iter().filter(|w| !config.warnings.contains(w))
+        {
+            tracing::warn!("{warning}");
+        }
         let Parts { settings, server, client } = parts(config, identity, bound.port(), seed)?;
         // A process's first random number takes up to 0.1 s. In a handshake that would count as the path's RTT.
         let _ = aws_lc_rs::rand::fill(&mut [0]);
@@ -145,7 +148,7 @@ impl QuicBackend {
             ports: Arc::downgrade(&ports),
             handshakes: [const { AtomicU32::new(0) }; 256],
             resolver: Resolver::default(),
-            present: Present::new(identity),
+            present: Present::new(identity, &config.policy),
             dial_starts: Semaphore::new(STARTS_AT_ONCE),
             #[cfg(feature = "qlog")]
             qlog: qlog::Qlog::open(config, bound.port())?,
@@ -180,8 +183,7 @@ impl QuicBackend {
 
     /// Uses `identity` for all connections made from now on. After an error the old identity stays in use.
     pub(crate) fn renew(&self, identity: &Identity) -> Result<(), BindError> {
-        check_name(&self.common.config, identity, &self.common.own)?;
-        identity.may_replace(&self.common.present.identity())?;
+        self.common.config.check_identity(identity, &self.common.own)?;
         let Some(endpoint) = self.endpoint() else { return Ok(()) };
         let port = self.common.bound.port();
         // The endpoint keeps its own settings, because peers hold stateless reset tokens that were made with
@@ -213,15 +215,6 @@ impl QuicBackend {
             handshake: Arc::clone(&self.handshakes),
         }
     }
-}
-
-/// Checks that the certificate covers the node's own address. If it does not, every peer refuses the node.
-fn check_name(config: &Config, identity: &Identity, own: &Address) -> Result<(), BindError> {
-    if config.policy.naming != Naming::Host {
-        return config.policy.check_naming(identity.as_peer()).map_err(BindError::Naming);
-    }
-    let own_name = |mismatch| BindError::OwnName { address: own.clone(), mismatch };
-    identity.covers(own.host()).map_err(own_name)
 }
 
 /// quinn's settings for a node.

@@ -1,20 +1,38 @@
-//! The identity that a node uses for new connections, and how it is replaced.
+//! The identity and the admission policy that a node uses now, and how they are replaced.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, PoisonError, RwLock};
 
 use crate::error::BindError;
 use crate::identity::Identity;
+use crate::identity::peer::Policy;
 
 /// The identity that new connections use. The node and its backend share it.
 pub(crate) struct Present {
     identity: RwLock<Identity>,
     number: AtomicU64,
+    /// With a count of its changes.
+    policy: RwLock<(Arc<Policy>, u64)>,
 }
 
 impl Present {
-    pub(crate) fn new(identity: &Identity) -> Arc<Self> {
-        Arc::new(Self { identity: RwLock::new(identity.clone()), number: AtomicU64::new(0) })
+    pub(crate) fn new(identity: &Identity, policy: &Policy) -> Arc<Self> {
+        Arc::new(Self {
+            identity: RwLock::new(identity.clone()),
+            number: AtomicU64::new(0),
+            policy: RwLock::new((Arc::new(policy.clone()), 0)),
+        })
+    }
+
+    /// The policy, and how often it has changed.
+    pub(crate) fn policy(&self) -> (Arc<Policy>, u64) {
+        self.policy.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+
+    pub(crate) fn change_policy(&self, change: impl FnOnce(&mut Policy)) {
+        let (policy, changes) = &mut *self.policy.write().unwrap_or_else(PoisonError::into_inner);
+        change(Arc::make_mut(policy));
+        *changes += 1;
     }
 
     pub(crate) fn identity(&self) -> Identity {

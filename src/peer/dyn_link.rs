@@ -22,6 +22,9 @@ pub(crate) trait DynLink: Send + Sync {
     /// Sends a probe, and returns the link's counters.
     fn probe(&self) -> Echo;
 
+    /// See [`Link::reauthorize`](crate::link::Link::reauthorize).
+    fn reauthorize(&self);
+
     /// Sends the request, and waits for the response.
     fn call<'a>(
         &'a self,

@@ -353,6 +353,7 @@ impl<L: Link> Shared<L> {
         // The number of this node's identity when the peer's certificate was checked last.
         let mut checked = None;
         loop {
+            self.link.reauthorize();
             let number = Some(self.peer.node.identities.number());
             if checked != number {
                 checked = number;

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use cluster_quic::{DevCa, DevCertOptions, Identity};
 
 use crate::folder::Folder;
+use crate::pki::Ca;
 use crate::tool::{Ran, command, run};
 
 const DAY: Duration = Duration::from_secs(86_400);
@@ -153,13 +154,13 @@ fn a_key_of_another_certificate() {
     let ca = set(&dir);
     let other = ca.issue(&[HOST]).unwrap();
     dir.write("key.pem", &other.key);
-    wrong(&dir, &[], "key", "does not belong to the certificate");
+    wrong(&dir, &[], "key", "does not belong to the first certificate");
     // The chain in the wrong order.
     let first = dir.read("cert.pem");
     dir.write("cert.pem", first + &other.chain);
-    wrong(&dir, &[], "key", "does not belong").says(&["it belongs to certificate 2 of cert.pem"]);
+    wrong(&dir, &[], "key", "does not belong").says(&["but to certificate 2 of it"]);
     dir.write("key.pem", other.key.clone() + &ca.issue(&[HOST]).unwrap().key);
-    wrong(&dir, &[], "key", "has 2 private keys");
+    wrong(&dir, &[], "key", "holds 2 private keys");
     dir.write("key.pem", "-----BEGIN PRIVATE KEY-----\nMAA=\n-----END PRIVATE KEY-----\n");
     wrong(&dir, &[], "key", "cannot be used");
 }
@@ -230,9 +231,9 @@ fn dates() {
         set_with(&dir, &ca, &options);
     };
     dates(now - 9 * DAY, now - 3 * DAY - DAY / 2);
-    wrong(&dir, &[], "dates", "expired on").says(&["3 days ago", "issue it again"]);
+    wrong(&dir, &[], "dates", "expired on").says(&["Issue a new one"]);
     dates(now + DAY / 2 + DAY / 48, now + 9 * DAY);
-    wrong(&dir, &[], "dates", "not yet valid").says(&["in 12 hours", "clock"]);
+    wrong(&dir, &[], "dates", "valid only from").says(&["clock"]);
     dates(now - DAY, now + 2 * DAY + DAY / 2);
     check(&dir, &[]).expect(0).says(&["· dates", "2 days left", "renew"]);
 }
@@ -246,9 +247,9 @@ fn usages() {
         set_with(&dir, &ca, &options);
     };
     usages(true, false);
-    wrong(&dir, &[], "usages", "lacks clientAuth").says(&["✓ issuer"]);
+    wrong(&dir, &[], "usages", "does not allow clientAuth").says(&["✓ issuer"]);
     usages(false, true);
-    wrong(&dir, &[], "usages", "lacks serverAuth").says(&["✓ issuer"]);
+    wrong(&dir, &[], "usages", "does not allow serverAuth").says(&["✓ issuer"]);
     usages(false, false); // leaves the extension out, which allows both
     check(&dir, &[]).expect(0);
     let (root, issuer) = namesake();
@@ -256,26 +257,27 @@ fn usages() {
     write_issued(&dir, &issuer, |params| {
         params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::CodeSigning];
     });
-    wrong(&dir, &[], "usages", "lacks serverAuth and clientAuth");
+    wrong(&dir, &[], "usages", "does not allow serverAuth and clientAuth");
 }
 
 #[test]
 fn names() {
     let dir = Folder::new();
     set(&dir);
-    wrong(&dir, &["--name", "b.test"], "names", "b.test is not covered, only a.test");
+    wrong(&dir, &["--name", "b.test"], "names", "does not cover \"b.test\", only a.test");
     check(&dir, &["--name", "b.test", "--name", HOST]).expect(1).says(&["a.test is covered"]);
     let (root, issuer) = namesake();
     dir.write("ca.pem", root);
     write_issued(&dir, &issuer, |params| params.subject_alt_names.clear());
-    wrong(&dir, &[], "names", "no subject alternative name").says(&["common name does not count"]);
+    wrong(&dir, &[], "names", "no DNS name and no IP address")
+        .says(&["common name does not count"]);
     let names = ["*.pods.test".to_owned(), "192.0.2.7".into(), "fe80::1".into()];
     write_issued(&dir, &issuer, |params| {
         params.subject_alt_names = rcgen::CertificateParams::new(names).unwrap().subject_alt_names;
     });
     check(&dir, &["--name", "x.pods.test", "--name", "192.0.2.7", "--name", "[fe80::1]"]).expect(0);
-    wrong(&dir, &["--name", "x.y.pods.test"], "names", "x.y.pods.test is not covered");
-    wrong(&dir, &["--name", "two words"], "names", "two words is not covered");
+    wrong(&dir, &["--name", "x.y.pods.test"], "names", "does not cover \"x.y.pods.test\"");
+    wrong(&dir, &["--name", "two words"], "names", "does not cover \"two words\"");
 }
 
 #[test]
@@ -286,12 +288,12 @@ fn files_that_are_not_what_they_should_be() {
     for (file, what) in [("cert.pem", "cert"), ("key.pem", "key"), ("ca.pem", "CA")] {
         let before = dir.read(file);
         dir.write(file, "not at all");
-        wrong(&dir, &[], what, &format!("{file} is not a PEM file"));
+        wrong(&dir, &[], what, &format!("{file}: contains no PEM block"));
         dir.write(file, &before[..before.len() / 2]);
         wrong(&dir, &[], what, "no end line");
         for der in [&[0x30, 0x82, 1, 2, 3][..], &[0x30, 0x81, 2, 3], &[0x30, 3, 2, 1, 0]] {
             dir.write(file, der);
-            wrong(&dir, &[], what, "is DER").says(&["openssl"]);
+            wrong(&dir, &[], what, "looks like DER").says(&["openssl"]);
         }
         std::fs::remove_file(dir.join(file)).unwrap();
         wrong(&dir, &[], what, "cannot be read");
@@ -304,11 +306,11 @@ fn files_that_are_not_what_they_should_be() {
         "key.pem",
         "-----BEGIN ENCRYPTED PRIVATE KEY-----\nMAA=\n-----END ENCRYPTED PRIVATE KEY-----\n",
     );
-    wrong(&dir, &[], "key", "passphrase").says(&["openssl pkey"]);
+    wrong(&dir, &[], "key", "ENCRYPTED").says(&["openssl pkey"]);
     dir.write("key.pem", &good[1]);
     // The CA's certificate where the node's should be, and the other way round.
     dir.write("cert.pem", ca.certificate());
-    check(&dir, &[]).expect(1).says(&["begins with a CA's certificate"]);
+    check(&dir, &[]).expect(1).says(&["is a CA certificate"]);
     dir.write("cert.pem", &good[0]);
     dir.write("ca.pem", &good[0]);
     wrong(&dir, &[], "CA", "is not a usable CA");
@@ -474,4 +476,44 @@ fn the_settings_file_counts() {
         dir.write("node.toml", settings);
         check(&dir, &["--config", "node.toml"]).expect(code);
     }
+}
+
+#[test]
+fn settings_that_a_node_refuses_or_warns_of_fail() {
+    let dir = Folder::new();
+    set(&dir);
+    for (settings, what, text) in [
+        ("advertise_host = 'b.test'", "names", "does not cover \"b.test\""),
+        ("bind = '127.0.0.1:4400'", "names", "does not cover \"127.0.0.1\""),
+        ("advertise_host = 'a.test:4400'", "settings", "a.test:4400"),
+        ("allow = ['spiffe://example.org/cache/']", "settings", "matches no peer"),
+        ("tell_lanes = 0", "settings", "tell_lanes"),
+    ] {
+        dir.write("node.toml", settings);
+        wrong(&dir, &["--config", "node.toml"], what, text);
+    }
+    dir.write("node.toml", "bind = ':4400'\radvertise_host = 'a.test'\r");
+    check(&dir, &["--config", "node.toml"]).expect(0);
+    dir.write("node.toml", "bind = ':4400'\nretention\u{a0}= '1s'\n");
+    check(&dir, &["--config", "node.toml"]).expect(2).says(&["line 2", "no-break space"]);
+}
+
+#[test]
+fn crls_are_shown_and_checked() {
+    let (dir, ca) = (Folder::new(), Ca::new("ca"));
+    let leaf = ca.issue(&[HOST], |leaf| leaf.serial_number = Some(0xab_u64.into()));
+    dir.write("cert.pem", leaf.chain);
+    dir.write("key.pem", leaf.key);
+    dir.write("ca.pem", ca.pem() + &ca.revoke(7));
+    check(&dir, &[]).expect(0);
+    let shown = run(&dir, &["certs", "show", "cert.pem", "ca.pem"]).expect(0);
+    shown.says(&["serial ab", "ca.pem, CRL 1 issuer CN=ca", "revoked 07"]);
+    dir.write("only.crl", ca.revoke(0xab));
+    let shown = run(&dir, &["certs", "show", "--json", "only.crl"]).expect(0).json();
+    assert_eq!(shown[0]["crls"][0]["revoked"], serde_json::json!(["ab"]));
+
+    dir.write("ca.pem", ca.pem() + &ca.revoke(0xab));
+    wrong(&dir, &[], "cert", "is revoked");
+    dir.write("ca.pem", ca.pem() + &Ca::new("other").revoke(7));
+    wrong(&dir, &[], "files", "belongs to no CA of the bundle");
 }

@@ -20,6 +20,9 @@ mod node;
 mod node_end;
 mod odd_server;
 mod ping;
+#[path = "../kit/pki.rs"]
+#[allow(dead_code)]
+mod pki;
 #[cfg(target_os = "linux")]
 #[path = "../kit/port.rs"]
 mod port;

@@ -107,6 +107,10 @@ fn a_node_takes_new_certificates_and_says_when_they_are_to_be_renewed() {
         ..DevCertOptions::default()
     };
     write(&ca.issue_with(&["127.0.0.1", "new.test"], &options).unwrap());
+    dir.write("ca.pem", ca.certificate().to_owned() + "-----BEGIN X509 CRL-----\nMIIB");
+    node.until("the cut CRL", |text| {
+        text.contains("! CA bundle ca.pem: the block X509 CRL has no")
+    });
     node.until("the new certificate", |text| text.contains("this node has another certificate"));
     ping().expect(0).says(&["for 127.0.0.1, new.test valid until"]);
     node.until("that it expires", |text| {

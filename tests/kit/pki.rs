@@ -5,13 +5,17 @@ use base64::engine::general_purpose::STANDARD;
 use cluster_quic::{Identity, IdentityError};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
-    IsCa, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SanType, SigningKey,
+    IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SanType, SigningKey,
     date_time_ymd,
 };
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject;
 
-pub(crate) struct Ca(CertifiedIssuer<'static, KeyPair>);
+pub(crate) struct Ca {
+    issuer: CertifiedIssuer<'static, KeyPair>,
+    params: CertificateParams,
+    is_root: bool,
+}
 
 /// A certificate and its key as PEM.
 pub(crate) struct Leaf {
@@ -24,23 +28,40 @@ fn ca_params(name: &str, change: impl FnOnce(&mut CertificateParams)) -> Certifi
     params.distinguished_name.push(DnType::CommonName, name);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
+    params.use_authority_key_identifier_extension = true;
     change(&mut params);
     params
 }
 
 impl Ca {
     pub(crate) fn new(name: &str) -> Self {
-        let key = KeyPair::generate().unwrap();
-        Self(CertifiedIssuer::self_signed(ca_params(name, |_| {}), key).unwrap())
+        Self::with(name, KeyPair::generate().unwrap(), None, |_| {})
     }
 
     pub(crate) fn intermediate(&self, change: impl FnOnce(&mut CertificateParams)) -> Self {
-        let (params, key) = (ca_params("middle", change), KeyPair::generate().unwrap());
-        Self(CertifiedIssuer::signed_by(params, key, &self.0).unwrap())
+        Self::with("middle", KeyPair::generate().unwrap(), Some(self), change)
+    }
+
+    pub(crate) fn with(
+        name: &str,
+        key: KeyPair,
+        parent: Option<&Self>,
+        change: impl FnOnce(&mut CertificateParams),
+    ) -> Self {
+        let params = ca_params(name, change);
+        let issuer = match parent {
+            Some(parent) => CertifiedIssuer::signed_by(params.clone(), key, &parent.issuer),
+            None => CertifiedIssuer::self_signed(params.clone(), key),
+        };
+        Self { issuer: issuer.unwrap(), params, is_root: parent.is_none() }
+    }
+
+    pub(crate) fn is_root(&self) -> bool {
+        self.is_root
     }
 
     pub(crate) fn pem(&self) -> String {
-        self.0.pem()
+        self.issuer.pem()
     }
 
     /// `names` are hosts or URIs.
@@ -57,9 +78,13 @@ impl Ca {
             .extend(uris.into_iter().map(|uri| SanType::URI(uri.try_into().unwrap())));
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
+        params.use_authority_key_identifier_extension = true;
         change(&mut params);
         let key = KeyPair::generate().unwrap();
-        Leaf { chain: params.signed_by(&key, &self.0).unwrap().pem(), key: key.serialize_pem() }
+        Leaf {
+            chain: params.signed_by(&key, &self.issuer).unwrap().pem(),
+            key: key.serialize_pem(),
+        }
     }
 
     pub(crate) fn identity(&self, names: &[&str]) -> Identity {
@@ -90,33 +115,49 @@ impl Ca {
             CertificateRevocationListDer::from_pem_slice(self.revoke(serial).as_bytes()).unwrap();
         let outer = elements(&der);
         let list = sequence(&elements(outer[0])[1..6]);
-        let signature = self.0.key().sign(&list).unwrap();
+        let signature = self.issuer.key().sign(&list).unwrap();
         let der = sequence(&[&list, outer[1], &[3, signature.len() as u8 + 1, 0], &signature]);
         format!("-----BEGIN X509 CRL-----\n{}\n-----END X509 CRL-----\n", STANDARD.encode(der))
     }
 
-    /// A CRL whose next update was due long ago.
     pub(crate) fn revoke(&self, serial: u64) -> String {
+        self.crl([serial], |_| {})
+    }
+
+    /// A CRL whose next update was due long ago. `change` may spell the issuer's name differently.
+    pub(crate) fn crl(
+        &self,
+        serials: impl IntoIterator<Item = u64>,
+        change: impl FnOnce(&mut CertificateParams),
+    ) -> String {
         let long_ago = date_time_ymd(2020, 1, 1);
-        let revoked = RevokedCertParams {
+        let entry = |serial: u64| RevokedCertParams {
             serial_number: serial.into(),
             revocation_time: long_ago,
             reason_code: None,
             invalidity_date: None,
         };
+        let mut issuer = self.params.clone();
+        change(&mut issuer);
         let list = CertificateRevocationListParams {
             this_update: long_ago,
             next_update: date_time_ymd(2020, 2, 1),
             crl_number: 1.into(),
             issuing_distribution_point: None,
-            revoked_certs: vec![revoked],
+            revoked_certs: serials.into_iter().map(entry).collect(),
             key_identifier_method: KeyIdMethod::Sha256,
         };
-        list.signed_by(&self.0).unwrap().pem().unwrap()
+        list.signed_by(&Issuer::new(issuer, self.issuer.key())).unwrap().pem().unwrap()
     }
 }
 
 impl Leaf {
+    /// Appends an intermediate to the chain.
+    pub(crate) fn with(mut self, ca: &Ca) -> Self {
+        self.chain += &ca.pem();
+        self
+    }
+
     pub(crate) fn load(&self, bundle: &str) -> Result<Identity, IdentityError> {
         Identity::from_pem(self.chain.as_bytes(), self.key.as_bytes(), bundle.as_bytes())
     }

@@ -214,3 +214,123 @@ async fn handlers_know_the_sender_s_identity_also_after_it_has_left() {
         assert_eq!(sender.identity().unwrap().uris(), ["urn://client"]);
     }
 }
+
+fn of_domain(domain: &str) -> impl FnOnce(&mut rcgen::CertificateParams) {
+    let uri = format!("spiffe://{domain}").try_into().unwrap();
+    |ca| ca.subject_alt_names.push(rcgen::SanType::URI(uri))
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_federated_ca_cannot_issue_our_ids() {
+    let key = || rcgen::KeyPair::generate().unwrap();
+    let upstream = Ca::new("upstream");
+    let policies: [fn(ConfigBuilder) -> ConfigBuilder; 2] = [spiffe, |c| c.allow([CACHE])];
+    for (root, policy) in [None, Some(&upstream)].into_iter().flat_map(|r| policies.map(|p| (r, p)))
+    {
+        let [ours, partner] =
+            ["example.org", "partner.org"].map(|name| Ca::with(name, key(), root, of_domain(name)));
+        let bundle = root.map_or(ours.pem() + &partner.pem(), Ca::pem);
+        let load = |ca: &Ca| {
+            let below = ca.intermediate(|_| {});
+            let leaf = below.issue(&[HOST, CACHE], |_| {}).with(&below).with(ca);
+            leaf.load(&bundle).unwrap()
+        };
+        assert_eq!(load(&ours).warnings(), [""; 0]);
+        let world = World::new(Pipe::default());
+        let [strict, good, rogue] =
+            [&ours, &ours, &partner].map(|ca| world.node(&load(ca), policy));
+        let reason = refuses(&strict, &rogue, CertificateProblem::NotAllowed).await;
+        assert!(reason.contains("another SPIFFE trust domain"), "{reason}");
+        good.connect(&strict).await;
+    }
+}
+
+#[test]
+fn a_second_ca_without_a_trust_domain_is_a_warning() {
+    let (ours, partner) = (Ca::new("ours"), Ca::new("partner"));
+    let bundle = ours.pem() + &partner.pem();
+    let identity = ours.issue(&[CACHE], |_| {}).load(&bundle).unwrap();
+    assert!(matches!(identity.warnings(), [one] if one.contains("CN=partner names no SPIFFE")));
+    assert_eq!(ours.issue(&[HOST], |_| {}).load(&bundle).unwrap().warnings(), [""; 0]);
+}
+
+#[test]
+fn a_uri_name_constraint_is_named_as_unsupported() {
+    let permitted = b"\x30\x11\xa0\x0f\x30\x0d\x86\x0bexample.org".to_vec();
+    let constraint = rcgen::CustomExtension::from_oid_content(&[2, 5, 29, 30], permitted);
+    let key = rcgen::KeyPair::generate().unwrap();
+    let ca = Ca::with("ca", key, None, |ca| ca.custom_extensions.push(constraint));
+    let error = ca.issue(&[CACHE], |_| {}).load(&ca.pem()).unwrap_err().to_string();
+    assert!(error.contains("CN=ca has a name constraint on URIs, which is unsupported"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_allow_entry_matches_as_meant_or_is_named() {
+    let (ca, world) = (Ca::new("ca"), World::new(Pipe::default()));
+    let peer = world.node(&ca.identity(&[HOST, "a.cache.internal", "::1", CACHE]), |c| c);
+    for entry in ["*.cache.internal.", "A.cache.internal.", "[::1]", "spiffe://example.org/*"] {
+        assert_eq!(Config::builder("s").allow([entry]).build().unwrap().warnings(), [""; 0]);
+        world.node(&ca.identity(&[HOST]), |c| c.allow([entry])).connect(&peer).await;
+    }
+    for entry in [
+        "spiffe://example.org/cache/",
+        "spiffe://example.org",
+        "spiffe://Example.org/cache",
+        "SPIFFE://example.org/cache",
+        "spiffe://example.org//cache",
+        "spiffe://example.org/a,spiffe://example.org/b",
+        "spife://example.org/cache",
+        "*.10.0.0.1",
+    ] {
+        let config = spiffe(Config::builder("s")).allow([CACHE, entry]).build().unwrap();
+        assert!(matches!(config.warnings(), [one] if one.contains(entry)), "{entry}");
+    }
+    let node = world.node(&ca.identity(&[CACHE]), spiffe);
+    let warnings = node.set_allow_list([CACHE, "spiffe://partner.org/*"]).unwrap();
+    assert!(matches!(&warnings[..], [one] if one.contains("another trust domain")));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_new_allow_list_judges_live_peers() {
+    let (ca, world) = (Ca::new("ca"), World::new(Pipe::default()));
+    let mut strict = world.node(&ca.identity(&[HOST]), |c| c);
+    let [a, b] = ["a.test", "b.test"].map(|name| world.node(&ca.identity(&[HOST, name]), |c| c));
+    let (from_a, to_b) = (a.connect(&strict).await, strict.connect(&b).await);
+    assert!(strict.set_allow_list(["a.*"]).is_err());
+    strict.set_allow_list(["b.test"]).unwrap();
+    from_a.tell(tell(0)).unwrap();
+    assert_eq!(problem(&strict.down().await, Side::Us), CertificateProblem::NotAllowed);
+    sleep(Duration::from_secs(20)).await;
+    assert!(strict.sink.is_empty());
+    assert!(to_b.is_connected() && to_b.stats().associations == 1);
+
+    strict.set_allow_list(["a.test"]).unwrap();
+    from_a.flush().await.unwrap();
+    assert!(!to_b.is_connected());
+}
+
+#[tokio::test(start_paused = true)]
+async fn reauthorize_asks_the_hook_and_ends_streams_on_replaced_connections() {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+    use tokio::io::AsyncReadExt;
+
+    let (ca, world) = (Ca::new("ca"), World::new(Pipe::default()));
+    let admits = Arc::new(AtomicBool::new(true));
+    let answer = Arc::clone(&admits);
+    let strict = world.node(&ca.identity(&[HOST]), |c| c.authorize(move |_| answer.load(Relaxed)));
+    strict
+        .on_stream("held", async |_stream| std::future::pending::<std::io::Result<()>>().await)
+        .unwrap();
+    let other = world.node(&ca.identity(&[HOST]), |c| c);
+    let peer = other.connect(&strict).await;
+    let mut stream = peer.open_stream("held").await.unwrap();
+    other.renew(&ca.identity(&[HOST])).unwrap();
+    until("a new connection", || peer.stats().associations == 2).await;
+
+    admits.store(false, Relaxed);
+    strict.reauthorize();
+    let read = tokio::time::timeout(Duration::from_millis(500), stream.read_u8()).await;
+    assert!(read.expect("the stream ends").is_err());
+    assert!(!peer.is_connected());
+}

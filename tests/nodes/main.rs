@@ -5,6 +5,7 @@ mod busy_end;
 mod certificates;
 #[path = "../kit/child.rs"]
 mod child;
+mod crls;
 mod cycles;
 mod deprecated;
 mod escaping;
@@ -26,6 +27,7 @@ mod metrics;
 #[path = "../simulated/network.rs"]
 mod network;
 mod node;
+mod openssl;
 mod own_mistakes;
 mod path_mtu;
 mod pem_forms;

@@ -45,6 +45,11 @@ fn a_bad_setting_is_named() {
         (json!({ "retension": "1s" }), "unknown field `retension`"),
         (json!({ "identity": { "crt": "a.pem" } }), "unknown field `crt`"),
         (json!({ "retention": "soon" }), "`retention`"),
+        (json!({ "retention": "30M" }), "`M` stands for months"),
+        (json!({ "idle_release": "30M" }), "`M` stands for months"),
+        (json!({ "idle_release": "off" }), "or never"),
+        (json!({ "\u{a0}retention": "1s" }), "no-break space"),
+        (json!({ "naming": "\u{201c}host\u{201d}" }), "quotation mark"),
         (json!({ "lane_budget": "lots" }), "`lane_budget`"),
         (json!({ "tell_lanes": 300 }), "`tell_lanes`: 300 is too large"),
         (json!({ "max_calls": -1 }), "`max_calls`"),
@@ -75,4 +80,31 @@ async fn a_line_break_after_the_cluster_s_name_does_not_count() {
         .map(|(host, cluster)| Node::in_process(Config::builder("s").cluster(cluster), &net, host));
     a.connect(&b).await;
     assert!(a.to(&b).is_connected());
+}
+
+#[test]
+fn a_value_that_may_be_misread_is_a_warning() {
+    for (value, words) in [
+        (json!({ "allow": null }), "everyone with a trusted certificate is admitted"),
+        (json!({ "cluster": 1.10 }), "`cluster` is read as the number 1.1"),
+        (json!({ "system": 2.0 }), "put it in quotes"),
+        (json!({ "expiry_warning": "30M" }), "stands for months"),
+        (json!({ "idle_release": "5 M" }), "stands for months"),
+    ] {
+        let config = read(value).unwrap().builder("s").build().unwrap();
+        assert!(matches!(config.warnings(), [one] if one.contains(words)), "{words}");
+    }
+    let completed = read(json!({ "allow": null, "cluster": 7 })).unwrap().builder("s");
+    assert_eq!(completed.allow(["a.test"]).build().unwrap().warnings(), [""; 0]);
+}
+
+#[test]
+fn values_are_read_as_meant() {
+    for never in [json!(null), json!("none"), json!("Never")] {
+        assert_eq!(read(json!({ "idle_release": never })).unwrap().idle_release, Some(None));
+    }
+    let settings = json!({ "retention": "90\u{a0}s", "lane_budget": "4\u{202f}MiB", "bind": null });
+    let Settings { retention, lane_budget, bind, idle_release, .. } = read(settings).unwrap();
+    assert_eq!((retention, lane_budget), (Some(Duration::from_secs(90)), Some(4 << 20)));
+    assert_eq!((bind, idle_release), (None, None));
 }

@@ -23,7 +23,7 @@ const HANG: Duration = Duration::from_secs(30);
 
 /// The settings that both worlds share. All others are the defaults.
 pub(crate) fn config(life: Life) -> ConfigBuilder {
-    let config = Config::builder("soak").incarnation(life.incarnation);
+    let config = Config::builder("soak").incarnation(life.incarnation).authorize(|_| true);
     if life.stock_buffers { config.socket_buffer(212_992) } else { config }
 }
 
@@ -188,6 +188,8 @@ async fn record_state(context: Arc<Context>, swim: Arc<Swim>) {
             sleep(Duration::from_millis(200)).await;
             (heap, tasks) = (heap.min(HEAP.current_usage()), tasks.min(metrics.num_alive_tasks()));
         }
+        // Judges all peers again, which none of them may notice.
+        context.node.upgrade().inspect(ClusterTransport::reauthorize);
         let descriptors = std::fs::read_dir("/proc/self/fd").unwrap().count();
         context.journal.write(Entry::Usage(Usage { heap, tasks, descriptors }));
     }

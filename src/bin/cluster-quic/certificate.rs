@@ -30,9 +30,10 @@ pub(crate) struct Description {
     /// Key usages and extended key usages. Empty if the certificate does not limit them.
     pub(crate) usages: Vec<String>,
     pub(crate) ca: bool,
-    /// Whether the certificate lists extended key usages. If so, usages that are not listed are forbidden.
+    /// In hex, as a CRL lists it.
+    serial: String,
     #[serde(skip)]
-    pub(crate) extended: bool,
+    pub(crate) version: u32,
     #[serde(skip)]
     pub(crate) from: SystemTime,
     #[serde(skip)]
@@ -67,7 +68,8 @@ impl Description {
             sha256: hex(digest::digest(&digest::SHA256, der).as_ref()),
             usages: usages(&parsed),
             ca: parsed.is_ca(),
-            extended: parsed.extended_key_usage().map_err(|e| e.to_string())?.is_some(),
+            serial: hex(&parsed.serial.to_bytes_be()),
+            version: parsed.version().0 + 1,
             from: from.into(),
             until: until.into(),
             now,
@@ -82,10 +84,6 @@ impl Description {
         } else {
             valid_until(self.until, self.now)
         }
-    }
-
-    pub(crate) fn is_current(&self) -> bool {
-        (self.from..=self.until).contains(&self.now)
     }
 
     /// The names as a list, or `no names`.
@@ -108,6 +106,7 @@ impl Description {
         };
         field(out, "usages", &usages)?;
         field(out, "CA", if self.ca { "yes" } else { "no" })?;
+        field(out, "serial", &self.serial)?;
         field(out, "SHA-256", &self.sha256)
     }
 }
@@ -132,7 +131,7 @@ pub(crate) fn day(at: SystemTime) -> String {
     format!("{} {:02}:{:02} UTC", at.date(), at.hour(), at.minute())
 }
 
-fn rfc3339(at: OffsetDateTime) -> String {
+pub(crate) fn rfc3339(at: OffsetDateTime) -> String {
     format!("{}T{:02}:{:02}:{:02}Z", at.date(), at.hour(), at.minute(), at.second())
 }
 
@@ -214,7 +213,7 @@ fn usages(certificate: &X509Certificate<'_>) -> Vec<String> {
     usages
 }
 
-fn hex(bytes: &[u8]) -> String {
+pub(crate) fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 

@@ -2,12 +2,9 @@
 
 mod check;
 mod contents;
+mod crl;
 mod make;
-#[allow(dead_code, reason = "shared with the library")]
-#[path = "../../identity/pem.rs"]
-mod pem;
 mod show;
-mod trust;
 
 use std::path::PathBuf;
 
@@ -15,7 +12,6 @@ use clap::{Args, Subcommand};
 
 use crate::failure::Failure;
 use crate::identity::{CERTS, IdentityArgs};
-pub(crate) use pem::read_file;
 
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
@@ -30,7 +26,7 @@ enum Command {
     Init(Init),
     /// Issue a certificate for host names and IP addresses, signed by that CA
     Issue(Issue),
-    /// Show what certificates say
+    /// Show what certificates and CRLs say
     Show(Show),
     /// Check that a node can work with a certificate, its key and a CA bundle
     Check(Check),
@@ -104,21 +100,22 @@ Examples:
   cluster-quic certs show certs/node-a.pem certs/ca.pem
   cluster-quic certs show --json certs/node-a.pem
 
-Exit codes: 0 shown, 1 a file cannot be read or holds no certificate, 2 usage.")]
+Exit codes: 0 shown, 1 a file cannot be read or holds no certificate or CRL, 2 usage.")]
 struct Show {
-    /// PEM files
+    /// PEM files, or CRLs in DER
     #[arg(required = true, value_name = "FILE")]
     files: Vec<PathBuf>,
 
-    /// Print JSON: a list of files, each with its certificates
+    /// Print JSON: a list of files, each with its certificates and CRLs
     #[arg(long)]
     json: bool,
 }
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Loads the files as a node does, and runs the handshake between two such nodes in memory. A part of a \
-file that cannot be read fails the check too.
+Loads the files as a node does, and runs the handshake between two such nodes in memory. Whatever is \
+meant to restrict and has no effect fails the check too, such as an unreadable part or a CRL of no CA. With \
+--config it also checks the settings, the advertised host and the entries of `allow`.
 
 Examples:
   cluster-quic certs check --as node-a --name node-a.lan
@@ -152,11 +149,6 @@ pub(crate) fn run(certs: &Certs) -> Result<(), Failure> {
             check.json,
         ),
     }
-}
-
-/// Whether a command-line argument may hold a private key, so that no message may quote it.
-pub(crate) fn may_hold_key(argument: &std::ffi::OsStr) -> bool {
-    pem::may_hold_key(argument.as_encoded_bytes())
 }
 
 /// The first certificate in a file.

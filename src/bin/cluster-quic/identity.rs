@@ -4,11 +4,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use cluster_quic::{Identity, Settings};
+use cluster_quic::{Identity, Settings, cli_support};
 
-use crate::certs::may_hold_key;
 use crate::failure::Failure;
-use crate::values;
 
 /// The folder that `certs` writes to.
 pub(crate) const CERTS: &str = "certs";
@@ -72,17 +70,24 @@ impl IdentityArgs {
         let Some(path) = &self.config else { return Ok(Settings::default()) };
         let failed =
             |why: &dyn std::fmt::Display| Failure::usage(format!("{}: {why}", path.display()));
-        let bytes = crate::certs::read_file(path).map_err(|error| failed(&error))?;
+        let bytes = cli_support::read_file(path).map_err(|error| failed(&error))?;
         let text = std::str::from_utf8(&bytes).map_err(|_| failed(&"it is not UTF-8"))?;
         if may_hold_key(text.as_ref()) {
             return Err(failed(&"it holds PEM or key text: give the paths of files instead"));
         }
-        toml::from_str(text.trim_start_matches('\u{feff}')).map_err(|error| {
-            let start = error.span().map(|span| span.start).filter(|start| *start > 0);
-            let line = start.map(|start| {
-                format!("line {}: ", 1 + bytes[..start].iter().filter(|b| **b == b'\n').count())
-            });
-            failed(&format!("{}{}", line.unwrap_or_default(), error.message()))
+        // TOML knows no line ends of CR alone.
+        let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
+        toml::from_str(&text).map_err(|error| {
+            let Some(span) = error.span() else { return failed(&error.message()) };
+            let before = text.get(..span.start).unwrap_or_default();
+            let here =
+                text.get(span.start..).and_then(|rest| rest.split_inclusive(|_| true).next());
+            let cause = here.and_then(cli_support::lookalike);
+            let why = cause.as_deref().unwrap_or(error.message());
+            match span.start > 0 || cause.is_some() {
+                true => failed(&format!("line {}: {why}", 1 + before.matches('\n').count())),
+                false => failed(&why),
+            }
         })
     }
 
@@ -128,6 +133,11 @@ impl IdentityArgs {
     }
 }
 
+/// Whether a text may hold a private key, so that no message may quote it.
+pub(crate) fn may_hold_key(text: &std::ffi::OsStr) -> bool {
+    cli_support::may_hold_key(text.as_encoded_bytes())
+}
+
 /// Returns the sorted names for which the folder holds both a certificate and its key.
 fn names_in(dir: &Path) -> Result<Vec<String>, Failure> {
     let failed = |error| {
@@ -163,7 +173,8 @@ pub(crate) fn duration(text: &str) -> Result<Duration, String> {
 
 /// Like [`duration`], where no time at all has a meaning.
 pub(crate) fn duration_or_zero(text: &str) -> Result<Duration, String> {
-    let time = Some(values::duration(text)?).filter(|time| *time <= Duration::from_secs(86_400));
+    let time =
+        Some(cli_support::duration(text)?).filter(|time| *time <= Duration::from_secs(86_400));
     time.ok_or_else(|| "it must be at most a day".into())
 }
 

@@ -108,7 +108,7 @@ Examples:
 Exit codes: 0 every tell was acknowledged, 1 the node was not reached or tells were lost, 2 usage.";
 
 fn size(text: &str) -> Result<u64, String> {
-    let bytes = Some(crate::values::size(text)?).filter(|bytes| *bytes <= MAX_SIZE);
+    let bytes = Some(cluster_quic::cli_support::size(text)?).filter(|bytes| *bytes <= MAX_SIZE);
     bytes.ok_or_else(|| format!("at most {MAX_SIZE} bytes fit into a tell"))
 }
 

@@ -16,10 +16,6 @@ mod probes;
 mod report;
 mod stop;
 mod target;
-#[path = "../../text.rs"]
-mod text;
-#[path = "../../config/values.rs"]
-mod values;
 mod visitor;
 mod words;
 
@@ -84,7 +80,7 @@ Exit codes: 0 printed, 2 the command line is wrong.";
 
 fn main() -> ExitCode {
     // Before clap, whose errors quote the arguments.
-    if let Some(position) = std::env::args_os().position(|arg| certs::may_hold_key(&arg)) {
+    if let Some(position) = std::env::args_os().position(|arg| identity::may_hold_key(&arg)) {
         say(&format!("argument {position} is PEM or key text: pass the path of a file instead"));
         return ExitCode::from(2);
     }

@@ -2,9 +2,8 @@
 
 use std::io::{self, Write};
 
+use cluster_quic::cli_support::escape_truncated;
 use serde::Serialize;
-
-use crate::text::escape_truncated;
 
 /// The greatest length of a line, unless a single word is longer.
 pub(crate) const WIDTH: usize = 80;

@@ -113,6 +113,7 @@ fn say(event: &Event, now: SystemTime) -> Option<(Level, String)> {
         Event::IdentityRejected { reason } => {
             (Level::Bad, format!("the certificate files changed, and are not taken: {reason}"))
         }
+        Event::IdentityWarning { warning, .. } => (Level::Bad, warning.clone()),
         Event::SocketFailed => {
             (Level::Bad, "the socket has failed: this node reaches nobody any more".into())
         }

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use quinn::crypto::rustls::HandshakeData;
@@ -49,6 +49,8 @@ pub(crate) struct QuicLink {
     streams: Arc<FlowTask>,
     /// `None` until it is authorized.
     identity: Option<Arc<PeerIdentity>>,
+    /// The policy's count of changes when it last admitted the peer.
+    admitted_by: Arc<AtomicU64>,
     path: Arc<Path>,
     /// The peer's index in [`Common::handshakes`].
     bucket: u8,
@@ -77,6 +79,7 @@ impl QuicLink {
             _timestamps: timestamps,
             streams,
             identity: None,
+            admitted_by: Arc::new(AtomicU64::new(u64::MAX)),
             path,
             bucket: 0,
         }
@@ -84,29 +87,32 @@ impl QuicLink {
 
     /// Reads who the peer is, and closes the link unless the node's policy admits that peer.
     pub(super) fn authorize(mut self) -> Result<Self, AssociationError> {
-        let own = self.common.present.identity();
         let certificate = self.chain().into_iter().next();
         self.bucket = certificate.as_ref().and_then(|der| der.last().copied()).unwrap_or(0);
-        let peer = certificate.map(PeerIdentity::read);
-        let peer = peer.ok_or_else(|| "it showed no certificate".to_owned());
-        let admitted = peer
-            .and_then(|peer| self.common.config.policy.admit(own.as_peer(), &peer).map(|()| peer));
-        match admitted {
-            Ok(peer) => {
-                if self.peer == ShownBy::Dialler {
-                    self.handshakes().fetch_add(1, Ordering::Relaxed);
-                }
-                self.identity = Some(Arc::new(peer));
-                Ok(self)
-            }
-            Err(detail) => {
-                let problem = CertificateProblem::NotAllowed;
-                let error =
-                    CertificateFailure { by: Side::Us, problem, detail: Some(detail) }.into();
-                self.close(&error);
-                Err(error)
-            }
+        self.identity = certificate.map(PeerIdentity::read).map(Arc::new);
+        self.apply_policy()?;
+        if self.peer == ShownBy::Dialler {
+            self.handshakes().fetch_add(1, Ordering::Relaxed);
         }
+        Ok(self)
+    }
+
+    /// Asks the node's policy, unless that has admitted the peer since its last change.
+    fn apply_policy(&self) -> Result<(), AssociationError> {
+        let (policy, changes) = self.common.present.policy();
+        if self.admitted_by.load(Ordering::Relaxed) == changes {
+            return Ok(());
+        }
+        let own = self.common.present.identity();
+        let peer = self.identity.as_ref().ok_or_else(|| "it showed no certificate".to_owned());
+        if let Err(detail) = peer.and_then(|peer| policy.admit(own.as_peer(), peer)) {
+            let problem = CertificateProblem::NotAllowed;
+            let error = CertificateFailure { by: Side::Us, problem, detail: Some(detail) }.into();
+            self.close(&error);
+            return Err(error);
+        }
+        self.admitted_by.store(changes, Ordering::Relaxed);
+        Ok(())
     }
 
     fn handshakes(&self) -> &AtomicU32 {
@@ -236,6 +242,10 @@ impl Link for QuicLink {
 
     fn identity(&self) -> Option<Arc<PeerIdentity>> {
         self.identity.clone()
+    }
+
+    fn reauthorize(&self) {
+        let _ = self.apply_policy();
     }
 
     fn is_trusted(&self) -> Result<(), CertificateFailure> {

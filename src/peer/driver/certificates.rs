@@ -42,6 +42,8 @@ impl<B: Backend> Driver<B> {
     pub(super) fn look_after_certificates(&mut self, now: Instant) {
         self.look_after_expiry();
         let Some(session) = &self.session else { return };
+        // The policy may have changed between the link's handshake and its activation.
+        session.link().reauthorize();
         if session.link().is_current() {
             self.certificates.distrust = None;
             return;

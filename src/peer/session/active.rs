@@ -171,6 +171,10 @@ impl<L: Link> DynLink for ActiveLink<L> {
         self.link.echo()
     }
 
+    fn reauthorize(&self) {
+        self.link.reauthorize();
+    }
+
     #[allow(deprecated)]
     fn info(&self) -> ConnectionInfo {
         ConnectionInfo {

@@ -3,11 +3,11 @@
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::{Duration, SystemTime};
+use std::time::Duration;
 
 use serde::Deserialize;
 
-use crate::identity::{Identity, IdentityError, Pem, pem, redact, sha256};
+use crate::identity::{Identity, IdentityError, Pem, ROLES, pem, redact, sha256};
 
 /// The paths of the three PEM files that make an [`Identity`], so that a node can load them again when they
 /// change. [`Identity::from_pem_files`] describes the files.
@@ -33,8 +33,6 @@ pub struct IdentityFiles {
     ca_bundle: PathBuf,
 }
 
-const ROLES: [&str; 3] = ["certificate chain", "private key", "CA bundle"];
-
 impl IdentityFiles {
     /// A good period for [`watch_identity`](crate::ClusterTransport::watch_identity): short enough for
     /// certificates that live for minutes, and long enough for a network file system.
@@ -58,11 +56,8 @@ impl IdentityFiles {
     /// # Errors
     /// The errors of [`Identity::from_pem_files`].
     pub fn load(&self) -> Result<Identity, IdentityError> {
-        self.load_at(SystemTime::now())
-    }
-
-    pub(super) fn load_at(&self, now: SystemTime) -> Result<Identity, IdentityError> {
-        self.identity(self.read(), now)
+        let [chain, key, ca_bundle] = self.paths();
+        Identity::from_pem_files(chain, key, ca_bundle)
     }
 
     /// The certificate chain, the private key and the CA bundle.
@@ -80,18 +75,11 @@ impl IdentityFiles {
         Contents(self.paths().map(pem::read_file))
     }
 
-    /// Makes an identity of what was read.
-    pub(super) fn identity(
-        &self,
-        contents: Contents,
-        now: SystemTime,
-    ) -> Result<Identity, IdentityError> {
+    /// Splits what was read into its blocks.
+    pub(super) fn blocks(&self, contents: Contents) -> [Result<Pem, IdentityError>; 3] {
         let [chain, key, ca_bundle] = contents.0;
-        let [chain_at, key_at, ca_bundle_at] = self.paths();
-        let chain = Pem::found(ROLES[0], chain_at, chain)?;
-        let key = Pem::found(ROLES[1], key_at, key)?;
-        let ca_bundle = Pem::found(ROLES[2], ca_bundle_at, ca_bundle)?;
-        Identity::load([chain, key, ca_bundle], now)
+        let found = |(n, read)| Pem::found(ROLES[n], self.paths()[n], read);
+        [(0, chain), (1, key), (2, ca_bundle)].map(found)
     }
 }
 

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant, SystemTime};
 
 use super::files::{Contents, IdentityFiles};
+use super::reload::Reload;
 use super::watcher::{Step, Watcher};
 use crate::identity::Warnings;
 use crate::identity::dev_certs::DevCa;
@@ -175,12 +176,15 @@ fn different_contents_have_different_hashes() {
     assert_eq!(contents(parts()).hash(), all[0].hash());
 
     let files = IdentityFiles::new("/x/tls.crt", "/x/tls.key", "/x/ca.crt");
-    files.identity(contents(parts()), SystemTime::now()).unwrap();
-    let missing = unreadable(std::io::ErrorKind::NotFound);
-    let error = files.identity(missing, SystemTime::now()).unwrap_err();
+    let load = |contents, now| match Reload::parse(&files, contents, None, now) {
+        Reload::Whole(identity) => Ok(identity),
+        Reload::Failed(error, _) => Err(error),
+    };
+    load(contents(parts()), SystemTime::now()).unwrap();
+    let error = load(unreadable(std::io::ErrorKind::NotFound), SystemTime::now()).unwrap_err();
     assert!(matches!(error, IdentityError::Read { .. }));
     assert!(error.to_string().contains("private key /x/tls.key"), "{error}");
     // The dates are compared with the time that is passed in.
-    let error = files.identity(contents(parts()), SystemTime::now() + 40 * DAY).unwrap_err();
+    let error = load(contents(parts()), SystemTime::now() + 40 * DAY).unwrap_err();
     assert!(matches!(error, IdentityError::Expired { .. }), "{error}");
 }

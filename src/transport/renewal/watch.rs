@@ -10,9 +10,11 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
 use super::files::{Contents, IdentityFiles};
+use super::reload::{Reload, Unchanged};
 use super::watcher::{Step, Watcher};
 use crate::error::BindError;
 use crate::event::Event;
+use crate::identity::IdentityError;
 use crate::node::{Node, Phase};
 use crate::tasks::on_thread;
 
@@ -62,7 +64,7 @@ impl IdentityWatch {
     }
 
     /// Why the files could not be used at the last try; `None` if they could. This also reports files that may
-    /// just be incomplete, for which no event has come yet.
+    /// just be incomplete, for which no event has come yet, and changed files of which a part has no effect.
     pub fn last_error(&self) -> Option<Arc<BindError>> {
         self.last_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -84,6 +86,9 @@ impl fmt::Debug for IdentityWatch {
 
 async fn watch(node: &Node, files: IdentityFiles, period: Duration, last_error: &LastError) {
     let mut watcher = Watcher::new(period);
+    // The first warning about the files in use, unless the node was started with those.
+    let mut standing = None;
+    let mut unchanged = Unchanged::ReportNewWarnings;
     loop {
         let mut step = Step::Wait;
         let told = |error: Option<Arc<BindError>>| {
@@ -99,34 +104,38 @@ async fn watch(node: &Node, files: IdentityFiles, period: Duration, last_error: 
                 reading.await
             }
         };
-        if let Some(contents) = contents {
-            step = watcher.see(Instant::now().into_std(), contents.hash());
+        if let Some((hash, contents)) = contents {
+            step = watcher.see(Instant::now().into_std(), hash);
             match step {
                 // The files hold the node's present identity again.
-                Step::Rest => told(None),
+                Step::Rest => told(standing.clone()),
                 Step::Wait => {}
                 Step::Try => {
-                    let result = take(node, &files, contents);
-                    told(result.as_ref().err().map(Arc::clone));
-                    match result {
-                        Ok(()) => watcher.accept(),
-                        Err(error) => report(node, &mut watcher, &error),
+                    if let Some(reload) = parse(node, files.clone(), contents).await {
+                        let before = node.identities.number();
+                        match reload.apply(node, unchanged) {
+                            Ok(warning) => {
+                                let error = |warning| IdentityError::Ineffective { warning }.into();
+                                standing = warning.map(error).map(Arc::new);
+                                unchanged = Unchanged::ReportWarnings;
+                                told(standing.clone());
+                                watcher.accept();
+                            }
+                            Err(error) => {
+                                if node.identities.number() != before {
+                                    watcher.diverge();
+                                }
+                                let error = Arc::new(error);
+                                told(Some(Arc::clone(&error)));
+                                report(node, &mut watcher, &error);
+                            }
+                        }
                     }
                 }
             }
         }
         sleep(watcher.pause(step)).await;
     }
-}
-
-/// Renews the node's identity with what was read, unless it has that already.
-fn take(node: &Node, files: &IdentityFiles, contents: Contents) -> Result<(), Arc<BindError>> {
-    let identity = files.identity(contents, node.config.wall_clock.now());
-    let identity = identity.map_err(|error| Arc::new(error.into()))?;
-    if node.identities.present().is_some_and(|present| present.is_same(&identity)) {
-        return Ok(());
-    }
-    node.renew(&identity).map_err(Arc::new)
 }
 
 fn report(node: &Node, watcher: &mut Watcher, error: &BindError) {
@@ -139,14 +148,27 @@ fn report(node: &Node, watcher: &mut Watcher, error: &BindError) {
 
 fn say(node: &Node, error: &BindError) {
     if node.may_log(Instant::now().into_std()) {
-        warn!(%error, "the identity's files are not in order; the old identity stays");
+        warn!(%error, "the identity's files are not in order; the old certificate stays");
     }
     node.emit(Event::IdentityRejected { reason: error.to_string() });
 }
 
-/// Reads the files on a thread of its own, because a network file system may hang for minutes. `None` if the
-/// system refuses the thread.
-async fn read(files: IdentityFiles) -> Option<Contents> {
-    let contents = on_thread("cluster-quic-identity", move || files.read()).await;
-    contents.inspect_err(|error| debug!(%error, "the identity's files were not read")).ok()
+/// Reads and hashes the files.
+async fn read(files: IdentityFiles) -> Option<([u8; 32], Contents)> {
+    off_runtime(move || {
+        let contents = files.read();
+        (contents.hash(), contents)
+    })
+    .await
+}
+
+async fn parse(node: &Node, files: IdentityFiles, contents: Contents) -> Option<Reload> {
+    let (present, now) = (node.identities.present(), node.config.wall_clock.now());
+    off_runtime(move || Reload::parse(&files, contents, present, now)).await
+}
+
+/// A network file system may hang for minutes, and a large CRL takes a second. `None` if the system refuses the thread.
+async fn off_runtime<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
+    let result = on_thread("cluster-quic-identity", work).await;
+    result.inspect_err(|error| debug!(%error, "the identity's files were not read")).ok()
 }

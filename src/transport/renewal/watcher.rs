@@ -63,6 +63,11 @@ impl Watcher {
         self.reported = None;
     }
 
+    /// The node has taken a part of a rejected content, so the accepted one would be a change too.
+    pub(super) fn diverge(&mut self) {
+        self.accepted = None;
+    }
+
     /// The content that was seen last cannot be used. Returns whether to report that: it has been there for a
     /// whole period, and is not the one that was reported last.
     pub(super) fn reject(&mut self, now: Instant) -> bool {

@@ -1,28 +1,23 @@
-//! `certs check`: the library decides whether two nodes with these files can connect. The checks here describe the files, and
-//! list further faults beside the one that the library stops at.
+//! `certs check`: prints what the library's validator finds in the files and settings of a node.
 
 use std::io::{self, Write};
 use std::time::{Duration, SystemTime};
 
-use cluster_quic::{
-    BindError, ClusterTransport, Config, Identity, IdentityError, Naming, Runtime, Settings,
-};
-use rustls::RootCertStore;
-use rustls::pki_types::CertificateDer;
+use cluster_quic::cli_support::{self, Issuer, Part, Report};
+use cluster_quic::{Identity, Naming, Settings};
 use serde::Serialize;
 
 use super::contents::{Contents, Kind};
-use super::trust::{self, Trust};
 use crate::certificate::Description;
 use crate::failure::{Failure, verdict};
 use crate::identity::Files;
-use crate::report::{Line, Mark, json};
+use crate::report::{Line, json};
 
 /// How long before a certificate expires the command recommends to renew it.
 const SOON: Duration = Duration::from_secs(7 * 86_400);
 
 #[derive(Serialize)]
-struct Report<'a> {
+struct Output<'a> {
     ok: bool,
     checks: &'a [Line],
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -36,76 +31,27 @@ pub(super) fn run(
     as_json: bool,
 ) -> Result<(), Failure> {
     let now = SystemTime::now();
-    let read = [&files.cert, &files.key, &files.ca].map(|path| Contents::read(path));
-    let mut lines = Vec::new();
-    let (cert, key, ca) = in_order(read, now, &mut lines);
-    let mut described = Vec::new();
-    let leaf = check(&cert, &key, &ca, names, now, &mut described);
-    let loaded = Identity::from_pem_files(&cert.path, &key.path, &ca.path);
-    let naming = loaded.as_ref().ok().and_then(|identity| check_naming(identity, settings));
-    judge(loaded, &mut described);
-    described.extend(naming);
-    lines.extend(described);
+    let mut read = [&files.cert, &files.key, &files.ca].map(|path| Contents::read(path));
+    let mut lines = Vec::from_iter(put_in_order(&mut read, now));
+    let report = Report::of(read.each_ref().map(|file| &*file.path), now);
+    let leaf = read[0].certificates.first().and_then(|der| Description::of(der, now).ok());
+    lines.extend(describe(&report, &read, leaf.as_ref(), names, now));
+    if let Some(identity) = &report.identity {
+        lines.extend(match identity.check_handshake() {
+            Ok(()) => Some(Line::good("TLS", "two nodes with these files complete the handshake")),
+            Err(_) if lines.iter().any(|line| line.what == "issuer" && line.is_wrong()) => None,
+            Err(failure) => Some(Line::wrong("node", format!("a node refuses them: {failure}"))),
+        });
+        lines.extend(identity.warnings().iter().map(|warning| Line::wrong("files", warning)));
+        lines.extend(check_settings(identity, settings));
+    }
     let ok = lines.iter().all(|line| !line.is_wrong());
     let out = &mut io::stdout().lock();
     let printed = match as_json {
-        true => json(out, &Report { ok, checks: &lines, certificate: leaf }),
+        true => json(out, &Output { ok, checks: &lines, certificate: leaf }),
         false => print(out, &lines),
     };
     verdict(printed, ok)
-}
-
-/// Starts a node on loopback, to see whether the certificate suits `naming`.
-fn check_naming(identity: &Identity, settings: &Settings) -> Option<Line> {
-    let naming = settings.naming.clone().unwrap_or_default();
-    if naming == Naming::Host {
-        let text = "it names no host, so nodes need the setting `naming`";
-        return identity
-            .names()
-            .is_empty()
-            .then(|| Line { mark: Mark::Note, ..Line::wrong("names", text) });
-    }
-    let config = Config::builder("check")
-        .naming(naming)
-        .runtime(Runtime::Dedicated { threads: 1 })
-        .build()
-        .ok()?;
-    let error = ClusterTransport::bind(config, identity).err()?;
-    matches!(error, BindError::Naming { .. }).then(|| Line::wrong("names", error.to_string()))
-}
-
-/// Makes `lines` agree with what a node does with the files.
-fn judge(loaded: Result<Identity, IdentityError>, lines: &mut Vec<Line>) {
-    let refusal = match loaded {
-        Ok(identity) => {
-            let refusal = identity.check_handshake().err();
-            if refusal.is_none() {
-                // Only the command line knows the hosts.
-                let harmless =
-                    lines.iter_mut().filter(|line| line.is_wrong() && line.what != "names");
-                harmless.for_each(|line| line.mark = Mark::Note);
-                lines.push(Line::good("TLS", "two nodes with these files complete the handshake"));
-            }
-            lines.extend(identity.warnings().iter().map(|warning| Line::wrong("files", warning)));
-            refusal.map(|failure| failure.to_string())
-        }
-        // The library knows the cause of these, where the lines would guess.
-        Err(
-            error @ (IdentityError::Refused { .. }
-            | IdentityError::LeafIsCa { .. }
-            | IdentityError::NotACa { .. }),
-        ) => {
-            let what = if matches!(error, IdentityError::NotACa { .. }) { "CA" } else { "cert" };
-            lines
-                .retain(|line| line.what != "issuer" && (!line.is_wrong() || line.what == "dates"));
-            lines.push(Line::wrong(what, error.to_string()));
-            None
-        }
-        Err(error) => Some(error.to_string()),
-    };
-    if let Some(refusal) = refusal.filter(|_| !lines.iter().any(Line::is_wrong)) {
-        lines.push(Line::wrong("node", format!("a node refuses them: {refusal}")));
-    }
 }
 
 fn print(out: &mut impl Write, lines: &[Line]) -> io::Result<()> {
@@ -119,132 +65,85 @@ fn print(out: &mut impl Write, lines: &[Line]) -> io::Result<()> {
     }
 }
 
-/// Returns the certificate, the key and the CA bundle in this order, even if the user gave them to the wrong
-/// options.
-fn in_order(
-    [cert, key, ca]: [Contents; 3],
-    now: SystemTime,
-    lines: &mut Vec<Line>,
-) -> (Contents, Contents, Contents) {
-    let kinds = [&cert, &key, &ca].map(|contents| contents.kind(now));
-    if kinds == [Kind::Node, Kind::Key, Kind::Ca] {
-        return (cert, key, ca);
-    }
-    let place = |kind| kinds.iter().position(|k| *k == kind);
-    let (Some(node), Some(private), Some(bundle)) =
-        (place(Kind::Node), place(Kind::Key), place(Kind::Ca))
-    else {
-        return (cert, key, ca);
-    };
-    let mut given = [Some(cert), Some(key), Some(ca)];
-    let mut take = |n: usize| given[n].take();
-    let (Some(cert), Some(key), Some(ca)) = (take(node), take(private), take(bundle)) else {
-        unreachable!("three kinds in three places");
-    };
-    let text = format!(
-        "the files are exchanged: {} is the node's certificate, {} the private key, {} the CA",
-        cert.name(),
-        key.name(),
-        ca.name()
-    );
-    let hint = format!("--cert {} --key {} --ca {}", cert.name(), key.name(), ca.name());
-    lines.push(Line::wrong("files", text).hint(hint));
-    (cert, key, ca)
-}
-
-/// Adds a line for each check. Returns the contents of the node's certificate.
-fn check(
-    cert: &Contents,
-    key: &Contents,
-    ca: &Contents,
-    names: &[String],
-    now: SystemTime,
-    lines: &mut Vec<Line>,
-) -> Option<Description> {
-    let leaf = check_chain(cert, now, lines);
-    check_key(key, cert, leaf.is_some(), lines);
-    let roots = check_bundle(ca, now, lines);
-    let leaf = leaf?;
-    if leaf.ca {
-        // The library stops at the key, if that is the node's.
-        lines.push(Line::wrong("cert", format!("{} begins with a CA's certificate", cert.name())));
-        return Some(leaf);
-    }
-    if let Some(roots) = roots {
-        // Check the signature for a time at which the certificate is valid. Otherwise wrong dates would be
-        // reported in place of a wrong issuer.
-        let at = now.min(leaf.until).max(leaf.from);
-        let trust = trust::trust(&cert.certificates, roots, at);
-        lines.push(signature(trust, &leaf, cert, ca, now));
-    }
-    lines.push(dates(&leaf, now));
-    check_usages(&leaf, lines);
-    check_names(&leaf, &cert.certificates[0], names, lines);
-    Some(leaf)
-}
-
-fn check_chain(cert: &Contents, now: SystemTime, lines: &mut Vec<Line>) -> Option<Description> {
-    let wrong = |text: String| Line::wrong("cert", format!("{} {text}", cert.name()));
-    let Some(leaf) = cert.certificates.first() else {
-        let line = wrong(cert.instead("CERTIFICATE"));
-        lines.push(hinted(line, cert.hint()));
+/// Sorts the files into certificate, key and CA bundle, and says so if the user gave them to the wrong options.
+fn put_in_order(files: &mut [Contents; 3], now: SystemTime) -> Option<Line> {
+    const ORDER: [Kind; 3] = [Kind::Node, Kind::Key, Kind::Ca];
+    let kinds = files.each_ref().map(|file| file.kind(now));
+    if kinds == ORDER || !ORDER.iter().all(|kind| kinds.contains(kind)) {
         return None;
-    };
-    match Description::of(leaf, now) {
-        Err(error) => {
-            lines.push(wrong(format!("is malformed: {error}")));
-            None
-        }
-        Ok(leaf) => {
-            lines.push(Line::good("cert", format!("{}: {}", cert.name(), leaf.subject)));
-            Some(leaf)
-        }
     }
+    files.sort_by_key(|file| ORDER.iter().position(|kind| *kind == file.kind(now)));
+    let [cert, key, ca] = files.each_ref().map(Contents::name);
+    let text = format!(
+        "the files are exchanged: {cert} is the node's certificate, {key} the private key, {ca} the CA"
+    );
+    Some(Line::wrong("files", text).hint(format!("--cert {cert} --key {key} --ca {ca}")))
 }
 
-/// Checks the private key, and whether it belongs to the certificate. `readable` says whether the certificate
-/// could be read.
-fn check_key(key: &Contents, cert: &Contents, readable: bool, lines: &mut Vec<Line>) {
-    let wrong = |text: String| Line::wrong("key", format!("{} {text}", key.name()));
-    lines.extend(key.mode.and_then(|mode| access(key, mode)));
-    let private = match &key.keys[..] {
-        _ if key.encrypted => {
-            let line = wrong("is protected by a passphrase".into());
-            lines.push(line.hint(format!(
-                "decrypt it: openssl pkey -in {} -out DECRYPTED, and let the node alone read that",
-                key.name()
-            )));
-            return;
-        }
-        [] => {
-            lines.push(hinted(wrong(key.instead("PRIVATE KEY")), key.hint()));
-            return;
-        }
-        [private] => private,
-        several => {
-            lines.push(wrong(format!("has {} private keys: a node takes one", several.len())));
-            return;
-        }
+/// For each part its faults, or else what it holds.
+fn describe(
+    report: &Report,
+    [cert, key, ca]: &[Contents; 3],
+    leaf: Option<&Description>,
+    hosts: &[String],
+    now: SystemTime,
+) -> Vec<Line> {
+    let part = |part: Part, what, good: Option<Line>| {
+        let faults = report.faults.iter().filter(|(of, _)| *of == part);
+        let faults: Vec<_> =
+            faults.map(|(_, error)| Line::wrong(what, error.to_string())).collect();
+        if faults.is_empty() { Vec::from_iter(good) } else { faults }
     };
-    let Some(leaf) = cert.certificates.first().filter(|_| readable) else { return };
-    match trust::belongs(private, leaf) {
-        Err(error) => lines.push(wrong(format!("cannot be used: {error}"))),
-        Ok(true) => {
-            lines.push(Line::good("key", format!("{} belongs to the certificate", key.name())));
-        }
-        Ok(false) => {
-            let of = |der| trust::belongs(private, der) == Ok(true);
-            let line = wrong("does not belong to the certificate".into());
-            lines.push(match cert.certificates.iter().position(of) {
-                Some(n) => line.hint(format!(
-                    "it belongs to certificate {} of {}: the node's own comes first",
-                    n + 1,
-                    cert.name()
-                )),
-                None => line.hint("take the key that was made with this certificate's request"),
-            });
-        }
+    let subject = |leaf: &Description| format!("{}: {}", cert.name(), leaf.subject);
+    let mut lines = part(Part::Chain, "cert", leaf.map(|leaf| Line::good("cert", subject(leaf))));
+    lines.extend(key.mode.and_then(|mode| access(key, mode)));
+    let belongs = Line::good("key", format!("{} belongs to the certificate", key.name()));
+    lines.extend(part(Part::Key, "key", leaf.map(|_| belongs)));
+    lines.extend(part(Part::Bundle, "CA", None));
+    lines.extend(report.expired_cas.iter().map(|text| Line::note("CA", text)));
+    // The validator looks no further at a CA's certificate, or one of version 1.
+    let Some(leaf) = leaf.filter(|leaf| !leaf.ca && leaf.version > 1) else { return lines };
+    if report.faults.iter().all(|(part, _)| *part != Part::Bundle) {
+        lines.extend(report.issuer.map(|issuer| of_issuer(issuer, leaf, cert, ca, now)));
     }
+    let dates = match leaf.until < now + SOON {
+        true => Line::note("dates", leaf.validity())
+            .hint("renew it; a running node takes a new one without a restart"),
+        false => Line::good("dates", leaf.validity()),
+    };
+    lines.extend(part(Part::Dates, "dates", Some(dates)));
+    let usages = Line::good("usages", "for dialling and for being dialled");
+    lines.extend(part(Part::Usages, "usages", Some(usages)));
+    let names = hosts.is_empty().then(|| Line::good("names", leaf.names_text()));
+    lines.extend(part(Part::Names, "names", names));
+    lines.extend(hosts.iter().map(|host| match cli_support::covers(&cert.certificates[0], host) {
+        Ok(()) => Line::good("names", format!("{host} is covered")),
+        Err(mismatch) => Line::wrong("names", mismatch.to_string()),
+    }));
+    lines
+}
+
+/// Builds the configuration, and checks the certificate against it as a node does when it binds.
+fn check_settings(identity: &Identity, settings: &Settings) -> Vec<Line> {
+    let by_host = settings.naming.as_ref().is_none_or(|naming| *naming == Naming::Host);
+    // Without one of these the host comes from the command line or the program.
+    let has_host = settings.advertise_host.is_some()
+        || settings.bind.is_some_and(|bind| !bind.ip().is_unspecified());
+    let builder = settings.builder("check");
+    let config = match if has_host { builder } else { builder.advertise_host("localhost") }.build()
+    {
+        Ok(config) => config,
+        Err(error) => return vec![Line::wrong("settings", error.to_string())],
+    };
+    let warnings = cli_support::warnings(&config, identity).into_iter();
+    let mut lines: Vec<_> = warnings.map(|warning| Line::wrong("settings", warning)).collect();
+    if has_host || !by_host {
+        let refusal = cli_support::check_binding(&config, identity).err();
+        lines.extend(refusal.map(|error| Line::wrong("names", error.to_string())));
+    } else if identity.names().is_empty() {
+        lines.push(Line::note("names", "it names no host, so nodes need the setting `naming`"));
+    }
+    lines
 }
 
 /// Reports if others than its owner can read or write a private key, by its Unix permission bits.
@@ -262,42 +161,22 @@ fn access(key: &Contents, mode: u32) -> Option<Line> {
     })
 }
 
-/// Checks the CA bundle. Returns its CAs, or `None` if it has none that can be used.
-fn check_bundle(ca: &Contents, now: SystemTime, lines: &mut Vec<Line>) -> Option<RootCertStore> {
-    let wrong = |text: String| Line::wrong("CA", format!("{} {text}", ca.name()));
-    if ca.certificates.is_empty() {
-        lines.push(hinted(wrong(ca.instead("CERTIFICATE")), ca.hint()));
-        return None;
-    }
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(ca.certificates.iter().cloned());
-    let described = ca.certificates.iter().filter_map(|der| Description::of(der, now).ok());
-    for other in described.filter(|other| !other.is_current()) {
-        let note = Line::note("CA", format!("{} is {}", other.subject, other.validity()));
-        lines.push(
-            note.hint("nodes do not look at a CA's dates: it is trusted while it is in the bundle"),
-        );
-    }
-    (!roots.is_empty()).then_some(roots)
-}
-
-fn signature(
-    trust: Trust,
+fn of_issuer(
+    issuer: Issuer,
     leaf: &Description,
     cert: &Contents,
     ca: &Contents,
     now: SystemTime,
 ) -> Line {
-    let bundle: Vec<_> = ca.certificates.iter().map(|der| Description::of(der, now)).collect();
-    let bundle: Vec<_> = bundle.into_iter().flatten().map(|ca| ca.subject).collect();
-    match trust {
-        Trust::Signed => Line::good("issuer", format!("signed by {}", leaf.issuer)),
-        Trust::UnknownIssuer => {
+    match issuer {
+        Issuer::Trusted => Line::good("issuer", format!("signed by {}", leaf.issuer)),
+        Issuer::Unknown => {
+            let cas = ca.certificates.iter().filter_map(|der| Description::of(der, now).ok());
             let text = format!(
                 "not signed by a CA of {}: its issuer is {}, the bundle has {}",
                 ca.name(),
                 leaf.issuer,
-                bundle.join("; ")
+                cas.map(|ca| ca.subject).collect::<Vec<_>>().join("; ")
             );
             Line::wrong("issuer", text).hint(format!(
                 "take that issuer's certificate as --ca, or have the certificate issued by the \
@@ -305,7 +184,7 @@ fn signature(
                 cert.name()
             ))
         }
-        Trust::BadSignature => {
+        Issuer::OtherKey => {
             let text = format!(
                 "not signed by the CA of {}: the name is the same, {}, but the key is another",
                 ca.name(),
@@ -314,73 +193,5 @@ fn signature(
             Line::wrong("issuer", text)
                 .hint("most often the CA was made anew; issue the certificate again under it")
         }
-        Trust::Unclear => Line::note("issuer", "not looked at, because of another fault"),
-    }
-}
-
-fn dates(leaf: &Description, now: SystemTime) -> Line {
-    if now < leaf.from {
-        return Line::wrong("dates", format!("not yet valid: {}", leaf.validity()))
-            .hint("wait, or look at this machine's clock");
-    }
-    if now > leaf.until {
-        return Line::wrong("dates", leaf.validity())
-            .hint("issue it again (`certs issue --force` for a development certificate)");
-    }
-    if leaf.until < now + SOON {
-        return Line::note("dates", leaf.validity())
-            .hint("renew it; a running node takes a new one without a restart");
-    }
-    Line::good("dates", leaf.validity())
-}
-
-fn check_usages(leaf: &Description, lines: &mut Vec<Line>) {
-    let has = |usage: &str| leaf.usages.iter().any(|u| u == usage);
-    // anyExtendedKeyUsage does not help, because peers look for serverAuth and clientAuth.
-    let missing: Vec<_> = ["serverAuth", "clientAuth"]
-        .into_iter()
-        .filter(|usage| leaf.extended && !has(usage))
-        .collect();
-    lines.push(match &missing[..] {
-        [] => Line::good("usages", "for dialling and for being dialled"),
-        missing => {
-            let text = format!("its extended key usage lacks {}", missing.join(" and "));
-            Line::wrong("usages", text).hint(
-                "a node dials and is dialled with one certificate: it needs serverAuth and \
-                 clientAuth, or no extended key usage at all",
-            )
-        }
-    });
-}
-
-fn check_names(
-    leaf: &Description,
-    der: &CertificateDer<'_>,
-    names: &[String],
-    lines: &mut Vec<Line>,
-) {
-    if leaf.names.is_empty() {
-        lines.push(
-            Line::wrong("names", "it has no subject alternative name, so no peer can dial it").hint(
-                "issue it with the host that the node advertises; the common name does not count",
-            ),
-        );
-    } else if names.is_empty() {
-        lines.push(Line::good("names", leaf.names.join(", ")));
-    }
-    for name in names {
-        lines.push(if trust::covers(der, name) {
-            Line::good("names", format!("{name} is covered"))
-        } else {
-            Line::wrong("names", format!("{name} is not covered, only {}", leaf.names_text()))
-                .hint(format!("advertise one of those, or issue it again with {name}"))
-        });
-    }
-}
-
-fn hinted(line: Line, hint: Option<&str>) -> Line {
-    match hint {
-        Some(hint) => line.hint(hint),
-        None => line,
     }
 }

@@ -4,18 +4,17 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use cluster_quic::cli_support::{Blocks, read_file};
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
 
-use super::pem::{Blocks, read_file};
 use crate::certificate::Description;
 
 /// The contents of a file.
 pub(super) struct Contents {
     pub(super) path: PathBuf,
     pub(super) certificates: Vec<CertificateDer<'static>>,
-    pub(super) keys: Vec<PrivateKeyDer<'static>>,
-    /// Whether the file has a private key that is protected by a passphrase.
-    pub(super) encrypted: bool,
+    pub(super) crls: Vec<CertificateRevocationListDer<'static>>,
+    has_key: bool,
     /// The labels of the file's PEM blocks, each once.
     labels: Vec<String>,
     der: bool,
@@ -39,7 +38,7 @@ pub(super) enum Kind {
 impl Contents {
     pub(super) fn read(path: &Path) -> Self {
         let bytes = read_file(path);
-        let Blocks { certificates, keys, encrypted, labels, der, problems, .. } =
+        let Blocks { certificates, crls, keys, encrypted, labels, der, problems } =
             Blocks::read(bytes.as_deref().unwrap_or_default());
         let problem = match bytes {
             Ok(_) => problems.first().map(|problem| format!("is not valid PEM: {problem}")),
@@ -48,8 +47,8 @@ impl Contents {
         Self {
             path: path.into(),
             certificates,
-            keys,
-            encrypted,
+            crls,
+            has_key: encrypted || !keys.is_empty(),
             labels,
             der,
             problem,
@@ -59,7 +58,7 @@ impl Contents {
 
     pub(super) fn kind(&self, now: SystemTime) -> Kind {
         let is_ca = |der: &CertificateDer<'_>| Description::of(der, now).is_ok_and(|d| d.ca);
-        match (self.certificates.is_empty(), self.keys.is_empty() && !self.encrypted) {
+        match (self.certificates.is_empty(), !self.has_key) {
             (true, false) => Kind::Key,
             (false, true) if self.certificates.iter().all(is_ca) => Kind::Ca,
             (false, true) if !is_ca(&self.certificates[0]) => Kind::Node,
@@ -79,13 +78,6 @@ impl Contents {
             [] => format!("is not a PEM file: it has no block of {expected}"),
             labels => format!("has no {expected}, but {}", labels.join(", ")),
         }
-    }
-
-    pub(super) fn hint(&self) -> Option<&'static str> {
-        self.der.then_some(
-            "convert it with `openssl x509 -inform der -in FILE` or `openssl pkey -inform der -in \
-             FILE`",
-        )
     }
 
     pub(super) fn name(&self) -> String {

@@ -1,4 +1,4 @@
-//! `certs show`: prints the contents of certificates.
+//! `certs show`: prints the contents of certificates and CRLs.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -7,6 +7,7 @@ use std::time::SystemTime;
 use serde::Serialize;
 
 use super::contents::Contents;
+use super::crl::CrlDescription;
 use crate::certificate::Description;
 use crate::failure::{Failure, verdict};
 use crate::report::{WIDTH, json, wrap};
@@ -15,6 +16,7 @@ use crate::report::{WIDTH, json, wrap};
 struct Shown {
     file: String,
     certificates: Vec<Description>,
+    crls: Vec<CrlDescription>,
     #[serde(skip_serializing_if = "Option::is_none")]
     problem: Option<String>,
 }
@@ -46,10 +48,14 @@ fn look(file: &Contents, now: SystemTime) -> Shown {
             }
         }
     }
-    if file.certificates.is_empty() {
+    let crls: Vec<_> = file.crls.iter().filter_map(|der| CrlDescription::of(der)).collect();
+    if crls.len() < file.crls.len() {
+        problem.get_or_insert("has a malformed CRL".into());
+    }
+    if file.certificates.is_empty() && file.crls.is_empty() {
         problem = Some(file.instead("CERTIFICATE"));
     }
-    Shown { file: file.name(), certificates, problem }
+    Shown { file: file.name(), certificates, crls, problem }
 }
 
 fn print(out: &mut impl Write, file: &Shown) -> io::Result<()> {
@@ -63,6 +69,13 @@ fn print(out: &mut impl Write, file: &Shown) -> io::Result<()> {
             false => writeln!(out, "{}", file.file)?,
         }
         certificate.print(out)?;
+    }
+    for (position, crl) in (1..).zip(&file.crls) {
+        if position > 1 || !file.certificates.is_empty() {
+            writeln!(out)?;
+        }
+        writeln!(out, "{}, CRL {position}", file.file)?;
+        crl.print(out)?;
     }
     match &file.problem {
         Some(problem) => {

@@ -20,7 +20,7 @@ const RESOLVE: Duration = Duration::from_secs(2);
 pub(crate) struct NodeArgs {
     /// Host and UDP port to listen on; no host is all IPv4 addresses, 127.0.0.1 is for nodes of this machine alone, port 0 for any
     /// port [default: 127.0.0.1:4400, or 127.0.0.1:0 with --join]
-    #[arg(long, value_name = "[HOST]:PORT", value_parser = crate::values::listen)]
+    #[arg(long, value_name = "[HOST]:PORT", value_parser = cluster_quic::cli_support::listen)]
     listen: Option<SocketAddr>,
 
     /// Host name or IPv4 address (and port) that the others reach the node by, if not the one it listens

@@ -52,7 +52,8 @@ impl ClusterNode {
         down_after: Option<Duration>,
     ) -> Result<(Self, Events, UnboundedReceiver<Duration>), Failure> {
         let identity = files.load().map_err(Failure::wrong)?;
-        identity.warnings().iter().for_each(|warning| crate::say(warning));
+        let of_config = cluster_quic::cli_support::warnings(&config, &identity);
+        identity.warnings().iter().chain(&of_config).for_each(|warning| crate::say(warning));
         let transport = ClusterTransport::bind(config, &identity).map_err(Failure::wrong)?;
         // Subscribe at once, because the first event may warn that the certificate expires soon.
         let events = transport.events();

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use atomr_cluster::{DaemonSnapshot, MemberStatus};
+use cluster_quic::cli_support::escape;
 use cluster_quic::{Address, Lane, LaneStats, PeerState, PeerStats, ReceivedStats};
 
 use super::counter::Counted;
-use crate::text::escape;
 
 /// A node's statistics at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -1,0 +1,98 @@
+//! The names and URIs that a node admits.
+
+use std::net::IpAddr;
+
+use super::spiffe::trust_domain;
+use super::{Naming, PeerIdentity, redact};
+use crate::address::Address;
+use crate::text::escape;
+
+#[derive(Debug, Clone, Default)]
+pub(crate) struct AllowList(Vec<String>);
+
+impl AllowList {
+    pub(crate) fn extend(&mut self, entries: impl IntoIterator<Item = impl AsRef<str>>) {
+        self.0.extend(entries.into_iter().map(|entry| entry.as_ref().trim().to_owned()));
+    }
+
+    /// The error says what the list is, or quotes its first malformed entry.
+    pub(crate) fn check(&self) -> Result<(), String> {
+        let is_pattern = |entry: &&String| match entry.contains("://") {
+            true => !entry.strip_suffix("/*").unwrap_or(entry).contains(['*', ' ']),
+            false => Address::new("any", entry.strip_prefix("*.").unwrap_or(entry), 1).is_ok(),
+        };
+        match self.0.iter().find(|entry| !is_pattern(entry)) {
+            _ if self.0.is_empty() => Err("empty".into()),
+            Some(entry) => Err(quote(entry)),
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn admits(&self, peer: &PeerIdentity) -> bool {
+        self.0.iter().any(|entry| matches(entry, peer))
+    }
+
+    /// A warning for each entry that can match no peer. `own`: the node's identity, once that is known.
+    pub(super) fn warnings(&self, naming: &Naming, own: Option<&PeerIdentity>) -> Vec<String> {
+        let own_domain = own.and_then(PeerIdentity::spiffe_id).and_then(trust_domain);
+        let warning = |entry: &String| {
+            let why = why_void(entry, *naming == Naming::Spiffe, own_domain)?;
+            Some(format!("`allow`: {} matches no peer: {why}", quote(entry)))
+        };
+        self.0.iter().filter_map(warning).collect()
+    }
+}
+
+fn quote(entry: &str) -> String {
+    format!("`{}`", escape(&redact::name(entry)))
+}
+
+fn matches(entry: &str, peer: &PeerIdentity) -> bool {
+    if entry.contains("://") {
+        let parent = entry.strip_suffix('*').filter(|parent| parent.ends_with('/'));
+        let is_below = |uri: &str| {
+            let rest = parent.and_then(|parent| uri.strip_prefix(parent));
+            rest.is_some_and(|rest| !rest.is_empty() && !rest.contains(".."))
+        };
+        return peer.uris().iter().any(|uri| uri == entry || is_below(uri));
+    }
+    let is = |name: &str, host: &str| name.eq_ignore_ascii_case(host.trim_end_matches('.'));
+    let mut names = peer.names().iter();
+    match entry.strip_prefix("*.") {
+        Some(parent) => names.any(|name| name.split_once('.').is_some_and(|(_, n)| is(n, parent))),
+        // Not by a wildcard in the certificate, which another service may have.
+        None => peer.covers(entry) && (entry.contains(':') || names.any(|name| is(name, entry))),
+    }
+}
+
+fn why_void(entry: &str, only_svids: bool, own_domain: Option<&str>) -> Option<&'static str> {
+    let Some((scheme, _)) = entry.split_once("://") else {
+        return match entry.strip_prefix("*.") {
+            Some(parent) => (parent.parse::<IpAddr>().is_ok() || parent.contains(':'))
+                .then_some("an IP address takes no wildcard"),
+            None => rustls::pki_types::ServerName::try_from(super::bare_host(entry))
+                .is_err()
+                .then_some("it is neither a DNS name nor an IP address"),
+        };
+    };
+    if !scheme.eq_ignore_ascii_case("spiffe") {
+        return match entry.chars().all(|c| c.is_ascii_graphic()) {
+            true => only_svids.then_some("an X.509-SVID has no other URI than its SPIFFE ID"),
+            false => Some("a URI has only visible ASCII characters"),
+        };
+    }
+    if entry == "spiffe://*" {
+        return None;
+    }
+    let example = entry.strip_suffix("/*").map_or(entry.to_owned(), |parent| format!("{parent}/x"));
+    match trust_domain(&example) {
+        None if entry.ends_with('/') || entry.matches('/').count() == 2 => {
+            Some("a SPIFFE ID has a path, and no `/` at its end. `/*` stands for all paths below")
+        }
+        None => Some(
+            "a SPIFFE ID has its scheme and trust domain in lower case, and only letters, digits, `.`, `-` and `_` between its slashes",
+        ),
+        Some(domain) => (only_svids && own_domain.is_some_and(|own| own != domain))
+            .then_some("peers of another trust domain are always refused"),
+    }
+}

@@ -1,0 +1,94 @@
+//! A CA bundle: its CAs and CRLs, and what of it has no effect.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use rustls::RootCertStore;
+use rustls::pki_types::CertificateDer;
+
+use super::crl::Crl;
+use super::load::Pem;
+use super::revocation::Revocations;
+use super::trust::Trust;
+use super::{IdentityError, PeerIdentity, diagnosis, iso_utc};
+use crate::text::escape;
+
+/// Further lists without effect are not reported.
+const MAX_WARNINGS: usize = 8;
+
+#[derive(Clone)]
+pub(super) struct Bundle {
+    pub(super) cas: Vec<CertificateDer<'static>>,
+    pub(super) roots: Arc<RootCertStore>,
+    pub(super) crls: Vec<Arc<Crl>>,
+}
+
+/// What is wrong with a bundle that works.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Findings {
+    /// Parts that cannot be used, and may have held a CA or a CRL.
+    pub(super) damage: Vec<String>,
+    /// Intact parts that do not restrict as they seem to.
+    pub(super) doubts: Vec<String>,
+    pub(super) expired_cas: Vec<String>,
+}
+
+/// The file's lists that can be applied. Reports the others to `unusable`.
+pub(super) fn parse_crls(file: &Pem, mut unusable: impl FnMut(&str)) -> Vec<Arc<Crl>> {
+    let parsed = file.crls().iter().map(Crl::parse);
+    parsed.filter_map(|crl| crl.map_err(&mut unusable).ok()).map(Arc::new).collect()
+}
+
+/// Reads the bundle for a node with `chain`.
+pub(super) fn load(
+    file: &Pem,
+    chain: &[CertificateDer<'static>],
+    now: SystemTime,
+) -> Result<(Trust, Findings), IdentityError> {
+    let (roots, cas) = (Arc::new(file.roots()?), file.certificates()?);
+    let place = file.place();
+    let not_applied = |why: &str| format!("{place}: a CRL is not applied: {why}");
+    let mut found = Findings { damage: file.problems().collect(), ..Findings::default() };
+    let crls = parse_crls(file, |why| found.damage.push(not_applied(why)));
+    let trust = Trust::new(Bundle { cas, roots, crls }, chain)?;
+
+    let revocations: &Revocations = &trust.restrictions.revocations;
+    for crl in revocations.crls.iter().filter(|crl| revocations.signer(crl).is_none()) {
+        let issuer = &crl.issuer_text;
+        if revocations.knows_issuer(crl) {
+            found.damage.push(not_applied(&format!(
+                "it is signed by another key than that of the CA {issuer}. If that CA was re-keyed, add the signer's certificate to the bundle"
+            )));
+        } else {
+            found.doubts.push(format!(
+                "{place}: the CRL of {issuer} belongs to no CA of the bundle, and may have no effect. Add that CA's certificate, or remove the CRL"
+            ));
+        }
+    }
+
+    let own = chain.first().map(|leaf| PeerIdentity::read(leaf.clone()));
+    let own_id = own.as_ref().and_then(PeerIdentity::spiffe_id);
+    let unattributed: Vec<_> = trust.restrictions.domains.unattributed().collect();
+    for (position, ca) in (1..).zip(file.parsed()?) {
+        let name = escape(&ca.subject().to_string());
+        if let Some(id) = own_id.filter(|_| unattributed.contains(&position)) {
+            found.doubts.push(format!(
+                "{place}: the CA {name} names no SPIFFE trust domain, so it can issue any ID, such as {id}. Remove it, unless it belongs to this trust domain"
+            ));
+        }
+        if own.as_ref().is_some_and(|own| !own.uris().is_empty()) && diagnosis::constrains_uris(&ca)
+        {
+            found.doubts.push(format!("{place}: the CA {name} {}", diagnosis::URI_CONSTRAINT));
+        }
+        let not_after = SystemTime::from(ca.validity().not_after.to_datetime());
+        if not_after < now {
+            found.expired_cas.push(format!(
+                "{place}: the CA {name} expired on {} and is still trusted; take it out of the bundle if that is not meant",
+                iso_utc(not_after),
+            ));
+        }
+    }
+    found.damage.truncate(2 * MAX_WARNINGS);
+    found.doubts.truncate(MAX_WARNINGS);
+    Ok((trust, found))
+}

@@ -1,0 +1,120 @@
+//! Derives an identity with other trust from the one in use, and keeps a reload from lifting a revocation by accident.
+
+use std::sync::Arc;
+use std::time::SystemTime;
+
+use super::bundle::{self, Bundle, Findings};
+use super::crl::Crl;
+use super::trust::Trust;
+use super::{Identity, IdentityError, Inner, Pem, load, validate};
+
+impl Identity {
+    /// The same certificate and key with another CA bundle, for [`renew`](crate::ClusterTransport::renew).
+    ///
+    /// Unlike [`from_pem`](Self::from_pem), this works if the certificate has expired or the bundle revokes it, and lists that
+    /// among the [`warnings`](Self::warnings). So such a node still disconnects revoked peers.
+    ///
+    /// # Errors
+    /// What is wrong with the bundle.
+    pub fn with_ca_bundle(&self, ca_bundle: &[u8]) -> Result<Self, IdentityError> {
+        let now = SystemTime::now();
+        let mut inner = self.inner.with_bundle(&Pem::in_memory("CA bundle", ca_bundle), now)?;
+        let own = validate::check_chain(&inner.chain, &inner.trust, "this node's certificate", now);
+        inner.warnings.extend(own.err().map(|error| error.to_string()));
+        Ok(Self::logged(inner))
+    }
+
+    /// What a node with this identity can take from files that do not load as a whole: the bundle if the certificate is still
+    /// this one, and otherwise its CRLs. Another certificate's bundle may be a stranger's.
+    pub(crate) fn salvage(&self, chain: Option<&Pem>, bundle: &Pem, now: SystemTime) -> Self {
+        let chain = chain.and_then(|file| file.certificates().ok());
+        let is_own = chain.is_some_and(|chain| chain == self.inner.chain);
+        match is_own.then(|| self.inner.with_bundle(bundle, now)) {
+            Some(Ok(inner)) => Self { inner: Arc::new(inner) },
+            _ => self.with_crls(&bundle::parse_crls(bundle, |_| {})),
+        }
+    }
+
+    pub(crate) fn with_crls_of(&self, other: &Self) -> Self {
+        self.with_crls(&other.inner.trust.bundle.crls)
+    }
+
+    fn with_crls(&self, crls: &[Arc<Crl>]) -> Self {
+        let mut bundle = self.inner.trust.bundle.clone();
+        for crl in crls {
+            if !bundle.crls.contains(crl) {
+                bundle.crls.push(Arc::clone(crl));
+            }
+        }
+        let Inner { chain, findings, warnings, .. } = &*self.inner;
+        let trust = Trust::new(bundle, chain).expect("it was built from these CAs before");
+        Self { inner: Arc::new(self.inner.with_trust(trust, findings.clone(), warnings.clone())) }
+    }
+
+    /// The identity to use in place of `old`. If the bundle is damaged, `old`'s revocations stay in force.
+    ///
+    /// # Errors
+    /// If the damage is new, and a CA or a revocation is missing.
+    pub(crate) fn replacing(&self, old: &Self) -> Result<Self, IdentityError> {
+        let Findings { damage, doubts, .. } = &self.inner.findings;
+        let is_new = |warning: &&String| !old.warnings().contains(warning);
+        if damage.is_empty() && !doubts.iter().any(|doubt| is_new(&doubt)) {
+            return Ok(self.clone());
+        }
+        let (ours, Bundle { roots, crls, .. }) = (&self.inner.trust, &old.inner.trust.bundle);
+        let lost = crls.iter().filter(|crl| !ours.restrictions.revocations.cover(crl));
+        let lost: Vec<_> = lost.cloned().collect();
+        let drops_ca = roots.roots.iter().any(|ca| !ours.bundle.roots.roots.contains(ca));
+        match damage.iter().find(is_new) {
+            Some(warning) if drops_ca || !lost.is_empty() => {
+                Err(IdentityError::Incomplete { warning: warning.clone() })
+            }
+            _ => Ok(self.with_crls(&lost)),
+        }
+    }
+
+    /// A warning for each CA that had a CRL in `old` and has none now. A file that is cut between two blocks looks intact.
+    pub(crate) fn missing_crls(&self, old: &Self) -> Vec<String> {
+        let [new, old] = [self, old].map(|one| &one.inner.trust.restrictions.revocations);
+        let is_missing = |crl: &&Arc<Crl>| {
+            !crl.serials.is_empty()
+                && (new.knows_issuer(crl) || !old.knows_issuer(crl))
+                && new.crls.iter().all(|other| other.issuer != crl.issuer)
+        };
+        let warning = |crl: &Arc<Crl>| {
+            let issuer = &crl.issuer_text;
+            format!("the CA bundle has no CRL of {issuer} any more, which lifts its revocations")
+        };
+        let mut warnings: Vec<_> = old.crls.iter().filter(is_missing).map(warning).collect();
+        warnings.dedup();
+        warnings
+    }
+
+    /// Whether `other` has the same certificate chain, and the same CAs and revocation lists in the same order.
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        let [ours, theirs] = [self, other].map(|one| &one.inner.trust.bundle);
+        self.inner.chain == other.inner.chain && ours.cas == theirs.cas && ours.crls == theirs.crls
+    }
+}
+
+impl Inner {
+    fn with_bundle(&self, file: &Pem, now: SystemTime) -> Result<Self, IdentityError> {
+        let (trust, findings) = bundle::load(file, &self.chain, now)?;
+        let (_, certificate) = load::describe(&self.chain, "this node's certificate", &trust)?;
+        let warnings = [&findings.damage[..], &findings.doubts].concat();
+        Ok(Self { certificate, ..self.with_trust(trust, findings, warnings) })
+    }
+
+    fn with_trust(&self, trust: Trust, findings: Findings, warnings: Vec<String>) -> Self {
+        Self {
+            chain: self.chain.clone(),
+            key: self.key.clone_key(),
+            own: self.own.clone(),
+            names: self.names.clone(),
+            certificate: self.certificate,
+            trust,
+            findings,
+            warnings,
+        }
+    }
+}

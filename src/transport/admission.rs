@@ -1,0 +1,58 @@
+//! Changes who may join while the node runs.
+
+use super::ClusterTransport;
+use crate::config::admission::check_allow_list;
+use crate::error::ConfigError;
+use crate::identity::allow_list::AllowList;
+use crate::identity::peer::Policy;
+
+impl ClusterTransport {
+    /// Replaces the [`allow`](crate::ConfigBuilder::allow) list, and does what [`reauthorize`](Self::reauthorize) does. Returns a
+    /// warning for each entry that can match no peer, and logs it.
+    ///
+    /// ```
+    /// # fn run(node: cluster_quic::ClusterTransport) -> Result<(), cluster_quic::ConfigError> {
+    /// node.set_allow_list(["*.cache.internal", "admin.internal"])?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// If the list is empty or has a malformed entry. The old list stays then.
+    pub fn set_allow_list(
+        &self,
+        names: impl IntoIterator<Item = impl AsRef<str>>,
+    ) -> Result<Vec<String>, ConfigError> {
+        let mut list = AllowList::default();
+        list.extend(names);
+        check_allow_list(&list)?;
+        let own = self.node().identities.present();
+        let mut warnings = vec!["`allow` has no effect in process, without certificates".into()];
+        self.change_policy(|policy| {
+            policy.allow = Some(list);
+            warnings = policy.warnings(own.as_ref().map(|own| own.as_peer()));
+        });
+        warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+        Ok(warnings)
+    }
+
+    /// Judges all connected peers again, by the allow-list and the [`authorize`](crate::ConfigBuilder::authorize) hook. Call it when
+    /// the hook's answer has changed.
+    ///
+    /// The connection of a refused peer is closed when this returns, and [`PeerDown`](crate::Event::PeerDown) follows with
+    /// [`NotAllowed`](crate::CertificateProblem::NotAllowed). One that is just being set up or replaced is closed within a quarter
+    /// of a second. Other peers notice nothing, and a peer that is admitted now connects with its next dial.
+    pub fn reauthorize(&self) {
+        self.change_policy(|_| {});
+    }
+
+    fn change_policy(&self, change: impl FnOnce(&mut Policy)) {
+        let Some((present, _)) = &self.node().identities.0 else { return };
+        present.change_policy(change);
+        for peer in self.0.registry.all() {
+            // Not under the lock, because the hook may use the peer.
+            let link = peer.status().link.clone();
+            link.inspect(|link| link.reauthorize());
+        }
+    }
+}

@@ -1,0 +1,262 @@
+//! CRLs: which of them count, and what a reload does with damaged ones.
+
+use std::fs;
+use std::time::Duration;
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use cluster_quic::{
+    BindError, CertificateProblem, Config, Event, Identity, IdentityError, IdentityFiles,
+    IdentityWatch, Side,
+};
+use rcgen::{CertificateParams, DnType, DnValue};
+use rustls::pki_types::CertificateRevocationListDer;
+use rustls::pki_types::pem::PemObject;
+
+use crate::folder::Folder;
+use crate::network::Pipe;
+use crate::node::{DAY, HOST, Node, problem};
+use crate::pki::{Ca, Leaf};
+use crate::until::until;
+use crate::world::World;
+
+const PERIOD: Duration = Duration::from_millis(20);
+
+fn serial(n: u64) -> impl Fn(&mut CertificateParams) + Copy {
+    move |params| params.serial_number = Some(n.into())
+}
+
+fn named(name: DnValue) -> impl FnOnce(&mut CertificateParams) {
+    |params| params.distinguished_name.push(DnType::CommonName, name)
+}
+
+fn is_revoked(leaf: &Leaf, bundle: &str) -> bool {
+    leaf.load(bundle).is_err_and(|error| error.to_string().contains("is revoked"))
+}
+
+fn der(crl: &str) -> Vec<u8> {
+    CertificateRevocationListDer::from_pem_slice(crl.as_bytes()).unwrap().to_vec()
+}
+
+#[test]
+fn issuer_names_compare_as_rfc_5280_says() {
+    let printable = |text: &str| DnValue::PrintableString(text.try_into().unwrap());
+    for (name, spelling) in [
+        ("my cluster CA", printable("my cluster CA")),
+        ("my cluster CA", printable(" MY  Cluster ca ")),
+        ("Straße é", DnValue::BmpString("STRASSE E\u{301}".try_into().unwrap())),
+        ("my ca", DnValue::UniversalString("my\u{a0}c\u{ad}a".try_into().unwrap())),
+    ] {
+        let ca = Ca::new(name);
+        let bundle = ca.pem() + &ca.crl([2], named(spelling));
+        assert!(is_revoked(&ca.issue(&[HOST], serial(2)), &bundle), "{name}");
+        assert_eq!(ca.issue(&[HOST], serial(3)).load(&bundle).unwrap().warnings(), [""; 0]);
+    }
+}
+
+#[test]
+fn a_crl_of_no_ca_is_a_warning() {
+    let ca = Ca::new("ca");
+    for crl in [Ca::new("other").revoke(2), ca.crl([2], named("other".into()))] {
+        let identity = ca.issue(&[HOST], serial(2)).load(&(ca.pem() + &crl)).unwrap();
+        assert!(identity.warnings()[0].contains("CRL of CN=other belongs to no CA"));
+    }
+    // The node's own intermediate is known.
+    let middle = ca.intermediate(|_| {});
+    let leaf = middle.issue(&[HOST], serial(1)).with(&middle);
+    assert_eq!(leaf.load(&(ca.pem() + &middle.revoke(2))).unwrap().warnings(), [""; 0]);
+}
+
+#[test]
+fn a_rekeyed_intermediate_revokes_for_its_old_key() {
+    let (root, other_root) = (Ca::new("root"), Ca::new("root"));
+    let [old, new, stranger] = [&root, &root, &other_root].map(|ca| ca.intermediate(|_| {}));
+    let leaf = old.issue(&[HOST], serial(2)).with(&old);
+    assert!(is_revoked(&leaf, &[root.pem(), new.pem(), new.revoke(2)].concat()));
+    assert!(is_revoked(&leaf, &[old.pem(), new.pem(), new.revoke(2)].concat()));
+
+    let apart = [root.pem(), other_root.pem(), stranger.pem(), stranger.revoke(2)].concat();
+    assert_eq!(leaf.load(&apart).unwrap().warnings(), [""; 0]);
+    let unknown_signer = leaf.load(&(root.pem() + &new.revoke(2))).unwrap();
+    assert!(unknown_signer.warnings()[0].contains("re-keyed"));
+}
+
+#[test]
+fn a_cut_crl_is_reported_wherever_it_is_cut() {
+    let ca = Ca::new("ca");
+    let (leaf, pem) = (ca.issue(&[HOST], serial(2)), ca.revoke(2));
+    for (crl, least) in [(pem.trim().as_bytes().to_vec(), 1), (der(&pem), 2)] {
+        for len in least..=crl.len() {
+            let bundle = [ca.pem().as_bytes(), &crl[..len]].concat();
+            match Identity::from_pem(leaf.chain.as_bytes(), leaf.key.as_bytes(), &bundle) {
+                Ok(identity) => {
+                    assert!(len < crl.len() && !identity.warnings().is_empty(), "{len}")
+                }
+                Err(error) => assert!(error.to_string().contains("is revoked"), "{len}: {error}"),
+            }
+        }
+    }
+}
+
+#[test]
+fn pkcs_7_under_the_label_of_a_certificate_is_named() {
+    let signed_data = b"\x30\x0f\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x02\xa0\x02\x30\x00";
+    let text = STANDARD.encode(signed_data);
+    let bundle = format!("-----BEGIN CERTIFICATE-----\n{text}\n-----END CERTIFICATE-----\n");
+    let error = Ca::new("ca").issue(&[HOST], |_| {}).load(&bundle).unwrap_err().to_string();
+    assert!(error.contains("openssl pkcs7 -print_certs"), "{error}");
+}
+
+/// A node with serial number 1 that watches its files, and a connected peer with number 2.
+struct Watched {
+    ca: Ca,
+    dir: Folder,
+    node: Node,
+    peer: Node,
+    watch: IdentityWatch,
+}
+
+impl Watched {
+    async fn new() -> Self {
+        let (ca, dir) = (Ca::new("ca"), Folder::new());
+        let files = IdentityFiles::new(dir.join("cert"), dir.join("key"), dir.join("ca"));
+        let own = ca.issue(&[HOST], serial(1));
+        for (path, text) in files.paths().into_iter().zip([own.chain, own.key, ca.pem()]) {
+            fs::write(path, text).unwrap();
+        }
+        let config = || Config::builder("crls").backoff_min(PERIOD).backoff_max(PERIOD);
+        let node = Node::bind(config(), &files.load().unwrap());
+        let peer = Node::bind(config(), &ca.issue(&[HOST], serial(2)).load(&ca.pem()).unwrap());
+        peer.connect(&node).await;
+        let watch = node.watch_identity(files, PERIOD);
+        Self { ca, dir, node, peer, watch }
+    }
+
+    fn write(&self, file: &str, content: impl AsRef<[u8]>) {
+        fs::write(self.dir.join("new"), content).unwrap();
+        fs::rename(self.dir.join("new"), self.dir.join(file)).unwrap();
+    }
+
+    /// The CA, followed by `parts`.
+    fn write_bundle(&self, parts: &[&[u8]]) {
+        self.write("ca", [self.ca.pem().as_bytes(), &parts.concat()].concat());
+    }
+
+    async fn complaint(&mut self) -> String {
+        let complaint = |event: &Event| match event {
+            Event::IdentityWarning { warning, .. } => Some(warning.clone()),
+            Event::IdentityRejected { reason } => Some(reason.clone()),
+            _ => None,
+        };
+        self.node.event(complaint).await
+    }
+
+    async fn assert_peer_is_out(&mut self) {
+        until("the disconnect", || !self.node.to(&self.peer).is_connected()).await;
+        self.node.events_so_far().await;
+        self.node.to(&self.peer).tell(crate::node::tell(0)).unwrap();
+        assert_eq!(problem(&self.node.refused().await, Side::Us), CertificateProblem::Revoked);
+    }
+}
+
+#[tokio::test]
+async fn an_appended_der_crl_applies() {
+    let mut it = Watched::new().await;
+    it.write_bundle(&[&der(&it.ca.revoke(9)), &der(&it.ca.revoke(2)), it.ca.revoke(8).as_bytes()]);
+    it.assert_peer_is_out().await;
+    assert!(it.watch.last_error().is_none());
+}
+
+#[tokio::test]
+async fn a_damaged_reload_is_reported_and_lifts_no_revocation() {
+    let mut it = Watched::new().await;
+    let crl = it.ca.revoke(2).into_bytes();
+    let cut = &crl[..crl.len() / 2];
+    it.write_bundle(&[cut]);
+    assert!(it.complaint().await.contains("no end line"));
+    tokio::time::sleep(5 * PERIOD).await;
+    assert!(it.watch.last_error().unwrap().to_string().contains("no end line"));
+
+    it.write_bundle(&[&crl, cut]);
+    it.assert_peer_is_out().await;
+    // The same warning as before, and the working list is gone.
+    it.write_bundle(&[cut]);
+    it.complaint().await;
+    it.assert_peer_is_out().await;
+
+    it.write_bundle(&[]);
+    assert!(it.complaint().await.contains("no CRL of CN=ca any more"));
+    it.peer.connect(&it.node).await;
+    until("no error", || it.watch.last_error().is_none()).await;
+}
+
+#[tokio::test]
+async fn a_node_that_is_revoked_too_takes_the_bundle() {
+    let mut it = Watched::new().await;
+    it.write_bundle(&[it.ca.crl([1, 2], |_| {}).as_bytes()]);
+    assert!(it.complaint().await.contains("is revoked"));
+    it.assert_peer_is_out().await;
+    // The operator takes it back.
+    it.write_bundle(&[]);
+    it.peer.connect(&it.node).await;
+}
+
+#[tokio::test]
+async fn crls_apply_beside_a_bad_certificate() {
+    let mut it = Watched::new().await;
+    it.write("cert", it.ca.issue(&[HOST], |_| {}).chain);
+    assert!(it.complaint().await.contains("does not belong"));
+    it.write_bundle(&[it.ca.revoke(2).as_bytes()]);
+    it.assert_peer_is_out().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_expired_node_takes_the_bundle() {
+    let (ca, dir, world) = (Ca::new("ca"), Folder::new(), World::new(Pipe::default()));
+    let own = ca.issue(&[HOST], |leaf| leaf.not_after = (world.now() + DAY).into());
+    let mut node = world.node(&own.load(&ca.pem()).unwrap(), |c| c);
+    let peer = world.node(&ca.issue(&[HOST], serial(2)).load(&ca.pem()).unwrap(), |c| c);
+    node.connect(&peer).await;
+    world.turn_clock(2 * DAY);
+    let files = IdentityFiles::new(dir.join("cert"), dir.join("key"), dir.join("ca"));
+    for (path, text) in
+        files.paths().into_iter().zip([own.chain, own.key, ca.pem() + &ca.revoke(2)])
+    {
+        fs::write(path, text).unwrap();
+    }
+    let error = node.renew_from_files(&files).unwrap_err();
+    assert!(matches!(error, BindError::Identity(IdentityError::Expired { .. })), "{error}");
+    assert_eq!(problem(&node.down().await, Side::Us), CertificateProblem::Revoked);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_revoked_node_takes_a_bundle_from_memory() {
+    let (ca, world) = (Ca::new("ca"), World::new(Pipe::default()));
+    let [own, other] = [1, 2].map(|n| ca.issue(&[HOST], serial(n)).load(&ca.pem()).unwrap());
+    let (mut node, peer) = (world.node(&own, |c| c), world.node(&other, |c| c));
+    node.connect(&peer).await;
+    let new = own.with_ca_bundle((ca.pem() + &ca.crl([1, 2], |_| {})).as_bytes()).unwrap();
+    assert!(new.warnings()[0].contains("is revoked"));
+    node.renew(&new).unwrap();
+    assert_eq!(problem(&node.down().await, Side::Us), CertificateProblem::Revoked);
+}
+
+/// Compares CPU times of this thread, which also runs the nodes, so a busy machine does not matter.
+#[cfg(target_os = "linux")]
+#[tokio::test]
+async fn a_large_crl_is_not_parsed_on_the_runtime() {
+    let cpu = || {
+        let now = rustix::time::clock_gettime(rustix::time::ClockId::ThreadCPUTime);
+        Duration::try_from(now).unwrap()
+    };
+    let mut it = Watched::new().await;
+    let crl = it.ca.crl(2..50_000, |_| {});
+    let begin = cpu();
+    it.ca.issue(&[HOST], serial(1)).load(&(it.ca.pem() + &crl)).unwrap();
+    let (parsing, begin) = (cpu() - begin, cpu());
+    it.write_bundle(&[crl.as_bytes()]);
+    assert_eq!(problem(&it.node.down().await, Side::Us), CertificateProblem::Revoked);
+    it.assert_peer_is_out().await;
+    let on_runtime = cpu() - begin;
+    assert!(on_runtime < parsing / 2, "{on_runtime:?} beside {parsing:?}");
+}
