@@ -20,6 +20,7 @@ mod resolver;
 mod settings;
 #[cfg(target_os = "linux")]
 mod socket;
+mod stream_limit;
 mod tasks;
 mod timestamps;
 mod windows;

@@ -223,3 +223,24 @@ async fn a_goodbye_gets_past_a_dropped_flow() {
     assert!(report.took < 2 * SECOND, "{report:?}");
     assert_eq!(pair.peers[1].stats().last_error, Some(AssociationError::Goodbye));
 }
+
+/// The acceptor may send one packet to a port that it has not validated, and data can leave no room for an ACK in that.
+#[tokio::test(start_paused = true)]
+async fn a_connection_migrates_while_the_acceptor_has_data() {
+    for (size, after) in
+        [20_000, 75_000].into_iter().flat_map(|size| (0..12).map(move |n| (size, n * SECOND / 20)))
+    {
+        let pair = Pair::new(&Pipe::default()).await;
+        pair.nodes[0].transport.on_call_bytes("sink", async |_, _| Ok::<_, String>([])).unwrap();
+        pair.drop_flows(&pair.flows(&[1]), true);
+        let small = pair.peers[0].call::<u8>("echo", &7_u8);
+        let large = async {
+            sleep(after).await;
+            pair.peers[1].call_bytes("sink", vec![0; size]).await
+        };
+        let begin = Instant::now();
+        let (small, large) = tokio::join!(async { (small.await, begin.elapsed()) }, large);
+        assert!(small.0.is_ok() && large.is_ok(), "{size} B after {after:?}: {small:?}");
+        assert!(small.1 < SECOND * 3 / 4, "{size} B after {after:?}: {small:?}");
+    }
+}

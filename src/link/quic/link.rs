@@ -1,13 +1,14 @@
 //! Makes a [`Link`] of a QUIC connection.
 
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
 use rustls::pki_types::CertificateDer;
+use tokio::time::Instant;
 use tokio::time::timeout;
 
 use super::bidi::QuicMonitor;
@@ -16,6 +17,7 @@ use super::flow::{FlowTask, Receiver, Sender};
 use super::lane::{Parent, QuicReader, QuicWriter, READ_BATCH};
 use super::path::Path;
 use super::settings::streams;
+use super::stream_limit::StreamLimit;
 use super::timestamps::{Exchange, PROBE};
 use crate::address::Address;
 use crate::config::memory_plan::SMALL_MESSAGE;
@@ -47,6 +49,7 @@ pub(crate) struct QuicLink {
     since: SystemTime,
     _timestamps: Arc<Exchange>,
     streams: Arc<FlowTask>,
+    stream_limit: Arc<Mutex<StreamLimit>>,
     /// `None` until it is authorized.
     identity: Option<Arc<PeerIdentity>>,
     /// The policy's count of changes when it last admitted the peer.
@@ -78,6 +81,7 @@ impl QuicLink {
             since,
             _timestamps: timestamps,
             streams,
+            stream_limit: Arc::default(),
             identity: None,
             admitted_by: Arc::new(AtomicU64::new(u64::MAX)),
             path,
@@ -113,6 +117,10 @@ impl QuicLink {
         }
         self.admitted_by.store(changes, Ordering::Relaxed);
         Ok(())
+    }
+
+    fn stream_limit(&self) -> MutexGuard<'_, StreamLimit> {
+        self.stream_limit.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn handshakes(&self) -> &AtomicU32 {
@@ -187,7 +195,16 @@ impl Link for QuicLink {
 
     async fn accept_bidi(&self) -> Result<(Sender, Receiver), AssociationError> {
         let streams = self.connection.accept_bi().await.map_err(|e| self.error(&e))?;
-        Ok(self.halves(streams))
+        let (send, receive) = self.halves(streams);
+        let mut limit = self.stream_limit();
+        if limit.may_grow() {
+            let halves =
+                [Arc::downgrade(&send.shared()) as _, Arc::downgrade(&receive.shared()) as _];
+            if let Some(streams) = limit.opened(Instant::now(), self.connection.rtt(), halves) {
+                self.connection.set_max_concurrent_bi_streams(streams.into());
+            }
+        }
+        Ok((send, receive))
     }
 
     fn monitor(&self, send: &Sender, receive: &Receiver) -> Arc<dyn StreamMonitor> {
@@ -204,7 +221,9 @@ impl Link for QuicLink {
         // quinn keeps back up to an eighth of the permits that have become free.
         let streams = streams + streams / 7;
         self.expect_bidi(streams);
-        self.connection.set_max_concurrent_bi_streams(VarInt::from_u32(streams));
+        // Without the flow stream, quinn may keep a dropped stream for as long as the peer does not read it.
+        let streams = self.stream_limit().allow(streams, self.has_flow_stream());
+        self.connection.set_max_concurrent_bi_streams(streams.into());
     }
 
     fn close(&self, reason: &AssociationError) {
@@ -285,6 +304,8 @@ impl Link for QuicLink {
     fn probe(&self, probe: Probe) {
         if probe == Probe::OtherPort && self.peer == ShownBy::Acceptor {
             self.path.try_other_port(|avoid| self.common.ports.upgrade()?.spare(avoid));
+        } else {
+            self.path.end_trial();
         }
         self.path.probe();
         // Fails if the peer takes no datagrams. Then QUIC's own probes remain.

@@ -1,10 +1,14 @@
 //! A connection's network path: what the peer has acknowledged, probes, and the local port that packets leave from.
 //!
 //! A dialler migrates by sending from another port, which the acceptor takes for NAT rebinding (RFC 9000, section 9.3). It
-//! tries the port with single probes, and keeps it only if the peer acknowledges one as the newest packet it has: the
+//! tries the port until its next probe, and keeps it if the newest packet that the peer acknowledges came from there: the
 //! acceptor replies to the source of that packet, so the new 4-tuple works in both directions.
+//!
+//! A single probe would not do. The acceptor may send one packet before it has validated the port, which need not hold an ACK,
+//! and a PATH_RESPONSE from the old port would take it back there.
 
 use std::collections::VecDeque;
+use std::ops::RangeInclusive;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -13,7 +17,7 @@ use super::closable::Closable;
 use super::timestamps::Timestamps;
 use crate::link::Echo;
 
-/// How many probes from other ports may be in flight: those of two seconds.
+/// How many trials of other ports may wait for an acknowledgement: those of two seconds.
 const MAX_TRIALS: usize = 8;
 
 /// A probe avoids so many of the spare ports that were tried last. More would open more sockets for each paused peer.
@@ -52,10 +56,18 @@ struct State {
     acks: u64,
     latest_rtt: Option<Duration>,
     port: Port,
-    /// For the next packet only.
+    /// The port whose trial begins with the next packet.
     next: Option<Port>,
-    /// The unacknowledged probes from other ports, with their send times.
-    trials: VecDeque<(Instant, Port)>,
+    /// The ports that were tried since the last acknowledgement, with the send times of their packets.
+    trials: VecDeque<(RangeInclusive<Instant>, Port)>,
+    /// Whether the last of them is still in use.
+    trying: bool,
+}
+
+impl State {
+    fn sending_port(&self) -> Port {
+        self.trials.back().filter(|_| self.trying).map_or(&self.port, |(_, port)| port).clone()
+    }
 }
 
 impl Path {
@@ -80,7 +92,7 @@ impl Path {
         self.probing.store(true, Relaxed);
     }
 
-    /// Sends the next packet from a port that was not tried lately: the listening one, or a `spare` other than the given ones.
+    /// Sends the next packets from a port that was not tried lately: the listening one, or a `spare` other than the given ones.
     pub(super) fn try_other_port(
         &self,
         spare: impl FnOnce(&[Arc<Closable>]) -> Option<Arc<Closable>>,
@@ -93,6 +105,11 @@ impl Path {
         let port =
             if listening_failed { spare(&avoid).map(Port::Spare) } else { Some(Port::Listening) };
         self.state().next = port;
+    }
+
+    /// Returns to the connection's own port. A trial that has not sent anything yet still takes place.
+    pub(super) fn end_trial(&self) {
+        self.state().trying = false;
     }
 
     /// Lifts the congestion window for good. While it is full, quinn does not tell the peer that the connection is closed
@@ -110,13 +127,18 @@ impl Path {
 
     /// Returns the port for the packets that quinn has just made.
     pub(super) fn on_sent(&self, now: Instant) -> Port {
-        let mut state = self.state();
-        let Some(port) = state.next.take() else { return state.port.clone() };
-        if state.trials.len() == MAX_TRIALS {
-            state.trials.pop_front();
+        let state = &mut *self.state();
+        if let Some(port) = state.next.take() {
+            if state.trials.len() == MAX_TRIALS {
+                state.trials.pop_front();
+            }
+            state.trials.push_back((now..=now, port));
+            state.trying = true;
         }
-        state.trials.push_back((now, port.clone()));
-        port
+        if let Some((sent, _)) = state.trials.back_mut().filter(|_| state.trying) {
+            *sent = *sent.start()..=now;
+        }
+        state.sending_port()
     }
 
     /// Returns the port for further packets. `newest`: when the newest ack-eliciting packet of this ACK was sent.
@@ -126,12 +148,12 @@ impl Path {
         if let Some(newest) = newest {
             state.acks += 1;
             state.latest_rtt = Some(now.saturating_duration_since(newest));
-            if let Some((_, port)) = state.trials.iter().find(|(sent, _)| *sent == newest) {
+            if let Some((_, port)) = state.trials.iter().find(|(sent, _)| sent.contains(&newest)) {
                 state.port = port.clone();
             }
-            (state.next, state.trials) = Default::default();
+            (state.next, state.trials, state.trying) = Default::default();
         }
-        state.port.clone()
+        state.sending_port()
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
