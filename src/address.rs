@@ -1,7 +1,7 @@
 //! A node's [`Address`], and its [`Incarnation`], which tells one start of the node from the next.
 
 use std::fmt;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
@@ -22,6 +22,9 @@ const MAX_NAME: usize = 255;
 /// The host is a DNS name or an IP address. An IPv6 address has brackets in the text, and none in
 /// [`host`](Self::host). Names become lower-case and IP addresses take their canonical form, so that different
 /// spellings of one host are equal. The port is never 0.
+///
+/// The zone of a link-local address, as in `[fe80::1%eth0]`, is dropped, because it has a meaning on one host only. A node
+/// reaches such addresses in the zone that it is [bound](crate::ConfigBuilder::bind) to.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub struct Address {
@@ -150,7 +153,9 @@ pub(crate) fn check_system(system: &str) -> Result<(), AddressError> {
 fn canonical_host(host: &str) -> Result<String, AddressError> {
     let refused = || AddressError::Host { host: host.chars().take(80).collect() };
     let bare = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
-    if let Ok(ip) = bare.parse::<IpAddr>() {
+    let is_link_local = |ip: &str| ip.parse().is_ok_and(|ip: Ipv6Addr| ip.is_unicast_link_local());
+    let zoned = bare.split_once('%').filter(|(ip, zone)| is_link_local(ip) && !zone.is_empty());
+    if let Ok(ip) = zoned.map_or(bare, |(ip, _)| ip).parse::<IpAddr>() {
         if ip.is_unspecified() || ip.is_multicast() {
             return Err(AddressError::NotReachable { ip });
         }

@@ -56,6 +56,8 @@ pub(crate) struct Node {
     log: Mutex<LogLimit>,
     /// For the warning that handlers block threads.
     pub(crate) log_of_blocking: Mutex<LogLimit>,
+    /// A missing route usually concerns many peers, and is worth one line.
+    pub(crate) log_of_routes: Mutex<LogLimit>,
     pub(crate) identities: Identities,
     pub(crate) subscriptions: Subscriptions,
     /// If this is a hidden node: the one whose messages to itself it carries.
@@ -83,6 +85,7 @@ impl Node {
             events: RwLock::new(Some(broadcast::Sender::new(EVENT_BUFFER))),
             refusals: Mutex::default(),
             log: Mutex::new(LogLimit::new(LOG_BURST, LOG_REFILL)),
+            log_of_routes: Mutex::new(LogLimit::new(1, Duration::from_secs(60))),
             log_of_blocking: Mutex::new(LogLimit::new(1, Duration::from_secs(60))),
             started: tokio::time::Instant::now(),
             address,

@@ -144,6 +144,8 @@ pub struct LinkStats {
     pub lost_packets: u64,
     /// Packets sent over this connection. [`PeerStats::sent_packets`] counts those of all connections.
     pub sent_packets: u64,
+    /// Whether the node's socket sends many packets in one system call (GSO). Without it, bulk traffic takes several times the CPU.
+    pub segmentation_offload: bool,
 }
 
 /// What the two ends of a connection have shown each other and agreed on; from

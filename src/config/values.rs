@@ -69,6 +69,12 @@ pub fn listen(text: &str) -> Result<SocketAddr, String> {
     if host.is_empty() {
         return Ok((IpAddr::from(Ipv4Addr::UNSPECIFIED), port).into());
     }
+    // The system's resolver knows the names of interfaces.
+    let zoned = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
+    if let Some(zoned) = zoned.filter(|host| host.contains('%')) {
+        let found = (zoned, port).to_socket_addrs().ok().and_then(|mut all| all.next());
+        return found.ok_or_else(|| "the zone after `%` is no interface of this host".into());
+    }
     if host.contains(':') {
         return Err("an IPv6 address stands in brackets: [::1]:4400".into());
     }

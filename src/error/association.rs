@@ -104,6 +104,9 @@ pub enum AssociationError {
     /// The connection is open, but the peer's QUIC stack has acknowledged no packet for this long. This ends no connection.
     #[error("the peer has acknowledged no packet for {0:.0?}")]
     Silent(Duration),
+    /// This host cannot send to the peer's address. Holds the reason, usually the operating system's.
+    #[error("no route to the peer: {0}")]
+    NoRoute(String),
 }
 
 impl AssociationError {
@@ -134,6 +137,7 @@ impl AssociationError {
             Self::ShuttingDown => "shutting_down",
             Self::Connection(_) => "connection",
             Self::Silent(_) => "silent",
+            Self::NoRoute(_) => "no_route",
         }
     }
 

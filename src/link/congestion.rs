@@ -253,8 +253,7 @@ impl LowDelay {
         }
     }
 
-    /// Packets were lost, the last of which was sent at `sent`. If `bytes` is 0, a router has marked packets instead,
-    /// because its queue is too long (RFC 3168). `persistent`: nothing has arrived for several round trips.
+    /// Packets were lost, the last of which was sent at `sent`. `persistent`: nothing has arrived for several round trips.
     pub(crate) fn lost(&mut self, now: Instant, sent: Instant, bytes: u64, persistent: bool) {
         if persistent {
             return self.lower(now, 0.0, Growth::Startup);
@@ -264,7 +263,7 @@ impl LowDelay {
             return;
         }
         self.losses.lost += bytes as f64 / self.mtu;
-        if bytes == 0 || self.losses.are_many() {
+        if self.losses.are_many() {
             self.lower(now, AFTER_LOSS * self.rate_at(sent), Growth::Steps(1.0));
         }
     }

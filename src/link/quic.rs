@@ -17,6 +17,7 @@ mod ports;
 mod qlog;
 mod reset;
 mod resolver;
+mod route_errors;
 mod settings;
 #[cfg(target_os = "linux")]
 mod socket;

@@ -10,7 +10,10 @@ mod healing;
 #[path = "../kit/hosts.rs"]
 mod hosts;
 mod kit;
+#[path = "../kit/log.rs"]
+mod log;
 mod member;
+mod networks;
 mod node;
 mod paths;
 #[path = "../kit/percentile.rs"]

@@ -5,7 +5,10 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_quic::{AssociationError, ByteStream, CallError, Peer};
+use cluster_quic::{
+    AssociationError, ByteStream, CallError, ClusterTransport, Config, CustomSocket, Peer,
+    RemoteTell,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -242,5 +245,36 @@ async fn a_connection_migrates_while_the_acceptor_has_data() {
         let (small, large) = tokio::join!(async { (small.await, begin.elapsed()) }, large);
         assert!(small.0.is_ok() && large.is_ok(), "{size} B after {after:?}: {small:?}");
         assert!(small.1 < SECOND * 3 / 4, "{size} B after {after:?}: {small:?}");
+    }
+}
+
+/// The peer's stateless resets do not match with another key, and the node cannot open a spare port.
+#[tokio::test(start_paused = true)]
+async fn a_restart_is_found_without_file_descriptors() {
+    for dials in [true, false] {
+        let world = World::new();
+        let socket = world.simulated.network.socket(([127, 0, 0, 1], 999).into());
+        let identity = || world.ca.identity(&["127.0.0.1"]).unwrap();
+        let config = || Config::builder("isolation");
+        let node = ClusterTransport::bind_socket_with_spares(
+            config().build().unwrap(),
+            &identity(),
+            CustomSocket { socket, seed: None },
+            || Err(std::io::Error::other("too many open files")),
+        );
+        let (node, old) = (node.unwrap(), world.simulated.bind(config(), &identity()));
+        let peer = node.peer(old.address()).unwrap();
+        if dials { peer.clone() } else { old.peer(node.address()).unwrap() }
+            .connect()
+            .await
+            .unwrap();
+        sleep(SECOND).await;
+        // It takes the old one's socket, so that says no goodbye.
+        let new = world.simulated.bind_at(1, config(), &identity());
+        new.on_tell(async |_| {}).unwrap();
+        let begin = Instant::now();
+        peer.tell(RemoteTell::new("/user/a", "m", [])).unwrap();
+        until("the new process", || peer.stats().associations == 2).await;
+        assert!(begin.elapsed() < SECOND, "dials: {dials}, {:?}", begin.elapsed());
     }
 }

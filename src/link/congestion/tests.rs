@@ -48,19 +48,19 @@ fn no_history_and_no_lie_of_the_peer_stops_a_flow() {
 fn persistent_congestion_begins_anew() {
     let mut hears = Hears::new();
     hears.acks(20, 10, ms(10), false);
-    hears.control.lost(hears.now, hears.now, 0, false);
+    hears.control.lost(hears.now, hears.now, 50 * MTU, false);
     hears.control.lost(hears.now, hears.now, 10 * MTU, true);
     assert_eq!(hears.rate().round(), (200 * MTU) as f64, "two packets in a round trip");
     assert_eq!(hears.control.growth, Growth::Startup);
 }
 
 #[test]
-fn a_router_s_mark_lowers_the_rate_and_a_lost_packet_does_not() {
+fn only_heavy_loss_lowers_the_rate() {
     let mut hears = Hears::new();
     let rate = hears.acks(20, 10, ms(10), false);
     hears.control.lost(hears.now, hears.now, MTU, false);
     assert_eq!(hears.acks(50, 10, ms(10), true), rate);
-    hears.control.lost(hears.now, hears.now, 0, false);
+    hears.control.lost(hears.now, hears.now, 50 * MTU, false);
     assert_eq!(hears.rate(), rate * 0.7);
 }
 

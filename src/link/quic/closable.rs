@@ -62,14 +62,7 @@ impl AsyncUdpSocket for Closable {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        match self.if_open(|socket| socket.try_send(transmit)).unwrap_or(Ok(())) {
-            // That is a lost packet. On an error quinn would end the connection's task but not the connection.
-            Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
-                tracing::debug!(%error, to = %transmit.destination, "a packet was not sent");
-                Ok(())
-            }
-            sent => sent,
-        }
+        self.if_open(|socket| socket.try_send(transmit)).unwrap_or(Ok(()))
     }
 
     fn poll_recv(

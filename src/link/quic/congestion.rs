@@ -194,7 +194,10 @@ impl Controller for Observed {
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, persistent: bool, lost: u64) {
-        self.inner.on_congestion_event(now, sent, persistent, lost);
+        // Otherwise it is an ECN mark. This node asks for none, so the path is broken.
+        if lost > 0 {
+            self.inner.on_congestion_event(now, sent, persistent, lost);
+        }
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {

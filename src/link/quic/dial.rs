@@ -37,6 +37,8 @@ const OTHERS: Duration = Duration::from_secs(1);
 /// would delay the traffic of connected peers.
 pub(super) const STARTS_AT_ONCE: usize = 8;
 
+const NO_ZONE: &str = "the address is link-local, so this node must be bound to a link-local address with its zone, such as [fe80::1%2]:4400";
+
 /// What is needed to connect to a socket address.
 #[derive(Clone)]
 pub(super) struct Dialler {
@@ -138,6 +140,7 @@ impl Dialler {
         host: &str,
         windows: Windows,
     ) -> Result<QuicLink, AssociationError> {
+        let to = in_zone(to, self.common.bound)?;
         // The semaphore is never closed.
         let permit = self.common.dial_starts.acquire().await;
         let transport = windows.transport_config(&self.common.config);
@@ -145,15 +148,36 @@ impl Dialler {
         let path = Path::new(self.port.clone());
         client.transport_config(self.common.for_connection(transport, &path, "client", to));
         client.initial_dst_cid_provider(Arc::new(move || windows.initial_id()));
+        let ports = self.common.ports.upgrade();
+        let route =
+            ports.map(|ports| ports.routes.watch(to)).ok_or(AssociationError::ShuttingDown)?;
         let connecting = self
             .endpoint
             .connect_with(client, to, bare_host(host))
             .map_err(|e| AssociationError::Connection(e.to_string()))?;
         tokio::task::yield_now().await;
         drop(permit);
-        let connection = connecting.await.map_err(|e| connection_error(&e))?;
+        let connection = tokio::select! {
+            biased;
+            connection = connecting => connection.map_err(|e| connection_error(&e))?,
+            error = route.error() => return Err(error),
+        };
         QuicLink::new(connection, path, Arc::clone(&self.common), self.made, ShownBy::Acceptor)
             .authorize()
+    }
+}
+
+/// Gives a link-local address the zone of the node's own. Responses come with it, and quinn would take them for a stranger's.
+fn in_zone(to: SocketAddr, bound: SocketAddr) -> Result<SocketAddr, AssociationError> {
+    match (to, bound) {
+        (SocketAddr::V6(mut to), _) if to.ip().is_unicast_link_local() && to.scope_id() == 0 => {
+            match bound {
+                SocketAddr::V6(bound) if bound.scope_id() != 0 => to.set_scope_id(bound.scope_id()),
+                _ => return Err(AssociationError::NoRoute(NO_ZONE.into())),
+            }
+            Ok(to.into())
+        }
+        _ => Ok(to),
     }
 }
 

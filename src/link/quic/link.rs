@@ -279,6 +279,7 @@ impl Link for QuicLink {
             mtu: path.current_mtu,
             lost_packets: path.lost_packets,
             sent_packets: path.sent_packets,
+            segmentation_offload: self.common.ports.upgrade().is_some_and(|p| p.has_offload()),
         }
     }
 

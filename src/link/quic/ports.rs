@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::batch::QUINN_BATCH;
 use super::closable::Closable;
 use super::path::Port;
+use super::route_errors::RouteErrors;
 use super::tasks;
 
 /// Connections share a spare port for so long. The next attempt to reach a peer then tries a new flow.
@@ -30,6 +31,7 @@ pub(crate) type SpareSocket = io::Result<Arc<dyn AsyncUdpSocket>>;
 /// Receives from all ports, and sends from that of the connection whose task is running.
 pub(super) struct Ports {
     pub(super) listening: Arc<Closable>,
+    pub(super) routes: Arc<RouteErrors>,
     open: Option<OpenSpare>,
     spares: Mutex<Spares>,
 }
@@ -51,7 +53,11 @@ impl Ports {
         open: Option<OpenSpare>,
     ) -> io::Result<Arc<Self>> {
         let listening = Closable::new(listening)?;
-        Ok(Arc::new(Self { listening, open, spares: Mutex::default() }))
+        Ok(Arc::new(Self { listening, routes: Arc::default(), open, spares: Mutex::default() }))
+    }
+
+    pub(super) fn has_offload(&self) -> bool {
+        self.listening.max_transmit_segments() > 1
     }
 
     /// A spare port that is not in `avoid`, if the node can have one.
@@ -129,7 +135,20 @@ impl AsyncUdpSocket for Ports {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.sending(|socket| tasks::send(socket, transmit))
+        // No ECN, as with Linux's TCP by default: some paths drop or mark all packets that ask for it.
+        let transmit = &Transmit { ecn: None, ..transmit.clone() };
+        match self.sending(|socket| tasks::send(socket, transmit)) {
+            // That is a lost packet. On an error quinn would end the connection's task but not the connection.
+            Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
+                tracing::debug!(%error, to = %transmit.destination, "a packet was not sent");
+                // An accepted connection names its source address, which may be gone while a dial works.
+                if transmit.src_ip.is_none() {
+                    self.routes.report(transmit.destination, &error);
+                }
+                Ok(())
+            }
+            sent => sent,
+        }
     }
 
     fn poll_recv(

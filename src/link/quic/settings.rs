@@ -41,6 +41,11 @@ pub fn open_socket(config: &Config) -> std::io::Result<UdpSocket> {
 }
 
 pub(super) fn bind_socket(address: SocketAddr, buffer: usize) -> std::io::Result<UdpSocket> {
+    if matches!(address, SocketAddr::V6(v6) if v6.ip().is_unicast_link_local() && v6.scope_id() == 0)
+    {
+        let why = "a link-local address needs its zone, such as [fe80::1%2]:4400";
+        return Err(std::io::Error::new(std::io::ErrorKind::InvalidInput, why));
+    }
     let domain = socket2::Domain::for_address(address);
     let socket = socket2::Socket::new(domain, socket2::Type::DGRAM, Some(socket2::Protocol::UDP))?;
     if address.is_ipv6() {

@@ -10,6 +10,7 @@
 //! A socket that is full because the link is busy is not replaced: that backpressure keeps the interface's queue short.
 
 mod group;
+mod offload;
 mod unanswered;
 
 use std::fmt;
@@ -29,6 +30,7 @@ use tokio::net::UdpSocket;
 use tokio::sync::Notify;
 
 use group::Group;
+use offload::Offload;
 use unanswered::{SILENCE, Unanswered};
 
 /// One UDP port, for one quinn endpoint.
@@ -37,6 +39,7 @@ pub(super) struct Socket {
     /// Locked before the mutexes below.
     group: RwLock<Group>,
     udp: UdpSocketState,
+    offload: Offload,
     unanswered: Mutex<Unanswered>,
     /// Whether senders have to wait. A stale value costs one more attempt.
     full: AtomicBool,
@@ -50,8 +53,10 @@ pub(super) struct Socket {
 impl Socket {
     /// Takes over a bound socket. Must be called within a tokio runtime.
     pub(super) fn new(socket: std::net::UdpSocket) -> io::Result<Self> {
+        let udp = UdpSocketState::new((&socket).into())?;
         Ok(Self {
-            udp: UdpSocketState::new((&socket).into())?,
+            offload: Offload::new(udp.max_gso_segments()),
+            udp,
             unanswered: Mutex::new(Unanswered::new(SockRef::from(&socket).send_buffer_size()?)),
             group: RwLock::new(Group::new(socket)?),
             full: AtomicBool::new(false),
@@ -61,9 +66,9 @@ impl Socket {
         })
     }
 
-    /// Sends without asking tokio, which takes a new socket for full until its next poll. Fails only with `WouldBlock`.
+    /// Sends without asking tokio, which takes a new socket for full until its next poll.
     fn send(&self, socket: &UdpSocket, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.udp.send(socket.into(), transmit)?;
+        self.offload.send(transmit, |transmit| self.udp.try_send(socket.into(), transmit))?;
         lock(&self.unanswered).sent(transmit.destination.ip(), transmit.contents.len());
         Ok(())
     }
@@ -79,7 +84,8 @@ impl Socket {
         let send = || self.send(socket, transmit);
         // Only an attempt through tokio clears the readiness that `writable` waits for.
         let sent = send().or_else(|_| socket.try_io(Interest::WRITABLE, send));
-        self.full.store(sent.is_err(), Ordering::Relaxed);
+        let full = sent.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
+        self.full.store(full, Ordering::Relaxed);
         sent
     }
 
@@ -166,7 +172,7 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        self.udp.max_gso_segments()
+        self.offload.max_segments()
     }
 
     fn max_receive_segments(&self) -> usize {

@@ -319,6 +319,12 @@ impl<B: Backend> Driver<B> {
             // The peer left on purpose, so later dials that fail in the same way need no warning.
             self.peer.status().warned.insert(error.kind());
             say!(self.log, info, %error, ?retry_in, "the peer has shut down, and is not back yet");
+        } else if matches!(error, AssociationError::NoRoute(_)) {
+            self.peer.status().warned.insert(error.kind());
+            match self.peer.may_log(&self.node.log_of_routes) {
+                true => warn!(%error, ?retry_in, "dial failed; other peers may lack a route too"),
+                false => debug!(%error, ?retry_in, "dial failed"),
+            }
         } else if self.peer.may_log(&self.peer.log) {
             self.peer.status().warned.insert(error.kind());
             warn!(%error, ?retry_in, "dial failed");

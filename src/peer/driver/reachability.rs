@@ -152,7 +152,12 @@ impl<B: Backend> Driver<B> {
         use AssociationError as E;
         let is_silence = matches!(
             reason,
-            E::Silent(_) | E::TimedOut | E::Unheard | E::NoAnswer(_) | E::Resolve { .. }
+            E::Silent(_)
+                | E::TimedOut
+                | E::Unheard
+                | E::NoAnswer(_)
+                | E::NoRoute(_)
+                | E::Resolve { .. }
         );
         let mut status = self.peer.status();
         // The goodbye explains the silence.

@@ -37,6 +37,7 @@ pub(super) fn explain(error: &E, known: &Known<'_>) -> Line {
             "the node is busy with other handshakes, or stopped, or full-sized packets are lost on \
              the way: try again, or with a longer --timeout",
         ),
+        E::NoRoute(_) => Line::wrong("QUIC", said).hint("look at this host's addresses and routes"),
         E::NoAnswer(limit) => Line::wrong("QUIC", no_answer(*limit)).hint(SILENCE),
         E::GreetingTimeout(limit) => Line::wrong(
             GREETING,
