@@ -27,8 +27,10 @@ pub struct PeerStats {
     /// The incarnation of the peer that is [quarantined](crate::Peer::quarantine). All earlier ones are refused
     /// too.
     pub quarantined: Option<Incarnation>,
-    /// For how long this node has wanted to reach the peer without success; `None` while the peer is
-    /// associated, or not needed.
+    /// How long the peer has been needed but disconnected; `None` while it is connected, or not needed.
+    ///
+    /// This is not the failure detector's verdict, which [`Peer::is_reachable`](crate::Peer::is_reachable) gives. A silent
+    /// peer stays connected for `idle_timeout`, and a new peer counts as reachable until a dial fails.
     pub unreachable_for: Option<Duration>,
     /// Why the last dial failed or the last association ended.
     pub last_error: Option<AssociationError>,

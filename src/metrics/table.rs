@@ -67,7 +67,7 @@ metrics! {
     ENDED = Counter "associations_ended_total" Count PeerBy("reason"), "Associations that ended, or were replaced (superseded).";
     DIALS_FAILED = Counter "dials_failed_total" Count PeerBy("reason"), "Dials that failed.";
     CONNECTED = Gauge "peer_connected" Count Peer, "1 while an association with the peer stands, 0 otherwise.";
-    UNREACHABLE = Largest "peer_unreachable_seconds" Seconds Peer, "How long the peer has been needed and not associated; 0 while it is associated, or not needed.";
+    UNREACHABLE = Largest "peer_unreachable_seconds" Seconds Peer, "How long the peer has been needed but disconnected; 0 while it is connected, even if silent.";
     QUARANTINED = Gauge "peer_quarantined" Count Peer, "1 while a process of the peer is quarantined, 0 otherwise.";
     EXPIRY = Smallest "peer_certificate_expires_seconds" Seconds Peer, "Time until the certificate expires that the peer showed last; negative afterwards.";
     PACKETS_SENT = Counter "packets_sent_total" Count Peer, "QUIC packets sent.";
