@@ -13,14 +13,13 @@
 //! | bulk data | [`Peer::open_stream`] | [`on_stream`](ClusterTransport::on_stream) | `AsyncRead` and `AsyncWrite`, with flow control |
 //!
 //! Queues are bounded in bytes. When a lane is full, `tell` fails with [`SendError::Full`], and `tell_when_ready` applies
-//! backpressure. Below the typed declarations, [`Peer`] sends raw bytes and bincode, and [`on_tell`](ClusterTransport::on_tell),
-//! [`on_call`](ClusterTransport::on_call) and [`on_gossip`](ClusterTransport::on_gossip) receive them.
+//! backpressure.
 //!
 //! A *peer* is another node. An *association* is a connection that has completed the application handshake. An
 //! *incarnation* identifies one run of a node.
 //!
-//! Start at [`ClusterTransport`]. This example runs two nodes in one process, with the same queues, limits and
-//! errors as over a network:
+//! **Start with the [tutorial](manual::tutorial)** and the [guide](manual::guide), or at [`ClusterTransport`]. This example runs
+//! two nodes in one process, with the same queues, limits and errors as over a network:
 //!
 //! ```
 //! use std::time::Duration;
@@ -51,19 +50,6 @@
 //! Over a network a node needs an [`Identity`], which is its certificates from PEM files; [`DevCa`] makes some
 //! for development. Call [`ClusterTransport::bind`] instead of `in_process`; everything else is the same.
 //!
-//! # Special cases for receiving tells
-//!
-//! Tells that belong to no [`Topic`] go to the handler of the longest matching prefix, or else to the default handler.
-//! Use `on_tell` unless one of these applies:
-//!
-//! | case | use |
-//! |---|---|
-//! | a module handles the paths below a prefix | [`on_tell_at`](ClusterTransport::on_tell_at) |
-//! | the handler blocks its thread | [`on_tell_blocking`](ClusterTransport::on_tell_blocking) |
-//! | your own `select!` loop receives | [`tell_channel`](ClusterTransport::tell_channel) |
-//! | the handler never awaits, and needs the highest rate | [`on_tell_sink`](ClusterTransport::on_tell_sink) |
-//! | you are porting from `atomr-cluster` | [`start`](ClusterTransport::start) |
-//!
 //! # Features
 //!
 //! Only `atomr` is on by default.
@@ -80,42 +66,10 @@
 //! | `tower` | `Method::client` and `Method::serve_service`: methods as tower services |
 //! | `custom-socket` | `ClusterTransport::bind_socket`: QUIC over a socket of your own; ties you to quinn's version |
 //! | `cli` | the CLI, `cluster-quic` |
-//!
-//! # Errors
-//!
-//! Each operation has its own error type. A variant says what was wrong, or what to do.
-//!
-//! | operation | error | note |
-//! |---|---|---|
-//! | [`Config::builder`] | [`ConfigError`] | names the setting and its range |
-//! | [`Identity`], [`DevCa`] | [`IdentityError`], [`DevCertError`] | name the file and what is wrong with it |
-//! | [`ClusterTransport::bind`], [`renew`](ClusterTransport::renew) | [`BindError`] | the socket, the identity, the address; a failed `renew` changes nothing |
-//! | [`on_tell`](ClusterTransport::on_tell), [`on_gossip`](ClusterTransport::on_gossip), [`on_call`](ClusterTransport::on_call), [`on_stream`](ClusterTransport::on_stream) | [`HandlerExists`] | a handler is already set |
-//! | addresses, [`ClusterTransport::peer`] | [`AddressError`], [`PeerError`] | |
-//! | [`Peer::tell`], [`Peer::tell_when_ready`], [`Peer::send_gossip`] | [`SendError`] | hands back a tell that was not accepted |
-//! | [`Method::call`], [`Feed::subscribe`] | [`MethodError`] | the application's own error, or the method's name and a [`CallError`] |
-//! | [`Peer::call`] | [`CallError`] | says whether the peer may have handled the call |
-//! | [`Peer::open_stream`], reading and writing a [`ByteStream`] | [`StreamError`] | reading and writing return it in an [`io::Error`](std::io::Error) |
-//! | [`Peer::flush`] | [`FlushError`] | tells were lost since the last flush, or handlers wait for each other |
-//! | [`ClusterFrame`] | [`FrameError`] | the bytes are not a valid frame |
-//!
-//! Some things go wrong after a function has returned:
-//!
-//! * An [`AssociationError`] says why a connection to a peer failed or ended. You find it in
-//!   [`Event::PeerDown`], [`Event::DialFailed`], [`Event::IncomingRefused`] and [`PeerStats::last_error`]. Its
-//!   [`kind`](AssociationError::kind) is the reason in one word. If
-//!   [`is_misconfiguration`](AssociationError::is_misconfiguration) is true, somebody has to change a
-//!   certificate or a setting.
-//! * [`Event::TellsLost`] counts tells that were accepted and then lost.
-//!   [`on_dead_letter`](ClusterTransport::on_dead_letter) gives them back, except those whose handler failed.
-//!
-//! # Guides
-//!
-//! The manual is in `docs/`, in the package and the repository. Start with `docs/guide.md`; the README lists all pages.
 #![cfg_attr(docsrs, feature(doc_cfg))]
 #![cfg_attr(
     feature = "atomr",
-    doc = "Users of `atomr-cluster` find the drop-in for its `TcpClusterTransport` in [`atomr`]."
+    doc = "\nUsers of `atomr-cluster` find the drop-in for its `TcpClusterTransport` in [`atomr`]."
 )]
 
 mod address;
@@ -139,6 +93,7 @@ pub mod fuzz_support;
 mod identity;
 mod lane;
 mod link;
+pub mod manual;
 #[cfg(feature = "metrics")]
 pub mod metrics;
 mod node;
@@ -158,66 +113,128 @@ mod transport;
 mod typed;
 mod wire;
 
-pub use address::{Address, AddressError, Incarnation, SCHEME};
-pub use config::{Config, ConfigBuilder, Congestion, OnExpiry, Runtime};
-#[allow(deprecated)]
-pub use error::AlreadyStarted;
-pub use error::{
-    AssociationError, BindError, BudgetScope, CallError, ConfigError, Cycle, FlushError,
-    HandlerExists, PeerError, SendError, StreamError,
-};
-pub use event::{CertificateOf, Event, LostReason};
+pub use address::{Address, Incarnation};
+pub use config::{Config, ConfigBuilder};
+pub use event::Event;
+pub use identity::Identity;
+pub use identity::dev_certs::DevCa;
 #[doc(hidden)]
 pub use identity::dev_certs::DevCertOptions;
-pub use identity::dev_certs::{DevCa, DevCertError, DevCertificate, DevFiles};
-pub use identity::{
-    CertificateFailure, CertificateProblem, Identity, IdentityError, KeyLog, NameMismatch, Naming,
-    PeerIdentity, Side,
-};
-pub use lane::{Lane, MAX_TELL_LANES, UnknownLane};
 pub use link::in_process::InProcessNetwork;
-#[cfg(feature = "custom-socket")]
-pub use link::quic::CustomSocket;
 pub use peer::Peer;
-pub use peer::byte_stream::{ByteStream, StreamReader, StreamWriter};
-pub use peer::call::Call;
-pub use peer::dead_letters::DeadLetter;
-pub use peer::handler::{Outcome, Received, Tells};
-pub use settings::Settings;
-pub use sink::{Gossip, GossipInbox, RecordingSink, RemoteMessageSink, TellSink, gossip_inbox};
-pub use stats::{
-    CallStats, ConnectionInfo, GossipStats, LaneStats, LinkStats, Lost, PairStats, PeerState,
-    PeerStats, ReceivedStats, ShutdownReport,
-};
-pub use transport::renewal::{IdentityFiles, IdentityWatch};
-pub use transport::seeds::Seeds;
-pub use transport::{ClusterTransport, Events, WeakTransport};
-#[cfg(feature = "tower")]
-pub use typed::MethodClient;
-pub use typed::{Feed, GossipTopic, Method, MethodCall, MethodError, Subscription, Topic};
-pub use wire::frame::{ClusterFrame, FrameError, MAX_FRAME, RemoteTell, RemoteTellRef, Tell};
+pub use peer::byte_stream::ByteStream;
+pub use transport::ClusterTransport;
+pub use typed::{Feed, GossipTopic, Method, MethodError, Topic};
+// Released programs import every name from the root. `doc(hidden)` would take those paths out of the public API.
+#[doc(no_inline)]
+pub use {certs::*, errors::*, handles::*, observability::*, options::*, raw::*};
 
-/// Compiles the README's examples.
-#[cfg(doctest)]
-#[doc = include_str!("../README.md")]
-struct Readme;
+/// Certificate files, their renewal, and what a peer's certificate says. Start at [`Identity`] or [`DevCa`].
+pub mod certs {
+    pub use crate::identity::dev_certs::{DevCertificate, DevFiles};
+    pub use crate::identity::{KeyLog, Naming, PeerIdentity};
+    pub use crate::transport::renewal::{IdentityFiles, IdentityWatch};
+}
 
-/// Runs the page's examples: its profiles are valid.
-#[cfg(doctest)]
-#[doc = include_str!("../docs/settings.md")]
-struct SettingsPage;
+/// Error types, and the details that they carry.
+///
+/// Each operation has its own error type. A variant says what was wrong, or what to do.
+///
+/// | operation | error | note |
+/// |---|---|---|
+/// | [`Config::builder`] | [`ConfigError`] | names the setting and its range |
+/// | [`Identity`], [`DevCa`] | [`IdentityError`], [`DevCertError`] | name the file and what is wrong with it |
+/// | [`ClusterTransport::bind`], [`renew`](ClusterTransport::renew) | [`BindError`] | the socket, the identity, the address; a failed `renew` changes nothing |
+/// | [`on_tell`](ClusterTransport::on_tell), [`on_gossip`](ClusterTransport::on_gossip), [`on_call`](ClusterTransport::on_call), [`on_stream`](ClusterTransport::on_stream) | [`HandlerExists`] | a handler is already set |
+/// | addresses, [`ClusterTransport::peer`] | [`AddressError`], [`PeerError`] | |
+/// | [`Peer::tell`], [`Peer::tell_when_ready`], [`Peer::send_gossip`] | [`SendError`] | hands back a tell that was not accepted |
+/// | [`Method::call`], [`Feed::subscribe`] | [`MethodError`] | the application's own error, or the method's name and a [`CallError`] |
+/// | [`Peer::call`] | [`CallError`] | says whether the peer may have handled the call |
+/// | [`Peer::open_stream`], reading and writing a [`ByteStream`] | [`StreamError`] | reading and writing return it in an [`io::Error`](std::io::Error) |
+/// | [`Peer::flush`] | [`FlushError`] | tells were lost since the last flush, or handlers wait for each other |
+/// | [`ClusterFrame`] | [`FrameError`] | the bytes are not a valid frame |
+///
+/// Some things go wrong after a function has returned:
+///
+/// * An [`AssociationError`] says why a connection to a peer failed or ended. You find it in
+///   [`Event::PeerDown`], [`Event::DialFailed`], [`Event::IncomingRefused`] and [`PeerStats::last_error`]. Its
+///   [`kind`](AssociationError::kind) is the reason in one word. If
+///   [`is_misconfiguration`](AssociationError::is_misconfiguration) is true, somebody has to change a
+///   certificate or a setting.
+/// * [`Event::TellsLost`] counts tells that were accepted and then lost.
+///   [`on_dead_letter`](ClusterTransport::on_dead_letter) gives them back, except those whose handler failed.
+pub mod errors {
+    pub use crate::address::AddressError;
+    #[allow(deprecated)]
+    pub use crate::error::AlreadyStarted;
+    pub use crate::error::{
+        AssociationError, BindError, BudgetScope, CallError, ConfigError, Cycle, FlushError,
+        HandlerExists, PeerError, SendError, StreamError,
+    };
+    pub use crate::identity::dev_certs::DevCertError;
+    pub use crate::identity::{
+        CertificateFailure, CertificateProblem, IdentityError, NameMismatch, Side,
+    };
+    pub use crate::lane::UnknownLane;
+    pub use crate::wire::frame::FrameError;
+}
 
-/// Runs the page's examples: its configurations need as much memory as it says.
-#[cfg(doctest)]
-#[doc = include_str!("../docs/memory.md")]
-struct Memory;
+/// What operations return: calls in flight, subscriptions, stream halves, seeds and weak handles.
+pub mod handles {
+    pub use crate::peer::byte_stream::{StreamReader, StreamWriter};
+    pub use crate::transport::WeakTransport;
+    pub use crate::transport::seeds::Seeds;
+    #[cfg(feature = "tower")]
+    pub use crate::typed::MethodClient;
+    pub use crate::typed::{MethodCall, Subscription};
+}
 
-/// Compiles the page's example.
-#[cfg(doctest)]
-#[doc = include_str!("../docs/membership.md")]
-struct Membership;
+/// Statistics, lost tells, and the details of an [`Event`].
+///
+/// Start at [`ClusterTransport::events`] or [`ClusterTransport::peers`].
+pub mod observability {
+    pub use crate::event::{CertificateOf, LostReason};
+    pub use crate::lane::Lane;
+    pub use crate::peer::dead_letters::DeadLetter;
+    pub use crate::stats::{
+        CallStats, ConnectionInfo, GossipStats, LaneStats, LinkStats, Lost, PairStats, PeerState,
+        PeerStats, ReceivedStats, ShutdownReport,
+    };
+    pub use crate::transport::Events;
+}
 
-/// Compiles the page's example.
-#[cfg(all(doctest, feature = "openraft"))]
-#[doc = include_str!("../docs/openraft.md")]
-struct Openraft;
+/// Values for a [`ConfigBuilder`], and [`Settings`] from a file or the environment.
+pub mod options {
+    pub use crate::config::{Congestion, OnExpiry, Runtime};
+    pub use crate::lane::MAX_TELL_LANES;
+    #[cfg(feature = "custom-socket")]
+    pub use crate::link::quic::CustomSocket;
+    pub use crate::settings::Settings;
+}
+
+/// Raw bytes and bincode, below the typed declarations.
+///
+/// A [`Peer`] sends them, and [`on_tell`](ClusterTransport::on_tell), [`on_call`](ClusterTransport::on_call) and
+/// [`on_gossip`](ClusterTransport::on_gossip) receive them.
+///
+/// # Special cases for receiving tells
+///
+/// Tells that belong to no [`Topic`] go to the handler of the longest matching prefix, or else to the default handler.
+/// Use `on_tell` unless one of these applies:
+///
+/// | case | use |
+/// |---|---|
+/// | a module handles the paths below a prefix | [`on_tell_at`](ClusterTransport::on_tell_at) |
+/// | the handler blocks its thread | [`on_tell_blocking`](ClusterTransport::on_tell_blocking) |
+/// | your own `select!` loop receives | [`tell_channel`](ClusterTransport::tell_channel) |
+/// | the handler never awaits, and needs the highest rate | [`on_tell_sink`](ClusterTransport::on_tell_sink) |
+/// | you are porting from `atomr-cluster` | [`start`](ClusterTransport::start) |
+pub mod raw {
+    pub use crate::address::SCHEME;
+    pub use crate::peer::call::Call;
+    pub use crate::peer::handler::{Outcome, Received, Tells};
+    pub use crate::sink::{
+        Gossip, GossipInbox, RecordingSink, RemoteMessageSink, TellSink, gossip_inbox,
+    };
+    pub use crate::wire::frame::{ClusterFrame, MAX_FRAME, RemoteTell, RemoteTellRef, Tell};
+}

@@ -32,10 +32,17 @@ impl Peer {
     ///
     /// # In a tell handler
     /// A tell is acknowledged when its handler returns, so handlers that flush to each other would deadlock. The nodes
-    /// detect such a cycle in one trip around it, if the versions of all support that, and end a flush in it.
+    /// detect such a cycle, and end a wait in it. After [`FlushError::Cycle`], the tells stay queued and are delivered.
     ///
-    /// The task that reads [`Tells`](crate::Tells), and a task whose handle was made or cloned in a handler that is
-    /// still running, count as handlers once the cycle has made no progress for 5 s.
+    /// | the wait | detected after |
+    /// |---|---|
+    /// | `flush` in a handler or sink | one trip around the cycle |
+    /// | `flush` in the task that reads [`Tells`](crate::Tells), or through a handle made or cloned in a handler that is still running | 5 s without progress |
+    /// | `tell_when_ready` in any of these | 5 s without progress; it queues the tell if the budgets allow, or returns [`SendError::Cycle`] |
+    ///
+    /// A further cycle over the same backlog is reported at once. The second row is a heuristic: if every handler in the ring
+    /// stalls for 5 s, a task that they do not await gets the error too. Cycles through a call, a 0.1.0 node, or a task whose
+    /// handle did not come from the handler are not detected.
     ///
     /// # Errors
     /// [`FlushError::Lost`] for unreported losses. [`FlushError::Cycle`] if handlers wait for each other.

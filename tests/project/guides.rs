@@ -238,6 +238,33 @@ fn anchors(page: &str) -> BTreeSet<String> {
     headings.map(anchor).collect()
 }
 
+fn inline_links(page: &str) -> impl Iterator<Item = &str> {
+    page.split("](").skip(1).filter_map(|rest| Some(rest.split_once(')')?.0))
+}
+
+/// Label and target of each `[label]: target`.
+fn link_definitions(page: &str) -> impl Iterator<Item = (&str, &str)> {
+    page.lines().filter_map(|line| line.strip_prefix('[')?.split_once("]: "))
+}
+
+/// Rustdoc would show a link to a file, which leads nowhere, without a warning.
+#[test]
+fn rustdoc_pages_link_to_no_file() {
+    let source = read("src/manual.rs");
+    let items: Vec<_> = source.split(" {}\n").filter(|item| item.contains("\npub mod ")).collect();
+    assert!(items.len() >= 4, "{items:?}");
+    for item in items {
+        let (_, name) = item.rsplit_once("pub mod ").unwrap();
+        let page = read(format!("docs/{name}.md"));
+        for target in inline_links(&page) {
+            assert!(target.starts_with("http") || target.starts_with('#'), "{target} in {name}");
+        }
+        for (label, _) in link_definitions(&page) {
+            assert!(item.contains(&format!("/// [{label}]: ")), "[{label}] in {name}");
+        }
+    }
+}
+
 #[test]
 fn every_link_between_the_pages_leads_somewhere() {
     let mut pages =
@@ -252,8 +279,7 @@ fn every_link_between_the_pages_leads_somewhere() {
     let mut checked = 0;
     for page in &pages {
         let text = read(page);
-        for target in text.split("](").skip(1).filter_map(|rest| rest.split_once(')')) {
-            let target = target.0;
+        for target in inline_links(&text).chain(link_definitions(&text).map(|(_, target)| target)) {
             // Elsewhere, or an index in code.
             if target.starts_with("http") || target.contains(char::is_whitespace) {
                 continue;

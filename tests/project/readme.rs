@@ -21,6 +21,22 @@ fn the_readme_shows_the_examples_as_they_are() {
     }
 }
 
+/// Follows the page: appends each block of Rust, and applies the diff.
+#[test]
+fn tutorial_builds_its_example() {
+    let page = include_str!("../../docs/tutorial.md");
+    let blocks = |fence| page.split(fence).skip(1).map(|rest| rest.split_once("```").unwrap().0);
+    let mut code = blocks("```rust\n").collect::<Vec<_>>().join("\n");
+    for hunk in blocks("```diff\n").flat_map(|diff| diff.split("\n\n")) {
+        let without = |sign| {
+            let lines = hunk.lines().filter(|line| !line.starts_with(sign));
+            lines.map(|line| &line[1..]).collect::<Vec<_>>().join("\n")
+        };
+        code = code.replace(&without('+'), &without('-'));
+    }
+    assert_eq!(code.trim(), example("tutorial").trim());
+}
+
 #[test]
 fn the_page_about_testing_shows_a_test_that_runs() {
     let page = include_str!("../../docs/testing.md");

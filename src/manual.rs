@@ -1,0 +1,91 @@
+//! The manual: a [tutorial], then a [guide].
+//!
+//! # Further pages
+//!
+//! These are in `docs/`, in the package and the repository. The README lists them all.
+//!
+//! | topic | file |
+//! |---|---|
+//! | settings, membership, tests | `settings.md`, `membership.md`, `testing.md` |
+//! | shutdown and restarts, firewalls, memory | `operations.md`, `networking.md`, `memory.md` |
+//! | metrics and logs, errors, new releases | `observability.md`, `troubleshooting.md`, `upgrading.md` |
+//! | guarantees, measurements, the protocol | `reliability.md`, `throughput.md`, `wire.md` |
+
+// Rustdoc cannot follow a link to a file. So these pages use reference links, and the first definition of a label wins.
+
+/// Builds and tests a chat of three nodes.
+///
+/// [guide]: crate::manual::guide
+///
+// Its blocks are parts of one program, which is compiled as `examples/tutorial.rs`.
+#[cfg_attr(not(doctest), doc = include_str!("../docs/tutorial.md"))]
+pub mod tutorial {}
+
+/// Each kind of message at work, and its limits.
+///
+/// [bincode]: crate::Peer::call
+/// [certificate]: crate::Identity
+/// [flush]: crate::Peer::flush
+/// [membership]: crate::manual#further-pages
+/// [networking]: crate::manual#further-pages
+/// [restarts]: crate::Event::PeerRestarted
+/// [settings]: crate::ConfigBuilder
+/// [shutdown]: crate::ClusterTransport::shutdown
+/// [troubleshooting]: crate::manual#further-pages
+/// [tutorial]: crate::manual::tutorial
+/// [unreachable]: crate::Peer::is_reachable
+///
+#[doc = include_str!("../docs/guide.md")]
+pub mod guide {}
+
+/// The project's terms.
+///
+#[doc = include_str!("../docs/glossary.md")]
+pub mod glossary {}
+
+/// When to choose tonic, zenoh, NATS or iroh instead.
+///
+/// [throughput]: crate::manual#further-pages
+///
+#[doc = include_str!("../docs/alternatives.md")]
+pub mod alternatives {}
+
+/// Makes doctests of the other pages' code.
+#[cfg(doctest)]
+mod pages {
+    #[doc = include_str!("../README.md")]
+    struct Readme;
+
+    #[cfg(feature = "atomr")]
+    #[doc = include_str!("../docs/atomr.md")]
+    struct Atomr;
+
+    #[cfg(feature = "foca")]
+    #[doc = include_str!("../docs/membership.md")]
+    struct Membership;
+
+    #[doc = include_str!("../docs/memory.md")]
+    struct Memory;
+
+    #[cfg(feature = "qlog")]
+    #[doc = include_str!("../docs/observability.md")]
+    struct Observability;
+
+    #[cfg(feature = "openraft")]
+    #[doc = include_str!("../docs/openraft.md")]
+    struct Openraft;
+
+    #[cfg(unix)]
+    #[doc = include_str!("../docs/operations.md")]
+    struct Operations;
+
+    #[cfg(feature = "atomr")]
+    #[doc = include_str!("../docs/rolling-upgrade.md")]
+    struct RollingUpgrade;
+
+    #[doc = include_str!("../docs/settings.md")]
+    struct Settings;
+
+    #[doc = include_str!("../docs/upgrading.md")]
+    struct Upgrading;
+}
