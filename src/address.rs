@@ -25,8 +25,17 @@ const MAX_NAME: usize = 255;
 ///
 /// The zone of a link-local address, as in `[fe80::1%eth0]`, is dropped, because it has a meaning on one host only. A node
 /// reaches such addresses in the zone that it is [bound](crate::ConfigBuilder::bind) to.
+/// ```
+/// use cluster_quic::Address;
+///
+/// let address: Address = "akka.quic://demo@node-a.lan:4400".parse()?;
+/// assert_eq!((address.system(), address.host(), address.port()), ("demo", "node-a.lan", 4400));
+/// assert_eq!(address, Address::of_system("demo", "Node-A.lan:4400")?);
+/// # Ok::<(), cluster_quic::errors::AddressError>(())
+/// ```
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
+#[doc(alias("url", "uri"))]
 pub struct Address {
     system: String,
     host: String,

@@ -94,6 +94,17 @@ pub struct Config {
 impl Config {
     /// Starts a configuration with the defaults. `system` can be your application's name. It is a part of each address, so it
     /// is the same on all nodes.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    ///
+    /// let config = cluster_quic::Config::builder("demo")
+    ///     .bind("0.0.0.0:4400".parse()?) // the default is a free port on loopback
+    ///     .advertise_host("node-a.lan") // what peers dial, and the certificate names
+    ///     .retention(Duration::from_secs(120))
+    ///     .build()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
     pub fn builder(system: impl Into<String>) -> ConfigBuilder {
         let system = system.into().trim().to_owned();
         ConfigBuilder(Self {

@@ -176,6 +176,7 @@ pub enum Change {
 /// It does not keep the transport alive, and ends with it.
 #[derive(Debug)]
 #[must_use = "dropped, this node leaves the cluster without a goodbye"]
+#[doc(alias = "membership")]
 pub struct Swim {
     commands: mpsc::UnboundedSender<Command>,
     changes: broadcast::WeakSender<Change>,

@@ -67,7 +67,25 @@ fn use_up_unit() {
 ///
 /// The handle does not keep the transport alive. After a shutdown it hands back everything, with
 /// [`SendError::ShuttingDown`].
+///
+/// Handlers get one for the sender. To send typed messages, pass its [`address`](Self::address) to a
+/// [declaration](crate::manual::guide#declarations).
+///
+/// ```
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let (network, config) = (cluster_quic::InProcessNetwork::new(), cluster_quic::Config::builder("demo").build()?);
+/// # let a = cluster_quic::ClusterTransport::in_process(config.clone(), &network, "a")?;
+/// # let b = cluster_quic::ClusterTransport::in_process(config, &network, "b")?;
+/// let peer = a.peer(b.address())?;
+/// peer.connect().await?; // optional: sending connects too
+/// assert!(peer.is_reachable());
+/// assert_eq!(peer.stats().associations, 1);
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
+#[doc(alias("connection", "remote"))]
 pub struct Peer(
     pub(crate) Arc<PeerCore>,
     pub(crate) MadeIn,
@@ -126,6 +144,22 @@ impl Peer {
 
     /// Sends a tell: puts it into its lane's queue and returns. Never blocks or waits. If there is no
     /// association with the peer yet, the node connects.
+    ///
+    /// ```
+    /// use cluster_quic::raw::{Received, RemoteTell};
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (network, config) = (cluster_quic::InProcessNetwork::new(), cluster_quic::Config::builder("demo").build()?);
+    /// # let a = cluster_quic::ClusterTransport::in_process(config.clone(), &network, "a")?;
+    /// # let b = cluster_quic::ClusterTransport::in_process(config, &network, "b")?;
+    /// b.on_tell_at("/log", |tell: Received| async move { assert_eq!(tell.payload(), b"started") })?;
+    /// let peer = a.peer(b.address())?;
+    /// peer.tell(RemoteTell::new("/log/app", "text", "started"))?;
+    /// peer.flush().await?;
+    /// # Ok(())
+    /// # }
+    /// ```
     ///
     /// # Errors
     /// All errors hand the tell back: [`Full`](SendError::Full) if a budget is used up,
@@ -247,6 +281,7 @@ impl Peer {
     ///
     /// # Errors
     /// [`PeerError::ShuttingDown`].
+    #[doc(alias = "dial")]
     pub async fn connect(&self) -> Result<(), PeerError> {
         coop::consume_budget().await;
         let connected = |status: &Status| status.state == Some(PeerState::Connected);
@@ -269,6 +304,9 @@ impl Peer {
     /// It is only a signal: tells still wait, and so do calls unless they [fail fast](crate::Call::fail_fast).
     /// [`Event::PeerUnreachable`](crate::Event::PeerUnreachable) reports the change. A `false` has the peer dialled for
     /// another [`retention`](crate::ConfigBuilder::retention), so whoever keeps asking notices its return.
+    ///
+    /// [`PeerStats::unreachable_for`] measures something else: the time without a connection.
+    #[doc(alias("health", "liveness", "failure_detector"))]
     pub fn is_reachable(&self) -> bool {
         self.0.why_unreachable().is_none()
     }
@@ -296,6 +334,7 @@ impl Peer {
     /// Tells are refused as soon as this returns. The rest follows at once, and
     /// [`Event::PeerQuarantined`](crate::Event::PeerQuarantined) reports it. The node remembers the quarantine
     /// even after it has forgotten the peer, for the last [`max_peers`](crate::ConfigBuilder::max_peers) peers.
+    #[doc(alias("ban", "fence"))]
     pub fn quarantine(&self, incarnation: Incarnation) {
         let core = &*self.0;
         let mut status = core.status();

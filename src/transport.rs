@@ -44,8 +44,28 @@ use crate::wire::frame::Tell;
 /// Clones are handles to the same node. [`shutdown`](Self::shutdown) ends the node in order. Dropping the last
 /// clone ends it at once: the node still says goodbye to its peers, but pending tells are lost. Existing
 /// [`Events`] subscriptions report them.
+///
+/// A node is server and client at once. Bind it, set its handlers, and send with a [declaration](crate::manual::guide#declarations):
+///
+/// ```
+/// use std::time::Duration;
+/// use cluster_quic::{ClusterTransport, Config, DevCa, Method};
+///
+/// const PING: Method<(), String> = Method::new("demo/ping");
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// let identity = DevCa::new("demo")?.identity(&["127.0.0.1"])?;
+/// let node = ClusterTransport::bind(Config::builder("demo").build()?, &identity)?;
+/// PING.serve(&node, |from, ()| async move { Ok(format!("hello, {}", from.address())) })?;
+/// println!("listening at {}", node.address());
+/// node.shutdown(Duration::from_secs(5)).await;
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Clone)]
 #[must_use = "dropping the last handle ends the node"]
+#[doc(alias("node", "endpoint", "server", "client"))]
 pub struct ClusterTransport(Arc<Inner>, MadeIn);
 
 struct Inner {
@@ -72,16 +92,18 @@ impl ClusterTransport {
     /// [`on_tell`](Self::on_tell). Calls and byte streams without a handler are refused.
     ///
     /// ```
-    /// # use cluster_quic::{ClusterTransport, Config, DevCa, Peer};
+    /// use cluster_quic::{ClusterTransport, Config, DevCa, Method};
+    ///
+    /// const DOUBLE: Method<u32, u32> = Method::new("demo/double");
+    ///
     /// # #[tokio::main]
     /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
     /// let identity = DevCa::new("demo")?.identity(&["127.0.0.1"])?; // in production: from files
     /// let config = Config::builder("demo").build()?;
     /// let a = ClusterTransport::bind(config.clone(), &identity)?;
     /// let b = ClusterTransport::bind(config, &identity)?;
-    /// b.on_call("double", |_from: Peer, number: u32| async move { 2 * number })?;
-    /// let response: u32 = a.peer(b.address())?.call("double", &21_u32).await?;
-    /// assert_eq!(response, 42);
+    /// DOUBLE.serve(&b, |_from, n| async move { Ok(2 * n) })?;
+    /// assert_eq!(DOUBLE.call(&a, b.address(), &21).await?, 42);
     /// # Ok(())
     /// # }
     /// ```
@@ -89,6 +111,7 @@ impl ClusterTransport {
     /// # Errors
     /// [`BindError`]: the port is in use, the advertised address cannot be dialled, the certificate does not cover
     /// that address, or there is no tokio runtime.
+    #[doc(alias = "listen")]
     pub fn bind(config: Config, identity: &Identity) -> Result<Self, BindError> {
         Self::over_quic(config, identity, QuicBackend::bind)
     }
@@ -149,8 +172,30 @@ impl ClusterTransport {
     /// Starts a node on an in-process network, under the name `host`. It has the same queues, limits, order of
     /// tells, resuming and errors as over QUIC, but sends over channels. Its port is 1, unless `advertise_port` sets another.
     ///
+    /// ```
+    /// use cluster_quic::{ClusterTransport, Config, InProcessNetwork, Method};
+    ///
+    /// const PING: Method<(), ()> = Method::new("demo/ping");
+    ///
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let (network, config) = (InProcessNetwork::new(), Config::builder("demo").build()?);
+    /// let a = ClusterTransport::in_process(config.clone(), &network, "a")?;
+    /// let b = ClusterTransport::in_process(config, &network, "b")?;
+    /// PING.serve(&b, |_from, ()| async { Ok(()) })?;
+    ///
+    /// network.cut(a.address(), b.address());
+    /// assert!(PING.call(&a, b.address(), &()).await.is_err());
+    /// network.heal(a.address(), b.address());
+    /// a.peer(b.address())?.connect().await?;
+    /// PING.call(&a, b.address(), &()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
     /// # Errors
     /// [`BindError::AddressTaken`], or an address or runtime that cannot be used.
+    #[doc(alias("mock", "test", "in_memory"))]
     pub fn in_process(
         config: Config,
         network: &InProcessNetwork,
@@ -236,6 +281,7 @@ impl ClusterTransport {
     ///
     /// # Errors
     /// [`HandlerExists`]: there is a hook already.
+    #[doc(alias = "undelivered")]
     pub fn on_dead_letter(
         &self,
         hook: impl Fn(DeadLetter<'_>) + Send + Sync + 'static,
@@ -332,11 +378,34 @@ impl ClusterTransport {
     }
 
     /// Subscribes to what happens at this node from now on: associations, failures, losses.
+    ///
+    /// ```
+    /// use cluster_quic::Event;
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (network, config) = (cluster_quic::InProcessNetwork::new(), cluster_quic::Config::builder("demo").build()?);
+    /// # let a = cluster_quic::ClusterTransport::in_process(config.clone(), &network, "a")?;
+    /// # let b = cluster_quic::ClusterTransport::in_process(config, &network, "b")?;
+    /// let mut events = a.events();
+    /// a.peer(b.address())?.connect().await?;
+    /// b.shutdown(std::time::Duration::from_secs(5)).await;
+    /// while let Some(event) = events.recv().await {
+    ///     if let Event::PeerDown { peer, reason } = event {
+    ///         println!("{peer} is down: {reason}");
+    ///         break;
+    ///     }
+    /// }
+    /// # Ok(())
+    /// # }
+    /// ```
+    #[doc(alias("monitor", "on_disconnect"))]
     pub fn events(&self) -> Events {
         Events(self.0.node.subscribe())
     }
 
     /// The statistics of all known peers. The node itself is among them once it has sent itself a message.
+    #[doc(alias = "stats")]
     pub fn peers(&self) -> Vec<PeerStats> {
         let peers = self.0.registry.all().into_iter();
         peers.map(|peer| Peer::new(peer).stats()).chain(self.peer_stats(self.address())).collect()
@@ -368,8 +437,30 @@ impl ClusterTransport {
         self.0.registry.budget.used()
     }
 
-    /// Returns a handle that does not keep the node alive. A sink that sends needs one, because the node holds
-    /// the sink.
+    /// Returns a handle that does not keep the node alive. A handler that sends needs one, because the node holds
+    /// the handler.
+    ///
+    /// ```
+    /// use cluster_quic::Method;
+    ///
+    /// const LOAD: Method<u64, String> = Method::new("store/load");
+    /// const GET: Method<u64, String> = Method::new("cache/get");
+    ///
+    /// # #[tokio::main(flavor = "current_thread")]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// # let (network, config) = (cluster_quic::InProcessNetwork::new(), cluster_quic::Config::builder("demo").build()?);
+    /// # let a = cluster_quic::ClusterTransport::in_process(config.clone(), &network, "a")?;
+    /// # let b = cluster_quic::ClusterTransport::in_process(config, &network, "b")?;
+    /// # LOAD.serve(&b, |_from, key| async move { Ok(key.to_string()) })?;
+    /// let (node, store) = (a.downgrade(), b.address().clone());
+    /// GET.serve(&a, move |_from, key| {
+    ///     let call = LOAD.call(&node, &store, &key);
+    ///     async move { call.await.map_err(|error| error.to_string()) }
+    /// })?;
+    /// # assert_eq!(GET.call(&b, a.address(), &7).await?, "7");
+    /// # Ok(())
+    /// # }
+    /// ```
     pub fn downgrade(&self) -> WeakTransport {
         WeakTransport(Arc::downgrade(&self.0), self.1.clone())
     }

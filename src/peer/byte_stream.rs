@@ -36,6 +36,29 @@ use opening::while_polled;
 /// You need no checksum against changes on the way, because TLS notices them.
 ///
 /// Each write is sent at once. If yours are short, put a [`BufWriter`](tokio::io::BufWriter) around the stream.
+///
+/// ```
+/// use tokio::io::{AsyncReadExt, AsyncWriteExt};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let (network, config) = (cluster_quic::InProcessNetwork::new(), cluster_quic::Config::builder("demo").build()?);
+/// # let a = cluster_quic::ClusterTransport::in_process(config.clone(), &network, "a")?;
+/// # let b = cluster_quic::ClusterTransport::in_process(config, &network, "b")?;
+/// b.on_stream("length", |mut stream| async move {
+///     let length = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
+///     stream.write_u64(length).await?;
+///     stream.shutdown().await
+/// })?;
+///
+/// let mut stream = a.peer(b.address())?.open_stream("length").await?;
+/// stream.write_all(b"hello").await?;
+/// stream.shutdown().await?;
+/// assert_eq!(stream.read_u64().await?, 5);
+/// # Ok(())
+/// # }
+/// ```
+#[doc(alias("upload", "download", "file_transfer", "bidirectional"))]
 pub struct ByteStream {
     reader: StreamReader,
     writer: StreamWriter,

@@ -42,6 +42,16 @@ impl ClusterTransport {
     ///
     /// If the node's runtime has ended, so has the node. Then this returns at once, and the report counts what
     /// was lost.
+    ///
+    /// ```
+    /// # async fn example(node: cluster_quic::ClusterTransport) {
+    /// let report = node.shutdown(std::time::Duration::from_secs(15)).await;
+    /// if !report.is_clean() {
+    ///     eprintln!("work was lost: {report:?}");
+    /// }
+    /// # }
+    /// ```
+    #[doc(alias("close", "stop", "drain", "graceful"))]
     pub async fn shutdown(&self, deadline: Duration) -> ShutdownReport {
         let node = &self.0.node;
         let begin = Instant::now();

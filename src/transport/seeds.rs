@@ -64,6 +64,7 @@ impl ClusterTransport {
 /// certificate must cover that address. [`Event::DialFailed`] says why a seed cannot be used, once for each kind of error.
 /// It does not keep the node alive.
 #[must_use = "call `absent` in a loop"]
+#[doc(alias("discovery", "bootstrap"))]
 pub struct Seeds {
     registry: Arc<Registry>,
     discovery: Weak<dyn Discovery>,

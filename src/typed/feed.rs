@@ -72,6 +72,7 @@ struct Feeds {
 /// # Ok(())
 /// # }
 /// ```
+#[doc(alias("streaming", "server_streaming", "watch", "pubsub"))]
 pub struct Feed<Q, T, E = String> {
     name: &'static str,
     finite: bool,

@@ -49,6 +49,7 @@ use crate::wire::call::{Response, response};
 /// HALVE.call(a, a.address(), &42_i32);
 /// # }
 /// ```
+#[doc(alias("rpc", "request", "unary", "ask"))]
 pub struct Method<Q, R, E = String> {
     name: &'static str,
     types: PhantomData<fn(Q, R, E)>,
@@ -104,6 +105,7 @@ pub struct MethodCall<R, E = String> {
 
 impl<R, E> MethodCall<R, E> {
     /// Sets how long the call may take, with all waiting. Default 10 s.
+    #[doc(alias("timeout", "deadline"))]
     pub fn within(self, limit: Duration) -> Self {
         Self { call: self.call.map(|call| call.within(limit)), ..self }
     }
@@ -137,8 +139,29 @@ impl<R, E> fmt::Debug for MethodCall<R, E> {
 }
 
 /// Why a [`Method`] has no response, or a [`Feed`](crate::Feed) no further item.
+///
+/// ```
+/// use cluster_quic::{Method, MethodError};
+///
+/// const GET: Method<u64, String> = Method::new("kv/get");
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let (network, config) = (cluster_quic::InProcessNetwork::new(), cluster_quic::Config::builder("demo").build()?);
+/// # let a = cluster_quic::ClusterTransport::in_process(config.clone(), &network, "a")?;
+/// # let b = cluster_quic::ClusterTransport::in_process(config, &network, "b")?;
+/// let error = GET.call(&a, b.address(), &7).await.unwrap_err();
+/// assert!(error.is_unhandled());
+///
+/// GET.serve(&b, |_from, key| async move { Err(format!("no key {key}")) })?;
+/// let error = GET.call(&a, b.address(), &7).await.unwrap_err();
+/// assert_eq!(error, MethodError::Application("no key 7".into()));
+/// # Ok(())
+/// # }
+/// ```
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
+#[doc(alias = "status")]
 pub enum MethodError<E = String> {
     /// The handler has returned this error.
     #[error("{0}")]
@@ -156,6 +179,7 @@ pub enum MethodError<E = String> {
 
 impl<E> MethodError<E> {
     /// Whether the handler certainly never ran, so that a retry is safe.
+    #[doc(alias = "retry")]
     pub fn is_unhandled(&self) -> bool {
         matches!(self, Self::Call { error, .. } if error.is_unhandled())
     }

@@ -37,6 +37,7 @@ use crate::wire::typed::MANIFEST;
 /// # Ok(())
 /// # }
 /// ```
+#[doc(alias("message", "one_way", "publish", "cast"))]
 pub struct Topic<T> {
     name: &'static str,
     types: PhantomData<fn(T)>,
@@ -65,6 +66,7 @@ impl<T> Topic<T> {
     ///
     /// # Errors
     /// Those of [`ClusterTransport::tell_when_ready`], and [`SendError::Encode`].
+    #[doc(alias = "backpressure")]
     pub async fn tell_when_ready(
         self,
         node: impl Into<WeakTransport>,
@@ -167,6 +169,23 @@ impl<T> Topic<T> {
 /// Topics work beside a membership adapter and [`send_gossip`](Peer::send_gossip). Each has a queue of its own, with
 /// [`gossip_budget`](crate::ConfigBuilder::gossip_budget) bytes for each peer, so it can only push out its own messages.
 /// Messages to a node of 0.1.0 are dropped.
+///
+/// ```
+/// const LOAD: cluster_quic::GossipTopic<u8> = cluster_quic::GossipTopic::new("cache/load");
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let (network, config) = (cluster_quic::InProcessNetwork::new(), cluster_quic::Config::builder("demo").build()?);
+/// # let a = cluster_quic::ClusterTransport::in_process(config.clone(), &network, "a")?;
+/// # let b = cluster_quic::ClusterTransport::in_process(config, &network, "b")?;
+/// let (latest, mut load) = tokio::sync::watch::channel(0);
+/// LOAD.serve(&b, move |_from, percent| _ = latest.send(percent))?;
+/// LOAD.send(&a, b.address(), &70)?;
+/// load.wait_for(|percent| *percent == 70).await?;
+/// # Ok(())
+/// # }
+/// ```
+#[doc(alias("heartbeat", "best_effort"))]
 pub struct GossipTopic<T> {
     name: &'static str,
     types: PhantomData<fn(T)>,
