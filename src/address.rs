@@ -25,6 +25,7 @@ const MAX_NAME: usize = 255;
 ///
 /// The zone of a link-local address, as in `[fe80::1%eth0]`, is dropped, because it has a meaning on one host only. A node
 /// reaches such addresses in the zone that it is [bound](crate::ConfigBuilder::bind) to.
+///
 /// ```
 /// use cluster_quic::Address;
 ///

@@ -190,7 +190,7 @@ pub enum Event {
         peer: Address,
     },
     /// The node has reloaded an identity, of which a part has no effect: see [`Identity::warnings`](crate::Identity::warnings). Or a
-    /// CA's CRL is gone from the bundle. A peer that should be revoked may be admitted.
+    /// CRL is gone from the bundle without a newer one. A peer that should be revoked may be admitted.
     #[non_exhaustive]
     IdentityWarning {
         /// Which file, what is wrong with it, and what to do.

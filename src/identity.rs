@@ -173,6 +173,11 @@ impl Identity {
         handshake().map_err(|error| failure::refused_by_us(&error))
     }
 
+    /// The warnings that apply if peers are admitted by their SPIFFE IDs, and that this identity does not have anyway.
+    pub(crate) fn spiffe_warnings(&self) -> &[String] {
+        &self.inner.findings.unattributed_cas
+    }
+
     /// What peers see of this identity.
     pub(crate) fn as_peer(&self) -> &PeerIdentity {
         &self.inner.own

@@ -50,7 +50,10 @@ impl Config {
 
     /// The same, and those that depend on the node's certificate.
     pub(crate) fn warnings_with(&self, identity: &Identity) -> Vec<String> {
-        let more = self.policy.warnings(Some(identity.as_peer()));
+        let mut more = self.policy.warnings(Some(identity.as_peer()));
+        if self.policy.allow.as_ref().is_some_and(AllowList::has_spiffe_ids) {
+            more.extend_from_slice(identity.spiffe_warnings());
+        }
         let more = more.iter().filter(|warning| !self.warnings.contains(warning));
         self.warnings.iter().chain(more).cloned().collect()
     }

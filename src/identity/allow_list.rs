@@ -28,6 +28,10 @@ impl AllowList {
         }
     }
 
+    pub(crate) fn has_spiffe_ids(&self) -> bool {
+        self.0.iter().any(|entry| entry.starts_with("spiffe://"))
+    }
+
     pub(super) fn admits(&self, peer: &PeerIdentity) -> bool {
         self.0.iter().any(|entry| matches(entry, peer))
     }

@@ -30,6 +30,8 @@ pub(super) struct Findings {
     pub(super) damage: Vec<String>,
     /// Intact parts that do not restrict as they seem to.
     pub(super) doubts: Vec<String>,
+    /// Doubts too, if peers are admitted by their SPIFFE IDs.
+    pub(super) unattributed_cas: Vec<String>,
     pub(super) expired_cas: Vec<String>,
 }
 
@@ -53,27 +55,16 @@ pub(super) fn load(
     let trust = Trust::new(Bundle { cas, roots, crls }, chain)?;
 
     let revocations: &Revocations = &trust.restrictions.revocations;
-    for crl in revocations.crls.iter().filter(|crl| revocations.signer(crl).is_none()) {
-        let issuer = &crl.issuer_text;
-        if revocations.knows_issuer(crl) {
-            found.damage.push(not_applied(&format!(
-                "it is signed by another key than that of the CA {issuer}. If that CA was re-keyed, add the signer's certificate to the bundle"
-            )));
-        } else {
-            found.doubts.push(format!(
-                "{place}: the CRL of {issuer} belongs to no CA of the bundle, and may have no effect. Add that CA's certificate, or remove the CRL"
-            ));
-        }
-    }
+    let doubt = |crl: &Arc<Crl>| Some(format!("{place}: {}", doubt_about(crl, revocations)?));
+    found.doubts.extend(revocations.crls.iter().filter_map(doubt));
 
     let own = chain.first().map(|leaf| PeerIdentity::read(leaf.clone()));
-    let own_id = own.as_ref().and_then(PeerIdentity::spiffe_id);
     let unattributed: Vec<_> = trust.restrictions.domains.unattributed().collect();
     for (position, ca) in (1..).zip(file.parsed()?) {
         let name = escape(&ca.subject().to_string());
-        if let Some(id) = own_id.filter(|_| unattributed.contains(&position)) {
-            found.doubts.push(format!(
-                "{place}: the CA {name} names no SPIFFE trust domain, so it can issue any ID, such as {id}. Remove it, unless it belongs to this trust domain"
+        if unattributed.contains(&position) {
+            found.unattributed_cas.push(format!(
+                "{place}: the CA {name} names no SPIFFE trust domain, so it can issue any ID. Remove it, unless it belongs to this trust domain"
             ));
         }
         if own.as_ref().is_some_and(|own| !own.uris().is_empty()) && diagnosis::constrains_uris(&ca)
@@ -88,7 +79,30 @@ pub(super) fn load(
             ));
         }
     }
+    found.unattributed_cas.truncate(MAX_WARNINGS);
+    if own.is_some_and(|own| own.spiffe_id().is_some()) {
+        found.doubts.append(&mut found.unattributed_cas);
+    }
     found.damage.truncate(2 * MAX_WARNINGS);
     found.doubts.truncate(MAX_WARNINGS);
     Ok((trust, found))
+}
+
+fn doubt_about(crl: &Crl, known: &Revocations) -> Option<String> {
+    let issuer = &crl.issuer_text;
+    Some(match known.signer(crl) {
+        None if known.knows_issuer(crl) => format!(
+            "a CRL is not applied: it is signed by another key than that of the CA {issuer}. If that CA was re-keyed, add its new certificate to the bundle. Otherwise remove the CRL"
+        ),
+        None => format!(
+            "the CRL of {issuer} belongs to no CA of the bundle, and may have no effect. Add that CA's certificate, or remove the CRL"
+        ),
+        Some(signer) if known.lacks_root(signer) => format!(
+            "the CRL of {issuer} may not reach that CA's other keys, because its signer does not lead to a root. Add the CAs above it"
+        ),
+        Some(_) if crl.is_delta && known.complete_lists_like(crl).next().is_none() => {
+            format!("the CRL of {issuer} is a delta CRL, and lists only changes. Add its base CRL")
+        }
+        Some(_) => return None,
+    })
 }

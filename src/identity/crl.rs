@@ -2,10 +2,11 @@
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Mutex, Once, PoisonError};
 
 use rustls::pki_types::CertificateRevocationListDer;
 use x509_parser::extensions::ParsedExtension;
+use x509_parser::oid_registry::OID_X509_EXT_DELTA_CRL_INDICATOR;
 use x509_parser::prelude::{FromDer, ReasonCode};
 use x509_parser::revocation_list::CertificateRevocationList;
 
@@ -19,6 +20,12 @@ pub(super) struct Crl {
     /// The issuer, for messages.
     pub(super) issuer_text: String,
     pub(super) serials: HashSet<Box<[u8]>>,
+    /// Its `thisUpdate`, in seconds since 1970.
+    pub(super) issued: i64,
+    /// Whether it lists only the changes since another list.
+    pub(super) is_delta: bool,
+    /// Warns that it lists a certificate of another CA of its name.
+    pub(super) namesake_warning: Once,
     /// The result for each key that was tried, because a large list takes milliseconds to hash.
     signatures: Mutex<HashMap<Vec<u8>, Signature>>,
 }
@@ -44,6 +51,12 @@ impl Crl {
             issuer: crl.issuer().into(),
             issuer_text: escape_truncated(&crl.issuer().to_string(), 200),
             serials: revoked.map(|entry| serial(entry.raw_serial())).collect(),
+            issued: crl.last_update().timestamp(),
+            is_delta: crl
+                .extensions()
+                .iter()
+                .any(|one| one.oid == OID_X509_EXT_DELTA_CRL_INDICATOR),
+            namesake_warning: Once::new(),
             signatures: Mutex::default(),
         })
     }

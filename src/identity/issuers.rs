@@ -5,7 +5,9 @@ use x509_parser::asn1_rs::{Any, BitString};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::error::X509Error;
 use x509_parser::extensions::{ParsedExtension, X509Extension};
+use x509_parser::oid_registry::OID_PKCS1_RSASSAPSS;
 use x509_parser::prelude::FromDer;
+use x509_parser::public_key::PublicKey;
 use x509_parser::verify::verify_signature;
 use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo};
 
@@ -62,12 +64,18 @@ impl Linked {
     /// Whether the two are under one root. That root need not be among `cas`.
     pub(super) fn shares_root_with(&self, other: &Self, cas: &[&Self]) -> bool {
         let are_siblings = |a: &Self, b: &Self| {
-            a.issuer == b.issuer
-                && a.authority_key_id.is_some()
-                && a.authority_key_id == b.authority_key_id
+            let are_roots = a.is_self_issued() || b.is_self_issued();
+            !are_roots && a.issuer == b.issuer && a.authority_key_id == b.authority_key_id
         };
         let (ours, theirs) = (self.lineage(cas), other.lineage(cas));
-        ours.iter().any(|a| theirs.iter().any(|b| a.key == b.key || are_siblings(a, b)))
+        let has_root = |lineage: &[&Self]| lineage.iter().any(|ca| ca.is_self_issued());
+        let is_open = !has_root(&ours) || !has_root(&theirs);
+        let are_related = |a: &Self, b: &Self| a.key == b.key || (is_open && are_siblings(a, b));
+        ours.iter().any(|a| theirs.iter().any(|b| are_related(a, b)))
+    }
+
+    pub(super) fn is_self_issued(&self) -> bool {
+        self.subject == self.issuer
     }
 }
 
@@ -107,7 +115,7 @@ pub(super) fn serial(raw: &[u8]) -> Box<[u8]> {
 pub(super) enum Signature {
     Valid,
     Invalid,
-    /// The algorithm is not supported.
+    /// The algorithm or its parameters are not supported.
     Unknown,
 }
 
@@ -122,7 +130,13 @@ pub(super) fn verify(signed: &[u8], key: &[u8]) -> Signature {
         let (_, key) = SubjectPublicKeyInfo::from_der(key).ok()?;
         match verify_signature(&key, &algorithm, &signature, message) {
             Err(X509Error::SignatureUnsupportedAlgorithm) => {}
-            result => return result.ok().map(|()| Signature::Valid),
+            Ok(()) => return Some(Signature::Valid),
+            // Valid signatures fail so too, if the key is short or the salt has an unusual length.
+            Err(_) => {
+                let Ok(PublicKey::RSA(rsa)) = key.parsed() else { return None };
+                let is_pss = algorithm.algorithm == OID_PKCS1_RSASSAPSS;
+                return (is_pss || rsa.key_size() < 2048).then_some(Signature::Unknown);
+            }
         }
         // rustls knows more: P-521, and ECDSA with SHA-512.
         let (key, signature) = (&key.subject_public_key.data, &signature.data);

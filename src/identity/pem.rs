@@ -82,6 +82,11 @@ impl Blocks {
         if !blocks.der {
             blocks.check_between(rest);
         }
+        if rest.contains("Certificate Revocation List (CRL)") {
+            blocks.report(
+                "it ends with the description of a CRL, but not the CRL: leave `-noout` out",
+            );
+        }
         if (1..BEGIN.len()).any(|len| rest.rsplit(['\n', '\r']).next() == Some(&BEGIN[..len])) {
             blocks.report("it ends within a BEGIN line: copy the file again");
         }
@@ -193,17 +198,26 @@ impl Blocks {
         let has_sequence = ["0\u{81}", "0\u{82}", "0\u{83}"].iter().any(|der| text.contains(der));
         let is_bare =
             |word: &str| word.len() >= 60 && word.starts_with('M') && decode(word).is_some();
+        // cfssl prints a CRL as bare base64.
+        let mut is_crl = |word: &str| {
+            let is_one =
+                |der: &Vec<u8>| matches!(CertificateRevocationList::from_der(der), Ok(([], _)));
+            decode(word).filter(is_one).map(|der| self.crls.push(der.into())).is_some()
+        };
+        let bare = text.split_whitespace().filter(|word| is_bare(word) && !is_crl(word)).count();
+        let lower = text.to_ascii_lowercase();
         if let Some(container) = container(text) {
             self.report(container);
         } else if text.contains(is_binary) || has_sequence {
             self.report("a part is binary, probably DER: convert it with `openssl x509 -inform der -in FILE`, or `openssl pkey` likewise. If it is a CRL, it is damaged");
         } else if text.contains(BEGIN_IN_BASE64) {
             self.report("a part is PEM in base64: decode it with `base64 -d FILE`");
-        } else if text.contains("BEGIN CERTIFICATE")
-            || text.contains(END)
-            || text.split_whitespace().any(is_bare)
-        {
+        } else if text.contains("BEGIN CERTIFICATE") || text.contains(END) || bare > 0 {
             self.report("a block has no intact BEGIN line: copy the file again");
+        } else if ["<html", "<?xml", "404 page not found"].iter().any(|page| lower.contains(page)) {
+            self.report(
+                "a part is a web page, probably from a failed download: fetch the file again",
+            );
         }
     }
 

@@ -56,16 +56,17 @@ impl Identity {
     /// # Errors
     /// If the damage is new, and a CA or a revocation is missing.
     pub(crate) fn replacing(&self, old: &Self) -> Result<Self, IdentityError> {
-        let Findings { damage, doubts, .. } = &self.inner.findings;
-        let is_new = |warning: &&String| !old.warnings().contains(warning);
-        if damage.is_empty() && !doubts.iter().any(|doubt| is_new(&doubt)) {
+        let (ours, Bundle { roots, crls, .. }) = (&self.inner.trust, &old.inner.trust.bundle);
+        let (damage, known) = (&self.inner.findings.damage, &ours.restrictions.revocations);
+        // A wrong bit leaves a list that can be parsed.
+        let may_be_corrupt = |crl| !crls.contains(crl) && known.signer(crl).is_none();
+        if damage.is_empty() && !known.crls.iter().any(may_be_corrupt) {
             return Ok(self.clone());
         }
-        let (ours, Bundle { roots, crls, .. }) = (&self.inner.trust, &old.inner.trust.bundle);
-        let lost = crls.iter().filter(|crl| !ours.restrictions.revocations.cover(crl));
+        let lost = crls.iter().filter(|crl| !known.cover(crl));
         let lost: Vec<_> = lost.cloned().collect();
         let drops_ca = roots.roots.iter().any(|ca| !ours.bundle.roots.roots.contains(ca));
-        match damage.iter().find(is_new) {
+        match damage.iter().find(|warning| !old.warnings().contains(warning)) {
             Some(warning) if drops_ca || !lost.is_empty() => {
                 Err(IdentityError::Incomplete { warning: warning.clone() })
             }
@@ -73,17 +74,19 @@ impl Identity {
         }
     }
 
-    /// A warning for each CA that had a CRL in `old` and has none now. A file that is cut between two blocks looks intact.
+    /// A warning for each CRL of `old` that is gone without a successor. A file that is cut between two blocks looks intact.
     pub(crate) fn missing_crls(&self, old: &Self) -> Vec<String> {
         let [new, old] = [self, old].map(|one| &one.inner.trust.restrictions.revocations);
         let is_missing = |crl: &&Arc<Crl>| {
-            !crl.serials.is_empty()
-                && (new.knows_issuer(crl) || !old.knows_issuer(crl))
-                && new.crls.iter().all(|other| other.issuer != crl.issuer)
+            let succeeds = |next: &Arc<Crl>| next.issued >= crl.issued && !old.crls.contains(next);
+            let ca_is_gone = old.signer(crl).is_some() && new.signer(crl).is_none();
+            !ca_is_gone && !new.complete_lists_like(crl).any(succeeds) && !new.cover(crl)
         };
         let warning = |crl: &Arc<Crl>| {
             let issuer = &crl.issuer_text;
-            format!("the CA bundle has no CRL of {issuer} any more, which lifts its revocations")
+            format!(
+                "a CRL of {issuer} is gone from the CA bundle without a newer one, which lifts revocations"
+            )
         };
         let mut warnings: Vec<_> = old.crls.iter().filter(is_missing).map(warning).collect();
         warnings.dedup();

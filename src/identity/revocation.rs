@@ -30,6 +30,25 @@ impl Revocations {
         self.cas.iter().any(|ca| ca.subject == crl.issuer)
     }
 
+    /// The complete lists with the same issuer and signer as `crl`.
+    pub(super) fn complete_lists_like<'a>(
+        &'a self,
+        crl: &'a Crl,
+    ) -> impl Iterator<Item = &'a Arc<Crl>> {
+        let key = |crl| self.signer(crl).map(|ca| &ca.key);
+        let is_like = move |other: &'a Crl| other.issuer == crl.issuer && key(other) == key(crl);
+        self.crls.iter().filter(move |other| !other.is_delta && is_like(other))
+    }
+
+    /// Whether `signer` may have had other keys under a root that is not known to be its own.
+    pub(super) fn lacks_root(&self, signer: &Linked) -> bool {
+        let cas = Vec::from_iter(&self.cas);
+        let is_stranger =
+            |ca: &Linked| ca.subject == signer.subject && !ca.shares_root_with(signer, &cas);
+        !signer.lineage(&cas).into_iter().any(Linked::is_self_issued)
+            && self.cas.iter().any(|ca| ca.is_self_issued() || is_stranger(ca))
+    }
+
     /// Whether these lists revoke all that `crl` does.
     pub(super) fn cover(&self, crl: &Crl) -> bool {
         let signer = self.signer(crl);
@@ -73,6 +92,13 @@ fn revokes(crl: &Crl, certificate: &Linked, cas: &[&Linked]) -> bool {
     let issuers: Vec<_> = cas.iter().filter(|ca| ca.may_have_issued(certificate)).collect();
     let mut signers = cas.iter().filter(|ca| crl.may_be_signed_by(ca));
     // The bundle may have an intermediate without its root.
-    issuers.is_empty()
-        || signers.any(|signer| issuers.iter().any(|issuer| issuer.shares_root_with(signer, cas)))
+    let counts = issuers.is_empty()
+        || signers.any(|signer| issuers.iter().any(|issuer| issuer.shares_root_with(signer, cas)));
+    if !counts {
+        crl.namesake_warning.call_once(|| {
+            let issuer = &crl.issuer_text;
+            tracing::warn!(%issuer, "a CRL has a certificate's issuer name and serial number, but is another CA's, and does not revoke it");
+        });
+    }
+    counts
 }

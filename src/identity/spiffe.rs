@@ -56,7 +56,7 @@ impl TrustDomains {
         cas: &[Linked],
     ) -> Self {
         let (own_domains, cas) = (own.map(domains_of).unwrap_or_default(), Vec::from_iter(cas));
-        let leaf = own.and_then(Linked::parse).filter(|_| !own_domains.is_empty());
+        let leaf = own.and_then(Linked::parse);
         let own_cas = leaf.iter().flat_map(|leaf| leaf.lineage(&cas)).map(|ca| ca.der.clone());
         let roots = bundle.iter().map(|ca| (ca.clone(), domains_of(ca))).collect();
         Self { roots, own_cas: own_cas.collect(), own_domains }

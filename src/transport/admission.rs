@@ -37,7 +37,7 @@ impl ClusterTransport {
     }
 
     /// Judges all connected peers again, by the allow-list and the [`authorize`](crate::ConfigBuilder::authorize) hook. Call it when
-    /// the hook's answer has changed.
+    /// the hook's answer has changed. The hook runs within this call, so first release the locks that it takes.
     ///
     /// The connection of a refused peer is closed when this returns, and [`PeerDown`](crate::Event::PeerDown) follows with
     /// [`NotAllowed`](crate::CertificateProblem::NotAllowed). One that is just being set up or replaced is closed within a quarter

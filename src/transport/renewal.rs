@@ -50,10 +50,10 @@ impl ClusterTransport {
     /// or after their idle timeout.
     ///
     /// # Errors
-    /// [`BindError`], if the certificate does not cover the node's address or cannot be used. The node then
-    /// keeps its old identity.
+    /// [`BindError`], if the certificate does not cover the node's address or cannot be used, or if damage to the bundle may
+    /// hide a CA or a CRL. The node then keeps its old identity, and adds the new one's readable CRLs.
     pub fn renew(&self, identity: &Identity) -> Result<(), BindError> {
-        self.node().renew(identity, Unchanged::Renew).map(drop)
+        Reload::Whole(identity.clone()).apply(self.node(), Unchanged::Renew).map(drop)
     }
 
     /// Reads `files`, and calls [`renew`](Self::renew) with what they hold now. Blocks while it reads and parses, which a

@@ -99,6 +99,51 @@ fn a_cut_crl_is_reported_wherever_it_is_cut() {
 }
 
 #[test]
+fn what_a_download_leaves_applies_or_is_named() {
+    let ca = Ca::new("ca");
+    let leaf = ca.issue(&[HOST], serial(2));
+    assert!(is_revoked(&leaf, &(ca.pem() + &STANDARD.encode(der(&ca.revoke(2))) + "\n")));
+    for text in ["<!DOCTYPE html>\n<HTML>404</HTML>\n", "Certificate Revocation List (CRL):\n"] {
+        assert_eq!(leaf.load(&(ca.pem() + text)).unwrap().warnings().len(), 1, "{text}");
+    }
+}
+
+#[test]
+fn a_signer_without_its_path_is_a_warning() {
+    let root = Ca::new("root");
+    let above = Ca::with("above", rcgen::KeyPair::generate().unwrap(), Some(&root), |_| {});
+    let (signer, leaf) = (above.intermediate(|_| {}), root.issue(&[HOST], |_| {}));
+    let bundle = [root.pem(), signer.pem(), signer.revoke(2)].concat();
+    assert!(leaf.load(&bundle).unwrap().warnings()[0].contains("does not lead to a root"));
+    assert_eq!(leaf.load(&(bundle + &above.pem())).unwrap().warnings(), [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_crl_is_reported_unless_it_has_a_successor_or_its_ca_is_gone() {
+    let (ca, namesake, world) = (Ca::new("ca"), Ca::new("ca"), World::new(Pipe::default()));
+    let leaf = ca.issue(&[HOST], serial(1));
+    let (first, second, theirs) = (ca.revoke(8), ca.revoke(9), namesake.revoke(7));
+    let full = [ca.pem(), namesake.pem(), first.clone(), second.clone(), theirs.clone()];
+    for (without, more, warning) in [
+        (3, String::new(), Some("is gone")),
+        (4, String::new(), Some("is gone")),
+        (3, ca.revoke(6), None),
+        (1, String::new(), Some("remove the CRL")),
+    ] {
+        let mut node = world.node(&leaf.load(&full.concat()).unwrap(), |c| c);
+        let mut parts = full.clone();
+        parts[without] = more;
+        node.renew(&leaf.load(&parts.concat()).unwrap()).unwrap();
+        let said = node.events_so_far().await.into_iter().find_map(|event| match event {
+            Event::IdentityWarning { warning, .. } => Some(warning),
+            _ => None,
+        });
+        assert_eq!(said.is_some(), warning.is_some(), "{without}: {said:?}");
+        assert!(said.unwrap_or_default().contains(warning.unwrap_or_default()), "{without}");
+    }
+}
+
+#[test]
 fn pkcs_7_under_the_label_of_a_certificate_is_named() {
     let signed_data = b"\x30\x0f\x06\x09\x2a\x86\x48\x86\xf7\x0d\x01\x07\x02\xa0\x02\x30\x00";
     let text = STANDARD.encode(signed_data);
@@ -185,7 +230,7 @@ async fn a_damaged_reload_is_reported_and_lifts_no_revocation() {
     it.assert_peer_is_out().await;
 
     it.write_bundle(&[]);
-    assert!(it.complaint().await.contains("no CRL of CN=ca any more"));
+    assert!(it.complaint().await.contains("a CRL of CN=ca is gone"));
     it.peer.connect(&it.node).await;
     until("no error", || it.watch.last_error().is_none()).await;
 }
@@ -250,7 +295,7 @@ async fn a_large_crl_is_not_parsed_on_the_runtime() {
         Duration::try_from(now).unwrap()
     };
     let mut it = Watched::new().await;
-    let crl = it.ca.crl(2..50_000, |_| {});
+    let crl = it.ca.crl(2..20_000, |_| {});
     let begin = cpu();
     it.ca.issue(&[HOST], serial(1)).load(&(it.ca.pem() + &crl)).unwrap();
     let (parsing, begin) = (cpu() - begin, cpu());

@@ -110,9 +110,12 @@ fn say(event: &Event, now: SystemTime) -> Option<(Level, String)> {
                 fingerprint
             ),
         ),
-        Event::IdentityRejected { reason } => {
-            (Level::Bad, format!("the certificate files changed, and are not taken: {reason}"))
-        }
+        Event::IdentityRejected { reason } => (
+            Level::Bad,
+            format!(
+                "the certificate files changed, and are not taken: {reason}. Their readable CRLs apply"
+            ),
+        ),
         Event::IdentityWarning { warning, .. } => (Level::Bad, warning.clone()),
         Event::SocketFailed => {
             (Level::Bad, "the socket has failed: this node reaches nobody any more".into())

@@ -20,7 +20,7 @@ pub(super) enum Unchanged {
 
 impl Node {
     /// Uses `identity` for new connections from now on. Returns the first warning that it has reported. An error changes nothing.
-    pub(super) fn renew(
+    fn renew(
         &self,
         identity: &Identity,
         unchanged: Unchanged,
@@ -40,8 +40,9 @@ impl Node {
             return Ok(None);
         }
         let missing = new.missing_crls(old);
-        // Loading has logged the others.
-        missing.iter().for_each(|warning| tracing::warn!("{warning}"));
+        // Loading logs the warnings of an identity, but not those of a salvaged bundle.
+        let unlogged = if unchanged == Unchanged::Ignore { new.warnings() } else { &[] };
+        unlogged.iter().chain(&missing).for_each(|warning| tracing::warn!("{warning}"));
         for warning in new.warnings().iter().chain(&missing) {
             self.emit(Event::IdentityWarning { warning: warning.clone() });
         }
