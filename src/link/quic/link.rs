@@ -217,12 +217,13 @@ impl Link for QuicLink {
         self.streams.flow.negotiated
     }
 
-    fn permit_bidi(&self, streams: u32) {
+    fn permit_bidi(&self, streams: u32, byte_streams: u32) {
         // quinn keeps back up to an eighth of the permits that have become free.
-        let streams = streams + streams / 7;
+        let [streams, byte_streams] = [streams, byte_streams].map(|n| n + n / 7);
         self.expect_bidi(streams);
-        // Without the flow stream, quinn may keep a dropped stream for as long as the peer does not read it.
-        let streams = self.stream_limit().allow(streams, self.has_flow_stream());
+        // Without the flow stream, quinn may keep any dropped stream for as long as the peer does not read it.
+        let unseen = if self.has_flow_stream() { byte_streams } else { streams };
+        let streams = self.stream_limit().allow(streams, unseen);
         self.connection.set_max_concurrent_bi_streams(streams.into());
     }
 
@@ -245,7 +246,7 @@ impl Link for QuicLink {
     fn admit(&self, lanes: u8) {
         self.streams.flow.open_windows(self.common.config.stream_window);
         // One for the first call. quinn allocates memory for each permitted stream, and most peers make no calls.
-        self.permit_bidi(1);
+        self.permit_bidi(1, 0);
         if lanes > self.common.config.tell_lanes {
             self.connection.set_max_concurrent_uni_streams(VarInt::from_u32(streams(lanes)));
         }

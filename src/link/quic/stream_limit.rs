@@ -23,15 +23,16 @@ pub(super) type Halves = [Weak<dyn Any + Send + Sync>; 2];
 pub(super) struct StreamLimit {
     present: u32,
     most: u32,
+    /// So many streams may count against the limit unseen, because the peer keeps them after this node has dropped them.
+    unseen: u32,
     /// The streams that may count against the limit, with the time of their arrival.
     streams: Vec<(Instant, Halves)>,
 }
 
 impl StreamLimit {
     /// The peer may have up to `most` streams from now on. Returns the limit to set.
-    pub(super) fn allow(&mut self, most: u32, gradually: bool) -> u32 {
-        self.most = most;
-        self.present = if gradually { most.min(FIRST) } else { most };
+    pub(super) fn allow(&mut self, most: u32, unseen: u32) -> u32 {
+        (self.most, self.unseen, self.present) = (most, unseen, most.min(unseen + FIRST));
         self.present
     }
 
@@ -39,17 +40,18 @@ impl StreamLimit {
         self.present < self.most
     }
 
-    /// The peer has opened a stream. Returns a new limit if half of the present one is in use.
+    /// The peer has opened a stream. Returns a new limit if half of the present one is in use. Requires [`may_grow`](Self::may_grow).
     pub(super) fn opened(&mut self, now: Instant, rtt: Duration, halves: Halves) -> Option<u32> {
         self.streams.retain(|(opened, halves)| {
             now < *opened + 2 * rtt + ACK_DELAYS
                 || halves.iter().any(|half| half.strong_count() > 0)
         });
         self.streams.push((now, halves));
-        if 2 * self.streams.len() <= self.present as usize {
+        let seen = self.present - self.unseen;
+        if 2 * self.streams.len() <= seen as usize {
             return None;
         }
-        self.present = self.most.min(GROWTH * self.present);
+        self.present = self.most.min(self.unseen + GROWTH * seen);
         if !self.may_grow() {
             self.streams = Vec::new();
         }
@@ -67,10 +69,10 @@ mod tests {
     fn grows_with_open_or_frequent_streams_only() {
         let ms = Duration::from_millis(1);
         for (gap, stay_open, limits) in
-            [(10, false, &[][..]), (10, true, &[256, 500]), (0, false, &[256, 500])]
+            [(10, false, &[][..]), (10, true, &[266, 500]), (0, false, &[266, 500])]
         {
             let (mut limit, mut open) = (StreamLimit::default(), Vec::new());
-            assert_eq!(limit.allow(500, true), 64);
+            assert_eq!(limit.allow(500, 10), 74);
             let (begin, mut raised) = (Instant::now(), Vec::new());
             for n in 0..200 {
                 let half: Arc<dyn Any + Send + Sync> = Arc::new(());
