@@ -110,8 +110,8 @@ pub(crate) trait Link: Clone + Send + Sync + 'static {
     /// Whether both sides have a flow stream, or an equivalent: credits, and verdicts on byte streams. Nodes of 0.1.0 do not.
     fn has_flow_stream(&self) -> bool;
 
-    /// Lets the peer have `streams` bidirectional streams open at a time, of which so many are `byte_streams`. At first it may have one.
-    fn permit_bidi(&self, streams: u32, byte_streams: u32);
+    /// Lets the peer have `streams` bidirectional streams open at a time. At first it may have one.
+    fn permit_bidi(&self, streams: u32);
 
     /// Closes the link at once, if it is still open. Bytes that the peer's transport has not acknowledged may be lost.
     fn close(&self, reason: &AssociationError);

@@ -386,7 +386,7 @@ impl Link for InProcessLink {
     }
 
     /// Does nothing: a stream takes no memory before it is opened, and the caller limits how many it opens.
-    fn permit_bidi(&self, _: u32, _: u32) {}
+    fn permit_bidi(&self, _: u32) {}
 
     fn close(&self, reason: &AssociationError) {
         let (code, text) = to_wire(reason);

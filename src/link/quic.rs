@@ -21,7 +21,6 @@ mod route_errors;
 mod settings;
 #[cfg(target_os = "linux")]
 mod socket;
-mod stream_limit;
 mod tasks;
 mod timestamps;
 mod windows;

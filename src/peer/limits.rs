@@ -121,15 +121,10 @@ pub(crate) fn streams_from_peer(max_streams: u32) -> u32 {
 
 /// How many bidirectional streams a peer may need at a time.
 pub(crate) fn bidi_streams(config: &Config) -> u32 {
-    Pool::for_calls(config.max_calls).total() + byte_streams(config)
-}
-
-/// How many of them may be byte streams.
-pub(crate) fn byte_streams(config: &Config) -> u32 {
     // A handler may keep a stream that the peer has already dropped.
     let kept = 2 * config.max_streams;
     let open = Pool::for_streams(streams_from_peer(config.max_streams)).total();
-    open + kept
+    Pool::for_calls(config.max_calls).total() + open + kept
 }
 
 impl Limits {

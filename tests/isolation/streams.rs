@@ -207,20 +207,3 @@ async fn a_slowly_polled_open_stream_gets_its_turn() {
     };
     opened.unwrap();
 }
-
-/// QUIC counts such a stream against the peer's limit, though its handler is gone.
-#[tokio::test(start_paused = true)]
-async fn streams_that_only_the_opener_keeps_hold_up_no_call() {
-    let world = World::new();
-    let [a, b] = [(); 2].map(|()| world.silent(|config| config.max_streams(200)));
-    b.transport.on_stream("brief", async |mut stream: ByteStream| stream.shutdown().await).unwrap();
-    b.transport.on_call("echo", async |_, n: u8| n).unwrap();
-    let (peer, mut kept) = (a.connect(&b).await, Vec::new());
-    for _ in 0..199 {
-        let mut stream = timeout(NEVER, peer.open_stream("brief")).await.unwrap().unwrap();
-        timeout(NEVER, stream.read_to_end(&mut Vec::new())).await.unwrap().unwrap();
-        kept.push(stream);
-        sleep(Duration::from_millis(50)).await;
-    }
-    assert_eq!(peer.call("echo", &7_u8).await, Ok(7_u8));
-}

@@ -1,14 +1,13 @@
 //! Makes a [`Link`] of a QUIC connection.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, SystemTime};
 
 use quinn::crypto::rustls::HandshakeData;
 use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
 use rustls::pki_types::CertificateDer;
-use tokio::time::Instant;
 use tokio::time::timeout;
 
 use super::bidi::QuicMonitor;
@@ -17,7 +16,6 @@ use super::flow::{FlowTask, Receiver, Sender};
 use super::lane::{Parent, QuicReader, QuicWriter, READ_BATCH};
 use super::path::Path;
 use super::settings::streams;
-use super::stream_limit::StreamLimit;
 use super::timestamps::{Exchange, PROBE};
 use crate::address::Address;
 use crate::config::memory_plan::SMALL_MESSAGE;
@@ -49,7 +47,6 @@ pub(crate) struct QuicLink {
     since: SystemTime,
     _timestamps: Arc<Exchange>,
     streams: Arc<FlowTask>,
-    stream_limit: Arc<Mutex<StreamLimit>>,
     /// `None` until it is authorized.
     identity: Option<Arc<PeerIdentity>>,
     /// The policy's count of changes when it last admitted the peer.
@@ -81,7 +78,6 @@ impl QuicLink {
             since,
             _timestamps: timestamps,
             streams,
-            stream_limit: Arc::default(),
             identity: None,
             admitted_by: Arc::new(AtomicU64::new(u64::MAX)),
             path,
@@ -117,10 +113,6 @@ impl QuicLink {
         }
         self.admitted_by.store(changes, Ordering::Relaxed);
         Ok(())
-    }
-
-    fn stream_limit(&self) -> MutexGuard<'_, StreamLimit> {
-        self.stream_limit.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn handshakes(&self) -> &AtomicU32 {
@@ -195,16 +187,7 @@ impl Link for QuicLink {
 
     async fn accept_bidi(&self) -> Result<(Sender, Receiver), AssociationError> {
         let streams = self.connection.accept_bi().await.map_err(|e| self.error(&e))?;
-        let (send, receive) = self.halves(streams);
-        let mut limit = self.stream_limit();
-        if limit.may_grow() {
-            let halves =
-                [Arc::downgrade(&send.shared()) as _, Arc::downgrade(&receive.shared()) as _];
-            if let Some(streams) = limit.opened(Instant::now(), self.connection.rtt(), halves) {
-                self.connection.set_max_concurrent_bi_streams(streams.into());
-            }
-        }
-        Ok((send, receive))
+        Ok(self.halves(streams))
     }
 
     fn monitor(&self, send: &Sender, receive: &Receiver) -> Arc<dyn StreamMonitor> {
@@ -217,14 +200,11 @@ impl Link for QuicLink {
         self.streams.flow.negotiated
     }
 
-    fn permit_bidi(&self, streams: u32, byte_streams: u32) {
+    fn permit_bidi(&self, streams: u32) {
         // quinn keeps back up to an eighth of the permits that have become free.
-        let [streams, byte_streams] = [streams, byte_streams].map(|n| n + n / 7);
+        let streams = streams + streams / 7;
         self.expect_bidi(streams);
-        // Without the flow stream, quinn may keep any dropped stream for as long as the peer does not read it.
-        let unseen = if self.has_flow_stream() { byte_streams } else { streams };
-        let streams = self.stream_limit().allow(streams, unseen);
-        self.connection.set_max_concurrent_bi_streams(streams.into());
+        self.connection.set_max_concurrent_bi_streams(VarInt::from_u32(streams));
     }
 
     fn close(&self, reason: &AssociationError) {
@@ -246,7 +226,7 @@ impl Link for QuicLink {
     fn admit(&self, lanes: u8) {
         self.streams.flow.open_windows(self.common.config.stream_window);
         // One for the first call. quinn allocates memory for each permitted stream, and most peers make no calls.
-        self.permit_bidi(1, 0);
+        self.permit_bidi(1);
         if lanes > self.common.config.tell_lanes {
             self.connection.set_max_concurrent_uni_streams(VarInt::from_u32(streams(lanes)));
         }

@@ -19,7 +19,7 @@ use crate::link::Link;
 use crate::node::memory::Class;
 use crate::peer::handler::HandOver;
 use crate::peer::inbound::stream::{ControlReader, Intake};
-use crate::peer::limits::{bidi_streams, byte_streams};
+use crate::peer::limits::bidi_streams;
 use crate::stats::Lost;
 use crate::tasks::after_ready_tasks;
 use crate::wire::control::{Control, GoodbyeReason};
@@ -102,8 +102,7 @@ pub(super) async fn accept_streams<L: Link>(
         while tasks.try_join_next().is_some() {}
         // Not before there are calls or byte streams, because quinn allocates memory for each permitted stream.
         if started > 0 && !permitted && shared.handlers.accept_bidi() {
-            let config = &shared.peer.node.config;
-            shared.link.permit_bidi(bidi_streams(config), byte_streams(config));
+            shared.link.permit_bidi(bidi_streams(&shared.peer.node.config));
             permitted = true;
         }
         tokio::select! {

@@ -7,7 +7,7 @@ use std::task::{Context, Poll, Wake, Waker, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quinn::{ReadError, RecvStream, VarInt};
+use quinn::{Dir, ReadError, RecvStream, VarInt};
 use tokio::io::ReadBuf;
 use tokio::sync::SetOnce;
 use tokio::time::timeout;
@@ -62,6 +62,9 @@ struct State {
     buffer: Buffer,
     /// Stays until the end, because quinn cannot return to ordered reads.
     reassembly: Option<Reassembly>,
+    /// Whether the first bytes are to be read unordered, which alone makes quinn shrink the stream's index of chunks. It passes
+    /// that on from one bidirectional stream to another, so hundreds of them would each grow to the longest burst ever.
+    shrinks: bool,
     /// How many bytes the application has read, and how many of them the peer knows of.
     consumed: u64,
     credited: u64,
@@ -78,6 +81,7 @@ impl Receiver {
             queued: AtomicBool::new(false),
             watched: AtomicBool::new(false),
             state: Mutex::new(State {
+                shrinks: stream.id().dir() == Dir::Bi,
                 stream: Some(stream),
                 buffer: Buffer::default(),
                 reassembly: None,
@@ -214,6 +218,16 @@ impl Inbound {
         let cx = &mut Context::from_waker(&waker);
         let read = if !self.flow.negotiated {
             read_up_to(cx, stream, &mut state.buffer, wanted)
+        } else if state.shrinks && state.reassembly.is_none() {
+            // With nothing buffered, quinn would change the order and keep the index.
+            let peeked = pin!(stream.read_chunk(0, true)).poll(cx);
+            match peeked {
+                Poll::Ready(Ok(Some(_))) => {
+                    state.reassembly = Some(Reassembly::default());
+                    return self.fill(state, wanted);
+                }
+                read => read.map_ok(|_| End::Finished),
+            }
         } else if window > MAX_ORDERED_WINDOW || state.reassembly.is_some() {
             let reassembly = state.reassembly.get_or_insert_default();
             read_unordered(cx, stream, reassembly, &mut state.buffer, state.consumed, window)
