@@ -4,6 +4,7 @@
 //! This process makes the [network], starts copies of itself as [nodes](node), and [controls](control) them.
 
 mod case;
+mod compete;
 mod control;
 #[path = "../../report/facts.rs"]
 #[allow(dead_code, reason = "shared with the other benchmarks")]
@@ -50,7 +51,7 @@ fn run(options: &Options) -> Result<()> {
     let mut cases = case::all();
     cases.retain(|case| !options.subjects(case).is_empty());
     ensure!(
-        !cases.is_empty() || scale::is_selected(options),
+        !cases.is_empty() || scale::is_selected(options) || compete::is_selected(options),
         "no case matches\n\n{}",
         options::USAGE
     );
@@ -75,6 +76,9 @@ fn run(options: &Options) -> Result<()> {
             }
             Err(error) => println!("Skipped: {error:#}"),
         }
+    }
+    if no_namespaces.is_none() {
+        compete::run(options)?;
     }
     scale::run(options)
 }

@@ -6,6 +6,7 @@ use std::process::Command;
 
 use anyhow::Result;
 
+use crate::compete::BUFFER;
 use crate::hosts::{Host, Lan, Process, ipv4};
 use crate::wan::{MBIT, MTU, QUEUE, RTT, Wan};
 
@@ -22,6 +23,11 @@ pub(crate) enum Path {
     Uplink,
     /// The last host receives through a bottleneck.
     Downlink,
+    /// Three hosts. The bottleneck is the first one's uplink, or else the last one's downlink.
+    Shared {
+        mbit: u32,
+        uplink: bool,
+    },
 }
 
 impl Path {
@@ -40,6 +46,7 @@ impl fmt::Display for Path {
                 RTT.as_millis(),
                 QUEUE.as_millis()
             ),
+            Self::Shared { mbit, .. } => write!(f, "One port of {mbit} Mbit/s"),
             Self::Uplink => write!(f, "One uplink of {MBIT} Mbit/s, {QUEUE_MS} ms of buffer"),
             Self::Downlink => write!(f, "One downlink of {MBIT} Mbit/s, {QUEUE_MS} ms of buffer"),
         }?;
@@ -62,7 +69,11 @@ pub(crate) struct Network {
 impl Network {
     pub(crate) fn new(path: Path) -> Result<Self> {
         let lan = Lan::new()?;
-        let count = if matches!(path, Path::Uplink | Path::Downlink) { MAX_HOSTS } else { 2 };
+        let count = match path {
+            Path::Uplink | Path::Downlink => MAX_HOSTS,
+            Path::Shared { .. } => 3,
+            Path::Lan { .. } | Path::Wan => 2,
+        };
         let hosts: Vec<_> = (1..=count).map(|n| lan.host(n)).collect();
         let addresses: Vec<_> = (1..=count).map(ipv4).collect();
         let mut wan = None;
@@ -71,6 +82,10 @@ impl Network {
             Path::Wan => wan = Some(Wan::new(&hosts, &addresses)?),
             Path::Uplink => hosts[0].limit_uplink(MBIT, QUEUE_MS),
             Path::Downlink => lan.limit_downlink(count, MBIT, QUEUE_MS),
+            Path::Shared { mbit, uplink } => match (uplink, BUFFER / (mbit * 125)) {
+                (true, queue_ms) => hosts[0].limit_uplink(mbit, queue_ms),
+                (false, queue_ms) => lan.limit_downlink(count, mbit, queue_ms),
+            },
         }
         Ok(Self { addresses, packet_cap: None, hosts, _lan: Some(lan), _wan: wan })
     }
@@ -78,6 +93,11 @@ impl Network {
     pub(crate) fn loopback(mtu: u16) -> Self {
         let addresses = vec![Ipv4Addr::LOCALHOST.into(); 2];
         Self { addresses, packet_cap: Some(mtu), ..Self::default() }
+    }
+
+    /// Runs `work` on a thread of this host.
+    pub(crate) fn enter<T: Send>(&self, host: usize, work: impl FnOnce() -> T + Send) -> T {
+        self.hosts[host].enter(work)
     }
 
     pub(crate) fn spawn(&self, host: usize, command: &mut Command) -> Result<Process> {

@@ -21,6 +21,7 @@ A case runs if it matches every WORD. `a,b` matches either. A part of a row's na
   lan       tells-64B tells-1KiB tells-64KiB stream call-idle call-serial call-64-callers call-64-typed call-first-1MB
   wan       tells-1KiB stream call-4MB
   cluster   1to1 1to16 15to1
+  compete   20Mbit 100Mbit 1000Mbit, 0loops 2loops 6loops, alone bbr cubic, earlier later, 1host 2hosts
   scale     join-100 join-1000 join-1000-one-ip flood-slow-tells flood-stalled-tells flood-stalled-mixed";
 
 #[derive(Default)]
@@ -59,7 +60,7 @@ impl Options {
         let (group, subjects) = match case.path {
             Path::Lan { .. } => ("lan", &Kind::ALL[..]),
             Path::Wan => ("wan", &Kind::ALL[..]),
-            Path::Uplink | Path::Downlink => ("cluster", &[Kind::Ours][..]),
+            Path::Uplink | Path::Downlink | Path::Shared { .. } => ("cluster", &[Kind::Ours][..]),
         };
         let wanted = |subject: &Kind| {
             self.matches(&format!("{group}-{}-{}-{subject:?}", case.path.mtu(), case.name))
@@ -84,12 +85,17 @@ impl Options {
         })
     }
 
+    /// These defaults, unless the command line has others.
+    pub(crate) fn rounds_and_time(&self, rounds: usize, measure: Duration) -> (usize, Duration) {
+        (self.rounds.unwrap_or(rounds), self.measure.unwrap_or(measure))
+    }
+
     pub(crate) fn timing(&self, case: &Case) -> Timing {
         let millis = match (case.path, case.work) {
             (Path::Lan { .. }, Work::Flood { .. }) => [300, 700],
             (Path::Lan { .. }, Work::Calls(_)) => [50, 300],
             (Path::Wan, _) => [2000, 2000],
-            (Path::Uplink | Path::Downlink, _) => [1000, 2000],
+            (Path::Uplink | Path::Downlink | Path::Shared { .. }, _) => [1000, 2000],
         };
         let [warm_up, measure] = millis.map(Duration::from_millis);
         Timing { warm_up, measure: self.measure.unwrap_or(measure) }
