@@ -8,7 +8,7 @@
 //! 2. The rate **decreases** to a little less than what arrives at the peer ([`Decrease`]).
 //! 3. The rate **stays** while the delay falls. The delay that remains is the new base for step 1.
 //!
-//! Alone on a link, the flow empties the queue each time. Beside a flow that fills the buffer ([`competition`]), it grows
+//! Alone on a link, the flow empties the queue each time. Beside a flow that keeps a queue ([`competition`]), it grows
 //! faster. If its share is small, the delay rises only after much growth. So it gets about half of the link.
 //!
 //! Pure: time comes in as an argument. Rates are bytes per second, and times in `f64` are seconds.
@@ -166,8 +166,8 @@ impl LowDelay {
 
     /// Bytes that may be in flight. The pacer keeps a flow below this, unless the link stops or suddenly becomes slower.
     pub(crate) fn window(&self) -> u64 {
-        let time = self.round_trip() + self.delays.tolerance() + SPARE;
-        (self.pacer.rate() * time + MIN_PACKETS * self.mtu).min(self.cap.bytes()) as u64
+        (self.pacer.rate() * self.window_time() + MIN_PACKETS * self.mtu).min(self.cap.bytes())
+            as u64
     }
 
     pub(crate) fn initial_window(&self) -> u64 {
@@ -336,9 +336,12 @@ impl LowDelay {
         if self.decrease.is_none()
             && let Some(rise) = self.delays.rise()
         {
-            self.decrease = Some(Decrease::new(rise, rate, self.smoothed_rtt.unwrap_or_default()));
+            let rtt = self.smoothed_rtt.unwrap_or_default();
+            self.decrease = Some(Decrease::new(rise, rate, rtt, self.least_rtt));
             (self.decrease_at, self.rate_before) = (now, rate);
         }
+        // A competing flow takes what a stalled sender leaves, so that may send a window at once, as TCP does.
+        self.pacer.catch_up = self.delays.competing_queue().map_or(0.0, |_| self.window_time());
         let least = self.least_rate().min(self.rate_before);
         let first_step = self.first_step(self.smoothed_rtt.unwrap_or_default());
         let Some(decrease) = &mut self.decrease else { return };
@@ -353,8 +356,12 @@ impl LowDelay {
         } else {
             self.pacer.set_rate(now, decrease.arriving().max(least));
         }
+        if let Some(queue) = self.delays.own_remainder(decrease.peak, sample.delay) {
+            self.pacer.set_rate(now, decrease.delivery_rate().min(self.pacer.rate()).max(least));
+            self.pacer.hold_back(now, queue);
+        }
         self.decrease = None;
-        self.delays.set_base(sample, rate);
+        self.delays.set_base(sample);
     }
 
     fn lower(&mut self, now: Instant, rate: f64, growth: Growth) {
@@ -364,6 +371,10 @@ impl LowDelay {
         self.slow_start = SlowStart::Over;
         self.delays.interrupt(now);
         self.losses = Losses::default();
+    }
+
+    fn window_time(&self) -> f64 {
+        self.round_trip() + self.delays.tolerance() + SPARE
     }
 
     /// How long an acknowledgement may take if this flow has no queue.

@@ -7,12 +7,14 @@
 //! than the pipe says.
 #![allow(dead_code)] // Each program uses some of the faults.
 
+pub(crate) mod bbr;
 pub(crate) mod pipe;
 mod socket;
 
 use std::collections::{HashMap, HashSet};
 use std::io;
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -20,8 +22,8 @@ use quinn::AsyncUdpSocket;
 use quinn::udp::Transmit;
 use tokio::time::Instant;
 
-use pipe::Running;
 pub(crate) use pipe::{Counts, Pipe, PipeId};
+use pipe::{Running, Stalls};
 use socket::{Packet, SharedInbox, lock};
 pub(crate) use socket::{SendFault, Socket};
 
@@ -197,6 +199,24 @@ impl Network {
             state.leads_to.insert(public, None);
         }
         state.leads_to.remove(&address);
+    }
+
+    /// The node at `address` neither sends nor receives while its process stalls.
+    pub(crate) fn stall(&self, address: SocketAddr, stalls: Stalls) {
+        let state = self.state();
+        lock(&state.inboxes[&address]).stalls = Some((stalls, state.begin));
+    }
+
+    /// Runs a BBR flow through `pipe` for ever, and counts the bytes that arrive. Its acknowledgements take as long as the pipe's delay.
+    pub(crate) async fn bbr_flow(self, pipe: PipeId, arrived: Arc<AtomicU64>) {
+        let mut flow = bbr::Bbr::default();
+        loop {
+            tokio::time::sleep(Duration::from_millis(1)).await;
+            let mut state = self.state();
+            let (now, running) = (state.begin.elapsed(), &mut state.pipes[pipe.0]);
+            flow.step(now, || Some(running.pass(now, bbr::PACKET)?.at + running.pipe.delay));
+            arrived.store(flow.delivered * bbr::PACKET as u64, Ordering::Relaxed);
+        }
     }
 
     /// Sends of the socket at `address` fail from now on, or no longer.

@@ -98,6 +98,24 @@ impl Jitter {
     }
 }
 
+/// When a process on a busy host runs: in each time slice by chance.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Stalls {
+    pub(crate) slice: Duration,
+    /// Above 0.
+    pub(crate) runs: f64,
+    pub(crate) seed: u64,
+}
+
+impl Stalls {
+    /// When the process runs again, unless it does now.
+    pub(crate) fn until(self, now: Duration) -> Option<Duration> {
+        let first = (now.as_nanos() / self.slice.as_nanos()) as u32;
+        let runs = |n: &u32| Random::new(self.seed << 32 | u64::from(*n)).chance() < self.runs;
+        (first..).find(runs).filter(|n| *n > first).map(|n| self.slice * n)
+    }
+}
+
 /// A link's capacity as it was measured: moments at which it carries 1500 bytes, over and over.
 #[derive(Debug, Clone)]
 pub(crate) struct Trace(Arc<[Duration]>);

@@ -14,6 +14,7 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::Network;
+use super::pipe::Stalls;
 
 /// A datagram on its way; ordered by its arrival, then by when it was sent.
 pub(super) struct Packet {
@@ -77,6 +78,8 @@ pub(super) struct Inbox {
     pub(super) failed: u64,
     /// Those who wait until they may send again.
     blocked: Vec<Waker>,
+    /// When its process does not run, counted from this instant.
+    pub(super) stalls: Option<(Stalls, Instant)>,
 }
 
 impl Inbox {
@@ -85,6 +88,12 @@ impl Inbox {
         if let Some(waker) = self.waker.take() {
             waker.wake();
         }
+    }
+
+    /// When its process runs again, unless it does now.
+    fn stalled_until(&self) -> Option<Instant> {
+        let (stalls, begin) = self.stalls?;
+        stalls.until(begin.elapsed()).map(|until| begin + until)
     }
 
     pub(super) fn set_fault(&mut self, fault: Option<SendFault>) {
@@ -120,8 +129,8 @@ impl fmt::Debug for Socket {
     }
 }
 
-/// Waits while the socket's send buffer is full.
-struct Writable(SharedInbox);
+/// Waits while the socket's send buffer is full, or its process stalls.
+struct Writable(SharedInbox, Option<Pin<Box<Sleep>>>);
 
 impl fmt::Debug for Writable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -131,7 +140,11 @@ impl fmt::Debug for Writable {
 
 impl UdpPoller for Writable {
     fn poll_writable(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut inbox = lock(&self.0);
+        let Self(inbox, timer) = self.get_mut();
+        let mut inbox = lock(inbox);
+        if let Some(until) = inbox.stalled_until() {
+            return timer.insert(Box::pin(sleep_until(until))).as_mut().poll(cx).map(Ok);
+        }
         if inbox.fault == Some(SendFault::Full) {
             inbox.blocked.push(cx.waker().clone());
             return Poll::Pending;
@@ -142,7 +155,7 @@ impl UdpPoller for Writable {
 
 impl AsyncUdpSocket for Socket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(Writable(Arc::clone(&self.inbox)))
+        Box::pin(Writable(Arc::clone(&self.inbox), None))
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -165,10 +178,12 @@ impl AsyncUdpSocket for Socket {
     ) -> Poll<io::Result<usize>> {
         let mut inbox = lock(&self.inbox);
         loop {
-            let now = Instant::now();
+            let (now, stalled) = (Instant::now(), inbox.stalled_until());
             let mut received = 0;
             for (buffer, meta) in buffers.iter_mut().zip(metas.iter_mut()) {
-                if inbox.packets.peek().is_none_or(|Reverse(packet)| packet.at > now) {
+                if stalled.is_some()
+                    || inbox.packets.peek().is_none_or(|Reverse(packet)| packet.at > now)
+                {
                     break;
                 }
                 let Some(Reverse(packet)) = inbox.packets.pop() else { break };
@@ -190,6 +205,7 @@ impl AsyncUdpSocket for Socket {
             let Some(at) = inbox.packets.peek().map(|Reverse(packet)| packet.at) else {
                 return Poll::Pending;
             };
+            let at = stalled.map_or(at, |until| until.max(at));
             let timer = inbox.timer.get_or_insert_with(|| Box::pin(sleep_until(at)));
             if timer.deadline() != at {
                 timer.as_mut().reset(at);

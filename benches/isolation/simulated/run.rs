@@ -1,6 +1,7 @@
 //! Two nodes over a network in memory, in simulated time.
 
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -14,6 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::links::Link;
 use crate::Error;
+use crate::network::pipe::Stalls;
 use crate::network::{Network, Pipe, PipeId};
 use crate::probe::{self, Delay, Probe};
 
@@ -291,5 +293,59 @@ pub(crate) fn shared(
             delays: std::iter::from_fn(|| pair.delays.try_recv().ok()).collect(),
         };
         Ok(pairs.iter_mut().zip(before).map(outcome).collect())
+    })
+}
+
+/// What happens to a flow whose two processes stall.
+#[derive(Clone, Copy)]
+pub(crate) enum Busy {
+    /// A BBR flow shares the link, and starts two seconds earlier or later.
+    BesideBbr { bbr_first: bool },
+    /// After two seconds the link's rate drops to so many bytes per second.
+    Shaped(f64),
+}
+
+/// Returns what the flow sees within `measured`, and the part of the link that BBR has used then.
+pub(crate) fn busy(
+    ca: &DevCa,
+    link: &Link,
+    stalls: Stalls,
+    case: Busy,
+    measured: Range<Duration>,
+) -> Result<(Outcome, f64), Error> {
+    simulate(async || {
+        let network = Network::new(link.seed, Pipe::default());
+        let [there, back] = pipes(&network, link);
+        network.route(address(1), address(2), there);
+        network.route(address(2), address(1), back);
+        let (world, of_bbr) = (World::new(&network, ca)?, Arc::new(AtomicU64::new(0)));
+        let mut bbr = Some(network.clone().bbr_flow(there, Arc::clone(&of_bbr)));
+        let (mut tasks, head_start) = (tokio::task::JoinSet::new(), Duration::from_secs(2));
+        if let Busy::BesideBbr { bbr_first: true } = case {
+            tasks.extend(bbr.take());
+            sleep(head_start).await;
+        }
+        let mut pair = Pair::new(&world, [1, 2], Congestion::LowDelay, 4).await?;
+        network.stall(address(1), stalls);
+        network.stall(address(2), Stalls { seed: !stalls.seed, ..stalls });
+        let peer = pair.peer.clone();
+        tasks.spawn(saturate(peer.clone()));
+        tasks.spawn(probe::gossip(move |probe| drop(peer.send_gossip(probe)), GOSSIP, world.epoch));
+        sleep(head_start).await;
+        match case {
+            Busy::BesideBbr { .. } => tasks.extend(bbr),
+            Busy::Shaped(rate) => network.change(there, |pipe| pipe.rate = Some(rate)),
+        }
+        sleep(measured.start).await;
+        while pair.delays.try_recv().is_ok() {}
+        let before = [pair.received(), of_bbr.load(Ordering::Relaxed)];
+        sleep(measured.end - measured.start).await;
+        let capacity = link.capacity(measured.start, measured.end);
+        let share = (pair.received() - before[0]) as f64 / capacity;
+        let delays = std::iter::from_fn(|| pair.delays.try_recv().ok()).collect();
+        Ok((
+            Outcome { delays, share },
+            (of_bbr.load(Ordering::Relaxed) - before[1]) as f64 / capacity,
+        ))
     })
 }

@@ -1,7 +1,8 @@
 //! Random links, so that the controller cannot be tuned to the named ones. Prints the links that it serves worst.
 //!
-//! Each seed gives two links. One has jitter or another fault, may be slower on the way back, and may be busy there. The other
-//! is shared with a Cubic flow. The first seconds of a run do not count.
+//! Each seed gives four links. One has jitter or another fault, may be slower on the way back, and may be busy there. One is shared
+//! with a Cubic flow. On the other two both processes stall: one is shared with BBR, and one drops to 1 Mbit/s.
+//! The first seconds of a run do not count.
 
 use std::ops::Range;
 use std::time::Duration;
@@ -12,14 +13,15 @@ use cluster_quic::DevCa;
 use super::both::{Plan, both};
 use super::links::{Link, MEGABIT, has_delay_target};
 use super::pictures::Run;
-use super::run::{Subject, shared};
+use super::run::{Busy, Subject, busy, shared};
 use crate::Error;
-use crate::network::pipe::{Jitter, Pipe, Random};
+use crate::network::pipe::{Jitter, Pipe, Random, Stalls};
 use crate::report::progress;
 
 pub(crate) fn sweep(seeds: Range<u64>) -> Result<(), Error> {
     let ca = DevCa::new("sweep")?;
     let (mut rates, mut delays, mut shares) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut beside_bbr, mut shaped) = (Vec::new(), Vec::new());
     for seed in seeds {
         progress(&format!("seed {seed}"));
         let mut draws = Draws(Random::new(seed));
@@ -47,6 +49,9 @@ pub(crate) fn sweep(seeds: Range<u64>) -> Result<(), Error> {
         let outcomes = shared(&ca, &link, &flows, Duration::from_secs(24))?;
         let part = outcomes[ours].share / (outcomes[0].share + outcomes[1].share);
         shares.push((part, describe(&link, order)));
+        let [part, delay] = on_busy_hosts(&ca, &mut draws, seed)?;
+        beside_bbr.push(part);
+        shaped.push(delay);
     }
     progress("");
     worst("tells get at least 0.9 of Cubic's rate", &mut rates, |rate| rate - 0.9);
@@ -59,7 +64,31 @@ pub(crate) fn sweep(seeds: Range<u64>) -> Result<(), Error> {
     worst("beside Cubic, tells have at most two thirds of the traffic", &mut shares, |part| {
         2.0 / 3.0 - part
     });
+    let target = "beside BBR on busy hosts, each has at least a third of the traffic";
+    worst(target, &mut beside_bbr, |part| part.min(1.0 - part) - 1.0 / 3.0);
+    let target = "20 s after a drop to 1 Mbit/s on busy hosts, gossip's p50 is at most 250 ms";
+    worst(target, &mut shaped, |delay| 250.0 - delay);
     Ok(())
+}
+
+/// The tells' part of the traffic beside BBR, and gossip's p50 in milliseconds after a drop of the rate. Each with a description.
+fn on_busy_hosts(ca: &DevCa, draws: &mut Draws, seed: u64) -> Result<[(f64, String); 2], Error> {
+    let (rate, delay) = (draws.scale(10.0, 100.0) * MEGABIT, draws.millis(0.1, 10.0));
+    let queue = draws.scale(100e3, 1e6) as u64;
+    let link =
+        Link { seed, ..Link::of("", Pipe { rate: Some(rate), delay, queue, ..Pipe::default() }) };
+    let mut run = |longest_slice, case, [from, to]: [u64; 2]| {
+        let slice = Duration::from_millis(draws.scale(1.0, longest_slice) as u64);
+        let stalls = Stalls { slice, runs: draws.between(0.5, 1.0), seed };
+        let load = format!("runs in {:.0} % of slices of {slice:?}", stalls.runs * 100.0);
+        let measured = Duration::from_secs(from)..Duration::from_secs(to);
+        busy(ca, &link, stalls, case, measured).map(|found| (found, describe(&link, &load)))
+    };
+    let ((ours, bbr), shared) =
+        run(5.0, Busy::BesideBbr { bbr_first: seed.is_multiple_of(2) }, [4, 12])?;
+    let ((alone, _), shaped) = run(20.0, Busy::Shaped(MEGABIT), [20, 28])?;
+    let delay = Run::new(Subject::LowDelay, alone).millis(50.0);
+    Ok([(ours.share / (ours.share + bbr), shared), (delay, shaped)])
 }
 
 /// The tells' rate as a part of Cubic's, and by how many milliseconds gossip's p99 is over the link's own delay.

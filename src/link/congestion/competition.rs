@@ -1,25 +1,25 @@
-//! Notices a competing flow: one that fills the link's buffer, as TCP does. Beside a competing flow the queue stays long whatever this flow
-//! does, so the controller competes for its share.
+//! Notices a competing flow: one that keeps a queue whatever this flow does, as TCP does. Yielding to it would gain gossip nothing, so the
+//! controller competes for its share.
 //!
-//! Other flows of this library cause a queue too, so not every queue is a competing flow's. There are three signs:
-//!
-//! * A packet is lost behind a queue, so the buffer has overflowed.
-//! * The queue grows although this flow lowers its rate again and again.
-//! * A very long queue remains after a decrease.
+//! Other flows of this library cause a queue too, but they all yield, and it soon empties. So the question is whether the queue follows
+//! the rate. It does not if it has stood for a second, and the rate has lost most of its ratio to it: the rate has fallen, or the queue
+//! has grown. A loss behind a queue says so sooner, because the buffer is full.
 //!
 //! The competing flow has left when the queue is empty. `Delays` also forgets a competing flow that turns out to be a longer route.
 
 use super::thresholds::{FLAT, TOLERANCE};
 
-/// The first two signs count only with a queue of this length.
+/// A loss counts only behind a queue of this length.
 const SHORT_QUEUE: f64 = 0.008;
-/// A queue of this length is the third sign.
-const LONG_QUEUE: f64 = 0.25;
 
-/// The second sign needs so many decreases in a row, and so many bytes of this flow in the queue. Many slow flows of this library
-/// also make a queue grow, but each has only a few packets in it.
-const DECREASES_IN_VAIN: u32 = 4;
-const FEW_BYTES: f64 = 22_000.0;
+/// For so long a queue must have stood. Each moment without it takes back so many times as much, because TCP pauses now and then.
+const STANDS: f64 = 1.0;
+const EMPTY_WEIGHT: f64 = 4.0;
+
+/// The queue does not follow if less than this part of the best ratio is left.
+const RATIO_LEFT: f64 = 0.4;
+/// The ratio is that of the rate to the queue plus this, because a shorter queue may be another route.
+const ROUTE_CHANGE: f64 = 0.03;
 
 /// Each fall of the least delay adds this many times as much to the hidden queue, because a competing flow that loses a packet empties
 /// only a small part of its queue.
@@ -29,11 +29,15 @@ const HIDDEN_FADES: f64 = 0.1;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Competition {
+    /// Until the queue is empty once.
     present: bool,
+    /// Until the queue no longer stands.
+    unresponsive: bool,
     /// An estimate of the queue below the least delay. A flow that has begun after a competing flow has never seen the empty link.
     hidden: f64,
-    /// At how many decreases in a row the queue had grown.
-    decreases_in_vain: u32,
+    /// For how long the queue has stood, up to [`STANDS`].
+    stood: f64,
+    best_ratio: f64,
 }
 
 impl Competition {
@@ -56,7 +60,10 @@ impl Competition {
         }
         let visible = above.max(0.0);
         self.hidden = self.hidden.min(round_trip - visible).max(0.0);
-        self.present &= visible + self.hidden > TOLERANCE;
+        let weight = if visible < TOLERANCE { -EMPTY_WEIGHT } else { 1.0 };
+        self.stood = (self.stood + weight * passed).clamp(0.0, STANDS);
+        self.unresponsive &= self.stood > 0.0;
+        self.present &= self.unresponsive || visible + self.hidden > TOLERANCE;
     }
 
     /// A packet was lost behind this queue. Returns whether the buffer has overflowed.
@@ -66,15 +73,12 @@ impl Competition {
         overflowed
     }
 
-    /// A decrease to `rate` has ended. The `queue` of other flows has grown by `growth` since the decrease before it.
-    pub(super) fn note_decrease(&mut self, growth: f64, queue: f64, rate: f64) {
-        self.decreases_in_vain = if growth > FLAT { self.decreases_in_vain + 1 } else { 0 };
-        let grows = self.decreases_in_vain >= DECREASES_IN_VAIN && queue * rate > FEW_BYTES;
-        self.present |= grows && queue > SHORT_QUEUE;
-    }
-
-    /// Other flows cause this queue.
-    pub(super) fn note_queue(&mut self, queue: f64) {
-        self.present |= queue > LONG_QUEUE;
+    /// Other flows cause this `queue`, while this one sends at `rate`. On a `wired` path no other route explains a delay that stands.
+    pub(super) fn note_queue(&mut self, queue: f64, rate: f64, wired: bool) {
+        let ratio = rate / (queue + ROUTE_CHANGE);
+        self.best_ratio = if self.stood > 0.0 { self.best_ratio.max(ratio) } else { ratio };
+        self.unresponsive |=
+            self.stood == STANDS && (wired || ratio < RATIO_LEFT * self.best_ratio);
+        self.present |= self.unresponsive;
     }
 }

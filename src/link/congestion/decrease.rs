@@ -1,6 +1,6 @@
 //! After the delay has risen: finds out how much the link carries, and how long the queue has become.
 
-use super::delay::{Mark, Rise, Sample};
+use super::delay::{Mark, OTHERS_TOLERANCE, Rise, Sample};
 use super::thresholds::FLAT;
 
 /// A decrease goes at least this far below what arrives, so that the queue empties and other flows can grow.
@@ -30,30 +30,51 @@ pub(super) struct Decrease {
     /// The newest sample, and the newest that has waited in the queue.
     newest: Sample,
     queued: Sample,
+    /// The longest delay.
+    pub(super) peak: f64,
 }
 
 impl Decrease {
-    pub(super) fn new(rise: Rise, rate_before: f64, rtt: f64) -> Self {
+    pub(super) fn new(rise: Rise, rate_before: f64, rtt: f64, least_rtt: f64) -> Self {
+        // The stalls of a busy host are no part of the path.
+        let longest = least_rtt + (1.0 + OTHERS_TOLERANCE) * rise.others;
+        let rtt = if rise.contested { rtt.min(longest) } else { rtt };
         // `max` also replaces the result of 0 / 0, in a simulation whose round trip takes no time.
         let depth = LEAST_DECREASE.max(MOST_DECREASE * rise.others / rtt.max(rise.others));
-        Self { rise, rate_before, depth, newest: rise.last, queued: rise.last }
+        Self {
+            rise,
+            rate_before,
+            depth,
+            newest: rise.last,
+            queued: rise.last,
+            peak: rise.last.delay,
+        }
     }
 
     /// Adds a sample that was sent before the decrease.
     pub(super) fn add(&mut self, sample: Sample) {
-        self.newest = sample;
+        (self.newest, self.peak) = (sample, self.peak.max(sample.delay));
         if sample.delay > self.rise.base + self.rise.tolerance {
             self.queued = sample;
         }
     }
 
-    /// The rate at which this flow's packets arrive.
-    pub(super) fn arriving(&self) -> f64 {
+    /// The rate at which this flow's packets have arrived. Not a number if there is only one sample.
+    pub(super) fn delivery_rate(&self) -> f64 {
         let first = self.rise.first;
-        let rate = self.queued.sent.bytes_since(first.sent) / self.queued.arrived_after(first);
-        rate.min(self.rate_before).max(
-            self.rate_before * if self.rise.contested { LEAST_KEPT_CONTESTED } else { LEAST_KEPT },
-        )
+        self.queued.sent.bytes_since(first.sent) / self.queued.arrived_after(first)
+    }
+
+    /// The same, within the limits of one decrease.
+    pub(super) fn arriving(&self) -> f64 {
+        let (first, last) = (self.rise.first.sent, self.queued.sent);
+        // Behind a long queue the window keeps a flow far below its pacer's rate.
+        let sending = (last.bytes_since(first) / last.seconds_since(first)).min(self.rate_before);
+        let least = match self.rise.contested {
+            true => LEAST_KEPT_CONTESTED * sending,
+            false => LEAST_KEPT * self.rate_before,
+        };
+        self.delivery_rate().min(self.rate_before).max(least)
     }
 
     /// The rate at which to send.
@@ -83,7 +104,7 @@ impl Decrease {
     /// Whether the flow has sent too much. If not, it goes on at the rate that arrives, and keeps the size of its steps.
     pub(super) fn was_needed(&self, startup: bool) -> bool {
         match startup {
-            _ if self.rise.overflowed => true,
+            _ if self.rise.overflowed || self.rise.contested => true,
             true => self.delay_increase() > STEEP * self.queued.arrived_after(self.rise.first),
             false => !self.rise.sudden || self.delay_increase() > FLAT,
         }

@@ -17,12 +17,15 @@ use super::thresholds::{FLAT, TOLERANCE};
 /// The delay has risen once it has stayed above the tolerance for this long.
 const PATIENCE: f64 = 0.01;
 
+/// Beside a competing flow haste gains gossip nothing, and a sender that stalls sends in bursts.
+const CONTESTED_PATIENCE: f64 = 0.05;
+
 /// Jitter adds this many times its size to the tolerance and to the patience.
 const JITTER_TOLERANCE: f64 = 0.33;
 const JITTER_PATIENCE: f64 = 5.0;
 
 /// This part of the queue of other flows is added to the tolerance, because they cause rises of their own.
-const OTHERS_TOLERANCE: f64 = 0.25;
+pub(super) const OTHERS_TOLERANCE: f64 = 0.25;
 
 /// The delay falls if it has reached a new low within this time.
 const FALLING: f64 = 0.05;
@@ -148,10 +151,10 @@ impl Delays {
         let sending = (sent.bytes_since(last.sent) / rate).min(passed);
         self.jitter.add(passed, sending, sample.arrived_after(last), delay - self.least);
         self.wired |= round_trip < TOLERANCE;
-        if self.wired && self.base - self.least > FLAT && !self.competition.is_present() {
+        if self.wired && self.base - self.least > FLAT {
             self.jitter.fade(passed);
         }
-        self.competition.note_queue(self.others_queue());
+        self.competition.note_queue(self.others_queue(), rate, self.wired);
         let remembered = self.round_trip * (-passed / ROUND_TRIP_MEMORY).exp();
         self.round_trip = remembered.max(round_trip - (delay - self.base));
 
@@ -188,14 +191,20 @@ impl Delays {
             .then(|| self.base - self.least + self.competition.hidden_queue())
     }
 
-    /// A decrease to `rate` is over, and has left this delay.
-    pub(super) fn set_base(&mut self, sample: Sample, rate: f64) {
+    /// The queue that remains at `delay`, if a decrease has taken most of it away from its `peak`. Then it follows this flow's rate,
+    /// though it seemed to be a competing flow's.
+    pub(super) fn own_remainder(&self, peak: f64, delay: f64) -> Option<f64> {
+        let [peak, left] = [peak, delay].map(|d| d - self.least + self.competition.hidden_queue());
+        (self.competition.is_present() && left < peak / 2.0).then_some(left.max(0.0))
+    }
+
+    /// A decrease is over, and has left this delay.
+    pub(super) fn set_base(&mut self, sample: Sample) {
         let growth = self.base - std::mem::replace(&mut self.base_at_decrease, self.base);
         self.same_bases = if growth.abs() < FLAT { SAME_BASES.min(self.same_bases + 1) } else { 0 };
         if self.same_bases >= SAME_BASES && self.others_queue() > LONGER_ROUTE {
             (self.least, self.competition) = (self.base, Competition::default());
         }
-        self.competition.note_decrease(growth, self.others_queue(), rate);
         (self.base, self.base_age, self.overflowed) = (sample.delay, 0.0, false);
     }
 
@@ -231,7 +240,10 @@ impl Delays {
 
     /// How far the delay may be above the base.
     pub(super) fn tolerance(&self) -> f64 {
-        TOLERANCE + JITTER_TOLERANCE * self.jitter.size() + OTHERS_TOLERANCE * self.others_queue()
+        // All of the jitter would be longer than BBR's queue, and push it aside.
+        let contested = self.competition.is_present();
+        let jitter = if contested { self.jitter.longest() / 2.0 } else { self.jitter.size() };
+        TOLERANCE + JITTER_TOLERANCE * jitter + OTHERS_TOLERANCE * self.others_queue()
     }
 
     /// How many times faster the rate has to grow than on an even link, because decreases come more often.
@@ -245,7 +257,8 @@ impl Delays {
     }
 
     fn patience(&self) -> f64 {
-        PATIENCE + JITTER_PATIENCE * self.jitter.size()
+        let contested = if self.competition.is_present() { CONTESTED_PATIENCE } else { 0.0 };
+        PATIENCE + contested.max(JITTER_PATIENCE * self.jitter.longest())
     }
 
     /// The queue that remains after this flow's decrease. Other flows cause it.

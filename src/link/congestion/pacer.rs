@@ -11,6 +11,8 @@ pub(super) struct Pacer {
     rate: f64,
     /// The bucket's smallest capacity, in bytes.
     pub(super) burst: f64,
+    /// For how long a late sender may catch up, if that is more than [`CATCH_UP`].
+    pub(super) catch_up: f64,
     /// The bytes in the bucket at the time `at`. Negative if the last packet took more than there was.
     bytes: f64,
     at: Instant,
@@ -20,7 +22,7 @@ pub(super) struct Pacer {
 
 impl Pacer {
     pub(super) fn new(now: Instant, rate: f64, burst: f64) -> Self {
-        Self { rate, burst, bytes: burst, at: now, slow_until: now }
+        Self { rate, burst, catch_up: 0.0, bytes: burst, at: now, slow_until: now }
     }
 
     pub(super) fn rate(&self) -> f64 {
@@ -35,6 +37,7 @@ impl Pacer {
     /// Empties a queue of this length: halves the rate for twice that time. A pause would stop gossip too.
     pub(super) fn hold_back(&mut self, now: Instant, seconds: f64) {
         self.fill(now);
+        self.bytes = self.bytes.min(self.burst.max(self.rate * CATCH_UP));
         self.slow_until = now + Duration::from_secs_f64(2.0 * seconds);
     }
 
@@ -64,6 +67,6 @@ impl Pacer {
             let slow = self.slow_until.min(now).duration_since(self.at);
             bytes += self.rate * (now.duration_since(self.at) - slow / 2).as_secs_f64();
         }
-        bytes.min(self.burst.max(self.rate * CATCH_UP))
+        bytes.min(self.burst.max(self.rate * self.catch_up.max(CATCH_UP)))
     }
 }

@@ -1,5 +1,8 @@
 //! The controller's rules one by one. `links.rs` and `shared.rs` have whole flows through simulated links.
 
+#[path = "../../../tests/simulated/bbr.rs"]
+mod bbr;
+mod busy;
 mod controllers;
 mod links;
 mod model;
@@ -168,15 +171,20 @@ fn lost_timestamps_do_not_make_the_controller_forget_the_empty_link() {
 }
 
 #[test]
-fn a_queue_that_grows_in_spite_of_decreases_shows_a_competitor() {
-    for (name, growth, rate, is_competitor) in [
-        ("a growing queue", 0.002, 2e6, true),
-        ("a queue that stays the same", 0.0, 2e6, false),
-        ("a few packets among many slow flows", 0.002, 1e5, false),
+fn a_queue_that_does_not_follow_shows_a_competitor() {
+    // Each case takes 2 s, in which the queue and the rate change evenly.
+    for (name, queues, rates, empty_every, is_competitor) in [
+        ("the rate falls in vain", [0.004, 0.004], [1e7, 1e6], 400, true),
+        ("the same, with short pauses", [0.004, 0.004], [1e7, 1e6], 20, true),
+        ("the queue grows", [0.004, 0.1], [1e6, 1e6], 400, true),
+        ("the queue is often empty", [0.004, 0.004], [1e7, 1e6], 4, false),
+        ("a longer route", [0.02, 0.02], [1e6, 1e6], 400, false),
     ] {
         let mut competition = Competition::default();
-        for _ in 0..4 {
-            competition.note_decrease(growth, 0.03, rate);
+        for n in 1..400 {
+            let at = |[from, to]: [f64; 2]| from + (to - from) * f64::from(n) / 400.0;
+            competition.note_delay(if n % empty_every == 0 { 0.0 } else { at(queues) }, 0.005, 0.2);
+            competition.note_queue(at(queues), at(rates), false);
         }
         assert_eq!(competition.is_present(), is_competitor, "{name}");
     }
@@ -288,7 +296,7 @@ fn jitter_is_forgotten_behind_a_standing_queue() {
                 Measured { sent, micros: 1000 * delay_ms, back: sent.at + ms(1 + delay_ms as u64) };
             let sample = delays.add(measured, 1e6);
             if n == 7 {
-                delays.set_base(sample, 1e6);
+                delays.set_base(sample);
             }
         };
         let burst = [0, 20, 15, 10, 5, 0, queue_ms];

@@ -15,6 +15,7 @@ use std::collections::BinaryHeap;
 use std::time::Duration;
 
 use super::super::Mark;
+use super::bbr::{Bbr, PACKET};
 use super::pipe::{Pipe, Running};
 use end::Sent;
 pub(in crate::link::congestion) use end::{Control, End, Pacer};
@@ -51,6 +52,7 @@ enum Event {
     Arrive(usize, Packet),
     Gossip(usize),
     Check(usize),
+    Bbr,
 }
 
 type Change = Box<dyn Fn(&mut Pipe)>;
@@ -64,6 +66,9 @@ pub(in crate::link::congestion) struct Model {
     events: Vec<Option<Event>>,
     free: Vec<usize>,
     count: u64,
+    bbr: Bbr,
+    /// How many packets the BBR flow had delivered at the start of each second.
+    bbr_delivered: Vec<u64>,
 }
 
 impl Model {
@@ -77,6 +82,8 @@ impl Model {
             events: Vec::new(),
             free: Vec::new(),
             count: 0,
+            bbr: Bbr::default(),
+            bbr_delivered: Vec::new(),
         }
     }
 
@@ -85,6 +92,18 @@ impl Model {
         back.way = 1;
         self.ends.extend([there, back]);
         self
+    }
+
+    /// Adds a flow of the kernel's TCP through the first pipe, from this second on. It never stalls.
+    pub(in crate::link::congestion) fn with_bbr(mut self, from: u64) -> Self {
+        self.at(Duration::from_secs(from), Event::Bbr);
+        self
+    }
+
+    /// Its bytes per second between two seconds before the last.
+    pub(in crate::link::congestion) fn bbr_rate(&self, from: u64, to: u64) -> f64 {
+        let packets = self.bbr_delivered[to as usize] - self.bbr_delivered[from as usize];
+        (packets * PACKET as u64) as f64 / (to - from) as f64
     }
 
     /// Both pipes change at so many seconds.
@@ -122,15 +141,31 @@ impl Model {
             }
             let slot = (id & 0xff_ffff) as usize;
             self.free.push(slot);
-            match self.events[slot].take() {
+            let event = self.events[slot].take();
+            if let Some(Event::Poll(n) | Event::Arrive(n, _) | Event::Check(n)) = event
+                && let Some(until) = self.ends[n].stalls.and_then(|stalls| stalls.until(now))
+            {
+                self.at(until, event.expect("it has matched"));
+                continue;
+            }
+            match event {
                 Some(Event::Poll(n)) => self.poll(now, n),
                 Some(Event::Arrive(n, packet)) => self.arrive(now, n, packet),
                 Some(Event::Gossip(n)) => {
                     self.ends[n].gossip.push_back(now);
                     self.at(now + GOSSIPS, Event::Gossip(n));
-                    self.poll(now, n);
+                    match self.ends[n].stalls.and_then(|stalls| stalls.until(now)) {
+                        Some(until) => self.at(until, Event::Poll(n)),
+                        None => self.poll(now, n),
+                    }
                 }
                 Some(Event::Check(n)) => self.check(now, n),
+                Some(Event::Bbr) => {
+                    self.bbr_delivered.resize(now.as_secs() as usize + 1, self.bbr.delivered);
+                    let [there, back] = &mut self.pipes;
+                    self.bbr.step(now, || Some(there.pass(now, PACKET)?.at + back.pipe.delay));
+                    self.at(now + Duration::from_millis(1), Event::Bbr);
+                }
                 None => {}
             }
         }

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::super::percentile::percentile;
+use super::super::pipe::Stalls;
 use super::{MAX_ACK_DELAY, MTU, Mark};
 
 /// A congestion controller: it decides how much may be in flight.
@@ -31,6 +32,8 @@ pub(in crate::link::congestion) struct End {
     pub(in crate::link::congestion) control: Box<dyn Control>,
     /// From when to when there are tells to send.
     pub(in crate::link::congestion) tells: Vec<(Duration, Duration)>,
+    /// When its process does not run.
+    pub(in crate::link::congestion) stalls: Option<Stalls>,
     /// Of the two pipes, the one through which it sends.
     pub(super) way: usize,
     // The fields from here on describe the packets that this end sends.
@@ -116,6 +119,7 @@ impl End {
             control,
             tells,
             connects: Duration::ZERO,
+            stalls: None,
             way: 0,
             next: 0,
             in_flight: 0,
