@@ -19,6 +19,7 @@ mod decrease;
 mod delay;
 mod jitter;
 mod pacer;
+mod standstill;
 #[cfg(test)]
 mod tests;
 mod thresholds;
@@ -30,6 +31,7 @@ use decrease::Decrease;
 use delay::Delays;
 pub(crate) use delay::{Mark, Measured};
 use pacer::Pacer;
+use standstill::{Standstill, longest_round_trip};
 use thresholds::TOLERANCE;
 
 /// A new flow, and one that was idle, may send this many packets at once (RFC 9002).
@@ -41,9 +43,6 @@ const MIN_PACKETS: f64 = 4.0;
 
 /// The window allows for acknowledgements that are late by this time.
 const SPARE: f64 = 0.008;
-
-/// An echo that is later than usual by more than this shows that a process stood still. It says nothing of the link.
-const STANDSTILL: f64 = 0.1;
 
 /// In the startup, the rate grows by about this part in each round trip. Faster growth would build a longer queue before the
 /// first decrease.
@@ -101,6 +100,7 @@ pub(crate) struct LowDelay {
     smoothed_rtt: Option<f64>,
     least_rtt: f64,
     cap: Cap,
+    standstill: Standstill,
     /// All bytes that were sent.
     sent: u64,
     /// When the last timestamp was due.
@@ -157,6 +157,7 @@ impl LowDelay {
             smoothed_rtt: None,
             least_rtt: f64::INFINITY,
             cap: Cap::new(now),
+            standstill: Standstill::new(now),
             sent: 0,
             stamped: begin,
             intervals_left: INTERVALS_TO_FIRST_ECHO,
@@ -217,10 +218,16 @@ impl LowDelay {
         if std::mem::replace(&mut self.intervals_left, INTERVALS_TO_NEXT_ECHO) == 0 {
             self.forget_delays();
         }
-        self.measured(now, measured);
+        if !self.standstill.delayed(now, measured.sent.at, self.smoothed_rtt) {
+            self.measured(now, measured);
+        }
     }
 
     pub(crate) fn acked(&mut self, now: Instant, ack: Ack) {
+        self.losses.add_acked(ack.bytes as f64 / self.mtu);
+        if self.standstill.delayed(now, ack.newest, self.smoothed_rtt) {
+            return;
+        }
         let latest = now.duration_since(ack.newest).as_secs_f64();
         let initial_rate = INITIAL_PACKETS * self.mtu / (latest + SPARE);
         if self.smoothed_rtt.is_none() {
@@ -237,7 +244,6 @@ impl LowDelay {
             // The cap has limited the flow, so the path has never carried the pacer's rate.
             self.lower(now, cap / rtt, Growth::Startup);
         }
-        self.losses.add_acked(ack.bytes as f64 / self.mtu);
         self.measure_round_trip(now, ack);
         self.advance_slow_start(now, ack, latest);
 
@@ -380,7 +386,7 @@ impl LowDelay {
     /// How long an acknowledgement may take if this flow has no queue.
     fn round_trip(&self) -> f64 {
         let smoothed = self.smoothed_rtt.unwrap_or_default();
-        self.delays.round_trip().unwrap_or(smoothed).min(2.0 * smoothed + STANDSTILL)
+        self.delays.round_trip().unwrap_or(smoothed).min(longest_round_trip(smoothed))
     }
 
     /// The rate at which a packet was sent, roughly.

@@ -10,7 +10,7 @@ use cluster_quic::{
     RemoteTell,
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::network::{Network, Pipe, PipeId};
 use crate::until::until;
@@ -156,6 +156,36 @@ async fn traffic_resumes_right_after_a_partition() {
         drop(load);
         sleep(3 * SECOND).await;
         assert_eq!(pair.connections(), [1, 1]);
+    }
+}
+
+/// The round trips that end a pause measure the pause, and not the path. The paused node's socket overflows, so that they are long.
+#[tokio::test(start_paused = true)]
+async fn the_rate_recovers_right_after_a_pause() {
+    // A busy receiver acknowledges many packets at once, so the RTT's average recovers slowly.
+    let busy = Some([SECOND / 200, SECOND / 100]);
+    const RATE: f64 = 2e6;
+    for (caller, seconds, size, fits) in (0..2)
+        .flat_map(|caller| [1, 3, 7].map(|seconds| (caller, seconds)))
+        .flat_map(|(caller, seconds)| [100, 300_000].map(|size| (caller, seconds, size)))
+        .flat_map(|(caller, seconds, size)| [1, 5, 10].map(|fits| (caller, seconds, size, fits)))
+    {
+        let pair = Pair::new(&Pipe { rate: Some(RATE), bursts: busy, ..Pipe::default() }).await;
+        let sink = async |_, _| Ok::<_, String>([]);
+        pair.nodes[1 - caller].transport.on_call_bytes("sink", sink).unwrap();
+        let call = |size| pair.peers[caller].call_bytes("sink", vec![0; size]);
+        call(1_000_000).await.unwrap();
+        let (length, begin) = (seconds * SECOND, Instant::now());
+        pair.network().pause(pair.address(1 - caller), length);
+        let during = tokio::spawn(call(size));
+        sleep(length * fits / 10).await;
+        pair.partition(true);
+        sleep_until(begin + length).await;
+        pair.partition(false);
+        call(250_000).await.unwrap();
+        during.await.unwrap().unwrap();
+        let late = (begin.elapsed() - length).as_secs_f64() - (250_000 + size) as f64 / RATE;
+        assert!(late < 0.15, "{late} s: caller {caller}, {seconds} s, {size} B, {fits} tenths");
     }
 }
 

@@ -135,7 +135,9 @@ impl Network {
             let address = SocketAddr::new(owner.ip(), state.spares | 0x8000);
             state.owners.insert(address, (owner, Arc::clone(&inbox)));
             drop(state);
-            Ok(network.socket(address))
+            let spare = network.socket(address);
+            lock(&spare.inbox).paused_until = lock(&inbox).paused_until;
+            Ok(spare)
         }
     }
 
@@ -205,6 +207,15 @@ impl Network {
     pub(crate) fn stall(&self, address: SocketAddr, stalls: Stalls) {
         let state = self.state();
         lock(&state.inboxes[&address]).stalls = Some((stalls, state.begin));
+    }
+
+    /// The node at `address` neither sends nor receives for this long. What arrives waits in its socket.
+    pub(crate) fn pause(&self, address: SocketAddr, length: Duration) {
+        let state = self.state();
+        let spares = state.owners.iter().filter(|(_, (owner, _))| *owner == address);
+        for socket in spares.map(|(spare, _)| spare).chain([&address]) {
+            lock(&state.inboxes[socket]).paused_until = Some(Instant::now() + length);
+        }
     }
 
     /// Runs a BBR flow through `pipe` for ever, and counts the bytes that arrive. Its acknowledgements take as long as the pipe's delay.

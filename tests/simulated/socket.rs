@@ -80,6 +80,7 @@ pub(super) struct Inbox {
     blocked: Vec<Waker>,
     /// When its process does not run, counted from this instant.
     pub(super) stalls: Option<(Stalls, Instant)>,
+    pub(super) paused_until: Option<Instant>,
 }
 
 impl Inbox {
@@ -92,6 +93,9 @@ impl Inbox {
 
     /// When its process runs again, unless it does now.
     fn stalled_until(&self) -> Option<Instant> {
+        if self.paused_until.is_some_and(|until| until > Instant::now()) {
+            return self.paused_until;
+        }
         let (stalls, begin) = self.stalls?;
         stalls.until(begin.elapsed()).map(|until| begin + until)
     }

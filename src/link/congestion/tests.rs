@@ -87,6 +87,35 @@ fn a_sender_with_nothing_more_to_send_slows_down_only_if_it_has_much_in_flight()
     }
 }
 
+/// The peer needs a while for the packets that have waited in its socket.
+#[test]
+fn a_pause_of_the_peer_leaves_rate_and_rtt() {
+    for pause in [300, 5000].map(ms) {
+        let mut hears = Hears::new();
+        let rate = hears.acks(100, 2, ms(2), false);
+        let began = hears.now;
+        hears.now += pause;
+        for n in 1..20 {
+            hears.now += ms(5);
+            hears.acks(1, 1, hears.now - began - ms(n), false);
+        }
+        hears.acks(20, 2, ms(2), false);
+        assert!(hears.rate() >= rate, "{} after {rate}", hears.rate());
+        assert!(hears.control.smoothed_rtt < Some(0.003));
+    }
+}
+
+#[test]
+fn a_much_longer_route_is_no_pause() {
+    let mut hears = Hears::new();
+    hears.acks(100, 2, ms(2), false);
+    for _ in 0..5 {
+        hears.now += ms(600);
+        hears.acks(20, 2, ms(600), false);
+    }
+    assert!(hears.control.smoothed_rtt > Some(0.5));
+}
+
 #[test]
 fn a_clock_that_drifts_is_not_taken_for_a_queue() {
     let mut hears = Hears::new();

@@ -124,7 +124,11 @@ impl Controller for Adapter {
             Err(until) => (1, until),
         };
         tasks::note_request((paced < window).then_some(again), paced < self.mtu);
-        paced.min(window)
+        let open = paced.min(window);
+        if open > self.in_flight + self.mtu {
+            tasks::bypass_pacer();
+        }
+        open
     }
 
     fn metrics(&self) -> ControllerMetrics {
@@ -166,6 +170,8 @@ struct Observed {
 
 impl Controller for Observed {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
+        // The last packet may not have fitted the window after all.
+        tasks::take_bypass();
         tasks::set_port(self.path.on_sent(now));
         self.inner.on_sent(now, bytes, last_packet_number);
     }
@@ -206,8 +212,17 @@ impl Controller for Observed {
 
     fn window(&self) -> u64 {
         // Outside the connection's task, somebody only reads the statistics.
-        let lifted = tasks::turn_began().is_some() && self.path.on_send_request();
-        if lifted { UNLIMITED } else { self.inner.window() }
+        if tasks::turn_began().is_none() {
+            return self.inner.window();
+        }
+        if tasks::take_bypass() {
+            return UNLIMITED;
+        }
+        if !self.path.on_send_request() {
+            return self.inner.window();
+        }
+        tasks::bypass_pacer();
+        UNLIMITED
     }
 
     fn metrics(&self) -> ControllerMetrics {

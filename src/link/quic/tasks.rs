@@ -82,6 +82,8 @@ struct Turn {
     again: Cell<Option<Instant>>,
     /// Whether the pacer has refused the latest request.
     refused: Cell<bool>,
+    /// Whether quinn's next read of the window is for its own pacer, which is to be bypassed.
+    bypass: Cell<bool>,
     batch: RefCell<Batch>,
     port: RefCell<Port>,
 }
@@ -114,6 +116,19 @@ pub(super) fn note_request(again: Option<Instant>, refused: bool) {
         turn.again.set(again);
         turn.refused.set(refused);
     });
+}
+
+/// The packet that quinn asks for may leave at once.
+///
+/// If a packet fits the window, quinn reads the window again and paces by it and by its average RTT. A pause of the peer inflates that
+/// average for dozens of acknowledgements, in which the connection would crawl and even its probes would wait.
+pub(super) fn bypass_pacer() {
+    let _ = TURN.try_with(|turn| turn.bypass.set(true));
+}
+
+/// Whether [`bypass_pacer`] was called since the last time.
+pub(super) fn take_bypass() -> bool {
+    TURN.try_with(|turn| turn.bypass.take()).unwrap_or(false)
 }
 
 /// quinn has sent packets. Returns whether it had read the window.
@@ -164,6 +179,7 @@ impl Future for ConnectionTask {
             requested: false.into(),
             again: None.into(),
             refused: false.into(),
+            bypass: false.into(),
             batch: std::mem::take(&mut self.outlet.batch).into(),
             port: std::mem::take(&mut self.port).into(),
         };

@@ -199,6 +199,15 @@ async fn the_window_is_read_in_the_connections_task_before_each_data_packet() {
     assert!(packets >= 180, "{packets} of over 200 packets");
 }
 
+/// Otherwise the bypass of quinn's pacer lets packets past the window, up to a batch.
+#[tokio::test]
+async fn the_window_is_read_twice_for_each_packet_that_fits() {
+    let (pair, spy) = Pair::spied(false).await;
+    transfer(&pair.client, &pair.server, bulk()).await;
+    let reads = spy.take().into_iter().filter(|seen| *seen == Seen::Window { in_turn: true });
+    assert!(reads.count() >= 2 * 190);
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_paced_packet_still_leaves_if_the_window_is_not_read_again_after_a_send() {
     let tasks = Tasks::default();
