@@ -18,6 +18,10 @@ mod meter;
 mod network;
 mod node;
 mod options;
+#[path = "../../../tests/kit/pki.rs"]
+#[allow(dead_code, reason = "shared with the tests")]
+mod pki;
+mod revocation;
 mod round;
 mod scale;
 #[path = "../../report/statistics.rs"]
@@ -51,7 +55,10 @@ fn run(options: &Options) -> Result<()> {
     let mut cases = case::all();
     cases.retain(|case| !options.subjects(case).is_empty());
     ensure!(
-        !cases.is_empty() || scale::is_selected(options) || compete::is_selected(options),
+        !cases.is_empty()
+            || scale::is_selected(options)
+            || compete::is_selected(options)
+            || revocation::is_selected(options),
         "no case matches\n\n{}",
         options::USAGE
     );
@@ -80,6 +87,7 @@ fn run(options: &Options) -> Result<()> {
     if no_namespaces.is_none() {
         compete::run(options)?;
     }
+    revocation::run(options)?;
     scale::run(options)
 }
 
