@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 
+use crate::config::ConfigBuilder;
 use crate::lane::Lane;
 use crate::peer::outbound::{Budget, Next, PeerBudget, TellLane};
 use crate::wire::frame::{self, FrameDecoder, RemoteTellRef, TellDecoder, next_frame};
@@ -19,6 +20,11 @@ pub use crate::link::quic::{Parts, open_socket, parts};
 /// Appends the tell's frame to `buf`.
 pub fn encode(tell: &RemoteTellRef<'_>, buf: &mut BytesMut) {
     frame::encode_tell(tell, tell.encoded_len() as u32, buf);
+}
+
+/// Lets large packets begin at this rate in bytes per second, for tests in builds that are too slow for the usual one.
+pub fn large_packets_from(config: ConfigBuilder, rate: f64) -> ConfigBuilder {
+    config.large_packets_from(rate)
 }
 
 /// The lane of a target path.

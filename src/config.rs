@@ -80,6 +80,9 @@ pub struct Config {
     pub(crate) backoff_max: Duration,
     pub(crate) congestion: Congestion,
     pub(crate) max_udp_payload: u16,
+    large_packets: bool,
+    /// The rate in bytes per second at which large packets begin. One then takes a quarter of a millisecond.
+    pub(crate) large_packets_from: f64,
     pub(crate) socket_buffer: usize,
     pub(crate) expiry_warning: Duration,
     pub(crate) on_expiry: OnExpiry,
@@ -139,6 +142,8 @@ impl Config {
             backoff_max: Duration::from_secs(10),
             congestion: Congestion::LowDelay,
             max_udp_payload: 6500,
+            large_packets: true,
+            large_packets_from: 60e6,
             socket_buffer: 4 * 1024 * 1024,
             expiry_warning: Duration::from_secs(7 * 86_400),
             on_expiry: OnExpiry::GoOn,
@@ -207,6 +212,12 @@ impl Config {
         range("backoff_min", self.backoff_min, ms(1), self.backoff_max)?;
         range("backoff_max", self.backoff_max, ms(1), day)?;
         range("expiry_warning", self.expiry_warning, Duration::ZERO, 3650 * day)
+    }
+
+    /// Wireshark cannot read large packets, and a peer's share of `total_memory` has no room for them.
+    pub(crate) fn uses_large_packets(&self) -> bool {
+        let can_grow = self.max_udp_payload >= 1280;
+        self.large_packets && can_grow && self.key_log.is_none() && self.memory.is_none()
     }
 
     /// Adapts the settings for the in-process backend. What a lane has in flight there is the sender's own

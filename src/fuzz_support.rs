@@ -18,11 +18,33 @@ use crate::peer::inbound::stream::{ControlReader, Intake};
 use crate::wire::control::{Control, Greeting, Instance, extensions, stream_header};
 use crate::wire::frame::FrameError;
 use crate::wire::frame::{self, FrameDecoder, RemoteTellRef, TellDecoder, next_frame};
+use crate::wire::parts;
 
 /// The certificates that the PEM reader finds, and the parts that it reports.
 pub fn pem(bytes: &[u8]) -> (Vec<Vec<u8>>, Vec<String>) {
     let blocks = crate::identity::pem::Blocks::read(bytes);
     (blocks.certificates.iter().map(|der| der.to_vec()).collect(), blocks.problems)
+}
+
+/// Joins the parts of large packets, whatever their tokens.
+#[derive(Debug, Default)]
+pub struct Joiner(parts::Joiner);
+
+impl Joiner {
+    /// The most bytes that it may hold.
+    pub const LIMIT: usize = parts::MAX_INCOMPLETE * parts::MAX_PACKET as usize;
+
+    /// Returns the packet that this datagram completes, and the bytes that are held then.
+    pub fn push(&mut self, datagram: &[u8]) -> (Option<Vec<u8>>, usize) {
+        (parts::Part::parse(datagram).and_then(|part| self.0.push(&part)), self.0.held())
+    }
+}
+
+/// The parts of a packet that is longer than `datagram`.
+pub fn split(packet: &[u8], datagram: usize, token: u64, mut number: u16) -> Vec<Vec<u8>> {
+    let (bytes, len) =
+        parts::split(packet, packet.len(), datagram, parts::Token(token), &mut number);
+    bytes.chunks(len).map(<[u8]>::to_vec).collect()
 }
 
 /// Splits a stream's chunks into frames.

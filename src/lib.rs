@@ -197,8 +197,8 @@ pub mod observability {
     pub use crate::lane::Lane;
     pub use crate::peer::dead_letters::DeadLetter;
     pub use crate::stats::{
-        CallStats, ConnectionInfo, GossipStats, LaneStats, LinkStats, Lost, PairStats, PeerState,
-        PeerStats, ReceivedStats, ShutdownReport,
+        CallStats, ConnectionInfo, GossipStats, LaneStats, LargePackets, LinkStats, Lost,
+        PairStats, PeerState, PeerStats, ReceivedStats, ShutdownReport,
     };
     pub use crate::transport::Events;
 }

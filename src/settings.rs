@@ -100,6 +100,7 @@ settings! {
     backoff_min: Duration = values::duration,
     backoff_max: Duration = values::duration,
     max_udp_payload: u16 = size,
+    large_packets: bool = switch,
     socket_buffer: usize = size,
     lane_stuck_after: Duration = values::duration,
     expiry_warning: Duration = values::long_duration,
@@ -140,11 +141,16 @@ fn read<T, E: de::Error>(
         }
         (_, Value::Absent | Value::Null) => return Ok(None),
         // Nodes that run with such a file go by this name, so it cannot change.
-        ("cluster" | "system", Value::Given(Text { text, is_fraction: true })) => {
+        ("cluster" | "system", Value::Given(Text { text, form: Form::Fraction })) => {
             warnings.push(format!(
                 "`{key}` is read as the number {text}, which may not be how it is written: put it in quotes"
             ));
             text
+        }
+        (_, Value::Given(Text { text, form: Form::Boolean })) if key != "large_packets" => {
+            return Err(E::custom(format_args!(
+                "`{key}`: it must be text or a number, not the boolean `{text}`"
+            )));
         }
         (_, Value::Given(Text { text, .. })) => text,
     };
@@ -195,6 +201,10 @@ fn naming(text: &str) -> Result<Naming, String> {
     }
 }
 
+fn switch(text: &str) -> Result<bool, String> {
+    choice(text, [("true", true), ("false", false)])
+}
+
 fn congestion(text: &str) -> Result<Congestion, String> {
     choice(text, [("low-delay", Congestion::LowDelay), ("cubic", Congestion::Cubic)])
 }
@@ -228,13 +238,19 @@ impl<'de> Deserialize<'de> for Value {
 /// A value as text. Sources differ in whether `10` from the environment is a number.
 struct Text {
     text: String,
-    /// Whether it was a floating-point number, whose spelling is lost.
-    is_fraction: bool,
+    form: Form,
+}
+
+/// The spelling of all but the first is lost.
+enum Form {
+    Exact,
+    Fraction,
+    Boolean,
 }
 
 impl From<String> for Text {
     fn from(text: String) -> Self {
-        Self { text, is_fraction: false }
+        Self { text, form: Form::Exact }
     }
 }
 
@@ -257,6 +273,10 @@ impl<'de> Visitor<'de> for TextVisitor {
         Ok(text.to_owned().into())
     }
 
+    fn visit_bool<E>(self, switch: bool) -> Result<Text, E> {
+        Ok(Text { text: switch.to_string(), form: Form::Boolean })
+    }
+
     fn visit_u64<E>(self, number: u64) -> Result<Text, E> {
         Ok(number.to_string().into())
     }
@@ -266,7 +286,7 @@ impl<'de> Visitor<'de> for TextVisitor {
     }
 
     fn visit_f64<E>(self, number: f64) -> Result<Text, E> {
-        Ok(Text { text: number.to_string(), is_fraction: true })
+        Ok(Text { text: number.to_string(), form: Form::Fraction })
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Text, A::Error> {

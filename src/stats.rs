@@ -148,6 +148,21 @@ pub struct LinkStats {
     pub sent_packets: u64,
     /// Whether the node's socket sends many packets in one system call (GSO). Without it, bulk traffic takes several times the CPU.
     pub segmentation_offload: bool,
+    /// Whether this node sends [large packets](crate::ConfigBuilder::large_packets) to the peer.
+    pub large_packets: LargePackets,
+}
+
+/// Whether a connection uses [large packets](crate::ConfigBuilder::large_packets).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum LargePackets {
+    /// One of the nodes has turned them off, or is too old.
+    #[default]
+    Off,
+    /// They begin when the connection carries about 0.5 Gbit/s without loss.
+    Available,
+    /// Full packets leave as several datagrams each.
+    InUse,
 }
 
 /// What the two ends of a connection have shown each other and agreed on; from

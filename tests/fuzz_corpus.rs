@@ -60,3 +60,8 @@ fn pem() {
 fn crl() {
     replay("crl", targets::crl);
 }
+
+#[test]
+fn parts() {
+    replay("parts", targets::parts);
+}

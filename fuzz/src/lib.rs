@@ -6,7 +6,7 @@
 //! RUSTC_BOOTSTRAP=1 cargo fuzz run --sanitizer none frames -- -max_total_time=300 -timeout=5
 //! ```
 //!
-//! The targets are `frames`, `control`, `node`, `pem` and `crl`. The variable lets a stable compiler take the flags for
+//! The targets are `frames`, `control`, `node`, `pem`, `crl` and `parts`. The variable lets a stable compiler take the flags for
 //! coverage; with a nightly one it is not needed. The crate has no unsafe code of its own, so there is
 //! little for a sanitizer to find.
 
@@ -19,8 +19,8 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use cluster_quic::fuzz_support::{
-    Cutter, Stranger, StrangersStream, control as control_again, control_lane, gossip, stream,
-    tells,
+    Cutter, Joiner, Stranger, StrangersStream, control as control_again, control_lane, gossip,
+    split, stream, tells,
 };
 use cluster_quic::{
     Address, ClusterFrame, ClusterTransport, Config, FrameError, Identity, InProcessNetwork,
@@ -299,4 +299,25 @@ pub fn crl(data: &[u8]) {
     // A signature of an unknown algorithm counts, so the list may apply and name another certificate.
     let may_apply = CertificateRevocationList::from_der(data).is_ok();
     assert!(may_apply || said.contains("CA bundle"), "{said}");
+}
+
+/// Datagrams, each behind a byte that says its length. Whatever they leave behind takes bounded memory, and keeps no packet of
+/// another length from being joined.
+pub fn parts(mut data: &[u8]) {
+    let mut joiner = Joiner::default();
+    while let Some((&len, rest)) = data.split_first() {
+        let (datagram, rest) = rest.split_at(rest.len().min(len.into()));
+        // The length of a real datagram, so that short inputs can claim long pieces.
+        let padded = [datagram, &[0; 1472][..1472 * usize::from(len % 2)]].concat();
+        let (packet, held) = joiner.push(&padded);
+        assert!(held <= Joiner::LIMIT);
+        if let Some(packet) = packet {
+            assert_eq!(packet.len().to_be_bytes()[size_of::<usize>() - 2..], padded[11..13]);
+        }
+        data = rest;
+    }
+    // No input has pieces of 3000 bytes.
+    let packet: Vec<_> = (0..=250).cycle().take(9000).collect();
+    let joined = split(&packet, 3016, 7, 0).into_iter().rev().find_map(|part| joiner.push(&part).0);
+    assert_eq!(joined, Some(packet));
 }

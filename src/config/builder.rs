@@ -107,6 +107,9 @@ settings! {
     /// The largest UDP payload that path MTU discovery tries, 1200 to 6500 bytes. Default 6500, which loopback
     /// and jumbo frames carry. On other paths discovery settles on less.
     max_udp_payload: u16,
+    /// Whether a fast connection on a clean LAN may send QUIC packets of 15 kB, each as several datagrams. That takes about half the CPU
+    /// time per byte. Default `true`. Both nodes must allow it. A key log and [`total_memory`](Self::total_memory) turn it off too.
+    large_packets: bool,
     /// The size of the UDP socket's send buffer and of its receive buffer, in bytes. Default 4 MiB. The system
     /// may grant less (on Linux `net.core.rmem_max` and `wmem_max`); the node logs that once.
     socket_buffer: usize,
@@ -119,6 +122,11 @@ settings! {
 }
 
 impl ConfigBuilder {
+    pub(crate) fn large_packets_from(mut self, rate: f64) -> Self {
+        self.0.large_packets_from = rate;
+        self
+    }
+
     /// The cluster's name. Nodes of different clusters refuse each other; white space around the name does not count.
     /// Default: the system's name.
     pub fn cluster(mut self, cluster: impl Into<String>) -> Self {

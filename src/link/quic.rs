@@ -1,25 +1,21 @@
 //! The QUIC backend. A node dials and accepts on one UDP port. Each link is a QUIC connection, and each lane
 //! is a unidirectional stream.
 
-mod batch;
 mod bidi;
-mod closable;
 mod close;
 mod common;
 mod congestion;
 mod dial;
 mod flow;
 pub(crate) mod lane;
+mod large;
 pub(crate) mod link;
 mod path;
-mod ports;
 #[cfg(feature = "qlog")]
 mod qlog;
 mod reset;
 mod resolver;
-mod route_errors;
 mod settings;
-#[cfg(target_os = "linux")]
 mod socket;
 mod tasks;
 mod timestamps;
@@ -42,18 +38,19 @@ use crate::error::{AssociationError, BindError};
 use crate::identity::{Identity, ShownBy};
 use crate::link::{Backend, Incoming, Link, Route};
 use crate::node::Present;
+use crate::wire::parts::MAX_PACKET;
 use close::handshake_error;
 use common::Common;
 use dial::{Dialler, STARTS_AT_ONCE};
 use flow::WindowBudget;
 use link::{QuicLink, canonical};
-use path::{Path, Port};
-#[cfg(feature = "custom-socket")]
-pub(crate) use ports::SpareSocket;
-use ports::{OpenSpare, Ports, wrap_socket};
+use path::Port;
 use resolver::Resolver;
 pub use settings::open_socket;
 use settings::{bind_socket, client_crypto, endpoint_config, server_crypto, transport_config};
+#[cfg(feature = "custom-socket")]
+pub(crate) use socket::SpareSocket;
+use socket::{OpenSpare, Ports, wrap_socket};
 use tasks::Tasks;
 use windows::Windows;
 
@@ -132,7 +129,10 @@ impl QuicBackend {
         {
             tracing::warn!("{warning}");
         }
-        let Parts { settings, server, client } = parts(config, identity, bound.port(), seed)?;
+        let Parts { mut settings, server, client } = parts(config, identity, bound.port(), seed)?;
+        if config.uses_large_packets() {
+            let _ = settings.max_udp_payload_size(MAX_PACKET);
+        }
         // A process's first random number takes up to 0.1 s. In a handshake that would count as the path's RTT.
         let _ = aws_lc_rs::rand::fill(&mut [0]);
         if config.key_log.is_some() {
@@ -140,7 +140,8 @@ impl QuicBackend {
                 "TLS secrets go to a key log: anyone who has it can read all that this node sends and receives"
             );
         }
-        let ports = Ports::new(socket, open_spare).map_err(failed)?;
+        let ports = Ports::new(socket, open_spare, settings.get_max_udp_payload_size() as usize)
+            .map_err(failed)?;
         let common = Arc::new(Common {
             config: config.clone(),
             window_budget: WindowBudget::new(config.window_budget),
@@ -331,7 +332,7 @@ impl Incoming for QuicIncoming {
         let windows = Windows::requested_by(incoming.orig_dst_cid());
         let transport = unadmitted(&common.config, windows);
         let mut server = ServerConfig::clone(&server);
-        let (path, remote) = (Path::new(Port::Listening), incoming.remote_address());
+        let (path, remote) = (common.path(Port::Listening), incoming.remote_address());
         server.transport_config(common.for_connection(transport, &path, "server", remote));
         let connecting = incoming.accept_with(server.into()).map_err(|e| handshake_error(&e))?;
         let connection = connecting.await.map_err(|e| handshake_error(&e))?;

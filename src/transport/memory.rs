@@ -20,9 +20,13 @@ const HANDSHAKE: u64 = 96 * KIB;
 /// How much of its stack a thread uses in a handler that blocks.
 const HANDLER_THREAD: u64 = 32 * KIB;
 
-/// quinn's receive buffer: so many batches of so many packets.
+/// A connection's incomplete large packets, and quinn's larger buffers for a batch and for datagrams.
+const LARGE_PACKETS: u64 = 160 * KIB;
+
+/// quinn's receive buffer with the packets that are joined from it: so many batches of so many packets, and at least the last.
 const BATCHES: u64 = 32;
 const PACKETS: u64 = 64;
+const MIN_RECEIVE_BUFFER: u64 = 5 * 1024 * KIB;
 
 impl Config {
     /// The most memory in bytes that a node of this configuration can hold with `peers` peers.
@@ -32,7 +36,7 @@ impl Config {
     /// inbox, tells in its sink) comes on top, and so does the process without a node.
     ///
     /// ```text
-    /// node       4 MiB + 2048 x max_udp_payload + 256 handshakes x (96 + 96 + 2.5 x 64) KiB + 8 MiB
+    /// node       4 MiB + max(5 MiB, 2048 x max_udp_payload) + 256 handshakes x (96 + 96 + 2.5 x 64) KiB + 8 MiB
     ///            + 256 MiB for windows that grow, unless stream_window is set
     /// to peers   2 x min(lanes x lane_budget, lanes x 64 KiB + min(node_budget, peers x peer_budget)),
     ///            with lanes = peers x tell_lanes
@@ -41,7 +45,7 @@ impl Config {
     ///            + 18 streams x (2.5 x stream_window + 32 KiB)              in QUIC's buffers, received
     ///            + 16 lanes   x (32 x max_udp_payload with the handler + 1.5 x stream_window being gathered
     ///                            + 32 KiB of a thread)
-    ///            + 1.5 x large_budget + 1.5 x 16 MiB of gossip being gathered + 96 KiB
+    ///            + 1.5 x large_budget + 1.5 x 16 MiB of gossip being gathered + 256 KiB
     /// ```
     ///
     /// This is a limit, not a forecast: an idle association takes far less. `docs/memory.md` has that figure, and lists what
@@ -55,7 +59,7 @@ impl Config {
         }
         let peers = peers as u64;
         let node = NODE
-            + BATCHES * PACKETS * u64::from(self.max_udp_payload)
+            + (BATCHES * PACKETS * u64::from(self.max_udp_payload)).max(MIN_RECEIVE_BUFFER)
             + MAX_HANDSHAKES as u64
                 * (ASSOCIATION + HANDSHAKE + buffered(UNADMITTED_WINDOW.into()))
             + INCOMING_BUFFERS;
@@ -115,6 +119,7 @@ impl Config {
         // them.
         let sending = (u64::from(self.tell_lanes) + 2) * buffered(self.lane_in_quic());
         ASSOCIATION
+            + LARGE_PACKETS
             + sending
             + u64::from(MAX_STREAMS) * (buffered(self.stream_window) + 32 * KIB)
             + u64::from(MAX_TELL_LANES) * lane

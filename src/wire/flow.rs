@@ -2,6 +2,8 @@
 
 use bytes::{Buf, BufMut};
 
+use super::parts::Token;
+
 /// The ALPN name of wire version 1 with a flow stream.
 pub(crate) const ALPN: &[u8] = b"cluster-quic/1+flow";
 
@@ -29,6 +31,8 @@ pub(crate) enum Message {
     Request { stream: u64, extra: u64 },
     /// The response to a request: the stream's window beyond the base.
     Grant { stream: u64, extra: u64 },
+    /// The sender of this message joins parts that have this token.
+    LargePackets { token: Token },
 }
 
 impl Message {
@@ -39,6 +43,7 @@ impl Message {
             Self::Verdict { stream, verdict } => (2, stream, verdict.err().unwrap_or(0)),
             Self::Request { stream, extra } => (3, stream, extra),
             Self::Grant { stream, extra } => (4, stream, extra),
+            Self::LargePackets { token } => (5, 0, token.0),
         };
         buf.put_u8(kind);
         buf.put_u64(stream);
@@ -55,6 +60,7 @@ impl Message {
             (2, stream, code) => Self::Verdict { stream, verdict: Err(code) },
             (3, stream, extra) => Self::Request { stream, extra },
             (4, stream, extra) => Self::Grant { stream, extra },
+            (5, _, token) => Self::LargePackets { token: Token(token) },
             _ => return None,
         })
     }
@@ -73,6 +79,7 @@ mod tests {
             (Message::Verdict { stream: 4, verdict: Err(3) }, [2, 4, 3]),
             (Message::Request { stream: 6, extra: 9 }, [3, 6, 9]),
             (Message::Grant { stream: 6, extra: 8 }, [4, 6, 8]),
+            (Message::LargePackets { token: Token(7) }, [5, 0, 7]),
         ] {
             let bytes = [kind, 0, 0, 0, 0, 0, 0, 0, stream, 0, 0, 0, 0, 0, 0, 0, value];
             let mut encoded = Vec::new();

@@ -42,6 +42,7 @@ mod backlog;
 mod both;
 mod delays;
 mod gate;
+mod large_packets;
 mod mass_join;
 mod migration;
 #[path = "../simulated/network.rs"]

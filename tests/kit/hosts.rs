@@ -75,6 +75,15 @@ impl Lan {
         self.switch.limit(&format!("port{n}"), mbit, queue_ms);
     }
 
+    /// Segments all packets from and to host `n` in software, so that it gets single ones as from a cable. With `gro` it coalesces them again.
+    #[allow(dead_code, reason = "for benches/hosts")]
+    pub(crate) fn limit_offload(&self, n: u16, host: &Host, gro: bool) -> io::Result<()> {
+        let off = "tso off tx-udp-segmentation off";
+        self.switch.try_run(&format!("ethtool -K port{n} {off}"), "")?;
+        let gro = if gro { "on" } else { "off" };
+        host.try_run(&format!("ethtool -K eth0 {off} gro {gro}"), "").map(drop)
+    }
+
     /// Cuts host `n` off, or connects it again. The host is not told.
     pub(crate) fn set_connected(&self, n: u16, connected: bool) {
         let master = if connected { "master switch" } else { "nomaster" };

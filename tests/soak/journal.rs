@@ -110,6 +110,8 @@ pub(crate) struct View {
     pub(crate) members: [Option<u64>; MEMBERS],
     /// Where each connected member's packets come from.
     pub(crate) remotes: [Option<SocketAddr>; MEMBERS],
+    /// Which members get large packets.
+    pub(crate) large_packets: [bool; MEMBERS],
 }
 
 /// The least that a process has used in a second.

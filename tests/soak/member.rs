@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use cluster_quic::bench_support::large_packets_from;
 use cluster_quic::foca::{Swim, lan};
+use cluster_quic::observability::LargePackets;
 use cluster_quic::{
     Address, ClusterTransport, Config, ConfigBuilder, Event, Events, Peer, WeakTransport,
 };
@@ -24,6 +26,8 @@ const HANG: Duration = Duration::from_secs(30);
 /// The settings that both worlds share. All others are the defaults.
 pub(crate) fn config(life: Life) -> ConfigBuilder {
     let config = Config::builder("soak").incarnation(life.incarnation).authorize(|_| true);
+    // The usual rate is beyond an unoptimized build.
+    let config = large_packets_from(config, 3e6);
     if life.stock_buffers { config.socket_buffer(212_992) } else { config }
 }
 
@@ -181,6 +185,8 @@ async fn record_state(context: Arc<Context>, swim: Arc<Swim>) {
             }
             for (member, peer) in &peers {
                 view.remotes[*member] = peer.connection().and_then(|connection| connection.remote);
+                let link = peer.stats().link.unwrap_or_default();
+                view.large_packets[*member] = link.large_packets == LargePackets::InUse;
             }
             if last.replace(view.clone()).as_ref() != Some(&view) {
                 context.journal.write(Entry::View(view));

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::check::trends::{Trend, trends};
 use crate::check::{Applied, History, Violation, violations};
 use crate::folder::Folder;
-use crate::journal::{Entry, Seconds, Span};
+use crate::journal::{Entry, Seconds, Span, View};
 use crate::operation::Outcome;
 use crate::runner::Plan;
 
@@ -18,7 +18,10 @@ pub(crate) fn conclude(plan: Plan, folder: Folder) {
     print_faults(&history);
     print_trends(&history);
     let violations = violations(&history);
+    let changes = changes_of_packet_size(&history);
+    println!("\npackets became large {} times, and plain {} times", changes[1], changes[0]);
     if violations.is_empty() {
+        assert!(changes[1] > 0, "the run has not tested large packets");
         return;
     }
     println!("\nschedule");
@@ -42,6 +45,21 @@ pub(crate) fn conclude(plan: Plan, folder: Folder) {
     panic!(
         "CLUSTER_QUIC_SEED={seed} CLUSTER_QUIC_MINUTES={minutes}: {counts:?}; the journal is in {journal}"
     );
+}
+
+/// To plain, and to large.
+fn changes_of_packet_size(history: &History) -> [usize; 2] {
+    let mut changes = [0; 2];
+    for process in &history.processes {
+        let mut before = View::default().large_packets;
+        for (_, entry) in &process.entries {
+            let Entry::View(View { large_packets, .. }) = entry else { continue };
+            let changed = large_packets.iter().zip(before).filter(|(now, before)| *now != before);
+            changed.for_each(|(now, _)| changes[usize::from(*now)] += 1);
+            before = *large_packets;
+        }
+    }
+    changes
 }
 
 fn times(span: &Span) -> String {

@@ -40,7 +40,7 @@ fn bytes_and_words_agree() {
 
 #[test]
 fn every_block_is_of_a_kind_that_is_checked() {
-    let known = ["message", "frame", "stream", "lax", "refused", "talk"];
+    let known = ["message", "frame", "stream", "lax", "refused", "talk", "part"];
     for block in blocks() {
         let kind = block.kind.split(' ').next().unwrap_or_default();
         assert!(known.contains(&kind), "line {}: {}", block.line, block.kind);

@@ -38,6 +38,7 @@ fn encode(words: &str) -> Option<Vec<u8>> {
     let (kind, value) = rest.split_once(' ').unwrap_or((rest, ""));
     Some(match kind {
         "u8" => vec![u8::try_from(number(words)).unwrap()],
+        "u16be" => u16::try_from(number(words)).unwrap().to_be_bytes().to_vec(),
         "u32be" => u32::try_from(number(words)).unwrap().to_be_bytes().to_vec(),
         "u64be" => number(words).to_be_bytes().to_vec(),
         "int" => int(number(words)),
@@ -64,6 +65,7 @@ fn encode(words: &str) -> Option<Vec<u8>> {
             bytes.extend(content);
             bytes
         }
+        "hex" => value.split(' ').map(|byte| u8::from_str_radix(byte, 16).unwrap()).collect(),
         "raw" => return None,
         other => panic!("unknown type {other}: {words}"),
     })

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cluster_quic::fuzz_support::{control, control_lane, stream};
+use cluster_quic::fuzz_support::{Joiner, control, control_lane, split, stream};
 use cluster_quic::{ClusterFrame, FrameError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -118,6 +118,14 @@ fn streams_are_lanes_with_frames() {
         let meaning = format!("{lane} lane, first {first}, frames {frames}");
         assert_eq!(block.meaning, Some(meaning), "line {}", block.line);
     }
+}
+
+#[test]
+fn parts_make_a_packet() {
+    let parts: Vec<_> = of_kind(&blocks(), "part").map(Block::bytes).collect();
+    let (packet, mut joiner): (Vec<_>, _) = ((0x40..0x59).collect(), Joiner::default());
+    assert_eq!(parts, split(&packet, 24, 0x0102_0304_0506_0708, 9));
+    assert_eq!(parts.iter().find_map(|part| joiner.push(part).0), Some(packet));
 }
 
 #[test]

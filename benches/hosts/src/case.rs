@@ -1,7 +1,7 @@
 //! The rows of the benchmark, and their targets.
 
 use crate::control::{Calls, Flood};
-use crate::network::Path;
+use crate::network::{Path, Receiver};
 
 #[derive(Clone, Copy)]
 pub(crate) struct Case {
@@ -57,6 +57,11 @@ pub(crate) fn all() -> Vec<Case> {
         ]
     };
     let limited = [
+        case(Path::Nic(Receiver::Gro), "tells-1KiB", pair(Flood::Tells(1024)), [None; 2]),
+        case(Path::Nic(Receiver::Gro), "tells-64KiB", pair(Flood::Tells(64 * 1024)), [None; 2]),
+        case(Path::Nic(Receiver::Gro), "stream", pair(Flood::Stream), [None; 2]),
+        case(Path::Nic(Receiver::NoGro), "stream", pair(Flood::Stream), [None; 2]),
+        case(Path::Nic(Receiver::Lossy), "stream", pair(Flood::Stream), [None; 2]),
         case(Path::Wan, "tells-1KiB", pair(Flood::Tells(1024)), [min(0.9), None]),
         case(Path::Wan, "stream", pair(Flood::Stream), [min(0.9), None]),
         case(Path::Wan, "call-4MB", Work::Calls(Calls::Serial(4_000_000)), [max(1.3), None]),

@@ -18,6 +18,8 @@ pub(crate) enum Path {
     Lan {
         mtu: u16,
     },
+    /// A LAN whose interfaces segment in software, so that single packets cross it.
+    Nic(Receiver),
     Wan,
     /// The first host sends through a bottleneck.
     Uplink,
@@ -30,6 +32,14 @@ pub(crate) enum Path {
     },
 }
 
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Receiver {
+    Gro,
+    NoGro,
+    /// Without GRO, so that it drops single packets.
+    Lossy,
+}
+
 impl Path {
     pub(crate) fn mtu(self) -> u16 {
         if let Self::Lan { mtu } = self { mtu } else { MTU }
@@ -40,6 +50,11 @@ impl fmt::Display for Path {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Lan { .. } => write!(f, "LAN"),
+            Self::Nic(Receiver::Gro) => write!(f, "LAN, segmented in software, GRO on"),
+            Self::Nic(Receiver::NoGro) => write!(f, "LAN, segmented in software, GRO off"),
+            Self::Nic(Receiver::Lossy) => {
+                write!(f, "LAN, segmented in software, GRO off, 1 % loss")
+            }
             Self::Wan => write!(
                 f,
                 "{MBIT} Mbit/s, {} ms RTT, {} ms of buffer",
@@ -72,13 +87,21 @@ impl Network {
         let count = match path {
             Path::Uplink | Path::Downlink => MAX_HOSTS,
             Path::Shared { .. } => 3,
-            Path::Lan { .. } | Path::Wan => 2,
+            Path::Lan { .. } | Path::Nic(_) | Path::Wan => 2,
         };
         let hosts: Vec<_> = (1..=count).map(|n| lan.host(n)).collect();
         let addresses: Vec<_> = (1..=count).map(ipv4).collect();
         let mut wan = None;
         match path {
             Path::Lan { mtu } => hosts.iter().for_each(|host| host.set_mtu(mtu)),
+            Path::Nic(receiver) => {
+                for (n, host) in (1..).zip(&hosts) {
+                    lan.limit_offload(n, host, receiver == Receiver::Gro)?;
+                }
+                if receiver == Receiver::Lossy {
+                    hosts[1].set_firewall(&["numgen random mod 100 == 0 drop"]);
+                }
+            }
             Path::Wan => wan = Some(Wan::new(&hosts, &addresses)?),
             Path::Uplink => hosts[0].limit_uplink(MBIT, QUEUE_MS),
             Path::Downlink => lan.limit_downlink(count, MBIT, QUEUE_MS),

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, bail};
 
 use crate::case::{Case, Work};
 use crate::control::{Calls, Kind, Timing};
-use crate::network::Path;
+use crate::network::{Path, Receiver};
 
 pub(crate) const USAGE: &str = "\
 usage: cargo run --release -p cluster-quic-hosts -- [--quick] [--rounds N] [--seconds S] [WORD]...
@@ -19,6 +19,7 @@ A case runs if it matches every WORD. `a,b` matches either. A part of a row's na
   subjects  ours tcp tonic
   MTUs      1500 9000
   lan       tells-64B tells-1KiB tells-64KiB stream call-idle call-serial call-64-callers call-64-typed call-first-1MB
+  nic       tells-1KiB tells-64KiB stream; the last also in the groups nogro and lossy
   wan       tells-1KiB stream call-4MB
   cluster   1to1 1to16 15to1
   compete   20Mbit 100Mbit 1000Mbit, 0loops 2loops 6loops, alone bbr cubic, earlier later, 1host 2hosts
@@ -60,6 +61,9 @@ impl Options {
     pub(crate) fn subjects(&self, case: &Case) -> Vec<Kind> {
         let (group, subjects) = match case.path {
             Path::Lan { .. } => ("lan", &Kind::ALL[..]),
+            Path::Nic(Receiver::Gro) => ("nic", &Kind::ALL[..]),
+            Path::Nic(Receiver::NoGro) => ("nogro", &Kind::ALL[..]),
+            Path::Nic(Receiver::Lossy) => ("lossy", &Kind::ALL[..]),
             Path::Wan => ("wan", &Kind::ALL[..]),
             Path::Uplink | Path::Downlink | Path::Shared { .. } => ("cluster", &[Kind::Ours][..]),
         };
@@ -95,6 +99,7 @@ impl Options {
         let millis = match (case.path, case.work) {
             (Path::Lan { .. }, Work::Flood { .. }) => [300, 700],
             (Path::Lan { .. }, Work::Calls(_)) => [50, 300],
+            (Path::Nic(_), _) => [1000, 1000],
             (Path::Wan, _) => [2000, 2000],
             (Path::Uplink | Path::Downlink | Path::Shared { .. }, _) => [1000, 2000],
         };

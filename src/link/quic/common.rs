@@ -9,9 +9,11 @@ use tokio::sync::Semaphore;
 
 use super::congestion::Factory;
 use super::flow::WindowBudget;
-use super::path::Path;
-use super::ports::Ports;
+use super::large::Policy;
+use super::path::{Path, Port};
 use super::resolver::Resolver;
+use super::settings::allow_large_packets;
+use super::socket::Ports;
 use crate::address::Address;
 use crate::config::Config;
 use crate::error::AssociationError;
@@ -45,6 +47,11 @@ impl Common {
         self.resolver.resolve(peer, Some(self.bound), self.config.dial_timeout * 9 / 10).await
     }
 
+    /// The path of a new connection.
+    pub(super) fn path(&self, port: Port) -> Arc<Path> {
+        Path::new(port, Policy::new(self.config.max_udp_payload, self.config.large_packets_from))
+    }
+
     /// Completes the settings of one connection: its path, and a qlog file if the node writes them.
     #[cfg_attr(not(feature = "qlog"), expect(unused_variables))]
     pub(super) fn for_connection(
@@ -54,6 +61,9 @@ impl Common {
         role: &str,
         peer: SocketAddr,
     ) -> Arc<TransportConfig> {
+        if self.config.uses_large_packets() {
+            allow_large_packets(&mut transport);
+        }
         transport.congestion_controller_factory(Factory::new(&self.config, Some(Arc::clone(path))));
         #[cfg(feature = "qlog")]
         transport

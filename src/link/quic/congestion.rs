@@ -8,10 +8,10 @@ use quinn::Connection;
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
 
-use super::batch::QUINN_BATCH;
 use super::path::{Path, Port};
-use super::tasks;
+use super::socket::QUINN_BATCH;
 use super::timestamps::Timestamps;
+use super::{large, tasks};
 use crate::config::{Config, Congestion};
 use crate::link::congestion::{Ack, LowDelay};
 
@@ -45,7 +45,9 @@ impl Factory {
 
 impl ControllerFactory for Factory {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
-        let path = self.path.clone().unwrap_or_else(|| Path::new(Port::Listening));
+        let plain = || Path::new(Port::Listening, large::Policy::new(u16::MAX, f64::INFINITY));
+        let path = self.path.clone().unwrap_or_else(plain);
+        path.on_mtu(current_mtu);
         let inner = match self.cubic.clone() {
             Some(cubic) => cubic.build(now, current_mtu),
             None => {
@@ -59,7 +61,7 @@ impl ControllerFactory for Factory {
                 })
             }
         };
-        Box::new(Observed { inner, path, newest: None })
+        Box::new(Observed { inner, path, acked: None })
     }
 }
 
@@ -164,15 +166,15 @@ pub(super) fn lift_window(connection: &Connection) {
 struct Observed {
     inner: Box<dyn Controller>,
     path: Arc<Path>,
-    /// When the newest packet of the present acknowledgement was sent.
-    newest: Option<Instant>,
+    /// The bytes that the present acknowledgement is for, and when the newest of them were sent.
+    acked: Option<(u64, Instant)>,
 }
 
 impl Controller for Observed {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
         // The last packet may not have fitted the window after all.
         tasks::take_bypass();
-        tasks::set_port(self.path.on_sent(now));
+        tasks::set_egress(self.path.on_sent(now));
         self.inner.on_sent(now, bytes, last_packet_number);
     }
 
@@ -184,7 +186,8 @@ impl Controller for Observed {
         app_limited: bool,
         rtt: &RttEstimator,
     ) {
-        self.newest = self.newest.max(Some(sent));
+        let (sum, newest) = self.acked.unwrap_or((0, sent));
+        self.acked = Some((sum + bytes, newest.max(sent)));
         self.inner.on_ack(now, sent, bytes, app_limited, rtt);
     }
 
@@ -195,18 +198,20 @@ impl Controller for Observed {
         app_limited: bool,
         largest: Option<u64>,
     ) {
-        tasks::set_port(self.path.on_ack(now, self.newest.take(), in_flight));
+        let ack = |(bytes, newest)| large::Ack { bytes, newest, backlogged: !app_limited };
+        tasks::set_egress(self.path.on_ack(now, self.acked.take().map(ack), in_flight));
         self.inner.on_end_acks(now, in_flight, app_limited, largest);
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, persistent: bool, lost: u64) {
-        // Otherwise it is an ECN mark. This node asks for none, so the path is broken.
-        if lost > 0 {
+        // An ECN mark has no lost bytes. This node asks for none, so the path is broken.
+        if let lost @ 1.. = self.path.on_loss(sent, lost) {
             self.inner.on_congestion_event(now, sent, persistent, lost);
         }
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {
+        tasks::set_egress(self.path.on_mtu(new_mtu));
         self.inner.on_mtu_update(new_mtu);
     }
 
@@ -234,7 +239,7 @@ impl Controller for Observed {
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
-        Box::new(Self { inner: self.inner.clone_box(), path: Arc::clone(&self.path), newest: None })
+        Box::new(Self { inner: self.inner.clone_box(), path: Arc::clone(&self.path), acked: None })
     }
 
     fn into_any(self: Box<Self>) -> Box<dyn Any> {

@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use super::close::connection_error;
 use super::common::Common;
 use super::link::{QuicLink, canonical};
-use super::path::{Path, Port};
+use super::path::Port;
 use super::windows::Windows;
 use crate::address::{ANY_HOST, Address};
 use crate::error::AssociationError;
@@ -145,7 +145,7 @@ impl Dialler {
         let permit = self.common.dial_starts.acquire().await;
         let transport = windows.transport_config(&self.common.config);
         let mut client = self.client.clone();
-        let path = Path::new(self.port.clone());
+        let path = self.common.path(self.port.clone());
         client.transport_config(self.common.for_connection(transport, &path, "client", to));
         client.initial_dst_cid_provider(Arc::new(move || windows.initial_id()));
         let ports = self.common.ports.upgrade();

@@ -26,4 +26,5 @@ pub(super) use receive::Inbound;
 pub(crate) use receive::Receiver;
 pub(super) use send::Outbound;
 pub(crate) use send::Sender;
+pub(super) use state::Flow;
 pub(super) use task::FlowTask;

@@ -14,6 +14,7 @@ use super::bidi::QuicMonitor;
 use super::common::Common;
 use super::flow::{FlowTask, Receiver, Sender};
 use super::lane::{Parent, QuicReader, QuicWriter, READ_BATCH};
+use super::large;
 use super::path::Path;
 use super::settings::streams;
 use super::timestamps::{Exchange, PROBE};
@@ -225,6 +226,11 @@ impl Link for QuicLink {
 
     fn admit(&self, lanes: u8) {
         self.streams.flow.open_windows(self.common.config.stream_window);
+        if self.has_flow_stream() && self.common.config.uses_large_packets() {
+            let (path, flow) = (Arc::clone(&self.path), Arc::clone(&self.streams.flow));
+            let task = large::run(self.connection.clone(), path, flow, self.common.ports.clone());
+            self.streams.flow.spawn(task);
+        }
         // One for the first call. quinn allocates memory for each permitted stream, and most peers make no calls.
         self.permit_bidi(1);
         if lanes > self.common.config.tell_lanes {
@@ -254,11 +260,13 @@ impl Link for QuicLink {
 
     fn stats(&self) -> LinkStats {
         let path = self.connection.stats().path;
+        let (large_packets, mtu) = self.path.packet_size(|policy| policy.status());
         LinkStats {
             rtt: path.rtt,
             congestion_window: path.cwnd,
-            mtu: path.current_mtu,
-            lost_packets: path.lost_packets,
+            mtu: mtu.min(path.current_mtu),
+            large_packets,
+            lost_packets: self.path.lost_packets(path.lost_packets),
             sent_packets: path.sent_packets,
             segmentation_offload: self.common.ports.upgrade().is_some_and(|p| p.has_offload()),
         }

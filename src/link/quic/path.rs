@@ -1,4 +1,4 @@
-//! A connection's network path: what the peer has acknowledged, probes, and the local port that packets leave from.
+//! A connection's network path: what the peer has acknowledged, probes, and how packets leave.
 //!
 //! A dialler migrates by sending from another port, which the acceptor takes for NAT rebinding (RFC 9000, section 9.3). It
 //! tries the port until its next probe, and keeps it if the newest packet that the peer acknowledges came from there: the
@@ -9,11 +9,14 @@
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use super::closable::Closable;
+use tokio::sync::Notify;
+
+use super::large::{Ack, Policy};
+use super::socket::{Closable, Split};
 use super::timestamps::Timestamps;
 use crate::link::Echo;
 
@@ -40,19 +43,32 @@ impl Port {
     }
 }
 
+/// How a connection's next packets leave.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Egress {
+    pub(super) port: Port,
+    pub(super) split: Split,
+}
+
 /// Shared by a link and its congestion controllers. quinn makes a new controller when the peer migrates.
 #[derive(Debug)]
 pub(super) struct Path {
     pub(super) timestamps: Arc<Timestamps>,
+    /// The size of packets is to change.
+    pub(super) resize: Notify,
     state: Mutex<State>,
+    /// Packets that were discarded for such a change, and the most that was reported of the other lost ones.
+    discarded: AtomicU64,
+    lost: AtomicU64,
     outstanding: AtomicBool,
     /// Whether the next packet ignores the congestion window, and whether all do.
     probing: AtomicBool,
     closing: AtomicBool,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct State {
+    size: Policy,
     acks: u64,
     latest_rtt: Option<Duration>,
     port: Port,
@@ -65,16 +81,21 @@ struct State {
 }
 
 impl State {
-    fn sending_port(&self) -> Port {
-        self.trials.back().filter(|_| self.trying).map_or(&self.port, |(_, port)| port).clone()
+    fn egress(&self) -> Egress {
+        let port = self.trials.back().filter(|_| self.trying).map_or(&self.port, |(_, port)| port);
+        Egress { port: port.clone(), split: self.size.split() }
     }
 }
 
 impl Path {
-    pub(super) fn new(port: Port) -> Arc<Self> {
+    pub(super) fn new(port: Port, size: Policy) -> Arc<Self> {
+        let (acks, latest_rtt, next, trials, trying) = Default::default();
         Arc::new(Self {
             timestamps: Arc::new(Timestamps::new(tokio::time::Instant::now().into_std())),
-            state: Mutex::new(State { port, ..State::default() }),
+            resize: Notify::new(),
+            state: Mutex::new(State { size, acks, latest_rtt, port, next, trials, trying }),
+            discarded: AtomicU64::new(0),
+            lost: AtomicU64::new(0),
             outstanding: AtomicBool::new(false),
             probing: AtomicBool::new(false),
             closing: AtomicBool::new(false),
@@ -125,9 +146,10 @@ impl Path {
             || (self.probing.load(Relaxed) && self.probing.swap(false, Relaxed))
     }
 
-    /// Returns the port for the packets that quinn has just made.
-    pub(super) fn on_sent(&self, now: Instant) -> Port {
+    /// Returns how the packets leave that quinn has just made.
+    pub(super) fn on_sent(&self, now: Instant) -> Egress {
         let state = &mut *self.state();
+        state.size.on_sent(now);
         if let Some(port) = state.next.take() {
             if state.trials.len() == MAX_TRIALS {
                 state.trials.pop_front();
@@ -138,14 +160,17 @@ impl Path {
         if let Some((sent, _)) = state.trials.back_mut().filter(|_| state.trying) {
             *sent = *sent.start()..=now;
         }
-        state.sending_port()
+        state.egress()
     }
 
-    /// Returns the port for further packets. `newest`: when the newest ack-eliciting packet of this ACK was sent.
-    pub(super) fn on_ack(&self, now: Instant, newest: Option<Instant>, in_flight: u64) -> Port {
+    /// Returns how further packets leave. `ack` is `None` if this ACK is for no ack-eliciting packet.
+    pub(super) fn on_ack(&self, now: Instant, ack: Option<Ack>, in_flight: u64) -> Egress {
         self.outstanding.store(in_flight > 0, Relaxed);
         let state = &mut *self.state();
-        if let Some(newest) = newest {
+        if let Some(ack @ Ack { newest, .. }) = ack {
+            if state.size.on_ack(now, ack) {
+                self.resize.notify_one();
+            }
             state.acks += 1;
             state.latest_rtt = Some(now.saturating_duration_since(newest));
             if let Some((_, port)) = state.trials.iter().find(|(sent, _)| sent.contains(&newest)) {
@@ -153,7 +178,35 @@ impl Path {
             }
             (state.next, state.trials, state.trying) = Default::default();
         }
-        state.sending_port()
+        state.egress()
+    }
+
+    /// Returns how further packets leave.
+    pub(super) fn on_mtu(&self, mtu: u16) -> Egress {
+        let mut state = self.state();
+        if state.size.on_mtu(mtu) {
+            // Discarded packets fill the window until a later one is acknowledged.
+            self.probe();
+        }
+        state.egress()
+    }
+
+    /// Packets are lost, the last of which left at `sent`. Returns the bytes that the path has dropped.
+    pub(super) fn on_loss(&self, sent: Instant, bytes: u64) -> u64 {
+        self.state().size.on_loss(sent, bytes).unwrap_or_else(|packets| {
+            self.discarded.fetch_add(packets, Relaxed);
+            0
+        })
+    }
+
+    /// quinn's count of `lost` packets, without those that this node has discarded.
+    pub(super) fn lost_packets(&self, lost: u64) -> u64 {
+        let lost = lost.saturating_sub(self.discarded.load(Relaxed));
+        self.lost.fetch_max(lost, Relaxed).max(lost)
+    }
+
+    pub(super) fn packet_size<T>(&self, action: impl FnOnce(&mut Policy) -> T) -> T {
+        action(&mut self.state().size)
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

@@ -11,11 +11,13 @@ use quinn::{
 use quinn_proto::RandomConnectionIdGenerator;
 
 use super::congestion::Factory;
+use super::large;
 use super::reset::ResetKey;
 use crate::config::Config;
 use crate::error::BindError;
 use crate::identity::{Identity, IdentityError};
 use crate::wire::control::ALPN;
+use crate::wire::parts::MAX_PACKET;
 
 /// Bytes of datagrams that quinn holds in each direction. If there are more, it drops the oldest.
 const DATAGRAMS: usize = 1024;
@@ -99,6 +101,16 @@ pub(super) fn transport_config(config: &Config) -> TransportConfig {
         .mtu_discovery_config(Some(mtu))
         .congestion_controller_factory(Factory::new(config, None));
     transport
+}
+
+/// Only for a connection that runs on the node's own sockets, which hold its plain packets to `max_udp_payload`.
+pub(super) fn allow_large_packets(transport: &mut TransportConfig) {
+    let mut mtu = MtuDiscoveryConfig::default();
+    mtu.upper_bound(MAX_PACKET).black_hole_cooldown(Duration::ZERO);
+    transport
+        .mtu_discovery_config(Some(mtu))
+        .datagram_receive_buffer_size(Some(large::RECEIVE_BUFFER))
+        .datagram_send_buffer_size(large::SEND_BUFFER);
 }
 
 /// The tell lanes, control, gossip and the flow stream.

@@ -13,9 +13,8 @@ use quinn::udp::Transmit;
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 use tokio::time::{Sleep, sleep_until};
 
-use super::batch::{Batch, Outlet};
-use super::closable::Closable;
-use super::path::Port;
+use super::path::{Egress, Port};
+use super::socket::{Batch, Closable, Outlet, Split};
 
 /// quinn's runtime for one endpoint: tokio's, with another order.
 ///
@@ -50,7 +49,8 @@ impl Runtime for Tasks {
                 timer: None,
                 outlet: Outlet::default(),
                 listening: self.listening.clone(),
-                port: Port::Listening,
+                egress: Egress::default(),
+                number: 0,
             });
         } else {
             tokio::spawn(task);
@@ -85,23 +85,37 @@ struct Turn {
     /// Whether quinn's next read of the window is for its own pacer, which is to be bypassed.
     bypass: Cell<bool>,
     batch: RefCell<Batch>,
-    port: RefCell<Port>,
+    egress: RefCell<Egress>,
+    /// Of the next large packet.
+    number: RefCell<u16>,
 }
 
 /// Sends on `socket`. In a connection's task the packets may wait for more until the end of the run.
 pub(super) fn send(socket: &dyn AsyncUdpSocket, transmit: &Transmit<'_>) -> io::Result<()> {
-    let batched = TURN.try_with(|turn| turn.batch.borrow_mut().send(socket, transmit));
+    let batched = TURN.try_with(|Turn { batch, egress, number, .. }| {
+        egress.borrow().split.send(
+            socket,
+            &mut batch.borrow_mut(),
+            &mut number.borrow_mut(),
+            transmit,
+        )
+    });
     batched.unwrap_or_else(|_| socket.try_send(transmit))
 }
 
 /// The port that the running task sends from.
 pub(super) fn port() -> Port {
-    TURN.try_with(|turn| turn.port.borrow().clone()).unwrap_or_default()
+    TURN.try_with(|turn| turn.egress.borrow().port.clone()).unwrap_or_default()
 }
 
-/// The running connection sends from `port` until further notice.
-pub(super) fn set_port(port: Port) {
-    let _ = TURN.try_with(|turn| turn.port.replace(port));
+/// What becomes of the running task's packets.
+pub(super) fn split() -> Split {
+    TURN.try_with(|turn| turn.egress.borrow().split).unwrap_or_default()
+}
+
+/// Holds for the running connection until further notice.
+pub(super) fn set_egress(egress: Egress) {
+    let _ = TURN.try_with(|turn| turn.egress.replace(egress));
 }
 
 /// When the present run of a connection's task began. `None` in other tasks.
@@ -151,7 +165,8 @@ struct ConnectionTask {
     timer: Option<Pin<Box<Sleep>>>,
     outlet: Outlet,
     listening: Weak<Closable>,
-    port: Port,
+    egress: Egress,
+    number: u16,
 }
 
 impl ConnectionTask {
@@ -181,20 +196,21 @@ impl Future for ConnectionTask {
             refused: false.into(),
             bypass: false.into(),
             batch: std::mem::take(&mut self.outlet.batch).into(),
-            port: std::mem::take(&mut self.port).into(),
+            egress: std::mem::take(&mut self.egress).into(),
+            number: self.number.into(),
         };
         let polled = TURN.sync_scope(turn, || {
             let polled = self.task.as_mut().poll(cx);
-            (self.outlet.batch, self.port) =
-                TURN.with(|turn| (turn.batch.take(), turn.port.take()));
+            (self.outlet.batch, self.egress, self.number) =
+                TURN.with(|turn| (turn.batch.take(), turn.egress.take(), turn.number.take()));
             match TURN.with(|turn| turn.again.get()) {
                 Some(at) => self.wake_at(at.into(), cx),
                 None => self.timer = None,
             }
             polled
         });
-        let Self { outlet, listening, port, .. } = &mut *self;
-        outlet.flush(cx, || match &*port {
+        let Self { outlet, listening, egress, .. } = &mut *self;
+        outlet.flush(cx, || match &egress.port {
             Port::Listening => listening.upgrade(),
             Port::Spare(socket) => Some(Arc::clone(socket)),
         });

@@ -18,6 +18,9 @@ use crate::link::congestion::{Mark, Measured};
 /// How many timestamps may wait for their answers: those of five seconds. The oldest are forgotten.
 const UNANSWERED: usize = 1024;
 
+/// No timestamp is answered while so many bytes of datagrams wait, because they go before gossip.
+const MAX_QUEUED: usize = 1024;
+
 /// A timestamp that is never written otherwise. So the peer responds, and its response is ignored.
 pub(super) const PROBE: Bytes = Bytes::from_static(&[0xff; 8]);
 
@@ -123,6 +126,7 @@ impl Drop for Exchange {
 async fn exchange(connection: Connection, timestamps: Arc<Timestamps>) {
     // tokio's, because a simulation has a clock of its own.
     let now = || tokio::time::Instant::now().into_std();
+    let empty = connection.datagram_send_buffer_space();
     loop {
         // A peer may send datagrams without end, and other tasks must run too.
         coop::consume_budget().await;
@@ -138,7 +142,9 @@ async fn exchange(connection: Connection, timestamps: Arc<Timestamps>) {
                 let Ok(datagram) = received else { return };
                 if let Ok(theirs) = <[u8; 8]>::try_from(&datagram[..]) {
                     let answer = [theirs, timestamps.clock(now()).to_be_bytes()].concat();
-                    let _ = connection.send_datagram(answer.into());
+                    if connection.datagram_send_buffer_space() + MAX_QUEUED > empty {
+                        let _ = connection.send_datagram(answer.into());
+                    }
                 } else if let Ok(answer) = <[u8; 16]>::try_from(&datagram[..]) {
                     let both = u128::from_be_bytes(answer);
                     timestamps.answered(now(), (both >> 64) as u64, both as u64);

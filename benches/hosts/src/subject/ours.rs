@@ -60,6 +60,7 @@ impl Subject for Ours {
         let Credentials { chain, key, ca } = &setup.credentials;
         let identity = Identity::from_pem(chain.as_bytes(), key.as_bytes(), ca.as_bytes())?;
         let mut config = Config::builder("bench").bind(SocketAddr::new(setup.ip, 0));
+        config = config.large_packets(std::env::var_os("PLAIN_PACKETS").is_none());
         if let Some(mtu) = setup.packet_cap {
             config = config.max_udp_payload((mtu - IP_AND_UDP_HEADERS).min(MAX_UDP_PAYLOAD));
         }

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::time::{Duration, SystemTime};
 
-use cluster_quic::{Address, ConnectionInfo, Identity, Incarnation, LinkStats};
+use cluster_quic::{Address, ConnectionInfo, Identity, Incarnation, LargePackets, LinkStats};
 use serde::Serialize;
 
 use super::hint::{GREETING, TLS};
@@ -63,6 +63,7 @@ struct Rtt {
 struct Connection {
     smoothed_rtt_ms: f64,
     mtu: u16,
+    large_packets: &'static str,
     sent_packets: u64,
     lost_packets: u64,
     /// These two are what the dial offered first, which every node of this library accepts.
@@ -206,6 +207,7 @@ impl Outcome {
             key_exchange,
             smoothed_rtt_ms: rounded(link.rtt),
             mtu: link.mtu,
+            large_packets: large_packets(link).0,
             sent_packets: link.sent_packets,
             lost_packets: link.lost_packets,
         });
@@ -233,6 +235,7 @@ impl Outcome {
                 format!("{} ms as QUIC has it, smoothed over the handshake", rounded(link.rtt));
             field(out, "", &text)?;
             field(out, "MTU", &format!("{} bytes in a UDP packet, as found so far", link.mtu))?;
+            field(out, "", large_packets(link).1)?;
         }
         let alpn = self.node.as_ref().map_or("", |node| node.alpn.as_str());
         field(out, "TLS", &format!("version 1.3, ALPN {alpn}"))?;
@@ -243,6 +246,15 @@ impl Outcome {
         let printed = if self.as_json { json(&mut io::stdout().lock(), self) } else { Ok(()) };
         let verdict = verdict(printed, self.ok);
         if self.interrupted { Err(Failure::wrong("interrupted")) } else { verdict }
+    }
+}
+
+/// For JSON, and for people.
+fn large_packets(link: &LinkStats) -> (&'static str, &'static str) {
+    match link.large_packets {
+        LargePackets::InUse => ("in-use", "large packets are in use"),
+        LargePackets::Available => ("available", "large packets are available for bulk traffic"),
+        _ => ("off", "large packets are off at one end"),
     }
 }
 

@@ -257,8 +257,8 @@ impl Ledger {
             Message::Grant { stream, extra } => {
                 self.update(stream, |account| account.tuner.on_grant(extra));
             }
-            // It concerns a receiving stream.
-            Message::Request { .. } => {}
+            // They concern no sending stream.
+            Message::Request { .. } | Message::LargePackets { .. } => {}
             Message::Verdict { stream, verdict } => {
                 self.update(stream, |account| account.verdict = Some(verdict));
             }

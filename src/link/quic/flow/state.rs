@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
 use quinn::RecvStream;
-use tokio::sync::mpsc;
+use tokio::sync::{SetOnce, mpsc};
 
 use super::budget::WindowBudget;
 use super::grants::Resize;
@@ -15,12 +15,15 @@ use crate::error::AssociationError;
 use crate::link::Waiting;
 use crate::link::quic::close::Closing;
 use crate::wire::flow::Message;
+use crate::wire::parts::Token;
 
 /// It does not keep the connection alive.
 pub(in crate::link::quic) struct Flow {
     /// Whether both sides have a flow stream.
     pub(in crate::link::quic) negotiated: bool,
     pub(in crate::link::quic) closing: Closing,
+    /// Set if the peer joins large packets.
+    pub(in crate::link::quic) peer_token: SetOnce<Token>,
     /// How many unread bytes this node accepts in each stream.
     pub(super) base_window: AtomicU64,
     pub(super) budget: WindowBudget,
@@ -85,7 +88,15 @@ impl Flow {
         None
     }
 
-    pub(super) fn send(&self, message: Message) {
+    /// Runs `task` for as long as the flow task at most.
+    pub(in crate::link::quic) fn spawn(
+        &self,
+        task: impl Future<Output = ()> + Send + Sync + 'static,
+    ) {
+        self.submit(Job::Spawn(Box::pin(task)));
+    }
+
+    pub(in crate::link::quic) fn send(&self, message: Message) {
         if self.negotiated {
             self.submit(Job::Send(message));
         }

@@ -8,7 +8,7 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use quinn::{Connection, RecvStream, SendStream, VarInt};
-use tokio::sync::mpsc;
+use tokio::sync::{SetOnce, mpsc};
 use tokio::task::{AbortHandle, JoinSet, coop};
 use tokio::time::{Instant, Sleep, sleep};
 
@@ -50,6 +50,7 @@ impl FlowTask {
         let flow = Arc::new(Flow {
             negotiated,
             closing: Closing::default(),
+            peer_token: SetOnce::new(),
             base_window: INITIAL_WINDOW.into(),
             budget: if config.memory.is_some() { budget.for_connection() } else { budget.clone() },
             streams: 0.into(),
@@ -267,6 +268,7 @@ async fn listen(flow: Arc<Flow>, connection: Connection, mut stream: RecvStream)
     while stream.read_exact(&mut message).await.is_ok() {
         match Message::decode(&message) {
             Some(Message::Request { stream, extra }) => flow.submit(Job::Request(stream, extra)),
+            Some(Message::LargePackets { token }) => drop(flow.peer_token.set(token)),
             Some(message) => flow.ledger().receive(message),
             None => {}
         }

@@ -12,11 +12,12 @@ use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::time::{Instant, sleep};
 
-use super::batch::QUINN_BATCH;
+use super::MAX_BYTES;
 use super::closable::Closable;
-use super::path::Port;
+use super::join::Join;
 use super::route_errors::RouteErrors;
-use super::tasks;
+use crate::link::quic::path::Port;
+use crate::link::quic::tasks;
 
 /// Connections share a spare port for so long. The next attempt to reach a peer then tries a new flow.
 const FRESH: Duration = Duration::from_secs(2);
@@ -29,9 +30,12 @@ pub(crate) type OpenSpare = Box<dyn Fn() -> SpareSocket + Send + Sync>;
 pub(crate) type SpareSocket = io::Result<Arc<dyn AsyncUdpSocket>>;
 
 /// Receives from all ports, and sends from that of the connection whose task is running.
-pub(super) struct Ports {
-    pub(super) listening: Arc<Closable>,
-    pub(super) routes: Arc<RouteErrors>,
+pub(in crate::link::quic) struct Ports {
+    pub(in crate::link::quic) listening: Arc<Closable>,
+    pub(in crate::link::quic) routes: Arc<RouteErrors>,
+    pub(in crate::link::quic) join: Arc<Join>,
+    /// The longest packet that quinn receives.
+    max_packet: usize,
     open: Option<OpenSpare>,
     spares: Mutex<Spares>,
 }
@@ -48,20 +52,22 @@ struct Spares {
 }
 
 impl Ports {
-    pub(super) fn new(
+    pub(in crate::link::quic) fn new(
         listening: Arc<dyn AsyncUdpSocket>,
         open: Option<OpenSpare>,
+        max_packet: usize,
     ) -> io::Result<Arc<Self>> {
         let listening = Closable::new(listening)?;
-        Ok(Arc::new(Self { listening, routes: Arc::default(), open, spares: Mutex::default() }))
+        let (routes, join, spares) = Default::default();
+        Ok(Arc::new(Self { listening, routes, join, max_packet, open, spares }))
     }
 
-    pub(super) fn has_offload(&self) -> bool {
+    pub(in crate::link::quic) fn has_offload(&self) -> bool {
         self.listening.max_transmit_segments() > 1
     }
 
     /// A spare port that is not in `avoid`, if the node can have one.
-    pub(super) fn spare(&self, avoid: &[Arc<Closable>]) -> Option<Arc<Closable>> {
+    pub(in crate::link::quic) fn spare(&self, avoid: &[Arc<Closable>]) -> Option<Arc<Closable>> {
         let mut spares = self.spares();
         let open = self.open.as_ref().filter(|_| !spares.closed)?;
         spares.sockets.retain(|(socket, _)| socket.strong_count() > 0);
@@ -86,7 +92,7 @@ impl Ports {
 
     /// Waits up to `limit` for quinn to release the ports, and then takes them away. quinn keeps them until its last
     /// connection is gone. With a distant or overloaded peer that takes seconds, in which no other node could bind the address.
-    pub(super) async fn release(ports: &Weak<Self>, limit: Duration) {
+    pub(in crate::link::quic) async fn release(ports: &Weak<Self>, limit: Duration) {
         let until = Instant::now() + limit;
         // quinn does not report when its endpoint's task ends.
         while ports.strong_count() > 0 && Instant::now() < until {
@@ -110,6 +116,34 @@ impl Ports {
             Port::Listening => action(&self.listening),
             Port::Spare(socket) => action(&socket),
         }
+    }
+
+    fn poll_ports(
+        &self,
+        cx: &mut Context<'_>,
+        buffers: &mut [IoSliceMut<'_>],
+        metas: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        let mut spares = self.spares();
+        let ports = spares.sockets.len() + 1;
+        spares.first = (spares.first + 1) % ports;
+        for n in (spares.first..ports).chain(0..spares.first) {
+            let Some((spare, _)) = spares.sockets.get(n) else {
+                match self.listening.poll_recv(cx, buffers, metas) {
+                    Poll::Pending => continue,
+                    received => return received,
+                }
+            };
+            let Some(spare) = spare.upgrade() else { continue };
+            match spare.poll_recv(cx, buffers, metas) {
+                Poll::Pending => {}
+                // An error would end the endpoint. The port's connections notice the silence, and move on.
+                Poll::Ready(Err(e)) if e.kind() != io::ErrorKind::ConnectionReset => spare.close(),
+                received => return received,
+            }
+        }
+        spares.receiver = Some(cx.waker().clone());
+        Poll::Pending
     }
 
     fn spares(&self) -> MutexGuard<'_, Spares> {
@@ -157,26 +191,7 @@ impl AsyncUdpSocket for Ports {
         buffers: &mut [IoSliceMut<'_>],
         metas: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let mut spares = self.spares();
-        let ports = spares.sockets.len() + 1;
-        spares.first = (spares.first + 1) % ports;
-        for n in (spares.first..ports).chain(0..spares.first) {
-            let Some((spare, _)) = spares.sockets.get(n) else {
-                match self.listening.poll_recv(cx, buffers, metas) {
-                    Poll::Pending => continue,
-                    received => return received,
-                }
-            };
-            let Some(spare) = spare.upgrade() else { continue };
-            match spare.poll_recv(cx, buffers, metas) {
-                Poll::Pending => {}
-                // An error would end the endpoint. The port's connections notice the silence, and move on.
-                Poll::Ready(Err(e)) if e.kind() != io::ErrorKind::ConnectionReset => spare.close(),
-                received => return received,
-            }
-        }
-        spares.receiver = Some(cx.waker().clone());
-        Poll::Pending
+        self.join.poll_recv(buffers, metas, |buffers, metas| self.poll_ports(cx, buffers, metas))
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
@@ -185,11 +200,12 @@ impl AsyncUdpSocket for Ports {
 
     fn max_transmit_segments(&self) -> usize {
         // The pacer and the range of `max_udp_payload` need this limit, which quinn has but does not promise.
-        self.sending(Closable::max_transmit_segments).min(QUINN_BATCH)
+        self.sending(Closable::max_transmit_segments).min(tasks::split().max_packets())
     }
 
     fn max_receive_segments(&self) -> usize {
-        self.listening.max_receive_segments()
+        // quinn multiplies this by the longest packet, for each of its buffers.
+        self.listening.max_receive_segments().min(MAX_BYTES.div_ceil(self.max_packet))
     }
 
     fn may_fragment(&self) -> bool {
@@ -215,12 +231,4 @@ impl UdpPoller for Poller {
         let new = || (Arc::downgrade(&socket), Arc::clone(&socket).create_io_poller());
         self.spare.get_or_insert_with(new).1.as_mut().poll_writable(cx)
     }
-}
-
-/// Prepares a bound socket for an endpoint. On Linux it needs protection from dead hosts.
-pub(super) fn wrap_socket(socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
-    #[cfg(target_os = "linux")]
-    return Ok(Arc::new(super::socket::Socket::new(socket)?));
-    #[cfg(not(target_os = "linux"))]
-    quinn::Runtime::wrap_udp_socket(&quinn::TokioRuntime, socket)
 }

@@ -14,7 +14,7 @@ use quinn::{AsyncUdpSocket, UdpPoller};
 
 /// Once closed, it discards what is sent and receives nothing.
 #[derive(Debug)]
-pub(super) struct Closable {
+pub(in crate::link::quic) struct Closable {
     /// Locked before `pollers`.
     socket: RwLock<Option<Arc<dyn AsyncUdpSocket>>>,
     /// Each connection has a poller, which keeps the socket open too.
@@ -25,13 +25,13 @@ pub(super) struct Closable {
 type Slot = Mutex<Option<Pin<Box<dyn UdpPoller>>>>;
 
 impl Closable {
-    pub(super) fn new(socket: Arc<dyn AsyncUdpSocket>) -> io::Result<Arc<Self>> {
+    pub(in crate::link::quic) fn new(socket: Arc<dyn AsyncUdpSocket>) -> io::Result<Arc<Self>> {
         let local = socket.local_addr()?;
         Ok(Arc::new(Self { socket: RwLock::new(Some(socket)), pollers: Mutex::default(), local }))
     }
 
     /// Releases the socket at once. Wakes no task: closed connections end by their timers.
-    pub(super) fn close(&self) {
+    pub(in crate::link::quic) fn close(&self) {
         *self.socket.write().unwrap_or_else(PoisonError::into_inner) = None;
         for slot in lock(&self.pollers).iter().filter_map(Weak::upgrade) {
             *lock(&slot) = None;

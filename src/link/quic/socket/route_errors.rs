@@ -7,15 +7,15 @@ use std::sync::{Arc, Weak};
 use dashmap::DashMap;
 use tokio::sync::SetOnce;
 
-use super::link::canonical;
 use crate::error::AssociationError;
+use crate::link::quic::link::canonical;
 
 /// The addresses that are being dialled.
 #[derive(Debug, Default)]
-pub(super) struct RouteErrors(DashMap<SocketAddr, Weak<SetOnce<String>>>);
+pub(in crate::link::quic) struct RouteErrors(DashMap<SocketAddr, Weak<SetOnce<String>>>);
 
 impl RouteErrors {
-    pub(super) fn report(&self, to: SocketAddr, error: &io::Error) {
+    pub(in crate::link::quic) fn report(&self, to: SocketAddr, error: &io::Error) {
         // Not `EPERM`: a packet filter may pass the next packet, or another port.
         const EACCES: i32 = 13;
         let reason = match error.kind() {
@@ -35,7 +35,7 @@ impl RouteErrors {
     }
 
     /// Catches the errors for `to` from now on.
-    pub(super) fn watch(self: &Arc<Self>, to: SocketAddr) -> Watch {
+    pub(in crate::link::quic) fn watch(self: &Arc<Self>, to: SocketAddr) -> Watch {
         let to = canonical(to);
         let mut entry = self.0.entry(to).or_default();
         let reason = entry.upgrade().unwrap_or_default();
@@ -44,14 +44,14 @@ impl RouteErrors {
     }
 }
 
-pub(super) struct Watch {
+pub(in crate::link::quic) struct Watch {
     all: Arc<RouteErrors>,
     to: SocketAddr,
     reason: Arc<SetOnce<String>>,
 }
 
 impl Watch {
-    pub(super) async fn error(&self) -> AssociationError {
+    pub(in crate::link::quic) async fn error(&self) -> AssociationError {
         AssociationError::NoRoute(self.reason.wait().await.clone())
     }
 }

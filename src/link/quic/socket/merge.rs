@@ -13,15 +13,14 @@ use std::task::{Context, Poll};
 use quinn::udp::{EcnCodepoint, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 
-/// How many packets quinn sends at a time.
-pub(super) const QUINN_BATCH: usize = 10;
+use super::MAX_BYTES;
 
-/// What one UDP datagram holds before it is segmented.
-const MAX_BYTES: usize = 65_507;
+/// How many packets quinn sends at a time.
+pub(in crate::link::quic) const QUINN_BATCH: usize = 10;
 
 /// Packets that wait for more. It holds memory only meanwhile.
 #[derive(Debug, Default)]
-pub(super) struct Batch(Option<Packets>);
+pub(in crate::link::quic) struct Batch(Option<Packets>);
 
 #[derive(Debug)]
 struct Packets {
@@ -85,7 +84,7 @@ impl Batch {
     }
 
     /// Sends the packets that wait. After `WouldBlock` they still do; after another error they are lost.
-    fn flush(&mut self, socket: &dyn AsyncUdpSocket) -> io::Result<()> {
+    pub(super) fn flush(&mut self, socket: &dyn AsyncUdpSocket) -> io::Result<()> {
         let Some(Packets { header, segment_size, bytes }) = &self.0 else { return Ok(()) };
         let Header { destination, ecn, src_ip } = *header;
         let segment_size = Some(*segment_size);
@@ -100,15 +99,15 @@ impl Batch {
 
 /// Sends what a run of a connection's task has left in its batch.
 #[derive(Default)]
-pub(super) struct Outlet {
-    pub(super) batch: Batch,
+pub(in crate::link::quic) struct Outlet {
+    pub(in crate::link::quic) batch: Batch,
     /// Exists while the socket is full.
     poller: Option<Pin<Box<dyn UdpPoller>>>,
 }
 
 impl Outlet {
     /// If the socket is full, the task is woken when it is writable.
-    pub(super) fn flush<S: AsyncUdpSocket>(
+    pub(in crate::link::quic) fn flush<S: AsyncUdpSocket>(
         &mut self,
         cx: &mut Context<'_>,
         socket: impl Fn() -> Option<Arc<S>>,

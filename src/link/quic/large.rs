@@ -1,0 +1,59 @@
+//! Large packets: on a fast and clean path, quinn makes packets of 15 kB, and the socket sends each as several datagrams.
+//!
+//! quinn's packets are as long as its path MTU, which only its own search changes. It searches anew at once after a *black hole*: four
+//! separate losses of full packets, with no full packet acknowledged since. So a connection changes its size in two steps:
+//!
+//! 1. The socket discards full packets. The [task](run) sends DATAGRAM frames that fill a packet, and between them some that nearly do
+//!    and get through. quinn finds a black hole within two round trips, or else after four probe timeouts.
+//! 2. quinn searches upwards from 1200 bytes. The socket sends its probes in parts, or leaves them to the path.
+//!
+//! The [policy] decides when.
+
+mod policy;
+
+use std::sync::{Arc, Weak};
+
+use bytes::Bytes;
+use quinn::Connection;
+
+pub(super) use policy::{Ack, Policy};
+
+use super::flow::Flow;
+use super::path::Path;
+use super::socket::Ports;
+use crate::wire::flow::Message;
+use crate::wire::parts::MAX_PACKET;
+
+/// One more than quinn needs, because a packet between two of them may be lost.
+const LOSSES: usize = 5;
+
+/// A DATAGRAM frame that is this much shorter than the longest leaves no room for stream data, and quinn does not pad its packet.
+const NEARLY_FULL: usize = 12;
+
+/// The room that those frames need in quinn's buffers for datagrams.
+pub(super) const RECEIVE_BUFFER: usize = MAX_PACKET as usize + 1024;
+pub(super) const SEND_BUFFER: usize = 2 * LOSSES * (MAX_PACKET as usize + 64);
+
+static FILLER: [u8; MAX_PACKET as usize] = [0; _];
+
+/// Offers the peer to join its parts, and changes the size of this node's packets. It runs for as long as the flow task.
+pub(super) async fn run(
+    connection: Connection,
+    path: Arc<Path>,
+    flow: Arc<Flow>,
+    ports: Weak<Ports>,
+) {
+    let Some(offer) = ports.upgrade().and_then(|ports| ports.join.offer()) else { return };
+    flow.send(Message::LargePackets { token: offer.token });
+    let token = *flow.peer_token.wait().await;
+    path.packet_size(|policy| policy.on_offer(token));
+    loop {
+        path.resize.notified().await;
+        let Some(full) = connection.max_datagram_size() else { continue };
+        if path.packet_size(Policy::begin_change) {
+            for len in [full, full.saturating_sub(NEARLY_FULL)].repeat(LOSSES) {
+                let _ = connection.send_datagram(Bytes::from_static(&FILLER[..len]));
+            }
+        }
+    }
+}

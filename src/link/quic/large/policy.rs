@@ -1,0 +1,265 @@
+//! Decides when a connection sends large packets. Pure: time comes in as an argument.
+//!
+//! ```text
+//!  plain ── fast and clean ──▶ rising ── the MTU changes ──▶ large ── slow or lossy ──▶ falling ── the MTU falls ──▶ plain
+//! ```
+
+use std::ops::RangeInclusive;
+use std::time::{Duration, Instant};
+
+use crate::link::quic::socket::{Parts, Split};
+use crate::stats::LargePackets;
+use crate::wire::parts::Token;
+
+/// The path is judged whenever packets have been in flight for so long.
+const PERIOD: Duration = Duration::from_millis(100);
+/// One acknowledgement counts for at most this time, because a process may have stood still.
+const MAX_WEIGHT: Duration = Duration::from_millis(40);
+
+/// A change takes some twenty round trips with small packets, so only a LAN's are short enough.
+const MAX_RTT: Duration = Duration::from_millis(5);
+
+/// Large packets begin if less than the first part of the bytes is lost, and end above the second. Each lost datagram loses eleven.
+const CLEAN: f64 = 0.0005;
+const LOSSY: f64 = 0.01;
+
+/// The wait before the next attempt. It doubles, unless the last one has lasted for the longest wait.
+const WAITS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(32);
+
+/// quinn pads a packet that lacks at most so many bytes.
+const FULL: u16 = 16;
+/// quinn's least MTU. Only the loss of longer packets shows a black hole.
+const MIN_MTU: u16 = 1200;
+
+#[derive(Debug, Clone)]
+pub(in crate::link::quic) struct Policy {
+    /// The longest plain packet.
+    max_plain: u16,
+    /// Large packets begin at this rate in bytes per second, and end at half of it.
+    min_rate: f64,
+    token: Option<Token>,
+    mtu: u16,
+    /// `Some` from the end of the rise to the end of the fall.
+    parts: Option<Parts>,
+    change: Change,
+    /// When the packets of the last change were sent, and their length.
+    discarded: Option<(RangeInclusive<Instant>, u16)>,
+    period: Period,
+    /// When the last change was decided, and how long after a fall the next has to wait.
+    decided: Option<Instant>,
+    wait: Duration,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Change {
+    None,
+    Wanted,
+    /// Full packets are discarded.
+    Running,
+}
+
+#[derive(Debug, Clone, Default)]
+struct Period {
+    last_ack: Option<Instant>,
+    time: Duration,
+    /// The part of `time` in which the path limited the sender.
+    backlogged: Duration,
+    acked: u64,
+    lost: u64,
+    near: bool,
+}
+
+/// One acknowledgement: the bytes that it is for, and when the newest were sent.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::link::quic) struct Ack {
+    pub(in crate::link::quic) bytes: u64,
+    pub(in crate::link::quic) newest: Instant,
+    pub(in crate::link::quic) backlogged: bool,
+}
+
+impl Policy {
+    pub(in crate::link::quic) fn new(max_plain: u16, min_rate: f64) -> Self {
+        Self {
+            max_plain,
+            min_rate,
+            token: None,
+            mtu: MIN_MTU,
+            parts: None,
+            change: Change::None,
+            discarded: None,
+            period: Period::default(),
+            decided: None,
+            wait: Duration::ZERO,
+        }
+    }
+
+    pub(in crate::link::quic) fn on_offer(&mut self, token: Token) {
+        self.token = Some(token);
+    }
+
+    pub(in crate::link::quic) fn split(&self) -> Split {
+        let limit = match (self.change, self.parts) {
+            (Change::Running, _) => self.mtu - FULL - 1,
+            (_, Some(_)) => u16::MAX,
+            (_, None) => self.max_plain,
+        };
+        Split { limit, parts: self.parts, mtu: self.mtu }
+    }
+
+    /// What is in use, and the longest datagram.
+    pub(in crate::link::quic) fn status(&self) -> (LargePackets, u16) {
+        match (self.token, self.parts) {
+            (_, Some(parts)) if self.mtu > parts.datagram => (LargePackets::InUse, parts.datagram),
+            (Some(_), _) => (LargePackets::Available, self.mtu),
+            (None, _) => (LargePackets::Off, self.mtu),
+        }
+    }
+
+    pub(in crate::link::quic) fn on_sent(&mut self, now: Instant) {
+        if self.change == Change::Running {
+            let first = self.discarded.take().map_or(now, |(sent, _)| *sent.start());
+            self.discarded = Some((first..=now, self.mtu));
+        }
+    }
+
+    /// Returns whether the size is to change.
+    pub(in crate::link::quic) fn on_ack(&mut self, now: Instant, ack: Ack) -> bool {
+        if self.token.is_none() || self.change != Change::None {
+            return false;
+        }
+        let period = &mut self.period;
+        let since = period.last_ack.replace(now).map_or(ack.newest, |last| last.max(ack.newest));
+        let weight = now.duration_since(since).min(MAX_WEIGHT);
+        period.time += weight;
+        period.backlogged += weight * u32::from(ack.backlogged);
+        period.acked += ack.bytes;
+        period.near |= now.duration_since(ack.newest) <= MAX_RTT;
+        if period.time < PERIOD {
+            return false;
+        }
+        let next = Period { last_ack: Some(now), ..Period::default() };
+        let Period { time, backlogged, acked, lost, near, .. } = std::mem::replace(period, next);
+        let (rate, loss) = (acked as f64 / time.as_secs_f64(), lost as f64 / acked as f64);
+        let lasted = self.decided.map_or(Duration::MAX, |at| now.duration_since(at));
+        let wanted = match self.parts {
+            None => near && rate >= self.min_rate && loss < CLEAN && lasted >= self.wait,
+            Some(_) => loss > LOSSY || (rate < self.min_rate / 2.0 && 2 * backlogged >= time),
+        };
+        if !wanted || self.mtu <= MIN_MTU + 2 * FULL {
+            return false;
+        }
+        if self.parts.is_some() {
+            let doubled = if lasted < *WAITS.end() { 2 * self.wait } else { Duration::ZERO };
+            self.wait = doubled.clamp(*WAITS.start(), *WAITS.end());
+        }
+        (self.change, self.decided) = (Change::Wanted, Some(now));
+        true
+    }
+
+    /// Returns whether the change is still wanted. From then on full packets are discarded.
+    pub(in crate::link::quic) fn begin_change(&mut self) -> bool {
+        let wanted = self.change == Change::Wanted;
+        if wanted {
+            (self.change, self.discarded) = (Change::Running, None);
+        }
+        wanted
+    }
+
+    /// Packets are lost, the last of which left at `sent`. Returns the bytes that the path has dropped, or else as an error how many
+    /// packets this node has discarded.
+    pub(in crate::link::quic) fn on_loss(&mut self, sent: Instant, bytes: u64) -> Result<u64, u64> {
+        if let Some((_, len)) = self.discarded.as_ref().filter(|(times, _)| times.contains(&sent)) {
+            return Err(bytes.div_ceil((*len).into()));
+        }
+        self.period.lost += bytes;
+        let parts = self.parts.map_or(1, |parts| self.mtu.div_ceil(parts.datagram));
+        Ok(bytes.div_ceil(parts.into()))
+    }
+
+    /// quinn has found a larger MTU or a black hole, or has begun a new path. Returns whether that has ended a change.
+    pub(in crate::link::quic) fn on_mtu(&mut self, mtu: u16) -> bool {
+        let before = std::mem::replace(&mut self.mtu, mtu);
+        let running = self.change == Change::Running;
+        self.period = Period::default();
+        self.parts = match self.parts {
+            None if running => self.token.map(|token| Parts { token, datagram: before }),
+            // Also a real black hole: the datagrams are too long by now.
+            Some(_) if mtu < before => None,
+            Some(_) => return false,
+            None => None,
+        };
+        self.change = Change::None;
+        running
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+    const FAST: u64 = 100_000;
+
+    struct Flow(Policy, Instant);
+
+    impl Flow {
+        fn new() -> Self {
+            let mut policy = Policy::new(6500, 60e6);
+            policy.on_mtu(1471);
+            policy.on_offer(Token(1));
+            Self(policy, Instant::now())
+        }
+
+        /// Carries `bytes` in each millisecond. Returns after how many the size has changed, if it does within a minute.
+        fn carry(&mut self, bytes: u64, lost: u64, rtt: u32, backlogged: bool) -> Option<u32> {
+            let Self(policy, now) = self;
+            let took = (1..60_000).find(|_| {
+                *now += MS;
+                policy.on_loss(*now, lost).unwrap();
+                policy.on_ack(*now, Ack { bytes, newest: *now - rtt * MS, backlogged })
+            })?;
+            assert!(policy.begin_change() && policy.on_mtu(1200));
+            policy.on_mtu(if policy.parts.is_some() { 15_194 } else { 1471 });
+            Some(took)
+        }
+    }
+
+    #[test]
+    fn only_a_fast_clean_near_path_rises() {
+        assert_eq!(Flow::new().carry(FAST, 0, 1, true), Some(100));
+        assert_eq!(Flow::new().carry(FAST / 2, 0, 1, true), None);
+        assert_eq!(Flow::new().carry(FAST, FAST / 1000, 1, true), None);
+        assert_eq!(Flow::new().carry(FAST, 0, 20, true), None);
+    }
+
+    #[test]
+    fn a_slow_or_lossy_path_falls_but_not_a_quiet_sender() {
+        for (bytes, lost, backlogged, falls) in
+            [(1250, 0, true, Some(100)), (FAST, FAST / 50, true, Some(100)), (1250, 0, false, None)]
+        {
+            let mut flow = Flow::new();
+            flow.carry(FAST, 0, 1, true);
+            assert_eq!(flow.0.status(), (LargePackets::InUse, 1471));
+            assert_eq!(flow.carry(bytes, lost, 1, backlogged), falls);
+        }
+    }
+
+    #[test]
+    fn failed_attempts_become_rare() {
+        let mut flow = Flow::new();
+        let waits = [(); 8].map(|()| {
+            let wait = flow.carry(FAST, 0, 1, true).unwrap() / 1000;
+            flow.carry(FAST, FAST, 1, true).unwrap();
+            wait
+        });
+        assert_eq!(waits, [0, 1, 2, 4, 8, 16, 32, 32]);
+    }
+
+    #[test]
+    fn a_real_black_hole_ends_large_packets() {
+        let mut flow = Flow::new();
+        flow.carry(FAST, 0, 1, true);
+        flow.0.on_mtu(1200);
+        assert_eq!(flow.0.split(), Split { limit: 6500, parts: None, mtu: 1200 });
+    }
+}

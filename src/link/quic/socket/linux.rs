@@ -1,0 +1,216 @@
+//! A UDP port on Linux whose send buffer cannot be blocked by dead hosts.
+//!
+//! A packet for a dead host on the local subnet waits 3 s for ARP or neighbour discovery, and Linux charges it to the
+//! sending socket for that time. A few such hosts fill the send buffer, and then nothing leaves for any peer. The packets
+//! cannot be taken back. Nor can they be withheld, because a new peer is as silent as a dead one until it gets a packet.
+//!
+//! So when such packets have filled a socket, the node binds another one to the same port, and sends from that. Peers and
+//! firewalls see no change. The kernel limits what waits for each host (`unres_qlen_bytes`), and frees it by itself.
+//!
+//! A socket that is full because the link is busy is not replaced: that backpressure keeps the interface's queue short.
+
+mod group;
+mod offload;
+mod unanswered;
+
+use std::fmt;
+use std::io::{self, ErrorKind, IoSliceMut};
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError, RwLock, RwLockReadGuard};
+use std::task::{Context, Poll, Waker, ready};
+use std::time::Instant;
+
+use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
+use quinn::{AsyncUdpSocket, UdpPoller};
+use socket2::SockRef;
+use tokio::io::Interest;
+use tokio::net::UdpSocket;
+use tokio::sync::Notify;
+
+use group::Group;
+use offload::Offload;
+use unanswered::{SILENCE, Unanswered};
+
+/// One UDP port, for one quinn endpoint.
+#[derive(Debug)]
+pub(super) struct Socket {
+    /// Locked before the mutexes below.
+    group: RwLock<Group>,
+    udp: UdpSocketState,
+    offload: Offload,
+    unanswered: Mutex<Unanswered>,
+    /// Whether senders have to wait. A stale value costs one more attempt.
+    full: AtomicBool,
+    /// Wakes the senders that wait for a socket which has been replaced.
+    replaced: Notify,
+    /// The receiving task, which has to poll each new socket.
+    receiver: Mutex<Waker>,
+    warning: Once,
+}
+
+impl Socket {
+    /// Takes over a bound socket. Must be called within a tokio runtime.
+    pub(super) fn new(socket: std::net::UdpSocket) -> io::Result<Self> {
+        let udp = UdpSocketState::new((&socket).into())?;
+        Ok(Self {
+            offload: Offload::new(udp.max_gso_segments()),
+            udp,
+            unanswered: Mutex::new(Unanswered::new(SockRef::from(&socket).send_buffer_size()?)),
+            group: RwLock::new(Group::new(socket)?),
+            full: AtomicBool::new(false),
+            replaced: Notify::new(),
+            receiver: Mutex::new(Waker::noop().clone()),
+            warning: Once::new(),
+        })
+    }
+
+    /// Sends without asking tokio, which takes a new socket for full until its next poll.
+    fn send(&self, socket: &UdpSocket, transmit: &Transmit<'_>) -> io::Result<()> {
+        self.offload.send(transmit, |transmit| self.udp.try_send(socket.into(), transmit))?;
+        lock(&self.unanswered).sent(transmit.destination.ip(), transmit.contents.len());
+        Ok(())
+    }
+
+    #[cold]
+    fn send_when_full(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        let mut group = self.group.write().unwrap_or_else(PoisonError::into_inner);
+        let blocked = lock(&self.unanswered).may_block(Instant::now());
+        if blocked {
+            self.replace(&mut group);
+        }
+        let socket = group.sender();
+        let send = || self.send(socket, transmit);
+        // Only an attempt through tokio clears the readiness that `writable` waits for.
+        let sent = send().or_else(|_| socket.try_io(Interest::WRITABLE, send));
+        let full = sent.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
+        self.full.store(full, Ordering::Relaxed);
+        sent
+    }
+
+    fn replace(&self, group: &mut Group) {
+        match group.replace_sender() {
+            Ok(()) => {
+                tracing::debug!("replaced a UDP socket that was full of packets for silent hosts");
+                lock(&self.unanswered).clear(Instant::now());
+                lock(&self.receiver).wake_by_ref();
+                self.replaced.notify_waiters();
+            }
+            Err(error) => self.warning.call_once(|| {
+                tracing::warn!(
+                    %error,
+                    "cannot open another UDP socket on the node's port, so dead peers may delay the others"
+                );
+            }),
+        }
+    }
+
+    async fn writable(self: Arc<Self>) -> io::Result<()> {
+        let replaced = self.replaced.notified();
+        let socket = Arc::clone(self.group().sender());
+        tokio::select! {
+            ready = socket.writable() => ready?,
+            () = replaced => {}
+            // By then a host may count as silent, or a replacement that failed may work.
+            () = tokio::time::sleep(SILENCE) => {}
+        }
+        self.full.store(false, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn group(&self) -> RwLockReadGuard<'_, Group> {
+        self.group.read().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl AsyncUdpSocket for Socket {
+    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
+        Box::pin(Poller { socket: self, waiting: None })
+    }
+
+    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        let sent = self.send(self.group().sender(), transmit);
+        match sent {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => self.send_when_full(transmit),
+            sent => sent,
+        }
+    }
+
+    fn poll_recv(
+        &self,
+        cx: &mut Context<'_>,
+        buffers: &mut [IoSliceMut<'_>],
+        metas: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        let group = self.group();
+        for socket in group.receivers() {
+            while socket.poll_recv_ready(cx)?.is_ready() {
+                let mut count = 0;
+                // An error concerns one packet. Passed on, it would end the endpoint.
+                let _ = socket.try_io(Interest::READABLE, || {
+                    count = self.udp.recv(socket.into(), buffers, metas)?;
+                    // A short read has emptied the socket. Saying so saves the system call that would find it out.
+                    if count < buffers.len() { Err(ErrorKind::WouldBlock.into()) } else { Ok(()) }
+                });
+                if count == 0 {
+                    continue;
+                }
+                let (now, mut unanswered) = (Instant::now(), lock(&self.unanswered));
+                for from_one in metas[..count].chunk_by(|a, b| a.addr == b.addr) {
+                    unanswered.heard(from_one[0].addr.ip(), now);
+                }
+                return Poll::Ready(Ok(count));
+            }
+        }
+        lock(&self.receiver).clone_from(cx.waker());
+        Poll::Pending
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.group().sender().local_addr()
+    }
+
+    fn max_transmit_segments(&self) -> usize {
+        self.offload.max_segments()
+    }
+
+    fn max_receive_segments(&self) -> usize {
+        self.udp.gro_segments()
+    }
+
+    fn may_fragment(&self) -> bool {
+        self.udp.may_fragment()
+    }
+}
+
+/// Makes one connection wait while the socket is full.
+struct Poller {
+    socket: Arc<Socket>,
+    waiting: Option<Writable>,
+}
+
+type Writable = Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>;
+
+impl UdpPoller for Poller {
+    fn poll_writable(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let Self { socket, waiting } = self.get_mut();
+        let mut result = Ok(());
+        if socket.full.load(Ordering::Relaxed) {
+            let writable = waiting.get_or_insert_with(|| Box::pin(Arc::clone(socket).writable()));
+            result = ready!(writable.as_mut().poll(cx));
+        }
+        *waiting = None;
+        Poll::Ready(result)
+    }
+}
+
+impl fmt::Debug for Poller {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Poller").finish_non_exhaustive()
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
