@@ -17,6 +17,7 @@ mod cap;
 mod competition;
 mod decrease;
 mod delay;
+mod floor;
 mod jitter;
 mod pacer;
 mod standstill;
@@ -348,7 +349,7 @@ impl LowDelay {
         }
         // A competing flow takes what a stalled sender leaves, so that may send a window at once, as TCP does.
         self.pacer.catch_up = self.delays.competing_queue().map_or(0.0, |_| self.window_time());
-        let least = self.least_rate().min(self.rate_before);
+        let least = self.least_rate().max(self.delays.floor()).min(self.rate_before);
         let first_step = self.first_step(self.smoothed_rtt.unwrap_or_default());
         let Some(decrease) = &mut self.decrease else { return };
         if sample.sent.at < self.decrease_at {

@@ -150,7 +150,7 @@ mod tests {
         let config = Config::builder("sys").build().unwrap();
         let limit = |peers| config.memory_limit(peers);
         assert_eq!(limit(0) / MIB, 368);
-        assert_eq!(config.for_peer() / MIB, 103);
+        assert_eq!(config.for_peer() / MIB, 104);
         // The capacity of eight lanes counts twice. With up to eight peers, each can also use its whole peer
         // budget, twice. With more peers the node's budget is the limit.
         let peer = config.for_peer() + MIB;

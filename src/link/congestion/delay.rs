@@ -11,6 +11,7 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use super::competition::Competition;
+use super::floor::Floor;
 use super::jitter::Jitter;
 use super::thresholds::{FLAT, TOLERANCE};
 
@@ -125,6 +126,7 @@ pub(super) struct Delays {
     /// Whether the buffer has overflowed since the last decrease.
     overflowed: bool,
     competition: Competition,
+    floor: Floor,
 }
 
 impl Delays {
@@ -155,6 +157,12 @@ impl Delays {
             self.jitter.fade(passed);
         }
         self.competition.note_queue(self.others_queue(), rate, self.wired);
+        // After an overflow the competing flow decreases too.
+        if self.competition.is_present() && !self.overflowed {
+            self.floor.add(passed, sent.bytes_since(last.sent), self.whole_queue(delay));
+        } else {
+            self.floor = Floor::default();
+        }
         let remembered = self.round_trip * (-passed / ROUND_TRIP_MEMORY).exp();
         self.round_trip = remembered.max(round_trip - (delay - self.base));
 
@@ -191,10 +199,15 @@ impl Delays {
             .then(|| self.base - self.least + self.competition.hidden_queue())
     }
 
+    /// The rate below which a decrease would only give the link to a competing flow.
+    pub(super) fn floor(&self) -> f64 {
+        self.last.map_or(0.0, |(_, last)| self.floor.rate(self.whole_queue(last.delay)))
+    }
+
     /// The queue that remains at `delay`, if a decrease has taken most of it away from its `peak`. Then it follows this flow's rate,
     /// though it seemed to be a competing flow's.
     pub(super) fn own_remainder(&self, peak: f64, delay: f64) -> Option<f64> {
-        let [peak, left] = [peak, delay].map(|d| d - self.least + self.competition.hidden_queue());
+        let [peak, left] = [peak, delay].map(|delay| self.whole_queue(delay));
         (self.competition.is_present() && left < peak / 2.0).then_some(left.max(0.0))
     }
 
@@ -268,6 +281,10 @@ impl Delays {
 
     /// The part of a delay that jitter does not explain.
     fn queue(&self, delay: f64) -> f64 {
-        (delay - self.least + self.competition.hidden_queue() - self.jitter.size()).max(0.0)
+        (self.whole_queue(delay) - self.jitter.size()).max(0.0)
+    }
+
+    fn whole_queue(&self, delay: f64) -> f64 {
+        delay - self.least + self.competition.hidden_queue()
     }
 }
