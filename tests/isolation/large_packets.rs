@@ -1,10 +1,12 @@
 //! Large packets are used on a fast and clean path, and only there.
 
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_quic::bench_support::large_packets_from;
 use cluster_quic::observability::LargePackets;
-use cluster_quic::{ConfigBuilder, LinkStats, Peer};
+use cluster_quic::{AssociationError, ConfigBuilder, LinkStats, Peer};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
@@ -13,40 +15,43 @@ use crate::world::{Node, Nowhere, Probe, World, keep_full, targets};
 
 const MS: Duration = Duration::from_millis(1);
 
-/// 1 Gbit/s.
+/// 100 Mbit/s. Here that is fast, because simulating more takes long.
 fn lan() -> Pipe {
-    Pipe { rate: Some(125e6), queue: 1_000_000, ..Pipe::default() }
+    Pipe { rate: Some(12.5e6), ..Pipe::default() }
 }
+
+const FAST: f64 = 6e6;
 
 /// One node floods the other.
 struct Flood {
     world: World,
     nodes: [Node; 2],
     peer: Peer,
-    pipe: PipeId,
+    pipes: [PipeId; 2],
     _load: JoinSet<()>,
 }
 
 impl Flood {
     async fn new(pipe: &Pipe, adapt: [fn(ConfigBuilder) -> ConfigBuilder; 2]) -> Self {
         let world = World::new();
-        let nodes = adapt.map(|adapt| world.node(adapt, Arc::new(Nowhere)));
-        let [pipe, _] = world.join(&nodes[0], &nodes[1], pipe);
+        world.simulated.network.enable_offload();
+        let node = |adapt: fn(_) -> _| {
+            world.node(|config| adapt(large_packets_from(config, FAST)), Arc::new(Nowhere))
+        };
+        let nodes = adapt.map(node);
+        let pipes = world.join(&nodes[0], &nodes[1], pipe);
         let peer = nodes[0].connect(&nodes[1]).await;
         sleep(1000 * MS).await;
         let _load = keep_full(&peer, &targets(&peer)[..1], 60_000);
-        Self { world, nodes, peer, pipe, _load }
+        Self { world, nodes, peer, pipes, _load }
     }
 
     async fn large() -> Self {
         let mut flood = Self::new(&lan(), [|config| config; 2]).await;
-        // The startup overflows the queue.
-        sleep(150 * MS).await;
-        let lost = flood.link().lost_packets;
         let (took, gossip) = flood.until(LargePackets::InUse).await;
-        assert!(took < 250 * MS && gossip < 15 * MS, "after {took:?}, gossip {gossip:?}");
-        sleep(60 * MS).await;
-        assert_eq!(flood.link().lost_packets, lost, "what the node discards is not lost");
+        assert!(took < 300 * MS && gossip < 30 * MS, "after {took:?}, gossip {gossip:?}");
+        sleep(150 * MS).await;
+        assert_eq!(flood.link().lost_packets, 0, "what the node discards is not lost");
         flood
     }
 
@@ -55,7 +60,22 @@ impl Flood {
     }
 
     fn change(&self, change: impl FnOnce(&mut Pipe)) {
-        self.world.simulated.network.change(self.pipe, change);
+        self.world.simulated.network.change(self.pipes[0], change);
+    }
+
+    fn partition(&self, cut: bool) {
+        self.pipes
+            .iter()
+            .for_each(|pipe| self.world.simulated.network.change(*pipe, |pipe| pipe.cut = cut));
+    }
+
+    fn address(&self, n: usize) -> SocketAddr {
+        ([127, 0, 0, 1], self.nodes[n].address().port()).into()
+    }
+
+    async fn assert_goes_on(&self, case: &str) {
+        let (rate, _) = self.carries(1500 * MS).await;
+        assert!(rate > 0.0 && self.peer.stats().associations == 1, "{case}: {:?}", self.link());
     }
 
     /// Returns how long that took, and the longest that gossip took meanwhile.
@@ -85,8 +105,8 @@ impl Flood {
 #[tokio::test(start_paused = true)]
 async fn a_fast_path_gets_large_packets() {
     let flood = Flood::large().await;
-    let (rate, packet) = flood.carries(100 * MS).await;
-    assert!(rate > 80e6 && packet > 12_000, "{rate} B/s, {packet} B in a packet");
+    let (rate, packet) = flood.carries(500 * MS).await;
+    assert!(rate > 10e6 && packet > 12_000, "{rate} B/s, {packet} B in a packet");
     assert_eq!(flood.link().mtu, 1471);
 }
 
@@ -97,15 +117,15 @@ async fn loss_ends_them_until_it_has_ended() {
     let (took, gossip) = flood.until(LargePackets::Available).await;
     assert!(took < 300 * MS && gossip < 50 * MS, "after {took:?}, gossip {gossip:?}");
     sleep(200 * MS).await;
-    let (rate, packet) = flood.carries(100 * MS).await;
-    assert!(rate > 60e6 && packet > 1300, "{rate} B/s, {packet} B in a packet");
+    let (rate, packet) = flood.carries(500 * MS).await;
+    assert!(rate > 8e6 && packet > 1300, "{rate} B/s, {packet} B in a packet");
     flood.change(|pipe| pipe.loss = 0.0);
     assert!(flood.until(LargePackets::InUse).await.0 < 1500 * MS);
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_slower_path_ends_them_within_a_second() {
-    for rate in [12.5e6, 1.25e6] {
+    for rate in [2.5e6, 1.25e6] {
         let mut flood = Flood::large().await;
         flood.change(|pipe| (pipe.rate, pipe.queue) = (Some(rate), 300_000));
         let (took, gossip) = flood.until(LargePackets::Available).await;
@@ -115,6 +135,69 @@ async fn a_slower_path_ends_them_within_a_second() {
         assert!(carried > 0.8 * rate, "{carried} of {rate} B/s");
         assert_eq!((flood.link().mtu, flood.peer.stats().associations), (1471, 1));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_connection_outlasts_a_fall_behind_a_long_queue() {
+    for (rate, queue) in [(125e3, 300_000), (625e3, 1_000_000)] {
+        let flood = Flood::large().await;
+        flood.change(|pipe| (pipe.rate, pipe.queue) = (Some(rate), queue));
+        sleep(6000 * MS).await;
+        flood.assert_goes_on(&format!("{rate} B/s")).await;
+        assert_eq!(flood.link().large_packets, LargePackets::Available, "{rate} B/s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_connection_outlasts_a_silence_in_a_change() {
+    let mut flood = Flood::new(&lan(), [|config| config; 2]).await;
+    let (rise, _) = flood.until(LargePackets::InUse).await;
+    for (early, is_partition) in [(6 * MS, false), (12 * MS, true), (18 * MS, false)] {
+        let flood = Flood::new(&lan(), [|config| config; 2]).await;
+        sleep(rise - early).await;
+        if is_partition {
+            flood.partition(true);
+            sleep(3200 * MS).await;
+            flood.partition(false);
+        } else {
+            flood.world.simulated.network.drop_flow((flood.address(0), flood.address(1)), true);
+        }
+        // Slower, because only the connection's fate matters from here on.
+        flood.change(|pipe| pipe.rate = Some(1e6));
+        flood.assert_goes_on(&format!("{early:?} early, partition: {is_partition}")).await;
+        flood.assert_goes_on(&format!("{early:?} early, partition: {is_partition}, later")).await;
+    }
+}
+
+/// The acceptor's quinn begins a path for the other address, cannot validate it, and returns to the one with large packets.
+#[tokio::test(start_paused = true)]
+async fn they_go_on_after_a_failed_migration() {
+    let Flood { world, nodes: [dialler, acceptor], pipes: [there, back], .. } =
+        Flood::new(&lan(), [|config| config; 2]).await;
+    let peer = acceptor.peer(&dialler);
+    let _load = keep_full(&peer, &targets(&peer)[..1], 60_000);
+    let mut flood = Flood { world, nodes: [acceptor, dialler], peer, pipes: [back, there], _load };
+    flood.until(LargePackets::InUse).await;
+    sleep(150 * MS).await;
+    let (network, other) = (&flood.world.simulated.network, ([127, 0, 0, 2], 20_000).into());
+    network.rebind(flood.address(1), other, false);
+    network.drop_flow((flood.address(0), other), true);
+    sleep(5 * MS).await;
+    flood.partition(true);
+    network.restore(flood.address(1));
+    sleep(800 * MS).await;
+    flood.partition(false);
+    flood.assert_goes_on("on the old path").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_restarted_peer_resets_the_connection() {
+    let flood = Flood::large().await;
+    flood.world.simulated.network.unplug(flood.address(1));
+    sleep(300 * MS).await;
+    let _new = flood.world.restart(2);
+    sleep(200 * MS).await;
+    assert_eq!(flood.peer.stats().last_error, Some(AssociationError::Reset));
 }
 
 #[tokio::test(start_paused = true)]
@@ -130,7 +213,7 @@ async fn a_lower_path_mtu_is_found() {
 async fn other_paths_keep_plain_packets() {
     for pipe in [
         Pipe { loss: 0.01, ..lan() },
-        Pipe { rate: Some(25e6), ..lan() },
+        Pipe { rate: Some(5e6), ..lan() },
         Pipe { delay: 4 * MS, ..lan() },
     ] {
         let flood = Flood::new(&pipe, [|config| config; 2]).await;
@@ -150,7 +233,7 @@ async fn either_node_can_turn_them_off() {
     ];
     for adapt in off.into_iter().flat_map(|off| [[off, |config| config], [|config| config, off]]) {
         let flood = Flood::new(&lan(), adapt).await;
-        sleep(20 * MS).await;
+        sleep(300 * MS).await;
         assert_eq!(flood.link().large_packets, LargePackets::Off);
     }
 }

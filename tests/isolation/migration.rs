@@ -235,11 +235,16 @@ async fn a_spare_port_may_be_dropped_too() {
         sleep(SECOND / 10).await;
         pair.drop_flows(&pair.flows(&[0, 1]), true);
         let (dialler, acceptor) = (pair.address(0), pair.address(1));
+        pair.network().record();
         let next_spare = async {
-            while pair.network().flow(dialler, acceptor).0 == dialler {
-                sleep(SECOND / 10_000).await;
-            }
-            let (spare, _) = pair.network().flow(dialler, acceptor);
+            // The latest flow will not do, because the acceptor may have dialled meanwhile.
+            let is_spare = |(from, to)| to == acceptor.port() && from != dialler.port();
+            let spare = loop {
+                match pair.network().trace().iter().find(|packet| is_spare(packet.ports)) {
+                    Some(packet) => break SocketAddr::new(dialler.ip(), packet.ports.0),
+                    None => sleep(SECOND / 1000).await,
+                }
+            };
             pair.drop_flows(&[(spare, acceptor), (acceptor, spare)], true);
         };
         let (took, ()) = tokio::join!(echo(&mut stream), next_spare);

@@ -49,6 +49,8 @@ struct State {
     /// The source and destination of the latest packet from one node to another, by their listening addresses.
     flows: HashMap<(SocketAddr, SocketAddr), (SocketAddr, SocketAddr)>,
     sent: u64,
+    /// Whether sockets take many packets in one send, as on Linux.
+    offload: bool,
     /// Packets that closed sockets have sent.
     late: u64,
     trace: Option<Vec<Traced>>,
@@ -80,6 +82,7 @@ impl Network {
             dropped: HashSet::new(),
             flows: HashMap::new(),
             sent: 0,
+            offload: false,
             late: 0,
             trace: None,
             begin: Instant::now(),
@@ -139,6 +142,11 @@ impl Network {
             lock(&spare.inbox).paused_until = lock(&inbox).paused_until;
             Ok(spare)
         }
+    }
+
+    /// From now on sockets take many packets in one send, as on Linux.
+    pub(crate) fn enable_offload(&self) {
+        self.state().offload = true;
     }
 
     /// How many spare sockets are open.

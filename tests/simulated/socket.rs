@@ -224,6 +224,10 @@ impl AsyncUdpSocket for Socket {
         Ok(self.address)
     }
 
+    fn max_transmit_segments(&self) -> usize {
+        if self.network.state().offload { 64 } else { 1 }
+    }
+
     /// Path MTU discovery is off otherwise.
     fn may_fragment(&self) -> bool {
         false

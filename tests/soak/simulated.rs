@@ -37,6 +37,7 @@ fn socket(member: usize) -> SocketAddr {
 impl Simulation {
     pub(crate) fn new(seed: u64, journal: &Path) -> Self {
         let mut world = crate::world::World::new(Pipe::default());
+        world.network.enable_offload();
         world.network = Network::new(seed, Pipe::default());
         let pairs = (0..MEMBERS).flat_map(|from| (0..MEMBERS).map(move |to| (from, to)));
         let pipes = pairs.map(|(from, to)| {

@@ -47,7 +47,6 @@ impl ControllerFactory for Factory {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
         let plain = || Path::new(Port::Listening, large::Policy::new(u16::MAX, f64::INFINITY));
         let path = self.path.clone().unwrap_or_else(plain);
-        path.on_mtu(current_mtu);
         let inner = match self.cubic.clone() {
             Some(cubic) => cubic.build(now, current_mtu),
             None => {
@@ -61,7 +60,7 @@ impl ControllerFactory for Factory {
                 })
             }
         };
-        Box::new(Observed { inner, path, acked: None })
+        Box::new(Observed { inner, path, size: large::Size::plain(current_mtu), acked: None })
     }
 }
 
@@ -166,6 +165,7 @@ pub(super) fn lift_window(connection: &Connection) {
 struct Observed {
     inner: Box<dyn Controller>,
     path: Arc<Path>,
+    size: large::Size,
     /// The bytes that the present acknowledgement is for, and when the newest of them were sent.
     acked: Option<(u64, Instant)>,
 }
@@ -174,7 +174,7 @@ impl Controller for Observed {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
         // The last packet may not have fitted the window after all.
         tasks::take_bypass();
-        tasks::set_egress(self.path.on_sent(now));
+        tasks::set_egress(self.path.on_sent(now, self.size));
         self.inner.on_sent(now, bytes, last_packet_number);
     }
 
@@ -211,7 +211,7 @@ impl Controller for Observed {
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {
-        tasks::set_egress(self.path.on_mtu(new_mtu));
+        tasks::set_egress(self.path.on_mtu(&mut self.size, new_mtu));
         self.inner.on_mtu_update(new_mtu);
     }
 
@@ -239,7 +239,12 @@ impl Controller for Observed {
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
-        Box::new(Self { inner: self.inner.clone_box(), path: Arc::clone(&self.path), acked: None })
+        Box::new(Self {
+            inner: self.inner.clone_box(),
+            path: Arc::clone(&self.path),
+            size: self.size,
+            acked: None,
+        })
     }
 
     fn into_any(self: Box<Self>) -> Box<dyn Any> {

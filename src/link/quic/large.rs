@@ -16,11 +16,12 @@ use std::sync::{Arc, Weak};
 use bytes::Bytes;
 use quinn::Connection;
 
-pub(super) use policy::{Ack, Policy};
+pub(super) use policy::{Ack, Policy, Size};
 
 use super::flow::Flow;
 use super::path::Path;
 use super::socket::Ports;
+use super::timestamps::PROBE;
 use crate::wire::flow::Message;
 use crate::wire::parts::MAX_PACKET;
 
@@ -35,6 +36,14 @@ pub(super) const RECEIVE_BUFFER: usize = MAX_PACKET as usize + 1024;
 pub(super) const SEND_BUFFER: usize = 2 * LOSSES * (MAX_PACKET as usize + 64);
 
 static FILLER: [u8; MAX_PACKET as usize] = [0; _];
+
+/// The datagram for a probe of the failure detector. During a change it leaves no room for stream data, which would fill its packet.
+pub(super) fn probe(connection: &Connection, path: &Path) -> Bytes {
+    match connection.max_datagram_size().filter(|_| path.packet_size(Policy::on_probe)) {
+        Some(full) => Bytes::from_static(&FILLER[..full.saturating_sub(NEARLY_FULL)]),
+        None => PROBE,
+    }
+}
 
 /// Offers the peer to join its parts, and changes the size of this node's packets. It runs for as long as the flow task.
 pub(super) async fn run(
@@ -54,6 +63,9 @@ pub(super) async fn run(
             for len in [full, full.saturating_sub(NEARLY_FULL)].repeat(LOSSES) {
                 let _ = connection.send_datagram(Bytes::from_static(&FILLER[..len]));
             }
+            // In one burst, because between paced packets an ACK frame would take the room of each. It may take that of the first.
+            path.exempt(2 * LOSSES + 1);
+            let _ = connection.send_datagram(PROBE);
         }
     }
 }

@@ -17,7 +17,7 @@ use super::lane::{Parent, QuicReader, QuicWriter, READ_BATCH};
 use super::large;
 use super::path::Path;
 use super::settings::streams;
-use super::timestamps::{Exchange, PROBE};
+use super::timestamps::Exchange;
 use crate::address::Address;
 use crate::config::memory_plan::SMALL_MESSAGE;
 use crate::error::AssociationError;
@@ -297,9 +297,10 @@ impl Link for QuicLink {
         } else {
             self.path.end_trial();
         }
-        self.path.probe();
+        let datagram = large::probe(&self.connection, &self.path);
+        self.path.exempt(1);
         // Fails if the peer takes no datagrams. Then QUIC's own probes remain.
-        let _ = self.connection.send_datagram(PROBE);
+        let _ = self.connection.send_datagram(datagram);
     }
 }
 

@@ -9,13 +9,13 @@
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 
-use super::large::{Ack, Policy};
+use super::large::{Ack, Policy, Size};
 use super::socket::{Closable, Split};
 use super::timestamps::Timestamps;
 use crate::link::Echo;
@@ -61,8 +61,8 @@ pub(super) struct Path {
     discarded: AtomicU64,
     lost: AtomicU64,
     outstanding: AtomicBool,
-    /// Whether the next packet ignores the congestion window, and whether all do.
-    probing: AtomicBool,
+    /// How many of the next packets ignore the congestion window, and whether all do.
+    exempt: AtomicUsize,
     closing: AtomicBool,
 }
 
@@ -97,7 +97,7 @@ impl Path {
             discarded: AtomicU64::new(0),
             lost: AtomicU64::new(0),
             outstanding: AtomicBool::new(false),
-            probing: AtomicBool::new(false),
+            exempt: AtomicUsize::new(0),
             closing: AtomicBool::new(false),
         })
     }
@@ -108,9 +108,9 @@ impl Path {
         Echo { outstanding: self.outstanding.load(Relaxed), acks, latest_rtt, ..Echo::default() }
     }
 
-    /// Lets the next packet leave even if the congestion window is full, as QUIC's own probes do.
-    pub(super) fn probe(&self) {
-        self.probing.store(true, Relaxed);
+    /// Lets the next `packets` leave even if the congestion window is full, as QUIC's own probes do.
+    pub(super) fn exempt(&self, packets: usize) {
+        self.exempt.fetch_max(packets, Relaxed);
     }
 
     /// Sends the next packets from a port that was not tried lately: the listening one, or a `spare` other than the given ones.
@@ -143,13 +143,13 @@ impl Path {
     pub(super) fn on_send_request(&self) -> bool {
         self.outstanding.store(true, Relaxed);
         self.closing.load(Relaxed)
-            || (self.probing.load(Relaxed) && self.probing.swap(false, Relaxed))
+            || self.exempt.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
     }
 
     /// Returns how the packets leave that quinn has just made.
-    pub(super) fn on_sent(&self, now: Instant) -> Egress {
+    pub(super) fn on_sent(&self, now: Instant, size: Size) -> Egress {
         let state = &mut *self.state();
-        state.size.on_sent(now);
+        state.size.on_sent(now, size);
         if let Some(port) = state.next.take() {
             if state.trials.len() == MAX_TRIALS {
                 state.trials.pop_front();
@@ -182,11 +182,11 @@ impl Path {
     }
 
     /// Returns how further packets leave.
-    pub(super) fn on_mtu(&self, mtu: u16) -> Egress {
+    pub(super) fn on_mtu(&self, size: &mut Size, mtu: u16) -> Egress {
         let mut state = self.state();
-        if state.size.on_mtu(mtu) {
+        if state.size.on_mtu(size, mtu) {
             // Discarded packets fill the window until a later one is acknowledged.
-            self.probe();
+            self.exempt(1);
         }
         state.egress()
     }

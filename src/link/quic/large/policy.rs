@@ -13,6 +13,8 @@ use crate::wire::parts::Token;
 
 /// The path is judged whenever packets have been in flight for so long.
 const PERIOD: Duration = Duration::from_millis(100);
+/// Large packets are also judged so long after a loss, because few may be sent.
+const AFTER_LOSS: Duration = Duration::from_millis(300);
 /// One acknowledgement counts for at most this time, because a process may have stood still.
 const MAX_WEIGHT: Duration = Duration::from_millis(40);
 
@@ -26,6 +28,9 @@ const LOSSY: f64 = 0.01;
 /// The wait before the next attempt. It doubles, unless the last one has lasted for the longest wait.
 const WAITS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(32);
 
+/// From this unanswered probe on, nothing is discarded, so that a change cannot make a path seem dead.
+const LAST_PROBE: u32 = 3;
+
 /// quinn pads a packet that lacks at most so many bytes.
 const FULL: u16 = 16;
 /// quinn's least MTU. Only the loss of longer packets shows a black hole.
@@ -38,9 +43,9 @@ pub(in crate::link::quic) struct Policy {
     /// Large packets begin at this rate in bytes per second, and end at half of it.
     min_rate: f64,
     token: Option<Token>,
-    mtu: u16,
-    /// `Some` from the end of the rise to the end of the fall.
-    parts: Option<Parts>,
+    size: Size,
+    /// Since the last acknowledgement.
+    probes: u32,
     change: Change,
     /// When the packets of the last change were sent, and their length.
     discarded: Option<(RangeInclusive<Instant>, u16)>,
@@ -48,6 +53,20 @@ pub(in crate::link::quic) struct Policy {
     /// When the last change was decided, and how long after a fall the next has to wait.
     decided: Option<Instant>,
     wait: Duration,
+}
+
+/// It belongs to one of quinn's paths.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::link::quic) struct Size {
+    mtu: u16,
+    /// `Some` from the end of the rise to the end of the fall.
+    parts: Option<Parts>,
+}
+
+impl Size {
+    pub(in crate::link::quic) fn plain(mtu: u16) -> Self {
+        Self { mtu, parts: None }
+    }
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,6 +85,7 @@ struct Period {
     backlogged: Duration,
     acked: u64,
     lost: u64,
+    first_loss: Option<Instant>,
     near: bool,
 }
 
@@ -83,8 +103,8 @@ impl Policy {
             max_plain,
             min_rate,
             token: None,
-            mtu: MIN_MTU,
-            parts: None,
+            size: Size::plain(MIN_MTU),
+            probes: 0,
             change: Change::None,
             discarded: None,
             period: Period::default(),
@@ -98,32 +118,56 @@ impl Policy {
     }
 
     pub(in crate::link::quic) fn split(&self) -> Split {
-        let limit = match (self.change, self.parts) {
-            (Change::Running, _) => self.mtu - FULL - 1,
-            (_, Some(_)) => u16::MAX,
-            (_, None) => self.max_plain,
+        let Size { mtu, parts } = self.size;
+        let limit = match parts {
+            _ if self.is_discarding() => mtu - FULL - 1,
+            Some(_) => u16::MAX,
+            None => self.max_plain,
         };
-        Split { limit, parts: self.parts, mtu: self.mtu }
+        // quinn would pad a nearly full packet to the length of the one before it.
+        let batch = if self.change == Change::None { Split::batch_of(mtu, parts) } else { 1 };
+        Split { limit, parts, silent: self.probes > 0, batch }
+    }
+
+    fn is_discarding(&self) -> bool {
+        self.change == Change::Running && self.probes < LAST_PROBE
+    }
+
+    /// The failure detector sends a probe. Returns whether its packet must not be full.
+    pub(in crate::link::quic) fn on_probe(&mut self) -> bool {
+        self.probes = self.probes.saturating_add(1);
+        self.is_discarding()
     }
 
     /// What is in use, and the longest datagram.
     pub(in crate::link::quic) fn status(&self) -> (LargePackets, u16) {
-        match (self.token, self.parts) {
-            (_, Some(parts)) if self.mtu > parts.datagram => (LargePackets::InUse, parts.datagram),
-            (Some(_), _) => (LargePackets::Available, self.mtu),
-            (None, _) => (LargePackets::Off, self.mtu),
+        match (self.token, self.size.parts) {
+            (_, Some(parts)) if self.size.mtu > parts.datagram => {
+                (LargePackets::InUse, parts.datagram)
+            }
+            (Some(_), _) => (LargePackets::Available, self.size.mtu),
+            (None, _) => (LargePackets::Off, self.size.mtu),
         }
     }
 
-    pub(in crate::link::quic) fn on_sent(&mut self, now: Instant) {
-        if self.change == Change::Running {
+    /// quinn does not say when it begins a path, or returns to the last one. So each send names its `size`.
+    pub(in crate::link::quic) fn on_sent(&mut self, now: Instant, size: Size) {
+        if std::mem::replace(&mut self.size, size) != size {
+            (self.change, self.period) = (Change::None, Period::default());
+        }
+        if self.is_discarding() {
             let first = self.discarded.take().map_or(now, |(sent, _)| *sent.start());
-            self.discarded = Some((first..=now, self.mtu));
+            self.discarded = Some((first..=now, self.size.mtu));
         }
     }
 
     /// Returns whether the size is to change.
     pub(in crate::link::quic) fn on_ack(&mut self, now: Instant, ack: Ack) -> bool {
+        if std::mem::take(&mut self.probes) >= LAST_PROBE && self.change == Change::Running {
+            // A full packet may have got through, which makes quinn count anew.
+            self.change = Change::Wanted;
+            return true;
+        }
         if self.token.is_none() || self.change != Change::None {
             return false;
         }
@@ -134,33 +178,39 @@ impl Policy {
         period.backlogged += weight * u32::from(ack.backlogged);
         period.acked += ack.bytes;
         period.near |= now.duration_since(ack.newest) <= MAX_RTT;
-        if period.time < PERIOD {
+        let since_loss = period.first_loss.map(|sent| now.duration_since(sent));
+        if period.time < PERIOD && since_loss < Some(AFTER_LOSS) {
             return false;
         }
         let next = Period { last_ack: Some(now), ..Period::default() };
         let Period { time, backlogged, acked, lost, near, .. } = std::mem::replace(period, next);
         let (rate, loss) = (acked as f64 / time.as_secs_f64(), lost as f64 / acked as f64);
         let lasted = self.decided.map_or(Duration::MAX, |at| now.duration_since(at));
-        let wanted = match self.parts {
+        let wanted = match self.size.parts {
             None => near && rate >= self.min_rate && loss < CLEAN && lasted >= self.wait,
             Some(_) => loss > LOSSY || (rate < self.min_rate / 2.0 && 2 * backlogged >= time),
         };
-        if !wanted || self.mtu <= MIN_MTU + 2 * FULL {
+        if !wanted || self.size.mtu <= MIN_MTU + 2 * FULL {
             return false;
         }
-        if self.parts.is_some() {
+        self.decide(now);
+        (self.change, self.discarded) = (Change::Wanted, None);
+        true
+    }
+
+    fn decide(&mut self, now: Instant) {
+        let lasted = now.duration_since(self.decided.replace(now).unwrap_or(now));
+        if self.size.parts.is_some() {
             let doubled = if lasted < *WAITS.end() { 2 * self.wait } else { Duration::ZERO };
             self.wait = doubled.clamp(*WAITS.start(), *WAITS.end());
         }
-        (self.change, self.decided) = (Change::Wanted, Some(now));
-        true
     }
 
     /// Returns whether the change is still wanted. From then on full packets are discarded.
     pub(in crate::link::quic) fn begin_change(&mut self) -> bool {
         let wanted = self.change == Change::Wanted;
         if wanted {
-            (self.change, self.discarded) = (Change::Running, None);
+            self.change = Change::Running;
         }
         wanted
     }
@@ -172,24 +222,32 @@ impl Policy {
             return Err(bytes.div_ceil((*len).into()));
         }
         self.period.lost += bytes;
-        let parts = self.parts.map_or(1, |parts| self.mtu.div_ceil(parts.datagram));
+        self.period.first_loss = self.period.first_loss.or(self.size.parts.and(Some(sent)));
+        let parts = self.size.parts.map_or(1, |parts| self.size.mtu.div_ceil(parts.datagram));
         Ok(bytes.div_ceil(parts.into()))
     }
 
-    /// quinn has found a larger MTU or a black hole, or has begun a new path. Returns whether that has ended a change.
-    pub(in crate::link::quic) fn on_mtu(&mut self, mtu: u16) -> bool {
-        let before = std::mem::replace(&mut self.mtu, mtu);
-        let running = self.change == Change::Running;
-        self.period = Period::default();
-        self.parts = match self.parts {
+    /// quinn has found a larger MTU for the path that had `size`, or a black hole. Returns whether that has ended a change.
+    pub(in crate::link::quic) fn on_mtu(&mut self, size: &mut Size, mtu: u16) -> bool {
+        let (Size { mtu: before, parts }, running) = (*size, self.change == Change::Running);
+        let parts = match parts {
+            _ if mtu >= before => parts,
             None if running => self.token.map(|token| Parts { token, datagram: before }),
-            // Also a real black hole: the datagrams are too long by now.
-            Some(_) if mtu < before => None,
-            Some(_) => return false,
-            None => None,
+            _ => None,
         };
-        self.change = Change::None;
-        running
+        if mtu < before {
+            // Otherwise the black hole is a real one: the datagrams are too long by now.
+            if let (Change::None, Some(_), Some(at)) =
+                (self.change, size.parts, self.period.last_ack)
+            {
+                self.decide(at);
+            }
+            self.change = Change::None;
+        }
+        *size = Size { mtu, parts };
+        (self.size, self.period) =
+            (*size, Period { last_ack: self.period.last_ack, ..Period::default() });
+        running && mtu < before
     }
 }
 
@@ -205,7 +263,7 @@ mod tests {
     impl Flow {
         fn new() -> Self {
             let mut policy = Policy::new(6500, 60e6);
-            policy.on_mtu(1471);
+            policy.on_mtu(&mut Size::plain(1200), 1471);
             policy.on_offer(Token(1));
             Self(policy, Instant::now())
         }
@@ -215,11 +273,14 @@ mod tests {
             let Self(policy, now) = self;
             let took = (1..60_000).find(|_| {
                 *now += MS;
-                policy.on_loss(*now, lost).unwrap();
+                if lost > 0 {
+                    policy.on_loss(*now, lost).unwrap();
+                }
                 policy.on_ack(*now, Ack { bytes, newest: *now - rtt * MS, backlogged })
             })?;
-            assert!(policy.begin_change() && policy.on_mtu(1200));
-            policy.on_mtu(if policy.parts.is_some() { 15_194 } else { 1471 });
+            let size = &mut policy.size.clone();
+            assert!(policy.begin_change() && policy.on_mtu(size, 1200));
+            policy.on_mtu(size, if size.parts.is_some() { 15_194 } else { 1471 });
             Some(took)
         }
     }
@@ -245,6 +306,16 @@ mod tests {
     }
 
     #[test]
+    fn a_loss_among_few_packets_falls() {
+        let mut flow = Flow::new();
+        flow.carry(FAST, 0, 1, true);
+        let Flow(mut policy, sent) = flow;
+        policy.on_loss(sent, 15_000).unwrap();
+        let newest = sent + AFTER_LOSS;
+        assert!(policy.on_ack(newest + MS, Ack { bytes: 15_000, newest, backlogged: false }));
+    }
+
+    #[test]
     fn failed_attempts_become_rare() {
         let mut flow = Flow::new();
         let waits = [(); 8].map(|()| {
@@ -259,7 +330,9 @@ mod tests {
     fn a_real_black_hole_ends_large_packets() {
         let mut flow = Flow::new();
         flow.carry(FAST, 0, 1, true);
-        flow.0.on_mtu(1200);
-        assert_eq!(flow.0.split(), Split { limit: 6500, parts: None, mtu: 1200 });
+        flow.0.on_mtu(&mut flow.0.size.clone(), 1200);
+        assert_eq!(flow.0.split(), Split { limit: 6500, ..Split::default() });
+        flow.0.on_mtu(&mut Size::plain(1200), 1400);
+        assert!(flow.carry(FAST, 0, 1, true) >= Some(1000));
     }
 }

@@ -200,7 +200,7 @@ impl AsyncUdpSocket for Ports {
 
     fn max_transmit_segments(&self) -> usize {
         // The pacer and the range of `max_udp_payload` need this limit, which quinn has but does not promise.
-        self.sending(Closable::max_transmit_segments).min(tasks::split().max_packets())
+        self.sending(Closable::max_transmit_segments).min(tasks::split().batch)
     }
 
     fn max_receive_segments(&self) -> usize {

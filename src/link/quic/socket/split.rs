@@ -8,14 +8,19 @@ use quinn::udp::Transmit;
 use super::{Batch, MAX_BYTES, QUINN_BATCH};
 use crate::wire::parts::{self, Token};
 
+/// Enough of a packet for a stateless reset, which must be shorter.
+const STUB: usize = 100;
+
 /// What becomes of a connection's packets, by their length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::link::quic) struct Split {
     /// Longer packets are discarded, as by a path that does not carry them.
     pub(in crate::link::quic) limit: u16,
     pub(in crate::link::quic) parts: Option<Parts>,
-    /// The longest packet that quinn makes, other than a probe.
-    pub(in crate::link::quic) mtu: u16,
+    /// Whether the peer is silent, and may have restarted.
+    pub(in crate::link::quic) silent: bool,
+    /// How many packets quinn may make for one send.
+    pub(in crate::link::quic) batch: usize,
 }
 
 /// Packets that are longer than `datagram` leave in parts.
@@ -27,15 +32,15 @@ pub(in crate::link::quic) struct Parts {
 
 impl Default for Split {
     fn default() -> Self {
-        Self { limit: u16::MAX, parts: None, mtu: 1200 }
+        Self { limit: u16::MAX, parts: None, silent: false, batch: QUINN_BATCH }
     }
 }
 
 impl Split {
     /// How many packets fit one system call.
-    pub(in crate::link::quic) fn max_packets(self) -> usize {
-        let headers = self.parts.map_or(0, |_| parts::MAX_PARTS * (parts::HEADER + 1));
-        (MAX_BYTES / (usize::from(self.mtu) + headers)).min(QUINN_BATCH)
+    pub(in crate::link::quic) fn batch_of(mtu: u16, parts: Option<Parts>) -> usize {
+        let headers = parts.map_or(0, |_| parts::MAX_PARTS * (parts::HEADER + 1));
+        (MAX_BYTES / (usize::from(mtu) + headers)).min(QUINN_BATCH)
     }
 
     /// `number` counts the packets that have left in parts. After an error nothing was sent.
@@ -62,6 +67,14 @@ impl Split {
             return batch.send(socket, transmit);
         };
         batch.flush(socket)?;
+        if self.silent {
+            // A live peer drops this. A restarted one responds with a stateless reset, which it cannot do for a part.
+            socket.try_send(&Transmit {
+                contents: &all[..STUB],
+                segment_size: None,
+                ..transmit.clone()
+            })?;
+        }
         let (datagrams, stride) = parts::split(all, size, datagram.into(), token, number);
         let per_call = socket.max_transmit_segments().clamp(1, MAX_BYTES / stride);
         let mut sends = datagrams.chunks(per_call * stride).map(|contents| {

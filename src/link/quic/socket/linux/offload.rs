@@ -29,23 +29,30 @@ impl Offload {
         send: impl Fn(&Transmit<'_>) -> io::Result<()>,
     ) -> io::Result<()> {
         let Err(error) = send(transmit) else { return Ok(()) };
-        let suspect = error.kind() == ErrorKind::InvalidInput || error.raw_os_error() == Some(EIO);
-        let size = transmit.segment_size.filter(|size| suspect && *size < transmit.contents.len());
+        let size = transmit.segment_size.filter(|size| *size < transmit.contents.len());
+        let size = size.filter(|_| is_refusal(&error));
         let Some(size) = size else { return Err(error) };
         let single = |contents| Transmit { contents, segment_size: None, ..transmit.clone() };
         let (first, rest) = transmit.contents.split_at(size);
         send(&single(first))?;
         // The route may have come back just now.
-        if rest.len() > size && send(&Transmit { contents: rest, ..transmit.clone() }).is_ok() {
-            return Ok(());
-        }
-        if rest.len() > size && self.0.swap(1, Relaxed) > 1 {
-            tracing::warn!(%error, "UDP segmentation offload has failed and is off, so sending takes more CPU");
+        if rest.len() > size {
+            match send(&Transmit { contents: rest, ..transmit.clone() }) {
+                Ok(()) => return Ok(()),
+                Err(error) if is_refusal(&error) && self.0.swap(1, Relaxed) > 1 => {
+                    tracing::warn!(%error, "UDP segmentation offload has failed and is off, so sending takes more CPU");
+                }
+                Err(_) => {}
+            }
         }
         // An error would make quinn repeat the first packet. These count as lost instead.
         let _ = rest.chunks(size).try_for_each(|packet| send(&single(packet)));
         Ok(())
     }
+}
+
+fn is_refusal(error: &io::Error) -> bool {
+    error.kind() == ErrorKind::InvalidInput || error.raw_os_error() == Some(EIO)
 }
 
 #[cfg(test)]
@@ -70,12 +77,15 @@ mod tests {
 
     #[test]
     fn only_its_own_failure_turns_it_off() {
+        const EAGAIN: i32 = 11;
         const EINVAL: i32 = 22;
         for code in [EIO, EINVAL] {
             assert_eq!(send(|one| one.segment_size.map(|_| code)), (vec![100, 100, 50], false));
             assert_eq!(send(|_| Some(code)), (vec![], true));
             let once = |one: &Transmit<'_>| (one.contents.len() == 250).then_some(code);
             assert_eq!(send(once), (vec![100, 150], true));
+            let then_full = |one: &Transmit<'_>| once(one).or(one.segment_size.map(|_| EAGAIN));
+            assert_eq!(send(then_full), (vec![100, 100, 50], true));
         }
     }
 }
