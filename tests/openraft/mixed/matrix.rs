@@ -127,9 +127,7 @@ impl Aggressor {
         // The transfer comes last, because it is a flood itself.
         Load::MeasuredStream.start(&scene, &mut random).await;
         sleep(Duration::from_millis(200)).await;
-        // Under every flood at once, single seconds have between 2 and 6 %.
-        let period = Duration::from_secs(if self.share < 0.1 { 4 } else { 1 });
-        let share = scene.share(&scene.arrivals.stream_bytes, period).await;
+        let share = scene.share(&scene.arrivals.stream_bytes, Duration::from_secs(1)).await;
         let transfer =
             Cell { text: format!("{:.1} %", 100.0 * share), within_bound: share >= self.share };
 
