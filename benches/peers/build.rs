@@ -39,6 +39,22 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .method(method("gossip", "Gossip"))
         .method(call)
         .build();
-    Builder::new().compile(&[service]);
+    // Only benches/hosts includes this one.
+    let typed = |name: &str, route: &str| {
+        Method::builder()
+            .name(name)
+            .route_name(route)
+            .input_type("super::super::Message")
+            .output_type("super::super::Message")
+            .codec_path("crate::grpc_service::Codec")
+    };
+    let typed = Service::builder()
+        .name("Typed")
+        .package("peers")
+        .method(typed("topic", "Topic").client_streaming().build())
+        .method(typed("feed", "Feed").server_streaming().build())
+        .method(typed("method", "Method").build())
+        .build();
+    Builder::new().compile(&[service, typed]);
     Ok(())
 }

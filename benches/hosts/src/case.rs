@@ -1,6 +1,6 @@
 //! The rows of the benchmark, and their targets.
 
-use crate::control::{Calls, Flood};
+use crate::control::{Calls, Flood, Shape};
 use crate::network::{Path, Receiver};
 
 #[derive(Clone, Copy)]
@@ -23,6 +23,17 @@ pub(crate) enum Work {
     Calls(Calls),
 }
 
+impl Work {
+    /// `None` unless it is in the table of typed messages.
+    pub(crate) fn shape(self) -> Option<Shape> {
+        match self {
+            Self::Flood { load: Flood::Topic(shape) | Flood::Feed(shape), .. }
+            | Self::Calls(Calls::Method(shape)) => Some(shape),
+            _ => None,
+        }
+    }
+}
+
 #[derive(Clone, Copy)]
 pub(crate) enum Target {
     AtLeast(f64),
@@ -30,7 +41,11 @@ pub(crate) enum Target {
 }
 
 /// For the CPU time per byte of bulk traffic, divided by that of TCP.
-pub(crate) const BULK_CPU: Target = Target::AtMost(1.7);
+pub(crate) const BULK_CPU: Target = Target::AtMost(1.3);
+/// For the rate with a plain `Vec<u8>`, divided by that with `serde_bytes`.
+pub(crate) const PLAIN_VEC: Target = Target::AtLeast(0.5);
+/// For the rate of a feed of items up to 1 KiB, divided by that of a topic.
+pub(crate) const SMALL_FEED: Target = Target::AtLeast(0.8);
 /// In a cluster, in milliseconds.
 pub(crate) const GOSSIP_P99: Target = Target::AtMost(10.0);
 /// For the slowest peer's fraction of an equal share.
@@ -46,16 +61,37 @@ pub(crate) fn all() -> Vec<Case> {
         let lan = Path::Lan { mtu };
         [
             case(lan, "tells-64B", pair(Flood::Tells(64)), [None, min(2.0)]),
-            case(lan, "tells-1KiB", pair(Flood::Tells(1024)), [None, min(1.0)]),
-            case(lan, "tells-64KiB", pair(Flood::Tells(64 * 1024)), [min(0.6), min(0.9)]),
-            case(lan, "stream", pair(Flood::Stream), [min(0.6), None]),
+            case(lan, "tells-1KiB", pair(Flood::Tells(1024)), [None, min(1.3)]),
+            case(lan, "tells-64KiB", pair(Flood::Tells(64 * 1024)), [min(0.8), min(1.3)]),
+            case(lan, "stream", pair(Flood::Stream), [min(0.8), None]),
             case(lan, "call-idle", Work::Calls(Calls::Idle), [max(1.6), None]),
-            case(lan, "call-serial", Work::Calls(Calls::Serial(64)), [max(1.6), None]),
+            case(lan, "call-serial", Work::Calls(Calls::Serial(64)), [max(2.0), None]),
             case(lan, "call-64-callers", Work::Calls(Calls::Concurrent(64)), [None; 2]),
             case(lan, "call-64-typed", Work::Calls(Calls::Typed(64)), [None, min(2.0)]),
             case(lan, "call-first-1MB", Work::Calls(Calls::First(1_000_000)), [max(4.0), None]),
         ]
     };
+    let shapes = [
+        (Shape::Small, ["topic-small", "feed-small", "method-small"]),
+        (Shape::Vec(1024), ["topic-1KiB-vec", "feed-1KiB-vec", "method-1KiB-vec"]),
+        (Shape::SerdeBytes(1024), ["topic-1KiB-bytes", "feed-1KiB-bytes", "method-1KiB-bytes"]),
+        (Shape::Vec(65536), ["topic-64KiB-vec", "feed-64KiB-vec", "method-64KiB-vec"]),
+        (Shape::SerdeBytes(65536), ["topic-64KiB-bytes", "feed-64KiB-bytes", "method-64KiB-bytes"]),
+        (Shape::List, ["topic-list", "feed-list", "method-list"]),
+    ];
+    let typed = shapes.map(|(shape, [topic, feed, method])| {
+        let lan = Path::Lan { mtu: 1500 };
+        [
+            case(lan, topic, pair(Flood::Topic(shape)), [None; 2]),
+            case(
+                lan,
+                feed,
+                pair(Flood::Feed(shape)),
+                [None, min(1.0).filter(|_| shape.size() <= 1024)],
+            ),
+            case(lan, method, Work::Calls(Calls::Method(shape)), [None; 2]),
+        ]
+    });
     let limited = [
         case(Path::Nic(Receiver::Gro), "tells-1KiB", pair(Flood::Tells(1024)), [None; 2]),
         case(Path::Nic(Receiver::Gro), "tells-64KiB", pair(Flood::Tells(64 * 1024)), [None; 2]),
@@ -69,5 +105,5 @@ pub(crate) fn all() -> Vec<Case> {
         case(Path::Uplink, "1to16", many(1, 16), [None; 2]),
         case(Path::Downlink, "15to1", many(15, 1), [None; 2]),
     ];
-    [&lan(1500)[..], &lan(9000), &limited].concat()
+    [&lan(1500)[..], typed.as_flattened(), &lan(9000), &limited].concat()
 }

@@ -60,6 +60,10 @@ pub(crate) enum Request {
     Connect(Vec<SocketAddr>),
     /// Starts to flood the connected nodes, until the process ends.
     Flood { sender: u8, load: Flood },
+    /// Only on request, because a node with topics takes a slower path for raw tells.
+    ServeTyped,
+    /// Subscribes to a feed of the connected node, until the process ends.
+    Subscribe(Shape),
     /// Calls the connected node. Returns calls per second if they are concurrent, or else seconds per call.
     Calls(Calls, Timing),
     /// Returns a [`Snapshot`](crate::meter::Snapshot).
@@ -73,6 +77,30 @@ pub(crate) enum Flood {
     /// With payloads of this size.
     Tells(usize),
     Stream,
+    Topic(Shape),
+    /// The receiver [subscribes](Request::Subscribe).
+    Feed(Shape),
+}
+
+/// What a typed message carries beside its number.
+#[derive(Clone, Copy, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Shape {
+    /// A struct of two strings and two numbers.
+    Small,
+    /// So many random bytes in a plain `Vec<u8>`.
+    Vec(usize),
+    /// The same with `serde_bytes`.
+    SerdeBytes(usize),
+    /// A list of 100 small structs.
+    List,
+}
+
+/// How typed messages travel.
+#[derive(Clone, Copy)]
+pub(crate) enum Api {
+    Topic,
+    Feed,
+    Method(Timing),
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -85,6 +113,8 @@ pub(crate) enum Calls {
     Concurrent(usize),
     /// The same through a typed method.
     Typed(usize),
+    /// Typed requests from 64 tasks.
+    Method(Shape),
     /// One request of this size, right after the handshake.
     First(usize),
 }

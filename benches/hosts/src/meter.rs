@@ -68,11 +68,15 @@ pub(crate) fn stamps(sender: u8) -> Range<u64> {
 
 pub(crate) fn record_tell(payload: &[u8]) {
     let stamp = payload.first_chunk().map_or(u64::MAX, |stamp| u64::from_le_bytes(*stamp));
+    record_message(stamp, payload.len());
+}
+
+pub(crate) fn record_message(stamp: u64, bytes: usize) {
     let (sender, sequence) = (stamp >> 56, stamp << 8 >> 8);
     match FLOWS.get(sender as usize) {
         Some(flow) if flow.tells.load(Relaxed) == sequence => {
             flow.tells.store(sequence + 1, Relaxed);
-            flow.bytes.store(flow.bytes.load(Relaxed) + payload.len() as u64, Relaxed);
+            flow.bytes.store(flow.bytes.load(Relaxed) + bytes as u64, Relaxed);
         }
         _ => fail(format!("tell {sequence} of sender {sender} is out of sequence")),
     }

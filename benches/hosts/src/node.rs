@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::control::{Calls, Flood, Kind, Request, Setup, Timing};
+use crate::control::{Api, Calls, Flood, Kind, Request, Setup, Timing};
 use crate::meter;
 use crate::statistics::median;
 use crate::subject::{self, Caller, Ours, SMALL, Subject, Tcp, Tonic};
@@ -78,14 +78,22 @@ async fn handle<S: Subject>(
                 match load {
                     Flood::Tells(size) => meter::spawn(S::send_tells(peer, sender, size)),
                     Flood::Stream => meter::spawn(S::send_stream(peer)),
+                    Flood::Topic(shape) => spawn_endless(node.typed(peer, Api::Topic, shape)),
+                    Flood::Feed(_) => {}
                 }
             }
+            Value::Null
+        }
+        Request::ServeTyped => json!(node.serve_typed()?),
+        Request::Subscribe(shape) => {
+            spawn_endless(node.typed(peers.pop().context("not connected")?, Api::Feed, shape));
             Value::Null
         }
         Request::Calls(calls, timing) => {
             let peer = peers.pop().context("not connected")?;
             json!(match calls {
                 Calls::Typed(_) => measure_calls(&node.typed_caller(peer), calls, timing).await?,
+                Calls::Method(shape) => node.typed(peer, Api::Method(timing), shape).await?,
                 _ => measure_calls(&S::caller(peer), calls, timing).await?,
             })
         }
@@ -94,12 +102,17 @@ async fn handle<S: Subject>(
     })
 }
 
+fn spawn_endless(work: impl Future<Output = Result<f64>> + Send + 'static) {
+    meter::spawn(async { work.await.map(drop) });
+}
+
 async fn measure_calls(caller: &impl Caller, calls: Calls, timing: Timing) -> Result<f64> {
     let (size, pause, tasks) = match calls {
         Calls::First(size) => return timed_call(caller, &vec![0x5a; size].into()).await,
         Calls::Idle => (SMALL, Some(IDLE_PAUSE), 1),
         Calls::Serial(size) => (size, None, 1),
         Calls::Concurrent(tasks) | Calls::Typed(tasks) => (SMALL, None, tasks),
+        Calls::Method(_) => bail!("a method takes no raw bytes"),
     };
     let run = |duration| async move {
         let end = Instant::now() + duration;

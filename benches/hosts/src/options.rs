@@ -5,7 +5,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail};
 
 use crate::case::{Case, Work};
-use crate::control::{Calls, Kind, Timing};
+use crate::control::{Calls, Kind, Shape, Timing};
 use crate::network::{Path, Receiver};
 
 pub(crate) const USAGE: &str = "\
@@ -19,6 +19,7 @@ A case runs if it matches every WORD. `a,b` matches either. A part of a row's na
   subjects  ours tcp tonic
   MTUs      1500 9000
   lan       tells-64B tells-1KiB tells-64KiB stream call-idle call-serial call-64-callers call-64-typed call-first-1MB
+  typed     topic feed method, small 1KiB 64KiB list, vec bytes
   nic       tells-1KiB tells-64KiB stream; the last also in the groups nogro and lossy
   wan       tells-1KiB stream call-4MB
   cluster   1to1 1to16 15to1
@@ -60,6 +61,10 @@ impl Options {
     /// The subjects that run this case.
     pub(crate) fn subjects(&self, case: &Case) -> Vec<Kind> {
         let (group, subjects) = match case.path {
+            _ if matches!(case.work.shape(), Some(Shape::SerdeBytes(_))) => {
+                ("typed", &[Kind::Ours][..])
+            }
+            _ if case.work.shape().is_some() => ("typed", &[Kind::Ours, Kind::Tonic][..]),
             Path::Lan { .. } => ("lan", &Kind::ALL[..]),
             Path::Nic(Receiver::Gro) => ("nic", &Kind::ALL[..]),
             Path::Nic(Receiver::NoGro) => ("nogro", &Kind::ALL[..]),

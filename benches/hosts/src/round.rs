@@ -41,6 +41,9 @@ pub(crate) fn run(
                 packet_cap: network.packet_cap,
                 credentials: credentials.clone(),
             })?;
+            if case.work.shape().is_some() {
+                node.request::<()>(&Request::ServeTyped)?;
+            }
             Ok((node, address))
         };
         hosts.map(start_one).collect()
@@ -51,9 +54,13 @@ pub(crate) fn run(
     };
     let hosts = network.addresses.len();
     let (mut receivers, addresses) = start(hosts - receivers..hosts, "receiver")?;
-    let (mut senders, _) = start(0..senders, "sender")?;
+    let (mut senders, sources) = start(0..senders, "sender")?;
     for sender in &mut senders {
         sender.request::<()>(&Request::Connect(addresses.clone()))?;
+    }
+    if let Work::Flood { load: Flood::Feed(shape), .. } = case.work {
+        receivers[0].request::<()>(&Request::Connect(sources))?;
+        receivers[0].request::<()>(&Request::Subscribe(shape))?;
     }
     match case.work {
         Work::Flood { load, .. } => flood(subject, &mut senders, &mut receivers, load, timing),

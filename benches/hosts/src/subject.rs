@@ -3,6 +3,7 @@
 mod grpc;
 mod ours;
 mod tcp;
+mod typed;
 
 use std::net::SocketAddr;
 
@@ -14,7 +15,7 @@ use tokio_rustls::rustls::crypto::aws_lc_rs;
 pub(crate) use self::grpc::Tonic;
 pub(crate) use self::ours::Ours;
 pub(crate) use self::tcp::Tcp;
-use crate::control::Setup;
+use crate::control::{Api, Setup, Shape};
 use crate::meter;
 
 /// The size of a small message, and of every response.
@@ -48,6 +49,21 @@ pub(crate) trait Subject: Sized + Send + Sync + 'static {
     /// tonic's calls are always typed, and TCP has no types.
     fn typed_caller(&self, to: Self::Connection) -> impl Caller {
         Self::caller(to)
+    }
+
+    /// tonic serves from the start.
+    fn serve_typed(&self) -> Result<()> {
+        Ok(())
+    }
+
+    /// Sends a topic's messages or reads a feed without end, or returns a method's calls per second.
+    fn typed(
+        &self,
+        _to: Self::Connection,
+        _api: Api,
+        _shape: Shape,
+    ) -> impl Future<Output = Result<f64>> + Send + 'static {
+        async { Err(anyhow!("it has no typed messages")) }
     }
 
     /// The baselines have no gossip.

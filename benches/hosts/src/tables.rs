@@ -1,5 +1,7 @@
 //! Prints the results as Markdown.
 
+mod typed;
+
 use comfy_table::{Table, presets};
 
 use crate::case::{BULK_CPU, Case, GOSSIP_P99, SLOWEST_SHARE, Target, Work};
@@ -18,6 +20,14 @@ pub(crate) struct Measured {
 
 /// Prints the cases of one path.
 pub(crate) fn print(cases: &[Measured]) {
+    let is_typed = |measured: &Measured| measured.case.work.shape().is_some();
+    for (n, cases) in cases.chunk_by(|a, b| is_typed(a) == is_typed(b)).enumerate() {
+        let table = if is_typed(&cases[0]) { typed::table(cases) } else { table(cases) };
+        println!("{}{table}", if n > 0 { "\n" } else { "" });
+    }
+}
+
+fn table(cases: &[Measured]) -> Table {
     let mut table = Table::new();
     table.load_style(presets::ASCII_MARKDOWN);
     if matches!(cases[0].case.path, Path::Uplink | Path::Downlink) {
@@ -35,7 +45,7 @@ pub(crate) fn print(cases: &[Measured]) {
         table.add_rows(cases.iter().filter_map(Measured::cpu_row));
         table.add_rows(cases.iter().filter_map(Measured::gossip_row));
     }
-    println!("{table}");
+    table
 }
 
 impl Measured {

@@ -10,8 +10,8 @@ use tonic::transport::{
 };
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{CHUNK, Caller, MANIFEST, Subject, TARGET_PATH, response, tcp};
-use crate::control::Setup;
+use super::{CHUNK, Caller, MANIFEST, Subject, TARGET_PATH, response, tcp, typed};
+use crate::control::{Api, Setup, Shape};
 use crate::grpc_service::{
     CONNECTION_WINDOW, Done, FRAME, Node, NodeClient, NodeServer, Ready, STREAM_WINDOW, Tell,
     payload,
@@ -21,7 +21,7 @@ use crate::meter;
 pub(crate) struct Tonic(ClientTlsConfig);
 
 impl Subject for Tonic {
-    type Connection = NodeClient<Channel>;
+    type Connection = Channel;
 
     fn listen(setup: &Setup) -> Result<(Self, SocketAddr)> {
         let identity = Identity::from_pem(&setup.credentials.chain, &setup.credentials.key);
@@ -35,6 +35,7 @@ impl Subject for Tonic {
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_frame_size(FRAME)
             .add_service(NodeServer::new(Service))
+            .add_service(typed::grpc::server())
             .serve_with_incoming(TcpListenerStream::new(listener));
         meter::spawn(async { Ok(serving.await?) });
         Ok((Self(ClientTlsConfig::new().ca_certificate(root).identity(identity)), address))
@@ -43,27 +44,43 @@ impl Subject for Tonic {
     async fn connect(&self, to: SocketAddr) -> Result<Self::Connection> {
         let endpoint =
             Endpoint::from_shared(format!("https://{to}"))?.tls_config(self.0.clone())?;
-        Ok(NodeClient::new(endpoint.tcp_nodelay(true).connect().await?))
+        let endpoint = endpoint
+            .tcp_nodelay(true)
+            .initial_stream_window_size(STREAM_WINDOW)
+            .initial_connection_window_size(CONNECTION_WINDOW)
+            .max_frame_size(FRAME);
+        Ok(endpoint.connect().await?)
     }
 
-    async fn send_tells(mut to: Self::Connection, sender: u8, size: usize) -> Result<()> {
+    async fn send_tells(to: Self::Connection, sender: u8, size: usize) -> Result<()> {
         let mut payloads = BytesMut::new();
         let tells = meter::stamps(sender).map(move |stamp| Tell {
             target_path: TARGET_PATH.into(),
             manifest: MANIFEST.into(),
             payload: payload(&mut payloads, stamp, size),
         });
-        to.tell(Ready(tells)).await?;
+        NodeClient::new(to).tell(Ready(tells)).await?;
         bail!("the server ended the call")
     }
 
-    async fn send_stream(mut to: Self::Connection) -> Result<()> {
-        to.tell(Ready(std::iter::repeat(untargeted(vec![0x5a; CHUNK].into())))).await?;
+    async fn send_stream(to: Self::Connection) -> Result<()> {
+        NodeClient::new(to)
+            .tell(Ready(std::iter::repeat(untargeted(vec![0x5a; CHUNK].into()))))
+            .await?;
         bail!("the server ended the call")
     }
 
     fn caller(to: Self::Connection) -> impl Caller {
-        to
+        NodeClient::new(to)
+    }
+
+    fn typed(
+        &self,
+        to: Channel,
+        api: Api,
+        shape: Shape,
+    ) -> impl Future<Output = Result<f64>> + 'static {
+        typed::grpc::run(to, api, shape)
     }
 }
 

@@ -12,8 +12,8 @@ use cluster_quic::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Caller, MANIFEST, Subject, TARGET_PATH, read_stream, response, write_stream};
-use crate::control::{Credentials, Setup};
+use super::{Caller, MANIFEST, Subject, TARGET_PATH, read_stream, response, typed, write_stream};
+use crate::control::{Api, Credentials, Setup, Shape};
 use crate::meter;
 
 /// For each peer.
@@ -114,6 +114,19 @@ impl Subject for Ours {
 
     fn typed_caller(&self, to: Peer) -> impl Caller {
         TypedCaller(self.0.clone(), to)
+    }
+
+    fn serve_typed(&self) -> Result<()> {
+        typed::ours::serve(&self.0)
+    }
+
+    fn typed(
+        &self,
+        to: Peer,
+        api: Api,
+        shape: Shape,
+    ) -> impl Future<Output = Result<f64>> + 'static {
+        typed::ours::run(self.0.clone(), to.address().clone(), api, shape)
     }
 
     /// Sends from a thread, so that the wait for the busy worker counts as delay.
