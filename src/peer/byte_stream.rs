@@ -64,6 +64,8 @@ pub struct ByteStream {
     writer: StreamWriter,
     name: Box<str>,
     peer: Peer,
+    /// See [`RawStream::packed`].
+    pub(crate) packed: bool,
 }
 
 impl fmt::Debug for ByteStream {
@@ -155,8 +157,9 @@ impl Peer {
 
 impl ByteStream {
     pub(crate) fn new(raw: RawStream, name: &str, peer: &Peer) -> Self {
+        let packed = raw.packed;
         let (reader, writer) = halves::split(raw);
-        Self { reader, writer, name: name.into(), peer: peer.clone().for_handler() }
+        Self { reader, writer, name: name.into(), peer: peer.clone().for_handler(), packed }
     }
 
     /// The name with which the stream was opened.

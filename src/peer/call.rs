@@ -30,14 +30,20 @@ use crate::wire::{FrameError, call, codec};
 pub struct Call<A> {
     peer: Peer,
     request: Result<BytesMut, CallError>,
-    within: Duration,
-    fail_fast: bool,
+    options: Options,
     method: Arc<Method>,
     /// As seen from the task that made the call.
     tier: Tier,
     decode: fn(Bytes) -> Result<A, CallError>,
     /// Set when the call begins.
     running: Option<Exchange>,
+}
+
+#[derive(Clone, Copy)]
+struct Options {
+    within: Duration,
+    fail_fast: bool,
+    typed: bool,
 }
 
 impl<A> fmt::Debug for Call<A> {
@@ -49,7 +55,7 @@ impl<A> fmt::Debug for Call<A> {
 impl<A> Call<A> {
     /// Sets how long the call may take, with all waiting. Default 10 s.
     pub fn within(mut self, limit: Duration) -> Self {
-        self.within = limit;
+        self.options.within = limit;
         self
     }
 
@@ -59,7 +65,13 @@ impl<A> Call<A> {
     /// Each such failure has the peer dialled for another [`retention`](crate::ConfigBuilder::retention), so later calls
     /// succeed once it is back.
     pub fn fail_fast(mut self) -> Self {
-        self.fail_fast = true;
+        self.options.fail_fast = true;
+        self
+    }
+
+    /// Says that the payload is a typed one, which is unpacked for an older peer.
+    pub(crate) fn typed(mut self) -> Self {
+        self.options.typed = true;
         self
     }
 
@@ -77,11 +89,10 @@ impl<A> Future for Call<A> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         // A loop of calls that fail at once must let other tasks run.
         let budget = ready!(coop::poll_proceed(cx));
-        let Self { peer, request, within, fail_fast, method, tier, decode, running } = &mut *self;
+        let Self { peer, request, options, method, tier, decode, running } = &mut *self;
         let running = running.get_or_insert_with(|| {
             let watchdog = &peer.0.limits().watchdog;
-            let (peer, method, within) = (peer.clone(), Arc::clone(method), *within);
-            let fail_fast = *fail_fast;
+            let (peer, method, options) = (peer.clone(), Arc::clone(method), *options);
             let tier = match (*tier, nesting::enter()) {
                 (Tier::Reserved, _) | (_, Some(Tier::OUTERMOST)) => Ok(*tier),
                 (_, nested) => nested.ok_or(CallError::TooDeep),
@@ -89,9 +100,9 @@ impl<A> Future for Call<A> {
             // Nothing reads what is left behind.
             let request = std::mem::replace(request, Err(CallError::DeadlinePassed));
             Exchange::new(watchdog, |progress| {
-                Box::pin(async move {
-                    run(&peer.0, request?, &method, tier?, within, fail_fast, progress).await
-                })
+                Box::pin(
+                    async move { run(&peer.0, request?, &method, tier?, options, progress).await },
+                )
             })
         });
         budget.made_progress();
@@ -188,16 +199,11 @@ impl Peer {
         payload: impl FnOnce(&mut BytesMut) -> Result<(), FrameError>,
         decode: fn(Bytes) -> Result<A, CallError>,
     ) -> Call<A> {
-        let request =
-            call::request(name, &trace::current(), payload).map_err(|error| match error {
-                FrameError::TooLarge { len, .. } => CallError::TooLarge { len },
-                error => CallError::Encode(error.to_string()),
-            });
+        let request = call::request(name, &trace::current(), payload).map_err(unsendable);
         Call {
             peer: self.clone(),
             request,
-            within: DEFAULT_TIMEOUT,
-            fail_fast: false,
+            options: Options { within: DEFAULT_TIMEOUT, fail_fast: false, typed: false },
             method: self.0.limits().method(name),
             // A handler may spawn a call and return. Such a chain holds no permits, and may be of any length.
             tier: nesting::enter().unwrap_or(Tier::OUTERMOST),
@@ -207,18 +213,30 @@ impl Peer {
     }
 }
 
+pub(super) fn unsendable(error: FrameError) -> CallError {
+    match error {
+        FrameError::TooLarge { len, .. } => CallError::TooLarge { len },
+        error => CallError::Encode(error.to_string()),
+    }
+}
+
 async fn run(
     peer: &PeerCore,
     request: BytesMut,
     method: &Method,
     tier: Tier,
-    within: Duration,
-    fail_fast: bool,
+    Options { within, fail_fast, typed }: Options,
     progress: Progress,
 ) -> CallResult {
     let deadline = tasks::after(within);
-    let mut call =
-        OutgoingCall { request: None, tier, deadline, on_timeout: CallError::TooMany, progress };
+    let mut call = OutgoingCall {
+        request: None,
+        typed,
+        tier,
+        deadline,
+        on_timeout: CallError::TooMany,
+        progress,
+    };
     let watched = fail_fast.then_some(peer);
     let calling = async {
         // A node that drains refuses new calls from itself too, unless a handler makes them.

@@ -14,6 +14,7 @@ use crate::event::LostReason;
 use crate::peer::outbound::Loss;
 use crate::tasks::start_thread;
 use crate::wire::frame::{RemoteTellRef, TellDecoder, next_frame};
+use crate::wire::typed::unpack_tell;
 
 /// How long to wait after the system has refused a thread, before asking again.
 const AGAIN: Duration = Duration::from_millis(50);
@@ -147,6 +148,9 @@ pub(crate) fn give_back(to: &Address, loss: &Loss, hook: &Hook) -> u64 {
             number += 1;
             // This node encoded these frames itself, so decoding cannot fail.
             let Ok(tell) = decoder.decode(frame) else { continue };
+            // The hook may read the payload with any CBOR library.
+            let plain = unpack_tell(&tell).ok().flatten();
+            let tell = RemoteTellRef { payload: plain.as_deref().unwrap_or(tell.payload), ..tell };
             let letter = DeadLetter { to, tell, reason: loss.reason, sent };
             panics += u64::from(catch_unwind(AssertUnwindSafe(|| hook(letter))).is_err());
         }

@@ -44,6 +44,8 @@ pub(crate) type CallResult = Result<Bytes, CallError>;
 pub(crate) struct OutgoingCall {
     /// `None` once it is being sent, because no call is sent twice.
     pub(crate) request: Option<Held<BytesMut>>,
+    /// Whether its payload is a typed one.
+    pub(crate) typed: bool,
     pub(crate) tier: Tier,
     pub(crate) deadline: Instant,
     /// The error if the deadline passes now.
@@ -57,6 +59,8 @@ pub(crate) struct RawStream {
     pub(crate) receive: Box<dyn ReceiveHalf>,
     pub(crate) monitor: Arc<dyn StreamMonitor>,
     pub(crate) guard: Guard,
+    /// Whether the process at its other end reads packed arrays.
+    pub(crate) packed: bool,
 }
 
 /// Permits and the like, which a stream holds until both directions have ended and the transport has sent everything.

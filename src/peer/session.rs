@@ -33,7 +33,9 @@ use crate::peer::input::DriverInput;
 use crate::peer::outbound::Attached;
 use crate::peer::{Peer, PeerCore};
 use crate::tasks::caught;
-use crate::wire::control::{Control, GoodbyeReason, Greeting, Instance, PROBES, Resume, TOPICS};
+use crate::wire::control::{
+    Control, GoodbyeReason, Greeting, Instance, PACKED, PROBES, Resume, TOPICS,
+};
 
 pub(crate) use active::ActiveLink;
 
@@ -92,6 +94,8 @@ struct Shared<L: Link> {
     probes: bool,
     /// Whether it knows gossip topics.
     topics: bool,
+    /// Whether it reads packed arrays.
+    packed: bool,
     inputs: mpsc::Sender<Box<DriverInput<L>>>,
 }
 
@@ -118,6 +122,7 @@ impl<L: Link> Session<L> {
         let span = spans::association(hello.instance.incarnation, id, &remote);
         let probes = link.has_flow_stream() && hello.extension(PROBES).is_some();
         let topics = link.has_flow_stream() && hello.extension(TOPICS).is_some();
+        let packed = link.has_flow_stream() && hello.extension(PACKED).is_some();
         let shared = Arc::new(Shared {
             handlers: Arc::clone(handlers),
             peer: Arc::clone(peer),
@@ -134,6 +139,7 @@ impl<L: Link> Session<L> {
             signs: AtomicU64::new(0),
             probes,
             topics,
+            packed,
             inputs,
         });
         let (goodbye, said) = oneshot::channel();

@@ -1,10 +1,11 @@
 //! The payloads of the typed layer: self-described CBOR (RFC 8949), compressed if that makes it fit into a message.
 //!
-//! cbor4ii reads and writes the items. Its own serde mapping is not used, because it turns JSON's `null` into `[]` and
+//! cbor4ii reads and writes the rarer items. Its own serde mapping is not used, because it turns JSON's `null` into `[]` and
 //! `Some(None)` into `None`, and does not limit memory.
 
 mod de;
 mod memory;
+mod packed;
 mod ser;
 #[cfg(test)]
 mod tests;
@@ -12,13 +13,11 @@ mod tests;
 use std::fmt;
 
 use bytes::BytesMut;
-use miniz_oxide::deflate::compress_to_vec_zlib;
-use miniz_oxide::inflate::decompress_to_vec_zlib_with_limit;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::text::escape_truncated;
-use crate::wire::typed::{MAGIC, ZLIB};
+use crate::wire::typed::{MAGIC, MAX_ENCODED, PACKED_MAGIC, fit, inflate};
 use crate::wire::{FrameError, MAX_FRAME};
 
 const NULL: u8 = 0xf6;
@@ -26,67 +25,68 @@ const UNDEFINED: u8 = 0xf7;
 /// Tag 122 marks a `Some` whose content would be taken for `None`.
 const SOME: [u8; 2] = [0xd8, 122];
 
-/// Longer payloads are compressed. The rest of a message is for its header.
-const MAX_PLAIN: usize = MAX_FRAME - 16 * 1024;
-/// A compressed payload inflates to at most so many times its length, because the node's budgets count only that length.
-/// The names of fields can make a list of small structs that much longer than its values.
-const MAX_INFLATION: usize = 8;
-/// The limit before compression.
-const MAX_ENCODED: usize = MAX_INFLATION * MAX_PLAIN;
 /// A decoded value may take so many times its payload's length, within these bounds.
 const MEMORY_PER_BYTE: usize = 128;
 const MIN_MEMORY: usize = 32 << 20;
 const MAX_MEMORY: usize = 256 << 20;
 const MAX_DEPTH: usize = 128;
 
-/// Appends the payload for `value`.
+/// Appends the payload for `value`, with packed arrays. Calls, tells and gossip unpack them for an older peer.
 pub(super) fn encode<T: Serialize + ?Sized>(
+    value: &T,
+    buf: &mut BytesMut,
+) -> Result<(), FrameError> {
+    // Growing a buffer step by step takes longer than encoding a small struct.
+    buf.reserve(192);
+    encode_with(Arrays::Packed, value, buf)
+}
+
+/// How sequences of `u8` are written.
+#[derive(Clone, Copy, PartialEq)]
+pub(super) enum Arrays {
+    Packed,
+    Plain,
+}
+
+pub(super) fn encode_with<T: Serialize + ?Sized>(
+    arrays: Arrays,
     value: &T,
     buf: &mut BytesMut,
 ) -> Result<(), FrameError> {
     let start = buf.len();
     buf.extend_from_slice(&MAGIC);
-    let encoded = value.serialize(&mut ser::Encoder::new(buf));
+    let mut encoder = ser::Encoder::new(buf, arrays);
+    let encoded = value.serialize(&mut encoder);
+    if encoder.has_packed {
+        buf[start..][..MAGIC.len()].copy_from_slice(&PACKED_MAGIC);
+    }
     let len = buf.len() - start;
     if len > MAX_ENCODED {
         return Err(FrameError::TooLarge { len, max: MAX_FRAME });
     }
-    encoded.map_err(|error| FrameError::Encode(error.0.into()))?;
-    if len > MAX_PLAIN {
-        let mut compressed = compress_to_vec_zlib(&buf[start..], 1);
-        compressed.resize(compressed.len().max(len.div_ceil(MAX_INFLATION)), 0);
-        if compressed.len() > MAX_PLAIN {
-            return Err(FrameError::TooLarge { len, max: MAX_FRAME });
-        }
-        // A new buffer, because budgets count the length and not the capacity.
-        *buf = BytesMut::from(&buf[..start]);
-        buf.extend_from_slice(&compressed);
-    }
-    Ok(())
+    encoded.map_err(|error| FrameError::Encode((*error.0).into()))?;
+    fit(buf, start)
 }
 
 /// Returns the value, or the cause in words.
 pub(super) fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, String> {
-    let inflate = || {
-        decompress_to_vec_zlib_with_limit(payload, MAX_INFLATION * payload.len())
-            .map_err(|error| format!("it cannot be inflated: {error}"))
-    };
-    let inflated = (payload.first() == Some(&ZLIB)).then(inflate).transpose()?;
-    let Some(item) = inflated.as_deref().unwrap_or(payload).strip_prefix(&MAGIC) else {
+    let inflated = inflate(payload).map_err(|error| format!("it cannot be inflated: {error}"))?;
+    let Some((&(MAGIC | PACKED_MAGIC), item)) = inflated.split_first_chunk() else {
         return Err("it is no typed payload: both nodes must use the declaration".into());
     };
     let memory = payload.len().saturating_mul(MEMORY_PER_BYTE).clamp(MIN_MEMORY, MAX_MEMORY);
     de::Decoder::new(item).whole(memory).map_err(|error| escape_truncated(&error.0, 500))
 }
 
+/// One word, so that results stay in registers.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct Error(Box<str>);
+struct Error(Box<Box<str>>);
 
 impl Error {
     #[cold]
     fn new(text: impl fmt::Display) -> Self {
-        Self(text.to_string().into())
+        Self(Box::new(text.to_string().into()))
     }
 }
 

@@ -3,10 +3,12 @@
 //! All subscriptions to one peer share a byte stream, and each has its own flow control. So an idle one takes no permit,
 //! and no buffers of QUIC.
 
+mod batch;
 mod client;
 mod frame;
 mod outlet;
 mod server;
+mod window;
 
 use std::fmt;
 use std::future::poll_fn;
@@ -18,6 +20,7 @@ use std::task::{Context, Poll, ready};
 use futures_core::Stream;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::task::coop;
 use tokio::time::timeout;
 
 use self::frame::{Frame, Kind};
@@ -40,13 +43,15 @@ const STREAM: &str = "cluster-quic/feeds";
 struct Feeds {
     handlers: Named<server::Handler>,
     clients: client::Clients,
+    windows: window::Budget,
 }
 
 /// An RPC with the request `Q`, whose handler returns a `Stream` of `T` or the application's error `E`. The types can change as
 /// for a [`Method`](crate::Method).
 ///
-/// The handler's stream is polled only while the subscriber has less than 64 KiB unread, so the subscriber holds that much
-/// and one item. Items to one peer are sent in turn, so large ones delay the others. The stream is dropped when the subscriber
+/// The handler's stream is polled only while the subscriber has less than its window unread, so the subscriber holds that much
+/// and one item. The window is 64 KiB, and grows to 1 MiB for a fast reader, out of 32 MiB per node.
+/// Items to one peer are sent in turn, so large ones delay the others. The stream is dropped when the subscriber
 /// drops its [`Subscription`], the connection ends, or either node shuts down. A node may have 4096 subscriptions to each peer,
 /// which together count as one byte stream. A request may have 64 KiB.
 ///
@@ -202,7 +207,6 @@ pub struct Subscription<T, E = String> {
 impl<T: DeserializeOwned, E> Subscription<T, E> {
     /// Waits for the next item, as `StreamExt::next` does. Cancel-safe.
     pub async fn recv(&mut self) -> Option<Result<T, MethodError<E>>> {
-        tokio::task::consume_budget().await;
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }
 }
@@ -211,8 +215,13 @@ impl<T: DeserializeOwned, E> Stream for Subscription<T, E> {
     type Item = Result<T, MethodError<E>>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let Some(items) = &mut self.items else { return Poll::Ready(None) };
-        let next = ready!(items.poll(cx));
+        let budget = ready!(coop::poll_proceed(cx));
+        let next = match &mut self.items {
+            Some(items) => Some(ready!(items.poll(cx))),
+            None => None,
+        };
+        budget.made_progress();
+        let Some(next) = next else { return Poll::Ready(None) };
         if !matches!(next, Ok(Frame { kind: Kind::Item, .. })) {
             self.items = None;
         }

@@ -68,7 +68,8 @@ impl<Q, R, E> Method<Q, R, E> {
         E: DeserializeOwned,
     {
         let decode = |response: Bytes| cbor::decode(&response).map_err(CallError::Decode);
-        let call = |peer: Peer| peer.calling(self.name, |buf| cbor::encode(request, buf), decode);
+        let call =
+            |peer: Peer| peer.calling(self.name, |buf| cbor::encode(request, buf), decode).typed();
         let call = node.into().peer_or_self(to).map(call).map_err(CallError::from);
         MethodCall { method: self.name, call }
     }
@@ -88,7 +89,7 @@ impl<Q, R, E> Method<Q, R, E> {
     {
         let encode = |result: Result<R, E>| {
             let encoded = response(|buf| cbor::encode(&result, buf));
-            encoded.map(Response::Copied).map_err(|error| format!("its response: {error}"))
+            encoded.map(Response::Typed).map_err(|error| format!("its response: {error}"))
         };
         let decode = |request: Bytes| cbor::decode(&request);
         node.start_loopback();

@@ -10,6 +10,7 @@ use crate::wire::FrameError;
 use crate::wire::bidi::{Kind, Tier, message};
 use crate::wire::codec::{self, Fields, put_bytes};
 use crate::wire::frame::{PREFIX, check_len};
+use crate::wire::typed::unpack;
 
 /// Where a request holds the time until its deadline.
 const TIME_LEFT: std::ops::Range<usize> = PREFIX + 1..PREFIX + 9;
@@ -79,6 +80,25 @@ pub(crate) fn set_time_left(request: &mut BytesMut, left: Duration) {
     request[TIME_LEFT].copy_from_slice(&millis.to_be_bytes());
 }
 
+/// [Unpacks](unpack) the typed payload of an encoded request.
+pub(crate) fn unpack_request(request: &mut BytesMut) -> Result<(), FrameError> {
+    let mut fields = Fields::of(&request[TIME_LEFT.end..]);
+    let (_name, _extensions) = (fields.bytes()?, fields.bytes()?);
+    let start = request.len() - fields.rest().len();
+    unpack_from(request, start)
+}
+
+fn unpack_from(encoded: &mut BytesMut, start: usize) -> Result<(), FrameError> {
+    if let Some(payload) = unpack(&encoded[start..])? {
+        *encoded = message(|buf| {
+            buf.put_slice(&encoded[PREFIX..start]);
+            buf.put_slice(&payload);
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
 /// Decodes a request without its length and the first byte. `None` if it is malformed.
 pub(crate) fn read_request(message: &Bytes) -> Option<Request<'_>> {
     let (millis, rest) = message.split_first_chunk()?;
@@ -123,11 +143,22 @@ pub(crate) fn response(
 pub(crate) enum Response {
     /// The whole message, in memory of the library.
     Copied(BytesMut),
+    /// The same, with a typed payload.
+    Typed(BytesMut),
     /// The payload stays in the handler's memory.
     Shared { head: Bytes, payload: Bytes },
 }
 
 impl Response {
+    /// For a peer that reads no packed arrays.
+    pub(crate) fn unpacked(self) -> Self {
+        let Self::Typed(mut message) = self else { return self };
+        Self::Copied(match unpack_from(&mut message, PREFIX + 1) {
+            Ok(()) => message,
+            Err(error) => refuse(Refusal::Failed, &format!("its response: {error}")),
+        })
+    }
+
     pub(crate) fn shared(payload: Bytes) -> Result<Self, FrameError> {
         let len = check_len(1 + payload.len())?;
         Ok(Self::Shared { head: [&len.to_be_bytes()[..], &[OK]].concat().into(), payload })

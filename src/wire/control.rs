@@ -33,6 +33,9 @@ pub(crate) const PROBES: u16 = 3;
 /// The extension of nodes that read gossip topics.
 pub(crate) const TOPICS: u16 = 4;
 
+/// The extension of nodes that read packed arrays in typed payloads.
+pub(crate) const PACKED: u16 = 5;
+
 /// The greatest length of a control message in bytes, without its length prefix.
 pub(crate) const MAX_CONTROL: usize = 8 * 1024;
 

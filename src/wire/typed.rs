@@ -1,26 +1,81 @@
-//! What tells a typed message from a raw one.
+//! The envelope of a typed payload: what tells it from a raw one, and its compression.
 
-use miniz_oxide::inflate::decompress_to_vec_zlib_with_limit;
+mod unpack;
 
+use std::borrow::Cow;
+
+use bytes::BytesMut;
+use miniz_oxide::deflate::compress_to_vec_zlib;
+use miniz_oxide::inflate::{DecompressError, decompress_to_vec_zlib_with_limit};
+
+pub(crate) use self::unpack::{unpack, unpack_frames, unpack_tell};
 use super::codec::Fields;
 use super::frame::{RemoteTellRef, topic_message};
+use super::{FrameError, MAX_FRAME};
 
-/// Tag 55799, with which every payload begins. No bincode value of an ordinary type is mistaken for one.
+/// Tag 55799, with which a payload begins. No bincode value of an ordinary type is mistaken for one.
 pub(crate) const MAGIC: [u8; 3] = [0xd9, 0xd9, 0xf7];
+/// Tag 55798 takes its place if the payload has packed arrays.
+pub(crate) const PACKED_MAGIC: [u8; 3] = [0xd9, 0xd9, 0xf6];
+/// Tag 64 (RFC 8746) marks a byte string that stands for an array of its bytes.
+pub(crate) const PACKED_ARRAY: [u8; 2] = [0xd8, 64];
 /// The first byte of a zlib stream.
-pub(crate) const ZLIB: u8 = 0x78;
+const ZLIB: u8 = 0x78;
 /// The manifest of a topic's messages.
 pub(crate) const MANIFEST: &str = "cbor";
 
+/// Longer payloads are compressed. The rest of a message is for its header.
+pub(crate) const MAX_PLAIN: usize = MAX_FRAME - 16 * 1024;
+/// A compressed payload inflates to at most so many times its length, because the node's budgets count only that length.
+/// The names of fields can make a list of small structs that much longer than its values.
+pub(crate) const MAX_INFLATION: usize = 8;
+/// The limit before compression.
+pub(crate) const MAX_ENCODED: usize = MAX_INFLATION * MAX_PLAIN;
+
+/// Compresses the payload from `start` on, if it needs that to fit into a message.
+#[inline]
+pub(crate) fn fit(buf: &mut BytesMut, start: usize) -> Result<(), FrameError> {
+    if buf.len() - start > MAX_PLAIN { compress(buf, start) } else { Ok(()) }
+}
+
+fn compress(buf: &mut BytesMut, start: usize) -> Result<(), FrameError> {
+    let len = buf.len() - start;
+    let compressed = (len <= MAX_ENCODED).then(|| compress_to_vec_zlib(&buf[start..], 1));
+    let Some(mut compressed) = compressed.filter(|compressed| compressed.len() <= MAX_PLAIN) else {
+        return Err(FrameError::TooLarge { len, max: MAX_FRAME });
+    };
+    compressed.resize(compressed.len().max(len.div_ceil(MAX_INFLATION)), 0);
+    // A new buffer, because budgets count the length and not the capacity.
+    *buf = BytesMut::from(&buf[..start]);
+    buf.extend_from_slice(&compressed);
+    Ok(())
+}
+
+/// Undoes [`fit`].
+#[inline]
+pub(crate) fn inflate(payload: &[u8]) -> Result<Cow<'_, [u8]>, DecompressError> {
+    if payload.first() != Some(&ZLIB) {
+        return Ok(payload.into());
+    }
+    decompress_to_vec_zlib_with_limit(payload, MAX_INFLATION * payload.len()).map(Cow::Owned)
+}
+
+/// The first bytes of a payload, also of a compressed one.
+fn magic(payload: &[u8]) -> Option<[u8; 3]> {
+    if payload.first() != Some(&ZLIB) {
+        return payload.first_chunk().copied();
+    }
+    let begin = decompress_to_vec_zlib_with_limit(payload, MAGIC.len());
+    begin.unwrap_or_else(|error| error.output).first_chunk().copied()
+}
+
+fn topic_magic(tell: &RemoteTellRef<'_>) -> Option<[u8; 3]> {
+    ((tell.manifest, tell.sender_path) == (MANIFEST, None)).then(|| magic(tell.payload))?
+}
+
 /// Whether `tell` is a topic's message. Raw tells may have that manifest too.
 pub(crate) fn is_topic(tell: &RemoteTellRef<'_>) -> bool {
-    let inflates_to_magic = || {
-        let begin = decompress_to_vec_zlib_with_limit(tell.payload, MAGIC.len());
-        begin.unwrap_or_else(|error| error.output) == MAGIC
-    };
-    (tell.manifest, tell.sender_path) == (MANIFEST, None)
-        && (tell.payload.starts_with(&MAGIC)
-            || tell.payload.first() == Some(&ZLIB) && inflates_to_magic())
+    matches!(topic_magic(tell), Some(MAGIC | PACKED_MAGIC))
 }
 
 /// Like [`is_topic`], for a frame without its prefix. Decodes only frames with that manifest, because every tell comes by.
@@ -34,8 +89,6 @@ pub(crate) fn is_topic_frame(frame: &[u8]) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use miniz_oxide::deflate::compress_to_vec_zlib;
-
     use super::*;
 
     #[test]

@@ -1,4 +1,4 @@
-//! Feeds during a shutdown.
+//! Feeds: their shutdown, batches and windows.
 
 use std::future::ready;
 use std::time::Duration;
@@ -129,4 +129,44 @@ pub(crate) async fn a_finite_feed_that_outlasts_the_deadline_is_not_clean(net: i
         let last = export.collect::<Vec<_>>().await.pop();
         assert!(matches!(last, Some(Err(MethodError::Call { .. }))), "{last:?}");
     }
+}
+
+pub(crate) async fn an_item_that_cannot_be_encoded_follows_the_earlier_ones(net: impl Net) {
+    #[derive(Debug, PartialEq, serde::Serialize, serde::Deserialize)]
+    enum Item {
+        Shared,
+        #[serde(skip)]
+        Local,
+    }
+    const ITEMS: Feed<(), (u8, Item)> = Feed::new("items");
+    let [[a, b], _] = pairs(&net);
+    let items = || [(0, Item::Shared), (1, Item::Local), (2, Item::Shared)];
+    ITEMS.serve(&b, move |_, ()| ready(Ok(stream::iter(items())))).unwrap();
+    let mut items: Vec<_> = ITEMS.subscribe(&a, b.address(), &()).await.unwrap().collect().await;
+    assert!(matches!(cause(items.pop().unwrap()), CallError::Failed(why) if why.contains("Local")));
+    assert_eq!(items, [Ok((0, Item::Shared))]);
+}
+
+/// With a paused clock, every reader is fast.
+#[tokio::test(start_paused = true)]
+async fn a_fast_subscriber_gets_a_window_of_1_mib() {
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
+
+    const PAGES: Feed<(), String> = Feed::new("pages");
+    let [[a, b], _] = pairs(&crate::harness::InProcess::default());
+    let made = Arc::new(AtomicUsize::new(0));
+    let counted = Arc::clone(&made);
+    PAGES
+        .serve(&b, move |_, ()| {
+            let made = Arc::clone(&counted);
+            let pages = stream::repeat("x".repeat(4096));
+            ready(Ok(pages.inspect(move |_| _ = made.fetch_add(1, SeqCst))))
+        })
+        .unwrap();
+    let mut pages = PAGES.subscribe(&a, b.address(), &()).await.unwrap();
+    assert_eq!(pages.by_ref().take(1000).count().await, 1000);
+    sleep(MS(1000)).await;
+    let unread = made.load(SeqCst) - 1000;
+    assert!((120..=256).contains(&unread), "{unread}");
 }

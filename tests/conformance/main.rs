@@ -57,6 +57,8 @@ on_every_backend! {
         typed::bincode_and_typed_calls_of_one_name_refuse_each_other
         typed::a_method_s_handler_ends_with_its_deadline_and_nesting_is_limited
         typed::a_feed_has_backpressure_and_ends_with_its_stream
+        typed::a_vector_of_14_mb_passes
+        feeds::an_item_that_cannot_be_encoded_follows_the_earlier_ones
         typed::a_thousand_idle_subscriptions_block_nothing_and_end_when_dropped
         typed::a_subscription_ends_with_either_node_and_with_its_connection
         feeds::a_shutdown_delivers_the_items_that_are_ready

@@ -181,6 +181,26 @@ pub(crate) async fn a_feed_has_backpressure_and_ends_with_its_stream(net: impl N
     }
 }
 
+pub(crate) async fn a_vector_of_14_mb_passes(net: impl Net) {
+    const ECHO: Method<Vec<u8>, Vec<u8>> = Method::new("blob");
+    const PUT: Topic<Vec<u8>> = Topic::new("blob");
+    const GET: Feed<(), Vec<u8>> = Feed::new("blob");
+    let [[a, b], _] = pairs(&net);
+    let random = std::hash::RandomState::new();
+    let block = (0..100_000).map(|n| std::hash::BuildHasher::hash_one(&random, n) as u8);
+    // zlib looks back only 32 KiB.
+    let blob = Vec::from_iter(block).repeat(140);
+    let (item, (sender, mut puts)) = (blob.clone(), mpsc::unbounded_channel());
+    ECHO.serve(&b, |_, blob| ready(Ok(blob))).unwrap();
+    PUT.serve(&b, move |_, blob| ready(sender.send(blob))).unwrap();
+    GET.serve(&b, move |_, ()| ready(Ok(stream::iter([item.clone()])))).unwrap();
+    PUT.tell(&a, b.address(), &blob).unwrap();
+    assert!(puts.recv().await.unwrap() == blob);
+    assert!(ECHO.call(&a, b.address(), &blob).within(50 * SECOND).await.unwrap() == blob);
+    let mut items = GET.subscribe(&a, b.address(), &()).await.unwrap();
+    assert!(items.recv().await.unwrap().unwrap() == blob);
+}
+
 pub(crate) async fn a_thousand_idle_subscriptions_block_nothing_and_end_when_dropped(
     net: impl Net,
 ) {

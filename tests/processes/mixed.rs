@@ -1,5 +1,6 @@
 //! Nodes of earlier releases against the present code. `.ci/mixed-versions` builds them and runs these tests.
 
+use std::hash::{BuildHasher, RandomState};
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -7,8 +8,8 @@ use std::sync::mpsc::{Receiver, channel};
 use std::time::{Duration, Instant};
 
 use cluster_quic::{
-    AssociationError, ClusterTransport, Config, DevCa, Event, Feed, GossipTopic, IdentityFiles,
-    Method,
+    AssociationError, CallError, ClusterTransport, Config, DevCa, Event, Feed, FlushError,
+    GossipTopic, IdentityFiles, Method, MethodError, Topic,
 };
 
 use crate::folder::Folder;
@@ -184,6 +185,34 @@ fn typed_declarations_work() {
         sender.run("typed 50");
         receiver.until("typed?", |counts| counts == "50 50");
     });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run by .ci/mixed-versions"]
+async fn a_released_node_gets_every_vector_that_fits_its_encoding() {
+    const LEN: Method<Vec<u8>, usize> = Method::new("typed/len");
+    const BLOB: Topic<Vec<u8>> = Topic::new("typed/blob");
+    let certs = Folder::new();
+    let identity = DevCa::load_or_create(&*certs).unwrap().identity(&["127.0.0.1"]).unwrap();
+    let (_old, address) = Node::start(V0_1_1, &certs, "demo");
+    let node = ClusterTransport::bind(Config::builder("demo").build().unwrap(), &identity).unwrap();
+    let to = address.parse().unwrap();
+    let random = RandomState::new();
+    let block = Vec::from_iter((0..100_000).map(|n| random.hash_one(n) as u8));
+    let too_large = block.repeat(140);
+    // Queued before the peer's release is known.
+    for blob in [&block, &too_large, &block] {
+        BLOB.tell(&node, &to, blob).unwrap();
+    }
+    assert_eq!(node.flush(&to).await, Err(FlushError::Lost { frames: 1 }));
+    assert_eq!(node.peer_stats(&to).unwrap().tells().acknowledged_frames, 2);
+    let compressible = vec![99; 9_000_000];
+    assert_eq!(LEN.call(&node, &to, &compressible).within(LIMIT).await, Ok(compressible.len()));
+    let error = LEN.call(&node, &to, &too_large).within(LIMIT).await.unwrap_err();
+    assert!(
+        matches!(error, MethodError::Call { error: CallError::TooLarge { .. }, .. }),
+        "{error}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -238,19 +238,69 @@ async fn a_node_can_be_b() {
     hold(1).await;
 }
 
+/// The stranger lists no extension 5, and the tell is queued before it is known.
 #[tokio::test(start_paused = true)]
-async fn beside_a_flow_stream_the_hello_also_lists_tiers_probes_and_topics() {
-    let hello: [&[u8]; 10] = [
+async fn packed_arrays_are_unpacked_for_an_older_peer() {
+    let stage = Stage::new(0, "cluster-quic/1");
+    BLOB.tell(&stage.node, &address(1), &blob()).unwrap();
+    let mut talk = stage.stranger.accept().await;
+    for step in steps().iter().filter(|step| step.lane == "control").take(2) {
+        match step.who {
+            0 => talk.read("control", &step.bytes, &step.place).await,
+            _ => talk.write("control", &step.bytes).await,
+        }
+    }
+    // The lane of this name.
+    let header = [5, 0, 0, 0, 0, 0, 0, 0, 0];
+    talk.read("tell", &[&header[..], &frame_of_kind("frame unpacked")].concat(), "the tell").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_topic_packs_arrays_and_its_dead_letters_are_plain() {
+    let network = cluster_quic::InProcessNetwork::new();
+    let node = |name| {
+        ClusterTransport::in_process(Config::builder("demo").build().unwrap(), &network, name)
+            .unwrap()
+    };
+    let (a, b, (sender, mut seen)) = (node("a"), node("b"), mpsc::unbounded_channel());
+    let note = move |tell| sender.send(ClusterFrame::<()>::RemoteTell(tell).encode().unwrap());
+    let dead = note.clone();
+    a.on_dead_letter(move |letter| dead(letter.tell.to_owned()).unwrap()).unwrap();
+    b.on_tell_at(BLOB.name(), move |tell| {
+        note(tell.to_tell()).unwrap();
+        std::future::pending::<()>()
+    })
+    .unwrap();
+    BLOB.tell(&a, b.address(), &blob()).unwrap();
+    assert_eq!(seen.recv().await.unwrap(), frame_of_kind("frame packed")[PREFIX..]);
+    assert!(!a.shutdown(std::time::Duration::ZERO).await.is_clean());
+    assert_eq!(seen.recv().await.unwrap(), frame_of_kind("frame unpacked")[PREFIX..]);
+}
+
+const BLOB: cluster_quic::Topic<Vec<u8>> = cluster_quic::Topic::new("blob");
+
+fn blob() -> Vec<u8> {
+    (16..32).collect()
+}
+
+fn frame_of_kind(kind: &str) -> Vec<u8> {
+    blocks().iter().find(|block| block.kind == kind).unwrap().bytes()
+}
+
+#[tokio::test(start_paused = true)]
+async fn beside_a_flow_stream_the_hello_also_lists_the_later_extensions() {
+    let hello: [&[u8]; 11] = [
         &[0; HEADER],
-        b"\0\0\0\x69\0\x04demo",
+        b"\0\0\0\x6b\0\x04demo",
         b"\x1fakka.quic://demo@127.0.0.1:4400",
         b"\x1fakka.quic://demo@127.0.0.1:4401",
         &[0xfd, 0, 0x9c, 0x14, 0x2e, 0x7c, 0x44, 6, 0], // incarnation
         &[0, 1, 8, 0xfc, 0, 0, 4, 0, 0],                // session, attempt, lanes, window, resume
-        &[4, 1, 0],                                     // four extensions: calls,
+        &[5, 1, 0],                                     // five extensions: calls,
         &[2, 8, 0, 0, 1, 0, 0, 0, 0, 16],               // tiers,
         &[3, 0],                                        // probes,
-        &[4, 0],                                        // topics
+        &[4, 0],                                        // topics,
+        &[5, 0],                                        // packed arrays
     ];
     let stage = Stage::new(0, "cluster-quic/1+flow");
     let mut talk = stage.connect(false).await;

@@ -23,7 +23,7 @@ enum Direction<H: ?Sized> {
 }
 
 pub(super) fn split(raw: RawStream) -> (StreamReader, StreamWriter) {
-    let RawStream { send, receive, monitor, guard } = raw;
+    let RawStream { send, receive, monitor, guard, .. } = raw;
     let direction = Direction::Open { half: receive, guard: Arc::clone(&guard) };
     let reader = StreamReader { direction, monitor: Arc::clone(&monitor) };
     let direction = Direction::Open { half: send, guard };

@@ -11,13 +11,14 @@ use super::messages::{expect_end, read_exact, receive, send, write_all};
 use crate::config::Config;
 use crate::error::{AssociationError, CallError, StreamError};
 use crate::link::{BidiError, Echo, Link, Probe, SendHalf, Traffic};
+use crate::peer::call::unsendable;
 use crate::peer::dyn_link::{BoxFuture, CallResult, DynLink, OutgoingCall, RawStream};
 use crate::peer::limits::{Budgets, streams_from_peer};
 use crate::peer::permits::{Permit, Pool};
 use crate::stats::{ConnectionInfo, LinkStats};
 use crate::wire::bidi::{Concurrency, Kind, Tier, announced};
-use crate::wire::call::{Refusal, read_response, set_time_left};
-use crate::wire::control::{BIDI, Greeting, TIERS};
+use crate::wire::call::{Refusal, read_response, set_time_left, unpack_request};
+use crate::wire::control::{BIDI, Greeting, PACKED, TIERS};
 use crate::wire::frame::PREFIX;
 
 /// How long a peer that resets calls may take to close the connection as well. It does both when it ends.
@@ -32,6 +33,8 @@ pub(crate) struct ActiveLink<L: Link> {
     bidi: bool,
     /// Whether it knows all their tiers.
     tiers: bool,
+    /// Whether it reads packed arrays.
+    packed: bool,
     /// The peer's limits, where they are lower than ours. What exceeds them waits here, because at the peer it would take
     /// the QUIC streams that other tiers need.
     calls: Option<Box<Pool>>,
@@ -51,6 +54,7 @@ impl<L: Link> ActiveLink<L> {
         let calls = theirs.map(|theirs| theirs.max_calls);
         let streams = theirs.map(|theirs| streams_from_peer(theirs.max_streams));
         Self {
+            packed: link.has_flow_stream() && hello.extension(PACKED).is_some(),
             link,
             lanes: hello.lanes,
             window: hello.stream_window,
@@ -94,6 +98,9 @@ impl<L: Link> ActiveLink<L> {
     async fn call(&self, call: &mut OutgoingCall, budgets: &Budgets) -> CallResult {
         if !self.bidi {
             return Err(CallError::Unsupported);
+        }
+        if let Some(request) = call.request.as_mut().filter(|_| call.typed && !self.packed) {
+            unpack_request(&mut request.message).map_err(unsendable)?;
         }
         call.on_timeout = CallError::TooMany;
         let opened = self.open_bidi(self.calls.as_deref(), call.tier).await;
@@ -157,6 +164,7 @@ impl<L: Link> ActiveLink<L> {
             send: Box::new(out),
             receive: Box::new(arriving),
             guard: Arc::new((permit, self.user.clone())),
+            packed: self.packed,
         })
     }
 }

@@ -60,6 +60,7 @@ pub(super) async fn serve<L: Link>(
         receive: Box::new(arriving),
         monitor: Arc::clone(&monitor),
         guard: Arc::new((open, charge, shared.users.subscribe())),
+        packed: shared.packed,
     };
     let handler = match shared.handlers.streams.get_for_path(&name) {
         _ if !shared.peer.node.is_running() => return refuse(stream, SHUTTING_DOWN),

@@ -107,6 +107,7 @@ async fn respond<L: Link>(
         let throttle =
             Throttle { budgets, memory: shared.peer.memory.as_deref(), name: &name, tier };
         let response = nesting::serve(tier, capacity, throttle.run(handling)).await;
+        let response = if shared.packed { response } else { response.unpacked() };
         throttle.reserve(response, &permit).await
     };
     let deadline = after(time_left);
@@ -153,7 +154,9 @@ impl Throttle<'_> {
             Response::Shared { head, payload } => {
                 [head, self.hold(payload, self.memory.is_some(), permit).await]
             }
-            Response::Copied(message) => [Bytes::new(), self.hold(message, true, permit).await],
+            Response::Copied(message) | Response::Typed(message) => {
+                [Bytes::new(), self.hold(message, true, permit).await]
+            }
         }
     }
 

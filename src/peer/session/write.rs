@@ -17,6 +17,7 @@ use crate::peer::outbound::{Attached, Next};
 use crate::stats::Lost;
 use crate::wire::control::{Control, GoodbyeReason, stream_header};
 use crate::wire::frame::FrameError;
+use crate::wire::typed::unpack_frames;
 
 /// How long a writer waits for more tells if its lane holds many small segments, so that the next one is larger.
 const COALESCE: Duration = Duration::from_millis(1);
@@ -59,7 +60,7 @@ async fn write<L: Link>(
     loop {
         match take() {
             Next::Chunk { bytes, crowded } => {
-                writer.write(bytes).await?;
+                writer.write(if shared.packed { bytes } else { unpack_frames(bytes) }).await?;
                 if crowded {
                     // quinn is slow with many small segments, and holds a lock meanwhile that gossip needs too.
                     sleep(COALESCE).await;

@@ -1,14 +1,19 @@
 //! Maps CBOR to serde's data model, within limits on depth and memory.
 
+mod access;
+mod bytes;
+
 use std::convert::Infallible;
 
 use cbor4ii::core::dec::{self, Decode};
 use cbor4ii::core::{major, marker, types};
-use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, Visitor};
+use serde::de::{self, Deserializer, IgnoredAny, Visitor};
 use serde::{Deserialize, forward_to_deserialize_any};
 
+use self::access::{Elements, Variant};
 use super::memory::{Memory, Slots};
 use super::{Error, MAX_DEPTH, NULL, SOME, UNDEFINED};
+use crate::wire::typed::PACKED_ARRAY;
 
 const POSITIVE_BIGNUM: u8 = 0xc2;
 const MAP_OF_ONE: u8 = major::MAP << 5 | 1;
@@ -19,6 +24,8 @@ pub(super) struct Decoder<'de> {
     memory: Memory,
     /// The size of the place where the next value goes. A larger value must be in a box, which takes memory.
     inline: usize,
+    /// The name that is likely to come next. It needs no check for UTF-8.
+    field: &'static str,
 }
 
 impl<'de> dec::Read<'de> for Decoder<'de> {
@@ -41,13 +48,18 @@ impl From<dec::Error<Infallible>> for Error {
     }
 }
 
+#[cold]
 fn malformed() -> Error {
     Error::new("the CBOR is malformed")
 }
 
+fn too_many() -> Error {
+    Error::new("it has more elements than expected")
+}
+
 impl<'de> Decoder<'de> {
     pub(super) fn new(item: &'de [u8]) -> Self {
-        Self { rest: item, depth: 0, memory: Memory::new(usize::MAX), inline: 0 }
+        Self { rest: item, depth: 0, memory: Memory::new(usize::MAX), inline: 0, field: "" }
     }
 
     pub(super) fn whole<T: Deserialize<'de>>(mut self, limit: usize) -> Result<T, Error> {
@@ -65,6 +77,44 @@ impl<'de> Decoder<'de> {
     #[inline]
     fn next_is(&self, major: u8) -> bool {
         self.rest.first().is_some_and(|byte| byte >> 5 == major)
+    }
+
+    /// Consumes a head with a number or a definite length, if one of this `major` type comes next. The common items take this
+    /// path, because cbor4ii's does not inline.
+    #[inline(always)]
+    fn head(&mut self, major: u8) -> Option<u64> {
+        let (first, rest) = self.rest.split_first()?;
+        let number;
+        (number, self.rest) = match (first ^ major << 5, rest) {
+            (small @ ..24, _) => (small.into(), rest),
+            (24, &[a, ref rest @ ..]) => (a.into(), rest),
+            (25, &[a, b, ref rest @ ..]) => (u16::from_be_bytes([a, b]).into(), rest),
+            (26, &[a, b, c, d, ref rest @ ..]) => (u32::from_be_bytes([a, b, c, d]).into(), rest),
+            (27, _) => rest.split_first_chunk().map(|(n, rest)| (u64::from_be_bytes(*n), rest))?,
+            _ => return None,
+        };
+        Some(number)
+    }
+
+    /// Consumes a text or byte string.
+    #[inline(always)]
+    fn string(&mut self, major: u8) -> Result<&'de [u8], Error> {
+        let len = self.head(major).and_then(|len| usize::try_from(len).ok());
+        len.and_then(|len| self.rest.split_off(..len)).ok_or_else(malformed)
+    }
+
+    #[inline(always)]
+    fn text(&mut self) -> Result<&'de str, Error> {
+        str::from_utf8(self.string(major::STRING)?).map_err(|_| malformed())
+    }
+
+    /// Like [`text`](Self::text), for a name.
+    #[inline(always)]
+    fn name(&mut self) -> Result<&'de str, Error> {
+        match self.string(major::STRING)? {
+            name if name == self.field.as_bytes() => Ok(self.field),
+            name => str::from_utf8(name).map_err(|_| malformed()),
+        }
     }
 
     /// Decodes a number, unless `narrow` would change it. serde itself would round.
@@ -109,50 +159,65 @@ impl<'de> Decoder<'de> {
     fn compound<V: Visitor<'de>>(
         &mut self,
         collection: bool,
+        fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
         let is_map = self.next_is(major::MAP);
         self.nested(|decoder| {
-            let left = if is_map { types::Map::len(decoder)? } else { types::Array::len(decoder)? };
+            let left = match decoder.head(if is_map { major::MAP } else { major::ARRAY }) {
+                Some(len) => Some(usize::try_from(len).map_err(|_| malformed())?),
+                None if is_map => types::Map::len(decoder)?,
+                None => types::Array::len(decoder)?,
+            };
             let slots = match (collection, is_map) {
                 (false, _) => Slots::NONE,
                 (true, true) => Slots::MAP,
                 (true, false) => Slots::VEC,
             };
-            let mut elements = Elements { decoder, left, slots, key: &[] };
+            let mut elements = Elements::new(decoder, left, slots, fields);
             let value = if is_map {
                 visitor.visit_map(&mut elements)
             } else {
                 visitor.visit_seq(&mut elements)
             }?;
             if elements.has_next() {
-                return Err(Error::new("it has more elements than expected"));
+                return Err(too_many());
             }
             Ok(value)
         })
     }
 }
 
+macro_rules! integers {
+    ($($method:ident)*) => {$(
+        #[inline]
+        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+            match self.head(major::UNSIGNED) {
+                Some(number) => visitor.visit_u64(number),
+                None => self.deserialize_any(visitor),
+            }
+        }
+    )*};
+}
+
 impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     type Error = Error;
 
+    #[inline(never)]
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let first = *self.rest.first().ok_or_else(malformed)?;
         match (first >> 5, first) {
             (major::UNSIGNED, _) => visitor.visit_u64(u64::decode(self)?),
-            (major::STRING, _) => {
-                let text = <&str>::decode(self)?;
-                self.memory.allocate(text.len())?;
-                visitor.visit_borrowed_str(text)
-            }
+            (major::STRING, _) => self.deserialize_str(visitor),
             (major::BYTES, _) => {
-                let bytes = <types::Bytes<&[u8]>>::decode(self)?.0;
+                let bytes = self.string(major::BYTES)?;
                 self.memory.allocate(bytes.len())?;
                 visitor.visit_borrowed_bytes(bytes)
             }
-            (major::ARRAY | major::MAP, _) => self.compound(true, visitor),
+            (major::ARRAY | major::MAP, _) => self.compound(true, &[], visitor),
             (_, POSITIVE_BIGNUM) => visitor.visit_u128(u128::decode(self)?),
             _ if self.eat(&SOME) => self.nested(|decoder| visitor.visit_some(decoder)),
+            _ if self.eat(&PACKED_ARRAY) => self.bytes_as_array(None, visitor),
             (major::NEGATIVE | major::TAG, _) => {
                 let number = i128::decode(self)?;
                 match i64::try_from(number) {
@@ -168,6 +233,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         }
     }
 
+    #[inline]
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         if self.eat(&[NULL]) || self.eat(&[UNDEFINED]) {
             return visitor.visit_none();
@@ -200,17 +266,17 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     fn deserialize_struct<V: Visitor<'de>>(
         self,
         _: &'static str,
-        _: &'static [&'static str],
+        fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
         if self.next_is(major::MAP) {
-            self.compound(false, visitor)
-        } else if self.next_is(major::ARRAY) {
+            self.compound(false, fields, visitor)
+        } else if self.next_is(major::ARRAY) || self.eat(&PACKED_ARRAY) {
             // serde would fill the fields by position.
             Err(de::Error::invalid_type(de::Unexpected::Seq, &visitor))
         } else if self.eat(&[UNDEFINED]) {
             self.nested(|decoder| {
-                visitor.visit_map(Elements { decoder, left: Some(0), slots: Slots::NONE, key: &[] })
+                visitor.visit_map(Elements::new(decoder, Some(0), Slots::NONE, &[]))
             })
         } else {
             self.deserialize_any(visitor)
@@ -225,7 +291,9 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
             {
                 return Err(de::Error::invalid_length(found, &visitor));
             }
-            self.compound(false, visitor)
+            self.compound(false, &[], visitor)
+        } else if self.eat(&PACKED_ARRAY) {
+            self.bytes_as_array(Some(len), visitor)
         } else {
             self.deserialize_any(visitor)
         }
@@ -257,9 +325,10 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     /// serde would take a number for the position of a field or variant.
+    #[inline]
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         if self.next_is(major::STRING) {
-            return visitor.visit_borrowed_str(<&str>::decode(self)?);
+            return visitor.visit_borrowed_str(self.name()?);
         }
         if self.next_is(major::UNSIGNED) {
             return Err(de::Error::invalid_type(
@@ -281,157 +350,32 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     /// The sender's `Vec<u8>` may have gained `serde_bytes`.
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         if self.next_is(major::BYTES) {
-            let bytes = <types::Bytes<&[u8]>>::decode(self)?.0;
-            return de::value::SeqDeserializer::new(bytes.iter().copied()).deserialize_any(visitor);
+            return self.bytes_as_array(None, visitor);
         }
         self.deserialize_any(visitor)
     }
 
+    #[inline]
+    fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        if !self.next_is(major::STRING) {
+            return self.deserialize_any(visitor);
+        }
+        let text = self.text()?;
+        self.memory.allocate(text.len())?;
+        visitor.visit_borrowed_str(text)
+    }
+
+    #[inline]
+    fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.deserialize_str(visitor)
+    }
+
+    integers! {
+        deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64
+        deserialize_i8 deserialize_i16 deserialize_i32 deserialize_i64
+    }
+
     forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 char str string bytes byte_buf unit map ignored_any
-    }
-}
-
-struct Elements<'d, 'de> {
-    decoder: &'d mut Decoder<'de>,
-    /// `None` while the length is indefinite.
-    left: Option<usize>,
-    slots: Slots,
-    /// Where the last key begins, for error messages.
-    key: &'de [u8],
-}
-
-impl<'de> Elements<'_, 'de> {
-    #[inline]
-    fn has_next(&mut self) -> bool {
-        if self.left.is_none() && self.decoder.eat(&[marker::BREAK]) {
-            self.left = Some(0);
-        }
-        let has_next = self.left != Some(0);
-        self.left = self.left.map(|left| left.saturating_sub(1));
-        has_next
-    }
-
-    #[inline]
-    fn element<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
-        self.decoder.inline = size_of::<S::Value>();
-        let scope = self.decoder.memory.begin::<S::Value>(&mut self.slots)?;
-        let value = seed.deserialize(&mut *self.decoder);
-        self.decoder.memory.end(scope);
-        value
-    }
-
-    /// Decodes an element of an array, or the value that completes an entry of a map.
-    #[inline]
-    fn value<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
-        let value = self.element(seed);
-        self.slots.advance();
-        value
-    }
-
-    /// Each element takes a byte at least.
-    fn hint(&self) -> Option<usize> {
-        self.left.map(|left| left.min(self.decoder.rest.len()))
-    }
-}
-
-impl<'de> de::SeqAccess<'de> for Elements<'_, 'de> {
-    type Error = Error;
-
-    #[inline]
-    fn next_element_seed<S: DeserializeSeed<'de>>(
-        &mut self,
-        seed: S,
-    ) -> Result<Option<S::Value>, Error> {
-        self.has_next().then(|| self.value(seed)).transpose()
-    }
-
-    fn size_hint(&self) -> Option<usize> {
-        self.hint()
-    }
-}
-
-impl<'de> de::MapAccess<'de> for Elements<'_, 'de> {
-    type Error = Error;
-
-    fn next_key_seed<S: DeserializeSeed<'de>>(
-        &mut self,
-        seed: S,
-    ) -> Result<Option<S::Value>, Error> {
-        self.key = self.decoder.rest;
-        self.has_next().then(|| self.element(seed)).transpose()
-    }
-
-    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
-        self.value(seed).map_err(|error| match <&str>::decode(&mut Decoder::new(self.key)) {
-            Ok(key) if key.len() + error.0.len() < 300 => {
-                Error::new(format_args!("in `{key}`: {error}"))
-            }
-            _ => error,
-        })
-    }
-
-    fn size_hint(&self) -> Option<usize> {
-        self.hint()
-    }
-}
-
-struct Variant<'d, 'de> {
-    decoder: &'d mut Decoder<'de>,
-    has_content: bool,
-    /// Where its name begins.
-    name: &'de [u8],
-    variants: &'static [&'static str],
-}
-
-impl<'d, 'de> Variant<'d, 'de> {
-    fn content(self) -> Result<&'d mut Decoder<'de>, Error> {
-        let missing =
-            || de::Error::invalid_type(de::Unexpected::UnitVariant, &"a variant with content");
-        self.has_content.then_some(self.decoder).ok_or_else(missing)
-    }
-}
-
-impl<'de> de::EnumAccess<'de> for Variant<'_, 'de> {
-    type Error = Error;
-    type Variant = Self;
-
-    fn variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<(S::Value, Self), Error> {
-        Ok((seed.deserialize(&mut *self.decoder)?, self))
-    }
-}
-
-impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
-    type Error = Error;
-
-    /// Ignores fields that the variant has gained, and the content of one that `#[serde(other)]` stands for.
-    fn unit_variant(self) -> Result<(), Error> {
-        let is_known = || {
-            <&str>::decode(&mut Decoder::new(self.name))
-                .is_ok_and(|name| self.variants.contains(&name))
-        };
-        if self.has_content && !self.decoder.next_is(major::MAP) && is_known() {
-            return Err(de::Error::invalid_type(de::Unexpected::NewtypeVariant, &"a unit variant"));
-        }
-        self.has_content.then(|| IgnoredAny::deserialize(self.decoder)).transpose().map(drop)
-    }
-
-    fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Error> {
-        seed.deserialize(self.content()?)
-    }
-
-    fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Error> {
-        self.content()?.deserialize_tuple(len, visitor)
-    }
-
-    /// A variant without fields may have gained some.
-    fn struct_variant<V: Visitor<'de>>(
-        self,
-        fields: &'static [&'static str],
-        visitor: V,
-    ) -> Result<V::Value, Error> {
-        let mut none = Decoder::new(&[UNDEFINED]);
-        let decoder = if self.has_content { self.decoder } else { &mut none };
-        decoder.deserialize_struct("", fields, visitor)
+        bool i128 u128 char bytes byte_buf unit map ignored_any
     }
 }

@@ -43,11 +43,12 @@ impl Memory {
     #[inline]
     pub(super) fn allocate(&mut self, bytes: usize) -> Result<(), Error> {
         self.used = self.used.saturating_add(bytes);
-        if self.used > self.limit {
-            let limit = self.limit >> 20;
-            return Err(Error::new(format_args!("it takes more than {limit} MiB of memory")));
-        }
-        Ok(())
+        if self.used > self.limit { Err(self.exceeded()) } else { Ok(()) }
+    }
+
+    #[cold]
+    fn exceeded(&self) -> Error {
+        Error::new(format_args!("it takes more than {} MiB of memory", self.limit >> 20))
     }
 
     /// Counts an element, key or value of the type `T`, before it is decoded.

@@ -1,21 +1,25 @@
 //! Maps serde's data model to CBOR. Fields and variants go by their names.
 
 use bytes::BytesMut;
-use cbor4ii::core::enc::{self, Encode};
-use cbor4ii::core::types;
-use serde::ser::{self, Serialize};
+use cbor4ii::core::enc::{self, Encode, Write};
+use cbor4ii::core::{major, marker, types};
+use serde::ser::{self, Serialize, SerializeSeq};
 
-use super::{Error, MAX_ENCODED, NULL, SOME, UNDEFINED};
+use super::packed::{MIN_PACKED, fill, is_byte};
+use super::{Arrays, Error, NULL, SOME, UNDEFINED};
+use crate::wire::typed::{MAX_ENCODED, PACKED_ARRAY};
 
 pub(super) struct Encoder<'a> {
     buf: &'a mut BytesMut,
     limit: usize,
+    arrays: Arrays,
+    pub(super) has_packed: bool,
 }
 
-impl enc::Write for Encoder<'_> {
+impl Write for Encoder<'_> {
     type Error = Error;
 
-    #[inline]
+    #[inline(always)]
     fn push(&mut self, bytes: &[u8]) -> Result<(), Error> {
         self.buf.extend_from_slice(bytes);
         if self.buf.len() > self.limit { Err(Error::new("it is too large")) } else { Ok(()) }
@@ -29,14 +33,63 @@ impl From<enc::Error<Error>> for Error {
 }
 
 impl<'a> Encoder<'a> {
-    pub(super) fn new(buf: &'a mut BytesMut) -> Self {
-        Self { limit: buf.len() + MAX_ENCODED, buf }
+    pub(super) fn new(buf: &'a mut BytesMut, arrays: Arrays) -> Self {
+        Self { limit: buf.len() + MAX_ENCODED, buf, arrays, has_packed: false }
+    }
+
+    /// Writes an item's head. cbor4ii's takes several calls, which do not inline.
+    #[inline(always)]
+    fn head(&mut self, major: u8, number: u64) -> Result<(), Error> {
+        match number {
+            ..24 => self.push(&[major << 5 | number as u8]),
+            _ => self.long_head(major << 5, number),
+        }
+    }
+
+    fn long_head(&mut self, first: u8, number: u64) -> Result<(), Error> {
+        let [a, b, c, d, e, f, g, h] = number.to_be_bytes();
+        match number {
+            ..=0xff => self.push(&[first | 24, h]),
+            0x100..=0xffff => self.push(&[first | 25, g, h]),
+            0x1_0000..=0xffff_ffff => self.push(&[first | 26, e, f, g, h]),
+            _ => self.push(&[first | 27, a, b, c, d, e, f, g, h]),
+        }
+    }
+
+    /// Inlined, because the names of fields are constants.
+    #[inline(always)]
+    fn text(&mut self, text: &str) -> Result<(), Error> {
+        self.head(major::STRING, text.len() as u64)?;
+        self.push(text.as_bytes())
+    }
+
+    /// Begins an array or a map.
+    #[inline]
+    fn begin(&mut self, major: u8, len: Option<usize>) -> Result<Compound<'_, 'a>, Error> {
+        match len {
+            Some(len) => self.head(major, len as u64)?,
+            None => self.push(&[major << 5 | marker::START])?,
+        }
+        Ok(Compound { encoder: self, indefinite: len.is_none() })
+    }
+
+    /// Writes `len` items that are [bytes](is_byte) as a packed array.
+    fn pack(&mut self, len: usize, items: impl Iterator<Item: Serialize>) -> Result<(), Error> {
+        self.has_packed = true;
+        self.buf.extend_from_slice(&PACKED_ARRAY);
+        self.head(major::BYTES, len as u64)?;
+        let start = self.buf.len();
+        self.buf.resize(start.saturating_add(len).min(self.limit + 1), 0);
+        if !fill(&mut self.buf[start..], items) {
+            return Err(Error::new("a sequence has another length than it has announced"));
+        }
+        Ok(())
     }
 
     /// Begins a map whose one entry has the variant's name.
     fn variant(&mut self, name: &str) -> Result<&mut Self, Error> {
-        types::Map::bounded(1, self)?;
-        name.encode(self)?;
+        self.head(major::MAP, 1)?;
+        self.text(name)?;
         Ok(self)
     }
 }
@@ -56,6 +109,15 @@ macro_rules! items {
     )*};
 }
 
+macro_rules! unsigned {
+    ($($method:ident: $type:ty),*) => {$(
+        #[inline]
+        fn $method(self, value: $type) -> Result<(), Error> {
+            self.head(major::UNSIGNED, value.into())
+        }
+    )*};
+}
+
 type Name = &'static str;
 
 impl<'e, 'a> ser::Serializer for &'e mut Encoder<'a> {
@@ -70,9 +132,15 @@ impl<'e, 'a> ser::Serializer for &'e mut Encoder<'a> {
     type SerializeStructVariant = Compound<'e, 'a>;
 
     items! {
-        serialize_bool: bool, serialize_str: &str, serialize_f32: f32, serialize_f64: f64,
+        serialize_bool: bool, serialize_f32: f32, serialize_f64: f64,
         serialize_i8: i8, serialize_i16: i16, serialize_i32: i32, serialize_i64: i64, serialize_i128: i128,
-        serialize_u8: u8, serialize_u16: u16, serialize_u32: u32, serialize_u64: u64, serialize_u128: u128
+        serialize_u128: u128
+    }
+
+    unsigned! { serialize_u8: u8, serialize_u16: u16, serialize_u32: u32, serialize_u64: u64 }
+
+    fn serialize_str(self, value: &str) -> Result<(), Error> {
+        self.text(value)
     }
 
     fn serialize_char(self, value: char) -> Result<(), Error> {
@@ -83,8 +151,9 @@ impl<'e, 'a> ser::Serializer for &'e mut Encoder<'a> {
         Ok(types::Bytes(value).encode(self)?)
     }
 
+    #[inline]
     fn serialize_none(self) -> Result<(), Error> {
-        enc::Write::push(self, &[NULL])
+        self.push(&[NULL])
     }
 
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Error> {
@@ -100,7 +169,7 @@ impl<'e, 'a> ser::Serializer for &'e mut Encoder<'a> {
     }
 
     fn serialize_unit(self) -> Result<(), Error> {
-        enc::Write::push(self, &[UNDEFINED])
+        self.push(&[UNDEFINED])
     }
 
     fn serialize_unit_struct(self, _: Name) -> Result<(), Error> {
@@ -129,12 +198,24 @@ impl<'e, 'a> ser::Serializer for &'e mut Encoder<'a> {
         value.serialize(self.variant(variant)?)
     }
 
+    #[inline]
     fn serialize_seq(self, len: Option<usize>) -> Result<Compound<'e, 'a>, Error> {
-        match len {
-            Some(len) => types::Array::bounded(len, self)?,
-            None => types::Array::unbounded(self)?,
+        self.begin(major::ARRAY, len)
+    }
+
+    fn collect_seq<I: IntoIterator<Item: Serialize>>(self, items: I) -> Result<(), Error> {
+        let mut items = items.into_iter();
+        let (min, max) = items.size_hint();
+        let len = max.filter(|max| *max == min);
+        if is_byte::<I::Item>()
+            && self.arrays == Arrays::Packed
+            && let Some(len @ MIN_PACKED..) = len
+        {
+            return self.pack(len, items);
         }
-        Ok(Compound { encoder: self, indefinite: len.is_none() })
+        let mut array = self.serialize_seq(len)?;
+        items.try_for_each(|item| array.serialize_element(&item))?;
+        array.end()
     }
 
     fn serialize_tuple(self, len: usize) -> Result<Compound<'e, 'a>, Error> {
@@ -155,14 +236,12 @@ impl<'e, 'a> ser::Serializer for &'e mut Encoder<'a> {
         self.variant(variant)?.serialize_seq(Some(len))
     }
 
+    #[inline]
     fn serialize_map(self, len: Option<usize>) -> Result<Compound<'e, 'a>, Error> {
-        match len {
-            Some(len) => types::Map::bounded(len, self)?,
-            None => types::Map::unbounded(self)?,
-        }
-        Ok(Compound { encoder: self, indefinite: len.is_none() })
+        self.begin(major::MAP, len)
     }
 
+    #[inline]
     fn serialize_struct(self, _: Name, len: usize) -> Result<Compound<'e, 'a>, Error> {
         self.serialize_map(Some(len))
     }
@@ -187,12 +266,13 @@ macro_rules! compounds {
             type Ok = ();
             type Error = Error;
 
-            $(#[inline]
+            $(#[inline(always)]
             fn $method<T: Serialize + ?Sized>(&mut self, $($key: Name,)? value: &T) -> Result<(), Error> {
-                $($key.encode(self.encoder)?;)?
+                $(self.encoder.text($key)?;)?
                 value.serialize(&mut *self.encoder)
             })*
 
+            #[inline]
             fn end(self) -> Result<(), Error> {
                 if self.indefinite {
                     types::Array::end(self.encoder)?;

@@ -1,17 +1,25 @@
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::fmt::Debug;
 use std::net::IpAddr;
 
+use miniz_oxide::deflate::compress_to_vec_zlib;
 use proptest::prelude::*;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::wire::typed::{MAX_INFLATION, MAX_PLAIN, PACKED_ARRAY, unpack};
 
 fn convert<T: DeserializeOwned>(value: &impl Serialize) -> Result<T, String> {
     let mut buf = BytesMut::new();
     encode(value, &mut buf).unwrap();
     decode(&buf)
+}
+
+fn encoded(arrays: Arrays, value: &impl Serialize) -> BytesMut {
+    let mut buf = BytesMut::new();
+    encode_with(arrays, value, &mut buf).unwrap();
+    buf
 }
 
 #[track_caller]
@@ -180,7 +188,7 @@ fn serde_s_temporary_buffers_do_not_add_up() {
     fn a_million_fit<T: Serialize + DeserializeOwned>(element: T) {
         let mut buf = BytesMut::new();
         let elements = [&element; 1000];
-        elements[..].serialize(&mut ser::Encoder::new(&mut buf)).unwrap();
+        elements[..].serialize(&mut ser::Encoder::new(&mut buf, Arrays::Packed)).unwrap();
         // Of the limit for a million, which compress to an eighth at best.
         let limit = (MAX_MEMORY / 1000).min(buf.len() / MAX_INFLATION * MEMORY_PER_BYTE);
         de::Decoder::new(&buf).whole::<Vec<T>>(limit).unwrap();
@@ -190,7 +198,123 @@ fn serde_s_temporary_buffers_do_not_add_up() {
     a_million_fit(Flat { key: "k".into(), rest: Grown { ttl: Some(1) } });
 }
 
+#[test]
+fn sequences_of_bytes_take_a_byte_each() {
+    #[track_caller]
+    fn is_packed<T: Serialize + DeserializeOwned + PartialEq + Debug>(value: T) {
+        assert!(encoded(Arrays::Packed, &value).len() < 256 + 32);
+        survives(value);
+    }
+    let bytes = || Vec::from_iter(0..=255_u8);
+    let layout = || Layout { replicas: None, shards: bytes() };
+    let mut wrapped = VecDeque::from(bytes());
+    wrapped.rotate_left(100);
+    is_packed(bytes());
+    is_packed(wrapped);
+    is_packed(BTreeSet::from_iter(bytes()));
+    is_packed(Some(bytes().into_boxed_slice()));
+    is_packed(vec![After::Scan(bytes())]);
+    is_packed(Untagged::Layout(layout()));
+    types! {
+        #[serde(tag = "t")]
+        enum Internal { A(Layout) }
+        struct Flattened { #[serde(flatten)] inner: Layout }
+    }
+    is_packed(Internal::A(layout()));
+    is_packed(Flattened { inner: layout() });
+    assert_eq!(encoded(Arrays::Packed, &&bytes()[..]), encoded(Arrays::Packed, &bytes()));
+}
+
+#[test]
+fn a_packed_array_decodes_like_a_plain_one() {
+    #[track_caller]
+    fn alike<T: DeserializeOwned + PartialEq + Debug>(fits: bool) {
+        let bytes = Vec::from_iter((0..20_u8).map(|n| 13 * n));
+        let [packed, plain] = [Arrays::Packed, Arrays::Plain].map(|a| encoded(a, &bytes));
+        assert!(packed.starts_with(&PACKED_MAGIC) && plain.starts_with(&MAGIC));
+        assert_eq!(decode::<T>(&packed), decode(&plain));
+        assert_eq!(decode::<T>(&packed).is_ok(), fits);
+    }
+    types! { struct Id(u8); struct Endless(Option<Box<Endless>>); }
+    alike::<Vec<u64>>(true);
+    alike::<Vec<f32>>(true);
+    alike::<Vec<Option<Id>>>(true);
+    alike::<[u8; 20]>(true);
+    alike::<serde_bytes::ByteBuf>(true);
+    alike::<Value>(true);
+    alike::<[u8; 19]>(false);
+    alike::<[u8; 21]>(false);
+    alike::<Vec<i8>>(false);
+    alike::<Vec<Op>>(false);
+    alike::<Vec<Endless>>(false);
+    alike::<String>(false);
+    alike::<Grown>(false);
+}
+
+#[test]
+fn a_packed_array_counts_as_memory() {
+    let payload = encoded(Arrays::Packed, &vec![0_u8; 1000]);
+    let decoder = || de::Decoder::new(&payload[MAGIC.len()..]);
+    assert!(decoder().whole::<Vec<u8>>(1100).is_ok() && decoder().whole::<Vec<u8>>(900).is_err());
+    assert!(
+        decoder().whole::<Vec<u64>>(8100).is_ok() && decoder().whole::<Vec<u64>>(7900).is_err()
+    );
+}
+
+#[test]
+fn a_sequence_with_a_wrong_length_is_not_encoded() {
+    struct Announcing(usize);
+    struct Sevens(usize, std::iter::RepeatN<u8>);
+    impl Iterator for Sevens {
+        type Item = u8;
+
+        fn next(&mut self) -> Option<u8> {
+            self.1.next()
+        }
+
+        fn size_hint(&self) -> (usize, Option<usize>) {
+            (self.0, Some(self.0))
+        }
+    }
+    impl Serialize for Announcing {
+        fn serialize<S: serde::Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+            to.collect_seq(Sevens(self.0, std::iter::repeat_n(7, 20)))
+        }
+    }
+    let encodes = |len| encode(&Announcing(len), &mut BytesMut::new()).is_ok();
+    assert_eq!([19, 20, 21].map(encodes), [false, true, false]);
+}
+
+#[test]
+fn a_compressed_payload_is_unpacked() {
+    let bytes = Vec::from_iter(0..=255_u8);
+    let compressed = compress_to_vec_zlib(&encoded(Arrays::Packed, &bytes), 1);
+    assert_eq!(unpack(&compressed).unwrap(), Some(encoded(Arrays::Plain, &bytes)));
+}
+
 proptest! {
+    #[test]
+    fn unpacking_gives_the_plain_encoding(
+        value: (BTreeMap<String, Option<Vec<u8>>>, Vec<u8>, u128, i64, f64, Option<Option<()>>),
+    ) {
+        // Strings and numbers that look like the tag stay as they are.
+        let decoys = (serde_bytes::Bytes::new(&[0xd8, 64, 0x41, 99]), 0xd840_4163_u32);
+        let rest = [("a".into(), Untagged::Layout(Layout { replicas: None, shards: value.1.clone() }))];
+        let value = (decoys, value, Flat { host: [10, 0, 0, 1].into(), rest: rest.into() });
+        let packed = encoded(Arrays::Packed, &value);
+        let unpacked = unpack(&packed).unwrap().unwrap_or(packed);
+        prop_assert_eq!(unpacked, encoded(Arrays::Plain, &value));
+    }
+
+    #[test]
+    fn no_packed_array_causes_a_panic(len in 0x40..0x60_u8, rest: Vec<u8>) {
+        let payload = [&PACKED_MAGIC[..], &PACKED_ARRAY, &[len], &rest].concat();
+        let plain = unpack(&payload).unwrap();
+        if let Ok(value) = decode::<Value>(&payload) {
+            prop_assert_eq!(decode(&plain.unwrap()), Ok(value));
+        }
+    }
+
     #[test]
     fn no_bytes_cause_a_panic(item: Vec<u8>) {
         let payload = [&MAGIC, &item[..]].concat();

@@ -9,8 +9,10 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use tokio::io::{AsyncWriteExt, BufReader, BufWriter};
 use tokio::sync::{mpsc, watch};
+use tokio::time::Instant;
 
-use super::frame::{Frame, Kind, MAX_SUBSCRIPTIONS, WINDOW, breach};
+use super::frame::{Frame, Kind, MAX_SUBSCRIPTIONS, READ_BUFFER, Run, WINDOW, breach};
+use super::window::Window;
 use super::{Feeds, STREAM};
 use crate::address::Address;
 use crate::error::{AssociationError, CallError, StreamError};
@@ -43,9 +45,10 @@ struct Table {
 }
 
 struct Entry {
-    frames: mpsc::UnboundedSender<Frame>,
-    /// The cost of the frames for which no new credit was granted yet.
-    owed: u64,
+    runs: mpsc::UnboundedSender<Run>,
+    /// All credit so far, and the cost of all frames.
+    granted: u64,
+    used: u64,
     /// How many frames have come that are no items.
     others: u8,
     /// `None` once its last frame has come, and for a subscription to the node itself, which the server counts.
@@ -57,9 +60,10 @@ struct Entry {
 pub(super) struct Items {
     client: Arc<Client>,
     id: u64,
-    frames: mpsc::UnboundedReceiver<Frame>,
-    /// The cost of what was read since the last credit.
-    read: u64,
+    runs: mpsc::UnboundedReceiver<Run>,
+    /// The frames before those in `runs`.
+    run: Run,
+    window: Window,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -96,11 +100,13 @@ pub(super) fn subscribe(
         return Err(CallError::TooManySubscriptions);
     }
     table.last_id += 1;
-    let (id, (sender, frames)) = (table.last_id, mpsc::unbounded_channel());
+    let (id, (sender, runs)) = (table.last_id, mpsc::unbounded_channel());
     if table.ended.is_none() {
         let open = (!is_own).then(|| OpenSubscription::new(node.node(), finite));
         let finite = finite.then(|| table.finite.subscribe());
-        table.open.insert(id, Entry { frames: sender, owed: 0, others: 0, open, finite });
+        table
+            .open
+            .insert(id, Entry { runs: sender, granted: WINDOW, used: 0, others: 0, open, finite });
     }
     if table.opened {
         let _ = client.frames.send(Frame { kind: Kind::Subscribe, id, body: request });
@@ -108,22 +114,28 @@ pub(super) fn subscribe(
         table.unsent.insert(id, request);
     }
     drop(table);
-    Ok(Items { client, id, frames, read: 0 })
+    let window = Window::new(feeds.windows.clone(), Instant::now().into_std());
+    Ok(Items { client, id, runs, run: Run::default(), window })
 }
 
 impl Items {
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Frame, CallError>> {
-        let Some(frame) = ready!(self.frames.poll_recv(cx)) else {
-            return Poll::Ready(Err(lock(&self.client.table)
-                .ended
-                .clone()
-                .unwrap_or(CallError::ConnectionLost(AssociationError::ShuttingDown))));
+        let frame = loop {
+            if let Some(frame) = self.run.next() {
+                break frame;
+            }
+            let Some(run) = ready!(self.runs.poll_recv(cx)) else {
+                return Poll::Ready(Err(lock(&self.client.table)
+                    .ended
+                    .clone()
+                    .unwrap_or(CallError::ConnectionLost(AssociationError::ShuttingDown))));
+            };
+            self.run = run;
         };
-        self.read += frame.cost();
-        if self.read >= WINDOW / 2 {
-            let read = std::mem::take(&mut self.read);
-            lock(&self.client.table).open.entry(self.id).and_modify(|entry| entry.owed -= read);
-            let body = Bytes::copy_from_slice(&read.to_be_bytes());
+        if let Some(more) = self.window.on_read(frame.header().cost(), || Instant::now().into_std())
+        {
+            lock(&self.client.table).open.entry(self.id).and_modify(|entry| entry.granted += more);
+            let body = Bytes::copy_from_slice(&more.to_be_bytes());
             let _ = self.client.frames.send(Frame { kind: Kind::Credit, id: self.id, body });
         }
         Poll::Ready(Ok(frame))
@@ -175,26 +187,28 @@ impl Ending {
         finite.closed().await;
     }
 
-    fn deliver(&self, frame: Frame) -> io::Result<()> {
+    fn deliver(&self, run: Run) -> io::Result<()> {
         let mut table = lock(&self.0);
         // Frames of a cancelled subscription may still be in flight.
-        let Some(entry) = table.open.get_mut(&frame.id) else { return Ok(()) };
-        let in_excess = match frame.kind {
-            Kind::Item => entry.owed >= WINDOW,
-            // `Accepted`, an end, and a panic while the handler's stream is dropped.
-            _ => {
-                entry.others += 1;
-                entry.others > 3
+        let Some(entry) = table.open.get_mut(&run.id) else { return Ok(()) };
+        for header in run.headers() {
+            let in_excess = match header.kind {
+                Kind::Item => entry.used >= entry.granted,
+                // `Accepted`, an end, and a panic while the handler's stream is dropped.
+                _ => {
+                    entry.others += 1;
+                    entry.others > 3
+                }
+            };
+            if in_excess {
+                return Err(breach("a subscription has got more than its credit"));
             }
-        };
-        if in_excess {
-            return Err(breach("a subscription has got more than its credit"));
+            entry.used += header.cost();
+            if !matches!(header.kind, Kind::Accepted | Kind::Item) {
+                (entry.open, entry.finite) = (None, None);
+            }
         }
-        entry.owed += frame.cost();
-        if !matches!(frame.kind, Kind::Accepted | Kind::Item) {
-            (entry.open, entry.finite) = (None, None);
-        }
-        let _ = entry.frames.send(frame);
+        let _ = entry.runs.send(run);
         Ok(())
     }
 }
@@ -230,12 +244,13 @@ async fn run(
         table.opened = true;
         std::mem::take(&mut table.unsent)
     };
-    let (mut reader, mut writer) = (BufReader::new(reader), BufWriter::new(writer));
+    let (mut reader, mut writer) =
+        (BufReader::with_capacity(READ_BUFFER, reader), BufWriter::new(writer));
     let (reading_ends, mut reading_ended) = mpsc::channel::<()>(1);
     let reading = async {
         let _ends = reading_ends;
-        while let Some(frame) = Frame::read(&mut reader, MAX_FRAME).await? {
-            ending.deliver(frame)?;
+        while let Some(run) = Run::read(&mut reader, MAX_FRAME).await? {
+            ending.deliver(run)?;
         }
         ending.end(CallError::ConnectionLost(AssociationError::Goodbye));
         Ok(())

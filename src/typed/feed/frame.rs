@@ -2,15 +2,16 @@
 
 use std::io;
 
-use bytes::{Buf, BufMut, Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use serde::Serialize;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::error::{AssociationError, CallError};
 use crate::text::escape_truncated;
-use crate::typed::cbor;
+use crate::typed::cbor::{self, Arrays};
 use crate::wire::FrameError;
 use crate::wire::codec::put_bytes;
+use crate::wire::frame::PIECE;
 
 /// The credit with which a subscription begins, in bytes.
 pub(super) const WINDOW: u64 = 64 * 1024;
@@ -19,6 +20,9 @@ pub(super) const MAX_REQUEST: usize = 64 * 1024;
 pub(super) const MAX_SUBSCRIPTIONS: usize = 4096;
 /// The reason with which a server that shuts down refuses or ends a subscription, while it drains others.
 pub(super) const SHUTTING_DOWN: &str = "the node is shutting down";
+/// Small frames are read in runs of up to this size. Larger ones bypass the buffer.
+pub(super) const READ_BUFFER: usize = 16 * 1024;
+pub(super) const HEADER: usize = 13;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
@@ -40,10 +44,117 @@ pub(super) struct Frame {
     pub(super) body: Bytes,
 }
 
+#[derive(Clone, Copy)]
+pub(super) struct Header {
+    pub(super) kind: Kind,
+    pub(super) id: u64,
+    /// Of the body.
+    pub(super) len: usize,
+}
+
+impl Header {
+    /// The credit that the frame takes. An empty item takes memory too.
+    pub(super) fn cost(self) -> u64 {
+        if self.kind == Kind::Item { self.len as u64 + 64 } else { 0 }
+    }
+
+    pub(super) fn encode(self) -> [u8; HEADER] {
+        let mut header = [self.kind as u8; HEADER];
+        header[1..9].copy_from_slice(&self.id.to_be_bytes());
+        // A payload is shorter than 16 MiB.
+        header[9..].copy_from_slice(&(self.len as u32).to_be_bytes());
+        header
+    }
+
+    /// `None` if it is incomplete or of no known kind.
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        use Kind::*;
+        const KINDS: [Kind; 10] =
+            [Subscribe, Credit, Cancel, Accepted, Item, End, Error, NoHandler, Undecodable, Failed];
+        let mut header = &bytes.first_chunk::<HEADER>()?[..];
+        let kind = *KINDS.get(usize::from(header.get_u8()))?;
+        Some(Self { kind, id: header.get_u64(), len: header.get_u32() as usize })
+    }
+}
+
+/// The headers of the whole frames with which `bytes` begin.
+fn headers(mut bytes: &[u8]) -> impl Iterator<Item = Header> {
+    std::iter::from_fn(move || {
+        let header = Header::decode(bytes)?;
+        bytes = bytes[HEADER..].get(header.len..)?;
+        Some(header)
+    })
+}
+
+/// Whole frames of one subscription, in memory of their own. So an unread subscription pins no items of others.
+#[derive(Default)]
+pub(super) struct Run {
+    pub(super) id: u64,
+    frames: Bytes,
+}
+
+impl Run {
+    /// Reads a frame, and those of its subscription that follow in the buffer. Returns `None` at the end of the stream.
+    pub(super) async fn read(
+        from: &mut (impl AsyncBufRead + Unpin),
+        limit: usize,
+    ) -> io::Result<Option<Self>> {
+        let buffered = from.fill_buf().await?;
+        if buffered.is_empty() {
+            return Ok(None);
+        }
+        let first = headers(buffered).next().filter(|first| first.len <= limit);
+        if let Some(Header { id, .. }) = first {
+            let run = headers(buffered).take_while(|next| next.id == id && next.len <= limit);
+            let frames =
+                Bytes::copy_from_slice(&buffered[..run.map(|next| HEADER + next.len).sum()]);
+            from.consume(frames.len());
+            return Ok(Some(Self { id, frames }));
+        }
+        let mut header = [0; HEADER];
+        from.read_exact(&mut header).await?;
+        let Some(Header { id, len, .. }) = Header::decode(&header).filter(|h| h.len <= limit)
+        else {
+            return Err(breach("a frame of no known kind, or too long"));
+        };
+        // It grows with what arrives, and not with what is announced.
+        let mut frame = Vec::with_capacity(HEADER + len.min(PIECE));
+        frame.extend_from_slice(&header);
+        let mut body = from.take(len as u64);
+        while body.limit() > 0 {
+            if frame.len() == frame.capacity() {
+                frame.reserve_exact(frame.len().min(body.limit() as usize));
+            }
+            if body.read_buf(&mut frame).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        Ok(Some(Self { id, frames: frame.into() }))
+    }
+
+    pub(super) fn headers(&self) -> impl Iterator<Item = Header> {
+        headers(&self.frames)
+    }
+}
+
+impl Iterator for Run {
+    type Item = Frame;
+
+    fn next(&mut self) -> Option<Frame> {
+        let Header { kind, id, len } = Header::decode(&self.frames)?;
+        self.frames.advance(HEADER);
+        // The last frame takes the memory with it.
+        let body = match self.frames.len() == len {
+            true => std::mem::take(&mut self.frames),
+            false => self.frames.split_to(len),
+        };
+        Some(Frame { kind, id, body })
+    }
+}
+
 impl Frame {
-    /// The credit that it takes. An empty item takes memory too.
-    pub(super) fn cost(&self) -> u64 {
-        if self.kind == Kind::Item { self.body.len() as u64 + 64 } else { 0 }
+    pub(super) fn header(&self) -> Header {
+        Header { kind: self.kind, id: self.id, len: self.body.len() }
     }
 
     /// The error for a frame that ends a subscription.
@@ -59,39 +170,8 @@ impl Frame {
         }
     }
 
-    /// Returns `None` at the end of the stream.
-    pub(super) async fn read(
-        from: &mut (impl AsyncBufRead + Unpin),
-        limit: usize,
-    ) -> io::Result<Option<Self>> {
-        use Kind::*;
-        if from.fill_buf().await?.is_empty() {
-            return Ok(None);
-        }
-        let mut header = [0; 13];
-        from.read_exact(&mut header).await?;
-        let mut header = &header[..];
-        let (kind, id, len) = (header.get_u8(), header.get_u64(), header.get_u32() as usize);
-        let kinds =
-            [Subscribe, Credit, Cancel, Accepted, Item, End, Error, NoHandler, Undecodable, Failed];
-        let kind = kinds.get(usize::from(kind)).copied().filter(|_| len <= limit);
-        let kind = kind.ok_or_else(|| breach("a frame of no known kind, or too long"))?;
-        // It grows with what arrives, and not with what is announced.
-        let mut body = Vec::with_capacity(len.min(MAX_REQUEST));
-        if from.take(len as u64).read_to_end(&mut body).await? < len {
-            return Err(io::ErrorKind::UnexpectedEof.into());
-        }
-        Ok(Some(Self { kind, id, body: body.into_boxed_slice().into() }))
-    }
-
     pub(super) async fn write(&self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
-        let mut header = [0; 13];
-        let mut rest = &mut header[..];
-        rest.put_u8(self.kind as u8);
-        rest.put_u64(self.id);
-        // A payload is shorter than 16 MiB.
-        rest.put_u32(self.body.len() as u32);
-        to.write_all(&header).await?;
+        to.write_all(&self.header().encode()).await?;
         to.write_all(&self.body).await
     }
 }
@@ -104,7 +184,8 @@ pub(super) fn breach(text: &str) -> io::Error {
 pub(super) fn request(feed: &str, request: &impl Serialize) -> Result<Bytes, FrameError> {
     let mut body = BytesMut::new();
     put_bytes(&mut body, feed.as_bytes());
-    cbor::encode(request, &mut body)?;
+    // Its limit is the same for every peer.
+    cbor::encode_with(Arrays::Plain, request, &mut body)?;
     match body.len() {
         len if len > MAX_REQUEST => Err(FrameError::TooLarge { len, max: MAX_REQUEST }),
         _ => Ok(body.freeze()),

@@ -6,28 +6,33 @@ use std::sync::{Arc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use futures_core::Stream;
 use serde::Serialize;
 use tokio::sync::{mpsc, watch};
-use tokio::task::coop;
+use tokio::task::{coop, yield_now};
 use tokio::time::{Instant, timeout_at};
 
-use super::frame::{Frame, Kind, SHUTTING_DOWN};
+use super::batch::Batch;
+use super::frame::{HEADER, Kind, SHUTTING_DOWN};
 use crate::node::{Node, OpenSubscription};
-use crate::typed::cbor;
+use crate::typed::cbor::Arrays;
+use crate::wire::frame::{CHUNK, PIECE};
 
 /// How long a shutdown waits for more credit. Items with credit have no time limit, or a busy host would lose them.
 const GRACE: Duration = Duration::from_millis(250);
 /// How much credit the last items may take, because an endless stream may always be ready.
 const GRACE_CREDIT: u64 = 1 << 20;
+/// A batch ends after so long, because the handler's stream may compute each item. The clock is read once in so many items.
+const BATCH_TIME: Duration = Duration::from_millis(1);
+const ITEMS_PER_CLOCK: u32 = 16;
 
 /// The sending side of one subscription.
 #[derive(Clone)]
 pub(super) struct Out {
     pub(super) node: Arc<Node>,
     pub(super) id: u64,
-    pub(super) frames: mpsc::Sender<Frame>,
+    pub(super) frames: mpsc::Sender<Bytes>,
     /// Overtakes `frames`, so that a new subscriber does not wait for the items of others.
     pub(super) accepted: mpsc::Sender<u64>,
     /// The byte stream holds one reference, and each of its subscriptions of a finite feed another.
@@ -35,7 +40,9 @@ pub(super) struct Out {
     /// All credit so far.
     pub(super) granted: watch::Receiver<u64>,
     pub(super) used: u64,
-    pub(super) failed: bool,
+    pub(super) arrays: Arrays,
+    /// The length of the last batch. The next one is likely to be the same.
+    pub(super) batch_len: usize,
 }
 
 /// The shutdown has ended a subscription before its stream did.
@@ -60,7 +67,11 @@ impl Out {
             };
             match items {
                 Ok(items) => self.forward(pin!(items), stop).await?,
-                Err(error) => self.send(Kind::Error, error).await,
+                Err(error) => {
+                    if let Some(mut batch) = Batch::new(&self.frames, self.id, 0).await {
+                        batch.push_value(Kind::Error, &error, self.arrays);
+                    }
+                }
             }
             Ok(())
         };
@@ -90,7 +101,7 @@ impl Out {
                 () = &mut stop => break,
                 next = next => next,
             };
-            if !self.send_next(next).await {
+            if !self.send_batch(next, items.as_mut(), u64::MAX).await {
                 return Ok(());
             }
         }
@@ -110,7 +121,7 @@ impl Out {
                 Poll::Ready(next) => Poll::Ready(Ok(next)),
             });
             let next = ready.await?;
-            if !self.send_next(next).await {
+            if !self.send_batch(next, items.as_mut(), limit).await {
                 return Ok(());
             }
         }
@@ -125,35 +136,46 @@ impl Out {
         }
     }
 
-    /// Returns whether the subscription goes on.
-    async fn send_next(&mut self, next: Option<impl Serialize>) -> bool {
-        let Some(item) = next else {
-            self.send_text(Kind::End, "").await;
+    /// Sends `next`, and the items that are ready while the used credit is below `limit`. Returns whether the subscription
+    /// goes on.
+    async fn send_batch<S: Stream<Item: Serialize>>(
+        &mut self,
+        mut next: Option<S::Item>,
+        mut items: Pin<&mut S>,
+        limit: u64,
+    ) -> bool {
+        let Some(mut batch) = Batch::new(&self.frames, self.id, self.batch_len).await else {
             return false;
         };
-        self.send(Kind::Item, item).await;
-        !self.failed
-    }
-
-    async fn send(&mut self, kind: Kind, value: impl Serialize) {
-        // First, so that the number of encoded copies is bounded.
-        let Ok(slot) = self.frames.reserve().await else { return self.failed = true };
-        let mut body = BytesMut::new();
-        let frame = match cbor::encode(&value, &mut body) {
-            Ok(()) => Frame { kind, id: self.id, body: body.freeze() },
-            Err(error) => Frame {
-                kind: Kind::Failed,
-                id: self.id,
-                body: format!("its response: {error}").into(),
-            },
-        };
-        self.failed = frame.kind == Kind::Failed;
-        self.used += frame.cost();
-        slot.send(frame);
+        let (begun, limit) = (Instant::now(), limit.min(*self.granted.borrow()));
+        for count in 1.. {
+            let Some(item) = next else {
+                batch.push_text(Kind::End, "");
+                return false;
+            };
+            let Some(header) = batch.push_value(Kind::Item, &item, self.arrays) else {
+                return false;
+            };
+            self.used += header.cost();
+            self.batch_len = batch.len().min(PIECE);
+            let is_late = count % ITEMS_PER_CLOCK == 0 && begun.elapsed() > BATCH_TIME;
+            if self.used >= limit || batch.len() + HEADER + header.len > CHUNK || is_late {
+                break;
+            }
+            match poll_fn(|cx| Poll::Ready(items.as_mut().poll_next(cx))).await {
+                Poll::Ready(ready) => next = ready,
+                Poll::Pending => return true,
+            }
+        }
+        drop(batch);
+        // The stream's writer and gossip may need this thread.
+        yield_now().await;
+        true
     }
 
     pub(super) async fn send_text(&self, kind: Kind, text: &str) {
-        let body = Bytes::copy_from_slice(text.as_bytes());
-        let _ = self.frames.send(Frame { kind, id: self.id, body }).await;
+        if let Some(mut batch) = Batch::new(&self.frames, self.id, 0).await {
+            batch.push_text(kind, text);
+        }
     }
 }

@@ -12,15 +12,18 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use super::Feeds;
-use super::frame::{Frame, Kind, MAX_REQUEST, MAX_SUBSCRIPTIONS, SHUTTING_DOWN, WINDOW, breach};
+use super::frame::{
+    Frame, Kind, MAX_REQUEST, MAX_SUBSCRIPTIONS, Run, SHUTTING_DOWN, WINDOW, breach,
+};
 use super::outlet::Out;
 use crate::node::Node;
 use crate::peer::Peer;
 use crate::peer::byte_stream::{ByteStream, StreamReader};
 use crate::peer::handler::{PANICKED, finish};
+use crate::typed::cbor::Arrays;
 use crate::wire::codec::Fields;
 
-/// How many encoded frames may wait for the stream, for all subscriptions together.
+/// How many batches of frames may wait for the stream, for all subscriptions together.
 const QUEUE: usize = 16;
 
 pub(super) type Handler = Box<dyn Fn(Peer, Bytes, Out) -> Handling + Send + Sync>;
@@ -28,9 +31,10 @@ pub(super) type Handling = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 pub(super) async fn serve(stream: ByteStream, feeds: Weak<Feeds>, node: Arc<Node>) {
     let from = stream.peer().clone();
+    let arrays = if stream.packed { Arrays::Packed } else { Arrays::Plain };
     let (reader, writer) = stream.into_split();
     let (mut reader, mut writer) = (BufReader::new(reader), BufWriter::new(writer));
-    let (frames, mut queue) = mpsc::channel::<Frame>(QUEUE);
+    let (frames, mut queue) = mpsc::channel::<Bytes>(QUEUE);
     let (accepted, mut accepts) = mpsc::channel(QUEUE);
     let weak_frames = frames.downgrade();
     let reading = async {
@@ -42,27 +46,30 @@ pub(super) async fn serve(stream: ByteStream, feeds: Weak<Feeds>, node: Arc<Node
         };
         tokio::select! {
             biased;
-            read = dispatch(&mut reader, &node, &from, &feeds, weak_frames, accepted) => read,
+            read = dispatch(&mut reader, &node, &from, &feeds, weak_frames, accepted, arrays) => read,
             never = open => never,
         }
     };
     let writing = async {
         let accept = |id| Frame { kind: Kind::Accepted, id, body: Bytes::new() };
         loop {
-            let frame = tokio::select! {
+            let batch = tokio::select! {
                 biased;
-                Some(id) = accepts.recv() => accept(id),
-                frame = queue.recv() => match frame {
-                    Some(frame) => frame,
+                Some(id) = accepts.recv() => {
+                    accept(id).write(&mut writer).await?;
+                    None
+                }
+                batch = queue.recv() => match batch {
+                    Some(batch) => Some(batch),
                     None => break,
                 },
             };
-            // The frame's own subscription may have been accepted after `accepts` was polled.
+            // The batch's own subscription may have been accepted after `accepts` was polled.
             while let Ok(id) = accepts.try_recv() {
                 accept(id).write(&mut writer).await?;
             }
-            frame.write(&mut writer).await?;
-            if queue.is_empty() || frame.kind == Kind::Accepted {
+            writer.write_all(batch.as_deref().unwrap_or_default()).await?;
+            if queue.is_empty() || batch.is_none() {
                 writer.flush().await?;
             }
         }
@@ -78,12 +85,19 @@ async fn dispatch(
     node: &Arc<Node>,
     from: &Peer,
     feeds: &Weak<Feeds>,
-    frames: mpsc::WeakSender<Frame>,
+    frames: mpsc::WeakSender<Bytes>,
     accepted: mpsc::Sender<u64>,
+    arrays: Arrays,
 ) -> io::Result<()> {
     let (mut tasks, mut open) = (JoinSet::new(), HashMap::new());
     let finite = Arc::new(());
-    while let Some(Frame { kind, id, mut body }) = Frame::read(reader, MAX_REQUEST).await? {
+    let mut run = Run::default();
+    loop {
+        let Some(Frame { kind, id, mut body }) = run.next() else {
+            let Some(next) = Run::read(reader, MAX_REQUEST).await? else { return Ok(()) };
+            run = next;
+            continue;
+        };
         while tasks.try_join_next().is_some() {}
         match kind {
             Kind::Subscribe if open.len() < MAX_SUBSCRIPTIONS && !open.contains_key(&id) => {
@@ -104,7 +118,8 @@ async fn dispatch(
                     finite: Arc::downgrade(&finite),
                     granted,
                     used: 0,
-                    failed: false,
+                    arrays,
+                    batch_len: 0,
                 };
                 let (from, request) = (from.clone(), body.slice_ref(fields.rest()));
                 let task = tasks.spawn(async move {
@@ -129,5 +144,4 @@ async fn dispatch(
             _ => return Err(breach("an unexpected frame")),
         }
     }
-    Ok(())
 }

@@ -10,6 +10,10 @@ use cluster_quic::{Address, ClusterTransport, Feed, GossipTopic, Method, MethodE
 use serde::{Deserialize, Serialize};
 
 const GET: Method<u32, Item, Refusal> = Method::new("typed/get");
+const ECHO: Method<Item, Item> = Method::new("typed/echo");
+const ONE: Feed<Item, Item> = Feed::new("typed/one");
+const LEN: Method<Vec<u8>, usize> = Method::new("typed/len");
+const BLOB: Topic<Buffered> = Topic::new("typed/blob");
 const LIST: Feed<u32, Item, Refusal> = Feed::new("typed/list");
 const PUT: Topic<Item> = Topic::new("typed/put");
 const LOAD: GossipTopic<Item> = GossipTopic::new("typed/load");
@@ -32,6 +36,12 @@ struct Item {
 #[derive(Debug, PartialEq, Serialize, Deserialize)]
 enum Refusal {
     Unknown { n: u32 },
+}
+
+#[derive(Serialize, Deserialize)]
+#[serde(untagged)]
+enum Buffered {
+    Bytes(Vec<u8>),
 }
 
 fn item(n: u32) -> Item {
@@ -57,6 +67,10 @@ pub(super) fn serve(node: &ClusterTransport) {
     let count =
         |counter: &AtomicU32, got| assert_eq!(item(counter.fetch_add(1, Ordering::SeqCst)), got);
     GET.serve(node, |_, n| async move { check(n).map(item) }).unwrap();
+    ECHO.serve(node, |_, item| async { Ok(item) }).unwrap();
+    ONE.serve(node, |_, Item { n, .. }| async move { Ok(Items(n..n + 1)) }).unwrap();
+    LEN.serve(node, |_, bytes| async move { Ok(bytes.len()) }).unwrap();
+    BLOB.serve(node, |_, _| async {}).unwrap();
     LIST.serve(node, |_, n| async move { check(n).map(|n| Items(0..n)) }).unwrap();
     PUT.serve(node, move |_, got| async move { count(&PUTS, got) }).unwrap();
     LOAD.serve(node, move |_, got| count(&LOADS, got)).unwrap();
@@ -71,6 +85,9 @@ pub(super) fn report() -> String {
 pub(super) async fn send(node: &ClusterTransport, to: &Address, count: u32) {
     for n in 0..count {
         assert_eq!(GET.call(node, to, &n).await.unwrap(), item(n));
+        assert_eq!(ECHO.call(node, to, &item(n)).await.unwrap(), item(n));
+        let mut one = ONE.subscribe(node, to, &item(n)).await.unwrap();
+        assert_eq!(one.recv().await.unwrap().unwrap(), item(n));
         LOAD.send(node, to, &item(n)).unwrap();
         match n % 2 {
             0 => PUT.tell(node, to, &item(n)).unwrap(),
@@ -81,6 +98,8 @@ pub(super) async fn send(node: &ClusterTransport, to: &Address, count: u32) {
     let mut endless = LIST.subscribe(node, to, &(REFUSED - 1)).await.unwrap();
     assert_eq!(endless.recv().await.unwrap().unwrap(), item(0));
     drop(endless);
+    // Enough for a window to grow.
+    let count = 10 * count;
     let mut items = LIST.subscribe(node, to, &count).await.unwrap();
     for n in 0..count {
         assert_eq!(items.recv().await.unwrap().unwrap(), item(n));

@@ -1,0 +1,110 @@
+//! The receive window of a subscription. It grows while the subscriber reads fast.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::frame::WINDOW;
+
+const MAX_WINDOW: u64 = 1 << 20;
+/// By how much the windows of a node may grow together.
+const NODE_BUDGET: usize = 32 << 20;
+/// A window holds what the subscriber reads in this time. So the items of other feeds wait no longer behind it on a slow link.
+const HORIZON: Duration = Duration::from_millis(10);
+
+#[derive(Clone)]
+pub(super) struct Budget(Arc<Semaphore>);
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(NODE_BUDGET)))
+    }
+}
+
+pub(super) struct Window {
+    budget: Budget,
+    /// The bytes beyond [`WINDOW`].
+    growth: Option<OwnedSemaphorePermit>,
+    /// The cost of what was read since the last credit.
+    read: u64,
+    last_credit: Instant,
+}
+
+impl Window {
+    pub(super) fn new(budget: Budget, now: Instant) -> Self {
+        Self { budget, growth: None, read: 0, last_credit: now }
+    }
+
+    fn size(&self) -> u64 {
+        WINDOW + self.growth.as_ref().map_or(0, |growth| growth.num_permits() as u64)
+    }
+
+    /// Notes that the application has taken an item. Returns the credit to grant, if that is due.
+    pub(super) fn on_read(&mut self, cost: u64, now: impl FnOnce() -> Instant) -> Option<u64> {
+        self.read += cost;
+        let size = self.size();
+        if self.read < size / 2 {
+            return None;
+        }
+        let (read, now) = (std::mem::take(&mut self.read), now());
+        let elapsed = now - std::mem::replace(&mut self.last_credit, now);
+        let wanted = (read as f64 * HORIZON.div_duration_f64(elapsed)) as u64;
+        // Credit cannot be taken back, so a window shrinks by at most what was read.
+        self.resize(wanted.clamp(size - size / 2, 2 * size).clamp(WINDOW, MAX_WINDOW));
+        Some(read + self.size() - size).filter(|credit| *credit > 0)
+    }
+
+    fn resize(&mut self, to: u64) {
+        let size = self.size();
+        if to <= size {
+            drop(self.growth.as_mut().and_then(|growth| growth.split((size - to) as usize)));
+        } else if let Ok(more) =
+            Arc::clone(&self.budget.0).try_acquire_many_owned((to - size) as u32)
+        {
+            match &mut self.growth {
+                Some(growth) => growth.merge(more),
+                None => self.growth = Some(more),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Reads 4 MiB in items of 1 KiB. Returns by how much the credit has exceeded that.
+    fn read(window: &mut Window, per_item: Duration) -> i64 {
+        let start = window.last_credit;
+        let before = window.read;
+        let credits = (1..=4096).filter_map(|n| window.on_read(1024, || start + n * per_item));
+        (credits.sum::<u64>() + window.read - before) as i64 - (4 << 20)
+    }
+
+    #[test]
+    fn a_window_follows_the_rate() {
+        let mut window = Window::new(Budget::default(), Instant::now());
+        for (micros, size) in [(1000, WINDOW), (1, MAX_WINDOW), (40, 256_000), (1000, WINDOW)] {
+            let before = window.size() as i64;
+            let growth = read(&mut window, Duration::from_micros(micros));
+            assert!(window.size().abs_diff(size) <= 1, "{micros}: {}", window.size());
+            assert_eq!(before + growth, window.size() as i64);
+        }
+    }
+
+    #[test]
+    fn windows_share_a_budget() {
+        let budget = Budget::default();
+        let grown = || {
+            let mut window = Window::new(budget.clone(), Instant::now());
+            read(&mut window, Duration::ZERO);
+            window
+        };
+        let windows: Vec<_> = (0..100).map(|_| grown()).collect();
+        let growth: u64 = windows.iter().map(|window| window.size() - WINDOW).sum();
+        assert!(growth <= NODE_BUDGET as u64 && windows[99].size() == WINDOW);
+        drop(windows);
+        assert_eq!(grown().size(), MAX_WINDOW);
+    }
+}

@@ -1,0 +1,155 @@
+//! Turns packed arrays into plain ones, for a peer that lacks the extension.
+//!
+//! A payload is encoded before its connection exists, and a tell may outlive the process that it was meant for. So payloads
+//! are always packed, and the connection that sends them unpacks them.
+
+use std::convert::Infallible;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use cbor4ii::core::enc::{self, Encode};
+use cbor4ii::core::{major, types};
+
+use super::{MAGIC, MAX_ENCODED, PACKED_ARRAY, PACKED_MAGIC, fit, inflate, magic, topic_magic};
+use crate::wire::FrameError;
+use crate::wire::frame::{RemoteTellRef, check_len, encode_tell, next_frame, topic_message};
+
+/// The payload with plain arrays. `None` if it has no packed ones, or is malformed.
+pub(crate) fn unpack(payload: &[u8]) -> Result<Option<BytesMut>, FrameError> {
+    if magic(payload) != Some(PACKED_MAGIC) {
+        return Ok(None);
+    }
+    let Ok(packed) = inflate(payload) else { return Ok(None) };
+    let mut plain = Plain(BytesMut::with_capacity(2 * packed.len()));
+    plain.0.put_slice(&MAGIC);
+    if plain.append(&packed[MAGIC.len()..]).is_none() {
+        return Ok(None);
+    }
+    fit(&mut plain.0, 0)?;
+    Ok(Some(plain.0))
+}
+
+/// Like [`unpack`], for any tell. Only a topic's message changes.
+pub(crate) fn unpack_tell(tell: &RemoteTellRef<'_>) -> Result<Option<BytesMut>, FrameError> {
+    if topic_magic(tell) != Some(PACKED_MAGIC) {
+        return Ok(None);
+    }
+    let Some(payload) = unpack(tell.payload)? else { return Ok(None) };
+    check_len(RemoteTellRef { payload: &payload, ..*tell }.encoded_len())?;
+    Ok(Some(payload))
+}
+
+/// Unpacks the messages of topics among whole frames of a tell or gossip lane.
+pub(crate) fn unpack_frames(frames: Bytes) -> Bytes {
+    let (mut plain, mut copied, mut rest) = (BytesMut::new(), 0, &frames[..]);
+    loop {
+        let start = frames.len() - rest.len();
+        let Some(frame) = next_frame(&mut rest) else { break };
+        let Some(tell) = topic_message(frame) else { continue };
+        let unpacked = unpack_tell(&tell).unwrap_or_else(|_| Some(undecodable(tell.payload.len())));
+        let Some(payload) = &unpacked else { continue };
+        let tell = RemoteTellRef { payload, ..tell };
+        plain.put_slice(&frames[copied..start]);
+        encode_tell(&tell, tell.encoded_len() as u32, &mut plain);
+        copied = frames.len() - rest.len();
+    }
+    if copied == 0 {
+        return frames;
+    }
+    plain.put_slice(&frames[copied..]);
+    plain.freeze()
+}
+
+/// Stands for a message that is too large with plain arrays. The peer reports it as failed, and logs the text.
+/// It keeps the length, so that both nodes count the same bytes.
+fn undecodable(len: usize) -> BytesMut {
+    let mut payload = Plain(BytesMut::from(&MAGIC[..]));
+    let _ = "too large for a node of this release".encode(&mut payload);
+    // No type accepts bytes after the item.
+    payload.0.resize(len, 0);
+    payload.0
+}
+
+struct Plain(BytesMut);
+
+impl enc::Write for Plain {
+    type Error = Infallible;
+
+    #[inline]
+    fn push(&mut self, bytes: &[u8]) -> Result<(), Infallible> {
+        self.0.extend_from_slice(bytes);
+        Ok(())
+    }
+}
+
+impl Plain {
+    /// Items need no tracking of their nesting, because only strings have content other than items.
+    fn append(&mut self, mut items: &[u8]) -> Option<()> {
+        while !items.is_empty() && self.0.len() <= MAX_ENCODED {
+            let packed = items.strip_prefix(&PACKED_ARRAY);
+            items = packed.unwrap_or(items);
+            let (head, content) = split_token(&mut items)?;
+            if packed.is_none() {
+                self.0.extend_from_slice(head);
+                self.0.extend_from_slice(content);
+                continue;
+            }
+            (head[0] >> 5 == major::BYTES).then_some(())?;
+            types::Array::bounded(content.len(), self).ok()?;
+            self.append_numbers(content);
+        }
+        Some(())
+    }
+
+    /// Without a branch, which random bytes would mispredict.
+    fn append_numbers(&mut self, bytes: &[u8]) {
+        let mut end = self.0.len();
+        self.0.resize(end + 2 * bytes.len(), 0);
+        let buf = &mut self.0[..];
+        for &byte in bytes {
+            buf[end..end + 2].copy_from_slice(&[byte.min(24), byte]);
+            end += 1 + usize::from(byte >= 24);
+        }
+        self.0.truncate(end);
+    }
+}
+
+/// Removes an item's head, and its content if it is a string of definite length.
+fn split_token<'a>(items: &mut &'a [u8]) -> Option<(&'a [u8], &'a [u8])> {
+    let (major, info) = (items.first()? >> 5, items.first()? & 0x1f);
+    let head = items.split_off(..if let 24..28 = info { 1 + (1 << (info - 24)) } else { 1 })?;
+    let len = match (major, info) {
+        (major::BYTES | major::STRING, ..24) => info.into(),
+        (major::BYTES | major::STRING, 24..28) => {
+            head[1..].iter().fold(0, |len, &byte| len << 8 | u64::from(byte))
+        }
+        _ => 0,
+    };
+    Some((head, items.split_off(..usize::try_from(len).ok()?)?))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn frames(tells: &[(&str, &[u8])]) -> Bytes {
+        let mut buf = BytesMut::new();
+        for &(manifest, payload) in tells {
+            let tell = RemoteTellRef { target_path: "t", manifest, payload, sender_path: None };
+            encode_tell(&tell, tell.encoded_len() as u32, &mut buf);
+        }
+        buf.freeze()
+    }
+
+    #[test]
+    fn only_packed_messages_of_topics_change() {
+        let (packed, plain) =
+            (b"\xd9\xd9\xf6\xd8\x40\x42\x17\x18", b"\xd9\xd9\xf7\x82\x17\x18\x18");
+        let around = |message: &[u8]| {
+            let (raw, truncated) = (("raw", &packed[..]), ("cbor", &packed[..7]));
+            let own_tag = ("cbor", &b"\xd9\xd9\xf7\xd8\x40\x40"[..]);
+            frames(&[raw, ("cbor", message), truncated, ("cbor", message), own_tag])
+        };
+        assert_eq!(unpack_frames(around(packed)), around(plain));
+        assert_eq!(unpack_frames(around(plain)), around(plain));
+    }
+}
