@@ -100,15 +100,15 @@ async fn each_connection_has_a_valid_file_named_by_peer_and_role() {
         assert_eq!(header["title"], name.as_str());
         assert!(header["qlog_version"].is_string() && header["trace"].is_object());
         assert!(records.len() > 20, "{} records", records.len());
-        let mut last = 0.0;
         for event in &records[1..] {
-            let time = event["time"].as_f64().expect("a time");
-            assert!(time >= last, "{time} after {last}");
-            last = time;
+            assert!(event["time"].is_number(), "{event}");
             assert!(event["name"].is_string() && event["data"].is_object(), "{event}");
         }
         for kind in ["transport:packet_sent", "transport:packet_received"] {
             assert!(events(text, kind) > 5, "{kind}: {}", &text[..2_000]);
+            // Each kind by itself, because quinn dates a packet by its arrival, and may send others before it reads that one.
+            let of_kind = records.iter().filter(|event| event["name"] == kind);
+            assert!(of_kind.map(|event| event["time"].as_f64()).is_sorted(), "{kind}");
         }
     }
 }
