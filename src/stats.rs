@@ -186,7 +186,8 @@ pub struct ConnectionInfo {
 }
 
 /// Tells to one peer in one lane. At every moment `accepted = acknowledged + lost + queued + in flight`, in
-/// frames and in bytes. Bytes are those on the wire, with each frame's length prefix.
+/// frames and in bytes. Bytes are those on the wire, with each frame's length prefix. A typed `Vec<u8>` counts as
+/// packed also to a peer on 0.1.1, so the split of such bytes into acknowledged and lost is approximate.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LaneStats {

@@ -26,7 +26,7 @@ const AGAIN: Duration = Duration::from_millis(50);
 pub struct DeadLetter<'a> {
     /// The peer that the tell was for.
     pub to: &'a Address,
-    /// The tell.
+    /// The tell. A topic's payload has packed arrays only if it is too large with plain ones.
     pub tell: RemoteTellRef<'a>,
     /// Why it was lost.
     pub reason: LostReason,

@@ -153,6 +153,7 @@ impl<Q, T, E> Feed<Q, T, E> {
     }
 
     /// Sets the handler, which gets the subscriber and the request. Each subscription has a task of its own.
+    /// An item leaves when the next poll of its stream has returned, so the stream must not block.
     ///
     /// # Errors
     /// [`HandlerExists`]: this feed already has a handler.

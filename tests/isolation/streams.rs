@@ -4,7 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use cluster_quic::{ByteStream, CallError, Peer, Received};
+use cluster_quic::{ByteStream, CallError, Feed, Peer, Received};
+use futures_util::{StreamExt, stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -206,4 +207,21 @@ async fn a_slowly_polled_open_stream_gets_its_turn() {
         }
     };
     opened.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quiet_feed_waits_for_little_of_many_busy_ones() {
+    const BUSY: Feed<(), String> = Feed::new("busy");
+    const QUIET: Feed<(), ()> = Feed::new("quiet");
+    let (a, b, _) = pair().await;
+    BUSY.serve(&b.transport, async |_, ()| Ok(stream::repeat("x".repeat(1000)))).unwrap();
+    QUIET.serve(&b.transport, async |_, ()| Ok(stream::once(sleep(NEVER / 2)))).unwrap();
+    let mut quiet = QUIET.subscribe(&a.transport, b.address(), &()).await.unwrap();
+    let (due, mut readers) = (Instant::now() + NEVER / 2, JoinSet::new());
+    for _ in 0..60 {
+        let (node, to) = (a.transport.clone(), b.address().clone());
+        readers.spawn(async move { BUSY.subscribe(&node, &to, &()).await.unwrap().count().await });
+    }
+    quiet.next().await.unwrap().unwrap();
+    assert!(due.elapsed() < Duration::from_millis(700), "{:?}", due.elapsed());
 }

@@ -23,7 +23,8 @@ use crate::wire::frame::{CHUNK, PIECE};
 const GRACE: Duration = Duration::from_millis(250);
 /// How much credit the last items may take, because an endless stream may always be ready.
 const GRACE_CREDIT: u64 = 1 << 20;
-/// A batch ends after so long, because the handler's stream may compute each item. The clock is read once in so many items.
+/// A batch ends after so long, because the handler's stream may compute each item. After so many items, the clock is read only
+/// once in as many.
 const BATCH_TIME: Duration = Duration::from_millis(1);
 const ITEMS_PER_CLOCK: u32 = 16;
 
@@ -148,6 +149,9 @@ impl Out {
             return false;
         };
         let (begun, limit) = (Instant::now(), limit.min(*self.granted.borrow()));
+        // Subscriptions take turns while the queue is full, so a quiet one waits for a batch of each.
+        let sharing = if self.frames.capacity() == 0 { self.frames.strong_count() / 2 } else { 1 };
+        let room = CHUNK / sharing.max(1);
         for count in 1.. {
             let Some(item) = next else {
                 batch.push_text(Kind::End, "");
@@ -158,8 +162,9 @@ impl Out {
             };
             self.used += header.cost();
             self.batch_len = batch.len().min(PIECE);
-            let is_late = count % ITEMS_PER_CLOCK == 0 && begun.elapsed() > BATCH_TIME;
-            if self.used >= limit || batch.len() + HEADER + header.len > CHUNK || is_late {
+            let is_due = count < ITEMS_PER_CLOCK || count % ITEMS_PER_CLOCK == 0;
+            let is_late = is_due && begun.elapsed() > BATCH_TIME;
+            if self.used >= limit || batch.len() + HEADER + header.len > room || is_late {
                 break;
             }
             match poll_fn(|cx| Poll::Ready(items.as_mut().poll_next(cx))).await {
