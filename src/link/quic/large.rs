@@ -35,7 +35,7 @@ const NEARLY_FULL: usize = 12;
 pub(super) const RECEIVE_BUFFER: usize = MAX_PACKET as usize + 1024;
 pub(super) const SEND_BUFFER: usize = 2 * LOSSES * (MAX_PACKET as usize + 64);
 
-static FILLER: [u8; MAX_PACKET as usize] = [0; _];
+static FILLER: [u8; MAX_PACKET as usize] = [0; MAX_PACKET as usize];
 
 /// The datagram for a probe of the failure detector. During a change it leaves no room for stream data, which would fill its packet.
 pub(super) fn probe(connection: &Connection, path: &Path) -> Bytes {
