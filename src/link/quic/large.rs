@@ -25,11 +25,12 @@ use super::timestamps::PROBE;
 use crate::wire::flow::Message;
 use crate::wire::parts::MAX_PACKET;
 
-/// One more than quinn needs, because a packet between two of them may be lost.
-const LOSSES: usize = 5;
+/// Two more than quinn needs, because a packet between two of them may be lost.
+const LOSSES: usize = 6;
 
-/// A DATAGRAM frame that is this much shorter than the longest leaves no room for stream data, and quinn does not pad its packet.
-const NEARLY_FULL: usize = 12;
+/// A DATAGRAM frame that is this much shorter than the longest leaves no room for stream data. With an ACK frame its packet is still
+/// not full.
+const NEARLY_FULL: usize = 16;
 
 /// The room that those frames need in quinn's buffers for datagrams.
 pub(super) const RECEIVE_BUFFER: usize = MAX_PACKET as usize + 1024;
@@ -61,11 +62,10 @@ pub(super) async fn run(
         let Some(full) = connection.max_datagram_size() else { continue };
         if path.packet_size(Policy::begin_change) {
             for len in [full, full.saturating_sub(NEARLY_FULL)].repeat(LOSSES) {
+                // In one burst, and before stream data that is discarded can fill the window.
+                path.exempt(2 * LOSSES + 1);
                 let _ = connection.send_datagram(Bytes::from_static(&FILLER[..len]));
             }
-            // In one burst, because between paced packets an ACK frame would take the room of each. It may take that of the first.
-            path.exempt(2 * LOSSES + 1);
-            let _ = connection.send_datagram(PROBE);
         }
     }
 }

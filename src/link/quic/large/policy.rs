@@ -31,8 +31,8 @@ const WAITS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_
 /// From this unanswered probe on, nothing is discarded, so that a change cannot make a path seem dead.
 const LAST_PROBE: u32 = 3;
 
-/// quinn pads a packet that lacks at most so many bytes.
-const FULL: u16 = 16;
+/// A packet with the longest DATAGRAM frame lacks at most so many bytes.
+const FULL: u16 = 9;
 /// quinn's least MTU. Only the loss of longer packets shows a black hole.
 const MIN_MTU: u16 = 1200;
 
@@ -190,7 +190,7 @@ impl Policy {
             None => near && rate >= self.min_rate && loss < CLEAN && lasted >= self.wait,
             Some(_) => loss > LOSSY || (rate < self.min_rate / 2.0 && 2 * backlogged >= time),
         };
-        if !wanted || self.size.mtu <= MIN_MTU + 2 * FULL {
+        if !wanted || self.size.mtu <= MIN_MTU + 4 * FULL {
             return false;
         }
         self.decide(now);
