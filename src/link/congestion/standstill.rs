@@ -1,4 +1,4 @@
-//! Notices that a process has stood still. The packets that waited meanwhile measure the pause, and say nothing of the path.
+//! Notices that a process was paused. The packets that waited meanwhile measure the pause, and say nothing of the path.
 
 use std::time::Instant;
 

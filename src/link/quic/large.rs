@@ -1,6 +1,6 @@
 //! Large packets: on a fast and clean path, quinn makes packets of 15 kB, and the socket sends each as several datagrams.
 //!
-//! quinn's packets are as long as its path MTU, which only its own search changes. It searches anew at once after a *black hole*: four
+//! quinn's packets are as long as its path MTU, which only its own search changes. It searches again at once after a *black hole*: four
 //! separate losses of full packets, with no full packet acknowledged since. So a connection changes its size in two steps:
 //!
 //! 1. The socket discards full packets. The [task](run) sends DATAGRAM frames that fill a packet, and between them some that nearly do

@@ -15,7 +15,7 @@ use crate::wire::parts::Token;
 const PERIOD: Duration = Duration::from_millis(100);
 /// Large packets are also judged so long after a loss, because few may be sent.
 const AFTER_LOSS: Duration = Duration::from_millis(300);
-/// One acknowledgement counts for at most this time, because a process may have stood still.
+/// One acknowledgement counts for at most this time, because a process may have been paused.
 const MAX_WEIGHT: Duration = Duration::from_millis(40);
 
 /// A change takes some twenty round trips with small packets, so only a LAN's are short enough.
@@ -164,7 +164,7 @@ impl Policy {
     /// Returns whether the size is to change.
     pub(in crate::link::quic) fn on_ack(&mut self, now: Instant, ack: Ack) -> bool {
         if std::mem::take(&mut self.probes) >= LAST_PROBE && self.change == Change::Running {
-            // A full packet may have got through, which makes quinn count anew.
+            // A full packet may have got through, which resets quinn's count.
             self.change = Change::Wanted;
             return true;
         }
