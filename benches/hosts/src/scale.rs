@@ -97,12 +97,18 @@ fn flood(name: &str, load: Load) -> Result<Vec<String>> {
     let cells = [
         name.into(),
         node.peak_rss_mib.to_string(),
-        node.lost_connections.to_string(),
+        lost_connections(&node),
         format!("{:.0}", node.tells as f64 / node.seconds),
         utilisation(&node),
         utilisation(&peers),
     ];
     Ok([&cells[..], &gossip_cells(node)].concat())
+}
+
+fn lost_connections(sample: &Sample) -> String {
+    let lost = &sample.lost_connections;
+    let kinds = lost.iter().map(|(kind, count)| format!(", {count} {kind}"));
+    format!("{}{}", lost.values().sum::<u64>(), kinds.collect::<String>())
 }
 
 fn utilisation(sample: &Sample) -> String {

@@ -7,10 +7,11 @@ use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use quinn::udp::Transmit;
 use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
+use tokio::task::coop;
 use tokio::time::{Sleep, sleep_until};
 
 use super::path::{Egress, Port};
@@ -53,7 +54,7 @@ impl Runtime for Tasks {
                 number: 0,
             });
         } else {
-            tokio::spawn(task);
+            tokio::spawn(EndpointTask { task, behind_since: None });
         }
     }
 
@@ -157,6 +158,53 @@ pub(super) fn take_request() -> bool {
     TURN.try_with(take).unwrap_or(false)
 }
 
+/// The endpoint's task runs once more for each such time that it has waited with datagrams left to read.
+const WAIT_PER_RUN: Duration = Duration::from_micros(250);
+
+thread_local! {
+    /// Whether the last read of the sockets has returned datagrams.
+    static RECEIVED: Cell<bool> = const { Cell::new(false) };
+}
+
+/// The endpoint's task has read the sockets.
+pub(super) fn note_read(received: bool) {
+    RECEIVED.set(received);
+}
+
+/// The task that receives for all connections.
+///
+/// quinn yields after 50 µs of that. Among a thousand busy tasks it would read a few dozen datagrams in each round of the scheduler,
+/// and the socket would drop the rest, whose repeats make the rounds longer still. So it gets a share of the time instead.
+struct EndpointTask {
+    task: Task,
+    /// When it yielded with datagrams left to read.
+    behind_since: Option<Instant>,
+}
+
+impl Future for EndpointTask {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<()> {
+        let waited = self.behind_since.take().map(|since| TokioRuntime.now() - since);
+        let runs = waited.unwrap_or_default().as_micros() / WAIT_PER_RUN.as_micros();
+        // tokio's budget ends this after 128 reads at the latest.
+        for _ in 0..=runs {
+            RECEIVED.set(false);
+            if self.task.as_mut().poll(cx).is_ready() {
+                return Poll::Ready(());
+            }
+            if !coop::has_budget_remaining() {
+                break;
+            }
+            if !RECEIVED.get() {
+                return Poll::Pending;
+            }
+        }
+        self.behind_since = Some(TokioRuntime.now());
+        Poll::Pending
+    }
+}
+
 /// The task of a connection. Each time that it is woken, the tasks that are ready run before it.
 struct ConnectionTask {
     task: Task,
@@ -220,6 +268,9 @@ impl Future for ConnectionTask {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::atomic::AtomicU32;
+    use std::task::Waker;
+
     use tokio::sync::mpsc;
 
     use super::*;
@@ -238,5 +289,21 @@ mod tests {
             ran.push(name);
         }
         assert_eq!(ran, ["endpoint", "caller", "connection"]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn endpoint_catches_up_after_a_long_round() {
+        let reads = Arc::new(AtomicU32::new(0));
+        let counted = Arc::clone(&reads);
+        let task = Box::pin(std::future::poll_fn(move |_| {
+            note_read(counted.fetch_add(1, Ordering::Relaxed) < 50);
+            Poll::Pending
+        }));
+        let mut endpoint = EndpointTask { task, behind_since: None };
+        for (waited, total) in [(0, 1), (0, 2), (40, 43), (40, 51), (40, 52)] {
+            tokio::time::advance(waited * WAIT_PER_RUN).await;
+            let _ = Pin::new(&mut endpoint).poll(&mut Context::from_waker(Waker::noop()));
+            assert_eq!(reads.load(Ordering::Relaxed), total);
+        }
     }
 }

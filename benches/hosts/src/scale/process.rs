@@ -1,6 +1,6 @@
 //! A process of the `scale` group: any number of nodes on one tokio worker.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::future::pending;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::{LazyLock, Mutex};
@@ -69,7 +69,8 @@ pub(super) struct Sample {
     // Since the start.
     pub(super) peak_rss_mib: u64,
     pub(super) failed_dials: u64,
-    pub(super) lost_connections: u64,
+    /// By the kind of the reason.
+    pub(super) lost_connections: BTreeMap<String, u64>,
 }
 
 /// The sender's number unless it is the quiet peer, and the time of sending.
@@ -166,7 +167,9 @@ impl Nodes {
         sample.peak_rss_mib = peak.context("no VmHWM")?.parse::<u64>()? / 1024;
         for stats in self.transports.iter().flat_map(ClusterTransport::peers) {
             sample.failed_dials += stats.failed_dials.values().sum::<u64>();
-            sample.lost_connections += stats.ended.values().sum::<u64>();
+            for (kind, count) in stats.ended {
+                *sample.lost_connections.entry(kind.into()).or_default() += count;
+            }
         }
         self.sampled = meter::snapshot()?;
         Ok(sample)

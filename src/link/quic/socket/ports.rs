@@ -191,7 +191,11 @@ impl AsyncUdpSocket for Ports {
         buffers: &mut [IoSliceMut<'_>],
         metas: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        self.join.poll_recv(buffers, metas, |buffers, metas| self.poll_ports(cx, buffers, metas))
+        let read =
+            |buffers: &mut [IoSliceMut<'_>], metas: &mut _| self.poll_ports(cx, buffers, metas);
+        let received = self.join.poll_recv(buffers, metas, read);
+        tasks::note_read(received.is_ready());
+        received
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
