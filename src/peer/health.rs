@@ -30,8 +30,8 @@ const PROBES: u32 = 3;
 
 /// A silent connection is lost if the peer has responded on another one in so many checks. In that time the dialler tries
 /// three ports. The acceptor also has to wait until the dialler has noticed the silence.
-const OUTLIVED_AS_DIALLER: u32 = 6;
-const OUTLIVED_AS_ACCEPTOR: u32 = 8;
+const OUTLIVED_AS_DIALLER: u8 = 6;
+const OUTLIVED_AS_ACCEPTOR: u8 = 8;
 
 /// A connection that somebody waits on is probed when it has been quiet for so long, and not only by keep-alives.
 const QUIET: Duration = Duration::from_millis(250);
@@ -72,16 +72,17 @@ struct Silence {
     probed: Duration,
     /// The length when a packet of the peer last arrived.
     heard: Option<Duration>,
-    /// The other connection's count of acknowledgements, and in how many checks it has changed.
+    /// The other connection's count of acknowledgements, and in how many checks it has changed. Each check without a change takes half
+    /// of one back, because a few responses among many losses are chance.
     other: Option<u64>,
-    outlived: u32,
+    outlived: f32,
 }
 
 impl Silence {
     /// Probes thin out, because a node may have hundreds of dead peers. They do not while the connection is about to end.
     fn is_due(&self, idle_timeout: Duration) -> bool {
         let gap = (INTERVAL * self.probes.div_ceil(8).max(1)).min(MAX_PROBE_GAP);
-        let is_ending = self.outlived > 0 || self.length + 2 * gap >= idle_timeout;
+        let is_ending = self.outlived > 0.0 || self.length + 2 * gap >= idle_timeout;
         is_ending || self.length >= self.probed + gap
     }
 }
@@ -140,14 +141,14 @@ impl Health {
     pub(super) fn compare(&mut self, other: Echo) -> bool {
         let Some(silence) = &mut self.silence else { return false };
         let responded = silence.other.replace(other.acks).is_some_and(|n| n != other.acks);
-        silence.outlived += u32::from(responded);
+        silence.outlived = (silence.outlived + if responded { 1.0 } else { -0.5 }).max(0.0);
         responded
     }
 
     /// Whether the peer runs and responds, but not on this connection. A paused peer responds on none.
     pub(super) fn is_outlived(&self) -> bool {
         let limit = if self.dialled { OUTLIVED_AS_DIALLER } else { OUTLIVED_AS_ACCEPTOR };
-        self.silence.as_ref().is_some_and(|silence| silence.outlived >= limit)
+        self.silence.as_ref().is_some_and(|silence| silence.outlived >= limit.into())
     }
 
     pub(super) fn is_busy(&self) -> bool {

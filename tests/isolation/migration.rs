@@ -313,3 +313,18 @@ async fn a_restart_is_found_without_file_descriptors() {
         assert!(begin.elapsed() < SECOND, "dials: {dials}, {:?}", begin.elapsed());
     }
 }
+
+/// As at an overloaded node, whose socket drops most packets.
+#[tokio::test(start_paused = true)]
+async fn heavy_loss_replaces_nothing() {
+    let pair = Pair::new(&Pipe::default()).await;
+    for episode in 0..40 {
+        let lose = |loss| pair.network().change(pair.pipes[episode % 2], |pipe| pipe.loss = loss);
+        lose(0.9);
+        pair.peers.iter().for_each(|peer| drop(tokio::spawn(peer.call::<u8>("echo", &1_u8))));
+        sleep(7 * SECOND).await;
+        lose(0.0);
+        sleep(3 * SECOND).await;
+    }
+    assert_eq!(pair.connections(), [1, 1]);
+}

@@ -35,6 +35,9 @@ struct Held<L> {
     /// Whether the peer has shown another certificate or IP address than on the silent link.
     changed: bool,
     since: Instant,
+    /// How often it was checked, and how often the peer had responded on it.
+    checks: u32,
+    responses: u32,
 }
 
 impl<L> Default for Reachability<L> {
@@ -91,7 +94,8 @@ impl<B: Backend> Driver<B> {
                 let changed = host(&link) != host(session.link());
                 session.health.compare(link.echo());
                 link.probe(Probe::SamePort);
-                redial.held = Some(Held { link, proceed, changed, since: Instant::now() });
+                let (since, checks, responses) = (Instant::now(), 0, 0);
+                redial.held = Some(Held { link, proceed, changed, since, checks, responses });
             }
             _ => self.send_hello(id, proceed),
         }
@@ -100,7 +104,7 @@ impl<B: Backend> Driver<B> {
     /// Lets a held dial replace the silent link, if that is lost.
     fn judge_redial(&mut self) {
         let (Some(Redial { held: Some(held), .. }), Some(session)) =
-            (&self.reachability.redial, &mut self.session)
+            (&mut self.reachability.redial, &mut self.session)
         else {
             return;
         };
@@ -108,7 +112,10 @@ impl<B: Backend> Driver<B> {
         held.link.probe(Probe::SamePort);
         // The peer waits only `dial_timeout` for the hello.
         let is_late = held.since.elapsed() >= self.node.config.dial_timeout / 2;
-        if session.health.is_outlived() || (responded && (held.changed || is_late)) {
+        // An overloaded peer responds now and then on either link. That is no reason to prefer the new one.
+        (held.checks, held.responses) = (held.checks + 1, held.responses + u32::from(responded));
+        let is_better = is_late && 2 * held.responses >= held.checks;
+        if session.health.is_outlived() || (responded && (held.changed || is_better)) {
             self.release_redial();
         }
     }
