@@ -21,6 +21,10 @@ const RATIO_LEFT: f64 = 0.4;
 /// The ratio is that of the rate to the queue plus this, because a shorter queue may be another route.
 const ROUTE_CHANGE: f64 = 0.03;
 
+/// BBR's queue swings by up to so much on a busy host.
+const LARGEST_SWING: f64 = 0.04;
+const RATE_MEMORY: f64 = 0.3;
+
 /// Each fall of the least delay adds this many times as much to the hidden queue, because a competing flow that loses a packet empties
 /// only a small part of its queue.
 const HIDDEN_PER_FALL: f64 = 6.0;
@@ -38,6 +42,9 @@ pub(super) struct Competition {
     /// For how long the queue has stood, up to [`STANDS`].
     stood: f64,
     best_ratio: f64,
+    /// The mean rate of late, and the highest since the queue has stood.
+    rate: f64,
+    best_rate: f64,
 }
 
 impl Competition {
@@ -48,6 +55,20 @@ impl Competition {
     /// The part of the competing flows' queue that is below the least delay.
     pub(super) fn hidden_queue(&self) -> f64 {
         if self.present { self.hidden } else { 0.0 }
+    }
+
+    /// The queue that is tolerated as a swing. It grows with what this flow has yielded in vain, or it would yield to each swing and starve.
+    pub(super) fn swing(&self) -> f64 {
+        let kept = self.rate / (RATIO_LEFT * self.best_rate);
+        if self.unresponsive { LARGEST_SWING * (1.0 - kept).max(0.0) } else { 0.0 }
+    }
+
+    /// In `passed` seconds this flow has sent `bytes`, the last of which have waited in this `queue`.
+    pub(super) fn note_sent(&mut self, passed: f64, bytes: f64, queue: f64) {
+        self.rate += (bytes - self.rate * passed) / RATE_MEMORY.max(passed);
+        // A longer queue is no swing: the link has become slower, or a flow fills its buffer.
+        let is_swing = self.stood > 0.0 && queue < 1.5 * LARGEST_SWING;
+        self.best_rate = if is_swing { self.best_rate.max(self.rate) } else { self.rate };
     }
 
     /// A packet took `above` longer than the least delay so far, which is negative for a new low. It was sent `passed` seconds

@@ -156,6 +156,7 @@ impl Delays {
         if self.wired && self.base - self.least > FLAT {
             self.jitter.fade(passed);
         }
+        self.competition.note_sent(passed, sent.bytes_since(last.sent), delay - self.least);
         self.competition.note_queue(self.others_queue(), rate, self.wired);
         // After an overflow the competing flow decreases too.
         if self.competition.is_present() && !self.overflowed {
@@ -256,7 +257,9 @@ impl Delays {
         // All of the jitter would be longer than BBR's queue, and push it aside.
         let contested = self.competition.is_present();
         let jitter = if contested { self.jitter.longest() / 2.0 } else { self.jitter.size() };
-        TOLERANCE + JITTER_TOLERANCE * jitter + OTHERS_TOLERANCE * self.others_queue()
+        let queue = self.others_queue();
+        let others = (OTHERS_TOLERANCE * queue).max(self.competition.swing() - queue);
+        TOLERANCE + JITTER_TOLERANCE * jitter + others
     }
 
     /// How many times faster the rate has to grow than on an even link, because decreases come more often.
@@ -270,8 +273,10 @@ impl Delays {
     }
 
     fn patience(&self) -> f64 {
-        let contested = if self.competition.is_present() { CONTESTED_PATIENCE } else { 0.0 };
-        PATIENCE + contested.max(JITTER_PATIENCE * self.jitter.longest())
+        if !self.competition.is_present() {
+            return PATIENCE + JITTER_PATIENCE * self.jitter.size();
+        }
+        PATIENCE + CONTESTED_PATIENCE.max(JITTER_PATIENCE * self.jitter.longest())
     }
 
     /// The queue that remains after this flow's decrease. Other flows cause it.

@@ -1,9 +1,11 @@
 //! Tests on busy hosts, whose processes stall, and beside BBR.
 
-use std::time::Duration;
+use std::collections::VecDeque;
+use std::time::{Duration, Instant};
 
+use super::super::{Ack, LowDelay, Measured};
 use super::links::{link, model, ours, quiet, share};
-use super::model::End;
+use super::model::{End, MTU};
 use super::ms;
 use super::pipe::{Pipe, Stalls};
 
@@ -40,5 +42,54 @@ fn the_queue_empties_after_a_shaper_has_cut_the_rate_of_a_stalling_receiver() {
         let (delay, share) = (model.ends[0].delay(0.5, 20, 24), share(&model, 0, 1.0, 22, 32));
         println!("seed {seed}: {delay:?}, {share:.2}");
         assert!(delay <= ms(250) && share > 0.5, "seed {seed}: {delay:?}, {share}");
+    }
+}
+
+/// BBR's queue as a real kernel has it on a very busy host. It does not depend on this flow's rate.
+#[test]
+fn a_swinging_queue_does_not_starve_the_flow() {
+    let start = Instant::now();
+    let (mut control, mut in_flight) = (LowDelay::new(start, MTU as u16), VecDeque::new());
+    let (mut link_free, mut last_arrival, mut delivered) = (start, start, 0);
+    for tick in 0..120_000 {
+        let now = start + tick * Duration::from_micros(100);
+        let others = match tick {
+            ..20_000 => 0,
+            20_000..35_000 => 8,
+            _ if tick % 4000 < 2000 => 3,
+            _ => 27,
+        };
+        while control.allowance(now).is_ok() && in_flight.len() as u64 * MTU < control.window() {
+            link_free = link_free.max(now) + Duration::from_micros(MTU * 8 / 100);
+            last_arrival = last_arrival.max(link_free + ms(others));
+            in_flight.push_back((
+                last_arrival,
+                control.sent(now, MTU),
+                control.wants_timestamp(now),
+            ));
+        }
+        while let Some(&(_, sent, stamped)) = in_flight.front().filter(|packet| packet.0 <= now) {
+            in_flight.pop_front();
+            if stamped {
+                let micros = (now - sent.at).as_micros() as i64;
+                control.on_echo(now, Measured { sent, micros, back: now });
+            }
+            let in_flight = in_flight.len() as u64 * MTU;
+            control.acked(now, Ack { bytes: MTU, newest: sent.at, in_flight, app_limited: false });
+            delivered += MTU * u64::from(tick >= 80_000);
+        }
+    }
+    let megabits = delivered as f64 * 8e-6 / 4.0;
+    assert!(megabits >= 25.0, "{megabits}");
+}
+
+#[test]
+fn a_slower_link_is_not_taken_for_a_swinging_queue() {
+    for (megabits, runs) in [(30.0, 1.0), (20.0, 1.0), (10.0, 1.0), (20.0, 0.6)] {
+        let slower = move |pipe: &mut Pipe| pipe.rate = Some(megabits * 125_000.0);
+        let model = model(lan(100.0, 500_000)).change(2, slower);
+        let model = model.connect(stalling(ours(0), 4, runs, 1), quiet()).run(12);
+        let delay = model.ends[0].way(0.9, 8, 12);
+        assert!(delay < ms(10), "{megabits} Mbit/s, runs {runs}: {delay:?}");
     }
 }
