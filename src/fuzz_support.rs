@@ -40,6 +40,11 @@ impl Joiner {
     }
 }
 
+/// Joins a batch of datagrams of `stride` bytes in place, if it has just whole packets. Returns their bytes, and the length of each.
+pub fn join_in_place(batch: &mut [u8], stride: usize) -> Option<(usize, usize)> {
+    parts::join_in_place(batch, stride, |_| true)
+}
+
 /// The parts of a packet that is longer than `datagram`.
 pub fn split(packet: &[u8], datagram: usize, token: u64, mut number: u16) -> Vec<Vec<u8>> {
     let (bytes, len) =

@@ -304,6 +304,13 @@ pub fn crl(data: &[u8]) {
 /// Datagrams, each behind a byte that says its length. Whatever they leave behind takes bounded memory, and keeps no packet of
 /// another length from being joined.
 pub fn parts(mut data: &[u8]) {
+    for stride in [0, 17, 20, 32, 100] {
+        let mut batch = data.to_vec();
+        match cluster_quic::fuzz_support::join_in_place(&mut batch, stride) {
+            Some((len, size)) => assert!(size <= len && len < data.len()),
+            None => assert_eq!(batch, data),
+        }
+    }
     let mut joiner = Joiner::default();
     while let Some((&len, rest)) = data.split_first() {
         let (datagram, rest) = rest.split_at(rest.len().min(len.into()));

@@ -108,7 +108,8 @@ settings! {
     /// and jumbo frames carry. On other paths discovery settles on less.
     max_udp_payload: u16,
     /// Whether a fast connection on a clean LAN may send QUIC packets of 15 kB, each as several datagrams. That saves a third of the CPU
-    /// time or more. Default `true`. Both nodes must allow it. A key log and [`total_memory`](Self::total_memory) turn it off too.
+    /// time or more. Default `true`. Both nodes must allow it. A key log, [`total_memory`](Self::total_memory) and a
+    /// [`max_udp_payload`](Self::max_udp_payload) below 1280 turn it off too.
     large_packets: bool,
     /// The size of the UDP socket's send buffer and of its receive buffer, in bytes. Default 4 MiB. The system
     /// may grant less (on Linux `net.core.rmem_max` and `wmem_max`); the node logs that once.

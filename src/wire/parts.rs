@@ -99,6 +99,41 @@ impl<'a> Part<'a> {
     }
 }
 
+/// Turns `batch`, which has datagrams of `stride` bytes, into packets of one length, of which the last may be shorter. Returns how many
+/// bytes they have together, and that length.
+///
+/// That saves a [`Joiner`]'s copy where a send arrives as it has left. Returns `None` and changes nothing unless the batch has just
+/// the parts of whole packets, in order, with one token that `is_offered`.
+pub(crate) fn join_in_place(
+    batch: &mut [u8],
+    stride: usize,
+    is_offered: impl FnOnce(Token) -> bool,
+) -> Option<(usize, usize)> {
+    let first = Part::parse(batch.get(..stride)?).filter(|first| is_offered(first.token))?;
+    let (token, size) = (first.token, first.packet.len);
+    let (mut packet, mut missing, mut index) = (first.packet, 0, 0);
+    for datagram in batch.chunks(stride) {
+        let part = Part::parse(datagram).filter(|part| part.token == token)?;
+        if missing == 0 && packet.len == size && part.packet.len <= size {
+            (packet, missing, index) = (part.packet, usize::from(part.packet.len), 0);
+        }
+        if missing == 0 || (part.packet, part.index) != (packet, index) {
+            return None;
+        }
+        (missing, index) = (missing - part.bytes.len(), index + 1);
+    }
+    if missing > 0 {
+        return None;
+    }
+    let mut len = 0;
+    for start in (0..batch.len()).step_by(stride) {
+        let bytes = Part::parse(&batch[start..]).map_or(0, |part| part.bytes.len());
+        batch.copy_within(start + HEADER..start + HEADER + bytes, len);
+        len += bytes;
+    }
+    Some((len, size.into()))
+}
+
 /// Joins the parts of one connection. It holds at most [`MAX_INCOMPLETE`] times [`MAX_PACKET`] bytes.
 #[derive(Debug, Default)]
 pub(crate) struct Joiner(VecDeque<Incomplete>);
@@ -175,6 +210,25 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn only_whole_sends_are_joined_in_place(
+            size in 1473..=usize::from(MAX_PACKET),
+            last in 1473..=usize::from(MAX_PACKET),
+            lost: prop::sample::Index,
+        ) {
+            let sent = content(2 * size + last.min(size));
+            let (whole, stride) = split(&sent, size, 1472, TOKEN, &mut 0);
+            let mut batch = whole.clone();
+            prop_assert_eq!(join_in_place(&mut batch, stride, |_| false), None);
+            prop_assert_eq!(join_in_place(&mut batch, stride, |_| true), Some((sent.len(), size)));
+            prop_assert!(batch[..sent.len()] == sent);
+            let mut parts: Vec<_> = whole.chunks(stride).collect();
+            parts.remove(lost.index(parts.len()));
+            let mut batch = parts.concat();
+            prop_assert_eq!(join_in_place(&mut batch, stride, |_| true), None);
+            prop_assert!(batch == parts.concat());
+        }
+
         #[test]
         fn a_packet_is_joined_if_all_its_parts_arrive(
             size in 1473..=usize::from(MAX_PACKET),

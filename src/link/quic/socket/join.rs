@@ -7,7 +7,7 @@ use std::task::{Poll, ready};
 
 use quinn::udp::RecvMeta;
 
-use crate::wire::parts::{Joiner, Part, Token};
+use crate::wire::parts::{Joiner, Part, Token, join_in_place};
 
 /// The large packets of all connections of an endpoint.
 #[derive(Debug, Default)]
@@ -54,6 +54,12 @@ impl Join {
         }
         let count = ready!(receive(buffers, metas))?;
         let mut state = self.state();
+        for (meta, buffer) in metas[..count].iter_mut().zip(&mut *buffers) {
+            let is_offered = |token| state.joiners.contains_key(&token);
+            (meta.len, meta.stride) =
+                join_in_place(&mut buffer[..meta.len], meta.stride, is_offered)
+                    .unwrap_or((meta.len, meta.stride));
+        }
         let received = || metas[..count].iter().zip(&*buffers).map(|(m, b)| (m, &b[..m.len]));
         let Some(plain) = received().position(|(meta, bytes)| state.has_parts(meta, bytes)) else {
             return Poll::Ready(Ok(count));
