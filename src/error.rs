@@ -4,6 +4,7 @@
 mod association;
 mod call;
 mod cycle;
+mod handler;
 mod stream;
 
 use std::fmt;
@@ -15,6 +16,7 @@ use crate::identity::error::copy_io_error;
 pub use association::AssociationError;
 pub use call::CallError;
 pub use cycle::Cycle;
+pub use handler::{HandlerExists, HandlerId};
 pub use stream::StreamError;
 
 /// Why a configuration was refused.
@@ -255,6 +257,9 @@ pub enum SendError<T> {
     /// The peer's inbox for `send_gossip` belongs to a membership adapter, which would discard the message.
     #[error("a membership adapter owns this gossip: send yours with a `GossipTopic`")]
     Membership(T),
+    /// The message has a [context](crate::CallContext), and the peer runs a release that takes none.
+    #[error("the peer's release does not support a context")]
+    Unsupported(T),
 }
 
 impl<T> SendError<T> {
@@ -265,6 +270,7 @@ impl<T> SendError<T> {
             | Self::Quarantined(message)
             | Self::NoSender(message)
             | Self::Membership(message)
+            | Self::Unsupported(message)
             | Self::Full { message, .. }
             | Self::TooLarge { message, .. }
             | Self::Encode { message, .. }
@@ -285,6 +291,7 @@ impl<T> SendError<T> {
             Self::ShuttingDown(_) => SendError::ShuttingDown(message),
             Self::Quarantined(_) => SendError::Quarantined(message),
             Self::NoSender(_) => SendError::NoSender(message),
+            Self::Unsupported(_) => SendError::Unsupported(message),
             Self::Membership(_) => SendError::Membership(message),
             Self::Full { scope, .. } => SendError::Full { message, scope },
             Self::TooLarge { len, .. } => SendError::TooLarge { message, len },
@@ -318,13 +325,14 @@ pub enum FlushError {
     },
 }
 
-/// This handler is set already. Each handler can be set once.
+/// A [`CallContext`](crate::CallContext) would exceed its [limit](crate::CallContext::MAX_SIZE).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error(
-    "this handler was set before: tells, gossip, dead letters and each name of a call or a stream have one handler each"
-)]
+#[error("a context of {size} bytes is over the limit of {}", crate::wire::context::MAX_CONTEXT)]
 #[non_exhaustive]
-pub struct HandlerExists;
+pub struct ContextTooLarge {
+    /// The size that it would have.
+    pub size: usize,
+}
 
 /// The former name of [`HandlerExists`].
 #[deprecated(since = "0.1.1", note = "use `HandlerExists`")]

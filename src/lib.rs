@@ -8,6 +8,8 @@
 //! |---|---|---|---|
 //! | RPC | [`Method::call`] | [`Method::serve`] | at most once, with a deadline |
 //! | streaming response | [`Feed::subscribe`] | [`Feed::serve`] | in order, with backpressure |
+//! | streaming request | [`Upload::open`] | [`Upload::serve`] | the same |
+//! | streams both ways | [`Duplex::open`] | [`Duplex::serve`] | the same |
 //! | one-way message | [`Topic::tell`] | [`Topic::serve`] | in order, and exactly once while both processes live |
 //! | heartbeat, membership state | [`GossipTopic::send`] | [`GossipTopic::serve`] | best effort; a full queue drops the oldest |
 //! | bulk data | [`Peer::open_stream`] | [`on_stream`](ClusterTransport::on_stream) | `AsyncRead` and `AsyncWrite`, with flow control |
@@ -84,6 +86,7 @@ pub mod chitchat;
 #[doc(hidden)]
 pub mod cli_support;
 mod config;
+mod context;
 mod error;
 mod event;
 #[cfg(feature = "foca")]
@@ -115,6 +118,7 @@ mod wire;
 
 pub use address::{Address, Incarnation};
 pub use config::{Config, ConfigBuilder};
+pub use context::CallContext;
 pub use event::Event;
 pub use identity::Identity;
 pub use identity::dev_certs::DevCa;
@@ -124,7 +128,7 @@ pub use link::in_process::InProcessNetwork;
 pub use peer::Peer;
 pub use peer::byte_stream::ByteStream;
 pub use transport::ClusterTransport;
-pub use typed::{Feed, GossipTopic, Method, MethodError, Topic};
+pub use typed::{Duplex, Feed, GossipTopic, Method, MethodError, Topic, Upload};
 // Released programs import every name from the root. `doc(hidden)` would take those paths out of the public API.
 #[doc(no_inline)]
 pub use {certs::*, errors::*, handles::*, observability::*, options::*, raw::*};
@@ -148,7 +152,7 @@ pub mod certs {
 /// | [`on_tell`](ClusterTransport::on_tell), [`on_gossip`](ClusterTransport::on_gossip), [`on_call`](ClusterTransport::on_call), [`on_stream`](ClusterTransport::on_stream) | [`HandlerExists`] | a handler is already set |
 /// | addresses, [`ClusterTransport::peer`] | [`AddressError`], [`PeerError`] | |
 /// | [`Peer::tell`], [`Peer::tell_when_ready`], [`Peer::send_gossip`] | [`SendError`] | hands back a tell that was not accepted |
-/// | [`Method::call`], [`Feed::subscribe`] | [`MethodError`] | the application's own error, or the method's name and a [`CallError`] |
+/// | [`Method::call`], [`Feed::subscribe`], [`Upload`], [`Duplex`] | [`MethodError`] | the application's own error, or the method's name and a [`CallError`] |
 /// | [`Peer::call`] | [`CallError`] | says whether the peer may have handled the call |
 /// | [`Peer::open_stream`], reading and writing a [`ByteStream`] | [`StreamError`] | reading and writing return it in an [`io::Error`](std::io::Error) |
 /// | [`Peer::flush`] | [`FlushError`] | tells were lost since the last flush, or handlers wait for each other |
@@ -162,31 +166,36 @@ pub mod certs {
 ///   [`is_misconfiguration`](AssociationError::is_misconfiguration) is true, somebody has to change a
 ///   certificate or a setting.
 /// * [`Event::TellsLost`] counts tells that were accepted and then lost.
-///   [`on_dead_letter`](ClusterTransport::on_dead_letter) gives them back, except those whose handler failed.
+///   [`on_dead_letter`](ClusterTransport::on_dead_letter) gives them back, except those whose handler ran and failed.
 pub mod errors {
     pub use crate::address::AddressError;
     #[allow(deprecated)]
     pub use crate::error::AlreadyStarted;
     pub use crate::error::{
-        AssociationError, BindError, BudgetScope, CallError, ConfigError, Cycle, FlushError,
-        HandlerExists, PeerError, SendError, StreamError,
+        AssociationError, BindError, BudgetScope, CallError, ConfigError, ContextTooLarge, Cycle,
+        FlushError, HandlerExists, PeerError, SendError, StreamError,
     };
     pub use crate::identity::dev_certs::DevCertError;
     pub use crate::identity::{
         CertificateFailure, CertificateProblem, IdentityError, NameMismatch, Side,
     };
     pub use crate::lane::UnknownLane;
+    pub use crate::peer::handler::Failure;
     pub use crate::wire::frame::FrameError;
 }
 
-/// What operations return: calls in flight, subscriptions, stream halves, seeds and weak handles.
+/// What operations return and hooks get: calls in flight, subscriptions, stream halves, seeds and weak handles.
 pub mod handles {
+    pub use crate::error::HandlerId;
     pub use crate::peer::byte_stream::{StreamReader, StreamWriter};
+    pub use crate::peer::handler::{Intercepted, RequestKind};
     pub use crate::transport::WeakTransport;
     pub use crate::transport::seeds::Seeds;
     #[cfg(feature = "tower")]
     pub use crate::typed::MethodClient;
-    pub use crate::typed::{MethodCall, Subscription};
+    pub use crate::typed::{
+        ItemReceiver, ItemSender, MethodCall, Opening, Subscription, Uploading,
+    };
 }
 
 /// Statistics, lost tells, and the details of an [`Event`].

@@ -1,8 +1,8 @@
 //! Publishes a node's statistics through the [`metrics`](https://docs.rs/metrics) facade, for Prometheus or any
 //! other exporter (feature `metrics`).
 //!
-//! A [`Reporter`] reads the statistics when you call it, for example on each scrape or every few seconds. Sending
-//! and receiving do no extra work for it.
+//! A [`Reporter`] reads the statistics when you call it, for example on each scrape or every few seconds. Only
+//! calls do extra work for it, to count by `method`. That label is a name which this node has declared or serves, or else `other`.
 //!
 //! ```no_run
 //! # async fn example(node: cluster_quic::ClusterTransport) {
@@ -36,6 +36,7 @@ use std::time::Duration;
 
 use ::metrics::{Key, Label, Level, Metadata, with_recorder};
 
+use crate::peer::handler::Side;
 use crate::tasks::on_thread;
 use crate::transport::{ClusterTransport, WeakTransport};
 use samples::Series;
@@ -134,6 +135,7 @@ impl Reporter {
         let (seen, own) = node.as_ref().map(|node| self.read(node)).unwrap_or_default();
         let shown = self.totals.update(seen, own);
         self.record(shown);
+        node.iter().for_each(|node| self.record_methods(node));
         node.is_some()
     }
 
@@ -188,6 +190,37 @@ impl Reporter {
         });
     }
 
+    fn record_methods(&self, node: &ClusterTransport) {
+        for (side, word) in [(Side::Client, "client"), (Side::Server, "server")] {
+            for (method, counts) in node.handlers().stats.report(side) {
+                let key = |metric: &table::Metric, reason: Option<&'static str>| {
+                    let mut labels = self.labels.clone();
+                    labels.extend([Label::new("method", method.clone()), Label::new("side", word)]);
+                    labels.extend(
+                        metric
+                            .labels
+                            .word()
+                            .zip(reason)
+                            .map(|(name, reason)| Label::new(name, reason)),
+                    );
+                    Key::from_parts(metric.name, labels)
+                };
+                with_recorder(|recorder| {
+                    let counter = |key| recorder.register_counter(&key, &METADATA);
+                    counter(key(&table::METHOD_CALLS, None)).absolute(counts.calls);
+                    for (reason, count) in counts.errors {
+                        counter(key(&table::METHOD_ERRORS, Some(reason))).absolute(count);
+                    }
+                    let durations =
+                        recorder.register_histogram(&key(&table::METHOD_DURATION, None), &METADATA);
+                    for (calls, seconds) in counts.latencies.into_values() {
+                        durations.record_many(seconds / calls as f64, calls);
+                    }
+                });
+            }
+        }
+    }
+
     fn key(&self, whose: &Whose, series: &Series) -> Key {
         let mut labels = self.labels.clone();
         match whose {
@@ -211,6 +244,7 @@ fn describe() {
             let (name, unit) = (metric.name.into(), Some(metric.unit));
             match metric.kind {
                 Kind::Counter => recorder.describe_counter(name, unit, metric.help.into()),
+                Kind::Histogram => recorder.describe_histogram(name, unit, metric.help.into()),
                 _ => recorder.describe_gauge(name, unit, metric.help.into()),
             }
         }
@@ -230,6 +264,7 @@ mod tests {
             Kind::Gauge => "gauge",
             Kind::Largest => "gauge, largest",
             Kind::Smallest => "gauge, smallest",
+            Kind::Histogram => "histogram",
         };
         let unit = match metric.unit {
             Unit::Bytes => "bytes",
@@ -242,6 +277,8 @@ mod tests {
             Labels::Peer => "peer".into(),
             Labels::PeerBy(word) => format!("peer, {word}"),
             Labels::Lane => "peer, lane".into(),
+            Labels::Method => "method, side".into(),
+            Labels::MethodBy(word) => format!("method, side, {word}"),
         };
         format!("| `{}` | {kind} | {unit} | {labels} | {} |", metric.name, metric.help)
     }

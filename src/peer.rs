@@ -13,6 +13,7 @@ use tokio::task::coop;
 use tokio::time::Instant;
 
 use crate::address::{Address, Incarnation};
+use crate::context::CallContext;
 use crate::error::{PeerError, SendError};
 use crate::identity::PeerIdentity;
 use crate::lane::Lane;
@@ -91,7 +92,24 @@ pub struct Peer(
     pub(crate) MadeIn,
     /// For a handler: the identity behind the connection that brought its message.
     pub(crate) Option<Arc<PeerIdentity>>,
+    /// The context of the request whose handler got this handle.
+    pub(crate) CallContext,
 );
+
+/// So that `&peer` stands for its address, as in `METHOD.call(&node, &peer, &request)`.
+impl std::ops::Deref for Peer {
+    type Target = Address;
+
+    fn deref(&self) -> &Address {
+        self.address()
+    }
+}
+
+impl AsRef<Address> for Peer {
+    fn as_ref(&self) -> &Address {
+        self.address()
+    }
+}
 
 /// Two handles are equal if their peers have the same address.
 impl PartialEq for Peer {
@@ -116,7 +134,19 @@ impl fmt::Debug for Peer {
 
 impl Peer {
     pub(crate) fn new(core: Arc<PeerCore>) -> Self {
-        Self(core, MadeIn::default(), None)
+        Self(core, MadeIn::default(), None, CallContext::new())
+    }
+
+    pub(crate) fn with_received(mut self, context: CallContext) -> Self {
+        self.3 = context;
+        self
+    }
+
+    /// In a handler: the values and the deadline of the request that came from this peer. Empty for other handles.
+    ///
+    /// What you send does not inherit it. Pass it on with [`with_context`](crate::WeakTransport::with_context).
+    pub fn context(&self) -> &CallContext {
+        &self.3
     }
 
     /// The handle that a handler gets for a message from this peer.

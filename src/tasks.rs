@@ -85,6 +85,14 @@ pub(crate) fn after(time: Duration) -> Instant {
     now.checked_add(time).unwrap_or(now + FAR)
 }
 
+/// Runs `work`, but not beyond the deadline if there is one.
+pub(crate) async fn until<F: Future>(deadline: Option<Instant>, work: F) -> Option<F::Output> {
+    match deadline {
+        Some(deadline) => tokio::time::timeout_at(deadline, work).await.ok(),
+        None => Some(work.await),
+    }
+}
+
 /// Notices that this process stood still, because it was stopped or its machine was. What peers did not do meanwhile says
 /// nothing about them.
 #[derive(Debug)]

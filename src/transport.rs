@@ -8,6 +8,7 @@ mod memory;
 pub(crate) mod renewal;
 mod runtime;
 pub(crate) mod seeds;
+mod serving;
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -21,7 +22,10 @@ use tokio::task::coop;
 
 use crate::address::{Address, Incarnation};
 use crate::config::Config;
-use crate::error::{BindError, ConfigError, FlushError, HandlerExists, PeerError, SendError};
+use crate::context::CallContext;
+use crate::error::{
+    BindError, ConfigError, FlushError, HandlerExists, HandlerId, PeerError, SendError,
+};
 use crate::event::Event;
 use crate::identity::Identity;
 use crate::link::in_process::{InProcessBackend, InProcessNetwork};
@@ -219,7 +223,10 @@ impl ClusterTransport {
         own: OwnRuntime,
     ) -> Self {
         let node = Arc::new(Node::new(address, config, identities, runtime));
-        let handlers = Arc::default();
+        let handlers = Arc::<Handlers>::default();
+        if !node.config.defers_serving {
+            let _ = handlers.serving.set(());
+        }
         let (registry, discovery) = Hub::start(&node, &handlers, backend, None);
         node.runtime.spawn(warn_of_own(Arc::clone(&node)));
         node.runtime.spawn(watch_runtime(Arc::clone(&node)));
@@ -270,7 +277,7 @@ impl ClusterTransport {
     }
 
     /// Sets a hook that gets back each tell that was accepted and then lost. [`Event::TellsLost`] reports the
-    /// same losses as numbers. Tells on which the peer's handler failed do not come back, because this node has freed them.
+    /// same losses as numbers. Tells whose handler ran and failed do not come back. Nor do unhandled ones from a peer of 0.1.1 or earlier.
     ///
     /// The hook gets one tell at a time, and the tells of one lane in order. It may block, because it runs on a
     /// thread of its own. Tells that wait for the hook use memory beyond the configured budgets. A shutdown
@@ -286,7 +293,7 @@ impl ClusterTransport {
         &self,
         hook: impl Fn(DeadLetter<'_>) + Send + Sync + 'static,
     ) -> Result<(), HandlerExists> {
-        self.0.registry.dead_letters.hook.set(Box::new(hook)).map_err(|_| HandlerExists)
+        self.0.registry.dead_letters.hook.set(HandlerId::DeadLetters, Box::new(hook))
     }
 
     /// The former name of [`on_dead_letter`](Self::on_dead_letter).
@@ -304,7 +311,10 @@ impl ClusterTransport {
     /// # Errors
     /// [`PeerError`]: this is the node's own address, too many peers are known, or the node shuts down.
     pub fn peer(&self, address: &Address) -> Result<Peer, PeerError> {
-        self.0.registry.peer(address).map(|core| Peer(core, self.1.clone(), None))
+        self.0
+            .registry
+            .peer(address)
+            .map(|core| Peer(core, self.1.clone(), None, CallContext::new()))
     }
 
     /// Like [`peer`](Self::peer), for the node that listens at `host_and_port`: `10.0.0.2:4400` or `db-2.lan:4400`. It has the same
@@ -462,13 +472,13 @@ impl ClusterTransport {
     /// # }
     /// ```
     pub fn downgrade(&self) -> WeakTransport {
-        WeakTransport(Arc::downgrade(&self.0), self.1.clone())
+        WeakTransport(Arc::downgrade(&self.0), self.1.clone(), CallContext::new())
     }
 }
 
 /// A handle that does not keep its node alive; made by [`ClusterTransport::downgrade`].
 #[derive(Clone)]
-pub struct WeakTransport(std::sync::Weak<Inner>, MadeIn);
+pub struct WeakTransport(std::sync::Weak<Inner>, MadeIn, pub(crate) CallContext);
 
 impl fmt::Debug for WeakTransport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

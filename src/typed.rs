@@ -4,20 +4,30 @@
 
 mod cbor;
 mod feed;
+mod frame;
 mod method;
+mod opening;
+mod receiver;
+mod removal;
 #[cfg(feature = "tower")]
 mod service;
+mod serving;
+mod stream;
 mod topic;
+mod watch;
 
 pub use feed::{Feed, Subscription};
 pub use method::{Method, MethodCall, MethodError};
+pub use opening::Opening;
+pub use receiver::ItemReceiver;
 #[cfg(feature = "tower")]
 pub use service::MethodClient;
+pub use stream::{Duplex, ItemSender, Upload, Uploading};
 pub use topic::{GossipTopic, Topic};
 
 /// Gives a declaration its constructor and its traits, without bounds on its types.
 macro_rules! declaration {
-    ($name:ident<$($type:ident),*> $(, $field:ident: $default:expr)*) => {
+    ($name:ident<$($type:ident),*> is $id:ident $(, $field:ident: $default:expr)*) => {
         impl<$($type),*> $name<$($type),*> {
             /// `name` identifies it on the wire, so never change it. Begin it with your module's, as in `cache/put`.
             pub const fn new(name: &'static str) -> Self {
@@ -27,6 +37,12 @@ macro_rules! declaration {
             /// Its name on the wire.
             pub const fn name(self) -> &'static str {
                 self.name
+            }
+        }
+
+        impl<$($type),*> From<$name<$($type),*>> for crate::error::HandlerId<'static> {
+            fn from(declaration: $name<$($type),*>) -> Self {
+                Self::$id(declaration.name)
             }
         }
 

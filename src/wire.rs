@@ -3,6 +3,7 @@
 pub(crate) mod bidi;
 pub(crate) mod call;
 pub(crate) mod codec;
+pub(crate) mod context;
 pub(crate) mod control;
 pub(crate) mod first_release;
 pub(crate) mod flow;

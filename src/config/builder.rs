@@ -128,6 +128,13 @@ impl ConfigBuilder {
         self
     }
 
+    /// Lets incoming tells, calls and streams wait until [`start_serving`](crate::ClusterTransport::start_serving), so that the
+    /// application can set its handlers at its own pace. Gossip flows, and the node can send. By default it serves at once.
+    pub fn defer_serving(mut self) -> Self {
+        self.0.defers_serving = true;
+        self
+    }
+
     /// The cluster's name. Nodes of different clusters refuse each other; white space around the name does not count.
     /// Default: the system's name.
     pub fn cluster(mut self, cluster: impl Into<String>) -> Self {

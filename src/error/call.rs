@@ -1,6 +1,6 @@
 //! [`CallError`]: why a call has no response.
 
-use super::{AssociationError, BudgetScope, Cycle, PeerError};
+use super::{AssociationError, BudgetScope, Cycle, PeerError, StreamError};
 
 /// Why a call has no response.
 ///
@@ -53,8 +53,8 @@ pub enum CallError {
     /// This node or the peer shuts down, and accepts no new calls.
     #[error("one of the two nodes shuts down")]
     ShuttingDown,
-    /// The peer runs a version that has no calls.
-    #[error("the peer's version has no calls")]
+    /// The peer runs a release that has no calls, or takes no [context](crate::CallContext).
+    #[error("the peer's release does not support calls, or their context")]
     Unsupported,
     /// The call is nested in more than 16 handlers of calls and byte streams, which suggests a loop.
     #[error("the call is nested in more than {max} handlers", max = crate::wire::bidi::MAX_DEPTH)]
@@ -85,6 +85,12 @@ pub enum CallError {
         /// The nodes whose handlers wait for each other.
         cycle: Cycle,
     },
+    /// An [interceptor](crate::ClusterTransport::intercept_incoming) of either node has refused the call. Holds its reason.
+    #[error("refused: {0}")]
+    Refused(String),
+    /// The other side has dropped its end of an [`Upload`](crate::Upload) or a [`Duplex`](crate::Duplex).
+    #[error("stream cancelled by peer")]
+    Cancelled,
 }
 
 impl From<PeerError> for CallError {
@@ -96,7 +102,46 @@ impl From<PeerError> for CallError {
     }
 }
 
+impl From<StreamError> for CallError {
+    fn from(error: StreamError) -> Self {
+        match error {
+            StreamError::NoHandler => Self::NoHandler,
+            StreamError::Reset(_) | StreamError::Dropped => Self::Cancelled,
+            StreamError::ConnectionLost(reason) => Self::ConnectionLost(reason),
+            StreamError::NotConnected(reason) => Self::NotConnected(reason),
+            StreamError::TooMany => Self::TooMany,
+            StreamError::NameTooLong(_) => Self::Encode(error.to_string()),
+            StreamError::ShuttingDown => Self::ShuttingDown,
+            StreamError::Unsupported => Self::Unsupported,
+            StreamError::TooDeep => Self::TooDeep,
+            StreamError::Refused(text) => Self::Refused(text),
+        }
+    }
+}
+
 impl CallError {
+    /// The error in snake case, for labels of metrics and for scripts.
+    pub fn kind(&self) -> &'static str {
+        match self {
+            Self::NoHandler => "no_handler",
+            Self::Failed(_) => "failed",
+            Self::DeadlinePassed => "deadline_passed",
+            Self::ConnectionLost(_) => "connection_lost",
+            Self::NotConnected(_) | Self::Peer(_) => "not_connected",
+            Self::TooMany | Self::TooManySubscriptions | Self::LaneFull(_) => "too_many",
+            Self::TooLarge { .. } => "too_large",
+            Self::Encode(_) => "unencodable",
+            Self::QuestionRefused(_) | Self::Decode(_) => "undecodable",
+            Self::ShuttingDown => "shutting_down",
+            Self::Unsupported => "unsupported",
+            Self::TooDeep => "too_deep",
+            Self::Unreachable { .. } => "unreachable",
+            Self::Cycle { .. } => "cycle",
+            Self::Refused(_) => "refused",
+            Self::Cancelled => "cancelled",
+        }
+    }
+
     /// Whether the peer has certainly not handled the call. Then it is safe to repeat it. That helps after
     /// [`NotConnected`](Self::NotConnected) and [`TooMany`](Self::TooMany), after [`NoHandler`](Self::NoHandler) if
     /// the peer has just started, and after [`ShuttingDown`](Self::ShuttingDown) if it restarts.
@@ -107,6 +152,7 @@ impl CallError {
                 | Self::DeadlinePassed
                 | Self::ConnectionLost(_)
                 | Self::Decode(_)
+                | Self::Cancelled
                 | Self::Cycle { .. }
                 | Self::Unreachable { sent: true, .. }
         )

@@ -43,12 +43,15 @@ pub enum StreamError {
     /// This node or the peer shuts down, and accepts no new streams.
     #[error("one of the two nodes shuts down")]
     ShuttingDown,
-    /// The peer runs a version that has no streams.
-    #[error("the peer's version has no streams")]
+    /// The peer runs a release that has no streams, or takes no [context](crate::CallContext).
+    #[error("the peer's release does not support streams, or their context")]
     Unsupported,
     /// The stream is nested in more than 16 handlers of calls and byte streams, which suggests a loop.
     #[error("the stream is nested in more than {max} handlers", max = crate::wire::bidi::MAX_DEPTH)]
     TooDeep,
+    /// An [interceptor](crate::ClusterTransport::intercept_incoming) has refused the stream. Holds the reason if it is this node's.
+    #[error("refused: {0}")]
+    Refused(String),
 }
 
 impl From<StreamError> for io::Error {
@@ -58,6 +61,7 @@ impl From<StreamError> for io::Error {
             StreamError::Reset(_) | StreamError::Dropped => io::ErrorKind::ConnectionReset,
             StreamError::NotConnected(_) | StreamError::TooMany => io::ErrorKind::TimedOut,
             StreamError::NameTooLong(_) | StreamError::TooDeep => io::ErrorKind::InvalidInput,
+            StreamError::Refused(_) => io::ErrorKind::PermissionDenied,
             StreamError::Unsupported => io::ErrorKind::Unsupported,
             StreamError::ConnectionLost(_) | StreamError::ShuttingDown => {
                 io::ErrorKind::ConnectionAborted

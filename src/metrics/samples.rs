@@ -97,11 +97,11 @@ impl Taker {
 /// Combines the gauge of one more peer or lane with those before, as the metric's [`Kind`] says.
 pub(super) fn fold_in(gauges: &mut Gauges, series: Series, value: f64) {
     let known = gauges.entry(series).or_insert(match series.metric.kind {
-        Kind::Counter | Kind::Gauge => 0.0,
+        Kind::Counter | Kind::Gauge | Kind::Histogram => 0.0,
         Kind::Largest | Kind::Smallest => value,
     });
     *known = match series.metric.kind {
-        Kind::Counter | Kind::Gauge => *known + value,
+        Kind::Counter | Kind::Gauge | Kind::Histogram => *known + value,
         Kind::Largest => known.max(value),
         Kind::Smallest => known.min(value),
     };

@@ -21,6 +21,7 @@ pub(super) enum Kind {
     Largest,
     /// A gauge. Several peers or lanes together show the smallest value.
     Smallest,
+    Histogram,
 }
 
 /// What a metric describes: the node, a peer or a lane. The variants with `By` have one more label of the given
@@ -32,14 +33,17 @@ pub(super) enum Labels {
     Peer,
     PeerBy(&'static str),
     Lane,
+    /// A declaration's name, and the side: `client` or `server`.
+    Method,
+    MethodBy(&'static str),
 }
 
 impl Labels {
     /// The name of the label whose value is a fixed word, if the metric has one.
     pub(super) fn word(self) -> Option<&'static str> {
         match self {
-            Self::NodeBy(word) | Self::PeerBy(word) => Some(word),
-            Self::Node | Self::Peer | Self::Lane => None,
+            Self::NodeBy(word) | Self::PeerBy(word) | Self::MethodBy(word) => Some(word),
+            Self::Node | Self::Peer | Self::Lane | Self::Method => None,
         }
     }
 }
@@ -62,6 +66,10 @@ metrics! {
     HELD = Gauge "held_bytes" Bytes Node, "Bytes of node_budget that all tell lanes hold, in grants of 64 KiB.";
     REFUSED = Counter "connections_refused_total" Count NodeBy("reason"), "Connections from other nodes that were refused.";
     OWN_EXPIRY = Gauge "identity_expires_seconds" Seconds Node, "Time until the node's own certificate expires; negative afterwards.";
+
+    METHOD_CALLS = Counter "method_calls_total" Count Method, "Calls, subscriptions and typed streams begun.";
+    METHOD_ERRORS = Counter "method_errors_total" Count MethodBy("reason"), "Those that failed: application, or a `CallError::kind`.";
+    METHOD_DURATION = Histogram "method_duration_seconds" Seconds Method, "Their time to the end, within 9 %.";
 
     ASSOCIATIONS = Counter "associations_total" Count Peer, "Associations established.";
     ENDED = Counter "associations_ended_total" Count PeerBy("reason"), "Associations that ended, or were replaced (superseded).";

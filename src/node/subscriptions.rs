@@ -21,6 +21,11 @@ impl Subscriptions {
         self.finite.closed().await;
     }
 
+    /// The first step of a shutdown waits until the result is dropped, as for a finite feed.
+    pub(crate) fn hold(&self) -> watch::Receiver<()> {
+        self.finite.subscribe()
+    }
+
     /// How many the end of the node has interrupted, once it has ended.
     pub(crate) fn interrupted(&self) -> u64 {
         self.unfinished.load(Ordering::Relaxed)

@@ -9,16 +9,17 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::coop;
 use tokio::time::{Instant, timeout_at};
 
-use crate::error::StreamError;
+use crate::context::CallContext;
+use crate::error::{CallError, StreamError};
 use crate::peer::dyn_link::RawStream;
+use crate::peer::handler::{Failure, RequestKind, Stopped, intercept};
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::{Peer, nesting};
-use crate::wire::bidi::{Tier, opening};
+use crate::wire::bidi::{MAX_NAME, Tier};
 pub use halves::{StreamReader, StreamWriter};
 use opening::while_polled;
 
@@ -66,6 +67,7 @@ pub struct ByteStream {
     peer: Peer,
     /// See [`RawStream::packed`].
     pub(crate) packed: bool,
+    pub(crate) services: bool,
 }
 
 impl fmt::Debug for ByteStream {
@@ -100,11 +102,43 @@ impl Peer {
     /// # Errors
     /// [`StreamError`] says why there is no stream.
     pub async fn open_stream(&self, name: &str) -> Result<ByteStream, StreamError> {
+        let hook = self.0.handlers.upgrade().and_then(|own| own.outgoing.get());
+        let deadline = Instant::now() + DEFAULT_TIMEOUT;
+        let open = |context| self.open_with(name, context, deadline);
+        let outcome = |opened: &Result<_, StreamError>| match opened {
+            Ok(_) => Ok(()),
+            Err(error) => Err(Failure::from(&CallError::from(error.clone()))),
+        };
+        match intercept(
+            hook,
+            (RequestKind::ByteStream, name),
+            self,
+            CallContext::new(),
+            open,
+            outcome,
+        )
+        .await
+        {
+            Ok(opened) => opened,
+            Err(Stopped::Refused(text) | Stopped::Abandoned(text)) => {
+                Err(StreamError::Refused(text))
+            }
+        }
+    }
+
+    /// Opens a stream by `deadline`, without the interceptor.
+    pub(crate) async fn open_with(
+        &self,
+        name: &str,
+        context: CallContext,
+        deadline: Instant,
+    ) -> Result<ByteStream, StreamError> {
         coop::consume_budget().await;
         let tier = nesting::enter().ok_or(StreamError::TooDeep)?;
-        let opening = opening(name).ok_or(StreamError::NameTooLong(name.len()))?;
-        let deadline = Instant::now() + DEFAULT_TIMEOUT;
-        let attempt = || self.clone().open(opening.clone(), tier, deadline);
+        if name.len() > MAX_NAME {
+            return Err(StreamError::NameTooLong(name.len()));
+        }
+        let attempt = || self.clone().open(name.into(), context.clone(), tier, deadline);
         let raw = while_polled(&self.0.node.runtime, attempt).await?;
         let mut stream = ByteStream::new(raw, name, self);
         stream.writer.await_verdict();
@@ -114,7 +148,8 @@ impl Peer {
     /// Cancel-safe.
     async fn open(
         self,
-        opening: BytesMut,
+        name: Box<str>,
+        context: CallContext,
         tier: Tier,
         deadline: Instant,
     ) -> Result<RawStream, StreamError> {
@@ -133,7 +168,7 @@ impl Peer {
                 let link = peer.link(tried.as_ref()).await;
                 let link = link.map_err(|_| StreamError::ShuttingDown)?;
                 late = StreamError::TooMany;
-                match link.open(opening.clone(), tier).await {
+                match link.open(&name, &context, tier).await {
                     Err(StreamError::ConnectionLost(_)) => tried = Some(link),
                     opened => {
                         let mut raw = opened?;
@@ -157,9 +192,16 @@ impl Peer {
 
 impl ByteStream {
     pub(crate) fn new(raw: RawStream, name: &str, peer: &Peer) -> Self {
-        let packed = raw.packed;
+        let RawStream { packed, services, .. } = raw;
         let (reader, writer) = halves::split(raw);
-        Self { reader, writer, name: name.into(), peer: peer.clone().for_handler(), packed }
+        Self {
+            reader,
+            writer,
+            name: name.into(),
+            peer: peer.clone().for_handler(),
+            packed,
+            services,
+        }
     }
 
     /// The name with which the stream was opened.

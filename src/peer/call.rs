@@ -5,6 +5,7 @@ pub(super) mod exchange;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -15,12 +16,15 @@ use tokio::task::coop;
 use tokio::time::timeout_at;
 
 use self::exchange::{Exchange, Progress};
+use crate::context::CallContext;
 use crate::error::{AssociationError, CallError};
-use crate::peer::dyn_link::{CallResult, DynLink, OutgoingCall};
+use crate::peer::dyn_link::{CallResult, OutgoingCall};
+use crate::peer::handler::{Failure, Measured, RequestKind};
 use crate::peer::limits::{DEFAULT_TIMEOUT, Method};
 use crate::peer::{Peer, PeerCore, nesting, trace};
 use crate::tasks;
 use crate::wire::bidi::Tier;
+use crate::wire::typed::is_error;
 use crate::wire::{FrameError, call, codec};
 
 /// A call to a peer; made by [`Peer::call`]. It begins when it is first polled, for example by `.await`, or in `tokio::spawn` or
@@ -31,6 +35,8 @@ pub struct Call<A> {
     peer: Peer,
     request: Result<BytesMut, CallError>,
     options: Options,
+    context: CallContext,
+    measured: Measured,
     method: Arc<Method>,
     /// As seen from the task that made the call.
     tier: Tier,
@@ -41,9 +47,10 @@ pub struct Call<A> {
 
 #[derive(Clone, Copy)]
 struct Options {
-    within: Duration,
+    within: Option<Duration>,
     fail_fast: bool,
-    typed: bool,
+    /// The name of its declaration, if its payload is a typed one.
+    typed: Option<&'static str>,
 }
 
 impl<A> fmt::Debug for Call<A> {
@@ -53,9 +60,15 @@ impl<A> fmt::Debug for Call<A> {
 }
 
 impl<A> Call<A> {
-    /// Sets how long the call may take, with all waiting. Default 10 s.
+    /// Sets how long the call may take, with all waiting. Default 10 s, or what is left of its context's deadline.
     pub fn within(mut self, limit: Duration) -> Self {
-        self.options.within = limit;
+        self.options.within = Some(limit);
+        self
+    }
+
+    /// Attaches the values of `context`, and ends by its deadline.
+    pub fn with_context(mut self, context: &CallContext) -> Self {
+        self.context.clone_from(context);
         self
     }
 
@@ -70,8 +83,8 @@ impl<A> Call<A> {
     }
 
     /// Says that the payload is a typed one, which is unpacked for an older peer.
-    pub(crate) fn typed(mut self) -> Self {
-        self.options.typed = true;
+    pub(crate) fn typed(mut self, name: &'static str) -> Self {
+        self.options.typed = Some(name);
         self
     }
 
@@ -89,7 +102,8 @@ impl<A> Future for Call<A> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         // A loop of calls that fail at once must let other tasks run.
         let budget = ready!(coop::poll_proceed(cx));
-        let Self { peer, request, options, method, tier, decode, running } = &mut *self;
+        let Self { peer, request, options, context, measured, method, tier, decode, running } =
+            &mut *self;
         let running = running.get_or_insert_with(|| {
             let watchdog = &peer.0.limits().watchdog;
             let (peer, method, options) = (peer.clone(), Arc::clone(method), *options);
@@ -99,10 +113,34 @@ impl<A> Future for Call<A> {
             };
             // Nothing reads what is left behind.
             let request = std::mem::replace(request, Err(CallError::DeadlinePassed));
-            Exchange::new(watchdog, |progress| {
-                Box::pin(
-                    async move { run(&peer.0, request?, &method, tier?, options, progress).await },
-                )
+            let interceptor;
+            (*measured, interceptor) = peer.0.begin_request(options.typed);
+            let context = match (std::mem::take(context), options.within) {
+                (context, None) if context.deadline().is_some() => context,
+                (context, within) => context.within(within.unwrap_or(DEFAULT_TIMEOUT)),
+            };
+            Exchange::new(watchdog, |progress| match interceptor {
+                None => Box::pin(async move {
+                    run(&peer.0, request?, context, &method, tier?, options, progress).await
+                }),
+                Some(hook) => Box::pin(async move {
+                    let (request, tier) = (request?, tier?);
+                    let name = call::name_of(&request).to_owned();
+                    let deadline = context.deadline();
+                    let begun = AtomicBool::new(false);
+                    let run = |context| {
+                        begun.store(true, Ordering::Relaxed);
+                        run(&peer.0, request, context, &method, tier, options, progress)
+                    };
+                    let outcome = |result: &CallResult| outcome(result, options);
+                    let call =
+                        hook.around((RequestKind::Call, &name), &peer, context, run, outcome);
+                    match tasks::until(deadline, call).await {
+                        Some(result) => result?,
+                        None if begun.load(Ordering::Relaxed) => Err(CallError::DeadlinePassed),
+                        None => Err(CallError::TooMany),
+                    }
+                }),
             })
         });
         budget.made_progress();
@@ -114,7 +152,17 @@ impl<A> Future for Call<A> {
         {
             tracing::warn!(peer = %peer.address(), ?name, "the peer has no handler for this call");
         }
-        Poll::Ready(result.and_then(*decode))
+        let outcome = outcome(&result, *options);
+        let result = result.and_then(*decode);
+        measured.end(result.as_ref().map_err(Failure::from).and(outcome));
+        Poll::Ready(result)
+    }
+}
+
+fn outcome(result: &CallResult, options: Options) -> Result<(), Failure> {
+    match result.as_ref()? {
+        response if options.typed.is_some() && is_error(response) => Err(Failure::APPLICATION),
+        _ => Ok(()),
     }
 }
 
@@ -203,7 +251,9 @@ impl Peer {
         Call {
             peer: self.clone(),
             request,
-            options: Options { within: DEFAULT_TIMEOUT, fail_fast: false, typed: false },
+            options: Options { within: None, fail_fast: false, typed: None },
+            context: CallContext::new(),
+            measured: Measured::default(),
             method: self.0.limits().method(name),
             // A handler may spawn a call and return. Such a chain holds no permits, and may be of any length.
             tier: nesting::enter().unwrap_or(Tier::OUTERMOST),
@@ -213,7 +263,7 @@ impl Peer {
     }
 }
 
-pub(super) fn unsendable(error: FrameError) -> CallError {
+pub(crate) fn unsendable(error: FrameError) -> CallError {
     match error {
         FrameError::TooLarge { len, .. } => CallError::TooLarge { len },
         error => CallError::Encode(error.to_string()),
@@ -222,16 +272,21 @@ pub(super) fn unsendable(error: FrameError) -> CallError {
 
 async fn run(
     peer: &PeerCore,
-    request: BytesMut,
+    mut request: BytesMut,
+    context: CallContext,
     method: &Method,
     tier: Tier,
-    Options { within, fail_fast, typed }: Options,
+    Options { fail_fast, typed, .. }: Options,
     progress: Progress,
 ) -> CallResult {
-    let deadline = tasks::after(within);
+    let deadline = context.deadline().unwrap_or_else(|| tasks::after(DEFAULT_TIMEOUT));
+    if context.has_values() {
+        request = call::with_values(&request, context.values()).map_err(unsendable)?;
+    }
     let mut call = OutgoingCall {
         request: None,
-        typed,
+        typed: typed.is_some(),
+        has_values: context.has_values(),
         tier,
         deadline,
         on_timeout: CallError::TooMany,
@@ -255,15 +310,14 @@ async fn run(
             (budgets.hold(request, &admitted.permit).await, admitted, budgets)
         };
         let (request, admitted, budgets) =
-            unless_unreachable(admission, watched, None).await.map_err(unreachable)?;
+            unless_unreachable(admission, watched, false).await.map_err(unreachable)?;
         (call.request, call.tier) = (Some(request), admitted.tier);
         let mut tried = None;
         loop {
             call.on_timeout = CallError::NotConnected(None);
-            let link = unless_unreachable(peer.link(tried.as_ref()), watched, None).await;
+            let link = unless_unreachable(peer.link(tried.as_ref()), watched, false).await;
             let link = link.map_err(unreachable)?.map_err(|_| CallError::ShuttingDown)?;
-            let result =
-                unless_unreachable(link.call(&mut call, budgets), watched, Some(&link)).await;
+            let result = unless_unreachable(link.call(&mut call, budgets), watched, true).await;
             let sent = call.request.is_none();
             let result = result.map_err(|reason| CallError::Unreachable { reason, sent })?;
             // If the connection ended before the request was sent, wait for the next one.
@@ -287,14 +341,14 @@ async fn run(
     })
 }
 
-/// Runs `work`, unless the `watched` peer becomes unreachable first. `over` is the link that the work uses.
+/// Runs `work`, unless the `watched` peer becomes unreachable first. `on_link`: whether the work uses a connection.
 async fn unless_unreachable<T>(
     work: impl Future<Output = T>,
     watched: Option<&PeerCore>,
-    over: Option<&Arc<dyn DynLink>>,
+    on_link: bool,
 ) -> Result<T, AssociationError> {
     // Boxed, to keep the future of other calls small.
-    let unreachable = async { Some(Box::pin(watched?.unreachable(over)).await) };
+    let unreachable = async { Some(Box::pin(watched?.unreachable(on_link)).await) };
     tokio::select! {
         biased;
         done = work => Ok(done),

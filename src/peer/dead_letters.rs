@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -11,6 +11,7 @@ use tracing::{Span, warn};
 
 use crate::address::Address;
 use crate::event::LostReason;
+use crate::peer::handler::Slot;
 use crate::peer::outbound::Loss;
 use crate::tasks::start_thread;
 use crate::wire::frame::{RemoteTellRef, TellDecoder, next_frame};
@@ -30,8 +31,16 @@ pub struct DeadLetter<'a> {
     pub tell: RemoteTellRef<'a>,
     /// Why it was lost.
     pub reason: LostReason,
-    /// Whether the tell was sent over a connection. If so, the peer may have handled it.
+    /// Whether the tell was sent over a connection. If so, the peer may have handled it, unless it [says no](Self::is_unhandled).
     pub sent: bool,
+}
+
+impl DeadLetter<'_> {
+    /// Whether no handler has run for the tell, so that it is safe to send it again. That holds if it was never sent. And with
+    /// [`LostReason::HandlerFailed`], only such tells come back: the peer had no handler, could not decode it, or has refused it.
+    pub fn is_unhandled(&self) -> bool {
+        !self.sent || self.reason == LostReason::HandlerFailed
+    }
 }
 
 /// The user's function for dead letters.
@@ -40,7 +49,7 @@ pub(crate) type Hook = Box<dyn Fn(DeadLetter<'_>) + Send + Sync>;
 /// The lost tells that wait for the user's hook. One thread passes them to the hook, one after another, and
 /// ends when none is left.
 pub(crate) struct DeadLetters {
-    pub(crate) hook: OnceLock<Hook>,
+    pub(crate) hook: Slot<Hook>,
     /// In a simulation the hook is called at once, without a thread.
     in_place: bool,
     waiting: Mutex<Waiting>,
@@ -59,7 +68,7 @@ struct Waiting {
 
 impl DeadLetters {
     pub(crate) fn new(in_place: bool) -> Arc<Self> {
-        let (hook, waiting) = (OnceLock::new(), Mutex::default());
+        let (hook, waiting) = (Slot::default(), Mutex::default());
         Arc::new(Self { hook, in_place, waiting, given_back: Notify::new() })
     }
 
@@ -98,7 +107,7 @@ impl DeadLetters {
     fn give_back(&self) {
         while let Some((to, loss, span)) = self.next() {
             let _in_span = span.enter();
-            let panics = self.hook.get().map_or(0, |hook| give_back(&to, &loss, hook));
+            let panics = self.hook.get().map_or(0, |hook| give_back(&to, &loss, &hook));
             if panics > 0 {
                 warn!(peer = %to, panics, "the dead letters' hook panicked");
             }
@@ -187,7 +196,7 @@ mod tests {
             // A second call at the same time would have sent its letter before it waits here.
             turn.lock().unwrap().recv_timeout(LIMIT).unwrap();
         };
-        assert!(letters.hook.set(Box::new(hook)).is_ok());
+        assert!(letters.hook.set(crate::HandlerId::DeadLetters, Box::new(hook)).is_ok());
         for target in ["0", "1", "2"] {
             push(&letters, target);
         }
@@ -212,7 +221,7 @@ mod tests {
         let (sender, got) = mpsc::channel();
         let hook =
             move |letter: DeadLetter<'_>| sender.send(letter.tell.target_path.to_owned()).unwrap();
-        assert!(letters.hook.set(Box::new(hook)).is_ok());
+        assert!(letters.hook.set(crate::HandlerId::DeadLetters, Box::new(hook)).is_ok());
         REFUSED.set(3);
         push(&letters, "0");
         push(&letters, "1");

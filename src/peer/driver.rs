@@ -241,6 +241,7 @@ impl<B: Backend> Driver<B> {
     }
 
     fn woken(&mut self) {
+        self.return_unhandled();
         let quarantine = self.peer.status().quarantine.take();
         if let Some(incarnation) = quarantine {
             self.quarantine(incarnation);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use bytes::{Bytes, BytesMut};
 use tokio::time::Instant;
 
+use crate::context::CallContext;
 use crate::error::{CallError, StreamError};
 use crate::link::{Echo, ReceiveHalf, SendHalf, StreamMonitor};
 use crate::peer::call::exchange::Progress;
@@ -32,8 +33,16 @@ pub(crate) trait DynLink: Send + Sync {
         budgets: &'a Budgets,
     ) -> BoxFuture<'a, CallResult>;
 
-    /// Opens a byte stream that begins with `opening`.
-    fn open(&self, opening: BytesMut, tier: Tier) -> BoxFuture<'_, Result<RawStream, StreamError>>;
+    /// Opens a byte stream.
+    fn open<'a>(
+        &'a self,
+        name: &'a str,
+        context: &'a CallContext,
+        tier: Tier,
+    ) -> BoxFuture<'a, Result<RawStream, StreamError>>;
+
+    /// Whether the peer reads contexts.
+    fn has_services(&self) -> bool;
 }
 
 pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -46,6 +55,8 @@ pub(crate) struct OutgoingCall {
     pub(crate) request: Option<Held<BytesMut>>,
     /// Whether its payload is a typed one.
     pub(crate) typed: bool,
+    /// Whether it carries the values of a context.
+    pub(crate) has_values: bool,
     pub(crate) tier: Tier,
     pub(crate) deadline: Instant,
     /// The error if the deadline passes now.
@@ -61,6 +72,8 @@ pub(crate) struct RawStream {
     pub(crate) guard: Guard,
     /// Whether the process at its other end reads packed arrays.
     pub(crate) packed: bool,
+    /// Whether it reads contexts.
+    pub(crate) services: bool,
 }
 
 /// Permits and the like, which a stream holds until both directions have ended and the transport has sent everything.

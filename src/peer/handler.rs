@@ -8,7 +8,7 @@
 use std::any::type_name;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::Poll;
 
 use tokio::sync::{SetOnce, mpsc, oneshot};
@@ -20,6 +20,8 @@ use crate::wire::frame::Tell;
 
 mod call;
 mod hand_over;
+mod intercept;
+mod method_stats;
 mod named;
 mod received;
 mod routes;
@@ -28,41 +30,49 @@ mod stream;
 mod tests;
 mod threads;
 
-pub(crate) use call::CallHandler;
+pub(crate) use call::{CallHandler, refused};
 pub(crate) use hand_over::HandOver;
-pub(crate) use named::Named;
+pub use intercept::{Failure, Intercepted, RequestKind};
+pub(crate) use intercept::{Interceptor, Stopped, intercept};
+pub(crate) use method_stats::{Measured, MethodStats, Side};
+pub(crate) use named::{Named, Slot};
 pub(crate) use received::Unread;
 pub use received::{Outcome, Received, Tells};
+pub(crate) use routes::Route;
 pub(crate) use stream::StreamHandler;
 pub(crate) use threads::Threads;
 
-/// The node's handlers. Users set each of them once; there is one for each name of a call or a byte stream.
+/// The node's handlers and interceptors.
 #[derive(Default)]
 pub(crate) struct Handlers {
-    /// With the time when it was set.
-    pub(crate) tells: SetOnce<(Handler, tokio::time::Instant)>,
-    /// The lock is empty once the node has ended, so that whoever reads the inbox learns of it.
-    pub(crate) gossip: SetOnce<Mutex<Option<Arc<dyn GossipReceiver>>>>,
+    /// Set when tells, calls and streams may go to them.
+    pub(crate) serving: SetOnce<()>,
+    pub(crate) tells: Slot<Handler>,
+    pub(crate) tells_since: SetOnce<tokio::time::Instant>,
+    /// It is empty once the node has ended, so that whoever reads the inbox learns of it.
+    pub(crate) gossip: Slot<Box<dyn GossipReceiver>>,
+    pub(crate) has_gossip: SetOnce<()>,
     /// By the prefix of the target path. They come before `tells`.
-    routes: Named<Handler>,
+    routes: Named<Route>,
     pub(crate) routed_since: SetOnce<tokio::time::Instant>,
     pub(crate) topics: Named<routes::TopicHandler>,
     pub(crate) has_topics: SetOnce<()>,
     pub(crate) calls: Named<CallHandler>,
     pub(crate) streams: Named<StreamHandler>,
+    pub(crate) incoming: Slot<Interceptor>,
+    pub(crate) outgoing: Slot<Interceptor>,
+    pub(crate) stats: MethodStats,
 }
 
 impl Handlers {
     /// Drops the inbox for gossip, because the node has ended.
     pub(crate) fn end(&self) {
-        if let Some(inbox) = self.gossip.get() {
-            inbox.lock().unwrap_or_else(PoisonError::into_inner).take();
-        }
+        self.gossip.remove();
     }
 
     /// Whether the peer may open more than one bidirectional stream.
     pub(crate) fn accept_bidi(&self) -> bool {
-        !(self.calls.is_empty() && self.streams.is_empty())
+        !(self.calls.is_empty() && self.streams.is_empty() && self.serving.initialized())
     }
 }
 

@@ -13,7 +13,7 @@ use crate::peer::inbound::stream::ControlReader;
 use crate::text::escape_truncated;
 use crate::wire::bidi::Concurrency;
 use crate::wire::control::{
-    Control, Greeting, PACKED, PROBES, Resume, TIERS, TOPICS, extensions, stream_header,
+    Control, Greeting, PACKED, PROBES, Resume, SERVICES, TIERS, TOPICS, extensions, stream_header,
 };
 use crate::wire::first_release;
 
@@ -44,7 +44,7 @@ pub(crate) fn of_this_node(
             limits.max_calls = memory.concurrency(limits.max_calls, node.config.stream_window);
         }
         extensions.extend([(TIERS, limits.encode()), (PROBES, Vec::new()), (TOPICS, Vec::new())]);
-        extensions.push((PACKED, Vec::new()));
+        extensions.extend([(PACKED, Vec::new()), (SERVICES, Vec::new())]);
     }
     Greeting {
         cluster: node.config.cluster.clone(),

@@ -161,6 +161,11 @@ impl Inbound {
         self.lock().lanes.values().flat_map(|lane| lane.handled()).collect()
     }
 
+    /// The runs of a lane's tells for which no handler ran, as far as they end after `said`.
+    pub(crate) fn unhandled(&self, lane: Lane, said: u64) -> Vec<(u64, u64)> {
+        self.lock().lanes.get(&lane).map(|lane| lane.unhandled(said)).unwrap_or_default()
+    }
+
     /// Has everything that was handled acknowledged now, however little it is.
     pub(crate) fn ack_soon(&self) {
         self.delivered.notify_one();

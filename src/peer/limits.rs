@@ -37,6 +37,8 @@ pub(crate) struct Limits {
     pub(crate) incoming: CallLimits,
     pub(crate) streams: StreamLimits,
     pub(crate) watchdog: Arc<Watchdog>,
+    /// Each stream that fails fast holds a clone.
+    pub(crate) failing_fast: Arc<()>,
     interrupted: OnceLock<(u64, u64)>,
     max_calls: u32,
     /// The names of outgoing calls.
@@ -150,6 +152,7 @@ impl Limits {
             incoming,
             streams,
             watchdog: Watchdog::new(&node.runtime),
+            failing_fast: Arc::default(),
             interrupted: OnceLock::new(),
             max_calls,
             methods: Mutex::default(),
@@ -218,6 +221,11 @@ impl Limits {
     /// How many calls and how many streams the end of the node interrupts. The first call counts them.
     pub(crate) fn interrupted(&self) -> (u64, u64) {
         *self.interrupted.get_or_init(|| (self.calls_in_flight(), self.streams.unfinished()))
+    }
+
+    /// Whether somebody needs to know soon if the peer is gone.
+    pub(crate) fn awaits_peer(&self) -> bool {
+        self.calls_in_flight() > 0 || Arc::strong_count(&self.failing_fast) > 1
     }
 
     pub(crate) fn calls_in_flight(&self) -> u64 {

@@ -23,6 +23,7 @@ mod gossip;
 mod lane;
 mod queue;
 mod receipts;
+mod returned;
 #[cfg(test)]
 mod tests;
 

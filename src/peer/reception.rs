@@ -57,7 +57,8 @@ impl<B: Backend> Hub<B> {
         let (node, handlers) = (Arc::clone(node), Arc::clone(handlers));
         Arc::new_cyclic(|hub: &Weak<Self>| {
             let hub = hub.clone();
-            let registry = Registry::new(&node, parent, move |peer| spawn_driver(&hub, peer));
+            let registry =
+                Registry::new(&node, &handlers, parent, move |peer| spawn_driver(&hub, peer));
             Self { node, registry, handlers, backend, inboxes: DashMap::new() }
         })
     }
@@ -217,7 +218,7 @@ mod tests {
         let backend = InProcessBackend::register(network, &address, 1 << 18).unwrap();
         let node = Arc::new(Node::new(address, config, Identities::default(), Handle::current()));
         // Starts no drivers, because the test acts as the driver.
-        let registry = Registry::new(&node, None, |_| {});
+        let registry = Registry::new(&node, &Arc::default(), None, |_| {});
         let (handlers, backend) = (Arc::default(), Arc::new(backend));
         Arc::new(Hub { node, registry, handlers, backend, inboxes: DashMap::new() })
     }

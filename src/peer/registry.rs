@@ -11,6 +11,7 @@ use crate::error::PeerError;
 use crate::node::{Node, Phase};
 use crate::peer::dead_letters::DeadLetters;
 use crate::peer::deadlock::Detector;
+use crate::peer::handler::Handlers;
 use crate::peer::outbound::Budget;
 use crate::peer::quarantine_list::QuarantineList;
 use crate::peer::unreported::Unreported;
@@ -25,6 +26,7 @@ pub(crate) struct Registry {
     pub(crate) budget: Arc<Budget>,
     pub(crate) dead_letters: Arc<DeadLetters>,
     detector: Arc<Detector>,
+    handlers: std::sync::Weak<Handlers>,
     known: DashMap<Address, Arc<PeerCore>>,
     quarantined: QuarantineList,
     unreported: Unreported,
@@ -39,6 +41,7 @@ impl Registry {
     /// A hidden node has a `parent`, whose handlers it runs. They share the deadlock detector and the budget.
     pub(crate) fn new(
         node: &Arc<Node>,
+        handlers: &Arc<Handlers>,
         parent: Option<&Self>,
         start_driver: impl Fn(Arc<PeerCore>) + Send + Sync + 'static,
     ) -> Arc<Self> {
@@ -51,6 +54,7 @@ impl Registry {
             ),
             dead_letters: DeadLetters::new(config.runtime == Runtime::Simulated),
             detector: parent.map(|parent| Arc::clone(&parent.detector)).unwrap_or_default(),
+            handlers: Arc::downgrade(handlers),
             known: DashMap::new(),
             quarantined: QuarantineList::new(config.max_peers),
             unreported: Unreported::default(),
@@ -141,6 +145,7 @@ impl Registry {
                 &self.budget,
                 &self.detector,
             );
+            peer.handlers = self.handlers.clone();
             peer.inherited_losses = self.unreported.take(address);
             let peer = Arc::new(peer);
             if let Some(life) = self.quarantined.take(address) {

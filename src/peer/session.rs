@@ -30,11 +30,12 @@ use crate::peer::handler::Handlers;
 use crate::peer::health::{Health, INTERVAL, Verdict};
 use crate::peer::hello::Candidate;
 use crate::peer::input::DriverInput;
+use crate::peer::limits::Limits;
 use crate::peer::outbound::Attached;
 use crate::peer::{Peer, PeerCore};
 use crate::tasks::caught;
 use crate::wire::control::{
-    Control, GoodbyeReason, Greeting, Instance, PACKED, PROBES, Resume, TOPICS,
+    Control, GoodbyeReason, Greeting, Instance, PACKED, PROBES, Resume, SERVICES, TOPICS,
 };
 
 pub(crate) use active::ActiveLink;
@@ -96,6 +97,8 @@ struct Shared<L: Link> {
     topics: bool,
     /// Whether it reads packed arrays.
     packed: bool,
+    /// Whether it has the extension [`SERVICES`].
+    services: bool,
     inputs: mpsc::Sender<Box<DriverInput<L>>>,
 }
 
@@ -123,6 +126,7 @@ impl<L: Link> Session<L> {
         let probes = link.has_flow_stream() && hello.extension(PROBES).is_some();
         let topics = link.has_flow_stream() && hello.extension(TOPICS).is_some();
         let packed = link.has_flow_stream() && hello.extension(PACKED).is_some();
+        let services = link.has_flow_stream() && hello.extension(SERVICES).is_some();
         let shared = Arc::new(Shared {
             handlers: Arc::clone(handlers),
             peer: Arc::clone(peer),
@@ -140,6 +144,7 @@ impl<L: Link> Session<L> {
             probes,
             topics,
             packed,
+            services,
             inputs,
         });
         let (goodbye, said) = oneshot::channel();
@@ -166,8 +171,7 @@ impl<L: Link> Session<L> {
     }
 
     pub(super) fn check_path(&mut self) -> Verdict {
-        let awaited =
-            self.shared.peer.limits_in_use().is_some_and(|limits| limits.calls_in_flight() > 0);
+        let awaited = self.shared.peer.limits_in_use().is_some_and(Limits::awaits_peer);
         self.shared.check_path(&mut self.health, awaited)
     }
 
@@ -322,7 +326,27 @@ impl<L: Link> Drop for Session<L> {
 impl<L: Link> Shared<L> {
     /// The peer, with this link's identity.
     fn sender(&self) -> Peer {
-        Peer(Arc::clone(&self.peer), Default::default(), self.link.identity())
+        Peer(Arc::clone(&self.peer), Default::default(), self.link.identity(), Default::default())
+    }
+
+    /// Waits until the node serves, or shuts down.
+    async fn serving(&self) {
+        if !self.handlers.serving.initialized() {
+            // Boxed, to keep the future of every call small.
+            Box::pin(async {
+                tokio::select! {
+                    biased;
+                    _ = self.handlers.serving.wait() => {}
+                    () = self.peer.node.shutting_down() => {}
+                }
+            })
+            .await;
+        }
+    }
+
+    /// Whether the node takes new calls and byte streams.
+    fn is_open(&self) -> bool {
+        self.peer.node.is_running() && self.handlers.serving.initialized()
     }
 
     fn check_path(&self, health: &mut Health, awaited: bool) -> Verdict {

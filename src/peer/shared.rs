@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::deadlock::{Detector, Outbox};
 use super::dyn_link::DynLink;
+use super::handler::{Handlers, Interceptor, Measured, Side};
 use super::inbound::{Fault, Inbound};
 use super::limits::Limits;
 use super::outbound::{Budget, GossipQueue, PeerBudget, Pushed, Refused, TellLane, Wake};
@@ -49,6 +50,8 @@ pub(crate) struct PeerCore {
     /// The node's deadlock detector.
     pub(super) detector: Arc<Detector>,
     pub(super) probes: Outbox,
+    /// Weak, because a handler may hold a peer.
+    pub(crate) handlers: Weak<Handlers>,
     pub(crate) lanes: Box<[TellLane]>,
     /// The lost tells of the peer's earlier records that no flush had reported.
     pub(super) inherited_losses: u64,
@@ -95,6 +98,7 @@ impl PeerCore {
             instance: Instance { incarnation: node.incarnation, session },
             detector: Arc::clone(detector),
             probes: Outbox::default(),
+            handlers: Weak::new(),
             lanes: (0..config.tell_lanes).map(lane).collect(),
             inherited_losses: 0,
             reported_losses: AtomicU64::new(0),
@@ -220,6 +224,21 @@ impl PeerCore {
         self.changed.notify_waiters();
     }
 
+    /// A request to the peer begins. `declared` is its name, if it has a declaration.
+    pub(crate) fn begin_request(
+        &self,
+        declared: Option<&str>,
+    ) -> (Measured, Option<Arc<Interceptor>>) {
+        let begin =
+            |own: Arc<Handlers>| (own.stats.begin(Side::Client, declared), own.outgoing.get());
+        self.handlers.upgrade().map(begin).unwrap_or_default()
+    }
+
+    /// Whether the peer is connected, and runs a release that takes no context.
+    pub(crate) fn lacks_contexts(&self) -> bool {
+        self.status().link.as_ref().is_some_and(|link| !link.has_services())
+    }
+
     pub(crate) fn limits(&self) -> &Limits {
         self.limits.get_or_init(|| Box::new(Limits::new(&self.node, self.memory.as_ref())))
     }
@@ -273,7 +292,7 @@ impl PeerCore {
     }
 
     /// Has an unreachable peer dialled, or nobody would notice its return.
-    pub(super) fn why_unreachable(&self) -> Option<AssociationError> {
+    pub(crate) fn why_unreachable(&self) -> Option<AssociationError> {
         let mut status = self.status();
         let reason = status.why_unreachable()?;
         status.missed = true;
@@ -282,12 +301,12 @@ impl PeerCore {
         Some(reason)
     }
 
-    /// Waits until the peer is unreachable, or a call `over` this link can expect no response. Returns why.
-    pub(crate) async fn unreachable(&self, over: Option<&Arc<dyn DynLink>>) -> AssociationError {
+    /// Waits until the peer is unreachable, and returns why. `on_link`: whether the request is on a connection already.
+    pub(crate) async fn unreachable(&self, on_link: bool) -> AssociationError {
         loop {
             let changed = self.changed.notified();
-            // Without an active link, `over` is closed soon. After a goodbye the response may still come.
-            let is_ending = over.is_some() && self.status().link.is_none();
+            // Without an active link, the request's is closed soon. After a goodbye the response may still come.
+            let is_ending = on_link && self.status().link.is_none();
             if let Some(reason) = self.why_unreachable().filter(|_| !is_ending) {
                 return reason;
             }

@@ -58,6 +58,8 @@ pub(crate) struct Status {
     pub(crate) stuck: BTreeMap<u8, Stuck>,
     /// Tells that the peer's handler has failed on, per lane, until the driver reports them.
     pub(crate) failed_tells: BTreeMap<u8, Lost>,
+    /// Those of them for which no handler ran, until the driver passes them on as dead letters.
+    pub(crate) returned: Vec<crate::peer::outbound::Loss>,
 }
 
 impl Status {

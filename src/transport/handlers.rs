@@ -1,7 +1,7 @@
 //! Sets the handlers of what a node receives: tells, gossip, calls and byte streams.
 
 use std::fmt;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::Serialize;
@@ -10,13 +10,13 @@ use tokio::sync::mpsc;
 
 use super::ClusterTransport;
 use crate::config::Runtime;
-use crate::error::HandlerExists;
+use crate::error::{HandlerExists, HandlerId};
 use crate::peer::Peer;
 use crate::peer::byte_stream::ByteStream;
 use crate::peer::handler::{
-    CallHandler, Handler, Outcome, Received, StreamHandler, Tells, Threads,
+    CallHandler, Handler, Outcome, Received, Route, StreamHandler, Tells, Threads,
 };
-use crate::sink::{GossipInbox, GossipReceiver, TellSink};
+use crate::sink::{GossipInbox, TellSink};
 
 impl ClusterTransport {
     /// Calls `handler` for each tell that arrives. It is an `async fn`, or a closure that returns a future.
@@ -62,7 +62,7 @@ impl ClusterTransport {
     /// prefix counts, and `on_tell` or its relatives get the rest.
     ///
     /// Once a node has such a handler or a [`Topic`](crate::Topic), a tell without any handler is reported lost to its sender.
-    /// It waits for one only during the first 3 s, while other modules start.
+    /// It waits for one only during the first 3 s. For a longer start, use [`defer_serving`](crate::ConfigBuilder::defer_serving).
     ///
     /// # Errors
     /// [`HandlerExists`]: this prefix already has a handler.
@@ -71,7 +71,7 @@ impl ClusterTransport {
         F: Fn(Received) -> R + Send + Sync + 'static,
         R: Future<Output: Outcome> + Send + 'static,
     {
-        self.0.handlers.set_route(prefix, Handler::from_async(handler))
+        self.0.handlers.set_route(prefix, Route::Raw(Handler::from_async(handler)))
     }
 
     /// Like [`on_tell`](Self::on_tell), for a function that may block. It runs on threads of its own, one for
@@ -134,8 +134,8 @@ impl ClusterTransport {
         &self,
         inbox: impl Into<GossipInbox<G>>,
     ) -> Result<(), HandlerExists> {
-        let inbox = Mutex::new(Some(Arc::new(inbox.into()) as Arc<dyn GossipReceiver>));
-        self.0.handlers.gossip.set(inbox).map_err(|_| HandlerExists)?;
+        self.0.handlers.gossip.set(HandlerId::Gossip, Box::new(inbox.into()))?;
+        let _ = self.0.handlers.has_gossip.set(());
         if self.0.node.ended.initialized() {
             self.0.handlers.end();
         }
@@ -231,7 +231,7 @@ impl ClusterTransport {
         F: Fn(Peer, Q) -> R + Send + Sync + 'static,
         R: Future<Output: Serialize> + Send + 'static,
     {
-        self.0.handlers.calls.set(name, CallHandler::from_async(handler))
+        self.0.handlers.calls.set(name, HandlerId::Call, CallHandler::from_async(handler))
     }
 
     /// Like [`on_call`](Self::on_call), for a handler that may fail. The caller gets the error's text, with
@@ -253,7 +253,7 @@ impl ClusterTransport {
         A: Serialize,
         E: fmt::Display,
     {
-        self.0.handlers.calls.set(name, CallHandler::from_fallible(handler))
+        self.0.handlers.calls.set(name, HandlerId::Call, CallHandler::from_fallible(handler))
     }
 
     /// Like [`on_fallible_call`](Self::on_fallible_call), for applications with a codec of their own. The
@@ -268,7 +268,7 @@ impl ClusterTransport {
         A: AsRef<[u8]>,
         E: fmt::Display,
     {
-        self.0.handlers.calls.set(name, CallHandler::from_bytes(handler))
+        self.0.handlers.calls.set(name, HandlerId::Call, CallHandler::from_bytes(handler))
     }
 
     /// Calls `handler` for each byte stream that a peer opens with this `name`, or with a longer one that
@@ -318,18 +318,20 @@ impl ClusterTransport {
         F: Fn(ByteStream) -> R + Send + Sync + 'static,
         R: Future<Output: Outcome> + Send + 'static,
     {
-        self.0.handlers.streams.set(name, StreamHandler::new(handler))
+        self.0.handlers.streams.set(name, HandlerId::ByteStream, StreamHandler::new(handler))
     }
 
     /// Removes the handlers of calls and byte streams with this name, so that you can set others. What they are busy with
-    /// goes on.
+    /// goes on. [`remove_handler`](Self::remove_handler) removes any other.
     pub fn remove_handlers(&self, name: &str) {
         self.0.handlers.calls.remove(name);
         self.0.handlers.streams.remove(name);
     }
 
     fn set_tells(&self, handler: Handler) -> Result<(), HandlerExists> {
-        self.0.handlers.tells.set((handler, tokio::time::Instant::now())).map_err(|_| HandlerExists)
+        self.0.handlers.tells.set(HandlerId::Tells, handler)?;
+        let _ = self.0.handlers.tells_since.set(tokio::time::Instant::now());
+        Ok(())
     }
 
     fn threads(&self) -> Threads {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::{Inner, WeakTransport};
 use crate::address::Address;
-use crate::error::PeerError;
+use crate::error::{HandlerId, PeerError};
 use crate::link::in_process::{InProcessBackend, InProcessNetwork};
 use crate::node::{Identities, Node};
 use crate::peer::Peer;
@@ -46,14 +46,17 @@ impl Loopback {
             let (registry, _) =
                 Hub::start(&node, &inner.handlers, Arc::new(backend), Some(&inner.registry));
             let (parent, own) = (Arc::clone(&inner.registry), own.clone());
-            let _ = registry.dead_letters.hook.set(Box::new(move |letter| {
-                parent
-                    .dead_letters
-                    .hook
-                    .get()
-                    .into_iter()
-                    .for_each(|hook| hook(DeadLetter { to: &own, ..letter }));
-            }));
+            let _ = registry.dead_letters.hook.set(
+                HandlerId::DeadLetters,
+                Box::new(move |letter| {
+                    parent
+                        .dead_letters
+                        .hook
+                        .get()
+                        .into_iter()
+                        .for_each(|hook| hook(DeadLetter { to: &own, ..letter }));
+                }),
+            );
             registry.peer(other).ok().map(Peer::new)
         };
         let [sender, receiver] = [start(own, &alias)?, start(&alias, own)?];
@@ -109,6 +112,6 @@ impl WeakTransport {
         } else {
             inner.registry.peer(address)?
         };
-        Ok(Peer(core, self.1.clone(), None))
+        Ok(Peer(core, self.1.clone(), None, Default::default()))
     }
 }

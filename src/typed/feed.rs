@@ -5,32 +5,29 @@
 
 mod batch;
 mod client;
-mod frame;
 mod outlet;
 mod server;
 mod window;
 
 use std::fmt;
-use std::future::poll_fn;
 use std::marker::PhantomData;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll};
 
 use futures_core::Stream;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::task::coop;
-use tokio::time::timeout;
 
-use self::frame::{Frame, Kind};
-use super::{MethodError, cbor, declaration};
+pub(super) use self::client::{Items, subscribe};
+use super::frame::{self, Kind};
+use super::opening::Shape;
+use super::receiver::Errors;
+use super::{ItemReceiver, MethodError, Opening, cbor, declaration};
 use crate::address::Address;
-use crate::error::{CallError, HandlerExists};
-use crate::peer::Peer;
-use crate::peer::handler::Named;
-use crate::peer::limits::DEFAULT_TIMEOUT;
-use crate::peer::nesting;
+use crate::error::{CallError, HandlerExists, HandlerId};
+use crate::peer::handler::{Failure, Named, StreamHandler};
+use crate::peer::{Peer, nesting};
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::wire::FrameError;
 use crate::wire::bidi::Tier;
@@ -44,6 +41,10 @@ struct Feeds {
     handlers: Named<server::Handler>,
     clients: client::Clients,
     windows: window::Budget,
+}
+
+pub(super) fn remove(node: &ClusterTransport, name: &str) -> bool {
+    node.extension::<Feeds>().handlers.remove(name)
 }
 
 /// An RPC with the request `Q`, whose handler returns a `Stream` of `T` or the application's error `E`. The types can change as
@@ -84,7 +85,7 @@ pub struct Feed<Q, T, E = String> {
     types: PhantomData<fn(Q, T, E)>,
 }
 
-declaration!(Feed<Q, T, E>, finite: false);
+declaration!(Feed<Q, T, E> is Feed, finite: false);
 
 impl<Q, T, E> Feed<Q, T, E> {
     /// Says that the handler's streams end by themselves, as the rows of a query do. A [shutdown](ClusterTransport::shutdown) of
@@ -115,41 +116,28 @@ impl<Q, T, E> Feed<Q, T, E> {
         Self { finite: true, ..self }
     }
 
-    /// Subscribes at the node at `to`, which may be this node itself. Waits up to 10 s until the handler has returned its
-    /// stream, so that no later change is missed. Cancel-safe.
-    ///
-    /// # Errors
-    /// The handler's error, or why it was not reached.
-    pub async fn subscribe(
+    /// Subscribes at the node at `to`, which may be this node itself. It waits until the handler has returned its stream, so that no
+    /// later change is missed. Its error is the handler's, or why that was not reached.
+    pub fn subscribe(
         self,
         node: impl Into<WeakTransport>,
         to: &Address,
         request: &Q,
-    ) -> Result<Subscription<T, E>, MethodError<E>>
+    ) -> Opening<Subscription<T, E>, E>
     where
         Q: Serialize,
         E: DeserializeOwned,
     {
-        tokio::task::consume_budget().await;
-        let failed = |error| MethodError::Call { method: self.name, error };
         let request = frame::request(self.name, request).map_err(|error| match error {
             FrameError::TooLarge { len, .. } => {
                 CallError::Encode(format!("it has {len} bytes, and a feed takes 64 KiB"))
             }
             error => CallError::Encode(error.to_string()),
         });
-        let mut items = client::subscribe(&node.into(), to, request.map_err(failed)?, self.finite)
-            .map_err(failed)?;
-        let first = timeout(DEFAULT_TIMEOUT, poll_fn(|cx| items.poll(cx))).await;
-        let first = first.unwrap_or_else(|_| Err(items.why_late())).map_err(failed)?;
-        match first.kind {
-            Kind::Accepted => {
-                Ok(Subscription { name: self.name, items: Some(items), types: PhantomData })
-            }
-            Kind::Error => Err(cbor::decode(&first.body)
-                .map_or_else(|error| failed(CallError::Decode(error)), MethodError::Application)),
-            _ => Err(failed(first.error())),
-        }
+        let (errors, shape) = (Errors::new(self.name), Shape::Feed { finite: self.finite });
+        Opening::new(errors, shape, (node.into(), to), request, |opened, errors| {
+            Subscription(ItemReceiver::new(opened.inflow, errors))
+        })
     }
 
     /// Sets the handler, which gets the subscriber and the request. Each subscription has a task of its own.
@@ -166,6 +154,88 @@ impl<Q, T, E> Feed<Q, T, E> {
         A: Future<Output = Result<S, E>> + Send + 'static,
         S: Stream<Item = T> + Send + 'static,
     {
+        self.set_handler(node, handler, Ok)
+    }
+
+    /// Like [`serve`](Self::serve), for a stream that may fail. Its first error reaches the subscriber after the earlier items, and ends
+    /// the subscription. A subscriber of 0.1.1 gets it as [`CallError::Failed`].
+    ///
+    /// # Errors
+    /// [`HandlerExists`]: this feed already has a handler.
+    pub fn serve_fallible<F, A, S>(
+        self,
+        node: &ClusterTransport,
+        handler: F,
+    ) -> Result<(), HandlerExists>
+    where
+        Q: DeserializeOwned + Send + 'static,
+        T: Serialize + Send + 'static,
+        E: Serialize + Send + 'static,
+        F: Fn(Peer, Q) -> A + Send + Sync + 'static,
+        A: Future<Output = Result<S, E>> + Send + 'static,
+        S: Stream<Item = Result<T, E>> + Send + 'static,
+    {
+        self.set_handler(node, handler, |item| item)
+    }
+
+    /// Like [`serve`](Self::serve), and passes the handler a clone of `state`.
+    ///
+    /// # Errors
+    /// [`HandlerExists`]: this feed already has a handler.
+    pub fn serve_with<C, F, A, S>(
+        self,
+        node: &ClusterTransport,
+        state: C,
+        handler: F,
+    ) -> Result<(), HandlerExists>
+    where
+        Q: DeserializeOwned + Send + 'static,
+        T: Serialize + Send + 'static,
+        E: Serialize + Send + 'static,
+        C: Clone + Send + Sync + 'static,
+        F: Fn(C, Peer, Q) -> A + Send + Sync + 'static,
+        A: Future<Output = Result<S, E>> + Send + 'static,
+        S: Stream<Item = T> + Send + 'static,
+    {
+        self.serve(node, move |from, request| handler(state.clone(), from, request))
+    }
+
+    /// Like [`serve_fallible`](Self::serve_fallible), and passes the handler a clone of `state`.
+    ///
+    /// # Errors
+    /// [`HandlerExists`]: this feed already has a handler.
+    pub fn serve_fallible_with<C, F, A, S>(
+        self,
+        node: &ClusterTransport,
+        state: C,
+        handler: F,
+    ) -> Result<(), HandlerExists>
+    where
+        Q: DeserializeOwned + Send + 'static,
+        T: Serialize + Send + 'static,
+        E: Serialize + Send + 'static,
+        C: Clone + Send + Sync + 'static,
+        F: Fn(C, Peer, Q) -> A + Send + Sync + 'static,
+        A: Future<Output = Result<S, E>> + Send + 'static,
+        S: Stream<Item = Result<T, E>> + Send + 'static,
+    {
+        self.serve_fallible(node, move |from, request| handler(state.clone(), from, request))
+    }
+
+    fn set_handler<F, A, S>(
+        self,
+        node: &ClusterTransport,
+        handler: F,
+        split: impl Fn(S::Item) -> Result<T, E> + Copy + Send + Sync + 'static,
+    ) -> Result<(), HandlerExists>
+    where
+        Q: DeserializeOwned + Send + 'static,
+        T: Serialize + Send + 'static,
+        E: Serialize + Send + 'static,
+        F: Fn(Peer, Q) -> A + Send + Sync + 'static,
+        A: Future<Output = Result<S, E>> + Send + 'static,
+        S: Stream<Item: Send> + Send + 'static,
+    {
         let (handler, finite) = (Arc::new(handler), self.finite);
         let handle = move |from, request: bytes::Bytes, out: outlet::Out| {
             let handler = Arc::clone(&handler);
@@ -175,21 +245,28 @@ impl<Q, T, E> Feed<Q, T, E> {
                 match decoded {
                     // Like a call's handler, it may call its own node during a drain.
                     Ok(request) if finite => {
-                        let serving = async { out.serve(handler(from, request), true).await };
-                        nesting::serve(Tier::OUTERMOST, None, serving).await;
+                        let serving =
+                            async { out.serve(handler(from, request), split, true).await };
+                        nesting::serve(Tier::OUTERMOST, None, serving).await
                     }
-                    Ok(request) => out.serve(handler(from, request), false).await,
-                    Err(error) => out.send_text(Kind::Undecodable, &error).await,
+                    Ok(request) => out.serve(handler(from, request), split, false).await,
+                    Err(error) => {
+                        out.send_text(Kind::Undecodable, &error).await;
+                        Err(Failure::UNDECODABLE)
+                    }
                 }
             }) as server::Handling
         };
         let feeds = node.extension::<Feeds>();
-        feeds.handlers.set(self.name, Box::new(handle))?;
+        feeds.handlers.set(self.name, HandlerId::Feed, Box::new(handle))?;
         let (feeds, own) = (Arc::downgrade(&feeds), Arc::clone(node.node()));
         // The node's first feed has set this already.
-        let _ = node.on_stream(STREAM, move |stream| {
-            server::serve(stream, feeds.clone(), Arc::clone(&own))
-        });
+        let serve = move |stream| server::serve(stream, feeds.clone(), Arc::clone(&own));
+        let _ = node.handlers().streams.set(
+            STREAM,
+            HandlerId::ByteStream,
+            StreamHandler::new(serve).carrier(),
+        );
         Ok(())
     }
 }
@@ -199,16 +276,12 @@ impl<Q, T, E> Feed<Q, T, E> {
 /// It ends without an error only if the handler's stream has ended. After an error it ends, unless only one item could not be
 /// decoded. Subscribe again to go on; items in between are not repeated.
 #[must_use = "dropping it cancels the subscription"]
-pub struct Subscription<T, E = String> {
-    name: &'static str,
-    items: Option<client::Items>,
-    types: PhantomData<fn(T, E)>,
-}
+pub struct Subscription<T, E = String>(ItemReceiver<T, E>);
 
 impl<T: DeserializeOwned, E> Subscription<T, E> {
     /// Waits for the next item, as `StreamExt::next` does. Cancel-safe.
     pub async fn recv(&mut self) -> Option<Result<T, MethodError<E>>> {
-        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+        self.0.recv().await
     }
 }
 
@@ -216,30 +289,12 @@ impl<T: DeserializeOwned, E> Stream for Subscription<T, E> {
     type Item = Result<T, MethodError<E>>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        let budget = ready!(coop::poll_proceed(cx));
-        let next = match &mut self.items {
-            Some(items) => Some(ready!(items.poll(cx))),
-            None => None,
-        };
-        budget.made_progress();
-        let Some(next) = next else { return Poll::Ready(None) };
-        if !matches!(next, Ok(Frame { kind: Kind::Item, .. })) {
-            self.items = None;
-        }
-        let item = match next {
-            Ok(Frame { kind: Kind::End, .. }) => return Poll::Ready(None),
-            Ok(Frame { kind: Kind::Item, body, .. }) => {
-                cbor::decode(&body).map_err(CallError::Decode)
-            }
-            Ok(frame) => Err(frame.error()),
-            Err(error) => Err(error),
-        };
-        Poll::Ready(Some(item.map_err(|error| MethodError::Call { method: self.name, error })))
+        Pin::new(&mut self.0).poll_next(cx)
     }
 }
 
 impl<T, E> fmt::Debug for Subscription<T, E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Subscription({})", self.name)
+        write!(f, "Subscription({})", self.0.errors.name)
     }
 }

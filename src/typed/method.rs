@@ -13,7 +13,7 @@ use tokio::task::coop;
 
 use super::{cbor, declaration};
 use crate::address::Address;
-use crate::error::{CallError, HandlerExists};
+use crate::error::{CallError, HandlerExists, HandlerId};
 use crate::peer::Peer;
 use crate::peer::call::Call;
 use crate::peer::handler::CallHandler;
@@ -55,10 +55,11 @@ pub struct Method<Q, R, E = String> {
     types: PhantomData<fn(Q, R, E)>,
 }
 
-declaration!(Method<Q, R, E>);
+declaration!(Method<Q, R, E> is Call);
 
 impl<Q, R, E> Method<Q, R, E> {
-    /// Calls the node at `to`, which may be this node itself. `node` is a `&ClusterTransport` or a `&WeakTransport`.
+    /// Calls the node at `to`, which may be this node itself. `node` is a `&ClusterTransport`, a `&WeakTransport`, or what
+    /// [`with_context`](ClusterTransport::with_context) returns. `to` may be a `&Peer`.
     ///
     /// Deadlines, limits and cancellation are those of [`Peer::call`]. The call is handled at most once.
     pub fn call(self, node: impl Into<WeakTransport>, to: &Address, request: &Q) -> MethodCall<R, E>
@@ -68,9 +69,12 @@ impl<Q, R, E> Method<Q, R, E> {
         E: DeserializeOwned,
     {
         let decode = |response: Bytes| cbor::decode(&response).map_err(CallError::Decode);
-        let call =
-            |peer: Peer| peer.calling(self.name, |buf| cbor::encode(request, buf), decode).typed();
-        let call = node.into().peer_or_self(to).map(call).map_err(CallError::from);
+        let node = node.into();
+        let call = |peer: Peer| {
+            let call = peer.calling(self.name, |buf| cbor::encode(request, buf), decode);
+            call.typed(self.name).with_context(&node.2)
+        };
+        let call = node.peer_or_self(to).map(call).map_err(CallError::from);
         MethodCall { method: self.name, call }
     }
 
@@ -93,7 +97,33 @@ impl<Q, R, E> Method<Q, R, E> {
         };
         let decode = |request: Bytes| cbor::decode(&request);
         node.start_loopback();
-        node.handlers().calls.set(self.name, CallHandler::new(decode, handler, encode))
+        node.handlers().calls.set(
+            self.name,
+            HandlerId::Call,
+            CallHandler::new(decode, handler, encode),
+        )
+    }
+
+    /// Like [`serve`](Self::serve), and passes the handler a clone of `state`, such as an `Arc`. So the handler can be an
+    /// `async fn get(self: Arc<Self>, from: Peer, key: String)`.
+    ///
+    /// # Errors
+    /// [`HandlerExists`]: calls of this name already have a handler.
+    pub fn serve_with<S, F, A>(
+        self,
+        node: &ClusterTransport,
+        state: S,
+        handler: F,
+    ) -> Result<(), HandlerExists>
+    where
+        Q: DeserializeOwned + Send + 'static,
+        R: Serialize + 'static,
+        E: Serialize + 'static,
+        S: Clone + Send + Sync + 'static,
+        F: Fn(S, Peer, Q) -> A + Send + Sync + 'static,
+        A: Future<Output = Result<R, E>> + Send + 'static,
+    {
+        self.serve(node, move |from, request| handler(state.clone(), from, request))
     }
 }
 
@@ -105,7 +135,7 @@ pub struct MethodCall<R, E = String> {
 }
 
 impl<R, E> MethodCall<R, E> {
-    /// Sets how long the call may take, with all waiting. Default 10 s.
+    /// Sets how long the call may take, with all waiting. Default 10 s, or what is left of its context's deadline.
     #[doc(alias("timeout", "deadline"))]
     pub fn within(self, limit: Duration) -> Self {
         Self { call: self.call.map(|call| call.within(limit)), ..self }
@@ -139,7 +169,7 @@ impl<R, E> fmt::Debug for MethodCall<R, E> {
     }
 }
 
-/// Why a [`Method`] has no response, or a [`Feed`](crate::Feed) no further item.
+/// Why a [`Method`] has no response, or a stream no further item.
 ///
 /// ```
 /// use cluster_quic::{Method, MethodError};
@@ -176,6 +206,13 @@ pub enum MethodError<E = String> {
         /// The cause.
         error: CallError,
     },
+}
+
+/// So that `?` works on a nested call in a handler with the default error type.
+impl<E: fmt::Display> From<MethodError<E>> for String {
+    fn from(error: MethodError<E>) -> Self {
+        error.to_string()
+    }
 }
 
 impl<E> MethodError<E> {

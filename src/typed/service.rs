@@ -11,6 +11,7 @@ use tower_service::Service;
 use super::{Method, MethodCall, MethodError};
 use crate::address::Address;
 use crate::error::HandlerExists;
+use crate::peer::Peer;
 use crate::transport::{ClusterTransport, WeakTransport};
 
 impl<Q, R, E> Method<Q, R, E> {
@@ -31,13 +32,48 @@ impl<Q, R, E> Method<Q, R, E> {
         E: Serialize + 'static,
         S: Service<Q, Response = R, Error: Into<E>, Future: Send> + Clone + Send + 'static,
     {
+        self.serve_mapped(node, service, |_, request| request)
+    }
+
+    /// Like [`serve_service`](Self::serve_service), for a service that also gets the caller, with its
+    /// [identity](Peer::identity) and [context](Peer::context).
+    ///
+    /// # Errors
+    /// [`HandlerExists`]: calls of this name already have a handler.
+    pub fn serve_service_with_caller<S>(
+        self,
+        node: &ClusterTransport,
+        service: S,
+    ) -> Result<(), HandlerExists>
+    where
+        Q: DeserializeOwned + Send + 'static,
+        R: Serialize + 'static,
+        E: Serialize + 'static,
+        S: Service<(Peer, Q), Response = R, Error: Into<E>, Future: Send> + Clone + Send + 'static,
+    {
+        self.serve_mapped(node, service, |from, request| (from, request))
+    }
+
+    fn serve_mapped<S, I>(
+        self,
+        node: &ClusterTransport,
+        service: S,
+        input: fn(Peer, Q) -> I,
+    ) -> Result<(), HandlerExists>
+    where
+        Q: DeserializeOwned + Send + 'static,
+        R: Serialize + 'static,
+        E: Serialize + 'static,
+        I: Send + 'static,
+        S: Service<I, Response = R, Error: Into<E>, Future: Send> + Clone + Send + 'static,
+    {
         // A service need not be `Sync`.
         let service = Mutex::new(service);
-        self.serve(node, move |_, request| {
+        self.serve(node, move |from, request| {
             let mut service = service.lock().unwrap_or_else(PoisonError::into_inner).clone();
             async move {
                 poll_fn(|cx| service.poll_ready(cx)).await.map_err(Into::into)?;
-                service.call(request).await.map_err(Into::into)
+                service.call(input(from, request)).await.map_err(Into::into)
             }
         })
     }

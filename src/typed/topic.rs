@@ -1,7 +1,6 @@
 //! [`Topic`] and [`GossipTopic`]: typed one-way messages.
 
 use std::marker::PhantomData;
-use std::sync::Arc;
 
 use bytes::BytesMut;
 use serde::Serialize;
@@ -10,18 +9,20 @@ use tokio::time::timeout_at;
 
 use super::{cbor, declaration};
 use crate::address::Address;
-use crate::error::{AssociationError, CallError, HandlerExists, SendError};
+use crate::error::{AssociationError, CallError, HandlerExists, HandlerId, SendError};
 use crate::event::LostReason;
 use crate::peer::Peer;
+use crate::peer::dead_letters::DeadLetter;
+use crate::peer::dyn_link::BoxFuture;
 use crate::peer::flush::Unconfirmed;
-use crate::peer::handler::{Outcome, Received};
+use crate::peer::handler::{Outcome, Route};
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::outbound::LostTell;
 use crate::tasks::after;
 use crate::transport::{ClusterTransport, WeakTransport, no_peer};
 use crate::wire::FrameError;
 use crate::wire::frame::RemoteTellRef;
-use crate::wire::typed::MANIFEST;
+use crate::wire::typed::{MANIFEST, is_topic, split_context, with_context};
 
 /// A kind of tell, with messages of the type `T`. They arrive in order, and exactly once while both processes live. `T` can
 /// change as for a [`Method`](crate::Method).
@@ -43,7 +44,7 @@ pub struct Topic<T> {
     types: PhantomData<fn(T)>,
 }
 
-declaration!(Topic<T>);
+declaration!(Topic<T> is TellsAt);
 
 impl<T> Topic<T> {
     /// Queues a message for the node at `to`, which may be this node itself. Never waits.
@@ -59,7 +60,8 @@ impl<T> Topic<T> {
     where
         T: Serialize,
     {
-        peer(&node.into(), to)?.send(&frame(self.name, &encode(self.name, message)?))
+        let node = node.into();
+        peer(&node, to)?.send(&frame(self.name, &encode(self.name, &node, message)?))
     }
 
     /// Like [`tell`](Self::tell), but waits while the lane is full; see [`Peer::tell_when_ready`]. Cancel-safe.
@@ -77,7 +79,8 @@ impl<T> Topic<T> {
         T: Serialize,
     {
         tokio::task::consume_budget().await;
-        let (peer, payload) = (peer(&node.into(), to)?, encode(self.name, message)?);
+        let node = node.into();
+        let (peer, payload) = (peer(&node, to)?, encode(self.name, &node, message)?);
         peer.tell_when_ready(frame(self.name, &payload)).await.map_err(SendError::without_message)
     }
 
@@ -102,9 +105,11 @@ impl<T> Topic<T> {
         T: Serialize,
     {
         tokio::task::consume_budget().await;
-        let (node, payload) = (node.into(), encode(self.name, message));
+        let node = node.into();
+        let payload = encode(self.name, &node, message);
         let send = |member: &Address| {
             let peer = node.peer_or_self(member)?;
+            check_context(&node, &peer).map_err(|error| refusal(&error))?;
             let payload = payload.as_ref().map_err(refusal)?;
             let tell = frame(self.name, payload);
             let receipt = peer.send_confirmed(&tell).map_err(|error| refusal(&error))?;
@@ -124,7 +129,7 @@ impl<T> Topic<T> {
                         Ok(receipt) => receipt.map_err(|why| unconfirmed(why, &peer)),
                         Err(_) => Err(CallError::DeadlinePassed),
                     },
-                    reason = peer.0.unreachable(None) => Err(CallError::Unreachable { reason, sent: true }),
+                    reason = peer.0.unreachable(false) => Err(CallError::Unreachable { reason, sent: true }),
                 }
             };
             failed.extend(confirmed.await.err().map(|error| (member, error)));
@@ -134,7 +139,7 @@ impl<T> Topic<T> {
 
     /// Sets the handler, which gets the sender and the message. It runs as described at
     /// [`on_tell`](ClusterTransport::on_tell). A message that cannot be decoded is reported lost to its sender. So is one to
-    /// a node that does not serve the topic: `on_tell` does not get it.
+    /// a node that does not serve the topic: `on_tell` does not get it. Both come back as [dead letters](Self::decode_dead_letter).
     ///
     /// # Errors
     /// [`HandlerExists`]: tells to this name already have a handler.
@@ -144,22 +149,55 @@ impl<T> Topic<T> {
         F: Fn(Peer, T) -> A + Send + Sync + 'static,
         A: Future<Output: Outcome> + Send + 'static,
     {
-        let name = self.name;
+        let begin = move |from, payload: &[u8]| {
+            let handling = handler(from, cbor::decode(payload)?);
+            Ok(Box::pin(async { handling.await.error() }) as BoxFuture<'static, _>)
+        };
         node.start_loopback();
-        node.on_tell_at(name, move |tell: Received| {
-            let message = match tell.target_path() == name {
-                true => cbor::decode(tell.payload()),
-                false => Err("the message is for another topic below this one".into()),
-            };
-            let handling = message.map(|message| handler(tell.peer().clone(), message));
-            async move {
-                let error = match handling {
-                    Ok(handling) => handling.await.error(),
-                    Err(error) => Some(error),
-                };
-                error.map_or(Ok(()), |error| Err(format!("`{name}`: {error}")))
-            }
-        })
+        node.handlers()
+            .set_route(self.name, Route::Topic { name: self.name, begin: Box::new(begin) })
+    }
+
+    /// Like [`serve`](Self::serve), and passes the handler a clone of `state`.
+    ///
+    /// # Errors
+    /// [`HandlerExists`]: tells to this name already have a handler.
+    pub fn serve_with<S, F, A>(
+        self,
+        node: &ClusterTransport,
+        state: S,
+        handler: F,
+    ) -> Result<(), HandlerExists>
+    where
+        T: DeserializeOwned + 'static,
+        S: Clone + Send + Sync + 'static,
+        F: Fn(S, Peer, T) -> A + Send + Sync + 'static,
+        A: Future<Output: Outcome> + Send + 'static,
+    {
+        self.serve(node, move |from, message| handler(state.clone(), from, message))
+    }
+
+    /// The message in a [dead letter](ClusterTransport::on_dead_letter), or `None` if that is not for this topic.
+    ///
+    /// ```
+    /// # fn example(node: &cluster_quic::ClusterTransport) -> Result<(), Box<dyn std::error::Error>> {
+    /// const EVICT: cluster_quic::Topic<u64> = cluster_quic::Topic::new("cache/evict");
+    ///
+    /// node.on_dead_letter(|letter| {
+    ///     if let Some(Ok(key)) = EVICT.decode_dead_letter(&letter) {
+    ///         println!("{} may still have {key}", letter.to);
+    ///     }
+    /// })?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    pub fn decode_dead_letter(self, letter: &DeadLetter<'_>) -> Option<Result<T, FrameError>>
+    where
+        T: DeserializeOwned,
+    {
+        let decode =
+            || cbor::decode(split_context(letter.tell.payload).1).map_err(FrameError::Decode);
+        (letter.tell.target_path == self.name && is_topic(&letter.tell)).then(decode)
     }
 }
 
@@ -191,7 +229,7 @@ pub struct GossipTopic<T> {
     types: PhantomData<fn(T)>,
 }
 
-declaration!(GossipTopic<T>);
+declaration!(GossipTopic<T> is GossipTopic);
 
 impl<T> GossipTopic<T> {
     /// Queues a message for the node at `to`, which may be this node itself. Never waits.
@@ -207,8 +245,9 @@ impl<T> GossipTopic<T> {
     where
         T: Serialize,
     {
-        peer(&node.into(), to)?
-            .send_topic(self.name, &frame(self.name, &encode(self.name, message)?))
+        let node = node.into();
+        peer(&node, to)?
+            .send_topic(self.name, &frame(self.name, &encode(self.name, &node, message)?))
     }
 
     /// Queues a message for each of `members`. Returns those for which that failed.
@@ -243,19 +282,50 @@ impl<T> GossipTopic<T> {
         let handler = move |from: &Peer, payload: &[u8]| {
             cbor::decode(payload).map(|message| handler(from, message))
         };
-        node.handlers().topics.set(self.name, Arc::new(handler))?;
+        node.handlers().topics.set(self.name, HandlerId::GossipTopic, Box::new(handler))?;
         let _ = node.handlers().has_topics.set(());
         Ok(())
+    }
+
+    /// Like [`serve`](Self::serve), and lends the handler `state`.
+    ///
+    /// # Errors
+    /// [`HandlerExists`]: this topic already has a handler.
+    pub fn serve_with<S: Send + Sync + 'static>(
+        self,
+        node: &ClusterTransport,
+        state: S,
+        handler: impl Fn(&S, &Peer, T) + Send + Sync + 'static,
+    ) -> Result<(), HandlerExists>
+    where
+        T: DeserializeOwned + 'static,
+    {
+        self.serve(node, move |from, message| handler(&state, from, message))
     }
 }
 
 fn peer(node: &WeakTransport, to: &Address) -> Result<Peer, SendError<()>> {
-    node.peer_or_self(to).map_err(|error| no_peer(error, ()))
+    let peer = node.peer_or_self(to).map_err(|error| no_peer(error, ()))?;
+    check_context(node, &peer).map(|()| peer)
 }
 
-fn encode<T: Serialize>(topic: &str, message: &T) -> Result<BytesMut, SendError<()>> {
+/// An older peer that is not connected yet fails to decode the message instead.
+fn check_context(node: &WeakTransport, to: &Peer) -> Result<(), SendError<()>> {
+    if node.2.has_values() && to.0.lacks_contexts() {
+        Err(SendError::Unsupported(()))
+    } else {
+        Ok(())
+    }
+}
+
+fn encode<T: Serialize>(
+    topic: &str,
+    node: &WeakTransport,
+    message: &T,
+) -> Result<BytesMut, SendError<()>> {
     let mut payload = BytesMut::new();
     match cbor::encode(message, &mut payload) {
+        Ok(()) if node.2.has_values() => Ok(with_context(node.2.values(), &payload)),
         Ok(()) => Ok(payload),
         Err(FrameError::TooLarge { len, .. }) => Err(SendError::TooLarge { message: (), len }),
         Err(error) => Err(SendError::Encode { message: (), error: format!("`{topic}`: {error}") }),
@@ -271,6 +341,7 @@ fn refusal(error: &SendError<()>) -> CallError {
     match error {
         SendError::TooLarge { len, .. } => CallError::TooLarge { len: *len },
         SendError::Encode { error, .. } => CallError::Encode(error.clone()),
+        SendError::Unsupported(()) => CallError::Unsupported,
         SendError::Full { scope, .. } => CallError::LaneFull(*scope),
         SendError::Quarantined(()) => {
             CallError::Unreachable { reason: AssociationError::Quarantined, sent: false }

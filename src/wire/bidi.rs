@@ -89,12 +89,13 @@ impl Concurrency {
 pub(crate) const MAX_NAME: usize = 4096;
 
 /// The greatest length of the message that a byte stream begins with.
-pub(crate) const MAX_OPENING: usize = 2 * MAX_NAME;
+pub(crate) const MAX_OPENING: usize = 2 * MAX_NAME + super::context::MAX_ENCODED;
 
 /// Codes with which a byte stream is reset. An application's own follow [`OWN_CODES`].
 pub(crate) const NO_HANDLER: u64 = 1;
 pub(crate) const SHUTTING_DOWN: u64 = 2;
 pub(crate) const TOO_MANY: u64 = 3;
+pub(crate) const REFUSED: u64 = 4;
 pub(crate) const OWN_CODES: u64 = 256;
 
 /// Encodes a message with its length in front.
@@ -113,24 +114,21 @@ pub(crate) fn announced(prefix: [u8; PREFIX]) -> Option<usize> {
 }
 
 /// Encodes what a byte stream begins with. `None` if the name is too long.
-pub(crate) fn opening(name: &str) -> Option<BytesMut> {
+pub(crate) fn opening(name: &str, extensions: &[u8]) -> Option<BytesMut> {
     let fields = |buf: &mut BytesMut| {
         buf.put_u8(Kind::Bytes(Tier::OUTERMOST).to_byte());
         put_bytes(buf, name.as_bytes());
-        // No extensions.
-        put_bytes(buf, &[]);
+        put_bytes(buf, extensions);
         Ok(())
     };
     (name.len() <= MAX_NAME).then(|| message(fields).ok())?
 }
 
-/// Decodes a byte stream's name from its first message, without the length and the first byte. `None` if it is
+/// Decodes a byte stream's name and extensions from its first message, without the length and the first byte. `None` if it is
 /// malformed.
-pub(crate) fn read_opening(fields: &[u8]) -> Option<String> {
+pub(crate) fn read_opening(fields: &[u8]) -> Option<(&str, &[u8])> {
     let mut fields = Fields::of(fields);
-    let name = fields.text("").ok()?.to_owned();
-    let _later = fields.bytes().ok()?;
-    Some(name)
+    Some((fields.text("").ok()?, fields.bytes().ok()?))
 }
 
 #[cfg(test)]
@@ -145,16 +143,16 @@ mod tests {
 
     #[test]
     fn a_byte_stream_s_name_comes_back_as_it_was() {
-        let sent = opening("snapshot/17").unwrap();
+        let sent = opening("snapshot/17", b"more").unwrap();
         let (prefix, content) = sent.split_first_chunk().unwrap();
         assert_eq!(announced(*prefix), Some(content.len()));
         assert_eq!(content[0], 1);
-        assert_eq!(read_opening(&content[1..]).unwrap(), "snapshot/17");
+        assert_eq!(read_opening(&content[1..]).unwrap(), ("snapshot/17", &b"more"[..]));
         for len in 0..content.len() - 1 {
             assert!(read_opening(&content[1..][..len]).is_none(), "{len} bytes");
         }
-        assert!(opening(&"n".repeat(MAX_NAME)).unwrap().len() < MAX_OPENING);
-        assert_eq!(opening(&"n".repeat(MAX_NAME + 1)), None);
+        assert!(opening(&"n".repeat(MAX_NAME), &[]).unwrap().len() < MAX_OPENING);
+        assert_eq!(opening(&"n".repeat(MAX_NAME + 1), &[]), None);
         assert_eq!([announced([0; 4]), announced([1, 0, 0, 1])], [None, None]);
     }
 }

@@ -9,8 +9,9 @@ use crate::text::escape_truncated;
 use crate::wire::FrameError;
 use crate::wire::bidi::{Kind, Tier, message};
 use crate::wire::codec::{self, Fields, put_bytes};
+use crate::wire::context::{MAX_CONTEXT, VALUES, Values, decode_values, encode_values};
 use crate::wire::frame::{PREFIX, check_len};
-use crate::wire::typed::unpack;
+use crate::wire::typed::{is_error, unpack};
 
 /// Where a request holds the time until its deadline.
 const TIME_LEFT: std::ops::Range<usize> = PREFIX + 1..PREFIX + 9;
@@ -27,6 +28,23 @@ pub(crate) enum Refusal {
     ShuttingDown = 4,
     /// Older nodes take it for `Failed`, and show its text.
     Overloaded = 5,
+    /// By an interceptor. Older nodes take this for `Failed` too.
+    Refused = 6,
+}
+
+impl Refusal {
+    /// From the first byte of a response. `None` if the handler has returned a value.
+    fn from_byte(byte: Option<&u8>) -> Option<Self> {
+        Some(match byte {
+            Some(&OK) => return None,
+            Some(1) => Self::NoHandler,
+            Some(3) => Self::Undecodable,
+            Some(4) => Self::ShuttingDown,
+            Some(5) => Self::Overloaded,
+            Some(6) => Self::Refused,
+            _ => Self::Failed,
+        })
+    }
 }
 
 /// A request as it was received.
@@ -35,6 +53,7 @@ pub(crate) struct Request<'a> {
     /// The time until the caller's deadline, when the request was sent.
     pub(crate) time_left: Duration,
     pub(crate) trace: Trace,
+    pub(crate) values: Values,
     pub(crate) payload: Bytes,
 }
 
@@ -50,7 +69,9 @@ const TRACE_PARENT: u16 = 1;
 const TRACE_STATE: u16 = 2;
 
 /// How long the extensions of a request may be. Decoding them takes time before anything is known of the call.
-const MAX_EXTENSIONS: usize = 4096;
+const MAX_EXTENSIONS: usize = 2 * MAX_TRACE + MAX_CONTEXT + 32;
+/// Each part of a trace is shorter. Older nodes read 4096 bytes of extensions.
+const MAX_TRACE: usize = 2048;
 
 /// Encodes a request. `payload` appends its payload.
 pub(crate) fn request(
@@ -63,7 +84,7 @@ pub(crate) fn request(
         buf.put_u64(0);
         put_bytes(buf, name.as_bytes());
         let listed = [(TRACE_PARENT, &trace.parent), (TRACE_STATE, &trace.state)];
-        let fits = |text: &String| (1..MAX_EXTENSIONS / 2).contains(&text.len());
+        let fits = |text: &String| (1..MAX_TRACE).contains(&text.len());
         let listed: Vec<_> = listed.into_iter().filter(|(_, text)| fits(text)).collect();
         let mut extensions = BytesMut::new();
         if !listed.is_empty() {
@@ -71,6 +92,28 @@ pub(crate) fn request(
         }
         put_bytes(buf, &extensions);
         payload(buf)
+    })
+}
+
+/// The name in an encoded request.
+pub(crate) fn name_of(request: &[u8]) -> &str {
+    Fields::of(&request[TIME_LEFT.end..]).text("").unwrap_or_default()
+}
+
+/// Adds a context's values to an encoded request.
+pub(crate) fn with_values(request: &[u8], values: &Values) -> Result<BytesMut, FrameError> {
+    let mut fields = Fields::of(&request[TIME_LEFT.end..]);
+    let (name, extensions) = (fields.bytes()?, fields.bytes()?);
+    let mut listed: Vec<(u16, &[u8])> = codec::decode(extensions).unwrap_or_default();
+    let (values, mut extensions) = (encode_values(values), BytesMut::new());
+    listed.push((VALUES, &values));
+    codec::encode(&listed, &mut extensions)?;
+    message(|buf| {
+        buf.put_slice(&request[PREFIX..TIME_LEFT.end]);
+        put_bytes(buf, name);
+        put_bytes(buf, &extensions);
+        buf.put_slice(fields.rest());
+        Ok(())
     })
 }
 
@@ -104,29 +147,30 @@ pub(crate) fn read_request(message: &Bytes) -> Option<Request<'_>> {
     let (millis, rest) = message.split_first_chunk()?;
     let mut fields = Fields::of(rest);
     let name = fields.text("").ok()?;
-    let trace = read_extensions(fields.bytes().ok()?);
+    let (trace, values) = read_extensions(fields.bytes().ok()?);
     let payload = message.slice_ref(fields.rest());
     let time_left = Duration::from_millis(u64::from_be_bytes(*millis));
-    Some(Request { name, time_left, trace, payload })
+    Some(Request { name, time_left, trace, values, payload })
 }
 
 /// Ignores extensions that this version does not know or cannot read, and all of them if they are longer than
 /// `MAX_EXTENSIONS`.
-fn read_extensions(extensions: &[u8]) -> Trace {
-    let mut trace = Trace::default();
+fn read_extensions(extensions: &[u8]) -> (Trace, Values) {
+    let (mut trace, mut values) = <(Trace, Values)>::default();
     if extensions.is_empty() || extensions.len() > MAX_EXTENSIONS {
-        return trace;
+        return (trace, values);
     }
-    let listed: Vec<(u16, Vec<u8>)> = codec::decode(extensions).unwrap_or_default();
+    let listed: Vec<(u16, &[u8])> = codec::decode(extensions).unwrap_or_default();
     for (id, content) in listed {
-        let text = String::from_utf8(content).unwrap_or_default();
+        let text = || str::from_utf8(content).unwrap_or_default().to_owned();
         match id {
-            TRACE_PARENT => trace.parent = text,
-            TRACE_STATE => trace.state = text,
+            TRACE_PARENT => trace.parent = text(),
+            TRACE_STATE => trace.state = text(),
+            VALUES => values = decode_values(content).unwrap_or_default(),
             _ => {}
         }
     }
-    trace
+    (trace, values)
 }
 
 /// Encodes a response. `payload` appends its payload.
@@ -150,6 +194,17 @@ pub(crate) enum Response {
 }
 
 impl Response {
+    /// Why there is no response, if the handler has not made one.
+    pub(crate) fn refusal(&self) -> Option<Refusal> {
+        let Self::Copied(message) = self else { return None };
+        Refusal::from_byte(message.get(PREFIX))
+    }
+
+    /// Whether it holds the error of a typed handler.
+    pub(crate) fn is_error(&self) -> bool {
+        matches!(self, Self::Typed(message) if is_error(&message[PREFIX + 1..]))
+    }
+
     /// For a peer that reads no packed arrays.
     pub(crate) fn unpacked(self) -> Self {
         let Self::Typed(mut message) = self else { return self };
@@ -181,14 +236,7 @@ const MAX_TEXT: usize = 1024;
 /// Splits a response without its length into its payload, or the reason why there is none. Reasons that this
 /// version does not know count as a failure.
 pub(crate) fn read_response(message: &Bytes) -> Result<Bytes, (Refusal, String)> {
-    let refusal = match message.first() {
-        Some(&OK) => return Ok(message.slice(1..)),
-        Some(1) => Refusal::NoHandler,
-        Some(3) => Refusal::Undecodable,
-        Some(4) => Refusal::ShuttingDown,
-        Some(5) => Refusal::Overloaded,
-        _ => Refusal::Failed,
-    };
+    let Some(refusal) = Refusal::from_byte(message.first()) else { return Ok(message.slice(1..)) };
     // The peer chose the text, and it ends up in our logs: keep it short and on one line.
     let text = String::from_utf8_lossy(message.get(1..).unwrap_or_default());
     let text = escape_truncated(&text, MAX_TEXT);
@@ -214,10 +262,13 @@ mod tests {
         };
         let trace = Trace { parent: "00-1".into(), state: String::new() };
         let mut sent = request("kv/get", &trace, payload).unwrap();
+        let values = Values::from([("token".into(), "x".repeat(MAX_CONTEXT - 13))]);
+        sent = with_values(&sent, &values).unwrap();
         set_time_left(&mut sent, Duration::from_millis(1500));
         let sent = content(sent).slice(1..);
         let read = read_request(&sent).unwrap();
         assert_eq!((read.name, &*read.payload), ("kv/get", &b"key"[..]));
+        assert!(read.values == values);
         assert_eq!((read.time_left, read.trace), (Duration::from_millis(1500), trace));
         assert_eq!(read_response(&content(response(payload).unwrap())).unwrap(), "key");
         for refusal in
@@ -237,7 +288,7 @@ mod tests {
         assert_eq!(read, Trace { parent: "00-1".into(), state: String::new() });
         let mut long = BytesMut::new();
         codec::encode(&vec![(TRACE_PARENT, "x".repeat(MAX_EXTENSIONS))], &mut long).unwrap();
-        assert_eq!(read_extensions(&long), Trace::default());
+        assert_eq!(read_extensions(&long).0, Trace::default());
     }
 
     #[test]

@@ -215,7 +215,7 @@ impl<'a> Fields<'a> {
     }
 
     /// The bytes that are left.
-    pub(crate) fn rest(self) -> &'a [u8] {
+    pub(crate) fn rest(&self) -> &'a [u8] {
         self.0
     }
 

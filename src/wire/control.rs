@@ -36,6 +36,9 @@ pub(crate) const TOPICS: u16 = 4;
 /// The extension of nodes that read packed arrays in typed payloads.
 pub(crate) const PACKED: u16 = 5;
 
+/// The extension of nodes that read a call's context, an interceptor's refusal and [`Control::Unhandled`].
+pub(crate) const SERVICES: u16 = 6;
+
 /// The greatest length of a control message in bytes, without its length prefix.
 pub(crate) const MAX_CONTROL: usize = 8 * 1024;
 
@@ -138,13 +141,21 @@ pub(crate) enum Control {
         bytes: u64,
     },
     Probe(Probe),
+    /// No handler has run for the tells from the first number of each pair to before the second. It comes before their `Ack`.
+    Unhandled {
+        lane: Lane,
+        runs: Vec<(u64, u64)>,
+    },
     /// A message of a later version, which is skipped. This variant stays the last one, and is never sent.
     #[serde(skip)]
     Unknown,
 }
 
 /// How many messages there are in [`Control`]. Greater numbers are [`Control::Unknown`].
-const MESSAGES: u32 = 6;
+const MESSAGES: u32 = 7;
+
+/// So many runs fit into a [`Control::Unhandled`].
+pub(crate) const MAX_RUNS: usize = 400;
 
 /// Says that a tell handler of the sender waits for the receiver's handlers. A probe that returns to the wait where it
 /// began has found a deadlock.
@@ -271,6 +282,7 @@ mod tests {
             Control::Goodbye { reason: GoodbyeReason::Idle },
             Control::Failed { lane: Lane::Tell(3), tells: 2, bytes: 300 },
             Control::Probe(largest_probe()),
+            Control::Unhandled { lane: Lane::Tell(1), runs: vec![(u64::MAX, u64::MAX); MAX_RUNS] },
         ] {
             assert_eq!(Control::decode(&body(&message)), Ok(message));
         }

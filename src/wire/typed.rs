@@ -4,12 +4,13 @@ mod unpack;
 
 use std::borrow::Cow;
 
-use bytes::BytesMut;
+use bytes::{BufMut, BytesMut};
 use miniz_oxide::deflate::compress_to_vec_zlib;
 use miniz_oxide::inflate::{DecompressError, decompress_to_vec_zlib_with_limit};
 
 pub(crate) use self::unpack::{unpack, unpack_frames, unpack_tell};
 use super::codec::Fields;
+use super::context::{Values, decode_values, encode_values};
 use super::frame::{RemoteTellRef, topic_message};
 use super::{FrameError, MAX_FRAME};
 
@@ -19,6 +20,8 @@ pub(crate) const MAGIC: [u8; 3] = [0xd9, 0xd9, 0xf7];
 pub(crate) const PACKED_MAGIC: [u8; 3] = [0xd9, 0xd9, 0xf6];
 /// Tag 64 (RFC 8746) marks a byte string that stands for an array of its bytes.
 pub(crate) const PACKED_ARRAY: [u8; 2] = [0xd8, 64];
+/// After [`MAGIC`]: tag 55797, an array of two, and the head of a byte string. An older node decodes no such message.
+const CONTEXT: [u8; 5] = [0xd9, 0xd9, 0xf5, 0x82, 0x59];
 /// The first byte of a zlib stream.
 const ZLIB: u8 = 0x78;
 /// The manifest of a topic's messages.
@@ -60,6 +63,37 @@ pub(crate) fn inflate(payload: &[u8]) -> Result<Cow<'_, [u8]>, DecompressError> 
     decompress_to_vec_zlib_with_limit(payload, MAX_INFLATION * payload.len()).map(Cow::Owned)
 }
 
+/// Wraps a topic's payload together with the values of its context.
+pub(crate) fn with_context(values: &Values, payload: &[u8]) -> BytesMut {
+    let (values, mut buf) = (encode_values(values), BytesMut::from(&MAGIC[..]));
+    buf.put_slice(&CONTEXT);
+    buf.put_u16(values.len() as u16);
+    buf.put_slice(&values);
+    buf.put_u8(0x5a);
+    buf.put_u32(payload.len() as u32);
+    buf.put_slice(payload);
+    buf
+}
+
+/// Undoes [`with_context`]. Any other payload stays as it is.
+#[inline]
+pub(crate) fn split_context(payload: &[u8]) -> (Values, &[u8]) {
+    let split = || {
+        let (len, rest) =
+            payload.strip_prefix(&MAGIC)?.strip_prefix(&CONTEXT)?.split_first_chunk()?;
+        let (values, rest) = rest.split_at_checked(u16::from_be_bytes(*len).into())?;
+        let (len, inner) = rest.strip_prefix(&[0x5a])?.split_first_chunk()?;
+        (u32::from_be_bytes(*len) as usize == inner.len())
+            .then_some((decode_values(values)?, inner))
+    };
+    split().unwrap_or((Values::new(), payload))
+}
+
+/// Whether a method's response holds the application's error.
+pub(crate) fn is_error(payload: &[u8]) -> bool {
+    payload.get(MAGIC.len()..).is_some_and(|item| item.starts_with(b"\xa1\x63Err"))
+}
+
 /// The first bytes of a payload, also of a compressed one.
 fn magic(payload: &[u8]) -> Option<[u8; 3]> {
     if payload.first() != Some(&ZLIB) {
@@ -75,7 +109,12 @@ fn topic_magic(tell: &RemoteTellRef<'_>) -> Option<[u8; 3]> {
 
 /// Whether `tell` is a topic's message. Raw tells may have that manifest too.
 pub(crate) fn is_topic(tell: &RemoteTellRef<'_>) -> bool {
-    matches!(topic_magic(tell), Some(MAGIC | PACKED_MAGIC))
+    tell.sender_path.is_none() && is_topic_payload(tell.manifest.as_bytes(), tell.payload)
+}
+
+/// The same for the parts of a tell without a sender.
+pub(crate) fn is_topic_payload(manifest: &[u8], payload: &[u8]) -> bool {
+    manifest == MANIFEST.as_bytes() && matches!(magic(payload), Some(MAGIC | PACKED_MAGIC))
 }
 
 /// Like [`is_topic`], for a frame without its prefix. Decodes only frames with that manifest, because every tell comes by.

@@ -14,10 +14,12 @@ mod limits;
 mod losses;
 mod nesting;
 mod runtime;
+mod services;
 mod stream_handlers;
 mod streams;
 mod traffic;
 mod typed;
+mod typed_streams;
 mod unpolled;
 #[path = "../kit/until.rs"]
 mod until;
@@ -150,8 +152,23 @@ on_every_backend! {
         flush::concurrent_flushes_all_report_and_a_cancelled_one_does_not
         flush::a_loss_outlives_the_record_of_its_peer
         flush::a_shutdown_leaves_its_losses_to_the_next_flush
+        typed_streams::upload_ends_with_response_or_error
+        typed_streams::duplex_carries_items_and_errors
+        typed_streams::slow_reader_stops_sender_and_cancelled_sends_stay_whole
+        typed_streams::caller_and_deadline_cancel_handlers
+        typed_streams::handler_reads_what_a_departed_caller_has_finished
+        typed_streams::feed_ends_with_application_error
+        typed_streams::shutdown_drains_typed_streams
+        services::context_reaches_every_handler
+        services::nested_call_inherits_context_only_if_asked
+        services::interceptor_guards_raw_handlers
+        services::interceptor_sees_outcomes_and_can_time_out
+        services::deferred_node_loses_nothing
+        services::every_handler_is_named_and_removable
     }
     real {
+        services::interceptors_see_refuse_and_amend
+        services::only_unhandled_tells_come_back
         typed::a_node_that_drains_refuses_its_own_new_calls_and_returns_its_lost_tells
         typed::tells_go_to_the_longest_prefix_and_the_rest_to_any_kind_of_handler
         calls::calls_do_not_wait_for_tells

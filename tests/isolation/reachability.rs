@@ -210,3 +210,35 @@ async fn who_has_found_a_peer_unreachable_notices_its_return() {
     sleep(20 * SECOND).await;
     assert!(peer.is_reachable());
 }
+
+#[tokio::test(start_paused = true)]
+async fn idle_streams_fail_fast() {
+    use cluster_quic::{Duplex, Feed, MethodError, Upload};
+    const FEED: Feed<(), ()> = Feed::new("feed");
+    const UPLOAD: Upload<(), (), ()> = Upload::new("upload");
+    const DUPLEX: Duplex<(), (), ()> = Duplex::new("duplex");
+    let world = World::new();
+    let [a, b] = pair(&world);
+    let [there, _] = world.join(&a, &b, &Pipe::default());
+    let (node, to) = (&a.transport, b.address());
+    FEED.serve(&b.transport, |_, ()| async { Ok(futures_util::stream::pending()) }).unwrap();
+    UPLOAD.serve(&b.transport, |_, (), _| pending()).unwrap();
+    DUPLEX.serve(&b.transport, |_, (), _, _| pending()).unwrap();
+    let mut items = FEED.subscribe(node, to, &()).fail_fast().await.unwrap();
+    let upload = UPLOAD.open(node, to, &()).fail_fast().await.unwrap();
+    let (_sender, mut receiver) = DUPLEX.open(node, to, &()).fail_fast().await.unwrap();
+    let mut patient = FEED.subscribe(node, to, &()).await.unwrap();
+    sleep(4 * SECOND + SECOND / 10).await;
+    world.simulated.network.change(there, |pipe| pipe.cut = true);
+    let begin = Instant::now();
+    let (item, received, response) = tokio::join!(items.recv(), receiver.recv(), upload.finish());
+    let late = UPLOAD.open(node, to, &()).fail_fast().await.map(drop);
+    for (result, sent) in
+        [(item.unwrap(), true), (received.unwrap(), true), (response, true), (late, false)]
+    {
+        let Err(MethodError::Call { error, .. }) = result else { panic!("{result:?}") };
+        assert_eq!((error.kind(), error.is_unhandled()), ("unreachable", !sent));
+    }
+    assert!(begin.elapsed() <= SECOND + SECOND / 10, "{:?}", begin.elapsed());
+    assert!(timeout(SECOND, patient.recv()).await.is_err());
+}

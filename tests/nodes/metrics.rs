@@ -447,3 +447,46 @@ async fn a_lost_tell_to_the_node_itself_is_counted_and_adds_no_peer() {
     assert_eq!(text.value("peers", &[("state", "connected")]), 0.0);
     assert!(!text.types.contains_key("cluster_quic_peer_connected"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn methods_are_counted_on_both_sides_by_declared_names() {
+    use cluster_quic::{Method, Upload};
+    const WAIT: Method<u64, ()> = Method::new("wait");
+    const UPLOAD: Upload<(), (), ()> = Upload::new("upload");
+    let network = InProcessNetwork::new();
+    let node =
+        |host| ClusterTransport::in_process(Config::builder("m").build().unwrap(), &network, host);
+    let [a, b] = ["a", "b"].map(|host| node(host).unwrap());
+    let wait = WAIT.serve(&b, |_, seconds| async move {
+        tokio::time::sleep(Duration::from_secs(seconds)).await;
+        if seconds > 0 { Ok(()) } else { Err("no time".into()) }
+    });
+    wait.and(UPLOAD.serve(&b, |_, (), _| async { Ok(()) })).unwrap();
+    for seconds in [0, 1, 2, 99] {
+        let _ = WAIT.call(&a, b.address(), &seconds).await;
+    }
+    UPLOAD.open(&a, b.address(), &()).await.unwrap().finish().await.unwrap();
+    Method::<(), ()>::new("unknown").call(&a, b.address(), &()).await.unwrap_err();
+    a.peer(b.address()).unwrap().call::<()>("raw", &()).await.unwrap_err();
+    for (node, side) in [(&a, "client"), (&b, "server")] {
+        let text = Scrape::new(node, Options::new()).text();
+        let value = |name, method| text.value(name, &[("method", method), ("side", side)]);
+        let errors = |method, reason| {
+            text.value(
+                "method_errors_total",
+                &[("method", method), ("reason", reason), ("side", side)],
+            )
+        };
+        assert_eq!(
+            [value("method_calls_total", "wait"), value("method_calls_total", "upload")],
+            [4.0, 1.0]
+        );
+        assert_eq!(value("method_duration_seconds_count", "wait"), 4.0);
+        assert!((value("method_duration_seconds_sum", "wait") - 13.0).abs() < 0.1);
+        assert_eq!(errors("wait", "application"), 1.0);
+        assert_eq!(errors("other", "no_handler"), if side == "client" { 1.0 } else { 2.0 });
+        assert_eq!(text.has_label("method", "unknown"), side == "client");
+        assert!(!text.has_label("method", "raw"));
+        assert!(side == "server" || errors("wait", "deadline_passed") == 1.0);
+    }
+}

@@ -217,6 +217,38 @@ async fn a_released_node_gets_every_vector_that_fits_its_encoding() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by .ci/mixed-versions"]
+async fn a_released_node_loses_no_context_in_silence() {
+    use cluster_quic::{CallContext, SendError, Upload};
+    const LEN: Method<Vec<u8>, usize> = Method::new("typed/len");
+    const BLOB: Topic<Vec<u8>> = Topic::new("typed/blob");
+    const LIST: Feed<u32, serde::de::IgnoredAny> = Feed::new("typed/list");
+    const UPLOAD: Upload<(), (), ()> = Upload::new("upload");
+    let certs = Folder::new();
+    let identity = DevCa::load_or_create(&*certs).unwrap().identity(&["127.0.0.1"]).unwrap();
+    let (_old, address) = Node::start(V0_1_1, &certs, "demo");
+    let node = ClusterTransport::bind(Config::builder("demo").build().unwrap(), &identity).unwrap();
+    let (to, deadline) = (&address.parse().unwrap(), CallContext::new().within(LIMIT));
+    let valued = &node.with_context(&deadline.clone().with("id", "7").unwrap());
+    // Queued before the peer's release is known.
+    BLOB.tell(valued, to, &vec![1]).unwrap();
+    assert_eq!(node.flush(to).await, Err(FlushError::Lost { frames: 1 }));
+    assert_eq!(BLOB.tell(valued, to, &vec![1]), Err(SendError::Unsupported(())));
+    let cause = |error: Option<MethodError>| match error {
+        Some(MethodError::Call { error, .. }) => error,
+        other => panic!("{other:?}"),
+    };
+    assert_eq!(cause(LEN.call(valued, to, &vec![1]).await.err()), CallError::Unsupported);
+    assert_eq!(cause(LIST.subscribe(valued, to, &1).await.err()), CallError::Unsupported);
+    assert_eq!(cause(UPLOAD.open(valued, to, &()).await.err()), CallError::Unsupported);
+
+    let timed = &node.with_context(&deadline);
+    assert_eq!(LEN.call(timed, to, &vec![1]).await, Ok(1));
+    assert!(LIST.subscribe(timed, to, &1).await.unwrap().recv().await.unwrap().is_ok());
+    assert_eq!(cause(UPLOAD.open(timed, to, &()).await.err()), CallError::NoHandler);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run by .ci/mixed-versions"]
 async fn a_released_node_is_found_as_a_seed() {
     let certs = Folder::new();
     let identity = DevCa::load_or_create(&*certs).unwrap().identity(&["127.0.0.1"]).unwrap();

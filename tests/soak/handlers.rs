@@ -4,7 +4,8 @@ use std::io;
 use std::sync::Arc;
 
 use cluster_quic::{
-    ByteStream, ClusterTransport, Feed, GossipTopic, Method, Peer, Received, Topic,
+    ByteStream, ClusterTransport, Duplex, Feed, GossipTopic, Method, Peer, Received, RequestKind,
+    Topic, Upload,
 };
 use futures_util::{StreamExt, stream};
 use serde_bytes::ByteBuf;
@@ -28,6 +29,8 @@ pub(crate) const METHOD: Method<ByteBuf, ByteBuf> = Method::new("soak/method");
 pub(crate) const FEED: Feed<ByteBuf, ByteBuf> = Feed::new("soak/feed");
 pub(crate) const ECHO: &str = "soak/echo";
 pub(crate) const UPLOAD: &str = "soak/upload";
+pub(crate) const TYPED_UPLOAD: Upload<(), ByteBuf, usize> = Upload::new("soak/typed-upload");
+pub(crate) const DUPLEX: Duplex<(), ByteBuf, ByteBuf> = Duplex::new("soak/duplex");
 
 pub(crate) fn serve(node: &ClusterTransport, context: &Arc<Context>) {
     let own = || Arc::clone(context);
@@ -79,6 +82,44 @@ pub(crate) fn serve(node: &ClusterTransport, context: &Arc<Context>) {
     node.on_stream(ECHO, echo).unwrap();
     let cx = own();
     node.on_stream(UPLOAD, move |stream| upload(Arc::clone(&cx), stream)).unwrap();
+    let typed_upload = TYPED_UPLOAD.serve_with(node, own(), |cx, _, (), mut chunks| async move {
+        let mut bytes = Vec::new();
+        while let Some(chunk) = chunks.recv().await {
+            bytes.extend_from_slice(&chunk?);
+        }
+        handle(&cx, &bytes, None);
+        Ok(bytes.len())
+    });
+    let duplex = DUPLEX.serve(node, |_, (), mut items, mut echoes| async move {
+        while let Some(item) = items.recv().await {
+            echoes.send(&item?).await?;
+        }
+        Ok(())
+    });
+    typed_upload.and(duplex).unwrap();
+    // Every second member has interceptors.
+    if context.life.member.is_multiple_of(2) {
+        intercept(node);
+    }
+    node.start_serving();
+}
+
+/// Typed streams must carry the context that their caller has attached.
+fn intercept(node: &ClusterTransport) {
+    let incoming = node.intercept_incoming(|request| async move {
+        if request.kind() == RequestKind::TypedStream
+            && request.context().get("operation").is_none()
+        {
+            return Err("the context is lost");
+        }
+        let _ = request.proceed().await;
+        Ok(())
+    });
+    let outgoing = node.intercept_outgoing(|mut request| async move {
+        request.set("token", "soak").unwrap();
+        request.proceed().await
+    });
+    incoming.and(outgoing).unwrap();
 }
 
 fn decode(cx: &Context, bytes: &[u8]) -> Request {

@@ -27,7 +27,7 @@ const HANG: Duration = Duration::from_secs(30);
 pub(crate) fn config(life: Life) -> ConfigBuilder {
     let config = Config::builder("soak").incarnation(life.incarnation).authorize(|_| true);
     // The usual rate is beyond an unoptimized build.
-    let config = large_packets_from(config, 3e6);
+    let config = large_packets_from(config, 3e6).defer_serving();
     if life.stock_buffers { config.socket_buffer(212_992) } else { config }
 }
 

@@ -100,7 +100,7 @@ impl From<CallError> for Failure {
         let cause = match error {
             E::DeadlinePassed | E::NotConnected(_) | E::TooMany => Cause::Deadline,
             E::Unreachable { .. } => Cause::Unreachable,
-            E::ConnectionLost(_) | E::ShuttingDown => Cause::Broken,
+            E::ConnectionLost(_) | E::ShuttingDown | E::Cancelled => Cause::Broken,
             _ => Cause::Wrong,
         };
         Self { unhandled: error.is_unhandled(), ..Self::new(cause, error) }

@@ -3,6 +3,7 @@
 pub(crate) mod calls;
 mod streams;
 mod tells;
+mod typed_streams;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -61,5 +62,6 @@ pub(crate) fn start(cx: &Arc<Context>) -> JoinSet<()> {
     tasks.spawn(calls::cancelled_large(worker()));
     tasks.spawn(calls::buffered(worker()));
     tasks.spawn(streams::upload(worker()));
+    tasks.spawn(typed_streams::run(worker()));
     tasks
 }

@@ -13,7 +13,7 @@ use tokio::task::coop;
 use crate::error::StreamError;
 use crate::link::{BidiError, Ends, ReceiveHalf, SendHalf, StreamMonitor, Waiting};
 use crate::peer::dyn_link::{Guard, RawStream};
-use crate::wire::bidi::{NO_HANDLER, OWN_CODES, SHUTTING_DOWN, TOO_MANY};
+use crate::wire::bidi::{NO_HANDLER, OWN_CODES, REFUSED, SHUTTING_DOWN, TOO_MANY};
 use crate::wire::frame::CHUNK;
 
 /// One direction of a stream. After its end it holds nothing of the connection, however long the application keeps it.
@@ -50,7 +50,7 @@ impl StreamReader {
         }
     }
 
-    pub(super) fn ends(&self) -> Waiting<Ends> {
+    pub(crate) fn ends(&self) -> Waiting<Ends> {
         Arc::clone(&self.monitor).ends()
     }
 }
@@ -181,6 +181,7 @@ fn failed(error: BidiError) -> io::Error {
         BidiError::Reset(NO_HANDLER) => StreamError::NoHandler,
         BidiError::Reset(SHUTTING_DOWN) => StreamError::ShuttingDown,
         BidiError::Reset(TOO_MANY) => StreamError::TooMany,
+        BidiError::Reset(REFUSED) => StreamError::Refused("by the peer's interceptor".into()),
         BidiError::Reset(code) => code
             .checked_sub(OWN_CODES)
             .and_then(|own| u32::try_from(own).ok())

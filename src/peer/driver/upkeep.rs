@@ -154,12 +154,20 @@ impl<B: Backend> Driver<B> {
 
     /// Reports the tells that the peer's handler has failed on since the last time. Together, because there may be many.
     pub(super) fn report_failed_tells(&mut self) {
+        self.return_unhandled();
         let failed = std::mem::take(&mut self.peer.status().failed_tells);
         let reason = LostReason::HandlerFailed;
         for (lane, Lost { frames, bytes }) in failed {
             let (peer, lane) = (self.peer.address.clone(), Lane::Tell(lane));
             say!(self.log_of_tells, warn, %lane, frames, bytes, ?reason, "tells lost");
             self.node.emit(Event::TellsLost { peer, lane, frames, bytes, reason });
+        }
+    }
+
+    pub(super) fn return_unhandled(&self) {
+        let returned = std::mem::take(&mut self.peer.status().returned);
+        if !returned.is_empty() {
+            self.hub.registry.dead_letters.push(&self.peer.address, returned.into_iter());
         }
     }
 

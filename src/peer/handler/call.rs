@@ -132,7 +132,7 @@ fn take<A: AsRef<[u8]> + Default + Send + 'static>(result: &mut dyn Any) -> Opti
     Some(Bytes::from_owner(std::mem::take(payload)))
 }
 
-fn refused(refusal: Refusal, text: &str) -> Response {
+pub(crate) fn refused(refusal: Refusal, text: &str) -> Response {
     Response::Copied(refuse(refusal, text))
 }
 

@@ -104,6 +104,12 @@ impl HandOver {
         self.taken.publish();
     }
 
+    /// Notes that the last tell has failed before a handler ran. Its sender gets it back.
+    pub(super) fn unhandled(&mut self, error: String) {
+        self.taken.return_next();
+        self.handled(Some(error));
+    }
+
     /// Passes the next few tells to a sink, which borrows them. Returns `false` after the last one, or when the node has
     /// ended.
     pub(super) fn pass_few(&mut self, sink: &dyn RemoteMessageSink) -> bool {

@@ -1,10 +1,37 @@
-//! Handlers that users set by name, at any time.
+//! Handlers that users set and remove at any time: by name, or one for the node.
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
 use std::sync::{Arc, PoisonError, RwLock};
 
-use crate::error::HandlerExists;
+use crate::error::{HandlerExists, HandlerId};
+
+pub(crate) struct Slot<H>(RwLock<Option<Arc<H>>>);
+
+impl<H> Default for Slot<H> {
+    fn default() -> Self {
+        Self(RwLock::default())
+    }
+}
+
+impl<H> Slot<H> {
+    pub(crate) fn set(&self, id: HandlerId<'_>, handler: H) -> Result<(), HandlerExists> {
+        match &mut *self.0.write().unwrap_or_else(PoisonError::into_inner) {
+            Some(_) => return Err(HandlerExists::new(id)),
+            free => *free = Some(Arc::new(handler)),
+        }
+        Ok(())
+    }
+
+    pub(crate) fn remove(&self) -> bool {
+        let removed = self.0.write().unwrap_or_else(PoisonError::into_inner).take();
+        removed.is_some()
+    }
+
+    pub(crate) fn get(&self) -> Option<Arc<H>> {
+        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+    }
+}
 
 pub(crate) struct Named<H>(RwLock<HashMap<Box<str>, Arc<H>>>);
 
@@ -15,10 +42,15 @@ impl<H> Default for Named<H> {
 }
 
 impl<H> Named<H> {
-    pub(crate) fn set(&self, name: &str, handler: H) -> Result<(), HandlerExists> {
+    pub(crate) fn set<'a>(
+        &self,
+        name: &'a str,
+        id: impl FnOnce(&'a str) -> HandlerId<'a>,
+        handler: H,
+    ) -> Result<(), HandlerExists> {
         let mut handlers = self.0.write().unwrap_or_else(PoisonError::into_inner);
         match handlers.entry(name.into()) {
-            Entry::Occupied(_) => Err(HandlerExists),
+            Entry::Occupied(_) => Err(HandlerExists::new(id(name))),
             Entry::Vacant(free) => {
                 free.insert(Arc::new(handler));
                 Ok(())
@@ -26,9 +58,10 @@ impl<H> Named<H> {
         }
     }
 
-    pub(crate) fn remove(&self, name: &str) {
+    pub(crate) fn remove(&self, name: &str) -> bool {
         // The handler is dropped after the lock is free, because its `drop` is the user's code.
-        let _removed = self.0.write().unwrap_or_else(PoisonError::into_inner).remove(name);
+        let removed = self.0.write().unwrap_or_else(PoisonError::into_inner).remove(name);
+        removed.is_some()
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<Arc<H>> {
@@ -61,13 +94,13 @@ mod tests {
     fn the_handler_of_the_longest_part_gets_the_stream() {
         let handlers = Named::default();
         for name in ["snapshot", "snapshot/old", "a"] {
-            handlers.set(name, name).unwrap();
+            handlers.set(name, HandlerId::ByteStream, name).unwrap();
         }
         let get = |name| handlers.get_for_path(name).map(|handler| *handler);
         assert_eq!(get("snapshot"), Some("snapshot"));
         assert_eq!(get("snapshot/17"), Some("snapshot"));
         assert_eq!(get("snapshot/old/17/x"), Some("snapshot/old"));
         assert_eq!([get("snapshots"), get("b/a"), get("")], [None; 3]);
-        assert!(handlers.set("a", "b").is_err());
+        assert!(handlers.set("a", HandlerId::ByteStream, "b").is_err());
     }
 }

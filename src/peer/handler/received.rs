@@ -8,11 +8,13 @@ use serde::Deserialize;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::coop;
 
+use crate::context::CallContext;
 use crate::error::SendError;
 use crate::node::Node;
 use crate::peer::Peer;
 use crate::wire::codec;
 use crate::wire::frame::{FrameError, RemoteTell, RemoteTellRef, Tell};
+use crate::wire::typed::{is_topic_payload, split_context};
 
 /// A received tell, and who sent it.
 ///
@@ -62,6 +64,23 @@ impl Received {
             frame,
             handled: None,
         }
+    }
+
+    /// Returns whether this is a topic's message. If so, moves its context from the payload to the peer.
+    pub(super) fn take_context(&mut self) -> bool {
+        let manifest = self.manifest.within(&self.frame);
+        let is_topic = self.sender_path.is_none() && is_topic_payload(manifest, self.payload());
+        if is_topic {
+            let (values, payload) = split_context(self.payload.within(&self.frame));
+            self.payload = Span::of(payload, &self.frame);
+            self.from.3 = CallContext::received(values, None);
+        }
+        is_topic
+    }
+
+    pub(super) fn with_context(mut self, context: CallContext) -> Self {
+        self.from.3 = context;
+        self
     }
 
     fn text(&self, span: Span) -> &str {

@@ -1,70 +1,152 @@
 //! Routes tells by their target path, and gossip by its topic.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep};
 
-use super::{HandOver, Handler, Handlers, Handling, PANICKED, in_task};
-use crate::error::HandlerExists;
+use super::{
+    Failure, HandOver, Handler, Handlers, Handling, Interceptor, PANICKED, Received, RequestKind,
+    Stopped, finish, in_task,
+};
+use crate::context::CallContext;
+use crate::error::{HandlerExists, HandlerId};
 use crate::peer::Peer;
+use crate::peer::dyn_link::BoxFuture;
 use crate::text::escape_truncated;
-use crate::wire::frame::{RemoteTellRef, Tell};
-use crate::wire::typed::is_topic;
+use crate::wire::frame::RemoteTellRef;
+use crate::wire::typed::split_context;
 
 /// For so long after `on_tell` or the first route, a tell without a handler waits, because other modules may still be starting. Later
 /// it fails, or it would block the other routes of its lane for ever.
 const STARTING: Duration = Duration::from_secs(3);
 
 /// Decodes and handles a payload, or says why not.
-pub(crate) type TopicHandler = Arc<dyn Fn(&Peer, &[u8]) -> Result<(), String> + Send + Sync>;
+pub(crate) type TopicHandler = Box<dyn Fn(&Peer, &[u8]) -> Result<(), String> + Send + Sync>;
+
+/// The handler of a path.
+pub(crate) enum Route {
+    Raw(Handler),
+    Topic { name: &'static str, begin: Begin },
+}
+
+/// Decodes a payload and calls the handler, whose future returns its error. Or says why the payload cannot be decoded.
+type Begin =
+    Box<dyn Fn(Peer, &[u8]) -> Result<BoxFuture<'static, Option<String>>, String> + Send + Sync>;
+
+/// Why a tell is lost, with the text for the log.
+pub(super) enum Missed {
+    Failed(String),
+    /// No handler has run.
+    Unhandled(Failure, String),
+}
 
 impl Handlers {
-    pub(crate) fn set_route(&self, prefix: &str, handler: Handler) -> Result<(), HandlerExists> {
-        self.routes.set(route_name(prefix), handler)?;
+    pub(crate) fn set_route(&self, prefix: &str, route: Route) -> Result<(), HandlerExists> {
+        self.routes.set(route_name(prefix), HandlerId::TellsAt, route)?;
         let _ = self.routed_since.set(Instant::now());
         Ok(())
     }
 
+    pub(crate) fn remove_route(&self, prefix: &str) -> bool {
+        self.routes.remove(route_name(prefix))
+    }
+
     /// Passes each of `tells` to its handler. Returns the handler's name too.
     pub(crate) fn take(self: &Arc<Self>, tells: HandOver) -> (&'static str, Handling) {
-        if let (Some((only, _)), None) = (self.tells.get(), self.routed_since.get())
+        let interceptor = self.incoming.get();
+        if let (Some(only), None, None) = (self.tells.get(), self.routed_since.get(), &interceptor)
             && !tells.has_topic()
         {
             return (only.name, only.take(tells));
         }
         let (handlers, mut tells) = (Arc::clone(self), tells.for_long());
         let handling = in_task(tells.activity(), async move {
-            while let Some(tell) = tells.next().await {
-                let is_topic = is_topic(&tell.as_tell());
-                let error = loop {
-                    // Any other handler would confirm a topic's message that the application has not understood.
-                    let (route, rest) = match is_topic {
-                        true => (handlers.routes.get(route_name(tell.target_path())), None),
-                        false => {
-                            (handlers.routes.get_for_path(tell.target_path()), handlers.tells.get())
-                        }
-                    };
-                    if let Some(handler) = route.as_deref().or(rest.map(|(handler, _)| handler)) {
-                        break (handler.take_one)(tell, tells.activity()).await;
-                    }
-                    if !handlers.is_starting() {
-                        break Some(format!(
-                            "`{}` has no handler",
-                            escape_truncated(tell.target_path(), 200)
-                        ));
-                    }
-                    sleep(STARTING / 100).await;
+            while let Some(mut tell) = tells.next().await {
+                let is_topic = tell.take_context();
+                let missed = match &interceptor {
+                    None => handlers.deliver(tell, is_topic, &tells).await,
+                    Some(hook) => Box::pin(handlers.intercept(hook, tell, is_topic, &tells)).await,
                 };
-                tells.handled(error);
+                match missed {
+                    None => tells.handled(None),
+                    Some(Missed::Failed(error)) => tells.handled(Some(error)),
+                    Some(Missed::Unhandled(_, error)) => tells.unhandled(error),
+                }
             }
         });
         ("of a topic or path", handling)
     }
 
+    async fn intercept(
+        &self,
+        hook: &Interceptor,
+        tell: Received,
+        is_topic: bool,
+        tells: &HandOver,
+    ) -> Option<Missed> {
+        let (name, from) = (tell.target_path().to_owned(), tell.peer().clone());
+        let deliver = |context| self.deliver(tell.with_context(context), is_topic, tells);
+        let outcome = |missed: &Option<Missed>| match missed {
+            None => Ok(()),
+            Some(Missed::Failed(_)) => Err(Failure::FAILED),
+            Some(Missed::Unhandled(failure, _)) => Err(*failure),
+        };
+        let (request, context) = ((RequestKind::Tell, &*name), from.context().clone());
+        hook.around(request, &from, context, deliver, outcome).await.unwrap_or_else(|stopped| {
+            let name = escape_truncated(&name, 200);
+            Some(match stopped {
+                Stopped::Refused(text) => {
+                    Missed::Unhandled(Failure::REFUSED, format!("`{name}` was refused: {text}"))
+                }
+                Stopped::Abandoned(text) => Missed::Failed(format!("`{name}`: {text}")),
+            })
+        })
+    }
+
+    async fn deliver(&self, tell: Received, is_topic: bool, tells: &HandOver) -> Option<Missed> {
+        loop {
+            let path = tell.target_path();
+            // Any other handler would confirm a topic's message that the application has not understood.
+            let (route, rest) = match is_topic {
+                true => (self.routes.get(route_name(path)), None),
+                false => (self.routes.get_for_path(path), self.tells.get()),
+            };
+            match (route.as_deref(), rest.as_deref()) {
+                (Some(Route::Topic { name, begin }), _) if *name == path => {
+                    let begin = || begin(tell.peer().clone(), tell.payload());
+                    let failed = |error| Missed::Failed(format!("`{name}`: {error}"));
+                    return match catch_unwind(AssertUnwindSafe(begin)) {
+                        Ok(Ok(handling)) => {
+                            drop(tell);
+                            let error = finish(|| handling).await;
+                            error.unwrap_or_else(|| Some(PANICKED.into())).map(failed)
+                        }
+                        Ok(Err(error)) => Some(Missed::Unhandled(
+                            Failure::UNDECODABLE,
+                            format!("`{name}`: {error}"),
+                        )),
+                        Err(_) => Some(failed(PANICKED.into())),
+                    };
+                }
+                (Some(Route::Raw(handler)), _) | (None, Some(handler)) => {
+                    return (handler.take_one)(tell, tells.activity()).await.map(Missed::Failed);
+                }
+                (None, None) if self.is_starting() => sleep(STARTING / 100).await,
+                _ => {
+                    let error = format!("`{}` has no handler", escape_truncated(path, 200));
+                    return Some(Missed::Unhandled(Failure::NO_HANDLER, error));
+                }
+            }
+        }
+    }
+
     fn is_starting(&self) -> bool {
-        let since = self.routed_since.get().max(self.tells.get().map(|(_, since)| since));
+        let since = self.routed_since.get().max(self.tells_since.get());
         since.is_some_and(|since| since.elapsed() <= STARTING)
     }
 
@@ -73,15 +155,40 @@ impl Handlers {
         from: &Peer,
         message: &RemoteTellRef<'_>,
     ) -> Result<(), String> {
-        let handler =
-            self.topics.get(message.target_path).ok_or_else(|| "it has no handler".to_owned());
-        let handled = handler.and_then(|handler| {
-            catch_unwind(AssertUnwindSafe(|| handler(from, message.payload)))
+        let (name, (values, payload)) = (message.target_path, split_context(message.payload));
+        let handle = |context| {
+            let handler = self.topics.get(name).ok_or_else(|| "it has no handler".to_owned())?;
+            let from = from.clone().with_received(context);
+            catch_unwind(AssertUnwindSafe(|| handler(&from, payload)))
                 .unwrap_or_else(|_| Err(PANICKED.into()))
-        });
-        handled.map_err(|error| {
-            format!("topic `{}`: {error}", escape_truncated(message.target_path, 200))
-        })
+        };
+        let context = CallContext::received(values, None);
+        let handled = match self.incoming.get() {
+            None => handle(context),
+            Some(hook) => intercept_at_once(&hook, name, from, context, handle),
+        };
+        handled.map_err(|error| format!("topic `{}`: {error}", escape_truncated(name, 200)))
+    }
+}
+
+/// Handles gossip unless the interceptor refuses it or waits.
+fn intercept_at_once(
+    hook: &Interceptor,
+    name: &str,
+    from: &Peer,
+    context: CallContext,
+    handle: impl FnOnce(CallContext) -> Result<(), String>,
+) -> Result<(), String> {
+    let mut handled = Err("the interceptor waits, and gossip cannot".to_owned());
+    let work = |context| {
+        handled = handle(context);
+        std::future::ready(handled.as_ref().map(drop).map_err(|_| Failure::FAILED))
+    };
+    let around = hook.around((RequestKind::Gossip, name), from, context, work, |outcome| *outcome);
+    let polled = pin!(unconstrained(around)).poll(&mut Context::from_waker(Waker::noop()));
+    match polled {
+        Poll::Ready(Err(Stopped::Refused(text))) => Err(format!("it was refused: {text}")),
+        _ => handled,
     }
 }
 

@@ -6,7 +6,11 @@ use std::sync::Arc;
 use super::{Outcome, PANICKED, finish};
 use crate::peer::byte_stream::ByteStream;
 
-pub(crate) struct StreamHandler(Box<dyn Fn(ByteStream) -> Handling + Send + Sync>);
+pub(crate) struct StreamHandler {
+    handle: Box<dyn Fn(ByteStream) -> Handling + Send + Sync>,
+    /// Whether its streams carry typed requests, which it intercepts and measures itself.
+    pub(crate) is_carrier: bool,
+}
 
 /// Returns the error's text if the handler fails.
 type Handling = Pin<Box<dyn Future<Output = Option<String>> + Send>>;
@@ -18,16 +22,21 @@ impl StreamHandler {
         R: Future<Output: Outcome> + Send + 'static,
     {
         let handler = Arc::new(handler);
-        Self(Box::new(move |stream| {
+        let handle = Box::new(move |stream| -> Handling {
             let handler = Arc::clone(&handler);
             Box::pin(async move {
                 let failure = finish(|| async { handler(stream).await.error() }).await;
                 failure.unwrap_or_else(|| Some(PANICKED.into()))
             })
-        }))
+        });
+        Self { handle, is_carrier: false }
+    }
+
+    pub(crate) fn carrier(self) -> Self {
+        Self { is_carrier: true, ..self }
     }
 
     pub(crate) fn handle(&self, stream: ByteStream) -> Handling {
-        (self.0)(stream)
+        (self.handle)(stream)
     }
 }

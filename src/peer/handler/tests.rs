@@ -24,7 +24,7 @@ fn received() -> (Arc<Node>, Peer, Run) {
     let address = |host| Address::new("sys", host, 1).unwrap();
     let config = Config::builder("sys").build().unwrap();
     let node = Arc::new(Node::new(address("a"), config, Identities::default(), Handle::current()));
-    let registry = Registry::new(&node, None, |_| {});
+    let registry = Registry::new(&node, &Arc::default(), None, |_| {});
     let peer = Peer::new(registry.peer(&address("b")).unwrap());
     peer.0.inbound.adopt(Instance { incarnation: Incarnation(1), session: 0 });
     (node, peer, run(5))

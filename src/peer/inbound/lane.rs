@@ -1,5 +1,6 @@
 //! One lane from one peer: drops duplicates, and records how far the handler has got.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -54,10 +55,17 @@ struct Failures {
     /// Where runs of failed tells began and ended since the last acknowledgement. Each gets one of its own, so that the
     /// sender learns which tells failed.
     edges: Vec<Handled>,
+    /// The runs of them for which no handler ran, each from its first number to before its second.
+    unhandled: VecDeque<(u64, u64)>,
 }
 
 /// Beyond so many [edges](Failures::edges), failed and handled tells share an acknowledgement.
 const MAX_EDGES: usize = 256;
+
+/// So many [runs](Failures::unhandled) may wait to be sent. Further tells only count as failed.
+const MAX_UNHANDLED: usize = 1 << 14;
+/// So many are kept afterwards, for the next connection.
+const KEPT_UNHANDLED: usize = 256;
 
 /// What an acknowledgement says about one lane.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -113,6 +121,17 @@ impl InboundLane {
         handled.push(Handled { lane: self.lane, next, failed: failed.total });
         handled.dedup();
         handled
+    }
+
+    /// The runs of unhandled tells that end after `said`.
+    pub(super) fn unhandled(&self, said: u64) -> Vec<(u64, u64)> {
+        let state = self.lock();
+        let mut failed = state.progress.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let runs = &mut failed.unhandled;
+        let new = runs.range(runs.partition_point(|(_, end)| *end <= said)..).copied().collect();
+        runs.drain(..runs.len().saturating_sub(KEPT_UNHANDLED));
+        runs.shrink_to(2 * KEPT_UNHANDLED);
+        new
     }
 
     pub(super) fn busy_before(&self, until: u64) -> Option<Arc<Activity>> {
@@ -223,6 +242,16 @@ impl Taken {
         self.fail(1, bytes as u64, error, false)
     }
 
+    /// Notes that no handler runs for the next frame. Call [`failed`](Self::failed) next.
+    pub(crate) fn return_next(&mut self) {
+        let mut failed = self.progress.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((_, end)) = failed.unhandled.back_mut().filter(|(_, end)| *end == self.next) {
+            *end += 1;
+        } else if failed.unhandled.len() < MAX_UNHANDLED {
+            failed.unhandled.push_back((self.next, self.next + 1));
+        }
+    }
+
     /// Notes that a sink panicked on the next frame.
     #[allow(deprecated)]
     pub(crate) fn sink_panicked(&mut self, bytes: usize, error: String) -> Fault {
@@ -247,7 +276,7 @@ impl Taken {
     fn lose(&mut self, frames: u64, bytes: u64) {
         let progress = Arc::clone(&self.progress);
         let mut failed = progress.failed.lock().unwrap_or_else(PoisonError::into_inner);
-        let Failures { total, edges } = &mut *failed;
+        let Failures { total, edges, .. } = &mut *failed;
         let before = Handled { lane: self.lane.lane, next: self.next, failed: *total };
         total.frames += frames;
         total.bytes += bytes;

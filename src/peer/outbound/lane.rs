@@ -263,6 +263,16 @@ impl TellLane {
         Ok(failed)
     }
 
+    /// Notes for which tells no handler ran. They are kept when they are acknowledged.
+    pub(crate) fn unhandled(&self, runs: &[(u64, u64)]) {
+        let q = &mut *self.lock();
+        runs.iter().for_each(|run| q.returned.add(*run, q.acked..q.sent));
+    }
+
+    pub(crate) fn take_returned(&self) -> Option<Loss> {
+        self.lock().returned.take()
+    }
+
     /// Begins anew for another instance of the peer, with this `incarnation`. Returns what is lost by that.
     pub(crate) fn restart(&self, incarnation: Incarnation) -> Option<Loss> {
         let mut q = self.lock();

@@ -70,6 +70,7 @@ pub(super) struct Queue {
     /// How many of them are counted as lost already.
     failed_noted: Lost,
     pub(super) receipts: Receipts,
+    pub(super) returned: super::returned::Returned,
     pub(super) totals: Totals,
     /// The pairs of incarnations before the current one.
     pub(super) pairs: Pairs,
@@ -92,7 +93,7 @@ pub(super) enum Writer {
     Busy,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Chunk {
     pub(super) first: u64,
     pub(super) frames: u64,
@@ -125,6 +126,7 @@ impl Queue {
             failed: Lost::default(),
             failed_noted: Lost::default(),
             receipts: Receipts::default(),
+            returned: Default::default(),
             totals: Totals::default(),
             pairs: Pairs::default(),
         }
@@ -320,13 +322,15 @@ impl Queue {
     /// bytes.
     pub(super) fn acknowledge(&mut self, next: u64) -> (u64, u64) {
         let mut overtaken = std::mem::take(&mut self.overtaken);
+        let mut returned = std::mem::take(&mut self.returned);
         let has_writer = self.writer != Writer::None;
         let done = self.take_before(next, |gone, was_taken| {
+            returned.on_ack(&gone);
             if has_writer && !was_taken {
                 overtaken.push_back(gone);
             }
         });
-        self.overtaken = overtaken;
+        (self.overtaken, self.returned) = (overtaken, returned);
         done
     }
 

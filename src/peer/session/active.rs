@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
 use super::messages::{expect_end, read_exact, receive, send, write_all};
 use crate::config::Config;
+use crate::context::CallContext;
 use crate::error::{AssociationError, CallError, StreamError};
 use crate::link::{BidiError, Echo, Link, Probe, SendHalf, Traffic};
 use crate::peer::call::unsendable;
@@ -16,9 +16,9 @@ use crate::peer::dyn_link::{BoxFuture, CallResult, DynLink, OutgoingCall, RawStr
 use crate::peer::limits::{Budgets, streams_from_peer};
 use crate::peer::permits::{Permit, Pool};
 use crate::stats::{ConnectionInfo, LinkStats};
-use crate::wire::bidi::{Concurrency, Kind, Tier, announced};
+use crate::wire::bidi::{Concurrency, Kind, Tier, announced, opening};
 use crate::wire::call::{Refusal, read_response, set_time_left, unpack_request};
-use crate::wire::control::{BIDI, Greeting, PACKED, TIERS};
+use crate::wire::control::{BIDI, Greeting, PACKED, SERVICES, TIERS};
 use crate::wire::frame::PREFIX;
 
 /// How long a peer that resets calls may take to close the connection as well. It does both when it ends.
@@ -35,6 +35,8 @@ pub(crate) struct ActiveLink<L: Link> {
     tiers: bool,
     /// Whether it reads packed arrays.
     packed: bool,
+    /// Whether it reads contexts.
+    services: bool,
     /// The peer's limits, where they are lower than ours. What exceeds them waits here, because at the peer it would take
     /// the QUIC streams that other tiers need.
     calls: Option<Box<Pool>>,
@@ -55,6 +57,7 @@ impl<L: Link> ActiveLink<L> {
         let streams = theirs.map(|theirs| streams_from_peer(theirs.max_streams));
         Self {
             packed: link.has_flow_stream() && hello.extension(PACKED).is_some(),
+            services: link.has_flow_stream() && hello.extension(SERVICES).is_some(),
             link,
             lanes: hello.lanes,
             window: hello.stream_window,
@@ -96,7 +99,7 @@ impl<L: Link> ActiveLink<L> {
     }
 
     async fn call(&self, call: &mut OutgoingCall, budgets: &Budgets) -> CallResult {
-        if !self.bidi {
+        if !self.bidi || (call.has_values && !self.services) {
             return Err(CallError::Unsupported);
         }
         if let Some(request) = call.request.as_mut().filter(|_| call.typed && !self.packed) {
@@ -144,15 +147,21 @@ impl<L: Link> ActiveLink<L> {
             Err((Refusal::NoHandler, _)) => Err(CallError::NoHandler),
             Err((Refusal::Failed, text)) => Err(CallError::Failed(text)),
             Err((Refusal::Undecodable, text)) => Err(CallError::QuestionRefused(text)),
+            Err((Refusal::Refused, text)) => Err(CallError::Refused(text)),
             Err((Refusal::Overloaded, _)) => Err(CallError::TooMany),
             Err((Refusal::ShuttingDown, _)) => Err(CallError::ShuttingDown),
         }
     }
 
-    async fn open(&self, mut opening: BytesMut, tier: Tier) -> Result<RawStream, StreamError> {
-        if !self.bidi {
-            return Err(StreamError::Unsupported);
-        }
+    async fn open(
+        &self,
+        name: &str,
+        context: &CallContext,
+        tier: Tier,
+    ) -> Result<RawStream, StreamError> {
+        let extensions = context.encode(self.services).filter(|_| self.bidi);
+        let mut opening = opening(name, &extensions.ok_or(StreamError::Unsupported)?)
+            .ok_or(StreamError::NameTooLong(name.len()))?;
         let opened = self.open_bidi(self.streams.as_deref(), tier).await;
         let (mut out, arriving, permit) = opened.map_err(StreamError::ConnectionLost)?;
         out.set_traffic(Traffic::ByteStream);
@@ -165,6 +174,7 @@ impl<L: Link> ActiveLink<L> {
             receive: Box::new(arriving),
             guard: Arc::new((permit, self.user.clone())),
             packed: self.packed,
+            services: self.services,
         })
     }
 }
@@ -201,7 +211,16 @@ impl<L: Link> DynLink for ActiveLink<L> {
         Box::pin(self.call(call, budgets))
     }
 
-    fn open(&self, opening: BytesMut, tier: Tier) -> BoxFuture<'_, Result<RawStream, StreamError>> {
-        Box::pin(self.open(opening, tier))
+    fn open<'a>(
+        &'a self,
+        name: &'a str,
+        context: &'a CallContext,
+        tier: Tier,
+    ) -> BoxFuture<'a, Result<RawStream, StreamError>> {
+        Box::pin(self.open(name, context, tier))
+    }
+
+    fn has_services(&self) -> bool {
+        self.services
     }
 }

@@ -11,15 +11,18 @@ use tracing::Instrument;
 
 use super::Shared;
 use super::messages::receive;
+use crate::context::CallContext;
 use crate::link::{BidiError, Ends, Link, SendHalf, StreamMonitor, Traffic};
 use crate::peer::byte_stream::ByteStream;
 use crate::peer::dyn_link::RawStream;
-use crate::peer::handler::StreamHandler;
+use crate::peer::handler::{Failure, Interceptor, RequestKind, Stopped, StreamHandler, intercept};
 use crate::peer::inbound::Fault;
 use crate::peer::limits::{DEFAULT_TIMEOUT, StreamLimits};
 use crate::peer::permits::Permit;
 use crate::peer::{Peer, nesting};
-use crate::wire::bidi::{MAX_OPENING, NO_HANDLER, SHUTTING_DOWN, TOO_MANY, Tier, read_opening};
+use crate::wire::bidi::{
+    MAX_OPENING, NO_HANDLER, REFUSED, SHUTTING_DOWN, TOO_MANY, Tier, read_opening,
+};
 
 /// A peer that finishes its direction and drops the stream has either completed an upload, or left a subscription. For so
 /// long the handler counts as busy with an upload, and keeps its permit.
@@ -47,7 +50,9 @@ pub(super) async fn serve<L: Link>(
         return;
     }
     let Ok(fields) = receive(&mut arriving, len, None).await else { return };
-    let Some(name) = read_opening(&fields) else { return };
+    let Some((name, extensions)) = read_opening(&fields) else { return };
+    let (name, context) = (name.to_owned(), CallContext::decode(extensions));
+    shared.serving().await;
     let monitor = shared.link.monitor(&out, &arriving);
     let (open, dropped) = mpsc::channel(1);
     // A window each way, and slack. A peer without verdicts would not notice a refusal.
@@ -61,16 +66,18 @@ pub(super) async fn serve<L: Link>(
         monitor: Arc::clone(&monitor),
         guard: Arc::new((open, charge, shared.users.subscribe())),
         packed: shared.packed,
+        services: shared.services,
     };
     let handler = match shared.handlers.streams.get_for_path(&name) {
-        _ if !shared.peer.node.is_running() => return refuse(stream, SHUTTING_DOWN),
+        _ if !shared.is_open() => return refuse(stream, SHUTTING_DOWN),
         None => return refuse(stream, NO_HANDLER),
         Some(_) if overloaded => return refuse(stream, TOO_MANY),
         Some(handler) => handler,
     };
     let unfinished = shared.peer.limits().streams.unfinished.subscribe();
-    let peer = shared.sender();
-    let incoming = Incoming { peer, link: shared.link.clone(), monitor, name, tier, handler };
+    let (peer, link) = (shared.sender().with_received(context), shared.link.clone());
+    let interceptor = shared.handlers.incoming.get().filter(|_| !handler.is_carrier);
+    let incoming = Incoming { peer, link, monitor, name, tier, handler, interceptor };
     // In a task of its own, because the handler may still read what has arrived after the connection has ended.
     let task = async move {
         tokio::select! {
@@ -95,6 +102,7 @@ struct Incoming<L> {
     name: String,
     tier: Tier,
     handler: Arc<StreamHandler>,
+    interceptor: Option<Arc<Interceptor>>,
 }
 
 impl<L: Link> Incoming<L> {
@@ -106,11 +114,8 @@ impl<L: Link> Incoming<L> {
         unfinished: watch::Receiver<()>,
     ) {
         let Some(permit) = self.admit().await else { return refuse(stream, TOO_MANY) };
-        self.monitor.send_verdict(Ok(()));
-        let stream = ByteStream::new(stream, &self.name, &self.peer);
         let handling = async {
-            if let Some(error) = nesting::serve(self.tier, None, self.handler.handle(stream)).await
-            {
+            if let Some(error) = nesting::serve(self.tier, None, self.handle(stream)).await {
                 self.report(error);
             }
             // The handler may have passed the stream on.
@@ -121,6 +126,27 @@ impl<L: Link> Incoming<L> {
             () = handling => {}
             () = self.supervise(permit, unfinished) => {}
         }
+    }
+
+    /// Returns the handler's error.
+    async fn handle(&self, stream: RawStream) -> Option<String> {
+        let mut unclaimed = Some(stream);
+        let handle = |context| {
+            self.monitor.send_verdict(Ok(()));
+            let peer = self.peer.clone().with_received(context);
+            let stream = unclaimed.take().map(|stream| ByteStream::new(stream, &self.name, &peer));
+            async { self.handler.handle(stream?).await }
+        };
+        let outcome = |error: &Option<_>| error.as_ref().map_or(Ok(()), |_| Err(Failure::FAILED));
+        let (request, from) =
+            ((RequestKind::ByteStream, &*self.name), self.peer.clone().for_handler());
+        let (hook, context) = (self.interceptor.clone(), from.context().clone());
+        let handled = intercept(hook, request, &from, context, handle, outcome).await;
+        unclaimed.into_iter().for_each(|stream| refuse(stream, REFUSED));
+        handled.unwrap_or_else(|stopped| match stopped {
+            Stopped::Refused(_) => None,
+            Stopped::Abandoned(text) => Some(text),
+        })
     }
 
     fn limits(&self) -> &StreamLimits {

@@ -12,8 +12,10 @@ use tracing::Instrument;
 use super::messages::{expect_end, receive, write_all};
 use super::{Shared, spans};
 use crate::config::memory_plan::SMALL_MESSAGE;
+use crate::context::CallContext;
 use crate::link::{BidiError, Link, SendHalf, Traffic};
 use crate::node::memory::{Class, Overdrafts, PeerMemory};
+use crate::peer::handler::{Failure, RequestKind, Side, Stopped, refused};
 use crate::peer::limits::Budgets;
 use crate::peer::permits::Permit;
 use crate::peer::{nesting, trace};
@@ -68,11 +70,14 @@ async fn respond<L: Link>(
     tier: Tier,
     overloaded: bool,
 ) -> Result<([Bytes; 2], Option<Instant>), BidiError> {
-    let refused = |refusal| {
+    let refuse = |refusal| {
         let text = if refusal == Refusal::Overloaded { "total_memory is exhausted" } else { "" };
+        shared.handlers.stats.begin(Side::Server, None).end(Err(failure(refusal)));
         Ok(([refuse(refusal, text).freeze(), Bytes::new()], None))
     };
-    let refusal = match (shared.peer.node.is_running(), shared.handlers.calls.is_empty()) {
+    let arrived = Instant::now();
+    shared.serving().await;
+    let refusal = match (shared.is_open(), shared.handlers.calls.is_empty()) {
         (false, _) => Some(Refusal::ShuttingDown),
         (true, true) => Some(Refusal::NoHandler),
         (true, false) => overloaded.then_some(Refusal::Overloaded),
@@ -83,7 +88,7 @@ async fn respond<L: Link>(
         while left > 0 {
             left -= receive(&mut arriving, left.min(SMALL_MESSAGE), None).await?.len();
         }
-        return refused(refusal);
+        return refuse(refusal);
     }
     let limits = &shared.peer.limits().incoming;
     limits.count.fetch_add(1, Ordering::Relaxed);
@@ -95,23 +100,65 @@ async fn respond<L: Link>(
     let capacity = budgets.received.grant(len).await;
     let message = receive(&mut arriving, len, capacity.as_ref()).await?.freeze();
     expect_end(&mut arriving).await?;
-    let Request { name, time_left, trace, payload } =
+    let Request { name, time_left, trace, values, payload } =
         read_request(&message).ok_or(BidiError::Reset(0))?;
-    let Some(handler) = shared.handlers.calls.get(name) else { return refused(Refusal::NoHandler) };
+    let Some(handler) = shared.handlers.calls.get(name) else { return refuse(Refusal::NoHandler) };
     let span = spans::call(&shared.span, name);
     trace::set_parent(&span, &trace);
     let name: Box<str> = name.into();
     drop(message);
+    let mut measured = shared.handlers.stats.begin(Side::Server, Some(&name));
+    let deadline = after(time_left.saturating_sub(arrived.elapsed()));
     let handling = async {
-        let handling = handler.respond(shared.sender().for_handler(), payload);
+        let from = shared.sender().for_handler();
+        let context = CallContext::received(values, Some(deadline));
+        let handling = match shared.handlers.incoming.get() {
+            None => handler.respond(from.with_received(context), payload),
+            Some(hook) => {
+                let name = name.clone();
+                Box::pin(async move {
+                    let respond =
+                        |context| handler.respond(from.clone().with_received(context), payload);
+                    match hook
+                        .around((RequestKind::Call, &name), &from, context, respond, outcome)
+                        .await
+                    {
+                        Ok(response) => response,
+                        Err(Stopped::Refused(text)) => refused(Refusal::Refused, &text),
+                        Err(Stopped::Abandoned(text)) => refused(Refusal::Failed, &text),
+                    }
+                })
+            }
+        };
         let throttle =
             Throttle { budgets, memory: shared.peer.memory.as_deref(), name: &name, tier };
         let response = nesting::serve(tier, capacity, throttle.run(handling)).await;
+        measured.end(outcome(&response));
         let response = if shared.packed { response } else { response.unpacked() };
         throttle.reserve(response, &permit).await
     };
-    let deadline = after(time_left);
-    Ok((timeout_at(deadline, handling.instrument(span)).await.unwrap_or_default(), Some(deadline)))
+    let response = timeout_at(deadline, handling.instrument(span)).await;
+    measured.end(Err(Failure::DEADLINE));
+    Ok((response.unwrap_or_default(), Some(deadline)))
+}
+
+fn outcome(response: &Response) -> Result<(), Failure> {
+    match response.refusal() {
+        Some(refusal) => Err(failure(refusal)),
+        None if response.is_error() => Err(Failure::APPLICATION),
+        None => Ok(()),
+    }
+}
+
+fn failure(refusal: Refusal) -> Failure {
+    match refusal {
+        Refusal::NoHandler => Failure::NO_HANDLER,
+        Refusal::Failed => Failure::FAILED,
+        Refusal::Undecodable => Failure::UNDECODABLE,
+        Refusal::ShuttingDown => Failure::SHUTTING_DOWN,
+        Refusal::Overloaded => Failure::TOO_MANY,
+        Refusal::Refused => Failure::REFUSED,
+    }
 }
 
 /// Bounds the responses that wait to be sent.

@@ -60,7 +60,7 @@ pub(super) async fn read<L: Link>(
     let (handlers, inbound) = (&shared.handlers, &shared.peer.inbound);
     tokio::select! {
         biased;
-        _ = handlers.gossip.wait() => {}
+        _ = handlers.has_gossip.wait() => {}
         _ = handlers.has_topics.wait() => {}
     }
     if let Some(memory) = &shared.peer.memory {
@@ -123,11 +123,11 @@ async fn deliver_unless_topics<L: Link>(shared: &Shared<L>, frame: &[u8]) -> boo
 }
 
 async fn deliver<L: Link>(shared: &Shared<L>, frame: &[u8]) {
-    let inbox = shared.handlers.gossip.wait().await;
-    let inbox = inbox.lock().unwrap_or_else(PoisonError::into_inner).clone();
-    // `None`: the node has ended.
-    if let Some(inbox) = inbox {
-        report(shared, inbox.receive(shared.peer.public_address(), frame).await);
+    shared.handlers.has_gossip.wait().await;
+    match shared.handlers.gossip.get() {
+        Some(inbox) => report(shared, inbox.receive(shared.peer.public_address(), frame).await),
+        None if shared.peer.inbound.is_over() => {}
+        None => report(shared, Err(FrameError::Decode("the inbox for gossip was removed".into()))),
     }
 }
 

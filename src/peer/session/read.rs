@@ -47,7 +47,10 @@ pub(super) async fn read_control<L: Link>(
         coop::consume_budget().await;
         match message {
             // The peer repeats these over the new connection.
-            Control::Ack { .. } | Control::Failed { .. } | Control::Probe(_)
+            Control::Ack { .. }
+            | Control::Failed { .. }
+            | Control::Unhandled { .. }
+            | Control::Probe(_)
                 if shared.replaced.initialized() => {}
             Control::Ack { lane: Lane::Tell(n), next } => {
                 shared.signs.fetch_add(1, Ordering::Relaxed);
@@ -57,13 +60,23 @@ pub(super) async fn read_control<L: Link>(
                 if failed.frames > 0 {
                     shared.peer.status().note_failed_tells(n, failed);
                 }
+                if let Some(returned) = lane.take_returned() {
+                    shared.peer.status().returned.push(returned);
+                    shared.peer.wake.notify_one();
+                }
             }
             Control::Failed { lane: Lane::Tell(n), tells, bytes } => {
                 let lane = shared.peer.lanes.get(usize::from(n));
                 let lane = lane.ok_or_else(|| unknown(Lane::Tell(n)))?;
                 lane.failed(Lost { frames: tells, bytes });
             }
-            Control::Ack { lane, .. } | Control::Failed { lane, .. } => return Err(unknown(lane)),
+            Control::Unhandled { lane: Lane::Tell(n), runs } => {
+                let lane = shared.peer.lanes.get(usize::from(n));
+                lane.ok_or_else(|| unknown(Lane::Tell(n)))?.unhandled(&runs);
+            }
+            Control::Ack { lane, .. }
+            | Control::Failed { lane, .. }
+            | Control::Unhandled { lane, .. } => return Err(unknown(lane)),
             Control::Goodbye { reason } => {
                 // The peer waits a moment for our last acknowledgements, so send them now.
                 shared.peer.inbound.ack_soon();
@@ -176,6 +189,7 @@ async fn read_tells<L: Link>(
     first: u64,
 ) -> Result<(), AssociationError> {
     // Until the user has set a handler, nothing is read, so tells wait at the sender.
+    shared.handlers.serving.wait().await;
     wait_for_handler(shared).await;
     let inbound = &shared.peer.inbound;
     let Some(lane) = inbound.lane(shared.inbound_epoch, id) else {
@@ -220,7 +234,7 @@ async fn wait_for_handler<L: Link>(shared: &Shared<L>) {
     let mut handler = pin!(async {
         tokio::select! {
             biased;
-            _ = shared.handlers.tells.wait() => {}
+            _ = shared.handlers.tells_since.wait() => {}
             _ = shared.handlers.routed_since.wait() => {}
         }
     });

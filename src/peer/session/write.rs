@@ -15,7 +15,7 @@ use crate::peer::hello;
 use crate::peer::inbound::{Handled, Inbound};
 use crate::peer::outbound::{Attached, Next};
 use crate::stats::Lost;
-use crate::wire::control::{Control, GoodbyeReason, stream_header};
+use crate::wire::control::{Control, GoodbyeReason, MAX_RUNS, stream_header};
 use crate::wire::frame::FrameError;
 use crate::wire::typed::unpack_frames;
 
@@ -89,7 +89,7 @@ pub(super) async fn write_control<L: Link>(
     };
     let _ = shared.control_open.set(());
     let inbound = &shared.peer.inbound;
-    let mut said = BTreeMap::new();
+    let mut said = Said { services: shared.services, ..Said::default() };
     let mut tick = interval(SIGN_OF_LIFE);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // Whether anything was written since the last tick.
@@ -140,21 +140,36 @@ fn refused(error: FrameError) -> AssociationError {
     AssociationError::Protocol(error.to_string())
 }
 
+/// What one connection has told the peer of each lane.
+#[derive(Default)]
+struct Said {
+    handled: BTreeMap<Lane, Handled>,
+    /// The end of the last run of unhandled tells.
+    unhandled: BTreeMap<Lane, u64>,
+    /// Whether the peer reads those.
+    services: bool,
+}
+
 /// Encodes what was handled since the last time. As a sign of life, repeats the last acknowledgements.
 fn acknowledge(
     inbound: &Inbound,
-    said: &mut BTreeMap<Lane, Handled>,
+    said: &mut Said,
     sign: bool,
 ) -> Result<BytesMut, AssociationError> {
     let mut buf = BytesMut::new();
     let handled = inbound.handled();
     for now in &handled {
         let &Handled { lane, next, failed: Lost { frames: tells, bytes } } = now;
-        let last = said.insert(lane, *now);
+        let last = said.handled.insert(lane, *now);
         if last == Some(*now) && !sign {
             continue;
         }
         if tells > last.map_or(0, |last| last.failed.frames) {
+            let end = said.unhandled.entry(lane).or_default();
+            for runs in inbound.unhandled(lane, *end).chunks(MAX_RUNS).filter(|_| said.services) {
+                *end = runs.last().map_or(*end, |run| run.1);
+                Control::Unhandled { lane, runs: runs.into() }.encode(&mut buf).map_err(refused)?;
+            }
             // Before the acknowledgement, so that the sender does not take the failed tells for handled.
             Control::Failed { lane, tells, bytes }.encode(&mut buf).map_err(refused)?;
         }

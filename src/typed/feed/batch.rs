@@ -4,8 +4,8 @@ use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use tokio::sync::mpsc::{Permit, Sender};
 
-use super::frame::{HEADER, Header, Kind};
 use crate::typed::cbor::{self, Arrays};
+use crate::typed::frame::{HEADER, Header, Kind};
 
 /// It is sent when it is dropped, so that a panic of the handler's stream loses no earlier item.
 pub(super) struct Batch<'a> {

@@ -6,20 +6,26 @@ use std::io;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncWriteExt, BufReader, BufWriter};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use super::frame::{Frame, Kind, MAX_SUBSCRIPTIONS, READ_BUFFER, Run, WINDOW, breach};
 use super::window::Window;
 use super::{Feeds, STREAM};
 use crate::address::Address;
+use crate::context::CallContext;
 use crate::error::{AssociationError, CallError, StreamError};
 use crate::node::OpenSubscription;
 use crate::peer::Peer;
+use crate::peer::limits::DEFAULT_TIMEOUT;
+use crate::tasks::after;
 use crate::transport::WeakTransport;
+use crate::typed::frame::{
+    Frame, Kind, MAX_SUBSCRIPTIONS, READ_BUFFER, Run, UNSUPPORTED, WINDOW, breach,
+};
 use crate::wire::MAX_FRAME;
+use crate::wire::codec::put_bytes;
 
 pub(super) type Clients = Mutex<HashMap<Address, Weak<Client>>>;
 
@@ -54,10 +60,12 @@ struct Entry {
     /// `None` once its last frame has come, and for a subscription to the node itself, which the server counts.
     open: Option<OpenSubscription>,
     finite: Option<watch::Receiver<()>>,
+    /// Until the request is sent.
+    context: CallContext,
 }
 
 /// The frames of one subscription.
-pub(super) struct Items {
+pub(in crate::typed) struct Items {
     client: Arc<Client>,
     id: u64,
     runs: mpsc::UnboundedReceiver<Run>,
@@ -70,13 +78,14 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-pub(super) fn subscribe(
+pub(in crate::typed) fn subscribe(
     node: &WeakTransport,
-    to: &Address,
+    peer: &Peer,
     request: Bytes,
     finite: bool,
+    context: CallContext,
 ) -> Result<Items, CallError> {
-    let peer = node.peer_or_self(to)?;
+    let to = peer.address();
     let node =
         node.upgrade().filter(|node| node.node().is_running()).ok_or(CallError::ShuttingDown)?;
     let is_own = to == node.address();
@@ -90,7 +99,13 @@ pub(super) fn subscribe(
         let (frames, queue) = mpsc::unbounded_channel();
         let client = Arc::new(Client { peer: peer.clone(), frames, table: Arc::default() });
         let ending = Ending(Arc::clone(&client.table));
-        node.node().runtime.spawn(run(peer, queue, ending, is_own, node.node().shutting_down()));
+        node.node().runtime.spawn(run(
+            peer.clone(),
+            queue,
+            ending,
+            is_own,
+            node.node().shutting_down(),
+        ));
         clients.retain(|_, client| client.strong_count() > 0);
         clients.insert(to.clone(), Arc::downgrade(&client));
         client
@@ -104,9 +119,10 @@ pub(super) fn subscribe(
     if table.ended.is_none() {
         let open = (!is_own).then(|| OpenSubscription::new(node.node(), finite));
         let finite = finite.then(|| table.finite.subscribe());
-        table
-            .open
-            .insert(id, Entry { runs: sender, granted: WINDOW, used: 0, others: 0, open, finite });
+        table.open.insert(
+            id,
+            Entry { runs: sender, granted: WINDOW, used: 0, others: 0, open, finite, context },
+        );
     }
     if table.opened {
         let _ = client.frames.send(Frame { kind: Kind::Subscribe, id, body: request });
@@ -119,7 +135,10 @@ pub(super) fn subscribe(
 }
 
 impl Items {
-    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Frame, CallError>> {
+    pub(in crate::typed) fn poll(
+        &mut self,
+        cx: &mut Context<'_>,
+    ) -> Poll<Result<Frame, CallError>> {
         let frame = loop {
             if let Some(frame) = self.run.next() {
                 break frame;
@@ -141,14 +160,17 @@ impl Items {
         Poll::Ready(Ok(frame))
     }
 
-    /// The error if the first frame has not come in time.
-    pub(super) fn why_late(&self) -> CallError {
+    /// Makes precise why the wait for the first frame has ended.
+    pub(in crate::typed) fn explain(&self, error: CallError) -> CallError {
         let peer = &self.client.peer;
         let opened = lock(&self.client.table).opened;
-        match opened {
-            true => CallError::DeadlinePassed,
-            false if peer.is_connected() => CallError::TooMany,
-            false => CallError::NotConnected(peer.0.status().why_not_connected()),
+        match (error, opened) {
+            (CallError::Unreachable { reason, .. }, sent) => {
+                CallError::Unreachable { reason, sent }
+            }
+            (error, true) => error,
+            _ if peer.is_connected() => CallError::TooMany,
+            _ => CallError::NotConnected(peer.0.status().why_not_connected()),
         }
     }
 }
@@ -185,6 +207,23 @@ impl Ending {
             table.finite.clone()
         };
         finite.closed().await;
+    }
+
+    /// The frame for a request. `None` if the subscription is cancelled, or ends now because the peer would lose its context.
+    fn request(&self, id: u64, request: Bytes, services: bool) -> Option<Frame> {
+        let mut table = lock(&self.0);
+        let entry = table.open.get_mut(&id)?;
+        let Some(context) = std::mem::take(&mut entry.context).encode(services) else {
+            let _ = entry.runs.send(Run::of(Kind::NoHandler, UNSUPPORTED));
+            return None;
+        };
+        if context.is_empty() {
+            return Some(Frame { kind: Kind::Subscribe, id, body: request });
+        }
+        let mut body = BytesMut::new();
+        put_bytes(&mut body, &context);
+        body.extend_from_slice(&request);
+        Some(Frame { kind: Kind::SubscribeWithContext, id, body: body.freeze() })
     }
 
     fn deliver(&self, run: Run) -> io::Result<()> {
@@ -227,13 +266,13 @@ async fn run(
     shutting_down: impl Future<Output = ()>,
 ) {
     let mut shutting_down = std::pin::pin!(shutting_down);
-    let (reader, writer) = loop {
+    let (services, (reader, writer)) = loop {
         let opened = tokio::select! {
-            opened = peer.open_stream(STREAM) => opened,
+            opened = peer.open_with(STREAM, CallContext::new(), after(DEFAULT_TIMEOUT)) => opened,
             () = &mut shutting_down => Err(StreamError::ShuttingDown),
         };
         match opened {
-            Ok(stream) => break stream.into_split(),
+            Ok(stream) => break (stream.services, stream.into_split()),
             // Each subscription has its own deadline.
             Err(StreamError::NotConnected(_)) if !lock(&ending.0).open.is_empty() => {}
             Err(error) => return ending.end(call_error(&error.into())),
@@ -262,7 +301,9 @@ async fn run(
     };
     let writing = async {
         for (id, body) in unsent {
-            Frame { kind: Kind::Subscribe, id, body }.write(&mut writer).await?;
+            if let Some(frame) = ending.request(id, body, services) {
+                frame.write(&mut writer).await?;
+            }
         }
         writer.flush().await?;
         let mut drained = std::pin::pin!(drained);
@@ -273,7 +314,11 @@ async fn run(
                 () = &mut drained => None,
             };
             let Some(frame) = frame else { break };
-            if frame.kind != Kind::Subscribe || lock(&ending.0).open.contains_key(&frame.id) {
+            let frame = match frame.kind {
+                Kind::Subscribe => ending.request(frame.id, frame.body, services),
+                _ => Some(frame),
+            };
+            if let Some(frame) = frame {
                 frame.write(&mut writer).await?;
             }
             if queue.is_empty() {
@@ -290,12 +335,9 @@ async fn run(
 
 fn call_error(error: &io::Error) -> CallError {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-        Some(StreamError::NoHandler) => CallError::NoHandler,
-        Some(StreamError::ShuttingDown) => CallError::ShuttingDown,
-        Some(StreamError::Unsupported) => CallError::Unsupported,
-        Some(StreamError::TooMany) => CallError::TooMany,
-        Some(StreamError::NotConnected(reason)) => CallError::NotConnected(reason.clone()),
-        Some(StreamError::ConnectionLost(reason)) => CallError::ConnectionLost(reason.clone()),
-        _ => CallError::ConnectionLost(AssociationError::Protocol(error.to_string())),
+        None | Some(StreamError::Dropped | StreamError::Reset(_)) => {
+            CallError::ConnectionLost(AssociationError::Protocol(error.to_string()))
+        }
+        Some(error) => error.clone().into(),
     }
 }

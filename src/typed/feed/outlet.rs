@@ -14,9 +14,10 @@ use tokio::task::{coop, yield_now};
 use tokio::time::{Instant, timeout_at};
 
 use super::batch::Batch;
-use super::frame::{HEADER, Kind, SHUTTING_DOWN};
 use crate::node::{Node, OpenSubscription};
+use crate::peer::handler::Failure;
 use crate::typed::cbor::Arrays;
+use crate::typed::frame::{HEADER, Kind, SHUTTING_DOWN};
 use crate::wire::frame::{CHUNK, PIECE};
 
 /// How long a shutdown waits for more credit. Items with credit have no time limit, or a busy host would lose them.
@@ -44,18 +45,20 @@ pub(super) struct Out {
     pub(super) arrays: Arrays,
     /// The length of the last batch. The next one is likely to be the same.
     pub(super) batch_len: usize,
+    pub(super) outcome: Result<(), Failure>,
 }
 
 /// The shutdown has ended a subscription before its stream did.
 struct Interrupted;
 
 impl Out {
-    /// Sends what `handler` returns.
-    pub(super) async fn serve<S: Stream<Item: Serialize>>(
+    /// Sends what `handler` returns. `split` tells an item from an error that ends them.
+    pub(super) async fn serve<S: Stream, T: Serialize, E: Serialize>(
         mut self,
-        handler: impl Future<Output = Result<S, impl Serialize>>,
+        handler: impl Future<Output = Result<S, E>>,
+        split: impl Fn(S::Item) -> Result<T, E> + Copy,
         finite: bool,
-    ) {
+    ) -> Result<(), Failure> {
         let open = OpenSubscription::new(&self.node, finite);
         let _finite = self.finite.upgrade().filter(|_| finite);
         let shutting_down = self.node.shutting_down();
@@ -67,8 +70,9 @@ impl Out {
                 () = &mut stop => return Err(Interrupted),
             };
             match items {
-                Ok(items) => self.forward(pin!(items), stop).await?,
+                Ok(items) => self.forward(pin!(items), split, stop).await?,
                 Err(error) => {
+                    self.outcome = Err(Failure::APPLICATION);
                     if let Some(mut batch) = Batch::new(&self.frames, self.id, 0).await {
                         batch.push_value(Kind::Error, &error, self.arrays);
                     }
@@ -82,12 +86,15 @@ impl Out {
             if self.finite.strong_count() > 1 {
                 self.send_text(Kind::Failed, SHUTTING_DOWN).await;
             }
+            return Err(Failure::SHUTTING_DOWN);
         }
+        self.outcome
     }
 
-    async fn forward(
+    async fn forward<S: Stream, T: Serialize, E: Serialize>(
         &mut self,
-        mut items: Pin<&mut impl Stream<Item: Serialize>>,
+        mut items: Pin<&mut S>,
+        split: impl Fn(S::Item) -> Result<T, E> + Copy,
         mut stop: Pin<&mut impl Future<Output = ()>>,
     ) -> Result<(), Interrupted> {
         let _ = self.accepted.send(self.id).await;
@@ -102,7 +109,7 @@ impl Out {
                 () = &mut stop => break,
                 next = next => next,
             };
-            if !self.send_batch(next, items.as_mut(), u64::MAX).await {
+            if !self.send_batch(next, items.as_mut(), split, u64::MAX).await {
                 return Ok(());
             }
         }
@@ -122,7 +129,7 @@ impl Out {
                 Poll::Ready(next) => Poll::Ready(Ok(next)),
             });
             let next = ready.await?;
-            if !self.send_batch(next, items.as_mut(), limit).await {
+            if !self.send_batch(next, items.as_mut(), split, limit).await {
                 return Ok(());
             }
         }
@@ -139,10 +146,11 @@ impl Out {
 
     /// Sends `next`, and the items that are ready while the used credit is below `limit`. Returns whether the subscription
     /// goes on.
-    async fn send_batch<S: Stream<Item: Serialize>>(
+    async fn send_batch<S: Stream, T: Serialize, E: Serialize>(
         &mut self,
         mut next: Option<S::Item>,
         mut items: Pin<&mut S>,
+        split: impl Fn(S::Item) -> Result<T, E>,
         limit: u64,
     ) -> bool {
         let Some(mut batch) = Batch::new(&self.frames, self.id, self.batch_len).await else {
@@ -153,11 +161,20 @@ impl Out {
         let sharing = if self.frames.capacity() == 0 { self.frames.strong_count() / 2 } else { 1 };
         let room = CHUNK / sharing.max(1);
         for count in 1.. {
-            let Some(item) = next else {
-                batch.push_text(Kind::End, "");
-                return false;
+            let header = match next.map(&split) {
+                Some(Ok(item)) => batch.push_value(Kind::Item, &item, self.arrays),
+                Some(Err(error)) => {
+                    batch.push_value(Kind::Error, &error, self.arrays);
+                    self.outcome = Err(Failure::APPLICATION);
+                    return false;
+                }
+                None => {
+                    batch.push_text(Kind::End, "");
+                    return false;
+                }
             };
-            let Some(header) = batch.push_value(Kind::Item, &item, self.arrays) else {
+            let Some(header) = header else {
+                self.outcome = Err(Failure::FAILED);
                 return false;
             };
             self.used += header.cost();

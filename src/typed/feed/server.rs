@@ -12,26 +12,30 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use super::Feeds;
-use super::frame::{
-    Frame, Kind, MAX_REQUEST, MAX_SUBSCRIPTIONS, Run, SHUTTING_DOWN, WINDOW, breach,
-};
 use super::outlet::Out;
+use crate::context::CallContext;
 use crate::node::Node;
 use crate::peer::Peer;
 use crate::peer::byte_stream::{ByteStream, StreamReader};
-use crate::peer::handler::{PANICKED, finish};
+use crate::peer::handler::{Failure, RequestKind};
 use crate::typed::cbor::Arrays;
+use crate::typed::frame::{
+    Frame, Kind, MAX_REQUEST, MAX_SUBSCRIPTIONS, Run, SHUTTING_DOWN, WINDOW, breach,
+};
+use crate::typed::serving;
 use crate::wire::codec::Fields;
+use crate::wire::context::MAX_ENCODED;
 
 /// How many batches of frames may wait for the stream, for all subscriptions together.
 const QUEUE: usize = 16;
 
 pub(super) type Handler = Box<dyn Fn(Peer, Bytes, Out) -> Handling + Send + Sync>;
-pub(super) type Handling = Pin<Box<dyn Future<Output = ()> + Send>>;
+pub(super) type Handling = Pin<Box<dyn Future<Output = Result<(), Failure>> + Send>>;
 
 pub(super) async fn serve(stream: ByteStream, feeds: Weak<Feeds>, node: Arc<Node>) {
     let from = stream.peer().clone();
     let arrays = if stream.packed { Arrays::Packed } else { Arrays::Plain };
+    let services = stream.services;
     let (reader, writer) = stream.into_split();
     let (mut reader, mut writer) = (BufReader::new(reader), BufWriter::new(writer));
     let (frames, mut queue) = mpsc::channel::<Bytes>(QUEUE);
@@ -46,7 +50,7 @@ pub(super) async fn serve(stream: ByteStream, feeds: Weak<Feeds>, node: Arc<Node
         };
         tokio::select! {
             biased;
-            read = dispatch(&mut reader, &node, &from, &feeds, weak_frames, accepted, arrays) => read,
+            read = dispatch(&mut reader, &node, &from, &feeds, weak_frames, accepted, (arrays, services)) => read,
             never = open => never,
         }
     };
@@ -87,22 +91,31 @@ async fn dispatch(
     feeds: &Weak<Feeds>,
     frames: mpsc::WeakSender<Bytes>,
     accepted: mpsc::Sender<u64>,
-    arrays: Arrays,
+    (arrays, services): (Arrays, bool),
 ) -> io::Result<()> {
     let (mut tasks, mut open) = (JoinSet::new(), HashMap::new());
     let finite = Arc::new(());
     let mut run = Run::default();
     loop {
         let Some(Frame { kind, id, mut body }) = run.next() else {
-            let Some(next) = Run::read(reader, MAX_REQUEST).await? else { return Ok(()) };
+            let Some(next) = Run::read(reader, MAX_REQUEST + MAX_ENCODED + 3).await? else {
+                return Ok(());
+            };
             run = next;
             continue;
         };
         while tasks.try_join_next().is_some() {}
         match kind {
-            Kind::Subscribe if open.len() < MAX_SUBSCRIPTIONS && !open.contains_key(&id) => {
+            Kind::Subscribe | Kind::SubscribeWithContext
+                if open.len() < MAX_SUBSCRIPTIONS && !open.contains_key(&id) =>
+            {
                 let mut fields = Fields::of(&body);
-                let name = fields.text("").map_err(|_| breach("a malformed request"))?;
+                let malformed = |_| breach("a malformed request");
+                let context = match kind {
+                    Kind::Subscribe => CallContext::new(),
+                    _ => CallContext::decode(fields.bytes().map_err(malformed)?),
+                };
+                let name = fields.text("").map_err(malformed)?;
                 // The end of the byte stream is on its way to the subscriber.
                 let Some(frames) = frames.upgrade() else { continue };
                 let handler = match node.is_running() {
@@ -120,16 +133,23 @@ async fn dispatch(
                     used: 0,
                     arrays,
                     batch_len: 0,
+                    outcome: Ok(()),
                 };
-                let (from, request) = (from.clone(), body.slice_ref(fields.rest()));
+                let (from, name) = (from.clone().with_received(context), name.to_owned());
+                let request = body.slice_ref(fields.rest());
                 let task = tasks.spawn(async move {
                     let handler = match handler {
                         Ok(handler) => handler,
                         Err(reason) => return out.send_text(Kind::NoHandler, reason).await,
                     };
                     let own = out.clone();
-                    if finish(move || handler(from, request, own)).await.is_none() {
-                        out.send_text(Kind::Failed, PANICKED).await;
+                    let handle = move |from| handler(from, request, own);
+                    match serving::serve((RequestKind::Feed, &name), from, handle).await {
+                        Some((Kind::Refused, text)) if !services => {
+                            out.send_text(Kind::Failed, &text).await
+                        }
+                        Some((kind, text)) => out.send_text(kind, &text).await,
+                        None => {}
                     }
                 });
                 open.insert(id, (task, credit));

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use super::frame::WINDOW;
+use crate::typed::frame::WINDOW;
 
 const MAX_WINDOW: u64 = 1 << 20;
 /// By how much the windows of a node may grow together.

@@ -1,4 +1,4 @@
-//! The frames on the byte stream of subscriptions.
+//! The frames on the byte stream of subscriptions, and on those of typed streams.
 
 use std::io;
 
@@ -7,6 +7,7 @@ use serde::Serialize;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 use crate::error::{AssociationError, CallError};
+use crate::peer::call::unsendable;
 use crate::text::escape_truncated;
 use crate::typed::cbor::{self, Arrays};
 use crate::wire::FrameError;
@@ -20,6 +21,10 @@ pub(super) const MAX_REQUEST: usize = 64 * 1024;
 pub(super) const MAX_SUBSCRIPTIONS: usize = 4096;
 /// The reason with which a server that shuts down refuses or ends a subscription, while it drains others.
 pub(super) const SHUTTING_DOWN: &str = "the node is shutting down";
+/// The reason with which a server ends a stream at its deadline.
+pub(super) const DEADLINE_PASSED: &str = "the deadline has passed";
+/// The reason with which a subscriber ends a subscription whose context the server would lose.
+pub(super) const UNSUPPORTED: &str = "the peer takes no context";
 /// Small frames are read in runs of up to this size. Larger ones bypass the buffer.
 pub(super) const READ_BUFFER: usize = 16 * 1024;
 pub(super) const HEADER: usize = 13;
@@ -36,6 +41,9 @@ pub(super) enum Kind {
     NoHandler = 7,
     Undecodable = 8,
     Failed = 9,
+    /// Only for a peer with the extension.
+    SubscribeWithContext = 10,
+    Refused = 11,
 }
 
 pub(super) struct Frame {
@@ -69,8 +77,20 @@ impl Header {
     /// `None` if it is incomplete or of no known kind.
     fn decode(bytes: &[u8]) -> Option<Self> {
         use Kind::*;
-        const KINDS: [Kind; 10] =
-            [Subscribe, Credit, Cancel, Accepted, Item, End, Error, NoHandler, Undecodable, Failed];
+        const KINDS: [Kind; 12] = [
+            Subscribe,
+            Credit,
+            Cancel,
+            Accepted,
+            Item,
+            End,
+            Error,
+            NoHandler,
+            Undecodable,
+            Failed,
+            SubscribeWithContext,
+            Refused,
+        ];
         let mut header = &bytes.first_chunk::<HEADER>()?[..];
         let kind = *KINDS.get(usize::from(header.get_u8()))?;
         Some(Self { kind, id: header.get_u64(), len: header.get_u32() as usize })
@@ -132,6 +152,11 @@ impl Run {
         Ok(Some(Self { id, frames: frame.into() }))
     }
 
+    /// One frame that this node makes up itself.
+    pub(super) fn of(kind: Kind, text: &str) -> Self {
+        Self { id: 0, frames: Frame::encode(kind, text.as_bytes()) }
+    }
+
     pub(super) fn headers(&self) -> impl Iterator<Item = Header> {
         headers(&self.frames)
     }
@@ -153,6 +178,19 @@ impl Iterator for Run {
 }
 
 impl Frame {
+    /// A whole frame of a typed stream, whose id is always 0.
+    pub(super) fn encode(kind: Kind, body: &[u8]) -> Bytes {
+        [&Header { kind, id: 0, len: body.len() }.encode()[..], body].concat().into()
+    }
+
+    pub(super) fn encode_value(kind: Kind, value: &impl Serialize) -> Result<Bytes, CallError> {
+        let mut frame = BytesMut::zeroed(HEADER);
+        cbor::encode(value, &mut frame).map_err(unsendable)?;
+        let header = Header { kind, id: 0, len: frame.len() - HEADER };
+        frame[..HEADER].copy_from_slice(&header.encode());
+        Ok(frame.freeze())
+    }
+
     pub(super) fn header(&self) -> Header {
         Header { kind: self.kind, id: self.id, len: self.body.len() }
     }
@@ -164,7 +202,10 @@ impl Frame {
         match self.kind {
             Kind::NoHandler if is_shutdown => CallError::ShuttingDown,
             Kind::Failed if is_shutdown => CallError::ConnectionLost(AssociationError::Goodbye),
+            Kind::Failed if self.body == DEADLINE_PASSED => CallError::DeadlinePassed,
+            Kind::NoHandler if self.body == UNSUPPORTED => CallError::Unsupported,
             Kind::NoHandler => CallError::NoHandler,
+            Kind::Refused => CallError::Refused(text()),
             Kind::Undecodable => CallError::QuestionRefused(text()),
             _ => CallError::Failed(text()),
         }

@@ -1,0 +1,147 @@
+//! [`CallContext`]: what a caller attaches to its requests.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::error::ContextTooLarge;
+use crate::tasks::after;
+use crate::wire::context::{self as wire, Values};
+
+/// Named values, such as a request id or a token, and a deadline. A caller attaches them with
+/// [`with_context`](crate::ClusterTransport::with_context), and a handler reads them with [`Peer::context`](crate::Peer::context).
+///
+/// ```
+/// use std::time::Duration;
+/// use cluster_quic::{CallContext, ClusterTransport, Config, InProcessNetwork, Method};
+///
+/// const FRONT: Method<(), String> = Method::new("shop/front");
+/// const BACK: Method<(), String> = Method::new("shop/back");
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let (network, config) = (InProcessNetwork::new(), || Config::builder("demo").build());
+/// # let a = ClusterTransport::in_process(config()?, &network, "a")?;
+/// # let b = ClusterTransport::in_process(config()?, &network, "b")?;
+/// BACK.serve(&a, |from, ()| async move { Ok(from.context().get("request").unwrap_or("none").into()) })?;
+/// // The nested call gets the values, and what is left of the 60 s.
+/// FRONT.serve_with(&b, b.downgrade(), |node, from, ()| async move {
+///     Ok(BACK.call(node.with_context(from.context()), &from, &()).await?)
+/// })?;
+///
+/// let context = CallContext::new().with("request", "17")?.within(Duration::from_secs(60));
+/// assert_eq!(FRONT.call(a.with_context(&context), b.address(), &()).await?, "17");
+/// # Ok(())
+/// # }
+/// ```
+///
+/// Topics carry the values, but no deadline. A node of 0.1.1 or earlier takes no values: calls and streams then fail with
+/// `Unsupported`, and so does a tell, or it is reported lost. `Debug` shows only the names, because values may be secret.
+#[derive(Clone, Default)]
+#[doc(alias("metadata", "headers", "baggage", "deadline"))]
+pub struct CallContext {
+    /// `None` if there are none, so that a clone costs nothing.
+    values: Option<Arc<Values>>,
+    deadline: Option<Instant>,
+}
+
+impl CallContext {
+    /// The limit in bytes on all names and values together. Each pair counts 8 more.
+    pub const MAX_SIZE: usize = wire::MAX_CONTEXT;
+
+    /// Makes one without values and without a deadline.
+    pub const fn new() -> Self {
+        Self { values: None, deadline: None }
+    }
+
+    /// Sets a value, and replaces an earlier one of that name.
+    ///
+    /// # Errors
+    /// [`ContextTooLarge`]: the context would exceed [`MAX_SIZE`](Self::MAX_SIZE).
+    pub fn with(
+        mut self,
+        name: impl Into<String>,
+        value: impl Into<String>,
+    ) -> Result<Self, ContextTooLarge> {
+        Arc::make_mut(self.values.get_or_insert_default()).insert(name.into(), value.into());
+        match wire::size(self.values()) {
+            ..=Self::MAX_SIZE => Ok(self),
+            size => Err(ContextTooLarge { size }),
+        }
+    }
+
+    /// Removes a value, such as a token that the next node must not get.
+    #[must_use]
+    pub fn without(mut self, name: &str) -> Self {
+        self.values.take_if(|values| {
+            Arc::make_mut(values).remove(name);
+            values.is_empty()
+        });
+        self
+    }
+
+    /// Sets the deadline, counted from now, unless there is an earlier one. It replaces a call's default of 10 s.
+    #[must_use]
+    pub fn within(self, limit: Duration) -> Self {
+        self.until(after(limit))
+    }
+
+    /// The value of this name.
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.values().get(name).map(String::as_str)
+    }
+
+    /// All names and values, sorted by name.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.values().iter().map(|(name, value)| (&**name, &**value))
+    }
+
+    /// The time until the deadline, if there is one. A method's handler always has one.
+    pub fn remaining(&self) -> Option<Duration> {
+        self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()))
+    }
+
+    pub(crate) fn received(values: Values, deadline: Option<Instant>) -> Self {
+        Self { values: (!values.is_empty()).then(|| Arc::new(values)), deadline }
+    }
+
+    /// From the extensions of a byte stream or a subscription.
+    pub(crate) fn decode(extensions: &[u8]) -> Self {
+        let (values, time_left) = wire::decode(extensions);
+        Self::received(values, time_left.map(after))
+    }
+
+    /// The extensions for a peer. `None` if it would lose values, because it does not read `contexts`.
+    pub(crate) fn encode(&self, contexts: bool) -> Option<bytes::BytesMut> {
+        let time_left = self.remaining().filter(|_| contexts);
+        (contexts || !self.has_values()).then(|| wire::encode(self.values(), time_left))
+    }
+
+    pub(crate) fn until(self, deadline: Instant) -> Self {
+        Self { deadline: Some(self.deadline.map_or(deadline, |own| own.min(deadline))), ..self }
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    pub(crate) fn has_values(&self) -> bool {
+        self.values.is_some()
+    }
+
+    pub(crate) fn values(&self) -> &Values {
+        static NONE: Values = Values::new();
+        self.values.as_deref().unwrap_or(&NONE)
+    }
+}
+
+impl fmt::Debug for CallContext {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CallContext")
+            .field("names", &self.values().keys())
+            .field("remaining", &self.remaining())
+            .finish()
+    }
+}

@@ -1,0 +1,97 @@
+//! The names of a node's handlers, and the error for a second one.
+
+use std::fmt;
+
+/// One of a node's handlers, for [`remove_handler`](crate::ClusterTransport::remove_handler). Each declaration converts into one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum HandlerId<'a> {
+    /// That of a [`Method`](crate::Method), or of `on_call` and its relatives.
+    Call(&'a str),
+    /// That of `on_stream`.
+    ByteStream(&'a str),
+    /// That of a [`Feed`](crate::Feed).
+    Feed(&'a str),
+    /// That of an [`Upload`](crate::Upload) or a [`Duplex`](crate::Duplex).
+    TypedStream(&'a str),
+    /// That of a [`Topic`](crate::Topic), or of `on_tell_at`.
+    TellsAt(&'a str),
+    /// That of `on_tell` and its relatives.
+    Tells,
+    /// That of a [`GossipTopic`](crate::GossipTopic).
+    GossipTopic(&'a str),
+    /// The inbox of `on_gossip`.
+    Gossip,
+    /// The hook of `on_dead_letter`.
+    DeadLetters,
+    /// The hook of `intercept_incoming`.
+    IncomingInterceptor,
+    /// The hook of `intercept_outgoing`.
+    OutgoingInterceptor,
+}
+
+impl fmt::Display for HandlerId<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Call(name) => write!(f, "the call `{name}`"),
+            Self::ByteStream(name) => write!(f, "the byte stream `{name}`"),
+            Self::Feed(name) => write!(f, "the feed `{name}`"),
+            Self::TypedStream(name) => write!(f, "the stream `{name}`"),
+            Self::TellsAt(name) => write!(f, "tells to `{name}`"),
+            Self::Tells => f.write_str("tells"),
+            Self::GossipTopic(name) => write!(f, "the gossip topic `{name}`"),
+            Self::Gossip => f.write_str("gossip"),
+            Self::DeadLetters => f.write_str("dead letters"),
+            Self::IncomingInterceptor => f.write_str("intercepting incoming requests"),
+            Self::OutgoingInterceptor => f.write_str("intercepting outgoing requests"),
+        }
+    }
+}
+
+/// This handler is set already. The message names it. [Remove](crate::ClusterTransport::remove_handler) it first to replace it.
+#[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("there already is a handler for {}", self.text())]
+#[non_exhaustive]
+pub struct HandlerExists {
+    /// Inline, because released programs may copy the error.
+    bytes: [u8; CAPACITY],
+    len: u8,
+}
+
+const CAPACITY: usize = 103;
+
+impl HandlerExists {
+    pub(crate) fn new(id: HandlerId<'_>) -> Self {
+        let mut text = id.to_string();
+        if text.len() > CAPACITY {
+            while text.len() > CAPACITY - '…'.len_utf8() {
+                text.pop();
+            }
+            text.push('…');
+        }
+        let mut bytes = [0; CAPACITY];
+        bytes[..text.len()].copy_from_slice(text.as_bytes());
+        Self { bytes, len: text.len() as u8 }
+    }
+
+    fn text(&self) -> &str {
+        str::from_utf8(&self.bytes[..self.len.into()]).unwrap_or_default()
+    }
+}
+
+impl fmt::Debug for HandlerExists {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "HandlerExists({})", self.text())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_name_is_truncated() {
+        let error = HandlerExists::new(HandlerId::Call(&"é".repeat(200))).to_string();
+        assert!(error.contains("the call `éé") && error.ends_with("é…"), "{error}");
+    }
+}

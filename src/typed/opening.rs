@@ -1,0 +1,178 @@
+//! [`Opening`]: a subscription or stream, until its handler has accepted it.
+
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::{Mutex, PoisonError};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::frame::{Frame, Kind};
+use super::receiver::{Ending, Errors, Inflow, Source};
+use super::stream::{FrameWriter, Outflow};
+use super::watch::Watch;
+use super::{MethodError, feed, stream};
+use crate::address::Address;
+use crate::context::CallContext;
+use crate::error::CallError;
+use crate::peer::Peer;
+use crate::peer::dyn_link::BoxFuture;
+use crate::peer::handler::{RequestKind, intercept};
+use crate::peer::limits::DEFAULT_TIMEOUT;
+use crate::tasks::{after, until};
+use crate::transport::WeakTransport;
+
+/// Opens a subscription to a [`Feed`](crate::Feed), an [`Upload`](crate::Upload) or a [`Duplex`](crate::Duplex). It begins when it is
+/// first polled, and waits up to 10 s until the handler has accepted. Dropping it cancels that.
+#[must_use = "await it to open the stream"]
+pub struct Opening<O, E = String> {
+    plan: Option<Plan>,
+    /// The mutex only makes it `Sync`.
+    running: Option<Mutex<BoxFuture<'static, Result<Opened, Ending>>>>,
+    errors: Errors<E>,
+    wrap: fn(Opened, Errors<E>) -> O,
+}
+
+pub(super) struct Opened {
+    pub(super) inflow: Inflow,
+    /// A subscription's is closed.
+    pub(super) outflow: Outflow,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Shape {
+    Feed { finite: bool },
+    Stream,
+}
+
+struct Plan {
+    name: &'static str,
+    shape: Shape,
+    node: WeakTransport,
+    to: Address,
+    request: Result<Bytes, CallError>,
+    within: Option<Duration>,
+    fail_fast: bool,
+}
+
+impl<O, E> Opening<O, E> {
+    pub(super) fn new(
+        errors: Errors<E>,
+        shape: Shape,
+        (node, to): (WeakTransport, &Address),
+        request: Result<Bytes, CallError>,
+        wrap: fn(Opened, Errors<E>) -> O,
+    ) -> Self {
+        let (name, to) = (errors.name, to.clone());
+        let plan = Plan { name, shape, node, to, request, within: None, fail_fast: false };
+        Self { plan: Some(plan), running: None, errors, wrap }
+    }
+
+    /// Sets a deadline for the whole stream, from its opening to its last item. Then the handler is cancelled too. By default only
+    /// the opening has a limit, unless the [context](crate::CallContext) has a deadline.
+    #[doc(alias("timeout", "deadline"))]
+    pub fn within(mut self, limit: Duration) -> Self {
+        self.plan.iter_mut().for_each(|plan| plan.within = Some(limit));
+        self
+    }
+
+    /// Fails as soon as the peer is unreachable, now and for as long as the stream is open; see
+    /// [`Call::fail_fast`](crate::Call::fail_fast). Without it, a dead peer shows after `idle_timeout`.
+    pub fn fail_fast(mut self) -> Self {
+        self.plan.iter_mut().for_each(|plan| plan.fail_fast = true);
+        self
+    }
+}
+
+impl<O, E> Future for Opening<O, E> {
+    type Output = Result<O, MethodError<E>>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        if let Some(plan) = self.plan.take() {
+            self.running = Some(Mutex::new(Box::pin(plan.run())));
+        }
+        let running = self.running.as_mut().expect("there is a plan until it runs");
+        let opened =
+            ready!(running.get_mut().unwrap_or_else(PoisonError::into_inner).as_mut().poll(cx));
+        let errors = self.errors;
+        Poll::Ready(opened.map(|opened| (self.wrap)(opened, errors)).map_err(|end| errors.of(end)))
+    }
+}
+
+impl<O, E> fmt::Debug for Opening<O, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Opening({})", self.errors.name)
+    }
+}
+
+impl Plan {
+    async fn run(self) -> Result<Opened, Ending> {
+        tokio::task::consume_budget().await;
+        let peer = self.node.peer_or_self(&self.to).map_err(CallError::from)?;
+        let (mut measured, hook) = peer.0.begin_request(Some(self.name));
+        let context = self.within.into_iter().fold(self.node.2.clone(), CallContext::within);
+        let deadline = context.deadline().unwrap_or_else(|| after(DEFAULT_TIMEOUT));
+        let kind = match self.shape {
+            Shape::Feed { .. } => RequestKind::Feed,
+            Shape::Stream => RequestKind::TypedStream,
+        };
+        let open = |context| self.open(&peer, context, deadline);
+        let outcome = |opened: &Result<_, _>| opened.as_ref().map(drop).map_err(Ending::failure);
+        let opened = until(
+            Some(deadline),
+            intercept(hook, (kind, self.name), &peer, context, open, outcome),
+        );
+        let opened = opened.await.unwrap_or(Ok(Err(CallError::DeadlinePassed.into())));
+        let mut opened = opened.unwrap_or_else(|stopped| Err(Ending::Call(stopped.into())));
+        match &mut opened {
+            Ok(opened) => opened.inflow.measured = measured,
+            Err(ending) => measured.end(Err(ending.failure())),
+        }
+        opened
+    }
+
+    async fn open(&self, peer: &Peer, context: CallContext, by: Instant) -> Result<Opened, Ending> {
+        let (request, failing_fast) = (self.request.clone()?, self.fail_fast.then_some(peer));
+        if let Some(reason) = failing_fast.and_then(|peer| peer.0.why_unreachable()) {
+            return Err(CallError::Unreachable { reason, sent: false }.into());
+        }
+        let deadline = context.deadline();
+        let (mut source, writer, first) = match self.shape {
+            Shape::Feed { finite } => {
+                let mut items = feed::subscribe(&self.node, peer, request, finite, context)?;
+                let mut watch = Watch::new(Some(by), failing_fast, false);
+                let first = watch.run(poll_fn(|cx| items.poll(cx))).await;
+                let first = first.map_err(|error| items.explain(error))??;
+                (Source::Feed(items), FrameWriter::closed(), Some(first))
+            }
+            Shape::Stream => {
+                let opening = stream::open(peer, self.name, context, by);
+                let (reader, writer) = Watch::new(None, failing_fast, false).run(opening).await??;
+                let sending = writer.send(Frame::encode(Kind::Subscribe, &request));
+                // If this fails, the reader learns why.
+                let _ = Watch::new(Some(by), failing_fast, true).run(sending).await?;
+                (Source::Stream(reader), writer, None)
+            }
+        };
+        let first = match first {
+            Some(first) => first,
+            None => {
+                let first = Watch::new(Some(by), failing_fast, true)
+                    .run(poll_fn(|cx| source.poll(cx)))
+                    .await;
+                first??.ok_or(CallError::Cancelled)?
+            }
+        };
+        if first.kind != Kind::Accepted {
+            return Err(first.into());
+        }
+        let watch = || Watch::new(deadline, failing_fast, true);
+        Ok(Opened {
+            inflow: Inflow::new(source, watch()),
+            outflow: Outflow { writer, watch: watch() },
+        })
+    }
+}

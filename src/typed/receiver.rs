@@ -1,0 +1,174 @@
+//! [`ItemReceiver`]: the items that arrive on a stream or subscription.
+
+use std::fmt;
+use std::future::poll_fn;
+use std::marker::PhantomData;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use futures_core::Stream;
+use serde::de::DeserializeOwned;
+use tokio::task::coop;
+
+use super::frame::{Frame, Kind};
+use super::stream::FrameReader;
+use super::watch::Watch;
+use super::{MethodError, cbor, feed};
+use crate::error::CallError;
+use crate::peer::handler::{Failure, Measured};
+
+/// Why no further item comes.
+#[derive(Clone)]
+pub(super) enum Ending {
+    /// Holds the encoded error.
+    Application(Bytes),
+    Call(CallError),
+}
+
+impl From<CallError> for Ending {
+    fn from(error: CallError) -> Self {
+        Self::Call(error)
+    }
+}
+
+impl From<Frame> for Ending {
+    fn from(frame: Frame) -> Self {
+        match frame.kind {
+            Kind::Error => Self::Application(frame.body),
+            _ => Self::Call(frame.error()),
+        }
+    }
+}
+
+impl Ending {
+    pub(super) fn failure(&self) -> Failure {
+        match self {
+            Self::Application(_) => Failure::APPLICATION,
+            Self::Call(error) => error.into(),
+        }
+    }
+}
+
+/// Makes the errors of one declaration. It has no bounds on `E`, because a released type has none.
+pub(super) struct Errors<E> {
+    pub(super) name: &'static str,
+    decode: fn(&[u8]) -> Result<E, String>,
+}
+
+impl<E> Clone for Errors<E> {
+    fn clone(&self) -> Self {
+        *self
+    }
+}
+
+impl<E> Copy for Errors<E> {}
+
+impl<E> Errors<E> {
+    pub(super) fn new(name: &'static str) -> Self
+    where
+        E: DeserializeOwned,
+    {
+        Self { name, decode: cbor::decode }
+    }
+
+    pub(super) fn of(self, ending: impl Into<Ending>) -> MethodError<E> {
+        let error = match ending.into() {
+            Ending::Call(error) => error,
+            Ending::Application(encoded) => match (self.decode)(&encoded) {
+                Ok(error) => return MethodError::Application(error),
+                Err(error) => CallError::Decode(error),
+            },
+        };
+        MethodError::Call { method: self.name, error }
+    }
+}
+
+pub(super) enum Source {
+    Feed(feed::Items),
+    Stream(FrameReader),
+}
+
+impl Source {
+    /// `None` after the last item.
+    #[inline]
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Frame>, CallError>> {
+        match self {
+            Self::Feed(items) => {
+                items.poll(cx).map_ok(|frame| (frame.kind != Kind::End).then_some(frame))
+            }
+            Self::Stream(frames) => frames.poll(cx),
+        }
+    }
+}
+
+/// Encoded items. After their end it holds nothing of the connection.
+pub(super) struct Inflow {
+    open: Option<(Source, Watch)>,
+    pub(super) measured: Measured,
+}
+
+impl Inflow {
+    pub(super) fn new(source: Source, watch: Watch) -> Self {
+        Self { open: Some((source, watch)), measured: Measured::default() }
+    }
+
+    #[inline]
+    pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Ending>> {
+        let Some((source, watch)) = &mut self.open else { return Poll::Ready(Ok(None)) };
+        let end = match ready!(watch.poll(cx, |cx| source.poll(cx))) {
+            Ok(Ok(Some(Frame { kind: Kind::Item, body, .. }))) => {
+                return Poll::Ready(Ok(Some(body)));
+            }
+            Ok(Ok(None)) => Ok(None),
+            Ok(Ok(Some(frame))) => Err(frame.into()),
+            Ok(Err(error)) | Err(error) => Err(Ending::Call(error)),
+        };
+        self.open = None;
+        self.measured.end(end.as_ref().map(drop).map_err(Ending::failure));
+        Poll::Ready(end)
+    }
+}
+
+/// The items that the other side of an [`Upload`](crate::Upload) or a [`Duplex`](crate::Duplex) sends, as a `Stream`.
+///
+/// It ends without an error only if the sender has finished. After an error it ends, unless only one item could not be decoded.
+/// Dropping it makes the sender's next writes fail.
+#[must_use = "dropping it stops the sender"]
+pub struct ItemReceiver<T, E = String> {
+    inflow: Inflow,
+    pub(super) errors: Errors<E>,
+    types: PhantomData<fn(T)>,
+}
+
+impl<T, E> ItemReceiver<T, E> {
+    pub(super) fn new(inflow: Inflow, errors: Errors<E>) -> Self {
+        Self { inflow, errors, types: PhantomData }
+    }
+}
+
+impl<T: DeserializeOwned, E> ItemReceiver<T, E> {
+    /// Waits for the next item, as `StreamExt::next` does. Cancel-safe.
+    pub async fn recv(&mut self) -> Option<Result<T, MethodError<E>>> {
+        poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
+    }
+}
+
+impl<T: DeserializeOwned, E> Stream for ItemReceiver<T, E> {
+    type Item = Result<T, MethodError<E>>;
+
+    fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        let budget = ready!(coop::poll_proceed(cx));
+        let next = ready!(self.inflow.poll(cx));
+        budget.made_progress();
+        let decode = |item: Bytes| Ok(cbor::decode(&item).map_err(CallError::Decode)?);
+        let item = next.transpose().map(|item| item.and_then(decode));
+        Poll::Ready(item.map(|item| item.map_err(|ending| self.errors.of(ending))))
+    }
+}
+
+impl<T, E> fmt::Debug for ItemReceiver<T, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ItemReceiver({})", self.errors.name)
+    }
+}

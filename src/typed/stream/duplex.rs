@@ -1,0 +1,124 @@
+//! [`Duplex`]: a typed RPC with a stream in each direction.
+
+use std::marker::PhantomData;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::{Cancel, ItemSender, Last};
+use crate::address::Address;
+use crate::error::HandlerExists;
+use crate::peer::Peer;
+use crate::transport::{ClusterTransport, WeakTransport};
+use crate::typed::opening::Opened;
+use crate::typed::{ItemReceiver, Opening, declaration};
+
+/// An RPC with the request `Q`, after which the caller sends items `T` and the handler items `R`. Either side may end its items with the
+/// application's error `E`. Limits and shutdown are those of an [`Upload`](crate::Upload).
+///
+/// Each direction has its own backpressure. So receive while you send, or both sides may wait for each other.
+///
+/// ```
+/// use cluster_quic::{ClusterTransport, Config, Duplex, InProcessNetwork};
+///
+/// const SCALE: Duplex<u32, u32, u32> = Duplex::new("math/scale");
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let (network, config) = (InProcessNetwork::new(), || Config::builder("demo").build());
+/// # let a = ClusterTransport::in_process(config()?, &network, "a")?;
+/// # let b = ClusterTransport::in_process(config()?, &network, "b")?;
+/// SCALE.serve(&b, |_from, factor, mut numbers, mut products| async move {
+///     while let Some(number) = numbers.recv().await {
+///         products.send(&number?.checked_mul(factor).ok_or("overflow")?).await?;
+///     }
+///     Ok(())
+/// })?;
+///
+/// let (mut numbers, mut products) = SCALE.open(&a, b.address(), &2).await?;
+/// numbers.send(&21).await?;
+/// assert_eq!(products.recv().await, Some(Ok(42)));
+/// numbers.finish().await?;
+/// assert_eq!(products.recv().await, None);
+/// # Ok(())
+/// # }
+/// ```
+#[doc(alias("bidirectional", "bidi_streaming"))]
+pub struct Duplex<Q, T, R, E = String> {
+    name: &'static str,
+    types: PhantomData<fn(Q, T, R, E)>,
+}
+
+declaration!(Duplex<Q, T, R, E> is TypedStream);
+
+type Halves<T, R, E> = (ItemSender<T, E>, ItemReceiver<R, E>);
+
+impl<Q, T, R, E> Duplex<Q, T, R, E> {
+    /// Opens a stream to the node at `to`, which may be this node itself.
+    pub fn open(
+        self,
+        node: impl Into<WeakTransport>,
+        to: &Address,
+        request: &Q,
+    ) -> Opening<Halves<T, R, E>, E>
+    where
+        Q: Serialize,
+        E: DeserializeOwned,
+    {
+        super::opening(
+            self.name,
+            (node.into(), to),
+            request,
+            |Opened { inflow, outflow }, errors| {
+                (ItemSender::new(outflow, errors), ItemReceiver::new(inflow, errors))
+            },
+        )
+    }
+
+    /// Sets the handler, which gets the caller, the request, the caller's items and a sender. Its result ends its items.
+    ///
+    /// It has a task of its own, which ends if the deadline passes, the connection ends, or the caller drops both halves. If the caller
+    /// has finished its items, the handler may first read them.
+    ///
+    /// # Errors
+    /// [`HandlerExists`]: this name already has a handler.
+    pub fn serve<F, A>(self, node: &ClusterTransport, handler: F) -> Result<(), HandlerExists>
+    where
+        Q: DeserializeOwned + Send + 'static,
+        T: 'static,
+        R: 'static,
+        E: Serialize + DeserializeOwned + 'static,
+        F: Fn(Peer, Q, ItemReceiver<T, E>, ItemSender<R, E>) -> A + Send + Sync + 'static,
+        A: Future<Output = Result<(), E>> + Send + 'static,
+    {
+        super::serve(node, self.name, Cancel::AfterReading, move |from, request, items, outflow| {
+            let sender = ItemSender::new(outflow, items.errors);
+            let handling = handler(from, request, items, sender);
+            async { Last::of(handling.await.map(|()| None::<()>)) }
+        })
+    }
+
+    /// Like [`serve`](Self::serve), and passes the handler a clone of `state`.
+    ///
+    /// # Errors
+    /// [`HandlerExists`]: this name already has a handler.
+    pub fn serve_with<S, F, A>(
+        self,
+        node: &ClusterTransport,
+        state: S,
+        handler: F,
+    ) -> Result<(), HandlerExists>
+    where
+        Q: DeserializeOwned + Send + 'static,
+        T: 'static,
+        R: 'static,
+        E: Serialize + DeserializeOwned + 'static,
+        S: Clone + Send + Sync + 'static,
+        F: Fn(S, Peer, Q, ItemReceiver<T, E>, ItemSender<R, E>) -> A + Send + Sync + 'static,
+        A: Future<Output = Result<(), E>> + Send + 'static,
+    {
+        self.serve(node, move |from, request, items, out| {
+            handler(state.clone(), from, request, items, out)
+        })
+    }
+}

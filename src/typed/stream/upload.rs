@@ -1,0 +1,231 @@
+//! [`Upload`]: a typed RPC whose request is followed by a stream.
+
+use std::fmt;
+use std::future::poll_fn;
+use std::marker::PhantomData;
+
+use bytes::Bytes;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use super::{Cancel, Last, Outflow};
+use crate::address::Address;
+use crate::error::{CallError, HandlerExists};
+use crate::peer::Peer;
+use crate::transport::{ClusterTransport, WeakTransport};
+use crate::typed::frame::{Frame, Kind};
+use crate::typed::opening::Opened;
+use crate::typed::receiver::{Ending, Errors, Inflow};
+use crate::typed::{ItemReceiver, MethodError, Opening, cbor, declaration};
+
+/// An RPC whose request `Q` is followed by any number of items `T`. The handler responds with one `R`, or the application's error
+/// `E`. The types can change as for a [`Method`](crate::Method).
+///
+/// Each upload has a [`ByteStream`](crate::ByteStream) of its own, with its backpressure and its limits. An item may have 16 MiB.
+/// A [shutdown](ClusterTransport::shutdown) waits for it as for a call.
+///
+/// ```
+/// use cluster_quic::{ClusterTransport, Config, InProcessNetwork, Upload};
+///
+/// const STORE: Upload<String, Vec<u8>, usize> = Upload::new("files/store");
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let (network, config) = (InProcessNetwork::new(), || Config::builder("demo").build());
+/// # let a = ClusterTransport::in_process(config()?, &network, "a")?;
+/// # let b = ClusterTransport::in_process(config()?, &network, "b")?;
+/// STORE.serve(&b, |_from, _name, mut chunks| async move {
+///     let mut size = 0;
+///     while let Some(chunk) = chunks.recv().await {
+///         size += chunk?.len();
+///     }
+///     Ok(size)
+/// })?;
+///
+/// let mut upload = STORE.open(&a, b.address(), &"input".into()).await?;
+/// for _ in 0..3 {
+///     upload.send(&vec![0; 1000]).await?;
+/// }
+/// assert_eq!(upload.finish().await?, 3000);
+/// # Ok(())
+/// # }
+/// ```
+#[doc(alias("client_streaming", "file_transfer"))]
+pub struct Upload<Q, T, R, E = String> {
+    name: &'static str,
+    types: PhantomData<fn(Q, T, R, E)>,
+}
+
+declaration!(Upload<Q, T, R, E> is TypedStream);
+
+impl<Q, T, R, E> Upload<Q, T, R, E> {
+    /// Begins an upload to the node at `to`, which may be this node itself.
+    pub fn open(
+        self,
+        node: impl Into<WeakTransport>,
+        to: &Address,
+        request: &Q,
+    ) -> Opening<Uploading<T, R, E>, E>
+    where
+        Q: Serialize,
+        E: DeserializeOwned,
+    {
+        super::opening(
+            self.name,
+            (node.into(), to),
+            request,
+            |Opened { inflow, outflow }, errors| {
+                let response = Response { inflow, item: None, end: None };
+                Uploading { outflow, response, errors, types: PhantomData }
+            },
+        )
+    }
+
+    /// Sets the handler, which gets the caller, the request and the items. It has a task of its own, which ends if the caller
+    /// cancels, its deadline passes or the connection ends.
+    ///
+    /// # Errors
+    /// [`HandlerExists`]: this name already has a handler.
+    pub fn serve<F, A>(self, node: &ClusterTransport, handler: F) -> Result<(), HandlerExists>
+    where
+        Q: DeserializeOwned + Send + 'static,
+        T: 'static,
+        R: Serialize + 'static,
+        E: Serialize + DeserializeOwned + 'static,
+        F: Fn(Peer, Q, ItemReceiver<T, E>) -> A + Send + Sync + 'static,
+        A: Future<Output = Result<R, E>> + Send + 'static,
+    {
+        super::serve(node, self.name, Cancel::AtOnce, move |from, request, items, _| {
+            let handling = handler(from, request, items);
+            async { Last::of(handling.await.map(Some)) }
+        })
+    }
+
+    /// Like [`serve`](Self::serve), and passes the handler a clone of `state`.
+    ///
+    /// # Errors
+    /// [`HandlerExists`]: this name already has a handler.
+    pub fn serve_with<S, F, A>(
+        self,
+        node: &ClusterTransport,
+        state: S,
+        handler: F,
+    ) -> Result<(), HandlerExists>
+    where
+        Q: DeserializeOwned + Send + 'static,
+        T: 'static,
+        R: Serialize + 'static,
+        E: Serialize + DeserializeOwned + 'static,
+        S: Clone + Send + Sync + 'static,
+        F: Fn(S, Peer, Q, ItemReceiver<T, E>) -> A + Send + Sync + 'static,
+        A: Future<Output = Result<R, E>> + Send + 'static,
+    {
+        self.serve(node, move |from, request, items| handler(state.clone(), from, request, items))
+    }
+}
+
+/// An [`Upload`] in progress. Dropping it cancels the handler, which never takes that for the end of the items.
+#[must_use = "dropping it cancels the upload"]
+pub struct Uploading<T, R, E = String> {
+    outflow: Outflow,
+    response: Response,
+    errors: Errors<E>,
+    types: PhantomData<fn(T, R)>,
+}
+
+struct Response {
+    inflow: Inflow,
+    item: Option<Bytes>,
+    end: Option<Result<Bytes, Ending>>,
+}
+
+impl Response {
+    /// Cancel-safe, and returns the same each time.
+    async fn get(&mut self) -> Result<Bytes, Ending> {
+        loop {
+            if let Some(end) = &self.end {
+                return end.clone();
+            }
+            match poll_fn(|cx| self.inflow.poll(cx)).await {
+                Ok(Some(item)) if self.item.is_none() => self.item = Some(item),
+                Ok(None) if self.item.is_some() => self.end = self.item.take().map(Ok),
+                Ok(_) => {
+                    self.end =
+                        Some(Err(CallError::Decode("it is no single response".into()).into()))
+                }
+                Err(ending) => self.end = Some(Err(ending)),
+            }
+        }
+    }
+}
+
+impl<T, R, E> Uploading<T, R, E> {
+    /// Sends an item, and waits while the handler reads slowly. If you cancel this, the item is sent whole or not at all.
+    ///
+    /// # Errors
+    /// The item cannot be encoded, the handler has returned an error, or the stream has ended. With [`CallError::Cancelled`] the
+    /// handler may have responded early, which [`finish`](Self::finish) tells.
+    pub fn send(
+        &mut self,
+        item: &T,
+    ) -> impl Future<Output = Result<(), MethodError<E>>> + Send + use<'_, T, R, E>
+    where
+        T: Serialize,
+    {
+        let frame = Frame::encode_value(Kind::Item, item);
+        async {
+            let ending = match async { self.outflow.send(frame?).await }.await {
+                Ok(()) => return Ok(()),
+                Err(error @ CallError::Cancelled) => {
+                    self.response.get().await.err().unwrap_or(error.into())
+                }
+                Err(error) => error.into(),
+            };
+            Err(self.errors.of(ending))
+        }
+    }
+
+    /// Ends the items, and waits for the response.
+    ///
+    /// # Errors
+    /// The handler's error, or why there is no response.
+    pub async fn finish(self) -> Result<R, MethodError<E>>
+    where
+        R: DeserializeOwned,
+    {
+        self.end(Ok(Bytes::new())).await
+    }
+
+    /// Ends the items with the application's error, which the handler gets after them, and waits for its response.
+    ///
+    /// # Errors
+    /// The handler's error, or why there is no response.
+    pub fn fail(
+        self,
+        error: &E,
+    ) -> impl Future<Output = Result<R, MethodError<E>>> + Send + use<T, R, E>
+    where
+        R: DeserializeOwned,
+        E: Serialize,
+    {
+        self.end(Frame::encode_value(Kind::Error, error))
+    }
+
+    async fn end(self, last: Result<Bytes, CallError>) -> Result<R, MethodError<E>>
+    where
+        R: DeserializeOwned,
+    {
+        let Self { outflow, mut response, errors, .. } = self;
+        let last = last.map_err(|error| errors.of(error))?;
+        // If this fails, the response says why.
+        let _ = outflow.finish(last).await;
+        let response = response.get().await.map_err(|ending| errors.of(ending))?;
+        cbor::decode(&response).map_err(|error| errors.of(CallError::Decode(error)))
+    }
+}
+
+impl<T, R, E> fmt::Debug for Uploading<T, R, E> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Uploading({})", self.errors.name)
+    }
+}

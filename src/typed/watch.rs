@@ -1,0 +1,76 @@
+//! Ends the waits of a stream or subscription: at its deadline, or if it fails fast and the peer is unreachable.
+
+use std::future::{pending, poll_fn};
+use std::pin::pin;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::task::{Context, Poll};
+
+use tokio::time::Instant;
+
+use crate::error::CallError;
+use crate::peer::Peer;
+use crate::peer::dyn_link::BoxFuture;
+use crate::tasks::until;
+
+#[derive(Default)]
+pub(super) struct Watch {
+    deadline: Option<Instant>,
+    /// The token has the connection probed while it is quiet.
+    failing_fast: Option<(Peer, Arc<()>)>,
+    /// Whether the stream is open.
+    on_link: bool,
+    /// The mutex only makes it `Sync`.
+    armed: Option<Mutex<BoxFuture<'static, CallError>>>,
+}
+
+impl Watch {
+    pub(super) fn new(
+        deadline: Option<Instant>,
+        failing_fast: Option<&Peer>,
+        on_link: bool,
+    ) -> Self {
+        let watched = |peer: &Peer| (peer.clone(), Arc::clone(&peer.0.limits().failing_fast));
+        Self { deadline, failing_fast: failing_fast.map(watched), on_link, armed: None }
+    }
+
+    /// Polls `work`, unless the deadline has passed. While that is pending, an unreachable peer is an error too.
+    #[inline]
+    pub(super) fn poll<T>(
+        &mut self,
+        cx: &mut Context<'_>,
+        work: impl FnOnce(&mut Context<'_>) -> Poll<T>,
+    ) -> Poll<Result<T, CallError>> {
+        if self.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+            return Poll::Ready(Err(CallError::DeadlinePassed));
+        }
+        match work(cx) {
+            Poll::Ready(done) => Poll::Ready(Ok(done)),
+            Poll::Pending if self.deadline.is_none() && self.failing_fast.is_none() => {
+                Poll::Pending
+            }
+            Poll::Pending => self.poll_armed(cx).map(Err),
+        }
+    }
+
+    pub(super) async fn run<F: Future>(&mut self, work: F) -> Result<F::Output, CallError> {
+        let mut work = pin!(work);
+        poll_fn(|cx| self.poll(cx, |cx| work.as_mut().poll(cx))).await
+    }
+
+    fn poll_armed(&mut self, cx: &mut Context<'_>) -> Poll<CallError> {
+        let armed = self.armed.get_or_insert_with(|| {
+            let (deadline, peer, sent) = (self.deadline, self.failing_fast.clone(), self.on_link);
+            let unreachable = async move {
+                let Some((peer, _)) = peer else { return pending().await };
+                CallError::Unreachable { reason: peer.0.unreachable(sent).await, sent }
+            };
+            let ended = async move { until(deadline, unreachable).await };
+            Mutex::new(Box::pin(async { ended.await.unwrap_or(CallError::DeadlinePassed) }))
+        });
+        let polled = armed.get_mut().unwrap_or_else(PoisonError::into_inner).as_mut().poll(cx);
+        if polled.is_ready() {
+            self.armed = None;
+        }
+        polled
+    }
+}
