@@ -1,5 +1,6 @@
 //! `cluster-quic`, run as a user runs it: each command, what it says, and its exit codes.
 
+mod call;
 mod certs;
 #[path = "../kit/events.rs"]
 mod events;

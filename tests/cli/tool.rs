@@ -59,7 +59,9 @@ pub(crate) fn run(dir: &Path, args: &[&str]) -> Ran {
         Ran { code: output.status.code(), out: text(output.stdout), err: text(output.stderr) };
     println!("$ cluster-quic {}\n{ran}", args.join(" "));
     assert!(!ran.err.contains("panicked"), "{ran}");
-    if !args.contains(&"--json") {
+    let for_scripts =
+        matches!(args.first(), Some(&("call" | "tell" | "subscribe"))) && !args.contains(&"--help");
+    if !args.contains(&"--json") && !for_scripts {
         for line in ran.out.lines().chain(ran.err.lines()) {
             // clap does not break its own.
             let clap = line.starts_with("error: ");

@@ -10,6 +10,8 @@ pub(crate) enum Failure {
     Usage(String),
     /// Something that the command checked, reached or loaded is wrong: exit code 1.
     Wrong(String),
+    /// With this exit code. The text is empty if the command has printed it.
+    Code(u8, String),
     /// Something is wrong, and the command has already printed what: exit code 1.
     Told,
     /// The program that read the output has closed it. This is no error: exit code 0.

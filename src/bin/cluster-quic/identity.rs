@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use cluster_quic::{Identity, Settings, cli_support};
+use cluster_quic::{DevCa, Identity, Settings, cli_support};
 
 use crate::failure::Failure;
 
@@ -98,6 +98,18 @@ impl IdentityArgs {
     pub(crate) fn load(&self) -> Result<Identity, Failure> {
         let Files { cert, key, ca } = self.files()?;
         Identity::from_pem_files(cert, key, ca).map_err(Failure::wrong)
+    }
+
+    /// Like [`load`](Self::load). If the folder holds just a development CA, that issues a certificate in memory.
+    pub(crate) fn load_or_issue(&self) -> Result<Identity, Failure> {
+        let dir = self.certs.as_deref().unwrap_or(Path::new(CERTS));
+        if self.files().is_err()
+            && names_in(dir).is_ok_and(|names| names.is_empty())
+            && let Ok(Some(ca)) = DevCa::load(dir)
+        {
+            return ca.identity(&["localhost"]).map_err(Failure::wrong);
+        }
+        self.load()
     }
 
     /// Returns the files that the options name.

@@ -121,7 +121,9 @@ impl RemoteMessageSink for Ignore {
 
 pub(crate) fn run(mut args: LoadArgs) -> Result<(), Failure> {
     crate::block_on(async {
-        visitor::locate(&mut args.target, &mut args.cluster, &args.identity, args.patience).await?;
+        let (settings, identity) = (args.identity.settings()?, args.identity.load()?);
+        visitor::locate(&mut args.target, &mut args.cluster, (&identity, &settings), args.patience)
+            .await?;
         load(&args).await
     })
 }

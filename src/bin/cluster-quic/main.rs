@@ -1,9 +1,10 @@
 //! The command-line tool for people who run clusters over this library (feature `cli`). It makes certificates,
-//! pings nodes, sends load, and runs a node.
+//! pings and calls nodes, sends load, and runs a node.
 //!
 //! This file reads the command line, runs the command, and turns its result into an exit code. Commands write to
 //! standard output with `writeln!`, because `println!` panics if the output is closed.
 
+mod call;
 mod certificate;
 mod certs;
 mod failure;
@@ -49,6 +50,12 @@ enum Command {
     Certs(certs::Certs),
     /// Find out how far one gets with a node, and why no further
     Ping(ping::Ping),
+    /// Call a method with JSON, and print its response
+    Call(call::Request),
+    /// Send JSON to a topic, and wait until it is handled
+    Tell(call::Request),
+    /// Subscribe to a feed, and print its items
+    Subscribe(call::Subscribe),
     /// Run a cluster node and watch it: members, peers, lanes, gossip's delay
     Node(node::NodeArgs),
     /// Send tells to a node, and see how gossip fares meanwhile
@@ -87,6 +94,9 @@ fn main() -> ExitCode {
     let result = match Cli::parse().command {
         Command::Certs(certs) => certs::run(&certs),
         Command::Ping(ping) => ping::run(ping),
+        Command::Call(request) => call::call(request),
+        Command::Tell(request) => call::tell(request),
+        Command::Subscribe(args) => call::subscribe(args),
         Command::Node(args) => node::run(args),
         Command::Load(args) => load::run(args),
         Command::Completions { shell } => completions(shell),
@@ -97,6 +107,13 @@ fn main() -> ExitCode {
         Err(Failure::Wrong(text)) => {
             say(&text);
             ExitCode::FAILURE
+        }
+        Err(Failure::Code(code, text)) => {
+            // On one line, for scripts.
+            if !text.is_empty() {
+                let _ = writeln!(std::io::stderr(), "cluster-quic: {text}");
+            }
+            ExitCode::from(code)
         }
         Err(Failure::Usage(text)) => {
             say(&text);

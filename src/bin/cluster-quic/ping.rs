@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use cluster_quic::{AssociationError, ClusterTransport, Event, Events, Identity, Peer};
+use cluster_quic::{AssociationError, ClusterTransport, Identity, Peer};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -24,7 +24,7 @@ use crate::identity::{IdentityArgs, between, duration};
 use crate::report::Line;
 use crate::stop::Stop;
 use crate::target::Target;
-use crate::visitor;
+use crate::visitor::{self, failed};
 use hint::{Known, explain};
 use outcome::{Outcome, Probes};
 use probe::Answer;
@@ -86,10 +86,12 @@ Exit codes: 0 associated, 1 not (the last line says why), 2 usage.";
 
 pub(crate) fn run(mut ping: Ping) -> Result<(), Failure> {
     crate::block_on(async {
+        let settings = ping.identity.settings()?;
+        let identity = ping.identity.load()?;
         visitor::locate(
             &mut ping.target,
             &mut ping.cluster,
-            &ping.identity,
+            (&identity, &settings),
             ping.timeout.min(PROBE),
         )
         .await?;
@@ -328,17 +330,4 @@ enum Asked {
     Nothing(Vec<SocketAddr>),
     /// The address cannot be reached. This was reported already.
     Refused,
-}
-
-/// Waits until a dial fails or the connection ends, and returns the reason.
-async fn failed(events: &mut Events) -> AssociationError {
-    loop {
-        match events.recv().await {
-            Some(Event::DialFailed { error, .. } | Event::PeerDown { reason: error, .. }) => {
-                return error;
-            }
-            Some(_) => {}
-            None => return AssociationError::ShuttingDown,
-        }
-    }
 }

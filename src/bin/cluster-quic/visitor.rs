@@ -1,17 +1,17 @@
-//! Addresses for `ping` and `load`, which join the visited node's cluster as a temporary node.
+//! Addresses for commands that join the visited node's cluster as a temporary node.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use aws_lc_rs::rand;
 use cluster_quic::{
-    Address, AssociationError, ClusterTransport, Config, ConfigBuilder, Event, Identity, Settings,
+    Address, AssociationError, ClusterTransport, Config, ConfigBuilder, Event, Events, Identity,
+    Settings,
 };
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use crate::failure::Failure;
-use crate::identity::IdentityArgs;
 use crate::report::tame;
 use crate::target::{SYSTEM, Target};
 
@@ -57,10 +57,9 @@ pub(crate) fn config(
 pub(crate) async fn locate(
     target: &mut Target,
     cluster: &mut Option<String>,
-    options: &IdentityArgs,
+    (identity, settings): (&Identity, &Settings),
     limit: Duration,
 ) -> Result<(), Failure> {
-    let settings = options.settings()?;
     *cluster = cluster.take().or(settings.cluster.clone());
     if target.system().is_some() {
         return Ok(());
@@ -68,14 +67,14 @@ pub(crate) async fn locate(
     let system = settings.system.as_deref().unwrap_or(SYSTEM);
     let guess = target.in_system(system).map_err(Failure::usage)?;
     *target = guess.clone().into();
-    let (identity, port) = (options.load()?, port(&guess)?);
+    let port = port(&guess)?;
     let Ok(to) = resolve(&guess, limit).await else { return Ok(()) };
     // The node's refusal names its cluster.
     for may_learn in [cluster.is_none(), false] {
         let name = cluster.clone().unwrap_or_else(|| system.into());
         let config =
-            config(system, &identity, &settings, &to, "ask").cluster(&name).advertise_port(port);
-        let node = ClusterTransport::bind(config.build().map_err(Failure::usage)?, &identity);
+            config(system, identity, settings, &to, "ask").cluster(&name).advertise_port(port);
+        let node = ClusterTransport::bind(config.build().map_err(Failure::usage)?, identity);
         let node = node.map_err(Failure::wrong)?;
         let (mut events, mut seeds) =
             (node.events(), node.seeds([&guess]).map_err(Failure::usage)?);
@@ -106,6 +105,19 @@ pub(crate) async fn locate(
         break;
     }
     Ok(())
+}
+
+/// Waits until a dial fails or the connection ends, and returns the reason.
+pub(crate) async fn failed(events: &mut Events) -> AssociationError {
+    loop {
+        match events.recv().await {
+            Some(Event::DialFailed { error, .. } | Event::PeerDown { reason: error, .. }) => {
+                return error;
+            }
+            Some(_) => {}
+            None => return AssociationError::ShuttingDown,
+        }
+    }
 }
 
 /// Returns the local IP address to bind, so that the socket can reach all of `to`. An IPv6 socket reaches IPv4

@@ -1,0 +1,232 @@
+//! The commands `call`, `tell` and `subscribe`: use a node's declarations with JSON. Payloads describe themselves, so they need no
+//! schema.
+
+mod json;
+
+use std::io::{self, Write};
+use std::time::Duration;
+
+use clap::Args;
+use cluster_quic::cli_support::escape_truncated;
+use cluster_quic::{
+    Address, CallContext, CallError, ClusterTransport, Feed, Method, MethodError, Topic,
+    WeakTransport,
+};
+use serde_json::Value;
+use tokio::time::timeout;
+
+use crate::failure::Failure;
+use crate::identity::{IdentityArgs, duration};
+use crate::stop::Stop;
+use crate::target::Target;
+use crate::visitor;
+use json::Json;
+
+/// The exit codes beyond those of every command.
+const APPLICATION_ERROR: u8 = 3;
+const NOT_HANDLED: u8 = 4;
+
+/// How long asking a node for its names, and saying goodbye, may take.
+const ASK: Duration = Duration::from_secs(2);
+const LEAVE: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Args)]
+#[command(after_help = AFTER_HELP)]
+pub(crate) struct Request {
+    /// The node: HOST:PORT, or akka.quic://SYSTEM@HOST:PORT as it advertises itself
+    #[arg(value_name = "ADDRESS")]
+    target: Target,
+
+    /// The name of the method, topic or feed
+    #[arg(id = "declaration", value_name = "NAME")]
+    name: String,
+
+    /// The request or message; - reads it from standard input
+    #[arg(value_name = "JSON", default_value = "null", allow_negative_numbers = true)]
+    payload: String,
+
+    /// A value of the context; may be repeated
+    #[arg(long, short = 'H', value_name = "NAME=VALUE")]
+    context: Vec<String>,
+
+    /// The deadline; for a feed that of its acceptance
+    #[arg(long, short = 't', value_name = "TIME", default_value = "10s", value_parser = duration)]
+    timeout: Duration,
+
+    /// The cluster's name, if it is not the system's
+    #[arg(long, value_name = "NAME")]
+    cluster: Option<String>,
+
+    #[command(flatten)]
+    identity: IdentityArgs,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct Subscribe {
+    #[command(flatten)]
+    request: Request,
+
+    /// End after so many items
+    #[arg(long, short = 'n', value_name = "N")]
+    count: Option<u64>,
+}
+
+const AFTER_HELP: &str = "\
+A response, and each item of a feed, is one line of JSON on standard output. So is the handler's own \
+error, on standard error. Other errors begin with their kind, such as no_handler.
+
+Examples:
+  cluster-quic call 127.0.0.1:4401 demo/double 21
+  cluster-quic tell 127.0.0.1:4401 demo/greet '\"Ada\"' -H request=17
+  cluster-quic subscribe 127.0.0.1:4401 cache/watch '\"price\"' -n 3
+
+Exit codes: 0 done, 1 failed and may have been handled, 2 usage, 3 the handler has returned an \
+error, 4 not handled and safe to repeat.";
+
+/// What the commands have in common.
+struct Prepared {
+    node: WeakTransport,
+    to: Address,
+    name: &'static str,
+    payload: Value,
+    timeout: Duration,
+}
+
+pub(crate) fn call(request: Request) -> Result<(), Failure> {
+    request.run(async |Prepared { node, to, name, payload, timeout }| {
+        let call = Method::<_, Json, Json>::new(name).call(node, &to, &payload);
+        Ok(print(&call.within(timeout).await.map_err(failed)?)?)
+    })
+}
+
+pub(crate) fn tell(request: Request) -> Result<(), Failure> {
+    request.run(async |Prepared { node, to, name, payload, timeout: limit }| {
+        let own = node.upgrade().ok_or_else(|| unsuccessful(&CallError::ShuttingDown))?;
+        let (returned, mut letters) = tokio::sync::mpsc::unbounded_channel();
+        own.on_dead_letter(move |letter| _ = returned.send(letter.is_unhandled()))
+            .map_err(Failure::wrong)?;
+        Topic::new(name).tell(node, &to, &payload).map_err(|error| {
+            Failure::Code(NOT_HANDLED, format!("not_sent: {error}"))
+        })?;
+        let flushed = timeout(limit, own.flush(&to)).await;
+        let Ok(flushed) = flushed else { return Err(unsuccessful(&CallError::DeadlinePassed)) };
+        let Err(error) = flushed else { return Ok(()) };
+        // The shutdown waits for the hook.
+        own.shutdown(LEAVE).await;
+        Err(match letters.try_recv() {
+            Ok(true) => {
+                let text = "unhandled: the node has no such topic, cannot decode the message, or has refused it";
+                Failure::Code(NOT_HANDLED, text.into())
+            }
+            _ => Failure::wrong(format!("failed: {error}; see the node's log")),
+        })
+    })
+}
+
+pub(crate) fn subscribe(Subscribe { request, count }: Subscribe) -> Result<(), Failure> {
+    request.run(async |Prepared { node, to, name, payload, timeout: limit }| {
+        let mut stop = Stop::new();
+        // `within` would end the whole feed.
+        let opening = Feed::<_, Json, Json>::new(name).subscribe(node, &to, &payload).fail_fast();
+        let opened = timeout(limit, opening).await;
+        let mut items =
+            opened.map_err(|_| unsuccessful(&CallError::DeadlinePassed))?.map_err(failed)?;
+        for _ in 0..count.unwrap_or(u64::MAX) {
+            tokio::select! {
+                item = items.recv() => match item {
+                    Some(item) => print(&item.map_err(failed)?)?,
+                    None => break,
+                },
+                _ = stop.wait() => break,
+            }
+        }
+        Ok(())
+    })
+}
+
+impl Request {
+    fn run(
+        mut self,
+        send: impl AsyncFnOnce(Prepared) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        let (payload, context) = (self.payload()?, self.context()?);
+        crate::block_on(async {
+            let (identity, settings) = (self.identity.load_or_issue()?, self.identity.settings()?);
+            let (target, cluster, limit) = (&mut self.target, &mut self.cluster, self.timeout);
+            visitor::locate(target, cluster, (&identity, &settings), limit.min(ASK)).await?;
+            let to = target.address().clone();
+            let addresses = visitor::resolve(&to, limit).await;
+            let addresses = addresses
+                .map_err(|text| Failure::Code(NOT_HANDLED, format!("not_connected: {text}")))?;
+            let config = visitor::config(to.system(), &identity, &settings, &addresses, "call")
+                .cluster(cluster.as_deref().unwrap_or(to.system()))
+                .advertise_port(visitor::port(&to)?);
+            let node = ClusterTransport::bind(config.build().map_err(Failure::usage)?, &identity);
+            let node = node.map_err(Failure::wrong)?;
+            let (handle, name) = (node.with_context(&context), self.name.leak());
+            let result = match connect(&node, &to, limit).await {
+                Ok(()) => send(Prepared { node: handle, to, name, payload, timeout: limit }).await,
+                Err(text) => Err(Failure::Code(NOT_HANDLED, format!("not_connected: {text}"))),
+            };
+            node.shutdown(LEAVE).await;
+            result
+        })
+    }
+
+    fn payload(&self) -> Result<Value, Failure> {
+        let parsed = match &*self.payload {
+            "-" => serde_json::from_reader(io::stdin().lock()),
+            text => serde_json::from_str(text),
+        };
+        parsed.map_err(|error| {
+            Failure::usage(format!(
+                "the payload is no JSON: {error}. A string needs its quotes: '\"text\"'"
+            ))
+        })
+    }
+
+    /// No error quotes a value, which may be a token.
+    fn context(&self) -> Result<CallContext, Failure> {
+        self.context.iter().try_fold(CallContext::new(), |context, pair| {
+            let (name, value) =
+                pair.split_once('=').ok_or(Failure::usage("--context needs NAME=VALUE"))?;
+            context.with(name, value).map_err(Failure::usage)
+        })
+    }
+}
+
+/// Ends at the first dial that fails, because a script wants to know.
+async fn connect(node: &ClusterTransport, to: &Address, limit: Duration) -> Result<(), String> {
+    let (mut events, peer) = (node.events(), node.peer(to).map_err(|error| error.to_string())?);
+    let connected = async {
+        tokio::select! {
+            connected = peer.connect() => connected.map_err(|error| error.to_string()),
+            error = visitor::failed(&mut events) => Err(error.to_string()),
+        }
+    };
+    let connected = timeout(limit, connected).await;
+    let connected = connected.unwrap_or_else(|_| Err(format!("no connection within {limit:?}")));
+    connected.map_err(|text| format!("{text}. `cluster-quic ping` says more"))
+}
+
+fn print(value: &Json) -> io::Result<()> {
+    let mut out = io::stdout().lock();
+    writeln!(out, "{value}")?;
+    out.flush()
+}
+
+fn failed(error: MethodError<Json>) -> Failure {
+    match error {
+        MethodError::Application(error) => {
+            let _ = writeln!(io::stderr(), "{error}");
+            Failure::Code(APPLICATION_ERROR, String::new())
+        }
+        MethodError::Call { error, .. } => unsuccessful(&error),
+        error => Failure::wrong(error),
+    }
+}
+
+fn unsuccessful(error: &CallError) -> Failure {
+    let text = format!("{}: {}", error.kind(), escape_truncated(&error.to_string(), 1200));
+    Failure::Code(if error.is_unhandled() { NOT_HANDLED } else { 1 }, text)
+}

@@ -1,0 +1,98 @@
+//! `call`, `tell` and `subscribe` against a real node.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use cluster_quic::{ClusterTransport, Config, DevCa, Feed, Method, Topic};
+use futures_util::stream;
+use serde_bytes::ByteBuf;
+
+use crate::folder::Folder;
+use crate::tool::{Ran, run};
+
+/// A node as in the README, whose folder has only the development CA.
+struct Served {
+    dir: Folder,
+    node: ClusterTransport,
+    _runtime: tokio::runtime::Runtime,
+}
+
+impl Served {
+    fn new() -> Self {
+        let (dir, runtime) = (Folder::new(), tokio::runtime::Runtime::new().unwrap());
+        let identity =
+            DevCa::load_or_create(dir.join("certs")).unwrap().identity(&["127.0.0.1"]).unwrap();
+        let config = Config::builder("demo").build().unwrap();
+        let node = runtime.block_on(async { ClusterTransport::bind(config, &identity) }).unwrap();
+        Self { dir, node, _runtime: runtime }
+    }
+
+    #[track_caller]
+    fn run(&self, command: &str, more: &[&str]) -> Ran {
+        let address = format!("127.0.0.1:{}", self.node.address().port());
+        run(&self.dir, &[&[command, &address], more].concat())
+    }
+}
+
+#[test]
+fn call_prints_json_and_tells_errors_apart() {
+    type Odd = (BTreeMap<u8, ByteBuf>, u128, f32, Option<()>, String);
+    let served = Served::new();
+    let node = &served.node;
+    let double = |_, n: i32| async move { n.checked_mul(2).ok_or("too large".into()) };
+    Method::<_, _>::new("demo/double").serve(node, double).unwrap();
+    let odd = Method::<(), Odd>::new("odd").serve(node, |from, ()| async move {
+        let id = from.context().get("id").ok_or("no id")?;
+        Ok(([(1, vec![2, 3].into())].into(), u128::MAX, 0.1, Some(()), format!("{id}\u{9b}\n")))
+    });
+    odd.unwrap();
+    Method::<(), ()>::new("hang").serve(node, |_, ()| std::future::pending()).unwrap();
+
+    assert_eq!(served.run("call", &["demo/double", "21"]).expect(0).out, "42\n");
+    assert_eq!(served.run("call", &["demo/double", "-4"]).expect(0).out, "-8\n");
+    let expected = format!("[{{\"1\":[2,3]}},{},0.1,null,\"a=b\\u009b\\n\"]\n", u128::MAX);
+    assert_eq!(served.run("call", &["odd", "-H", "id=a=b"]).expect(0).out, expected);
+    let ran = served.run("call", &["demo/double", "2000000000"]).expect(3);
+    assert_eq!((&*ran.out, &*ran.err), ("", "\"too large\"\n"));
+    served.run("call", &["demo/double", "\"x\""]).expect(4).says(&["undecodable:"]);
+    served.run("call", &["other"]).expect(4).says(&["no_handler:"]);
+    served.run("call", &["hang", "-t", "3s"]).expect(1).says(&["deadline_passed:"]);
+    served.run("call", &["demo/double", "Ada"]).expect(2).says(&["no JSON"]);
+    assert!(!served.run("call", &["odd", "-H", "secret"]).expect(2).err.contains("secret"));
+}
+
+#[test]
+fn call_to_nobody_is_safe_to_repeat() {
+    let (served, silent) = (Served::new(), std::net::UdpSocket::bind("127.0.0.1:0").unwrap());
+    let address = silent.local_addr().unwrap().to_string();
+    run(&served.dir, &["call", &address, "a", "-t", "200ms"]).expect(4).says(&["not_connected:"]);
+}
+
+#[test]
+fn tell_succeeds_once_handled() {
+    let (served, names) = (Served::new(), Arc::new(Mutex::new(Vec::new())));
+    let greet =
+        Topic::<String>::new("greet").serve_with(&served.node, names.clone(), |names, _, name| {
+            names.lock().unwrap().push(name.clone());
+            async move { if name.is_empty() { Err("no name") } else { Ok(()) } }
+        });
+    greet.unwrap();
+    served.run("tell", &["greet", "\"Ada\""]).expect(0);
+    served.run("tell", &["greet", "\"\""]).expect(1).says(&["failed:"]);
+    served.run("tell", &["greet", "7"]).expect(4).says(&["unhandled:"]);
+    assert_eq!(*names.lock().unwrap(), ["Ada", ""]);
+}
+
+#[test]
+fn subscribe_prints_a_line_for_each_item() {
+    let served = Served::new();
+    let items = |_, end| async move {
+        Ok(stream::iter((0..end).map(|n| if n < 3 { Ok(n) } else { Err(n) })))
+    };
+    Feed::<u8, u8, u8>::new("count").serve_fallible(&served.node, items).unwrap();
+    assert_eq!(served.run("subscribe", &["count", "2"]).expect(0).out, "0\n1\n");
+    assert_eq!(served.run("subscribe", &["count", "9", "-n", "1"]).expect(0).out, "0\n");
+    let ran = served.run("subscribe", &["count", "9"]).expect(3);
+    assert_eq!((&*ran.out, &*ran.err), ("0\n1\n2\n", "3\n"));
+    served.run("subscribe", &["other"]).expect(4).says(&["no_handler:"]);
+}
