@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::error::Error;
+use std::future::ready;
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, SystemTime};
@@ -64,19 +65,18 @@ impl<V: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Cache<V> {
             near: Mutex::default(),
             changes: broadcast::Sender::new(1024),
         });
-        let [get, put, load, store, invalidate, watch] = [(); 6].map(|()| Arc::clone(&cache));
-        Self::GET.serve(node, move |_, key| Arc::clone(&get).get(key))?;
-        Self::PUT.serve(node, move |_, (key, value)| Arc::clone(&put).put(key, value))?;
-        Self::LOAD.serve(node, move |_, key| std::future::ready(load.load(&key)))?;
-        Self::STORE.serve(node, move |_, entries| std::future::ready(store.store(entries)))?;
-        INVALIDATE.serve(node, move |_, key| {
-            invalidate.near.lock().unwrap().remove(&key);
-            let _ = invalidate.changes.send(key);
-            async {}
+        Self::GET.serve_with(node, cache.clone(), |cache, _, key| cache.get(key))?;
+        Self::PUT
+            .serve_with(node, cache.clone(), |cache, _, (key, value)| cache.put(key, value))?;
+        Self::LOAD.serve_with(node, cache.clone(), |cache, _, key| ready(cache.load(&key)))?;
+        Self::STORE.serve_with(node, cache.clone(), |cache, _, new| ready(cache.store(new)))?;
+        INVALIDATE.serve_with(node, cache.clone(), |cache, _, key| async move {
+            cache.near.lock().unwrap().remove(&key);
+            let _ = cache.changes.send(key);
         })?;
-        WATCH.serve(node, move |_, prefix| {
+        WATCH.serve_with(node, cache.clone(), |cache, _, prefix| {
             // A watcher that lags behind loses its subscription, and so knows that it has missed changes.
-            let keys = unfold((watch.changes.subscribe(), prefix), |(mut changes, prefix)| async {
+            let keys = unfold((cache.changes.subscribe(), prefix), |(mut changes, prefix)| async {
                 loop {
                     let key = changes.recv().await.ok()?;
                     if key.starts_with(&prefix) {
