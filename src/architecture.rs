@@ -94,6 +94,7 @@ fn tasks_are_spawned_where_a_peer_is_driven() {
         "peer/call/exchange.rs",
         "peer/deadlock.rs",
         "peer/driver",
+        "peer/handler/intercept.rs",
         "peer/handler/threads.rs",
         "peer/reception.rs",
         "peer/session",

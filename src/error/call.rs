@@ -145,6 +145,7 @@ impl CallError {
     /// Whether the peer has certainly not handled the call. Then it is safe to repeat it. That helps after
     /// [`NotConnected`](Self::NotConnected) and [`TooMany`](Self::TooMany), after [`NoHandler`](Self::NoHandler) if
     /// the peer has just started, and after [`ShuttingDown`](Self::ShuttingDown) if it restarts.
+    /// After a failed `send` on an open stream, this is about that item: the handler is running.
     pub fn is_unhandled(&self) -> bool {
         !matches!(
             self,

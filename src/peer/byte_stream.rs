@@ -109,16 +109,9 @@ impl Peer {
             Ok(_) => Ok(()),
             Err(error) => Err(Failure::from(&CallError::from(error.clone()))),
         };
-        match intercept(
-            hook,
-            (RequestKind::ByteStream, name),
-            self,
-            CallContext::new(),
-            open,
-            outcome,
-        )
-        .await
-        {
+        let request = (RequestKind::ByteStream, name);
+        let opened = intercept(hook, request, self, CallContext::new(), open, outcome);
+        match timeout_at(deadline, opened).await.map_err(|_| StreamError::TooMany)? {
             Ok(opened) => opened,
             Err(Stopped::Refused(text) | Stopped::Abandoned(text)) => {
                 Err(StreamError::Refused(text))

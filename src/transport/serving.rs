@@ -36,8 +36,11 @@ impl ClusterTransport {
     ///
     /// The handler runs while the hook awaits [`proceed`](Intercepted::proceed). If the hook returns or panics before it
     /// proceeds, the request is refused: the caller gets [`CallError::Refused`](crate::CallError::Refused) with the hook's error,
-    /// and a tell comes back as a dead letter. If it returns while the handler runs, as after a timeout, that is cancelled. The hook
-    /// is dropped with the handler if the caller cancels, or its deadline passes.
+    /// and a tell comes back as a dead letter. If it returns while the handler runs, as after a timeout, that is cancelled. If the
+    /// caller cancels or its deadline passes, `proceed` fails with `cancelled`; a hook that has not proceeded is dropped.
+    ///
+    /// Set it before the handlers that it guards. With [`defer_serving`](crate::ConfigBuilder::defer_serving), that order
+    /// matters only for gossip.
     ///
     /// ```
     /// # fn example(node: &cluster_quic::ClusterTransport) -> Result<(), Box<dyn std::error::Error>> {

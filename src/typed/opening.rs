@@ -26,7 +26,8 @@ use crate::tasks::{after, until};
 use crate::transport::WeakTransport;
 
 /// Opens a subscription to a [`Feed`](crate::Feed), an [`Upload`](crate::Upload) or a [`Duplex`](crate::Duplex). It begins when it is
-/// first polled, and waits up to 10 s until the handler has accepted. Dropping it cancels that.
+/// first polled, and waits up to 10 s until the handler has accepted. Dropping it cancels that. An upload or a duplex stream makes
+/// progress only while you poll this.
 #[must_use = "await it to open the stream"]
 pub struct Opening<O, E = String> {
     plan: Option<Plan>,
@@ -143,7 +144,7 @@ impl Plan {
         let (mut source, writer, first) = match self.shape {
             Shape::Feed { finite } => {
                 let mut items = feed::subscribe(&self.node, peer, request, finite, context)?;
-                let mut watch = Watch::new(Some(by), failing_fast, false);
+                let mut watch = Watch::opening(by, failing_fast, false);
                 let first = watch.run(poll_fn(|cx| items.poll(cx))).await;
                 let first = first.map_err(|error| items.explain(error))??;
                 (Source::Feed(items), FrameWriter::closed(), Some(first))
@@ -153,16 +154,15 @@ impl Plan {
                 let (reader, writer) = Watch::new(None, failing_fast, false).run(opening).await??;
                 let sending = writer.send(Frame::encode(Kind::Subscribe, &request));
                 // If this fails, the reader learns why.
-                let _ = Watch::new(Some(by), failing_fast, true).run(sending).await?;
+                let _ = Watch::opening(by, failing_fast, true).run(sending).await?;
                 (Source::Stream(reader), writer, None)
             }
         };
         let first = match first {
             Some(first) => first,
             None => {
-                let first = Watch::new(Some(by), failing_fast, true)
-                    .run(poll_fn(|cx| source.poll(cx)))
-                    .await;
+                let first =
+                    Watch::opening(by, failing_fast, true).run(poll_fn(|cx| source.poll(cx))).await;
                 first??.ok_or(CallError::Cancelled)?
             }
         };

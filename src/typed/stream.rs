@@ -5,14 +5,14 @@ mod frames;
 mod sender;
 mod upload;
 
-use std::future::{pending, poll_fn};
-use std::sync::Arc;
+use std::future::poll_fn;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 pub use duplex::Duplex;
 pub(super) use frames::{FrameReader, FrameWriter};
@@ -32,6 +32,7 @@ use crate::link::{BidiError, Ends};
 use crate::peer::byte_stream::ByteStream;
 use crate::peer::call::unsendable;
 use crate::peer::handler::{Failure, RequestKind, StreamHandler};
+use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::{Peer, nesting};
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::wire::bidi::Tier;
@@ -139,6 +140,7 @@ async fn serve_one<Q, T, E, A>(
     let (ends, (open, reading)) = (reader.ends(), oneshot::channel());
     let (mut reader, writer) = (FrameReader::new(reader), &FrameWriter::new(writer));
     reader.open = Some(open);
+    let response = &OnceLock::new();
     let handle = |from| async move {
         let request = match poll_fn(|cx| reader.poll(cx)).await {
             Ok(Some(Frame { kind: Kind::Subscribe, body, .. })) => cbor::decode(&body),
@@ -156,30 +158,33 @@ async fn serve_one<Q, T, E, A>(
             }
             Err(error) => Last::text(Kind::Undecodable, &error, Failure::UNDECODABLE),
         };
-        // This fails if the handler has ended its items itself, or the caller has left.
-        let _ = writer.finish(last).await;
+        let _ = response.set(last);
         outcome
     };
     let served = async {
-        let last = match is_own {
+        let refusal = match is_own {
             true => serving::serve((RequestKind::TypedStream, name), from, handle).await,
             // The stream is for another declaration below this one.
             false => Some((Kind::NoHandler, String::new())),
         };
-        if let Some((kind, text)) = last {
-            let _ = writer.finish(Frame::encode(kind, text.as_bytes())).await;
+        let refusal = refusal.map(|(kind, text)| Frame::encode(kind, text.as_bytes()));
+        if let Some(last) = refusal.or_else(|| response.get().cloned()) {
+            // This fails if the handler has sent an error itself, or the caller has left.
+            let _ = writer.finish(last).await;
         }
     };
     let cancelled = async {
         match ends.await {
-            Ends { sending: Ok(()), .. } => pending().await,
+            Ends { sending: Ok(()), .. } => {}
             Ends { sending: Err(BidiError::Reset(_)), receiving: Ok(()) }
                 if cancel == Cancel::AfterReading =>
             {
                 let _ = reading.await;
             }
-            _ => {}
+            _ => return,
         }
+        // The handler has all that it will get, and may still have to store it.
+        sleep(DEFAULT_TIMEOUT).await;
     };
     tokio::select! {
         biased;

@@ -19,6 +19,8 @@ pub(super) struct Watch {
     failing_fast: Option<(Peer, Arc<()>)>,
     /// Whether the stream is open.
     on_link: bool,
+    /// Whether work that is ready counts after the deadline too.
+    ready_wins: bool,
     /// The mutex only makes it `Sync`.
     armed: Option<Mutex<BoxFuture<'static, CallError>>>,
 }
@@ -30,7 +32,12 @@ impl Watch {
         on_link: bool,
     ) -> Self {
         let watched = |peer: &Peer| (peer.clone(), Arc::clone(&peer.0.limits().failing_fast));
-        Self { deadline, failing_fast: failing_fast.map(watched), on_link, armed: None }
+        Self { deadline, failing_fast: failing_fast.map(watched), on_link, ..Self::default() }
+    }
+
+    /// For the opening of a stream, which may have succeeded long before its owner polls it.
+    pub(super) fn opening(by: Instant, failing_fast: Option<&Peer>, on_link: bool) -> Self {
+        Self { ready_wins: true, ..Self::new(Some(by), failing_fast, on_link) }
     }
 
     /// Polls `work`, unless the deadline has passed. While that is pending, an unreachable peer is an error too.
@@ -40,7 +47,7 @@ impl Watch {
         cx: &mut Context<'_>,
         work: impl FnOnce(&mut Context<'_>) -> Poll<T>,
     ) -> Poll<Result<T, CallError>> {
-        if self.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+        if !self.ready_wins && self.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
             return Poll::Ready(Err(CallError::DeadlinePassed));
         }
         match work(cx) {

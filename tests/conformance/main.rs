@@ -157,12 +157,15 @@ on_every_backend! {
         typed_streams::slow_reader_stops_sender_and_cancelled_sends_stay_whole
         typed_streams::caller_and_deadline_cancel_handlers
         typed_streams::handler_reads_what_a_departed_caller_has_finished
+        typed_streams::duplex_ends_with_handler_and_its_sender
         typed_streams::feed_ends_with_application_error
         typed_streams::shutdown_drains_typed_streams
         services::context_reaches_every_handler
         services::nested_call_inherits_context_only_if_asked
         services::interceptor_guards_raw_handlers
         services::interceptor_sees_outcomes_and_can_time_out
+        services::interceptor_outlives_request_and_delays_nothing
+        services::interceptor_guards_tells_that_waited_for_their_handler
         services::deferred_node_loses_nothing
         services::every_handler_is_named_and_removable
     }

@@ -234,6 +234,42 @@ pub(crate) async fn interceptor_sees_outcomes_and_can_time_out(net: impl Net) {
     assert_eq!(cause(ACT.call(&a, b.address(), &3).await), CallError::Failed("too slow".into()));
 }
 
+pub(crate) async fn interceptor_outlives_request_and_delays_nothing(net: impl Net) {
+    for [a, b] in pairs(&net) {
+        let (_users, (open, gate)) = (serve(&b), tokio::sync::watch::channel(false));
+        let (audit, mut audited) = mpsc::unbounded_channel();
+        let hook = b.intercept_incoming(move |request| {
+            let (audit, mut gate) = (audit.clone(), gate.clone());
+            async move {
+                let outcome = request.proceed().await;
+                gate.wait_for(|open| *open).await.unwrap();
+                audit.send(outcome)
+            }
+        });
+        hook.unwrap();
+        assert_eq!(METHOD.call(&a, b.address(), &()).await.unwrap(), "nobody");
+        assert_eq!(FEED.subscribe(&a, b.address(), &()).await.unwrap().count().await, 1);
+        UPLOAD.open(&a, b.address(), &()).await.unwrap().finish().await.unwrap();
+        open.send_replace(true);
+        for _ in 0..3 {
+            assert_eq!(timeout(10 * SECOND, audited.recv()).await, Ok(Some(Ok(()))));
+        }
+    }
+}
+
+pub(crate) async fn interceptor_guards_tells_that_waited_for_their_handler(net: impl Net) {
+    for [a, b] in pairs(&net) {
+        let mut letters = dead_letters(&a);
+        Topic::<()>::new("early").serve(&b, |_, ()| async {}).unwrap();
+        TOPIC.tell(&a, b.address(), &1).unwrap();
+        sleep(SECOND / 2).await;
+        b.intercept_incoming(|_| async { Err::<(), _>("no") }).unwrap();
+        let mut users = serve(&b);
+        assert_eq!(timeout(10 * SECOND, letters.recv()).await, Ok(Some(1)));
+        assert!(users.try_recv().is_err());
+    }
+}
+
 pub(crate) async fn deferred_node_loses_nothing(net: impl Net) {
     let (a, b) = (net.node("a", |c| c), net.node("b", |c| c.defer_serving()));
     Topic::<()>::new("early").serve(&b, |_, ()| async {}).unwrap();

@@ -174,9 +174,9 @@ pub(crate) async fn handler_reads_what_a_departed_caller_has_finished(net: impl 
         let store =
             STORE.serve_with(&b, stored.clone(), |stored, _, (), mut items, _| async move {
                 sleep(MS(200)).await;
-                while let Some(Ok(_)) = items.recv().await {
-                    stored.fetch_add(1, SeqCst);
-                }
+                let count = items.by_ref().count().await;
+                sleep(MS(100)).await;
+                stored.store(count, SeqCst);
                 Ok(())
             });
         store.unwrap();
@@ -186,6 +186,28 @@ pub(crate) async fn handler_reads_what_a_departed_caller_has_finished(net: impl 
         }
         items.finish().await.unwrap();
         until("stored", || stored.load(SeqCst) == 3).await;
+    }
+}
+
+pub(crate) async fn duplex_ends_with_handler_and_its_sender(net: impl Net) {
+    const LATE: Duplex<bool, (), u8> = Duplex::new("late");
+    for [a, b] in pairs(&net) {
+        let late = LATE.serve(&b, |_, spawns, _, mut out| async move {
+            if !spawns {
+                out.finish().await?;
+                return Err("no disk".into());
+            }
+            tokio::spawn(async move {
+                sleep(MS(50)).await;
+                out.send(&1).await
+            });
+            Ok(())
+        });
+        late.unwrap();
+        for (spawns, expected) in [(true, Ok(1)), (false, application("no disk"))] {
+            let (_sender, items) = LATE.open(&a, b.address(), &spawns).await.unwrap();
+            assert_eq!(items.collect::<Vec<_>>().await, [expected]);
+        }
     }
 }
 

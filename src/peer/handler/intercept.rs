@@ -1,9 +1,11 @@
 //! Interceptors: the user's hooks around all of a node's handlers, and around its calls.
 
 use std::fmt;
+use std::future::ready;
 use std::pin::pin;
 use std::sync::Arc;
 
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 
 use super::{Outcome, finish};
@@ -105,7 +107,7 @@ impl Intercepted {
         Ok(())
     }
 
-    /// Lets the request go on, and waits for its end. The caller gets the result whatever the interceptor returns afterwards.
+    /// Lets the request go on, and waits for its end. The caller gets the result without waiting for the rest of the interceptor.
     ///
     /// # Errors
     /// How the request has failed.
@@ -177,17 +179,46 @@ impl Interceptor {
             error = &mut hook => return Err(Stopped::Refused(text(error))),
             Ok(proceeding) = proceeding => proceeding,
         };
+        let mut rest = Rest { hook: Some(hook), runtime: &peer.0.node.runtime };
         let result = {
             let mut work = pin!(work(context));
             tokio::select! {
                 biased;
                 result = &mut work => result,
-                error = &mut hook => return Err(Stopped::Abandoned(text(error))),
+                error = rest.finish() => return Err(Stopped::Abandoned(text(error))),
             }
         };
         let _ = done.send(outcome(&result));
-        hook.await;
+        tokio::select! {
+            biased;
+            _ = rest.finish() => {}
+            // Tells wait for a slow hook, which is backpressure. Other requests have a caller who waits.
+            () = ready(()), if kind != RequestKind::Tell => {}
+        }
         Ok(result)
+    }
+}
+
+/// A hook that has proceeded. If this is dropped, the hook still runs to its end, and holds up nothing.
+struct Rest<'a> {
+    hook: Option<Hooked>,
+    runtime: &'a Handle,
+}
+
+impl Rest<'_> {
+    /// Cancel-safe.
+    async fn finish(&mut self) -> Option<String> {
+        let error = self.hook.as_mut()?.await;
+        self.hook = None;
+        error
+    }
+}
+
+impl Drop for Rest<'_> {
+    fn drop(&mut self) {
+        if let Some(hook) = self.hook.take() {
+            self.runtime.spawn(hook);
+        }
     }
 }
 

@@ -58,8 +58,8 @@ impl Handlers {
 
     /// Passes each of `tells` to its handler. Returns the handler's name too.
     pub(crate) fn take(self: &Arc<Self>, tells: HandOver) -> (&'static str, Handling) {
-        let interceptor = self.incoming.get();
-        if let (Some(only), None, None) = (self.tells.get(), self.routed_since.get(), &interceptor)
+        if let (Some(only), None, None) =
+            (self.tells.get(), self.routed_since.get(), self.incoming.get())
             && !tells.has_topic()
         {
             return (only.name, only.take(tells));
@@ -68,9 +68,11 @@ impl Handlers {
         let handling = in_task(tells.activity(), async move {
             while let Some(mut tell) = tells.next().await {
                 let is_topic = tell.take_context();
-                let missed = match &interceptor {
-                    None => handlers.deliver(tell, is_topic, &tells).await,
-                    Some(hook) => Box::pin(handlers.intercept(hook, tell, is_topic, &tells)).await,
+                let target = handlers.find(tell.target_path(), is_topic).await;
+                // Looked up last, so that it guards every handler that was set after it.
+                let missed = match handlers.incoming.get() {
+                    None => target.deliver(tell, &tells).await,
+                    Some(hook) => Box::pin(target.intercept(&hook, tell, &tells)).await,
                 };
                 match missed {
                     None => tells.handled(None),
@@ -82,15 +84,64 @@ impl Handlers {
         ("of a topic or path", handling)
     }
 
+    /// Waits for a handler while the node is starting.
+    async fn find(&self, path: &str, is_topic: bool) -> Target {
+        loop {
+            // Any other handler would confirm a topic's message that the application has not understood.
+            let (route, rest) = match is_topic {
+                true => (self.routes.get(route_name(path)), None),
+                false => (self.routes.get_for_path(path), self.tells.get()),
+            };
+            if route.is_some() || rest.is_some() || !self.is_starting() {
+                return Target { route, rest };
+            }
+            sleep(STARTING / 100).await;
+        }
+    }
+
+    fn is_starting(&self) -> bool {
+        let since = self.routed_since.get().max(self.tells_since.get());
+        since.is_some_and(|since| since.elapsed() <= STARTING)
+    }
+
+    pub(crate) fn take_topic(
+        &self,
+        from: &Peer,
+        message: &RemoteTellRef<'_>,
+    ) -> Result<(), String> {
+        let (name, (values, payload)) = (message.target_path, split_context(message.payload));
+        let handler = self.topics.get(name);
+        let handle = |context| {
+            let handler = handler.ok_or_else(|| "it has no handler".to_owned())?;
+            let from = from.clone().with_received(context);
+            catch_unwind(AssertUnwindSafe(|| handler(&from, payload)))
+                .unwrap_or_else(|_| Err(PANICKED.into()))
+        };
+        let context = CallContext::received(values, None);
+        let handled = match self.incoming.get() {
+            None => handle(context),
+            Some(hook) => intercept_at_once(&hook, name, from, context, handle),
+        };
+        handled.map_err(|error| format!("topic `{}`: {error}", escape_truncated(name, 200)))
+    }
+}
+
+/// The handlers that a tell may go to.
+struct Target {
+    route: Option<Arc<Route>>,
+    /// The handler of all tells without a route.
+    rest: Option<Arc<Handler>>,
+}
+
+impl Target {
     async fn intercept(
         &self,
         hook: &Interceptor,
         tell: Received,
-        is_topic: bool,
         tells: &HandOver,
     ) -> Option<Missed> {
         let (name, from) = (tell.target_path().to_owned(), tell.peer().clone());
-        let deliver = |context| self.deliver(tell.with_context(context), is_topic, tells);
+        let deliver = |context| self.deliver(tell.with_context(context), tells);
         let outcome = |missed: &Option<Missed>| match missed {
             None => Ok(()),
             Some(Missed::Failed(_)) => Err(Failure::FAILED),
@@ -108,66 +159,32 @@ impl Handlers {
         })
     }
 
-    async fn deliver(&self, tell: Received, is_topic: bool, tells: &HandOver) -> Option<Missed> {
-        loop {
-            let path = tell.target_path();
-            // Any other handler would confirm a topic's message that the application has not understood.
-            let (route, rest) = match is_topic {
-                true => (self.routes.get(route_name(path)), None),
-                false => (self.routes.get_for_path(path), self.tells.get()),
-            };
-            match (route.as_deref(), rest.as_deref()) {
-                (Some(Route::Topic { name, begin }), _) if *name == path => {
-                    let begin = || begin(tell.peer().clone(), tell.payload());
-                    let failed = |error| Missed::Failed(format!("`{name}`: {error}"));
-                    return match catch_unwind(AssertUnwindSafe(begin)) {
-                        Ok(Ok(handling)) => {
-                            drop(tell);
-                            let error = finish(|| handling).await;
-                            error.unwrap_or_else(|| Some(PANICKED.into())).map(failed)
-                        }
-                        Ok(Err(error)) => Some(Missed::Unhandled(
-                            Failure::UNDECODABLE,
-                            format!("`{name}`: {error}"),
-                        )),
-                        Err(_) => Some(failed(PANICKED.into())),
-                    };
-                }
-                (Some(Route::Raw(handler)), _) | (None, Some(handler)) => {
-                    return (handler.take_one)(tell, tells.activity()).await.map(Missed::Failed);
-                }
-                (None, None) if self.is_starting() => sleep(STARTING / 100).await,
-                _ => {
-                    let error = format!("`{}` has no handler", escape_truncated(path, 200));
-                    return Some(Missed::Unhandled(Failure::NO_HANDLER, error));
+    async fn deliver(&self, tell: Received, tells: &HandOver) -> Option<Missed> {
+        let path = tell.target_path();
+        match (self.route.as_deref(), self.rest.as_deref()) {
+            (Some(Route::Topic { name, begin }), _) if *name == path => {
+                let begin = || begin(tell.peer().clone(), tell.payload());
+                let failed = |error| Missed::Failed(format!("`{name}`: {error}"));
+                match catch_unwind(AssertUnwindSafe(begin)) {
+                    Ok(Ok(handling)) => {
+                        drop(tell);
+                        let error = finish(|| handling).await;
+                        error.unwrap_or_else(|| Some(PANICKED.into())).map(failed)
+                    }
+                    Ok(Err(error)) => {
+                        Some(Missed::Unhandled(Failure::UNDECODABLE, format!("`{name}`: {error}")))
+                    }
+                    Err(_) => Some(failed(PANICKED.into())),
                 }
             }
+            (Some(Route::Raw(handler)), _) | (None, Some(handler)) => {
+                (handler.take_one)(tell, tells.activity()).await.map(Missed::Failed)
+            }
+            _ => {
+                let error = format!("`{}` has no handler", escape_truncated(path, 200));
+                Some(Missed::Unhandled(Failure::NO_HANDLER, error))
+            }
         }
-    }
-
-    fn is_starting(&self) -> bool {
-        let since = self.routed_since.get().max(self.tells_since.get());
-        since.is_some_and(|since| since.elapsed() <= STARTING)
-    }
-
-    pub(crate) fn take_topic(
-        &self,
-        from: &Peer,
-        message: &RemoteTellRef<'_>,
-    ) -> Result<(), String> {
-        let (name, (values, payload)) = (message.target_path, split_context(message.payload));
-        let handle = |context| {
-            let handler = self.topics.get(name).ok_or_else(|| "it has no handler".to_owned())?;
-            let from = from.clone().with_received(context);
-            catch_unwind(AssertUnwindSafe(|| handler(&from, payload)))
-                .unwrap_or_else(|_| Err(PANICKED.into()))
-        };
-        let context = CallContext::received(values, None);
-        let handled = match self.incoming.get() {
-            None => handle(context),
-            Some(hook) => intercept_at_once(&hook, name, from, context, handle),
-        };
-        handled.map_err(|error| format!("topic `{}`: {error}", escape_truncated(name, 200)))
     }
 }
 

@@ -75,10 +75,11 @@ impl<Q, T, R, E> Duplex<Q, T, R, E> {
         )
     }
 
-    /// Sets the handler, which gets the caller, the request, the caller's items and a sender. Its result ends its items.
+    /// Sets the handler, which gets the caller, the request, the caller's items and a sender. Its error ends its items at once.
+    /// Otherwise they end when it has returned and the sender is dropped, so a spawned task may go on sending.
     ///
     /// It has a task of its own, which ends if the deadline passes, the connection ends, or the caller drops both halves. If the caller
-    /// has finished its items, the handler may first read them.
+    /// has finished its items, the handler may first read them, and then has 10 s more.
     ///
     /// # Errors
     /// [`HandlerExists`]: this name already has a handler.
@@ -92,9 +93,15 @@ impl<Q, T, R, E> Duplex<Q, T, R, E> {
         A: Future<Output = Result<(), E>> + Send + 'static,
     {
         super::serve(node, self.name, Cancel::AfterReading, move |from, request, items, outflow| {
-            let sender = ItemSender::new(outflow, items.errors);
+            let (sender, dropped) = ItemSender::of_handler(outflow, items.errors);
             let handling = handler(from, request, items, sender);
-            async { Last::of(handling.await.map(|()| None::<()>)) }
+            async {
+                let Last(frame, outcome) = Last::of(handling.await.map(|()| None::<()>));
+                if outcome.is_ok() {
+                    let _ = dropped.await;
+                }
+                Last(frame, outcome)
+            }
         })
     }
 

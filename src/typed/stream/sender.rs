@@ -5,6 +5,7 @@ use std::marker::PhantomData;
 
 use bytes::Bytes;
 use serde::Serialize;
+use tokio::sync::oneshot;
 
 use super::FrameWriter;
 use crate::error::CallError;
@@ -36,12 +37,20 @@ impl Outflow {
 pub struct ItemSender<T, E = String> {
     outflow: Outflow,
     errors: Errors<E>,
+    /// Tells a handler's task when its sender is gone.
+    of_handler: Option<oneshot::Sender<()>>,
     types: PhantomData<fn(T)>,
 }
 
 impl<T, E> ItemSender<T, E> {
     pub(super) fn new(outflow: Outflow, errors: Errors<E>) -> Self {
-        Self { outflow, errors, types: PhantomData }
+        Self { outflow, errors, of_handler: None, types: PhantomData }
+    }
+
+    /// The receiver completes when the sender is dropped.
+    pub(super) fn of_handler(outflow: Outflow, errors: Errors<E>) -> (Self, oneshot::Receiver<()>) {
+        let (alive, dropped) = oneshot::channel();
+        (Self { of_handler: Some(alive), ..Self::new(outflow, errors) }, dropped)
     }
 
     /// Sends an item, and waits while the other side reads slowly. If you cancel this, the item is sent whole or not at all.
@@ -63,11 +72,15 @@ impl<T, E> ItemSender<T, E> {
         }
     }
 
-    /// Ends the items, and waits until the other node has received them.
+    /// Ends the items, and waits until the other node has received them. Only the end of your receiver shows that the handler has
+    /// succeeded. In a handler this is the same as dropping the sender, because the end carries the handler's result.
     ///
     /// # Errors
     /// The stream has ended before that.
     pub async fn finish(self) -> Result<(), MethodError<E>> {
+        if self.of_handler.is_some() {
+            return Ok(());
+        }
         self.outflow.finish(Bytes::new()).await.map_err(|error| self.errors.of(error))
     }
 
@@ -84,8 +97,8 @@ impl<T, E> ItemSender<T, E> {
     {
         let frame = Frame::encode_value(Kind::Error, error);
         async move {
-            let sent = async { self.outflow.finish(frame?).await };
-            sent.await.map_err(|error| self.errors.of(error))
+            let Self { outflow, errors, of_handler: _alive, .. } = self;
+            async { outflow.finish(frame?).await }.await.map_err(|error| errors.of(error))
         }
     }
 }
