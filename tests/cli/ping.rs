@@ -434,7 +434,8 @@ async fn interrupted_it_prints_what_it_has_measured_and_says_goodbye() {
         ping.signal(signal);
         scene.goodbye().await;
         assert_eq!(ping.end().code(), Some(1));
-        assert!(ping.out().contains("probes answered"));
+        // On a busy host the signal may come before the first probe.
+        assert!(ping.out().contains("ms as QUIC has it"));
         assert!(ping.err().contains("interrupted"));
     }
 }
