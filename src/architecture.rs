@@ -86,7 +86,9 @@ fn tasks_are_spawned_where_a_peer_is_driven() {
         "link/quic/dial.rs",
         "link/quic/flow/",
         "link/quic/link.rs",
+        "link/quic/over_tcp.rs",
         "link/quic/resolver.rs",
+        "link/quic/socket/tcp",
         "link/quic/tasks.rs",
         "link/quic/timestamps.rs",
         "openraft/entries.rs",
@@ -148,6 +150,7 @@ fn the_pure_modules_know_no_clock_and_no_runtime() {
         "wire/frame.rs",
         "wire/frame/run.rs",
         "wire/bidi.rs",
+        "wire/tcp.rs",
     ];
     for needle in ["Instant::now", "SystemTime", "tokio::"] {
         let naming = naming(needle);

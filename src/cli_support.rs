@@ -1,7 +1,7 @@
 //! What the CLI shares with the library. Not a public API.
 
-use crate::config::Config;
 pub use crate::config::values::{duration, listen, lookalike, size};
+use crate::config::{Config, ConfigBuilder, Tcp};
 use crate::error::BindError;
 use crate::identity::Identity;
 pub use crate::identity::pem::{Blocks, may_hold_key, read_file};
@@ -30,4 +30,17 @@ pub fn warnings(config: &Config, identity: &Identity) -> Vec<String> {
 /// The names that it covers instead.
 pub fn covers(certificate: &[u8], host: &str) -> Result<(), crate::NameMismatch> {
     crate::identity::verify_peer_name(&[certificate.into()], host)
+}
+
+/// Reads the setting `tcp`.
+///
+/// # Errors
+/// The words that it takes.
+pub fn tcp(text: &str) -> Result<Tcp, String> {
+    crate::settings::tcp(text)
+}
+
+/// Makes every dial go to `addresses`, whatever the peer's own is.
+pub fn dial_at(config: ConfigBuilder, addresses: &[std::net::SocketAddr]) -> ConfigBuilder {
+    config.dial_at(addresses)
 }

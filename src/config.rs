@@ -21,7 +21,7 @@ mod recording;
 pub(crate) mod values;
 
 pub use builder::ConfigBuilder;
-pub use choices::{Congestion, OnExpiry, Runtime};
+pub use choices::{Congestion, OnExpiry, Runtime, Tcp};
 use memory_plan::MemoryPlan;
 
 #[cfg(feature = "qlog")]
@@ -80,6 +80,9 @@ pub struct Config {
     pub(crate) backoff_min: Duration,
     pub(crate) backoff_max: Duration,
     pub(crate) congestion: Congestion,
+    pub(crate) tcp: Tcp,
+    /// If there are any, every dial goes there. For the CLI behind a forwarded port.
+    pub(crate) dial_at: Vec<SocketAddr>,
     pub(crate) max_udp_payload: u16,
     large_packets: bool,
     /// The rate in bytes per second at which large packets begin. One then takes a quarter of a millisecond.
@@ -143,6 +146,8 @@ impl Config {
             backoff_min: Duration::from_millis(100),
             backoff_max: Duration::from_secs(10),
             congestion: Congestion::LowDelay,
+            tcp: Tcp::Off,
+            dial_at: Vec::new(),
             max_udp_payload: 6500,
             large_packets: true,
             large_packets_from: 60e6,

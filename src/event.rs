@@ -196,6 +196,15 @@ pub enum Event {
         /// Which file, what is wrong with it, and what to do.
         warning: String,
     },
+    /// The peer's new connection has another carrier than its last one, or its first one runs over TCP. It follows
+    /// [`PeerUp`](Event::PeerUp).
+    #[non_exhaustive]
+    CarrierChanged {
+        /// The peer.
+        peer: Address,
+        /// The carrier from now on.
+        carrier: Carrier,
+    },
 }
 
 /// Whose certificate an event is about.
@@ -206,6 +215,33 @@ pub enum CertificateOf {
     ThisNode,
     /// The certificate that this peer showed on the present connection.
     Peer(Address),
+}
+
+/// What carries a connection's QUIC packets; see [`Tcp`](crate::Tcp).
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Carrier {
+    /// UDP datagrams. The in-process backend says this too.
+    #[default]
+    Udp,
+    /// One TCP connection.
+    Tcp,
+}
+
+impl Carrier {
+    /// `udp` or `tcp`, for labels of metrics.
+    pub fn kind(self) -> &'static str {
+        match self {
+            Self::Udp => "udp",
+            Self::Tcp => "tcp",
+        }
+    }
+}
+
+impl std::fmt::Display for Carrier {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.kind())
+    }
 }
 
 /// Why accepted tells were lost.

@@ -45,6 +45,24 @@ pub fn join_in_place(batch: &mut [u8], stride: usize) -> Option<(usize, usize)> 
     parts::join_in_place(batch, stride, |_| true)
 }
 
+/// The datagrams that a node takes from a dialler's TCP stream, and whether it then closes the connection.
+pub fn tcp_datagrams(stream: &[u8]) -> (Vec<&[u8]>, bool) {
+    use crate::wire::tcp::{PREFACE, PREFIX, has_begun, next_datagram};
+    let (mut datagrams, mut rest) = match has_begun(stream) {
+        Ok(true) => (Vec::new(), &stream[PREFACE.len()..]),
+        begun => return (Vec::new(), begun.is_err()),
+    };
+    loop {
+        match next_datagram(rest) {
+            Ok(Some(datagram)) => {
+                rest = &rest[PREFIX + datagram.len()..];
+                datagrams.push(datagram);
+            }
+            end => return (datagrams, end.is_err()),
+        }
+    }
+}
+
 /// The parts of a packet that is longer than `datagram`.
 pub fn split(packet: &[u8], datagram: usize, token: u64, mut number: u16) -> Vec<Vec<u8>> {
     let (bytes, len) =

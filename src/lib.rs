@@ -202,7 +202,7 @@ pub mod handles {
 ///
 /// Start at [`ClusterTransport::events`] or [`ClusterTransport::peers`].
 pub mod observability {
-    pub use crate::event::{CertificateOf, LostReason};
+    pub use crate::event::{Carrier, CertificateOf, LostReason};
     pub use crate::lane::Lane;
     pub use crate::peer::dead_letters::DeadLetter;
     pub use crate::stats::{
@@ -214,7 +214,7 @@ pub mod observability {
 
 /// Values for a [`ConfigBuilder`], and [`Settings`] from a file or the environment.
 pub mod options {
-    pub use crate::config::{Congestion, OnExpiry, Runtime};
+    pub use crate::config::{Congestion, OnExpiry, Runtime, Tcp};
     pub use crate::lane::MAX_TELL_LANES;
     #[cfg(feature = "custom-socket")]
     pub use crate::link::quic::CustomSocket;

@@ -10,7 +10,7 @@ mod congestion;
 pub(crate) mod in_process;
 pub(crate) mod quic;
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -61,6 +61,8 @@ pub(crate) struct Route {
     pub(crate) refused: Vec<SocketAddr>,
     /// Whether a spare port is tried before the listening one, whose flow may be dropped.
     pub(crate) spare_first: bool,
+    /// Whether the dial must not fall back to TCP.
+    pub(crate) udp_only: bool,
     /// Whether the certificate may be for another host than the dialled one. The caller checks [`Link::may_claim`].
     pub(crate) any_name: bool,
 }
@@ -281,6 +283,17 @@ pub(crate) fn from_wire(code: u64, text: &str) -> AssociationError {
 /// The peer closed a connection because of this node's certificate.
 fn refused_by_peer(problem: CertificateProblem) -> AssociationError {
     CertificateFailure { by: Side::Peer, problem, detail: None }.into()
+}
+
+/// What counts as one host. In IPv6 this is a whole /48 network, because one site may own all addresses in it.
+pub(crate) fn host(ip: IpAddr) -> IpAddr {
+    match ip.to_canonical() {
+        IpAddr::V6(ip) => {
+            let [a, b, c, ..] = ip.segments();
+            Ipv6Addr::new(a, b, c, 0, 0, 0, 0, 0).into()
+        }
+        ip => ip,
+    }
 }
 
 #[cfg(test)]

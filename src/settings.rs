@@ -8,7 +8,7 @@ use serde::de::{self, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 
 use crate::config::admission::BLANK_ALLOW_LIST;
-use crate::config::{Config, ConfigBuilder, Congestion, OnExpiry, Runtime, values};
+use crate::config::{Config, ConfigBuilder, Congestion, OnExpiry, Runtime, Tcp, values};
 use crate::identity::Naming;
 use crate::transport::renewal::IdentityFiles;
 
@@ -81,6 +81,7 @@ settings! {
     naming: Naming = naming,
     allow: Vec<String> = list,
     congestion: Congestion = congestion,
+    tcp: Tcp = tcp,
     tell_lanes: u8 = number,
     stream_window: u64 = size,
     total_memory: u64 = size,
@@ -135,6 +136,10 @@ fn read<T, E: de::Error>(
 ) -> Result<Option<T>, E> {
     let text = match (key, value) {
         ("idle_release", Value::Null) => "never".into(),
+        // YAML 1.1 reads `off` so.
+        ("tcp", Value::Given(Text { text, form: Form::Boolean })) if text == "false" => {
+            "off".into()
+        }
         ("allow", Value::Null) => {
             warnings.push(BLANK_ALLOW_LIST.into());
             return Ok(None);
@@ -209,14 +214,19 @@ fn congestion(text: &str) -> Result<Congestion, String> {
     choice(text, [("low-delay", Congestion::LowDelay), ("cubic", Congestion::Cubic)])
 }
 
+pub(crate) fn tcp(text: &str) -> Result<Tcp, String> {
+    choice(text, [("off", Tcp::Off), ("fallback", Tcp::Fallback), ("only", Tcp::Only)])
+}
+
 fn on_expiry(text: &str) -> Result<OnExpiry, String> {
     choice(text, [("go-on", OnExpiry::GoOn), ("end", OnExpiry::End)])
 }
 
 /// `low-delay`, `low_delay` and `LowDelay` are the same.
-fn choice<T>(text: &str, choices: [(&str, T); 2]) -> Result<T, String> {
+fn choice<T, const N: usize>(text: &str, choices: [(&str, T); N]) -> Result<T, String> {
     let plain = |word: &str| word.replace(['-', '_'], "").to_ascii_lowercase();
-    let problem = format!("it must be {} or {}", choices[0].0, choices[1].0);
+    let words = choices.each_ref().map(|(word, _)| *word);
+    let problem = format!("it must be {} or {}", words[..N - 1].join(", "), words[N - 1]);
     let found = choices.into_iter().find(|(word, _)| plain(word) == plain(text));
     found.map(|(_, choice)| choice).ok_or(problem)
 }

@@ -6,7 +6,7 @@ use std::time::{Duration, SystemTime};
 
 use crate::address::{Address, Incarnation};
 use crate::error::AssociationError;
-use crate::event::LostReason;
+use crate::event::{Carrier, LostReason};
 use crate::lane::Lane;
 
 mod pairs;
@@ -150,6 +150,8 @@ pub struct LinkStats {
     pub segmentation_offload: bool,
     /// Whether this node sends [large packets](crate::ConfigBuilder::large_packets) to the peer.
     pub large_packets: LargePackets,
+    /// What carries the connection's packets.
+    pub carrier: Carrier,
 }
 
 /// Whether a connection uses [large packets](crate::ConfigBuilder::large_packets).

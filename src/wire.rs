@@ -9,6 +9,7 @@ pub(crate) mod first_release;
 pub(crate) mod flow;
 pub(crate) mod frame;
 pub(crate) mod parts;
+pub(crate) mod tcp;
 pub(crate) mod typed;
 
 /// The greatest length of a frame in bytes, without its length prefix: 16 MiB, as in `atomr-cluster`.

@@ -65,3 +65,8 @@ fn crl() {
 fn parts() {
     replay("parts", targets::parts);
 }
+
+#[test]
+fn tcp() {
+    replay("tcp", targets::tcp);
+}

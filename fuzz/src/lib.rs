@@ -328,3 +328,20 @@ pub fn parts(mut data: &[u8]) {
     let joined = split(&packet, 3016, 7, 0).into_iter().rev().find_map(|part| joiner.push(&part).0);
     assert_eq!(joined, Some(packet));
 }
+
+/// A dialler's TCP stream, as it is and after a valid beginning. The datagrams are its bytes, however much of it has arrived.
+pub fn tcp(data: &[u8]) {
+    use cluster_quic::fuzz_support::tcp_datagrams;
+    for stream in [data, &[&b"\0cquic/1\x04\xb0"[..], &[0; 1200], data].concat()] {
+        let (datagrams, closed) = tcp_datagrams(stream);
+        assert!(datagrams.iter().all(|datagram| (1..=16_000).contains(&datagram.len())));
+        let framed = datagrams.iter().map(|one| [&(one.len() as u16).to_be_bytes(), *one].concat());
+        assert!(
+            datagrams.is_empty() || stream[8..].starts_with(&framed.collect::<Vec<_>>().concat())
+        );
+        for cut in [1, 2, data.len() / 2] {
+            let (fewer, closed_early) = tcp_datagrams(&stream[..stream.len().saturating_sub(cut)]);
+            assert!(datagrams.starts_with(&fewer) && (closed || !closed_early));
+        }
+    }
+}

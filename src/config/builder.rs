@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::admission::BLANK_ALLOW_LIST;
 use super::memory_plan::MemoryPlan;
-use super::{Config, Congestion, KEEP_ALIVE, NOT_SET, OnExpiry, Runtime};
+use super::{Config, Congestion, KEEP_ALIVE, NOT_SET, OnExpiry, Runtime, Tcp};
 use crate::address::Incarnation;
 use crate::error::ConfigError;
 use crate::identity::wall_clock::WallClock;
@@ -104,6 +104,8 @@ settings! {
     backoff_max: Duration,
     /// The congestion controller of each connection. Default [`Congestion::LowDelay`].
     congestion: Congestion,
+    /// Whether connections may run over TCP. Default [`Tcp::Off`]. A custom socket permits no other.
+    tcp: Tcp,
     /// The largest UDP payload that path MTU discovery tries, 1200 to 6500 bytes. Default 6500, which loopback
     /// and jumbo frames carry. On other paths discovery settles on less.
     max_udp_payload: u16,
@@ -125,6 +127,11 @@ settings! {
 impl ConfigBuilder {
     pub(crate) fn large_packets_from(mut self, rate: f64) -> Self {
         self.0.large_packets_from = rate;
+        self
+    }
+
+    pub(crate) fn dial_at(mut self, addresses: &[SocketAddr]) -> Self {
+        self.0.dial_at = addresses.into();
         self
     }
 

@@ -48,3 +48,17 @@ pub enum OnExpiry {
     /// certificates by giving them a short life.
     End,
 }
+
+/// Whether connections may run over TCP, for networks that block UDP. They are the same QUIC connections, but a lost TCP segment holds
+/// up all lanes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub enum Tcp {
+    /// The node uses UDP alone, and leaves the TCP port free.
+    #[default]
+    Off,
+    /// The node also listens on TCP, at the same port number. It dials over TCP if UDP does not work, and returns when it does.
+    Fallback,
+    /// The node listens on both, and dials over TCP alone.
+    Only,
+}

@@ -20,7 +20,7 @@ pub enum AssociationError {
     },
     /// The peer did not answer in time: nobody listens there, UDP is blocked, or the path's MTU is too small.
     #[error(
-        "no answer within {0:?}: nobody listens there, or UDP is blocked on the way, or an MTU is too small for QUIC's packet size (1228 bytes, 1248 for IPv6)"
+        "no answer within {0:?}: nobody listens there, or UDP is blocked on the way, or an MTU is too small for QUIC's packet size (1228 bytes, 1248 for IPv6). The setting `tcp`, on both nodes, gets around the last two"
     )]
     NoAnswer(Duration),
     /// The peer answered or began to connect, but its greeting did not come in time.
@@ -107,6 +107,9 @@ pub enum AssociationError {
     /// This host cannot send to the peer's address. Holds the reason, usually the operating system's.
     #[error("no route to the peer: {0}")]
     NoRoute(String),
+    /// The peer's TCP port cannot be reached. Holds the operating system's reason.
+    #[error("cannot connect over TCP: {0}")]
+    TcpConnect(String),
 }
 
 impl AssociationError {
@@ -138,6 +141,7 @@ impl AssociationError {
             Self::Connection(_) => "connection",
             Self::Silent(_) => "silent",
             Self::NoRoute(_) => "no_route",
+            Self::TcpConnect(_) => "tcp_connect",
         }
     }
 

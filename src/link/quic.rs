@@ -1,4 +1,4 @@
-//! The QUIC backend. A node dials and accepts on one UDP port. Each link is a QUIC connection, and each lane
+//! The QUIC backend. A node dials and accepts on one UDP port, and if it is set to, over TCP. Each link is a QUIC connection, and each lane
 //! is a unidirectional stream.
 
 mod bidi;
@@ -10,6 +10,7 @@ mod flow;
 pub(crate) mod lane;
 mod large;
 pub(crate) mod link;
+mod over_tcp;
 mod path;
 #[cfg(feature = "qlog")]
 mod qlog;
@@ -29,12 +30,13 @@ use std::time::Duration;
 use quinn::{
     AsyncUdpSocket, ClientConfig, Endpoint, EndpointConfig, ServerConfig, TransportConfig, VarInt,
 };
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
 use crate::address::Address;
-use crate::config::Config;
+use crate::config::{Config, Tcp};
 use crate::error::{AssociationError, BindError};
+use crate::event::Carrier;
 use crate::identity::{Identity, ShownBy};
 use crate::link::{Backend, Incoming, Link, Route};
 use crate::node::Present;
@@ -44,12 +46,14 @@ use common::Common;
 use dial::{Dialler, STARTS_AT_ONCE};
 use flow::WindowBudget;
 use link::{QuicLink, canonical};
+use over_tcp::{OverTcp, TcpIncoming, carrier_of};
 use path::Port;
 use resolver::Resolver;
 pub use settings::open_socket;
 use settings::{bind_socket, client_crypto, endpoint_config, server_crypto, transport_config};
 #[cfg(feature = "custom-socket")]
 pub(crate) use socket::SpareSocket;
+use socket::tcp::{Listener, Tunnel};
 use socket::{OpenSpare, Ports, wrap_socket};
 use tasks::Tasks;
 use windows::Windows;
@@ -105,17 +109,18 @@ impl QuicBackend {
     /// Opens the UDP socket, and returns the node's address. Must be called within a tokio runtime.
     pub(crate) fn bind(config: &Config, identity: &Identity) -> Result<(Self, Address), BindError> {
         let failed = |error| BindError::socket(config.bind, error);
-        let socket = open_socket(config).and_then(wrap_socket).map_err(failed)?;
+        let (socket, listener) = open_sockets(config).map_err(failed)?;
+        let socket = wrap_socket(socket).map_err(failed)?;
         let (mut any_port, buffer) = (config.bind, config.socket_buffer);
         any_port.set_port(0);
         let open_spare = move || bind_socket(any_port, buffer).and_then(wrap_socket);
-        Self::on_socket(config, identity, socket, None, Some(Box::new(open_spare)))
+        Self::on_socket(config, identity, (socket, listener), None, Some(Box::new(open_spare)))
     }
 
     fn on_socket(
         config: &Config,
         identity: &Identity,
-        socket: Arc<dyn AsyncUdpSocket>,
+        (socket, listener): (Arc<dyn AsyncUdpSocket>, Option<Listener>),
         seed: Option<[u8; 32]>,
         open_spare: Option<OpenSpare>,
     ) -> Result<(Self, Address), BindError> {
@@ -148,6 +153,7 @@ impl QuicBackend {
             own: own.clone(),
             bound,
             ports: Arc::downgrade(&ports),
+            tcp: listener.map(|tcp| OverTcp::start(config, (tcp, bound), server.clone())),
             handshakes: [const { AtomicU32::new(0) }; 256],
             resolver: Resolver::default(),
             present: Present::new(identity, &config.policy),
@@ -176,7 +182,11 @@ impl QuicBackend {
         CustomSocket { socket, seed }: CustomSocket,
         open_spare: Option<OpenSpare>,
     ) -> Result<(Self, Address), BindError> {
-        Self::on_socket(config, identity, socket, seed, open_spare)
+        if config.tcp != Tcp::Off {
+            let (value, must) = (format!("{:?}", config.tcp), "off with a custom socket".into());
+            return Err(crate::error::ConfigError::OutOfRange { field: "tcp", value, must }.into());
+        }
+        Self::on_socket(config, identity, (socket, None), seed, open_spare)
     }
 
     pub(crate) fn present(&self) -> &Arc<Present> {
@@ -205,16 +215,40 @@ impl QuicBackend {
     }
 
     /// Prepares another node's connection, which will be accepted with the identity that this node uses now.
-    fn take_in(&self, incoming: quinn::Incoming) -> QuicIncoming {
+    fn take_in(
+        &self,
+        incoming: quinn::Incoming,
+        tcp: Option<(Arc<Tunnel>, oneshot::Sender<()>)>,
+    ) -> QuicIncoming {
         // Read the number first. If the identity changes in between, the link counts as made with the old one.
         let made = self.common.present.number();
         let server = Arc::clone(&self.server.read().unwrap_or_else(PoisonError::into_inner));
         QuicIncoming {
             incoming,
+            tcp,
             server,
             made,
             common: Arc::clone(&self.common),
             handshake: Arc::clone(&self.handshakes),
+        }
+    }
+}
+
+/// Opens the UDP socket, and if the node needs one, the TCP listener with the same port number.
+fn open_sockets(config: &Config) -> std::io::Result<(std::net::UdpSocket, Option<Listener>)> {
+    // The number that the system has chosen for UDP may be taken for TCP.
+    let mut retries = if config.bind.port() == 0 { 0..16 } else { 0..0 };
+    loop {
+        let udp = open_socket(config)?;
+        match (config.tcp != Tcp::Off).then(|| Listener::bind(udp.local_addr()?)).transpose() {
+            Ok(listener) => return Ok((udp, listener)),
+            Err(_) if retries.next().is_some() => {}
+            Err(error) => {
+                return Err(std::io::Error::new(
+                    error.kind(),
+                    format!("`tcp` is set, and needs the TCP port of that number too: {error}"),
+                ));
+            }
         }
     }
 }
@@ -271,7 +305,9 @@ impl Backend for QuicBackend {
         let made = self.common.present.number();
         let client = self.client.read().unwrap_or_else(PoisonError::into_inner).clone();
         let common = Arc::clone(&self.common);
-        Dialler { endpoint, port: Port::Listening, client, made, common }.dial(peer, route).await
+        Dialler { endpoint, port: Port::Listening, carrier: Carrier::Udp, client, made, common }
+            .dial(peer, route)
+            .await
     }
 
     async fn records(&self, seed: &Address) -> Result<Vec<Address>, AssociationError> {
@@ -283,13 +319,21 @@ impl Backend for QuicBackend {
     async fn accept(&self) -> Option<QuicIncoming> {
         let endpoint = self.endpoint()?;
         loop {
-            let incoming = endpoint.accept().await?;
+            let over_tcp = async { self.common.tcp.as_ref()?.accept().await };
+            let incoming = tokio::select! {
+                // The listener limits these, so they cannot starve the others.
+                biased;
+                Some(TcpIncoming { incoming, tunnel, authenticated }) = over_tcp => {
+                    return Some(self.take_in(incoming, Some((tunnel, authenticated))));
+                }
+                incoming = endpoint.accept() => incoming?,
+            };
             let busy = Arc::strong_count(&self.handshakes) > RETRY_ABOVE;
             if busy && !incoming.remote_address_validated() && incoming.may_retry() {
                 let _ = incoming.retry();
                 continue;
             }
-            return Some(self.take_in(incoming));
+            return Some(self.take_in(incoming, None));
         }
     }
 
@@ -299,12 +343,17 @@ impl Backend for QuicBackend {
         endpoint.close(VarInt::from_u32(0), b"");
         let idle = timeout(LINGER, endpoint.wait_idle()).await.is_ok();
         drop(endpoint);
+        if let Some(tcp) = &self.common.tcp {
+            tcp.close(LINGER).await;
+        }
         Ports::release(&self.common.ports, if idle { FREED } else { Duration::ZERO }).await;
     }
 }
 
 pub(crate) struct QuicIncoming {
     incoming: quinn::Incoming,
+    /// The sender tells the listener that the handshake is done.
+    tcp: Option<(Arc<Tunnel>, oneshot::Sender<()>)>,
     server: Arc<ServerConfig>,
     made: u64,
     common: Arc<Common>,
@@ -328,16 +377,30 @@ impl Incoming for QuicIncoming {
     }
 
     async fn complete(self) -> Result<QuicLink, AssociationError> {
-        let Self { incoming, server, made, common, handshake } = self;
+        let Self { incoming, tcp, server, made, common, handshake } = self;
+        let (tunnel, authenticated) = tcp.unzip();
         let windows = Windows::requested_by(incoming.orig_dst_cid());
         let transport = unadmitted(&common.config, windows);
         let mut server = ServerConfig::clone(&server);
         let (path, remote) = (common.path(Port::Listening), incoming.remote_address());
-        server.transport_config(common.for_connection(transport, &path, "server", remote));
+        server.transport_config(common.for_connection(
+            transport,
+            &path,
+            "server",
+            remote,
+            carrier_of(tunnel.as_deref()),
+        ));
         let connecting = incoming.accept_with(server.into()).map_err(|e| handshake_error(&e))?;
-        let connection = connecting.await.map_err(|e| handshake_error(&e))?;
+        let connection = tokio::select! {
+            biased;
+            connection = connecting => connection.map_err(|e| handshake_error(&e))?,
+            // The dialler has given up, as it does when UDP wins. That is no refusal.
+            _ = over_tcp::ended(tunnel.as_deref()) => return Err(AssociationError::Superseded),
+        };
         drop(handshake);
-        let link = QuicLink::new(connection, path, common, made, ShownBy::Dialler).authorize()?;
+        let link = QuicLink::new(connection, (path, tunnel), common, made, ShownBy::Dialler)
+            .authorize()?;
+        authenticated.map(|listener| listener.send(()));
         if windows == Windows::Wide && !link.has_flow_stream() {
             let breach = AssociationError::Protocol(
                 "it asked for wide windows without a flow stream".into(),

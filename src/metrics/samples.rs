@@ -153,6 +153,8 @@ pub(super) fn of_peer(stats: &PeerStats, is_own: bool, by_lane: bool, now: Syste
         take.gauge(&t::EXPIRY, None, until(at, now));
     }
     if let Some(link) = &stats.link {
+        let carrier = Series { metric: &t::CARRIER, lane: None, word: Some(link.carrier.kind()) };
+        fold_in(&mut take.samples.gauges, carrier, 1.0);
         take.gauge(&t::RTT, None, link.rtt.as_secs_f64());
         take.gauge(&t::WINDOW, None, link.congestion_window as f64);
         take.gauge(&t::MTU, None, f64::from(link.mtu));

@@ -75,6 +75,7 @@ metrics! {
     ENDED = Counter "associations_ended_total" Count PeerBy("reason"), "Associations that ended, or were replaced (superseded).";
     DIALS_FAILED = Counter "dials_failed_total" Count PeerBy("reason"), "Dials that failed.";
     CONNECTED = Gauge "peer_connected" Count Peer, "1 while an association with the peer stands, 0 otherwise.";
+    CARRIER = Gauge "peer_carrier" Count PeerBy("carrier"), "1 for what carries the connection: udp or tcp.";
     UNREACHABLE = Largest "peer_unreachable_seconds" Seconds Peer, "How long the peer has been needed but disconnected; 0 while it is connected, even if silent.";
     QUARANTINED = Gauge "peer_quarantined" Count Peer, "1 while a process of the peer is quarantined, 0 otherwise.";
     EXPIRY = Smallest "peer_certificate_expires_seconds" Seconds Peer, "Time until the certificate expires that the peer showed last; negative afterwards.";

@@ -6,11 +6,12 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::future::pending;
-use std::net::{IpAddr, Ipv6Addr};
+use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
+use crate::link::host;
 use crate::link::quic::MAX_INCOMING;
 
 /// How many incoming connections may be in their handshake or hello exchange.
@@ -193,17 +194,6 @@ impl Slots {
         if of_host.is_empty() {
             self.hosts.remove(&ip);
         }
-    }
-}
-
-/// What counts as one host. In IPv6 this is a whole /48 network, because one site may own all addresses in it.
-fn host(ip: IpAddr) -> IpAddr {
-    match ip.to_canonical() {
-        IpAddr::V6(ip) => {
-            let [a, b, c, ..] = ip.segments();
-            Ipv6Addr::new(a, b, c, 0, 0, 0, 0, 0).into()
-        }
-        ip => ip,
     }
 }
 

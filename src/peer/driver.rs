@@ -14,6 +14,7 @@ macro_rules! say {
     };
 }
 
+mod carrier;
 mod certificates;
 mod perform;
 mod reachability;
@@ -45,6 +46,7 @@ use crate::peer::input::DriverInput;
 use crate::peer::outbound::{Loss, TellLane};
 use crate::peer::session::Session;
 use crate::tasks::{Pulse, caught};
+use carrier::CarrierWatch;
 use certificates::Certificates;
 use reachability::Reachability;
 use silence::Silence;
@@ -80,6 +82,7 @@ pub(crate) struct Driver<B: Backend> {
     state_since: Instant,
     reachability: Reachability<B::Link>,
     certificates: Certificates,
+    carrier: CarrierWatch,
     stuck: StuckLanes,
     silence: Silence,
     /// The task that says goodbye over the previous connection.
@@ -134,6 +137,7 @@ impl<B: Backend> Driver<B> {
             state_since: Instant::now(),
             reachability: Reachability::default(),
             certificates: Certificates::default(),
+            carrier: CarrierWatch::default(),
             stuck,
             silence: Silence::default(),
             leaving: None,

@@ -96,3 +96,39 @@ fn subscribe_prints_a_line_for_each_item() {
     assert_eq!((&*ran.out, &*ran.err), ("0\n1\n2\n", "3\n"));
     served.run("subscribe", &["other"]).expect(4).says(&["no_handler:"]);
 }
+
+#[test]
+fn ping_and_call_pass_a_forwarded_port() {
+    let (dir, runtime) = (Folder::new(), tokio::runtime::Runtime::new().unwrap());
+    let ca = DevCa::load_or_create(dir.join("certs")).unwrap();
+    ca.write_to(dir.join("certs"), "operator", &["localhost"]).unwrap();
+    let (_node, forwarded) = runtime.block_on(async {
+        let bind = std::net::SocketAddr::from(([127, 0, 0, 1], crate::port::free_port()));
+        let config =
+            Config::builder("demo").bind(bind).advertise_host("127.0.0.9").advertise_port(9);
+        let config = config.tcp(cluster_quic::Tcp::Fallback).build().unwrap();
+        let node = ClusterTransport::bind(config, &ca.identity(&["127.0.0.9"]).unwrap()).unwrap();
+        Method::<u8, u8>::new("double").serve(&node, |_, n| async move { Ok(2 * n) }).unwrap();
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let forwarded = listener.local_addr().unwrap().to_string();
+        tokio::spawn(async move {
+            while let Ok((mut near, _)) = listener.accept().await {
+                tokio::spawn(async move {
+                    let mut far = tokio::net::TcpStream::connect(bind).await?;
+                    tokio::io::copy_bidirectional(&mut near, &mut far).await
+                });
+            }
+        });
+        (node, forwarded)
+    });
+    run(&dir, &["ping", &forwarded, "-t", "500ms"]).expect(1).says(&["--tcp"]);
+    run(&dir, &["ping", &forwarded, "--tcp", "only"])
+        .expect(0)
+        .says(&["reached through", "carrier TCP"]);
+    for tcp in ["only", "fallback"] {
+        assert_eq!(
+            run(&dir, &["call", &forwarded, "double", "21", "--tcp", tcp]).expect(0).out,
+            "42\n"
+        );
+    }
+}

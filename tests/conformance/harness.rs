@@ -7,7 +7,7 @@ use std::time::Duration;
 use cluster_quic::{
     Address, AssociationError, ClusterTransport, Config, ConfigBuilder, DevCa, Event, Events,
     Gossip, Identity, InProcessNetwork, Peer, PeerStats, RecordingSink, RemoteMessageSink,
-    RemoteTell, RemoteTellRef, gossip_inbox,
+    RemoteTell, RemoteTellRef, Tcp, gossip_inbox,
 };
 use tokio::sync::mpsc;
 
@@ -37,12 +37,16 @@ fn config() -> ConfigBuilder {
     Config::builder("test").dial_timeout(ms(1_000)).backoff_min(ms(10)).backoff_max(ms(200))
 }
 
-pub(crate) struct Quic(Identity);
+pub(crate) struct Quic(Identity, Tcp);
 
 impl Quic {
     pub(crate) fn new() -> Self {
         let ca = DevCa::new("conformance").unwrap();
-        Self(ca.identity(&["127.0.0.1"]).unwrap())
+        Self(ca.identity(&["127.0.0.1"]).unwrap(), Tcp::Off)
+    }
+
+    pub(crate) fn over_tcp() -> Self {
+        Self(Self::new().0, Tcp::Only)
     }
 }
 
@@ -52,7 +56,7 @@ impl Net for Quic {
         _: &str,
         adapt: impl FnOnce(ConfigBuilder) -> ConfigBuilder,
     ) -> ClusterTransport {
-        ClusterTransport::bind(adapt(config()).build().unwrap(), &self.0).unwrap()
+        ClusterTransport::bind(adapt(config().tcp(self.1)).build().unwrap(), &self.0).unwrap()
     }
 
     fn reborn(
@@ -61,14 +65,20 @@ impl Net for Quic {
         adapt: impl FnOnce(ConfigBuilder) -> ConfigBuilder,
     ) -> ClusterTransport {
         let bind = ([127, 0, 0, 1], old.port()).into();
-        ClusterTransport::bind(adapt(config().bind(bind)).build().unwrap(), &self.0).unwrap()
+        ClusterTransport::bind(adapt(config().tcp(self.1).bind(bind)).build().unwrap(), &self.0)
+            .unwrap()
     }
 
     fn nobody(&self) -> Address {
-        // Keep a socket that never answers, so that no other program gets the port.
-        let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
-        let port = socket.local_addr().unwrap().port();
-        std::mem::forget(socket);
+        // Keep sockets that never answer, so that no other program gets the port.
+        let port = loop {
+            let udp = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
+            let address = udp.local_addr().unwrap();
+            if let Ok(tcp) = std::net::TcpListener::bind(address) {
+                std::mem::forget((udp, tcp));
+                break address.port();
+            }
+        };
         Address::new("test", "127.0.0.1", port).unwrap()
     }
 }

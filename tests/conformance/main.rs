@@ -1,4 +1,4 @@
-//! Tests that every backend must pass. Each runs on QUIC over loopback, and on the in-process network.
+//! Tests that every backend must pass. Each runs on QUIC over loopback, with UDP and with TCP, and on the in-process network.
 //!
 //! On the in-process network the clock is simulated, except for the tests under `real`. Those wait for other
 //! threads, which does not work with a simulated clock.
@@ -34,6 +34,11 @@ macro_rules! on_every_backend {
             use super::{Quic, limit};
             $(#[tokio::test] async fn $p() { limit(super::$paused::$p(Quic::new())).await; })*
             $(#[tokio::test] async fn $r() { limit(super::$real::$r(Quic::new())).await; })*
+        }
+        mod tcp {
+            use super::{Quic, limit};
+            $(#[tokio::test] async fn $p() { limit(super::$paused::$p(Quic::over_tcp())).await; })*
+            $(#[tokio::test] async fn $r() { limit(super::$real::$r(Quic::over_tcp())).await; })*
         }
         mod in_process {
             use super::{InProcess, Watchdog, limit};

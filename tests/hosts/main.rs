@@ -21,3 +21,4 @@ mod percentile;
 #[path = "../kit/site.rs"]
 mod site;
 mod socket;
+mod tcp;

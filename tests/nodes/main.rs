@@ -33,6 +33,8 @@ mod path_mtu;
 mod pem_forms;
 #[path = "../kit/pki.rs"]
 mod pki;
+#[path = "../kit/port.rs"]
+mod port;
 mod profiles;
 #[cfg(feature = "qlog")]
 mod qlog;
@@ -43,6 +45,7 @@ mod secrets;
 mod settings;
 #[path = "../simulated/world.rs"]
 mod simulated;
+mod tcp;
 #[path = "../kit/until.rs"]
 mod until;
 mod world;

@@ -19,7 +19,7 @@ use crate::failure::Failure;
 use crate::identity::{IdentityArgs, duration};
 use crate::stop::Stop;
 use crate::target::Target;
-use crate::visitor;
+use crate::visitor::{self, CarrierArgs};
 use json::Json;
 
 /// The exit codes beyond those of every command.
@@ -56,6 +56,9 @@ pub(crate) struct Request {
     /// The cluster's name, if it is not the system's
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
+
+    #[command(flatten)]
+    carrier: CarrierArgs,
 
     #[command(flatten)]
     identity: IdentityArgs,
@@ -153,15 +156,25 @@ impl Request {
         crate::block_on(async {
             let (identity, settings) = (self.identity.load_or_issue()?, self.identity.settings()?);
             let (target, cluster, limit) = (&mut self.target, &mut self.cluster, self.timeout);
-            visitor::locate(target, cluster, (&identity, &settings), limit.min(ASK)).await?;
+            visitor::locate(
+                target,
+                cluster,
+                &mut self.carrier,
+                (&identity, &settings),
+                limit.min(ASK),
+            )
+            .await?;
             let to = target.address().clone();
-            let addresses = visitor::resolve(&to, limit).await;
+            let addresses = self.carrier.resolve(&to, limit).await;
             let addresses = addresses
                 .map_err(|text| Failure::Code(NOT_HANDLED, format!("not_connected: {text}")))?;
             let config = visitor::config(to.system(), &identity, &settings, &addresses, "call")
                 .cluster(cluster.as_deref().unwrap_or(to.system()))
                 .advertise_port(visitor::port(&to)?);
-            let node = ClusterTransport::bind(config.build().map_err(Failure::usage)?, &identity);
+            let node = ClusterTransport::bind(
+                self.carrier.apply(config).build().map_err(Failure::usage)?,
+                &identity,
+            );
             let node = node.map_err(Failure::wrong)?;
             let (handle, name) = (node.with_context(&context), self.name.leak());
             let result = match connect(&node, &to, limit).await {

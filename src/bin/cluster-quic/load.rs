@@ -25,7 +25,7 @@ use crate::failure::{Failure, verdict};
 use crate::identity::{IdentityArgs, between, duration, duration_or_zero};
 use crate::stop::Stop;
 use crate::target::Target;
-use crate::visitor;
+use crate::visitor::{self, CarrierArgs};
 use meter::Meter;
 use outcome::{Ending, Outcome};
 use progress::Progress;
@@ -82,6 +82,9 @@ pub(crate) struct LoadArgs {
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
 
+    #[command(flatten)]
+    carrier: CarrierArgs,
+
     /// Print the outcome as JSON
     #[arg(long)]
     json: bool,
@@ -122,8 +125,14 @@ impl RemoteMessageSink for Ignore {
 pub(crate) fn run(mut args: LoadArgs) -> Result<(), Failure> {
     crate::block_on(async {
         let (settings, identity) = (args.identity.settings()?, args.identity.load()?);
-        visitor::locate(&mut args.target, &mut args.cluster, (&identity, &settings), args.patience)
-            .await?;
+        visitor::locate(
+            &mut args.target,
+            &mut args.cluster,
+            &mut args.carrier,
+            (&identity, &settings),
+            args.patience,
+        )
+        .await?;
         load(&args).await
     })
 }
@@ -132,7 +141,7 @@ async fn load(args: &LoadArgs) -> Result<(), Failure> {
     let identity = args.identity.load()?;
     let mut stop = Stop::new();
     let resolved = tokio::select! {
-        resolved = visitor::resolve(args.target.address(), args.patience) => resolved,
+        resolved = args.carrier.resolve(args.target.address(), args.patience) => resolved,
         name = stop.wait() => Err(interrupted(name)),
     };
     let addresses = match resolved {
@@ -240,7 +249,9 @@ impl LoadArgs {
     /// a port from [`visitor::port`].
     fn node(&self, identity: &Identity, to: &[SocketAddr]) -> Result<ClusterTransport, Failure> {
         let system = self.target.address().system();
-        let config = visitor::config(system, identity, &self.identity.settings()?, to, "load")
+        let config = self
+            .carrier
+            .apply(visitor::config(system, identity, &self.identity.settings()?, to, "load"))
             .cluster(self.cluster.as_deref().unwrap_or(self.target.address().system()))
             .advertise_port(visitor::port(self.target.address())?)
             .dial_timeout(self.patience.min(Duration::from_secs(5)))

@@ -14,7 +14,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
 use clap::Args;
-use cluster_quic::{AssociationError, ClusterTransport, Identity, Peer};
+use cluster_quic::{AssociationError, Carrier, ClusterTransport, Identity, Peer, Tcp};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -24,7 +24,7 @@ use crate::identity::{IdentityArgs, between, duration};
 use crate::report::Line;
 use crate::stop::Stop;
 use crate::target::Target;
-use crate::visitor::{self, failed};
+use crate::visitor::{self, CarrierArgs, failed};
 use hint::{Known, explain};
 use outcome::{Outcome, Probes};
 use probe::Answer;
@@ -64,6 +64,9 @@ pub(crate) struct Ping {
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
 
+    #[command(flatten)]
+    carrier: CarrierArgs,
+
     /// Print JSON
     #[arg(long)]
     json: bool,
@@ -91,6 +94,7 @@ pub(crate) fn run(mut ping: Ping) -> Result<(), Failure> {
         visitor::locate(
             &mut ping.target,
             &mut ping.cluster,
+            &mut ping.carrier,
             (&identity, &settings),
             ping.timeout.min(PROBE),
         )
@@ -152,7 +156,7 @@ impl Ping {
     }
 
     async fn resolve(&self, outcome: &mut Outcome) -> Result<Option<Vec<SocketAddr>>, Failure> {
-        let addresses = match visitor::resolve(self.target.address(), self.timeout).await {
+        let addresses = match self.carrier.resolve(self.target.address(), self.timeout).await {
             Ok(addresses) => addresses,
             Err(text) => {
                 outcome.line(Line::wrong("name", text).hint(hint::NO_NAME))?;
@@ -161,7 +165,10 @@ impl Ping {
         };
         outcome.resolved = addresses.iter().map(ToString::to_string).collect();
         let host = self.target.address().host();
-        let text = if host.parse::<std::net::IpAddr>().is_ok() {
+        let port = self.target.address().port();
+        let text = if let Some(via) = addresses.iter().find(|to| to.port() != port) {
+            format!("{host}:{port} is reached through {via}")
+        } else if host.parse::<std::net::IpAddr>().is_ok() {
             format!("{host} is an address")
         } else {
             let ips: Vec<_> = addresses.iter().map(|to| to.ip().to_string()).collect();
@@ -173,6 +180,9 @@ impl Ping {
 
     /// Asks all addresses at once whether they speak QUIC.
     async fn ask(&self, addresses: &[SocketAddr], outcome: &mut Outcome) -> Result<Asked, Failure> {
+        if self.carrier.tcp() == Tcp::Only {
+            return Ok(Asked::Nothing(addresses.into()));
+        }
         let limit = self.timeout.min(PROBE);
         let mut probes = JoinSet::new();
         for &to in addresses {
@@ -204,6 +214,10 @@ impl Ping {
             _ => format!("{to}: port unreachable (ICMP)"),
         });
         let text = each.collect::<Vec<_>>().join("\n");
+        if self.carrier.tcp() == Tcp::Fallback {
+            outcome.line(Line::note("QUIC", text))?;
+            return Ok(Asked::Nothing(addresses.into()));
+        }
         outcome.line(Line::wrong("QUIC", text).hint(match unreachable {
             true => hint::UNREACHABLE,
             false => hint::PORT_UNREACHABLE,
@@ -219,13 +233,14 @@ impl Ping {
         port: u16,
     ) -> Result<ClusterTransport, Failure> {
         let system = self.target.address().system();
-        let config =
-            visitor::config(system, identity, &self.identity.settings()?, addresses, "ping")
-                .cluster(self.cluster.as_deref().unwrap_or(system))
-                .advertise_port(port)
-                .dial_timeout(self.timeout)
-                .build()
-                .map_err(Failure::usage)?;
+        let config = self
+            .carrier
+            .apply(visitor::config(system, identity, &self.identity.settings()?, addresses, "ping"))
+            .cluster(self.cluster.as_deref().unwrap_or(system))
+            .advertise_port(port)
+            .dial_timeout(self.timeout)
+            .build()
+            .map_err(Failure::usage)?;
         ClusterTransport::bind(config, identity).map_err(Failure::wrong)
     }
 
@@ -254,7 +269,8 @@ impl Ping {
             (Some(error), _) => error,
         };
         let theirs = match (&error, answered.or(addresses.first().copied())) {
-            (AssociationError::Certificate(_), Some(to)) => {
+            // That needs UDP.
+            (AssociationError::Certificate(_), Some(to)) if self.carrier.tcp() != Tcp::Only => {
                 peek::certificate(to, self.target.address().host(), self.timeout).await
             }
             _ => None,
@@ -299,7 +315,9 @@ impl Ping {
     ) -> Result<(), Failure> {
         let mut probes = Probes::default();
         let mut next = Instant::now();
-        for _ in 0..self.count {
+        // The probes are datagrams.
+        let is_udp = peer.stats().link.is_none_or(|link| link.carrier == Carrier::Udp);
+        for _ in 0..if is_udp { self.count } else { 0 } {
             if outcome.unread {
                 return Ok(());
             }

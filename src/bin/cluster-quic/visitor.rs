@@ -4,9 +4,10 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
 use aws_lc_rs::rand;
+use clap::Args;
 use cluster_quic::{
     Address, AssociationError, ClusterTransport, Config, ConfigBuilder, Event, Events, Identity,
-    Settings,
+    Settings, Tcp, cli_support,
 };
 use tokio::net::lookup_host;
 use tokio::time::timeout;
@@ -14,6 +15,43 @@ use tokio::time::timeout;
 use crate::failure::Failure;
 use crate::report::tame;
 use crate::target::{SYSTEM, Target};
+
+const FALLBACK: Duration = Duration::from_secs(2);
+
+/// The option of each command that connects.
+#[derive(Debug, Clone, Args)]
+pub(crate) struct CarrierArgs {
+    /// Use TCP where UDP is blocked, or through a forwarded port: off, fallback or only [default: off]
+    #[arg(long, value_name = "WHEN", value_parser = cli_support::tcp)]
+    tcp: Option<Tcp>,
+
+    /// Where the node was found, if that may be a forwarded port and not its advertised address.
+    #[arg(skip)]
+    via: Vec<SocketAddr>,
+}
+
+impl CarrierArgs {
+    pub(crate) fn tcp(&self) -> Tcp {
+        self.tcp.unwrap_or_default()
+    }
+
+    pub(crate) fn apply(&self, config: ConfigBuilder) -> ConfigBuilder {
+        let config = self.tcp.into_iter().fold(config, ConfigBuilder::tcp);
+        cli_support::dial_at(config, &self.via)
+    }
+
+    /// Where to dial the node that advertises `address`.
+    ///
+    /// # Errors
+    /// As [`resolve`].
+    pub(crate) async fn resolve(
+        &self,
+        address: &Address,
+        limit: Duration,
+    ) -> Result<Vec<SocketAddr>, String> {
+        if self.via.is_empty() { resolve(address, limit).await } else { Ok(self.via.clone()) }
+    }
+}
 
 /// Looks up the host of an address. The result is never empty.
 ///
@@ -57,10 +95,14 @@ pub(crate) fn config(
 pub(crate) async fn locate(
     target: &mut Target,
     cluster: &mut Option<String>,
+    carrier: &mut CarrierArgs,
     (identity, settings): (&Identity, &Settings),
     limit: Duration,
 ) -> Result<(), Failure> {
     *cluster = cluster.take().or(settings.cluster.clone());
+    carrier.tcp = carrier.tcp.or(settings.tcp);
+    // A fallback takes time of its own.
+    let limit = if carrier.tcp() == Tcp::Fallback { limit + FALLBACK } else { limit };
     if target.system().is_some() {
         return Ok(());
     }
@@ -74,7 +116,10 @@ pub(crate) async fn locate(
         let name = cluster.clone().unwrap_or_else(|| system.into());
         let config =
             config(system, identity, settings, &to, "ask").cluster(&name).advertise_port(port);
-        let node = ClusterTransport::bind(config.build().map_err(Failure::usage)?, identity);
+        let node = ClusterTransport::bind(
+            carrier.apply(config).build().map_err(Failure::usage)?,
+            identity,
+        );
         let node = node.map_err(Failure::wrong)?;
         let (mut events, mut seeds) =
             (node.events(), node.seeds([&guess]).map_err(Failure::usage)?);
@@ -95,7 +140,12 @@ pub(crate) async fn locate(
         let answer = timeout(limit, asked).await;
         node.shutdown(Duration::ZERO).await;
         match answer {
-            Ok(Ok(address)) => (*target, *cluster) = (address.into(), Some(name)),
+            Ok(Ok(address)) => {
+                (*target, *cluster) = (address.into(), Some(name));
+                if carrier.tcp() != Tcp::Off {
+                    carrier.via = to;
+                }
+            }
             Ok(Err(Some(AssociationError::Cluster(text)))) if may_learn => {
                 *cluster = text.rsplit('`').nth(1).map(Into::into);
                 continue;

@@ -117,6 +117,9 @@ fn say(event: &Event, now: SystemTime) -> Option<(Level, String)> {
             ),
         ),
         Event::IdentityWarning { warning, .. } => (Level::Bad, warning.clone()),
+        Event::CarrierChanged { peer, carrier, .. } => {
+            (Level::Plain, format!("{} now uses {}", short(peer), carrier.kind().to_uppercase()))
+        }
         Event::SocketFailed => {
             (Level::Bad, "the socket has failed: this node reaches nobody any more".into())
         }

@@ -10,6 +10,7 @@ use tokio::sync::Semaphore;
 use super::congestion::Factory;
 use super::flow::WindowBudget;
 use super::large::Policy;
+use super::over_tcp::{OverTcp, set_packet_size};
 use super::path::{Path, Port};
 use super::resolver::Resolver;
 use super::settings::allow_large_packets;
@@ -17,6 +18,7 @@ use super::socket::Ports;
 use crate::address::Address;
 use crate::config::Config;
 use crate::error::AssociationError;
+use crate::event::Carrier;
 use crate::node::Present;
 
 pub(super) struct Common {
@@ -28,6 +30,8 @@ pub(super) struct Common {
     pub(super) bound: SocketAddr,
     /// Cannot be upgraded any more once quinn has released them.
     pub(super) ports: Weak<Ports>,
+    /// `None` if the setting is off.
+    pub(super) tcp: Option<OverTcp>,
     /// Counts accepted handshakes, by the last byte of their certificate's signature. A collision costs a probe.
     pub(super) handshakes: [AtomicU32; 256],
     pub(super) resolver: Resolver,
@@ -43,6 +47,9 @@ impl Common {
         &self,
         peer: &Address,
     ) -> Result<Vec<SocketAddr>, AssociationError> {
+        if !self.config.dial_at.is_empty() {
+            return Ok(self.config.dial_at.clone());
+        }
         // A little less than a dial may take, so that its error says that the name server has not responded.
         self.resolver.resolve(peer, Some(self.bound), self.config.dial_timeout * 9 / 10).await
     }
@@ -60,8 +67,11 @@ impl Common {
         path: &Arc<Path>,
         role: &str,
         peer: SocketAddr,
+        carrier: Carrier,
     ) -> Arc<TransportConfig> {
-        if self.config.uses_large_packets() {
+        if carrier == Carrier::Tcp {
+            set_packet_size(&mut transport, &self.config);
+        } else if self.config.uses_large_packets() {
             allow_large_packets(&mut transport);
         }
         transport.congestion_controller_factory(Factory::new(&self.config, Some(Arc::clone(path))));

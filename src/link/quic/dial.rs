@@ -14,10 +14,13 @@ use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 use super::close::connection_error;
 use super::common::Common;
 use super::link::{QuicLink, canonical};
+use super::over_tcp::ended;
 use super::path::Port;
 use super::windows::Windows;
 use crate::address::{ANY_HOST, Address};
+use crate::config::Tcp;
 use crate::error::AssociationError;
+use crate::event::Carrier;
 use crate::identity::{Naming, ShownBy, bare_host};
 use crate::link::{Link, Route};
 
@@ -27,6 +30,11 @@ const NEXT_ADDRESS_AFTER: Duration = Duration::from_millis(250);
 /// A dial tries its second port as well after half of `dial_timeout`, or after this time. Until then a busy peer may have it
 /// in its queue, and a second handshake would add to its load.
 const SECOND_PORT_AFTER: Duration = Duration::from_millis(2500);
+
+/// A dial falls back to TCP after half of `dial_timeout`, or after this time. UDP has had four attempts by then.
+const TCP_AFTER: Duration = Duration::from_millis(1500);
+/// After a failure over TCP, for a peer that is just starting.
+const TCP_AGAIN: Duration = Duration::from_millis(500);
 
 /// How much time the other addresses get after one has failed with an error that somebody has to fix. They get
 /// some, because an outdated DNS entry may have led to another node. They get little, because an address that
@@ -44,6 +52,7 @@ const NO_ZONE: &str = "the address is link-local, so this node must be bound to 
 pub(super) struct Dialler {
     pub(super) endpoint: Endpoint,
     pub(super) port: Port,
+    pub(super) carrier: Carrier,
     pub(super) client: ClientConfig,
     pub(super) made: u64,
     pub(super) common: Arc<Common>,
@@ -85,7 +94,7 @@ impl Dialler {
         }
     }
 
-    /// Dials from the listening port, which may be the only one that a firewall permits, and from a spare one.
+    /// Dials over the carriers that the node may use, UDP first.
     async fn race(
         &self,
         mut addresses: Vec<SocketAddr>,
@@ -96,6 +105,27 @@ impl Dialler {
         if addresses.is_empty() {
             return Err(AssociationError::Superseded);
         }
+        let tcp = Self { carrier: Carrier::Tcp, ..self.clone() };
+        let over_tcp =
+            || first_of(addresses.clone(), |to| tcp.clone().connect(to, host.to_owned()));
+        let over_udp = self.race_ports(addresses.clone(), host, route);
+        match self.common.config.tcp {
+            Tcp::Only => over_tcp().await,
+            Tcp::Fallback if !route.udp_only => {
+                fall_back(over_udp, TCP_AFTER.min(self.common.config.dial_timeout / 2), over_tcp)
+                    .await
+            }
+            _ => over_udp.await,
+        }
+    }
+
+    /// Dials from the listening port, which may be the only one that a firewall permits, and from a spare one.
+    async fn race_ports(
+        &self,
+        addresses: Vec<SocketAddr>,
+        host: &str,
+        route: &Route,
+    ) -> Result<QuicLink, AssociationError> {
         let spare = || self.common.ports.upgrade()?.spare(&[]).map(Port::Spare);
         let from = async |port| {
             let dialler = Self { port, ..self.clone() };
@@ -141,18 +171,30 @@ impl Dialler {
         windows: Windows,
     ) -> Result<QuicLink, AssociationError> {
         let to = in_zone(to, self.common.bound)?;
+        let (endpoint, tunnel) = match (&self.common.tcp, self.carrier) {
+            (Some(tcp), Carrier::Tcp) => {
+                tcp.connect(canonical(to)).await.map(|(own, tunnel)| (own, Some(tunnel)))?
+            }
+            _ => (self.endpoint.clone(), None),
+        };
+        let to = tunnel.as_ref().map_or(to, |tunnel| tunnel.remote);
         // The semaphore is never closed.
         let permit = self.common.dial_starts.acquire().await;
         let transport = windows.transport_config(&self.common.config);
         let mut client = self.client.clone();
         let path = self.common.path(self.port.clone());
-        client.transport_config(self.common.for_connection(transport, &path, "client", to));
+        client.transport_config(self.common.for_connection(
+            transport,
+            &path,
+            "client",
+            to,
+            self.carrier,
+        ));
         client.initial_dst_cid_provider(Arc::new(move || windows.initial_id()));
         let ports = self.common.ports.upgrade();
         let route =
             ports.map(|ports| ports.routes.watch(to)).ok_or(AssociationError::ShuttingDown)?;
-        let connecting = self
-            .endpoint
+        let connecting = endpoint
             .connect_with(client, to, bare_host(host))
             .map_err(|e| AssociationError::Connection(e.to_string()))?;
         tokio::task::yield_now().await;
@@ -160,10 +202,51 @@ impl Dialler {
         let connection = tokio::select! {
             biased;
             connection = connecting => connection.map_err(|e| connection_error(&e))?,
-            error = route.error() => return Err(error),
+            error = route.error(), if tunnel.is_none() => return Err(error),
+            error = ended(tunnel.as_deref()) => return Err(error),
         };
-        QuicLink::new(connection, path, Arc::clone(&self.common), self.made, ShownBy::Acceptor)
-            .authorize()
+        QuicLink::new(
+            connection,
+            (path, tunnel),
+            Arc::clone(&self.common),
+            self.made,
+            ShownBy::Acceptor,
+        )
+        .authorize()
+    }
+}
+
+/// Begins `tcp` once `udp` has failed or has taken `after`, and repeats it while `udp` is pending. The error is that of UDP, unless
+/// one has to be fixed.
+async fn fall_back<L, F: Future<Output = Result<L, AssociationError>>>(
+    udp: impl Future<Output = Result<L, AssociationError>>,
+    mut after: Duration,
+    tcp: impl Fn() -> F,
+) -> Result<L, AssociationError> {
+    let mut udp = pin!(udp);
+    let is_final = |dialled: &Result<_, AssociationError>| {
+        dialled.as_ref().err().is_none_or(|e| e.is_misconfiguration())
+    };
+    loop {
+        let mut tcp = pin!(tcp());
+        let over_udp = match timeout(after, &mut udp).await {
+            Ok(dialled) => dialled,
+            Err(_) => tokio::select! {
+                biased;
+                dialled = &mut udp => dialled,
+                dialled = &mut tcp => {
+                    if is_final(&dialled) {
+                        return dialled;
+                    }
+                    after = TCP_AGAIN;
+                    continue;
+                }
+            },
+        };
+        if is_final(&over_udp) {
+            return over_udp;
+        }
+        return Some(tcp.await).filter(is_final).unwrap_or(over_udp);
     }
 }
 
@@ -256,6 +339,37 @@ mod tests {
         .await;
         assert_eq!(result.unwrap_err(), untrusted());
         assert_eq!(begin.elapsed(), Duration::ZERO);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn udp_goes_first() {
+        use AssociationError::{NoRoute, TimedOut};
+        let after = |ms, result| async move {
+            sleep(Duration::from_millis(ms)).await;
+            result
+        };
+        let no_route = || Err(NoRoute(String::new()));
+        for (udp, tcp, expected, took) in [
+            ((1400, Ok("udp")), (0, Ok("tcp")), Ok("udp"), 1400),
+            ((1600, Ok("udp")), (200, Ok("tcp")), Ok("udp"), 1600),
+            ((9000, Ok("udp")), (200, Ok("tcp")), Ok("tcp"), 1700),
+            ((3000, Ok("udp")), (0, Err(TimedOut)), Ok("udp"), 3000),
+            ((0, no_route()), (10, Ok("tcp")), Ok("tcp"), 10),
+            ((0, no_route()), (10, Err(TimedOut)), no_route(), 10),
+            ((10, Err(untrusted())), (0, Ok("tcp")), Err(untrusted()), 10),
+            ((9000, Err(TimedOut)), (0, Err(untrusted())), Err(untrusted()), 1500),
+        ] {
+            let begin = Instant::now();
+            let dialled =
+                fall_back(after(udp.0, udp.1), TCP_AFTER, || after(tcp.0, tcp.1.clone())).await;
+            assert_eq!((dialled, begin.elapsed().as_millis()), (expected, took));
+        }
+        let begin = Instant::now();
+        let starting =
+            || after(0, if begin.elapsed().as_millis() < 2200 { Err(TimedOut) } else { Ok("tcp") });
+        let starting = || async move { starting().await };
+        let dialled = fall_back(after(9000, Ok("udp")), TCP_AFTER, starting).await;
+        assert_eq!((dialled, begin.elapsed().as_millis()), (Ok("tcp"), 2500));
     }
 
     #[tokio::test(start_paused = true)]

@@ -15,12 +15,15 @@ use super::common::Common;
 use super::flow::{FlowTask, Receiver, Sender};
 use super::lane::{Parent, QuicReader, QuicWriter, READ_BATCH};
 use super::large;
+use super::over_tcp::{carrier_of, ended};
 use super::path::Path;
 use super::settings::streams;
+use super::socket::tcp::Tunnel;
 use super::timestamps::Exchange;
 use crate::address::Address;
 use crate::config::memory_plan::SMALL_MESSAGE;
 use crate::error::AssociationError;
+use crate::event::Carrier;
 use crate::identity::{
     Certificate, CertificateFailure, CertificateProblem, Naming, PeerIdentity, ShownBy, Side,
     verify_peer_name,
@@ -53,6 +56,7 @@ pub(crate) struct QuicLink {
     /// The policy's count of changes when it last admitted the peer.
     admitted_by: Arc<AtomicU64>,
     path: Arc<Path>,
+    carrier: Carrier,
     /// The peer's index in [`Common::handshakes`].
     bucket: u8,
 }
@@ -60,7 +64,7 @@ pub(crate) struct QuicLink {
 impl QuicLink {
     pub(super) fn new(
         connection: Connection,
-        path: Arc<Path>,
+        (path, tunnel): (Arc<Path>, Option<Arc<Tunnel>>),
         common: Arc<Common>,
         made: u64,
         peer: ShownBy,
@@ -71,8 +75,16 @@ impl QuicLink {
         let negotiated = alpn(&connection) == flow::ALPN;
         let streams =
             FlowTask::start(&connection, &common.config, &common.window_budget, negotiated);
+        let carrier = carrier_of(tunnel.as_deref());
+        if let Some(tunnel) = tunnel {
+            let (connection, closing) = (connection.clone(), streams.flow.closing.clone());
+            streams
+                .flow
+                .spawn(async move { closing.close(&connection, &ended(Some(&tunnel)).await) });
+        }
         Self {
             connection,
+            carrier,
             common,
             made,
             peer,
@@ -226,7 +238,10 @@ impl Link for QuicLink {
 
     fn admit(&self, lanes: u8) {
         self.streams.flow.open_windows(self.common.config.stream_window);
-        if self.has_flow_stream() && self.common.config.uses_large_packets() {
+        if self.has_flow_stream()
+            && self.carrier == Carrier::Udp
+            && self.common.config.uses_large_packets()
+        {
             let (path, flow) = (Arc::clone(&self.path), Arc::clone(&self.streams.flow));
             let task = large::run(self.connection.clone(), path, flow, self.common.ports.clone());
             self.streams.flow.spawn(task);
@@ -268,6 +283,7 @@ impl Link for QuicLink {
             large_packets,
             lost_packets: self.path.lost_packets(path.lost_packets),
             sent_packets: path.sent_packets,
+            carrier: self.carrier,
             segmentation_offload: self.common.ports.upgrade().is_some_and(|p| p.has_offload()),
         }
     }
@@ -292,7 +308,10 @@ impl Link for QuicLink {
     }
 
     fn probe(&self, probe: Probe) {
-        if probe == Probe::OtherPort && self.peer == ShownBy::Acceptor {
+        if probe == Probe::OtherPort
+            && self.peer == ShownBy::Acceptor
+            && self.carrier == Carrier::Udp
+        {
             self.path.try_other_port(|avoid| self.common.ports.upgrade()?.spare(avoid));
         } else {
             self.path.end_trial();

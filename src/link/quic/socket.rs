@@ -1,4 +1,4 @@
-//! All that lies under quinn. It sees one socket, [`Ports`].
+//! All that lies under quinn. For UDP it sees one socket, [`Ports`], and for [`tcp`] one for each connection.
 //!
 //! ```text
 //! sending     quinn → ports → split or merge → closable → linux
@@ -13,6 +13,7 @@ mod merge;
 mod ports;
 mod route_errors;
 mod split;
+pub(super) mod tcp;
 
 use std::io;
 use std::sync::Arc;

@@ -26,7 +26,7 @@ async fn a_connection_that_waited_through_a_renewal_is_made_with_the_new_identit
     let limit = Duration::from_secs(10);
     let waiting = timeout(limit, backend.endpoint().unwrap().accept()).await.unwrap().unwrap();
     backend.renew(&new).unwrap();
-    let incoming = backend.take_in(waiting);
+    let incoming = backend.take_in(waiting, None);
     let link = timeout(limit, incoming.complete()).await.unwrap().unwrap();
     let (shown, _dialler) = timeout(limit, dialled).await.unwrap().unwrap().unwrap();
     assert_eq!(shown, Some(new.certificate()));
@@ -70,7 +70,7 @@ fn closing_with_an_unread_stateless_reset_frees_the_port_and_does_not_panic() {
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let start_peer = || async {
         let socket = wrap_socket(socket.try_clone().unwrap()).unwrap();
-        QuicBackend::on_socket(&config, &identity, socket, None, None).unwrap().0
+        QuicBackend::on_socket(&config, &identity, (socket, None), None, None).unwrap().0
     };
     let peer = crashing.block_on(start_peer()).endpoint().unwrap();
     let _accepted = crashing.spawn(async move { peer.accept().await.unwrap().await });

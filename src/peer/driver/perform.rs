@@ -119,7 +119,8 @@ impl<B: Backend> Driver<B> {
             LinkId::Incoming(_) => (remote.ip(), peer.address.port()).into(),
         });
         status.end_link();
-        status.link = Some(Arc::new(ActiveLink::new(handle, &self.node.config, &hello, user)));
+        status.link =
+            Some(Arc::new(ActiveLink::new(handle.clone(), &self.node.config, &hello, user)));
         drop(status);
         let away = self.down_since.take().map(|since| since.elapsed());
         let away = away.filter(|away| *away > AWAY).map(tracing::field::debug);
@@ -130,6 +131,7 @@ impl<B: Backend> Driver<B> {
         self.note_status();
         let (peer, incarnation) = (peer.address.clone(), instance.incarnation);
         self.node.emit(Event::PeerUp { peer, incarnation });
+        self.note_carrier(link, &handle);
         self.set_reachable();
         self.attach_writers();
     }

@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::Driver;
 use crate::error::AssociationError;
-use crate::event::Event;
+use crate::event::{Carrier, Event};
 use crate::link::{Backend, Link, Probe};
 use crate::peer::association::{Input, LinkId};
 use crate::peer::health::{INTERVAL, Verdict};
@@ -87,9 +87,14 @@ impl<B: Backend> Driver<B> {
     pub(super) fn on_handshake(&mut self, id: LinkId, link: B::Link, proceed: oneshot::Sender<()>) {
         match (&mut self.reachability.redial, &mut self.session) {
             (Some(redial), Some(session)) if redial.id == id => {
+                // A TCP connection may have the address of a proxy.
+                let is_direct = session.link().stats().carrier == Carrier::Udp;
                 let host = |link: &B::Link| {
                     let certificate = link.certificate().map(|one| one.fingerprint);
-                    (link.info().remote.map(|remote| remote.ip()), certificate)
+                    (
+                        link.info().remote.filter(|_| is_direct).map(|remote| remote.ip()),
+                        certificate,
+                    )
                 };
                 let changed = host(&link) != host(session.link());
                 session.health.compare(link.echo());
@@ -164,6 +169,7 @@ impl<B: Backend> Driver<B> {
                 | E::Unheard
                 | E::NoAnswer(_)
                 | E::NoRoute(_)
+                | E::TcpConnect(_)
                 | E::Resolve { .. }
         );
         let mut status = self.peer.status();

@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use crate::failure::Failure;
 use crate::identity::{IdentityArgs, duration, duration_or_zero};
 use crate::target::{SYSTEM, Target};
+use crate::visitor::CarrierArgs;
 
 /// How long the lookup of a seed's host name may take when the command line is checked.
 const RESOLVE: Duration = Duration::from_secs(2);
@@ -35,6 +36,9 @@ pub(crate) struct NodeArgs {
     /// Name of the cluster: the same on all nodes [default: that of the system]
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
+
+    #[command(flatten)]
+    carrier: CarrierArgs,
 
     /// Seeds of the cluster: HOST:PORT or a full address. A name may have many records. Seeds that are no
     /// members are asked again and again; this node is skipped, so all nodes can be given the same
@@ -156,7 +160,7 @@ impl NodeArgs {
                 config = config.advertise_port(*port);
             }
         }
-        config.build().map_err(Failure::usage)
+        self.carrier.apply(config).build().map_err(Failure::usage)
     }
 
     /// Checks that the node can reach its seeds from the address that it listens on.

@@ -38,6 +38,8 @@ pub(super) fn explain(error: &E, known: &Known<'_>) -> Line {
              the way: try again, or with a longer --timeout",
         ),
         E::NoRoute(_) => Line::wrong("QUIC", said).hint("look at this host's addresses and routes"),
+        E::TcpConnect(_) => Line::wrong("QUIC", said)
+            .hint("nothing listens on that TCP port, or the node's `tcp` setting is off"),
         E::NoAnswer(limit) => Line::wrong("QUIC", no_answer(*limit)).hint(SILENCE),
         E::GreetingTimeout(limit) => Line::wrong(
             GREETING,
@@ -77,13 +79,14 @@ pub(super) const NO_NAME: &str =
     "check the spelling, and that this machine's resolver (DNS, /etc/hosts) knows the name";
 
 pub(super) const PORT_UNREACHABLE: &str = "nothing listens on that UDP port of the host: is the node up, \
-     and the port right? (A packet filter that rejects says the same.)";
+     and the port right? (A packet filter that rejects says the same.) A forwarded port needs --tcp only";
 
 pub(super) const UNREACHABLE: &str =
     "there is no way to that address from here: check routes and packet filters";
 
 pub(super) const SILENCE: &str = "the host is down, or a packet filter drops UDP on the way, or the \
-     process is stopped: check the address, and that UDP may pass to that port and back";
+     process is stopped: check the address, and that UDP may pass to that port and back. \
+     If it may not, set `tcp` on the node, and use --tcp";
 
 pub(super) fn no_answer(limit: Duration) -> String {
     format!("no answer within {}", seconds(limit))

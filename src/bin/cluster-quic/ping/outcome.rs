@@ -62,6 +62,7 @@ struct Rtt {
 #[derive(Serialize)]
 struct Connection {
     smoothed_rtt_ms: f64,
+    carrier: &'static str,
     mtu: u16,
     large_packets: &'static str,
     sent_packets: u64,
@@ -206,6 +207,7 @@ impl Outcome {
             cipher_suite,
             key_exchange,
             smoothed_rtt_ms: rounded(link.rtt),
+            carrier: link.carrier.kind(),
             mtu: link.mtu,
             large_packets: large_packets(link).0,
             sent_packets: link.sent_packets,
@@ -229,11 +231,16 @@ impl Outcome {
             Some([min, avg, max]) => format!("min {min:?} / avg {avg:?} / max {max:?} ms, "),
             None => String::new(),
         };
-        field(out, "RTT", &format!("{rtt}{answered} of {sent} probes answered"))?;
+        if sent > 0 || link.is_none() {
+            field(out, "RTT", &format!("{rtt}{answered} of {sent} probes answered"))?;
+        }
         if let Some(link) = link {
             let text =
                 format!("{} ms as QUIC has it, smoothed over the handshake", rounded(link.rtt));
-            field(out, "", &text)?;
+            field(out, if sent > 0 { "" } else { "RTT" }, &text)?;
+            field(out, "carrier", &link.carrier.kind().to_uppercase())?;
+        }
+        if let Some(link) = link.filter(|link| link.carrier == cluster_quic::Carrier::Udp) {
             field(out, "MTU", &format!("{} bytes in a UDP packet, as found so far", link.mtu))?;
             field(out, "", large_packets(link).1)?;
         }
