@@ -14,7 +14,7 @@ use crate::hosts::Process;
 use crate::journal::{Clock, Life, Seconds};
 use crate::process::{RENEW, SETUP, Setup, UP};
 use crate::runner::{Flow, World};
-use crate::schedule::Fault;
+use crate::schedule::{Fault, WITH_TCP};
 use crate::site::Site;
 
 /// A process that has not ended this long after it was asked to is killed, which the checks notice.
@@ -57,6 +57,10 @@ impl Hosts {
             Fault::Loss { percent } => {
                 vec![format!("udp sport != 53 numgen random mod 100 < {percent} drop")]
             }
+            Fault::UdpOutage { both_ways } => (0..MEMBERS)
+                .filter(|other| fault.affects((host, *other)) && (both_ways || host == WITH_TCP[0]))
+                .map(|other| format!("ip saddr {} meta l4proto udp drop", ip(other)))
+                .collect(),
             Fault::Partition(_) => (0..MEMBERS)
                 .filter(|other| fault.affects((host, *other)))
                 .map(|other| format!("ip saddr {} drop", ip(other)))

@@ -6,13 +6,14 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_quic::{Address, ClusterTransport, DevCa};
+use cluster_quic::{Address, ClusterTransport, DevCa, Tcp};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tracing_subscriber::EnvFilter;
 
 use crate::journal::{Clock, Entry, Journal, Life, Seconds};
 use crate::member::{Member, config};
+use crate::schedule::WITH_TCP;
 use crate::site::{DOMAIN, SEED_NAME};
 
 /// The variable that has the [`Setup`].
@@ -50,6 +51,7 @@ async fn member() {
     let identity = || ca.identity(&[format!("*.{DOMAIN}")]).unwrap();
     let host = |member: usize| format!("n{member}.{DOMAIN}");
     let config = config(life).bind(([0, 0, 0, 0], PORT).into()).advertise_host(host(life.member));
+    let config = config.tcp(if WITH_TCP.contains(&life.member) { Tcp::Fallback } else { Tcp::Off });
     let node = ClusterTransport::bind(config.build().unwrap(), &identity()).unwrap();
     let addresses = std::array::from_fn(|n| Address::new("soak", host(n), PORT).unwrap());
     let seeds = [format!("{SEED_NAME}:{PORT}")];

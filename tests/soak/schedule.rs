@@ -7,6 +7,9 @@ use serde::{Deserialize, Serialize};
 use crate::MEMBERS;
 use crate::random::Random;
 
+/// The members that fall back to TCP, on real hosts. The others have only UDP.
+pub(crate) const WITH_TCP: [usize; 2] = [1, 2];
+
 #[derive(Debug, Clone, Copy, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Fault {
     /// The members start, one after the other.
@@ -30,6 +33,10 @@ pub(crate) enum Fault {
         to: usize,
         both_ways: bool,
     },
+    /// All UDP between the [`WITH_TCP`] members is dropped.
+    UdpOutage {
+        both_ways: bool,
+    },
     /// These members, which may be the same, are cut off from the others.
     Partition([usize; 2]),
     Loss {
@@ -49,6 +56,7 @@ impl Fault {
             | Self::NewIp(member)
             | Self::Renewal(member) => member == a || member == b,
             Self::FlowOutage { from, to, .. } => (from, to) == (a, b) || (from, to) == (b, a),
+            Self::UdpOutage { .. } => a != b && WITH_TCP.contains(&a) && WITH_TCP.contains(&b),
             Self::Partition(side) => side.contains(&a) != side.contains(&b),
             Self::Start | Self::Loss { .. } | Self::BusyCores | Self::DnsOutage => true,
         }
@@ -118,6 +126,7 @@ impl Schedule {
         self.add(pause, 3000, 9000);
         self.add(flow_outage, 11_000, 20_000);
         self.add(partition, 7500, 25_000);
+        self.add(|random| Fault::UdpOutage { both_ways: random.chance(0.5) }, 1000, 25_000);
         match self.rounds % 3 {
             0 => self.add(partition, 25_000, 90_000),
             1 => self.add(pause, 10_000, 20_000),

@@ -81,7 +81,14 @@ impl World for Simulation {
     }
 
     fn supports(&self, fault: Fault) -> bool {
-        !matches!(fault, Fault::Pause(_) | Fault::NewIp(_) | Fault::BusyCores | Fault::DnsOutage)
+        !matches!(
+            fault,
+            Fault::Pause(_)
+                | Fault::NewIp(_)
+                | Fault::BusyCores
+                | Fault::DnsOutage
+                | Fault::UdpOutage { .. }
+        )
     }
 
     fn start(&mut self, life: Life, _new_ip: bool) {

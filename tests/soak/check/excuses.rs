@@ -8,9 +8,12 @@
 //! | longer pause or partition | until 10 s after it | yes |
 //! | restart, new IP address | until 3 s after it | yes |
 //! | restart during a DNS outage | until 10 s after the outage | yes |
+//! | UDP outage between members with TCP | by 5 s | yes, and the return to UDP replaces it |
 //! | loss | by 1 s | no |
 //! | renewal | no | replaces it, and breaks nothing |
 //! | busy cores, DNS outage | no | no |
+//!
+//! Members with TCP cannot tell a partition or a member that starts from a UDP outage, so these may also move them to TCP.
 //!
 //! A starved host gets no allowance. Only the stalls that a process has measured count, for as long as they lasted.
 
@@ -19,7 +22,7 @@ use super::{Applied, History};
 use crate::MEMBERS;
 use crate::journal::{Entry, Seconds, Span};
 use crate::operation::{Kind, Operation};
-use crate::schedule::Fault;
+use crate::schedule::{Fault, WITH_TCP};
 
 const IDLE_TIMEOUT: Seconds = 10.0;
 const KEEP_ALIVE: Seconds = 2.0;
@@ -33,6 +36,11 @@ const PROMPT: Seconds = 1.0;
 const RECOVERY: Seconds = 3.0;
 /// From the end of any fault until there is one cluster.
 const HEALING: Seconds = 10.0;
+
+/// From a UDP outage until traffic flows over TCP.
+const FALLBACK: Seconds = 5.0;
+/// From its end until UDP is in use again.
+const RETURN: Seconds = 60.0;
 
 /// Bytes per second that an unoptimized build moves at least.
 const RATE: f64 = 8e6;
@@ -51,6 +59,20 @@ struct Effects {
     loses_tells: Option<Span>,
     splits_cluster: Option<Span>,
     loses_packets: Option<Span>,
+}
+
+impl Effects {
+    fn none(fault: Fault) -> Self {
+        Self {
+            fault,
+            delays: None,
+            breaks: None,
+            replaces: None,
+            loses_tells: None,
+            splits_cluster: None,
+            loses_packets: None,
+        }
+    }
 }
 
 pub(super) struct Excuses {
@@ -106,6 +128,20 @@ impl Excuses {
             }
         }
         this.effects = faults.iter().map(|fault| this.effects_of(fault, history)).collect();
+        for Applied { fault, span, .. } in &history.faults {
+            let breaks = match fault {
+                _ if !fault.affects(WITH_TCP.into()) => continue,
+                Fault::Partition(_) if span.end - span.start >= PROMPT * 2.0 => true,
+                Fault::Start | Fault::Restart { .. } | Fault::NewIp(_) => false,
+                _ => continue,
+            };
+            let fault = Fault::UdpOutage { both_ways: true };
+            this.effects.push(Effects {
+                breaks: breaks.then_some(span.start..span.end + RECOVERY),
+                replaces: Some(span.start..span.end + RETURN),
+                ..Effects::none(fault)
+            });
+        }
         this
     }
 
@@ -117,15 +153,7 @@ impl Excuses {
             let stalled = all.iter().map(|member| self.stalled(&[*member], &(from..from + time)));
             Some(start..from + time + stalled.fold(0.0, f64::max))
         };
-        let none = Effects {
-            fault,
-            delays: None,
-            breaks: None,
-            replaces: None,
-            loses_tells: None,
-            splits_cluster: None,
-            loses_packets: None,
-        };
+        let none = Effects::none(fault);
         let outage = |end, recovery| Effects {
             delays: until(end, recovery - PROMPT),
             splits_cluster: until(end, HEALING),
@@ -166,6 +194,9 @@ impl Excuses {
             Fault::Partition(_) => silence(IDLE_TIMEOUT - KEEP_ALIVE, RECOVERY),
             Fault::FlowOutage { .. } => {
                 Effects { delays: until(*applied, RECOVERY - PROMPT), ..none }
+            }
+            Fault::UdpOutage { .. } => {
+                Effects { replaces: until(end, RETURN), ..disconnect(*applied, FALLBACK) }
             }
             // Beside another fault it lasts as long as that, which may delay the new connections.
             Fault::Renewal(_) => Effects { replaces: until(end, RECOVERY), ..none },
