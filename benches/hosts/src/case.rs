@@ -8,6 +8,8 @@ pub(crate) struct Case {
     pub(crate) name: &'static str,
     pub(crate) path: Path,
     pub(crate) work: Work,
+    /// Whether cluster-quic uses its TCP carrier.
+    pub(crate) over_tcp: bool,
     /// For our figure divided by that of TCP, and by that of tonic.
     pub(crate) targets: [Option<Target>; 2],
 }
@@ -54,7 +56,7 @@ pub(crate) const SLOWEST_SHARE: Target = Target::AtLeast(0.5);
 /// The cases of one path are adjacent.
 pub(crate) fn all() -> Vec<Case> {
     let (min, max) = (|n| Some(Target::AtLeast(n)), |n| Some(Target::AtMost(n)));
-    let case = |path, name, work, targets| Case { name, path, work, targets };
+    let case = |path, name, work, targets| Case { name, path, work, over_tcp: false, targets };
     let pair = |load| Work::Flood { load, senders: 1, receivers: 1 };
     let many = |senders, receivers| Work::Flood { load: Flood::Tells(1024), senders, receivers };
     let lan = |mtu| {
@@ -105,5 +107,19 @@ pub(crate) fn all() -> Vec<Case> {
         case(Path::Uplink, "1to16", many(1, 16), [None; 2]),
         case(Path::Downlink, "15to1", many(15, 1), [None; 2]),
     ];
-    [&lan(1500)[..], typed.as_flattened(), &lan(9000), &limited].concat()
+    let over_tcp = [
+        case(Path::Lan { mtu: 1500 }, "stream", pair(Flood::Stream), [min(0.8), None]),
+        case(
+            Path::Lan { mtu: 1500 },
+            "tells-64KiB",
+            pair(Flood::Tells(64 * 1024)),
+            [min(0.8), None],
+        ),
+        case(Path::Lan { mtu: 1500 }, "call-serial", Work::Calls(Calls::Serial(64)), [None; 2]),
+        case(Path::Wan, "stream", pair(Flood::Stream), [min(0.8), None]),
+        case(Path::Slow { lossy: false }, "stream", pair(Flood::Stream), [None; 2]),
+        case(Path::Slow { lossy: true }, "stream", pair(Flood::Stream), [None; 2]),
+    ];
+    let over_tcp = over_tcp.map(|case| Case { over_tcp: true, ..case });
+    [&lan(1500)[..], typed.as_flattened(), &lan(9000), &limited, &over_tcp].concat()
 }

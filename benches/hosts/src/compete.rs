@@ -115,8 +115,14 @@ fn round(case: Case, measure: Duration) -> Result<Round> {
     let start = |host: usize, role: &str| -> Result<(NodeProcess, SocketAddr)> {
         let mut node = NodeProcess::spawn(&network, host)?;
         let (ip, credentials) = (network.addresses[host], credentials.clone());
-        let setup =
-            Setup { subject: Kind::Ours, role: role.into(), ip, packet_cap: None, credentials };
+        let setup = Setup {
+            subject: Kind::Ours,
+            role: role.into(),
+            ip,
+            packet_cap: None,
+            over_tcp: false,
+            credentials,
+        };
         node.request(&setup).map(|address| (node, address))
     };
     let ((mut sender, _), (mut receiver, address)) = (start(0, "sender")?, start(2, "receiver")?);

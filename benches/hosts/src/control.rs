@@ -34,6 +34,7 @@ pub(crate) struct Setup {
     pub(crate) role: String,
     pub(crate) ip: IpAddr,
     pub(crate) packet_cap: Option<u16>,
+    pub(crate) over_tcp: bool,
     pub(crate) credentials: Credentials,
 }
 

@@ -68,14 +68,14 @@ fn run(options: &Options) -> Result<()> {
         println!("* **On loopback, with the packet size capped to the MTU.**");
         println!("  Network namespaces need root, iproute2 and nftables: {error}");
     }
-    for cases in cases.chunk_by(|a, b| a.path == b.path) {
+    for cases in cases.chunk_by(|a, b| (a.path, a.over_tcp) == (b.path, b.over_tcp)) {
         let path = cases[0].path;
         let network = match (path, &no_namespaces) {
             (_, None) => Network::new(path),
             (Path::Lan { mtu }, Some(_)) => Ok(Network::loopback(mtu)),
             (_, Some(_)) => Err(anyhow::anyhow!("it needs network namespaces")),
         };
-        println!("\n### {path}\n");
+        println!("\n### {path}{}\n", if cases[0].over_tcp { ", over TCP" } else { "" });
         match network {
             Ok(network) => {
                 let measured = cases.iter().map(|case| measure(case, &network, options));

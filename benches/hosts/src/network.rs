@@ -11,6 +11,8 @@ use crate::hosts::{Host, Lan, Process, ipv4};
 use crate::wan::{MBIT, MTU, QUEUE, RTT, Wan};
 
 pub(crate) const MAX_HOSTS: u16 = 17;
+const SLOW_MBIT: u32 = 100;
+const ONE_PERCENT_LOSS: &str = "numgen random mod 100 == 0 drop";
 const QUEUE_MS: u32 = 100;
 
 #[derive(Clone, Copy, PartialEq)]
@@ -21,6 +23,10 @@ pub(crate) enum Path {
     /// A LAN whose interfaces segment in software, so that single packets cross it.
     Nic(Receiver),
     Wan,
+    /// A slow link between two hosts. It may drop single packets.
+    Slow {
+        lossy: bool,
+    },
     /// The first host sends through a bottleneck.
     Uplink,
     /// The last host receives through a bottleneck.
@@ -61,6 +67,11 @@ impl fmt::Display for Path {
                 RTT.as_millis(),
                 QUEUE.as_millis()
             ),
+            Self::Slow { lossy } => write!(
+                f,
+                "{SLOW_MBIT} Mbit/s, {QUEUE_MS} ms of buffer, {} % loss",
+                u8::from(*lossy)
+            ),
             Self::Shared { mbit, .. } => write!(f, "One port of {mbit} Mbit/s"),
             Self::Uplink => write!(f, "One uplink of {MBIT} Mbit/s, {QUEUE_MS} ms of buffer"),
             Self::Downlink => write!(f, "One downlink of {MBIT} Mbit/s, {QUEUE_MS} ms of buffer"),
@@ -87,7 +98,7 @@ impl Network {
         let count = match path {
             Path::Uplink | Path::Downlink => MAX_HOSTS,
             Path::Shared { .. } => 3,
-            Path::Lan { .. } | Path::Nic(_) | Path::Wan => 2,
+            Path::Lan { .. } | Path::Nic(_) | Path::Wan | Path::Slow { .. } => 2,
         };
         let hosts: Vec<_> = (1..=count).map(|n| lan.host(n)).collect();
         let addresses: Vec<_> = (1..=count).map(ipv4).collect();
@@ -99,10 +110,17 @@ impl Network {
                     lan.limit_offload(n, host, receiver == Receiver::Gro)?;
                 }
                 if receiver == Receiver::Lossy {
-                    hosts[1].set_firewall(&["numgen random mod 100 == 0 drop"]);
+                    hosts[1].set_firewall(&[ONE_PERCENT_LOSS]);
                 }
             }
             Path::Wan => wan = Some(Wan::new(&hosts, &addresses)?),
+            Path::Slow { lossy } => {
+                lan.limit_downlink(count, SLOW_MBIT, QUEUE_MS);
+                lan.limit_offload(count, &hosts[1], false)?;
+                if lossy {
+                    hosts[1].set_firewall(&[ONE_PERCENT_LOSS]);
+                }
+            }
             Path::Uplink => hosts[0].limit_uplink(MBIT, QUEUE_MS),
             Path::Downlink => lan.limit_downlink(count, MBIT, QUEUE_MS),
             Path::Shared { mbit, uplink } => match (uplink, BUFFER / (mbit * 125)) {

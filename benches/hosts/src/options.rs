@@ -22,6 +22,7 @@ A case runs if it matches every WORD. `a,b` matches either. A part of a row's na
   typed     topic feed method, small 1KiB 64KiB list, vec bytes
   nic       tells-1KiB tells-64KiB stream; the last also in the groups nogro and lossy
   wan       tells-1KiB stream call-4MB
+  carrier   stream tells-64KiB call-serial, all over TCP
   cluster   1to1 1to16 15to1
   compete   20Mbit 100Mbit 1000Mbit, 0loops 2loops 6loops, alone bbr cubic, earlier later, 1host 2hosts
   revocation  0loops 2loops
@@ -61,6 +62,7 @@ impl Options {
     /// The subjects that run this case.
     pub(crate) fn subjects(&self, case: &Case) -> Vec<Kind> {
         let (group, subjects) = match case.path {
+            _ if case.over_tcp => ("carrier", &[Kind::Ours, Kind::Tcp][..]),
             _ if matches!(case.work.shape(), Some(Shape::SerdeBytes(_))) => {
                 ("typed", &[Kind::Ours][..])
             }
@@ -70,7 +72,9 @@ impl Options {
             Path::Nic(Receiver::NoGro) => ("nogro", &Kind::ALL[..]),
             Path::Nic(Receiver::Lossy) => ("lossy", &Kind::ALL[..]),
             Path::Wan => ("wan", &Kind::ALL[..]),
-            Path::Uplink | Path::Downlink | Path::Shared { .. } => ("cluster", &[Kind::Ours][..]),
+            Path::Uplink | Path::Downlink | Path::Shared { .. } | Path::Slow { .. } => {
+                ("cluster", &[Kind::Ours][..])
+            }
         };
         let wanted = |subject: &Kind| {
             self.matches(&format!("{group}-{}-{}-{subject:?}", case.path.mtu(), case.name))
@@ -105,7 +109,7 @@ impl Options {
             (Path::Lan { .. }, Work::Flood { .. }) => [300, 700],
             (Path::Lan { .. }, Work::Calls(_)) => [50, 300],
             (Path::Nic(_), _) => [1000, 1000],
-            (Path::Wan, _) => [2000, 2000],
+            (Path::Wan | Path::Slow { .. }, _) => [2000, 2000],
             (Path::Uplink | Path::Downlink | Path::Shared { .. }, _) => [1000, 2000],
         };
         let [warm_up, measure] = millis.map(Duration::from_millis);

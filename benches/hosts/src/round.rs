@@ -39,6 +39,7 @@ pub(crate) fn run(
                 role: role.into(),
                 ip: network.addresses[host],
                 packet_cap: network.packet_cap,
+                over_tcp: case.over_tcp,
                 credentials: credentials.clone(),
             })?;
             if case.work.shape().is_some() {

@@ -8,7 +8,7 @@ use anyhow::{Result, anyhow};
 use bytes::Bytes;
 use cluster_quic::{
     Address, ByteStream, ClusterTransport, Config, Identity, Method, Peer, RemoteMessageSink,
-    RemoteTellRef, gossip_inbox,
+    RemoteTellRef, Tcp, gossip_inbox,
 };
 use serde::{Deserialize, Serialize};
 
@@ -61,6 +61,7 @@ impl Subject for Ours {
         let identity = Identity::from_pem(chain.as_bytes(), key.as_bytes(), ca.as_bytes())?;
         let mut config = Config::builder("bench").bind(SocketAddr::new(setup.ip, 0));
         config = config.large_packets(std::env::var_os("PLAIN_PACKETS").is_none());
+        config = config.tcp(if setup.over_tcp { Tcp::Only } else { Tcp::Off });
         if let Some(mtu) = setup.packet_cap {
             config = config.max_udp_payload((mtu - IP_AND_UDP_HEADERS).min(MAX_UDP_PAYLOAD));
         }
