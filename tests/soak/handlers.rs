@@ -16,7 +16,7 @@ use crate::journal::Entry;
 use crate::member::Context;
 use crate::operation::Kind;
 use crate::payload::Request;
-use crate::workload::calls::{self, Form};
+use crate::workload::calls;
 
 pub(crate) const TELL: &str = "/user/tell";
 pub(crate) const REPLY: &str = "/user/reply";
@@ -63,11 +63,12 @@ pub(crate) fn serve(node: &ClusterTransport, context: &Arc<Context>) {
     GOSSIP.serve(node, gossip).unwrap();
 
     let cx = own();
-    node.on_call(CALL, move |_, bytes: ByteBuf| call(Arc::clone(&cx), bytes)).unwrap();
+    node.on_call(CALL, move |from, bytes: ByteBuf| call(Arc::clone(&cx), from, bytes)).unwrap();
     let cx = own();
-    node.on_call_bytes(CALL_BYTES, move |_, bytes| fallible_call(Arc::clone(&cx), bytes)).unwrap();
+    node.on_call_bytes(CALL_BYTES, move |from, bytes| fallible_call(Arc::clone(&cx), from, bytes))
+        .unwrap();
     let cx = own();
-    METHOD.serve(node, move |_, bytes| fallible_call(Arc::clone(&cx), bytes)).unwrap();
+    METHOD.serve(node, move |from, bytes| fallible_call(Arc::clone(&cx), from, bytes)).unwrap();
 
     let cx = own();
     let feed = move |_, bytes: ByteBuf| {
@@ -146,20 +147,23 @@ async fn raw_tell(cx: Arc<Context>, tell: Received) {
     }
 }
 
-async fn call(cx: Arc<Context>, bytes: impl AsRef<[u8]>) -> ByteBuf {
+async fn call(cx: Arc<Context>, from: Peer, bytes: impl AsRef<[u8]>) -> ByteBuf {
     let request = handle(&cx, bytes.as_ref(), None);
     if let Some(to) = request.forward {
         // The inner call is judged as an operation of its own.
-        calls::call(&cx, to, Form::Method, Request { forward: None, ..request }, calls::DEADLINE)
-            .await;
+        calls::nested(&cx, cx.member_at(from.address()), to, request).await;
     } else if !request.delay.is_zero() {
         sleep(request.delay).await;
     }
     request.answer().into()
 }
 
-async fn fallible_call(cx: Arc<Context>, bytes: impl AsRef<[u8]>) -> Result<ByteBuf, String> {
-    Ok(call(cx, bytes).await)
+async fn fallible_call(
+    cx: Arc<Context>,
+    from: Peer,
+    bytes: impl AsRef<[u8]>,
+) -> Result<ByteBuf, String> {
+    Ok(call(cx, from, bytes).await)
 }
 
 async fn echo(stream: ByteStream) -> io::Result<()> {

@@ -69,6 +69,20 @@ pub(crate) async fn call(cx: &Context, to: usize, form: Form, request: Request, 
     cx.attempt(operation, exchange(cx, to, form, request, limit)).await;
 }
 
+/// Makes the inner call of a handler that serves `caller`.
+pub(crate) async fn nested(cx: &Context, caller: usize, to: usize, request: Request) {
+    let operation = Operation {
+        // The library pauses a handler while large responses of its name wait for the path to its caller.
+        also: vec![(caller, cx.life.member)],
+        limit: Some(DEADLINE.as_secs_f64()),
+        takes: request.delay.as_secs_f64(),
+        bytes: request.len + request.response,
+        ..cx.operation(Kind::Call, to)
+    };
+    let request = Request { id: operation.id, forward: None, ..request };
+    cx.attempt(operation, exchange(cx, to, Form::Method, request, DEADLINE)).await;
+}
+
 fn request(random: &mut Random) -> Request {
     let delay =
         if random.chance(0.5) { LONGEST_HANDLER.mul_f64(random.unit()) } else { Duration::ZERO };
