@@ -426,17 +426,25 @@ fn what_the_command_line_gets_wrong() {
 #[tokio::test(flavor = "multi_thread")]
 async fn interrupted_it_prints_what_it_has_measured_and_says_goodbye() {
     for signal in [Signal::INT, Signal::TERM] {
-        let mut scene = Scene::new();
-        let args = args(&scene.node.address().to_string(), &["--count", "100000"]);
-        let args: Vec<_> = args.iter().map(String::as_str).collect();
-        let mut ping = Running::start(&scene.dir, &args);
-        ping.until("the last line before the probes", |out| out.contains("tell lanes"));
-        ping.signal(signal);
-        scene.goodbye().await;
-        assert_eq!(ping.end().code(), Some(1));
-        // On a busy host the signal may come before the first probe.
-        assert!(ping.out().contains("ms as QUIC has it"));
-        assert!(ping.err().contains("interrupted"));
+        // Nothing shows when the first probe is answered, so a signal that comes before it is repeated later.
+        let mut out = String::new();
+        for wait in [0, 200, 1000, 5000] {
+            let mut scene = Scene::new();
+            let args = args(&scene.node.address().to_string(), &["--count", "100000"]);
+            let args: Vec<_> = args.iter().map(String::as_str).collect();
+            let mut ping = Running::start(&scene.dir, &args);
+            ping.until("the last line before the probes", |out| out.contains("tell lanes"));
+            tokio::time::sleep(std::time::Duration::from_millis(wait)).await;
+            ping.signal(signal);
+            scene.goodbye().await;
+            assert_eq!(ping.end().code(), Some(1));
+            assert!(ping.err().contains("interrupted"));
+            out = ping.out().to_string();
+            if out.contains("probes answered") {
+                break;
+            }
+        }
+        assert!(out.contains("probes answered"), "{out}");
     }
 }
 

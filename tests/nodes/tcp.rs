@@ -205,3 +205,26 @@ async fn first_datagram_is_small_and_closed_port_is_named() {
     };
     event(&mut events, refused).await;
 }
+
+#[tokio::test]
+async fn end_of_tcp_connection_fails_calls_with_its_reason() {
+    const HANG: Method<(), ()> = Method::new("hang");
+    let (identity, proxy) = (identity(), TcpListener::bind((HOST, 0)).await.unwrap());
+    let bind = SocketAddr::from(([127, 0, 0, 1], crate::port::free_port()));
+    let far = node(
+        &identity,
+        with(Tcp::Only).bind(bind).advertise_port(proxy.local_addr().unwrap().port()),
+    );
+    let forwarding = tokio::spawn(async move {
+        let (mut near, _) = proxy.accept().await?;
+        copy_bidirectional(&mut near, &mut TcpStream::connect(bind).await?).await
+    });
+    let hang = HANG.serve(&far, move |_, ()| {
+        forwarding.abort();
+        std::future::pending()
+    });
+    hang.unwrap();
+    let near = node(&identity, with(Tcp::Only));
+    let error = HANG.call(&near, far.address(), &()).within(LIMIT).await.unwrap_err();
+    assert!(error.to_string().contains("TCP: "), "{error}");
+}
