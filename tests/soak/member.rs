@@ -65,6 +65,7 @@ impl Context {
             id: self.id(),
             to,
             also: Vec::new(),
+            caller: None,
             began: now,
             since: now,
             limit: None,

@@ -45,6 +45,8 @@ pub(crate) struct Operation {
     pub(crate) to: usize,
     /// Further pairs of members that it waits for.
     pub(crate) also: Vec<(usize, usize)>,
+    /// Whom the handler serves that makes it. That handler is paused while large responses of its name wait for the path to the caller.
+    pub(crate) caller: Option<usize>,
     pub(crate) began: Seconds,
     /// From when on it depends on the connection: a stream may break between two uses.
     pub(crate) since: Seconds,

@@ -233,7 +233,8 @@ impl Excuses {
         if beyond <= 0.0 {
             return false;
         }
-        let pairs = [&[(member, operation.to)], &*operation.also].concat();
+        let served = operation.caller.map(|caller| (caller, member));
+        let pairs = [&[(member, operation.to)], &*operation.also, served.as_slice()].concat();
         let members: Vec<_> = pairs.iter().flat_map(|(a, b)| [*a, *b]).collect();
         // A member's own end is no reason for its drain to take long.
         let excusing =

@@ -72,8 +72,7 @@ pub(crate) async fn call(cx: &Context, to: usize, form: Form, request: Request, 
 /// Makes the inner call of a handler that serves `caller`.
 pub(crate) async fn nested(cx: &Context, caller: usize, to: usize, request: Request) {
     let operation = Operation {
-        // The library pauses a handler while large responses of its name wait for the path to its caller.
-        also: vec![(caller, cx.life.member)],
+        caller: Some(caller),
         limit: Some(DEADLINE.as_secs_f64()),
         takes: request.delay.as_secs_f64(),
         bytes: request.len + request.response,
