@@ -117,6 +117,11 @@ fn threads_are_started_where_a_refusal_is_an_error() {
 }
 
 #[test]
+fn only_the_locks_handle_poisoning() {
+    assert_eq!(naming("PoisonError"), ["sync.rs"]);
+}
+
+#[test]
 fn the_pure_modules_know_no_clock_and_no_runtime() {
     let pure = [
         "address.rs",
@@ -162,7 +167,7 @@ fn the_pure_modules_know_no_clock_and_no_runtime() {
 #[test]
 fn no_module_imports_a_higher_layer() {
     let layers: [&[&str]; 9] = [
-        &["address", "identity", "lane", "text"],
+        &["address", "identity", "lane", "sync", "text"],
         &["wire"],
         &["error", "sink"],
         &["config", "context", "event", "tasks"],

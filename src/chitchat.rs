@@ -70,6 +70,7 @@ use crate::address::Address;
 use crate::error::{HandlerExists, SendError};
 use crate::sink::{Gossip, gossip_inbox};
 use crate::stats::{PeerState, PeerStats};
+use crate::sync::Mutex;
 use crate::text::escape;
 use crate::transport::seeds::Seeds;
 use crate::transport::{ClusterTransport, WeakTransport};
@@ -88,7 +89,7 @@ pub struct ChitchatTransport {
     own: SocketAddr,
     system: String,
     incarnation: u64,
-    packets: std::sync::Mutex<Option<mpsc::Receiver<Gossip<ByteBuf>>>>,
+    packets: Mutex<Option<mpsc::Receiver<Gossip<ByteBuf>>>>,
 }
 
 impl fmt::Debug for ChitchatTransport {
@@ -113,7 +114,7 @@ impl ChitchatTransport {
             own,
             system: address.system().to_owned(),
             incarnation: transport.incarnation().0,
-            packets: std::sync::Mutex::new(Some(packets)),
+            packets: Mutex::new(Some(packets)),
         })
     }
 
@@ -191,7 +192,7 @@ impl Transport for ChitchatTransport {
             "listen_addr is {listen_addr}, but the node's address is {}",
             self.own
         );
-        let packets = self.packets.lock().ok().and_then(|mut packets| packets.take());
+        let packets = self.packets.lock().take();
         Ok(Box::new(Lane {
             transport: self.transport.clone(),
             system: self.system.clone(),

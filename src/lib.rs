@@ -110,6 +110,7 @@ mod raft;
 mod settings;
 mod sink;
 mod stats;
+mod sync;
 mod tasks;
 mod text;
 mod transport;

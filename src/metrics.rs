@@ -31,12 +31,13 @@ mod samples;
 mod table;
 mod totals;
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use ::metrics::{Key, Label, Level, Metadata, with_recorder};
 
 use crate::peer::handler::Side;
+use crate::sync::Mutex;
 use crate::tasks::on_thread;
 use crate::transport::{ClusterTransport, WeakTransport};
 use samples::Series;
@@ -149,7 +150,7 @@ impl Reporter {
         loop {
             ticks.tick().await;
             let reporter = Arc::clone(&reporter);
-            let report = move || reporter.lock().unwrap_or_else(PoisonError::into_inner).report();
+            let report = move || reporter.lock().report();
             // A report takes some milliseconds with a few dozen peers. That would hold up a worker of the runtime.
             match on_thread("cluster-quic-metrics", report).await {
                 Ok(true) => {}

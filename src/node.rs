@@ -1,8 +1,8 @@
 //! [`Node`]: what all tasks of a node share, whatever its backend.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use tokio::runtime::Handle;
@@ -15,6 +15,7 @@ use crate::event::Event;
 use crate::identity::Side;
 use crate::node::log_limit::LogLimit;
 use crate::node::memory::NodeMemory;
+use crate::sync::{Mutex, RwLock};
 
 mod identities;
 pub(crate) mod log_limit;
@@ -122,14 +123,14 @@ impl Node {
             }
             return;
         }
-        if let Some(events) = &*self.events.read().unwrap_or_else(PoisonError::into_inner) {
+        if let Some(events) = &*self.events.read() {
             // It does not matter if nobody subscribes.
             let _ = events.send(event);
         }
     }
 
     pub(crate) fn subscribe(&self) -> broadcast::Receiver<Event> {
-        let events = self.events.read().unwrap_or_else(PoisonError::into_inner);
+        let events = self.events.read();
         match &*events {
             Some(events) => events.subscribe(),
             // The channel's sender is dropped at once, so this subscription has ended.
@@ -166,13 +167,13 @@ impl Node {
         self.close(Instant::now());
         // Before the events end, because then users take the node for ended.
         let _ = self.ended.set(());
-        *self.events.write().unwrap_or_else(PoisonError::into_inner) = None;
+        *self.events.write() = None;
     }
 
     /// Whether one more log line about peers may be written. There is a limit because one hostile member can
     /// claim any number of addresses.
     pub(crate) fn may_log(&self, now: Instant) -> bool {
-        let mut log = self.log.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut log = self.log.lock();
         let granted = log.line(now);
         if let Some(left_out) = log.left_out(now) {
             tracing::warn!(left_out, "lines about peers were left out of the log");
@@ -184,7 +185,7 @@ impl Node {
     /// are at most one warning and [`REFUSALS_REPORTED`] events a second.
     pub(crate) fn refused(&self, remote: String, error: AssociationError) {
         let second = self.started.elapsed().as_secs();
-        let mut refusals = self.refusals.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut refusals = self.refusals.lock();
         *refusals.by_kind.entry(error.kind()).or_default() += 1;
         if refusals.second != Some(second) {
             (refusals.second, refusals.reported) = (Some(second), 0);
@@ -210,7 +211,7 @@ impl Node {
 
     /// Connections refused so far, by the kind of the reason.
     pub(crate) fn refusals_by_kind(&self) -> BTreeMap<&'static str, u64> {
-        self.refusals.lock().unwrap_or_else(PoisonError::into_inner).by_kind.clone()
+        self.refusals.lock().by_kind.clone()
     }
 
     /// Connections refused so far.

@@ -2,12 +2,13 @@
 
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
 use crate::address::Address;
+use crate::sync::Mutex;
 use crate::wire::frame::FrameError;
 use crate::wire::frame::{self, RemoteTell, RemoteTellRef};
 
@@ -65,12 +66,12 @@ impl RecordingSink {
 
     /// All tells so far with their senders, in order of arrival.
     pub fn records(&self) -> Vec<(Address, RemoteTell)> {
-        self.records.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.records.lock().clone()
     }
 
     /// How many tells have arrived.
     pub fn len(&self) -> usize {
-        self.records.lock().unwrap_or_else(PoisonError::into_inner).len()
+        self.records.lock().len()
     }
 
     /// Whether no tell has arrived.
@@ -82,7 +83,7 @@ impl RecordingSink {
 impl RemoteMessageSink for RecordingSink {
     fn deliver(&self, from: &Address, tell: RemoteTellRef<'_>) {
         let record = (from.clone(), tell.to_owned());
-        self.records.lock().unwrap_or_else(PoisonError::into_inner).push(record);
+        self.records.lock().push(record);
     }
 }
 

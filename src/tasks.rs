@@ -5,7 +5,6 @@ use std::future::poll_fn;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
-use std::sync::Mutex;
 use std::task::Poll;
 use std::thread;
 use std::time::Duration;
@@ -14,6 +13,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use crate::error::AssociationError;
+use crate::sync::Mutex;
 
 /// Starts a thread for work that may block. tokio's `spawn_blocking` does not suit: it panics if the system
 /// refuses a thread, and user code may occupy all of tokio's blocking threads.

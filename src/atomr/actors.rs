@@ -7,7 +7,7 @@
 use std::any::{Any, type_name};
 use std::collections::HashMap;
 use std::fmt;
-use std::sync::{Arc, OnceLock, PoisonError, RwLock};
+use std::sync::{Arc, OnceLock};
 
 use atomr_core::actor::{
     Actor, ActorPath, ActorRef, ActorSystem, Address as AtomrAddress, Context, PathElement,
@@ -20,6 +20,7 @@ use crate::address::{Address, AddressError};
 use crate::error::PeerError;
 use crate::node::Node;
 use crate::sink::{RemoteMessageSink, TellSink};
+use crate::sync::RwLock;
 use crate::text::escape;
 use crate::transport::{ClusterTransport, WeakTransport};
 
@@ -258,11 +259,11 @@ fn split(path: &str) -> Result<(Address, &str), AddressError> {
 
 impl Inner {
     fn exposed(&self, path: &str) -> Option<Arc<Exposed>> {
-        self.exposed.read().unwrap_or_else(PoisonError::into_inner).get(path).cloned()
+        self.exposed.read().get(path).cloned()
     }
 
     fn exposed_mut(&self) -> impl std::ops::DerefMut<Target = HashMap<String, Arc<Exposed>>> + '_ {
-        self.exposed.write().unwrap_or_else(PoisonError::into_inner)
+        self.exposed.write()
     }
 
     /// Ends the exposure of the actor at `path`. Another actor may have taken the path already, with another sentry.

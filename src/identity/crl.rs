@@ -2,7 +2,7 @@
 
 use std::collections::{HashMap, HashSet};
 use std::fmt;
-use std::sync::{Mutex, Once, PoisonError};
+use std::sync::Once;
 
 use rustls::pki_types::CertificateRevocationListDer;
 use x509_parser::extensions::ParsedExtension;
@@ -12,6 +12,7 @@ use x509_parser::revocation_list::CertificateRevocationList;
 
 use super::distinguished_name::DistinguishedName;
 use super::issuers::{Linked, Signature, serial, verify};
+use crate::sync::Mutex;
 use crate::text::escape_truncated;
 
 pub(super) struct Crl {
@@ -69,7 +70,7 @@ impl Crl {
     /// In doubt a signature counts, because the list comes from the trusted bundle.
     pub(super) fn may_be_signed_by(&self, ca: &Linked) -> bool {
         self.issuer == ca.subject && {
-            let mut known = self.signatures.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut known = self.signatures.lock();
             *known.entry(ca.key.clone()).or_insert_with(|| verify(&self.der, &ca.key))
                 != Signature::Invalid
         }

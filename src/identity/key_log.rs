@@ -4,7 +4,9 @@ use std::fmt;
 use std::fs::OpenOptions;
 use std::io::Write;
 use std::path::Path;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
+
+use crate::sync::Mutex;
 
 /// Receives the TLS secrets of a node's connections, for
 /// [`ConfigBuilder::key_log`](crate::ConfigBuilder::key_log).
@@ -33,7 +35,7 @@ impl KeyLog {
         std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
         let file = Mutex::new(options.open(path)?);
         Ok(Self::new(move |line| {
-            let mut file = file.lock().unwrap_or_else(PoisonError::into_inner);
+            let mut file = file.lock();
             // Write a line with one call, so that processes that share the file do not mix their lines.
             if let Err(error) = file.write_all(format!("{line}\n").as_bytes()) {
                 tracing::warn!(%error, "the key log cannot be written");

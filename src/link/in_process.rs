@@ -6,7 +6,7 @@
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use tokio::sync::{Notify, Semaphore, mpsc, watch};
 
@@ -16,6 +16,7 @@ use crate::identity::{Certificate, CertificateFailure};
 use crate::lane::{Lane, MAX_STREAMS};
 use crate::link::{Backend, Incoming, Link, Route, StreamMonitor, from_wire, to_wire};
 use crate::stats::{ConnectionInfo, LinkStats};
+use crate::sync::{Mutex, MutexGuard};
 
 mod bidi;
 pub(crate) mod lane;
@@ -98,7 +99,7 @@ impl InProcessNetwork {
     }
 
     fn lock(&self) -> MutexGuard<'_, Network> {
-        self.0.network.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.network.lock()
     }
 }
 

@@ -23,8 +23,8 @@ mod timestamps;
 mod windows;
 
 use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU32;
-use std::sync::{Arc, PoisonError, RwLock};
 use std::time::Duration;
 
 use quinn::{
@@ -40,6 +40,7 @@ use crate::event::Carrier;
 use crate::identity::{Identity, ShownBy};
 use crate::link::{Backend, Incoming, Link, Route};
 use crate::node::Present;
+use crate::sync::RwLock;
 use crate::wire::parts::MAX_PACKET;
 use close::handshake_error;
 use common::Common;
@@ -202,16 +203,16 @@ impl QuicBackend {
         // its key.
         let parts = parts(&self.common.config, identity, port, None)?;
         // Locked to the end, so that two renewals at once do not mix.
-        let mut server = self.server.write().unwrap_or_else(PoisonError::into_inner);
+        let mut server = self.server.write();
         *server = Arc::new(parts.server.clone());
         endpoint.set_server_config(Some(parts.server));
-        *self.client.write().unwrap_or_else(PoisonError::into_inner) = parts.client;
+        *self.client.write() = parts.client;
         self.common.present.replace(identity);
         Ok(())
     }
 
     fn endpoint(&self) -> Option<Endpoint> {
-        self.endpoint.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.endpoint.read().clone()
     }
 
     /// Prepares another node's connection, which will be accepted with the identity that this node uses now.
@@ -222,7 +223,7 @@ impl QuicBackend {
     ) -> QuicIncoming {
         // Read the number first. If the identity changes in between, the link counts as made with the old one.
         let made = self.common.present.number();
-        let server = Arc::clone(&self.server.read().unwrap_or_else(PoisonError::into_inner));
+        let server = Arc::clone(&self.server.read());
         QuicIncoming {
             incoming,
             tcp,
@@ -303,7 +304,7 @@ impl Backend for QuicBackend {
         let endpoint = self.endpoint().ok_or(AssociationError::ShuttingDown)?;
         // As in `take_in`.
         let made = self.common.present.number();
-        let client = self.client.read().unwrap_or_else(PoisonError::into_inner).clone();
+        let client = self.client.read().clone();
         let common = Arc::clone(&self.common);
         Dialler { endpoint, port: Port::Listening, carrier: Carrier::Udp, client, made, common }
             .dial(peer, route)
@@ -338,7 +339,7 @@ impl Backend for QuicBackend {
     }
 
     async fn close(&self) {
-        let endpoint = self.endpoint.write().unwrap_or_else(PoisonError::into_inner).take();
+        let endpoint = self.endpoint.write().take();
         let Some(endpoint) = endpoint else { return };
         endpoint.close(VarInt::from_u32(0), b"");
         let idle = timeout(LINGER, endpoint.wait_idle()).await.is_ok();

@@ -1,11 +1,12 @@
 //! The identity and the admission policy that a node uses now, and how they are replaced.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, PoisonError, RwLock};
 
 use crate::error::BindError;
 use crate::identity::Identity;
 use crate::identity::peer::Policy;
+use crate::sync::RwLock;
 
 /// The identity that new connections use. The node and its backend share it.
 pub(crate) struct Present {
@@ -26,17 +27,17 @@ impl Present {
 
     /// The policy, and how often it has changed.
     pub(crate) fn policy(&self) -> (Arc<Policy>, u64) {
-        self.policy.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.policy.read().clone()
     }
 
     pub(crate) fn change_policy(&self, change: impl FnOnce(&mut Policy)) {
-        let (policy, changes) = &mut *self.policy.write().unwrap_or_else(PoisonError::into_inner);
+        let (policy, changes) = &mut *self.policy.write();
         change(Arc::make_mut(policy));
         *changes += 1;
     }
 
     pub(crate) fn identity(&self) -> Identity {
-        self.identity.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.identity.read().clone()
     }
 
     /// How often the identity was replaced.
@@ -45,7 +46,7 @@ impl Present {
     }
 
     pub(crate) fn replace(&self, identity: &Identity) {
-        *self.identity.write().unwrap_or_else(PoisonError::into_inner) = identity.clone();
+        *self.identity.write() = identity.clone();
         self.number.fetch_add(1, Ordering::Release);
     }
 }

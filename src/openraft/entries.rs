@@ -9,7 +9,6 @@
 //! send them again. It waits for the answer to the first, and then asks the follower for a sign of life.
 
 use std::future::{pending, ready};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
 use openraft::error::Unreachable;
@@ -22,6 +21,7 @@ use super::ask::{Asked, Unanswered, ask};
 use crate::error::CallError;
 use crate::peer::Peer;
 use crate::raft::ENTRIES_TIMEOUT;
+use crate::sync::Mutex;
 
 type Answer<C> = AppendEntriesResponse<<C as RaftTypeConfig>::NodeId>;
 
@@ -59,7 +59,7 @@ impl<C: RaftTypeConfig> Entries<C> {
         interval: Duration,
     ) -> Asked<C::NodeId, Answer<C>> {
         let last = request.entries.last().map(|entry| entry.get_log_id().clone());
-        let slot = self.sent.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let slot = self.sent.get_mut();
         slot.take_if(|sent| (&sent.vote, &sent.previous) != (&request.vote, &request.prev_log_id));
         let under_way = slot.is_some();
         let sent = slot.get_or_insert_with(|| {

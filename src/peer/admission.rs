@@ -7,12 +7,13 @@
 use std::collections::{BTreeMap, HashMap};
 use std::future::pending;
 use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::link::host;
 use crate::link::quic::MAX_INCOMING;
+use crate::sync::{Mutex, MutexGuard};
 
 /// How many incoming connections may be in their handshake or hello exchange.
 pub(crate) const MAX_HANDSHAKES: usize = 256;
@@ -148,7 +149,7 @@ impl Drop for Slot {
 
 impl Shared {
     fn lock(&self) -> MutexGuard<'_, Slots> {
-        self.slots.lock().unwrap_or_else(PoisonError::into_inner)
+        self.slots.lock()
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -13,6 +13,7 @@ use crate::address::Address;
 use crate::event::LostReason;
 use crate::peer::handler::Slot;
 use crate::peer::outbound::Loss;
+use crate::sync::{Mutex, MutexGuard};
 use crate::tasks::start_thread;
 use crate::wire::frame::{RemoteTellRef, TellDecoder, next_frame};
 use crate::wire::typed::unpack_tell;
@@ -141,7 +142,7 @@ impl DeadLetters {
     }
 
     fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+        self.waiting.lock()
     }
 }
 
@@ -194,7 +195,7 @@ mod tests {
         let hook = move |letter: DeadLetter<'_>| {
             begun.send(letter.tell.target_path.to_owned()).unwrap();
             // A second call at the same time would have sent its letter before it waits here.
-            turn.lock().unwrap().recv_timeout(LIMIT).unwrap();
+            turn.lock().recv_timeout(LIMIT).unwrap();
         };
         assert!(letters.hook.set(crate::HandlerId::DeadLetters, Box::new(hook)).is_ok());
         for target in ["0", "1", "2"] {

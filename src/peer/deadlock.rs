@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::hash::BuildHasher;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -21,6 +21,7 @@ use crate::error::Cycle;
 use crate::lane::{Lane, MAX_TELL_LANES};
 use crate::peer::PeerCore;
 use crate::peer::inbound::activity::{Activity, MadeIn};
+use crate::sync::Mutex;
 use crate::wire::control::Probe;
 
 mod wait;
@@ -103,19 +104,19 @@ struct Registered<'a> {
 impl Drop for Registered<'_> {
     fn drop(&mut self) {
         self.prober.abort();
-        lock(&self.detector.state).waits.remove(&self.id);
+        self.detector.state.lock().waits.remove(&self.id);
     }
 }
 
 impl Detector {
     /// Notes that the caller reads the node's tell channel.
     pub(crate) fn note_reader(&self) {
-        *lock(&self.reader) = Some(Caller::current());
+        *self.reader.lock() = Some(Caller::current());
     }
 
     /// Resolves if the caller's wait for `goal` is part of a cycle. Cancel-safe.
     pub(crate) async fn cycle(&self, peer: &Arc<PeerCore>, handle: &MadeIn, goal: Goal) -> Cycle {
-        let holder = Holder::of_caller(handle, *lock(&self.reader));
+        let holder = Holder::of_caller(handle, *self.reader.lock());
         if let Some(holder) = holder {
             let (found, cycle) = oneshot::channel();
             let wait = Wait::new(Arc::clone(peer), holder, goal);
@@ -140,7 +141,7 @@ impl Detector {
     }
 
     fn register(&self, entry: Entry) -> u64 {
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let id = state.next_id;
         state.next_id += 1;
         state.waits.insert(id, entry);
@@ -149,8 +150,8 @@ impl Detector {
 
     /// Sends a wait's own probe, or removes the wait if it no longer holds up a handler.
     fn originate(&self, id: u64, round: u64) {
-        let reader = *lock(&self.reader);
-        let mut state = lock(&self.state);
+        let reader = *self.reader.lock();
+        let mut state = self.state.lock();
         match state.waits.get_mut(&id) {
             Some(entry) if entry.wait.holder.is_active(reader) => {
                 entry.forwarded.clear();
@@ -162,9 +163,9 @@ impl Detector {
 
     /// Handles a probe: ends the wait that it came from, or forwards it.
     pub(crate) fn receive(&self, from: &PeerCore, probe: &Probe) {
-        let reader = *lock(&self.reader);
+        let reader = *self.reader.lock();
         // Locked first, so that no wait of a later tell is registered after the lanes were read.
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         let busy = |&(lane, until): &(Lane, u64)| from.inbound.busy_before(lane, until);
         let lanes: Vec<Arc<Activity>> =
             probe.lanes.iter().take(MAX_TELL_LANES.into()).filter_map(busy).collect();
@@ -212,17 +213,13 @@ impl Outbox {
     const CAPACITY: usize = 256;
 
     fn push(&self, probe: Probe) {
-        let mut probes = lock(&self.0);
+        let mut probes = self.0.lock();
         if probes.len() < Self::CAPACITY {
             probes.push(probe);
         }
     }
 
     pub(crate) fn take(&self) -> Vec<Probe> {
-        std::mem::take(&mut lock(&self.0))
+        std::mem::take(&mut self.0.lock())
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -8,13 +8,14 @@
 //! can pass nothing on any more. What then arrives twice is left out.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::{Notify, SetOnce};
 
 use crate::lane::Lane;
 use crate::stats::ReceivedStats;
+use crate::sync::{Mutex, MutexGuard};
 use crate::wire::control::{Instance, Resume};
 use crate::wire::frame::FrameError;
 
@@ -226,7 +227,7 @@ impl Inbound {
     }
 
     fn lock(&self) -> MutexGuard<'_, InboundState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 

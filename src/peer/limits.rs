@@ -2,7 +2,7 @@
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Waker};
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use crate::peer::call::exchange::Watchdog;
 use crate::peer::inbound::{Grant, LargeFrames};
 use crate::peer::permits::{Permit, Permits, Pool};
 use crate::stats::CallStats;
+use crate::sync::Mutex;
 use crate::wire::MAX_FRAME;
 use crate::wire::bidi::Tier;
 use crate::wire::frame::CHUNK;
@@ -94,7 +95,7 @@ pub(crate) struct Method {
 impl Method {
     /// Returns the name, the first time only.
     pub(crate) fn take_name(&self) -> Option<Box<str>> {
-        self.unreported.lock().unwrap_or_else(PoisonError::into_inner).take()
+        self.unreported.lock().take()
     }
 }
 
@@ -160,7 +161,7 @@ impl Limits {
     }
 
     pub(crate) fn method(&self, name: &str) -> Arc<Method> {
-        let mut methods = self.methods.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut methods = self.methods.lock();
         if let Some(method) = methods.get(name) {
             return Arc::clone(method);
         }
@@ -284,7 +285,7 @@ impl Budgets {
 impl StreamLimits {
     /// Counts a stream that this node has opened as unfinished, until it has ended.
     pub(crate) fn track(&self, stream: &Arc<dyn StreamMonitor>) {
-        let mut outgoing = self.outgoing.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut outgoing = self.outgoing.lock();
         if outgoing.len() == outgoing.capacity() {
             outgoing.retain(|stream| stream.strong_count() > 0);
         }
@@ -294,7 +295,7 @@ impl StreamLimits {
     /// How many streams the end of the node would interrupt now.
     fn unfinished(&self) -> u64 {
         let cx = &mut Context::from_waker(Waker::noop());
-        let outgoing = self.outgoing.lock().unwrap_or_else(PoisonError::into_inner);
+        let outgoing = self.outgoing.lock();
         let ends = outgoing.iter().filter_map(|stream| Some(stream.upgrade()?.ends()));
         let open = ends.map(|mut ends| usize::from(ends.as_mut().poll(cx).is_pending()));
         (open.sum::<usize>() + self.unfinished.receiver_count()) as u64

@@ -29,9 +29,9 @@ mod tests;
 
 /// The locks and notifications that a lane uses. Tests replace them with those of a concurrency checker.
 mod sync {
-    pub(super) use std::sync::{Mutex, MutexGuard};
-
     pub(super) use tokio::sync::{AcquireError, Notify, Semaphore, SemaphorePermit};
+
+    pub(super) use crate::sync::{Mutex, MutexGuard};
 }
 
 use crate::wire::frame::CHUNK;

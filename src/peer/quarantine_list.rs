@@ -1,9 +1,9 @@
 //! Remembers quarantines after their peers are forgotten.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, PoisonError};
 
 use crate::address::{Address, Incarnation};
+use crate::sync::Mutex;
 
 /// Which incarnation is refused at each address, with all earlier ones. The oldest entry comes first.
 pub(crate) struct QuarantineList {
@@ -19,7 +19,7 @@ impl QuarantineList {
 
     /// Remembers that the incarnation `life` is refused, and all earlier ones.
     pub(crate) fn put(&self, address: &Address, life: Incarnation) {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         known.retain(|(other, _)| other != address);
         known.push_back((address.clone(), life));
         if known.len() > self.limit {
@@ -30,7 +30,7 @@ impl QuarantineList {
     /// Removes the entry for `address` and returns the refused incarnation. The peer is known again, and remembers
     /// its quarantine itself.
     pub(crate) fn take(&self, address: &Address) -> Option<Incarnation> {
-        let mut known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut known = self.known.lock();
         let at = known.iter().position(|(other, _)| other == address)?;
         known.remove(at).map(|(_, life)| life)
     }
@@ -54,6 +54,6 @@ mod tests {
         assert_eq!(quarantined.take(&address(2)), Some(Incarnation(9)));
         assert_eq!(quarantined.take(&address(2)), None, "taken");
         assert_eq!(quarantined.take(&address(4)), Some(Incarnation(4)));
-        assert!(quarantined.known.lock().unwrap().is_empty());
+        assert!(quarantined.known.lock().is_empty());
     }
 }

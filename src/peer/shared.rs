@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU64};
-use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::sync::Notify;
@@ -23,6 +23,7 @@ use crate::node::Node;
 use crate::node::log_limit::LogLimit;
 use crate::node::memory::PeerMemory;
 use crate::stats::{CallStats, PeerState};
+use crate::sync::{Mutex, MutexGuard};
 use crate::text::escape;
 use crate::wire::control::Instance;
 use crate::wire::frame::FrameError;
@@ -142,7 +143,7 @@ impl PeerCore {
     }
 
     pub(crate) fn status(&self) -> MutexGuard<'_, Status> {
-        self.status.lock().unwrap_or_else(PoisonError::into_inner)
+        self.status.lock()
     }
 
     /// Whether one more line may be logged that counts for `limit`, which is one of this peer's.
@@ -154,7 +155,7 @@ impl PeerCore {
     pub(super) fn say_left_out(&self) {
         let now = Instant::now().into_std();
         for limit in [&self.log, &self.log_of_tells] {
-            let left_out = limit.lock().unwrap_or_else(PoisonError::into_inner).left_out(now);
+            let left_out = limit.lock().left_out(now);
             if let Some(left_out) = left_out {
                 tracing::warn!(left_out, "lines about this peer were left out of the log");
             }
@@ -352,7 +353,7 @@ impl PeerCore {
 
 /// Whether there were not too many lines and events of this kind lately.
 fn is_news(limit: &Mutex<LogLimit>) -> bool {
-    limit.lock().unwrap_or_else(PoisonError::into_inner).line(Instant::now().into_std())
+    limit.lock().line(Instant::now().into_std())
 }
 
 pub(super) fn refusal<T>(refused: Refused, message: T) -> SendError<T> {

@@ -2,9 +2,9 @@
 
 use std::collections::VecDeque;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::{Mutex, PoisonError};
 
 use crate::address::Address;
+use crate::sync::Mutex;
 
 /// How many addresses are remembered. They take 1 MiB.
 const LIMIT: usize = 65_536;
@@ -23,7 +23,7 @@ impl Unreported {
         if tells == 0 {
             return;
         }
-        let mut losses = self.losses.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut losses = self.losses.lock();
         if losses.len() == LIMIT {
             losses.pop_front();
         }
@@ -33,7 +33,7 @@ impl Unreported {
     /// Removes the number for `address` and returns it. The peer is known again, and remembers it itself.
     pub(crate) fn take(&self, address: &Address) -> u64 {
         let hash = self.hasher.hash_one(address);
-        let mut losses = self.losses.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut losses = self.losses.lock();
         let at = losses.iter().rposition(|(other, _)| *other == hash);
         at.and_then(|at| losses.remove(at)).map_or(0, |(_, tells)| tells)
     }

@@ -3,7 +3,6 @@
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Mutex, PoisonError};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -22,6 +21,7 @@ use crate::peer::Peer;
 use crate::peer::dyn_link::BoxFuture;
 use crate::peer::handler::{RequestKind, intercept};
 use crate::peer::limits::DEFAULT_TIMEOUT;
+use crate::sync::Mutex;
 use crate::tasks::{after, until};
 use crate::transport::WeakTransport;
 
@@ -96,8 +96,7 @@ impl<O, E> Future for Opening<O, E> {
             self.running = Some(Mutex::new(Box::pin(plan.run())));
         }
         let running = self.running.as_mut().expect("there is a plan until it runs");
-        let opened =
-            ready!(running.get_mut().unwrap_or_else(PoisonError::into_inner).as_mut().poll(cx));
+        let opened = ready!(running.get_mut().as_mut().poll(cx));
         let errors = self.errors;
         Poll::Ready(opened.map(|opened| (self.wrap)(opened, errors)).map_err(|end| errors.of(end)))
     }

@@ -1,7 +1,6 @@
 //! Methods as tower services.
 
 use std::future::poll_fn;
-use std::sync::{Mutex, PoisonError};
 use std::task::{Context, Poll};
 
 use serde::Serialize;
@@ -12,6 +11,7 @@ use super::{Method, MethodCall, MethodError};
 use crate::address::Address;
 use crate::error::HandlerExists;
 use crate::peer::Peer;
+use crate::sync::Mutex;
 use crate::transport::{ClusterTransport, WeakTransport};
 
 impl<Q, R, E> Method<Q, R, E> {
@@ -70,7 +70,7 @@ impl<Q, R, E> Method<Q, R, E> {
         // A service need not be `Sync`.
         let service = Mutex::new(service);
         self.serve(node, move |from, request| {
-            let mut service = service.lock().unwrap_or_else(PoisonError::into_inner).clone();
+            let mut service = service.lock().clone();
             async move {
                 poll_fn(|cx| service.poll_ready(cx)).await.map_err(Into::into)?;
                 service.call(input(from, request)).await.map_err(Into::into)

@@ -2,7 +2,7 @@
 
 use std::future::{pending, poll_fn};
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use tokio::time::Instant;
@@ -10,6 +10,7 @@ use tokio::time::Instant;
 use crate::error::CallError;
 use crate::peer::Peer;
 use crate::peer::dyn_link::BoxFuture;
+use crate::sync::Mutex;
 use crate::tasks::until;
 
 #[derive(Default)]
@@ -74,7 +75,7 @@ impl Watch {
             let ended = async move { until(deadline, unreachable).await };
             Mutex::new(Box::pin(async { ended.await.unwrap_or(CallError::DeadlinePassed) }))
         });
-        let polled = armed.get_mut().unwrap_or_else(PoisonError::into_inner).as_mut().poll(cx);
+        let polled = armed.get_mut().as_mut().poll(cx);
         if polled.is_ready() {
             self.armed = None;
         }

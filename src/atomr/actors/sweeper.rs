@@ -3,12 +3,13 @@
 //! atomr drops a watch request that arrives after an actor was told to stop, and notifies no watcher if `pre_start` or
 //! `post_stop` panics. Then only polling shows that the actor has ended.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
 
 use super::Exposed;
+use crate::sync::{Mutex, MutexGuard};
 
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -49,6 +50,6 @@ impl Sweeper {
     }
 
     fn lock(&self) -> MutexGuard<'_, Vec<Arc<Exposed>>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }

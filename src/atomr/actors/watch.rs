@@ -1,7 +1,7 @@
 //! Death watch: which actors of other nodes are watched by actors of this node.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use atomr_core::actor::{ActorPath, ActorRef, UntypedActorRef};
@@ -13,6 +13,7 @@ use crate::atomr::lost_peer;
 use crate::error::AssociationError;
 use crate::event::Event;
 use crate::stats::PeerState;
+use crate::sync::{Mutex, MutexGuard};
 use crate::tasks::Pulse;
 use crate::transport::{ClusterTransport, Events};
 
@@ -68,7 +69,7 @@ impl Watch {
 
 impl Inner {
     fn watched(&self) -> MutexGuard<'_, Watched> {
-        self.watches.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.watches.0.lock()
     }
 
     pub(super) fn watch<M: Send + 'static>(

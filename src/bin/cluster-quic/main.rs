@@ -16,6 +16,10 @@ mod ping;
 mod probes;
 mod report;
 mod stop;
+// The library keeps its locks private.
+#[allow(dead_code)]
+#[path = "../../sync.rs"]
+mod sync;
 mod target;
 mod visitor;
 mod words;

@@ -1,7 +1,7 @@
 //! Bidirectional streams within a process: a queue of bytes for each direction.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf, Bytes};
@@ -12,6 +12,7 @@ use tokio::task::coop;
 use super::{InProcessLink, Wire};
 use crate::error::AssociationError;
 use crate::link::{BidiError, Ends, ReceiveHalf, SendHalf, StreamMonitor, Traffic, Waiting};
+use crate::sync::{Mutex, MutexGuard};
 use crate::wire::frame::PIECE;
 
 /// An unread piece counts as at least so many bytes of the window, because each is an allocation.
@@ -49,7 +50,7 @@ struct State {
 
 impl Pipe {
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     /// Changes the state, and wakes both sides.

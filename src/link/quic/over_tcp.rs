@@ -2,7 +2,7 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::{Endpoint, EndpointConfig, ServerConfig, TransportConfig};
@@ -15,6 +15,7 @@ use super::tasks::Tasks;
 use crate::config::Config;
 use crate::error::AssociationError;
 use crate::event::Carrier;
+use crate::sync::Mutex;
 use crate::wire::tcp::MAX_DATAGRAM;
 
 /// The packets before the end of a TCP connection get so long to be processed, because they may say why it has ended.
@@ -48,7 +49,7 @@ impl OverTcp {
         let ((accepted, sockets), (begun, incoming)) = (mpsc::channel(1), mpsc::channel(1));
         listening.spawn(listener.run(Arc::clone(&tunnels), config.dial_timeout, accepted));
         listening.spawn(first_packets(sockets, server, begun));
-        Self { tunnels, bound, incoming: incoming.into(), listening: listening.into() }
+        Self { tunnels, bound, incoming: incoming.into(), listening: Mutex::new(listening) }
     }
 
     /// Cancel-safe.
@@ -66,8 +67,7 @@ impl OverTcp {
 
     /// Frees the port, and gives closed connections `linger` for their last packets.
     pub(super) async fn close(&self, linger: Duration) {
-        let mut listening =
-            std::mem::take(&mut *self.listening.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut listening = std::mem::take(&mut *self.listening.lock());
         listening.shutdown().await;
         let _ = tokio::time::timeout(linger, self.tunnels.released()).await;
         self.tunnels.close();

@@ -9,8 +9,8 @@
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
@@ -19,6 +19,7 @@ use super::large::{Ack, Policy, Size};
 use super::socket::{Closable, Split};
 use super::timestamps::Timestamps;
 use crate::link::Echo;
+use crate::sync::{Mutex, MutexGuard};
 
 /// How many trials of other ports may wait for an acknowledgement: those of two seconds.
 const MAX_TRIALS: usize = 8;
@@ -210,6 +211,6 @@ impl Path {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::{Semaphore, SetOnce};
@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::address::Address;
 use crate::error::AssociationError;
+use crate::sync::{Mutex, MutexGuard};
 use crate::tasks::on_thread;
 
 /// How many host names are looked up at the same time. A resolver that hangs blocks a thread for up to half a minute.
@@ -124,7 +125,7 @@ impl Resolver {
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<String, Arc<LookUp>>> {
-        self.look_ups.lock().unwrap_or_else(PoisonError::into_inner)
+        self.look_ups.lock()
     }
 }
 

@@ -77,7 +77,7 @@ fn closing_with_an_unread_stateless_reset_frees_the_port_and_does_not_panic() {
     let (backend, own) = main.block_on(async { QuicBackend::bind(&config, &identity).unwrap() });
     let endpoint = backend.endpoint().unwrap();
     let connection = starved.block_on(async {
-        let (client, to) = (backend.client.read().unwrap().clone(), socket.local_addr().unwrap());
+        let (client, to) = (backend.client.read().clone(), socket.local_addr().unwrap());
         let connection = endpoint.connect_with(client, to, "127.0.0.1").unwrap().await.unwrap();
         until(|| connection.stats().frame_rx.new_connection_id > 0).await;
         until(|| connection.stats().frame_rx.handshake_done > 0).await;

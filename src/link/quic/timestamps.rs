@@ -5,7 +5,7 @@
 //! again, and says nothing wrong.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -14,6 +14,7 @@ use tokio::sync::Notify;
 use tokio::task::{AbortHandle, coop};
 
 use crate::link::congestion::{Mark, Measured};
+use crate::sync::{Mutex, MutexGuard};
 
 /// How many timestamps may wait for their answers: those of five seconds. The oldest are forgotten.
 const UNANSWERED: usize = 1024;
@@ -77,7 +78,7 @@ impl Timestamps {
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 
     fn clock(&self, now: Instant) -> u64 {

@@ -4,12 +4,14 @@
 
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::Waker;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::time::sleep;
+
+use crate::sync::Mutex;
 
 /// How often the owner is woken, and how long it may take to poll. It doubles with each attempt, or a slow owner would
 /// never keep its place for long enough.
@@ -29,7 +31,7 @@ where
     let slot = Arc::new(Mutex::new(Slot { attempt: None, owner: None }));
     let mut interval = PROBE_INTERVAL;
     poll_fn(|cx| {
-        let mut state = lock(&slot);
+        let mut state = slot.lock();
         let first = state.attempt.is_none();
         let polled = state.attempt.get_or_insert_with(|| Box::pin(start())).as_mut().poll(cx);
         state.owner = Some(cx.waker().clone());
@@ -46,13 +48,9 @@ async fn probe<F>(slot: Weak<Mutex<Slot<F>>>, interval: Duration) {
     loop {
         sleep(interval).await;
         let Some(slot) = slot.upgrade() else { return };
-        let mut state = lock(&slot);
+        let mut state = slot.lock();
         let Some(owner) = state.owner.take() else { return state.attempt = None };
         drop(state);
         owner.wake();
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

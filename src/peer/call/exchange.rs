@@ -6,7 +6,7 @@
 
 use std::future::poll_fn;
 use std::mem;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Wake, Waker};
 use std::time::Duration;
 
@@ -15,6 +15,7 @@ use tokio::time::sleep;
 
 use crate::error::{AssociationError, CallError};
 use crate::peer::dyn_link::{BoxFuture, CallResult};
+use crate::sync::{Mutex, MutexGuard};
 use crate::tasks::after_ready_tasks;
 
 /// How long an owner may take to poll a call that was sent, and is woken.
@@ -117,7 +118,7 @@ impl State {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        lock(&self.state)
+        self.state.lock()
     }
 
     /// Polls the call if it was woken, unless the other task is doing that.
@@ -231,7 +232,7 @@ impl Watchdog {
     }
 
     fn watch(self: &Arc<Self>, phase: Phase, call: Woken) {
-        let mut woken = lock(&self.woken[phase as usize]);
+        let mut woken = self.woken[phase as usize].lock();
         let idle = woken.is_none();
         woken.get_or_insert_default().push(call);
         drop(woken);
@@ -256,12 +257,8 @@ impl Watchdog {
     }
 
     fn take(&self, phase: Phase) -> Option<Vec<Woken>> {
-        let mut woken = lock(&self.woken[phase as usize]);
+        let mut woken = self.woken[phase as usize].lock();
         woken.take_if(|woken| woken.is_empty());
         woken.as_mut().map(mem::take)
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,11 +1,12 @@
 //! Counts the calls of each name, for the metrics. Without that feature it does nothing.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock};
+use std::sync::Arc;
 
 use tokio::time::Instant;
 
 use super::Failure;
+use crate::sync::{Mutex, RwLock};
 
 /// Stands for names that this node has not declared, so that no peer can create labels.
 const OTHER: &str = "other";
@@ -41,22 +42,22 @@ impl MethodStats {
             return Measured::default();
         }
         let (table, name) = (&self.0[side as usize], declared.unwrap_or(OTHER));
-        let known = table.read().unwrap_or_else(PoisonError::into_inner).get(name).cloned();
+        let known = table.read().get(name).cloned();
         let counts = known.unwrap_or_else(|| {
-            let mut table = table.write().unwrap_or_else(PoisonError::into_inner);
+            let mut table = table.write();
             let name = if table.len() < MAX_NAMES { name } else { OTHER };
             Arc::clone(table.entry(name.into()).or_default())
         });
-        lock(&counts).calls += 1;
+        counts.lock().calls += 1;
         Measured(Some((counts, Instant::now())))
     }
 
     /// Returns all counts, and takes the latencies.
     #[cfg(feature = "metrics")]
     pub(crate) fn report(&self, side: Side) -> Vec<(String, Counts)> {
-        let table = self.0[side as usize].read().unwrap_or_else(PoisonError::into_inner);
+        let table = self.0[side as usize].read();
         let report = |(name, counts): (&String, &Shared)| {
-            let Counts { calls, errors, latencies } = &mut *lock(counts);
+            let Counts { calls, errors, latencies } = &mut *counts.lock();
             let (errors, latencies) = (errors.clone(), std::mem::take(latencies));
             (name.clone(), Counts { calls: *calls, errors, latencies })
         };
@@ -74,7 +75,7 @@ impl Measured {
         let Some((counts, begun)) = self.0.take() else { return };
         let seconds = begun.elapsed().as_secs_f64();
         let bucket = (seconds.max(1e-6).log2() * BUCKETS_PER_DOUBLING).floor() as i16;
-        let mut counts = lock(&counts);
+        let mut counts = counts.lock();
         let (calls, sum) = counts.latencies.entry(bucket).or_default();
         (*calls, *sum) = (*calls + 1, *sum + seconds);
         if let Err(failure) = outcome {
@@ -87,8 +88,4 @@ impl Drop for Measured {
     fn drop(&mut self) {
         self.end(Err(Failure::CANCELLED));
     }
-}
-
-fn lock(counts: &Mutex<Counts>) -> MutexGuard<'_, Counts> {
-    counts.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,9 +2,10 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
-use std::sync::{Arc, PoisonError, RwLock};
+use std::sync::Arc;
 
 use crate::error::{HandlerExists, HandlerId};
+use crate::sync::RwLock;
 
 pub(crate) struct Slot<H>(RwLock<Option<Arc<H>>>);
 
@@ -16,7 +17,7 @@ impl<H> Default for Slot<H> {
 
 impl<H> Slot<H> {
     pub(crate) fn set(&self, id: HandlerId<'_>, handler: H) -> Result<(), HandlerExists> {
-        match &mut *self.0.write().unwrap_or_else(PoisonError::into_inner) {
+        match &mut *self.0.write() {
             Some(_) => return Err(HandlerExists::new(id)),
             free => *free = Some(Arc::new(handler)),
         }
@@ -24,12 +25,12 @@ impl<H> Slot<H> {
     }
 
     pub(crate) fn remove(&self) -> bool {
-        let removed = self.0.write().unwrap_or_else(PoisonError::into_inner).take();
+        let removed = self.0.write().take();
         removed.is_some()
     }
 
     pub(crate) fn get(&self) -> Option<Arc<H>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).clone()
+        self.0.read().clone()
     }
 }
 
@@ -48,7 +49,7 @@ impl<H> Named<H> {
         id: impl FnOnce(&'a str) -> HandlerId<'a>,
         handler: H,
     ) -> Result<(), HandlerExists> {
-        let mut handlers = self.0.write().unwrap_or_else(PoisonError::into_inner);
+        let mut handlers = self.0.write();
         match handlers.entry(name.into()) {
             Entry::Occupied(_) => Err(HandlerExists::new(id(name))),
             Entry::Vacant(free) => {
@@ -60,17 +61,17 @@ impl<H> Named<H> {
 
     pub(crate) fn remove(&self, name: &str) -> bool {
         // The handler is dropped after the lock is free, because its `drop` is the user's code.
-        let removed = self.0.write().unwrap_or_else(PoisonError::into_inner).remove(name);
+        let removed = self.0.write().remove(name);
         removed.is_some()
     }
 
     pub(crate) fn get(&self, name: &str) -> Option<Arc<H>> {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
+        self.0.read().get(name).cloned()
     }
 
     /// The handler for `name`, or for the longest part of it that ends before a `/`.
     pub(crate) fn get_for_path(&self, name: &str) -> Option<Arc<H>> {
-        let handlers = self.0.read().unwrap_or_else(PoisonError::into_inner);
+        let handlers = self.0.read();
         let serves = |part: &str| {
             let rest = name.strip_prefix(part);
             rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -82,7 +83,7 @@ impl<H> Named<H> {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.read().unwrap_or_else(PoisonError::into_inner).is_empty()
+        self.0.read().is_empty()
     }
 }
 

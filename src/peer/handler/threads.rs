@@ -1,10 +1,11 @@
 //! Threads for handlers that block.
 
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::time::sleep;
 
+use crate::sync::Mutex;
 use crate::tasks::on_thread;
 
 /// How long a job waits before the system is asked again for a thread that it refused.
@@ -31,14 +32,13 @@ impl Threads {
         let span = tracing::Span::current();
         // Stays here while the system refuses a thread.
         let job = Arc::new(Mutex::new(Some(move || span.in_scope(job))));
-        let take =
-            |job: &Mutex<Option<_>>| job.lock().unwrap_or_else(PoisonError::into_inner).take();
+        let take = |job: &Mutex<Option<_>>| job.lock().take();
         let mut refused = false;
         loop {
             let waiting = Arc::clone(&job);
             let run = move || take(&waiting).map_or((), |job| job());
             let Err(error) = on_thread("cluster-quic-handler", run).await else { return };
-            if job.lock().unwrap_or_else(PoisonError::into_inner).is_none() {
+            if job.lock().is_none() {
                 // It has run, and panicked.
                 return;
             }

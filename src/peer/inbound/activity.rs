@@ -1,10 +1,12 @@
 //! Which tell a lane's handler is busy with, and for which tell the running code works.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
+
+use crate::sync::Mutex;
 
 tokio::task_local! {
     /// The lane whose handler runs in this task, or on this thread.
@@ -27,7 +29,7 @@ impl Activity {
 
     /// For how long calls of this method have found the handler at the same tell. This way handlers read no clock.
     pub(crate) fn stalled_for(&self) -> Duration {
-        let mut observed = self.observed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut observed = self.observed.lock();
         let finished = self.finished();
         observed.take_if(|(seen, _)| *seen != finished);
         observed.get_or_insert_with(|| (finished, Instant::now())).1.elapsed()

@@ -1,8 +1,8 @@
 //! One lane from one peer: drops duplicates, and records how far the handler has got.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
@@ -10,6 +10,7 @@ use super::Fault;
 use super::activity::Activity;
 use crate::lane::Lane;
 use crate::stats::{Lost, ReceivedStats};
+use crate::sync::{Mutex, MutexGuard};
 use crate::wire::frame::{FrameError, Run};
 
 #[derive(Debug)]
@@ -115,7 +116,7 @@ impl InboundLane {
         if state.next.is_none() {
             return Vec::new();
         }
-        let mut failed = state.progress.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failed = state.progress.failed.lock();
         let next = state.progress.next.load(Ordering::Acquire);
         let mut handled = std::mem::take(&mut failed.edges);
         handled.push(Handled { lane: self.lane, next, failed: failed.total });
@@ -126,7 +127,7 @@ impl InboundLane {
     /// The runs of unhandled tells that end after `said`.
     pub(super) fn unhandled(&self, said: u64) -> Vec<(u64, u64)> {
         let state = self.lock();
-        let mut failed = state.progress.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failed = state.progress.failed.lock();
         let runs = &mut failed.unhandled;
         let new = runs.range(runs.partition_point(|(_, end)| *end <= said)..).copied().collect();
         runs.drain(..runs.len().saturating_sub(KEPT_UNHANDLED));
@@ -198,7 +199,7 @@ impl InboundLane {
     }
 
     fn lock(&self) -> MutexGuard<'_, LaneState> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+        self.state.lock()
     }
 }
 
@@ -244,7 +245,7 @@ impl Taken {
 
     /// Notes that no handler runs for the next frame. Call [`failed`](Self::failed) next.
     pub(crate) fn return_next(&mut self) {
-        let mut failed = self.progress.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failed = self.progress.failed.lock();
         if let Some((_, end)) = failed.unhandled.back_mut().filter(|(_, end)| *end == self.next) {
             *end += 1;
         } else if failed.unhandled.len() < MAX_UNHANDLED {
@@ -275,7 +276,7 @@ impl Taken {
 
     fn lose(&mut self, frames: u64, bytes: u64) {
         let progress = Arc::clone(&self.progress);
-        let mut failed = progress.failed.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut failed = progress.failed.lock();
         let Failures { total, edges, .. } = &mut *failed;
         let before = Handled { lane: self.lane.lane, next: self.next, failed: *total };
         total.frames += frames;

@@ -1,7 +1,6 @@
 //! The queue of gossip to one peer.
 
 use std::collections::VecDeque;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -11,6 +10,7 @@ use tokio::time::Instant;
 
 use super::{CHUNK, Next, Refused, Wake};
 use crate::stats::GossipStats;
+use crate::sync::{Mutex, MutexGuard};
 use crate::wire::frame::{self, RemoteTellRef};
 
 /// A bounded queue for each topic. If one is full, its oldest gossip is dropped. Sent gossip is not kept.
@@ -162,7 +162,7 @@ impl GossipQueue {
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 }
 

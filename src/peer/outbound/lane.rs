@@ -1,7 +1,7 @@
 //! One tell lane to a peer: its queue behind a lock, and the senders that wait for capacity.
 
 use std::pin::pin;
-use std::sync::{Arc, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::budget::{PeerBudget, Reservation};
@@ -402,7 +402,6 @@ impl TellLane {
     }
 
     fn lock(&self) -> MutexGuard<'_, Queue> {
-        // A poisoned lock is safe to use, because nothing in here panics in the middle of a change.
-        self.queue.lock().unwrap_or_else(PoisonError::into_inner)
+        self.queue.lock()
     }
 }

@@ -2,7 +2,6 @@
 
 use std::collections::VecDeque;
 use std::sync::atomic::Ordering;
-use std::sync::{Mutex, PoisonError};
 
 use tokio::sync::mpsc;
 use tokio::task::{coop, yield_now};
@@ -14,6 +13,7 @@ use crate::link::Link;
 use crate::node::memory::Class;
 use crate::peer::inbound::stream::Intake;
 use crate::peer::inbound::{Fault, LargeFrames};
+use crate::sync::Mutex;
 use crate::wire::frame::{FrameError, next_frame, topic_message};
 
 /// What a frame in the backlog takes beyond its bytes.
@@ -68,7 +68,7 @@ pub(super) async fn read<L: Link>(
         intake.ask(LargeFrames::new(usize::MAX, 0).within(Some(memory), Class::Gossip));
     }
     let (backlog, budget) = (Mutex::<Backlog>::default(), shared.peer.node.config.gossip_budget);
-    let backlog = || backlog.lock().unwrap_or_else(PoisonError::into_inner);
+    let backlog = || backlog.lock();
     // Closes with the lane.
     let (pushed, mut waiting) = mpsc::channel(1);
     let reading = async {

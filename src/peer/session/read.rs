@@ -3,8 +3,8 @@
 use std::collections::HashSet;
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -21,6 +21,7 @@ use crate::peer::handler::HandOver;
 use crate::peer::inbound::stream::{ControlReader, Intake};
 use crate::peer::limits::bidi_streams;
 use crate::stats::Lost;
+use crate::sync::Mutex;
 use crate::tasks::after_ready_tasks;
 use crate::wire::control::{Control, GoodbyeReason};
 
@@ -171,7 +172,7 @@ async fn read_lane<L: Link>(
     // A lane of a later version. Dropping its reader stops this stream alone.
     let Ok(lane) = lane else { return Ok(()) };
     spans::name_lane(&Span::current(), lane);
-    if !open.lock().unwrap_or_else(PoisonError::into_inner).insert(lane) {
+    if !open.lock().insert(lane) {
         return Err(AssociationError::Protocol(format!("a second {lane} lane")));
     }
     intake.count(&shared.peer.inbound.arrivals);
@@ -260,8 +261,7 @@ async fn hand_over<L: Link>(shared: &Shared<L>, tells: HandOver) {
         let begun = Instant::now();
         let polled = handling.as_mut().poll(context);
         let took = begun.elapsed();
-        let is_news =
-            || node.log_of_blocking.lock().unwrap_or_else(PoisonError::into_inner).line(begun);
+        let is_news = || node.log_of_blocking.lock().line(begun);
         if took > BLOCKS && is_news() {
             tracing::warn!(
                 handler = name,

@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::pin::pin;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::JoinHandle;
@@ -16,6 +16,7 @@ use crate::error::BindError;
 use crate::event::Event;
 use crate::identity::IdentityError;
 use crate::node::{Node, Phase};
+use crate::sync::Mutex;
 use crate::tasks::on_thread;
 
 /// The shortest period. Anything shorter would be a busy loop.
@@ -66,7 +67,7 @@ impl IdentityWatch {
     /// Why the files could not be used at the last try; `None` if they could. This also reports files that may
     /// just be incomplete, for which no event has come yet, and changed files of which a part has no effect.
     pub fn last_error(&self) -> Option<Arc<BindError>> {
-        self.last_error.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.last_error.lock().clone()
     }
 }
 
@@ -92,7 +93,7 @@ async fn watch(node: &Node, files: IdentityFiles, period: Duration, last_error: 
     loop {
         let mut step = Step::Wait;
         let told = |error: Option<Arc<BindError>>| {
-            *last_error.lock().unwrap_or_else(PoisonError::into_inner) = error;
+            *last_error.lock() = error;
         };
         let mut reading = pin!(read(files.clone()));
         let contents = match timeout(HANGS, &mut reading).await {

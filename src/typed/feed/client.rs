@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::future::pending;
 use std::io;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 
 use bytes::{Bytes, BytesMut};
@@ -19,6 +19,7 @@ use crate::error::{AssociationError, CallError, StreamError};
 use crate::node::OpenSubscription;
 use crate::peer::Peer;
 use crate::peer::limits::DEFAULT_TIMEOUT;
+use crate::sync::Mutex;
 use crate::tasks::after;
 use crate::transport::WeakTransport;
 use crate::typed::frame::{
@@ -74,10 +75,6 @@ pub(in crate::typed) struct Items {
     window: Window,
 }
 
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 pub(in crate::typed) fn subscribe(
     node: &WeakTransport,
     peer: &Peer,
@@ -90,11 +87,11 @@ pub(in crate::typed) fn subscribe(
         node.upgrade().filter(|node| node.node().is_running()).ok_or(CallError::ShuttingDown)?;
     let is_own = to == node.address();
     let feeds = node.extension::<Feeds>();
-    let mut clients = lock(&feeds.clients);
+    let mut clients = feeds.clients.lock();
     let known = clients
         .get(to)
         .and_then(Weak::upgrade)
-        .filter(|client| lock(&client.table).ended.is_none());
+        .filter(|client| client.table.lock().ended.is_none());
     let client = known.unwrap_or_else(|| {
         let (frames, queue) = mpsc::unbounded_channel();
         let client = Arc::new(Client { peer: peer.clone(), frames, table: Arc::default() });
@@ -110,7 +107,7 @@ pub(in crate::typed) fn subscribe(
         clients.insert(to.clone(), Arc::downgrade(&client));
         client
     });
-    let mut table = lock(&client.table);
+    let mut table = client.table.lock();
     if table.open.len() == MAX_SUBSCRIPTIONS {
         return Err(CallError::TooManySubscriptions);
     }
@@ -144,7 +141,10 @@ impl Items {
                 break frame;
             }
             let Some(run) = ready!(self.runs.poll_recv(cx)) else {
-                return Poll::Ready(Err(lock(&self.client.table)
+                return Poll::Ready(Err(self
+                    .client
+                    .table
+                    .lock()
                     .ended
                     .clone()
                     .unwrap_or(CallError::ConnectionLost(AssociationError::ShuttingDown))));
@@ -153,7 +153,7 @@ impl Items {
         };
         if let Some(more) = self.window.on_read(frame.header().cost(), || Instant::now().into_std())
         {
-            lock(&self.client.table).open.entry(self.id).and_modify(|entry| entry.granted += more);
+            self.client.table.lock().open.entry(self.id).and_modify(|entry| entry.granted += more);
             let body = Bytes::copy_from_slice(&more.to_be_bytes());
             let _ = self.client.frames.send(Frame { kind: Kind::Credit, id: self.id, body });
         }
@@ -163,7 +163,7 @@ impl Items {
     /// Makes precise why the wait for the first frame has ended.
     pub(in crate::typed) fn explain(&self, error: CallError) -> CallError {
         let peer = &self.client.peer;
-        let opened = lock(&self.client.table).opened;
+        let opened = self.client.table.lock().opened;
         match (error, opened) {
             (CallError::Unreachable { reason, .. }, sent) => {
                 CallError::Unreachable { reason, sent }
@@ -178,7 +178,7 @@ impl Items {
 impl Drop for Items {
     fn drop(&mut self) {
         // Under the lock, so that the peer never counts more subscriptions than this node.
-        let mut table = lock(&self.client.table);
+        let mut table = self.client.table.lock();
         table.open.remove(&self.id);
         if table.unsent.remove(&self.id).is_some() {
             return;
@@ -193,7 +193,7 @@ struct Ending(Arc<Mutex<Table>>);
 
 impl Ending {
     fn end(&self, error: CallError) {
-        let mut table = lock(&self.0);
+        let mut table = self.0.lock();
         table.ended.get_or_insert(error);
         table.open.clear();
     }
@@ -201,7 +201,7 @@ impl Ending {
     /// Ends the subscriptions that a shutdown does not wait for, and waits for the others.
     async fn drain(&self) {
         let finite = {
-            let mut table = lock(&self.0);
+            let mut table = self.0.lock();
             let others = table.open.extract_if(|_, entry| entry.finite.is_none());
             others.filter_map(|(_, entry)| entry.open).for_each(OpenSubscription::interrupt);
             table.finite.clone()
@@ -211,7 +211,7 @@ impl Ending {
 
     /// The frame for a request. `None` if the subscription is cancelled, or ends now because the peer would lose its context.
     fn request(&self, id: u64, request: Bytes, services: bool) -> Option<Frame> {
-        let mut table = lock(&self.0);
+        let mut table = self.0.lock();
         let entry = table.open.get_mut(&id)?;
         let Some(context) = std::mem::take(&mut entry.context).encode(services) else {
             let _ = entry.runs.send(Run::of(Kind::NoHandler, UNSUPPORTED));
@@ -227,7 +227,7 @@ impl Ending {
     }
 
     fn deliver(&self, run: Run) -> io::Result<()> {
-        let mut table = lock(&self.0);
+        let mut table = self.0.lock();
         // Frames of a cancelled subscription may still be in flight.
         let Some(entry) = table.open.get_mut(&run.id) else { return Ok(()) };
         for header in run.headers() {
@@ -274,12 +274,12 @@ async fn run(
         match opened {
             Ok(stream) => break (stream.services, stream.into_split()),
             // Each subscription has its own deadline.
-            Err(StreamError::NotConnected(_)) if !lock(&ending.0).open.is_empty() => {}
+            Err(StreamError::NotConnected(_)) if !ending.0.lock().open.is_empty() => {}
             Err(error) => return ending.end(call_error(&error.into())),
         }
     };
     let unsent = {
-        let mut table = lock(&ending.0);
+        let mut table = ending.0.lock();
         table.opened = true;
         std::mem::take(&mut table.unsent)
     };

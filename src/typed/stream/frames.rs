@@ -1,7 +1,7 @@
 //! Reads and writes the frames of a typed stream. Both are cancel-safe.
 
 use std::io;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -11,6 +11,7 @@ use tokio::sync::oneshot;
 use crate::error::{AssociationError, CallError, StreamError};
 use crate::peer::byte_stream::{StreamReader, StreamWriter};
 use crate::peer::dyn_link::BoxFuture;
+use crate::sync::Mutex;
 use crate::typed::frame::{Frame, READ_BUFFER, Run};
 use crate::wire::MAX_FRAME;
 
@@ -42,7 +43,7 @@ impl FrameReader {
         if let Some(frame) = self.run.next() {
             return Poll::Ready(Ok(Some(frame)));
         }
-        let reading = self.reading.get_mut().unwrap_or_else(PoisonError::into_inner);
+        let reading = self.reading.get_mut();
         let (run, reader) = ready!(reading.as_mut().poll(cx));
         *reading = read(reader);
         self.run = run.map_err(call_error)?.unwrap_or_default();

@@ -1,9 +1,10 @@
 //! Warns when a value leaves out a field. bincode has no names, so the receiver would read the next field in its place.
 
 use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 
 use serde::ser::{self, Serialize, Serializer};
+
+use crate::sync::Mutex;
 
 type Name = &'static str;
 
@@ -13,7 +14,7 @@ pub(super) struct Watched<T>(pub(super) T, pub(super) Name);
 #[cold]
 fn warn_once(within: Name, field: Name) {
     static WARNED: Mutex<BTreeSet<(Name, Name)>> = Mutex::new(BTreeSet::new());
-    if WARNED.lock().unwrap_or_else(PoisonError::into_inner).insert((within, field)) {
+    if WARNED.lock().insert((within, field)) {
         tracing::warn!(
             within,
             field,

@@ -1,7 +1,7 @@
 //! Passes gossip between the daemon and the transport, and measures how long it takes with probes.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use atomr_cluster::{GossipPdu, GossipTransport, Member, MemberStatus, VectorClock};
@@ -12,6 +12,7 @@ use tokio::sync::mpsc::{Receiver, UnboundedSender};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::probes::{Asker, Probes, is_announcement};
+use crate::sync::{Mutex, MutexGuard};
 
 /// The time between two probes. Each goes to the next member, so that a large cluster costs no more than a small
 /// one.
@@ -79,7 +80,7 @@ impl Gossiping {
     }
 
     fn peers(&self) -> MutexGuard<'_, Peers> {
-        self.peers.lock().unwrap_or_else(PoisonError::into_inner)
+        self.peers.lock()
     }
 
     fn probes<'a>(&self, peers: &'a mut Peers, peer: &Address, now: Instant) -> &'a mut Probes {

@@ -1,7 +1,7 @@
 //! Starts the cluster node: its transport, atomr daemon, gossip and sink.
 
 use std::collections::HashSet;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use atomr_cluster::{
@@ -18,6 +18,7 @@ use super::counter::Counter;
 use super::gossip::Gossiping;
 use super::sample::Sample;
 use crate::failure::Failure;
+use crate::sync::Mutex;
 
 /// How often the daemon gossips.
 const GOSSIP: Duration = Duration::from_millis(500);
@@ -95,7 +96,7 @@ impl ClusterNode {
 
     /// Joins the cluster of `seed`. Cancel-safe.
     pub(crate) async fn join(&self, seed: &Address, within: Duration) -> Result<(), JoinError> {
-        self.announced.lock().unwrap_or_else(PoisonError::into_inner).insert(seed.clone());
+        self.announced.lock().insert(seed.clone());
         join_through(&self.transport, &self.daemon, vec![], &seed.into(), within).await
     }
 
@@ -115,7 +116,7 @@ impl ClusterNode {
     /// Tells the other members that this node leaves. Their daemons remove it in their next round.
     pub(crate) async fn leave(&self) {
         let mut members = others(&self.daemon, &self.own);
-        let announced = self.announced.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let announced = self.announced.lock().clone();
         for seed in announced {
             if !members.contains(&seed) {
                 members.push(seed);

@@ -2,7 +2,7 @@
 //! soon as the certificate arrives, so the node is never trusted and no data is exchanged.
 
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quinn::crypto::rustls::QuicClientConfig;
@@ -14,6 +14,8 @@ use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::time::timeout;
+
+use crate::sync::Mutex;
 
 /// The library's protocol name. Without it the node would break the handshake off first.
 const ALPN: &[u8] = b"cluster-quic/1";
@@ -36,7 +38,7 @@ pub(super) async fn certificate(to: SocketAddr, host: &str, limit: Duration) -> 
     // This always fails, because the verifier refuses the certificate.
     let _ = timeout(limit, endpoint.connect_with(config, to, host).ok()?).await;
     let _ = timeout(Duration::from_millis(200), endpoint.wait_idle()).await;
-    seen.seen.lock().unwrap_or_else(PoisonError::into_inner).take()
+    seen.seen.lock().take()
 }
 
 /// A verifier that remembers the certificate and refuses it.
@@ -55,7 +57,7 @@ impl ServerCertVerifier for Look {
         _: &[u8],
         _: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        *self.seen.lock().unwrap_or_else(PoisonError::into_inner) = Some(end_entity.to_vec());
+        *self.seen.lock() = Some(end_entity.to_vec());
         Err(rustls::Error::General("looked at, and not trusted".into()))
     }
 

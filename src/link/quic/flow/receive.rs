@@ -1,8 +1,8 @@
 //! The receiving side of a stream: drains it from quinn, and returns credit for what the application reads.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Wake, Waker, ready};
 use std::time::Duration;
 
@@ -16,10 +16,11 @@ use super::budget::Reservation;
 use super::buffer::Buffer;
 use super::grants::Resize;
 use super::reassembly::Reassembly;
-use super::state::{Drain, Flow, Job, lock};
+use super::state::{Drain, Flow, Job};
 use super::task::FlowTask;
 use crate::error::AssociationError;
 use crate::link::{BidiError, ReceiveHalf};
+use crate::sync::Mutex;
 use crate::wire::flow::{INITIAL_WINDOW, MAX_EXTRA};
 
 /// How many chunks are taken from quinn under one lock.
@@ -92,7 +93,7 @@ impl Receiver {
             }),
             end: SetOnce::new(),
         });
-        inbound.fill(&mut lock(&inbound.state), READ_AHEAD);
+        inbound.fill(&mut inbound.state.lock(), READ_AHEAD);
         Self { inbound, _task: Arc::clone(task) }
     }
 
@@ -108,7 +109,7 @@ impl Receiver {
         mut take: impl FnMut(Bytes),
     ) -> Poll<Result<bool, BidiError>> {
         let inbound = &self.inbound;
-        let mut state = lock(&inbound.state);
+        let mut state = inbound.state.lock();
         if !inbound.flow.negotiated {
             inbound.fill(&mut state, max + READ_AHEAD);
         }
@@ -149,14 +150,14 @@ impl ReceiveHalf for Receiver {
     }
 
     fn stop(&mut self, code: u64) {
-        let mut state = lock(&self.inbound.state);
+        let mut state = self.inbound.state.lock();
         state.buffer = Buffer::default();
         state.reassembly = None;
         if state.extra.take().is_some() {
             self.inbound.flow.submit(Job::Unregister(self.inbound.id));
         }
         if state.credited > 0 {
-            lock(&self.inbound.flow.credits).remove(&self.inbound.id);
+            self.inbound.flow.credits.lock().remove(&self.inbound.id);
         }
         if let Some(mut stream) = state.stream.take() {
             let _ = stream.stop(VarInt::try_from(code).unwrap_or(VarInt::MAX));
@@ -192,7 +193,7 @@ impl Inbound {
     }
 
     pub(in crate::link::quic) fn unread(&self) -> usize {
-        lock(&self.state).buffer.len()
+        self.state.lock().buffer.len()
     }
 
     fn window(&self, state: &State) -> u64 {
@@ -318,7 +319,7 @@ fn read_up_to(
 
 impl Resize for Inbound {
     fn resize(&self, wanted: u64) -> u64 {
-        let state = &mut *lock(&self.state);
+        let state = &mut *self.state.lock();
         let (window, unread) = (self.window(state), state.buffer.len() as u64);
         let Some(extra) = &mut state.extra else { return 0 };
         if wanted < extra.bytes() {
@@ -339,7 +340,7 @@ impl Resize for Inbound {
 impl Drain for Inbound {
     fn drain(self: Arc<Self>) {
         self.queued.store(false, Ordering::SeqCst);
-        let mut state = lock(&self.state);
+        let mut state = self.state.lock();
         // What is left from the last time is a backlog.
         state.buffer.compact();
         self.fill(&mut state, READ_AHEAD);

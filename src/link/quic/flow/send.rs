@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::ops::Range;
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf, Bytes};
@@ -13,11 +13,12 @@ use tokio::sync::SetOnce;
 use super::ledger::Reprioritize;
 use super::receive::Inbound;
 use super::shares::{Policy, Priority};
-use super::state::{Flow, Job, lock};
+use super::state::{Flow, Job};
 use super::stop::StopWatcher;
 use super::task::FlowTask;
 use crate::error::AssociationError;
 use crate::link::{BidiError, SendHalf, Traffic, Waiting};
+use crate::sync::Mutex;
 use crate::wire::flow::Message;
 use crate::wire::frame::CHUNK;
 
@@ -158,14 +159,14 @@ impl SendHalf for Sender {
             && offset <= TINY
             && self.outbound.flow.ledger().is_idle()
         {
-            let written = self.outbound.write(&mut lock(&self.outbound.stream), cx, bytes);
+            let written = self.outbound.write(&mut self.outbound.stream.lock(), cx, bytes);
             self.unbooked = Some(offset - bytes.len());
             return written;
         }
         let capacity = ready!(self.poll_capacity(cx))?;
         let len = if bytes.len() > capacity { capacity.min(CHUNK) } else { bytes.len() };
         let (flow, id) = (&self.outbound.flow, self.outbound.id);
-        let mut stream = lock(&self.outbound.stream);
+        let mut stream = self.outbound.stream.lock();
         let booking = flow.ledger().book(id, self.policy, len as u64).ok_or(BidiError::Reset(0))?;
         if booking.contended {
             flow.submit(Job::Schedule);
@@ -188,7 +189,7 @@ impl SendHalf for Sender {
     }
 
     fn finish(&mut self) {
-        if let Some(out) = &mut *lock(&self.outbound.stream) {
+        if let Some(out) = &mut *self.outbound.stream.lock() {
             out.finished = true;
             let _ = out.stream.finish();
         }
@@ -199,7 +200,7 @@ impl SendHalf for Sender {
 
     fn poll_done(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BidiError>> {
         if self.stopped.is_none() {
-            self.stopped = lock(&self.outbound.stream).as_mut().map(|out| {
+            self.stopped = self.outbound.stream.lock().as_mut().map(|out| {
                 out.recorded = true;
                 Box::pin(out.stream.stopped()) as _
             });
@@ -274,7 +275,7 @@ impl Outbound {
 
     /// Starts the stream's watcher, unless it has one.
     fn watch(self: &Arc<Self>) {
-        let reverse = lock(&self.stream).as_mut().and_then(|out| out.reverse.take());
+        let reverse = self.stream.lock().as_mut().and_then(|out| out.reverse.take());
         if let Some(reverse) = reverse {
             self.flow.submit(Job::Watch(StopWatcher { outbound: Arc::clone(self), reverse }));
         }
@@ -284,7 +285,7 @@ impl Outbound {
     ///
     /// Probing an open stream sends an empty frame, so that needs a STOP_SENDING on the connection as a `suspicion`.
     pub(super) fn probe(&self, suspicion: bool) -> bool {
-        let over = match &mut *lock(&self.stream) {
+        let over = match &mut *self.stream.lock() {
             // quinn forgets an acknowledged stream, and refuses a second `finish` unless the stream was stopped.
             Some(out) if out.finished => {
                 Poll::Ready(out.stream.priority().is_err() || out.stream.finish().is_ok())
@@ -304,7 +305,7 @@ impl Outbound {
 
     /// Takes the end that quinn knows already, which leaves no record.
     pub(super) fn settle(&self) {
-        let Some(stopped) = lock(&self.stream).as_ref().map(|out| out.stream.stopped()) else {
+        let Some(stopped) = self.stream.lock().as_ref().map(|out| out.stream.stopped()) else {
             return;
         };
         if let Poll::Ready(stopped) = pin!(stopped).poll(&mut Context::from_waker(Waker::noop())) {
@@ -324,7 +325,7 @@ impl Outbound {
             Ok(None) => {
                 // The peer has everything, so there is nothing to reset.
                 let _ = self.end.set(Ok(()));
-                return drop(lock(&self.stream).take());
+                return drop(self.stream.lock().take());
             }
             Ok(Some(code)) => Err(BidiError::Reset(code.into())),
             Err(StoppedError::ConnectionLost(e)) => {
@@ -337,7 +338,7 @@ impl Outbound {
 
     /// Frees the stream in quinn. The reset has no effect if the peer has received everything.
     fn close(&self, end: Result<(), BidiError>, code: u64) {
-        let mut stream = lock(&self.stream);
+        let mut stream = self.stream.lock();
         let Some(mut out) = stream.take() else { return };
         let failed = end.is_err();
         let _ = self.end.set(end);
@@ -359,7 +360,7 @@ impl Outbound {
 
 impl Reprioritize for Outbound {
     fn reprioritize(&self) {
-        let mut stream = lock(&self.stream);
+        let mut stream = self.stream.lock();
         let priority = self.flow.ledger().priority(self.id);
         if let (Some(out), Some(priority)) = (&mut *stream, priority) {
             out.set(priority);

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use quinn::RecvStream;
 use tokio::sync::{SetOnce, mpsc};
@@ -14,6 +14,7 @@ use super::stop::StopWatcher;
 use crate::error::AssociationError;
 use crate::link::Waiting;
 use crate::link::quic::close::Closing;
+use crate::sync::{Mutex, MutexGuard};
 use crate::wire::flow::Message;
 use crate::wire::parts::Token;
 
@@ -104,7 +105,7 @@ impl Flow {
 
     /// Replaces the stream's unsent credit, so that credits cannot pile up while the flow stream is blocked.
     pub(super) fn credit(&self, stream: u64, offset: u64) {
-        if self.negotiated && lock(&self.credits).insert(stream, offset).is_none() {
+        if self.negotiated && self.credits.lock().insert(stream, offset).is_none() {
             self.submit(Job::Credit);
         }
     }
@@ -115,10 +116,6 @@ impl Flow {
     }
 
     pub(super) fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        lock(&self.ledger)
+        self.ledger.lock()
     }
-}
-
-pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -2,8 +2,8 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::sync::{Arc, Mutex};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -16,10 +16,11 @@ use super::budget::WindowBudget;
 use super::grants::Grants;
 use super::ledger::Ledger;
 use super::shares::Priority;
-use super::state::{Flow, Job, lock};
+use super::state::{Flow, Job};
 use crate::config::Config;
 use crate::error::AssociationError;
 use crate::link::quic::close::Closing;
+use crate::sync::Mutex;
 use crate::wire::flow::{INITIAL_WINDOW, LEN, Message};
 
 /// How often priorities are revised while streams compete.
@@ -221,7 +222,7 @@ impl Task {
         while let Some(out) = &mut self.out {
             if self.batch.is_empty() {
                 self.batch.append(&mut self.outbox);
-                let credits = std::mem::take(&mut *lock(&self.flow.credits));
+                let credits = std::mem::take(&mut *self.flow.credits.lock());
                 for (stream, offset) in credits {
                     Message::Consumed { stream, offset }.encode(&mut self.batch);
                 }

@@ -6,11 +6,13 @@
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, RwLock, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
 
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
+
+use crate::sync::{Mutex, RwLock};
 
 /// Once closed, it discards what is sent and receives nothing.
 #[derive(Debug)]
@@ -32,14 +34,14 @@ impl Closable {
 
     /// Releases the socket at once. Wakes no task: closed connections end by their timers.
     pub(in crate::link::quic) fn close(&self) {
-        *self.socket.write().unwrap_or_else(PoisonError::into_inner) = None;
-        for slot in lock(&self.pollers).iter().filter_map(Weak::upgrade) {
-            *lock(&slot) = None;
+        *self.socket.write() = None;
+        for slot in self.pollers.lock().iter().filter_map(Weak::upgrade) {
+            *slot.lock() = None;
         }
     }
 
     fn if_open<T>(&self, action: impl FnOnce(&Arc<dyn AsyncUdpSocket>) -> T) -> Option<T> {
-        self.socket.read().unwrap_or_else(PoisonError::into_inner).as_ref().map(action)
+        self.socket.read().as_ref().map(action)
     }
 }
 
@@ -53,7 +55,7 @@ impl AsyncUdpSocket for Closable {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
         let slot = self.if_open(|socket| {
             let slot = Arc::new(Mutex::new(Some(Arc::clone(socket).create_io_poller())));
-            let mut pollers = lock(&self.pollers);
+            let mut pollers = self.pollers.lock();
             pollers.retain(|slot| slot.strong_count() > 0);
             pollers.push(Arc::downgrade(&slot));
             slot
@@ -96,13 +98,9 @@ struct Poller(Arc<Slot>);
 
 impl UdpPoller for Poller {
     fn poll_writable(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        match &mut *lock(&self.0) {
+        match &mut *self.0.lock() {
             Some(poller) => poller.as_mut().poll_writable(cx),
             None => Poll::Ready(Ok(())),
         }
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

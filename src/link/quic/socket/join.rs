@@ -2,11 +2,12 @@
 
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, IoSliceMut};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Poll, ready};
 
 use quinn::udp::RecvMeta;
 
+use crate::sync::{Mutex, MutexGuard};
 use crate::wire::parts::{Joiner, Part, Token, join_in_place};
 
 /// The large packets of all connections of an endpoint.
@@ -74,7 +75,7 @@ impl Join {
     }
 
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 }
 

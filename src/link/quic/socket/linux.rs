@@ -18,7 +18,7 @@ use std::io::{self, ErrorKind, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, Once, PoisonError, RwLock, RwLockReadGuard};
+use std::sync::{Arc, Once};
 use std::task::{Context, Poll, Waker, ready};
 use std::time::Instant;
 
@@ -32,6 +32,8 @@ use tokio::sync::Notify;
 use group::Group;
 use offload::Offload;
 use unanswered::{SILENCE, Unanswered};
+
+use crate::sync::{Mutex, RwLock, RwLockReadGuard};
 
 /// One UDP port, for one quinn endpoint.
 #[derive(Debug)]
@@ -69,14 +71,14 @@ impl Socket {
     /// Sends without asking tokio, which takes a new socket for full until its next poll.
     fn send(&self, socket: &UdpSocket, transmit: &Transmit<'_>) -> io::Result<()> {
         self.offload.send(transmit, |transmit| self.udp.try_send(socket.into(), transmit))?;
-        lock(&self.unanswered).sent(transmit.destination.ip(), transmit.contents.len());
+        self.unanswered.lock().sent(transmit.destination.ip(), transmit.contents.len());
         Ok(())
     }
 
     #[cold]
     fn send_when_full(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let mut group = self.group.write().unwrap_or_else(PoisonError::into_inner);
-        let blocked = lock(&self.unanswered).may_block(Instant::now());
+        let mut group = self.group.write();
+        let blocked = self.unanswered.lock().may_block(Instant::now());
         if blocked {
             self.replace(&mut group);
         }
@@ -93,8 +95,8 @@ impl Socket {
         match group.replace_sender() {
             Ok(()) => {
                 tracing::debug!("replaced a UDP socket that was full of packets for silent hosts");
-                lock(&self.unanswered).clear(Instant::now());
-                lock(&self.receiver).wake_by_ref();
+                self.unanswered.lock().clear(Instant::now());
+                self.receiver.lock().wake_by_ref();
                 self.replaced.notify_waiters();
             }
             Err(error) => self.warning.call_once(|| {
@@ -120,7 +122,7 @@ impl Socket {
     }
 
     fn group(&self) -> RwLockReadGuard<'_, Group> {
-        self.group.read().unwrap_or_else(PoisonError::into_inner)
+        self.group.read()
     }
 }
 
@@ -156,14 +158,14 @@ impl AsyncUdpSocket for Socket {
                 if count == 0 {
                     continue;
                 }
-                let (now, mut unanswered) = (Instant::now(), lock(&self.unanswered));
+                let (now, mut unanswered) = (Instant::now(), self.unanswered.lock());
                 for from_one in metas[..count].chunk_by(|a, b| a.addr == b.addr) {
                     unanswered.heard(from_one[0].addr.ip(), now);
                 }
                 return Poll::Ready(Ok(count));
             }
         }
-        lock(&self.receiver).clone_from(cx.waker());
+        self.receiver.lock().clone_from(cx.waker());
         Poll::Pending
     }
 
@@ -209,8 +211,4 @@ impl fmt::Debug for Poller {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Poller").finish_non_exhaustive()
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

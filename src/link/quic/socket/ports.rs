@@ -4,7 +4,7 @@ use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -18,6 +18,7 @@ use super::join::Join;
 use super::route_errors::RouteErrors;
 use crate::link::quic::path::Port;
 use crate::link::quic::tasks;
+use crate::sync::{Mutex, MutexGuard};
 
 /// Connections share a spare port for so long. The next attempt to reach a peer then tries a new flow.
 const FRESH: Duration = Duration::from_secs(2);
@@ -147,7 +148,7 @@ impl Ports {
     }
 
     fn spares(&self) -> MutexGuard<'_, Spares> {
-        self.spares.lock().unwrap_or_else(PoisonError::into_inner)
+        self.spares.lock()
     }
 }
 

@@ -7,7 +7,7 @@ mod listener;
 use std::io::{self, ErrorKind, IoSlice, IoSliceMut};
 use std::net::{Shutdown, SocketAddr};
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf, BytesMut};
@@ -20,6 +20,7 @@ use tokio::sync::{Notify, SetOnce, watch};
 pub(in crate::link::quic) use listener::{Accepted, Listener};
 
 use crate::error::AssociationError;
+use crate::sync::Mutex;
 use crate::wire::tcp::{MAX_DATAGRAM, PREFACE, PREFIX, next_datagram};
 
 /// How many packets quinn makes for one write, and gets from one read.
@@ -99,13 +100,13 @@ impl Tunnel {
     fn end(&self, reason: impl ToString) {
         if self.ended.set(reason.to_string()).is_ok() {
             let _ = SockRef::from(&self.stream).shutdown(Shutdown::Both);
-            std::mem::take(&mut *lock(&self.unsent)).waiting.into_iter().for_each(Waker::wake);
+            std::mem::take(&mut *self.unsent.lock()).waiting.into_iter().for_each(Waker::wake);
         }
     }
 
     /// Takes all of `parts` or none, because the stream must hold whole datagrams.
     fn write(&self, parts: &[IoSlice<'_>]) -> io::Result<()> {
-        let mut unsent = lock(&self.unsent);
+        let mut unsent = self.unsent.lock();
         if !unsent.bytes.is_empty() {
             return Err(ErrorKind::WouldBlock.into());
         }
@@ -137,13 +138,13 @@ impl Tunnel {
     /// Sends what writes leave behind.
     async fn flush(&self) -> io::Error {
         loop {
-            if lock(&self.unsent).bytes.is_empty() {
+            if self.unsent.lock().bytes.is_empty() {
                 self.blocked.notified().await;
             }
             if let Err(error) = self.stream.writable().await {
                 return error;
             }
-            let mut unsent = lock(&self.unsent);
+            let mut unsent = self.unsent.lock();
             match self.stream.try_write(&unsent.bytes) {
                 Ok(written) if written < unsent.bytes.len() => unsent.bytes.advance(written),
                 Err(error) if error.kind() == ErrorKind::WouldBlock => {}
@@ -175,7 +176,7 @@ impl Socket {
         buffers: &mut [IoSliceMut<'_>],
         metas: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let (stream, mut received, mut count) = (&self.tunnel.stream, lock(&self.received), 0);
+        let (stream, mut received, mut count) = (&self.tunnel.stream, self.received.lock(), 0);
         loop {
             while count < BATCH.min(buffers.len())
                 && let Some(datagram) = next_datagram(&received).map_err(io::Error::other)?
@@ -255,15 +256,11 @@ struct Poller(Arc<Tunnel>);
 
 impl UdpPoller for Poller {
     fn poll_writable(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let mut unsent = lock(&self.0.unsent);
+        let mut unsent = self.0.unsent.lock();
         if unsent.bytes.is_empty() {
             return Poll::Ready(Ok(()));
         }
         unsent.waiting = Some(cx.waker().clone());
         Poll::Pending
     }
-}
-
-fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

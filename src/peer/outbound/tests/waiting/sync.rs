@@ -1,4 +1,4 @@
-//! The parts of tokio's `Semaphore` and `Notify` that lanes use, on top of shuttle's scheduler.
+//! The parts of `Mutex`, and of tokio's `Semaphore` and `Notify`, that lanes use, on top of shuttle's scheduler.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -6,7 +6,20 @@ use std::task::{Context, Poll, Waker};
 
 pub(super) use shuttle::future::batch_semaphore::AcquireError;
 use shuttle::future::batch_semaphore::{BatchSemaphore, Fairness, TryAcquireError};
-pub(super) use shuttle::sync::{Mutex, MutexGuard};
+pub(super) use shuttle::sync::MutexGuard;
+
+#[derive(Debug)]
+pub(super) struct Mutex<T>(shuttle::sync::Mutex<T>);
+
+impl<T> Mutex<T> {
+    pub(super) fn new(value: T) -> Self {
+        Self(shuttle::sync::Mutex::new(value))
+    }
+
+    pub(super) fn lock(&self) -> MutexGuard<'_, T> {
+        self.0.lock().unwrap()
+    }
+}
 
 #[derive(Debug)]
 pub(super) struct Semaphore(BatchSemaphore);
@@ -84,7 +97,7 @@ impl Notify {
     }
 
     pub(super) fn notified(&self) -> Notified<'_> {
-        Notified { notify: self, calls: self.0.lock().unwrap().calls }
+        Notified { notify: self, calls: self.0.lock().calls }
     }
 
     pub(super) fn notify_waiters(&self) {
@@ -96,7 +109,7 @@ impl Notify {
     }
 
     fn notify(&self, note: impl FnOnce(&mut Notices)) {
-        let mut notices = self.0.lock().unwrap();
+        let mut notices = self.0.lock();
         note(&mut notices);
         let wakers = std::mem::take(&mut notices.wakers);
         drop(notices);
@@ -108,7 +121,7 @@ impl Future for Notified<'_> {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        let mut notices = self.notify.0.lock().unwrap();
+        let mut notices = self.notify.0.lock();
         if notices.calls > self.calls || std::mem::take(&mut notices.one) {
             return Poll::Ready(());
         }
