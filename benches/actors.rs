@@ -13,8 +13,6 @@
 //!
 //! The table shows the median of the rounds, except for messages out of order and lost, which it adds up.
 
-mod report;
-
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -23,6 +21,7 @@ use atomr_core::prelude::async_trait;
 use atomr_remote::{RemoteSettings, RemoteSystem};
 use cluster_quic::atomr::RemoteActors;
 use cluster_quic::{ClusterTransport, Config, DevCa, Identity};
+use kit::bench::report;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::timeout;

@@ -14,52 +14,28 @@
 //! A missed target is reported, and does not fail the run. The figures also go to
 //! `bench/isolation.json` in cargo's target directory, and with pictures to `bench/isolation.html`.
 
-#[path = "../beside_bulk/mod.rs"]
-mod beside_bulk;
 mod loopback;
 #[path = "../../tests/simulated/network.rs"]
 mod network;
 mod options;
 mod probe;
-#[path = "../throughput/process.rs"]
-#[allow(dead_code)] // Memory and limits are the other benchmark's.
-mod process;
-#[path = "../report/mod.rs"]
-mod report;
 mod simulated;
 
 use std::process::ExitCode;
 
-use options::Options;
-use report::Report;
+use kit::bench::report::Report;
+use kit::bench::{Error, exit_code};
 
-/// An error of any kind: a benchmark only prints it.
-pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
+use options::Options;
 
 fn main() -> ExitCode {
-    let options = match Options::parse(std::env::args().skip(1)) {
-        Ok(Some(options)) => options,
-        Ok(None) => {
-            println!("{}", options::USAGE);
-            return ExitCode::SUCCESS;
-        }
-        Err(problem) => {
-            eprintln!("isolation: {problem}\n\n{}", options::USAGE);
-            return ExitCode::from(2);
-        }
-    };
-    match run(&options) {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) if options.quick => ExitCode::SUCCESS,
-        Ok(false) => {
+    let options = Options::parse();
+    let result = run(&options).map(|reached| {
+        if !reached && !options.quick {
             eprintln!("isolation: a target was missed");
-            ExitCode::SUCCESS
         }
-        Err(error) => {
-            eprintln!("isolation: {error}");
-            ExitCode::FAILURE
-        }
-    }
+    });
+    exit_code("isolation", result)
 }
 
 /// Whether all targets were reached.

@@ -2,7 +2,9 @@
 
 use std::path::PathBuf;
 
-pub(crate) const USAGE: &str = "\
+use kit::bench::{CommandLine, Names};
+
+const USAGE: &str = "\
 usage: cargo bench --bench isolation -- [--quick] [--trace FILE]... [NAME]...
        cargo bench --bench isolation -- --sweep COUNT [--seed FIRST]
 
@@ -18,39 +20,21 @@ pub(crate) struct Options {
     pub(crate) traces: Vec<PathBuf>,
     pub(crate) sweep: Option<u32>,
     pub(crate) seed: Option<u32>,
-    names: Vec<String>,
+    pub(crate) names: Names,
 }
 
 impl Options {
-    /// `None` if help was asked for.
-    pub(crate) fn parse(
-        mut arguments: impl Iterator<Item = String>,
-    ) -> Result<Option<Self>, String> {
-        let mut options = Self::default();
-        while let Some(argument) = arguments.next() {
-            match argument.as_str() {
-                // cargo passes it.
-                "--bench" => {}
+    pub(crate) fn parse() -> Self {
+        let (mut options, mut line) = (Self::default(), CommandLine::new(USAGE));
+        while let Some(flag) = line.next_flag() {
+            match flag.as_str() {
                 "--quick" => options.quick = true,
-                "--trace" => {
-                    options.traces.push(arguments.next().ok_or("--trace needs a file")?.into())
-                }
-                "--sweep" => options.sweep = Some(number(&argument, arguments.next())?),
-                "--seed" => options.seed = Some(number(&argument, arguments.next())?),
-                "--help" | "-h" => return Ok(None),
-                name if name.starts_with('-') => return Err(format!("there is no option {name}")),
-                _ => options.names.push(argument),
+                "--trace" => options.traces.push(line.value(&flag, "a file", |_| true)),
+                "--sweep" => options.sweep = Some(line.value(&flag, "a number", |_| true)),
+                "--seed" => options.seed = Some(line.value(&flag, "a number", |_| true)),
+                _ => line.unknown(&flag),
             }
         }
-        Ok(Some(options))
+        Self { names: line.names, ..options }
     }
-
-    /// Whether a case of this name is to run.
-    pub(crate) fn wants(&self, name: &str) -> bool {
-        self.names.iter().all(|filter| name.contains(filter.as_str()))
-    }
-}
-
-fn number(option: &str, value: Option<String>) -> Result<u32, String> {
-    value.and_then(|value| value.parse().ok()).ok_or_else(|| format!("{option} needs a number"))
 }

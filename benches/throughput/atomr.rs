@@ -4,14 +4,13 @@
 
 use std::sync::Arc;
 
-use atomr_cluster::{
-    GossipPdu, InProcessClusterTransport, InProcessRegistry, RemoteMessageSink, TcpClusterTransport,
-};
+use atomr_cluster::{GossipPdu, InProcessClusterTransport, InProcessRegistry, RemoteMessageSink};
 use atomr_core::actor::Address;
+use kit::bench::TcpNode;
+use kit::bench::counter::{Counter, Load, target_path};
 use tokio::sync::mpsc;
 
 use crate::Error;
-use crate::counter::{Counter, Load, target_path};
 use crate::measure::{Sending, Subject};
 
 struct CountingSink(Arc<Counter>);
@@ -52,29 +51,22 @@ fn sink(counter: &Arc<Counter>) -> Arc<dyn RemoteMessageSink> {
 
 /// One node that sends, and those that it sends to: target `i` is at node `i % nodes`.
 pub(crate) struct Tcp {
-    from: TcpClusterTransport,
+    from: TcpNode,
     to: Vec<Address>,
     counter: Arc<Counter>,
-    _to: Vec<(TcpClusterTransport, mpsc::UnboundedReceiver<GossipPdu>)>,
-}
-
-/// A node that does not listen yet.
-pub(crate) fn tcp_node() -> Result<TcpClusterTransport, Error> {
-    let bind = "127.0.0.1:0".parse()?;
-    Ok(TcpClusterTransport::new(Address::remote("akka.tcp", "bench", "127.0.0.1", 0), bind))
+    _to: Vec<(TcpNode, mpsc::UnboundedReceiver<GossipPdu>)>,
 }
 
 impl Tcp {
     pub(crate) async fn new(peers: usize) -> Result<Self, Error> {
         let counter = Arc::new(Counter::new());
-        let from = tcp_node()?;
+        let from = TcpNode::new();
         let (mut to, mut nodes) = (Vec::new(), Vec::new());
         for _ in 0..peers {
-            let node = tcp_node()?;
-            to.push(node.listen().await?);
-            let (gossip, received) = mpsc::unbounded_channel();
-            node.start(gossip, sink(&counter));
-            nodes.push((node, received));
+            let node = TcpNode::new();
+            let (address, gossip) = node.listen(sink(&counter)).await?;
+            to.push(address);
+            nodes.push((node, gossip));
         }
         let tcp = Self { from, to, counter, _to: nodes };
         // One to each: tells that are sent before there is a connection open one each, and get lost.
@@ -90,8 +82,7 @@ impl Tcp {
     }
 
     fn tell(&self, target: usize, path: String, payload: Vec<u8>) {
-        let to = &self.to[target % self.to.len()];
-        self.from.send_remote(to, path, "bench".into(), payload, None);
+        self.from.tell(&self.to[target % self.to.len()], path, payload);
     }
 }
 

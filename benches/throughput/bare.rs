@@ -5,12 +5,12 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use cluster_quic::{Config, Congestion, DevCa, RemoteTellRef, bench_support};
+use kit::bench::counter::{Counter, Load, target_path};
 use quinn::{Connection, Endpoint, RecvStream, SendStream, TokioRuntime, VarInt};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 use crate::Error;
-use crate::counter::{Counter, Load, target_path};
 use crate::measure::{SET_UP, Sending, Subject, within};
 use crate::ours::identity;
 

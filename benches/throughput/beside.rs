@@ -160,7 +160,7 @@ async fn bare_round(ca: &DevCa, time: Duration) -> Result<Vec<f64>, Error> {
 }
 
 pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<(), Error> {
-    if !CASES.iter().any(|case| options.wants(case)) {
+    if !CASES.iter().any(|case| options.names.select(case)) {
         return Ok(());
     }
     let ca = DevCa::new("throughput")?;

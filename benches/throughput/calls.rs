@@ -13,6 +13,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use cluster_quic::{ByteStream, ClusterTransport, DevCa, Peer};
+use kit::process;
 use quinn::{Connection, RecvStream, SendStream, VarInt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
@@ -22,7 +23,7 @@ use crate::bare::{self, Ends};
 use crate::measure::{SET_UP, within};
 use crate::options::Options;
 use crate::report::{Figure, Report, median, progress};
-use crate::{Error, ours, process};
+use crate::{Error, ours};
 
 const CASES: [&str; 3] = ["idle", "64-callers", "bulk"];
 const CALLERS: usize = 64;
@@ -179,7 +180,7 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
     let ca = DevCa::new("throughput")?;
     let ((ours, _nodes), (quinn, _ends)) = (ours(&ca).await?, quinn(&ca).await?);
     let mut figures = Vec::new();
-    for case in CASES.into_iter().filter(|case| options.wants(case)) {
+    for case in CASES.into_iter().filter(|case| options.names.select(case)) {
         let (mut own, mut base, mut more) = (Vec::new(), Vec::new(), 0);
         for n in 0..=options.rounds {
             progress(&format!("calls: {case}, round {n} of {}", options.rounds));
@@ -220,14 +221,14 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
 
 /// Also returns how much more memory the process used meanwhile than before, in bytes.
 async fn with_memory<T>(work: impl Future<Output = T>) -> (T, u64) {
-    let before = process::memory().unwrap_or(0);
+    let before = process::memory("RssAnon").unwrap_or(0);
     let mut most = before;
     let mut work = pin!(work);
     let mut look = interval(Duration::from_millis(50));
     loop {
         tokio::select! {
             done = &mut work => return (done, most - before),
-            _ = look.tick() => most = most.max(process::memory().unwrap_or(0)),
+            _ = look.tick() => most = most.max(process::memory("RssAnon").unwrap_or(0)),
         }
     }
 }

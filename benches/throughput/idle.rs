@@ -21,13 +21,14 @@ use cluster_quic::{
     Address, ClusterTransport, DevCa, Identity, Peer, RemoteMessageSink, RemoteTellRef,
     gossip_inbox,
 };
+use kit::process;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::measure::{SET_UP, within};
 use crate::options::Options;
 use crate::report::{Figure, Report, progress};
-use crate::{Error, bare, ours, process};
+use crate::{Error, bare, ours};
 
 /// Associations that are being made at a time.
 const AT_ONCE: usize = 16;
@@ -57,10 +58,10 @@ fn node(identity: &Identity) -> Result<ClusterTransport, Error> {
 
 pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<(), Error> {
     let wanted = if options.quick { 200 } else { 1000 };
-    if !options.wants(&format!("idle-{wanted}")) {
+    if !options.names.select(&format!("idle-{wanted}")) {
         return Ok(());
     }
-    let (Some(_), Some(limit)) = (process::memory(), process::open_files()) else {
+    let (Some(_), Some(limit)) = (process::memory("RssAnon"), process::raise_file_limit()) else {
         eprintln!("idle: this system does not tell what a process uses");
         return Ok(());
     };
@@ -128,7 +129,7 @@ async fn usage(settle: Duration, watch: Duration) -> Result<Usage, Error> {
     let (begun, before) = (Instant::now(), process::cpu_time());
     sleep(watch).await;
     let used = process::cpu_time().unwrap_or_default().saturating_sub(before.unwrap_or_default());
-    let memory = process::memory().ok_or("no figures of memory")? as f64;
+    let memory = process::memory("RssAnon").ok_or("no figures of memory")? as f64;
     Ok(Usage { memory, cpu: used.as_secs_f64() / begun.elapsed().as_secs_f64() })
 }
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_quic::{Config, DevCa};
+use kit::bench::beside_bulk::{self, Delays};
+use kit::bench::counter::MAX_TARGETS;
 
-use crate::beside_bulk::{self, Delays};
-use crate::counter::MAX_TARGETS;
 use crate::measure::{self, Case, within};
 use crate::options::Options;
 use crate::report::{Figure, Report, median, percentile, progress};

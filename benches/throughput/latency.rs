@@ -88,7 +88,7 @@ async fn ping(pinger: &dyn Pinger) -> Result<[f64; 2], Error> {
 }
 
 pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<(), Error> {
-    if !CASES.iter().any(|case| options.wants(case)) {
+    if !CASES.iter().any(|case| options.names.select(case)) {
         return Ok(());
     }
     let ca = DevCa::new("throughput")?;
@@ -103,7 +103,9 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
     let mut rounds: [Vec<[f64; 4]>; 5] = Default::default();
     let mut all: [[Vec<f64>; 2]; 5] = Default::default();
     for round in 0..=options.rounds * 3 {
-        for (n, case) in CASES.into_iter().enumerate().filter(|(_, case)| options.wants(case)) {
+        for (n, case) in
+            CASES.into_iter().enumerate().filter(|(_, case)| options.names.select(case))
+        {
             progress(&format!("{case}: round {round} of {}", options.rounds * 3));
             let count = if round == 0 { WARM } else { pings };
             let [there, back] = several(case, &*pingers[n], count).await?;

@@ -52,10 +52,7 @@
 mod atomr;
 mod bare;
 mod beside;
-#[path = "../beside_bulk/mod.rs"]
-mod beside_bulk;
 mod calls;
-mod counter;
 mod idle;
 mod lanes;
 mod latency;
@@ -64,7 +61,6 @@ mod names;
 mod options;
 mod ours;
 mod peers;
-mod process;
 mod rates;
 mod report;
 mod senders;
@@ -73,39 +69,16 @@ mod typed;
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use kit::bench::{Error, exit_code};
+
 use crate::options::{Group, Options};
 use crate::report::Report;
 
-/// An error of any kind: a benchmark only prints it.
-pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
-
 fn main() -> ExitCode {
-    let options = match Options::parse(std::env::args().skip(1)) {
-        Ok(Some(options)) => options,
-        Ok(None) => {
-            println!("{}", options::USAGE);
-            return ExitCode::SUCCESS;
-        }
-        Err(problem) => {
-            eprintln!("throughput: {problem}\n\n{}", options::USAGE);
-            return ExitCode::from(2);
-        }
-    };
-    match run(options) {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => {
-            eprintln!("throughput: tells were lost or came out of order");
-            ExitCode::FAILURE
-        }
-        Err(error) => {
-            eprintln!("throughput: {error}");
-            ExitCode::FAILURE
-        }
-    }
+    exit_code("throughput", run(Options::parse()))
 }
 
-/// Whether our transports kept all tells in order.
-fn run(options: Options) -> Result<bool, Error> {
+fn run(options: Options) -> Result<(), Error> {
     let options = Arc::new(options);
     let report = on_a_runtime(idle_associations(Arc::clone(&options), Report::new()))?;
     let report = on_a_runtime(single_tells(Arc::clone(&options), report))?;
@@ -116,7 +89,7 @@ fn run(options: Options) -> Result<bool, Error> {
     report.print();
     let written = report.write()?;
     println!("\nwritten to {}\n       and {}", written.json.display(), written.html.display());
-    Ok(report.is_sound())
+    if report.is_sound() { Ok(()) } else { Err("tells were lost or came out of order".into()) }
 }
 
 /// On a runtime of its own. On one that has had a thousand associations, and has none of their tasks left, a

@@ -4,10 +4,10 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kit::bench::counter::{Counter, Load, Outcome, STALLED};
 use tokio::time::timeout;
 
 use crate::Error;
-use crate::counter::{Counter, Load, Outcome, STALLED};
 use crate::names::named;
 use crate::options::Options;
 use crate::report::{Report, Row, progress};
@@ -73,7 +73,7 @@ impl Case {
 
 /// Whether any of the cases is to run with any of the payloads.
 pub(crate) fn any_wanted(options: &Options, cases: &[&str], payloads: &[usize]) -> bool {
-    cases.iter().any(|case| payloads.iter().any(|size| options.wants(&named(case, *size))))
+    cases.iter().any(|case| payloads.iter().any(|size| options.names.select(&named(case, *size))))
 }
 
 /// Runs all wanted cases with one payload size.
@@ -84,7 +84,7 @@ pub(crate) async fn interleaved(
     report: &mut Report,
 ) -> Result<(), Error> {
     let name = |case: &Case| named(case.name, payload);
-    let wanted: Vec<_> = cases.iter().filter(|case| options.wants(&name(case))).collect();
+    let wanted: Vec<_> = cases.iter().filter(|case| options.names.select(&name(case))).collect();
     let mut loads = Vec::new();
     for case in &wanted {
         progress(&format!("{}: warm-up", name(case)));

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-pub(crate) const USAGE: &str = "\
+use kit::bench::{CommandLine, Names};
+
+const USAGE: &str = "\
 usage: cargo bench --bench throughput -- [--quick] [GROUP]... [NAME]...
 
   --quick   shorter and fewer rounds: all groups in under a minute, and rougher
@@ -49,32 +51,18 @@ pub(crate) struct Options {
     /// About how long a round is to take.
     pub(crate) round: Duration,
     groups: Vec<Group>,
-    names: Vec<String>,
+    pub(crate) names: Names,
 }
 
 impl Options {
-    /// `None` if help was asked for.
-    pub(crate) fn parse(arguments: impl Iterator<Item = String>) -> Result<Option<Self>, String> {
-        let round = Duration::from_millis(900);
-        let mut options =
-            Self { quick: false, rounds: 5, round, groups: Vec::new(), names: Vec::new() };
-        for argument in arguments {
-            match argument.as_str() {
-                // cargo passes it.
-                "--bench" => {}
-                "--help" | "-h" => return Ok(None),
-                "--quick" => {
-                    options.quick = true;
-                    (options.rounds, options.round) = (3, Duration::from_millis(120));
-                }
-                name if name.starts_with('-') => return Err(format!("there is no option {name}")),
-                name => match Group::named(name) {
-                    Some(group) => options.groups.push(group),
-                    None => options.names.push(argument),
-                },
-            }
-        }
-        Ok(Some(options))
+    pub(crate) fn parse() -> Self {
+        let mut line = CommandLine::new(USAGE);
+        let quick = line.only_quick();
+        let (rounds, round) = if quick { (3, 120) } else { (5, 900) };
+        let mut names = line.names;
+        let groups = names.0.iter().filter_map(|name| Group::named(name)).collect();
+        names.0.retain(|name| Group::named(name).is_none());
+        Self { quick, rounds, round: Duration::from_millis(round), groups, names }
     }
 
     /// Whether a group is to run.
@@ -83,10 +71,5 @@ impl Options {
             [] => group != Group::Lanes,
             groups => groups.contains(&group),
         }
-    }
-
-    /// Whether a case of this name is to run.
-    pub(crate) fn wants(&self, name: &str) -> bool {
-        self.names.iter().all(|filter| name.contains(filter.as_str()))
     }
 }

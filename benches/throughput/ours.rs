@@ -6,10 +6,10 @@ use cluster_quic::{
     Address, ClusterTransport, Config, ConfigError, DevCa, Identity, InProcessNetwork, Peer,
     Received, RemoteTellRef, gossip_inbox,
 };
+use kit::bench::counter::{Counter, Load, target_path};
 use tokio::task::JoinSet;
 
 use crate::Error;
-use crate::counter::{Counter, Load, target_path};
 use crate::measure::{SET_UP, Sending, Subject, within};
 
 /// One node that sends, and those that it sends to: target `i` is at node `i % nodes`.

@@ -2,15 +2,13 @@
 
 mod charts;
 mod row;
-#[path = "../report/mod.rs"]
-mod shared;
 mod table;
 mod targets;
 
+pub(crate) use kit::bench::report::{Figure, median, percentile, progress};
 pub(crate) use row::Row;
-pub(crate) use shared::{Figure, median, percentile, progress};
 
-use shared::{Table, Written, chart};
+use kit::bench::report::{self as shared, Table, Written, chart};
 
 const RATES: &str = "\
     How many tells a second reach the receiver's sink, all nodes in one process: the median of the \

@@ -49,7 +49,7 @@ async fn round(
 }
 
 pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<(), Error> {
-    if !options.wants("typed") {
+    if !options.names.select("typed") {
         return Ok(());
     }
     let identity = ours::identity(&DevCa::new("throughput")?)?;

@@ -5,9 +5,9 @@ use std::sync::{Arc, Mutex};
 
 use cluster_quic::{ClusterTransport, Config, DevCa, Feed, Method, Topic};
 use futures_util::stream;
+use kit::Folder;
 use serde_bytes::ByteBuf;
 
-use crate::folder::Folder;
 use crate::tool::{Ran, run};
 
 /// A node as in the README, whose folder has only the development CA.
@@ -103,7 +103,7 @@ fn ping_and_call_pass_a_forwarded_port() {
     let ca = DevCa::load_or_create(dir.join("certs")).unwrap();
     ca.write_to(dir.join("certs"), "operator", &["localhost"]).unwrap();
     let (_node, forwarded) = runtime.block_on(async {
-        let bind = std::net::SocketAddr::from(([127, 0, 0, 1], crate::port::free_port()));
+        let bind = std::net::SocketAddr::from(([127, 0, 0, 1], kit::free_port()));
         let config =
             Config::builder("demo").bind(bind).advertise_host("127.0.0.9").advertise_port(9);
         let config = config.tcp(cluster_quic::Tcp::Fallback).build().unwrap();

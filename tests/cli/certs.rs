@@ -3,9 +3,9 @@
 use std::time::{Duration, SystemTime};
 
 use cluster_quic::{DevCa, DevCertOptions, Identity};
+use kit::Folder;
+use kit::pki::Ca;
 
-use crate::folder::Folder;
-use crate::pki::Ca;
 use crate::tool::{Ran, command, run};
 
 const DAY: Duration = Duration::from_secs(86_400);

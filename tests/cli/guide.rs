@@ -2,10 +2,9 @@
 
 use std::path::Path;
 
+use kit::{Folder, free_port};
 use rustix::process::Signal;
 
-use crate::folder::Folder;
-use crate::port::free_port;
 use crate::process::Running;
 use crate::tool::run;
 

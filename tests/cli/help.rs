@@ -1,8 +1,8 @@
 //! What `cluster-quic` says of itself: help, exit codes, completions.
 
 use cluster_quic::DevCa;
+use kit::Folder;
 
-use crate::folder::Folder;
 use crate::tool::{command, run};
 
 #[test]

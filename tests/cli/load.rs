@@ -2,10 +2,10 @@
 
 use std::net::{Ipv6Addr, ToSocketAddrs, UdpSocket};
 
+use kit::Folder;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::folder::Folder;
 use crate::process::{Running, certificates};
 use crate::terminal::Terminal;
 use crate::tool::run;

@@ -3,10 +3,9 @@
 use std::time::{Duration, SystemTime};
 
 use cluster_quic::{DevCa, DevCertOptions, DevCertificate};
+use kit::{Folder, free_port};
 use rustix::process::Signal;
 
-use crate::folder::Folder;
-use crate::port::free_port;
 use crate::process::{Running, node_certificate};
 use crate::terminal::Terminal;
 use crate::tool::run;

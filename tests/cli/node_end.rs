@@ -2,9 +2,9 @@
 
 use std::io::{BufRead, BufReader};
 
+use kit::Folder;
 use rustix::process::Signal;
 
-use crate::folder::Folder;
 use crate::process::{Running, node_certificate};
 use crate::terminal::Terminal;
 

@@ -8,17 +8,14 @@ use cluster_quic::{
     Address, AssociationError, ClusterTransport, Config, ConfigBuilder, DevCa, DevCertOptions,
     Event, Events, PeerState, RecordingSink, gossip_inbox,
 };
+use kit::{Folder, Log, event, until};
 #[cfg(target_os = "linux")]
 use rustix::process::Signal;
 
-use crate::events::event;
-use crate::folder::Folder;
-use crate::log::Log;
 use crate::odd_server::{self, OddServer};
 #[cfg(target_os = "linux")]
 use crate::process::Running;
 use crate::tool::{Ran, command, run};
-use crate::until::until;
 
 const HOST: &str = "127.0.0.1";
 

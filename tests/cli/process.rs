@@ -7,10 +7,9 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cluster_quic::DevCa;
+use kit::{Folder, LIMIT};
 
-use crate::folder::Folder;
 use crate::tool;
-use crate::until::LIMIT;
 
 /// Killed when dropped.
 pub(crate) struct Running {

@@ -1,9 +1,9 @@
 //! The flags and JSON keys that scripts rely on. A release adds to these lists, and nothing leaves them.
 
+use kit::Folder;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::folder::Folder;
 use crate::process::{Running, node_certificate};
 use crate::tool::run;
 

@@ -1,9 +1,9 @@
 //! The CLI prints no key material.
 
 use cluster_quic::DevCa;
+use kit::Folder;
+use kit::keys::{assert_hidden, damaged};
 
-use crate::folder::Folder;
-use crate::keys::{assert_hidden, damaged};
 use crate::tool::run;
 
 #[test]

@@ -1,10 +1,7 @@
 //! Runs the tool, and checks what it prints.
 
-use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
-
-use crate::folder::Folder;
 
 /// The tool with these arguments, in a folder.
 pub(crate) fn command(dir: &Path, args: &[&str]) -> Command {
@@ -74,27 +71,4 @@ pub(crate) fn run(dir: &Path, args: &[&str]) -> Ran {
 
 fn flat(text: &str) -> String {
     text.split_whitespace().collect::<Vec<_>>().join(" ")
-}
-
-impl Folder {
-    /// Writes a file that its owner alone can read.
-    pub(crate) fn write(&self, file: &str, text: impl AsRef<[u8]>) {
-        let path = self.join(file);
-        fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(&path, text).unwrap();
-        self.mode(file, 0o600);
-    }
-
-    pub(crate) fn read(&self, file: &str) -> String {
-        fs::read_to_string(self.join(file)).unwrap()
-    }
-
-    #[cfg(unix)]
-    pub(crate) fn mode(&self, file: &str, mode: u32) {
-        use std::os::unix::fs::PermissionsExt;
-        fs::set_permissions(self.join(file), fs::Permissions::from_mode(mode)).unwrap();
-    }
-
-    #[cfg(not(unix))]
-    pub(crate) fn mode(&self, _: &str, _: u32) {}
 }

@@ -8,10 +8,10 @@ use cluster_quic::{
     Address, AssociationError, Event, LostReason, Peer, PeerError, PeerState, Received,
     RecordingSink, RemoteTell, SendError, ShutdownReport, TellSink, gossip_inbox,
 };
+use kit::until;
 use tokio::runtime::Builder;
 
 use crate::harness::{GateSink, Net, Node, tell};
-use crate::until::until;
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 

@@ -6,9 +6,9 @@ use cluster_quic::{
     Address, AssociationError, Event, FlushError, LaneStats, LostReason, PairStats, Peer,
     PeerState, RecordingSink, RemoteMessageSink, RemoteTellRef, SendError, gossip_inbox,
 };
+use kit::until;
 
 use crate::harness::{Net, Node, number, tell};
-use crate::until::until;
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 

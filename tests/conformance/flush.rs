@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use cluster_quic::{ClusterTransport, FlushError, RemoteTell, Topic};
 use futures_util::FutureExt;
+use kit::until;
 use tokio::time::sleep;
 
 use crate::harness::{Net, tell};
 use crate::typed::pairs;
-use crate::until::until;
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 

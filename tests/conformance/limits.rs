@@ -8,9 +8,9 @@ use cluster_quic::{
     ClusterTransport, ConfigBuilder, Event, Lane, MAX_FRAME, PeerError, RecordingSink, RemoteTell,
     SendError, TellSink, gossip_inbox,
 };
+use kit::until;
 
 use crate::harness::{GateSink, Net, Node, tell};
-use crate::until::until;
 
 fn blocked(n: u64) -> RemoteTell {
     RemoteTell { target_path: "/user/blocked".into(), ..tell(n) }

@@ -6,9 +6,9 @@ use std::time::Duration;
 use cluster_quic::{
     AssociationError, DeadLetter, Event, FlushError, LostReason, RemoteTell, SendError,
 };
+use kit::until;
 
 use crate::harness::{Net, Node, number, tell};
-use crate::until::until;
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 

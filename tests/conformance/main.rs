@@ -21,12 +21,9 @@ mod traffic;
 mod typed;
 mod typed_streams;
 mod unpolled;
-#[path = "../kit/until.rs"]
-mod until;
-mod watchdog;
 
 use harness::{InProcess, Quic};
-use watchdog::Watchdog;
+use kit::Watchdog;
 
 macro_rules! on_every_backend {
     (paused { $($paused:ident::$p:ident)* } real { $($real:ident::$r:ident)* }) => {

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_quic::{ByteStream, ClusterTransport, Peer, StreamError};
+use kit::until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::harness::Net;
-use crate::until::until;
 
 const SECOND: Duration = Duration::from_secs(1);
 

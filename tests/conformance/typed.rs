@@ -10,13 +10,13 @@ use cluster_quic::{
     Received, RecordingSink, RemoteTell, SendError, Topic,
 };
 use futures_util::{StreamExt, stream};
+use kit::until;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::harness::Net;
-use crate::until::until;
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use cluster_quic::{CallError, ClusterTransport, Duplex, Feed, MethodError, Upload};
 use futures_util::{StreamExt, stream};
+use kit::until;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::harness::Net;
 use crate::typed::{cause, pairs};
-use crate::until::until;
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 

@@ -10,12 +10,12 @@ use cluster_quic::{
     ByteStream, CallError, ClusterTransport, ConfigBuilder, Method, Peer, StreamError,
 };
 use futures_util::stream::{self, StreamExt};
+use kit::until;
 use serde_bytes::ByteBuf;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::harness::{Net, Quic};
-use crate::until::until;
 
 /// Longer than a test may take, so that no deadline ends a deadlock.
 const NEVER: Duration = Duration::from_secs(3600);

@@ -14,10 +14,8 @@ use cluster_quic::{
     AssociationError, ClusterTransport, Config, ConfigBuilder, DevCa, Event, Identity,
     InProcessNetwork, RemoteTell,
 };
+use kit::{Folder, free_port, identity};
 
-use crate::folder::Folder;
-use crate::identity::identity;
-use crate::port::free_port;
 use crate::process::{Process, serve, told};
 use crate::{LIMIT, until};
 

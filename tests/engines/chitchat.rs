@@ -10,10 +10,9 @@ use chitchat::transport::Transport;
 use chitchat::{Chitchat, ChitchatConfig, ChitchatHandle, FailureDetectorConfig, spawn_chitchat};
 use cluster_quic::chitchat::{ChitchatError, ChitchatTransport};
 use cluster_quic::{Address, ClusterTransport, Config, Identity, InProcessNetwork, TellSink};
+use kit::{Folder, identity};
 
 use crate::backlog::{self, Backlog, SlowSink, handled};
-use crate::folder::Folder;
-use crate::identity::identity;
 use crate::process::{Process, serve, told};
 use crate::until;
 

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use cluster_quic::foca::{Change, Swim, lan};
 use cluster_quic::{ClusterTransport, ConfigBuilder, Incarnation, Received, RemoteTell};
+use kit::until;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::{Cluster, config, simulate};
-use crate::simulated_until::until;
 
 const SECOND: Duration = Duration::from_secs(1);
 const LIMIT: Duration = Duration::from_secs(30);

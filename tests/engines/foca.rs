@@ -11,12 +11,11 @@ use cluster_quic::{
     RecordingSink, RemoteTell, SendError, TellSink, gossip_inbox,
 };
 use foca::{Codec, Header, Message, PostcardCodec};
+use kit::{Folder, identity};
 use serde_bytes::{ByteBuf, Bytes};
 use tokio::time::{Instant, timeout};
 
 use crate::backlog::{self, Backlog, SlowSink, handled};
-use crate::folder::Folder;
-use crate::identity::identity;
 use crate::process::{Process, serve, told};
 use crate::until;
 

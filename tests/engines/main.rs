@@ -4,31 +4,18 @@
 mod actors;
 mod atomr;
 mod backlog;
-#[path = "../kit/child.rs"]
-mod child;
 mod chitchat;
 mod clocks;
 mod cluster;
 mod foca;
-#[path = "../kit/folder.rs"]
-mod folder;
-#[path = "../kit/identity.rs"]
-mod identity;
 #[path = "../simulated/network.rs"]
 mod network;
 mod partitions;
-#[path = "../kit/port.rs"]
-mod port;
 mod process;
-#[allow(dead_code)] // It has more than these tests use.
-#[path = "../simulation/random.rs"]
-mod random;
 mod seeds;
 #[allow(dead_code)] // It has more than these tests use.
 #[path = "../simulated/world.rs"]
 mod simulated;
-#[path = "../kit/until.rs"]
-mod simulated_until;
 mod upgrade;
 
 use std::fmt::Debug;

@@ -10,11 +10,11 @@ use chitchat::{ChitchatConfig, spawn_chitchat};
 use cluster_quic::chitchat::{ChitchatTransport, stay_joined};
 use cluster_quic::foca::{Change, Swim, lan};
 use cluster_quic::{Address, ClusterTransport};
+use kit::Random;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{Cluster, config, simulate};
-use crate::random::Random;
 
 const SECOND: Duration = Duration::from_secs(1);
 

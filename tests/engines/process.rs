@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Stdio};
 
 use cluster_quic::Address;
-
-use crate::child::child;
+use kit::process::child;
 
 pub(crate) struct Process {
     child: Child,

@@ -11,11 +11,11 @@ use cluster_quic::{
     AssociationError, ClusterTransport, Config, ConfigBuilder, DevCa, Event, Identity,
     InProcessNetwork,
 };
+use kit::until;
 use tokio::time::{sleep, timeout};
 
 use crate::network::{Pipe, PipeId};
 use crate::simulated::World;
-use crate::simulated_until::until;
 
 const SECOND: Duration = Duration::from_secs(1);
 

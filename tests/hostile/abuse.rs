@@ -6,12 +6,12 @@ use std::time::{Duration, Instant};
 use cluster_quic::{
     AssociationError, ClusterFrame, ClusterTransport, Config, RecordingSink, gossip_inbox,
 };
+use kit::until;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::scene::*;
-use crate::until::until;
 
 const SECOND: Duration = Duration::from_secs(1);
 

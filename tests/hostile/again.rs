@@ -2,12 +2,12 @@
 
 use std::time::Instant;
 
+use kit::LIMIT;
+use kit::process::child;
 use quinn::ConnectionError;
 
-use crate::child::child;
 use crate::log::Lines;
 use crate::scene::*;
-use crate::until::LIMIT;
 
 #[cfg(target_os = "linux")]
 fn resident() -> u64 {

@@ -8,11 +8,11 @@ use cluster_quic::{
     Address, ClusterTransport, Config, FlushError, InProcessNetwork, RecordingSink,
     RemoteMessageSink, RemoteTellRef, gossip_inbox,
 };
+use kit::LIMIT;
 use tokio::task::JoinSet;
 
 use crate::log::Lines;
 use crate::scene::*;
-use crate::until::LIMIT;
 
 /// What a log gets while `run` runs, on all threads of its runtime, and how many seconds that took.
 fn lines(run: impl AsyncFnOnce()) -> (u64, u64) {

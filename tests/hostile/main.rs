@@ -3,21 +3,15 @@
 
 mod abuse;
 mod again;
-#[path = "../kit/child.rs"]
-mod child;
-#[path = "../kit/events.rs"]
-mod events;
 mod floods;
 mod log;
 mod scene;
-#[path = "../kit/until.rs"]
-mod until;
 
 use std::time::{Duration, Instant};
 
 use cluster_quic::{AssociationError, ClusterFrame};
+use kit::until;
 use scene::*;
-use until::until;
 
 #[tokio::test]
 async fn greetings_that_are_refused() {

@@ -8,11 +8,9 @@ use cluster_quic::{
     AssociationError, ClusterTransport, Config, DevCa, Event, Events, RecordingSink, RemoteTell,
     gossip_inbox,
 };
+use kit::{LIMIT, event};
 use quinn::{Connection, ConnectionError, Endpoint, RecvStream, SendStream};
 use serde::{Deserialize, Serialize};
-
-use crate::events::event;
-use crate::until::LIMIT;
 
 pub(crate) const HOST: &str = "127.0.0.1";
 pub(crate) const CONTROL: u8 = 0;

@@ -8,9 +8,10 @@ use std::sync::{Arc, Mutex};
 use std::thread::{JoinHandle, sleep};
 use std::time::{Duration, Instant};
 
-use crate::hosts::Process;
+use kit::process::Process;
+use kit::site::{SEED_NAME, Site};
+
 use crate::node::PORT;
-use crate::site::{SEED_NAME, Site};
 
 /// What the processes have printed. Each is known by its incarnation.
 #[derive(Default)]

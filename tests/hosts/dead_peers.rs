@@ -5,11 +5,11 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use cluster_quic::{ConfigBuilder, Peer};
+use kit::hosts::{Host, Lan, ipv4, ipv6};
+use kit::percentile;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-use crate::hosts::{Host, Lan, ipv4, ipv6};
 use crate::node::{Node, PORT, Probe, bind, config, tell};
-use crate::percentile::percentile;
 
 const DEAD: u16 = 500;
 const PROBES: [Probe; 4] = [Probe::Gossip, Probe::Call, Probe::Tell, Probe::Stream];

@@ -4,21 +4,11 @@
 
 mod cluster;
 mod dead_peers;
-#[path = "../kit/folder.rs"]
-mod folder;
 mod healing;
-#[path = "../kit/hosts.rs"]
-mod hosts;
-mod kit;
-#[path = "../kit/log.rs"]
-mod log;
 mod member;
+mod namespaces;
 mod networks;
 mod node;
 mod paths;
-#[path = "../kit/percentile.rs"]
-mod percentile;
-#[path = "../kit/site.rs"]
-mod site;
 mod socket;
 mod tcp;

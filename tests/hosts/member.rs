@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use cluster_quic::foca::{Swim, lan};
 use cluster_quic::{ClusterTransport, Config, DevCa, Event, Received, RemoteTell};
+use kit::site::DOMAIN;
 use tokio::sync::mpsc;
 use tokio::time::{MissedTickBehavior, interval};
 
 use crate::node::PORT;
-use crate::site::DOMAIN;
 
 /// Any line on the standard input shuts it down.
 #[tokio::test]

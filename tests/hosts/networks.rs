@@ -3,9 +3,9 @@
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6};
 
 use cluster_quic::{AssociationError, ClusterTransport, Congestion, DevCa, Event, Peer};
+use kit::Log;
+use kit::hosts::{Host, Lan, ipv4};
 
-use crate::hosts::{Host, Lan, ipv4};
-use crate::log::Log;
 use crate::node::{Node, PORT, Probe, bind, config, tell};
 
 async fn dial_error(node: &ClusterTransport, peer: &Peer) -> AssociationError {

@@ -8,12 +8,11 @@ use cluster_quic::{
     BindError, ByteStream, ClusterTransport, Config, ConfigBuilder, DevCa, Gossip, Peer,
     RemoteTellRef, gossip_inbox,
 };
+use kit::hosts::Host;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::runtime::Runtime;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
-
-use crate::hosts::Host;
 
 pub(crate) const PORT: u16 = 7000;
 

@@ -5,9 +5,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use cluster_quic::{ByteStream, CallError, Peer};
+use kit::hosts::{Host, Lan, ipv4, ipv6};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::hosts::{Host, Lan, ipv4, ipv6};
 use crate::node::{Node, PORT, config, tell};
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -5,10 +5,10 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::time::Duration;
 
 use cluster_quic::Congestion;
+use kit::hosts::{Host, Lan, ipv4, ipv6};
 use socket2::{Domain, Socket, Type};
 
 use crate::dead_peers::resolve_for_ever;
-use crate::hosts::{Host, Lan, ipv4, ipv6};
 use crate::node::{Node, PORT, Probe, bind, config, tell};
 
 fn sockets(host: &Host) -> usize {

@@ -7,9 +7,9 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use cluster_quic::{Carrier, Tcp, Topic};
+use kit::hosts::{Host, Lan, ipv4};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::hosts::{Host, Lan, ipv4};
 use crate::node::{Node, PORT, Probe, config};
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -50,9 +50,6 @@ mod network;
 mod pacing;
 mod peers;
 mod priority;
-#[allow(dead_code)] // It has distributions that other programs use.
-#[path = "../simulation/random.rs"]
-mod random;
 mod reachability;
 mod receiver;
 mod room;
@@ -62,10 +59,6 @@ mod simulated;
 mod stalled;
 mod streams;
 mod total_memory;
-#[path = "../kit/trickle.rs"]
-mod trickle;
 mod tuning;
-#[path = "../kit/until.rs"]
-mod until;
 mod window;
 mod world;

@@ -9,11 +9,11 @@ use cluster_quic::{
     AssociationError, ByteStream, CallError, ClusterTransport, Config, CustomSocket, Peer,
     RemoteTell,
 };
+use kit::until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::network::{Network, Pipe, PipeId};
-use crate::until::until;
 use crate::world::{Node, Nowhere, World, keep_full, narrow, targets};
 
 const SECOND: Duration = Duration::from_secs(1);

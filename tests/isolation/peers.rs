@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_quic::RemoteTellRef;
+use kit::until;
 use tokio::time::{Instant, timeout};
 
 use crate::gate::Gate;
 use crate::network::Pipe;
-use crate::until::until;
 use crate::world::{NEVER, Nowhere, Probe, World, fill, targets, tell};
 
 /// Node `a` floods `b`, whose sink blocks for the tells from `a`. Node `c` exchanges messages with both.

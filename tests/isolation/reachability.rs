@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_quic::{AssociationError, CallError, Event, Events, Peer};
+use kit::until;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::network::Pipe;
 use crate::network::pipe::Jitter;
-use crate::until::until;
 use crate::world::{Node, Nowhere, World, keep_full, narrow, targets, tell};
 
 const SECOND: Duration = Duration::from_secs(1);

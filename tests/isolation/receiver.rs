@@ -6,11 +6,11 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use cluster_quic::{Event, Peer, Received, RemoteTellRef, TellSink};
+use kit::until;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, advance, pause, resume, sleep, sleep_until, timeout};
 
 use crate::gate::Gate;
-use crate::until::until;
 use crate::world::{Node, Nowhere, Probe, World, fill, targets, tell};
 
 const WINDOW: u64 = 64 * 1024;

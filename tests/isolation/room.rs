@@ -4,12 +4,12 @@ use std::future::Future;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use kit::until;
 use tokio::runtime::Builder;
 use tokio::time::{Instant, timeout};
 
 use crate::gate::Gate;
 use crate::network::Pipe;
-use crate::until::until;
 use crate::world::{NEVER, Nowhere, World, fill, narrow, targets, tell};
 
 /// The smallest budget that a peer or a node can have.

@@ -5,13 +5,13 @@
 use std::time::Duration;
 
 use cluster_quic::{ByteStream, ClusterTransport, Config, DevCa, Event, Events, Peer, Received};
+use kit::trickle::{seeded, trickle};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::network::Pipe;
 use crate::simulated::World;
-use crate::trickle::{seeded, trickle};
 use crate::world::{NEVER, tell};
 
 /// The messages of a trickle. They overfill the default window, but not also the gossip budget.

@@ -6,7 +6,7 @@ use tokio::time::timeout;
 use crate::until::LIMIT;
 
 /// Waits for the first event for which `pick` returns a value, and passes over the others.
-pub(crate) async fn event<T>(events: &mut Events, mut pick: impl FnMut(&Event) -> Option<T>) -> T {
+pub async fn event<T>(events: &mut Events, mut pick: impl FnMut(&Event) -> Option<T>) -> T {
     let mut others = Vec::new();
     let picked = async {
         loop {

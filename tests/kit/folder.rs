@@ -1,20 +1,44 @@
 //! A folder for the files of a test.
 
+use std::fs;
 use std::ops::Deref;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// A new folder, which is deleted when this is dropped.
-pub(crate) struct Folder(PathBuf);
+pub struct Folder(PathBuf);
 
 impl Folder {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         static COUNT: AtomicU32 = AtomicU32::new(0);
         let name = format!("{}-{}", std::process::id(), COUNT.fetch_add(1, Ordering::Relaxed));
-        let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
-        std::fs::create_dir_all(&path).unwrap();
+        // A test is target/debug/deps/NAME. Cargo tells only tests where target/tmp is.
+        let test = std::env::current_exe().unwrap();
+        let path = test.ancestors().nth(3).unwrap().join("tmp").join(name);
+        fs::create_dir_all(&path).unwrap();
         Self(path)
     }
+
+    /// Writes a file that its owner alone can read.
+    pub fn write(&self, file: &str, text: impl AsRef<[u8]>) {
+        let path = self.join(file);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&path, text).unwrap();
+        self.mode(file, 0o600);
+    }
+
+    pub fn read(&self, file: &str) -> String {
+        fs::read_to_string(self.join(file)).unwrap()
+    }
+
+    #[cfg(unix)]
+    pub fn mode(&self, file: &str, mode: u32) {
+        use std::os::unix::fs::PermissionsExt;
+        fs::set_permissions(self.join(file), fs::Permissions::from_mode(mode)).unwrap();
+    }
+
+    #[cfg(not(unix))]
+    pub fn mode(&self, _: &str, _: u32) {}
 }
 
 impl Deref for Folder {
@@ -27,6 +51,6 @@ impl Deref for Folder {
 
 impl Drop for Folder {
     fn drop(&mut self) {
-        let _ = std::fs::remove_dir_all(&self.0);
+        let _ = fs::remove_dir_all(&self.0);
     }
 }

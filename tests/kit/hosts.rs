@@ -7,31 +7,33 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::os::fd::AsRawFd;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::Arc;
 
 use nix::sched::{CloneFlags, setns, unshare};
 use tokio::runtime::{Builder, Runtime};
 
+use crate::process::Process;
+
 /// Address number `n` of the IPv4 subnet.
-pub(crate) fn ipv4(n: u16) -> IpAddr {
+pub fn ipv4(n: u16) -> IpAddr {
     let [high, low] = n.to_be_bytes();
     Ipv4Addr::new(10, 77, high, low).into()
 }
 
 /// Address number `n` of the IPv6 subnet.
-pub(crate) fn ipv6(n: u16) -> IpAddr {
+pub fn ipv6(n: u16) -> IpAddr {
     Ipv6Addr::new(0xfd77, 0, 0, 0, 0, 0, 0, n).into()
 }
 
 /// One subnet. Keep it as long as its hosts.
-pub(crate) struct Lan {
+pub struct Lan {
     switch: Host,
 }
 
 impl Lan {
     /// Fails without the privilege for namespaces, or without `ip`, `tc` and `nft`.
-    pub(crate) fn new() -> io::Result<Self> {
+    pub fn new() -> io::Result<Self> {
         let switch = Host::new()?;
         switch.try_run("ip link add switch up type bridge mcast_snooping 0", "")?;
         switch.try_run("tc qdisc show", "")?;
@@ -40,7 +42,7 @@ impl Lan {
     }
 
     /// Like [`new`](Self::new), but reports the test as skipped. With `CLUSTER_QUIC_HOSTS=required` it panics instead.
-    pub(crate) fn or_skip() -> Option<Self> {
+    pub fn or_skip() -> Option<Self> {
         let with_dnsmasq = |lan: Self| lan.switch.try_run("dnsmasq --version", "").map(|_| lan);
         let skip = |error: &io::Error| {
             let required = std::env::var("CLUSTER_QUIC_HOSTS").is_ok_and(|v| v == "required");
@@ -56,7 +58,7 @@ impl Lan {
     }
 
     /// Adds a host whose `eth0` has the addresses [`ipv4(n)`](ipv4) and [`ipv6(n)`](ipv6), and an MTU of 1500.
-    pub(crate) fn host(&self, n: u16) -> Host {
+    pub fn host(&self, n: u16) -> Host {
         let host = Host::new().unwrap();
         let namespace = format!("/proc/{}/fd/{}", std::process::id(), host.0.as_raw_fd());
         self.switch.run(&format!("ip link add port{n} type veth peer name eth0 netns {namespace}"));
@@ -70,14 +72,12 @@ impl Lan {
     }
 
     /// Limits the rate at which host `n` receives, with a queue in the switch that holds `queue_ms` of traffic.
-    #[allow(dead_code, reason = "for benches/hosts")]
-    pub(crate) fn limit_downlink(&self, n: u16, mbit: u32, queue_ms: u32) {
+    pub fn limit_downlink(&self, n: u16, mbit: u32, queue_ms: u32) {
         self.switch.limit(&format!("port{n}"), mbit, queue_ms);
     }
 
     /// Segments all packets from and to host `n` in software, so that it gets single ones as from a cable. With `gro` it coalesces them again.
-    #[allow(dead_code, reason = "for benches/hosts")]
-    pub(crate) fn limit_offload(&self, n: u16, host: &Host, gro: bool) -> io::Result<()> {
+    pub fn limit_offload(&self, n: u16, host: &Host, gro: bool) -> io::Result<()> {
         let off = "tso off tx-udp-segmentation off";
         self.switch.try_run(&format!("ethtool -K port{n} {off}"), "")?;
         let gro = if gro { "on" } else { "off" };
@@ -85,7 +85,7 @@ impl Lan {
     }
 
     /// Cuts host `n` off, or connects it again. The host is not told.
-    pub(crate) fn set_connected(&self, n: u16, connected: bool) {
+    pub fn set_connected(&self, n: u16, connected: bool) {
         let master = if connected { "master switch" } else { "nomaster" };
         self.switch.run(&format!("ip link set port{n} {master}"));
     }
@@ -93,7 +93,7 @@ impl Lan {
 
 /// A network namespace.
 #[derive(Clone)]
-pub(crate) struct Host(Arc<File>);
+pub struct Host(Arc<File>);
 
 impl Host {
     fn new() -> io::Result<Self> {
@@ -104,7 +104,7 @@ impl Host {
     }
 
     /// Runs `work` on a thread of this host. The sockets, threads and processes that it makes stay on the host.
-    pub(crate) fn enter<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
+    pub fn enter<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         on_thread(|| {
             self.move_thread_in();
             work()
@@ -112,7 +112,7 @@ impl Host {
     }
 
     /// A runtime with one worker on this host. Spawn onto it: `block_on` runs on the caller's thread, which is outside.
-    pub(crate) fn runtime(&self) -> Runtime {
+    pub fn runtime(&self) -> Runtime {
         let host = self.clone();
         let mut builder = Builder::new_multi_thread();
         builder.worker_threads(1).enable_all().on_thread_start(move || host.move_thread_in());
@@ -120,16 +120,16 @@ impl Host {
     }
 
     /// Starts a process on this host.
-    pub(crate) fn spawn(&self, command: &mut Command) -> Process {
+    pub fn spawn(&self, command: &mut Command) -> Process {
         Process(self.enter(|| command.spawn()).unwrap())
     }
 
     /// Runs a command, whose words are separated by spaces, and returns its output.
-    pub(crate) fn run(&self, command: &str) -> String {
+    pub fn run(&self, command: &str) -> String {
         self.try_run(command, "").unwrap()
     }
 
-    pub(crate) fn add_addresses(&self, addresses: impl IntoIterator<Item = IpAddr>) {
+    pub fn add_addresses(&self, addresses: impl IntoIterator<Item = IpAddr>) {
         let line = |ip| match ip {
             IpAddr::V4(ip) => format!("address add {ip}/16 dev eth0\n"),
             IpAddr::V6(ip) => format!("address add {ip}/64 dev eth0 nodad\n"),
@@ -138,12 +138,12 @@ impl Host {
     }
 
     /// At most 9000. Below 1280 the host loses its IPv6 addresses.
-    pub(crate) fn set_mtu(&self, mtu: u16) {
+    pub fn set_mtu(&self, mtu: u16) {
         self.run(&format!("ip link set eth0 mtu {mtu}"));
     }
 
     /// Limits the rate at which the host sends, with a queue that holds `queue_ms` of traffic.
-    pub(crate) fn limit_uplink(&self, mbit: u32, queue_ms: u32) {
+    pub fn limit_uplink(&self, mbit: u32, queue_ms: u32) {
         self.limit("eth0", mbit, queue_ms);
     }
 
@@ -154,7 +154,7 @@ impl Host {
     }
 
     /// Replaces the nftables rules for incoming packets, such as `udp dport 7000 drop`.
-    pub(crate) fn set_firewall(&self, rules: &[&str]) {
+    pub fn set_firewall(&self, rules: &[&str]) {
         let chain = format!("type filter hook input priority 0\n{}", rules.join("\n"));
         let script =
             format!("flush ruleset\ntable inet test {{\nchain input {{\n{chain}\n}}\n}}\n");
@@ -177,16 +177,6 @@ impl Host {
 
     fn move_thread_in(&self) {
         setns(&*self.0, CloneFlags::CLONE_NEWNET).unwrap();
-    }
-}
-
-/// A process that is killed when this is dropped.
-pub(crate) struct Process(pub(crate) Child);
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
     }
 }
 

@@ -6,7 +6,7 @@ use cluster_quic::{DevCa, Identity};
 
 /// Reads the identity of all nodes of a test from its files in `dir`. The first call writes them, and must return
 /// before another process calls this.
-pub(crate) fn identity(dir: &Path) -> Identity {
+pub fn identity(dir: &Path) -> Identity {
     let [certificate, key, ca] = ["node.pem", "node-key.pem", "ca.pem"].map(|file| dir.join(file));
     if !certificate.exists() {
         DevCa::load_or_create(dir).unwrap().write_to(dir, "node", &["127.0.0.1"]).unwrap();

@@ -6,7 +6,7 @@ fn body(key: &str) -> String {
 }
 
 /// Damaged forms of a PEM key.
-pub(crate) fn damaged(key: &str) -> Vec<String> {
+pub fn damaged(key: &str) -> Vec<String> {
     let key = key.trim_end();
     let one_line = key.replace('\n', " ");
     vec![
@@ -27,7 +27,7 @@ pub(crate) fn damaged(key: &str) -> Vec<String> {
 
 /// Panics if `text` has 10 consecutive characters of the key, as text or as a list of bytes.
 #[track_caller]
-pub(crate) fn assert_hidden(key: &str, text: &str) {
+pub fn assert_hidden(key: &str, text: &str) {
     let body = body(key);
     for piece in body.as_bytes().windows(10) {
         let list = format!("{piece:?}");

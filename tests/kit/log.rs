@@ -9,11 +9,11 @@ use tracing_subscriber::filter::LevelFilter;
 
 /// What the present thread has logged.
 #[derive(Clone, Default)]
-pub(crate) struct Log(Arc<Mutex<Vec<u8>>>);
+pub struct Log(Arc<Mutex<Vec<u8>>>);
 
 impl Log {
     /// Keeps lines of `level` and above until the guard is dropped.
-    pub(crate) fn begin(level: tracing::Level) -> (Self, DefaultGuard) {
+    pub fn begin(level: tracing::Level) -> (Self, DefaultGuard) {
         // While there is only one subscriber, tracing remembers for all threads whether the first thread wanted a line. A test
         // thread without a subscriber would switch the line off. A second subscriber prevents that.
         static ANOTHER: Once = Once::new();
@@ -30,7 +30,7 @@ impl Log {
         (log, set_default(subscriber.finish()))
     }
 
-    pub(crate) fn text(&self) -> String {
+    pub fn text(&self) -> String {
         String::from_utf8(self.0.lock().unwrap().clone()).unwrap()
     }
 }

@@ -11,16 +11,16 @@ use rcgen::{
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject;
 
-pub(crate) struct Ca {
+pub struct Ca {
     issuer: CertifiedIssuer<'static, KeyPair>,
     params: CertificateParams,
     is_root: bool,
 }
 
 /// A certificate and its key as PEM.
-pub(crate) struct Leaf {
-    pub(crate) chain: String,
-    pub(crate) key: String,
+pub struct Leaf {
+    pub chain: String,
+    pub key: String,
 }
 
 fn ca_params(name: &str, change: impl FnOnce(&mut CertificateParams)) -> CertificateParams {
@@ -34,15 +34,15 @@ fn ca_params(name: &str, change: impl FnOnce(&mut CertificateParams)) -> Certifi
 }
 
 impl Ca {
-    pub(crate) fn new(name: &str) -> Self {
+    pub fn new(name: &str) -> Self {
         Self::with(name, KeyPair::generate().unwrap(), None, |_| {})
     }
 
-    pub(crate) fn intermediate(&self, change: impl FnOnce(&mut CertificateParams)) -> Self {
+    pub fn intermediate(&self, change: impl FnOnce(&mut CertificateParams)) -> Self {
         Self::with("middle", KeyPair::generate().unwrap(), Some(self), change)
     }
 
-    pub(crate) fn with(
+    pub fn with(
         name: &str,
         key: KeyPair,
         parent: Option<&Self>,
@@ -56,20 +56,16 @@ impl Ca {
         Self { issuer: issuer.unwrap(), params, is_root: parent.is_none() }
     }
 
-    pub(crate) fn is_root(&self) -> bool {
+    pub fn is_root(&self) -> bool {
         self.is_root
     }
 
-    pub(crate) fn pem(&self) -> String {
+    pub fn pem(&self) -> String {
         self.issuer.pem()
     }
 
     /// `names` are hosts or URIs.
-    pub(crate) fn issue(
-        &self,
-        names: &[&str],
-        change: impl FnOnce(&mut CertificateParams),
-    ) -> Leaf {
+    pub fn issue(&self, names: &[&str], change: impl FnOnce(&mut CertificateParams)) -> Leaf {
         let (uris, hosts): (Vec<_>, Vec<_>) =
             names.iter().map(|name| name.to_string()).partition(|name| name.contains("://"));
         let mut params = CertificateParams::new(hosts).unwrap();
@@ -87,12 +83,12 @@ impl Ca {
         }
     }
 
-    pub(crate) fn identity(&self, names: &[&str]) -> Identity {
+    pub fn identity(&self, names: &[&str]) -> Identity {
         self.issue(names, |_| {}).load(&self.pem()).unwrap()
     }
 
     /// Like [`revoke`](Self::revoke) without extensions, as `openssl ca` writes it by default.
-    pub(crate) fn revoke_in_version_1(&self, serial: u64) -> String {
+    pub fn revoke_in_version_1(&self, serial: u64) -> String {
         /// The encodings of a sequence's elements.
         fn elements(sequence: &[u8]) -> Vec<&[u8]> {
             let header = |der: &[u8]| match der[1] {
@@ -120,12 +116,12 @@ impl Ca {
         format!("-----BEGIN X509 CRL-----\n{}\n-----END X509 CRL-----\n", STANDARD.encode(der))
     }
 
-    pub(crate) fn revoke(&self, serial: u64) -> String {
+    pub fn revoke(&self, serial: u64) -> String {
         self.crl([serial], |_| {})
     }
 
     /// A CRL whose next update was due long ago. `change` may spell the issuer's name differently.
-    pub(crate) fn crl(
+    pub fn crl(
         &self,
         serials: impl IntoIterator<Item = u64>,
         change: impl FnOnce(&mut CertificateParams),
@@ -153,12 +149,12 @@ impl Ca {
 
 impl Leaf {
     /// Appends an intermediate to the chain.
-    pub(crate) fn with(mut self, ca: &Ca) -> Self {
+    pub fn with(mut self, ca: &Ca) -> Self {
         self.chain += &ca.pem();
         self
     }
 
-    pub(crate) fn load(&self, bundle: &str) -> Result<Identity, IdentityError> {
+    pub fn load(&self, bundle: &str) -> Result<Identity, IdentityError> {
         Identity::from_pem(self.chain.as_bytes(), self.key.as_bytes(), bundle.as_bytes())
     }
 }

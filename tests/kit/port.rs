@@ -4,7 +4,7 @@ use std::net::UdpSocket;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 /// A UDP port of 127.0.0.1 that is free, and that the system gives to nobody who asks for any.
-pub(crate) fn free_port() -> u16 {
+pub fn free_port() -> u16 {
     static NEXT: AtomicU32 = AtomicU32::new(0);
     loop {
         let next = std::process::id() + NEXT.fetch_add(1, Ordering::Relaxed);

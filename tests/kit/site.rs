@@ -7,23 +7,24 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use cluster_quic::DevCa;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
 use crate::folder::Folder;
-use crate::hosts::{Host, Lan, Process, ipv4};
+use crate::hosts::{Host, Lan, ipv4};
+use crate::process::Process;
 
-pub(crate) const DOMAIN: &str = "demo.test";
+pub const DOMAIN: &str = "demo.test";
 /// Has a record for each host.
-pub(crate) const SEED_NAME: &str = "seed.all.demo.test";
+pub const SEED_NAME: &str = "seed.all.demo.test";
 
 /// The number of the name server's address.
 const DNS: u16 = 60_000;
 
-pub(crate) struct Site {
-    pub(crate) lan: Lan,
+pub struct Site {
+    pub lan: Lan,
     /// By the number in the host's name.
-    pub(crate) hosts: Vec<(IpAddr, Host)>,
-    pub(crate) dns: Host,
+    pub hosts: Vec<(IpAddr, Host)>,
+    pub dns: Host,
     /// How many addresses were given out.
     made: u16,
     dnsmasq: Option<Process>,
@@ -32,7 +33,7 @@ pub(crate) struct Site {
 
 impl Site {
     /// Makes the hosts and their records, or reports the test as skipped.
-    pub(crate) fn new(size: u16) -> Option<Self> {
+    pub fn new(size: u16) -> Option<Self> {
         let (lan, folder) = (Lan::or_skip()?, Folder::new());
         DevCa::load_or_create(&*folder).unwrap();
         std::fs::write(folder.join("resolv.conf"), format!("nameserver {}\n", ipv4(DNS))).unwrap();
@@ -49,12 +50,12 @@ impl Site {
     }
 
     /// The folder of the CA.
-    pub(crate) fn certs(&self) -> &Path {
+    pub fn certs(&self) -> &Path {
         &self.folder
     }
 
     /// Runs this test binary for a single ignored test, which resolves names at the site's server.
-    pub(crate) fn command(&self, test: &str) -> Command {
+    pub fn command(&self, test: &str) -> Command {
         let mut command = Command::new("unshare");
         command
             .args(["--mount", "sh", "-c", r#"mount --bind "$0" /etc/resolv.conf && exec "$@""#])
@@ -64,7 +65,7 @@ impl Site {
     }
 
     /// Replaces the records. A name has the address of each host for which `has_record` says so.
-    pub(crate) fn publish(&mut self, has_record: impl Fn(usize, usize) -> bool) {
+    pub fn publish(&mut self, has_record: impl Fn(usize, usize) -> bool) {
         let mut records = String::new();
         for (host, (ip, _)) in self.hosts.iter().enumerate() {
             writeln!(records, "{ip} {SEED_NAME}").unwrap();
@@ -76,7 +77,7 @@ impl Site {
         std::fs::write(&file, records).unwrap();
         // A restart could lose a query, which the resolver repeats only after 5 s.
         if let Some(running) = &self.dnsmasq {
-            kill_process(Pid::from_child(&running.0), Signal::HUP).unwrap();
+            running.signal(Signal::HUP);
         }
         let process = self.dnsmasq.get_or_insert_with(|| {
             let mut dnsmasq = Command::new("dnsmasq");
@@ -88,13 +89,12 @@ impl Site {
         assert!(lines.any(|line| line.unwrap().contains(": read ")), "dnsmasq does not run");
     }
 
-    pub(crate) fn stop_dns(&mut self) {
+    pub fn stop_dns(&mut self) {
         self.dnsmasq = None;
     }
 
     /// Gives a host a new IPv4 address, and publishes it. The old one is silent from now on.
-    #[allow(dead_code, reason = "for tests/soak")]
-    pub(crate) fn renumber(&mut self, n: usize) {
+    pub fn renumber(&mut self, n: usize) {
         self.made += 1;
         let (ip, host) = &mut self.hosts[n];
         host.run(&format!("ip address del {ip}/16 dev eth0"));

@@ -6,14 +6,13 @@ use cluster_quic::{
     AssociationError, BindError, CertificateProblem, ClusterTransport, Config, ConfigBuilder,
     Event, Identity, Naming, Peer, Side,
 };
+use kit::pki::Ca;
+use kit::{event, until};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use crate::events::event;
 use crate::network::Pipe;
 use crate::node::{HOST, Node, problem, tell};
-use crate::pki::Ca;
-use crate::until::until;
 use crate::world::World;
 
 const CACHE: &str = "spiffe://example.org/cache";

@@ -9,15 +9,14 @@ use cluster_quic::{
     BindError, CertificateProblem, Config, Event, Identity, IdentityError, IdentityFiles,
     IdentityWatch, Side,
 };
+use kit::pki::{Ca, Leaf};
+use kit::{Folder, until};
 use rcgen::{CertificateParams, DnType, DnValue};
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject;
 
-use crate::folder::Folder;
 use crate::network::Pipe;
 use crate::node::{DAY, HOST, Node, problem};
-use crate::pki::{Ca, Leaf};
-use crate::until::until;
 use crate::world::World;
 
 const PERIOD: Duration = Duration::from_millis(20);

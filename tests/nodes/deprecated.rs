@@ -13,11 +13,9 @@ use cluster_quic::{
     PeerError, RecordingSink, RemoteMessageSink, RemoteTell, RemoteTellRef, SendError, TellSink,
     gossip_inbox,
 };
+use kit::{Folder, LIMIT};
 use metrics_exporter_prometheus::PrometheusBuilder;
 use tokio::time::{Instant, timeout};
-
-use crate::folder::Folder;
-use crate::until::LIMIT;
 
 /// Notes the thread that calls it.
 #[derive(Default)]

@@ -1,8 +1,8 @@
 //! A peer's text is escaped once in logs, events and errors.
 
 use cluster_quic::{Address, CallError, Event, Peer, Received, RemoteTell};
+use kit::Log;
 
-use crate::log::Log;
 use crate::world::in_process;
 
 const RAW: &str = "é\n\u{1b}[31m\u{85}\u{2028}\u{202e}\u{2066}z";

@@ -5,11 +5,11 @@ use std::time::{Duration, SystemTime};
 use cluster_quic::{
     AssociationError, CertificateOf, CertificateProblem, DevCa, Event, OnExpiry, PeerState, Side,
 };
+use kit::until;
 use tokio::time::sleep;
 
 use crate::network::Pipe;
 use crate::node::{DAY, Node, down, identity};
-use crate::until::until;
 use crate::world::World;
 
 /// For everything that goes by the runtime's clock: ticks, dials, probes.

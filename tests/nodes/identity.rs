@@ -5,8 +5,7 @@ use std::path::Path;
 use std::time::{Duration, SystemTime};
 
 use cluster_quic::{DevCa, DevCertError, DevCertOptions, Identity, IdentityError};
-
-use crate::folder::Folder;
+use kit::Folder;
 
 const HOUR: Duration = Duration::from_secs(3600);
 
@@ -386,12 +385,6 @@ impl Parts {
 
     fn load_ca(&self, ca_bundle: &[u8]) -> Result<Identity, IdentityError> {
         Identity::from_pem(self.chain.as_bytes(), self.key.as_bytes(), ca_bundle)
-    }
-}
-
-impl Folder {
-    fn read(&self, file: &str) -> String {
-        fs::read_to_string(self.join(file)).unwrap()
     }
 }
 

@@ -9,10 +9,10 @@ use cluster_quic::{
     Address, AssociationError, ClusterTransport, Config, ConfigBuilder, Event, InProcessNetwork,
     Incarnation, LostReason, PeerState, SendError, TellSink,
 };
+use kit::until;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::node::{Node, tell};
-use crate::until::until;
 
 /// A node in its life number `incarnation`.
 fn life(network: &InProcessNetwork, host: &str, incarnation: u64) -> Node {

@@ -4,13 +4,11 @@ use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
 use cluster_quic::{Config, DevCa, KeyLog};
+use kit::process::child;
+use kit::{Folder, LIMIT, Log};
 use tokio::time::timeout;
 
-use crate::child::child;
-use crate::folder::Folder;
-use crate::log::Log;
 use crate::node::{HOST, Node, tell};
-use crate::until::LIMIT;
 
 /// Two nodes that tell each other something, with these key logs.
 async fn talk(logs: [Option<KeyLog>; 2]) -> [Node; 2] {

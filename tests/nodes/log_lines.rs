@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use cluster_quic::{CallError, ClusterTransport, Config, InProcessNetwork};
+use kit::Log;
 use tokio::time::sleep;
 
-use crate::log::Log;
 use crate::node::{Node, tell};
 
 const MINUTE: Duration = Duration::from_secs(60);

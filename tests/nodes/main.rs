@@ -3,25 +3,15 @@
 mod admission;
 mod busy_end;
 mod certificates;
-#[path = "../kit/child.rs"]
-mod child;
 mod crls;
 mod cycles;
 mod deprecated;
 mod escaping;
-#[path = "../kit/events.rs"]
-mod events;
 mod example;
 mod expiry;
-#[path = "../kit/folder.rs"]
-mod folder;
 mod identity;
 mod in_process;
 mod key_log;
-#[path = "../kit/keys.rs"]
-mod keys;
-#[path = "../kit/log.rs"]
-mod log;
 mod log_lines;
 mod metrics;
 #[path = "../simulated/network.rs"]
@@ -31,10 +21,6 @@ mod openssl;
 mod own_mistakes;
 mod path_mtu;
 mod pem_forms;
-#[path = "../kit/pki.rs"]
-mod pki;
-#[path = "../kit/port.rs"]
-mod port;
 mod profiles;
 #[cfg(feature = "qlog")]
 mod qlog;
@@ -46,7 +32,5 @@ mod settings;
 #[path = "../simulated/world.rs"]
 mod simulated;
 mod tcp;
-#[path = "../kit/until.rs"]
-mod until;
 mod world;
 mod yielding;

@@ -8,11 +8,11 @@ use cluster_quic::{
     ClusterTransport, Config, ConfigBuilder, DevCa, Event, FlushError, InProcessNetwork,
     LostReason, RemoteTell,
 };
+use kit::{LIMIT, until};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use metrics_util::MetricKindMask;
 
 use crate::node::{HOST, Node};
-use crate::until::{LIMIT, until};
 
 /// Samples by name and labels (sorted), as the text has them.
 type Samples = BTreeMap<(String, Vec<(String, String)>), f64>;

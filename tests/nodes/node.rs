@@ -9,11 +9,9 @@ use cluster_quic::{
     DevCertificate, Event, Events, Gossip, Identity, InProcessNetwork, Peer, RecordingSink,
     RemoteTell, Side, gossip_inbox,
 };
+use kit::{LIMIT, event};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
-
-use crate::events::event;
-use crate::until::LIMIT;
 
 pub(crate) const HOST: &str = "127.0.0.1";
 

@@ -4,14 +4,14 @@ use std::fs;
 use std::process::Command;
 
 use cluster_quic::{CertificateProblem, Event, Side};
+use kit::Folder;
+use kit::pki::{Ca, Leaf};
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use rcgen::{CertificateParams, DnType, DnValue, KeyPair};
 
-use crate::folder::Folder;
 use crate::network::Pipe;
 use crate::node::{HOST, problem, tell};
-use crate::pki::{Ca, Leaf};
 use crate::world::World;
 
 /// Few, so that they collide. 128 needs a leading zero in DER.

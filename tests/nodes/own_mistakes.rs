@@ -3,12 +3,11 @@
 use std::time::Duration;
 
 use cluster_quic::{ClusterTransport, Config, DevCa, InProcessNetwork, Received};
+use kit::{Log, until};
 use tokio::time::sleep;
 use tracing::subscriber::DefaultGuard;
 
-use crate::log::Log;
 use crate::node::{HOST, tell};
-use crate::until::until;
 
 /// Keeps this thread's warnings.
 fn warnings() -> (Log, DefaultGuard) {
@@ -88,7 +87,7 @@ fn a_field_that_bincode_skips_is_logged_once_and_other_limits_point_to_the_typed
         #[serde(flatten)]
         layout: Layout,
     }
-    let (log, _guard) = crate::log::Log::begin(tracing::Level::WARN);
+    let (log, _guard) = kit::Log::begin(tracing::Level::WARN);
     let typed = [Some(Layout { replicas: None }), Some(Layout { replicas: None })];
     cluster_quic::RemoteTell::typed("/a", "", &typed).unwrap();
     assert_eq!(log.text().matches("replicas").count(), 1, "{}", log.text());

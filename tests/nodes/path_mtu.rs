@@ -1,12 +1,12 @@
 //! Packets grow to what the path carries.
 
 use cluster_quic::{Config, ConfigBuilder, DevCa, Identity, Peer, RemoteTell};
+use kit::LIMIT;
 use tokio::time::timeout;
 
 use crate::network::Pipe;
 use crate::node::{HOST, Node};
 use crate::simulated::World;
-use crate::until::LIMIT;
 
 fn identity() -> Identity {
     DevCa::new("path mtu").unwrap().identity(&[HOST]).unwrap()

@@ -5,6 +5,8 @@ use std::fs;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use cluster_quic::{DevCa, Identity};
+use kit::Folder;
+use kit::pki::Ca;
 use proptest::prelude::*;
 use rcgen::{
     BasicConstraints, CertificateParams, CustomExtension, ExtendedKeyUsagePurpose, GeneralSubtree,
@@ -12,9 +14,6 @@ use rcgen::{
 };
 use rustls::pki_types::CertificateDer;
 use rustls::pki_types::pem::PemObject;
-
-use crate::folder::Folder;
-use crate::pki::Ca;
 
 /// What editors, YAML, JSON, Kubernetes and shells make of PEM.
 fn forms(pem: &str) -> Vec<(&'static str, Vec<u8>)> {

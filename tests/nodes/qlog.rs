@@ -6,12 +6,11 @@ use std::time::Duration;
 use cluster_quic::{
     BindError, ClusterTransport, Config, ConfigBuilder, DevCa, Identity, RemoteTell,
 };
+use kit::{Folder, LIMIT, until};
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::folder::Folder;
 use crate::node::{HOST, Node};
-use crate::until::{LIMIT, until};
 
 /// Names and contents of all files in a folder, in order.
 fn files(folder: &Path) -> Vec<(String, String)> {

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use cluster_quic::{CertificateProblem, DevCa, Event, Identity, PeerState, Side};
+use kit::{LIMIT, until};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::network::{Pipe, PipeId};
 use crate::node::{self, DAY, Node, down, problem, tell};
-use crate::until::{LIMIT, until};
 use crate::world::World;
 
 /// How often connections are looked at.

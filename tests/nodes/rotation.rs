@@ -10,6 +10,7 @@ use cluster_quic::{
     AssociationError, ByteStream, CallError, ConfigBuilder, DevCa, Event, Identity, MAX_FRAME,
     Peer, PeerState, RemoteTell, StreamError,
 };
+use kit::until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
@@ -17,7 +18,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::network::Pipe;
 use crate::node::{self, DAY, Node};
-use crate::until::until;
 use crate::world::World;
 
 /// Between two probes of gossip.

@@ -11,27 +11,24 @@ use cluster_quic::{
     BindError, Config, DevCa, DevCertOptions, DevCertificate, Event, IdentityError, IdentityFiles,
     PeerState,
 };
+use kit::{Folder, LIMIT, until};
 use tokio::time::sleep;
 
-use crate::folder::Folder;
 use crate::node::{self, DAY, HOST, Node, tell};
-use crate::until::{LIMIT, until};
 
 const HOUR: Duration = Duration::from_secs(3600);
 
 /// Long enough for a new file to be whole, short enough to wait for.
 const PERIOD: Duration = Duration::from_millis(25);
 
-impl Folder {
-    fn put(&self, issued: &DevCertificate, bundle: &str) {
-        for (name, text) in files_of(issued, bundle) {
-            fs::write(self.join(name), text).unwrap();
-        }
+fn put(dir: &Folder, issued: &DevCertificate, bundle: &str) {
+    for (name, text) in files_of(issued, bundle) {
+        fs::write(dir.join(name), text).unwrap();
     }
+}
 
-    fn files(&self) -> IdentityFiles {
-        IdentityFiles::new(self.join("tls.crt"), self.join("tls.key"), self.join("ca.crt"))
-    }
+fn files_in(dir: &Folder) -> IdentityFiles {
+    IdentityFiles::new(dir.join("tls.crt"), dir.join("tls.key"), dir.join("ca.crt"))
 }
 
 /// Names and contents.
@@ -78,8 +75,8 @@ async fn silence(node: &mut Node) {
 #[tokio::test]
 async fn files_are_taken_on_call_and_bad_ones_are_errors() {
     let (ca, dir) = (DevCa::new("ca").unwrap(), Folder::new());
-    dir.put(&issue(&ca, 10), ca.certificate());
-    let (files, mut node, peer) = (dir.files(), bind(&dir.files()), bind(&dir.files()));
+    put(&dir, &issue(&ca, 10), ca.certificate());
+    let (files, mut node, peer) = (files_in(&dir), bind(&files_in(&dir)), bind(&files_in(&dir)));
     let connection = node.connect(&peer).await;
     let old = node.identity_expires();
 
@@ -93,7 +90,7 @@ async fn files_are_taken_on_call_and_bad_ones_are_errors() {
     let error = node.renew_from_files(&files).unwrap_err();
     assert!(matches!(error, BindError::Identity(IdentityError::Read { .. })), "{error}");
     let elsewhere = ca.issue(&["elsewhere.example"]).unwrap();
-    dir.put(&elsewhere, ca.certificate());
+    put(&dir, &elsewhere, ca.certificate());
     let error = node.renew_from_files(&files).unwrap_err();
     assert!(matches!(error, BindError::OwnName { .. }), "{error}");
     assert_eq!(node.identity_expires(), old, "the old identity stays");
@@ -101,7 +98,7 @@ async fn files_are_taken_on_call_and_bad_ones_are_errors() {
     connection.flush().await.unwrap();
     assert_eq!(connection.stats().associations, 1, "and so does the connection");
 
-    dir.put(&better, ca.certificate());
+    put(&dir, &better, ca.certificate());
     node.renew_from_files(&files).unwrap();
     assert!(node.identity_expires() > old);
     assert_eq!(Some(renewed(&mut node).await), node.identity_expires());
@@ -143,10 +140,10 @@ async fn a_kubernetes_volume_is_followed_and_standing_connections_with_it() {
     let (dir, other) = (Folder::new(), Folder::new());
     let mut volume = Volume { dir: &dir, versions: 0 };
     volume.publish(&issue(&ca, 10), ca.certificate());
-    other.put(&issue(&ca, 10), ca.certificate());
-    let (mut node, mut peer) = (bind(&dir.files()), bind(&other.files()));
-    let watch = node.watch_identity(dir.files(), PERIOD);
-    peer.watch_identity(other.files(), PERIOD).detach();
+    put(&other, &issue(&ca, 10), ca.certificate());
+    let (mut node, mut peer) = (bind(&files_in(&dir)), bind(&files_in(&other)));
+    let watch = node.watch_identity(files_in(&dir), PERIOD);
+    peer.watch_identity(files_in(&other), PERIOD).detach();
     let seen = peer.connect(&node).await;
     silence(&mut node).await;
 
@@ -158,11 +155,11 @@ async fn a_kubernetes_volume_is_followed_and_standing_connections_with_it() {
     until("the peer sees it", || seen.stats().certificate_expires == node.identity_expires()).await;
     volume.publish(&leaf, &both);
     renewed(&mut node).await;
-    other.put(&issue(&ca, 10), &both);
+    put(&other, &issue(&ca, 10), &both);
     renewed(&mut peer).await;
     volume.publish(&issue(&new_ca, 30), &both);
     renewed(&mut node).await;
-    other.put(&issue(&new_ca, 30), new_ca.certificate());
+    put(&other, &issue(&new_ca, 30), new_ca.certificate());
     renewed(&mut peer).await;
     until("the peer sees it", || seen.stats().certificate_expires == node.identity_expires()).await;
     assert_eq!(seen.stats().state, PeerState::Connected);
@@ -173,10 +170,10 @@ async fn a_kubernetes_volume_is_followed_and_standing_connections_with_it() {
 #[tokio::test]
 async fn what_is_not_in_order_keeps_the_old_identity_and_is_reported_once() {
     let (ca, dir) = (DevCa::new("ca").unwrap(), Folder::new());
-    dir.put(&issue(&ca, 10), ca.certificate());
-    let mut node = bind(&dir.files());
+    put(&dir, &issue(&ca, 10), ca.certificate());
+    let mut node = bind(&files_in(&dir));
     let old = node.identity_expires();
-    let watch = node.watch_identity(dir.files(), PERIOD);
+    let watch = node.watch_identity(files_in(&dir), PERIOD);
 
     // The certificate without its key, for good.
     let better = issue(&ca, 20);
@@ -192,20 +189,20 @@ async fn what_is_not_in_order_keeps_the_old_identity_and_is_reported_once() {
     assert!(reason.contains("tls.crt") && reason.contains("cannot be read"), "{reason}");
     silence(&mut node).await;
     // For another host.
-    dir.put(&ca.issue(&["elsewhere.example"]).unwrap(), ca.certificate());
+    put(&dir, &ca.issue(&["elsewhere.example"]).unwrap(), ca.certificate());
     let reason = rejected(&mut node).await;
     assert!(reason.contains("elsewhere.example"), "{reason}");
     assert!(matches!(&*watch.last_error().unwrap(), BindError::OwnName { .. }));
     assert_eq!(node.identity_expires(), old);
     // In order at last. What is the same but for the way it is written is no news.
-    dir.put(&better, ca.certificate());
+    put(&dir, &better, ca.certificate());
     assert!(renewed(&mut node).await > old.unwrap());
     assert!(watch.last_error().is_none());
     // Broken again, and put back, which is what the node has: all is well.
     fs::remove_file(dir.join("tls.key")).unwrap();
     rejected(&mut node).await;
     assert!(watch.last_error().is_some());
-    dir.put(&better, ca.certificate());
+    put(&dir, &better, ca.certificate());
     until("no error", || watch.last_error().is_none()).await;
     let same = format!("# our own\n{}", ca.certificate());
     fs::write(dir.join("ca.crt"), same).unwrap();
@@ -216,20 +213,20 @@ async fn what_is_not_in_order_keeps_the_old_identity_and_is_reported_once() {
 #[tokio::test]
 async fn a_certificate_whose_time_has_not_come_is_taken_when_it_has() {
     let (ca, dir) = (DevCa::new("ca").unwrap(), Folder::new());
-    dir.put(&issue(&ca, 10), ca.certificate());
+    put(&dir, &issue(&ca, 10), ca.certificate());
     let ahead = Arc::new(AtomicU32::new(0));
     let hours = Arc::clone(&ahead);
     let config = Config::builder("files")
         .wall_clock(move || SystemTime::now() + HOUR * hours.load(Ordering::Relaxed));
-    let mut node = Node::bind(config, &dir.files().load().unwrap());
-    let _watch = node.watch_identity(dir.files(), PERIOD);
+    let mut node = Node::bind(config, &files_in(&dir).load().unwrap());
+    let _watch = node.watch_identity(files_in(&dir), PERIOD);
     let now = SystemTime::now();
     let options = DevCertOptions {
         not_before: now + HOUR,
         not_after: now + 100 * DAY,
         ..DevCertOptions::default()
     };
-    dir.put(&ca.issue_with(&[HOST], &options).unwrap(), ca.certificate());
+    put(&dir, &ca.issue_with(&[HOST], &options).unwrap(), ca.certificate());
     let reason = rejected(&mut node).await;
     assert!(reason.contains("valid only from"), "{reason}");
     ahead.store(2, Ordering::Relaxed);
@@ -239,25 +236,25 @@ async fn a_certificate_whose_time_has_not_come_is_taken_when_it_has() {
 #[tokio::test]
 async fn the_watch_ends_with_the_transport_or_its_handle() {
     let (ca, dir) = (DevCa::new("ca").unwrap(), Folder::new());
-    dir.put(&issue(&ca, 10), ca.certificate());
-    let mut node = bind(&dir.files());
-    let watch = node.watch_identity(dir.files(), PERIOD);
+    put(&dir, &issue(&ca, 10), ca.certificate());
+    let mut node = bind(&files_in(&dir));
+    let watch = node.watch_identity(files_in(&dir), PERIOD);
     assert!(!watch.is_finished());
     drop(watch);
-    dir.put(&issue(&ca, 20), ca.certificate());
+    put(&dir, &issue(&ca, 20), ca.certificate());
     silence(&mut node).await;
 
     // Files that are ahead of the node when the watch begins are taken; dropping the transport ends it.
-    let watch = node.watch_identity(dir.files(), PERIOD);
+    let watch = node.watch_identity(files_in(&dir), PERIOD);
     renewed(&mut node).await;
     assert!(!watch.is_finished());
     drop(node);
     until("the watch ends with the last handle", || watch.is_finished()).await;
 
-    let node = bind(&dir.files());
-    let watch = node.watch_identity(dir.files(), Duration::ZERO);
+    let node = bind(&files_in(&dir));
+    let watch = node.watch_identity(files_in(&dir), Duration::ZERO);
     // Half an hour between two looks does not hold up a shutdown.
-    let slow = node.watch_identity(dir.files(), Duration::from_secs(1800));
+    let slow = node.watch_identity(files_in(&dir), Duration::from_secs(1800));
     let report = node.shutdown(LIMIT).await;
     assert!(report.took < Duration::from_secs(10), "{:?}", report.took);
     until("the watch ends with a shutdown", || watch.is_finished() && slow.is_finished()).await;
@@ -268,8 +265,8 @@ async fn the_watch_ends_with_the_transport_or_its_handle() {
 #[tokio::test(start_paused = true)]
 async fn a_file_that_cannot_be_read_to_its_end_is_reported() {
     let (dir, ca) = (Folder::new(), DevCa::new("files").unwrap());
-    dir.put(&issue(&ca, 10), ca.certificate());
-    let mut node = bind(&dir.files());
+    put(&dir, &issue(&ca, 10), ca.certificate());
+    let mut node = bind(&files_in(&dir));
     // Reading a pipe waits for its writer.
     let pipe = dir.join("pipe");
     assert!(std::process::Command::new("mkfifo").arg(&pipe).status().unwrap().success());

@@ -4,10 +4,8 @@ use std::fs;
 use std::time::Duration;
 
 use cluster_quic::{ClusterTransport, Config, DevCa, Event, Identity, IdentityFiles};
-
-use crate::folder::Folder;
-use crate::keys::{assert_hidden, damaged};
-use crate::log::Log;
+use kit::keys::{assert_hidden, damaged};
+use kit::{Folder, Log};
 
 fn both(error: impl std::error::Error) -> String {
     format!("{error} {error:?}")

@@ -7,15 +7,13 @@ use cluster_quic::{
     AssociationError, BindError, Carrier, ClusterTransport, Config, DevCa, Event, Identity, Method,
     Tcp,
 };
+use kit::{LIMIT, Log, event, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::events::event;
-use crate::log::Log;
 use crate::node::HOST;
-use crate::until::{LIMIT, until};
 
 const LEN: Method<String, usize> = Method::new("len");
 const PREFACE: &[u8] = b"\0cquic/1";
@@ -140,7 +138,7 @@ async fn idle_sockets_keep_no_peer_out() {
 async fn stalled_or_broken_connection_concerns_one_peer() {
     let (identity, proxy) = (identity(), TcpListener::bind((HOST, 0)).await.unwrap());
     let (hub, healthy) = (node(&identity, with(Tcp::Only)), node(&identity, with(Tcp::Only)));
-    let bind = std::net::SocketAddr::from(([127, 0, 0, 1], crate::port::free_port()));
+    let bind = std::net::SocketAddr::from(([127, 0, 0, 1], kit::free_port()));
     let far = node(
         &identity,
         with(Tcp::Only).bind(bind).advertise_port(proxy.local_addr().unwrap().port()),
@@ -210,7 +208,7 @@ async fn first_datagram_is_small_and_closed_port_is_named() {
 async fn end_of_tcp_connection_fails_calls_with_its_reason() {
     const HANG: Method<(), ()> = Method::new("hang");
     let (identity, proxy) = (identity(), TcpListener::bind((HOST, 0)).await.unwrap());
-    let bind = SocketAddr::from(([127, 0, 0, 1], crate::port::free_port()));
+    let bind = SocketAddr::from(([127, 0, 0, 1], kit::free_port()));
     let far = node(
         &identity,
         with(Tcp::Only).bind(bind).advertise_port(proxy.local_addr().unwrap().port()),

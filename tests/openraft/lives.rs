@@ -5,10 +5,10 @@ use std::future::pending;
 
 use cluster_quic::openraft::{serve_group, stop_serving};
 use cluster_quic::{ClusterTransport, Config, InProcessNetwork, Peer};
+use kit::until;
 use tokio::task::JoinSet;
 
 use crate::cluster::{LIMIT, Node, found, leader};
-use crate::until::until;
 
 #[tokio::test(start_paused = true)]
 async fn a_cluster_survives_its_leader_and_grows_by_a_snapshot() {

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use cluster_quic::ClusterTransport;
 use cluster_quic::openraft::RaftTransport;
+use kit::percentile;
 use openraft::storage::RaftStateMachine;
 use openraft::{Config, SnapshotMeta, SnapshotPolicy};
 use tokio::task::JoinSet;
@@ -18,7 +19,6 @@ use crate::cluster::{LIMIT, Node, found, leader};
 use crate::network::Pipe;
 use crate::noted::{Noted, Sent};
 use crate::ordered::{self, Ordered, Waiting};
-use crate::percentile::percentile;
 use crate::store::{Log, State, Write};
 use crate::world::World;
 

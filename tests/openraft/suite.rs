@@ -10,21 +10,12 @@ mod mixed;
 mod network;
 mod noted;
 mod ordered;
-#[path = "../kit/percentile.rs"]
-mod percentile;
-#[allow(dead_code)] // It has distributions that other programs use.
-#[path = "../simulation/random.rs"]
-mod random;
 #[allow(dead_code)] // It has links that other programs use.
 #[path = "../simulated/world.rs"]
 mod simulated;
 mod snapshot;
 #[path = "../../examples/raft_kv/store.rs"]
 mod store;
-#[path = "../kit/trickle.rs"]
-mod trickle;
-#[path = "../kit/until.rs"]
-mod until;
 #[cfg(feature = "unstable-openraft-0_10")]
 mod v0_10;
 mod world;

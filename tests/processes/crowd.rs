@@ -4,7 +4,8 @@
 
 use std::time::Instant;
 
-use crate::folder::Folder;
+use kit::Folder;
+
 use crate::message::{Command, Options, Report};
 use crate::process::{Process, patient};
 

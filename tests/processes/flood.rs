@@ -3,13 +3,12 @@
 use std::path::PathBuf;
 
 use cluster_quic::{Peer, RemoteTellRef};
+use kit::{Folder, until};
 
-use crate::folder::Folder;
 use crate::ledger::tell;
 use crate::message::{Command, Options};
 use crate::process::Process;
 use crate::setup::{Node, config};
-use crate::until::until;
 
 const PEERS: u64 = 50;
 const LANES: u64 = 2;
@@ -110,7 +109,7 @@ async fn fifty_flooding_peers_stay_within_the_documented_memory() {
     if let Err(error) = &limit {
         println!("no limit is set, only measured: no memory controller to write to ({error})");
     }
-    let flooders: Vec<Node> = (0..PEERS).map(|_| folder.node(&options())).collect();
+    let flooders: Vec<Node> = (0..PEERS).map(|_| Node::of(&folder, &options())).collect();
     let peers: Vec<Peer> =
         flooders.iter().map(|n| n.transport.peer(&node.address).unwrap()).collect();
     for peer in &peers {
@@ -159,7 +158,7 @@ async fn large_tells_in_all_lanes_at_once_share_their_room() {
     let before = node.report().await.peak;
     let formula = config(&Options { lane_budget: 64 << 10, ..options.clone() }).memory_limit(1);
     let (lane_budget, peer_budget) = (16 << 20, 512 << 20);
-    let flooder = folder.node(&Options { lane_budget, peer_budget, ..options });
+    let flooder = Node::of(&folder, &Options { lane_budget, peer_budget, ..options });
     let peer = flooder.transport.peer(&node.address).unwrap();
     // A lane's second one is refused, so there is one in each.
     let payload = tell(0, BYTES as usize).payload;
@@ -206,7 +205,7 @@ async fn full_queues_to_all_peers_stay_within_the_documented_memory() {
     };
     let mut node = Process::start(&folder, &options).await;
     let before = node.report().await.peak;
-    let receivers: Vec<Node> = (0..PEERS).map(|_| folder.node(&options)).collect();
+    let receivers: Vec<Node> = (0..PEERS).map(|_| Node::of(&folder, &options)).collect();
     for receiver in &receivers {
         let to = receiver.transport.address().to_string();
         assert!(node.tell(Command::Flood { to }).await > 0);

@@ -3,22 +3,19 @@
 use std::time::{Duration, Instant};
 
 use cluster_quic::{AssociationError, Event, FlushError, LostReason};
+use kit::{Folder, free_port, identity, until};
 
-use crate::folder::Folder;
-use crate::identity::identity;
 use crate::ledger::tell;
 use crate::message::{Command, Options};
-use crate::port::free_port;
 use crate::process::Process;
 use crate::setup::Node;
-use crate::until::until;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_receiver_s_return_is_noticed_by_its_reset_and_it_gets_nothing_of_the_old_one_s() {
     let folder = Folder::new();
     // A process takes seconds to start on a busy machine, and nothing else is to end the association meanwhile.
     let patient = Options { idle_timeout_ms: 60_000, ..Options::default() };
-    let mut sender = folder.node(&patient);
+    let mut sender = Node::of(&folder, &patient);
     let takes = Options { takes: Some(100), port: free_port(), ..Options::default() };
     let first = Process::start(&folder, &takes).await;
     let (to, old) = (first.address.clone(), first.incarnation);

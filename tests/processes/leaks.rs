@@ -8,12 +8,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster_quic::{Address, ByteStream, CallError, ClusterTransport, Config, DevCa, Feed, Peer};
 use futures_util::stream::{self, StreamExt};
+use kit::process::child;
+use kit::until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 
 use crate::ALLOCATED;
-use crate::child::child;
-use crate::until::until;
 
 const WINDOW: usize = 16 * 1024;
 

@@ -11,8 +11,7 @@ use cluster_quic::{
     AssociationError, CallError, ClusterTransport, Config, DevCa, Event, Feed, FlushError,
     GossipTopic, IdentityFiles, Method, MethodError, Topic,
 };
-
-use crate::folder::Folder;
+use kit::Folder;
 
 const LIMIT: Duration = Duration::from_secs(60);
 const V0_1_0: &str = "mixed_ae4daab";

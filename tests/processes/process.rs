@@ -4,20 +4,18 @@ use std::collections::BTreeMap;
 use std::process::Stdio;
 
 use cluster_quic::{Address, SendError};
+use kit::process::child;
+use kit::{Folder, LIMIT, identity};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::process::{Child, ChildStdin, ChildStdout};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::child::child;
 use crate::flood::flood;
-use crate::folder::Folder;
-use crate::identity::identity;
 use crate::ledger::tell;
 use crate::message::{Command, Options, Reply, Report};
 use crate::setup::Node;
-use crate::until::LIMIT;
 
 /// Marks the lines that are meant for the test, beside those of the test harness.
 const MARK: &str = "@ ";

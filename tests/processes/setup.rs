@@ -6,18 +6,10 @@ use std::time::Duration;
 use cluster_quic::{
     AssociationError, ClusterTransport, Config, Event, Events, Identity, TellSink, gossip_inbox,
 };
+use kit::{Folder, event, identity};
 
-use crate::events::event;
-use crate::folder::Folder;
-use crate::identity::identity;
 use crate::ledger::Ledger;
 use crate::message::Options;
-
-impl Folder {
-    pub(crate) fn node(&self, options: &Options) -> Node {
-        Node::start(&identity(self), options)
-    }
-}
 
 pub(crate) fn config(options: &Options) -> Config {
     let ms = Duration::from_millis;
@@ -46,6 +38,11 @@ pub(crate) struct Node {
 }
 
 impl Node {
+    /// A node with the identity in `folder`.
+    pub(crate) fn of(folder: &Folder, options: &Options) -> Self {
+        Self::start(&identity(folder), options)
+    }
+
     pub(crate) fn start(identity: &Identity, options: &Options) -> Self {
         let node = Self::unstarted(identity, options);
         node.take();

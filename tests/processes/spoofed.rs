@@ -11,16 +11,14 @@ use std::time::{Duration, Instant};
 
 use cluster_quic::bench_support::open_socket;
 use cluster_quic::{ClusterTransport, CustomSocket};
+use kit::{Folder, identity, until};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, Runtime as _, TokioRuntime, UdpPoller};
 use rustls::Side;
 use rustls::quic::{ClientConnection, Suite, Version};
 
-use crate::folder::Folder;
-use crate::identity::identity;
 use crate::message::Options;
-use crate::setup::config;
-use crate::until::until;
+use crate::setup::{Node, config};
 
 const SPOOFED: usize = 10_000;
 
@@ -171,7 +169,7 @@ async fn spoofed_first_packets_are_answered_with_three_times_their_bytes_at_most
         let counts: std::sync::MutexGuard<'_, HashMap<IpAddr, Count>> = counts.lock().unwrap();
         counts.iter().filter(|(ip, _)| is_spoofed(ip)).map(|(_, n)| n.packets).sum::<u64>()
     };
-    let honest = folder.node(&options);
+    let honest = Node::of(&folder, &options);
     let mut joined = None;
     for n in 0..SPOOFED {
         let [.., high, low] = n.to_be_bytes();

@@ -2,13 +2,13 @@
 //! that sleeps) and goes on where it was.
 
 use cluster_quic::AssociationError;
+use kit::{Folder, until};
 use rustix::process::Signal;
 
-use crate::folder::Folder;
 use crate::ledger::tell;
 use crate::message::{Command, Options, Received};
 use crate::process::Process;
-use crate::until::until;
+use crate::setup::Node;
 
 fn options() -> Options {
     Options { idle_timeout_ms: 500, ..Options::default() }
@@ -23,7 +23,7 @@ fn whole(received: &Received, tells: u64) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_receiver_that_stood_still_goes_on_with_nothing_doubled() {
     let folder = Folder::new();
-    let mut sender = folder.node(&options());
+    let mut sender = Node::of(&folder, &options());
     let mut receiver = Process::start(&folder, &Options { takes: Some(500), ..options() }).await;
     let peer = sender.transport.peer(&receiver.address).unwrap();
     for n in 0..1_000 {
@@ -54,7 +54,7 @@ async fn a_receiver_that_stood_still_goes_on_with_nothing_doubled() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sender_that_stood_still_in_mid_stream_goes_on_with_nothing_doubled() {
     let folder = Folder::new();
-    let mut receiver = folder.node(&Options { takes: Some(500), ..options() });
+    let mut receiver = Node::of(&folder, &Options { takes: Some(500), ..options() });
     let to = receiver.transport.address().to_string();
     let mut sender = Process::start(&folder, &options()).await;
     sender.tell(Command::Tell { to: to.clone(), numbers: 0..10_000, bytes: 1_000 }).await;

@@ -1,7 +1,5 @@
 //! The project beside the library: its guides, the README's programs, and the oldest Rust.
 
-#[path = "../kit/folder.rs"]
-mod folder;
 mod guides;
 mod readme;
 mod rust_version;

@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use crate::folder::Folder;
+use kit::Folder;
 
 /// The code of an example, without the comment at its top.
 fn example(name: &str) -> String {

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_quic::ByteStream;
+use kit::ed25519::{Ca, Claims, HOST};
 use quinn::{Connection, Endpoint, RecvStream, SendStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::identity::{Ca, Claims, HOST};
 use crate::network::Pipe;
 use crate::raw::{self, ALPN, Hello};
 use crate::world::{World, socket_address};

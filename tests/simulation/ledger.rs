@@ -14,9 +14,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use cluster_quic::{Incarnation, LaneStats, LostReason, PairStats, PeerStats, RemoteTellRef};
+use kit::seeds::simulate;
 
 use crate::life::{Life, name};
-use crate::seeds::simulate;
 use crate::sink::Record;
 use crate::world::{Net, Node, World};
 

@@ -24,27 +24,21 @@
 
 mod flow;
 mod heard;
-mod identity;
 mod ledger;
 mod life;
 mod mixed;
 #[path = "../simulated/network.rs"]
 mod network;
-#[path = "../kit/percentile.rs"]
-mod percentile;
-mod random;
 mod raw;
 mod rows;
 mod runner;
 mod schedule;
-mod seeds;
 mod sink;
 mod visitors;
-#[path = "../conformance/watchdog.rs"]
-mod watchdog;
 mod world;
 
 use cluster_quic::Runtime;
+use kit::seeds;
 
 use runner::Outcome;
 use schedule::Schedule;

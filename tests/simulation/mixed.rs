@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use cluster_quic::{ByteStream, ClusterTransport, Config, Peer};
+use kit::Random;
+use kit::ed25519::identity;
 use tokio::io::{self, AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::identity::identity;
 use crate::network::Pipe;
-use crate::random::Random;
 use crate::world::World;
 
 const LIMIT: Duration = Duration::from_secs(30);

@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use cluster_quic::{ClusterFrame, RemoteTell};
+use kit::ed25519::{Ca, Certificate, HOST};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
     ClientConfig, Connection, ConnectionError, Endpoint, ServerConfig, TokioRuntime,
@@ -13,7 +14,6 @@ use rustls::RootCertStore;
 use rustls::server::WebPkiClientVerifier;
 use serde::Serialize;
 
-use crate::identity::{Ca, Certificate, HOST};
 use crate::network::Network;
 
 /// The name of the protocol in the TLS handshake. The functions below take several names, with a space between.

@@ -3,8 +3,9 @@
 use std::fmt;
 use std::time::Duration;
 
+use kit::Random;
+
 use crate::network::SendFault;
-use crate::random::Random;
 
 /// How long a small tell to a healthy peer may take, whatever happens to other peers.
 pub(crate) const PROMPT: Duration = Duration::from_secs(3);

@@ -9,10 +9,10 @@ use cluster_quic::{
     Address, ClusterTransport, Config, ConfigBuilder, CustomSocket, Identity, InProcessNetwork,
     Incarnation, PeerState, Runtime,
 };
+use kit::ed25519::{HOST, identity};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::identity::{HOST, identity};
 use crate::life::Life;
 use crate::network::{Network, Pipe, PipeId};
 use crate::sink::{Record, Sink};

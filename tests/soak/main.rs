@@ -11,12 +11,7 @@
 #![cfg(target_os = "linux")]
 
 mod check;
-#[path = "../kit/folder.rs"]
-mod folder;
 mod handlers;
-#[allow(dead_code, reason = "shared with tests/hosts")]
-#[path = "../kit/hosts.rs"]
-mod hosts;
 mod journal;
 mod member;
 #[path = "../simulated/network.rs"]
@@ -25,21 +20,10 @@ mod on_hosts;
 mod operation;
 mod payload;
 mod process;
-#[allow(dead_code, reason = "shared with tests/simulation")]
-#[path = "../simulation/random.rs"]
-mod random;
 mod report;
 mod runner;
 mod schedule;
-#[allow(dead_code, reason = "shared with tests/simulation")]
-#[path = "../simulation/seeds.rs"]
-mod seeds;
 mod simulated;
-#[allow(dead_code, reason = "shared with tests/hosts")]
-#[path = "../kit/site.rs"]
-mod site;
-#[path = "../conformance/watchdog.rs"]
-mod watchdog;
 mod workload;
 #[allow(dead_code, reason = "shared with other programs")]
 #[path = "../simulated/world.rs"]
@@ -47,7 +31,7 @@ mod world;
 
 use std::sync::{Mutex, PoisonError};
 
-use folder::Folder;
+use kit::{Folder, seeds};
 use runner::Plan;
 
 const MEMBERS: usize = 5;

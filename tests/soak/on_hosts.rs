@@ -7,15 +7,15 @@ use std::process::Stdio;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kit::process::Process;
+use kit::site::Site;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::MEMBERS;
-use crate::hosts::Process;
 use crate::journal::{Clock, Life, Seconds};
 use crate::process::{RENEW, SETUP, Setup, UP};
 use crate::runner::{Flow, World};
 use crate::schedule::{Fault, WITH_TCP};
-use crate::site::Site;
 
 /// A process that has not ended this long after it was asked to is killed, which the checks notice.
 const EXIT_LIMIT: Duration = Duration::from_secs(60);

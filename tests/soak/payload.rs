@@ -3,7 +3,7 @@
 use std::sync::LazyLock;
 use std::time::Duration;
 
-use crate::random::Random;
+use kit::Random;
 
 /// A prime, so that bytes that are off by a chunk or a packet do not match.
 const PERIOD: usize = 65_521;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_quic::{Address, ClusterTransport, DevCa, Tcp};
+use kit::site::{DOMAIN, SEED_NAME};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tracing_subscriber::EnvFilter;
@@ -14,7 +15,6 @@ use tracing_subscriber::EnvFilter;
 use crate::journal::{Clock, Entry, Journal, Life, Seconds};
 use crate::member::{Member, config};
 use crate::schedule::WITH_TCP;
-use crate::site::{DOMAIN, SEED_NAME};
 
 /// The variable that has the [`Setup`].
 pub(crate) const SETUP: &str = "SOAK_SETUP";

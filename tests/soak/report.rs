@@ -2,9 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use kit::Folder;
+
 use crate::check::trends::{Trend, trends};
 use crate::check::{Applied, History, Violation, violations};
-use crate::folder::Folder;
 use crate::journal::{Entry, Seconds, Span, View};
 use crate::operation::Outcome;
 use crate::runner::Plan;

@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use kit::Random;
 use tokio::time::sleep;
 
 use crate::MEMBERS;
 use crate::journal::{Clock, Entry, Journal, Life, RUNNER, Reader, Seconds, View};
-use crate::random::Random;
 use crate::schedule::{Fault, Schedule, Step};
 
 /// How long the next fault waits for one cluster. The checks allow less.

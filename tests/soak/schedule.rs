@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use kit::Random;
 use serde::{Deserialize, Serialize};
 
 use crate::MEMBERS;
-use crate::random::Random;
 
 /// The members that fall back to TCP, on real hosts. The others have only UDP.
 pub(crate) const WITH_TCP: [usize; 2] = [1, 2];

@@ -8,13 +8,13 @@ mod typed_streams;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kit::Random;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::MEMBERS;
 use crate::journal::Seconds;
 use crate::member::Context;
-use crate::random::Random;
 
 /// All members begin nothing new for a while, which shows the usage without messages in flight.
 const LULL: Seconds = 2.0;

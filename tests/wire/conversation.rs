@@ -10,14 +10,14 @@ use cluster_quic::{
     Address, ClusterFrame, ClusterTransport, Config, CustomSocket, Event, Events, Gossip,
     RecordingSink, Runtime, gossip_inbox,
 };
+use kit::ed25519::HOST;
+use kit::until;
 use tokio::sync::mpsc;
 
 use crate::document::{Block, blocks};
-use crate::identity::HOST;
 use crate::network::{Network, Pipe};
 use crate::of_kind;
 use crate::peer::{Peer, Talk, within};
-use crate::until::until;
 
 /// A's and B's addresses, and their starts.
 const ADDRESSES: [&str; 2] = ["akka.quic://demo@127.0.0.1:4400", "akka.quic://demo@127.0.0.1:4401"];

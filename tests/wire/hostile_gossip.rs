@@ -11,11 +11,10 @@ use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use cluster_quic::{ClusterFrame, FrameError, MAX_FRAME};
+use kit::process::child;
 use proptest::prelude::*;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-
-use crate::child::child;
 
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 enum Tree {

@@ -6,20 +6,13 @@
 //! bytes again. [`conversation`] repeats the example conversation with a real node, in both roles, in simulated time.
 
 mod atomr;
-#[path = "../kit/child.rs"]
-mod child;
 mod conversation;
 mod document;
 mod hostile_gossip;
-#[allow(dead_code)] // shared with other tests
-#[path = "../simulation/identity.rs"]
-mod identity;
 #[path = "../simulated/network.rs"]
 mod network;
 mod notation;
 mod peer;
-#[path = "../kit/until.rs"]
-mod until;
 mod vectors;
 
 use document::{Block, blocks};

@@ -5,6 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use cluster_quic::Identity;
+use kit::LIMIT;
+use kit::ed25519::{Ca, Claims, HOST};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
 use quinn::{
     ClientConfig, Connection, ConnectionError, Endpoint, EndpointConfig, RecvStream, SendStream,
@@ -13,10 +15,8 @@ use quinn::{
 use rustls::RootCertStore;
 use rustls::server::WebPkiClientVerifier;
 
-use crate::identity::{Ca, Claims, HOST};
 use crate::network::Network;
 use crate::notation::hex;
-use crate::until::LIMIT;
 
 /// A socket that speaks QUIC with a certificate of the cluster's.
 pub(crate) struct Peer {

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use anyhow::Result;
 use comfy_table::{Table, presets};
+use kit::bench::report::{median, percentile};
 use socket2::{Domain, Socket, Type};
 
 use crate::control::{Credentials, Flood, Kind, NodeProcess, Request, Setup};
 use crate::meter::{self, Snapshot};
 use crate::network::{Network, Path};
 use crate::options::Options;
-use crate::statistics::{median, percentile};
 
 /// Of the bottleneck, in bytes.
 pub(crate) const BUFFER: u32 = 500_000;

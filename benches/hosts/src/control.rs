@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use cluster_quic::DevCa;
+use kit::process::Process;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::hosts::Process;
 use crate::network::Network;
 
 /// The transports that are compared.

@@ -6,31 +6,22 @@
 mod case;
 mod compete;
 mod control;
-#[path = "../../report/facts.rs"]
-#[allow(dead_code, reason = "shared with the other benchmarks")]
-mod facts;
 #[path = "../../peers/src/grpc_service.rs"]
 mod grpc_service;
-#[path = "../../../tests/kit/hosts.rs"]
-#[allow(dead_code, reason = "shared with the tests")]
-mod hosts;
 mod meter;
 mod network;
 mod node;
 mod options;
-#[path = "../../../tests/kit/pki.rs"]
-#[allow(dead_code, reason = "shared with the tests")]
-mod pki;
 mod revocation;
 mod round;
 mod scale;
-#[path = "../../report/statistics.rs"]
-mod statistics;
 mod subject;
 mod tables;
 mod wan;
 
 use anyhow::{Context, Result, ensure};
+use kit::bench::report::facts;
+use kit::hosts;
 
 use crate::case::Case;
 use crate::control::Credentials;
@@ -39,15 +30,10 @@ use crate::options::Options;
 use crate::tables::Measured;
 
 fn main() -> Result<()> {
-    let arguments: Vec<_> = std::env::args().skip(1).collect();
-    match arguments.first().map(String::as_str) {
+    match std::env::args().nth(1).as_deref() {
         Some("node") => node::main(),
         Some("scale-node") => scale::process::main(),
-        Some("-h" | "--help") => {
-            println!("{}", options::USAGE);
-            Ok(())
-        }
-        _ => run(&Options::parse(arguments)?),
+        _ => run(&Options::parse()),
     }
 }
 

@@ -5,9 +5,10 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::process::Command;
 
 use anyhow::Result;
+use kit::hosts::{Host, Lan, ipv4};
+use kit::process::Process;
 
 use crate::compete::BUFFER;
-use crate::hosts::{Host, Lan, Process, ipv4};
 use crate::wan::{MBIT, MTU, QUEUE, RTT, Wan};
 
 pub(crate) const MAX_HOSTS: u16 = 17;

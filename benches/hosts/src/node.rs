@@ -4,6 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
+use kit::bench::report::median;
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -11,7 +12,6 @@ use tokio::time::{sleep, timeout};
 
 use crate::control::{Api, Calls, Flood, Kind, Request, Setup, Timing};
 use crate::meter;
-use crate::statistics::median;
 use crate::subject::{self, Caller, Ours, SMALL, Subject, Tcp, Tonic};
 
 /// A request fails if it takes this much longer than planned.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use kit::bench::CommandLine;
 
 use crate::case::{Case, Work};
 use crate::control::{Calls, Kind, Shape, Timing};
@@ -36,27 +36,23 @@ pub(crate) struct Options {
 }
 
 impl Options {
-    pub(crate) fn parse(arguments: Vec<String>) -> Result<Self> {
-        let mut options = Self::default();
-        let mut arguments = arguments.into_iter();
-        while let Some(argument) = arguments.next() {
-            match argument.as_str() {
+    pub(crate) fn parse() -> Self {
+        let (mut options, mut line) = (Self::default(), CommandLine::new(USAGE));
+        while let Some(flag) = line.next_flag() {
+            match flag.as_str() {
                 "--quick" => options.rounds = Some(1),
                 "--rounds" => {
-                    let n = arguments.next().and_then(|n| n.parse().ok()).filter(|&n| n > 0);
-                    options.rounds = Some(n.context("--rounds needs a positive number")?);
+                    options.rounds = Some(line.value(&flag, "a positive number", |n| *n > 0));
                 }
                 "--seconds" => {
-                    let seconds = arguments.next().and_then(|s| s.parse().ok());
-                    let seconds = seconds.filter(|s| (0.1..=3600.0).contains(s));
-                    let seconds = seconds.context("--seconds needs a number from 0.1 to 3600")?;
+                    let valid = |seconds: &f64| (0.1..=3600.0).contains(seconds);
+                    let seconds = line.value(&flag, "a number from 0.1 to 3600", valid);
                     options.measure = Some(Duration::from_secs_f64(seconds));
                 }
-                flag if flag.starts_with('-') => bail!("unknown option {flag}\n\n{USAGE}"),
-                _ => options.filters.push(argument.to_lowercase()),
+                _ => line.unknown(&flag),
             }
         }
-        Ok(options)
+        Self { filters: line.names.0.iter().map(|word| word.to_lowercase()).collect(), ..options }
     }
 
     /// The subjects that run this case.

@@ -7,10 +7,10 @@ use std::{fs, thread};
 use anyhow::{Result, ensure};
 use cluster_quic::{ClusterTransport, Config, Identity, IdentityFiles, Peer};
 use comfy_table::{Table, presets};
+use kit::pki::Ca;
 use tokio::runtime::{Builder, Runtime};
 
 use crate::options::Options;
-use crate::pki::Ca;
 
 const ENTRIES: u64 = 100_000;
 const TARGET_MS: f64 = 50.0;

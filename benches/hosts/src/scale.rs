@@ -12,11 +12,11 @@ use std::time::Duration;
 use anyhow::Result;
 use cluster_quic::DevCa;
 use comfy_table::{Table, presets};
+use kit::bench::report::percentile;
 
 use crate::control::{Credentials, NodeProcess};
 use crate::network::Network;
 use crate::options::Options;
-use crate::statistics::percentile;
 use process::{Load, Request, Sample};
 
 const SECOND: Duration = Duration::from_secs(1);

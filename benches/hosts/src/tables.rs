@@ -3,12 +3,12 @@
 mod typed;
 
 use comfy_table::{Table, presets};
+use kit::bench::report::{grouped, median, percentile};
 
 use crate::case::{BULK_CPU, Case, GOSSIP_P99, SLOWEST_SHARE, Target, Work};
 use crate::control::{Calls, Flood, Kind};
 use crate::network::Path;
 use crate::round::Round;
-use crate::statistics::{grouped, median, percentile};
 use crate::subject::{CHUNK, SMALL};
 
 const MBIT_PER_BYTE: f64 = 8e-6;

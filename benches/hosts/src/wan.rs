@@ -9,9 +9,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
+use kit::hosts::Host;
 use tun_rs::{DeviceBuilder, SyncDevice};
-
-use crate::hosts::Host;
 
 /// Of all paths with a bottleneck.
 pub(crate) const MTU: u16 = 1500;

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_quic::DevCa;
+use kit::bench::report::{percentile, progress};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
@@ -15,7 +16,6 @@ use super::round::first;
 use super::setting::Setting;
 use super::sink::Sink;
 use crate::probe::{Delay, Probe};
-use crate::report::{percentile, progress};
 use crate::{Error, Options};
 
 /// `tells` of `payload` bytes each.
@@ -83,7 +83,7 @@ pub(super) async fn measure(
     subject: Subject,
 ) -> Result<Option<Drained>, Error> {
     let name = name(backlog, subject);
-    if !options.wants(&name) {
+    if !options.names.select(&name) {
         return Ok(None);
     }
     let repeats = if options.quick { (backlog.repeats / 10).max(2) } else { backlog.repeats };

@@ -3,18 +3,18 @@
 use std::time::Duration;
 
 use cluster_quic::{Config, DevCa};
+use kit::bench::beside_bulk::{self, Delays};
+use kit::bench::report::progress;
 use tokio::runtime::Runtime;
 
 use super::places::{Place, Places};
-use crate::beside_bulk::{self, Delays};
-use crate::report::progress;
 use crate::{Error, Options};
 
 pub(super) const NAME: &str = "loopback/small-beside-16MiB";
 
 /// `None` if it is not wanted. The delays are in milliseconds.
 pub(super) fn measure(options: &Options, director: &Runtime) -> Result<Option<Delays>, Error> {
-    if !options.wants(NAME) {
+    if !options.names.select(NAME) {
         return Ok(None);
     }
     progress(NAME);

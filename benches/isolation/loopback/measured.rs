@@ -1,12 +1,12 @@
 //! What came out of a case's rounds.
 
 use cluster_quic::DevCa;
+use kit::bench::report::{Figure, median, percentile, progress};
 use tokio::runtime::Runtime;
 
 use super::case::{Case, Subject, Targets};
 use super::round::{Outcome, round};
 use super::times::Times;
-use crate::report::{Figure, median, percentile, progress};
 use crate::{Error, Options};
 
 /// Gossip's p99 is to stay within this, in milliseconds.
@@ -72,7 +72,7 @@ impl Compared {
         case: Case,
     ) -> Result<Option<Self>, Error> {
         let times = Times::of(options, &case);
-        let wanted = |subject: &Subject| options.wants(&name(&case, *subject));
+        let wanted = |subject: &Subject| options.names.select(&name(&case, *subject));
         let mut rounds: Vec<_> =
             Subject::ALL.into_iter().filter(wanted).map(|s| (s, Vec::new())).collect();
         for n in 1..=times.rounds {

@@ -57,9 +57,9 @@ mod tcp;
 mod times;
 
 use cluster_quic::DevCa;
+use kit::bench::report::{Report, Table};
 use tokio::runtime::Builder;
 
-use crate::report::{Report, Table};
 use crate::{Error, Options};
 use backlog::BACKLOGS;
 use case::{CASES, Subject};

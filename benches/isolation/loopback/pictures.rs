@@ -1,13 +1,14 @@
 //! What it looked like.
 
+use kit::bench::beside_bulk::Delays;
+use kit::bench::report::{
+    Axis, Bar, Bars, Plot, Report, Series, Table, Unit, chart, grouped, median, percentile,
+};
+
 use super::backlog::{Backlog, Drained};
 use super::case::{Subject, Targets};
 use super::measured::{Compared, Measured, P99_MS};
 use super::rows::cells;
-use crate::beside_bulk::Delays;
-use crate::report::{
-    Axis, Bar, Bars, Plot, Report, Series, Table, Unit, chart, grouped, median, percentile,
-};
 
 /// Between the rounds, in the pictures over time, in seconds.
 const PAUSE: f64 = 0.1;

@@ -6,6 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use cluster_quic::DevCa;
+use kit::process::cpu_time;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 
@@ -18,7 +19,6 @@ use super::sink::Sink;
 use super::times::Times;
 use crate::Error;
 use crate::probe::{self, Delay, Probe};
-use crate::process::cpu_time;
 
 /// How often gossip is sent.
 const GOSSIP: Duration = Duration::from_millis(5);

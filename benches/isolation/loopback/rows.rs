@@ -1,7 +1,8 @@
 //! What is printed while it is measured.
 
+use kit::bench::report::{Figure, Report, Table, percentile};
+
 use super::measured::{Compared, Measured};
-use crate::report::{Figure, Report, Table, percentile};
 
 const HEADERS: [&str; 10] = [
     "loopback", "p50 ms", "p99 ms", "max ms", "of TCP's", "tells/s", "MB/s", "x Cubic", "cores",

@@ -6,8 +6,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use atomr_cluster::{GossipPdu, GossipTransport, TcpClusterTransport, VectorClock};
+use atomr_cluster::{GossipPdu, VectorClock};
 use atomr_core::actor::Address;
+use kit::bench::TcpNode;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep};
@@ -24,29 +25,19 @@ const AHEAD: usize = 131_072;
 const LOOK: Duration = Duration::from_millis(1);
 
 pub(super) struct Tcp {
-    from: TcpClusterTransport,
+    from: TcpNode,
     to: Address,
     /// It spawns where it is called.
     runtime: Handle,
-    _to: TcpClusterTransport,
+    _to: TcpNode,
 }
 
 impl Tcp {
     pub(super) async fn connect(setting: Setting<'_>) -> Result<Self, Error> {
         let Setting { places, sink, epoch, heard, .. } = setting;
-        let node = || {
-            let bind = "127.0.0.1:0".parse()?;
-            let address = Address::remote("akka.tcp", "bench", "127.0.0.1", 0);
-            Ok::<_, Error>(TcpClusterTransport::new(address, bind))
-        };
-        let (from, to) = (node()?, node()?);
-        let (inbox, gossip) = mpsc::unbounded_channel();
-        let listening = places.to.spawn(async move {
-            let address = to.listen().await?;
-            to.start(inbox, sink);
-            Ok::<_, std::io::Error>((to, address))
-        });
-        let (receiver, to) = listening.await??;
+        let (from, receiver) = (TcpNode::new(), TcpNode::new());
+        let listener = receiver.clone();
+        let (to, gossip) = places.to.spawn(async move { listener.listen(sink).await }).await??;
         places.daemons[1].spawn(receive(gossip, epoch, heard.clone()));
         Ok(Self { from, to, runtime: places.from.clone(), _to: receiver })
     }
@@ -54,12 +45,12 @@ impl Tcp {
     pub(super) fn gossip(&self, probe: &Probe) {
         let _entered = self.runtime.enter();
         let from = format!("{} {:0200}", probe.sent, 0);
-        self.from.send(&self.to, GossipPdu::Status { from, version: VectorClock::new() });
+        self.from.gossip(&self.to, GossipPdu::Status { from, version: VectorClock::new() });
     }
 
     pub(super) fn tell(&self, path: String, payload: Vec<u8>) {
         let _entered = self.runtime.enter();
-        self.from.send_remote(&self.to, path, "bench".into(), payload, None);
+        self.from.tell(&self.to, path, payload);
     }
 
     pub(super) async fn saturate(&self, sink: &Arc<Sink>, payload: usize, full: &Notify) {

@@ -26,8 +26,8 @@ use std::time::Duration;
 
 use cluster_quic::Congestion::{self, Cubic, LowDelay};
 use cluster_quic::DevCa;
+use kit::bench::report::{Figure, Report, Table, progress};
 
-use crate::report::{Figure, Report, Table, progress};
 use crate::{Error, Options};
 use both::Plan;
 use links::{Link, has_delay_target, links};
@@ -63,7 +63,8 @@ pub(crate) fn measure(options: &Options, report: &mut Report) -> Result<Option<b
     for link in links().iter().chain(&measured) {
         let time = time(options, link);
         let mut begin = |case: &str| {
-            let name = Some(format!("{}/{case}", link.name)).filter(|name| options.wants(name))?;
+            let name =
+                Some(format!("{}/{case}", link.name)).filter(|name| options.names.select(name))?;
             any = true;
             progress(&name);
             Some(name)

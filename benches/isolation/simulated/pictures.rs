@@ -1,9 +1,10 @@
 //! What a run looked like.
 
+use kit::bench::report::{Axis, Plot, Report, Series, Table, Unit, chart, percentile};
+
 use super::links::Link;
 use super::run::{Outcome, Subject};
 use crate::probe::Delay;
-use crate::report::{Axis, Plot, Report, Series, Table, Unit, chart, percentile};
 
 /// A run, and its delays (seconds) in order of size.
 pub(crate) struct Run {

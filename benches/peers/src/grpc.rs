@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use cluster_quic::DevCa;
+use kit::bench::counter::{Load, target_path};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
@@ -19,7 +20,6 @@ use tonic::transport::{
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::Error;
-use crate::counter::{Load, target_path};
 use crate::grpc_service::{
     CONNECTION_WINDOW, Done, FRAME, Node, NodeClient, NodeServer, Ready, STREAM_WINDOW, Tell,
     payload,

@@ -30,19 +30,11 @@
 //! If our transport lost or reordered a tell, the exit code is 1. The figures also go to
 //! `bench/peers.json`, and with charts to `bench/peers.html`, in cargo's target directory.
 
-#[path = "../../throughput/counter.rs"]
-#[allow(dead_code, reason = "only throughput has windows and CPU time")]
-mod counter;
 mod grpc;
 mod grpc_service;
 mod measure;
 mod options;
 mod ours;
-#[path = "../../throughput/process.rs"]
-#[allow(dead_code, reason = "the counter needs a part of it")]
-mod process;
-#[path = "../../report/mod.rs"]
-mod report;
 mod results;
 mod subject;
 mod zenoh_quic;
@@ -51,44 +43,20 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use cluster_quic::DevCa;
+use kit::bench::{Error, exit_code};
 
 use crate::measure::Case;
 use crate::options::Options;
 use crate::results::{OURS, Results, TONIC, ZENOH};
 
-/// An error of any kind: a benchmark only prints it.
-pub(crate) type Error = Box<dyn std::error::Error + Send + Sync>;
-
 /// The payloads, in bytes, after gossip alone.
 const LOADS: [Option<usize>; 5] = [None, Some(64), Some(1 << 10), Some(64 << 10), Some(1 << 20)];
 
 fn main() -> ExitCode {
-    let options = match Options::parse(std::env::args().skip(1)) {
-        Ok(Some(options)) => options,
-        Ok(None) => {
-            println!("{}", options::USAGE);
-            return ExitCode::SUCCESS;
-        }
-        Err(problem) => {
-            eprintln!("peers: {problem}\n\n{}", options::USAGE);
-            return ExitCode::from(2);
-        }
-    };
-    match run(options) {
-        Ok(true) => ExitCode::SUCCESS,
-        Ok(false) => {
-            eprintln!("peers: our tells were lost or came out of order");
-            ExitCode::FAILURE
-        }
-        Err(error) => {
-            eprintln!("peers: {error}");
-            ExitCode::FAILURE
-        }
-    }
+    exit_code("peers", run(Options::parse()))
 }
 
-/// Whether our transport kept all tells in order.
-fn run(options: Options) -> Result<bool, Error> {
+fn run(options: Options) -> Result<(), Error> {
     // zenoh takes what is installed, and ring otherwise.
     rustls::crypto::aws_lc_rs::default_provider()
         .install_default()
@@ -106,7 +74,7 @@ fn run(options: Options) -> Result<bool, Error> {
     let written = results.write()?;
     println!("\nwritten to {}\n       and {}", written.json.display(), written.html.display());
     runtime.shutdown_background();
-    Ok(sound)
+    if sound { Ok(()) } else { Err("our tells were lost or came out of order".into()) }
 }
 
 async fn all_cases(options: &Options, results: &mut Results) -> Result<(), Error> {

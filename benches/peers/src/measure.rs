@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use kit::bench::counter::{Load, Outcome};
+use kit::bench::report::progress;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::Error;
-use crate::counter::{Load, Outcome};
 use crate::options::Options;
-use crate::report::progress;
 use crate::results::{Delays, GossipRound, Rates, Results};
 use crate::subject::{Subject, probe};
 
@@ -54,7 +54,7 @@ pub(crate) async fn interleaved(
     let load = load_name(payload);
     let wanted = |kind: &str| -> Vec<bool> {
         let name = |case: &Case| format!("{kind}/{}/{load}", case.name);
-        cases.iter().map(|case| options.wants(&name(case))).collect()
+        cases.iter().map(|case| options.names.select(&name(case))).collect()
     };
     let (rate, gossip) = (wanted("rate"), wanted("gossip"));
     // Tells per second, of each case that sends tells.
@@ -107,7 +107,7 @@ pub(crate) async fn calls(
     const CALLERS: usize = 64;
     let load = format!("{CALLERS}-callers");
     let asked = |case: &&Case| {
-        case.subject.call().is_some() && options.wants(&format!("rate/{}/{load}", case.name))
+        case.subject.call().is_some() && options.names.select(&format!("rate/{}/{load}", case.name))
     };
     let cases: Vec<_> = cases.iter().filter(asked).collect();
     let mut rates = vec![Vec::new(); cases.len()];

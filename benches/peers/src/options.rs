@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-pub(crate) const USAGE: &str = "\
+use kit::bench::{CommandLine, Names};
+
+const USAGE: &str = "\
 usage: cargo run --release -p cluster-quic-peers -- [--quick] [NAME]...
 
   --quick   shorter and fewer rounds: about a minute, and rougher
@@ -16,35 +18,14 @@ pub(crate) struct Options {
     pub(crate) round: Duration,
     /// About how long a round of tells with gossip beside them is to take.
     pub(crate) gossip_round: Duration,
-    names: Vec<String>,
+    pub(crate) names: Names,
 }
 
 impl Options {
-    /// `None` if help was asked for.
-    pub(crate) fn parse(arguments: impl Iterator<Item = String>) -> Result<Option<Self>, String> {
-        let mut options = Self {
-            rounds: 5,
-            round: Duration::from_millis(1200),
-            gossip_round: Duration::from_secs(3),
-            names: Vec::new(),
-        };
-        for argument in arguments {
-            match argument.as_str() {
-                "--help" | "-h" => return Ok(None),
-                "--quick" => {
-                    options.rounds = 3;
-                    options.round = Duration::from_millis(300);
-                    options.gossip_round = Duration::from_secs(1);
-                }
-                name if !name.starts_with('-') => options.names.push(argument),
-                _ => return Err(format!("there is no option {argument}")),
-            }
-        }
-        Ok(Some(options))
-    }
-
-    /// Whether a case of this name is to run.
-    pub(crate) fn wants(&self, name: &str) -> bool {
-        self.names.iter().all(|filter| name.contains(filter.as_str()))
+    pub(crate) fn parse() -> Self {
+        let mut line = CommandLine::new(USAGE);
+        let (rounds, millis) = if line.only_quick() { (3, [300, 1000]) } else { (5, [1200, 3000]) };
+        let [round, gossip_round] = millis.map(Duration::from_millis);
+        Self { rounds, round, gossip_round, names: line.names }
     }
 }

@@ -6,10 +6,10 @@ use cluster_quic::{
     Address, ClusterTransport, Config, DevCa, Peer, RemoteMessageSink, RemoteTellRef, SendError,
     gossip_inbox,
 };
+use kit::bench::counter::{Load, target_path};
 use serde_bytes::{ByteBuf, Bytes};
 
 use crate::Error;
-use crate::counter::{Load, target_path};
 use crate::subject::{MANIFEST, Probe, Receiver, Sending, Subject};
 
 pub(crate) struct Ours {

@@ -1,7 +1,7 @@
 //! What was measured: the tables, the figures, and how far our aims are met.
 
-use crate::counter::Outcome;
-use crate::report::{
+use kit::bench::counter::Outcome;
+use kit::bench::report::{
     Axis, Bar, Bars, Figure, Report, Table, Unit, Written, chart, grouped, median, percentile,
 };
 

@@ -4,8 +4,9 @@ use std::pin::Pin;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::Instant;
 
+use kit::bench::counter::{Counter, Load};
+
 use crate::Error;
-use crate::counter::{Counter, Load};
 
 pub(crate) type Sending = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
 

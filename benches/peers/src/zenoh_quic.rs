@@ -32,6 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_quic::{DevCa, DevFiles};
+use kit::bench::counter::{Load, target_path};
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
@@ -42,7 +43,6 @@ use zenoh::sample::Locality;
 use zenoh::{Config, Session};
 
 use crate::Error;
-use crate::counter::{Load, target_path};
 use crate::subject::{MANIFEST, Probe, Receiver, Sending, Subject};
 
 const GOSSIP: &str = "peers/gossip";

@@ -3,34 +3,34 @@
 use std::pin::Pin;
 use std::sync::Arc;
 
-use atomr_cluster::{GossipPdu, RemoteMessageSink, TcpClusterTransport};
+use atomr_cluster::{GossipPdu, RemoteMessageSink};
 use atomr_core::actor::Address;
+use kit::bench::TcpNode;
 use tokio::sync::mpsc;
 
 use super::{Clock, Pinger};
 use crate::Error;
-use crate::atomr::tcp_node;
 
 pub(super) struct Tcp {
-    here: TcpClusterTransport,
+    here: TcpNode,
     there: Address,
     clock: Arc<Clock>,
-    _there: Arc<TcpClusterTransport>,
+    _there: TcpNode,
     _gossip: [mpsc::UnboundedReceiver<GossipPdu>; 2],
 }
 
 /// There: tells back.
 struct Echo {
     clock: Arc<Clock>,
-    there: Arc<TcpClusterTransport>,
+    there: TcpNode,
     here: Address,
 }
 
 /// Here.
 struct Returned(Arc<Clock>);
 
-fn tell(from: &TcpClusterTransport, to: &Address) {
-    from.send_remote(to, "/user/echo".into(), "bench".into(), vec![0x5a; 64], None);
+fn tell(from: &TcpNode, to: &Address) {
+    from.tell(to, "/user/echo".into(), vec![0x5a; 64]);
 }
 
 impl RemoteMessageSink for Echo {
@@ -47,16 +47,11 @@ impl RemoteMessageSink for Returned {
 }
 
 pub(super) async fn connect() -> Result<Tcp, Error> {
-    let clock = Clock::new();
-    let (node, echoing) = (tcp_node()?, Arc::new(tcp_node()?));
-    let (here, there) = (node.listen().await?, echoing.listen().await?);
-    let (here_gossip, here_received) = mpsc::unbounded_channel();
-    let (there_gossip, there_received) = mpsc::unbounded_channel();
-    node.start(here_gossip, Arc::new(Returned(Arc::clone(&clock))));
-    let echo = Echo { clock: Arc::clone(&clock), there: Arc::clone(&echoing), here };
-    echoing.start(there_gossip, Arc::new(echo));
-    let _gossip = [here_received, there_received];
-    Ok(Tcp { here: node, there, clock, _there: echoing, _gossip })
+    let (clock, node, echoing) = (Clock::new(), TcpNode::new(), TcpNode::new());
+    let (here, here_gossip) = node.listen(Arc::new(Returned(Arc::clone(&clock)))).await?;
+    let echo = Echo { clock: Arc::clone(&clock), there: echoing.clone(), here };
+    let (there, there_gossip) = echoing.listen(Arc::new(echo)).await?;
+    Ok(Tcp { here: node, there, clock, _there: echoing, _gossip: [here_gossip, there_gossip] })
 }
 
 impl Pinger for Tcp {

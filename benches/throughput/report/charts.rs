@@ -1,7 +1,8 @@
 //! The page's charts.
 
+use kit::bench::report::{Axis, Bar, Bars, Figure, Unit};
+
 use super::row::Row;
-use super::shared::{Axis, Bar, Bars, Figure, Unit};
 use crate::names::size;
 
 /// A bar for each case, in groups by payload.

@@ -1,7 +1,8 @@
 //! A case's rounds with one payload size.
 
-use super::shared::{Figure, grouped, median};
-use crate::counter::Outcome;
+use kit::bench::counter::Outcome;
+use kit::bench::report::{Figure, grouped, median};
+
 use crate::names::named;
 
 pub(crate) struct Row {

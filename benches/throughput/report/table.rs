@@ -1,7 +1,8 @@
 //! Tables, for the console and for the page.
 
+use kit::bench::report::{Figure, Table, grouped, list};
+
 use super::row::Row;
-use super::shared::{Figure, Table, grouped, list};
 
 /// Cases as the rows of a table.
 pub(super) fn rows(rows: &[Row]) -> Table {

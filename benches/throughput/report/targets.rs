@@ -1,8 +1,6 @@
 //! What this crate's transport is meant to reach, and whether it did. A miss is no failure: figures
 //! of a shared machine vary.
 
-use super::shared::Figure;
-
 /// A figure's bound.
 struct Target {
     /// How the case's name begins.
@@ -19,6 +17,7 @@ enum Bound {
 }
 
 use Bound::{AtLeast, AtMost};
+use kit::bench::report::Figure;
 
 const TARGETS: [Target; 20] = [
     target("quic/64B", "rate", Some("tcp/"), AtLeast(20.0)),

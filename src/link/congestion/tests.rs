@@ -6,8 +6,6 @@ mod busy;
 mod controllers;
 mod links;
 mod model;
-#[path = "../../../tests/kit/percentile.rs"]
-mod percentile;
 #[path = "../../../tests/simulated/pipe.rs"]
 mod pipe;
 mod shared;

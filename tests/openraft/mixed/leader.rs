@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
+use kit::trickle::seeded;
+
 use super::load::{Load, Sizes};
 use super::probe::heartbeat;
 use super::scene::Scene;
-use crate::trickle::seeded;
 
 const SIZES: Sizes = [32 * 1024; 2];
 

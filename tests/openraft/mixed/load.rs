@@ -5,12 +5,12 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
 use cluster_quic::Peer;
+use kit::Random;
+use kit::trickle::trickle;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::scene::{Arrivals, STALL, Scene, exchange, target, tell};
-use crate::random::Random;
-use crate::trickle::trickle;
 
 /// The smallest and the largest size of a message, in bytes.
 pub(super) type Sizes = [u64; 2];

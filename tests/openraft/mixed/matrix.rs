@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use kit::Random;
+use kit::trickle::seeded;
 use tokio::time::sleep;
 
 use self::Victim::{Call, Echo, Gossip, Heartbeat, OtherPeer, Tell, Transfer};
@@ -9,8 +11,6 @@ use super::load::{LARGE, Load, TINY};
 use super::probe::{LOST, Probe, heartbeat};
 use super::scene::{PROMPT, Scene};
 use crate::cluster::config;
-use crate::random::Random;
-use crate::trickle::seeded;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Victim {

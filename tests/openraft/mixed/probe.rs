@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use cluster_quic::Peer;
+use kit::Random;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::scene::{PROBE, Scene, exchange, target, tell};
-use crate::random::Random;
 
 /// The delay that stands for a message that failed, or had not arrived by then.
 pub(super) const LOST: Duration = Duration::from_secs(1);

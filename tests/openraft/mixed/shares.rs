@@ -3,6 +3,8 @@
 use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
+use kit::Random;
+use kit::trickle::seeded;
 use tokio::time::sleep;
 
 use super::load::LARGE;
@@ -10,8 +12,6 @@ use super::load::Load::{self, MeasuredStream, Requests, Responses, Streams, Tell
 use super::probe::Probe;
 use super::scene::{Arrivals, PROMPT, Scene};
 use crate::cluster::config;
-use crate::random::Random;
-use crate::trickle::seeded;
 
 async fn loaded(loads: &[Load], random: &mut Random) -> Scene {
     let scene = Scene::new(20, config()).await;

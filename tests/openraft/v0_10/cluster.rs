@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use cluster_quic::ClusterTransport;
 use cluster_quic::openraft_0_10::{serve, stop_serving};
+use kit::percentile;
 use openraft_0_10::raft::AppendEntriesRequest;
 use openraft_0_10::{BasicNode, RaftNetworkV2, Vote};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::{Data, Node, RTT, client, option, uplink};
-use crate::percentile::percentile;
 use crate::world::World;
 
 /// Returns the leader, a follower, and the transport of a third voter that has not started.

@@ -4,14 +4,14 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_quic::{CallError, Peer};
+use kit::Random;
+use kit::seeds::{over_seeds, simulate};
 use tokio::sync::Barrier;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::{MS, SECS};
 use crate::network::Pipe;
-use crate::random::Random;
-use crate::seeds::{over_seeds, simulate};
 use crate::world::World;
 
 const CALLS: usize = 100;

@@ -5,16 +5,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use cluster_quic::{Event, Peer};
+use kit::ed25519::{Ca, Certificate, Claims, HOST};
+use kit::seeds::simulate;
 use quinn::{Connection, ConnectionError, Endpoint, TransportConfig, VarInt};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::strangers::hello;
 use super::{MS, SECS};
-use crate::identity::{Ca, Certificate, Claims, HOST};
 use crate::network::Pipe;
 use crate::raw::{self, ALPN, Hello};
-use crate::seeds::simulate;
 use crate::sink::{Record, TARGETS, tell};
 use crate::world::{World, socket_address};
 

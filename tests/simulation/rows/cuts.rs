@@ -1,14 +1,14 @@
 //! Row 13: the connection ends after any packet or byte of a small exchange.
 
+use kit::Random;
+use kit::ed25519::{Ca, Certificate, Claims};
+use kit::seeds::{over_seeds, simulate};
 use tokio::time::sleep;
 
 use super::strangers::{hello, lone};
 use super::{MS, SECS, defaults};
-use crate::identity::{Ca, Certificate, Claims};
 use crate::network::{Network, Pipe, PipeId};
-use crate::random::Random;
 use crate::raw::{self, ALPN, Hello};
-use crate::seeds::{over_seeds, simulate};
 use crate::sink::{Record, tell};
 use crate::world::{World, socket_address};
 

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use kit::seeds::{over_seeds, simulate};
+
 use super::{SECS, associated, defaults, pair, talk};
 use crate::network::Pipe;
-use crate::seeds::{over_seeds, simulate};
 use crate::world::World;
 
 fn lossy(loss: f64) -> Pipe {

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use cluster_quic::{AssociationError, LostReason};
+use kit::ed25519::Ca;
+use kit::seeds::{over_seeds, simulate};
 use tokio::time::{Instant, sleep};
 
 use super::{MS, SECS, associated, defaults, pair};
-use crate::identity::Ca;
 use crate::network::Pipe;
-use crate::seeds::{over_seeds, simulate};
 use crate::world::World;
 
 /// Kills node 1 under load, and starts it again after `away`. Returns how long node 0 took to notice, the reason

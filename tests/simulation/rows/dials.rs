@@ -2,13 +2,13 @@
 
 use super::strangers::{hello, lone};
 use super::{MS, SECS, pair};
-use crate::identity::{Ca, Claims};
 use crate::network::Pipe;
-use crate::random::Random;
 use crate::raw::{self, ALPN, Hello};
-use crate::seeds::{over_seeds, simulate};
 use crate::world::{World, socket_address};
 use cluster_quic::ConfigBuilder;
+use kit::Random;
+use kit::ed25519::{Ca, Claims};
+use kit::seeds::{over_seeds, simulate};
 use tokio::time::{Instant, sleep};
 
 /// Lets both nodes dial within 30 ms of each other. Returns the number of associations on each side.

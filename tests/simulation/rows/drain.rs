@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_quic::{ClusterTransport, Config, CustomSocket, Runtime, ShutdownReport, gossip_inbox};
+use kit::ed25519::{Ca, HOST};
+use kit::seeds::simulate;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::strangers::lone;
 use super::{MS, SECS, associated, pair};
-use crate::identity::{Ca, HOST};
 use crate::network::Pipe;
-use crate::seeds::simulate;
 use crate::sink::Sink;
 use crate::world::{World, socket_address};
 

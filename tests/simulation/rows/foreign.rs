@@ -2,14 +2,14 @@
 //! wrong. What is not wrong it tolerates.
 
 use cluster_quic::{AssociationError, Event, Events};
+use kit::ed25519::{Ca, Claims};
+use kit::seeds::simulate;
 use quinn::{Connection, ConnectionError, Endpoint, TransportConfig};
 use tokio::time::{sleep, timeout};
 
 use super::strangers::{hello, lone};
 use super::{IDLE, MS, SECS};
-use crate::identity::{Ca, Claims};
 use crate::raw::{self, ALPN, Hello};
-use crate::seeds::simulate;
 use crate::sink::{Record, tell};
 use crate::world::{World, socket_address};
 

@@ -1,14 +1,14 @@
 //! A peer that speaks an invented later version of the protocol, with things that this version does not know.
 
 use cluster_quic::Event;
+use kit::ed25519::{Ca, Claims};
+use kit::seeds::simulate;
 use quinn::{ConnectionError, RecvStream};
 use tokio::time::timeout;
 
 use super::SECS;
 use super::strangers::{hello, lone};
-use crate::identity::{Ca, Claims};
 use crate::raw::{self, ALPN, Hello, TELL, framed};
-use crate::seeds::simulate;
 use crate::sink::{Record, tell};
 use crate::world::{World, socket_address};
 

@@ -1,13 +1,13 @@
 //! Row 25: a long run with a mixture of all faults.
 
 use cluster_quic::Runtime;
+use kit::seeds::{minutes, simulate};
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::SECS;
 use crate::runner::{self, Outcome};
 use crate::schedule::Schedule;
-use crate::seeds::{minutes, simulate};
 
 const NODES: usize = 3;
 

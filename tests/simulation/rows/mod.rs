@@ -24,10 +24,10 @@ mod streams;
 use std::time::Duration;
 
 use cluster_quic::ConfigBuilder;
+use kit::percentile;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::network::Pipe;
-use crate::percentile::percentile;
 use crate::world::World;
 
 pub(crate) const MS: fn(u64) -> Duration = Duration::from_millis;

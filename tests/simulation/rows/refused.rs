@@ -1,13 +1,13 @@
 //! Row 19, a member that says that another connection replaces this one, but never makes it.
 
 use cluster_quic::{AssociationError, Event, Events, Incarnation};
+use kit::ed25519::{Ca, Claims};
+use kit::seeds::simulate;
 use tokio::time::timeout;
 
 use super::strangers::{hello, lone};
 use super::{MS, SECS};
-use crate::identity::{Ca, Claims};
 use crate::raw::{self, ALPN, Hello};
-use crate::seeds::simulate;
 use crate::world::socket_address;
 
 async fn next(events: &mut Events) -> Event {

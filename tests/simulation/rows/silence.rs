@@ -7,15 +7,15 @@ use cluster_quic::{
     AssociationError, ClusterTransport, Config, ConfigBuilder, CustomSocket, Event, LostReason,
     Runtime, gossip_inbox,
 };
+use kit::ed25519::{Ca, Claims, HOST};
+use kit::seeds::simulate;
 use quinn::{Connection, Endpoint};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::strangers::{hello, lone};
 use super::{MS, SECS, associated, pair};
-use crate::identity::{Ca, Claims, HOST};
 use crate::network::Pipe;
 use crate::raw::{self, ALPN, Hello};
-use crate::seeds::simulate;
 use crate::sink::{Record, Sink, TARGETS, tell};
 use crate::world::{World, socket_address};
 

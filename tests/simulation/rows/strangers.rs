@@ -4,14 +4,14 @@
 use std::time::Duration;
 
 use cluster_quic::{AssociationError, CertificateProblem, Event, Events, Side};
+use kit::ed25519::{Ca, Certificate, Claims, HOST};
+use kit::seeds::simulate;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{MS, SECS, associated, defaults, pair};
-use crate::identity::{Ca, Certificate, Claims, HOST};
 use crate::network::Pipe;
 use crate::raw::{self, ALPN, Hello};
-use crate::seeds::simulate;
 use crate::sink::{Record, tell};
 use crate::world::{World, socket_address};
 

@@ -5,14 +5,14 @@ use std::io;
 use std::sync::{Arc, Mutex};
 
 use cluster_quic::{ByteStream, StreamError};
+use kit::Random;
+use kit::seeds::{over_seeds, simulate};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::{MS, SECS};
 use crate::network::Pipe;
-use crate::random::Random;
-use crate::seeds::{over_seeds, simulate};
 use crate::world::World;
 
 const STREAMS: usize = 40;

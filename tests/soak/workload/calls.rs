@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::try_join_all;
 use futures_util::{FutureExt, StreamExt, stream};
+use kit::Random;
 use serde_bytes::ByteBuf;
 use tokio::task::unconstrained;
 use tokio::time::timeout;
@@ -15,7 +16,6 @@ use crate::handlers::{CALL, CALL_BYTES, METHOD};
 use crate::member::Context;
 use crate::operation::{Failure, Kind, Operation, ensure};
 use crate::payload::{Request, size, size_between};
-use crate::random::Random;
 
 /// The library's default.
 pub(crate) const DEADLINE: Duration = Duration::from_secs(10);

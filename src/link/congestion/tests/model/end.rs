@@ -3,7 +3,8 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::super::percentile::percentile;
+use kit::percentile;
+
 use super::super::pipe::Stalls;
 use super::{MAX_ACK_DELAY, MTU, Mark};
 

@@ -14,7 +14,7 @@ const STYLE: &str = include_str!("style.css");
 
 /// What a benchmark has measured.
 #[derive(Debug)]
-pub(crate) struct Report {
+pub struct Report {
     name: String,
     title: String,
     command: String,
@@ -27,24 +27,24 @@ pub(crate) struct Report {
 
 /// A heading, and what is below it.
 #[derive(Debug)]
-pub(crate) struct Section {
+pub struct Section {
     heading: String,
     body: String,
 }
 
 impl Section {
     /// A chart, as the functions of [`chart`](super::chart) return it.
-    pub(crate) fn chart(&mut self, svg: impl AsRef<str>) -> &mut Self {
+    pub fn chart(&mut self, svg: impl AsRef<str>) -> &mut Self {
         let _ = writeln!(self.body, "<figure class=\"scroll\">{}</figure>", svg.as_ref());
         self
     }
 
-    pub(crate) fn table(&mut self, table: Table) -> &mut Self {
+    pub fn table(&mut self, table: Table) -> &mut Self {
         self.body.push_str(&table.html());
         self
     }
 
-    pub(crate) fn text(&mut self, text: impl AsRef<str>) -> &mut Self {
+    pub fn text(&mut self, text: impl AsRef<str>) -> &mut Self {
         self.body.push_str(&paragraphs(text.as_ref()));
         self
     }
@@ -53,7 +53,7 @@ impl Section {
 impl Report {
     /// To be called before anything is measured: it notes the time, and what the source is by then. `name`
     /// is the benchmark's for cargo, and of the files.
-    pub(crate) fn new(name: impl Into<String>, title: impl Into<String>) -> Self {
+    pub fn new(name: impl Into<String>, title: impl Into<String>) -> Self {
         let name = name.into();
         let facts = facts::gather().into_iter().map(|(name, value)| (name.into(), value));
         Self {
@@ -69,43 +69,39 @@ impl Report {
     }
 
     /// How cargo is called, if not by `cargo bench --bench NAME`; the arguments of this process are added.
-    pub(crate) fn command(&mut self, prefix: &str) -> &mut Self {
+    pub fn command(&mut self, prefix: &str) -> &mut Self {
         self.command = facts::command(prefix);
         self
     }
 
     /// One more line at the page's top, such as a version of what is compared with.
-    pub(crate) fn fact(&mut self, name: impl Into<String>, value: impl Into<String>) -> &mut Self {
+    pub fn fact(&mut self, name: impl Into<String>, value: impl Into<String>) -> &mut Self {
         self.facts.push((name.into(), value.into()));
         self
     }
 
-    pub(crate) fn figure(&mut self, figure: Figure) -> &mut Self {
+    pub fn figure(&mut self, figure: Figure) -> &mut Self {
         self.figures.push(figure);
         self
     }
 
-    pub(crate) fn figures(&mut self, figures: impl IntoIterator<Item = Figure>) -> &mut Self {
+    pub fn figures(&mut self, figures: impl IntoIterator<Item = Figure>) -> &mut Self {
         self.figures.extend(figures);
         self
     }
 
-    pub(crate) fn all_figures(&self) -> &[Figure] {
+    pub fn all_figures(&self) -> &[Figure] {
         &self.figures
     }
 
-    pub(crate) fn section(
-        &mut self,
-        heading: impl Into<String>,
-        text: impl AsRef<str>,
-    ) -> &mut Section {
+    pub fn section(&mut self, heading: impl Into<String>, text: impl AsRef<str>) -> &mut Section {
         let section = Section { heading: heading.into(), body: paragraphs(text.as_ref()) };
         self.sections.push(section);
         let last = self.sections.len() - 1;
         &mut self.sections[last]
     }
 
-    pub(crate) fn html(&self) -> String {
+    pub fn html(&self) -> String {
         let title = escape(&self.title);
         let mut out = format!(
             "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n\
@@ -135,7 +131,7 @@ impl Report {
     }
 
     /// Writes `bench/NAME.json` and `bench/NAME.html` in cargo's target directory.
-    pub(crate) fn write(&self) -> std::io::Result<Written> {
+    pub fn write(&self) -> std::io::Result<Written> {
         output::write(&self.name, &json(&self.figures)?, &self.html())
     }
 }

@@ -1,10 +1,6 @@
 //! What the benchmarks share to tell what they measured: figures as JSON, a page with charts, lines and
 //! tables on the console.
 //!
-//! A benchmark includes it with `#[path = "../report/mod.rs"] mod report;`. It knows nothing of the crate,
-//! so that benchmarks of other transports can include it too; it needs `serde` (with `derive`),
-//! `serde_json`, `comfy-table`, `plotters` and `time`.
-//!
 //! ```text
 //! let mut report = Report::new("isolation", "Gossip beside a backlog of tells");
 //! report.figure(Figure::new("quic/10MB", "delay p99", "ms", 1.4).against("tcp/10MB", 0.01));
@@ -20,21 +16,19 @@
 //! let written = report.write()?; // target/bench/isolation.json, target/bench/isolation.html
 //! ```
 
-#![allow(dead_code, unused_imports, reason = "no benchmark uses every kind of chart and helper")]
-
-pub(crate) mod chart;
+pub mod chart;
 mod console;
-mod facts;
+pub mod facts;
 mod figure;
 mod html;
 mod output;
 mod page;
 mod statistics;
 
-pub(crate) use chart::{Axis, Bar, Bars, Plot, Series, Unit};
-pub(crate) use console::progress;
-pub(crate) use figure::{Figure, json};
-pub(crate) use html::{Table, escape, list};
-pub(crate) use output::Written;
-pub(crate) use page::{Report, Section};
-pub(crate) use statistics::{grouped, median, percentile};
+pub use chart::{Axis, Bar, Bars, Plot, Series, Unit};
+pub use console::progress;
+pub use figure::{Figure, json};
+pub use html::{Table, escape, list};
+pub use output::Written;
+pub use page::{Report, Section};
+pub use statistics::{grouped, median, percentile};

@@ -2,7 +2,7 @@
 
 use hdrhistogram::Histogram;
 
-pub(crate) fn median(mut values: Vec<f64>) -> f64 {
+pub fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     match values.len() {
         0 => 0.0,
@@ -12,7 +12,7 @@ pub(crate) fn median(mut values: Vec<f64>) -> f64 {
 }
 
 /// The value that `percent` of `values` do not exceed, rounded up to four significant digits; NaN if there are none.
-pub(crate) fn percentile(values: &[f64], percent: f64) -> f64 {
+pub fn percentile(values: &[f64], percent: f64) -> f64 {
     const SCALE: f64 = 1e9;
     let mut histogram = Histogram::<u32>::new(4).expect("a valid precision");
     for value in values {
@@ -22,7 +22,7 @@ pub(crate) fn percentile(values: &[f64], percent: f64) -> f64 {
 }
 
 /// `1234567` as `1 234 567`.
-pub(crate) fn grouped(value: f64) -> String {
+pub fn grouped(value: f64) -> String {
     let text = format!("{value:.0}");
     let (sign, digits) = text.strip_prefix('-').map_or(("", &*text), |digits| ("-", digits));
     let mut out = String::from(sign);

@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 
 /// The files of a report.
 #[derive(Debug)]
-pub(crate) struct Written {
-    pub(crate) json: PathBuf,
-    pub(crate) html: PathBuf,
+pub struct Written {
+    pub json: PathBuf,
+    pub html: PathBuf,
 }
 
 pub(super) fn write(name: &str, json: &str, html: &str) -> std::io::Result<Written> {

@@ -2,7 +2,7 @@
 
 /// Of points that are in the same column of `width`, one behind the other, only the first, the lowest, the
 /// highest and the last, in their order: what is drawn is the same, extremes included.
-pub(crate) fn decimate(points: &[(f64, f64)], width: f64) -> Vec<(f64, f64)> {
+pub fn decimate(points: &[(f64, f64)], width: f64) -> Vec<(f64, f64)> {
     let column = |point: &(f64, f64)| (point.0 / width).floor();
     let mut kept = Vec::new();
     for run in points.chunk_by(|a, b| column(a) == column(b)) {

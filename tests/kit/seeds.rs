@@ -10,7 +10,7 @@ use crate::watchdog::Watchdog;
 
 /// Runs a test on a runtime of its own with a paused clock, which jumps to the next timer when no task has
 /// anything to do. Fails if a task has panicked, because tokio does not report that.
-pub(crate) fn simulate<T>(run: impl AsyncFnOnce() -> T) -> T {
+pub fn simulate<T>(run: impl AsyncFnOnce() -> T) -> T {
     name_seeds();
     let panics = Arc::<AtomicU64>::default();
     let before = PANICS.replace(Some(Arc::clone(&panics)));
@@ -57,12 +57,12 @@ fn number(name: &str) -> Option<u64> {
 }
 
 /// The only seed to run, if the environment names one.
-pub(crate) fn only() -> Option<u64> {
+pub fn only() -> Option<u64> {
     number("CLUSTER_QUIC_SEED")
 }
 
 /// How many simulated minutes a long run takes: `usual`, unless the environment names another number.
-pub(crate) fn minutes(usual: u64) -> u64 {
+pub fn minutes(usual: u64) -> u64 {
     number("CLUSTER_QUIC_MINUTES").unwrap_or(usual)
 }
 
@@ -76,7 +76,7 @@ fn chosen(count: u64) -> std::ops::Range<u64> {
 
 /// Runs `count` seeds, or those that the environment names, on two threads. Panics with the seeds that failed.
 /// `describe` returns the text to print for a failed seed.
-pub(crate) fn over_seeds<T: Send>(
+pub fn over_seeds<T: Send>(
     test: &str,
     count: u64,
     run: impl Fn(u64) -> T + Sync,

@@ -4,17 +4,17 @@ use serde::Serialize;
 
 /// One object of the JSON.
 #[derive(Debug, Clone)]
-pub(crate) struct Figure {
-    pub(crate) case: String,
-    pub(crate) metric: String,
-    pub(crate) unit: String,
-    pub(crate) value: f64,
+pub struct Figure {
+    pub case: String,
+    pub metric: String,
+    pub unit: String,
+    pub value: f64,
     /// The case that it is compared with, and how many times that one's value it is.
-    pub(crate) against: Option<(String, f64)>,
+    pub against: Option<(String, f64)>,
 }
 
 impl Figure {
-    pub(crate) fn new(
+    pub fn new(
         case: impl Into<String>,
         metric: impl Into<String>,
         unit: impl Into<String>,
@@ -23,7 +23,7 @@ impl Figure {
         Self { case: case.into(), metric: metric.into(), unit: unit.into(), value, against: None }
     }
 
-    pub(crate) fn against(mut self, case: impl Into<String>, ratio: f64) -> Self {
+    pub fn against(mut self, case: impl Into<String>, ratio: f64) -> Self {
         self.against = Some((case.into(), ratio));
         self
     }
@@ -43,7 +43,7 @@ struct Object<'a> {
 }
 
 /// An array with a line for each figure, so that two runs can be compared with `diff`.
-pub(crate) fn json(figures: &[Figure]) -> serde_json::Result<String> {
+pub fn json(figures: &[Figure]) -> serde_json::Result<String> {
     let mut lines = Vec::new();
     for Figure { case, metric, unit, value, against } in figures {
         let (against, ratio) = match against {

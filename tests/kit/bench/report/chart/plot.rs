@@ -9,51 +9,51 @@ use super::unit::Unit;
 
 /// What a chart with two axes has beside its series.
 #[derive(Debug, Clone)]
-pub(crate) struct Plot {
+pub struct Plot {
     title: String,
     x: Axis,
     y: Axis,
 }
 
 impl Plot {
-    pub(crate) fn new(title: impl Into<String>, x: Axis, y: Axis) -> Self {
+    pub fn new(title: impl Into<String>, x: Axis, y: Axis) -> Self {
         Self { title: title.into(), x, y }
     }
 }
 
 /// Values under a name: points `(x, y)` for [`lines`] and [`points`], samples for [`distribution`].
 #[derive(Debug, Clone)]
-pub(crate) struct Series<T> {
+pub struct Series<T> {
     name: String,
     values: Vec<T>,
     colour: Option<usize>,
 }
 
 impl<T> Series<T> {
-    pub(crate) fn new(name: impl Into<String>, values: Vec<T>) -> Self {
+    pub fn new(name: impl Into<String>, values: Vec<T>) -> Self {
         Self { name: name.into(), values, colour: None }
     }
 
     /// The colour, counted from 0. By default it is the place among the series:
     /// to be given where a chart has not all of those that others on the page have.
-    pub(crate) fn colour(mut self, colour: usize) -> Self {
+    pub fn colour(mut self, colour: usize) -> Self {
         self.colour = Some(colour);
         self
     }
 }
 
 /// Joins the points in their order. One that is not finite is a gap.
-pub(crate) fn lines(plot: &Plot, series: &[Series<(f64, f64)>]) -> String {
+pub fn lines(plot: &Plot, series: &[Series<(f64, f64)>]) -> String {
     draw(plot, series, false)
 }
 
 /// Like [`lines`], with a dot at each point.
-pub(crate) fn points(plot: &Plot, series: &[Series<(f64, f64)>]) -> String {
+pub fn points(plot: &Plot, series: &[Series<(f64, f64)>]) -> String {
     draw(plot, series, true)
 }
 
 /// The share of samples at or above each value of `axis`, down to one in a thousand.
-pub(crate) fn distribution(title: &str, axis: Axis, series: &[Series<f64>]) -> String {
+pub fn distribution(title: &str, axis: Axis, series: &[Series<f64>]) -> String {
     let steps = series.iter().map(|Series { name, values, colour }| {
         let mut sorted: Vec<_> = values.iter().copied().filter(|v| v.is_finite()).collect();
         sorted.sort_by(f64::total_cmp);

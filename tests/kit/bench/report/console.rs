@@ -14,7 +14,7 @@ const LOGGED: Duration = Duration::from_secs(5);
 
 /// Shows what is being done: in one line that is always replaced on a terminal, as a line every few
 /// seconds in a log. The empty text clears the terminal's line.
-pub(crate) fn progress(text: &str) {
+pub fn progress(text: &str) {
     static LAST: Mutex<Option<Instant>> = Mutex::new(None);
     let mut out = std::io::stderr();
     if out.is_terminal() {

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use super::figure::Figure;
 
 /// Text as it must stand in HTML and SVG, in an attribute too.
-pub(crate) fn escape(text: &str) -> String {
+pub fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for c in text.chars() {
         match c {
@@ -37,22 +37,22 @@ pub(super) fn paragraphs(text: &str) -> String {
 
 /// The first column names a row; the others are set to the right if they begin like numbers.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Table {
-    pub(crate) headers: Vec<String>,
-    pub(crate) rows: Vec<Vec<String>>,
+pub struct Table {
+    pub headers: Vec<String>,
+    pub rows: Vec<Vec<String>>,
 }
 
 impl Table {
-    pub(crate) fn new<T: Into<String>>(headers: impl IntoIterator<Item = T>) -> Self {
+    pub fn new<T: Into<String>>(headers: impl IntoIterator<Item = T>) -> Self {
         Self { headers: headers.into_iter().map(Into::into).collect(), rows: Vec::new() }
     }
 
-    pub(crate) fn row<T: Into<String>>(mut self, cells: impl IntoIterator<Item = T>) -> Self {
+    pub fn row<T: Into<String>>(mut self, cells: impl IntoIterator<Item = T>) -> Self {
         self.push(cells);
         self
     }
 
-    pub(crate) fn push<T: Into<String>>(&mut self, cells: impl IntoIterator<Item = T>) {
+    pub fn push<T: Into<String>>(&mut self, cells: impl IntoIterator<Item = T>) {
         self.rows.push(cells.into_iter().map(Into::into).collect());
     }
 
@@ -95,7 +95,7 @@ impl Table {
 }
 
 /// All figures, as the JSON has them.
-pub(crate) fn list(figures: &[Figure]) -> Table {
+pub fn list(figures: &[Figure]) -> Table {
     let table = Table::new(["case", "metric", "value", "unit", "ratio", "against"]);
     figures.iter().fold(table, |table, figure| {
         let (against, ratio) = match &figure.against {

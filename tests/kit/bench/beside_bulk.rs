@@ -1,5 +1,5 @@
 //! Small tells while another target of the same node gets 16 MiB tells: how long they take, in the bulk's
-//! lane and in another. Two benchmarks measure it; each brings its `Error`.
+//! lane and in another.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -12,7 +12,8 @@ use cluster_quic::{
 };
 use tokio::time::{MissedTickBehavior, interval};
 
-use crate::Error;
+use super::Error;
+use super::counter::target_path;
 
 /// How often a small tell is sent.
 const PROBE: Duration = Duration::from_millis(2);
@@ -21,15 +22,11 @@ const PROBE: Duration = Duration::from_millis(2);
 const TARGETS: usize = 64;
 
 /// The one-way delays of the small tells, in seconds, in order of size.
-pub(crate) struct Delays {
+pub struct Delays {
     /// In another lane than the bulk's; none if there is but one.
-    pub(crate) other: Vec<f64>,
+    pub other: Vec<f64>,
     /// In the bulk's lane.
-    pub(crate) same: Vec<f64>,
-}
-
-fn target_path(target: usize) -> String {
-    format!("/user/target-{target:02}")
+    pub same: Vec<f64>,
 }
 
 /// Notes how old a small tell is, by the target it is for.
@@ -48,7 +45,7 @@ impl RemoteMessageSink for DelaySink {
 }
 
 /// Measures for `time`, after a quarter of it.
-pub(crate) async fn delays(ca: &DevCa, config: &Config, time: Duration) -> Result<Delays, Error> {
+pub async fn delays(ca: &DevCa, config: &Config, time: Duration) -> Result<Delays, Error> {
     let identity = ca.identity(&["127.0.0.1"])?;
     let bind = || ClusterTransport::bind(config.clone(), &identity);
     let (from, to) = (bind()?, bind()?);

@@ -1,10 +1,7 @@
 //! What the benchmarks share to report: its pure functions.
 
-#[path = "mod.rs"]
-mod report;
-
-use crate::report::chart::{self, decimate};
-use crate::report::{
+use kit::bench::report::chart::{self, decimate};
+use kit::bench::report::{
     Axis, Bar, Bars, Figure, Plot, Report, Series, Table, Unit, escape, grouped, json, median,
     percentile,
 };

@@ -14,21 +14,21 @@ use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use time::{Duration, OffsetDateTime};
 
 /// The host of all simulated nodes.
-pub(crate) const HOST: &str = "127.0.0.1";
+pub const HOST: &str = "127.0.0.1";
 
 /// A certificate authority.
-pub(crate) struct Ca {
+pub struct Ca {
     issuer: Issuer<'static, KeyPair>,
-    pub(crate) pem: String,
+    pub pem: String,
 }
 
 /// The contents of a certificate. The default is a valid one.
 #[derive(Debug, Clone)]
-pub(crate) struct Claims {
-    pub(crate) name: &'static str,
+pub struct Claims {
+    pub name: &'static str,
     /// The first and last day on which it is valid, in days from now.
-    pub(crate) valid: (i64, i64),
-    pub(crate) usages: Vec<ExtendedKeyUsagePurpose>,
+    pub valid: (i64, i64),
+    pub usages: Vec<ExtendedKeyUsagePurpose>,
 }
 
 impl Default for Claims {
@@ -39,13 +39,13 @@ impl Default for Claims {
 }
 
 /// A certificate and its key, both PEM.
-pub(crate) struct Certificate {
-    pub(crate) chain: String,
-    pub(crate) key: String,
+pub struct Certificate {
+    pub chain: String,
+    pub key: String,
 }
 
 impl Ca {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         let key = KeyPair::generate_for(&PKCS_ED25519).unwrap();
         let mut params = CertificateParams::default();
         // Give each CA another name. If they had the same name, a certificate of the wrong CA would be reported as
@@ -59,7 +59,7 @@ impl Ca {
         Self { issuer: Issuer::new(params, key), pem }
     }
 
-    pub(crate) fn issue(&self, claims: &Claims) -> Certificate {
+    pub fn issue(&self, claims: &Claims) -> Certificate {
         let key = KeyPair::generate_for(&PKCS_ED25519).unwrap();
         let mut params = CertificateParams::new(vec![claims.name.to_owned()]).unwrap();
         let now = OffsetDateTime::now_utc();
@@ -71,18 +71,18 @@ impl Ca {
         Certificate { chain, key: key.serialize_pem() }
     }
 
-    pub(crate) fn identity(&self) -> Identity {
+    pub fn identity(&self) -> Identity {
         let Certificate { chain, key } = self.issue(&Claims::default());
         Identity::from_pem(chain.as_bytes(), key.as_bytes(), self.pem.as_bytes()).unwrap()
     }
 
-    pub(crate) fn root(&self) -> CertificateDer<'static> {
+    pub fn root(&self) -> CertificateDer<'static> {
         CertificateDer::from_pem_slice(self.pem.as_bytes()).unwrap()
     }
 }
 
 impl Certificate {
-    pub(crate) fn der(&self) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
+    pub fn der(&self) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
         let chain = CertificateDer::pem_slice_iter(self.chain.as_bytes());
         let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).unwrap();
         (chain.map(Result::unwrap).collect(), key)
@@ -90,7 +90,7 @@ impl Certificate {
 }
 
 /// The identity that nodes have by default.
-pub(crate) fn identity() -> &'static Identity {
+pub fn identity() -> &'static Identity {
     static IDENTITY: OnceLock<Identity> = OnceLock::new();
     IDENTITY.get_or_init(|| Ca::new().identity())
 }

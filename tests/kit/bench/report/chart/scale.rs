@@ -6,7 +6,7 @@ use super::unit::Unit;
 
 /// Of a chart: its name, what the values are, and marks at values that matter.
 #[derive(Debug, Clone)]
-pub(crate) struct Axis {
+pub struct Axis {
     pub(super) label: String,
     pub(super) unit: Unit,
     pub(super) log: bool,
@@ -16,23 +16,23 @@ pub(crate) struct Axis {
 
 impl Axis {
     /// From zero, or from the least value if that is negative.
-    pub(crate) fn linear(label: impl Into<String>, unit: Unit) -> Self {
+    pub fn linear(label: impl Into<String>, unit: Unit) -> Self {
         Self { label: label.into(), unit, log: false, marks: Vec::new(), range: None }
     }
 
     /// What is not positive is drawn at the least value that the axis has.
-    pub(crate) fn log(label: impl Into<String>, unit: Unit) -> Self {
+    pub fn log(label: impl Into<String>, unit: Unit) -> Self {
         Self { log: true, ..Self::linear(label, unit) }
     }
 
     /// A labelled line across the chart: a target, or the delay that the network itself has.
-    pub(crate) fn mark(mut self, value: f64, label: impl Into<String>) -> Self {
+    pub fn mark(mut self, value: f64, label: impl Into<String>) -> Self {
         self.marks.push((value, label.into()));
         self
     }
 
     /// These bounds, instead of those of the data; what is outside is drawn at them.
-    pub(crate) fn range(mut self, least: f64, most: f64) -> Self {
+    pub fn range(mut self, least: f64, most: f64) -> Self {
         self.range = Some((least, most));
         self
     }

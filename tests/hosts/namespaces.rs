@@ -5,7 +5,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::Command;
 use std::time::Duration;
 
-use crate::hosts::{Lan, ipv4};
+use kit::hosts::{Lan, ipv4};
 
 #[test]
 fn firewall_and_mtu_drop_packets() {

@@ -9,14 +9,14 @@ const STEPS: u32 = 60;
 const STEP: Duration = Duration::from_secs(1);
 
 /// Ends the process with a message, unless it is dropped in time. A single thread that hangs cannot be ended.
-pub(crate) struct Watchdog {
+pub struct Watchdog {
     /// Dropped with the test.
     _alive: Sender<()>,
 }
 
 impl Watchdog {
     /// Starts the watchdog. It prints `what` if the test hangs.
-    pub(crate) fn set(what: impl Into<String>) -> Self {
+    pub fn set(what: impl Into<String>) -> Self {
         let what = what.into();
         let (alive, over) = channel::<()>();
         std::thread::spawn(move || {

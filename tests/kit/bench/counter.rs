@@ -9,7 +9,7 @@ use tokio::time::timeout;
 use crate::process;
 
 /// The most targets of one round.
-pub(crate) const MAX_TARGETS: usize = 64;
+pub const MAX_TARGETS: usize = 64;
 
 /// How many tells can come, over all targets, without waking a sender that keeps to a window: less
 /// than the smallest window, lest it waits for ever.
@@ -19,37 +19,37 @@ const UNNOTICED: usize = 256;
 const MAX_PACE: u64 = 64;
 
 /// A round without any progress for so long is given up.
-pub(crate) const STALLED: Duration = Duration::from_secs(10);
+pub const STALLED: Duration = Duration::from_secs(10);
 
 /// What a round sends. Tell `i` goes to target `i % targets`, which is for sender `target % senders`.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Load {
-    pub(crate) tells: u64,
-    pub(crate) payload: usize,
-    pub(crate) targets: usize,
-    pub(crate) senders: usize,
+pub struct Load {
+    pub tells: u64,
+    pub payload: usize,
+    pub targets: usize,
+    pub senders: usize,
 }
 
 impl Load {
     /// One sender, one target.
-    pub(crate) fn simple(tells: u64, payload: usize) -> Self {
+    pub fn simple(tells: u64, payload: usize) -> Self {
         Self { tells, payload, targets: 1, senders: 1 }
     }
 }
 
 /// What arrived of it.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Outcome {
-    pub(crate) took: Duration,
+pub struct Outcome {
+    pub took: Duration,
     /// CPU time of the whole process meanwhile, where the system tells.
-    pub(crate) cpu: Option<Duration>,
-    pub(crate) tells: u64,
-    pub(crate) bytes: u64,
-    pub(crate) inversions: u64,
-    pub(crate) lost: u64,
+    pub cpu: Option<Duration>,
+    pub tells: u64,
+    pub bytes: u64,
+    pub inversions: u64,
+    pub lost: u64,
 }
 
-pub(crate) struct Counter {
+pub struct Counter {
     epoch: Instant,
     targets: [Target; MAX_TARGETS],
     /// Targets that still miss tells.
@@ -64,7 +64,7 @@ pub(crate) struct Counter {
 
 /// When a round began.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Begun {
+pub struct Begun {
     at: u64,
     cpu: Option<Duration>,
 }
@@ -83,12 +83,12 @@ struct Target {
 }
 
 /// A target's path; its number is read off the end.
-pub(crate) fn target_path(target: usize) -> String {
+pub fn target_path(target: usize) -> String {
     format!("/user/target-{target:02}")
 }
 
 impl Counter {
-    pub(crate) fn new() -> Self {
+    pub fn new() -> Self {
         Self {
             epoch: Instant::now(),
             targets: std::array::from_fn(|_| Target::default()),
@@ -102,7 +102,7 @@ impl Counter {
 
     /// Takes one tell; every sink calls it.
     #[inline]
-    pub(crate) fn record(&self, target_path: &str, payload: &[u8]) {
+    pub fn record(&self, target_path: &str, payload: &[u8]) {
         let (Some(number), Some(sequence)) =
             (target_path.as_bytes().last_chunk::<2>(), payload.first_chunk::<8>())
         else {
@@ -132,7 +132,7 @@ impl Counter {
     }
 
     /// Forgets everything, and expects `load`.
-    pub(crate) fn begin(&self, load: Load) -> Begun {
+    pub fn begin(&self, load: Load) -> Begun {
         let targets = load.targets as u64;
         let pace = (UNNOTICED / load.targets + 1).next_power_of_two() as u64 / 2;
         self.pace.store(pace.clamp(1, MAX_PACE) - 1, Relaxed);
@@ -154,7 +154,7 @@ impl Counter {
     }
 
     /// Waits for the last tell, or until none has come for [`STALLED`].
-    pub(crate) async fn end(&self, load: Load, begun: Begun) -> Outcome {
+    pub async fn end(&self, load: Load, begun: Begun) -> Outcome {
         let mut seen = self.received(load.targets);
         while timeout(STALLED, self.done.notified()).await.is_err() {
             let received = self.received(load.targets);
@@ -180,12 +180,13 @@ impl Counter {
     }
 
     /// Waits until at most `window` of `sent` tells have not come yet.
-    pub(crate) async fn keep_window(&self, sent: u64, window: u64, targets: usize) {
+    pub async fn keep_window(&self, sent: u64, window: u64, targets: usize) {
         while sent.saturating_sub(self.received(targets)) > window {
             self.progress.notified().await;
         }
     }
 
+    #[inline]
     fn received(&self, targets: usize) -> u64 {
         self.targets[..targets].iter().map(|target| target.count.load(Relaxed)).sum()
     }

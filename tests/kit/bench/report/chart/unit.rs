@@ -2,7 +2,7 @@
 
 /// What the values of an axis are.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Unit {
+pub enum Unit {
     /// `1`, `1k`, `1M`.
     Count,
     Seconds,
@@ -18,7 +18,7 @@ pub(crate) enum Unit {
 
 impl Unit {
     /// A value with three digits that count.
-    pub(crate) fn format(self, value: f64) -> String {
+    pub fn format(self, value: f64) -> String {
         match self {
             Self::Count => scaled(value, &[(1.0, ""), (1e3, "k"), (1e6, "M"), (1e9, "G")]),
             Self::Seconds => seconds(value),

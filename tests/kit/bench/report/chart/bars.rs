@@ -6,19 +6,19 @@ use super::canvas::{FONT, colour, label, mark, svg};
 use super::scale::{Axis, Scale};
 
 #[derive(Debug, Clone)]
-pub(crate) struct Bar {
+pub struct Bar {
     name: String,
     value: f64,
     range: Option<(f64, f64)>,
 }
 
 impl Bar {
-    pub(crate) fn new(name: impl Into<String>, value: f64) -> Self {
+    pub fn new(name: impl Into<String>, value: f64) -> Self {
         Self { name: name.into(), value, range: None }
     }
 
     /// The least and the most of what `value` sums up, drawn as a line.
-    pub(crate) fn range(mut self, least: f64, most: f64) -> Self {
+    pub fn range(mut self, least: f64, most: f64) -> Self {
         self.range = Some((least, most));
         self
     }
@@ -26,25 +26,25 @@ impl Bar {
 
 /// What [`bars`] draws.
 #[derive(Debug, Clone)]
-pub(crate) struct Bars {
+pub struct Bars {
     title: String,
     axis: Axis,
     groups: Vec<(String, Vec<Bar>)>,
 }
 
 impl Bars {
-    pub(crate) fn new(title: impl Into<String>, axis: Axis) -> Self {
+    pub fn new(title: impl Into<String>, axis: Axis) -> Self {
         Self { title: title.into(), axis, groups: Vec::new() }
     }
 
-    pub(crate) fn group(mut self, name: impl Into<String>, bars: Vec<Bar>) -> Self {
+    pub fn group(mut self, name: impl Into<String>, bars: Vec<Bar>) -> Self {
         self.groups.push((name.into(), bars));
         self
     }
 }
 
 /// A name has the same colour in all groups.
-pub(crate) fn bars(chart: &Bars) -> String {
+pub fn bars(chart: &Bars) -> String {
     let Bars { title, axis, groups } = chart;
     let all = || groups.iter().flat_map(|(_, bars)| bars);
     let mut names: Vec<&str> = Vec::new();

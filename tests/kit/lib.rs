@@ -1,0 +1,35 @@
+//! What the tests and benchmarks share.
+
+#![allow(missing_docs, clippy::new_without_default, reason = "not published")]
+
+pub mod bench;
+pub mod ed25519;
+mod events;
+mod folder;
+#[cfg(target_os = "linux")]
+pub mod hosts;
+mod identity;
+pub mod keys;
+mod log;
+mod percentile;
+pub mod pki;
+mod port;
+pub mod process;
+mod random;
+#[cfg(feature = "simulation")]
+pub mod seeds;
+#[cfg(target_os = "linux")]
+pub mod site;
+pub mod trickle;
+mod until;
+mod watchdog;
+
+pub use events::event;
+pub use folder::Folder;
+pub use identity::identity;
+pub use log::Log;
+pub use percentile::percentile;
+pub use port::free_port;
+pub use random::Random;
+pub use until::{LIMIT, until};
+pub use watchdog::Watchdog;
