@@ -12,6 +12,7 @@ mod distinguished_name;
 pub(crate) mod error;
 mod expiry;
 mod failure;
+pub(crate) mod faults;
 mod issuers;
 mod key_log;
 mod load;
@@ -26,7 +27,7 @@ mod spiffe;
 #[cfg(test)]
 mod tests;
 mod trust;
-pub(crate) mod validate;
+mod validate;
 mod verifier;
 pub(crate) mod wall_clock;
 
@@ -55,7 +56,8 @@ pub use name::NameMismatch;
 pub(crate) use name::{bare_host, verify_peer_name};
 pub use peer::{Naming, PeerIdentity};
 use trust::Trust;
-pub(crate) use trust::{Certificate, ShownBy, sha256};
+pub(crate) use trust::{Certificate, sha256};
+pub(crate) use verifier::ShownBy;
 
 use crate::identity::wall_clock::WallClock;
 
@@ -273,7 +275,7 @@ impl Identity {
     pub(crate) fn load(mut files: [&mut Pem; 3], now: SystemTime) -> Result<Self, IdentityError> {
         let validate = |files: &[&mut Pem; 3]| {
             let files = files.each_ref().map(|file| Some(&**file));
-            validate::validate(files, now).map_err(validate::Faults::first)
+            validate::validate(files, now).map_err(faults::Faults::first)
         };
         let error = match validate(&files) {
             Ok(inner) => return Ok(Self::logged(inner)),

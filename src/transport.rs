@@ -2,6 +2,7 @@
 
 mod admission;
 mod end;
+mod events;
 mod handlers;
 mod loopback;
 mod memory;
@@ -9,6 +10,7 @@ pub(crate) mod renewal;
 mod runtime;
 pub(crate) mod seeds;
 mod serving;
+mod weak;
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -17,7 +19,6 @@ use std::sync::{Arc, OnceLock};
 
 use serde::Serialize;
 use tokio::runtime::Handle;
-use tokio::sync::broadcast;
 use tokio::task::coop;
 
 use crate::address::{Address, Incarnation};
@@ -26,7 +27,6 @@ use crate::context::CallContext;
 use crate::error::{
     BindError, ConfigError, FlushError, HandlerExists, HandlerId, PeerError, SendError,
 };
-use crate::event::Event;
 use crate::identity::Identity;
 use crate::link::in_process::{InProcessBackend, InProcessNetwork};
 use crate::link::quic::QuicBackend;
@@ -42,6 +42,8 @@ use crate::stats::PeerStats;
 use crate::transport::renewal::warn_of_own;
 use crate::transport::runtime::{OwnRuntime, runtime, watch_runtime};
 use crate::wire::frame::Tell;
+pub use events::Events;
+pub use weak::WeakTransport;
 
 /// A node: sends gossip and tells to other nodes, and passes what they send to your handlers.
 ///
@@ -276,7 +278,7 @@ impl ClusterTransport {
         self.0.node.incarnation
     }
 
-    /// Sets a hook that gets back each tell that was accepted and then lost. [`Event::TellsLost`] reports the
+    /// Sets a hook that gets back each tell that was accepted and then lost. [`Event::TellsLost`](crate::Event::TellsLost) reports the
     /// same losses as numbers. Tells whose handler ran and failed do not come back. Nor do unhandled ones from a peer of 0.1.1 or earlier.
     ///
     /// The hook gets one tell at a time, and the tells of one lane in order. It may block, because it runs on a
@@ -429,7 +431,7 @@ impl ClusterTransport {
         Some(Peer::new(self.0.registry.get(address)?).stats())
     }
 
-    /// How many incoming connections this node has refused. [`Event::IncomingRefused`] reports at most 64 of
+    /// How many incoming connections this node has refused. [`Event::IncomingRefused`](crate::Event::IncomingRefused) reports at most 64 of
     /// them a second.
     pub fn refused_connections(&self) -> u64 {
         self.0.node.refusals()
@@ -476,35 +478,6 @@ impl ClusterTransport {
     }
 }
 
-/// A handle that does not keep its node alive; made by [`ClusterTransport::downgrade`].
-#[derive(Clone)]
-pub struct WeakTransport(std::sync::Weak<Inner>, MadeIn, pub(crate) CallContext);
-
-impl fmt::Debug for WeakTransport {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("WeakTransport")
-    }
-}
-
-impl WeakTransport {
-    /// The transport; `None` if its last handle was dropped.
-    pub fn upgrade(&self) -> Option<ClusterTransport> {
-        self.0.upgrade().map(|inner| ClusterTransport(inner, self.1.clone()))
-    }
-}
-
-impl From<&ClusterTransport> for WeakTransport {
-    fn from(node: &ClusterTransport) -> Self {
-        node.downgrade()
-    }
-}
-
-impl From<&WeakTransport> for WeakTransport {
-    fn from(node: &WeakTransport) -> Self {
-        node.clone()
-    }
-}
-
 /// The port in in-process addresses, where it has no meaning. `advertise_port` replaces it.
 const IN_PROCESS_PORT: u16 = 1;
 
@@ -513,23 +486,5 @@ pub(crate) fn no_peer<T>(error: PeerError, message: T) -> SendError<T> {
         PeerError::ShuttingDown => SendError::ShuttingDown(message),
         #[allow(deprecated)]
         error => SendError::Peer { message, source: error.clone(), error },
-    }
-}
-
-/// A subscription to a node's events; made by [`ClusterTransport::events`].
-#[derive(Debug)]
-pub struct Events(broadcast::Receiver<Event>);
-
-impl Events {
-    /// Waits for the next event; returns `None` once the node has ended. Cancel-safe.
-    ///
-    /// A subscriber that is more than 1024 events behind gets [`Event::Missed`], and then the oldest event that
-    /// is left.
-    pub async fn recv(&mut self) -> Option<Event> {
-        match self.0.recv().await {
-            Ok(event) => Some(event),
-            Err(broadcast::error::RecvError::Lagged(events)) => Some(Event::Missed { events }),
-            Err(broadcast::error::RecvError::Closed) => None,
-        }
     }
 }

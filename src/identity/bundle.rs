@@ -1,27 +1,19 @@
-//! A CA bundle: its CAs and CRLs, and what of it has no effect.
+//! Loads a CA bundle, and finds what of it has no effect.
 
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use rustls::RootCertStore;
 use rustls::pki_types::CertificateDer;
 
 use super::crl::Crl;
 use super::load::Pem;
 use super::revocation::Revocations;
-use super::trust::Trust;
+use super::trust::{Bundle, Trust};
 use super::{IdentityError, PeerIdentity, diagnosis, iso_utc};
 use crate::text::escape;
 
 /// Further lists without effect are not reported.
 const MAX_WARNINGS: usize = 8;
-
-#[derive(Clone)]
-pub(super) struct Bundle {
-    pub(super) cas: Vec<CertificateDer<'static>>,
-    pub(super) roots: Arc<RootCertStore>,
-    pub(super) crls: Vec<Arc<Crl>>,
-}
 
 /// What is wrong with a bundle that works.
 #[derive(Debug, Clone, Default)]

@@ -1,6 +1,5 @@
 //! Reads certificates and keys from PEM, and checks them.
 
-use std::net::IpAddr;
 use std::path::Path;
 use std::time::SystemTime;
 
@@ -9,14 +8,14 @@ use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKey
 use rustls::sign::CertifiedKey;
 use rustls::{InconsistentKeys, RootCertStore};
 use x509_parser::certificate::X509Certificate;
-use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::FromDer;
 
 use super::error::IdentityError;
-use super::name::{SHORT_WILDCARD, is_short_wildcard};
+use super::faults::{Faults, Part};
+use super::name::{SHORT_WILDCARD, is_short_wildcard, names};
 use super::pem::{self, Blocks};
-use super::trust::{Certificate, ShownBy, Trust};
-use super::validate::{Faults, Part};
+use super::trust::{Certificate, Trust};
+use super::verifier::ShownBy;
 use super::{PeerIdentity, crypto_provider, diagnosis, redact};
 use crate::text::escape;
 
@@ -216,14 +215,6 @@ pub(super) fn describe(
     Ok((names, described))
 }
 
-/// The names that a certificate covers. Empty if it cannot be read.
-pub(super) fn covered_names(certificate: &CertificateDer<'_>) -> Vec<String> {
-    X509Certificate::from_der(certificate)
-        .ok()
-        .and_then(|(_, parsed)| names(&parsed).ok())
-        .unwrap_or_default()
-}
-
 /// Checks that peers will accept the node's own certificate, as far as the node can know that.
 pub(super) fn check_leaf(
     certificate: &CertificateDer<'_>,
@@ -326,29 +317,6 @@ fn parse<'a>(
         Ok(_) => Err(malformed_certificate(place, position, &"bytes follow its end")),
         Err(error) => Err(malformed_certificate(place, position, &error)),
     }
-}
-
-fn names(certificate: &X509Certificate<'_>) -> Result<Vec<String>, x509_parser::error::X509Error> {
-    let Some(extension) = certificate.subject_alternative_name()? else {
-        return Ok(Vec::new());
-    };
-    Ok(extension
-        .value
-        .general_names
-        .iter()
-        .filter_map(|name| match name {
-            GeneralName::DNSName(name) => Some(escape(name)),
-            GeneralName::IPAddress(bytes) => ip_address(bytes).map(|ip| ip.to_string()),
-            _ => None,
-        })
-        .collect())
-}
-
-fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
-    if let Ok(v4) = <[u8; 4]>::try_from(bytes) {
-        return Some(v4.into());
-    }
-    <[u8; 16]>::try_from(bytes).ok().map(IpAddr::from)
 }
 
 fn malformed_certificate(

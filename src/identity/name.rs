@@ -1,12 +1,17 @@
-//! Checks that a certificate covers a host.
+//! Reads the names in a certificate, and checks that they cover a host.
 
 use std::fmt;
+use std::net::IpAddr;
 
 use rustls::client::verify_server_name;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
+use x509_parser::certificate::X509Certificate;
+use x509_parser::error::X509Error;
+use x509_parser::extensions::GeneralName;
+use x509_parser::prelude::FromDer;
 
-use super::load::covered_names;
+use crate::text::escape;
 
 pub(super) const SHORT_WILDCARD: &str =
     "a wildcard needs two labels after it, as in *.nodes.internal";
@@ -82,6 +87,38 @@ pub(crate) fn bare_host(host: &str) -> &str {
         Some((address, _zone)) if address.contains(':') => address,
         _ => host,
     }
+}
+
+/// The names that a certificate covers. Empty if it cannot be read.
+pub(super) fn covered_names(certificate: &CertificateDer<'_>) -> Vec<String> {
+    X509Certificate::from_der(certificate)
+        .ok()
+        .and_then(|(_, parsed)| names(&parsed).ok())
+        .unwrap_or_default()
+}
+
+/// The DNS names and IP addresses among a certificate's subject alternative names.
+pub(super) fn names(certificate: &X509Certificate<'_>) -> Result<Vec<String>, X509Error> {
+    let Some(extension) = certificate.subject_alternative_name()? else {
+        return Ok(Vec::new());
+    };
+    Ok(extension
+        .value
+        .general_names
+        .iter()
+        .filter_map(|name| match name {
+            GeneralName::DNSName(name) => Some(escape(name)),
+            GeneralName::IPAddress(bytes) => ip_address(bytes).map(|ip| ip.to_string()),
+            _ => None,
+        })
+        .collect())
+}
+
+fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
+    if let Ok(v4) = <[u8; 4]>::try_from(bytes) {
+        return Some(v4.into());
+    }
+    <[u8; 16]>::try_from(bytes).ok().map(IpAddr::from)
 }
 
 #[cfg(test)]

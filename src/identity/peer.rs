@@ -10,7 +10,7 @@ use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::FromDer;
 
 use super::allow_list::AllowList;
-use super::load::covered_names;
+use super::name::covered_names;
 use super::spiffe::trust_domain;
 use super::verify_peer_name;
 use crate::text::escape_truncated;

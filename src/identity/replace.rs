@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::SystemTime;
 
-use super::bundle::{self, Bundle, Findings};
+use super::bundle::{self, Findings};
 use super::crl::Crl;
-use super::trust::Trust;
+use super::trust::{Bundle, Trust};
 use super::{Identity, IdentityError, Inner, Pem, load, validate};
 
 impl Identity {

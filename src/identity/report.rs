@@ -3,8 +3,9 @@
 use std::path::Path;
 use std::time::SystemTime;
 
+use super::faults::{Faults, Part};
 use super::issuers::Linked;
-use super::validate::{Faults, Part, validate};
+use super::validate::validate;
 use super::{Identity, IdentityError, Pem, ROLES};
 
 /// The result of [`Report::of`].

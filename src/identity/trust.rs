@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use aws_lc_rs::digest;
+use rustls::RootCertStore;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
@@ -13,9 +14,9 @@ use rustls::time_provider::TimeProvider;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
-use super::bundle::Bundle;
+use super::crl::Crl;
 use super::failure::{CertificateFailure, refused_by_us};
-use super::verifier::{AcceptorVerifier, DiallerVerifier, Restrictions};
+use super::verifier::{AcceptorVerifier, DiallerVerifier, Restrictions, ShownBy};
 use super::{Identity, IdentityError, crypto_provider};
 use crate::address::ANY_HOST;
 use crate::identity::wall_clock::WallClock;
@@ -53,13 +54,6 @@ impl Certificate {
     }
 }
 
-/// Which side of a handshake showed a certificate.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ShownBy {
-    Dialler,
-    Acceptor,
-}
-
 impl Identity {
     /// Reads a peer's certificate chain.
     pub(crate) fn read(&self, chain: &[CertificateDer<'_>], by: ShownBy) -> Option<Certificate> {
@@ -79,6 +73,14 @@ impl Identity {
     }
 }
 
+/// The CAs and CRLs of a CA bundle.
+#[derive(Clone)]
+pub(super) struct Bundle {
+    pub(super) cas: Vec<CertificateDer<'static>>,
+    pub(super) roots: Arc<RootCertStore>,
+    pub(super) crls: Vec<Arc<Crl>>,
+}
+
 /// A bundle, and its verifiers for both sides of a handshake.
 pub(crate) struct Trust {
     pub(super) bundle: Bundle,
@@ -94,7 +96,8 @@ impl std::panic::RefUnwindSafe for Trust {}
 impl Trust {
     /// `own`: the node's certificate chain.
     pub(super) fn new(bundle: Bundle, own: &[CertificateDer<'_>]) -> Result<Self, IdentityError> {
-        let (roots, restrictions) = (&bundle.roots, Arc::new(Restrictions::new(&bundle, own)));
+        let Bundle { cas, roots, crls } = &bundle;
+        let restrictions = Arc::new(Restrictions::new(cas, crls, own));
         let failed = |error: rustls::server::VerifierBuilderError| IdentityError::Configuration {
             detail: error.to_string(),
         };

@@ -5,40 +5,11 @@ use std::time::SystemTime;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use x509_parser::certificate::X509Certificate;
 
+use super::faults::{Faults, Part};
 use super::load::{self, Pem};
-use super::trust::{ShownBy, Trust};
+use super::trust::Trust;
+use super::verifier::ShownBy;
 use super::{IdentityError, Inner, PeerIdentity, bundle, diagnosis};
-
-/// What a fault is in.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Part {
-    /// The certificate chain, apart from what the other variants cover.
-    Chain,
-    /// The private key.
-    Key,
-    /// The CA bundle.
-    Bundle,
-    /// The certificate's validity period.
-    Dates,
-    /// Its subject alternative names.
-    Names,
-    /// Its extended key usage.
-    Usages,
-}
-
-/// The faults in the order in which they were found.
-#[derive(Debug, Default)]
-pub(crate) struct Faults(pub(crate) Vec<(Part, IdentityError)>);
-
-impl Faults {
-    pub(crate) fn note<T>(&mut self, part: Part, result: Result<T, IdentityError>) -> Option<T> {
-        result.map_err(|error| self.0.push((part, error))).ok()
-    }
-
-    pub(super) fn first(mut self) -> IdentityError {
-        self.0.swap_remove(0).1
-    }
-}
 
 /// Checks the chain, the key and the bundle. A file is `None` if it could not be read, which is not among the faults.
 pub(super) fn validate(files: [Option<&Pem>; 3], now: SystemTime) -> Result<Inner, Faults> {

@@ -9,12 +9,19 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use super::bundle::Bundle;
+use super::crl::Crl;
+use super::crypto_provider;
 use super::issuers::Linked;
 use super::revocation::Revocations;
 use super::spiffe::TrustDomains;
-use super::{ShownBy, crypto_provider};
 use crate::address::ANY_HOST;
+
+/// Which side of a handshake showed a certificate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ShownBy {
+    Dialler,
+    Acceptor,
+}
 
 /// What may refuse a chain that rustls accepts.
 #[derive(Debug)]
@@ -24,10 +31,14 @@ pub(super) struct Restrictions {
 }
 
 impl Restrictions {
-    pub(super) fn new(bundle: &Bundle, own: &[CertificateDer<'_>]) -> Self {
-        let cas = [Linked::cas(&bundle.cas), Linked::cas(own)].concat();
-        let domains = TrustDomains::new(&bundle.cas, own.first(), &cas);
-        Self { revocations: Revocations { crls: bundle.crls.clone(), cas }, domains }
+    pub(super) fn new(
+        bundle: &[CertificateDer<'static>],
+        crls: &[Arc<Crl>],
+        own: &[CertificateDer<'_>],
+    ) -> Self {
+        let cas = [Linked::cas(bundle), Linked::cas(own)].concat();
+        let domains = TrustDomains::new(bundle, own.first(), &cas);
+        Self { revocations: Revocations { crls: crls.to_vec(), cas }, domains }
     }
 
     fn check(
