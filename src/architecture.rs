@@ -47,7 +47,7 @@ fn only_the_codec_knows_bincode() {
 
 #[test]
 fn only_the_quic_backend_and_its_certificates_know_quinn() {
-    let modules = ["link/quic.rs", "link/quic/", "identity/failure/reading.rs"];
+    let modules = ["link/quic.rs", "link/quic/", "identity/failure/reading.rs", "simulation/"];
     let naming = naming("quinn");
     assert!(
         naming.iter().all(|file| modules.iter().any(|module| file.starts_with(module))),
@@ -143,6 +143,8 @@ fn the_pure_modules_know_no_clock_and_no_runtime() {
         "peer/driver/stuck.rs",
         "peer/health.rs",
         "peer/outbound/queue.rs",
+        "simulation/bbr.rs",
+        "simulation/pipe.rs",
         "stats/pairs.rs",
         "transport/renewal/watcher.rs",
         "wire/call.rs",
@@ -175,7 +177,16 @@ fn no_module_imports_a_higher_layer() {
         &["link"],
         &["peer"],
         &["bench_support", "cli_support", "fuzz_support", "raft", "settings", "transport"],
-        &["atomr", "chitchat", "foca", "metrics", "openraft", "openraft_0_10", "typed"],
+        &[
+            "atomr",
+            "chitchat",
+            "foca",
+            "metrics",
+            "openraft",
+            "openraft_0_10",
+            "simulation",
+            "typed",
+        ],
     ];
     let modules: Vec<_> =
         (0..).zip(layers).flat_map(|(n, on)| on.iter().map(move |r| (n, *r))).collect();

@@ -18,11 +18,13 @@ mod choices;
 mod deprecated;
 pub(crate) mod memory_plan;
 mod recording;
+pub(crate) mod seeded;
 pub(crate) mod values;
 
 pub use builder::ConfigBuilder;
 pub use choices::{Congestion, OnExpiry, Runtime, Tcp};
 use memory_plan::MemoryPlan;
+use seeded::Hosts;
 
 #[cfg(feature = "qlog")]
 pub(crate) use recording::QlogSettings;
@@ -83,6 +85,8 @@ pub struct Config {
     pub(crate) tcp: Tcp,
     /// If there are any, every dial goes there. For the CLI behind a forwarded port.
     pub(crate) dial_at: Vec<SocketAddr>,
+    /// Replaces DNS in a simulation.
+    pub(crate) hosts: Option<Hosts>,
     pub(crate) max_udp_payload: u16,
     large_packets: bool,
     /// The rate in bytes per second at which large packets begin. One then takes a quarter of a millisecond.
@@ -148,6 +152,7 @@ impl Config {
             congestion: Congestion::LowDelay,
             tcp: Tcp::Off,
             dial_at: Vec::new(),
+            hosts: None,
             max_udp_payload: 6500,
             large_packets: true,
             large_packets_from: 60e6,

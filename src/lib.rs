@@ -66,6 +66,7 @@
 //! | `openraft` | `openraft`: Raft, with heartbeats that wait for no snapshot |
 //! | `unstable-openraft-0_10` | `openraft_0_10`: the same for a pre-release of openraft 0.10 |
 //! | `tower` | `Method::client` and `Method::serve_service`: methods as tower services |
+//! | `simulation` | `simulation`: a network for tests, with delay, loss and partitions under real QUIC |
 //! | `custom-socket` | `ClusterTransport::bind_socket`: QUIC over a socket of your own; ties you to quinn's version |
 //! | `cli` | the CLI, `cluster-quic` |
 #![cfg_attr(docsrs, feature(doc_cfg))]
@@ -108,6 +109,8 @@ mod peer;
 #[cfg(any(feature = "openraft", feature = "unstable-openraft-0_10"))]
 mod raft;
 mod settings;
+#[cfg(feature = "simulation")]
+pub mod simulation;
 mod sink;
 mod stats;
 mod sync;

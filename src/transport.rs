@@ -207,7 +207,7 @@ impl ClusterTransport {
         network: &InProcessNetwork,
         host: &str,
     ) -> Result<Self, BindError> {
-        let config = config.in_process();
+        let config = network.adapt(config.in_process());
         let (runtime, own) = runtime(&config)?;
         let port = config.advertise_port.unwrap_or(IN_PROCESS_PORT);
         let address = Address::new(&config.system, host, port).map_err(ConfigError::Address)?;
@@ -479,7 +479,7 @@ impl ClusterTransport {
 }
 
 /// The port in in-process addresses, where it has no meaning. `advertise_port` replaces it.
-const IN_PROCESS_PORT: u16 = 1;
+pub(crate) const IN_PROCESS_PORT: u16 = 1;
 
 pub(crate) fn no_peer<T>(error: PeerError, message: T) -> SendError<T> {
     match error {

@@ -15,8 +15,6 @@
 //! `bench/isolation.json` in cargo's target directory, and with pictures to `bench/isolation.html`.
 
 mod loopback;
-#[path = "../../tests/simulated/network.rs"]
-mod network;
 mod options;
 mod probe;
 mod simulated;

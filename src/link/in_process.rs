@@ -11,6 +11,8 @@ use std::sync::{Arc, Weak};
 use tokio::sync::{Notify, Semaphore, mpsc, watch};
 
 use crate::address::Address;
+use crate::config::seeded::Incarnations;
+use crate::config::{Config, Runtime};
 use crate::error::{AssociationError, BindError};
 use crate::identity::{Certificate, CertificateFailure};
 use crate::lane::{Lane, MAX_STREAMS};
@@ -37,6 +39,8 @@ struct Shared {
     network: Mutex<Network>,
     /// Wakes waiting dials when a node joins or a partition is healed.
     changed: Notify,
+    /// Only with a seed.
+    incarnations: Option<Incarnations>,
 }
 
 #[derive(Default)]
@@ -71,6 +75,24 @@ impl InProcessNetwork {
     /// An empty network.
     pub fn new() -> Self {
         Self::default()
+    }
+
+    /// An empty network on which a seed repeats a run: the same events, in the same order and at the same times. That takes a
+    /// current-thread runtime that starts with its clock paused, as in `#[tokio::test(start_paused = true)]`.
+    ///
+    /// Nodes get their incarnations from the seed unless their settings have one, and they run with [`Runtime::Simulated`]. The module
+    /// `simulation` lists what a seed does not decide.
+    pub fn with_seed(seed: u64) -> Self {
+        Self(Arc::new(Shared { incarnations: Some(Incarnations::new(seed)), ..Shared::default() }))
+    }
+
+    /// The settings of a node that joins.
+    pub(crate) fn adapt(&self, mut config: Config) -> Config {
+        if let Some(incarnations) = &self.0.incarnations {
+            incarnations.assign(&mut config);
+            config.runtime = Runtime::Simulated;
+        }
+        config
     }
 
     /// Disconnects two nodes. Their connection breaks and loses the bytes that are in flight, and dials between

@@ -156,7 +156,7 @@ impl QuicBackend {
             ports: Arc::downgrade(&ports),
             tcp: listener.map(|tcp| OverTcp::start(config, (tcp, bound), server.clone())),
             handshakes: [const { AtomicU32::new(0) }; 256],
-            resolver: Resolver::default(),
+            resolver: Resolver::new(config.hosts.clone()),
             present: Present::new(identity, &config.policy),
             dial_starts: Semaphore::new(STARTS_AT_ONCE),
             #[cfg(feature = "qlog")]

@@ -2,16 +2,15 @@
 
 use std::net::SocketAddr;
 
+use cluster_quic::simulation::Simulation;
+use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{
     Address, ClusterTransport, Config, ConfigBuilder, DevCa, Identity, InProcessNetwork,
 };
 
-use crate::network::Pipe;
-use crate::simulated::World;
-
 pub(crate) enum Cluster {
     InProcess(InProcessNetwork),
-    Quic(World, Box<Identity>),
+    Quic(Simulation, Box<Identity>),
 }
 
 /// Runs `test` on a runtime of its own, whose clock is paused.
@@ -34,7 +33,7 @@ impl Cluster {
             return Self::InProcess(InProcessNetwork::new());
         }
         let identity = DevCa::new("cluster").unwrap().identity(&["127.0.0.1"]).unwrap();
-        Self::Quic(World::new(Pipe::default()), Box::new(identity))
+        Self::Quic(Simulation::shared(Pipe::default()), Box::new(identity))
     }
 
     pub(crate) fn address(&self, number: u8) -> Address {
@@ -58,7 +57,7 @@ impl Cluster {
     pub(crate) fn kill(&self, number: u8) {
         match self {
             Self::InProcess(network) => network.kill(&self.address(number)),
-            Self::Quic(world, _) => world.network.unplug(socket(number)),
+            Self::Quic(world, _) => world.network().unplug(socket(number)),
         }
     }
 
@@ -76,7 +75,7 @@ impl Cluster {
 
     pub(crate) fn set_cut_one_way(&self, from: u8, to: u8, cut: bool) {
         let Self::Quic(world, _) = self else { panic!("needs QUIC") };
-        let pipe = world.network.pipe(Pipe { cut, ..Pipe::default() });
-        world.network.route(socket(from), socket(to), pipe);
+        let pipe = world.network().pipe(Pipe { cut, ..Pipe::default() });
+        world.network().route(socket(from), socket(to), pipe);
     }
 }

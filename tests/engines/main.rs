@@ -8,14 +8,10 @@ mod chitchat;
 mod clocks;
 mod cluster;
 mod foca;
-#[path = "../simulated/network.rs"]
-mod network;
 mod partitions;
 mod process;
 mod seeds;
 #[allow(dead_code)] // It has more than these tests use.
-#[path = "../simulated/world.rs"]
-mod simulated;
 mod upgrade;
 
 use std::fmt::Debug;

@@ -7,6 +7,8 @@ use std::time::Duration;
 use chitchat::{ChitchatConfig, spawn_chitchat};
 use cluster_quic::chitchat::{ChitchatTransport, stay_joined};
 use cluster_quic::foca::{Swim, lan};
+use cluster_quic::simulation::Simulation;
+use cluster_quic::simulation::unstable::{Pipe, PipeId};
 use cluster_quic::{
     AssociationError, ClusterTransport, Config, ConfigBuilder, DevCa, Event, Identity,
     InProcessNetwork,
@@ -14,13 +16,10 @@ use cluster_quic::{
 use kit::until;
 use tokio::time::{sleep, timeout};
 
-use crate::network::{Pipe, PipeId};
-use crate::simulated::World;
-
 const SECOND: Duration = Duration::from_secs(1);
 
 struct Scene {
-    world: World,
+    world: Simulation,
     ca: DevCa,
     identity: Identity,
 }
@@ -37,7 +36,7 @@ impl Scene {
     fn new() -> Self {
         let ca = DevCa::new("seeds").unwrap();
         let identity = ca.identity(&["127.0.0.1"]).unwrap();
-        Self { world: World::new(Pipe::default()), ca, identity }
+        Self { world: Simulation::shared(Pipe::default()), ca, identity }
     }
 
     fn node(&self, number: u8) -> ClusterTransport {
@@ -53,16 +52,16 @@ impl Scene {
 
     /// A pipe for all traffic between the odd and the even nodes.
     fn border(&self) -> PipeId {
-        let pipe = self.world.network.pipe(Pipe::default());
+        let pipe = self.world.network().pipe(Pipe::default());
         for (odd, even) in [(1, 2), (1, 4), (3, 2), (3, 4)] {
-            self.world.network.route(at(odd), at(even), pipe);
-            self.world.network.route(at(even), at(odd), pipe);
+            self.world.network().route(at(odd), at(even), pipe);
+            self.world.network().route(at(even), at(odd), pipe);
         }
         pipe
     }
 
     fn partition(&self, border: PipeId, partitioned: bool) {
-        self.world.network.change(border, |pipe| pipe.cut = partitioned);
+        self.world.network().change(border, |pipe| pipe.cut = partitioned);
     }
 }
 
@@ -104,7 +103,7 @@ async fn the_only_seed_is_a_member_again_soon_after_its_restart() {
         sleep(10 * SECOND).await;
         assert!(is_one_cluster(&nodes));
         if killed {
-            scene.world.network.unplug(at(1));
+            scene.world.network().unplug(at(1));
         }
         nodes.remove(0).0.shutdown(SECOND).await;
         sleep(away * SECOND).await;

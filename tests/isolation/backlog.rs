@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{MAX_FRAME, Peer};
 use kit::until;
 use tokio::time::Instant;
 
 use crate::delays::{Delays, Probes, SMALL};
-use crate::network::Pipe;
 use crate::world::{Nowhere, Timed, World, fill, keep_full, narrow, targets, tell};
 
 /// Measures gossip over a narrow link after `queue` has queued tells. Returns the delays, and how many bytes of

@@ -4,10 +4,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_quic::simulation::unstable::Pipe;
 use tokio::time::sleep;
 
 use crate::delays::{Delays, Probes, SMALL};
-use crate::network::Pipe;
 use crate::world::{Nowhere, World, keep_full, narrow, targets};
 
 /// The link has 2 MB/s, and a buffer for two seconds.
@@ -26,7 +26,7 @@ async fn tells_in_both_directions_delay_gossip_in_neither() {
     let _back = keep_full(&to_a, &paths[1], 16 * 1024);
     // Wait until both connections have reached their speed.
     sleep(Duration::from_secs(1)).await;
-    let carried = || pipes.map(|pipe| world.simulated.network.counts(pipe).bytes);
+    let carried = || pipes.map(|pipe| world.simulation.network().counts(pipe).bytes);
     let probes = Probes { count: 200, ..SMALL };
     let (before, begin) = (carried(), tokio::time::Instant::now());
     let (there, back) =

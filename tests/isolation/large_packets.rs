@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use cluster_quic::bench_support::large_packets_from;
 use cluster_quic::observability::LargePackets;
+use cluster_quic::simulation::unstable::{Pipe, PipeId};
 use cluster_quic::{AssociationError, ConfigBuilder, LinkStats, Peer};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::network::{Pipe, PipeId};
 use crate::world::{Node, Nowhere, Probe, World, keep_full, targets};
 
 const MS: Duration = Duration::from_millis(1);
@@ -34,7 +34,7 @@ struct Flood {
 impl Flood {
     async fn new(pipe: &Pipe, adapt: [fn(ConfigBuilder) -> ConfigBuilder; 2]) -> Self {
         let world = World::new();
-        world.simulated.network.enable_offload();
+        world.simulation.network().enable_offload();
         let node = |adapt: fn(_) -> _| {
             world.node(|config| adapt(large_packets_from(config, FAST)), Arc::new(Nowhere))
         };
@@ -60,13 +60,13 @@ impl Flood {
     }
 
     fn change(&self, change: impl FnOnce(&mut Pipe)) {
-        self.world.simulated.network.change(self.pipes[0], change);
+        self.world.simulation.network().change(self.pipes[0], change);
     }
 
     fn partition(&self, cut: bool) {
         self.pipes
             .iter()
-            .for_each(|pipe| self.world.simulated.network.change(*pipe, |pipe| pipe.cut = cut));
+            .for_each(|pipe| self.world.simulation.network().change(*pipe, |pipe| pipe.cut = cut));
     }
 
     fn address(&self, n: usize) -> SocketAddr {
@@ -160,7 +160,7 @@ async fn the_connection_outlasts_a_silence_in_a_change() {
             sleep(3200 * MS).await;
             flood.partition(false);
         } else {
-            flood.world.simulated.network.drop_flow((flood.address(0), flood.address(1)), true);
+            flood.world.simulation.network().drop_flow((flood.address(0), flood.address(1)), true);
         }
         // Slower, because only the connection's fate matters from here on.
         flood.change(|pipe| pipe.rate = Some(1e6));
@@ -179,7 +179,7 @@ async fn they_go_on_after_a_failed_migration() {
     let mut flood = Flood { world, nodes: [acceptor, dialler], peer, pipes: [back, there], _load };
     flood.until(LargePackets::InUse).await;
     sleep(150 * MS).await;
-    let (network, other) = (&flood.world.simulated.network, ([127, 0, 0, 2], 20_000).into());
+    let (network, other) = (flood.world.simulation.network(), ([127, 0, 0, 2], 20_000).into());
     network.rebind(flood.address(1), other, false);
     network.drop_flow((flood.address(0), other), true);
     sleep(5 * MS).await;
@@ -193,7 +193,7 @@ async fn they_go_on_after_a_failed_migration() {
 #[tokio::test(start_paused = true)]
 async fn a_restarted_peer_resets_the_connection() {
     let flood = Flood::large().await;
-    flood.world.simulated.network.unplug(flood.address(1));
+    flood.world.simulation.network().unplug(flood.address(1));
     sleep(300 * MS).await;
     let _new = flood.world.restart(2);
     sleep(200 * MS).await;

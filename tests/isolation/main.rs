@@ -45,8 +45,6 @@ mod gate;
 mod large_packets;
 mod mass_join;
 mod migration;
-#[path = "../simulated/network.rs"]
-mod network;
 mod pacing;
 mod peers;
 mod priority;
@@ -54,8 +52,6 @@ mod reachability;
 mod receiver;
 mod room;
 mod runtime;
-#[path = "../simulated/world.rs"]
-mod simulated;
 mod stalled;
 mod streams;
 mod total_memory;

@@ -2,11 +2,10 @@
 
 use std::time::Duration;
 
+use cluster_quic::simulation::unstable::{Network, Pipe};
 use cluster_quic::{ClusterTransport, Config, CustomSocket, DevCa};
 use tokio::task::JoinSet;
 use tokio::time::Instant;
-
-use crate::network::{Network, Pipe};
 
 #[tokio::test(start_paused = true)]
 async fn peers_behind_one_address_join_without_backing_off() {

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_quic::simulation::unstable::{Network, Pipe, PipeId};
 use cluster_quic::{
     AssociationError, ByteStream, CallError, ClusterTransport, Config, CustomSocket, Peer,
     RemoteTell,
@@ -13,7 +14,6 @@ use kit::until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::network::{Network, Pipe, PipeId};
 use crate::world::{Node, Nowhere, World, keep_full, narrow, targets};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -49,7 +49,7 @@ impl Pair {
     }
 
     fn network(&self) -> &Network {
-        &self.world.simulated.network
+        self.world.simulation.network()
     }
 
     fn address(&self, n: usize) -> SocketAddr {
@@ -288,7 +288,7 @@ async fn a_connection_migrates_while_the_acceptor_has_data() {
 async fn a_restart_is_found_without_file_descriptors() {
     for dials in [true, false] {
         let world = World::new();
-        let socket = world.simulated.network.socket(([127, 0, 0, 1], 999).into());
+        let socket = world.simulation.network().socket(([127, 0, 0, 1], 999).into());
         let identity = || world.ca.identity(&["127.0.0.1"]).unwrap();
         let config = || Config::builder("isolation");
         let node = ClusterTransport::bind_socket_with_spares(
@@ -297,7 +297,7 @@ async fn a_restart_is_found_without_file_descriptors() {
             CustomSocket { socket, seed: None },
             || Err(std::io::Error::other("too many open files")),
         );
-        let (node, old) = (node.unwrap(), world.simulated.bind(config(), &identity()));
+        let (node, old) = (node.unwrap(), world.simulation.bind(config(), &identity()));
         let peer = node.peer(old.address()).unwrap();
         if dials { peer.clone() } else { old.peer(node.address()).unwrap() }
             .connect()
@@ -305,7 +305,7 @@ async fn a_restart_is_found_without_file_descriptors() {
             .unwrap();
         sleep(SECOND).await;
         // It takes the old one's socket, so that says no goodbye.
-        let new = world.simulated.bind_at(1, config(), &identity());
+        let new = world.simulation.bind_at(1, config(), &identity());
         new.on_tell(async |_| {}).unwrap();
         let begin = Instant::now();
         peer.tell(RemoteTell::new("/user/a", "m", [])).unwrap();

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_quic::simulation::unstable::Pipe;
 use tokio::time::{Instant, sleep};
 
-use crate::network::Pipe;
 use crate::world::{Nowhere, World, tell};
 
 /// No acknowledgement arrives while the tell leaves, so only the pacer's timer wakes the connection.

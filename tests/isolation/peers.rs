@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_quic::RemoteTellRef;
+use cluster_quic::simulation::unstable::Pipe;
 use kit::until;
 use tokio::time::{Instant, timeout};
 
 use crate::gate::Gate;
-use crate::network::Pipe;
 use crate::world::{NEVER, Nowhere, Probe, World, fill, targets, tell};
 
 /// Node `a` floods `b`, whose sink blocks for the tells from `a`. Node `c` exchanges messages with both.
@@ -62,11 +62,11 @@ async fn handshakes_that_stand_still_delay_nobody_s() {
     let mut arrived = Vec::new();
     for node in &silent {
         let [to, from] = world.join(node, &a, &Pipe::default());
-        world.simulated.network.change(from, |pipe| pipe.cut = true);
+        world.simulation.network().change(from, |pipe| pipe.cut = true);
         node.peer(&a).tell(tell("/user/t", &[])).unwrap();
         arrived.push(to);
     }
-    let all = || arrived.iter().all(|pipe| world.simulated.network.counts(*pipe).packets > 0);
+    let all = || arrived.iter().all(|pipe| world.simulation.network().counts(*pipe).packets > 0);
     until("all have begun", all).await;
     tokio::time::sleep(Duration::from_millis(10)).await;
     let b = world.node(|c| c, Arc::new(Nowhere));

@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{Feed, Peer};
 use futures_util::{StreamExt, stream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::delays::{Delays, Probes, SMALL};
-use crate::network::Pipe;
 use crate::world::{NEVER, Node, Nowhere, Probe, World, keep_full, narrow, targets, tell};
 
 /// Each gossip message has ten packets. If it took turns with the tells of 16 lanes, each packet would wait for 16

@@ -4,12 +4,11 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_quic::simulation::unstable::{Jitter, Pipe};
 use cluster_quic::{AssociationError, CallError, Event, Events, Peer};
 use kit::until;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::network::Pipe;
-use crate::network::pipe::Jitter;
 use crate::world::{Node, Nowhere, World, keep_full, narrow, targets, tell};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -53,7 +52,7 @@ async fn a_silent_peer_is_reported_within_a_second_and_nothing_is_closed_or_lost
         let mut events = a.transport.events();
         let partition = |on| {
             for pipe in &pipes[ways.clone()] {
-                world.simulated.network.change(*pipe, |pipe| pipe.cut = on);
+                world.simulation.network().change(*pipe, |pipe| pipe.cut = on);
             }
         };
         partition(true);
@@ -83,7 +82,7 @@ async fn an_earlier_stall_does_not_delay_the_alarm() {
         let world = World::new();
         let [a, b] = pair(&world);
         let [there, _] = world.join(&a, &b, &Pipe::default());
-        let network = &world.simulated.network;
+        let network = world.simulation.network();
         let peer = a.connect(&b).await;
         sleep(SECOND).await;
         // One packet waits in the peer's socket, which drops the others.
@@ -142,12 +141,12 @@ async fn a_call_fails_fast_only_if_it_chooses_and_says_whether_it_was_sent() {
     let peer = a.connect(&b).await;
     let slow = peer.call::<()>("hang", &()).fail_fast().await;
     assert_eq!(slow, Err(CallError::DeadlinePassed), "a slow handler is no failure");
-    world.simulated.network.change(there, |pipe| pipe.cut = true);
+    world.simulation.network().change(there, |pipe| pipe.cut = true);
     let patient = tokio::spawn(peer.call::<u8>("echo", &7_u8));
     let (reason, unhandled, took) = fails_fast(&peer, "hang").await;
     assert!(reason.kind() == "silent" && !unhandled && took < SECOND, "{reason}, {took:?}");
     assert_eq!(fails_fast(&peer, "hang").await, (reason, true, Duration::ZERO));
-    world.simulated.network.change(there, |pipe| pipe.cut = false);
+    world.simulation.network().change(there, |pipe| pipe.cut = false);
     assert_eq!(patient.await.unwrap(), Ok(7));
     until("reachable", || peer.is_reachable()).await;
     assert_eq!(peer.call("echo", &8_u8).fail_fast().await, Ok(8_u8));
@@ -229,7 +228,7 @@ async fn idle_streams_fail_fast() {
     let (_sender, mut receiver) = DUPLEX.open(node, to, &()).fail_fast().await.unwrap();
     let mut patient = FEED.subscribe(node, to, &()).await.unwrap();
     sleep(4 * SECOND + SECOND / 10).await;
-    world.simulated.network.change(there, |pipe| pipe.cut = true);
+    world.simulation.network().change(there, |pipe| pipe.cut = true);
     let begin = Instant::now();
     let (item, received, response) = tokio::join!(items.recv(), receiver.recv(), upload.finish());
     let late = UPLOAD.open(node, to, &()).fail_fast().await.map(drop);

@@ -4,12 +4,12 @@ use std::future::Future;
 use std::sync::{Arc, mpsc};
 use std::time::Duration;
 
+use cluster_quic::simulation::unstable::Pipe;
 use kit::until;
 use tokio::runtime::Builder;
 use tokio::time::{Instant, timeout};
 
 use crate::gate::Gate;
-use crate::network::Pipe;
 use crate::world::{NEVER, Nowhere, World, fill, narrow, targets, tell};
 
 /// The smallest budget that a peer or a node can have.

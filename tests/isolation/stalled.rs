@@ -4,14 +4,14 @@
 
 use std::time::Duration;
 
+use cluster_quic::simulation::Simulation;
+use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{ByteStream, ClusterTransport, Config, DevCa, Event, Events, Peer, Received};
 use kit::trickle::{seeded, trickle};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::network::Pipe;
-use crate::simulated::World;
 use crate::world::{NEVER, tell};
 
 /// The messages of a trickle. They overfill the default window, but not also the gossip budget.
@@ -30,7 +30,7 @@ struct Pair {
 impl Pair {
     async fn new(window: Option<u64>) -> Self {
         let identity = DevCa::new("stalled").unwrap().identity(&["127.0.0.1"]).unwrap();
-        let world = World::new(Pipe::default());
+        let world = Simulation::shared(Pipe::default());
         let [sender, receiver] = [(); 2].map(|()| {
             let config = Config::builder("stalled");
             match window {

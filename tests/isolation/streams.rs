@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{ByteStream, CallError, Feed, Peer, Received};
 use futures_util::{StreamExt, stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -11,7 +12,6 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::delays::{Delays, SMALL};
-use crate::network::Pipe;
 use crate::world::{NEVER, Node, Nowhere, World, keep_full, narrow, targets, tell};
 
 /// Two nodes at the ends of a narrow link. The second one answers calls and reads streams.

@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{ByteStream, CallError, MAX_FRAME, Peer, PeerError, Received};
 use tokio::io::AsyncWriteExt;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::network::Pipe;
 use crate::world::{NEVER, Node, Probe, World, fill, keep_full, targets, tell};
 
 const MIB: usize = 1 << 20;
@@ -160,7 +160,7 @@ async fn unsent_responses_pause_their_handlers() {
     sleep(SECOND).await;
     assert_eq!(responses.load(Relaxed), 3, "two in the reserve, and one that waits");
     for pipe in pipes {
-        world.simulated.network.change(pipe, |pipe| pipe.rate = None);
+        world.simulation.network().change(pipe, |pipe| pipe.rate = None);
     }
     assert!(calls.join_all().await.iter().all(Result::is_ok));
 }

@@ -4,13 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use cluster_quic::simulation::Simulation;
+use cluster_quic::simulation::unstable::{Pipe, PipeId};
 use cluster_quic::{ByteStream, ClusterTransport, Config, DevCa, Peer, Received, RemoteTell};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
-
-use crate::network::{Pipe, PipeId};
-use crate::simulated::World;
 
 const SECOND: Duration = Duration::from_secs(1);
 const BASE: usize = 256 * 1024;
@@ -18,7 +17,7 @@ const BASE: usize = 256 * 1024;
 struct Path {
     nodes: [ClusterTransport; 2],
     peer: Peer,
-    world: World,
+    world: Simulation,
     pipes: [PipeId; 2],
     /// Bytes per second.
     rate: f64,
@@ -27,7 +26,7 @@ struct Path {
 impl Path {
     fn new(megabits: u32, rtt_ms: u64, fixed: [bool; 2]) -> Self {
         let identity = DevCa::new("tuning").unwrap().identity(&["127.0.0.1"]).unwrap();
-        let world = World::new(Pipe::default());
+        let world = Simulation::shared(Pipe::default());
         let nodes = fixed.map(|fixed| {
             let config = Config::builder("tuning");
             world.bind(if fixed { config.stream_window(BASE as u64) } else { config }, &identity)
@@ -100,10 +99,10 @@ async fn a_large_window_survives_thousands_of_gaps() {
             assert!(received == block, "block {n}");
             if n == 80 {
                 path.world
-                    .network
+                    .network()
                     .change(path.pipes[0], |pipe| (pipe.loss, pipe.reorder) = (0.3, 0.01));
             } else if n == 90 {
-                path.world.network.change(path.pipes[0], |pipe| pipe.loss = 0.0);
+                path.world.network().change(path.pipes[0], |pipe| pipe.loss = 0.0);
             }
         }
         assert_eq!(theirs.read(&mut received).await.unwrap(), 0);

@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_quic::bench_support::lane_of;
+use cluster_quic::simulation::Simulation;
+use cluster_quic::simulation::unstable::{Pipe, PipeId};
 use cluster_quic::{
     Address, ClusterTransport, Config, ConfigBuilder, DevCa, Gossip, Identity, Peer,
     RemoteMessageSink, RemoteTellRef, TellSink, gossip_inbox,
@@ -13,9 +15,6 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-
-use crate::network::{Pipe, PipeId};
-use crate::simulated;
 
 /// How long to wait for something that happens either at once or never.
 pub(crate) const NEVER: Duration = Duration::from_secs(10);
@@ -44,7 +43,7 @@ pub(crate) fn narrow() -> Pipe {
 }
 
 pub(crate) struct World {
-    pub(crate) simulated: simulated::World,
+    pub(crate) simulation: Simulation,
     pub(crate) ca: DevCa,
     identity: Identity,
 }
@@ -59,7 +58,7 @@ impl World {
     pub(crate) fn new() -> Self {
         let ca = DevCa::new("isolation").unwrap();
         let identity = ca.identity(&["127.0.0.1"]).unwrap();
-        Self { simulated: simulated::World::new(Pipe::default()), ca, identity }
+        Self { simulation: Simulation::shared(Pipe::default()), ca, identity }
     }
 
     pub(crate) fn node(
@@ -75,7 +74,7 @@ impl World {
     /// Starts a node that receives gossip, but has no handler for tells yet.
     pub(crate) fn silent(&self, adapt: impl FnOnce(ConfigBuilder) -> ConfigBuilder) -> Node {
         let config = adapt(Config::builder("isolation"));
-        let transport = self.simulated.bind(config, &self.identity);
+        let transport = self.simulation.bind(config, &self.identity);
         let (inbox, gossip) = gossip_inbox(4096);
         transport.on_gossip(inbox).unwrap();
         Node { transport, gossip }
@@ -83,11 +82,11 @@ impl World {
 
     /// Starts a node without handlers at the address of the node that was started as the `number`th.
     pub(crate) fn restart(&self, number: u8) -> ClusterTransport {
-        self.simulated.bind_at(number, Config::builder("isolation"), &self.identity)
+        self.simulation.bind_at(number, Config::builder("isolation"), &self.identity)
     }
 
     pub(crate) fn join(&self, a: &Node, b: &Node, pipe: &Pipe) -> [PipeId; 2] {
-        self.simulated.join(&a.transport, &b.transport, pipe)
+        self.simulation.join(&a.transport, &b.transport, pipe)
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{
     AssociationError, BindError, CertificateProblem, ClusterTransport, Config, ConfigBuilder,
     Event, Identity, Naming, Peer, Side,
@@ -11,7 +12,6 @@ use kit::{event, until};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use crate::network::Pipe;
 use crate::node::{HOST, Node, problem, tell};
 use crate::world::World;
 

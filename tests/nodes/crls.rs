@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{
     BindError, CertificateProblem, Config, Event, Identity, IdentityError, IdentityFiles,
     IdentityWatch, Side,
@@ -15,7 +16,6 @@ use rcgen::{CertificateParams, DnType, DnValue};
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject;
 
-use crate::network::Pipe;
 use crate::node::{DAY, HOST, Node, problem};
 use crate::world::World;
 

@@ -2,13 +2,13 @@
 
 use std::time::{Duration, SystemTime};
 
+use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{
     AssociationError, CertificateOf, CertificateProblem, DevCa, Event, OnExpiry, PeerState, Side,
 };
 use kit::until;
 use tokio::time::sleep;
 
-use crate::network::Pipe;
 use crate::node::{DAY, Node, down, identity};
 use crate::world::World;
 

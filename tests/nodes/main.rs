@@ -14,8 +14,6 @@ mod in_process;
 mod key_log;
 mod log_lines;
 mod metrics;
-#[path = "../simulated/network.rs"]
-mod network;
 mod node;
 mod openssl;
 mod own_mistakes;
@@ -29,8 +27,6 @@ mod rotation;
 mod rotation_files;
 mod secrets;
 mod settings;
-#[path = "../simulated/world.rs"]
-mod simulated;
 mod tcp;
 mod world;
 mod yielding;

@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::Command;
 
+use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{CertificateProblem, Event, Side};
 use kit::Folder;
 use kit::pki::{Ca, Leaf};
@@ -10,7 +11,6 @@ use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use rcgen::{CertificateParams, DnType, DnValue, KeyPair};
 
-use crate::network::Pipe;
 use crate::node::{HOST, problem, tell};
 use crate::world::World;
 

@@ -1,12 +1,12 @@
 //! Packets grow to what the path carries.
 
+use cluster_quic::simulation::Simulation;
+use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{Config, ConfigBuilder, DevCa, Identity, Peer, RemoteTell};
 use kit::LIMIT;
 use tokio::time::timeout;
 
-use crate::network::Pipe;
 use crate::node::{HOST, Node};
-use crate::simulated::World;
 
 fn identity() -> Identity {
     DevCa::new("path mtu").unwrap().identity(&[HOST]).unwrap()
@@ -23,7 +23,7 @@ async fn talk(peer: &Peer) -> u16 {
 /// What discovery settles for on a network that carries any packet and loses none.
 async fn settled(adapt: impl Fn(ConfigBuilder) -> ConfigBuilder) -> u16 {
     let identity = identity();
-    let world = World::new(Pipe { mtu: usize::from(u16::MAX), ..Pipe::default() });
+    let world = Simulation::shared(Pipe { mtu: usize::from(u16::MAX), ..Pipe::default() });
     let [a, b] =
         [(); 2].map(|()| Node::start(world.bind(adapt(Config::builder("mtu")), &identity)));
     let peer = a.to(&b);

@@ -6,12 +6,12 @@
 
 use std::time::Duration;
 
+use cluster_quic::simulation::Simulation;
+use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{Config, ConfigBuilder, DevCa, RemoteTell, Runtime};
 use tokio::time::{Instant, timeout};
 
-use crate::network::Pipe;
 use crate::node::{HOST, Node};
-use crate::simulated::World;
 
 /// A link the same in both directions: bits per second, round trip, and bytes of buffer.
 struct Link {
@@ -54,7 +54,7 @@ async fn part_of_link(link: &Link, config: fn() -> ConfigBuilder) -> f64 {
         ..Pipe::default()
     };
     let identity = DevCa::new("profiles").unwrap().identity(&[HOST]).unwrap();
-    let world = World::new(Pipe::default());
+    let world = Simulation::shared(Pipe::default());
     let [a, b] =
         [(); 2].map(|()| Node::start(world.bind(config().runtime(Runtime::Simulated), &identity)));
     world.join(&a, &b, &pipe);

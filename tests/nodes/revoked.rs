@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use cluster_quic::simulation::unstable::{Pipe, PipeId};
 use cluster_quic::{CertificateProblem, DevCa, Event, Identity, PeerState, Side};
 use kit::{LIMIT, until};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::network::{Pipe, PipeId};
 use crate::node::{self, DAY, Node, down, problem, tell};
 use crate::world::World;
 

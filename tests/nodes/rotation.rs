@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{
     AssociationError, ByteStream, CallError, ConfigBuilder, DevCa, Event, Identity, MAX_FRAME,
     Peer, PeerState, RemoteTell, StreamError,
@@ -16,7 +17,6 @@ use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::network::Pipe;
 use crate::node::{self, DAY, Node};
 use crate::world::World;
 

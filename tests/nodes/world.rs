@@ -4,14 +4,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
+use cluster_quic::simulation::Simulation;
+use cluster_quic::simulation::unstable::{Pipe, PipeId};
 use cluster_quic::{ClusterTransport, Config, ConfigBuilder, Identity, InProcessNetwork, Runtime};
 
-use crate::network::{Pipe, PipeId};
 use crate::node::Node;
-use crate::simulated;
 
 pub(crate) struct World {
-    world: simulated::World,
+    world: Simulation,
     /// Seconds by which the wall clock is ahead of the machine's.
     ahead: Arc<AtomicU64>,
     pipe: Pipe,
@@ -20,7 +20,7 @@ pub(crate) struct World {
 impl World {
     /// `pipe`: what joins each pair of nodes, in each direction.
     pub(crate) fn new(pipe: Pipe) -> Self {
-        Self { world: simulated::World::new(pipe.clone()), ahead: Arc::default(), pipe }
+        Self { world: Simulation::shared(pipe.clone()), ahead: Arc::default(), pipe }
     }
 
     pub(crate) fn now(&self) -> SystemTime {
@@ -58,12 +58,12 @@ impl World {
 
     /// How many packets a pipe has carried.
     pub(crate) fn packets(&self, pipe: PipeId) -> u64 {
-        self.world.network.counts(pipe).packets
+        self.world.network().counts(pipe).packets
     }
 
     pub(crate) fn cut(&self, pipes: [PipeId; 2]) {
         for pipe in pipes {
-            self.world.network.change(pipe, |pipe| pipe.cut = true);
+            self.world.network().change(pipe, |pipe| pipe.cut = true);
         }
     }
 }

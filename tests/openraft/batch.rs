@@ -4,12 +4,12 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_quic::openraft::RaftTransport;
+use cluster_quic::simulation::unstable::Pipe;
 use openraft::Config;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::cluster::{Node, found, leader};
-use crate::network::Pipe;
 use crate::noted::{Noted, Sent};
 use crate::store::{Log, State, Write};
 use crate::world::World;

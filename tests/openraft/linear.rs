@@ -6,6 +6,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use cluster_quic::openraft::RaftTransport;
+use cluster_quic::simulation::unstable::{Pipe, Random};
 use openraft::{Raft, ServerState};
 use stateright::semantics::register::{Register, RegisterOp, RegisterRet};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester};
@@ -13,8 +14,6 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::{LIMIT, Node, config, found};
-use crate::network::Pipe;
-use crate::network::pipe::Random;
 use crate::store::{Log, State, TypeConfig, Write};
 use crate::world::World;
 

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use cluster_quic::ClusterTransport;
 use cluster_quic::openraft::RaftTransport;
+use cluster_quic::simulation::unstable::Pipe;
 use kit::percentile;
 use openraft::storage::RaftStateMachine;
 use openraft::{Config, SnapshotMeta, SnapshotPolicy};
@@ -16,7 +17,6 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{LIMIT, Node, found, leader};
-use crate::network::Pipe;
 use crate::noted::{Noted, Sent};
 use crate::ordered::{self, Ordered, Waiting};
 use crate::store::{Log, State, Write};

@@ -6,13 +6,9 @@ mod errors;
 mod linear;
 mod lives;
 mod mixed;
-#[path = "../simulated/network.rs"]
-mod network;
 mod noted;
 mod ordered;
 #[allow(dead_code)] // It has links that other programs use.
-#[path = "../simulated/world.rs"]
-mod simulated;
 mod snapshot;
 #[path = "../../examples/raft_kv/store.rs"]
 mod store;

@@ -6,13 +6,12 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
+use cluster_quic::simulation::Simulation;
+use cluster_quic::simulation::unstable::{Pipe, PipeId};
 use cluster_quic::{ClusterTransport, Config, DevCa, Identity};
 
-use crate::network::{Pipe, PipeId};
-use crate::simulated;
-
 pub(crate) struct World {
-    world: simulated::World,
+    world: Simulation,
     identity: Identity,
     /// The pipes that carry what each node sends.
     uplinks: Mutex<BTreeMap<u64, PipeId>>,
@@ -22,13 +21,13 @@ pub(crate) struct World {
 impl World {
     pub(crate) fn new() -> Self {
         let identity = DevCa::new("raft").unwrap().identity(&["127.0.0.1"]).unwrap();
-        let world = simulated::World::new(Pipe::default());
+        let world = Simulation::shared(Pipe::default());
         Self { world, identity, uplinks: Mutex::default(), starts: AtomicU64::new(0) }
     }
 
     /// Starts a node, perhaps again. `uplink` carries all that it sends, to whichever node.
     pub(crate) fn node(&self, id: u64, uplink: Pipe) -> ClusterTransport {
-        let network = &self.world.network;
+        let network = self.world.network();
         let at = |id: u64| -> SocketAddr { ([127, 0, 0, 1], 1000 + id as u16).into() };
         let uplink = network.pipe(uplink);
         for other in 1..=3 {
@@ -46,6 +45,6 @@ impl World {
     /// Drops everything that a node sends, or lets it pass again.
     pub(crate) fn cut(&self, id: u64, cut: bool) {
         let uplink = self.uplinks.lock().unwrap()[&id];
-        self.world.network.change(uplink, |pipe| pipe.cut = cut);
+        self.world.network().change(uplink, |pipe| pipe.cut = cut);
     }
 }

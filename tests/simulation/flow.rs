@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_quic::ByteStream;
+use cluster_quic::simulation::unstable::Pipe;
 use kit::ed25519::{Ca, Claims, HOST};
 use quinn::{Connection, Endpoint, RecvStream, SendStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::network::Pipe;
 use crate::raw::{self, ALPN, Hello};
 use crate::world::{World, socket_address};
 

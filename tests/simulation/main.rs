@@ -27,8 +27,6 @@ mod heard;
 mod ledger;
 mod life;
 mod mixed;
-#[path = "../simulated/network.rs"]
-mod network;
 mod raw;
 mod rows;
 mod runner;

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{ByteStream, ClusterTransport, Config, Peer};
 use kit::Random;
 use kit::ed25519::identity;
@@ -10,7 +11,6 @@ use tokio::io::{self, AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::network::Pipe;
 use crate::world::World;
 
 const LIMIT: Duration = Duration::from_secs(30);

@@ -3,6 +3,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use cluster_quic::simulation::unstable::Network;
 use cluster_quic::{ClusterFrame, RemoteTell};
 use kit::ed25519::{Ca, Certificate, HOST};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
@@ -13,8 +14,6 @@ use quinn::{
 use rustls::RootCertStore;
 use rustls::server::WebPkiClientVerifier;
 use serde::Serialize;
-
-use crate::network::Network;
 
 /// The name of the protocol in the TLS handshake. The functions below take several names, with a space between.
 pub(crate) const ALPN: &str = "cluster-quic/1";

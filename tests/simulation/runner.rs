@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_quic::simulation::unstable::{Pipe, Traced};
 use cluster_quic::{MAX_FRAME, Runtime};
 use kit::seeds::simulate;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::ledger::REASONS;
 use crate::life::Life;
-use crate::network::{Pipe, Traced};
 use crate::schedule::{Action, Backend, Fault, PROMPT, Schedule, Step};
 use crate::sink::Record;
 use crate::world::{Net, World, socket_address};

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kit::Random;
 
-use crate::network::SendFault;
+use cluster_quic::simulation::unstable::SendFault;
 
 /// How long a small tell to a healthy peer may take, whatever happens to other peers.
 pub(crate) const PROMPT: Duration = Duration::from_secs(3);

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cluster_quic::simulation::unstable::{Network, Pipe, PipeId};
 use cluster_quic::{
     Address, ClusterTransport, Config, ConfigBuilder, CustomSocket, Identity, InProcessNetwork,
     Incarnation, PeerState, Runtime,
@@ -14,7 +15,6 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::life::Life;
-use crate::network::{Network, Pipe, PipeId};
 use crate::sink::{Record, Sink};
 use crate::visitors::Visitor;
 

@@ -14,8 +14,6 @@ mod check;
 mod handlers;
 mod journal;
 mod member;
-#[path = "../simulated/network.rs"]
-mod network;
 mod on_hosts;
 mod operation;
 mod payload;
@@ -26,9 +24,6 @@ mod schedule;
 mod simulated;
 mod workload;
 #[allow(dead_code, reason = "shared with other programs")]
-#[path = "../simulated/world.rs"]
-mod world;
-
 use std::sync::{Mutex, PoisonError};
 
 use kit::{Folder, seeds};

@@ -6,13 +6,13 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use cluster_quic::simulation::unstable::{Pipe, PipeId};
 use cluster_quic::{Address, DevCa, Identity, Runtime};
 use tokio::time::Instant;
 
 use crate::MEMBERS;
 use crate::journal::{Clock, Journal, Life};
 use crate::member::{Member, config};
-use crate::network::{Network, Pipe, PipeId};
 use crate::runner::{Flow, World};
 use crate::schedule::Fault;
 
@@ -20,7 +20,7 @@ const HOST: &str = "127.0.0.1";
 
 pub(crate) struct Simulation {
     members: [Option<Member>; MEMBERS],
-    world: crate::world::World,
+    world: cluster_quic::simulation::Simulation,
     /// A pipe for each direction of each pair.
     pipes: Vec<((usize, usize), PipeId)>,
     /// The flows of the latest outage.
@@ -36,13 +36,12 @@ fn socket(member: usize) -> SocketAddr {
 
 impl Simulation {
     pub(crate) fn new(seed: u64, journal: &Path) -> Self {
-        let mut world = crate::world::World::new(Pipe::default());
-        world.network.enable_offload();
-        world.network = Network::new(seed, Pipe::default());
+        let world = cluster_quic::simulation::Simulation::shared_with_seed(seed, Pipe::default());
         let pairs = (0..MEMBERS).flat_map(|from| (0..MEMBERS).map(move |to| (from, to)));
         let pipes = pairs.map(|(from, to)| {
-            let pipe = world.network.pipe(Pipe { rate: Some(125e6), mtu: 8972, ..Pipe::default() });
-            world.network.route(socket(from), socket(to), pipe);
+            let pipe =
+                world.network().pipe(Pipe { rate: Some(125e6), mtu: 8972, ..Pipe::default() });
+            world.network().route(socket(from), socket(to), pipe);
             ((from, to), pipe)
         });
         Self {
@@ -61,12 +60,12 @@ impl Simulation {
     }
 
     fn drop_flows(&self, drop: bool) {
-        self.dropped.iter().for_each(|flow| self.world.network.drop_flow((*flow).into(), drop));
+        self.dropped.iter().for_each(|flow| self.world.network().drop_flow((*flow).into(), drop));
     }
 
     fn change_pipes(&self, fault: Fault, change: impl Fn(&mut Pipe)) {
         for (_, pipe) in self.pipes.iter().filter(|(pair, _)| fault.affects(*pair)) {
-            self.world.network.change(*pipe, &change);
+            self.world.network().change(*pipe, &change);
         }
     }
 }
@@ -105,7 +104,7 @@ impl World for Simulation {
         let running = self.members[member].take().unwrap();
         if kill {
             running.context.journal.close();
-            self.world.network.unplug(socket(member));
+            self.world.network().unplug(socket(member));
         } else {
             running.shut_down().await;
         }

@@ -6,6 +6,7 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use cluster_quic::simulation::unstable::{Network, Pipe};
 use cluster_quic::{
     Address, ClusterFrame, ClusterTransport, Config, CustomSocket, Event, Events, Gossip,
     RecordingSink, Runtime, gossip_inbox,
@@ -15,7 +16,6 @@ use kit::until;
 use tokio::sync::mpsc;
 
 use crate::document::{Block, blocks};
-use crate::network::{Network, Pipe};
 use crate::of_kind;
 use crate::peer::{Peer, Talk, within};
 

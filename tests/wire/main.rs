@@ -9,8 +9,6 @@ mod atomr;
 mod conversation;
 mod document;
 mod hostile_gossip;
-#[path = "../simulated/network.rs"]
-mod network;
 mod notation;
 mod peer;
 mod vectors;

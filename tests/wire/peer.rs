@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use cluster_quic::Identity;
+use cluster_quic::simulation::unstable::Network;
 use kit::LIMIT;
 use kit::ed25519::{Ca, Claims, HOST};
 use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
@@ -15,7 +16,6 @@ use quinn::{
 use rustls::RootCertStore;
 use rustls::server::WebPkiClientVerifier;
 
-use crate::network::Network;
 use crate::notation::hex;
 
 /// A socket that speaks QUIC with a certificate of the cluster's.

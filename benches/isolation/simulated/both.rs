@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use cluster_quic::simulation::unstable::{Network, Pipe};
 use cluster_quic::{ClusterTransport, Congestion, DevCa, Peer, RemoteMessageSink, gossip_inbox};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -12,7 +13,6 @@ use tokio::time::{sleep, timeout};
 use super::links::Link;
 use super::run::{GOSSIP, Outcome, Sink, World, address, pipes, saturate, simulate};
 use crate::Error;
-use crate::network::{Network, Pipe};
 use crate::probe::{self, Probe};
 
 /// The traffic and the times of one run. The first node sends tells from the beginning.

@@ -3,8 +3,9 @@
 use std::path::Path;
 use std::time::Duration;
 
+use cluster_quic::simulation::unstable::{Jitter, Pipe, Trace};
+
 use crate::Error;
-use crate::network::pipe::{Jitter, Pipe, Trace};
 
 /// Bytes in a second.
 pub(crate) const MEGABIT: f64 = 125_000.0;

@@ -1,5 +1,5 @@
 //! Simulated links: two nodes with real QUIC and TLS over a simulated network
-//! (`tests/simulated/network.rs`): a rate, a delay, a bounded queue and loss drawn from a fixed seed, in
+//! (`cluster_quic::simulation`): a rate, a delay, a bounded queue and loss drawn from a fixed seed, in
 //! simulated time, so that the machine does not matter. Delivery has threads of its own, so two runs
 //! differ a little where packets are lost, and not otherwise. One node tells as fast as the lanes take
 //! tells of 16 KiB, and gossips 200 bytes every 20 ms from the beginning, so that the controller's startup

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use cluster_quic::simulation::unstable::{Network, Pipe, PipeId, Stalls};
 use cluster_quic::{
     Address, ClusterTransport, Config, Congestion, CustomSocket, DevCa, Identity, Peer,
     RemoteMessageSink, RemoteTellRef, gossip_inbox,
@@ -15,8 +16,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::links::Link;
 use crate::Error;
-use crate::network::pipe::Stalls;
-use crate::network::{Network, Pipe, PipeId};
 use crate::probe::{self, Delay, Probe};
 
 /// How often gossip is sent.

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use cluster_quic::Congestion::{Cubic, LowDelay};
 use cluster_quic::DevCa;
+use cluster_quic::simulation::unstable::{Jitter, Pipe, Random, Stalls};
 use kit::bench::report::progress;
 
 use super::both::{Plan, both};
@@ -16,7 +17,6 @@ use super::links::{Link, MEGABIT, has_delay_target};
 use super::pictures::Run;
 use super::run::{Busy, Subject, busy, shared};
 use crate::Error;
-use crate::network::pipe::{Jitter, Pipe, Random, Stalls};
 
 pub(crate) fn sweep(seeds: Range<u64>) -> Result<(), Error> {
     let ca = DevCa::new("sweep")?;

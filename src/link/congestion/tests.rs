@@ -1,13 +1,9 @@
 //! The controller's rules one by one. `links.rs` and `shared.rs` have whole flows through simulated links.
 
-#[path = "../../../tests/simulated/bbr.rs"]
-mod bbr;
 mod busy;
 mod controllers;
 mod links;
 mod model;
-#[path = "../../../tests/simulated/pipe.rs"]
-mod pipe;
 mod shared;
 
 use std::time::{Duration, Instant};
@@ -16,7 +12,7 @@ use super::competition::Competition;
 use super::delay::Delays;
 use super::pacer::Pacer;
 use super::{Ack, Growth, LowDelay, Mark, Measured};
-use pipe::Random;
+use crate::simulation::unstable::Random;
 
 const MTU: u64 = 1452;
 

@@ -10,6 +10,7 @@ use tokio::sync::{Semaphore, SetOnce};
 use tokio::time::{Instant, timeout};
 
 use crate::address::Address;
+use crate::config::seeded::Hosts;
 use crate::error::AssociationError;
 use crate::sync::{Mutex, MutexGuard};
 use crate::tasks::on_thread;
@@ -23,6 +24,8 @@ pub(super) struct Resolver {
     /// The lookups whose result no dial has got yet. If a dial is cancelled, the next one gets it: if the first name server is
     /// dead, every lookup may take longer than a dial.
     look_ups: Mutex<HashMap<String, Arc<LookUp>>>,
+    /// Replaces DNS.
+    hosts: Option<Hosts>,
 }
 
 /// When a lookup has ended, and what it has found.
@@ -32,13 +35,11 @@ type LookUp = SetOnce<(Instant, Result<Vec<SocketAddr>, String>)>;
 const LATE: Duration = Duration::from_secs(60);
 const LATE_FAILURE: Duration = Duration::from_secs(10);
 
-impl Default for Resolver {
-    fn default() -> Self {
-        Self { turns: Arc::new(Semaphore::new(LOOK_UPS)), look_ups: Mutex::default() }
-    }
-}
-
 impl Resolver {
+    pub(super) fn new(hosts: Option<Hosts>) -> Self {
+        Self { turns: Arc::new(Semaphore::new(LOOK_UPS)), look_ups: Mutex::default(), hosts }
+    }
+
     /// Finds the peer's socket addresses. Leaves out those that this node's own address cannot reach.
     pub(super) async fn resolve(
         &self,
@@ -48,9 +49,12 @@ impl Resolver {
     ) -> Result<Vec<SocketAddr>, AssociationError> {
         let failed =
             |reason: String| AssociationError::Resolve { host: peer.host().into(), reason };
-        let found: Vec<_> = match peer.host().parse() {
-            Ok(ip) => vec![SocketAddr::new(ip, peer.port())],
-            Err(_) => {
+        let found: Vec<_> = match (peer.host().parse(), &self.hosts) {
+            (Ok(ip), _) => vec![SocketAddr::new(ip, peer.port())],
+            (Err(_), Some(hosts)) => {
+                Vec::from_iter(hosts.get(peer.host()).map(|ip| SocketAddr::new(ip, peer.port())))
+            }
+            (Err(_), None) => {
                 let host = peer.host().to_owned();
                 let look_up = move || (host, 0).to_socket_addrs().map(Iterator::collect);
                 let found = timeout(limit, self.addresses(peer.host().into(), look_up)).await;
@@ -141,7 +145,7 @@ mod tests {
 
     #[tokio::test]
     async fn an_address_that_is_found_too_late_helps_the_next_dial() {
-        let resolver = Resolver::default();
+        let resolver = Resolver::new(None);
         let (answer, answered) = mpsc::channel::<()>();
         let slow = move || {
             let _ = answered.recv();
@@ -159,7 +163,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_resolver_that_hangs_blocks_a_limited_number_of_threads() {
-        let resolver = Resolver::default();
+        let resolver = Resolver::new(None);
         let (begun, began) = mpsc::channel();
         let mut held = Vec::new();
         let mut hang = || {

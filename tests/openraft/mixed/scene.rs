@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use cluster_quic::bench_support::lane_of;
 use cluster_quic::openraft::RaftTransport;
+use cluster_quic::simulation::Simulation;
+use cluster_quic::simulation::unstable::{Pipe, PipeId};
 use cluster_quic::{
     ByteStream, ClusterTransport, Config, DevCa, Identity, Peer, Received, RemoteTellRef,
 };
@@ -18,9 +20,7 @@ use tokio::task::JoinSet;
 use tokio::time::sleep;
 
 use crate::cluster::{Node, found, leader};
-use crate::network::{Pipe, PipeId};
 use crate::noted::{Noted, Sent};
-use crate::simulated::World;
 use crate::store::{Log, State};
 
 pub(super) const RTT: Duration = Duration::from_millis(20);
@@ -48,7 +48,7 @@ pub(super) struct Arrivals {
 
 pub(super) struct Scene {
     load: Mutex<JoinSet<()>>,
-    world: World,
+    world: Simulation,
     identity: Identity,
     /// The first node is the leader.
     nodes: Vec<Node>,
@@ -64,14 +64,14 @@ impl Scene {
     /// Starts the cluster. All that a node sends shares one uplink of `megabits` per second, with a deep buffer.
     pub(super) async fn new(megabits: u32, config: openraft::Config) -> Self {
         let identity = DevCa::new("mixed").unwrap().identity(&["127.0.0.1"]).unwrap();
-        let world = World::new(Pipe::default());
+        let world = Simulation::shared(Pipe::default());
         let rate = f64::from(megabits) * 125_000.0;
         let pipe = Pipe { rate: Some(rate), delay: RTT / 2, ..Pipe::default() };
-        let uplinks = [(); 3].map(|()| world.network.pipe(pipe.clone()));
+        let uplinks = [(); 3].map(|()| world.network().pipe(pipe.clone()));
         let (arrivals, raft) = (Arc::default(), Arc::<Mutex<Sent>>::default());
         let mut nodes = Vec::new();
         for (id, uplink) in (1..).zip(uplinks) {
-            (1..=3).for_each(|to| world.network.route(at(1000 + id), at(1000 + to), uplink));
+            (1..=3).for_each(|to| world.network().route(at(1000 + id), at(1000 + to), uplink));
             let node = world.bind(Config::builder("mixed"), &identity);
             set_handlers(&node, &arrivals);
             let noted =
@@ -98,7 +98,7 @@ impl Scene {
 
     /// Returns the leader's handle for a simulated port, which it reaches through its uplink.
     pub(super) fn peer_at(&self, port: u16) -> Peer {
-        self.world.network.route(at(1001), at(port), self.uplinks[0]);
+        self.world.network().route(at(1001), at(port), self.uplinks[0]);
         self.nodes[0].transport.peer_at(&at(port).to_string()).unwrap()
     }
 
@@ -107,7 +107,7 @@ impl Scene {
         let node = self.world.bind(Config::builder("mixed"), &self.identity);
         let peer = self.peer_at(node.address().port());
         peer.connect().await.unwrap();
-        self.world.network.unplug(at(node.address().port()));
+        self.world.network().unplug(at(node.address().port()));
         peer
     }
 

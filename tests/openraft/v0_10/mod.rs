@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use cluster_quic::ClusterTransport;
 use cluster_quic::openraft_0_10::{RaftPeer, RaftTransport, serve};
+use cluster_quic::simulation::unstable::Pipe;
 use openraft_0_10::async_runtime::WatchReceiver;
 use openraft_0_10::network::RPCOption;
 use openraft_0_10::{BasicNode, Config, Raft, RaftMetrics, RaftNetworkFactory, SnapshotPolicy};
 
 use self::store::{Data, Store, Types};
-use crate::network::Pipe;
 
 mod cluster;
 mod rpcs;

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{CallError, Peer};
 use kit::Random;
 use kit::seeds::{over_seeds, simulate};
@@ -11,7 +12,6 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::{MS, SECS};
-use crate::network::Pipe;
 use crate::world::World;
 
 const CALLS: usize = 100;

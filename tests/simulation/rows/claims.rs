@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{Event, Peer};
 use kit::ed25519::{Ca, Certificate, Claims, HOST};
 use kit::seeds::simulate;
@@ -13,7 +14,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::strangers::hello;
 use super::{MS, SECS};
-use crate::network::Pipe;
 use crate::raw::{self, ALPN, Hello};
 use crate::sink::{Record, TARGETS, tell};
 use crate::world::{World, socket_address};

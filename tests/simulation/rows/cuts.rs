@@ -1,5 +1,6 @@
 //! Row 13: the connection ends after any packet or byte of a small exchange.
 
+use cluster_quic::simulation::unstable::{Network, Pipe, PipeId};
 use kit::Random;
 use kit::ed25519::{Ca, Certificate, Claims};
 use kit::seeds::{over_seeds, simulate};
@@ -7,7 +8,6 @@ use tokio::time::sleep;
 
 use super::strangers::{hello, lone};
 use super::{MS, SECS, defaults};
-use crate::network::{Network, Pipe, PipeId};
 use crate::raw::{self, ALPN, Hello};
 use crate::sink::{Record, tell};
 use crate::world::{World, socket_address};

@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use kit::seeds::{over_seeds, simulate};
 
+use cluster_quic::simulation::unstable::Pipe;
+
 use super::{SECS, associated, defaults, pair, talk};
-use crate::network::Pipe;
 use crate::world::World;
 
 fn lossy(loss: f64) -> Pipe {

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{AssociationError, LostReason};
 use kit::ed25519::Ca;
 use kit::seeds::{over_seeds, simulate};
 use tokio::time::{Instant, sleep};
 
 use super::{MS, SECS, associated, defaults, pair};
-use crate::network::Pipe;
 use crate::world::World;
 
 /// Kills node 1 under load, and starts it again after `away`. Returns how long node 0 took to notice, the reason

@@ -2,10 +2,10 @@
 
 use super::strangers::{hello, lone};
 use super::{MS, SECS, pair};
-use crate::network::Pipe;
 use crate::raw::{self, ALPN, Hello};
 use crate::world::{World, socket_address};
 use cluster_quic::ConfigBuilder;
+use cluster_quic::simulation::unstable::Pipe;
 use kit::Random;
 use kit::ed25519::{Ca, Claims};
 use kit::seeds::{over_seeds, simulate};

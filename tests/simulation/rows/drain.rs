@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{ClusterTransport, Config, CustomSocket, Runtime, ShutdownReport, gossip_inbox};
 use kit::ed25519::{Ca, HOST};
 use kit::seeds::simulate;
@@ -10,7 +11,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::strangers::lone;
 use super::{MS, SECS, associated, pair};
-use crate::network::Pipe;
 use crate::sink::Sink;
 use crate::world::{World, socket_address};
 

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use cluster_quic::simulation::unstable::Pipe;
 use kit::seeds::simulate;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
 use super::{MS, SECS};
-use crate::network::Pipe;
 use crate::world::World;
 
 const BACKOFF: (Duration, Duration) = (MS_100, SECS_10);

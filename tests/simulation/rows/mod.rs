@@ -24,10 +24,10 @@ mod streams;
 use std::time::Duration;
 
 use cluster_quic::ConfigBuilder;
+use cluster_quic::simulation::unstable::Pipe;
 use kit::percentile;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::network::Pipe;
 use crate::world::World;
 
 pub(crate) const MS: fn(u64) -> Duration = Duration::from_millis;

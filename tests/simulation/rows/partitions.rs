@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use cluster_quic::Event;
+use cluster_quic::simulation::unstable::Pipe;
 use kit::seeds::simulate;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{IDLE, MS, SECS, associated, pair, percentiles, talk};
-use crate::network::Pipe;
 use crate::world::World;
 
 fn pipe() -> Pipe {

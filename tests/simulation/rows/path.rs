@@ -1,10 +1,10 @@
 //! Row 7: large packets are lost, and the sender is not told.
 
+use cluster_quic::simulation::unstable::Pipe;
 use kit::seeds::simulate;
 use tokio::time::sleep;
 
 use super::{MS, SECS, associated, pair};
-use crate::network::Pipe;
 use crate::world::World;
 
 fn mtu(world: &World, n: usize) -> u16 {

@@ -1,10 +1,10 @@
 //! Row 8: a peer's packets suddenly come from another port.
 
+use cluster_quic::simulation::unstable::Pipe;
 use kit::seeds::{over_seeds, simulate};
 use tokio::time::sleep;
 
 use super::{IDLE, MS, SECS, associated, pair};
-use crate::network::Pipe;
 use crate::world::socket_address;
 
 /// Changes the port of node `n` after node 0 has dialled node 1. If `forwarded` is set, packets to the old port

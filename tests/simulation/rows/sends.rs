@@ -1,10 +1,10 @@
 //! Row 9: the operating system refuses to send packets.
 
+use cluster_quic::simulation::unstable::{Pipe, SendFault};
 use kit::seeds::simulate;
 use tokio::time::sleep;
 
 use super::{MS, SECS, associated, pair};
-use crate::network::{Pipe, SendFault};
 use crate::world::socket_address;
 
 #[test]

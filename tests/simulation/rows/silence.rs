@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{
     AssociationError, ClusterTransport, Config, ConfigBuilder, CustomSocket, Event, LostReason,
     Runtime, gossip_inbox,
@@ -14,7 +15,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::strangers::{hello, lone};
 use super::{MS, SECS, associated, pair};
-use crate::network::Pipe;
 use crate::raw::{self, ALPN, Hello};
 use crate::sink::{Record, Sink, TARGETS, tell};
 use crate::world::{World, socket_address};

@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{AssociationError, CertificateProblem, Event, Events, Side};
 use kit::ed25519::{Ca, Certificate, Claims, HOST};
 use kit::seeds::simulate;
@@ -10,7 +11,6 @@ use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{MS, SECS, associated, defaults, pair};
-use crate::network::Pipe;
 use crate::raw::{self, ALPN, Hello};
 use crate::sink::{Record, tell};
 use crate::world::{World, socket_address};

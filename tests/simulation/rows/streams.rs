@@ -4,6 +4,7 @@ use std::collections::HashMap;
 use std::io;
 use std::sync::{Arc, Mutex};
 
+use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{ByteStream, StreamError};
 use kit::Random;
 use kit::seeds::{over_seeds, simulate};
@@ -12,7 +13,6 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::{MS, SECS};
-use crate::network::Pipe;
 use crate::world::World;
 
 const STREAMS: usize = 40;

@@ -7,7 +7,7 @@ use super::super::{Ack, LowDelay, Measured};
 use super::links::{link, model, ours, quiet, share};
 use super::model::{End, MTU};
 use super::ms;
-use super::pipe::{Pipe, Stalls};
+use crate::simulation::unstable::{Pipe, Stalls};
 
 /// An end whose process runs in this part of its time slices.
 fn stalling(mut end: End, slice_ms: u64, runs: f64, seed: u64) -> End {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::controllers::Ours;
 use super::model::{Control, End, Model};
 use super::ms;
-use super::pipe::{Jitter, Pipe};
+use crate::simulation::unstable::{Jitter, Pipe};
 
 pub(super) fn link(megabits: f64, rtt_ms: u64, queue: u64) -> Pipe {
     Pipe { rate: Some(megabits * 125_000.0), delay: ms(rtt_ms) / 2, queue, ..Pipe::default() }

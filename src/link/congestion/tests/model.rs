@@ -15,8 +15,7 @@ use std::collections::BinaryHeap;
 use std::time::Duration;
 
 use super::super::Mark;
-use super::bbr::{Bbr, PACKET};
-use super::pipe::{Pipe, Running};
+use crate::simulation::unstable::{BBR_PACKET, Bbr, Pipe, Running};
 use end::Sent;
 pub(in crate::link::congestion) use end::{Control, End, Pacer};
 
@@ -103,7 +102,7 @@ impl Model {
     /// Its bytes per second between two seconds before the last.
     pub(in crate::link::congestion) fn bbr_rate(&self, from: u64, to: u64) -> f64 {
         let packets = self.bbr_delivered[to as usize] - self.bbr_delivered[from as usize];
-        (packets * PACKET as u64) as f64 / (to - from) as f64
+        (packets * BBR_PACKET as u64) as f64 / (to - from) as f64
     }
 
     /// Both pipes change at so many seconds.
@@ -163,7 +162,7 @@ impl Model {
                 Some(Event::Bbr) => {
                     self.bbr_delivered.resize(now.as_secs() as usize + 1, self.bbr.delivered);
                     let [there, back] = &mut self.pipes;
-                    self.bbr.step(now, || Some(there.pass(now, PACKET)?.at + back.pipe.delay));
+                    self.bbr.step(now, || Some(there.pass(now, BBR_PACKET)?.at + back.pipe.delay));
                     self.at(now + Duration::from_millis(1), Event::Bbr);
                 }
                 None => {}

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use kit::percentile;
 
-use super::super::pipe::Stalls;
 use super::{MAX_ACK_DELAY, MTU, Mark};
+use crate::simulation::unstable::Stalls;
 
 /// A congestion controller: it decides how much may be in flight.
 pub(in crate::link::congestion) trait Control {

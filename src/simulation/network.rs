@@ -5,36 +5,36 @@
 //! tokio's timers have a resolution of 1 ms, and the paused clock steps from timer to timer, so a
 //! packet arrives at the first whole millisecond after its time: each hop may take up to 1 ms longer
 //! than the pipe says.
-#![allow(dead_code)] // Each program uses some of the faults.
-
-pub(crate) mod bbr;
-pub(crate) mod pipe;
-mod socket;
 
 use std::collections::{HashMap, HashSet};
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use quinn::AsyncUdpSocket;
 use quinn::udp::Transmit;
 use tokio::time::Instant;
 
-pub(crate) use pipe::{Counts, Pipe, PipeId};
-use pipe::{Running, Stalls};
-use socket::{Packet, SharedInbox, lock};
-pub(crate) use socket::{SendFault, Socket};
+use super::bbr;
+use super::pipe::{Counts, Pipe, PipeId, Running, Stalls};
+use super::socket::{Packet, SendFault, SharedInbox, Socket};
+use crate::sync::{Mutex, MutexGuard};
+use crate::tasks::after;
 
 #[derive(Clone)]
-pub(crate) struct Network(Arc<Mutex<State>>);
+pub struct Network(Arc<Mutex<State>>);
 
 struct State {
     seed: u64,
     pipes: Vec<Running>,
     /// Which pipe carries packets from one socket to another; the first pipe carries the rest.
     routes: HashMap<(SocketAddr, SocketAddr), PipeId>,
+    /// Whether a pair without a route gets its own copy of the first pipe instead.
+    pipe_per_pair: bool,
+    /// Senders and receivers, by their listening addresses, whose packets are dropped.
+    partitions: HashSet<(SocketAddr, SocketAddr)>,
     inboxes: HashMap<SocketAddr, SharedInbox>,
     /// Where the packets of a socket seem to come from, if not from its own address.
     seen_as: HashMap<SocketAddr, SocketAddr>,
@@ -59,21 +59,23 @@ struct State {
 
 /// A packet that was sent: when, from which port to which, how long, and when it arrives if it does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Traced {
-    pub(crate) at: Duration,
-    pub(crate) ports: (u16, u16),
-    pub(crate) len: usize,
-    pub(crate) arrives: Option<Duration>,
+pub struct Traced {
+    pub at: Duration,
+    pub ports: (u16, u16),
+    pub len: usize,
+    pub arrives: Option<Duration>,
 }
 
 impl Network {
     /// A network whose sockets all reach each other through pipes of this kind, one for all: give
     /// pairs their own with [`route`](Self::route).
-    pub(crate) fn new(seed: u64, pipe: Pipe) -> Self {
+    pub fn new(seed: u64, pipe: Pipe) -> Self {
         let state = State {
             seed,
             pipes: Vec::new(),
             routes: HashMap::new(),
+            pipe_per_pair: false,
+            partitions: HashSet::new(),
             inboxes: HashMap::new(),
             seen_as: HashMap::new(),
             leads_to: HashMap::new(),
@@ -92,70 +94,90 @@ impl Network {
         network
     }
 
+    pub(super) fn with_pipe_per_pair(seed: u64, pipe: Pipe) -> Self {
+        let network = Self::new(seed, pipe);
+        network.state().pipe_per_pair = true;
+        network
+    }
+
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.lock()
     }
 
     /// Adds a pipe.
-    pub(crate) fn pipe(&self, pipe: Pipe) -> PipeId {
-        let mut state = self.state();
-        let id = state.pipes.len();
-        let running = Running::new(pipe, state.seed.wrapping_add(id as u64));
-        state.pipes.push(running);
-        PipeId(id)
+    pub fn pipe(&self, pipe: Pipe) -> PipeId {
+        self.state().add(pipe)
+    }
+
+    /// The pipe that is routed from one socket to another. Without one, they get a copy of the first pipe.
+    pub fn pipe_between(&self, from: SocketAddr, to: SocketAddr) -> PipeId {
+        self.state().pipe_between((from, to))
+    }
+
+    /// Drops the packets from one node to another, whichever ports they use, or no longer.
+    pub fn partition(&self, from: SocketAddr, to: SocketAddr, drop: bool) {
+        let partitions = &mut self.state().partitions;
+        _ = if drop { partitions.insert((from, to)) } else { partitions.remove(&(from, to)) };
     }
 
     /// Leads packets from one socket to another through a pipe.
-    pub(crate) fn route(&self, from: SocketAddr, to: SocketAddr, pipe: PipeId) {
+    pub fn route(&self, from: SocketAddr, to: SocketAddr, pipe: PipeId) {
         self.state().routes.insert((from, to), pipe);
     }
 
     /// Changes a pipe; packets in it keep their times.
-    pub(crate) fn change(&self, pipe: PipeId, change: impl FnOnce(&mut Pipe)) {
+    pub fn change(&self, pipe: PipeId, change: impl FnOnce(&mut Pipe)) {
         change(&mut self.state().pipes[pipe.0].pipe);
     }
 
-    pub(crate) fn counts(&self, pipe: PipeId) -> Counts {
+    pub fn counts(&self, pipe: PipeId) -> Counts {
         self.state().pipes[pipe.0].counts
     }
 
     /// A socket at an address; a second one there takes the first one's place.
-    pub(crate) fn socket(&self, address: SocketAddr) -> Arc<Socket> {
+    pub fn socket(&self, address: SocketAddr) -> Arc<Socket> {
         let inbox = SharedInbox::default();
         self.state().inboxes.insert(address, Arc::clone(&inbox));
         Arc::new(Socket { network: self.clone(), address, inbox })
     }
 
+    pub(super) fn is_bound(&self, address: SocketAddr) -> bool {
+        self.state().inboxes.get(&address).is_some_and(|inbox| !inbox.lock().gone)
+    }
+
     /// Opens spare sockets for the node that now has the socket at `owner`, for `bind_socket_with_spares`.
-    pub(crate) fn spares(
+    pub fn spares(
         &self,
         owner: SocketAddr,
     ) -> impl Fn() -> io::Result<Arc<dyn AsyncUdpSocket>> + Send + Sync + use<> {
         let (network, inbox) = (self.clone(), Arc::clone(&self.state().inboxes[&owner]));
         move || {
             let mut state = network.state();
-            state.spares = state.spares.wrapping_add(1);
-            let address = SocketAddr::new(owner.ip(), state.spares | 0x8000);
+            let address = state.spare_address(owner.ip()).ok_or(io::ErrorKind::AddrInUse)?;
             state.owners.insert(address, (owner, Arc::clone(&inbox)));
             drop(state);
             let spare = network.socket(address);
-            lock(&spare.inbox).paused_until = lock(&inbox).paused_until;
+            spare.inbox.lock().paused_until = inbox.lock().paused_until;
             Ok(spare)
         }
     }
 
     /// From now on sockets take many packets in one send, as on Linux.
-    pub(crate) fn enable_offload(&self) {
+    pub fn enable_offload(&self) {
         self.state().offload = true;
     }
 
+    pub(super) fn has_offload(&self) -> bool {
+        self.state().offload
+    }
+
     /// How many spare sockets are open.
-    pub(crate) fn open_spares(&self) -> usize {
+    pub fn open_spares(&self) -> usize {
         self.state().owners.len()
     }
 
     /// Forgets a spare socket that was dropped.
-    fn release(&self, address: SocketAddr) {
+    pub(super) fn release(&self, address: SocketAddr) {
         let mut state = self.state();
         if state.owners.remove(&address).is_some() {
             state.inboxes.remove(&address);
@@ -163,37 +185,39 @@ impl Network {
     }
 
     /// The source and destination of the latest packet from the node at `from` to the node at `to`.
-    pub(crate) fn flow(&self, from: SocketAddr, to: SocketAddr) -> (SocketAddr, SocketAddr) {
+    pub fn flow(&self, from: SocketAddr, to: SocketAddr) -> (SocketAddr, SocketAddr) {
         self.state().flows[&(from, to)]
     }
 
     /// Drops the packets with this source and destination, or no longer. Other ports of the nodes still work.
-    pub(crate) fn drop_flow(&self, flow: (SocketAddr, SocketAddr), drop: bool) {
+    pub fn drop_flow(&self, flow: (SocketAddr, SocketAddr), drop: bool) {
         let dropped = &mut self.state().dropped;
         _ = if drop { dropped.insert(flow) } else { dropped.remove(&flow) };
     }
 
     /// Takes the socket at an address off the network: it neither sends nor receives any more.
-    pub(crate) fn unplug(&self, address: SocketAddr) {
-        self.state().inboxes.remove(&address);
+    pub fn unplug(&self, address: SocketAddr) {
+        let mut state = self.state();
+        state.inboxes_of(address).for_each(|inbox| inbox.lock().abandon());
+        state.inboxes.remove(&address);
     }
 
     /// From now on the packets of the socket at an address are counted as [`late`](Self::late).
-    pub(crate) fn close(&self, address: SocketAddr) {
+    pub fn close(&self, address: SocketAddr) {
         if let Some(inbox) = self.state().inboxes.get(&address) {
-            lock(inbox).closed = true;
+            inbox.lock().closed = true;
         }
     }
 
     /// How many packets closed sockets have sent.
-    pub(crate) fn late(&self) -> u64 {
+    pub fn late(&self) -> u64 {
         self.state().late
     }
 
     /// From now on the packets of the socket at `address` come from `public`, and packets to `public`
     /// reach it, as behind an address translation that has forgotten what it had. Packets to the
     /// socket's own address still reach it if `forwarded`.
-    pub(crate) fn rebind(&self, address: SocketAddr, public: SocketAddr, forwarded: bool) {
+    pub fn rebind(&self, address: SocketAddr, public: SocketAddr, forwarded: bool) {
         let mut state = self.state();
         if let Some(before) = state.seen_as.insert(address, public) {
             state.leads_to.insert(before, None);
@@ -203,7 +227,7 @@ impl Network {
     }
 
     /// Undoes [`rebind`](Self::rebind): the public address is as good as unknown from now on.
-    pub(crate) fn restore(&self, address: SocketAddr) {
+    pub fn restore(&self, address: SocketAddr) {
         let mut state = self.state();
         if let Some(public) = state.seen_as.remove(&address) {
             state.leads_to.insert(public, None);
@@ -212,22 +236,21 @@ impl Network {
     }
 
     /// The node at `address` neither sends nor receives while its process stalls.
-    pub(crate) fn stall(&self, address: SocketAddr, stalls: Stalls) {
+    pub fn stall(&self, address: SocketAddr, stalls: Stalls) {
         let state = self.state();
-        lock(&state.inboxes[&address]).stalls = Some((stalls, state.begin));
+        state.inboxes[&address].lock().stalls = Some((stalls, state.begin));
     }
 
     /// The node at `address` neither sends nor receives for this long. What arrives waits in its socket.
-    pub(crate) fn pause(&self, address: SocketAddr, length: Duration) {
-        let state = self.state();
-        let spares = state.owners.iter().filter(|(_, (owner, _))| *owner == address);
-        for socket in spares.map(|(spare, _)| spare).chain([&address]) {
-            lock(&state.inboxes[socket]).paused_until = Some(Instant::now() + length);
+    pub fn pause(&self, address: SocketAddr, length: Duration) {
+        for inbox in self.state().inboxes_of(address) {
+            let paused_until = &mut inbox.lock().paused_until;
+            *paused_until = (*paused_until).max(Some(after(length)));
         }
     }
 
     /// Runs a BBR flow through `pipe` for ever, and counts the bytes that arrive. Its acknowledgements take as long as the pipe's delay.
-    pub(crate) async fn bbr_flow(self, pipe: PipeId, arrived: Arc<AtomicU64>) {
+    pub async fn bbr_flow(self, pipe: PipeId, arrived: Arc<AtomicU64>) {
         let mut flow = bbr::Bbr::default();
         loop {
             tokio::time::sleep(Duration::from_millis(1)).await;
@@ -239,27 +262,27 @@ impl Network {
     }
 
     /// Sends of the socket at `address` fail from now on, or no longer.
-    pub(crate) fn fail_sends(&self, address: SocketAddr, fault: Option<SendFault>) {
+    pub fn fail_sends(&self, address: SocketAddr, fault: Option<SendFault>) {
         if let Some(inbox) = self.state().inboxes.get(&address) {
-            lock(inbox).set_fault(fault);
+            inbox.lock().set_fault(fault);
         }
     }
 
     /// Sends of the socket at `address` that have failed.
-    pub(crate) fn failed_sends(&self, address: SocketAddr) -> u64 {
-        self.state().inboxes.get(&address).map_or(0, |inbox| lock(inbox).failed)
+    pub fn failed_sends(&self, address: SocketAddr) -> u64 {
+        self.state().inboxes.get(&address).map_or(0, |inbox| inbox.lock().failed)
     }
 
     /// Keeps a trace of all packets from now on.
-    pub(crate) fn record(&self) {
+    pub fn record(&self) {
         self.state().trace = Some(Vec::new());
     }
 
-    pub(crate) fn trace(&self) -> Vec<Traced> {
+    pub fn trace(&self) -> Vec<Traced> {
         self.state().trace.clone().unwrap_or_default()
     }
 
-    fn send(&self, socket: &Socket, transmit: &Transmit<'_>) {
+    pub(super) fn send(&self, socket: &Socket, transmit: &Transmit<'_>) {
         let mut state = self.state();
         // One that was unplugged, or whose place was taken.
         let (owner, inbox) = state
@@ -269,7 +292,7 @@ impl Network {
         if !state.inboxes.get(&owner).is_some_and(|own| Arc::ptr_eq(own, inbox)) {
             return;
         }
-        let closed = lock(inbox).closed;
+        let closed = inbox.lock().closed;
         state.late += u64::from(closed);
         let segment = transmit.segment_size.unwrap_or(transmit.contents.len()).max(1);
         for contents in transmit.contents.chunks(segment) {
@@ -279,15 +302,48 @@ impl Network {
 }
 
 impl State {
+    fn add(&mut self, pipe: Pipe) -> PipeId {
+        let id = self.pipes.len();
+        self.pipes.push(Running::new(pipe, self.seed.wrapping_add(id as u64)));
+        PipeId(id)
+    }
+
+    fn pipe_between(&mut self, nodes: (SocketAddr, SocketAddr)) -> PipeId {
+        self.routes.get(&nodes).copied().unwrap_or_else(|| {
+            let id = self.add(self.pipes[0].pipe.clone());
+            self.routes.insert(nodes, id);
+            id
+        })
+    }
+
+    /// Those of a node's listening socket and its spare ones.
+    fn inboxes_of(&self, node: SocketAddr) -> impl Iterator<Item = &SharedInbox> {
+        let spares = self.owners.iter().filter(move |(_, (owner, _))| *owner == node);
+        spares.map(|(spare, _)| *spare).chain([node]).filter_map(|at| self.inboxes.get(&at))
+    }
+
+    /// The next unused port in the upper half.
+    fn spare_address(&mut self, ip: IpAddr) -> Option<SocketAddr> {
+        (0..0x8000).find_map(|_| {
+            self.spares = self.spares.wrapping_add(1);
+            let address = SocketAddr::new(ip, self.spares | 0x8000);
+            (!self.inboxes.contains_key(&address)).then_some(address)
+        })
+    }
+
     fn send(&mut self, from: SocketAddr, contents: &[u8], transmit: &Transmit<'_>) {
         let (now, dialled) = (self.begin.elapsed(), transmit.destination);
         let to = self.leads_to.get(&dialled).copied().unwrap_or(Some(dialled));
         let owner = |at| self.owners.get(&at).map_or(at, |(owner, _)| *owner);
         let nodes = to.map(|to| (owner(from), owner(to)));
-        let route = nodes.and_then(|nodes| self.routes.get(&nodes).copied());
+        let route = match nodes {
+            Some(nodes) if self.pipe_per_pair => Some(self.pipe_between(nodes)),
+            _ => nodes.and_then(|nodes| self.routes.get(&nodes).copied()),
+        };
         self.flows.extend(nodes.map(|nodes| (nodes, (from, dialled))));
         let running = &mut self.pipes[route.unwrap_or(PipeId(0)).0];
-        let dropped = self.dropped.contains(&(from, dialled));
+        let dropped = self.dropped.contains(&(from, dialled))
+            || nodes.is_some_and(|nodes| self.partitions.contains(&nodes));
         let passage = if dropped { None } else { running.pass(now, contents.len()) };
         if let Some(trace) = &mut self.trace {
             let arrives = passage.as_ref().map(|passage| passage.at);
@@ -301,7 +357,7 @@ impl State {
             *byte ^= 1;
         }
         let from = self.seen_as.get(&from).copied().unwrap_or(from);
-        let mut inbox = lock(inbox);
+        let mut inbox = inbox.lock();
         for n in 0..=u64::from(passage.twice) {
             self.sent += 1;
             inbox.push(Packet {

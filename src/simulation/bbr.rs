@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-pub(crate) const PACKET: usize = 1452;
+pub const PACKET: usize = 1452;
 const STARTUP_GAIN: f64 = 2.89;
 const GAINS: [f64; 8] = [1.25, 0.75, 1.0, 1.0, 1.0, 1.0, 1.0, 1.0];
 const BANDWIDTH_ROUNDS: usize = 10;
@@ -12,9 +12,9 @@ const PROBE_RTT: Duration = Duration::from_millis(200);
 
 /// Rates are in packets per second.
 #[derive(Default)]
-pub(crate) struct Bbr {
+pub struct Bbr {
     /// Packets that have arrived.
-    pub(crate) delivered: u64,
+    pub delivered: u64,
     delivered_at: Duration,
     in_flight: VecDeque<Sent>,
     /// The highest delivery rate in each of the last rounds, and the value of `delivered` that ends the present one.
@@ -50,7 +50,7 @@ enum Phase {
 
 impl Bbr {
     /// Call it every millisecond. `send` takes a packet, and returns when its acknowledgement arrives.
-    pub(crate) fn step(&mut self, now: Duration, mut send: impl FnMut() -> Option<Duration>) {
+    pub fn step(&mut self, now: Duration, mut send: impl FnMut() -> Option<Duration>) {
         while self.in_flight.iter().find_map(|sent| sent.acked_at).is_some_and(|at| at <= now) {
             let sent = self.in_flight.pop_front().expect("one was found");
             sent.acked_at.inspect(|at| self.acked(&sent, *at));

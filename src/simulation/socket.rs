@@ -6,15 +6,16 @@ use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 use tokio::time::{Instant, Sleep, sleep_until};
 
-use super::Network;
+use super::network::Network;
 use super::pipe::Stalls;
+use crate::sync::Mutex;
 
 /// A datagram on its way; ordered by its arrival, then by when it was sent.
 pub(super) struct Packet {
@@ -47,7 +48,7 @@ impl Ord for Packet {
 
 /// Why a socket does not send.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum SendFault {
+pub enum SendFault {
     /// ENOBUFS: the system has no room for another packet.
     NoBuffers,
     /// EPERM: a packet filter drops what leaves.
@@ -74,6 +75,8 @@ pub(super) struct Inbox {
     pub(super) fault: Option<SendFault>,
     /// Its node was shut down, and must send nothing any more.
     pub(super) closed: bool,
+    /// Its socket was dropped or unplugged, and receives nothing any more.
+    pub(super) gone: bool,
     /// Sends that failed.
     pub(super) failed: u64,
     /// Those who wait until they may send again.
@@ -85,10 +88,18 @@ pub(super) struct Inbox {
 
 impl Inbox {
     pub(super) fn push(&mut self, packet: Packet) {
+        if self.gone {
+            return;
+        }
         self.packets.push(Reverse(packet));
         if let Some(waker) = self.waker.take() {
             waker.wake();
         }
+    }
+
+    pub(super) fn abandon(&mut self) {
+        self.gone = true;
+        self.packets.clear();
     }
 
     /// When its process runs again, unless it does now.
@@ -110,12 +121,8 @@ impl Inbox {
 
 pub(super) type SharedInbox = Arc<Mutex<Inbox>>;
 
-pub(super) fn lock(inbox: &SharedInbox) -> MutexGuard<'_, Inbox> {
-    inbox.lock().unwrap_or_else(PoisonError::into_inner)
-}
-
 /// A socket of a simulated network.
-pub(crate) struct Socket {
+pub struct Socket {
     pub(super) network: Network,
     pub(super) address: SocketAddr,
     pub(super) inbox: SharedInbox,
@@ -123,6 +130,7 @@ pub(crate) struct Socket {
 
 impl Drop for Socket {
     fn drop(&mut self) {
+        self.inbox.lock().abandon();
         self.network.release(self.address);
     }
 }
@@ -145,7 +153,7 @@ impl fmt::Debug for Writable {
 impl UdpPoller for Writable {
     fn poll_writable(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let Self(inbox, timer) = self.get_mut();
-        let mut inbox = lock(inbox);
+        let mut inbox = inbox.lock();
         if let Some(until) = inbox.stalled_until() {
             return timer.insert(Box::pin(sleep_until(until))).as_mut().poll(cx).map(Ok);
         }
@@ -164,7 +172,7 @@ impl AsyncUdpSocket for Socket {
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         {
-            let mut inbox = lock(&self.inbox);
+            let mut inbox = self.inbox.lock();
             if let Some(fault) = inbox.fault {
                 inbox.failed += 1;
                 return Err(fault.error());
@@ -180,7 +188,7 @@ impl AsyncUdpSocket for Socket {
         buffers: &mut [IoSliceMut<'_>],
         metas: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let mut inbox = lock(&self.inbox);
+        let mut inbox = self.inbox.lock();
         loop {
             let (now, stalled) = (Instant::now(), inbox.stalled_until());
             let mut received = 0;
@@ -225,7 +233,7 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        if self.network.state().offload { 64 } else { 1 }
+        if self.network.has_offload() { 64 } else { 1 }
     }
 
     /// Path MTU discovery is off otherwise.

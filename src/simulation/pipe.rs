@@ -1,5 +1,4 @@
 //! One direction of a link. Pure: time comes in as an argument, counted from the network's beginning.
-#![allow(dead_code)] // Each program uses some of the faults.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,41 +11,41 @@ const HEADERS: u64 = 28;
 
 /// What one direction of a link does to packets.
 #[derive(Debug, Clone)]
-pub(crate) struct Pipe {
+pub struct Pipe {
     /// Bytes per second; `None` is without limit.
-    pub(crate) rate: Option<f64>,
+    pub rate: Option<f64>,
     /// A measured capacity that takes the place of `rate`.
-    pub(crate) trace: Option<Trace>,
+    pub trace: Option<Trace>,
     /// How long the first bit takes.
-    pub(crate) delay: Duration,
+    pub delay: Duration,
     /// Bytes that wait for the rate; what comes beyond is dropped.
-    pub(crate) queue: u64,
+    pub queue: u64,
     /// The largest UDP payload; larger ones vanish.
-    pub(crate) mtu: usize,
+    pub mtu: usize,
     /// Chances, from 0 to 1, of each packet to vanish, to arrive twice, to be overtaken (it comes up
     /// to `late` later) and to have a bit flipped.
-    pub(crate) loss: f64,
-    pub(crate) duplicate: f64,
-    pub(crate) reorder: f64,
-    pub(crate) late: Duration,
-    pub(crate) corrupt: f64,
+    pub loss: f64,
+    pub duplicate: f64,
+    pub reorder: f64,
+    pub late: Duration,
+    pub corrupt: f64,
     /// How much longer than `delay` each packet takes.
-    pub(crate) jitter: Jitter,
+    pub jitter: Jitter,
     /// Whether a packet that jitter delays also delays those behind it.
-    pub(crate) in_order: bool,
+    pub in_order: bool,
     /// Packets leave together, at moments that are between the two times apart.
-    pub(crate) bursts: Option<[Duration; 2]>,
+    pub bursts: Option<[Duration; 2]>,
     /// The chance of each packet to overtake others, by so much at most.
-    pub(crate) overtakes: f64,
-    pub(crate) early: Duration,
+    pub overtakes: f64,
+    pub early: Duration,
     /// A policer drops what is beyond so many bytes per second, and so many bytes at once.
-    pub(crate) policer: Option<(f64, f64)>,
+    pub policer: Option<(f64, f64)>,
     /// Nothing passes.
-    pub(crate) cut: bool,
+    pub cut: bool,
     /// Bit n: the packet with number n, counted from 0, vanishes.
-    pub(crate) lose: u64,
+    pub lose: u64,
     /// Packets that pass before the pipe is cut by itself; `None` is without limit.
-    pub(crate) carries: Option<u64>,
+    pub carries: Option<u64>,
 }
 
 impl Default for Pipe {
@@ -77,7 +76,7 @@ impl Default for Pipe {
 
 /// How much longer a packet takes than the propagation delay.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(crate) enum Jitter {
+pub enum Jitter {
     None,
     /// Up to so much, each packet for itself.
     Uniform(Duration),
@@ -89,7 +88,7 @@ pub(crate) enum Jitter {
 
 impl Jitter {
     /// The longest that a packet is delayed.
-    pub(crate) fn most(self) -> Duration {
+    pub fn most(self) -> Duration {
         match self {
             Self::None => Duration::ZERO,
             Self::Uniform(most) | Self::Steps(most, _) => most,
@@ -100,16 +99,16 @@ impl Jitter {
 
 /// When a process on a busy host runs: in each time slice by chance.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Stalls {
-    pub(crate) slice: Duration,
+pub struct Stalls {
+    pub slice: Duration,
     /// Above 0.
-    pub(crate) runs: f64,
-    pub(crate) seed: u64,
+    pub runs: f64,
+    pub seed: u64,
 }
 
 impl Stalls {
     /// When the process runs again, unless it does now.
-    pub(crate) fn until(self, now: Duration) -> Option<Duration> {
+    pub fn until(self, now: Duration) -> Option<Duration> {
         let first = (now.as_nanos() / self.slice.as_nanos()) as u32;
         let runs = |n: &u32| Random::new(self.seed << 32 | u64::from(*n)).chance() < self.runs;
         (first..).find(runs).filter(|n| *n > first).map(|n| self.slice * n)
@@ -118,13 +117,13 @@ impl Stalls {
 
 /// A link's capacity as it was measured: moments at which it carries 1500 bytes, over and over.
 #[derive(Debug, Clone)]
-pub(crate) struct Trace(Arc<[Duration]>);
+pub struct Trace(Arc<[Duration]>);
 
 const OPPORTUNITY: f64 = 1500.0;
 
 impl Trace {
     /// Reads mahimahi's format: a time in milliseconds per line.
-    pub(crate) fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let times = text.split_whitespace().map(|line| line.parse().ok());
         let times: Option<Vec<_>> = times.map(|ms| ms.map(Duration::from_millis)).collect();
         times
@@ -137,7 +136,7 @@ impl Trace {
     }
 
     /// Bytes that the link can have carried by a time.
-    pub(crate) fn capacity(&self, time: Duration) -> f64 {
+    pub fn capacity(&self, time: Duration) -> f64 {
         let period = self.period().as_nanos();
         let within = Duration::from_nanos((time.as_nanos() % period) as u64);
         let moments = self.0.partition_point(|moment| *moment <= within);
@@ -153,22 +152,22 @@ impl Trace {
 
 /// What has become of a pipe's packets.
 #[derive(Debug, Clone, Copy, Default)]
-pub(crate) struct Counts {
-    pub(crate) packets: u64,
-    pub(crate) bytes: u64,
+pub struct Counts {
+    pub packets: u64,
+    pub bytes: u64,
     /// Beyond the queue.
-    pub(crate) overflowed: u64,
+    pub overflowed: u64,
     /// By chance, by size, or because the pipe was cut.
-    pub(crate) vanished: u64,
+    pub vanished: u64,
 }
 
 /// A pipe of a network; several pairs of sockets may share one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct PipeId(pub(super) usize);
+pub struct PipeId(pub(super) usize);
 
-pub(crate) struct Running {
-    pub(crate) pipe: Pipe,
-    pub(crate) counts: Counts,
+pub struct Running {
+    pub pipe: Pipe,
+    pub counts: Counts,
     busy_until: Duration,
     /// The trace's capacity that is given away, in bytes.
     allotted: f64,
@@ -186,28 +185,28 @@ pub(crate) struct Running {
 }
 
 /// When a packet arrives, and how.
-pub(crate) struct Passage {
-    pub(crate) at: Duration,
+pub struct Passage {
+    pub at: Duration,
     /// The byte in which a bit is flipped.
-    pub(crate) flipped: Option<usize>,
-    pub(crate) twice: bool,
+    pub flipped: Option<usize>,
+    pub twice: bool,
 }
 
-pub(crate) struct Random(SplitMix64);
+pub struct Random(SplitMix64);
 
 impl Random {
-    pub(crate) fn new(seed: u64) -> Self {
+    pub fn new(seed: u64) -> Self {
         Self(SplitMix64::seed_from_u64(seed))
     }
 
     /// A number from 0 up to 1.
-    pub(crate) fn chance(&mut self) -> f64 {
+    pub fn chance(&mut self) -> f64 {
         (self.0.next_u64() >> 11) as f64 / (1_u64 << 53) as f64
     }
 }
 
 impl Running {
-    pub(crate) fn new(pipe: Pipe, seed: u64) -> Self {
+    pub fn new(pipe: Pipe, seed: u64) -> Self {
         Self {
             pipe,
             counts: Counts::default(),
@@ -223,7 +222,7 @@ impl Running {
     }
 
     /// Takes a packet; `None` if it does not arrive.
-    pub(crate) fn pass(&mut self, now: Duration, len: usize) -> Option<Passage> {
+    pub fn pass(&mut self, now: Duration, len: usize) -> Option<Passage> {
         // As many whatever comes of them, so that one packet's fate does not change the next one's.
         let draws = [(); 6].map(|()| self.random.chance());
         let size = len as u64 + HEADERS;

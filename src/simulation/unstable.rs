@@ -1,0 +1,66 @@
+//! What this project's own tests and benchmarks need beyond the published API. It may change in any release.
+
+use std::net::SocketAddr;
+
+use super::Simulation;
+pub use super::bbr::{Bbr, PACKET as BBR_PACKET};
+pub use super::network::{Network, Traced};
+pub use super::pipe::{Counts, Jitter, Passage, Pipe, PipeId, Random, Running, Stalls, Trace};
+pub use super::socket::{SendFault, Socket};
+use crate::config::ConfigBuilder;
+use crate::identity::Identity;
+use crate::transport::ClusterTransport;
+
+/// The socket of the node with this number.
+pub fn socket_of(number: u8) -> SocketAddr {
+    ([127, 0, 0, 1], 1000 + u16::from(number)).into()
+}
+
+#[doc(hidden)]
+impl Simulation {
+    /// A network in which all nodes share `pipe`, except those with a route of their own. Its seed is fixed.
+    pub fn shared(pipe: Pipe) -> Self {
+        Self::shared_with_seed(7, pipe)
+    }
+
+    pub fn shared_with_seed(seed: u64, pipe: Pipe) -> Self {
+        Self::on(seed, Network::new(seed, pipe))
+    }
+
+    /// Nodes get no spare ports, so their connections never migrate.
+    pub fn without_spares(self) -> Self {
+        self.0.nodes.lock().without_spares = true;
+        self
+    }
+
+    /// The sockets and pipes.
+    pub fn network(&self) -> &Network {
+        &self.0.network
+    }
+
+    /// Starts a node at the next number, from 1. That number is its incarnation.
+    pub fn bind(&self, config: ConfigBuilder, identity: &Identity) -> ClusterTransport {
+        let number = u8::try_from(self.0.nodes.lock().sockets.len() + 1).expect("a free number");
+        self.bind_at(number, config.incarnation(number.into()), identity)
+    }
+
+    /// Starts a node at [`socket_of`] its number, in place of any other. It keeps the runtime that `config` names.
+    pub fn bind_at(
+        &self,
+        number: u8,
+        config: ConfigBuilder,
+        identity: &Identity,
+    ) -> ClusterTransport {
+        let config = config.build().expect("valid settings");
+        self.bind_socket(config, socket_of(number), identity).expect("a node")
+    }
+
+    /// Gives two nodes a pipe of their own in each direction. Returns the one from `a` to `b`, and the one back.
+    pub fn join(&self, a: &ClusterTransport, b: &ClusterTransport, pipe: &Pipe) -> [PipeId; 2] {
+        [(a, b), (b, a)].map(|(from, to)| {
+            let id = self.network().pipe(pipe.clone());
+            self.network().route(self.socket(from.address()), self.socket(to.address()), id);
+            id
+        })
+    }
+}
