@@ -15,15 +15,39 @@ use crate::link::in_process::lane::InProcessWriter;
 use crate::link::in_process::{InProcessBackend, InProcessLink, InProcessNetwork};
 use crate::link::{Backend, LaneReader, LaneWriter, Link};
 use crate::peer::inbound::stream::{ControlReader, Intake};
+use crate::typed::cbor;
 use crate::wire::control::{Control, Greeting, Instance, extensions, stream_header};
 use crate::wire::frame::FrameError;
 use crate::wire::frame::{self, FrameDecoder, RemoteTellRef, TellDecoder, next_frame};
-use crate::wire::parts;
+use crate::wire::{flow, parts, typed};
 
 /// The certificates that the PEM reader finds, and the parts that it reports.
 pub fn pem(bytes: &[u8]) -> (Vec<Vec<u8>>, Vec<String>) {
     let blocks = crate::identity::pem::Blocks::read(bytes);
     (blocks.certificates.iter().map(|der| der.to_vec()).collect(), blocks.problems)
+}
+
+/// Decodes a typed payload as a topic does.
+pub fn decode_typed<T: serde::de::DeserializeOwned>(payload: &[u8]) -> Result<T, String> {
+    cbor::decode(typed::split_context(payload).1)
+}
+
+/// Encodes a typed payload.
+pub fn encode_typed<T: serde::Serialize>(value: &T) -> Result<Bytes, FrameError> {
+    let mut payload = BytesMut::new();
+    cbor::encode(value, &mut payload).map(|()| payload.freeze())
+}
+
+/// The payload for a peer without packed arrays, if it differs.
+pub fn unpack_typed(payload: &[u8]) -> Result<Option<BytesMut>, FrameError> {
+    typed::unpack(payload)
+}
+
+/// What a message of the flow stream means, and that in bytes again.
+pub fn flow_message(bytes: &[u8]) -> Option<(String, Vec<u8>)> {
+    let (message, mut again) = (flow::Message::decode(bytes.try_into().ok()?)?, Vec::new());
+    message.encode(&mut again);
+    Some((format!("{message:?}"), again))
 }
 
 /// Joins the parts of large packets, whatever their tokens.

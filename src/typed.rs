@@ -2,7 +2,7 @@
 //!
 //! It is a layer on calls, byte streams, tells and gossip, and adds no delivery rules to theirs.
 
-mod cbor;
+pub(crate) mod cbor;
 mod feed;
 mod frame;
 mod method;

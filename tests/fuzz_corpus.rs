@@ -70,3 +70,8 @@ fn parts() {
 fn tcp() {
     replay("tcp", targets::tcp);
 }
+
+#[test]
+fn typed() {
+    replay("typed", targets::typed);
+}

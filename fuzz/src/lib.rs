@@ -6,9 +6,11 @@
 //! RUSTC_BOOTSTRAP=1 cargo fuzz run --sanitizer none frames -- -max_total_time=300 -timeout=5
 //! ```
 //!
-//! The targets are `frames`, `control`, `node`, `pem`, `crl` and `parts`. The variable lets a stable compiler take the flags for
+//! Each public function is a target. The variable lets a stable compiler take the flags for
 //! coverage; with a nightly one it is not needed. The crate has no unsafe code of its own, so there is
 //! little for a sanitizer to find.
+
+mod typed;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,6 +30,8 @@ use cluster_quic::{
 };
 use rcgen::{BasicConstraints, CertificateParams, CertifiedIssuer, DnType, IsCa, KeyPair};
 use serde::{Deserialize, Serialize};
+
+pub use self::typed::typed;
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
 /// A gossip type that has all that can go wrong: it nests in every way, has elements that take no bytes,

@@ -1,6 +1,6 @@
 //! The payloads of the typed layer: self-described CBOR (RFC 8949), compressed if that makes it fit into a message.
 //!
-//! cbor4ii reads and writes the rarer items. Its own serde mapping is not used, because it turns JSON's `null` into `[]` and
+//! cbor4ii writes the rarer items. Its own serde mapping is not used, because it turns JSON's `null` into `[]` and
 //! `Some(None)` into `None`, and does not limit memory.
 
 mod de;
@@ -32,7 +32,7 @@ const MAX_MEMORY: usize = 256 << 20;
 const MAX_DEPTH: usize = 128;
 
 /// Appends the payload for `value`, with packed arrays. Calls, tells and gossip unpack them for an older peer.
-pub(super) fn encode<T: Serialize + ?Sized>(
+pub(crate) fn encode<T: Serialize + ?Sized>(
     value: &T,
     buf: &mut BytesMut,
 ) -> Result<(), FrameError> {
@@ -69,7 +69,7 @@ pub(super) fn encode_with<T: Serialize + ?Sized>(
 }
 
 /// Returns the value, or the cause in words.
-pub(super) fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, String> {
+pub(crate) fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, String> {
     let inflated = inflate(payload).map_err(|error| format!("it cannot be inflated: {error}"))?;
     let Some((&(MAGIC | PACKED_MAGIC), item)) = inflated.split_first_chunk() else {
         return Err("it is no typed payload: both nodes must use the declaration".into());

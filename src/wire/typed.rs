@@ -22,8 +22,6 @@ pub(crate) const PACKED_MAGIC: [u8; 3] = [0xd9, 0xd9, 0xf6];
 pub(crate) const PACKED_ARRAY: [u8; 2] = [0xd8, 64];
 /// After [`MAGIC`]: tag 55797, an array of two, and the head of a byte string. An older node decodes no such message.
 const CONTEXT: [u8; 5] = [0xd9, 0xd9, 0xf5, 0x82, 0x59];
-/// The first byte of a zlib stream.
-const ZLIB: u8 = 0x78;
 /// The manifest of a topic's messages.
 pub(crate) const MANIFEST: &str = "cbor";
 
@@ -54,10 +52,18 @@ fn compress(buf: &mut BytesMut, start: usize) -> Result<(), FrameError> {
     Ok(())
 }
 
+/// Whether `payload` has the header of a zlib stream: deflate with a window of any size, and the check bits.
+#[inline]
+fn is_zlib(payload: &[u8]) -> bool {
+    payload.first_chunk().is_some_and(|&header| {
+        header[0] & 0x8f == 8 && u16::from_be_bytes(header).is_multiple_of(31)
+    })
+}
+
 /// Undoes [`fit`].
 #[inline]
 pub(crate) fn inflate(payload: &[u8]) -> Result<Cow<'_, [u8]>, DecompressError> {
-    if payload.first() != Some(&ZLIB) {
+    if !is_zlib(payload) {
         return Ok(payload.into());
     }
     decompress_to_vec_zlib_with_limit(payload, MAX_INFLATION * payload.len()).map(Cow::Owned)
@@ -96,7 +102,7 @@ pub(crate) fn is_error(payload: &[u8]) -> bool {
 
 /// The first bytes of a payload, also of a compressed one.
 fn magic(payload: &[u8]) -> Option<[u8; 3]> {
-    if payload.first() != Some(&ZLIB) {
+    if !is_zlib(payload) {
         return payload.first_chunk().copied();
     }
     let begin = decompress_to_vec_zlib_with_limit(payload, MAGIC.len());

@@ -10,6 +10,7 @@ mod conversation;
 mod document;
 mod hostile_gossip;
 mod notation;
+mod payloads;
 mod peer;
 mod vectors;
 
@@ -31,7 +32,7 @@ fn bytes_and_words_agree() {
 
 #[test]
 fn every_block_is_of_a_kind_that_is_checked() {
-    let known = ["message", "frame", "stream", "lax", "refused", "talk", "part"];
+    let known = ["message", "frame", "stream", "lax", "refused", "talk", "part", "payload", "flow"];
     for block in blocks() {
         let kind = block.kind.split(' ').next().unwrap_or_default();
         assert!(known.contains(&kind), "line {}: {}", block.line, block.kind);

@@ -34,8 +34,11 @@ fn following(fields: &[Field]) -> u64 {
 
 /// The bytes of `name: type value (remark)`; `None` for the type `raw`, whose bytes speak for themselves.
 fn encode(words: &str) -> Option<Vec<u8>> {
-    let (_, rest) = words.split_once(": ").unwrap_or_else(|| panic!("no type: {words}"));
+    let (name, rest) = words.split_once(": ").unwrap_or_else(|| panic!("no type: {words}"));
     let (kind, value) = rest.split_once(' ').unwrap_or((rest, ""));
+    if name == "cbor" {
+        return Some(cbor(kind, value, words));
+    }
     Some(match kind {
         "u8" => vec![u8::try_from(number(words)).unwrap()],
         "u16be" => u16::try_from(number(words)).unwrap().to_be_bytes().to_vec(),
@@ -69,6 +72,29 @@ fn encode(words: &str) -> Option<Vec<u8>> {
         "raw" => return None,
         other => panic!("unknown type {other}: {words}"),
     })
+}
+
+/// The head of a CBOR item, or a whole string or float.
+fn cbor(kind: &str, value: &str, words: &str) -> Vec<u8> {
+    let head = |major: u8, n: u64| match n {
+        0..24 => vec![major << 5 | n as u8],
+        24..256 => vec![major << 5 | 24, n as u8],
+        _ => [&[major << 5 | 25], &u16::try_from(n).unwrap().to_be_bytes()[..]].concat(),
+    };
+    let string = |major, content: Vec<u8>| [head(major, content.len() as u64), content].concat();
+    match kind {
+        "unsigned" => head(0, number(words)),
+        "negative" => head(1, value_of::<i64>(words).unsigned_abs() - 1),
+        "bytes" => string(2, encode(&format!("content: hex {value}")).unwrap()),
+        "text" => string(3, quoted(value).into()),
+        "array" => head(4, number(words)),
+        "map" => head(5, number(words)),
+        "tag" => head(6, number(words)),
+        "simple" => head(7, number(words)),
+        "f32" => [&[0xfa], &value_of::<f32>(words).to_be_bytes()[..]].concat(),
+        "f64" => [&[0xfb], &value_of::<f64>(words).to_be_bytes()[..]].concat(),
+        other => panic!("unknown type {other}: {words}"),
+    }
 }
 
 /// The shortest form of an unsigned integer.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use cluster_quic::fuzz_support::{Joiner, control, control_lane, split, stream};
+use cluster_quic::fuzz_support::{Joiner, control, control_lane, flow_message, split, stream};
 use cluster_quic::{ClusterFrame, FrameError};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -117,6 +117,16 @@ fn streams_are_lanes_with_frames() {
             stream(vec![block.bytes().into()]).unwrap_or_else(|e| panic!("{}: {e}", block.line));
         let meaning = format!("{lane} lane, first {first}, frames {frames}");
         assert_eq!(block.meaning, Some(meaning), "line {}", block.line);
+    }
+}
+
+#[test]
+fn flow_messages_mean_what_the_page_says() {
+    let all = blocks();
+    assert_eq!(of_kind(&all, "flow").count(), 7);
+    for block in of_kind(&all, "flow") {
+        let expected = block.meaning.clone().zip(Some(block.bytes()));
+        assert_eq!(flow_message(&block.bytes()), expected, "line {}", block.line);
     }
 }
 

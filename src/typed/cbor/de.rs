@@ -2,50 +2,34 @@
 
 mod access;
 mod bytes;
+mod items;
 
-use std::convert::Infallible;
+use std::borrow::Cow;
 
-use cbor4ii::core::dec::{self, Decode};
-use cbor4ii::core::{major, marker, types};
-use serde::de::{self, Deserializer, IgnoredAny, Visitor};
+use cbor4ii::core::{major, marker};
+use serde::de::value::UnitDeserializer;
+use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, forward_to_deserialize_any};
 
 use self::access::{Elements, Variant};
-use super::memory::{Memory, Slots};
-use super::{Error, MAX_DEPTH, NULL, SOME, UNDEFINED};
-use crate::wire::typed::PACKED_ARRAY;
+use self::items::{Integer, Tag, utf8};
+use super::memory::{Memory, Slots, is_buffer};
+use super::{Error, MAX_DEPTH, NULL, UNDEFINED};
 
-const POSITIVE_BIGNUM: u8 = 0xc2;
-const MAP_OF_ONE: u8 = major::MAP << 5 | 1;
+/// `Option`s and newtypes are no levels, but a type may recurse through them without reading a byte.
+const MAX_WRAPPERS: usize = 3 * MAX_DEPTH;
 
 pub(super) struct Decoder<'de> {
     rest: &'de [u8],
+    /// The structs, collections and variants around the next value.
     depth: usize,
+    /// The other types around it.
+    wrappers: usize,
     memory: Memory,
     /// The size of the place where the next value goes. A larger value must be in a box, which takes memory.
     inline: usize,
-    /// The name that is likely to come next. It needs no check for UTF-8.
+    /// The name that is likely to come next.
     field: &'static str,
-}
-
-impl<'de> dec::Read<'de> for Decoder<'de> {
-    type Error = Infallible;
-
-    #[inline]
-    fn fill<'b>(&'b mut self, want: usize) -> Result<dec::Reference<'de, 'b>, Infallible> {
-        Ok(dec::Reference::Long(&self.rest[..want.min(self.rest.len())]))
-    }
-
-    #[inline]
-    fn advance(&mut self, n: usize) {
-        self.rest = self.rest.get(n..).unwrap_or_default();
-    }
-}
-
-impl From<dec::Error<Infallible>> for Error {
-    fn from(_: dec::Error<Infallible>) -> Self {
-        malformed()
-    }
 }
 
 #[cold]
@@ -53,13 +37,28 @@ fn malformed() -> Error {
     Error::new("the CBOR is malformed")
 }
 
+#[cold]
+fn too_deep() -> Error {
+    Error::new(format_args!("it is nested more than {MAX_DEPTH} deep"))
+}
+
 fn too_many() -> Error {
     Error::new("it has more elements than expected")
 }
 
+/// What a visitor makes of an array or a map.
+#[derive(Clone, Copy)]
+enum Shape {
+    /// Its elements take memory. Those of the others lie within the value.
+    Collection,
+    Struct(&'static [&'static str]),
+    Tuple(usize),
+}
+
 impl<'de> Decoder<'de> {
     pub(super) fn new(item: &'de [u8]) -> Self {
-        Self { rest: item, depth: 0, memory: Memory::new(usize::MAX), inline: 0, field: "" }
+        let memory = Memory::new(usize::MAX);
+        Self { rest: item, depth: 0, wrappers: 0, memory, inline: 0, field: "" }
     }
 
     pub(super) fn whole<T: Deserialize<'de>>(mut self, limit: usize) -> Result<T, Error> {
@@ -68,113 +67,83 @@ impl<'de> Decoder<'de> {
         if self.rest.is_empty() { Ok(value) } else { Err(malformed()) }
     }
 
-    /// Consumes `bytes` if they come next.
-    #[inline]
-    fn eat(&mut self, bytes: &[u8]) -> bool {
-        self.rest.strip_prefix(bytes).map(|rest| self.rest = rest).is_some()
-    }
-
-    #[inline]
-    fn next_is(&self, major: u8) -> bool {
-        self.rest.first().is_some_and(|byte| byte >> 5 == major)
-    }
-
-    /// Consumes a head with a number or a definite length, if one of this `major` type comes next. The common items take this
-    /// path, because cbor4ii's does not inline.
-    #[inline(always)]
-    fn head(&mut self, major: u8) -> Option<u64> {
-        let (first, rest) = self.rest.split_first()?;
-        let number;
-        (number, self.rest) = match (first ^ major << 5, rest) {
-            (small @ ..24, _) => (small.into(), rest),
-            (24, &[a, ref rest @ ..]) => (a.into(), rest),
-            (25, &[a, b, ref rest @ ..]) => (u16::from_be_bytes([a, b]).into(), rest),
-            (26, &[a, b, c, d, ref rest @ ..]) => (u32::from_be_bytes([a, b, c, d]).into(), rest),
-            (27, _) => rest.split_first_chunk().map(|(n, rest)| (u64::from_be_bytes(*n), rest))?,
-            _ => return None,
-        };
-        Some(number)
-    }
-
-    /// Consumes a text or byte string.
-    #[inline(always)]
-    fn string(&mut self, major: u8) -> Result<&'de [u8], Error> {
-        let len = self.head(major).and_then(|len| usize::try_from(len).ok());
-        len.and_then(|len| self.rest.split_off(..len)).ok_or_else(malformed)
-    }
-
-    #[inline(always)]
-    fn text(&mut self) -> Result<&'de str, Error> {
-        str::from_utf8(self.string(major::STRING)?).map_err(|_| malformed())
-    }
-
-    /// Like [`text`](Self::text), for a name.
-    #[inline(always)]
-    fn name(&mut self) -> Result<&'de str, Error> {
-        match self.string(major::STRING)? {
-            name if name == self.field.as_bytes() => Ok(self.field),
-            name => str::from_utf8(name).map_err(|_| malformed()),
-        }
-    }
-
     /// Decodes a number, unless `narrow` would change it. serde itself would round.
-    fn float(&mut self, narrow: fn(f64) -> f64) -> Result<f64, Error> {
-        let is_integer = self.next_is(major::UNSIGNED) || self.next_is(major::NEGATIVE);
-        let integer = is_integer.then(|| i128::decode(self)).transpose()?;
-        let number = match (integer, self.rest.first()) {
-            (Some(integer), _) => integer as f64,
-            (_, Some(&marker::F32)) => f32::decode(self)?.into(),
-            (_, Some(&marker::F64)) => f64::decode(self)?,
-            _ => return Err(Error::new("invalid type: expected a number")),
+    fn exact_float(&mut self, narrow: fn(f64) -> f64) -> Result<f64, Error> {
+        let tag = self.tag()?;
+        let (number, is_exact) = match self.integer(tag)? {
+            Some(Integer::Positive(n)) => (n as f64, n < u128::MAX && n as f64 as u128 == n),
+            Some(Integer::Negative(n)) => (n as f64, n as f64 as i128 == n),
+            Some(Integer::Huge) => return Err(Integer::too_large()),
+            None => match self.float().filter(|_| tag == Tag::None) {
+                Some(number) => (number, true),
+                None => return Err(Error::new("invalid type: expected a number")),
+            },
         };
-        let is_exact = integer.is_none_or(|integer| number as i128 == integer)
-            && (number.is_nan() || narrow(number) == number);
-        if is_exact {
+        if is_exact && (number.is_nan() || narrow(number) == number) {
             Ok(number)
         } else {
             Err(Error::new(format_args!("the number {number:e} would be rounded")))
         }
     }
 
-    /// Decodes a value with inner values.
+    /// Counts the box that a `T` needs if it is larger than its place.
+    #[inline]
+    fn place<T>(&mut self) -> Result<(), Error> {
+        if size_of::<T>() > self.inline {
+            self.memory.allocate(size_of::<T>())?;
+            self.inline = size_of::<T>();
+        }
+        Ok(())
+    }
+
+    /// Decodes a value whose inner values are a level deeper.
     #[inline]
     fn nested<T>(
         &mut self,
         decode: impl FnOnce(&mut Self) -> Result<T, Error>,
     ) -> Result<T, Error> {
         if self.depth == MAX_DEPTH {
-            return Err(Error::new(format_args!("it is nested more than {MAX_DEPTH} deep")));
+            return Err(too_deep());
         }
-        if size_of::<T>() > self.inline {
-            self.memory.allocate(size_of::<T>())?;
-            self.inline = size_of::<T>();
-        }
+        self.place::<T>()?;
         self.depth += 1;
         let value = decode(self);
         self.depth -= 1;
         value
     }
 
-    /// Decodes an array or a map. The elements of a `collection` take memory; those of a struct or tuple lie within it.
-    fn compound<V: Visitor<'de>>(
+    /// Decodes a `Some` or a newtype.
+    #[inline]
+    fn wrapped<T>(
         &mut self,
-        collection: bool,
-        fields: &'static [&'static str],
-        visitor: V,
-    ) -> Result<V::Value, Error> {
+        decode: impl FnOnce(&mut Self) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        if self.wrappers == MAX_WRAPPERS {
+            return Err(too_deep());
+        }
+        self.place::<T>()?;
+        self.wrappers += 1;
+        let value = decode(self);
+        self.wrappers -= 1;
+        value
+    }
+
+    /// Decodes an array or a map.
+    fn compound<V: Visitor<'de>>(&mut self, shape: Shape, visitor: V) -> Result<V::Value, Error> {
         let is_map = self.next_is(major::MAP);
         self.nested(|decoder| {
-            let left = match decoder.head(if is_map { major::MAP } else { major::ARRAY }) {
-                Some(len) => Some(usize::try_from(len).map_err(|_| malformed())?),
-                None if is_map => types::Map::len(decoder)?,
-                None => types::Array::len(decoder)?,
+            let len = decoder.length(if is_map { major::MAP } else { major::ARRAY })?;
+            let (slots, fields, min) = match shape {
+                Shape::Collection if is_map => (Slots::MAP, &[][..], 0),
+                Shape::Collection => (Slots::VEC, &[][..], 0),
+                Shape::Struct(fields) => (Slots::NONE, fields, 0),
+                Shape::Tuple(len) => (Slots::NONE, &[][..], len),
             };
-            let slots = match (collection, is_map) {
-                (false, _) => Slots::NONE,
-                (true, true) => Slots::MAP,
-                (true, false) => Slots::VEC,
-            };
-            let mut elements = Elements::new(decoder, left, slots, fields);
+            // With defaults, serde would accept fewer elements, and not know which ones were skipped.
+            if let Some(len) = len.filter(|len| *len < min) {
+                return Err(de::Error::invalid_length(len, &visitor));
+            }
+            let mut elements = Elements::new(decoder, len, slots, fields);
             let value = if is_map {
                 visitor.visit_map(&mut elements)
             } else {
@@ -183,8 +152,58 @@ impl<'de> Decoder<'de> {
             if elements.has_next() {
                 return Err(too_many());
             }
+            if len.is_none() && elements.counted < min {
+                return Err(de::Error::invalid_length(elements.counted, &"a longer tuple"));
+            }
             Ok(value)
         })
+    }
+
+    /// Decodes the item whose `tag` was just consumed, whatever its type.
+    #[inline(never)]
+    fn any<V: Visitor<'de>>(&mut self, tag: Tag, visitor: V) -> Result<V::Value, Error> {
+        match tag {
+            Tag::Some => return self.nested(|decoder| visitor.visit_some(decoder)),
+            Tag::PackedArray => return self.bytes_as_array(None, visitor),
+            _ => {}
+        }
+        if let Some(integer) = self.integer(tag)? {
+            return visit_integer(integer, visitor);
+        }
+        let first = *self.rest.first().ok_or_else(malformed)?;
+        match first >> 5 {
+            major::STRING => self.deserialize_str(visitor),
+            major::BYTES => {
+                let bytes = self.string(major::BYTES)?;
+                self.memory.allocate(bytes.len())?;
+                match bytes {
+                    Cow::Borrowed(bytes) => visitor.visit_borrowed_bytes(bytes),
+                    Cow::Owned(bytes) => visitor.visit_byte_buf(bytes),
+                }
+            }
+            major::ARRAY | major::MAP => self.compound(Shape::Collection, visitor),
+            _ if self.eat(&[marker::FALSE]) => visitor.visit_bool(false),
+            _ if self.eat(&[marker::TRUE]) => visitor.visit_bool(true),
+            _ if self.eat(&[NULL]) => visitor.visit_none(),
+            _ => match self.float() {
+                Some(number) if first == marker::F64 => visitor.visit_f64(number),
+                Some(number) => visitor.visit_f32(number as f32),
+                None => self.simple().and_then(|()| visitor.visit_unit()),
+            },
+        }
+    }
+}
+
+/// Passes the narrowest type, which every visitor of integers takes.
+fn visit_integer<'de, V: Visitor<'de>>(integer: Integer, visitor: V) -> Result<V::Value, Error> {
+    match integer {
+        Integer::Positive(n) if n <= u128::from(u64::MAX) => visitor.visit_u64(n as u64),
+        Integer::Negative(n) if n >= i128::from(i64::MIN) => visitor.visit_i64(n as i64),
+        // serde's buffers hold 64 bits. An unknown field ignores this placeholder, and a number refuses it.
+        _ if is_buffer::<V::Value>() => visitor.visit_newtype_struct(UnitDeserializer::new()),
+        Integer::Positive(n) => visitor.visit_u128(n),
+        Integer::Negative(n) => visitor.visit_i128(n),
+        Integer::Huge => Err(Integer::too_large()),
     }
 }
 
@@ -203,43 +222,24 @@ macro_rules! integers {
 impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     type Error = Error;
 
-    #[inline(never)]
+    #[inline]
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        let first = *self.rest.first().ok_or_else(malformed)?;
-        match (first >> 5, first) {
-            (major::UNSIGNED, _) => visitor.visit_u64(u64::decode(self)?),
-            (major::STRING, _) => self.deserialize_str(visitor),
-            (major::BYTES, _) => {
-                let bytes = self.string(major::BYTES)?;
-                self.memory.allocate(bytes.len())?;
-                visitor.visit_borrowed_bytes(bytes)
-            }
-            (major::ARRAY | major::MAP, _) => self.compound(true, &[], visitor),
-            (_, POSITIVE_BIGNUM) => visitor.visit_u128(u128::decode(self)?),
-            _ if self.eat(&SOME) => self.nested(|decoder| visitor.visit_some(decoder)),
-            _ if self.eat(&PACKED_ARRAY) => self.bytes_as_array(None, visitor),
-            (major::NEGATIVE | major::TAG, _) => {
-                let number = i128::decode(self)?;
-                match i64::try_from(number) {
-                    Ok(number) => visitor.visit_i64(number),
-                    Err(_) => visitor.visit_i128(number),
-                }
-            }
-            _ if self.eat(&[NULL]) => visitor.visit_none(),
-            _ if self.eat(&[UNDEFINED]) => visitor.visit_unit(),
-            (_, marker::F32) => visitor.visit_f32(f32::decode(self)?),
-            (_, marker::F64) => visitor.visit_f64(f64::decode(self)?),
-            _ => visitor.visit_bool(bool::decode(self)?),
-        }
+        let tag = self.tag()?;
+        self.any(tag, visitor)
     }
 
     #[inline]
     fn deserialize_option<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        if self.eat(&[NULL]) || self.eat(&[UNDEFINED]) {
-            return visitor.visit_none();
+        let tagged = self.rest;
+        match self.tag()? {
+            Tag::Some => {}
+            Tag::None if self.eat(&[NULL]) || self.eat(&[UNDEFINED]) => {
+                return visitor.visit_none();
+            }
+            Tag::None => {}
+            _ => self.rest = tagged,
         }
-        self.eat(&SOME);
-        self.nested(|decoder| visitor.visit_some(decoder))
+        self.wrapped(|decoder| visitor.visit_some(decoder))
     }
 
     fn deserialize_newtype_struct<V: Visitor<'de>>(
@@ -247,7 +247,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         _: &'static str,
         visitor: V,
     ) -> Result<V::Value, Error> {
-        self.nested(|decoder| visitor.visit_newtype_struct(decoder))
+        self.wrapped(|decoder| visitor.visit_newtype_struct(decoder))
     }
 
     /// A struct without fields may have gained some.
@@ -256,11 +256,10 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         _: &'static str,
         visitor: V,
     ) -> Result<V::Value, Error> {
-        if self.next_is(major::MAP) {
-            IgnoredAny::deserialize(self)?;
-            return visitor.visit_unit();
+        match self.tag()? {
+            Tag::None if self.next_is(major::MAP) => self.deserialize_ignored_any(visitor),
+            tag => self.any(tag, visitor),
         }
-        self.deserialize_any(visitor)
     }
 
     fn deserialize_struct<V: Visitor<'de>>(
@@ -269,33 +268,24 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        if self.next_is(major::MAP) {
-            self.compound(false, fields, visitor)
-        } else if self.next_is(major::ARRAY) || self.eat(&PACKED_ARRAY) {
-            // serde would fill the fields by position.
-            Err(de::Error::invalid_type(de::Unexpected::Seq, &visitor))
-        } else if self.eat(&[UNDEFINED]) {
-            self.nested(|decoder| {
+        match self.tag()? {
+            Tag::None if self.next_is(major::MAP) => self.compound(Shape::Struct(fields), visitor),
+            Tag::None if self.eat(&[UNDEFINED]) => self.nested(|decoder| {
                 visitor.visit_map(Elements::new(decoder, Some(0), Slots::NONE, &[]))
-            })
-        } else {
-            self.deserialize_any(visitor)
+            }),
+            // serde would fill the fields by position.
+            tag if tag == Tag::PackedArray || self.next_is(major::ARRAY) => {
+                Err(de::Error::invalid_type(de::Unexpected::Seq, &visitor))
+            }
+            tag => self.any(tag, visitor),
         }
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Error> {
-        if self.next_is(major::ARRAY) {
-            // With defaults, serde would accept fewer elements, and not know which ones were skipped.
-            if let Some(found) =
-                types::Array::len(&mut Decoder::new(self.rest))?.filter(|found| *found < len)
-            {
-                return Err(de::Error::invalid_length(found, &visitor));
-            }
-            self.compound(false, &[], visitor)
-        } else if self.eat(&PACKED_ARRAY) {
-            self.bytes_as_array(Some(len), visitor)
-        } else {
-            self.deserialize_any(visitor)
+        match self.tag()? {
+            Tag::None if self.next_is(major::ARRAY) => self.compound(Shape::Tuple(len), visitor),
+            Tag::PackedArray => self.bytes_as_array(Some(len), visitor),
+            tag => self.any(tag, visitor),
         }
     }
 
@@ -314,60 +304,74 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         variants: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
-        let has_content = self.eat(&[MAP_OF_ONE]);
-        if has_content || self.next_is(major::STRING) {
-            self.nested(|decoder| {
-                visitor.visit_enum(Variant { name: decoder.rest, variants, decoder, has_content })
-            })
-        } else {
-            self.deserialize_any(visitor)
-        }
+        let (has_content, indefinite) = match self.tag()? {
+            Tag::None if self.next_is(major::STRING) => (false, false),
+            Tag::None if self.next_is(major::MAP) => match self.length(major::MAP)? {
+                len @ (Some(1) | None) => (true, len.is_none()),
+                _ => return Err(de::Error::invalid_type(de::Unexpected::Map, &visitor)),
+            },
+            tag => return self.any(tag, visitor),
+        };
+        self.place::<V::Value>()?;
+        let variant = Variant { name: self.rest, variants, decoder: self, has_content };
+        let value = visitor.visit_enum(variant)?;
+        if indefinite && !self.eat(&[marker::BREAK]) { Err(too_many()) } else { Ok(value) }
     }
 
     /// serde would take a number for the position of a field or variant.
     #[inline]
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        if self.next_is(major::STRING) {
-            return visitor.visit_borrowed_str(self.name()?);
+        if let Some(name) = self.definite(major::STRING) {
+            // The expected name needs no check for UTF-8.
+            let name = if name == self.field.as_bytes() { self.field } else { utf8(name)? };
+            return visitor.visit_borrowed_str(name);
         }
-        if self.next_is(major::UNSIGNED) {
-            return Err(de::Error::invalid_type(
-                de::Unexpected::Unsigned(u64::decode(self)?),
-                &visitor,
-            ));
+        match self.tag()? {
+            tag if tag == Tag::PositiveBignum || self.next_is(major::UNSIGNED) => {
+                Err(de::Error::invalid_type(de::Unexpected::Other("integer"), &visitor))
+            }
+            tag => self.any(tag, visitor),
         }
-        self.deserialize_any(visitor)
     }
 
     fn deserialize_f32<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_f32(self.float(|number| f64::from(number as f32))? as f32)
+        visitor.visit_f32(self.exact_float(|number| f64::from(number as f32))? as f32)
     }
 
     fn deserialize_f64<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        visitor.visit_f64(self.float(|number| number)?)
+        visitor.visit_f64(self.exact_float(|number| number)?)
     }
 
     /// The sender's `Vec<u8>` may have gained `serde_bytes`.
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
-        if self.next_is(major::BYTES) {
-            return self.bytes_as_array(None, visitor);
+        match self.tag()? {
+            Tag::None if self.next_is(major::BYTES) => self.bytes_as_array(None, visitor),
+            tag => self.any(tag, visitor),
         }
-        self.deserialize_any(visitor)
     }
 
     #[inline]
     fn deserialize_str<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        if let Some(text) = self.definite(major::STRING) {
+            self.memory.allocate(text.len())?;
+            return visitor.visit_borrowed_str(utf8(text)?);
+        }
         if !self.next_is(major::STRING) {
             return self.deserialize_any(visitor);
         }
         let text = self.text()?;
         self.memory.allocate(text.len())?;
-        visitor.visit_borrowed_str(text)
+        visitor.visit_string(text)
     }
 
     #[inline]
     fn deserialize_string<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         self.deserialize_str(visitor)
+    }
+
+    fn deserialize_ignored_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        self.skip()?;
+        visitor.visit_unit()
     }
 
     integers! {
@@ -376,6 +380,6 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     forward_to_deserialize_any! {
-        bool i128 u128 char bytes byte_buf unit map ignored_any
+        bool i128 u128 char bytes byte_buf unit map
     }
 }

@@ -76,7 +76,7 @@ impl Memory {
 /// serde reads tagged and untagged enums and flattened structs into a temporary buffer first. Only the names of its
 /// private element types show that. If they change, such values merely reach the limit sooner.
 #[inline]
-fn is_buffer<T>() -> bool {
+pub(super) fn is_buffer<T>() -> bool {
     let name = std::any::type_name::<T>();
     let name = name.strip_suffix("<'_>").unwrap_or(name);
     name.ends_with("::__Field") || name.ends_with("Content") && name.starts_with("serde")

@@ -37,6 +37,9 @@ macro_rules! types {
     ($($item:item)*) => {$(#[derive(Debug, PartialEq, Serialize, Deserialize)] $item)*};
 }
 
+mod changes;
+mod foreign;
+
 types! {
     enum Op {
         #[serde(skip)]

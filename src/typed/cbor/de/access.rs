@@ -1,10 +1,9 @@
 //! Gives a visitor the elements of an array or a map, and the content of a variant.
 
 use cbor4ii::core::{major, marker};
-use serde::Deserialize;
-use serde::de::{self, DeserializeSeed, Deserializer, IgnoredAny, Visitor};
+use serde::de::{self, DeserializeSeed, Deserializer, Visitor};
 
-use super::Decoder;
+use super::{Decoder, Tag};
 use crate::typed::cbor::memory::Slots;
 use crate::typed::cbor::{Error, UNDEFINED};
 
@@ -12,6 +11,8 @@ pub(super) struct Elements<'d, 'de> {
     pub(super) decoder: &'d mut Decoder<'de>,
     /// `None` while the length is indefinite.
     left: Option<usize>,
+    /// How many elements of an indefinite length have begun.
+    pub(super) counted: usize,
     slots: Slots,
     /// Where the last key begins, for error messages.
     key: &'de [u8],
@@ -27,13 +28,14 @@ impl<'d, 'de> Elements<'d, 'de> {
         slots: Slots,
         fields: &'static [&'static str],
     ) -> Self {
-        Self { decoder, left, slots, key: &[], fields }
+        Self { decoder, left, counted: 0, slots, key: &[], fields }
     }
 
     #[inline]
     pub(super) fn has_next(&mut self) -> bool {
-        if self.left.is_none() && self.decoder.eat(&[marker::BREAK]) {
-            self.left = Some(0);
+        if self.left.is_none() {
+            self.left = self.decoder.eat(&[marker::BREAK]).then_some(0);
+            self.counted += usize::from(self.left.is_none());
         }
         let has_next = self.left != Some(0);
         self.left = self.left.map(|left| left.saturating_sub(1));
@@ -146,16 +148,20 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
 
     /// Ignores fields that the variant has gained, and the content of one that `#[serde(other)]` stands for.
     fn unit_variant(self) -> Result<(), Error> {
-        let is_known =
-            || Decoder::new(self.name).text().is_ok_and(|name| self.variants.contains(&name));
-        if self.has_content && !self.decoder.next_is(major::MAP) && is_known() {
+        if !self.has_content {
+            return Ok(());
+        }
+        let (mut name, mut content) = (Decoder::new(self.name), Decoder::new(self.decoder.rest));
+        let name = name.tag().and_then(|_| name.text());
+        let has_fields = matches!(content.tag(), Ok(Tag::None)) && content.next_is(major::MAP);
+        if !has_fields && name.is_ok_and(|name| self.variants.contains(&&*name)) {
             return Err(de::Error::invalid_type(de::Unexpected::NewtypeVariant, &"a unit variant"));
         }
-        self.has_content.then(|| IgnoredAny::deserialize(self.decoder)).transpose().map(drop)
+        self.decoder.skip()
     }
 
     fn newtype_variant_seed<S: DeserializeSeed<'de>>(self, seed: S) -> Result<S::Value, Error> {
-        seed.deserialize(self.content()?)
+        self.content()?.nested(|decoder| seed.deserialize(decoder))
     }
 
     fn tuple_variant<V: Visitor<'de>>(self, len: usize, visitor: V) -> Result<V::Value, Error> {

@@ -26,7 +26,7 @@ impl<'de> Decoder<'de> {
         tuple: Option<usize>,
         visitor: V,
     ) -> Result<V::Value, Error> {
-        let bytes = self.string(major::BYTES)?;
+        let bytes = &*self.string(major::BYTES)?;
         if tuple.is_some_and(|len| bytes.len() < len) {
             return Err(de::Error::invalid_length(bytes.len(), &visitor));
         }
@@ -45,7 +45,7 @@ impl<'de> Decoder<'de> {
 
 /// The visitor owns this, so that its loop keeps the position in a register. That more than doubles its speed.
 struct Bytes<'s, 'd, 'de> {
-    bytes: &'de [u8],
+    bytes: &'s [u8],
     state: &'s mut State<'d, 'de>,
 }
 
