@@ -1,6 +1,7 @@
 //! Context, interceptors, a deferred start, and handlers that come and go.
 
 use std::future::pending;
+use std::pin::pin;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -8,12 +9,12 @@ use cluster_quic::{
     CallContext, CallError, ClusterTransport, Duplex, Feed, FlushError, GossipTopic, HandlerId,
     Method, Peer, RemoteTell, RequestKind, StreamError, Topic, Upload, WeakTransport,
 };
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 use tokio::io::AsyncReadExt;
 use tokio::sync::mpsc::{self, UnboundedReceiver};
 use tokio::time::{sleep, timeout};
 
-use crate::harness::Net;
+use crate::harness::{InProcess, Net};
 use crate::typed::{cause, pairs};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -268,6 +269,25 @@ pub(crate) async fn interceptor_guards_tells_that_waited_for_their_handler(net: 
         assert_eq!(timeout(10 * SECOND, letters.recv()).await, Ok(Some(1)));
         assert!(users.try_recv().is_err());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_interceptor_keeps_open_streams_deadline() {
+    let [[a, b], _] = pairs(&InProcess::default());
+    a.intercept_outgoing(|_request| pending::<()>()).unwrap();
+    let peer = a.peer(b.address()).unwrap();
+    assert!(timeout(11 * SECOND, peer.open_stream("bytes")).await.unwrap().is_err());
+}
+
+#[tokio::test(start_paused = true)]
+async fn accepted_subscription_may_be_polled_after_its_deadline() {
+    let [[a, b], _] = pairs(&InProcess::default());
+    let _users = serve(&b);
+    assert_eq!(FEED.subscribe(&a, b.address(), &()).await.unwrap().count().await, 1);
+    let mut opening = pin!(FEED.subscribe(&a, b.address(), &()).into_future());
+    assert!(opening.as_mut().now_or_never().is_none());
+    sleep(11 * SECOND).await;
+    assert_eq!(opening.await.unwrap().next().await, Some(Ok("nobody".into())));
 }
 
 pub(crate) async fn deferred_node_loses_nothing(net: impl Net) {

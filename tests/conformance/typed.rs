@@ -509,3 +509,17 @@ async fn tower_s_layers_apply_to_clients_and_handlers() {
     assert_eq!(results, (Ok(2), Err(MethodError::Application(Refused::Odd(5)))));
     assert!(begin.elapsed() >= 2 * SECOND);
 }
+
+#[cfg(feature = "tower")]
+#[tokio::test(start_paused = true)]
+async fn tower_service_sees_caller_and_context() {
+    const WHO: Method<u8, String> = Method::new("who");
+    let [[a, b], _] = pairs(&crate::harness::InProcess::default());
+    let who = tower::service_fn(|(from, n): (cluster_quic::Peer, u8)| async move {
+        Ok::<_, String>(format!("{} {:?} {n}", from.address(), from.context().get("user")))
+    });
+    WHO.serve_service_with_caller(&b, who).unwrap();
+    let context = cluster_quic::CallContext::new().with("user", "Ada").unwrap();
+    let seen = WHO.call(a.with_context(&context), b.address(), &7).await;
+    assert_eq!(seen, Ok(format!("{} Some(\"Ada\") 7", a.address())));
+}
