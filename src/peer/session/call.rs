@@ -108,7 +108,7 @@ async fn respond<L: Link>(
     let name: Box<str> = name.into();
     drop(message);
     let mut measured = shared.handlers.stats.begin(Side::Server, Some(&name));
-    let deadline = after(time_left.saturating_sub(arrived.elapsed()));
+    let deadline = arrived.checked_add(time_left).unwrap_or_else(|| after(time_left));
     let handling = async {
         let from = shared.sender().for_handler();
         let context = CallContext::received(values, Some(deadline));

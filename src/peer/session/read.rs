@@ -160,7 +160,8 @@ fn serve_bidi<L: Link>(
         bidi::serve(&shared, out, arriving).await;
         drop(user);
     };
-    serve.instrument(span)
+    // tokio moves a task's future a dozen times, and this one has 2 kB.
+    Box::pin(serve.instrument(span))
 }
 
 async fn read_lane<L: Link>(
