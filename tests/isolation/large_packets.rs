@@ -48,8 +48,11 @@ impl Flood {
 
     async fn large() -> Self {
         let mut flood = Self::new(&lan(), [|config| config; 2]).await;
+        // The controller's startup has a queue of its own.
+        sleep(130 * MS).await;
+        assert_eq!(flood.link().large_packets, LargePackets::Available);
         let (took, gossip) = flood.until(LargePackets::InUse).await;
-        assert!(took < 300 * MS && gossip < 30 * MS, "after {took:?}, gossip {gossip:?}");
+        assert!(took < 170 * MS && gossip < 20 * MS, "after {took:?}, gossip {gossip:?}");
         sleep(150 * MS).await;
         assert_eq!(flood.link().lost_packets, 0, "what the node discards is not lost");
         flood
