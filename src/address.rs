@@ -212,7 +212,7 @@ pub enum AddressError {
         text: String,
     },
     /// The scheme is that of another transport.
-    #[error("scheme `{}`: this transport's addresses begin with akka.quic://", escape(.scheme))]
+    #[error("unsupported scheme `{}`: addresses begin with akka.quic://", escape(.scheme))]
     #[non_exhaustive]
     Scheme {
         /// The scheme given.
@@ -233,13 +233,13 @@ pub enum AddressError {
         host: String,
     },
     /// A numeric IPv6 address has no brackets.
-    #[error("an IPv6 address stands in brackets: akka.quic://system@[::1]:4000")]
+    #[error("an IPv6 address must be in brackets: akka.quic://system@[::1]:4000")]
     Brackets,
     /// Port 0 cannot be reached.
-    #[error("port 0 cannot be reached")]
+    #[error("port 0 cannot be dialled")]
     PortZero,
     /// The IP address is a wildcard or a multicast address.
-    #[error("{ip} can be bound, not reached: advertise an address that the other nodes can dial")]
+    #[error("{ip} is a wildcard address: advertise one that other nodes can dial")]
     #[non_exhaustive]
     NotReachable {
         /// The address given.

@@ -246,14 +246,14 @@ const ASK_AGAIN: Duration = Duration::from_millis(250);
 #[non_exhaustive]
 pub enum JoinError {
     /// The seed's address is this node's own. Nothing was done.
-    #[error("{address} is this node's own address: a node joins through another one")]
+    #[error("{address} is this node's own address: join through another node")]
     #[non_exhaustive]
     Own {
         /// The address.
         address: AtomrAddress,
     },
     /// This node's own daemon did not make it `Up`. The daemon has ended, or it has downed this address.
-    #[error("this node's own daemon has not made it Up within {within:?}")]
+    #[error("the local daemon did not mark this node Up within {within:?}")]
     #[non_exhaustive]
     NotUp {
         /// How long the call waited.
@@ -332,7 +332,7 @@ async fn watch(
                 continue;
             }
             if lost.down.is_none() {
-                tracing::warn!(%member, "unreachable for {after:?}: downing it");
+                tracing::warn!(%member, "unreachable for {after:?}: marking it down");
             }
             lost.down = Some(Instant::now());
             // Name the lost process's incarnation: the node may have restarted already, and must not be refused.

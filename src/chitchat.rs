@@ -212,7 +212,7 @@ struct Lane {
 impl Socket for Lane {
     async fn send(&mut self, to: SocketAddr, message: ChitchatMessage) -> anyhow::Result<()> {
         coop::consume_budget().await;
-        let transport = self.transport.upgrade().context("the node has ended")?;
+        let transport = self.transport.upgrade().context("the node has shut down")?;
         // chitchat expects a datagram socket, so a message that cannot be sent is logged and is no error.
         let peer = match Address::new(&*self.system, to.ip().to_string(), to.port()) {
             Ok(peer) => peer,
@@ -238,7 +238,7 @@ impl Socket for Lane {
     /// Cancel-safe, as chitchat requires.
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
         loop {
-            let packet = self.packets.recv().await.context("the node has ended")?;
+            let packet = self.packets.recv().await.context("the node has shut down")?;
             let Some(from) = socket_address(&packet.from) else {
                 tracing::debug!(peer = %packet.from, "message ignored: its sender has no numeric IP address");
                 continue;
@@ -247,7 +247,7 @@ impl Socket for Lane {
                 Ok(message) => return Ok((from, message)),
                 Err(error) => {
                     let error = escape(&error.to_string());
-                    tracing::debug!(peer = %packet.from, %error, "message ignored: chitchat cannot read it")
+                    tracing::debug!(peer = %packet.from, %error, "message ignored: chitchat cannot decode it")
                 }
             }
         }

@@ -35,7 +35,7 @@ pub enum ConfigError {
         must: String,
     },
     /// The node's own address cannot be built.
-    #[error("the node's own address: {0}")]
+    #[error("invalid node address: {0}")]
     Address(AddressError),
     /// Never returned: each lane has a send window of its own, so the lanes always fit.
     #[deprecated(since = "0.1.1", note = "never returned")]
@@ -97,7 +97,7 @@ pub enum BindError {
     },
     /// The folder for qlog files could not be made.
     #[cfg(feature = "qlog")]
-    #[error("cannot make the folder {} for qlog files: {error}", folder.display())]
+    #[error("cannot create the qlog directory {}: {error}", folder.display())]
     #[non_exhaustive]
     Qlog {
         /// The folder.
@@ -109,17 +109,17 @@ pub enum BindError {
         r#source: std::io::Error,
     },
     /// The threads of the dedicated runtime could not be started.
-    #[error("cannot start the transport's own runtime: {0}")]
+    #[error("cannot start the dedicated runtime: {0}")]
     Runtime(std::io::Error),
     /// The call was made outside a tokio runtime, and the configuration has no
     /// [`Runtime::Dedicated`](crate::Runtime::Dedicated).
-    #[error("no tokio runtime here: call from within one, or configure Runtime::Dedicated")]
+    #[error("no tokio runtime is running: call from within one, or configure Runtime::Dedicated")]
     NoRuntime,
     /// Another node of the in-process network has this address.
-    #[error("address {0} is taken by another node of this network")]
+    #[error("address {0} is already in use on this in-process network")]
     AddressTaken(Address),
     /// The node's own certificate does not suit [`naming`](crate::ConfigBuilder::naming). Every peer would refuse it.
-    #[error("the node's certificate does not suit `naming`: {0}")]
+    #[error("the node's certificate does not match `naming`: {0}")]
     Naming(String),
 }
 
@@ -146,7 +146,7 @@ pub enum PeerError {
     #[error("{0} is this node's own address")]
     Own(Address),
     /// The limit `max_peers` is reached, or `total_memory` holds no more peers.
-    #[error("{limit} peers are known, which is the limit of max_peers or total_memory")]
+    #[error("too many peers: the limit of max_peers or total_memory ({limit}) is reached")]
     TooMany {
         /// The limit.
         limit: usize,
@@ -154,8 +154,8 @@ pub enum PeerError {
     /// Half of `max_peers` is taken by peers with the same certificate on the same host, so that others find
     /// a slot too. Only a peer that connects can get this error, never a call on this node.
     #[error(
-        "max_peers ({limit}) leaves no room for more peers with one certificate on one host, and {known} are \
-         known: raise it to twice their number, or give each a certificate of its own"
+        "too many peers share one certificate and host ({known}) for max_peers ({limit}): raise it \
+         to twice their number, or give each its own certificate"
     )]
     #[non_exhaustive]
     TooManyOfOne {
@@ -165,7 +165,7 @@ pub enum PeerError {
         limit: usize,
     },
     /// The transport shuts down.
-    #[error("the transport shuts down")]
+    #[error("the node is shutting down")]
     ShuttingDown,
 }
 
@@ -198,7 +198,7 @@ pub enum SendError<T> {
     /// A budget is used up. Wait with [`tell_when_ready`], try again later, or send less.
     ///
     /// [`tell_when_ready`]: crate::Peer::tell_when_ready
-    #[error("the lane is full: {scope} is used up")]
+    #[error("the lane is full: {scope} is exhausted")]
     #[non_exhaustive]
     Full {
         /// The message that was not sent.
@@ -207,7 +207,7 @@ pub enum SendError<T> {
         scope: BudgetScope,
     },
     /// The frame would be longer than [`MAX_FRAME`](crate::MAX_FRAME).
-    #[error("a frame of {len} bytes is over the limit of {max}", max = crate::wire::frame::MAX_FRAME)]
+    #[error("a frame of {len} bytes exceeds the limit of {max}", max = crate::wire::frame::MAX_FRAME)]
     #[non_exhaustive]
     TooLarge {
         /// The message that was not sent.
@@ -216,7 +216,7 @@ pub enum SendError<T> {
         len: usize,
     },
     /// The message could not be serialized.
-    #[error("cannot be encoded: {error}")]
+    #[error("cannot encode the message: {error}")]
     #[non_exhaustive]
     Encode {
         /// The message that was not sent.
@@ -225,7 +225,7 @@ pub enum SendError<T> {
         error: String,
     },
     /// The transport shuts down and accepts nothing new.
-    #[error("the transport shuts down")]
+    #[error("the node is shutting down")]
     ShuttingDown(T),
     /// The peer is quarantined, until it comes back with a later incarnation.
     #[error("the peer is quarantined")]
@@ -255,10 +255,10 @@ pub enum SendError<T> {
         cycle: Cycle,
     },
     /// The peer's inbox for `send_gossip` belongs to a membership adapter, which would discard the message.
-    #[error("a membership adapter owns this gossip: send yours with a `GossipTopic`")]
+    #[error("a membership adapter owns the gossip lane: send your own gossip with a `GossipTopic`")]
     Membership(T),
     /// The message has a [context](crate::CallContext), and the peer runs a release that takes none.
-    #[error("the peer's release does not support a context")]
+    #[error("the peer's version does not support a call context")]
     Unsupported(T),
 }
 
@@ -327,7 +327,7 @@ pub enum FlushError {
 
 /// A [`CallContext`](crate::CallContext) would exceed its [limit](crate::CallContext::MAX_SIZE).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a context of {size} bytes is over the limit of {}", crate::wire::context::MAX_CONTEXT)]
+#[error("a context of {size} bytes exceeds the limit of {}", crate::wire::context::MAX_CONTEXT)]
 #[non_exhaustive]
 pub struct ContextTooLarge {
     /// The size that it would have.

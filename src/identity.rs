@@ -287,7 +287,7 @@ impl Identity {
             files.iter_mut().for_each(|file| _ = file.swap_strict());
             return Err(error);
         };
-        let warning = format!("blocks that are not strict PEM are left out: {error}");
+        let warning = format!("blocks that are not strict PEM are ignored: {error}");
         inner.findings.damage.insert(0, warning.clone());
         inner.warnings.insert(0, warning);
         Ok(Self::logged(inner))

@@ -242,7 +242,7 @@ pub(crate) fn to_wire(reason: &AssociationError) -> (u32, String) {
             (13, String::new())
         }
         E::Certificate(CertificateFailure { problem: CertificateProblem::NotAllowed, .. }) => {
-            (15, "your certificate's holder may not join this cluster".into())
+            (15, "your certificate's identity is not authorized to join this cluster".into())
         }
         E::Certificate(CertificateFailure { problem: CertificateProblem::Revoked, .. }) => {
             (16, "your certificate is revoked".into())
@@ -262,7 +262,7 @@ pub(crate) fn from_wire(code: u64, text: &str) -> AssociationError {
         1 => E::Idle,
         2 => E::Superseded,
         3 => E::Disconnected,
-        4 => E::Refused("the peer waited too long for our greeting".into()),
+        4 => E::Refused("the peer timed out waiting for our hello".into()),
         5 => E::Protocol(format!("the peer says: {text}")),
         6 => E::Version(format!("the peer says: {text}")),
         7 => E::Cluster(format!("the peer says: {text}")),

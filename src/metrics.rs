@@ -156,7 +156,7 @@ impl Reporter {
                 Ok(true) => {}
                 Ok(false) => return,
                 Err(error) => {
-                    tracing::warn!(%error, "metrics not reported; the next report is due")
+                    tracing::warn!(%error, "cannot report metrics; retrying at the next interval")
                 }
             }
         }

@@ -176,7 +176,7 @@ impl Node {
         let mut log = self.log.lock();
         let granted = log.line(now);
         if let Some(left_out) = log.left_out(now) {
-            tracing::warn!(left_out, "lines about peers were left out of the log");
+            tracing::warn!(left_out, "log lines about peers were suppressed by rate limiting");
         }
         granted
     }
@@ -201,8 +201,8 @@ impl Node {
             (true, true) => {
                 tracing::warn!(remote, %error, "a peer has refused this node's certificate");
             }
-            (true, false) => tracing::warn!(remote, %error, "connection refused"),
-            (false, _) => tracing::debug!(remote, %error, "connection refused"),
+            (true, false) => tracing::warn!(remote, %error, "incoming connection refused"),
+            (false, _) => tracing::debug!(remote, %error, "incoming connection refused"),
         }
         if reported <= REFUSALS_REPORTED {
             self.emit(Event::IncomingRefused { remote, error });

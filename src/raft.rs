@@ -30,7 +30,7 @@ pub(crate) fn name(protocol: &str, group: &str, id: &impl fmt::Display, rpc: &st
 }
 
 #[derive(Debug, thiserror::Error)]
-#[error("this node's transport has ended")]
+#[error("the local node has shut down")]
 pub(crate) struct Ended;
 
 /// Calls a node, which has `within` to respond. The call does not wait for the application's calls.

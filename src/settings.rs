@@ -177,7 +177,7 @@ fn list(text: &str) -> Result<Vec<String>, String> {
 }
 
 fn number<T: TryFrom<u64>>(text: &str) -> Result<T, String> {
-    let number: u64 = text.parse().map_err(|_| "it must be a whole number, and not negative")?;
+    let number: u64 = text.parse().map_err(|_| "it must be a non-negative integer")?;
     number.try_into().map_err(|_| format!("{number} is too large"))
 }
 

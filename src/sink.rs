@@ -209,7 +209,7 @@ impl<G: DeserializeOwned + Send + 'static> GossipReceiver for GossipInbox<G> {
         Box::pin(async move {
             // Decoding runs the user's code on a worker thread. A panic in it must not end the lane.
             let message = catch_unwind(AssertUnwindSafe(|| frame::decode_gossip(frame)))
-                .unwrap_or_else(|_| Err(FrameError::Decode("its decoding panicked".into())))?;
+                .unwrap_or_else(|_| Err(FrameError::Decode("the decoder panicked".into())))?;
             // If the receiver is gone, nobody wants the gossip. That is not the peer's fault.
             match &self.0 {
                 Inbox::Named(sender) => {

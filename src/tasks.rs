@@ -47,7 +47,7 @@ pub(crate) async fn on_thread<T: Send + 'static>(
 ) -> io::Result<T> {
     let (done, result) = oneshot::channel();
     start_thread(name, move || drop(done.send(work())))?;
-    result.await.map_err(|_| io::Error::other("the thread has panicked"))
+    result.await.map_err(|_| io::Error::other("the thread panicked"))
 }
 
 /// Lets the tasks run that are ready now. tokio's `yield_now` may go on before them, in a runtime with several threads.
@@ -70,7 +70,7 @@ where
     F: Future<Output = Result<T, AssociationError>>,
 {
     let mut task = pin!(task());
-    let panicked = || AssociationError::Connection("a task of this node has panicked".into());
+    let panicked = || AssociationError::Connection("a task of this node panicked".into());
     poll_fn(|cx| {
         let poll = catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(cx)));
         poll.unwrap_or_else(|_| Poll::Ready(Err(panicked())))

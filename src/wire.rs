@@ -20,7 +20,7 @@ pub const MAX_FRAME: usize = 16 * 1024 * 1024;
 #[non_exhaustive]
 pub enum FrameError {
     /// The frame is longer than [`MAX_FRAME`](crate::MAX_FRAME).
-    #[error("a frame of {len} bytes is over the limit of {max}")]
+    #[error("a frame of {len} bytes exceeds the limit of {max}")]
     TooLarge {
         /// Its length in bytes, or more than the limit if encoding stopped there.
         len: usize,
@@ -37,13 +37,13 @@ pub enum FrameError {
         tag: u32,
     },
     /// Bytes are left after the frame's content.
-    #[error("{bytes} bytes after the end of the frame's content")]
+    #[error("{bytes} trailing bytes in the frame")]
     Trailing {
         /// How many.
         bytes: usize,
     },
     /// The frame is in the wrong lane: a tell in the gossip lane, or gossip in a tell lane.
-    #[error("{what} in a lane that does not carry it")]
+    #[error("{what} in the wrong lane")]
     WrongLane {
         /// What the frame holds.
         what: &'static str,

@@ -234,7 +234,7 @@ impl From<&RemoteActors> for TellSink {
 #[non_exhaustive]
 pub enum SelectionError {
     /// The path does not begin with the address of a node.
-    #[error("an actor's path begins with its node's address: {0}")]
+    #[error("invalid node address in the actor path: {0}")]
     Address(AddressError),
     /// This node cannot send to the actor's node.
     #[error(transparent)]

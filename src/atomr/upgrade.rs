@@ -276,7 +276,7 @@ async fn keep_away(
         };
         let entry = members.iter().find(|member| member.address == gone && there(member.status));
         if let Some(entry) = entry {
-            tracing::info!(address = %gone, "retired address is a member: telling all that it is down");
+            tracing::info!(address = %gone, "retired address is still a member: announcing it as down");
             let mut state = MembershipState::new();
             state.add_or_update(entry.copy_with_status(MemberStatus::Down));
             let from = daemon.address().to_string();
@@ -299,7 +299,7 @@ async fn keep_away(
 #[non_exhaustive]
 pub enum UpgradeError {
     /// The configuration has port 0. It must have the port that the node had for TCP.
-    #[error("the port must be the one that the node had for TCP, not 0")]
+    #[error("the port must be the node's former TCP port, not 0")]
     NoPort,
     /// QUIC could not be bound.
     #[error(transparent)]

@@ -10,7 +10,8 @@ use crate::identity::allow_list::AllowList;
 use crate::identity::{Identity, Naming, PeerIdentity};
 
 /// The warning for a settings file whose `allow` is null.
-pub(crate) const BLANK_ALLOW_LIST: &str = "`allow` has no entries, so everyone with a trusted certificate is admitted: add some, or remove the key";
+pub(crate) const BLANK_ALLOW_LIST: &str = "`allow` is empty, so every peer with a trusted \
+    certificate is admitted: add entries, or remove the key";
 
 impl ConfigBuilder {
     /// What the nodes' certificates name. Default [`Naming::Host`]. Set it alike on all nodes.

@@ -27,7 +27,7 @@ pub(crate) fn long_duration(text: &str) -> Result<Duration, String> {
     };
     let units = [("", 1.0), ("ms", 0.001), ("s", 1.0), ("m", 60.0)];
     let parsed = humantime::parse_duration(text).ok().or_else(|| units.into_iter().find_map(of));
-    parsed.ok_or_else(|| "a time is written as 5s, 250ms or 1m30s".into())
+    parsed.ok_or_else(|| "expected a duration such as 5s, 250ms or 1m30s".into())
 }
 
 /// `64`, `4MiB` or `10MB`. A bare `k`, `M` or `G` is binary.
@@ -35,7 +35,7 @@ pub fn size(text: &str) -> Result<u64, String> {
     let text = plain_spaces(text);
     let binary = if text.ends_with(['k', 'K', 'm', 'M', 'g', 'G']) { "iB" } else { "" };
     let parsed = format!("{text}{binary}").parse::<bytesize::ByteSize>();
-    parsed.map(|size| size.0).map_err(|_| "a size is written as 64, 1k or 2MiB".into())
+    parsed.map(|size| size.0).map_err(|_| "expected a size such as 64, 1k or 2MiB".into())
 }
 
 /// Trims, and replaces no-break spaces, which come with text that is copied from a web page.
@@ -53,7 +53,7 @@ pub fn lookalike(text: &str) -> Option<String> {
             _ if c.is_whitespace() && !c.is_ascii() => "a typographic space",
             _ => return None,
         };
-        Some(format!("there is {name} (U+{:04X}): type it again", u32::from(c)))
+        Some(format!("it contains {name} (U+{:04X}): retype it", u32::from(c)))
     })
 }
 
@@ -73,10 +73,10 @@ pub fn listen(text: &str) -> Result<SocketAddr, String> {
     let zoned = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
     if let Some(zoned) = zoned.filter(|host| host.contains('%')) {
         let found = (zoned, port).to_socket_addrs().ok().and_then(|mut all| all.next());
-        return found.ok_or_else(|| "the zone after `%` is no interface of this host".into());
+        return found.ok_or_else(|| "the zone after `%` is not an interface of this host".into());
     }
     if host.contains(':') {
-        return Err("an IPv6 address stands in brackets: [::1]:4400".into());
+        return Err("an IPv6 address must be in brackets: [::1]:4400".into());
     }
     let found =
         (host, port).to_socket_addrs().ok().and_then(|all| all.min_by_key(SocketAddr::is_ipv6));

@@ -18,19 +18,20 @@ pub enum AssociationError {
         /// What the resolver said.
         reason: String,
     },
-    /// The peer did not answer in time: nobody listens there, UDP is blocked, or the path's MTU is too small.
+    /// The peer did not respond in time, over UDP or TCP: it is down, a firewall drops the packets, or the path's MTU is too small.
     #[error(
-        "no answer within {0:?}: nobody listens there, or UDP is blocked on the way, or an MTU is too small for QUIC's packet size (1228 bytes, 1248 for IPv6). The setting `tcp`, on both nodes, gets around the last two"
+        "no response within {0:?}: check that the peer is running at that address, and that no \
+         firewall or small MTU drops its packets"
     )]
     NoAnswer(Duration),
     /// The peer answered or began to connect, but its greeting did not come in time.
-    #[error("no greeting within {0:?}")]
+    #[error("hello exchange timed out after {0:?}")]
     GreetingTimeout(Duration),
     /// One side refused the other's certificate.
     #[error(transparent)]
     Certificate(#[from] CertificateFailure),
     /// The peer speaks another version of the protocol.
-    #[error("the peer speaks another wire version: {0}")]
+    #[error("incompatible wire version: {0}")]
     Version(String),
     /// The peer belongs to another cluster.
     #[error("the peer belongs to another cluster: {0}")]
@@ -40,7 +41,7 @@ pub enum AssociationError {
     #[error("claimed address refused: {0}")]
     Claim(String),
     /// The peer's incarnation is older than the latest one that this node knows, which may still be alive.
-    #[error("incarnation {claimed} of the peer is older than the known {known}")]
+    #[error("stale peer: its incarnation {claimed} is older than the known {known}")]
     #[non_exhaustive]
     Stale {
         /// The incarnation that the peer claims.
@@ -54,7 +55,7 @@ pub enum AssociationError {
     Outdated(String),
     /// One of the two nodes has quarantined this incarnation of the other. Only a restart of the quarantined
     /// node helps.
-    #[error("quarantined, until it comes back as another incarnation")]
+    #[error("quarantined: the quarantined node must restart with a new incarnation")]
     Quarantined,
     /// A frame or message that breaks the protocol.
     #[error("protocol violation: {0}")]
@@ -63,27 +64,25 @@ pub enum AssociationError {
     #[error("refused: {0}")]
     Refused(String),
     /// This node heard nothing from the peer for the idle timeout: crash, partition, or power loss.
-    #[error("nothing heard from the peer for the idle timeout")]
+    #[error("idle timeout: no packets received from the peer")]
     TimedOut,
     /// This node hears the peer, but the peer acknowledged nothing for about the idle timeout. So the path is
     /// cut in the other direction.
-    #[error("the peer is heard, but does not hear this node: one way of the path is cut")]
+    #[error("one-way connectivity: our packets are not acknowledged")]
     Unheard,
     /// The connection stands, but tells have waited for this long, and the peer neither acknowledged any nor
     /// gave another sign that it reads them. A peer whose handler merely blocks still gives signs.
-    #[error("the peer takes no notice of tells: no acknowledgement and no sign of life for {0:?}")]
+    #[error("peer unresponsive: no acknowledgement of tells for {0:?}")]
     Unresponsive(Duration),
     /// The peer does not know the connection any more: a new process has its port, or it heard nothing of this node for
     /// its idle timeout.
-    #[error(
-        "the peer does not know this connection any more: its process was replaced, or this node was silent for too long"
-    )]
+    #[error("connection reset by peer: it restarted, or timed this node out")]
     Reset,
     /// The peer said goodbye: a clean shutdown.
     #[error("the peer shut down")]
     Goodbye,
     /// The connection carried nothing for `idle_release`, so it was closed. The next send opens a new one.
-    #[error("released after being idle")]
+    #[error("idle connection closed")]
     Idle,
     /// Closed by [`disconnect`](crate::Peer::disconnect), on one side or the other.
     #[error("disconnected on request")]
@@ -93,10 +92,10 @@ pub enum AssociationError {
     /// If dials keep failing for this reason, this node was restarted with an
     /// [incarnation](crate::ConfigBuilder::incarnation) that is not greater than before. The peer takes its
     /// dials for old ones.
-    #[error("superseded by another connection of the same pair")]
+    #[error("superseded by another connection to the same peer")]
     Superseded,
     /// This node shuts down.
-    #[error("this node shuts down")]
+    #[error("the node is shutting down")]
     ShuttingDown,
     /// The connection failed for another reason.
     #[error("connection failed: {0}")]

@@ -17,25 +17,25 @@ pub enum CallError {
     #[error("the peer's handler failed: {0}")]
     Failed(String),
     /// No response came before the deadline.
-    #[error("no response came before the deadline")]
+    #[error("deadline exceeded while waiting for the response")]
     DeadlinePassed,
     /// The connection ended before the response came.
-    #[error("the connection ended before the response came: {0}")]
+    #[error("connection lost before the response arrived: {0}")]
     ConnectionLost(AssociationError),
     /// There was no connection to the peer before the deadline. Holds the reason, if one is known: the peer's
     /// goodbye, its quarantine, or the last error of a connection.
-    #[error("no connection before the deadline{}", .0.as_ref().map(|e| format!(": {e}")).unwrap_or_default())]
+    #[error("deadline exceeded while connecting{}", .0.as_ref().map(|e| format!(": {e}")).unwrap_or_default())]
     NotConnected(Option<AssociationError>),
     /// Until the deadline the call waited for others to end, because
     /// [`max_calls`](crate::ConfigBuilder::max_calls) were in flight, or large ones took all the capacity. Or the
     /// peer has refused the call at once, because its [`total_memory`](crate::ConfigBuilder::total_memory) is exhausted.
     /// The first subscription to a peer also needs one of [`max_streams`](crate::ConfigBuilder::max_streams).
     #[error(
-        "too many calls are in flight for max_calls or total_memory, or for a feed too many streams for max_streams"
+        "too many calls in flight: max_calls or total_memory is reached, or max_streams for a feed"
     )]
     TooMany,
     /// The request is longer than [`MAX_FRAME`](crate::MAX_FRAME).
-    #[error("a request of {len} bytes is over the limit of {max}", max = crate::wire::MAX_FRAME)]
+    #[error("a request of {len} bytes exceeds the limit of {max}", max = crate::wire::MAX_FRAME)]
     #[non_exhaustive]
     TooLarge {
         /// Its length in bytes, or more than the limit if encoding stopped there.
@@ -51,16 +51,16 @@ pub enum CallError {
     #[error("the response cannot be decoded: {0}")]
     Decode(String),
     /// This node or the peer shuts down, and accepts no new calls.
-    #[error("one of the two nodes shuts down")]
+    #[error("this node or the peer is shutting down")]
     ShuttingDown,
     /// The peer runs a release that has no calls, or takes no [context](crate::CallContext).
-    #[error("the peer's release does not support calls, or their context")]
+    #[error("the peer's version does not support calls, or a call context")]
     Unsupported,
     /// The call is nested in more than 16 handlers of calls and byte streams, which suggests a loop.
     #[error("the call is nested in more than {max} handlers", max = crate::wire::bidi::MAX_DEPTH)]
     TooDeep,
     /// The call [fails fast](crate::Call::fail_fast), and the peer is not [reachable](crate::Peer::is_reachable).
-    #[error("the peer is unreachable, and {} the call: {reason}", if *.sent { "may have handled" } else { "has not got" })]
+    #[error("the peer is unreachable, and {} the call: {reason}", if *.sent { "may have handled" } else { "did not receive" })]
     #[non_exhaustive]
     Unreachable {
         /// Why.
@@ -69,10 +69,10 @@ pub enum CallError {
         sent: bool,
     },
     /// This node has as many subscriptions to the peer as a [`Feed`](crate::Feed) permits.
-    #[error("4096 subscriptions to this peer are open, which is the limit")]
+    #[error("too many subscriptions to this peer: the limit is 4096")]
     TooManySubscriptions,
     /// The tell's lane is full.
-    #[error("the lane is full: {0} is used up")]
+    #[error("the lane is full: {0} is exhausted")]
     LaneFull(BudgetScope),
     /// This node cannot add the peer.
     #[error(transparent)]

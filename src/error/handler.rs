@@ -50,7 +50,7 @@ impl fmt::Display for HandlerId<'_> {
 
 /// This handler is set already. The message names it. [Remove](crate::ClusterTransport::remove_handler) it first to replace it.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("there already is a handler for {}", self.text())]
+#[error("a handler is already registered for {}", self.text())]
 #[non_exhaustive]
 pub struct HandlerExists {
     /// Inline, because released programs may copy the error.

@@ -21,30 +21,30 @@ pub enum StreamError {
     #[error("the peer has no handler for streams of this name")]
     NoHandler,
     /// The peer has given the stream up with [`reset`](crate::ByteStream::reset), for this reason of its own.
-    #[error("the peer has given the stream up, for its reason {0}")]
+    #[error("stream reset by peer with code {0}")]
     Reset(u32),
     /// The peer has dropped the stream before its end: its handler returned early or panicked, or its process
     /// ended.
-    #[error("the peer has dropped the stream before its end")]
+    #[error("the peer dropped the stream without finishing it")]
     Dropped,
     /// The connection has ended.
-    #[error("the connection has ended: {0}")]
+    #[error("connection lost: {0}")]
     ConnectionLost(AssociationError),
     /// There was no connection to the peer for 10 s. Holds the last error of a connection, if there was one.
-    #[error("no connection for 10 s{}", .0.as_ref().map(|e| format!(": {e}")).unwrap_or_default())]
+    #[error("timed out after 10 s while connecting{}", .0.as_ref().map(|e| format!(": {e}")).unwrap_or_default())]
     NotConnected(Option<AssociationError>),
     /// [`max_streams`](crate::ConfigBuilder::max_streams) were open for 10 s, or the peer's handlers were busy with
     /// twice as many, and none of them ended for 10 s. Or the peer's `total_memory` is exhausted.
-    #[error("too many streams are open for max_streams or total_memory")]
+    #[error("too many open streams: max_streams or total_memory is reached")]
     TooMany,
     /// The name has more than 4096 bytes.
-    #[error("a name of {0} bytes is over the limit of {max}", max = crate::wire::bidi::MAX_NAME)]
+    #[error("a name of {0} bytes exceeds the limit of {max}", max = crate::wire::bidi::MAX_NAME)]
     NameTooLong(usize),
     /// This node or the peer shuts down, and accepts no new streams.
-    #[error("one of the two nodes shuts down")]
+    #[error("this node or the peer is shutting down")]
     ShuttingDown,
     /// The peer runs a release that has no streams, or takes no [context](crate::CallContext).
-    #[error("the peer's release does not support streams, or their context")]
+    #[error("the peer's version does not support streams, or a call context")]
     Unsupported,
     /// The stream is nested in more than 16 handlers of calls and byte streams, which suggests a loop.
     #[error("the stream is nested in more than {max} handlers", max = crate::wire::bidi::MAX_DEPTH)]

@@ -73,7 +73,7 @@ fn why_void(entry: &str, only_svids: bool, own_domain: Option<&str>) -> Option<&
     let Some((scheme, _)) = entry.split_once("://") else {
         return match entry.strip_prefix("*.") {
             Some(parent) => (parent.parse::<IpAddr>().is_ok() || parent.contains(':'))
-                .then_some("an IP address takes no wildcard"),
+                .then_some("an IP address cannot have a wildcard"),
             None => rustls::pki_types::ServerName::try_from(super::bare_host(entry))
                 .is_err()
                 .then_some("it is neither a DNS name nor an IP address"),
@@ -81,8 +81,8 @@ fn why_void(entry: &str, only_svids: bool, own_domain: Option<&str>) -> Option<&
     };
     if !scheme.eq_ignore_ascii_case("spiffe") {
         return match entry.chars().all(|c| c.is_ascii_graphic()) {
-            true => only_svids.then_some("an X.509-SVID has no other URI than its SPIFFE ID"),
-            false => Some("a URI has only visible ASCII characters"),
+            true => only_svids.then_some("an X.509-SVID has no URI other than its SPIFFE ID"),
+            false => Some("a URI may contain only visible ASCII characters"),
         };
     }
     if entry == "spiffe://*" {
@@ -90,11 +90,11 @@ fn why_void(entry: &str, only_svids: bool, own_domain: Option<&str>) -> Option<&
     }
     let example = entry.strip_suffix("/*").map_or(entry.to_owned(), |parent| format!("{parent}/x"));
     match trust_domain(&example) {
-        None if entry.ends_with('/') || entry.matches('/').count() == 2 => {
-            Some("a SPIFFE ID has a path, and no `/` at its end. `/*` stands for all paths below")
-        }
+        None if entry.ends_with('/') || entry.matches('/').count() == 2 => Some(
+            "a SPIFFE ID needs a path without a trailing `/`. Use `/*` to match all paths below",
+        ),
         None => Some(
-            "a SPIFFE ID has its scheme and trust domain in lower case, and only letters, digits, `.`, `-` and `_` between its slashes",
+            "a SPIFFE ID needs a lowercase scheme and trust domain, and only letters, digits, `.`, `-` and `_` between its slashes",
         ),
         Some(domain) => (only_svids && own_domain.is_some_and(|own| own != domain))
             .then_some("peers of another trust domain are always refused"),

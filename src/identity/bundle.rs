@@ -66,7 +66,7 @@ pub(super) fn load(
         let not_after = SystemTime::from(ca.validity().not_after.to_datetime());
         if not_after < now {
             found.expired_cas.push(format!(
-                "{place}: the CA {name} expired on {} and is still trusted; take it out of the bundle if that is not meant",
+                "{place}: the CA {name} expired on {} and is still trusted; remove it from the bundle unless that is intended",
                 iso_utc(not_after),
             ));
         }
@@ -84,13 +84,15 @@ fn doubt_about(crl: &Crl, known: &Revocations) -> Option<String> {
     let issuer = &crl.issuer_text;
     Some(match known.signer(crl) {
         None if known.knows_issuer(crl) => format!(
-            "a CRL is not applied: it is signed by another key than that of the CA {issuer}. If that CA was re-keyed, add its new certificate to the bundle. Otherwise remove the CRL"
+            "a CRL is not applied: it is signed by a different key than that of the CA {issuer}. If \
+             that CA was re-keyed, add its new certificate to the bundle. Otherwise remove the CRL"
         ),
         None => format!(
             "the CRL of {issuer} belongs to no CA of the bundle, and may have no effect. Add that CA's certificate, or remove the CRL"
         ),
         Some(signer) if known.lacks_root(signer) => format!(
-            "the CRL of {issuer} may not reach that CA's other keys, because its signer does not lead to a root. Add the CAs above it"
+            "the CRL of {issuer} may not apply to that CA's other keys, because its signer does not \
+             chain to a root. Add the CAs above it"
         ),
         Some(_) if crl.is_delta && known.complete_lists_like(crl).next().is_none() => {
             format!("the CRL of {issuer} is a delta CRL, and lists only changes. Add its base CRL")

@@ -74,22 +74,16 @@ pub(super) fn in_words(error: &str) -> String {
             "UnsupportedCertVersion",
             "a certificate has X.509 version 1. Issue it again with extensions",
         ),
-        (
-            "UnsupportedCriticalExtension",
-            "a certificate has a critical extension that is not understood",
-        ),
+        ("UnsupportedCriticalExtension", "a certificate has an unsupported critical extension"),
         (
             "NameConstraintViolation",
             "the CA may not issue one of the certificate's names, because of its name constraints. Those on URIs are unsupported, and refuse every URI",
         ),
-        (
-            "PathLenConstraintViolated",
-            "a CA may not have so many intermediates below it, because of its path length constraint",
-        ),
+        ("PathLenConstraintViolated", "the chain exceeds a CA's path length constraint"),
         ("CaUsedAsEndEntity", "the node's certificate says CA:TRUE. Issue it with CA:FALSE"),
-        ("EndEntityUsedAsCa", "its issuer is no CA. Issue the intermediate with CA:TRUE"),
+        ("EndEntityUsedAsCa", "its issuer is not a CA. Issue the intermediate with CA:TRUE"),
         ("MaximumPathDepthExceeded", "the chain has more than six intermediates"),
-        ("MalformedDnsIdentifier", "one of its names is no valid DNS name"),
+        ("MalformedDnsIdentifier", "one of its names is not a valid DNS name"),
         (
             "UnsupportedSignatureAlgorithm",
             "its signature algorithm is not supported, such as SHA-1",
@@ -172,7 +166,7 @@ pub(super) fn of_extensions(certificate: &X509Certificate<'_>) -> Option<String>
     let mut extensions = certificate.extensions().iter();
     let unknown = extensions.find(|one| one.critical && !is_known(one.oid.to_id_string()))?;
     Some(format!(
-        "has the critical extension {}, which is not understood. Issue it without `critical` there",
+        "has the unsupported critical extension {}. Issue it without marking that extension critical",
         name_of(&unknown.oid)
     ))
 }

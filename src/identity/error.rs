@@ -40,7 +40,7 @@ pub enum IdentityError {
     },
 
     /// A PEM block is cut short or is not base64.
-    #[error("{place}: is not valid PEM: {detail}")]
+    #[error("{place}: invalid PEM: {detail}")]
     #[non_exhaustive]
     MalformedPem {
         /// The file, or what was given in memory.
@@ -63,8 +63,8 @@ pub enum IdentityError {
 
     /// The private key is protected by a passphrase.
     #[error(
-        "{place}: holds an ENCRYPTED PRIVATE KEY: decrypt it first, for example with \
-         `openssl pkey -in FILE -out DECRYPTED`, and keep the result readable by the node alone"
+        "{place}: contains an ENCRYPTED PRIVATE KEY: decrypt it first, for example with `openssl \
+         pkey -in FILE -out DECRYPTED`, and keep the result readable by the node alone"
     )]
     #[non_exhaustive]
     EncryptedKey {
@@ -73,7 +73,7 @@ pub enum IdentityError {
     },
 
     /// There is more than one private key, so it is not clear which one is meant.
-    #[error("{place}: holds {count} private keys, expected exactly one")]
+    #[error("{place}: contains {count} private keys, expected exactly one")]
     #[non_exhaustive]
     SeveralKeys {
         /// The file, or what was given in memory.
@@ -214,7 +214,7 @@ pub enum IdentityError {
     },
 
     /// A renewal would drop a CA or a CRL, which may be in a part of the bundle that cannot be read.
-    #[error("{warning}. A CA or CRL that applies now may be in that part")]
+    #[error("{warning}. That part may contain a CA or CRL that is in use")]
     #[non_exhaustive]
     Incomplete {
         /// The first of the new identity's [warnings](super::Identity::warnings).

@@ -71,8 +71,8 @@ pub enum CertificateProblem {
     /// A signature is wrong. Most often a CA in the bundle has the same name as the one that issued the
     /// certificate, but another key.
     #[error(
-        "bad signature: most often a CA in the bundle of the side that refused it has the \
-         issuer's name but another key"
+        "bad signature: usually the refusing side's bundle has a CA with the issuer's name but a \
+         different key"
     )]
     BadSignature,
 
@@ -98,7 +98,7 @@ pub enum CertificateProblem {
 
     /// It does not cover the name that was dialled, or it cannot be read. The peer's alert is the same for
     /// both.
-    #[error("bad certificate: most often it does not cover the name that was dialled")]
+    #[error("bad certificate: usually it does not cover the name that was dialled")]
     NameMismatchOrMalformed,
 
     /// It cannot be read, or it has a critical extension that is not understood.
@@ -121,7 +121,7 @@ pub enum CertificateProblem {
 
     /// It is trusted, but [`naming`](crate::ConfigBuilder::naming), [`allow`](crate::ConfigBuilder::allow) or
     /// [`authorize`](crate::ConfigBuilder::authorize) does not admit its holder. Or its CA belongs to another SPIFFE trust domain.
-    #[error("its holder may not join this cluster")]
+    #[error("its identity is not authorized to join this cluster")]
     NotAllowed,
 }
 

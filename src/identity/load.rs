@@ -46,7 +46,7 @@ impl Pem {
     }
 
     pub(super) fn in_memory(role: &str, bytes: &[u8]) -> Self {
-        Self::new(format!("the {role} given in memory"), bytes)
+        Self::new(format!("the in-memory {role}"), bytes)
     }
 
     fn new(place: String, bytes: &[u8]) -> Self {
@@ -314,7 +314,9 @@ fn parse<'a>(
 ) -> Result<X509Certificate<'a>, IdentityError> {
     match X509Certificate::from_der(certificate) {
         Ok(([], parsed)) => Ok(parsed),
-        Ok(_) => Err(malformed_certificate(place, position, &"bytes follow its end")),
+        Ok(_) => {
+            Err(malformed_certificate(place, position, &"trailing bytes after the certificate"))
+        }
         Err(error) => Err(malformed_certificate(place, position, &error)),
     }
 }

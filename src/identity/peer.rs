@@ -123,10 +123,11 @@ impl Policy {
     pub(crate) fn check_naming(&self, identity: &PeerIdentity) -> Result<(), String> {
         match &self.naming {
             Naming::Shared(name) if !identity.covers(name) => {
-                Err(format!("it names {identity}, and not the shared name {name}"))
+                Err(format!("it names {identity}, not the shared name {name}"))
             }
             Naming::Spiffe if identity.spiffe_id().is_none() => Err(format!(
-                "it names {identity}, and is no X.509-SVID: that has one URI, a SPIFFE ID with a path, and a key that signs no certificates"
+                "it names {identity}, and is not an X.509-SVID, which needs exactly one URI, a \
+                 SPIFFE ID with a path, and a key that cannot sign certificates"
             )),
             _ => Ok(()),
         }

@@ -84,7 +84,7 @@ impl Blocks {
         }
         if rest.contains("Certificate Revocation List (CRL)") {
             blocks.report(
-                "it ends with the description of a CRL, but not the CRL: leave `-noout` out",
+                "it ends with the text dump of a CRL, but lacks the CRL itself: omit `-noout`",
             );
         }
         if (1..BEGIN.len()).any(|len| rest.rsplit(['\n', '\r']).next() == Some(&BEGIN[..len])) {
@@ -138,7 +138,9 @@ impl Blocks {
         let (comments, lines): (Vec<_>, Vec<_>) =
             text.split_inclusive(['\n', '\r']).partition(is_comment);
         if comments.iter().any(|line| line.contains(BEGIN) && line.contains(END)) {
-            self.report("a whole block stands in a comment line: insert a line break before it, or remove it");
+            self.report(
+                "a whole block is on a comment line: insert a line break before it, or remove it",
+            );
         }
         lines.concat()
     }
@@ -158,7 +160,7 @@ impl Blocks {
         };
         if disabled {
             self.report(format!(
-                "text touches the BEGIN line of a {label}: insert a line break, or remove the block"
+                "no line break before the BEGIN line of a {label}: insert one, or remove the block"
             ));
         } else if label == "ENCRYPTED PRIVATE KEY" || body.contains("Proc-Type: 4,ENCRYPTED") {
             self.encrypted = true;
@@ -187,7 +189,7 @@ impl Blocks {
             "EC PARAMETERS" | "DH PARAMETERS" | "PUBLIC KEY" | "CERTIFICATE REQUEST" | "NEW CERTIFICATE REQUEST" => {}
             "PKCS7" | "CMS" => self.report("a block is PKCS #7: convert it with `openssl pkcs7 -print_certs -in FILE`"),
             "OPENSSH PRIVATE KEY" => self.report("the key has OpenSSH's format: convert it with `ssh-keygen -p -m PKCS8 -f FILE`"),
-            _ => self.report(format!("the block {label} is of no known kind: remove it")),
+            _ => self.report(format!("the block {label} has an unknown type: remove it")),
         }
     }
 

@@ -85,7 +85,7 @@ impl Identity {
         let warning = |crl: &Arc<Crl>| {
             let issuer = &crl.issuer_text;
             format!(
-                "a CRL of {issuer} is gone from the CA bundle without a newer one, which lifts revocations"
+                "a CRL of {issuer} was removed from the CA bundle without a replacement, so its revocations no longer apply"
             )
         };
         let mut warnings: Vec<_> = old.crls.iter().filter(is_missing).map(warning).collect();

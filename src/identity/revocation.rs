@@ -97,7 +97,8 @@ fn revokes(crl: &Crl, certificate: &Linked, cas: &[&Linked]) -> bool {
     if !counts {
         crl.namesake_warning.call_once(|| {
             let issuer = &crl.issuer_text;
-            tracing::warn!(%issuer, "a CRL has a certificate's issuer name and serial number, but is another CA's, and does not revoke it");
+            tracing::warn!(%issuer, "a CRL lists a certificate's issuer name and serial number, but \
+                another CA signed it, so the certificate is not revoked");
         });
     }
     counts

@@ -143,7 +143,7 @@ impl QuicBackend {
         let _ = aws_lc_rs::rand::fill(&mut [0]);
         if config.key_log.is_some() {
             tracing::warn!(
-                "TLS secrets go to a key log: anyone who has it can read all that this node sends and receives"
+                "TLS key logging is enabled: anyone with that log can decrypt this node's traffic"
             );
         }
         let ports = Ports::new(socket, open_spare, settings.get_max_udp_payload_size() as usize)
@@ -247,7 +247,7 @@ fn open_sockets(config: &Config) -> std::io::Result<(std::net::UdpSocket, Option
             Err(error) => {
                 return Err(std::io::Error::new(
                     error.kind(),
-                    format!("`tcp` is set, and needs the TCP port of that number too: {error}"),
+                    format!("`tcp` is set, so the same TCP port is needed too: {error}"),
                 ));
             }
         }
@@ -404,7 +404,7 @@ impl Incoming for QuicIncoming {
         authenticated.map(|listener| listener.send(()));
         if windows == Windows::Wide && !link.has_flow_stream() {
             let breach = AssociationError::Protocol(
-                "it asked for wide windows without a flow stream".into(),
+                "the peer requested wide windows without a flow stream".into(),
             );
             link.close(&breach);
             return Err(breach);

@@ -63,22 +63,22 @@ macro_rules! metrics {
 
 metrics! {
     PEERS = Gauge "peers" Count NodeBy("state"), "Known peers, by state: idle, connecting, connected.";
-    HELD = Gauge "held_bytes" Bytes Node, "Bytes of node_budget that all tell lanes hold, in grants of 64 KiB.";
+    HELD = Gauge "held_bytes" Bytes Node, "Bytes of node_budget reserved by all tell lanes, in units of 64 KiB.";
     REFUSED = Counter "connections_refused_total" Count NodeBy("reason"), "Connections from other nodes that were refused.";
-    OWN_EXPIRY = Gauge "identity_expires_seconds" Seconds Node, "Time until the node's own certificate expires; negative afterwards.";
+    OWN_EXPIRY = Gauge "identity_expires_seconds" Seconds Node, "Time until the node's own certificate expires; negative once expired.";
 
-    METHOD_CALLS = Counter "method_calls_total" Count Method, "Calls, subscriptions and typed streams begun.";
-    METHOD_ERRORS = Counter "method_errors_total" Count MethodBy("reason"), "Those that failed: application, or a `CallError::kind`.";
-    METHOD_DURATION = Histogram "method_duration_seconds" Seconds Method, "Their time to the end, within 9 %.";
+    METHOD_CALLS = Counter "method_calls_total" Count Method, "Calls, subscriptions and typed streams started.";
+    METHOD_ERRORS = Counter "method_errors_total" Count MethodBy("reason"), "Failed calls, subscriptions and typed streams. The reason is application, or a `CallError::kind`.";
+    METHOD_DURATION = Histogram "method_duration_seconds" Seconds Method, "Duration of calls, subscriptions and typed streams, accurate to 9 %.";
 
     ASSOCIATIONS = Counter "associations_total" Count Peer, "Associations established.";
     ENDED = Counter "associations_ended_total" Count PeerBy("reason"), "Associations that ended, or were replaced (superseded).";
     DIALS_FAILED = Counter "dials_failed_total" Count PeerBy("reason"), "Dials that failed.";
-    CONNECTED = Gauge "peer_connected" Count Peer, "1 while an association with the peer stands, 0 otherwise.";
-    CARRIER = Gauge "peer_carrier" Count PeerBy("carrier"), "1 for what carries the connection: udp or tcp.";
+    CONNECTED = Gauge "peer_connected" Count Peer, "1 while the peer is connected, 0 otherwise.";
+    CARRIER = Gauge "peer_carrier" Count PeerBy("carrier"), "1 for the connection's carrier: udp or tcp.";
     UNREACHABLE = Largest "peer_unreachable_seconds" Seconds Peer, "How long the peer has been needed but disconnected; 0 while it is connected, even if silent.";
     QUARANTINED = Gauge "peer_quarantined" Count Peer, "1 while a process of the peer is quarantined, 0 otherwise.";
-    EXPIRY = Smallest "peer_certificate_expires_seconds" Seconds Peer, "Time until the certificate expires that the peer showed last; negative afterwards.";
+    EXPIRY = Smallest "peer_certificate_expires_seconds" Seconds Peer, "Time until the peer's latest certificate expires; negative once expired.";
     PACKETS_SENT = Counter "packets_sent_total" Count Peer, "QUIC packets sent.";
     PACKETS_LOST = Counter "packets_lost_total" Count Peer, "QUIC packets sent and considered lost.";
     RTT = Largest "rtt_seconds" Seconds Peer, "Smoothed round-trip time of the connection.";
@@ -86,17 +86,17 @@ metrics! {
     MTU = Smallest "mtu_bytes" Bytes Peer, "The largest UDP payload in use.";
     GOSSIP_ACCEPTED = Counter "gossip_accepted_total" Count Peer, "Gossip messages that send_gossip accepted.";
     GOSSIP_SENT = Counter "gossip_sent_total" Count Peer, "Gossip messages handed to a connection.";
-    GOSSIP_DROPPED = Counter "gossip_dropped_total" Count Peer, "Gossip messages dropped before they were sent: newer ones displaced them, or they had waited for `retention`.";
+    GOSSIP_DROPPED = Counter "gossip_dropped_total" Count Peer, "Outgoing gossip messages dropped: displaced by newer ones, or queued longer than `retention`.";
     GOSSIP_RECEIVED = Counter "gossip_received_total" Count Peer, "Gossip messages received.";
-    GOSSIP_REFUSED = Counter "gossip_refused_total" Count Peer, "Gossip messages received and dropped: undecodable, or without a handler.";
-    GOSSIP_DISPLACED = Counter "gossip_displaced_total" Count Peer, "Gossip messages received and dropped: newer ones displaced them while the inbox was full.";
-    GOSSIP_QUEUED = Gauge "gossip_queued" Count Peer, "Gossip messages that wait to be sent.";
-    GOSSIP_QUEUED_BYTES = Gauge "gossip_queued_bytes" Bytes Peer, "Bytes of gossip that wait to be sent.";
+    GOSSIP_REFUSED = Counter "gossip_refused_total" Count Peer, "Incoming gossip messages dropped: undecodable, or without a handler.";
+    GOSSIP_DISPLACED = Counter "gossip_displaced_total" Count Peer, "Incoming gossip messages displaced from a full inbox.";
+    GOSSIP_QUEUED = Gauge "gossip_queued" Count Peer, "Gossip messages queued for sending.";
+    GOSSIP_QUEUED_BYTES = Gauge "gossip_queued_bytes" Bytes Peer, "Bytes of gossip queued for sending.";
     CALLS_MADE = Counter "calls_made_total" Count Peer, "Calls to the peer.";
     CALLS_RECEIVED = Counter "calls_received_total" Count Peer, "Calls from the peer. A node without any handler for calls counts none.";
     STREAMS_OPENED = Counter "streams_opened_total" Count Peer, "Byte streams to the peer.";
     STREAMS_ACCEPTED = Counter "streams_accepted_total" Count Peer, "Byte streams from the peer that the node has a handler for.";
-    CALLS_UNDER_WAY = Gauge "calls_under_way" Count Peer, "Calls and byte streams that are in flight, in both directions.";
+    CALLS_UNDER_WAY = Gauge "calls_under_way" Count Peer, "Calls and byte streams in flight, in both directions.";
 
     ACCEPTED = Counter "tells_accepted_total" Count Lane, "Tells accepted for sending: the sum of acknowledged, lost, queued and in flight.";
     ACCEPTED_BYTES = Counter "tells_accepted_bytes_total" Bytes Lane, "Bytes of accepted tells, as sent on the wire.";
@@ -104,13 +104,13 @@ metrics! {
     ACKNOWLEDGED_BYTES = Counter "tells_acknowledged_bytes_total" Bytes Lane, "Bytes of acknowledged tells.";
     LOST = Counter "tells_lost_total" Count PeerBy("reason"), "Accepted tells that were reported lost.";
     LOST_BYTES = Counter "tells_lost_bytes_total" Bytes PeerBy("reason"), "Bytes of tells that were reported lost.";
-    FULL = Counter "tells_refused_total" Count Lane, "Attempts to send that found a budget used up. `tell_when_ready` then waits, and counts once or more.";
+    FULL = Counter "tells_refused_total" Count Lane, "Sends that found a budget exhausted. A waiting `tell_when_ready` counts at least once.";
     RESENT = Counter "tells_resent_total" Count Lane, "Tells sent again after a reconnect.";
     QUEUED = Gauge "tells_queued" Count Lane, "Tells not yet handed to a connection.";
     QUEUED_BYTES = Gauge "tells_queued_bytes" Bytes Lane, "Bytes of tells not yet handed to a connection.";
     IN_FLIGHT = Gauge "tells_in_flight" Count Lane, "Tells sent and not yet acknowledged.";
     IN_FLIGHT_BYTES = Gauge "tells_in_flight_bytes" Bytes Lane, "Bytes of tells sent and not yet acknowledged.";
-    STUCK = Counter "lane_stuck_total" Count Lane, "How often the lane made no progress although the peer was alive.";
+    STUCK = Counter "lane_stuck_total" Count Lane, "Times that the lane stalled while the peer was alive.";
     STUCK_FOR = Largest "lane_stuck_seconds" Seconds Lane, "How long the lane has been stuck; 0 while it is not.";
 
     DELIVERED = Counter "tells_delivered_total" Count Lane, "Tells from the peer that the handler has finished.";
@@ -118,6 +118,6 @@ metrics! {
     FRAMES_REFUSED = Counter "frames_refused_total" Count Lane, "Tells from the peer that could not be decoded.";
     PANICS = Counter "handler_failures_total" Count Lane, "Tells from the peer on which the handler returned an error or panicked.";
     SINK_PANICS = Counter "sink_panics_total" Count Lane, "Deprecated: the handler failures in which a sink panicked.";
-    WAITING = Gauge "tells_waiting" Count Lane, "Tells received that wait for the handler, or are with it.";
-    WAITING_BYTES = Gauge "tells_waiting_bytes" Bytes Lane, "Bytes of these tells.";
+    WAITING = Gauge "tells_waiting" Count Lane, "Received tells that are queued or being handled.";
+    WAITING_BYTES = Gauge "tells_waiting_bytes" Bytes Lane, "Bytes of received tells that are queued or being handled.";
 }

@@ -100,7 +100,7 @@ impl DeadLetters {
         if let Err(error) = started {
             waiting.attended = false;
             if !before {
-                warn!(%error, "the system refuses a thread for the dead letters' hook: trying again regularly");
+                warn!(%error, "cannot spawn a thread for the dead letter hook; retrying");
             }
         }
     }
@@ -110,7 +110,7 @@ impl DeadLetters {
             let _in_span = span.enter();
             let panics = self.hook.get().map_or(0, |hook| give_back(&to, &loss, &hook));
             if panics > 0 {
-                warn!(peer = %to, panics, "the dead letters' hook panicked");
+                warn!(peer = %to, panics, "the dead letter hook panicked");
             }
         }
         self.given_back.notify_waiters();

@@ -260,7 +260,7 @@ fn on_thread(
 }
 
 pub(crate) const PANICKED: &str = "the handler panicked";
-const UNREAD: &str = "nobody reads the channel of `tell_channel`, or its reader panicked";
+const UNREAD: &str = "the receiver of `tell_channel` was dropped, or its task panicked";
 
 /// Calls an asynchronous handler and waits until it has finished. `None` if it panics.
 pub(crate) async fn finish<R: Future>(handler: impl FnOnce() -> R) -> Option<R::Output> {

@@ -157,8 +157,10 @@ pub(super) async fn exchange<L: Link>(
         let mut reader = ControlReader::open(link.accept_lane().await?).await?;
         match reader.next().await? {
             Some(Control::Accepted(hello)) => Ok((hello, reader, writer)),
-            Some(_) => Err(AssociationError::Protocol("an answer other than `Accepted`".into())),
-            None => Err(AssociationError::Protocol("the control lane ended at once".into())),
+            Some(_) => Err(AssociationError::Protocol(
+                "expected `Accepted` as the first control message".into(),
+            )),
+            None => Err(AssociationError::Protocol("the control lane ended before `Hello`".into())),
         }
     };
     // If the peer is dialling us at the same time, it may respond only after its own dial has failed. That takes up
@@ -186,8 +188,10 @@ pub(crate) async fn receive<I: Incoming>(
         let mut reader = ControlReader::open(link.accept_lane().await?).await?;
         match reader.next().await? {
             Some(Control::Hello(hello)) => Ok((hello, reader)),
-            Some(_) => Err(AssociationError::Protocol("something other than `Hello`".into())),
-            None => Err(AssociationError::Protocol("the control lane ended at once".into())),
+            Some(_) => Err(AssociationError::Protocol(
+                "expected `Hello` as the first control message".into(),
+            )),
+            None => Err(AssociationError::Protocol("the control lane ended before `Hello`".into())),
         }
     };
     let result = async {
@@ -231,7 +235,10 @@ fn check(node: &Node, hello: &Greeting, to: &Address) -> Result<(), AssociationE
         return Err(AssociationError::Claim(text));
     }
     if !(1..=MAX_TELL_LANES).contains(&hello.lanes) {
-        return Err(AssociationError::Protocol(format!("{} tell lanes", hello.lanes)));
+        return Err(AssociationError::Protocol(format!(
+            "invalid number of tell lanes: {}",
+            hello.lanes
+        )));
     }
     Ok(())
 }

@@ -25,7 +25,8 @@ use crate::peer::registry::Registry;
 use crate::tasks::caught;
 
 /// The error of a connection that has sent no hello yet when another host gets its slot.
-const TAKEN_AWAY: &str = "its host has the most handshakes in flight, and others need a slot";
+const TAKEN_AWAY: &str =
+    "handshake evicted: the limit is reached, and its host has the most in flight";
 
 /// The least time that the dead letters' hook gets for the last tells, even after the shutdown's deadline.
 const GIVE_BACK: Duration = Duration::from_millis(50);
@@ -68,7 +69,9 @@ impl<B: Backend> Hub<B> {
         let Phase::Closing { deadline } = *self.node.phase.borrow() else { return };
         let limit = Instant::from_std(deadline).max(Instant::now() + GIVE_BACK);
         if timeout_at(limit, self.registry.dead_letters.given_back()).await.is_err() {
-            tracing::warn!("the deadline is over, and lost tells are still being given back");
+            tracing::warn!(
+                "the shutdown deadline passed while the dead letter hook was still running"
+            );
         }
     }
 
@@ -95,7 +98,7 @@ impl<B: Backend> Hub<B> {
             Ok(candidate) => Box::new(candidate),
             // The peer cancelled its own dial, or one of the two processes was replaced. That is no refusal.
             Err(error @ (AssociationError::Superseded | AssociationError::Reset)) => {
-                return tracing::debug!(remote, %error, "a dial came to nothing");
+                return tracing::debug!(remote, %error, "incoming connection abandoned by the peer");
             }
             Err(error) => return self.node.refused(remote, error),
         };
@@ -189,7 +192,7 @@ async fn accept<B: Backend>(hub: &Arc<Hub<B>>) -> Result<(), AssociationError> {
             None => {
                 tracing::error!(
                     address = %hub.node.address,
-                    "the node's socket has failed: it reaches nobody any more, and nobody reaches it"
+                    "the node's socket has failed: it can no longer send or receive"
                 );
                 hub.node.emit(Event::SocketFailed);
                 return Ok(());

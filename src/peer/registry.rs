@@ -78,7 +78,7 @@ impl Registry {
         let has_capacity = self.known.len() < self.node.config.max_peers.div_ceil(2)
             || self.known.contains_key(address);
         if !has_capacity && self.node.may_log(std::time::Instant::now()) {
-            tracing::warn!(%address, "nothing is sent to this address, which a peer has named: half of max_peers is taken");
+            tracing::warn!(%address, "ignoring an address learned from a peer: half of max_peers is in use");
         }
         has_capacity
     }

@@ -404,7 +404,7 @@ impl<L: Link> Shared<L> {
     async fn ended(&self, result: Result<(), AssociationError>) {
         if let Err(reason) = result {
             if matches!(reason, AssociationError::Protocol(_)) {
-                debug!(error = %reason, "error.type" = reason.kind(), "lane broke the protocol");
+                debug!(error = %reason, "error.type" = reason.kind(), "protocol violation on a lane");
             }
             let _ = self.inputs.send(Box::new(DriverInput::Ended { link: self.id, reason })).await;
         }

@@ -157,7 +157,10 @@ impl PeerCore {
         for limit in [&self.log, &self.log_of_tells] {
             let left_out = limit.lock().left_out(now);
             if let Some(left_out) = left_out {
-                tracing::warn!(left_out, "lines about this peer were left out of the log");
+                tracing::warn!(
+                    left_out,
+                    "log lines about this peer were suppressed by rate limiting"
+                );
             }
         }
     }

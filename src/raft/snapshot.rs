@@ -77,7 +77,7 @@ async fn write(
 pub(crate) async fn read_head<H: DeserializeOwned>(stream: &mut ByteStream) -> io::Result<H> {
     let len = stream.read_u32().await?;
     if len > MAX_HEAD {
-        return Err(io::Error::other("the head of the snapshot is too long"));
+        return Err(io::Error::other("the snapshot header is too long"));
     }
     let mut head = vec![0; len as usize];
     stream.read_exact(&mut head).await?;
@@ -127,7 +127,7 @@ impl Latest {
         };
         tokio::select! {
             installed = alone => installed,
-            () = self.newer.notified() => Err(io::Error::other("a newer one has come")),
+            () = self.newer.notified() => Err(io::Error::other("superseded by a newer snapshot")),
         }
     }
 }

@@ -73,7 +73,7 @@ impl ClusterTransport {
             tokio::select! {
                 _ = ending => {}
                 Ok(_) = on_thread("cluster-quic-deadline", move || over.recv_timeout(limit)) => {
-                    tracing::warn!("the shutdown was given up: handlers block the threads of the node's runtime");
+                    tracing::warn!("graceful shutdown aborted: handlers are blocking the runtime's threads");
                     peers.iter().for_each(|peer| peer.0.close());
                     node.close(std::time::Instant::now());
                     close_loopback(&peers, std::time::Instant::now());
@@ -157,7 +157,7 @@ async fn explained(peers: &[Peer], settled: impl Future<Output = ()>) {
     let mut waited_for = peers.iter().filter(waits);
     if let Some(peer) = waited_for.next() {
         let (peer, others) = (peer.address(), waited_for.count());
-        tracing::info!(%peer, others, "the shutdown waits: tells are not acknowledged, or calls or byte streams are in flight");
+        tracing::info!(%peer, others, "shutdown is waiting for unacknowledged tells, or for calls or byte streams in flight");
     }
     settled.await;
 }
@@ -212,7 +212,8 @@ async fn end(node: Arc<Node>, peers: Vec<Peer>, open: Open, deadline: Instant) {
     let left = deadline.saturating_duration_since(Instant::now()) + LINGER;
     if timeout(left, ended).await.is_err() {
         tracing::warn!(
-            "tasks of the transport still run after the shutdown's deadline: a handler has not returned, or the application holds a byte stream"
+            "tasks are still running after the shutdown deadline: a handler has not returned, or the \
+             application holds a byte stream"
         );
     }
 }
@@ -222,7 +223,7 @@ impl Drop for Inner {
         if self.node.is_running() {
             tracing::warn!(
                 address = %self.node.address,
-                "the last handle of this node was dropped without a `shutdown`: the node ends, and what is pending is lost"
+                "the last handle of this node was dropped without `shutdown`: the node stops, and pending messages are lost"
             );
         }
         self.node.close(std::time::Instant::now());
@@ -238,7 +239,7 @@ impl Drop for Inner {
                 }
             });
             if let Err(error) = ended {
-                tracing::warn!(%error, "the system refused a thread to say goodbye on: peers will notice the end by themselves");
+                tracing::warn!(%error, "cannot spawn a thread to close connections gracefully; peers will time out");
             }
         }
     }

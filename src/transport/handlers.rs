@@ -197,7 +197,7 @@ impl ClusterTransport {
     /// node.on_fallible_call("find", move |_from: Peer, key: String| {
     ///     let (own, store) = (own.clone(), store.clone());
     ///     async move {
-    ///         let node = own.upgrade().ok_or("this node shuts down")?;
+    ///         let node = own.upgrade().ok_or("the node is shutting down")?;
     ///         let found: Option<String> = node.peer(&store)?.call("kv/get", &key).await?;
     ///         Ok::<_, Box<dyn Error + Send + Sync>>(found)
     ///     }

@@ -55,7 +55,7 @@ pub(super) async fn watch_runtime(node: Arc<Node>) {
         if late > node.config.idle_timeout / 2 {
             tracing::warn!(
                 ?late,
-                "the runtime did not run this node's tasks, and peers may take the node for dead: something blocks its threads, or the whole process stood still"
+                "runtime stalled, so peers may consider this node dead: its threads were blocked, or the process was paused"
             );
         }
     }

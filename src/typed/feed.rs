@@ -130,7 +130,7 @@ impl<Q, T, E> Feed<Q, T, E> {
     {
         let request = frame::request(self.name, request).map_err(|error| match error {
             FrameError::TooLarge { len, .. } => {
-                CallError::Encode(format!("it has {len} bytes, and a feed takes 64 KiB"))
+                CallError::Encode(format!("{len} bytes exceed a feed's request limit of 64 KiB"))
             }
             error => CallError::Encode(error.to_string()),
         });

@@ -135,7 +135,7 @@ impl Run {
         from.read_exact(&mut header).await?;
         let Some(Header { id, len, .. }) = Header::decode(&header).filter(|h| h.len <= limit)
         else {
-            return Err(breach("a frame of no known kind, or too long"));
+            return Err(breach("unknown or oversized frame"));
         };
         // It grows with what arrives, and not with what is announced.
         let mut frame = Vec::with_capacity(HEADER + len.min(PIECE));

@@ -93,7 +93,9 @@ impl<Q, R, E> Method<Q, R, E> {
     {
         let encode = |result: Result<R, E>| {
             let encoded = response(|buf| cbor::encode(&result, buf));
-            encoded.map(Response::Typed).map_err(|error| format!("its response: {error}"))
+            encoded
+                .map(Response::Typed)
+                .map_err(|error| format!("cannot encode the response: {error}"))
         };
         let decode = |request: Bytes| cbor::decode(&request);
         node.start_loopback();

@@ -114,9 +114,11 @@ impl Last {
         };
         match frame {
             Ok(frame) => Self(frame, outcome),
-            Err(error) => {
-                Self::text(Kind::Failed, &format!("its response: {error}"), Failure::FAILED)
-            }
+            Err(error) => Self::text(
+                Kind::Failed,
+                &format!("cannot encode the response: {error}"),
+                Failure::FAILED,
+            ),
         }
     }
 

@@ -358,7 +358,7 @@ fn unconfirmed(why: Unconfirmed, peer: &Peer) -> CallError {
     };
     match reason {
         LostReason::HandlerFailed => CallError::Failed(
-            "the topic has no handler there, or that failed on the message: see the peer's log"
+            "the peer has no handler for the topic, or its handler failed: see the peer's log"
                 .into(),
         ),
         LostReason::Expired if sent => CallError::DeadlinePassed,

@@ -210,7 +210,7 @@ impl Response {
         let Self::Typed(mut message) = self else { return self };
         Self::Copied(match unpack_from(&mut message, PREFIX + 1) {
             Ok(()) => message,
-            Err(error) => refuse(Refusal::Failed, &format!("its response: {error}")),
+            Err(error) => refuse(Refusal::Failed, &format!("cannot encode the response: {error}")),
         })
     }
 

@@ -47,7 +47,7 @@ pub(crate) fn encode<T: Serialize + ?Sized>(
     encoded.map(drop).map_err(|e| match e {
         EncodeError::UnexpectedEnd => FrameError::TooLarge { len: appender.len, max: MAX_FRAME },
         EncodeError::Serde(_) => FrameError::Encode(format!(
-            "bincode needs every length beforehand, which `flatten` lacks: {TYPED}"
+            "bincode needs lengths in advance, so it does not support `flatten`: {TYPED}"
         )),
         EncodeError::OtherString(text) => FrameError::Encode(text),
         other => FrameError::Encode(other.to_string()),
@@ -73,9 +73,9 @@ fn undecodable(error: DecodeError) -> FrameError {
     FrameError::Decode(match error {
         DecodeError::OtherString(text) => escape(&text),
         DecodeError::UnexpectedEnd { additional } => format!("{additional} bytes are missing"),
-        DecodeError::LimitExceeded => "it claims more than a frame may hold".into(),
+        DecodeError::LimitExceeded => "a length exceeds the maximum frame size".into(),
         DecodeError::Serde(_) => {
-            format!("the type needs a self-describing format, and bincode is none: {TYPED}")
+            format!("the type needs a self-describing format, which bincode is not: {TYPED}")
         }
         DecodeError::Utf8 { inner } => inner.to_string(),
         other => other.to_string(),
@@ -166,10 +166,10 @@ impl From<Malformed> for FrameError {
     fn from(malformed: Malformed) -> Self {
         match malformed {
             Malformed::Short { wanted, left } => {
-                Self::Decode(format!("{wanted} bytes wanted, and {left} are left"))
+                Self::Decode(format!("expected {wanted} bytes, but only {left} remain"))
             }
-            Malformed::Length(byte) => Self::Decode(format!("{byte} begins no length")),
-            Malformed::Option(byte) => Self::Decode(format!("{byte} is neither Some nor None")),
+            Malformed::Length(byte) => Self::Decode(format!("invalid length prefix {byte}")),
+            Malformed::Option(byte) => Self::Decode(format!("invalid Option tag {byte}")),
             Malformed::Text(error) => Self::Decode(error.to_string()),
             Malformed::Trailing(bytes) => Self::Trailing { bytes },
         }

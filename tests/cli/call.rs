@@ -57,7 +57,7 @@ fn call_prints_json_and_tells_errors_apart() {
     served.run("call", &["demo/double", "\"x\""]).expect(4).says(&["undecodable:"]);
     served.run("call", &["other"]).expect(4).says(&["no_handler:"]);
     served.run("call", &["hang", "-t", "3s"]).expect(1).says(&["deadline_passed:"]);
-    served.run("call", &["demo/double", "Ada"]).expect(2).says(&["no JSON"]);
+    served.run("call", &["demo/double", "Ada"]).expect(2).says(&["not valid JSON"]);
     assert!(!served.run("call", &["odd", "-H", "secret"]).expect(2).err.contains("secret"));
 }
 

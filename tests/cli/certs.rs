@@ -17,12 +17,12 @@ fn init_makes_a_ca_and_replaces_none_unless_told() {
     run(&dir, &["certs", "init"]).expect(0).says(&["certs/ca.pem", "certs issue localhost"]);
     assert_private(&dir, "certs/ca-key.pem");
     let (ca, key) = (dir.read("certs/ca.pem"), dir.read("certs/ca-key.pem"));
-    let again = run(&dir, &["certs", "init"]).expect(1).says(&["there already", "--force"]);
+    let again = run(&dir, &["certs", "init"]).expect(1).says(&["already exists", "--force"]);
     assert_eq!(again.out, "");
     assert_eq!((dir.read("certs/ca.pem"), dir.read("certs/ca-key.pem")), (ca.clone(), key));
     // One of the two is as good as both.
     std::fs::remove_file(dir.join("certs/ca.pem")).unwrap();
-    run(&dir, &["certs", "init"]).expect(1).says(&["ca-key.pem is there already"]);
+    run(&dir, &["certs", "init"]).expect(1).says(&["ca-key.pem already exists"]);
     dir.write("certs/new-ca/ca-key.pem", "another's");
     run(&dir, &["certs", "init", "--force", "--name", "another"]).expect(0);
     assert_eq!(dir.read("certs/new-ca/ca-key.pem"), "another's");
@@ -40,7 +40,7 @@ fn init_makes_a_ca_and_replaces_none_unless_told() {
 fn issue_writes_what_a_node_loads_and_replaces_nothing_unless_told() {
     let dir = Folder::new();
     let issue = |args: &[&str]| run(&dir, &[&["certs", "issue"], args].concat());
-    issue(&[HOST]).expect(1).says(&["certs holds no CA", "certs init"]);
+    issue(&[HOST]).expect(1).says(&["certs contains no CA", "certs init"]);
     run(&dir, &["certs", "init"]).expect(0);
     issue(&[HOST, "192.0.2.7", "::1"]).expect(0).says(&[HOST, "192.0.2.7", "::1", "valid until"]);
     let load = |name: &str| {
@@ -51,13 +51,13 @@ fn issue_writes_what_a_node_loads_and_replaces_nothing_unless_told() {
     assert_private(&dir, "certs/a.test-key.pem");
 
     let (cert, key) = (dir.read("certs/a.test.pem"), dir.read("certs/a.test-key.pem"));
-    issue(&[HOST]).expect(1).says(&["is there already", "--force", "--as"]);
+    issue(&[HOST]).expect(1).says(&["already exists", "--force", "--as"]);
     assert_eq!(
         (dir.read("certs/a.test.pem"), dir.read("certs/a.test-key.pem")),
         (cert, key.clone())
     );
     std::fs::remove_file(dir.join("certs/a.test.pem")).unwrap();
-    issue(&[HOST]).expect(1).says(&["a.test-key.pem is there already"]);
+    issue(&[HOST]).expect(1).says(&["a.test-key.pem already exists"]);
     assert_eq!(dir.read("certs/a.test-key.pem"), key);
     dir.mode("certs/a.test-key.pem", 0o644);
     issue(&["--force", HOST]).expect(0);
@@ -69,7 +69,9 @@ fn issue_writes_what_a_node_loads_and_replaces_nothing_unless_told() {
     assert_eq!(load("node-b").unwrap().names(), ["*.pods.test"]);
     issue(&["::1"]).expect(0).says(&["ip6--1.pem"]);
     issue(&[]).expect(2);
-    issue(&["two words"]).expect(2).says(&["\"two words\" cannot be covered", "white space"]);
+    issue(&["two words"])
+        .expect(2)
+        .says(&["invalid subject alternative name \"two words\"", "white space"]);
     issue(&["--as", "ca", HOST]).expect(2).says(&["overwrite ca.pem"]);
     issue(&["--as", "../b", HOST]).expect(2);
 }
@@ -113,7 +115,7 @@ fn show_says_what_is_in_a_certificate() {
     // One that cannot be shown does not keep the others from it.
     run(&dir, &["certs", "show", "key.pem", "three.pem", "four.pem", "cert.pem"]).expect(1).says(
         &[
-            "key.pem has no CERTIFICATE, but PRIVATE KEY",
+            "key.pem has no CERTIFICATE, only PRIVATE KEY",
             "three.pem is not a PEM file",
             "four.pem cannot be read",
             "CN=a.test",
@@ -128,7 +130,7 @@ fn show_says_what_is_in_a_certificate() {
 fn a_good_set_is_good() {
     let dir = Folder::new();
     set(&dir);
-    let good = check(&dir, &[]).expect(0).says(&["A node can work with these."]);
+    let good = check(&dir, &[]).expect(0).says(&["All checks passed."]);
     assert!(!good.out.contains('✗') && good.err.is_empty());
     check(&dir, &["--name", HOST, "--name", "A.test"]).expect(0).says(&["a.test is covered"]);
     let report = check(&dir, &["--json"]).expect(0).json();
@@ -160,7 +162,7 @@ fn a_key_of_another_certificate() {
     dir.write("cert.pem", first + &other.chain);
     wrong(&dir, &[], "key", "does not belong").says(&["but to certificate 2 of it"]);
     dir.write("key.pem", other.key.clone() + &ca.issue(&[HOST]).unwrap().key);
-    wrong(&dir, &[], "key", "holds 2 private keys");
+    wrong(&dir, &[], "key", "contains 2 private keys");
     dir.write("key.pem", "-----BEGIN PRIVATE KEY-----\nMAA=\n-----END PRIVATE KEY-----\n");
     wrong(&dir, &[], "key", "cannot be used");
 }
@@ -325,10 +327,10 @@ fn files_that_are_exchanged() {
         let [cert, key, ca] = order.map(|n| files[n]);
         let args = ["certs", "check", "--cert", cert, "--key", key, "--ca", ca];
         run(&dir, &args).expect(1).says(&[
-            "the files are exchanged: cert.pem is the node's certificate, key.pem the private key, \
+            "the files are swapped: cert.pem is the node's certificate, key.pem the private key, \
              ca.pem the CA",
             "--cert cert.pem --key key.pem --ca ca.pem",
-            "One thing is wrong.",
+            "1 check failed.",
         ]);
     }
 }
@@ -369,7 +371,7 @@ fn all_that_is_wrong_is_told_at_once() {
     let report = check(&dir, &["--json", "--name", "b.test"]).expect(1).json();
     assert_eq!(report["ok"], false);
     assert_eq!(wrongs(&report), ["key", "issuer", "dates", "usages", "names"]);
-    check(&dir, &["--name", "b.test"]).expect(1).says(&["5 things are wrong."]);
+    check(&dir, &["--name", "b.test"]).expect(1).says(&["5 checks failed."]);
 }
 
 /// A good set, `cert.pem`, `key.pem`, `ca.pem`; returns its CA.
@@ -446,7 +448,7 @@ fn wrong(dir: &Folder, more: &[&str], what: &str, text: &str) -> Ran {
     let report = check(dir, &[&["--json"], more].concat()).expect(1).json();
     assert_eq!(report["ok"], false);
     assert_eq!(wrongs(&report), [what], "{report:#}");
-    check(dir, more).expect(1).says(&[text, "One thing is wrong."])
+    check(dir, more).expect(1).says(&[text, "1 check failed."])
 }
 
 fn wrongs(report: &serde_json::Value) -> Vec<String> {

@@ -76,7 +76,7 @@ fn a_rate_and_a_time_are_kept_and_the_table_says_so() {
     let tells: u64 = sent.split_whitespace().nth(1).unwrap().parse().unwrap();
     // A busy machine may be late, and never early.
     assert!((1..=300).contains(&tells), "{sent}");
-    ran.says(&["tells of 64 B to 8 targets", "lost none", "gossip, there and back", "under load"]);
+    ran.says(&["tells of 64 B to 8 targets", "lost none", "gossip round-trip time", "under load"]);
     let args = ["--rate", "200", "--count", "100", "--json", "--no-gossip"];
     let outcome = run(&dir, &load(&address, &args)).expect(0).json();
     assert_all_acknowledged(&outcome);
@@ -93,19 +93,21 @@ fn a_node_that_is_not_reached_is_said_to_be_with_the_reason() {
     let nobody = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let nobody = format!("akka.quic://x@{}", nobody.local_addr().unwrap());
     let args = load(&nobody, &["--patience", "1s"]);
-    run(&dir, &args).expect(1).says(&["is not reached", "no answer", "cluster-quic ping"]);
+    run(&dir, &args).expect(1).says(&["cannot connect to", "no response", "cluster-quic ping"]);
     let json = run(&dir, &[&args[..], &["--json"]].concat()).expect(1).json();
-    assert!(json["error"].as_str().unwrap().contains("no answer"), "{json}");
+    assert!(json["error"].as_str().unwrap().contains("no response"), "{json}");
 
     // Another CA's: nothing to wait for.
     let (_node, address) = Running::node(&dir, &ANY);
     let others = both_certificates();
     let args = load(&address, &["--patience", "100s"]);
-    run(&others, &args).expect(1).says(&["is not reached", "certificate"]);
+    run(&others, &args).expect(1).says(&["cannot connect to", "certificate"]);
     // Another cluster.
     let args = load(&address, &["--cluster", "other", "--patience", "100s"]);
-    run(&dir, &args).expect(1).says(&["is not reached", "cluster"]);
-    run(&dir, &load(&address, &["--size", "17M"])).expect(2).says(&["fit into a tell"]);
+    run(&dir, &args).expect(1).says(&["cannot connect to", "cluster"]);
+    run(&dir, &load(&address, &["--size", "17M"]))
+        .expect(2)
+        .says(&["a tell's payload is limited to"]);
 }
 
 /// Of the names that a machine may have for `::1` alone.
@@ -134,8 +136,9 @@ fn a_name_that_does_not_resolve_is_the_reason() {
     let dir = both_certificates();
     let address = "akka.quic://x@nowhere.invalid:4400";
     let args = load(address, &["--json"]);
-    let ran = run(&dir, &args).expect(1).says(&["is not reached: nowhere.invalid does not"]);
-    assert!(ran.json()["error"].as_str().unwrap().contains("does not resolve"), "{ran}");
+    let ran =
+        run(&dir, &args).expect(1).says(&["cannot connect to", ": cannot resolve nowhere.invalid"]);
+    assert!(ran.json()["error"].as_str().unwrap().contains("cannot resolve"), "{ran}");
     for patience in ["5ms", "25h", "0"] {
         run(&dir, &load(address, &["--patience", patience])).expect(2).says(&["--patience"]);
     }
@@ -151,7 +154,7 @@ fn what_a_killed_node_had_not_acknowledged_is_lost_with_its_reason() {
     node.signal(Signal::KILL);
     // It gives up by itself, long before its time.
     assert_eq!(loading.end().code(), Some(1));
-    assert!(loading.err().contains("could not be reached for too long"), "{}", loading.err());
+    assert!(loading.err().contains("was unreachable for too long"), "{}", loading.err());
     let outcome: Value = serde_json::from_str(&loading.out()).unwrap();
     assert!(outcome["lost"]["expired"].as_u64().unwrap() > 0, "{outcome:#}");
     let number = |of: &str| outcome[of]["tells"].as_u64().unwrap();

@@ -31,7 +31,7 @@ fn two_nodes_find_each_other_and_drain_at_a_signal() {
     assert!(said.contains("SIGTERM: leaving the cluster, then draining"), "{said}");
     assert!(said.contains("nothing lost"), "{said}");
     // The other was told, and needed not find out.
-    let gone = format!("{} is no member any more", other.trim_start_matches("akka.quic://"));
+    let gone = format!("{} is no longer a member", other.trim_start_matches("akka.quic://"));
     a.until("the leave", |text| text.contains(&gone) && text.contains("1 of 1 up, 0 connected"));
     assert!(!a.out().contains("is quarantined"), "it was not downed: {}", a.out());
     a.signal(Signal::INT);
@@ -58,11 +58,11 @@ fn a_node_among_its_own_seeds_joins_the_others_at_every_start() {
     both(&b);
     a.signal(Signal::TERM);
     assert_eq!(a.end().code(), Some(0));
-    b.until("the leave", |text| text.contains("is no member any more"));
+    b.until("the leave", |text| text.contains("is no longer a member"));
     // The first of the list. Either node may find the other first.
     let mut again = start(0);
     both(&again);
-    assert!(!again.out().contains("first of"), "{}", again.out());
+    assert!(!again.out().contains("starting a new"), "{}", again.out());
     for node in [&mut again, &mut b] {
         node.signal(Signal::TERM);
         assert_eq!(node.end().code(), Some(0));
@@ -77,7 +77,7 @@ fn a_node_that_has_no_seed_but_itself_is_the_first() {
     let own = format!("akka.quic://shop@LOCALHOST:{}", listen.rsplit_once(':').unwrap().1);
     let args = ["--listen", &listen, "--advertise", "localhost", "--join", &own, "--join", &own];
     let (mut node, _) = Running::node(&dir, &args);
-    node.until("that it is the first", |text| text.contains("it is the first of its cluster"));
+    node.until("that it is the first", |text| text.contains("starting a new cluster"));
     node.until("its status", |text| text.contains("1 of 1 up"));
     node.signal(Signal::TERM);
     assert_eq!(node.end().code(), Some(0));
@@ -110,16 +110,16 @@ fn a_node_takes_new_certificates_and_says_when_they_are_to_be_renewed() {
     node.until("the cut CRL", |text| {
         text.contains("! CA bundle ca.pem: the block X509 CRL has no")
     });
-    node.until("the new certificate", |text| text.contains("this node has another certificate"));
+    node.until("the new certificate", |text| text.contains("this node reloaded its certificate"));
     ping().expect(0).says(&["for 127.0.0.1, new.test valid until"]);
     node.until("that it expires", |text| {
-        text.contains("! the certificate of this node is to be renewed: valid until")
+        text.contains("! the certificate of this node needs renewal: valid until")
             && text.contains("(2 days left)")
     });
     // A key of another certificate.
     dir.write("key.pem", ca.issue(&["127.0.0.1"]).unwrap().key);
     node.until("the refusal", |text| {
-        text.contains("! the certificate files changed, and are not taken: ")
+        text.contains("! the changed certificate files were rejected: ")
     });
     node.signal(Signal::TERM);
     assert_eq!(node.end().code(), Some(0));
@@ -169,7 +169,7 @@ fn what_cannot_work_is_said_at_once() {
     node(&["--listen", "0.0.0.0:0"]).expect(2).says(&["--advertise", "certificate"]);
     node(&["--listen", "[::1]:0"]).expect(2).says(&["numeric IPv6", "--advertise"]);
     node(&["--advertise", "[::1]:4400"]).expect(2).says(&["numeric IPv6"]);
-    node(&["--advertise", "localhost:x"]).expect(2).says(&["no port"]);
+    node(&["--advertise", "localhost:x"]).expect(2).says(&["invalid port"]);
     node(&["--join", "akka.tcp://a@b:1"]).expect(2).says(&["akka.quic"]);
     let remote = "akka.quic://a@192.0.2.7:4400";
     for listen in [&[][..], &["--listen", "127.0.0.1:4400"]] {
@@ -249,7 +249,7 @@ fn the_live_view_shows_both_members_follows_the_size_and_leaves_the_terminal_as_
     println!("{left}");
     assert_eq!(terminal.is_taken(), (false, false));
     assert_eq!(terminal.settings(), terminal.before);
-    a.until("the leave", |text| text.contains("is no member any more"));
+    a.until("the leave", |text| text.contains("is no longer a member"));
     a.signal(Signal::TERM);
     assert_eq!(a.end().code(), Some(0));
 }

@@ -21,7 +21,7 @@ const TWO: &str = "2 of 2 up, 1 connected";
 #[track_caller]
 fn assert_left_in_order(mut witness: Running) {
     witness.until("the leave", |text| {
-        text.contains("is no member any more")
+        text.contains("is no longer a member")
             && text.lines().last().is_some_and(|line| line.contains("1 of 1 up, 0 connected"))
     });
     witness.signal(Signal::TERM);

@@ -113,13 +113,13 @@ async fn a_ping_says_all_and_disturbs_nobody() {
         Scene::with(&[HOST, "b.test"], |config| config.tell_lanes(3).stream_window(128 * 1024));
     scene.ping(&[]).await.expect(0).says(&[
         "with the certificate of CN=pinger.test",
-        "✓ name 127.0.0.1 is an address",
-        &format!("✓ QUIC 127.0.0.1:{} answered after", scene.port()),
+        "✓ name 127.0.0.1 is an IP address",
+        &format!("✓ QUIC 127.0.0.1:{} responded after", scene.port()),
         "✓ TLS CN=127.0.0.1, for 127.0.0.1, b.test valid until 20",
         "issued by CN=the CA, OU=development CA",
         &format!("✓ greeting it is {}", scene.node.address()),
         &format!("incarnation {}, up since 20", scene.node.incarnation()),
-        "✓ lanes control, gossip, and 3 tell lanes from there, each with 128 KiB",
+        "✓ lanes control, gossip and 3 tell lanes from the node, each with a window of 128 KiB",
         "RTT min ",
         "2 of 2 probes answered",
         "MTU ",
@@ -200,7 +200,7 @@ async fn a_name_that_does_not_resolve() {
     let scene = Scene::new();
     let address = "akka.quic://demo@nowhere.invalid:4400";
     let ran = scene.ping_at(address, &[]).await.expect(1);
-    ran.says(&["✗ name nowhere.invalid", "resolve", "DNS"]);
+    ran.says(&["✗ name cannot resolve nowhere.invalid", "DNS"]);
     assert_eq!(failed_at(&scene.ping_at(address, &["--json"]).await.expect(1)), "name");
 }
 
@@ -211,7 +211,10 @@ async fn nobody_listens() {
     let port = 1;
     let address = format!("akka.quic://demo@127.0.0.1:{port}");
     let ran = scene.ping_at(&address, &[]).await.expect(1);
-    ran.says(&[&format!("✗ QUIC 127.0.0.1:{port}: port unreachable (ICMP)"), "is the node up"]);
+    ran.says(&[
+        &format!("✗ QUIC 127.0.0.1:{port}: port unreachable (ICMP)"),
+        "check that the node is running",
+    ]);
     assert_eq!(failed_at(&scene.ping_at(&address, &["--json"]).await.expect(1)), "QUIC");
 }
 
@@ -222,7 +225,7 @@ async fn what_is_sent_there_vanishes() {
     let address = format!("akka.quic://demo@{}", silent.local_addr().unwrap());
     let more = ["--timeout", "300ms"];
     let ran = scene.ping_at(&address, &more).await.expect(1);
-    ran.says(&["✗ QUIC no answer within 0.3 s", "a packet filter drops UDP"]);
+    ran.says(&["✗ QUIC no response within 0.3 s", "a firewall drops UDP"]);
     let json = scene.ping_at(&address, &["--timeout", "300ms", "--json"]).await.expect(1);
     assert_eq!(failed_at(&json), "QUIC");
 }
@@ -233,7 +236,7 @@ async fn a_node_that_is_too_busy_for_a_handshake() {
     let server = odd_server::probes_alone();
     let address = format!("akka.quic://demo@{server}");
     let ran = scene.ping_at(&address, &["--timeout", "500ms"]).await.expect(1);
-    ran.says(&["✓ QUIC", "✗ TLS QUIC answers, but the handshake did not end within 0.5 s", "busy"]);
+    ran.says(&["✓ QUIC", "✗ TLS QUIC responds, but the handshake timed out after 0.5 s", "busy"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -244,7 +247,7 @@ async fn a_node_with_as_many_peers_as_it_may_have() {
         ClusterTransport::bind(Config::builder("demo").build().unwrap(), &identity).unwrap();
     other.peer(scene.node.address()).unwrap().connect().await.unwrap();
     let ran = scene.ping(&[]).await.expect(1);
-    ran.says(&["✗ greeting refused: the peer says", "max_peers", "the node is busy"]);
+    ran.says(&["✗ greeting refused: the peer says", "max_peers", "reached its peer limit"]);
     assert_eq!(failed_at(&scene.ping(&["--json"]).await), "greeting");
 }
 
@@ -254,7 +257,7 @@ async fn this_side_does_not_trust_theirs() {
     scene.own(&scene.ca, DevCa::new("another").unwrap().certificate());
     let ran = scene.ping(&[]).await.expect(1);
     ran.says(&[
-        "· cert the node shows CN=127.0.0.1, for 127.0.0.1, localhost valid until 20",
+        "· cert the node presents CN=127.0.0.1, for 127.0.0.1, localhost valid until 20",
         "issued by CN=the CA",
         "✗ TLS this side does not trust the node's certificate: its issuer, CN=the CA,",
         "is not in --ca",
@@ -283,7 +286,7 @@ async fn a_name_that_the_certificate_does_not_cover() {
     let address = format!("akka.quic://demo@localhost:{}", scene.port());
     let ran = scene.ping_at(&address, &[]).await.expect(1);
     ran.says(&[
-        "✓ name localhost is 127.0.0.1",
+        "✓ name localhost resolves to 127.0.0.1",
         "✗ TLS the node's certificate does not cover localhost, only 127.0.0.1, b.test",
         "dial it by a name that the certificate covers",
     ]);
@@ -294,7 +297,7 @@ async fn a_certificate_that_is_not_valid_now() {
     let scene = Scene::new();
     let (now, day) = (SystemTime::now(), Duration::from_secs(86_400));
     let cases = [
-        (now - 3 * day, now - day, "✗ TLS the node's certificate has expired", "issue it again"),
+        (now - 3 * day, now - day, "✗ TLS the node's certificate has expired", "reissue it"),
         (now + day, now + 3 * day, "✗ TLS the node's certificate is not valid now", "clock"),
     ];
     for (not_before, not_after, text, hint) in cases {
@@ -311,7 +314,7 @@ async fn a_certificate_for_clients_alone() {
     let options = DevCertOptions { server_auth: false, ..DevCertOptions::default() };
     let server = OddServer::new(&scene.ca, &options).start();
     let ran = scene.ping_at(&server.address("demo"), &[]).await.expect(1);
-    ran.says(&["✗ TLS the node's certificate does not allow it to be dialled", "serverAuth"]);
+    ran.says(&["✗ TLS the node's certificate does not allow server authentication", "serverAuth"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -320,11 +323,11 @@ async fn another_system() {
     let address = format!("akka.quic://other@127.0.0.1:{}", scene.port());
     let ran = scene.ping_at(&address, &[]).await.expect(1);
     let hint = format!("→ ping {}", scene.node.address());
-    ran.says(&["✗ greeting the node belongs to another cluster: `demo`, and not `other`", &hint]);
+    ran.says(&["✗ greeting the node belongs to another cluster: `demo`, not `other`", &hint]);
     // A cluster may have another name than its systems.
     let scene = Scene::with(&[HOST], |config| config.cluster("the-cluster"));
     let ran = scene.ping(&[]).await.expect(1);
-    ran.says(&["another cluster: `the-cluster`, and not `demo`", "--cluster the-cluster"]);
+    ran.says(&["another cluster: `the-cluster`, not `demo`", "--cluster the-cluster"]);
     scene.ping(&["--cluster", "the-cluster"]).await.expect(0);
     assert_eq!(failed_at(&scene.ping(&["--json"]).await), "greeting");
 }
@@ -336,7 +339,7 @@ async fn another_address_than_the_node_advertises() {
     let ran = scene.ping_at(&address, &[]).await.expect(1);
     let own = scene.node.address();
     ran.says(&[
-        &format!("✗ greeting the node goes by another address: {own}"),
+        &format!("✗ greeting the node advertises a different address: {own}"),
         &format!("→ ping {own}"),
     ]);
 }
@@ -346,11 +349,11 @@ async fn another_version() {
     let scene = Scene::new();
     let server = OddServer { alpn: b"cluster-quic/2", ..OddServer::good(&scene.ca) }.start();
     let ran = scene.ping_at(&server.address("demo"), &[]).await.expect(1);
-    ran.says(&["✗ TLS the peer speaks another wire version", env!("CARGO_PKG_VERSION")]);
+    ran.says(&["✗ TLS incompatible wire version", env!("CARGO_PKG_VERSION")]);
     // Of the control messages alone: the peer's words.
     let server = OddServer { close: Some((6, "version 9")), ..OddServer::good(&scene.ca) }.start();
     let ran = scene.ping_at(&server.address("demo"), &[]).await.expect(1);
-    ran.says(&["another wire version: the peer says: version 9", env!("CARGO_PKG_VERSION")]);
+    ran.says(&["incompatible wire version: the peer says: version 9", env!("CARGO_PKG_VERSION")]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -358,22 +361,28 @@ async fn a_node_that_does_not_greet() {
     let scene = Scene::new();
     let server = OddServer::good(&scene.ca).start();
     let ran = scene.ping_at(&server.address("demo"), &["--timeout", "400ms"]).await.expect(1);
-    ran.says(&["✗ greeting the node answered the handshake, but no greeting within 0.5 s", "busy"]);
+    ran.says(&[
+        "✗ greeting the TLS handshake succeeded, but the hello exchange timed out after 0.5 s",
+        "busy",
+    ]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_node_says_when_it_refuses() {
     let scene = Scene::new();
     for (close, text) in [
-        ((12, ""), "✗ greeting quarantined, until it comes back as another incarnation"),
-        ((0, ""), "✗ greeting the peer shut down → the node is about to end"),
+        (
+            (12, ""),
+            "✗ greeting quarantined: the quarantined node must restart with a new incarnation",
+        ),
+        ((0, ""), "✗ greeting the peer shut down → the node is shutting down"),
         (
             (9, "incarnation #4 is older than the known #7"),
-            "is older than the known #7 → the node refuses an earlier life of the address",
+            "is older than the known #7 → the node refuses this ping's address as stale",
         ),
         (
             (10, "its \u{1b}[2J reason"),
-            "✗ greeting refused: the peer says: its \\u{1b}[2J reason → the node's own log",
+            "✗ greeting refused: the peer says: its \\u{1b}[2J reason → see the node's log",
         ),
     ] {
         let server = OddServer { close: Some(close), ..OddServer::good(&scene.ca) }.start();
@@ -471,7 +480,7 @@ async fn addresses_of_both_families() {
     drop(probe);
     let scene = Scene::with(&["::1"], |config| config.bind("[::1]:0".parse().unwrap()));
     let ran = scene.ping(&[]).await.expect(0);
-    ran.says(&["✓ name ::1 is an address", &format!("✓ QUIC [::1]:{}", scene.port())]);
+    ran.says(&["✓ name ::1 is an IP address", &format!("✓ QUIC [::1]:{}", scene.port())]);
     let _: &Address = scene.node.address();
 }
 

@@ -370,7 +370,7 @@ pub(crate) async fn every_handler_is_named_and_removable(net: impl Net) {
             assert!(result.unwrap_err().to_string().ends_with(&id.to_string()));
         }
         let error = METHOD.serve(&b, |_, ()| pending()).unwrap_err();
-        assert_eq!(error.to_string(), "there already is a handler for the call `method`");
+        assert_eq!(error.to_string(), "a handler is already registered for the call `method`");
         for id in raw.into_iter().chain(typed) {
             assert!(b.remove_handler(id) && !b.remove_handler(id), "{id}");
         }

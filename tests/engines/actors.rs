@@ -141,7 +141,7 @@ async fn a_sender_learns_that_nobody_takes_its_message() {
     let path = format!("{}/user/numbers", b.transport.address());
     a.remote.actor_selection::<String>(&path).unwrap().tell("text".into());
     let why = event(&mut events_b, |event| matches!(event, Event::HandlerFailed { .. })).await;
-    let text = "the actor /user/numbers takes `u64`, but got `alloc::string::String`";
+    let text = "the actor /user/numbers expects `u64`, but received `alloc::string::String`";
     assert!(format!("{why:?}").contains(text), "{why:?}");
     let lost =
         |event: &Event| matches!(event, Event::TellsLost { reason: LostReason::HandlerFailed, .. });

@@ -205,7 +205,7 @@ async fn the_engine_ends_with_the_transport_and_does_not_hold_it() {
         }
         drop(transport);
         let ended = tokio::time::timeout(crate::LIMIT, ended).await.expect("an end");
-        assert!(ended.unwrap_err().to_string().contains("the node has ended"));
+        assert!(ended.unwrap_err().to_string().contains("the node has shut down"));
         drop(kept);
     }
 }

@@ -152,9 +152,9 @@ async fn streams_without_frames_end_the_association() {
             "4 GiB claimed",
             TELL,
             vec![0xff; 4],
-            "a frame of 4294967295 bytes is over the limit of 16777216",
+            "a frame of 4294967295 bytes exceeds the limit of 16777216",
         ),
-        ("a second control lane", CONTROL, framed(&[2, TELL, 0]), "a second control lane"),
+        ("duplicate control lane", CONTROL, framed(&[2, TELL, 0]), "duplicate control lane"),
     ];
     for (port, (what, lane, bytes, says)) in (150..).zip(cases) {
         let hello = hello(port);
@@ -186,23 +186,18 @@ async fn frames_that_cannot_be_decoded_cost_nothing_else() {
             "gossip lane: more elements than the frame has bytes for",
         ),
         ("an unknown variant", TELL, framed(&[7, 0, 0]), "tell 0 lane: unknown frame variant 7"),
-        (
-            "trailing bytes",
-            TELL,
-            framed(&trailing),
-            "tell 0 lane: 1 bytes after the end of the frame's content",
-        ),
+        ("trailing bytes", TELL, framed(&trailing), "tell 0 lane: 1 trailing bytes in the frame"),
         (
             "truncated content",
             TELL,
             framed(&good[..good.len() - 1]),
-            "tell 0 lane: cannot be decoded: 1 bytes wanted, and 0 are left",
+            "tell 0 lane: cannot be decoded: expected 1 bytes, but only 0 remain",
         ),
         (
             "64 TiB of text",
             TELL,
             framed(&[1, 253, 0, 0, 0, 0, 0, 64, 0, 0]),
-            "tell 0 lane: cannot be decoded: 70368744177664 bytes wanted, and 0 are left",
+            "tell 0 lane: cannot be decoded: expected 70368744177664 bytes, but only 0 remain",
         ),
         (
             "no UTF-8",
@@ -214,13 +209,13 @@ async fn frames_that_cannot_be_decoded_cost_nothing_else() {
             "gossip in a tell lane",
             TELL,
             framed(&encode((0_u32, "gossip"))),
-            "tell 0 lane: gossip in a lane that does not carry it",
+            "tell 0 lane: gossip in the wrong lane",
         ),
         (
             "a tell in the gossip lane",
             GOSSIP,
             framed(&good),
-            "gossip lane: a tell in a lane that does not carry it",
+            "gossip lane: a tell in the wrong lane",
         ),
         ("another gossip type", GOSSIP, framed(&[0, 200]), "gossip lane: cannot be decoded"),
     ];
@@ -251,7 +246,7 @@ async fn messages_that_break_the_protocol() {
     let mut scene = Scene::new().await;
     let ack = |lane: u8, next: u64| framed(&encode((2_u32, lane, next)));
     let cases: [(&str, Vec<u8>); 4] = [
-        ("a second greeting", control(&hello(200))),
+        ("duplicate hello", control(&hello(200))),
         ("what was never sent is acknowledged", ack(TELL, 1)),
         ("a lane that does not exist is acknowledged", ack(TELL + 9, 1)),
         ("gossip is acknowledged", ack(GOSSIP, 0)),

@@ -113,7 +113,7 @@ fn a_signer_without_its_path_is_a_warning() {
     let above = Ca::with("above", rcgen::KeyPair::generate().unwrap(), Some(&root), |_| {});
     let (signer, leaf) = (above.intermediate(|_| {}), root.issue(&[HOST], |_| {}));
     let bundle = [root.pem(), signer.pem(), signer.revoke(2)].concat();
-    assert!(leaf.load(&bundle).unwrap().warnings()[0].contains("does not lead to a root"));
+    assert!(leaf.load(&bundle).unwrap().warnings()[0].contains("does not chain to a root"));
     assert_eq!(leaf.load(&(bundle + &above.pem())).unwrap().warnings(), [""; 0]);
 }
 
@@ -124,8 +124,8 @@ async fn a_lost_crl_is_reported_unless_it_has_a_successor_or_its_ca_is_gone() {
     let (first, second, theirs) = (ca.revoke(8), ca.revoke(9), namesake.revoke(7));
     let full = [ca.pem(), namesake.pem(), first.clone(), second.clone(), theirs.clone()];
     for (without, more, warning) in [
-        (3, String::new(), Some("is gone")),
-        (4, String::new(), Some("is gone")),
+        (3, String::new(), Some("was removed")),
+        (4, String::new(), Some("was removed")),
         (3, ca.revoke(6), None),
         (1, String::new(), Some("remove the CRL")),
     ] {
@@ -229,7 +229,7 @@ async fn a_damaged_reload_is_reported_and_lifts_no_revocation() {
     it.assert_peer_is_out().await;
 
     it.write_bundle(&[]);
-    assert!(it.complaint().await.contains("a CRL of CN=ca is gone"));
+    assert!(it.complaint().await.contains("a CRL of CN=ca was removed"));
     it.peer.connect(&it.node).await;
     until("no error", || it.watch.last_error().is_none()).await;
 }

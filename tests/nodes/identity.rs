@@ -215,8 +215,8 @@ fn swapped_files_are_told_apart() {
 #[test]
 fn bad_pem_is_explained() {
     let parts = Parts::new();
-    says(parts.load_chain(b""), &["the certificate chain given in memory", "no PEM block"]);
-    says(parts.load_ca(b""), &["the CA bundle given in memory", "no PEM block"]);
+    says(parts.load_chain(b""), &["the in-memory certificate chain", "no PEM block"]);
+    says(parts.load_ca(b""), &["the in-memory CA bundle", "no PEM block"]);
     says(parts.load_chain(&[0x30, 0x82, 1, 2, 0xff]), &["looks like DER"]);
     says(
         parts.load_chain(b"-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n"),
@@ -224,11 +224,11 @@ fn bad_pem_is_explained() {
     );
     says(
         parts.load_chain(&parts.chain.as_bytes()[..200]),
-        &["not valid PEM: the block CERTIFICATE has no end line"],
+        &["invalid PEM: the block CERTIFICATE has no end line"],
     );
     says(
         parts.load_chain(b"-----BEGIN CERTIFICATE-----\n!!!!\n-----END CERTIFICATE-----\n"),
-        &["not valid PEM"],
+        &["invalid PEM"],
     );
     let half = format!("{}{}", parts.chain, parts.chain.replace("MII", "MIJ"));
     says(parts.load_chain(half.as_bytes()), &["certificate 2 is malformed"]);
@@ -249,7 +249,7 @@ fn bad_pem_is_explained() {
         &["the private key cannot be used"],
     );
     let twice = format!("{}{}", parts.key, parts.key);
-    says(parts.load_key(twice.as_bytes()), &["holds 2 private keys"]);
+    says(parts.load_key(twice.as_bytes()), &["contains 2 private keys"]);
 }
 
 #[test]
@@ -258,7 +258,7 @@ fn the_key_must_be_the_first_certificates() {
     let other = parts.ca.issue(&["b.test"]).unwrap();
     says(
         parts.load_key(other.key.as_bytes()),
-        &["the private key given in memory", "does not belong to the first certificate"],
+        &["the in-memory private key", "does not belong to the first certificate"],
     );
     let wrong_order = format!("{}{}", other.chain, parts.chain);
     says(

@@ -28,8 +28,7 @@ async fn tells_without_a_handler() {
     let network = InProcessNetwork::new();
     let (a, b) = (node(&network, "a"), node(&network, "b"));
     a.tell(b.address(), tell(0)).unwrap();
-    said(&log, "this node has no handler for them: call `on_tell`, `tell_channel` or `start`")
-        .await;
+    said(&log, "no handler is registered: call `on_tell`, `tell_channel` or `start`").await;
 }
 
 #[tokio::test]
@@ -37,7 +36,7 @@ async fn a_node_that_nothing_holds() {
     let (log, _guard) = warnings();
     let network = InProcessNetwork::new();
     drop(node(&network, "a"));
-    said(&log, "dropped without a `shutdown`").await;
+    said(&log, "dropped without `shutdown`").await;
     let (log, _guard) = warnings();
     node(&network, "b").shutdown(Duration::from_secs(1)).await;
     assert_eq!(log.text(), "");
@@ -71,7 +70,7 @@ async fn a_runtime_that_stood_still() {
     let node = ClusterTransport::bind(config.build().unwrap(), &identity).unwrap();
     sleep(Duration::from_millis(10)).await;
     std::thread::sleep(Duration::from_millis(500));
-    said(&log, "the runtime did not run this node's tasks").await;
+    said(&log, "runtime stalled, so peers may consider this node dead").await;
     node.shutdown(Duration::from_secs(1)).await;
 }
 

@@ -69,7 +69,7 @@ fn an_unreadable_part_of_a_working_bundle_is_a_warning_with_its_remedy() {
         (STANDARD.encode(other.pem()).into(), "base64 -d"),
         (other.pem().replace("CERTIFICATE", "PKCS7").into(), "openssl pkcs7"),
         (other.pem().replace("-----BEGIN", "----BEGIN").into(), "no intact BEGIN line"),
-        (format!("# new {}", other.pem().replace('\n', " ")).into(), "in a comment line"),
+        (format!("# new {}", other.pem().replace('\n', " ")).into(), "on a comment line"),
         (Ca::new("ca").revoke(7).into(), "a CRL is not applied"),
     ] {
         let bundle = [ca.pem().as_bytes(), &part].concat();
@@ -113,7 +113,7 @@ fn what_no_peer_would_accept_is_refused_in_words_when_it_is_loaded() {
             "CN=middle does not allow clientAuth",
         ),
         (|ca| ca.not_after = date_time_ymd(2020, 1, 1), none, "CN=middle expired on 2020"),
-        (|ca| ca.is_ca = IsCa::ExplicitNoCa, none, "its issuer is no CA"),
+        (|ca| ca.is_ca = IsCa::ExplicitNoCa, none, "its issuer is not a CA"),
     ];
     let root = Ca::new("root");
     for (of_intermediate, of_leaf, words) in cases {

@@ -85,7 +85,7 @@ async fn a_line_break_after_the_cluster_s_name_does_not_count() {
 #[test]
 fn a_value_that_may_be_misread_is_a_warning() {
     for (value, words) in [
-        (json!({ "allow": null }), "everyone with a trusted certificate is admitted"),
+        (json!({ "allow": null }), "every peer with a trusted certificate is admitted"),
         (json!({ "cluster": 1.10 }), "`cluster` is read as the number 1.1"),
         (json!({ "system": 2.0 }), "put it in quotes"),
         (json!({ "expiry_warning": "30M" }), "stands for months"),

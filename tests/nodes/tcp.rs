@@ -166,7 +166,7 @@ async fn stalled_or_broken_connection_concerns_one_peer() {
     forwards.send_replace(true);
     let error = stalled.await.unwrap().unwrap_err();
     // The reason is the end of the TCP connection, or on a busy host the silence before it.
-    assert!(error.to_string().contains("the connection ended"), "{error}");
+    assert!(error.to_string().contains("connection lost before"), "{error}");
     assert_eq!(carrier(&hub, &far).await, Carrier::Tcp);
 }
 
@@ -202,6 +202,24 @@ async fn first_datagram_is_small_and_closed_port_is_named() {
             .then_some(())
     };
     event(&mut events, refused).await;
+}
+
+#[tokio::test]
+async fn silent_tcp_port_does_not_blame_udp() {
+    let client = node(&identity(), with(Tcp::Only).dial_timeout(Duration::from_millis(200)));
+    let silent = TcpListener::bind((HOST, 0)).await.unwrap();
+    let to = cluster_quic::Address::new("tcp", HOST, silent.local_addr().unwrap().port()).unwrap();
+    let mut events = client.events();
+    client.tell(&to, cluster_quic::RemoteTell::new("/a", "", vec![])).unwrap();
+    let failed = |event: &Event| match event {
+        Event::DialFailed { error, .. } => Some(error.clone()),
+        _ => None,
+    };
+    let error = event(&mut events, failed).await;
+    assert_eq!(error.kind(), "no_answer");
+    let text = error.to_string();
+    assert!(text.starts_with("no response within 200ms"), "{text}");
+    assert!(!text.contains("UDP") && !text.contains("`tcp`"), "{text}");
 }
 
 #[tokio::test]

@@ -90,7 +90,7 @@ async fn each_reason_has_its_own_error() {
     let silent = silent.address().to_string();
     for (address, reason) in [
         ("no address", "the port is missing"),
-        ("nobody:1", "no connection before the deadline"),
+        ("nobody:1", "deadline exceeded while connecting"),
         (&silent, "the peer has no handler for calls of this name"),
     ] {
         let error = ask(&asking, address).await.unwrap_err();

@@ -247,7 +247,7 @@ async fn a_broken_association_has_the_status_error_and_a_type() {
     let mut lines = trace.spans.iter().flat_map(|span| span.events.iter());
     let line = lines.find(|line| line.name == "peer down").expect("a line about it");
     let reason = line.attributes.iter().find(|a| a.key.as_str() == "reason").expect("a reason");
-    assert_eq!(reason.value.as_str(), "nothing heard from the peer for the idle timeout");
+    assert_eq!(reason.value.as_str(), "idle timeout: no packets received from the peer");
     // Its lanes end with it, and have not failed themselves.
     assert!(trace.named("lane").len() >= 3);
     for lane in trace.named("lane") {

@@ -76,7 +76,7 @@ async fn a_peer_that_overruns_its_credit_loses_the_connection() {
     timeout(SECOND, scene.connection.closed()).await.expect_err("a full window is permitted");
     scene.raw.write_all(&[7]).await.unwrap();
     let reason = timeout(SECOND, scene.connection.closed()).await.unwrap().to_string();
-    assert!(reason.contains("exceeded a stream's window"), "{reason}");
+    assert!(reason.contains("exceeded a stream's flow control window"), "{reason}");
     scene.accepted.read_to_end(&mut Vec::new()).await.expect_err("the stream is incomplete");
 }
 

@@ -27,7 +27,7 @@ impl<M: DeserializeOwned + Send + 'static> Target for ActorRef<M> {
     fn deliver(&self, tell: &RemoteTellRef<'_>, sender: Sender) -> Result<(), String> {
         if tell.manifest != type_name::<M>() {
             let (path, takes, got) = (tell.target_path, type_name::<M>(), tell.manifest);
-            return Err(format!("the actor {path} takes `{takes}`, but got `{got}`"));
+            return Err(format!("the actor {path} expects `{takes}`, but received `{got}`"));
         }
         if self.is_terminated() {
             return Err(format!("the actor {} has stopped", tell.target_path));

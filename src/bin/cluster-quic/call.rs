@@ -45,15 +45,15 @@ pub(crate) struct Request {
     #[arg(value_name = "JSON", default_value = "null", allow_negative_numbers = true)]
     payload: String,
 
-    /// A value of the context; may be repeated
+    /// A value for the call context; may be repeated
     #[arg(long, short = 'H', value_name = "NAME=VALUE")]
     context: Vec<String>,
 
-    /// The deadline; for a feed that of its acceptance
+    /// The deadline; for a feed, until the subscription is accepted
     #[arg(long, short = 't', value_name = "TIME", default_value = "10s", value_parser = duration)]
     timeout: Duration,
 
-    /// The cluster's name, if it is not the system's
+    /// The cluster name [default: the system name]
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
 
@@ -69,7 +69,7 @@ pub(crate) struct Subscribe {
     #[command(flatten)]
     request: Request,
 
-    /// End after so many items
+    /// Exit after this many items
     #[arg(long, short = 'n', value_name = "N")]
     count: Option<u64>,
 }
@@ -84,7 +84,7 @@ Examples:
   cluster-quic subscribe 127.0.0.1:4401 cache/watch '\"price\"' -n 3
 
 Exit codes: 0 done, 1 failed and may have been handled, 2 usage, 3 the handler has returned an \
-error, 4 not handled and safe to repeat.";
+error, 4 not handled and safe to retry.";
 
 /// What the commands have in common.
 struct Prepared {
@@ -193,7 +193,7 @@ impl Request {
         };
         parsed.map_err(|error| {
             Failure::usage(format!(
-                "the payload is no JSON: {error}. A string needs its quotes: '\"text\"'"
+                "the payload is not valid JSON: {error}. A string needs its quotes: '\"text\"'"
             ))
         })
     }
@@ -219,7 +219,7 @@ async fn connect(node: &ClusterTransport, to: &Address, limit: Duration) -> Resu
     };
     let connected = timeout(limit, connected).await;
     let connected = connected.unwrap_or_else(|_| Err(format!("no connection within {limit:?}")));
-    connected.map_err(|text| format!("{text}. `cluster-quic ping` says more"))
+    connected.map_err(|text| format!("{text}. Run `cluster-quic ping` for details"))
 }
 
 fn print(value: &Json) -> io::Result<()> {

@@ -50,7 +50,7 @@ impl Description {
     pub(crate) fn of(der: &[u8], now: SystemTime) -> Result<Self, String> {
         let (rest, parsed) = X509Certificate::from_der(der).map_err(|e| e.to_string())?;
         if !rest.is_empty() {
-            return Err("bytes follow its end".into());
+            return Err("trailing bytes after the certificate".into());
         }
         let validity = parsed.validity();
         let (from, until) = (validity.not_before.to_datetime(), validity.not_after.to_datetime());
@@ -153,7 +153,7 @@ fn name(name: &GeneralName<'_>) -> String {
             (Ok(v4), _) => IpAddr::from(v4).to_string(),
             (_, 16) => <[u8; 16]>::try_from(*bytes)
                 .map_or_else(|_| unreachable!("16 bytes long"), |v6| IpAddr::from(v6).to_string()),
-            _ => "an IP address of another length".into(),
+            _ => "an IP address of invalid length".into(),
         },
         other => tame(&other.to_string()),
     }

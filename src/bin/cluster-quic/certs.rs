@@ -22,11 +22,11 @@ pub(crate) struct Certs {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Make a development CA in a folder
+    /// Create a development CA in a directory
     Init(Init),
     /// Issue a certificate for host names and IP addresses, signed by that CA
     Issue(Issue),
-    /// Show what certificates and CRLs say
+    /// Print the contents of certificates and CRLs
     Show(Show),
     /// Check that a node can work with a certificate, its key and a CA bundle
     Check(Check),
@@ -40,56 +40,56 @@ Examples:
   cluster-quic certs show certs/node-a.pem
   cluster-quic certs check --as node-a --name node-a.lan
 
-Exit codes: 0 all is well, 1 something is wrong with what was checked, 2 the command line is wrong.";
+Exit codes: 0 success, 1 failure, 2 usage.";
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-The folder gets ca.pem, the CA bundle of every node, and ca-key.pem, with which certificates are \
+The directory gets ca.pem, the CA bundle of every node, and ca-key.pem, with which certificates are \
 issued: whoever has it can join the cluster as any node. For development only.
 
 Examples:
   cluster-quic certs init
   cluster-quic certs init --certs /tmp/demo --name demo
 
-Exit codes: 0 made, 1 there is a CA already or it cannot be written, 2 usage.")]
+Exit codes: 0 created, 1 a CA exists or it cannot be written, 2 usage.")]
 struct Init {
-    /// The folder; it is made if need be
+    /// The directory; created if missing
     #[arg(long, value_name = "DIR", default_value = CERTS)]
     certs: PathBuf,
 
-    /// The CA's name, for people to read
+    /// The CA's display name
     #[arg(long, default_value = "cluster-quic")]
     name: String,
 
-    /// Replace the CA that is there: nodes with its certificates are then strangers
+    /// Replace an existing CA; the new one does not trust its certificates
     #[arg(long)]
     force: bool,
 }
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Writes NAME.pem and NAME-key.pem, beside ca.pem the three files that a node takes. The first host \
+Writes NAME.pem and NAME-key.pem, which a node needs together with ca.pem. The first host \
 names the files, unless --as does. A certificate is valid for 30 days; issue it again with --force.
 
 Examples:
   cluster-quic certs issue localhost 127.0.0.1 ::1
   cluster-quic certs issue --as node-a node-a.lan 192.0.2.7
 
-Exit codes: 0 issued, 1 there is one already, no CA, or it cannot be written, 2 usage.")]
+Exit codes: 0 issued, 1 it exists, there is no CA, or it cannot be written, 2 usage.")]
 struct Issue {
     /// Host names and IP addresses under which other nodes dial this one
     #[arg(required = true, value_name = "HOST")]
     hosts: Vec<String>,
 
-    /// The folder with the CA
+    /// The CA's directory
     #[arg(long, value_name = "DIR", default_value = CERTS)]
     certs: PathBuf,
 
-    /// The files' name, without .pem
+    /// The base name of the files, without .pem
     #[arg(long = "as", value_name = "NAME")]
     name: Option<String>,
 
-    /// Replace the certificate and key that are there
+    /// Replace an existing certificate and key
     #[arg(long)]
     force: bool,
 }
@@ -113,20 +113,19 @@ struct Show {
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Loads the files as a node does, and runs the handshake between two such nodes in memory. Whatever is \
-meant to restrict and has no effect fails the check too, such as an unreadable part or a CRL of no CA. With \
+Loads the files as a node does, and runs the handshake between two such nodes in memory. A restriction that has no effect fails the check too, such as an unreadable part or a CRL of no CA. With \
 --config it also checks the settings, the advertised host and the entries of `allow`.
 
 Examples:
   cluster-quic certs check --as node-a --name node-a.lan
   cluster-quic certs check --cert node.pem --key node-key.pem --ca ca.pem
 
-Exit codes: 0 a node can work with them, 1 something is wrong, 2 usage.")]
+Exit codes: 0 all checks passed, 1 a check failed, 2 usage.")]
 struct Check {
     #[command(flatten)]
     identity: IdentityArgs,
 
-    /// A host that the certificate has to cover; may be given several times
+    /// A host that the certificate must cover; may be repeated
     #[arg(long = "name", value_name = "HOST")]
     names: Vec<String>,
 

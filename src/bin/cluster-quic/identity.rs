@@ -17,11 +17,11 @@ const HEADING: &str = "Certificates";
 /// Whose certificates: three files, or a folder that `certs` wrote.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct IdentityArgs {
-    /// Folder with ca.pem, NAME.pem and NAME-key.pem, as `certs` writes it [default: certs]
+    /// Directory with ca.pem, NAME.pem and NAME-key.pem, as `certs` writes it [default: certs]
     #[arg(long, help_heading = HEADING, value_name = "DIR", conflicts_with_all = ["cert", "key", "ca"])]
     certs: Option<PathBuf>,
 
-    /// Which NAME of that folder; needed only if it holds several
+    /// Which NAME in that directory; needed only if it has several
     #[arg(long = "as", help_heading = HEADING, value_name = "NAME", conflicts_with_all = ["cert", "key", "ca"])]
     name: Option<String>,
 
@@ -73,7 +73,7 @@ impl IdentityArgs {
         let bytes = cli_support::read_file(path).map_err(|error| failed(&error))?;
         let text = std::str::from_utf8(&bytes).map_err(|_| failed(&"it is not UTF-8"))?;
         if may_hold_key(text.as_ref()) {
-            return Err(failed(&"it holds PEM or key text: give the paths of files instead"));
+            return Err(failed(&"it contains PEM or key text: use file paths instead"));
         }
         // TOML knows no line ends of CR alone.
         let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
@@ -132,12 +132,12 @@ impl IdentityArgs {
         match &names[..] {
             [name] => Ok(Files::within(dir, name)),
             [] => Err(Failure::usage(format!(
-                "no certificate in {}: make one with `cluster-quic certs issue`, or name the files \
+                "no certificate in {}: create one with `cluster-quic certs issue`, or name the files \
                  with --cert, --key and --ca",
                 dir.display()
             ))),
             several => Err(Failure::usage(format!(
-                "{} holds several certificates ({}): say which with --as",
+                "{} contains several certificates ({}): choose one with --as",
                 dir.display(),
                 several.join(", ")
             ))),
@@ -154,8 +154,8 @@ pub(crate) fn may_hold_key(text: &std::ffi::OsStr) -> bool {
 fn names_in(dir: &Path) -> Result<Vec<String>, Failure> {
     let failed = |error| {
         Failure::usage(format!(
-            "certificates are looked for in the folder {}, which cannot be read: {error}. Name \
-             another with --certs, or make one with `cluster-quic certs init`",
+            "cannot read the certificate directory {}: {error}. Choose another with --certs, or \
+             create one with `cluster-quic certs init`",
             dir.display()
         ))
     };
@@ -180,7 +180,7 @@ fn names_in(dir: &Path) -> Result<Vec<String>, Failure> {
 /// A text that says how to write a time.
 pub(crate) fn duration(text: &str) -> Result<Duration, String> {
     let time = Some(duration_or_zero(text)?).filter(|time| !time.is_zero());
-    time.ok_or_else(|| "it must be more than nothing".into())
+    time.ok_or_else(|| "it must be greater than zero".into())
 }
 
 /// Like [`duration`], where no time at all has a meaning.

@@ -45,15 +45,15 @@ pub(crate) struct LoadArgs {
     #[arg(value_name = "ADDRESS")]
     target: Target,
 
-    /// Bytes of payload of a tell; k and KiB are 1024, kB is 1000
+    /// Payload bytes per tell; k and KiB are 1024, kB is 1000
     #[arg(long, short = 's', value_name = "BYTES", default_value = "1k", value_parser = size)]
     size: u64,
 
-    /// Tells a second [default: as many as the node takes]
+    /// Tells per second [default: unlimited]
     #[arg(long, short = 'r', value_name = "N", value_parser = clap::value_parser!(u64).range(1..=100_000_000))]
     rate: Option<u64>,
 
-    /// For how long to send [default: 10s, if there is no --count]
+    /// How long to send [default: 10s, if there is no --count]
     #[arg(long = "for", short = 'd', value_name = "TIME", value_parser = duration)]
     time: Option<Duration>,
 
@@ -65,7 +65,7 @@ pub(crate) struct LoadArgs {
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=10_000))]
     targets: u16,
 
-    /// For how long to measure gossip alone before, to compare with
+    /// How long to measure idle gossip latency first, as a baseline
     #[arg(long, value_name = "TIME", default_value = "2s", value_parser = duration_or_zero)]
     idle: Duration,
 
@@ -73,19 +73,19 @@ pub(crate) struct LoadArgs {
     #[arg(long)]
     no_gossip: bool,
 
-    /// How long to wait for the node: to be reached at first, to come back after a disconnect, and for any
+    /// How long to wait for the node: to connect, to reconnect, and for any
     /// tell to be acknowledged
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = between("10ms", "1440m"))]
     patience: Duration,
 
-    /// Name of the cluster, if it is not the system's
+    /// The cluster name [default: the system name]
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
 
     #[command(flatten)]
     carrier: CarrierArgs,
 
-    /// Print the outcome as JSON
+    /// Print the results as JSON
     #[arg(long)]
     json: bool,
 
@@ -96,12 +96,12 @@ pub(crate) struct LoadArgs {
 const AFTER_HELP: &str = "\
 The tells wait for capacity in their lanes (backpressure), and at the end for their acknowledgements: \
 each says that the node's sink has returned. `cluster-quic node` counts them; an application's node \
-treats them as tells to actors that are not there. The sender is no member of the cluster.
+treats them as tells to unknown actors. The sender is not a member of the cluster.
 
-Gossip's delay is a round trip through the node's atomr daemon, on the gossip lane of the same \
+Gossip latency is a round trip through the node's atomr daemon, on the gossip lane of the same \
 connection.
 
-Ctrl-C ends early, with the figures so far; once more, at once.
+Ctrl-C stops early and prints the results so far; a second one exits immediately.
 
 Examples:
   cluster-quic load akka.quic://demo@127.0.0.1:4400
@@ -112,7 +112,7 @@ Exit codes: 0 every tell was acknowledged, 1 the node was not reached or tells w
 
 fn size(text: &str) -> Result<u64, String> {
     let bytes = Some(cluster_quic::cli_support::size(text)?).filter(|bytes| *bytes <= MAX_SIZE);
-    bytes.ok_or_else(|| format!("at most {MAX_SIZE} bytes fit into a tell"))
+    bytes.ok_or_else(|| format!("a tell's payload is limited to {MAX_SIZE} bytes"))
 }
 
 /// A sink that ignores all tells.
@@ -204,8 +204,8 @@ fn not_reached(args: &LoadArgs, reason: &str) -> Result<Failure, Failure> {
         crate::report::json(&mut std::io::stdout(), &value)?;
     }
     Ok(Failure::wrong(format!(
-        "{address} is not reached: {reason}. `cluster-quic ping {address}`, with the same options for \
-         certificates and cluster, takes a closer look"
+        "cannot connect to {address}: {reason}. For details, run `cluster-quic ping {address}` with \
+         the same certificate and cluster options"
     )))
 }
 
@@ -223,7 +223,7 @@ async fn reach(
                     return crate::report::tame(&error.to_string());
                 }
                 Some(_) => {}
-                None => return "this node has ended".into(),
+                None => return "the local node has shut down".into(),
             }
         }
     };
@@ -232,7 +232,7 @@ async fn reach(
             Ok(connected) => connected.map_err(|error| error.to_string()),
             Err(_) => Err(match peer.stats().last_error {
                 Some(error) => crate::report::tame(&error.to_string()),
-                None => format!("no answer within {:?}", args.patience),
+                None => format!("no response within {:?}", args.patience),
             }),
         },
         reason = hopeless => Err(reason),
@@ -241,7 +241,7 @@ async fn reach(
 }
 
 fn interrupted(signal: &str) -> String {
-    format!("interrupted ({signal}) before it answered")
+    format!("interrupted ({signal}) while connecting")
 }
 
 impl LoadArgs {

@@ -38,7 +38,7 @@ use report::{WIDTH, wrap};
 #[command(
     name = "cluster-quic",
     version,
-    about = "Tools for clusters over cluster-quic",
+    about = "Set up, diagnose and load-test cluster-quic nodes",
     long_about = None,
     max_term_width = 80,
     after_help = AFTER_HELP,
@@ -50,9 +50,9 @@ struct Cli {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Make and check certificates
+    /// Create and check certificates
     Certs(certs::Certs),
-    /// Find out how far one gets with a node, and why no further
+    /// Diagnose the connection to a node, step by step
     Ping(ping::Ping),
     /// Call a method with JSON, and print its response
     Call(call::Request),
@@ -60,9 +60,9 @@ enum Command {
     Tell(call::Request),
     /// Subscribe to a feed, and print its items
     Subscribe(call::Subscribe),
-    /// Run a cluster node and watch it: members, peers, lanes, gossip's delay
+    /// Run a cluster node and watch it: members, peers, lanes, gossip latency
     Node(node::NodeArgs),
-    /// Send tells to a node, and see how gossip fares meanwhile
+    /// Send tells to a node, and measure throughput and gossip latency
     Load(load::LoadArgs),
     /// Print a completion script for a shell
     #[command(after_help = COMPLETIONS_HELP)]
@@ -79,15 +79,14 @@ Examples:
   cluster-quic node
   cluster-quic ping akka.quic://cluster@127.0.0.1:4400
 
-Exit codes: 0 all is well, 1 something is wrong with what was checked or done, 2 the command line \
-is wrong.";
+Exit codes: 0 success, 1 failure, 2 usage.";
 
 const COMPLETIONS_HELP: &str = "\
 Examples:
   cluster-quic completions fish > ~/.config/fish/completions/cluster-quic.fish
   source <(cluster-quic completions bash)
 
-Exit codes: 0 printed, 2 the command line is wrong.";
+Exit codes: 0 printed, 2 usage.";
 
 fn main() -> ExitCode {
     // Before clap, whose errors quote the arguments.

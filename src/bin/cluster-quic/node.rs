@@ -110,7 +110,7 @@ async fn watch(args: &NodeArgs, config: Config) -> Result<(), Failure> {
             name = stop.wait() => break name,
             input = display.input() => match input {
                 Input::Quit => break "q",
-                Input::Gone => break "the terminal is gone",
+                Input::Gone => break "the terminal was closed",
                 Input::Redraw => if let Err(error) = display.show(&model) {
                     broken = unseen(&error);
                     break NO_OUTPUT;
@@ -120,7 +120,7 @@ async fn watch(args: &NodeArgs, config: Config) -> Result<(), Failure> {
     };
 
     stop.ending();
-    model.ending = Some("draining; again to end at once".into());
+    model.ending = Some("draining; repeat to exit immediately".into());
     model.journal.add(
         SystemTime::now(),
         Level::Plain,
@@ -170,7 +170,7 @@ fn note(model: &mut Model, event: &Event) {
 fn unseen(error: &io::Error) -> bool {
     let fault = error.kind() != io::ErrorKind::BrokenPipe;
     if fault {
-        crate::say(&format!("the output cannot be written: {error}; the node leaves"));
+        crate::say(&format!("the output cannot be written: {error}; leaving the cluster"));
     }
     fault
 }
@@ -196,11 +196,11 @@ async fn stay_joined(
                     Level::Good,
                     format!("joined through {}", words::short(&seed)),
                 ),
-                Err(silent) => say(Some(seed), Level::Bad, format!("{silent}; trying on")),
+                Err(silent) => say(Some(seed), Level::Bad, format!("{silent}; retrying")),
             },
             Ok(None) => std::future::pending().await,
             Err(_) if seeds.are_only_this_node() => {
-                let text = "no --join but this node itself: it is the first of its cluster";
+                let text = "no other node in --join: starting a new cluster";
                 say(None, Level::Good, text.into());
             }
             Err(_) => {}

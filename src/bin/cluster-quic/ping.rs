@@ -46,7 +46,7 @@ pub(crate) struct Ping {
     #[command(flatten)]
     identity: IdentityArgs,
 
-    /// Probes for the round-trip time
+    /// Number of RTT probes
     #[arg(long, short = 'c', value_name = "N", default_value_t = 5,
           value_parser = clap::value_parser!(u32).range(1..=100_000))]
     count: u32,
@@ -60,7 +60,7 @@ pub(crate) struct Ping {
           value_parser = between("10ms", "10m"))]
     timeout: Duration,
 
-    /// The cluster's name, if it is not the system's
+    /// The cluster name [default: the system name]
     #[arg(long, value_name = "NAME")]
     cluster: Option<String>,
 
@@ -73,19 +73,18 @@ pub(crate) struct Ping {
 }
 
 const AFTER_HELP: &str = "\
-The steps: name (resolved to which addresses), QUIC (something answers on the UDP port), TLS (whose \
-certificate), greeting (of that cluster, and which life of it), lanes. Then the round-trip time of \
+The steps: name (DNS resolution), QUIC (something answers on the UDP port), TLS (whose \
+certificate), greeting (the hello exchange: cluster and incarnation), lanes. Then the round-trip time of \
 probes that open no connection, and what was negotiated.
 
-The pinged node sees a peer with a name of this certificate and a port below 1024 that comes and \
-shuts down. Nothing is sent to its actors.
+The pinged node sees a peer with a name of this certificate and a port below 1024 that connects and shuts down. Nothing is sent to its actors.
 
 Examples:
   cluster-quic ping akka.quic://demo@127.0.0.1:4400
   cluster-quic ping akka.quic://demo@node-a.lan:4400 --certs certs --as node-b
   cluster-quic ping akka.quic://demo@node-a.lan:4400 --json -c 1 -t 2s
 
-Exit codes: 0 associated, 1 not (the last line says why), 2 usage.";
+Exit codes: 0 connected, 1 failed (the last line says why), 2 usage.";
 
 pub(crate) fn run(mut ping: Ping) -> Result<(), Failure> {
     crate::block_on(async {
@@ -109,7 +108,7 @@ impl Ping {
         let identity = self.identity.load()?;
         let ours = crate::certs::first_certificate(&files.cert);
         let ours = ours.ok_or_else(|| {
-            Failure::wrong(format!("{} holds no certificate", files.cert.display()))
+            Failure::wrong(format!("{} contains no certificate", files.cert.display()))
         })?;
         identity.warnings().iter().for_each(|warning| crate::say(warning));
         let ours = Description::of(&ours, SystemTime::now()).map_err(Failure::wrong)?;
@@ -169,10 +168,10 @@ impl Ping {
         let text = if let Some(via) = addresses.iter().find(|to| to.port() != port) {
             format!("{host}:{port} is reached through {via}")
         } else if host.parse::<std::net::IpAddr>().is_ok() {
-            format!("{host} is an address")
+            format!("{host} is an IP address")
         } else {
             let ips: Vec<_> = addresses.iter().map(|to| to.ip().to_string()).collect();
-            format!("{host} is {}", ips.join(", "))
+            format!("{host} resolves to {}", ips.join(", "))
         };
         outcome.line(Line::good("name", text))?;
         Ok(Some(addresses))
@@ -193,7 +192,7 @@ impl Ping {
             match answer.map_err(Failure::wrong)? {
                 (to, Answer::Quic { rtt, versions }) => {
                     outcome.versions = versions;
-                    let text = format!("{to} answered after {}", outcome::ms(rtt));
+                    let text = format!("{to} responded after {}", outcome::ms(rtt));
                     outcome.answered = Some(to.to_string());
                     outcome.line(Line::good("QUIC", text))?;
                     return Ok(Asked::Answered(to));
@@ -279,6 +278,7 @@ impl Ping {
         let known = Known {
             address: self.target.address(),
             cluster: self.cluster.as_deref().unwrap_or(self.target.address().system()),
+            tcp: self.carrier.tcp(),
             answered: answered.is_some(),
             theirs: theirs.as_ref(),
             ours,

@@ -60,8 +60,8 @@ impl CarrierArgs {
 pub(crate) async fn resolve(address: &Address, limit: Duration) -> Result<Vec<SocketAddr>, String> {
     let host = address.host();
     match timeout(limit, lookup_host((host, address.port()))).await {
-        Err(_) => Err(format!("{host} was not resolved within {limit:?}")),
-        Ok(Err(error)) => Err(format!("{host} does not resolve: {}", tame(&error.to_string()))),
+        Err(_) => Err(format!("resolving {host} timed out after {limit:?}")),
+        Ok(Err(error)) => Err(format!("cannot resolve {host}: {}", tame(&error.to_string()))),
         Ok(Ok(found)) => {
             let found: Vec<_> = found.collect();
             if found.is_empty() { Err(format!("{host} has no address")) } else { Ok(found) }
@@ -185,7 +185,8 @@ pub(crate) fn any(to: &[SocketAddr]) -> IpAddr {
 /// would take this one for that node.
 pub(crate) fn port(visited: &Address) -> Result<u16, Failure> {
     let mut random = [0; 2];
-    rand::fill(&mut random).map_err(|_| Failure::wrong("no random numbers"))?;
+    rand::fill(&mut random)
+        .map_err(|_| Failure::wrong("the system's random number generator failed"))?;
     let port = 1 + u16::from_be_bytes(random) % 1022;
     Ok(if port >= visited.port() { port + 1 } else { port })
 }

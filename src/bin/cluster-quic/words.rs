@@ -49,10 +49,9 @@ fn say(event: &Event, now: SystemTime) -> Option<(Level, String)> {
         Event::PeerReachable { peer, .. } => {
             (Level::Good, format!("{} is reachable again", short(peer)))
         }
-        Event::PeerRestarted { peer, old, new } => (
-            Level::Plain,
-            format!("{} was started anew: incarnation {old} is now {new}", short(peer)),
-        ),
+        Event::PeerRestarted { peer, old, new } => {
+            (Level::Plain, format!("{} restarted: incarnation {old} is now {new}", short(peer)))
+        }
         Event::PeerQuarantined { peer, incarnation } => {
             (Level::Bad, format!("{} is quarantined, incarnation {incarnation}", short(peer)))
         }
@@ -82,8 +81,8 @@ fn say(event: &Event, now: SystemTime) -> Option<(Level, String)> {
         Event::LaneStuck { peer, lane, stuck_for, pending } => (
             Level::Bad,
             format!(
-                "lane {lane} to {} stands still for {}, {} tells wait: the node is alive, so its handler \
-                 blocks or is not set, or a large tell is still on its way",
+                "lane {lane} to {} has been stuck for {} with {} tells waiting: the node is alive, \
+                 so its handler is blocked or missing, or a large tell is still in flight",
                 short(peer),
                 span(*stuck_for),
                 thousands(*pending)
@@ -91,7 +90,7 @@ fn say(event: &Event, now: SystemTime) -> Option<(Level, String)> {
         ),
         Event::LaneUnstuck { peer, lane, stuck_for } => (
             Level::Good,
-            format!("lane {lane} to {} stood still for {}", short(peer), span(*stuck_for)),
+            format!("lane {lane} to {} was stuck for {}", short(peer), span(*stuck_for)),
         ),
         Event::CertificateExpiring { whose, at } => {
             let whose = match whose {
@@ -100,12 +99,12 @@ fn say(event: &Event, now: SystemTime) -> Option<(Level, String)> {
                 _ => "a node".into(),
             };
             let validity = valid_until(*at, now);
-            (Level::Bad, format!("the certificate of {whose} is to be renewed: {validity}"))
+            (Level::Bad, format!("the certificate of {whose} needs renewal: {validity}"))
         }
         Event::IdentityRenewed { fingerprint, expires } => (
             Level::Good,
             format!(
-                "this node has another certificate or CA bundle, valid until {}, SHA-256 {:.16}...",
+                "this node reloaded its certificate or CA bundle, valid until {}, SHA-256 {:.16}...",
                 day(*expires),
                 fingerprint
             ),
@@ -113,7 +112,7 @@ fn say(event: &Event, now: SystemTime) -> Option<(Level, String)> {
         Event::IdentityRejected { reason } => (
             Level::Bad,
             format!(
-                "the certificate files changed, and are not taken: {reason}. Their readable CRLs apply"
+                "the changed certificate files were rejected: {reason}. Their readable CRLs apply"
             ),
         ),
         Event::IdentityWarning { warning, .. } => (Level::Bad, warning.clone()),
@@ -121,10 +120,10 @@ fn say(event: &Event, now: SystemTime) -> Option<(Level, String)> {
             (Level::Plain, format!("{} now uses {}", short(peer), carrier.kind().to_uppercase()))
         }
         Event::SocketFailed => {
-            (Level::Bad, "the socket has failed: this node reaches nobody any more".into())
+            (Level::Bad, "the socket has failed: this node can no longer send or receive".into())
         }
         Event::Missed { events } => {
-            (Level::Plain, format!("{} events more than could be shown", thousands(*events)))
+            (Level::Plain, format!("{} events were dropped from this view", thousands(*events)))
         }
         _ => return None,
     })
@@ -133,11 +132,11 @@ fn say(event: &Event, now: SystemTime) -> Option<(Level, String)> {
 /// Describes why tells were lost.
 pub(crate) fn lost_because(reason: LostReason) -> &'static str {
     match reason {
-        LostReason::Expired => "the node could not be reached for too long",
-        LostReason::PeerRestarted => "the node was started anew, and may have handled them",
-        LostReason::ShutDown => "this node ended before they were acknowledged",
+        LostReason::Expired => "the node was unreachable for too long",
+        LostReason::PeerRestarted => "the node restarted, and may have handled them",
+        LostReason::ShutDown => "this node shut down before they were acknowledged",
         LostReason::Quarantined => "the node is quarantined",
-        LostReason::HandlerFailed => "the handler over there failed",
+        LostReason::HandlerFailed => "the remote handler failed",
         _ => "for another reason",
     }
 }
@@ -166,8 +165,7 @@ mod tests {
         let event = Event::TellsLost { peer, lane, frames: 1200, bytes: 34_000, reason };
         let (level, text) = describe(&event, SystemTime::UNIX_EPOCH).unwrap();
         assert_eq!(level, Level::Bad);
-        let expected = "1,200 tells (34.0 kB) to sys@host:1 lost in lane tell 3: the node could not be \
-                        reached for too long";
+        let expected = "1,200 tells (34.0 kB) to sys@host:1 lost in lane tell 3: the node was unreachable for too long";
         assert_eq!(text, expected);
     }
 
@@ -191,21 +189,17 @@ mod tests {
             (
                 stuck,
                 Level::Bad,
-                "lane tell 3 to sys@host:1 stands still for 30 s, 1,200 tells wait",
+                "lane tell 3 to sys@host:1 has been stuck for 30 s with 1,200 tells waiting",
             ),
-            (unstuck, Level::Good, "lane tell 3 to sys@host:1 stood still for 1:00 min"),
-            (
-                own,
-                Level::Bad,
-                "this node is to be renewed: valid until 2027-01-17 08:00 UTC (2 days",
-            ),
+            (unstuck, Level::Good, "lane tell 3 to sys@host:1 was stuck for 1:00 min"),
+            (own, Level::Bad, "this node needs renewal: valid until 2027-01-17 08:00 UTC (2 days"),
             (
                 theirs,
                 Level::Bad,
-                "sys@host:1 is to be renewed: expired on 2027-01-14 08:00 UTC, 24 hours ago",
+                "sys@host:1 needs renewal: expired on 2027-01-14 08:00 UTC, 24 hours ago",
             ),
             (renewed, Level::Good, "valid until 2027-02-14 08:00 UTC, SHA-256 0123456789abcdef..."),
-            (rejected, Level::Bad, r"and are not taken: key.pem: no \u{1b}[2J PEM"),
+            (rejected, Level::Bad, r"were rejected: key.pem: no \u{1b}[2J PEM"),
         ] {
             let (said, text) = describe(&event, now).unwrap();
             assert_eq!(said, level, "{text}");

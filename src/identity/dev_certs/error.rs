@@ -11,9 +11,7 @@ use crate::identity::{IdentityError, iso_utc};
 #[non_exhaustive]
 pub enum DevCertError {
     /// The name of the CA cannot be used.
-    #[error(
-        "{name:?} cannot be the name of a CA: it must have 1 to 40 characters, none of them a control character"
-    )]
+    #[error("invalid CA name {name:?}: it must have 1 to 40 characters and no control characters")]
     #[non_exhaustive]
     CaName {
         /// The name.
@@ -25,7 +23,7 @@ pub enum DevCertError {
     NoNames,
 
     /// One of the names to cover is neither a DNS name nor an IP address.
-    #[error("{name:?} cannot be covered by a certificate: {problem}")]
+    #[error("invalid subject alternative name {name:?}: {problem}")]
     #[non_exhaustive]
     Name {
         /// The name.
@@ -35,7 +33,7 @@ pub enum DevCertError {
     },
 
     /// The node name cannot be part of a file name.
-    #[error("{name:?} cannot be a node name: {problem}")]
+    #[error("invalid node name {name:?}: {problem}")]
     #[non_exhaustive]
     NodeName {
         /// The name.
@@ -79,8 +77,7 @@ pub enum DevCertError {
 
     /// Only one of the CA's two files exists.
     #[error(
-        "{} is there but {} is not; put it back, or delete the one that is there to start with a \
-         new CA",
+        "{} exists but {} is missing; restore it, or delete the other file to create a new CA",
         .present.display(), .missing.display()
     )]
     #[non_exhaustive]
@@ -102,7 +99,8 @@ pub enum DevCertError {
     },
 
     /// The folder already belongs to another CA.
-    #[error("{} is the certificate of another CA; nodes under the two would not trust each other. Write to another folder, or use `DevCa::load_or_create`", .path.display())]
+    #[error("{} is the certificate of another CA; nodes of the two CAs would not trust each other. \
+        Write to another directory, or use `DevCa::load_or_create`", .path.display())]
     #[non_exhaustive]
     DifferentCa {
         /// The certificate that is there.

@@ -64,14 +64,16 @@ pub(super) fn connection_error(error: &ConnectionError) -> AssociationError {
     if let Some(failure) = classify(error) {
         return AssociationError::Certificate(failure);
     }
-    let alpn = || AssociationError::Version("no protocol in common".into());
+    let alpn = || AssociationError::Version("no common application protocol (ALPN)".into());
     match error {
         ConnectionError::ApplicationClosed(close) => {
             from_wire(close.error_code.into_inner(), &String::from_utf8_lossy(&close.reason))
         }
         ConnectionError::TimedOut => AssociationError::TimedOut,
         ConnectionError::Reset => AssociationError::Reset,
-        ConnectionError::VersionMismatch => AssociationError::Version("of QUIC itself".into()),
+        ConnectionError::VersionMismatch => {
+            AssociationError::Version("no common QUIC version".into())
+        }
         ConnectionError::TransportError(e) if u64::from(e.code) == NO_APPLICATION_PROTOCOL => {
             alpn()
         }

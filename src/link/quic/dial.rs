@@ -277,7 +277,7 @@ where
         return connect(only).await;
     }
     let (mut waiting, mut attempts) = (VecDeque::from(addresses), JoinSet::new());
-    let mut failure = AssociationError::Connection("no attempt ended".into());
+    let mut failure = AssociationError::Connection("no connection attempt completed".into());
     // When the latest attempt began, or the first error came that somebody has to fix.
     let mut since = Instant::now();
     loop {

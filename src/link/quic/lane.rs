@@ -52,7 +52,7 @@ impl LaneWriter for QuicWriter {
     async fn write(&mut self, mut chunk: Bytes) -> Result<(), AssociationError> {
         while !chunk.is_empty() {
             if let Err(error) = poll_fn(|cx| self.stream.poll_write(cx, &mut chunk)).await {
-                let breach = "it stopped one of our lanes";
+                let breach = "the peer stopped one of our lanes";
                 return Err(self.parent.explain(error, STOPPED_GRACE, breach).await);
             }
         }
@@ -92,9 +92,10 @@ impl LaneReader for QuicReader {
                 self.begun = true;
                 Ok(more)
             }
-            Err(error) => {
-                Err(self.parent.explain(error, RESET_GRACE, "it reset one of its lanes").await)
-            }
+            Err(error) => Err(self
+                .parent
+                .explain(error, RESET_GRACE, "the peer reset one of its lanes")
+                .await),
         }
     }
 }

@@ -117,7 +117,8 @@ impl QuicLink {
             return Ok(());
         }
         let own = self.common.present.identity();
-        let peer = self.identity.as_ref().ok_or_else(|| "it showed no certificate".to_owned());
+        let peer =
+            self.identity.as_ref().ok_or_else(|| "the peer presented no certificate".to_owned());
         if let Err(detail) = peer.and_then(|peer| policy.admit(own.as_peer(), peer)) {
             let problem = CertificateProblem::NotAllowed;
             let error = CertificateFailure { by: Side::Us, problem, detail: Some(detail) }.into();

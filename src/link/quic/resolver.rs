@@ -58,7 +58,7 @@ impl Resolver {
                 let host = peer.host().to_owned();
                 let look_up = move || (host, 0).to_socket_addrs().map(Iterator::collect);
                 let found = timeout(limit, self.addresses(peer.host().into(), look_up)).await;
-                let found = found.unwrap_or_else(|_| Err("no name server has answered yet".into()));
+                let found = found.unwrap_or_else(|_| Err("no response from DNS yet".into()));
                 let found = found.map_err(failed)?.into_iter();
                 let with_port = |mut at: SocketAddr| {
                     at.set_port(peer.port());

@@ -86,7 +86,7 @@ impl Exchange {
         let mut state = self.0.advance(state);
         match mem::replace(&mut state.stage, Stage::Closed) {
             Stage::Done(result) => Poll::Ready(result),
-            Stage::Closed => panic!("a call was polled after its end"),
+            Stage::Closed => panic!("a call was polled after completion"),
             running => {
                 state.stage = running;
                 Poll::Pending

@@ -95,7 +95,7 @@ impl<B: Backend> Driver<B> {
         let (now, config) = (self.node.config.wall_clock.now(), &self.node.config);
         if let Some(at) = self.certificates.warnings.due(now, config.expiry_warning) {
             let (until, expired) = (iso_utc(at), at <= now);
-            say!(self.log, warn, %until, expired, "the peer's certificate expires: renew it");
+            say!(self.log, warn, %until, expired, "the peer's certificate is expiring: renew it");
             let whose = CertificateOf::Peer(self.peer.address.clone());
             self.node.emit(Event::CertificateExpiring { whose, at });
         }

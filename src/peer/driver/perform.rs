@@ -230,7 +230,7 @@ impl<B: Backend> Driver<B> {
                 return;
             }
             AssociationError::Idle => {
-                debug!("peer released");
+                debug!("idle connection closed");
                 tokio::spawn(session.say_goodbye(AssociationError::Idle, limit).in_current_span())
             }
             AssociationError::Goodbye => {
@@ -293,14 +293,14 @@ impl<B: Backend> Driver<B> {
             dial.abort();
         }
         if let Some(candidate) = self.candidates.remove(&link) {
-            debug!(remote = candidate.remote, %reason, "a connection is not used");
+            debug!(remote = candidate.remote, %reason, "unused connection closed");
             candidate.link.close(reason);
         }
     }
 
     pub(super) fn dial_failed(&mut self, error: AssociationError, retry_in: Duration) {
         if self.is_silent() {
-            return debug!(%error, ?retry_in, "no new connection reaches the silent peer");
+            return debug!(%error, ?retry_in, "redial of the silent peer failed");
         }
         if self.up && self.session.is_none() {
             // The peer had closed the link as replaced by another one, which has not come.
@@ -320,7 +320,7 @@ impl<B: Backend> Driver<B> {
         } else if known == Some(AssociationError::Goodbye) && !error.is_misconfiguration() {
             // The peer left on purpose, so later dials that fail in the same way need no warning.
             self.peer.status().warned.insert(error.kind());
-            say!(self.log, info, %error, ?retry_in, "the peer has shut down, and is not back yet");
+            say!(self.log, info, %error, ?retry_in, "the peer has shut down, and has not restarted yet");
         } else if matches!(error, AssociationError::NoRoute(_)) {
             self.peer.status().warned.insert(error.kind());
             match self.peer.may_log(&self.node.log_of_routes) {

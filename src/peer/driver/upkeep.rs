@@ -93,13 +93,13 @@ impl<B: Backend> Driver<B> {
             Change::Stuck { lane, stuck_for, pending } => {
                 self.peer.status().stuck.entry(lane).or_default().begin(now - stuck_for);
                 let lane = Lane::Tell(lane);
-                say!(self.log_of_tells, warn, %lane, ?stuck_for, pending, "lane stuck, and the peer is alive");
+                say!(self.log_of_tells, warn, %lane, ?stuck_for, pending, "lane stuck although the peer is alive");
                 self.node.emit(Event::LaneStuck { peer, lane, stuck_for, pending });
             }
             Change::Over { lane, stuck_for } => {
                 self.peer.status().stuck.entry(lane).or_default().since = None;
                 let lane = Lane::Tell(lane);
-                say!(self.log_of_tells, info, %lane, ?stuck_for, "lane not stuck any more");
+                say!(self.log_of_tells, info, %lane, ?stuck_for, "lane no longer stuck");
                 self.node.emit(Event::LaneUnstuck { peer, lane, stuck_for });
             }
         }

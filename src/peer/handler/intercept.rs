@@ -173,7 +173,7 @@ impl Interceptor {
         let (proceed, proceeding) = oneshot::channel();
         let request = Intercepted { name: name.into(), kind, peer: peer.clone(), context, proceed };
         let mut hook = (self.0)(request);
-        let text = |error: Option<String>| error.unwrap_or("the interceptor has returned".into());
+        let text = |error: Option<String>| error.unwrap_or("the interceptor returned early".into());
         let (context, done) = tokio::select! {
             biased;
             error = &mut hook => return Err(Stopped::Refused(text(error))),

@@ -196,7 +196,7 @@ fn intercept_at_once(
     context: CallContext,
     handle: impl FnOnce(CallContext) -> Result<(), String>,
 ) -> Result<(), String> {
-    let mut handled = Err("the interceptor waits, and gossip cannot".to_owned());
+    let mut handled = Err("an interceptor cannot await on gossip".to_owned());
     let work = |context| {
         handled = handle(context);
         std::future::ready(handled.as_ref().map(drop).map_err(|_| Failure::FAILED))

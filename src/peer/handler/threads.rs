@@ -43,7 +43,7 @@ impl Threads {
                 return;
             }
             if !std::mem::replace(&mut refused, true) {
-                tracing::warn!(%error, "the system refuses a thread for a handler that blocks: its tells wait");
+                tracing::warn!(%error, "cannot spawn a thread for a blocking handler; its tells are delayed");
             }
             sleep(AGAIN).await;
         }

@@ -135,7 +135,9 @@ impl<R: LaneReader> Intake<R> {
                 }
                 let held = self.decoder.pending();
                 if held > self.limit {
-                    return Err(AssociationError::Protocol(format!("a message over {held} bytes")));
+                    return Err(AssociationError::Protocol(format!(
+                        "a message exceeds the size limit at {held} bytes"
+                    )));
                 }
             }
             self.claim().await?;
@@ -167,9 +169,9 @@ impl<R: LaneReader> ControlReader<R> {
         match intake.header().await? {
             (Ok(Lane::Control), _) => Ok(Self { intake, pieces: VecDeque::new() }),
             (Err(unknown), _) => Err(AssociationError::Protocol(unknown.to_string())),
-            (Ok(lane), _) => {
-                Err(AssociationError::Protocol(format!("the {lane} lane came before the greeting")))
-            }
+            (Ok(lane), _) => Err(AssociationError::Protocol(format!(
+                "the {lane} lane was opened before the hello exchange"
+            ))),
         }
     }
 

@@ -251,7 +251,7 @@ impl TellLane {
     pub(crate) fn ack(&self, next: u64) -> Result<Lost, String> {
         let mut q = self.lock();
         if next > q.sent {
-            return Err(format!("acknowledges frame {next}, but only {} were sent", q.sent));
+            return Err(format!("acknowledgement of frame {next}, but only {} were sent", q.sent));
         }
         let (frames, bytes) = q.acknowledge(next);
         let failed = q.note_failed(frames, bytes);

@@ -138,7 +138,7 @@ impl<L: Link> ActiveLink<L> {
                 if closed.is_err() && Instant::now() >= call.deadline {
                     return Err(CallError::DeadlinePassed);
                 }
-                let breach = || AssociationError::Protocol("it reset a call".into());
+                let breach = || AssociationError::Protocol("the peer reset a call".into());
                 return Err(CallError::ConnectionLost(closed.unwrap_or_else(|_| breach())));
             }
         };

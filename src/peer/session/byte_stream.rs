@@ -184,7 +184,7 @@ impl<L: Link> Incoming<L> {
                     return None;
                 }
                 let Some(_waiting) = limits.detached.try_acquire() else {
-                    self.report("the stream was dropped, because too many wait for a handler".into());
+                    self.report("stream dropped: too many are waiting for a handler".into());
                     return None;
                 };
                 Some(limits.accepted.acquire(self.tier).await)
@@ -220,7 +220,7 @@ impl<L: Link> Incoming<L> {
             Some(other) => _permit = other,
             None if complete => {}
             None => {
-                return self.report("it was cancelled, because its connection has ended".into());
+                return self.report("handler cancelled: its connection ended".into());
             }
         }
         pending().await
@@ -265,8 +265,8 @@ impl<L: Link> Incoming<L> {
         tokio::select! {
             biased;
             () = self.limits().evict.notified() => {
-                self.report("it was cancelled, because too many run on after the peer has left their streams: \
-                             await `ByteStream::closed`".into());
+                self.report("handler cancelled: too many are still running after the peer closed \
+                    their streams; await `ByteStream::closed`".into());
             }
             () = self.peer.0.node.shutting_down(), if !complete => sleep(CLEAN_UP).await,
         }

@@ -127,7 +127,7 @@ async fn deliver<L: Link>(shared: &Shared<L>, frame: &[u8]) {
     match shared.handlers.gossip.get() {
         Some(inbox) => report(shared, inbox.receive(shared.peer.public_address(), frame).await),
         None if shared.peer.inbound.is_over() => {}
-        None => report(shared, Err(FrameError::Decode("the inbox for gossip was removed".into()))),
+        None => report(shared, Err(FrameError::Decode("the gossip inbox was removed".into()))),
     }
 }
 

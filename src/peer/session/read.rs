@@ -89,7 +89,7 @@ pub(super) async fn read_control<L: Link>(
             Control::Probe(probe) => shared.peer.detector.receive(&shared.peer, &probe),
             Control::Unknown => {}
             Control::Hello(_) | Control::Accepted(_) => {
-                return Err(AssociationError::Protocol("a second greeting".into()));
+                return Err(AssociationError::Protocol("duplicate hello".into()));
             }
         }
     }
@@ -97,7 +97,7 @@ pub(super) async fn read_control<L: Link>(
 }
 
 fn unknown(lane: Lane) -> AssociationError {
-    AssociationError::Protocol(format!("acknowledges the {lane} lane, which nothing was sent in"))
+    AssociationError::Protocol(format!("acknowledgement for the unused {lane} lane"))
 }
 
 /// Accepts the lanes and bidirectional streams that the peer opens, and starts a task for each. A lane's reader also waits for
@@ -174,11 +174,11 @@ async fn read_lane<L: Link>(
     let Ok(lane) = lane else { return Ok(()) };
     spans::name_lane(&Span::current(), lane);
     if !open.lock().insert(lane) {
-        return Err(AssociationError::Protocol(format!("a second {lane} lane")));
+        return Err(AssociationError::Protocol(format!("duplicate {lane} lane")));
     }
     intake.count(&shared.peer.inbound.arrivals);
     match lane {
-        Lane::Control => Err(AssociationError::Protocol("a second control lane".into())),
+        Lane::Control => Err(AssociationError::Protocol("duplicate control lane".into())),
         Lane::Gossip => gossip::read(shared, intake).await,
         Lane::Tell(_) => read_tells(shared, intake, lane, first).await,
     }
@@ -245,7 +245,7 @@ async fn wait_for_handler<L: Link>(shared: &Shared<L>) {
         Err(_) => {
             if shared.peer.node.may_log(Instant::now()) {
                 tracing::warn!(
-                    "tells have arrived, and this node has no handler for them: call `on_tell`, `tell_channel` or `start`"
+                    "received tells, but no handler is registered: call `on_tell`, `tell_channel` or `start`"
                 );
             }
             handler.await
@@ -267,7 +267,7 @@ async fn hand_over<L: Link>(shared: &Shared<L>, tells: HandOver) {
             tracing::warn!(
                 handler = name,
                 ?took,
-                "the handler blocks a worker of the runtime: use `on_tell_blocking`, or `TellSink::blocking`"
+                "the handler is blocking a runtime worker thread: use `on_tell_blocking` or `TellSink::blocking`"
             );
         }
         polled

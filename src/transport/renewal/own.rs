@@ -29,7 +29,7 @@ pub(crate) async fn warn_of_own(node: Arc<Node>) {
             if let Some(at) = warnings.due(now, node.config.expiry_warning) {
                 let (until, expired) = (iso_utc(at), at <= now);
                 let certificate = identity.fingerprint();
-                warn!(%certificate, %until, expired, "this node's certificate expires: renew it");
+                warn!(%certificate, %until, expired, "this node's certificate is expiring: renew it");
                 node.emit(Event::CertificateExpiring { whose: CertificateOf::ThisNode, at });
             }
         }

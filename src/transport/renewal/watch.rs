@@ -142,14 +142,14 @@ async fn watch(node: &Node, files: IdentityFiles, period: Duration, last_error: 
 fn report(node: &Node, watcher: &mut Watcher, error: &BindError) {
     let now = Instant::now().into_std();
     if !watcher.reject(now) {
-        return debug!(%error, "the identity's files are not in order");
+        return debug!(%error, "the identity files are invalid");
     }
     say(node, error);
 }
 
 fn say(node: &Node, error: &BindError) {
     if node.may_log(Instant::now().into_std()) {
-        warn!(%error, "the identity's files are not in order; the old certificate stays");
+        warn!(%error, "the identity files are invalid; keeping the current certificate");
     }
     node.emit(Event::IdentityRejected { reason: error.to_string() });
 }
@@ -171,5 +171,5 @@ async fn parse(node: &Node, files: IdentityFiles, contents: Contents) -> Option<
 /// A network file system may hang for minutes, and a large CRL takes a second. `None` if the system refuses the thread.
 async fn off_runtime<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> Option<T> {
     let result = on_thread("cluster-quic-identity", work).await;
-    result.inspect_err(|error| debug!(%error, "the identity's files were not read")).ok()
+    result.inspect_err(|error| debug!(%error, "cannot read the identity files")).ok()
 }

@@ -38,7 +38,7 @@ impl<'a> Batch<'a> {
         match cbor::encode_with(arrays, value, &mut self.buf) {
             Ok(()) => Some(self.end(kind)),
             Err(error) => {
-                self.push_text(Kind::Failed, &format!("its response: {error}"));
+                self.push_text(Kind::Failed, &format!("cannot encode the response: {error}"));
                 None
             }
         }

@@ -240,7 +240,7 @@ impl Ending {
                 }
             };
             if in_excess {
-                return Err(breach("a subscription has got more than its credit"));
+                return Err(breach("a subscription exceeded its flow control credit"));
             }
             entry.used += header.cost();
             if !matches!(header.kind, Kind::Accepted | Kind::Item) {

@@ -151,7 +151,7 @@ impl Response {
                 Ok(None) if self.item.is_some() => self.end = self.item.take().map(Ok),
                 Ok(_) => {
                     self.end =
-                        Some(Err(CallError::Decode("it is no single response".into()).into()))
+                        Some(Err(CallError::Decode("expected exactly one response".into()).into()))
                 }
                 Err(ending) => self.end = Some(Err(ending)),
             }

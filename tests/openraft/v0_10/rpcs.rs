@@ -80,7 +80,7 @@ async fn an_oversized_batch_is_split() {
     assert_eq!(to.store.lock().log.len(), 2);
     assert_unreachable(
         client.append_entries(entries(&[17 << 20]), option()).await,
-        "over the limit",
+        "exceeds the limit",
     );
 }
 
@@ -104,7 +104,7 @@ async fn errors_name_their_cause() {
     );
     from.peer_at(&to.transport.address().to_string()).unwrap().disconnect();
     tokio::time::sleep(option().hard_ttl() * 5).await;
-    assert_unreachable(client.vote(vote(1), option()).await, "no connection");
+    assert_unreachable(client.vote(vote(1), option()).await, "while connecting");
 }
 
 #[tokio::test(start_paused = true)]

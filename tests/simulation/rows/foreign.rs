@@ -179,6 +179,6 @@ fn row_20_a_dialler_that_does_not_greet_or_repeats_its_attempt_reads_why_it_is_r
         let (code, reason) = told(&again).await;
         assert!(code == 2 && reason.contains("`attempt` was not greater"), "{code}: {reason}");
         let (_third, silent) = dial(&world, &ca, 10).await;
-        assert_eq!(told(&silent).await, (4, "no greeting within 5s".into()));
+        assert_eq!(told(&silent).await, (4, "hello exchange timed out after 5s".into()));
     });
 }

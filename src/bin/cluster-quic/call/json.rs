@@ -95,7 +95,7 @@ impl<'de> Visitor<'de> for Any {
         while let Some((Json(key), Json(value))) = entries.next_entry()? {
             // Quoting doubles the backslashes, so keys within keys would grow exponentially.
             if key.contains("\\\\\\\\\\\\\\\\") && !key.starts_with('"') {
-                return Err(serde::de::Error::custom("its keys are nested too deep for JSON"));
+                return Err(serde::de::Error::custom("its keys are nested too deeply for JSON"));
             }
             let key = if key.starts_with('"') { key } else { Json::text(&key).0 };
             json.extend([",", &key, ":", &value]);

@@ -40,7 +40,9 @@ pub(super) fn run(
         lines.extend(match identity.check_handshake() {
             Ok(()) => Some(Line::good("TLS", "two nodes with these files complete the handshake")),
             Err(_) if lines.iter().any(|line| line.what == "issuer" && line.is_wrong()) => None,
-            Err(failure) => Some(Line::wrong("node", format!("a node refuses them: {failure}"))),
+            Err(failure) => {
+                Some(Line::wrong("node", format!("a node would reject these files: {failure}")))
+            }
         });
         lines.extend(identity.warnings().iter().map(|warning| Line::wrong("files", warning)));
         lines.extend(check_settings(identity, settings));
@@ -59,9 +61,9 @@ fn print(out: &mut impl Write, lines: &[Line]) -> io::Result<()> {
         line.print(out)?;
     }
     match lines.iter().filter(|line| line.is_wrong()).count() {
-        0 => writeln!(out, "\nA node can work with these."),
-        1 => writeln!(out, "\nOne thing is wrong."),
-        n => writeln!(out, "\n{n} things are wrong."),
+        0 => writeln!(out, "\nAll checks passed."),
+        1 => writeln!(out, "\n1 check failed."),
+        n => writeln!(out, "\n{n} checks failed."),
     }
 }
 
@@ -75,7 +77,7 @@ fn put_in_order(files: &mut [Contents; 3], now: SystemTime) -> Option<Line> {
     files.sort_by_key(|file| ORDER.iter().position(|kind| *kind == file.kind(now)));
     let [cert, key, ca] = files.each_ref().map(Contents::name);
     let text = format!(
-        "the files are exchanged: {cert} is the node's certificate, {key} the private key, {ca} the CA"
+        "the files are swapped: {cert} is the node's certificate, {key} the private key, {ca} the CA"
     );
     Some(Line::wrong("files", text).hint(format!("--cert {cert} --key {key} --ca {ca}")))
 }
@@ -108,11 +110,11 @@ fn describe(
     }
     let dates = match leaf.until < now + SOON {
         true => Line::note("dates", leaf.validity())
-            .hint("renew it; a running node takes a new one without a restart"),
+            .hint("renew it; a running node reloads it without a restart"),
         false => Line::good("dates", leaf.validity()),
     };
     lines.extend(part(Part::Dates, "dates", Some(dates)));
-    let usages = Line::good("usages", "for dialling and for being dialled");
+    let usages = Line::good("usages", "client and server authentication");
     lines.extend(part(Part::Usages, "usages", Some(usages)));
     let names = hosts.is_empty().then(|| Line::good("names", leaf.names_text()));
     lines.extend(part(Part::Names, "names", names));
@@ -150,14 +152,13 @@ fn check_settings(identity: &Identity, settings: &Settings) -> Vec<Line> {
 fn access(key: &Contents, mode: u32) -> Option<Line> {
     let name = key.name();
     if mode & 0o027 != 0 {
-        let text =
-            format!("{name} can be read or written by others than its owner (mode {mode:04o})");
+        let text = format!("{name} is readable or writable by other users (mode {mode:04o})");
         return Some(Line::note("key", text).hint(format!("chmod 600 {name}")));
     }
     // Kubernetes mounts secrets like this for processes that do not run as root (fsGroup), so it is only a note.
     (mode & 0o040 != 0).then(|| {
         let text = format!("{name} can be read by its group (mode {mode:04o})");
-        Line::note("key", text).hint("see that the node alone is in that group")
+        Line::note("key", text).hint("make sure that only the node's user is in that group")
     })
 }
 
@@ -179,19 +180,19 @@ fn of_issuer(
                 cas.map(|ca| ca.subject).collect::<Vec<_>>().join("; ")
             );
             Line::wrong("issuer", text).hint(format!(
-                "take that issuer's certificate as --ca, or have the certificate issued by the \
+                "pass that issuer's certificate as --ca, or have the certificate issued by the \
                  bundle's CA; if there is an intermediate, add it to {}",
                 cert.name()
             ))
         }
         Issuer::OtherKey => {
             let text = format!(
-                "not signed by the CA of {}: the name is the same, {}, but the key is another",
+                "not signed by the CA of {}: the name is the same, {}, but the key differs",
                 ca.name(),
                 leaf.issuer
             );
             Line::wrong("issuer", text)
-                .hint("most often the CA was made anew; issue the certificate again under it")
+                .hint("the CA was probably recreated; reissue the certificate with it")
         }
     }
 }

@@ -76,7 +76,7 @@ impl Contents {
         }
         match &self.labels[..] {
             [] => format!("is not a PEM file: it has no block of {expected}"),
-            labels => format!("has no {expected}, but {}", labels.join(", ")),
+            labels => format!("has no {expected}, only {}", labels.join(", ")),
         }
     }
 

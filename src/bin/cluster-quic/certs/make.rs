@@ -15,9 +15,8 @@ pub(super) fn init(dir: &Path, name: &str, force: bool) -> Result<(), Failure> {
     let present = [&certificate, &key].into_iter().find(|file| file.symlink_metadata().is_ok());
     if let (Some(file), false) = (present, force) {
         return Err(Failure::wrong(format!(
-            "{} is there already, and nothing was changed. `certs issue` issues under a CA that \
-             exists; --force makes a new one, to which nodes with certificates of the old one are \
-             strangers",
+            "{} already exists; nothing was changed. Use `certs issue` to issue a certificate with \
+             it, or --force to create a new CA, which will not trust the old one's certificates",
             file.display()
         )));
     }
@@ -43,7 +42,7 @@ pub(super) fn init(dir: &Path, name: &str, force: bool) -> Result<(), Failure> {
     let (certificate, key) = (certificate.display().to_string(), key.display().to_string());
     let width = key.len();
     writeln!(out, "  {certificate:width$}  its certificate: the CA bundle of every node")?;
-    writeln!(out, "  {key}  its key, for `certs issue` alone: keep it to yourself")?;
+    writeln!(out, "  {key}  its key, needed only by `certs issue`: keep it secret")?;
     writeln!(out, "\nNext, for a node on this machine:")?;
     let folder = folder_option(dir);
     writeln!(out, "  cluster-quic certs issue{folder} localhost 127.0.0.1 ::1")?;
@@ -58,7 +57,7 @@ pub(super) fn issue(
 ) -> Result<(), Failure> {
     let ca = DevCa::load(dir).map_err(failure)?.ok_or_else(|| {
         Failure::wrong(format!(
-            "{} holds no CA: make one with `cluster-quic certs init{}`",
+            "{} contains no CA: create one with `cluster-quic certs init{}`",
             dir.display(),
             folder_option(dir)
         ))
@@ -71,8 +70,8 @@ pub(super) fn issue(
     let files = files.map_err(|error| match error {
         DevCertError::File { path, error, .. } if error.kind() == io::ErrorKind::AlreadyExists => {
             Failure::wrong(format!(
-                "{} is there already, and nothing was changed: --force replaces it, --as NAME \
-                 gives this one another name",
+                "{} already exists; nothing was changed. Use --force to replace it, or --as NAME to \
+                 choose another name",
                 path.display()
             ))
         }
@@ -86,7 +85,7 @@ pub(super) fn issue(
     writeln!(out, "valid until {}:", day(files.not_after))?;
     let Files { cert, key, ca } = Files::within(dir, &name);
     writeln!(out, "  --cert {}", cert.display())?;
-    writeln!(out, "  --key  {} (readable by you alone)", key.display())?;
+    writeln!(out, "  --key  {} (readable only by you)", key.display())?;
     writeln!(out, "  --ca   {}", ca.display())?;
     Ok(())
 }

@@ -111,7 +111,7 @@ impl Outcome {
                 bytes((self.rate() * self.size as f64) as u64)
             ),
         );
-        line("backlog", format!("up to {} waited or were in flight", bytes(self.backlog)));
+        line("backlog", format!("up to {} queued or in flight", bytes(self.backlog)));
         match &self.ending {
             Ending::Done => {}
             Ending::Interrupted => line("ended early", "interrupted".into()),
@@ -119,7 +119,7 @@ impl Outcome {
         }
         if let Some(gossip) = &self.gossip {
             let head = ["p50", "p99", "max"].map(|name| format!("{name:>10}")).concat();
-            text += &format!("\n   {:<15}{head}   answers\n", "gossip, there and back");
+            text += &format!("\n   {:<15}{head}   responses\n", "gossip round-trip time");
             // The rows are indented by two more, because the heading is wider than their names.
             text += &self.gossip_row("idle", &gossip[0]);
             text += &self.gossip_row("under load", &gossip[1]);

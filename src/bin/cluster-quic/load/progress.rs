@@ -81,7 +81,7 @@ impl Progress {
                 format!("silent {}", span(waits))
             }
             (PeerState::Connected, _) => meter.latest().map_or("-".into(), delay),
-            _ => format!("cut for {}", span(stats.unreachable_for.unwrap_or_default())),
+            _ => format!("down for {}", span(stats.unreachable_for.unwrap_or_default())),
         };
         text += &format!(" gossip   {now:>8}");
         let figure = |name, of: fn(&Percentiles) -> Duration| match (&load.of, &idle.of) {

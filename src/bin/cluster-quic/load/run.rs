@@ -122,7 +122,7 @@ impl Run<'_> {
                     self.happened(&event);
                     // Further tells would be lost as well.
                     if let Event::TellsLost { reason: LostReason::Expired, .. } = event {
-                        break Ending::Failed("the node could not be reached any more".into());
+                        break Ending::Failed("the node became unreachable".into());
                     }
                 }
                 _ = stop.wait() => {

@@ -19,7 +19,7 @@ const RESOLVE: Duration = Duration::from_secs(2);
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct NodeArgs {
-    /// Host and UDP port to listen on; no host is all IPv4 addresses, 127.0.0.1 is for nodes of this machine alone, port 0 for any
+    /// Host and UDP port to listen on; an empty host means all IPv4 addresses, 127.0.0.1 this machine only, and port 0 any
     /// port [default: 127.0.0.1:4400, or 127.0.0.1:0 with --join]
     #[arg(long, value_name = "[HOST]:PORT", value_parser = cluster_quic::cli_support::listen)]
     listen: Option<SocketAddr>,
@@ -40,29 +40,29 @@ pub(crate) struct NodeArgs {
     #[command(flatten)]
     carrier: CarrierArgs,
 
-    /// Seeds of the cluster: HOST:PORT or a full address. A name may have many records. Seeds that are no
-    /// members are asked again and again; this node is skipped, so all nodes can be given the same
+    /// Seeds of the cluster: HOST:PORT or a full address. A name may have many records. Seeds that are not
+    /// members are retried; this node is skipped, so all nodes can use the same list
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',')]
     pub(super) join: Vec<Target>,
 
-    /// Down a member that cannot be reached for so long, and keep it out until it is started anew;
+    /// Mark a member down after it is unreachable for this long, and quarantine it until it restarts;
     /// 0 for never
     #[arg(long, value_name = "TIME", default_value = "20s", value_parser = duration_or_never)]
     pub(super) down_after: Never,
 
-    /// At the end: how long to wait until everything is sent and acknowledged
+    /// At shutdown, how long to wait until everything is sent and acknowledged
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration_or_zero)]
     pub(super) drain: Duration,
 
-    /// Lines in place of the live view, as always where standard output is no terminal
+    /// Print lines instead of the live view; the default if standard output is not a terminal
     #[arg(long)]
     pub(super) plain: bool,
 
-    /// A line of status every so often, where lines are printed
+    /// Interval between status lines in plain output
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = duration)]
     pub(super) every: Duration,
 
-    /// Lines of JSON; implies --plain
+    /// Print JSON lines; implies --plain
     #[arg(long)]
     pub(super) json: bool,
 
@@ -88,20 +88,19 @@ fn advertised(text: &str) -> Result<(String, Option<u16>), String> {
         None => Ok((text.to_owned(), None)),
         Some((host, port)) => match port.parse() {
             Ok(port) if port > 0 => Ok((host.to_owned(), Some(port))),
-            _ => Err(format!("`{port}` is no port: that is a number from 1 to 65535")),
+            _ => Err(format!("invalid port `{port}`: expected a number from 1 to 65535")),
         },
     }
 }
 
-const NO_IPV6: &str = "atomr's daemons cannot read numeric IPv6 addresses: advertise a host name that \
-                       resolves to it, with --advertise";
+const NO_IPV6: &str = "atomr's daemons cannot parse numeric IPv6 addresses: advertise a host name \
+    that resolves to it, with --advertise";
 
 const AFTER_HELP: &str = "\
 A member of an atomr cluster, with a sink that counts tells. On a terminal it shows members, \
-connections, lanes and gossip's delay; elsewhere it prints lines. Certificates that are replaced in \
-their files are taken without a restart.
+connections, lanes and gossip latency; elsewhere it prints lines. It reloads changed certificate files without a restart.
 
-q, Ctrl-C, SIGTERM, or a terminal that is closed: it leaves the cluster and drains; once more, at once.
+On q, Ctrl-C, SIGTERM or a closed terminal it leaves the cluster and drains. A second request exits immediately.
 
 Examples:
   cluster-quic node --as node-a --system demo
@@ -109,7 +108,7 @@ Examples:
   cluster-quic node --system demo --listen 0.0.0.0:4400 --advertise node-a.lan \\
       --join akka.quic://demo@node-b.lan:4400
 
-Exit codes: 0 ended in order, 1 it could not start or tells were lost, 2 usage.";
+Exit codes: 0 graceful shutdown, 1 it could not start or tells were lost, 2 usage.";
 
 impl NodeArgs {
     /// Fills the options that were not given from `--config`, and returns its other settings.
@@ -141,8 +140,8 @@ impl NodeArgs {
         if self.advertise.is_none() {
             if listen.ip().is_unspecified() {
                 return Err(Failure::usage(format!(
-                    "the node would listen on all of this machine's addresses ({listen}): say with \
-                     --advertise by which of its certificate's names the others reach it"
+                    "{listen} is a wildcard address: use --advertise to say which of the \
+                     certificate's names other nodes should dial"
                 )));
             }
             if listen.is_ipv6() {
@@ -179,9 +178,8 @@ impl NodeArgs {
             let found: Vec<_> = found.map(|address| address.ip()).collect();
             if !found.is_empty() && !found.iter().any(|ip| is_this_machine(*ip)) {
                 return Err(Failure::usage(format!(
-                    "{seed} is on another machine, and a node that listens on {listen} reaches this \
-                     one alone: give an address of this machine's network to --listen, or 0.0.0.0 \
-                     with --advertise"
+                    "{seed} is on another machine, which cannot be reached from {listen}: pass a \
+                     network address of this machine to --listen, or 0.0.0.0 with --advertise"
                 )));
             }
         }

@@ -68,9 +68,8 @@ pub(super) fn print(report: &ShutdownReport, model: &Model, as_json: bool) -> io
         };
         writeln!(
             out,
-            "node {} ended after {}\n\
-             drained in {:.2} s, {what}; sent: {} tells acknowledged\n\
-             received: {} tells ({}) for {LOAD}{others}",
+            "node {} stopped after {}\ndrained in {:.2} s, {what}; sent: {} tells \
+             acknowledged\nreceived: {} tells ({}) for {LOAD}{others}",
             model.address,
             crate::figures::span(model.age),
             report.took.as_secs_f64(),

@@ -109,7 +109,7 @@ impl Model {
                 self.journal.add(
                     clock,
                     Level::Plain,
-                    format!("{} is no member any more", node.name),
+                    format!("{} is no longer a member", node.name),
                 );
             }
         }

@@ -87,7 +87,7 @@ fn each_change_of_a_member_is_reported_once() {
         "sys@a:1 is Up",
         "sys@a:1 is the leader",
         "sys@b:1 is Up",
-        "sys@b:1 is no member any more",
+        "sys@b:1 is no longer a member",
     ];
     assert_eq!(texts, expected);
 }

@@ -290,13 +290,13 @@ fn draw_gossip(frame: &mut Frame<'_>, area: Rect, model: &Model, palette: Palett
     let gossip = &model.gossip;
     let mut figures = match (gossip.percentiles(), gossip.latest()) {
         (Some(of), Some(latest)) => vec![Span::raw(format!(
-            "round trip {}   in a minute p50 {}, p99 {}, max {}",
+            "RTT {}   last minute: p50 {}, p99 {}, max {}",
             delay(latest),
             delay(of.p50),
             delay(of.p99),
             delay(of.max)
         ))],
-        _ => vec![Span::raw("round trip: nobody has answered yet")],
+        _ => vec![Span::raw("RTT: no response yet")],
     };
     if let Some(waits) = gossip.waits.filter(|waits| waits.as_secs() >= 1) {
         figures.push(Span::styled(format!("   silent for {}", span(waits)), palette.bad()));
@@ -338,7 +338,7 @@ fn height(delay: std::time::Duration) -> u64 {
 }
 
 fn draw_events(frame: &mut Frame<'_>, area: Rect, model: &Model, palette: Palette) {
-    let inner = part(frame, area, "Events", Line::styled("the newest first, UTC", DIM));
+    let inner = part(frame, area, "Events", Line::styled("newest first, UTC", DIM));
     let newest = model.journal.newest().take(inner.height.into());
     let lines: Vec<_> = newest.map(|entry| event_line(entry, inner.width, palette)).collect();
     frame.render_widget(Paragraph::new(lines), inner);

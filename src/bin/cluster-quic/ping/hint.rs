@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use cluster_quic::{
-    Address, AssociationError as E, CertificateFailure, CertificateProblem as P, Side,
+    Address, AssociationError as E, CertificateFailure, CertificateProblem as P, Side, Tcp,
 };
 
 use crate::certificate::Description;
@@ -14,6 +14,7 @@ pub(super) struct Known<'a> {
     /// The address that was dialled.
     pub(super) address: &'a Address,
     pub(super) cluster: &'a str,
+    pub(super) tcp: Tcp,
     /// Whether a QUIC server has answered the probe.
     pub(super) answered: bool,
     /// The node's certificate, if it has shown one.
@@ -31,65 +32,70 @@ pub(super) fn explain(error: &E, known: &Known<'_>) -> Line {
         E::Resolve { .. } => Line::wrong("name", said).hint(NO_NAME),
         E::NoAnswer(limit) if known.answered => Line::wrong(
             TLS,
-            format!("QUIC answers, but the handshake did not end within {}", seconds(*limit)),
+            format!("QUIC responds, but the handshake timed out after {}", seconds(*limit)),
         )
         .hint(
-            "the node is busy with other handshakes, or stopped, or full-sized packets are lost on \
-             the way: try again, or with a longer --timeout",
+            "the node is busy with other handshakes or paused, or the path drops full-sized packets: \
+             try again, or raise --timeout",
         ),
-        E::NoRoute(_) => Line::wrong("QUIC", said).hint("look at this host's addresses and routes"),
+        E::NoRoute(_) => Line::wrong("QUIC", said).hint("check this host's addresses and routes"),
         E::TcpConnect(_) => Line::wrong("QUIC", said)
             .hint("nothing listens on that TCP port, or the node's `tcp` setting is off"),
-        E::NoAnswer(limit) => Line::wrong("QUIC", no_answer(*limit)).hint(SILENCE),
+        E::NoAnswer(limit) => Line::wrong("QUIC", no_answer(*limit)).hint(match known.tcp {
+            Tcp::Off => SILENCE,
+            _ => SILENCE_OVER_TCP,
+        }),
         E::GreetingTimeout(limit) => Line::wrong(
             GREETING,
-            format!("the node answered the handshake, but no greeting within {}", seconds(*limit)),
+            format!("the TLS handshake succeeded, but the hello exchange timed out after {}", seconds(*limit)),
         )
         .hint("its process hangs or is very busy, or something other than cluster-quic listens there"),
         E::Certificate(failure) => certificate(failure, known),
         E::Version(_) => Line::wrong(TLS, said).hint(format!(
-            "this is cluster-quic {}: take the tool of the version that the node runs. Or something \
+            "this is cluster-quic {}: use the CLI of the version that the node runs. Or something \
              other than cluster-quic listens there",
             env!("CARGO_PKG_VERSION")
         )),
         E::Cluster(_) => cluster(&said, known),
         E::Claim(_) => claim(&said),
         E::Refused(text) if text.contains("max_peers") => Line::wrong(GREETING, said)
-            .hint("the node is busy: it has as many peers as it may have; try later, or raise max_peers"),
+            .hint("the node has reached its peer limit: try later, or raise max_peers"),
         E::Connection(text) if text.contains("refused to accept") => Line::wrong(TLS, said)
-            .hint("the node is busy: it takes no more connections at the moment; try again"),
+            .hint("the node is not accepting connections at the moment: try again"),
         E::Quarantined | E::Stale { .. } | E::Outdated(_) => {
             Line::wrong(GREETING, said).hint(EARLIER_LIFE)
         }
         E::Goodbye | E::ShuttingDown => {
-            Line::wrong(GREETING, said).hint("the node is about to end: ping it again once it is up")
+            Line::wrong(GREETING, said).hint("the node is shutting down: ping it again after its restart")
         }
         E::Superseded => Line::wrong(GREETING, said)
             .hint("another ping with this certificate took the same address: try again"),
         E::TimedOut | E::Unheard | E::Reset => Line::wrong(GREETING, said)
-            .hint("the node, or the way to it, failed in mid-conversation: try again"),
-        _ => Line::wrong(GREETING, said).hint("the node's own log may have more"),
+            .hint("the node or the network path failed during the exchange: try again"),
+        _ => Line::wrong(GREETING, said).hint("see the node's log for details"),
     }
 }
 
-const EARLIER_LIFE: &str = "the node refuses an earlier life of the address that this ping has: ping \
-     again, which takes another address";
+const EARLIER_LIFE: &str = "the node refuses this ping's address as stale or quarantined: ping \
+    again, which picks another address";
 
 pub(super) const NO_NAME: &str =
     "check the spelling, and that this machine's resolver (DNS, /etc/hosts) knows the name";
 
-pub(super) const PORT_UNREACHABLE: &str = "nothing listens on that UDP port of the host: is the node up, \
-     and the port right? (A packet filter that rejects says the same.) A forwarded port needs --tcp only";
+pub(super) const PORT_UNREACHABLE: &str = "nothing listens on that UDP port, or a firewall rejects \
+    it: check that the node is running on that port. A forwarded port needs --tcp only";
 
-pub(super) const UNREACHABLE: &str =
-    "there is no way to that address from here: check routes and packet filters";
+pub(super) const UNREACHABLE: &str = "no route to that address: check routes and firewalls";
 
-pub(super) const SILENCE: &str = "the host is down, or a packet filter drops UDP on the way, or the \
-     process is stopped: check the address, and that UDP may pass to that port and back. \
-     If it may not, set `tcp` on the node, and use --tcp";
+pub(super) const SILENCE: &str = "the host is down, the process is paused, or a firewall drops UDP: \
+    check the address, and that UDP is allowed in both directions. If it is blocked, set `tcp` on \
+    the node, and use --tcp";
+
+const SILENCE_OVER_TCP: &str = "the host is down, the process is paused, or a firewall drops TCP: \
+     check the address, that TCP is allowed to that port, and that the node has `tcp` set";
 
 pub(super) fn no_answer(limit: Duration) -> String {
-    format!("no answer within {}", seconds(limit))
+    format!("no response within {}", seconds(limit))
 }
 
 fn certificate(failure: &CertificateFailure, known: &Known<'_>) -> Line {
@@ -111,7 +117,7 @@ fn refused_here(problem: &P, detail: &str, known: &Known<'_>) -> Line {
             format!(
                 "this side does not trust the node's certificate: its issuer{of_issuer} is not in --ca"
             ),
-            "take the CA bundle of the node's cluster as --ca. Or another node answers there"
+            "pass the CA bundle of the node's cluster as --ca, or check that the right node listens there"
                 .into(),
         ),
         P::NameMismatch | P::NameMismatchOrMalformed => {
@@ -127,14 +133,14 @@ fn refused_here(problem: &P, detail: &str, known: &Known<'_>) -> Line {
         }
         P::Expired => (
             format!("the node's certificate has expired{detail}"),
-            "issue it again; a running node takes a new one without a restart".into(),
+            "reissue it; a running node reloads it without a restart".into(),
         ),
         P::NotYetValid | P::ExpiredOrNotYetValid => (
             format!("the node's certificate is not valid now{detail}"),
-            "compare this machine's clock with that of the one which issued it".into(),
+            "compare this machine's clock with the issuing machine's".into(),
         ),
         P::WrongUsage => (
-            "the node's certificate does not allow it to be dialled".to_owned(),
+            "the node's certificate does not allow server authentication".to_owned(),
             "issue it with the extended key usages serverAuth and clientAuth".into(),
         ),
         other => (
@@ -142,7 +148,7 @@ fn refused_here(problem: &P, detail: &str, known: &Known<'_>) -> Line {
                 "this side refuses the node's certificate: {}{detail}",
                 tame(&other.to_string())
             ),
-            "look at it with `cluster-quic certs show` on the node".into(),
+            "inspect it with `cluster-quic certs show` on the node".into(),
         ),
     };
     Line::wrong(TLS, text).hint(hint)
@@ -158,17 +164,17 @@ fn refused_there(problem: &P, detail: &str, known: &Known<'_>) -> Line {
                  issuer, {}",
                 known.ours.issuer
             ),
-            "take a certificate of the node's CA as --cert, or add this issuer to the node's bundle",
+            "pass a certificate of the node's CA as --cert, or add this issuer to the node's bundle",
         ),
         P::Expired | P::NotYetValid | P::ExpiredOrNotYetValid => (
             format!(
-                "to the node this side's certificate, {}, is expired or not yet valid{detail}",
+                "the node considers this side's certificate, {}, expired or not yet valid{detail}",
                 known.ours.validity()
             ),
             "compare the two machines' clocks",
         ),
         P::WrongUsage => (
-            format!("this side's certificate, {ours}, does not allow it to dial"),
+            format!("this side's certificate, {ours}, does not allow client authentication"),
             "issue it with the extended key usages serverAuth and clientAuth",
         ),
         other => (
@@ -176,7 +182,7 @@ fn refused_there(problem: &P, detail: &str, known: &Known<'_>) -> Line {
                 "the node refuses this side's certificate, {ours}: {}{detail}",
                 tame(&other.to_string())
             ),
-            "the node's own log has more; `cluster-quic certs check` looks at this side's files",
+            "see the node's log; `cluster-quic certs check` checks this side's files",
         ),
     };
     Line::wrong(TLS, text).hint(hint)
@@ -188,16 +194,16 @@ fn cluster(said: &str, known: &Known<'_>) -> Line {
     let theirs = said.rsplit('`').nth(1).filter(|name| !name.is_empty() && *name != known.cluster);
     let asked = known.cluster;
     let Some(theirs) = theirs else {
-        return Line::wrong(GREETING, said).hint("name its system in ADDRESS, or give --cluster");
+        return Line::wrong(GREETING, said).hint("name its system in ADDRESS, or pass --cluster");
     };
     let (host, port) = (known.address.host(), known.address.port());
     let hint = match Address::new(theirs, host, port) {
         Ok(address) => {
-            format!("ping {address}, or give --cluster {theirs} if its system has another name")
+            format!("ping {address}, or pass --cluster {theirs} if its system has another name")
         }
         Err(_) => format!("give --cluster '{theirs}'"),
     };
-    let text = format!("the node belongs to another cluster: `{theirs}`, and not `{asked}`");
+    let text = format!("the node belongs to another cluster: `{theirs}`, not `{asked}`");
     Line::wrong(GREETING, text).hint(hint)
 }
 
@@ -205,10 +211,11 @@ fn cluster(said: &str, known: &Known<'_>) -> Line {
 fn claim(said: &str) -> Line {
     let own = said.rsplit_once("but this is ").map(|(_, own)| own.trim());
     match own.and_then(|own| own.parse::<Address>().ok()) {
-        Some(own) => Line::wrong(GREETING, format!("the node goes by another address: {own}"))
-            .hint(format!(
-                "ping {own}: a node answers to the address that it advertises, and to no other"
-            )),
+        Some(own) => {
+            Line::wrong(GREETING, format!("the node advertises a different address: {own}")).hint(
+                format!("ping {own}: a node accepts connections only for its advertised address"),
+            )
+        }
         None => {
             Line::wrong(GREETING, said).hint("compare the address with what the node advertises")
         }
@@ -229,12 +236,19 @@ mod tests {
     use std::time::SystemTime;
 
     fn explained(error: &E, answered: bool) -> Line {
+        explained_with(Tcp::Off, error, answered)
+    }
+
+    fn explained_with(tcp: Tcp, error: &E, answered: bool) -> Line {
         let issued = DevCa::new("test").unwrap().issue(&["a.test"]).unwrap();
         let der = CertificateDer::from_pem_slice(issued.chain.as_bytes()).unwrap();
         let ours = Description::of(&der, SystemTime::now()).unwrap();
         let address = "akka.quic://asked@a.test:7".parse().unwrap();
         let cluster = "asked";
-        explain(error, &Known { address: &address, cluster, answered, theirs: None, ours: &ours })
+        explain(
+            error,
+            &Known { address: &address, cluster, tcp, answered, theirs: None, ours: &ours },
+        )
     }
 
     #[test]
@@ -249,7 +263,7 @@ mod tests {
             (E::Claim(text()), GREETING),
             (E::Outdated(text()), GREETING),
             (E::Quarantined, GREETING),
-            (E::Refused("1 peers are known, which is the limit of max_peers".into()), GREETING),
+            (E::Refused("too many peers: the limit of max_peers".into()), GREETING),
             (E::Connection("the server refused to accept a new connection".into()), TLS),
             (E::TimedOut, GREETING),
             (E::Unheard, GREETING),
@@ -263,6 +277,15 @@ mod tests {
             assert!(line.is_wrong() && line.hint.is_some(), "{error}");
         }
         assert_eq!(explained(&E::NoAnswer(limit), true).what, TLS, "QUIC answered");
+    }
+
+    #[test]
+    fn tcp_is_suggested_only_while_off() {
+        let hint = |tcp| explained_with(tcp, &E::NoAnswer(Duration::ZERO), false).hint.unwrap();
+        assert!(hint(Tcp::Off).contains("use --tcp"));
+        for hint in [Tcp::Fallback, Tcp::Only].map(hint) {
+            assert!(!hint.contains("UDP") && !hint.contains("--tcp"), "{hint}");
+        }
     }
 
     #[test]

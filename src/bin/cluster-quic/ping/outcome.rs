@@ -147,7 +147,7 @@ impl Outcome {
         self.line(if trusted {
             Line::good(TLS, text)
         } else {
-            Line::note("cert", format!("the node shows {text}"))
+            Line::note("cert", format!("the node presents {text}"))
         })
     }
 
@@ -174,7 +174,7 @@ impl Outcome {
         self.line(Line::good(
             "lanes",
             format!(
-                "control, gossip, and {} tell lanes from there, each with {} KiB unread at most",
+                "control, gossip and {} tell lanes from the node, each with a window of {} KiB",
                 shown.tell_lanes,
                 shown.stream_window / 1024
             ),
@@ -236,12 +236,12 @@ impl Outcome {
         }
         if let Some(link) = link {
             let text =
-                format!("{} ms as QUIC has it, smoothed over the handshake", rounded(link.rtt));
+                format!("{} ms, QUIC's smoothed estimate after the handshake", rounded(link.rtt));
             field(out, if sent > 0 { "" } else { "RTT" }, &text)?;
             field(out, "carrier", &link.carrier.kind().to_uppercase())?;
         }
         if let Some(link) = link.filter(|link| link.carrier == cluster_quic::Carrier::Udp) {
-            field(out, "MTU", &format!("{} bytes in a UDP packet, as found so far", link.mtu))?;
+            field(out, "MTU", &format!("{} bytes of UDP payload, as discovered so far", link.mtu))?;
             field(out, "", large_packets(link).1)?;
         }
         let alpn = self.node.as_ref().map_or("", |node| node.alpn.as_str());

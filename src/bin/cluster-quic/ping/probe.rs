@@ -98,7 +98,8 @@ impl Ids {
     fn random() -> io::Result<Self> {
         let mut ids = Self { destination: [0; 8], source: [0; 8] };
         for id in [&mut ids.destination, &mut ids.source] {
-            rand::fill(id).map_err(|_| io::Error::other("no random numbers"))?;
+            rand::fill(id)
+                .map_err(|_| io::Error::other("the system's random number generator failed"))?;
         }
         Ok(ids)
     }

@@ -239,7 +239,9 @@ impl Inbound {
         let end = match read {
             Ok(End::Finished) => Ok(()),
             Ok(End::Overrun) => {
-                let reason = AssociationError::Protocol("it exceeded a stream's window".into());
+                let reason = AssociationError::Protocol(
+                    "the peer exceeded a stream's flow control window".into(),
+                );
                 self.flow.submit(Job::Close(Box::new(reason.clone())));
                 Err(BidiError::Link(reason))
             }

@@ -120,7 +120,7 @@ impl Task {
                 let _ = out.set_priority(Priority::FlowStream as i32);
                 self.out = Some(out);
             }
-            _ => self.breach("it permits no flow stream"),
+            _ => self.breach("the peer's stream limit does not allow a flow stream"),
         }
     }
 
@@ -236,7 +236,7 @@ impl Task {
                 _ => {
                     self.batch.clear();
                     self.outbox.clear();
-                    self.breach("it does not read the flow stream");
+                    self.breach("the peer does not read the flow stream");
                 }
             }
         }
@@ -276,7 +276,8 @@ async fn listen(flow: Arc<Flow>, connection: Connection, mut stream: RecvStream)
         coop::consume_budget().await;
     }
     // This has no effect if the connection has ended.
-    flow.closing.close(&connection, &AssociationError::Protocol("its flow stream ended".into()));
+    flow.closing
+        .close(&connection, &AssociationError::Protocol("the peer closed its flow stream".into()));
     let reason = flow.closing.error(&connection.closed().await);
     flow.ledger().close(reason);
 }

@@ -26,9 +26,7 @@ impl Allowance {
         let rest = |left: u64| left.checked_sub(bytes);
         let taken = self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, rest).is_ok();
         if !taken && !self.warned.swap(true, Ordering::Relaxed) {
-            tracing::warn!(
-                "all qlog files together have reached their size limit; no more is written"
-            );
+            tracing::warn!("qlog files have reached their total size limit; qlog is disabled");
         }
         taken
     }
@@ -71,7 +69,7 @@ impl<W: Write> Records<W> {
         self.record.clear();
         if let Err(error) = written {
             if fits {
-                tracing::warn!(%error, "a qlog file cannot be written; it ends here");
+                tracing::warn!(%error, "cannot write a qlog file; it is truncated");
             }
             self.out = None;
             self.record = Vec::new();

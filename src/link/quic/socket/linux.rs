@@ -94,7 +94,7 @@ impl Socket {
     fn replace(&self, group: &mut Group) {
         match group.replace_sender() {
             Ok(()) => {
-                tracing::debug!("replaced a UDP socket that was full of packets for silent hosts");
+                tracing::debug!("replaced a UDP socket whose send buffer was full of packets for unreachable hosts");
                 self.unanswered.lock().clear(Instant::now());
                 self.receiver.lock().wake_by_ref();
                 self.replaced.notify_waiters();

@@ -23,7 +23,7 @@ impl RouteErrors {
             ErrorKind::NetworkDown | ErrorKind::AddrNotAvailable => error.to_string(),
             _ if error.raw_os_error() == Some(EACCES) => error.to_string(),
             ErrorKind::InvalidInput if error.raw_os_error().is_some() => format!(
-                "{error}, as for a blackhole route, or if the node's own address is loopback or gone"
+                "{error}; possible causes: a blackhole route, or a local address that is loopback or was removed"
             ),
             _ => return,
         };

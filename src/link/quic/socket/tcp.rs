@@ -130,7 +130,7 @@ impl Tunnel {
         tokio::select! {
             biased;
             _ = self.ended.wait() => {}
-            _ = closed.wait_for(|closed| *closed) => self.end("the node has ended"),
+            _ = closed.wait_for(|closed| *closed) => self.end("the node has shut down"),
             error = self.flush() => self.end(error),
         }
     }

@@ -40,7 +40,7 @@ impl Offload {
             match send(&Transmit { contents: rest, ..transmit.clone() }) {
                 Ok(()) => return Ok(()),
                 Err(error) if is_refusal(&error) && self.0.swap(1, Relaxed) > 1 => {
-                    tracing::warn!(%error, "UDP segmentation offload has failed and is off, so sending takes more CPU");
+                    tracing::warn!(%error, "UDP segmentation offload (GSO) failed and is disabled, so sending takes more CPU time");
                 }
                 Err(_) => {}
             }

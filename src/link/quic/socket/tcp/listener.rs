@@ -121,6 +121,6 @@ struct Stranger<'a>(Option<&'a Tunnel>);
 
 impl Drop for Stranger<'_> {
     fn drop(&mut self) {
-        self.0.iter().for_each(|tunnel| tunnel.end("no handshake in time"));
+        self.0.iter().for_each(|tunnel| tunnel.end("handshake timed out"));
     }
 }
