@@ -121,6 +121,18 @@ fn only_the_locks_handle_poisoning() {
     assert_eq!(naming("PoisonError"), ["sync.rs"]);
 }
 
+/// Otherwise tokio picks a ready branch at random, and a seed does not repeat a simulation.
+#[test]
+fn selects_are_biased() {
+    // Real sockets, and engines with random numbers of their own.
+    let exempt = ["link/quic/socket/", "atomr", "chitchat", "openraft", "raft"];
+    for (file, code) in CODE.iter().filter(|(file, _)| !exempt.iter().any(|e| file.starts_with(e)))
+    {
+        let mut bodies = code.split("select! {").skip(1);
+        assert!(bodies.all(|body| body.trim_start().starts_with("biased;")), "{file}");
+    }
+}
+
 #[test]
 fn the_pure_modules_know_no_clock_and_no_runtime() {
     let pure = [

@@ -20,6 +20,7 @@ use crate::sync::{Mutex, RwLock};
 mod identities;
 pub(crate) mod log_limit;
 pub(crate) mod memory;
+pub(crate) mod overdrafts;
 mod subscriptions;
 
 pub(crate) use identities::{Identities, Present};
@@ -46,6 +47,8 @@ pub(crate) struct Node {
     /// `None` without `total_memory`.
     pub(crate) memory: Option<Arc<NodeMemory>>,
     pub(crate) phase: watch::Sender<Phase>,
+    /// The deadline of [`Phase::Closing`]. Tasks wait here, because a `watch` channel wakes them in random order.
+    closing: SetOnce<Instant>,
     /// Set when it stops running. The node's end waits for all receivers of `phase`, so the application's futures get none.
     stopping: Arc<SetOnce<()>>,
     /// Set when all tasks have ended and the socket is closed.
@@ -80,6 +83,7 @@ impl Node {
             incarnation: config.incarnation.unwrap_or_else(incarnation_now),
             memory: config.memory.as_ref().map(NodeMemory::new),
             phase: watch::Sender::new(Phase::Running),
+            closing: SetOnce::new(),
             stopping: Arc::default(),
             ended: SetOnce::new(),
             runtime,
@@ -152,19 +156,32 @@ impl Node {
 
     /// Tells all tasks to end by `deadline`, unless they were told before.
     pub(crate) fn close(&self, deadline: Instant) {
-        self.phase.send_if_modified(|phase| {
+        let first = self.phase.send_if_modified(|phase| {
             let open = !matches!(phase, Phase::Closing { .. });
             if open {
                 *phase = Phase::Closing { deadline };
             }
             open
         });
+        if first {
+            let _ = self.closing.set(deadline);
+        }
         let _ = self.stopping.set(());
+    }
+
+    /// Tells all tasks to end at once.
+    pub(crate) fn close_now(&self) {
+        self.close(tokio::time::Instant::now().into_std());
+    }
+
+    /// Waits until the tasks are told to end, and returns their deadline.
+    pub(crate) async fn closing(&self) -> Instant {
+        *self.closing.wait().await
     }
 
     /// Marks the node as ended: all tasks have ended, and the socket is closed.
     pub(crate) fn end(&self) {
-        self.close(Instant::now());
+        self.close_now();
         // Before the events end, because then users take the node for ended.
         let _ = self.ended.set(());
         *self.events.write() = None;

@@ -25,6 +25,31 @@
 //! # Ok(())
 //! # }
 //! ```
+//!
+//! # What a seed repeats
+//!
+//! The same program with the same seed has the same run, also in another process. All nodes get the same events, messages and errors,
+//! in the same order and at the same simulated times. Packets have the same times and lengths. That covers membership by `foca`, and it
+//! holds for [`InProcessNetwork::with_seed`](crate::InProcessNetwork::with_seed) too.
+//!
+//! It takes a current-thread runtime that starts with its clock paused, and one runtime per run. Your own code must repeat as well:
+//!
+//! | source of randomness | use instead |
+//! |---|---|
+//! | `tokio::select!` | `biased;` as its first line |
+//! | the order of a `HashMap` or `HashSet` | `BTreeMap`, `BTreeSet` |
+//! | several tasks that wait on one `watch` channel, or in `Swim::joined` | `Notify`, `broadcast`; one task |
+//! | `std::time::Instant`, `SystemTime` | `tokio::time::Instant` |
+//! | threads, `spawn_blocking`, files, real sockets | nothing: the paused clock does not wait for all of them |
+//!
+//! A seed does not decide these:
+//!
+//! * The bytes of packets. TLS secrets and connection IDs come from the system's random numbers, as in production.
+//! * What atomr, chitchat and openraft do, because they draw their own random numbers.
+//! * When `watch_identity` and the metrics exporter read, because they use threads. Which log lines a rate limit suppresses.
+//! * The run under another version of this crate or its dependencies. Keep `Cargo.lock` with a seed that found a bug.
+//!
+//! Pass time with `sleep`. Nodes take tokio's `advance` for a pause of the whole process.
 
 #[doc(hidden)]
 mod bbr;
@@ -121,7 +146,7 @@ impl Simulation {
         }))
     }
 
-    /// Starts a node on `host`, which is any DNS name or IP address. Its port is 1 unless `advertise_port` sets another, as
+    /// Starts a node on `host`, a DNS name or an IP address. Its port is 1 unless `advertise_port` sets another, as
     /// [in process](ClusterTransport::in_process). To restart a node, [`kill`](Self::kill) it or shut it down, and start it again.
     ///
     /// The node gets a certificate for `host`, and an incarnation from the seed unless `config` sets one. It runs with
@@ -129,12 +154,12 @@ impl Simulation {
     /// started on it, to an address in 198.18.0.0/15.
     ///
     /// # Errors
-    /// [`BindError::AddressTaken`] if a node runs at that host and port. [`BindError::Config`] if `host` is invalid, or the setting
-    /// `tcp` is on: the network carries only UDP.
+    /// [`BindError::AddressTaken`] if a node runs at that host and port. [`BindError::Config`] if `host` is invalid or in that range,
+    /// or if the setting `tcp` is on: the network carries only UDP.
     pub fn start(&self, mut config: Config, host: &str) -> Result<ClusterTransport, BindError> {
         let port = config.advertise_port.unwrap_or(IN_PROCESS_PORT);
         let address = Address::new(&config.system, host, port).map_err(ConfigError::Address)?;
-        let socket = SocketAddr::new(self.register(address.host()), port);
+        let socket = SocketAddr::new(self.register(address.host())?, port);
         if self.0.network.is_bound(socket) {
             return Err(BindError::AddressTaken(address));
         }
@@ -220,9 +245,16 @@ impl Simulation {
     }
 
     /// Returns the host's IP address. A new name gets the next free one.
-    fn register(&self, host: &str) -> IpAddr {
+    fn register(&self, host: &str) -> Result<IpAddr, ConfigError> {
         let next = |known| Ipv4Addr::from_bits(NAMED_HOSTS.to_bits() + 1 + known as u32).into();
-        host.parse().unwrap_or_else(|_| self.0.hosts.get_or_insert(host, next))
+        match host.parse() {
+            Ok(IpAddr::V4(ip)) if ip.to_bits() >> 17 == NAMED_HOSTS.to_bits() >> 17 => {
+                let must = format!("outside {NAMED_HOSTS}/15, which host names use");
+                Err(ConfigError::OutOfRange { field: "host", value: host.into(), must })
+            }
+            Ok(ip) => Ok(ip),
+            Err(_) => Ok(self.0.hosts.get_or_insert(host, next)),
+        }
     }
 
     fn identity(&self, host: &str, ip: IpAddr) -> Result<Identity, BindError> {

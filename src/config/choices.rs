@@ -14,8 +14,8 @@ pub enum Runtime {
         threads: usize,
     },
     /// For simulations. Everything runs on the tokio runtime in which the node is started, even sinks and
-    /// dead-letter hooks that otherwise have threads of their own. With a current-thread runtime and a paused
-    /// clock, each run does the same. A sink that blocks stops the whole simulation.
+    /// dead-letter hooks that otherwise have threads of their own. A sink that blocks stops the whole simulation.
+    /// [`InProcessNetwork::with_seed`](crate::InProcessNetwork::with_seed) and the feature `simulation` choose this by themselves.
     Simulated,
 }
 

@@ -8,7 +8,8 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
-use tokio::sync::{Notify, Semaphore, mpsc, watch};
+use tokio::sync::{Notify, Semaphore, SetOnce, mpsc};
+use tokio::task::coop::cooperative;
 
 use crate::address::Address;
 use crate::config::seeded::Incarnations;
@@ -193,10 +194,8 @@ impl InProcessBackend {
         let (queue, window) = (there.incoming.clone(), there.window);
         let [lanes, their_lanes] = Openings::pair(MAX_STREAMS);
         let [calls, their_calls] = Openings::pair(MAX_STREAMS);
-        let wire = Arc::new(Wire {
-            ends: [self.address.clone(), peer.clone()],
-            ended: watch::Sender::new(None),
-        });
+        let wire =
+            Arc::new(Wire { ends: [self.address.clone(), peer.clone()], ended: SetOnce::new() });
         network.links.retain(|link| link.strong_count() > 0);
         network.links.push(Arc::downgrade(&wire));
         let ours = InProcessLink::new(&wire, 0, window, lanes, calls);
@@ -263,28 +262,17 @@ impl Incoming for Connecting {
 /// What the two ends of a link share.
 struct Wire {
     ends: [Address; 2],
-    /// Why the link ended, as each end sees it; `None` while it stands.
-    ended: watch::Sender<Option<[AssociationError; 2]>>,
+    /// Why the link ended, as each end sees it. A `watch` channel would wake the link's tasks in random order.
+    ended: SetOnce<[AssociationError; 2]>,
 }
 
 impl Wire {
     fn end(&self, reasons: [AssociationError; 2]) {
-        self.ended.send_if_modified(|ended| {
-            let first = ended.is_none();
-            if first {
-                *ended = Some(reasons);
-            }
-            first
-        });
+        let _ = self.ended.set(reasons);
     }
 
     async fn ended(&self, side: usize) -> AssociationError {
-        let mut ended = self.ended.subscribe();
-        match ended.wait_for(Option::is_some).await.as_deref() {
-            Ok(Some(reasons)) => reasons[side].clone(),
-            // Cannot happen: the sender lives as long as `self`.
-            _ => AssociationError::TimedOut,
-        }
+        cooperative(self.ended.wait()).await[side].clone()
     }
 }
 
@@ -353,7 +341,7 @@ impl InProcessLink {
 
     /// Why the link has ended; `None` while it stands.
     fn reason(&self) -> Option<AssociationError> {
-        self.0.wire.ended.borrow().as_ref().map(|reasons| reasons[self.0.side].clone())
+        self.0.wire.ended.get().map(|reasons| reasons[self.0.side].clone())
     }
 }
 

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, watch};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::sleep;
 
 use crate::config::memory_plan::{MemoryPlan, RESERVES, SMALL_MESSAGE};
+use crate::node::overdrafts::Overdrafts;
 use crate::wire::MAX_FRAME;
 use crate::wire::bidi::Tier;
 
@@ -49,9 +50,6 @@ impl Class {
         }
     }
 }
-
-/// The name of each call whose response exists already, and waits for capacity.
-pub(crate) type Overdrafts = watch::Sender<Vec<Box<str>>>;
 
 #[derive(Debug)]
 pub(crate) struct NodeMemory {

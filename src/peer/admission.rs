@@ -4,7 +4,7 @@
 //! newcomer gets the busiest host's oldest slot if all are taken. An attacker therefore needs as many hosts as
 //! there are slots.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::future::pending;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -79,7 +79,7 @@ struct Slots {
     /// How many slots were given out so far. Each gets the next number.
     given: u64,
     /// The slots of each host by number, so the oldest comes first. Dropping the sender takes the slot away.
-    hosts: HashMap<IpAddr, BTreeMap<u64, oneshot::Sender<()>>>,
+    hosts: BTreeMap<IpAddr, BTreeMap<u64, oneshot::Sender<()>>>,
 }
 
 /// A slot for one incoming connection. Dropping it makes the slot free.

@@ -24,7 +24,7 @@ mod stuck;
 mod tests;
 mod upkeep;
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -63,9 +63,9 @@ pub(crate) struct Driver<B: Backend> {
     /// Tasks that report to this driver get a clone.
     inbox: mpsc::Sender<Box<DriverInput<B::Link>>>,
     inputs: mpsc::Receiver<Box<DriverInput<B::Link>>>,
-    dials: HashMap<LinkId, AbortHandle>,
+    dials: BTreeMap<LinkId, AbortHandle>,
     /// Links whose peer has sent its hello. The association has not activated or closed them yet.
-    candidates: HashMap<LinkId, Box<Candidate<B::Link>>>,
+    candidates: BTreeMap<LinkId, Box<Candidate<B::Link>>>,
     session: Option<Session<B::Link>>,
     /// Whether `PeerUp` was emitted, and no `PeerDown` since.
     up: bool,
@@ -125,8 +125,8 @@ impl<B: Backend> Driver<B> {
             peer,
             inbox,
             inputs,
-            dials: HashMap::new(),
-            candidates: HashMap::new(),
+            dials: BTreeMap::new(),
+            candidates: BTreeMap::new(),
             session: None,
             up: false,
             down_since: None,
@@ -145,12 +145,12 @@ impl<B: Backend> Driver<B> {
         }
     }
 
-    pub(crate) async fn run(mut self, mut phase: watch::Receiver<Phase>) {
+    pub(crate) async fn run(mut self, phase: watch::Receiver<Phase>) {
         // At ERROR level, so that no log filter removes it and every line names the peer.
         let span = tracing::error_span!("peer", peer = %self.peer.address);
         let own = span.clone();
         let driven = caught(|| async {
-            self.drive(&mut phase).await;
+            self.drive().await;
             Ok(())
         });
         if driven.instrument(span).await.is_err() {
@@ -163,7 +163,7 @@ impl<B: Backend> Driver<B> {
         drop(phase);
     }
 
-    async fn drive(&mut self, phase: &mut watch::Receiver<Phase>) {
+    async fn drive(&mut self) {
         let mut tick = interval(TICK);
         tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
         let peer = Arc::clone(&self.peer);
@@ -173,7 +173,7 @@ impl<B: Backend> Driver<B> {
             tokio::select! {
                 // In this order, so that a simulation can be repeated exactly. Timers cannot starve the others.
                 biased;
-                deadline = closing(phase) => break deadline,
+                deadline = peer.node.closing() => break Instant::from_std(deadline),
                 () = sleep_until(wake_at.unwrap_or_else(Instant::now)), if wake_at.is_some() => {
                     self.feed(Input::Timer { pending: self.peer.has_pending() });
                 }
@@ -297,13 +297,5 @@ impl<B: Backend> Driver<B> {
         }
         let losses = losses.into_iter().map(|(_, loss)| loss);
         self.hub.registry.dead_letters.push(&self.peer.address, losses);
-    }
-}
-
-async fn closing(phase: &mut watch::Receiver<Phase>) -> Instant {
-    let closing = phase.wait_for(|phase| matches!(phase, Phase::Closing { .. })).await;
-    match closing.as_deref() {
-        Ok(Phase::Closing { deadline }) => Instant::from_std(*deadline),
-        _ => Instant::now(),
     }
 }

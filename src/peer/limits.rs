@@ -13,7 +13,8 @@ use tokio::time::sleep;
 use crate::config::Config;
 use crate::link::StreamMonitor;
 use crate::node::Node;
-use crate::node::memory::{Class, Lease, Overdrafts, PeerMemory};
+use crate::node::memory::{Class, Lease, PeerMemory};
+use crate::node::overdrafts::Overdrafts;
 use crate::peer::call::exchange::Watchdog;
 use crate::peer::inbound::{Grant, LargeFrames};
 use crate::peer::permits::{Permit, Permits, Pool};
@@ -259,7 +260,7 @@ impl CallLimits {
         let budgets = [Tier::OUTERMOST, Tier::Depth(1), Tier::Reserved].map(|tier| Budgets {
             to_send: large(),
             received: large().within(memory, received(tier)),
-            overdrafts: watch::Sender::default(),
+            overdrafts: Overdrafts::default(),
         });
         Self { permits: Pool::for_calls(calls), count: AtomicU64::new(0), budgets }
     }

@@ -91,6 +91,7 @@ impl<B: Backend> Hub<B> {
     async fn incoming(&self, incoming: B::Incoming, mut slot: Slot) {
         let remote = incoming.remote();
         let candidate = tokio::select! {
+            biased;
             candidate = hello::receive(&self.node, incoming) => candidate,
             () = slot.taken_away() => Err(AssociationError::Refused(TAKEN_AWAY.into())),
         };
@@ -105,6 +106,7 @@ impl<B: Backend> Hub<B> {
         let peer = &candidate.hello.address;
         if candidate.hello.to == Address::any() {
             return tokio::select! {
+                biased;
                 () = discovery::respond(&self.node, &candidate.link, peer.clone()) => {}
                 () = slot.taken_away() => {}
                 () = self.node.shutting_down() => {}
@@ -152,7 +154,7 @@ fn spawn_driver<B: Backend>(hub: &Weak<Hub<B>>, peer: Arc<PeerCore>) {
 async fn run<B: Backend>(hub: Arc<Hub<B>>) {
     if caught(|| accept(&hub)).await.is_err() {
         // Accepting has panicked. Close the node, because one that accepts no connections must not look alive.
-        hub.node.close(std::time::Instant::now());
+        hub.node.close_now();
     }
     // Close the backend last, because the drivers say goodbye over it.
     hub.node.phase.closed().await;
@@ -164,7 +166,7 @@ async fn run<B: Backend>(hub: Arc<Hub<B>>) {
 
 /// Accepts connections until the node closes, or its socket fails.
 async fn accept<B: Backend>(hub: &Arc<Hub<B>>) -> Result<(), AssociationError> {
-    let mut phase = hub.node.phase.subscribe();
+    let _running = hub.node.phase.subscribe();
     let (handshakes, backlog) = (Handshakes::default(), Backlog::new());
     loop {
         let next = async {
@@ -175,7 +177,7 @@ async fn accept<B: Backend>(hub: &Arc<Hub<B>>) -> Result<(), AssociationError> {
         };
         let next = tokio::select! {
             biased;
-            _ = phase.wait_for(|phase| matches!(phase, Phase::Closing { .. })) => return Ok(()),
+            _ = hub.node.closing() => return Ok(()),
             next = next => next,
         };
         match next {

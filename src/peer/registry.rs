@@ -64,8 +64,11 @@ impl Registry {
         })
     }
 
+    /// Sorted by address, because the map's own order is random.
     pub(crate) fn all(&self) -> Vec<Arc<PeerCore>> {
-        self.known.iter().map(|peer| Arc::clone(&peer)).collect()
+        let mut all: Vec<_> = self.known.iter().map(|peer| Arc::clone(&peer)).collect();
+        all.sort_unstable_by(|a, b| a.address.cmp(&b.address));
+        all
     }
 
     /// The peer at `address`, if it is known.

@@ -342,9 +342,14 @@ impl State {
         };
         self.flows.extend(nodes.map(|nodes| (nodes, (from, dialled))));
         let running = &mut self.pipes[route.unwrap_or(PipeId(0)).0];
-        let dropped = self.dropped.contains(&(from, dialled))
-            || nodes.is_some_and(|nodes| self.partitions.contains(&nodes));
-        let passage = if dropped { None } else { running.pass(now, contents.len()) };
+        let passage = if self.dropped.contains(&(from, dialled)) {
+            None
+        } else if nodes.is_some_and(|nodes| self.partitions.contains(&nodes)) {
+            running.discard(now, contents.len());
+            None
+        } else {
+            running.pass(now, contents.len())
+        };
         if let Some(trace) = &mut self.trace {
             let arrives = passage.as_ref().map(|passage| passage.at);
             let ports = (from.port(), dialled.port());

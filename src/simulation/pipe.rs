@@ -252,6 +252,13 @@ impl Running {
         Some(Passage { at, flipped, twice: draws[5] < pipe.duplicate })
     }
 
+    /// Takes a packet as if the pipe were cut.
+    pub(super) fn discard(&mut self, now: Duration, len: usize) {
+        let cut = std::mem::replace(&mut self.pipe.cut, true);
+        self.pass(now, len);
+        self.pipe.cut = cut;
+    }
+
     /// When the last bit has left; `None` if there is no room.
     fn carry(&mut self, now: Duration, size: f64) -> Option<Duration> {
         let pipe = &self.pipe;

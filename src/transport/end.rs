@@ -71,12 +71,13 @@ impl ClusterTransport {
             let limit = deadline.saturating_duration_since(Instant::now()) + LINGER * 3 / 2;
             let (_waiting, over) = std::sync::mpsc::channel::<()>();
             tokio::select! {
+                biased;
                 _ = ending => {}
                 Ok(_) = on_thread("cluster-quic-deadline", move || over.recv_timeout(limit)) => {
                     tracing::warn!("graceful shutdown aborted: handlers are blocking the runtime's threads");
                     peers.iter().for_each(|peer| peer.0.close());
-                    node.close(std::time::Instant::now());
-                    close_loopback(&peers, std::time::Instant::now());
+                    node.close_now();
+                    close_loopback(&peers, Instant::now().into_std());
                 }
             }
         }
@@ -226,8 +227,8 @@ impl Drop for Inner {
                 "the last handle of this node was dropped without `shutdown`: the node stops, and pending messages are lost"
             );
         }
-        self.node.close(std::time::Instant::now());
-        close_loopback(self.loopback().map_or(&[], |own| &own.peers), std::time::Instant::now());
+        self.node.close_now();
+        close_loopback(self.loopback().map_or(&[], |own| &own.peers), Instant::now().into_std());
         let own = std::mem::replace(&mut self.own_runtime, OwnRuntime(None));
         if own.0.is_some() {
             let node = Arc::clone(&self.node);

@@ -48,6 +48,7 @@ pub(super) async fn watch_runtime(node: Arc<Node>) {
     loop {
         let begun = Instant::now();
         tokio::select! {
+            biased;
             _ = node.ended.wait() => return,
             () = sleep(step) => {}
         }

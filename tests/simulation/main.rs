@@ -16,18 +16,22 @@
 //! * `ledger` has the checks: that no tell is lost silently, doubled or out of order.
 //! * `rows` has tests for single faults. Their numbers are those of the table in `docs/reliability.md`.
 //! * `schedule` makes random mixtures of faults, and `runner` runs them.
+//! * `published` and `repeat` test the simulator itself.
 //! * `visitors` are peers that die and never come back.
 //!
 //! A run that hangs ends the whole process after a minute, and prints its seed.
 //!
 //! A *life* of a node is one process: a node that is killed and started again at its address has a second life.
 
+mod example;
 mod flow;
 mod heard;
 mod ledger;
 mod life;
 mod mixed;
+mod published;
 mod raw;
+mod repeat;
 mod rows;
 mod runner;
 mod schedule;
@@ -82,13 +86,7 @@ fn random_schedules_whose_runtime_ends_before_the_nodes() {
 fn a_seed_repeats_itself() {
     let run = |seed| {
         let schedule = Schedule::of(seed);
-        let mut runs = [runner::transcript(&schedule), runner::transcript(&schedule)];
-        // Sort the packets, because a node that ends says goodbye to its peers in an order that the seed does not
-        // fix.
-        for run in &mut runs {
-            run.packets.sort_by_key(|packet| (packet.at, packet.ports));
-        }
-        let [one, two] = runs;
+        let [one, two] = [runner::transcript(&schedule), runner::transcript(&schedule)];
         for (n, (one, two)) in one.packets.iter().zip(&two.packets).enumerate() {
             assert_eq!(one, two, "seed {seed}, packet {n}");
         }

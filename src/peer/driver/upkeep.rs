@@ -294,6 +294,7 @@ async fn settled(peer: &PeerCore) {
     let mut tick = interval(TICK);
     loop {
         tokio::select! {
+            biased;
             () = peer.inbound.settled() => return,
             () = peer.inbound.over() => return,
             _ = tick.tick() => peer.inbound.delivered.notify_one(),

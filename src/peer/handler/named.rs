@@ -1,7 +1,7 @@
 //! Handlers that users set and remove at any time: by name, or one for the node.
 
-use std::collections::HashMap;
-use std::collections::hash_map::Entry;
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::Arc;
 
 use crate::error::{HandlerExists, HandlerId};
@@ -34,7 +34,7 @@ impl<H> Slot<H> {
     }
 }
 
-pub(crate) struct Named<H>(RwLock<HashMap<Box<str>, Arc<H>>>);
+pub(crate) struct Named<H>(RwLock<BTreeMap<Box<str>, Arc<H>>>);
 
 impl<H> Default for Named<H> {
     fn default() -> Self {

@@ -14,7 +14,7 @@ use super::{Shared, spans};
 use crate::config::memory_plan::SMALL_MESSAGE;
 use crate::context::CallContext;
 use crate::link::{BidiError, Link, SendHalf, Traffic};
-use crate::node::memory::{Class, Overdrafts, PeerMemory};
+use crate::node::memory::{Class, PeerMemory};
 use crate::peer::handler::{Failure, RequestKind, Side, Stopped, refused};
 use crate::peer::limits::Budgets;
 use crate::peer::permits::Permit;
@@ -175,12 +175,11 @@ struct Throttle<'a> {
 impl Throttle<'_> {
     /// Runs a handler, but not while a response of the same name waits for capacity.
     async fn run<F: Future>(&self, handling: F) -> F::Output {
-        let overdrawn = |names: &Vec<Box<str>>| names.iter().any(|other| **other == *self.name);
         let lists = [Some(&self.budgets.overdrafts), self.memory.map(|m| m.overdrafts(self.tier))];
         let mut handling = pin!(handling);
         loop {
             let step = poll_fn(|cx| {
-                match lists.into_iter().flatten().find(|list| overdrawn(&list.borrow())) {
+                match lists.into_iter().flatten().find(|list| list.contains(self.name)) {
                     // The pause would also stop a nested call, for which the overdraft may be waiting.
                     Some(list) if !nesting::has_reentered() => Poll::Ready(Err(list)),
                     _ => handling.as_mut().poll(cx).map(Ok),
@@ -190,7 +189,7 @@ impl Throttle<'_> {
                 Ok(response) => return response,
                 Err(list) => list,
             };
-            let _ = Box::pin(list.subscribe().wait_for(|names| !overdrawn(names))).await;
+            Box::pin(list.cleared(self.name)).await;
         }
     }
 
@@ -214,37 +213,13 @@ impl Throttle<'_> {
         permit: &Permit,
     ) -> Bytes {
         let len = message.as_ref().len();
-        let _overdraft =
-            (pause && len > CHUNK).then(|| Overdraft::new(&self.budgets.overdrafts, self.name));
+        let _overdraft = (pause && len > CHUNK).then(|| self.budgets.overdrafts.add(self.name));
         let mut held = self.budgets.hold(message, permit).await;
         if let Some(memory) = self.memory.filter(|_| len > SMALL_MESSAGE) {
-            let _overdraft = Overdraft::new(memory.overdrafts(self.tier), self.name);
+            let _overdraft = memory.overdrafts(self.tier).add(self.name);
             held.lease =
                 Some(Box::pin(memory.lease(Class::ResponseToSend(self.tier), len)).await.into());
         }
         held.into()
-    }
-}
-
-/// An entry in [`Overdrafts`].
-struct Overdraft<'a> {
-    list: &'a Overdrafts,
-    name: &'a str,
-}
-
-impl<'a> Overdraft<'a> {
-    fn new(list: &'a Overdrafts, name: &'a str) -> Self {
-        list.send_modify(|names| names.push(name.into()));
-        Self { list, name }
-    }
-}
-
-impl Drop for Overdraft<'_> {
-    fn drop(&mut self) {
-        self.list.send_modify(|names| {
-            if let Some(n) = names.iter().position(|name| **name == *self.name) {
-                names.swap_remove(n);
-            }
-        });
     }
 }

@@ -120,6 +120,7 @@ pub(super) async fn accept_streams<L: Link>(
             permitted = true;
         }
         tokio::select! {
+            biased;
             reader = shared.link.accept_lane() => {
                 lanes += 1_usize;
                 let (reader, open) = (reader?, Arc::clone(&open));

@@ -114,8 +114,9 @@ pub(super) async fn write_control<L: Link>(
         };
         if !inbound.ack_is_urgent() {
             tokio::select! {
-                () = sleep(shared.peer.node.config.ack_delay) => {}
+                biased;
                 () = inbound.ack_now.notified() => {}
+                () = sleep(shared.peer.node.config.ack_delay) => {}
             }
         }
         let mut news = acknowledge(inbound, &mut said, sign)?;

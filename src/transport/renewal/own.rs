@@ -9,14 +9,14 @@ use tracing::warn;
 use crate::event::{CertificateOf, Event};
 use crate::identity::Warnings;
 use crate::identity::iso_utc;
-use crate::node::{Node, Phase};
+use crate::node::Node;
 
 /// How often the date is checked. A timer until that date would not do, because the system's clock may be set.
 const EVERY: Duration = Duration::from_secs(1);
 
 /// Runs until the node closes.
 pub(crate) async fn warn_of_own(node: Arc<Node>) {
-    let mut phase = node.phase.subscribe();
+    let _running = node.phase.subscribe();
     let watch = async {
         let mut warnings = Warnings::default();
         let mut tick = interval(EVERY);
@@ -35,7 +35,8 @@ pub(crate) async fn warn_of_own(node: Arc<Node>) {
         }
     };
     tokio::select! {
+        biased;
+        _ = node.closing() => {}
         () = watch => {}
-        _ = phase.wait_for(|phase| matches!(phase, Phase::Closing { .. })) => {}
     }
 }

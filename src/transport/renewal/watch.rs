@@ -15,7 +15,7 @@ use super::watcher::{Step, Watcher};
 use crate::error::BindError;
 use crate::event::Event;
 use crate::identity::IdentityError;
-use crate::node::{Node, Phase};
+use crate::node::Node;
 use crate::sync::Mutex;
 use crate::tasks::on_thread;
 
@@ -41,10 +41,11 @@ impl IdentityWatch {
         let last_error = Arc::<LastError>::default();
         let (watched, error) = (Arc::clone(node), Arc::clone(&last_error));
         let task = node.runtime.spawn(async move {
-            let mut phase = watched.phase.subscribe();
+            let _running = watched.phase.subscribe();
             tokio::select! {
+                biased;
                 () = watch(&watched, files, period.max(MIN_PERIOD), &error) => {}
-                _ = phase.wait_for(|phase| matches!(phase, Phase::Closing { .. })) => {}
+                _ = watched.closing() => {}
             }
         });
         Self { task: Some(task), last_error }

@@ -41,7 +41,7 @@ pub(super) struct Client {
 #[derive(Default)]
 struct Table {
     last_id: u64,
-    open: HashMap<u64, Entry>,
+    open: BTreeMap<u64, Entry>,
     /// The requests that wait for the byte stream. In the queue, cancelled ones would pile up while the peer is away.
     unsent: BTreeMap<u64, Bytes>,
     /// Whether the byte stream has been opened, so that requests may have been sent.
@@ -202,8 +202,14 @@ impl Ending {
     async fn drain(&self) {
         let finite = {
             let mut table = self.0.lock();
-            let others = table.open.extract_if(|_, entry| entry.finite.is_none());
-            others.filter_map(|(_, entry)| entry.open).for_each(OpenSubscription::interrupt);
+            let (finite, others): (_, BTreeMap<_, _>) = std::mem::take(&mut table.open)
+                .into_iter()
+                .partition(|(_, entry)| entry.finite.is_some());
+            table.open = finite;
+            others
+                .into_values()
+                .filter_map(|entry| entry.open)
+                .for_each(OpenSubscription::interrupt);
             table.finite.clone()
         };
         finite.closed().await;
@@ -268,6 +274,7 @@ async fn run(
     let mut shutting_down = std::pin::pin!(shutting_down);
     let (services, (reader, writer)) = loop {
         let opened = tokio::select! {
+            biased;
             opened = peer.open_with(STREAM, CallContext::new(), after(DEFAULT_TIMEOUT)) => opened,
             () = &mut shutting_down => Err(StreamError::ShuttingDown),
         };
@@ -309,9 +316,10 @@ async fn run(
         let mut drained = std::pin::pin!(drained);
         loop {
             let frame = tokio::select! {
-                frame = queue.recv() => frame,
+                biased;
                 _ = reading_ended.recv() => None,
                 () = &mut drained => None,
+                frame = queue.recv() => frame,
             };
             let Some(frame) = frame else { break };
             let frame = match frame.kind {

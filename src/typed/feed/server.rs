@@ -1,6 +1,6 @@
 //! Serves the subscriptions of one peer.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 use std::future::pending;
 use std::io;
 use std::pin::Pin;
@@ -93,7 +93,7 @@ async fn dispatch(
     accepted: mpsc::Sender<u64>,
     (arrays, services): (Arrays, bool),
 ) -> io::Result<()> {
-    let (mut tasks, mut open) = (JoinSet::new(), HashMap::new());
+    let (mut tasks, mut open) = (JoinSet::new(), BTreeMap::new());
     let finite = Arc::new(());
     let mut run = Run::default();
     loop {
