@@ -7,7 +7,7 @@ pub use super::bbr::{Bbr, PACKET as BBR_PACKET};
 pub use super::network::{Network, Traced};
 pub use super::pipe::{Counts, Jitter, Passage, Pipe, PipeId, Random, Running, Stalls, Trace};
 pub use super::socket::{SendFault, Socket};
-use crate::config::ConfigBuilder;
+use crate::config::{Config, ConfigBuilder};
 use crate::identity::Identity;
 use crate::transport::ClusterTransport;
 
@@ -51,8 +51,17 @@ impl Simulation {
         config: ConfigBuilder,
         identity: &Identity,
     ) -> ClusterTransport {
-        let config = config.build().expect("valid settings");
-        self.bind_socket(config, socket_of(number), identity).expect("a node")
+        self.bind_to(socket_of(number), config.build().expect("valid settings"), identity)
+    }
+
+    /// The same at any address.
+    pub fn bind_to(
+        &self,
+        socket: SocketAddr,
+        config: Config,
+        identity: &Identity,
+    ) -> ClusterTransport {
+        self.bind_socket(config, socket, identity).expect("a node")
     }
 
     /// Gives two nodes a pipe of their own in each direction. Returns the one from `a` to `b`, and the one back.

@@ -8,13 +8,13 @@ use cluster_quic::{MAX_FRAME, Peer};
 use kit::until;
 use tokio::time::Instant;
 
+use crate::cluster::{Nowhere, ProbedCluster, Timed, fill, keep_full, narrow, targets, tell};
 use crate::delays::{Delays, Probes, SMALL};
-use crate::world::{Nowhere, Timed, World, fill, keep_full, narrow, targets, tell};
 
 /// Measures gossip over a narrow link after `queue` has queued tells. Returns the delays, and how many bytes of
 /// tells were still waiting at the end.
 async fn beside(queue: impl FnOnce(&Peer)) -> (Delays, u64) {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let a = world.node(|c| c, Arc::new(Nowhere));
     let mut b = world.node(|c| c, Arc::new(Nowhere));
     world.join(&a, &b, &narrow());
@@ -48,7 +48,7 @@ async fn gossip_takes_as_long_beside_any_number_of_tells() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_s_budget_is_no_matter_of_gossip_s() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let a = world.node(|c| c.node_budget(17 << 20), Arc::new(Nowhere));
     let mut b = world.node(|c| c, Arc::new(Nowhere));
     let mut c = world.node(|c| c, Arc::new(Nowhere));
@@ -69,7 +69,7 @@ async fn a_node_s_budget_is_no_matter_of_gossip_s() {
 /// quinn's send buffer is slow with many small segments, and holds a lock that gossip needs too.
 #[tokio::test(start_paused = true)]
 async fn a_writer_whose_lane_is_full_of_small_segments_waits_for_more() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let a = world.node(|c| c.tell_lanes(1), Arc::new(Nowhere));
     let b = world.node(|c| c, Arc::new(Nowhere));
     world.join(&a, &b, &narrow());
@@ -93,7 +93,7 @@ async fn a_writer_whose_lane_is_full_of_small_segments_waits_for_more() {
 /// The link has 40 Mbit/s, so a tell of 16 MiB takes 3.4 s.
 #[tokio::test(start_paused = true)]
 async fn tells_of_16_mib_delay_their_own_lane_alone() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let a = world.node(|c| c, Arc::new(Nowhere));
     let (sink, mut small) = Timed::new();
     let mut b = world.node(|c| c, sink);

@@ -7,14 +7,14 @@ use std::time::Duration;
 use cluster_quic::simulation::unstable::Pipe;
 use tokio::time::sleep;
 
+use crate::cluster::{Nowhere, ProbedCluster, keep_full, narrow, targets};
 use crate::delays::{Delays, Probes, SMALL};
-use crate::world::{Nowhere, World, keep_full, narrow, targets};
 
 /// The link has 2 MB/s, and a buffer for two seconds.
 #[tokio::test(start_paused = true)]
 async fn tells_in_both_directions_delay_gossip_in_neither() {
     const RATE: f64 = 2e6;
-    let world = World::new();
+    let world = ProbedCluster::new();
     let mut a = world.node(|c| c, Arc::new(Nowhere));
     let mut b = world.node(|c| c, Arc::new(Nowhere));
     let pipes = world.join(&a, &b, &Pipe { rate: Some(RATE), queue: 4_000_000, ..narrow() });

@@ -7,7 +7,7 @@ use cluster_quic::{Peer, RemoteTellRef};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, interval, sleep_until};
 
-use crate::world::{Node, Probe, tell};
+use crate::cluster::{Node, Probe, tell};
 
 /// The size of the messages, the time between them, and their number.
 #[derive(Debug, Clone, Copy)]

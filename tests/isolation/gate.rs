@@ -7,7 +7,7 @@ use cluster_quic::{Address, RemoteMessageSink, RemoteTellRef, TellSink};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use crate::world::NEVER;
+use crate::cluster::NEVER;
 
 /// After this time the gate opens by itself. Otherwise a test would hang if the blocked sink held it up too.
 const LIMIT: Duration = Duration::from_secs(60);

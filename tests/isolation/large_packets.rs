@@ -11,7 +11,7 @@ use cluster_quic::{AssociationError, ConfigBuilder, LinkStats, Peer};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::world::{Node, Nowhere, Probe, World, keep_full, targets};
+use crate::cluster::{Node, Nowhere, Probe, ProbedCluster, keep_full, targets};
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -24,7 +24,7 @@ const FAST: f64 = 6e6;
 
 /// One node floods the other.
 struct Flood {
-    world: World,
+    world: ProbedCluster,
     nodes: [Node; 2],
     peer: Peer,
     pipes: [PipeId; 2],
@@ -33,7 +33,7 @@ struct Flood {
 
 impl Flood {
     async fn new(pipe: &Pipe, adapt: [fn(ConfigBuilder) -> ConfigBuilder; 2]) -> Self {
-        let world = World::new();
+        let world = ProbedCluster::new();
         world.simulation.network().enable_offload();
         let node = |adapt: fn(_) -> _| {
             world.node(|config| adapt(large_packets_from(config, FAST)), Arc::new(Nowhere))

@@ -40,6 +40,7 @@
 
 mod backlog;
 mod both;
+mod cluster;
 mod delays;
 mod gate;
 mod large_packets;
@@ -57,4 +58,3 @@ mod streams;
 mod total_memory;
 mod tuning;
 mod window;
-mod world;

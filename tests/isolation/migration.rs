@@ -14,13 +14,13 @@ use kit::until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::world::{Node, Nowhere, World, keep_full, narrow, targets};
+use crate::cluster::{Node, Nowhere, ProbedCluster, keep_full, narrow, targets};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Node 0 has dialled node 1.
 struct Pair {
-    world: World,
+    world: ProbedCluster,
     nodes: [Node; 2],
     /// Each node's handle for the other, and its pipe there.
     peers: [Peer; 2],
@@ -29,7 +29,7 @@ struct Pair {
 
 impl Pair {
     async fn new(pipe: &Pipe) -> Self {
-        let world = World::new();
+        let world = ProbedCluster::new();
         let nodes = [(); 2].map(|()| {
             let node = world.node(|config| config, Arc::new(Nowhere));
             node.transport.on_call("echo", |_, n: u8| async move { n }).unwrap();
@@ -287,7 +287,7 @@ async fn a_connection_migrates_while_the_acceptor_has_data() {
 #[tokio::test(start_paused = true)]
 async fn a_restart_is_found_without_file_descriptors() {
     for dials in [true, false] {
-        let world = World::new();
+        let world = ProbedCluster::new();
         let socket = world.simulation.network().socket(([127, 0, 0, 1], 999).into());
         let identity = || world.ca.identity(&["127.0.0.1"]).unwrap();
         let config = || Config::builder("isolation");

@@ -6,12 +6,12 @@ use std::time::Duration;
 use cluster_quic::simulation::unstable::Pipe;
 use tokio::time::{Instant, sleep};
 
-use crate::world::{Nowhere, World, tell};
+use crate::cluster::{Nowhere, ProbedCluster, tell};
 
 /// No acknowledgement arrives while the tell leaves, so only the pacer's timer wakes the connection.
 #[tokio::test(start_paused = true)]
 async fn a_tell_after_a_pause_leaves_at_the_rate_from_before_the_pause() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let [a, b] = [(); 2].map(|()| world.node(|c| c, Arc::new(Nowhere)));
     world.join(&a, &b, &Pipe { delay: Duration::from_millis(100), ..Pipe::default() });
     let peer = a.connect(&b).await;

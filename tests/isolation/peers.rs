@@ -8,13 +8,13 @@ use cluster_quic::simulation::unstable::Pipe;
 use kit::until;
 use tokio::time::{Instant, timeout};
 
+use crate::cluster::{NEVER, Nowhere, Probe, ProbedCluster, fill, targets, tell};
 use crate::gate::Gate;
-use crate::world::{NEVER, Nowhere, Probe, World, fill, targets, tell};
 
 /// Node `a` floods `b`, whose sink blocks for the tells from `a`. Node `c` exchanges messages with both.
 #[tokio::test]
 async fn a_peer_that_takes_nothing_delays_no_other() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let mut a = world.node(|c| c.lane_budget(1 << 20), Arc::new(Nowhere));
     let (sink, mut hold) = Gate::closed(Some(a.address().clone()));
     let mut b = world.node(|c| c.stream_window(64 * 1024), sink);
@@ -56,7 +56,7 @@ async fn a_peer_that_takes_nothing_delays_no_other() {
 /// once.
 #[tokio::test(start_paused = true)]
 async fn handshakes_that_stand_still_delay_nobody_s() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let mut a = world.node(|c| c, Arc::new(Nowhere));
     let silent: Vec<_> = (0..10).map(|_| world.node(|c| c, Arc::new(Nowhere))).collect();
     let mut arrived = Vec::new();

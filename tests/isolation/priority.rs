@@ -9,14 +9,16 @@ use futures_util::{StreamExt, stream};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
+use crate::cluster::{
+    NEVER, Node, Nowhere, Probe, ProbedCluster, keep_full, narrow, targets, tell,
+};
 use crate::delays::{Delays, Probes, SMALL};
-use crate::world::{NEVER, Node, Nowhere, Probe, World, keep_full, narrow, targets, tell};
 
 /// Each gossip message has ten packets. If it took turns with the tells of 16 lanes, each packet would wait for 16
 /// others, which takes 20 ms.
 #[tokio::test(start_paused = true)]
 async fn gossip_goes_before_the_tells_of_all_lanes() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let a = world.node(|c| c.tell_lanes(16), Arc::new(Nowhere));
     let mut b = world.node(|c| c.tell_lanes(16), Arc::new(Nowhere));
     world.join(&a, &b, &narrow());
@@ -30,7 +32,7 @@ async fn gossip_goes_before_the_tells_of_all_lanes() {
 /// whatever its priority is.
 #[tokio::test(start_paused = true)]
 async fn gossip_goes_before_the_rest_of_a_tell() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let a = world.node(|c| c, Arc::new(Nowhere));
     let mut b = world.node(|c| c, Arc::new(Nowhere));
     world.join(&a, &b, &narrow());
@@ -43,7 +45,7 @@ async fn gossip_goes_before_the_rest_of_a_tell() {
 /// of 16 lanes 190 ms. It takes 36 to 72 ms with the rule, and 230 to 260 ms without.
 #[tokio::test(start_paused = true)]
 async fn the_first_gossip_goes_before_what_was_written_earlier() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let a = world.node(|c| c.tell_lanes(16), Arc::new(Nowhere));
     let mut b = world.node(|c| c.tell_lanes(16), Arc::new(Nowhere));
     world.join(&a, &b, &Pipe { rate: Some(125_000.0), ..narrow() });
@@ -59,7 +61,7 @@ async fn the_first_gossip_goes_before_what_was_written_earlier() {
 /// The question has two packets. If they took turns with the tells of 16 lanes, they would wait for 32 others.
 #[tokio::test(start_paused = true)]
 async fn calls_go_before_the_tells_of_all_lanes() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let a = world.node(|c| c.tell_lanes(16), Arc::new(Nowhere));
     let b = world.node(|c| c.tell_lanes(16), Arc::new(Nowhere));
     world.join(&a, &b, &narrow());
@@ -81,7 +83,7 @@ async fn calls_go_before_the_tells_of_all_lanes() {
 
 /// Two nodes at the ends of a narrow link, which calls from the first one fill until the last value is dropped.
 async fn full_of_calls() -> (Node, Node, Peer, JoinSet<()>) {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let a = world.node(|c| c, Arc::new(Nowhere));
     let b = world.node(|c| c, Arc::new(Nowhere));
     world.join(&a, &b, &narrow());
@@ -120,7 +122,7 @@ async fn calls_that_fill_the_link_do_not_end_the_connection_of_a_waiting_tell() 
 /// Acknowledgements to a peer are sent before gossip to it.
 #[tokio::test(start_paused = true)]
 async fn acknowledgements_go_before_gossip() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let a = world.node(|c| c, Arc::new(Nowhere));
     let b = world.node(|c| c.gossip_budget(8 << 20), Arc::new(Nowhere));
     world.join(&a, &b, &narrow());
@@ -143,7 +145,7 @@ async fn acknowledgements_go_before_gossip() {
 #[tokio::test(start_paused = true)]
 async fn a_new_subscription_overtakes_the_items_of_others() {
     const BLOBS: Feed<usize, String> = Feed::new("blobs");
-    let world = World::new();
+    let world = ProbedCluster::new();
     let [a, b] = [(); 2].map(|()| world.node(|c| c, Arc::new(Nowhere)));
     world.join(&a, &b, &narrow());
     BLOBS.serve(&b.transport, |_, len| async move { Ok(stream::repeat("x".repeat(len))) }).unwrap();

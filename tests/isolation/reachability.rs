@@ -9,11 +9,11 @@ use cluster_quic::{AssociationError, CallError, Event, Events, Peer};
 use kit::until;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::world::{Node, Nowhere, World, keep_full, narrow, targets, tell};
+use crate::cluster::{Node, Nowhere, ProbedCluster, keep_full, narrow, targets, tell};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn pair(world: &World) -> [Node; 2] {
+fn pair(world: &ProbedCluster) -> [Node; 2] {
     [(); 2].map(|()| {
         let node = world.node(|config| config, Arc::new(Nowhere));
         node.transport.on_call("echo", |_, n: u8| async move { n }).unwrap();
@@ -43,7 +43,7 @@ async fn a_silent_peer_is_reported_within_a_second_and_nothing_is_closed_or_lost
     for (ways, busy, phase) in
         [(0..2, true, 0), (0..1, true, 70), (1..2, false, 140), (0..2, false, 240)]
     {
-        let world = World::new();
+        let world = ProbedCluster::new();
         let [a, b] = pair(&world);
         let pipes = world.join(&a, &b, &Pipe { delay: SECOND / 1000, ..narrow() });
         let peer = a.connect(&b).await;
@@ -79,7 +79,7 @@ async fn a_silent_peer_is_reported_within_a_second_and_nothing_is_closed_or_lost
 #[tokio::test(start_paused = true)]
 async fn an_earlier_stall_does_not_delay_the_alarm() {
     for stall in [400, 3000, 8000].map(Duration::from_millis) {
-        let world = World::new();
+        let world = ProbedCluster::new();
         let [a, b] = pair(&world);
         let [there, _] = world.join(&a, &b, &Pipe::default());
         let network = world.simulation.network();
@@ -115,7 +115,7 @@ async fn saturation_raises_no_alarm() {
         Pipe { delay: ms(300), loss: 0.01, ..slow.clone() },
         Pipe { jitter: Jitter::Steps(ms(55), ms(100)), ..slow.clone() },
     ] {
-        let world = World::new();
+        let world = ProbedCluster::new();
         let [a, b] = pair(&world);
         world.join(&a, &b, &pipe);
         let peers = [a.connect(&b).await, b.connect(&a).await];
@@ -135,7 +135,7 @@ async fn saturation_raises_no_alarm() {
 
 #[tokio::test(start_paused = true)]
 async fn a_call_fails_fast_only_if_it_chooses_and_says_whether_it_was_sent() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let [a, b] = pair(&world);
     let [there, _] = world.join(&a, &b, &Pipe::default());
     let peer = a.connect(&b).await;
@@ -155,7 +155,7 @@ async fn a_call_fails_fast_only_if_it_chooses_and_says_whether_it_was_sent() {
 #[tokio::test(start_paused = true)]
 async fn a_goodbye_and_a_quarantine_are_named_until_the_peer_is_back() {
     for reason in [AssociationError::Goodbye, AssociationError::Quarantined] {
-        let world = World::new();
+        let world = ProbedCluster::new();
         let [a, b] = pair(&world);
         let peer = a.connect(&b).await;
         if reason == AssociationError::Quarantined {
@@ -182,7 +182,7 @@ async fn a_goodbye_and_a_quarantine_are_named_until_the_peer_is_back() {
 
 #[tokio::test(start_paused = true)]
 async fn a_response_that_comes_with_a_goodbye_is_not_discarded() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let [a, b] = pair(&world);
     b.transport.on_call("slow", |_, (): ()| sleep(SECOND / 10)).unwrap();
     let peer = a.connect(&b).await;
@@ -198,7 +198,7 @@ async fn a_response_that_comes_with_a_goodbye_is_not_discarded() {
 
 #[tokio::test(start_paused = true)]
 async fn who_has_found_a_peer_unreachable_notices_its_return() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let [a, b] = pair(&world);
     let peer = a.connect(&b).await;
     b.transport.shutdown(SECOND).await;
@@ -216,7 +216,7 @@ async fn idle_streams_fail_fast() {
     const FEED: Feed<(), ()> = Feed::new("feed");
     const UPLOAD: Upload<(), (), ()> = Upload::new("upload");
     const DUPLEX: Duplex<(), (), ()> = Duplex::new("duplex");
-    let world = World::new();
+    let world = ProbedCluster::new();
     let [a, b] = pair(&world);
     let [there, _] = world.join(&a, &b, &Pipe::default());
     let (node, to) = (&a.transport, b.address());

@@ -10,8 +10,8 @@ use kit::until;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, advance, pause, resume, sleep, sleep_until, timeout};
 
+use crate::cluster::{Node, Nowhere, Probe, ProbedCluster, fill, targets, tell};
 use crate::gate::Gate;
-use crate::world::{Node, Nowhere, Probe, World, fill, targets, tell};
 
 const WINDOW: u64 = 64 * 1024;
 
@@ -25,7 +25,7 @@ async fn stalled(peer: &Peer, lane: usize) {
     until("a stalled lane", || in_flight() >= WINDOW).await;
 }
 
-fn pair(world: &World, sink: TellSink) -> (Node, Node) {
+fn pair(world: &ProbedCluster, sink: TellSink) -> (Node, Node) {
     let a = world.node(|c| c.tell_lanes(16).lane_budget(1 << 20), Arc::new(Nowhere));
     let b = world.node(|c| c.tell_lanes(16).stream_window(WINDOW), sink);
     (a, b)
@@ -34,7 +34,7 @@ fn pair(world: &World, sink: TellSink) -> (Node, Node) {
 /// The runtime has a single thread. A sink that ran on it would block everything.
 #[tokio::test]
 async fn sinks_that_block_in_every_lane_delay_no_gossip() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let (sink, mut hold) = Gate::closed(None);
     let (a, mut b) = pair(&world, sink);
     let peer = a.connect(&b).await;
@@ -55,7 +55,7 @@ async fn sinks_that_block_in_every_lane_delay_no_gossip() {
 /// One lane is completely full. Gossip and the other lanes must continue.
 #[tokio::test]
 async fn a_lane_that_stands_still_delays_no_other() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let (sink, mut hold) = Gate::closed(None);
     let (a, mut b) = pair(&world, sink);
     let peer = a.connect(&b).await;
@@ -84,7 +84,7 @@ fn gossip_needs_no_blocking_thread() {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
     let runtime = runtime.enable_all().max_blocking_threads(1).build().unwrap();
     runtime.block_on(async {
-        let world = World::new();
+        let world = ProbedCluster::new();
         let (sink, mut hold) = Gate::closed(None);
         let (a, mut b) = pair(&world, sink);
         let peer = a.connect(&b).await;
@@ -117,7 +117,7 @@ fn keep_time_going() -> JoinSet<()> {
 #[tokio::test(start_paused = true)]
 async fn sinks_that_block_for_longer_than_a_silence_cost_nothing() {
     const BUDGET: u64 = 256 * 1024;
-    let world = World::new();
+    let world = ProbedCluster::new();
     let (sink, mut hold) = Gate::closed(None);
     let a = world.node(|c| c.tell_lanes(4).lane_budget(BUDGET as usize), Arc::new(Nowhere));
     let mut b = world.node(|c| c.tell_lanes(4).stream_window(WINDOW), sink);
@@ -174,7 +174,7 @@ async fn sinks_that_block_for_longer_than_a_silence_cost_nothing() {
 /// A handler that waits for a minute delays only its own lane, although all lanes and gossip share one thread.
 #[tokio::test(start_paused = true)]
 async fn a_handler_that_waits_delays_its_own_lane_alone() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let a = world.node(|c| c.tell_lanes(4), Arc::new(Nowhere));
     let mut b = world.silent(|c| c);
     let handled = Arc::new(AtomicUsize::new(0));

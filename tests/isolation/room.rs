@@ -9,8 +9,8 @@ use kit::until;
 use tokio::runtime::Builder;
 use tokio::time::{Instant, timeout};
 
+use crate::cluster::{NEVER, Nowhere, ProbedCluster, fill, narrow, targets, tell};
 use crate::gate::Gate;
-use crate::world::{NEVER, Nowhere, World, fill, narrow, targets, tell};
 
 /// The smallest budget that a peer or a node can have.
 const BUDGET: usize = (16 << 20) + (64 << 10);
@@ -34,7 +34,7 @@ fn watched<F: Future<Output = ()>>(test: impl FnOnce() -> F + Send + 'static) {
 #[test]
 fn a_call_that_waits_for_the_node_s_budget_can_time_out() {
     watched(|| async {
-        let world = World::new();
+        let world = ProbedCluster::new();
         let a = world.node(|c| c.node_budget(BUDGET), Arc::new(Nowhere));
         let gone = [(); 2].map(|()| world.node(|c| c, Arc::new(Nowhere)));
         let [first, second] = gone.each_ref().map(|node| {
@@ -54,7 +54,7 @@ fn a_call_that_waits_for_the_node_s_budget_can_time_out() {
 /// Seven lanes always have more to send than their peer's budget allows, and the sink blocks for them.
 #[tokio::test]
 async fn a_small_tell_on_an_idle_lane_is_always_taken() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let (sink, mut hold) = Gate::closed(None);
     let a = world.node(|c| c.peer_budget(BUDGET), Arc::new(Nowhere));
     let b = world.node(|c| c, sink);
@@ -78,7 +78,7 @@ async fn a_small_tell_on_an_idle_lane_is_always_taken() {
 #[test]
 fn tells_to_a_healthy_peer_go_on_while_others_are_gone() {
     watched(|| async {
-        let world = World::new();
+        let world = ProbedCluster::new();
         let a = world.node(|c| c.node_budget(BUDGET), Arc::new(Nowhere));
         let nodes = [(); 3].map(|()| world.node(|c| c, Arc::new(Nowhere)));
         let healthy = a.connect(&nodes[0]).await;

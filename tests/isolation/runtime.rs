@@ -6,14 +6,14 @@ use cluster_quic::{Address, ConfigBuilder, RemoteMessageSink, RemoteTellRef, Run
 use tokio::runtime::Builder;
 use tokio::time::timeout;
 
-use crate::world::{NEVER, Nowhere, Probe, World, targets, tell};
+use crate::cluster::{NEVER, Nowhere, Probe, ProbedCluster, targets, tell};
 
 /// Each node has a thread of its own. The only thread of the application's runtime is blocked.
 #[test]
 fn a_transport_with_threads_of_its_own_needs_none_of_the_application_s() {
     let application = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
     let own = |c: ConfigBuilder| c.runtime(Runtime::Dedicated { threads: 1 });
-    let world = World::new();
+    let world = ProbedCluster::new();
     let (_a, mut b, peer) = application.block_on(async {
         let a = world.node(own, Arc::new(Nowhere));
         let b = world.node(own, Arc::new(Nowhere));
@@ -40,7 +40,7 @@ fn a_transport_with_threads_of_its_own_needs_none_of_the_application_s() {
 /// The application can send from a runtime without timers.
 #[test]
 fn a_sender_needs_no_timers() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let own = |c: ConfigBuilder| c.runtime(Runtime::Dedicated { threads: 1 });
     let with_timers = Builder::new_current_thread().enable_all().build().unwrap();
     let (a, _b, peer) = with_timers.block_on(async {
@@ -64,7 +64,7 @@ fn a_sender_needs_no_timers() {
 #[test]
 fn a_shutdown_ends_although_a_handler_blocks_the_node_s_only_thread() {
     for runtime in [Runtime::Dedicated { threads: 1 }, Runtime::Current] {
-        let world = World::new();
+        let world = ProbedCluster::new();
         let own = |c: ConfigBuilder| c.runtime(runtime);
         let application =
             Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();

@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::world::{NEVER, tell};
+use crate::cluster::{NEVER, tell};
 
 /// The messages of a trickle. They overfill the default window, but not also the gossip budget.
 const MESSAGES: usize = 3_500;

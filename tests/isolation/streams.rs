@@ -11,12 +11,12 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::cluster::{NEVER, Node, Nowhere, ProbedCluster, keep_full, narrow, targets, tell};
 use crate::delays::{Delays, SMALL};
-use crate::world::{NEVER, Node, Nowhere, World, keep_full, narrow, targets, tell};
 
 /// Two nodes at the ends of a narrow link. The second one answers calls and reads streams.
 async fn pair() -> (Node, Node, Peer) {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let a = world.node(|c| c, Arc::new(Nowhere));
     let b = world.node(|c| c, Arc::new(Nowhere));
     world.join(&a, &b, &narrow());
@@ -105,7 +105,7 @@ async fn calls_go_before_streams_and_tells_get_their_turn() {
 #[tokio::test(start_paused = true)]
 async fn a_task_waits_behind_few_of_many_calls_that_arrive_together() {
     static HANDLED: AtomicUsize = AtomicUsize::new(0);
-    let world = World::new();
+    let world = ProbedCluster::new();
     let [a, b] = [(); 2].map(|()| world.node(|c| c, Arc::new(Nowhere)));
     // Answers how many other handlers run before a task that has just become ready.
     let ahead = |_: Peer, (): ()| async {
@@ -123,7 +123,7 @@ async fn a_task_waits_behind_few_of_many_calls_that_arrive_together() {
 /// If questions were tells, their answers would wait behind the tells whose handlers wait for them.
 #[tokio::test(start_paused = true)]
 async fn the_handlers_of_a_thousand_tells_ask_the_sender_and_hear_within_a_second() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let a = world.node(|c| c, Arc::new(Nowhere));
     let b = world.silent(|c| c);
     world.join(&a, &b, &Pipe { delay: Duration::from_millis(1), ..Pipe::default() });
@@ -149,7 +149,7 @@ async fn the_handlers_of_a_thousand_tells_ask_the_sender_and_hear_within_a_secon
 #[tokio::test(start_paused = true)]
 async fn a_stream_uses_its_whole_window() {
     const BYTES: usize = 20_000_000;
-    let world = World::new();
+    let world = ProbedCluster::new();
     let a = world.node(|c| c, Arc::new(Nowhere));
     let b = world.node(|c| c, Arc::new(Nowhere));
     world.join(&a, &b, &Pipe { delay: Duration::from_millis(10), ..Pipe::default() });
@@ -171,7 +171,7 @@ async fn a_stream_uses_its_whole_window() {
 /// The peer ends the connection, which was idle, while a question is on its way.
 #[tokio::test(start_paused = true)]
 async fn a_call_survives_the_end_of_an_idle_connection() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let a = world.node(|c| c.idle_release(None), Arc::new(Nowhere));
     let b = world.node(|c| c.idle_release(Some(Duration::from_secs(1))), Arc::new(Nowhere));
     world.join(&a, &b, &Pipe { delay: Duration::from_millis(40), ..narrow() });
@@ -186,7 +186,7 @@ async fn a_call_survives_the_end_of_an_idle_connection() {
 
 #[tokio::test(start_paused = true)]
 async fn a_slowly_polled_open_stream_gets_its_turn() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let a = world.node(|config| config.max_streams(1), Arc::new(Nowhere));
     let b = world.node(|config| config, Arc::new(Nowhere));
     b.transport.on_stream("idle", |stream: ByteStream| stream.closed()).unwrap();

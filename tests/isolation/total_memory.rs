@@ -12,17 +12,17 @@ use tokio::io::AsyncWriteExt;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::world::{NEVER, Node, Probe, World, fill, keep_full, targets, tell};
+use crate::cluster::{NEVER, Node, Probe, ProbedCluster, fill, keep_full, targets, tell};
 
 const MIB: usize = 1 << 20;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// The smallest total: pools of 3.5 MiB for messages and 2.4 MiB for calls, and reserves of 16 MiB.
-fn smallest(world: &World) -> Node {
+fn smallest(world: &ProbedCluster) -> Node {
     world.silent(|config| config.total_memory(256 << 20))
 }
 
-async fn clients(world: &World, node: &Node, count: usize) -> Vec<(Node, Peer)> {
+async fn clients(world: &ProbedCluster, node: &Node, count: usize) -> Vec<(Node, Peer)> {
     let mut clients = Vec::new();
     for _ in 0..count {
         let client = world.silent(|config| config);
@@ -50,7 +50,7 @@ fn count_tells(node: &Node, stall: bool) -> Arc<AtomicUsize> {
 
 #[tokio::test(start_paused = true)]
 async fn stalled_peers_share_one_bound_and_starve_nobody() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let mut node = smallest(&world);
     let held = count_tells(&node, true);
     let clients = clients(&world, &node, 6).await;
@@ -71,7 +71,7 @@ async fn stalled_peers_share_one_bound_and_starve_nobody() {
 
 #[tokio::test(start_paused = true)]
 async fn the_largest_tells_take_turns() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let node = smallest(&world);
     let received = count_tells(&node, false);
     let (clients, payload) = (clients(&world, &node, 2).await, vec![0; MAX_FRAME - 11]);
@@ -84,7 +84,7 @@ async fn the_largest_tells_take_turns() {
 
 #[tokio::test(start_paused = true)]
 async fn unreachable_peers_leave_send_queues_for_others() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let node = smallest(&world);
     for port in 1..=5 {
         let peer = node.transport.peer_at(&format!("127.0.0.1:{port}")).unwrap();
@@ -96,7 +96,7 @@ async fn unreachable_peers_leave_send_queues_for_others() {
 
 #[tokio::test(start_paused = true)]
 async fn peers_beyond_the_capacity_are_refused() {
-    let node = smallest(&World::new());
+    let node = smallest(&ProbedCluster::new());
     let peer = |port| node.transport.peer_at(&format!("127.0.0.1:{port}"));
     let refusal = (1..100).find_map(|port| peer(port).err());
     assert!(matches!(refusal, Some(PeerError::TooMany { limit: 39, .. })), "{refusal:?}");
@@ -104,7 +104,7 @@ async fn peers_beyond_the_capacity_are_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn nested_calls_finish_while_outer_ones_hold_all_memory() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let nodes = [smallest(&world), smallest(&world)];
     let bounce = |from: Peer, request: Bytes| async move {
         match request[0] {
@@ -121,7 +121,7 @@ async fn nested_calls_finish_while_outer_ones_hold_all_memory() {
 
 #[tokio::test(start_paused = true)]
 async fn a_flood_of_calls_is_shed_and_a_quiet_peer_is_served() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let node = smallest(&world);
     node.transport.on_call_bytes("stall", |_, _| pending::<Result<Bytes, String>>()).unwrap();
     node.transport.on_call("ping", |_, (): ()| async {}).unwrap();
@@ -143,7 +143,7 @@ async fn a_flood_of_calls_is_shed_and_a_quiet_peer_is_served() {
 
 #[tokio::test(start_paused = true)]
 async fn unsent_responses_pause_their_handlers() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let node = smallest(&world);
     let responses = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&responses);
@@ -167,7 +167,7 @@ async fn unsent_responses_pause_their_handlers() {
 
 #[tokio::test(start_paused = true)]
 async fn a_flood_of_byte_streams_is_shed() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let node = smallest(&world);
     let stall = |stream: ByteStream| async move { stream.closed().await };
     node.transport.on_stream("stall", stall).unwrap();
@@ -184,7 +184,7 @@ async fn a_flood_of_byte_streams_is_shed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_pair_fills_a_long_link() {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let [a, b] = [(); 2].map(|()| world.silent(|config| config.total_memory(1 << 30)));
     world.join(&a, &b, &Pipe { rate: Some(25e6), delay: SECOND * 3 / 100, ..Pipe::default() });
     let received = count_tells(&b, false);

@@ -6,14 +6,14 @@ use std::time::Duration;
 use cluster_quic::ConfigBuilder;
 use tokio::time::sleep;
 
+use crate::cluster::{Nowhere, ProbedCluster, keep_full, narrow, targets};
 use crate::delays::{Delays, Probes, SMALL};
-use crate::world::{Nowhere, World, keep_full, narrow, targets};
 
 async fn gossip_beside_tells_in_every_lane(
     sender: impl Fn(ConfigBuilder) -> ConfigBuilder,
     receiver: impl Fn(ConfigBuilder) -> ConfigBuilder,
 ) -> Delays {
-    let world = World::new();
+    let world = ProbedCluster::new();
     let a = world.node(sender, Arc::new(Nowhere));
     let mut b = world.node(receiver, Arc::new(Nowhere));
     world.join(&a, &b, &narrow());
@@ -46,7 +46,7 @@ async fn a_peer_s_larger_windows_leave_room_for_gossip() {
 #[tokio::test(start_paused = true)]
 async fn the_largest_tells_in_all_lanes_leave_room_for_gossip() {
     let lanes = |c: ConfigBuilder| c.stream_window(8 << 20);
-    let world = World::new();
+    let world = ProbedCluster::new();
     let a = world.node(lanes, Arc::new(Nowhere));
     let mut b = world.node(lanes, Arc::new(Nowhere));
     world.join(&a, &b, &narrow());

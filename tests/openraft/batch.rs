@@ -12,12 +12,12 @@ use tokio::time::sleep;
 use crate::cluster::{Node, found, leader};
 use crate::noted::{Noted, Sent};
 use crate::store::{Log, State, Write};
-use crate::world::World;
+use crate::uplinks::Uplinks;
 
 /// The log's first entries have none before them, and take longer than a heartbeat.
 #[tokio::test(start_paused = true)]
 async fn a_new_member_gets_a_long_log_from_its_beginning() {
-    let world = World::new();
+    let world = Uplinks::new();
     let start = async |id| Node::start(id, world.node(id, narrow())).await;
     let nodes = [start(1).await];
     found(&nodes).await;
@@ -41,7 +41,7 @@ fn narrow() -> Pipe {
 /// 50 ms. An election begins after at most 600 ms without a message from the leader.
 #[tokio::test(start_paused = true)]
 async fn a_large_batch_of_entries_causes_no_election() {
-    let world = World::new();
+    let world = Uplinks::new();
     let sent = Arc::<Mutex<Sent>>::default();
     let mut nodes = Vec::new();
     for id in 1..=3 {

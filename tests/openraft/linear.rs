@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::{LIMIT, Node, config, found};
 use crate::store::{Log, State, TypeConfig, Write};
-use crate::world::World;
+use crate::uplinks::Uplinks;
 
 const NODES: u64 = 3;
 const CLIENTS: u64 = 4;
@@ -136,7 +136,7 @@ impl Shared {
 
 /// Cuts off, kills and starts nodes at random.
 async fn schedule(seed: u64) -> History {
-    let world = World::new();
+    let world = Uplinks::new();
     let mut random = Random::new(seed);
     let shared = Arc::<Shared>::default();
     let logs: BTreeMap<u64, Log> = (1..=NODES).map(|id| (id, Log::default())).collect();

@@ -20,7 +20,7 @@ use crate::cluster::{LIMIT, Node, found, leader};
 use crate::noted::{Noted, Sent};
 use crate::ordered::{self, Ordered, Waiting};
 use crate::store::{Log, State, Write};
-use crate::world::World;
+use crate::uplinks::Uplinks;
 
 /// The link's delay in one direction.
 const DELAY: Duration = Duration::from_millis(10);
@@ -77,7 +77,7 @@ async fn a_member_comes_late(
     megabytes: usize,
     start: impl AsyncFn(u64, ClusterTransport, State, Arc<Mutex<Sent>>) -> Node,
 ) -> Outcome {
-    let world = World::new();
+    let world = Uplinks::new();
     let sent = Arc::<Mutex<Sent>>::default();
     let mut nodes = Vec::new();
     for id in [1, 2] {
@@ -164,7 +164,7 @@ async fn a_large_snapshot_causes_no_election() {
 /// No client writes meanwhile, so only heartbeats tell the follower that its leader is alive.
 #[tokio::test(start_paused = true)]
 async fn a_follower_that_was_away_gets_a_snapshot_and_keeps_its_leader() {
-    let world = World::new();
+    let world = Uplinks::new();
     let sent = Arc::<Mutex<Sent>>::default();
     let logs: [Log; 3] = Default::default();
     let start = async |id: u64| {

@@ -12,9 +12,9 @@ mod ordered;
 mod snapshot;
 #[path = "../../examples/raft_kv/store.rs"]
 mod store;
+mod uplinks;
 #[cfg(feature = "unstable-openraft-0_10")]
 mod v0_10;
-mod world;
 
 use openraft::StorageError;
 use openraft::testing::{StoreBuilder, Suite};

@@ -11,8 +11,8 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
+use crate::cluster::{CheckedCluster, socket_address};
 use crate::raw::{self, ALPN, Hello};
-use crate::world::{World, socket_address};
 
 const FLOW: &str = "cluster-quic/1+flow";
 const WINDOW: usize = 64 * 1024;
@@ -20,7 +20,7 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// A byte stream from a raw peer to a node.
 struct Scene {
-    world: World,
+    world: CheckedCluster,
     _endpoint: Endpoint,
     back: RecvStream,
     connection: Connection,
@@ -31,7 +31,7 @@ struct Scene {
 impl Scene {
     async fn new(alpn: &str) -> Self {
         let ca = Ca::new();
-        let world = World::quic_with(1, 1, Pipe::default(), ca.identity(), |config| {
+        let world = CheckedCluster::quic_with(1, 1, Pipe::default(), ca.identity(), |config| {
             config.stream_window(WINDOW as u64)
         });
         let (streams, mut accepted) = mpsc::unbounded_channel();

@@ -16,9 +16,9 @@ use std::time::Duration;
 use cluster_quic::{Incarnation, LaneStats, LostReason, PairStats, PeerStats, RemoteTellRef};
 use kit::seeds::simulate;
 
+use crate::cluster::{CheckedCluster, Net, Node};
 use crate::life::{Life, name};
 use crate::sink::Record;
-use crate::world::{Net, Node, World};
 
 pub(crate) const REASONS: [LostReason; 4] =
     [LostReason::Expired, LostReason::PeerRestarted, LostReason::ShutDown, LostReason::Quarantined];
@@ -29,7 +29,7 @@ fn arrived(life: &Life, receiver: &Node) -> u64 {
     receiver.lives().map(|there| there.sink.count(from, life.incarnation)).sum()
 }
 
-impl World {
+impl CheckedCluster {
     /// Checks what must be true at every moment.
     pub(crate) fn check(&mut self) {
         self.checks += 1;
@@ -165,8 +165,8 @@ impl World {
     /// Checks what must be true once nothing is pending.
     pub(crate) fn check_quiet(&mut self) {
         self.check();
-        if let Net::Quic { network, .. } = &self.net {
-            assert_eq!(network.late(), 0, "packets after a shutdown had returned");
+        if let Net::Quic(simulation) = &self.net {
+            assert_eq!(simulation.network().late(), 0, "packets after a shutdown had returned");
         }
         for receiver in 0..self.size() {
             self.check_receiver(receiver);

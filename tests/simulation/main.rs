@@ -23,6 +23,7 @@
 //!
 //! A *life* of a node is one process: a node that is killed and started again at its address has a second life.
 
+mod cluster;
 mod example;
 mod flow;
 mod heard;
@@ -37,7 +38,6 @@ mod runner;
 mod schedule;
 mod sink;
 mod visitors;
-mod world;
 
 use cluster_quic::Runtime;
 use kit::seeds;

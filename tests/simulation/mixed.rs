@@ -11,14 +11,14 @@ use tokio::io::{self, AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::world::World;
+use crate::cluster::CheckedCluster;
 
 const LIMIT: Duration = Duration::from_secs(30);
 
 /// Repeated disconnects would raise the default to many seconds.
 const BACKOFF: Duration = Duration::from_millis(10);
 
-fn nodes(world: &World) -> [ClusterTransport; 2] {
+fn nodes(world: &CheckedCluster) -> [ClusterTransport; 2] {
     [0, 1].map(|n| world.nodes[n].life().transport().clone())
 }
 
@@ -98,7 +98,7 @@ async fn churn(nodes: [ClusterTransport; 2], seed: u64) {
 async fn churn_with_packet_loss() {
     for seed in 0..4 {
         let pipe = Pipe { loss: 0.03, reorder: 0.03, ..Pipe::default() };
-        let world = World::quic(seed, 2, pipe, move |config| match seed % 4 {
+        let world = CheckedCluster::quic(seed, 2, pipe, move |config| match seed % 4 {
             0 | 1 => config.stream_window(16 << 10).max_calls(1).max_streams(1),
             _ => config,
         });
@@ -109,7 +109,7 @@ async fn churn_with_packet_loss() {
 #[tokio::test(start_paused = true)]
 async fn churn_in_process() {
     for seed in 0..4 {
-        let world = World::in_process(seed, 2, |config| config.max_calls(1).max_streams(1));
+        let world = CheckedCluster::in_process(2, |config| config.max_calls(1).max_streams(1));
         churn(nodes(&world), seed).await;
     }
 }
@@ -131,7 +131,7 @@ async fn churn_on_threads_with_unequal_settings() {
 #[tokio::test(start_paused = true)]
 async fn a_burst_of_credits_keeps_the_connection() {
     const STREAMS: usize = 800;
-    let world = World::quic(0, 2, Pipe::default(), |config| {
+    let world = CheckedCluster::quic(0, 2, Pipe::default(), |config| {
         config.stream_window(16 << 10).max_streams(STREAMS as u32)
     });
     let nodes = nodes(&world);

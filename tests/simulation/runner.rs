@@ -8,11 +8,11 @@ use cluster_quic::{MAX_FRAME, Runtime};
 use kit::seeds::simulate;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use crate::cluster::{CheckedCluster, Net, socket_address};
 use crate::ledger::REASONS;
 use crate::life::Life;
 use crate::schedule::{Action, Backend, Fault, PROMPT, Schedule, Step};
 use crate::sink::Record;
-use crate::world::{Net, World, socket_address};
 
 /// The budget of each peer and of the node. It is the smallest that a configuration allows, so that it can be used
 /// up.
@@ -87,12 +87,12 @@ pub(crate) fn cut_short(schedule: &Schedule) {
 pub(crate) fn transcript(schedule: &Schedule) -> Transcript {
     simulate(async || {
         let mut world = world(schedule, Runtime::Simulated);
-        if let Net::Quic { network, .. } = &world.net {
-            network.record();
+        if let Net::Quic(simulation) = &world.net {
+            simulation.network().record();
         }
         let outcome = follow(&mut world, schedule).await;
         let packets = match &world.net {
-            Net::Quic { network, .. } => network.trace(),
+            Net::Quic(simulation) => simulation.network().trace(),
             Net::InProcess(_) => Vec::new(),
         };
         let lives = world.nodes.iter().flat_map(|node| node.lives());
@@ -104,7 +104,7 @@ pub(crate) fn transcript(schedule: &Schedule) -> Transcript {
     })
 }
 
-pub(crate) fn world(schedule: &Schedule, runtime: Runtime) -> World {
+pub(crate) fn world(schedule: &Schedule, runtime: Runtime) -> CheckedCluster {
     let settings = schedule.settings;
     let ms = Duration::from_millis;
     let adapt = move |config: cluster_quic::ConfigBuilder| {
@@ -126,16 +126,16 @@ pub(crate) fn world(schedule: &Schedule, runtime: Runtime) -> World {
     let mut world = match schedule.backend {
         Backend::Quic => {
             let pipe = Pipe { delay: settings.delay, ..Pipe::default() };
-            World::quic(seed, size, pipe, adapt)
+            CheckedCluster::quic(seed, size, pipe, adapt)
         }
-        Backend::InProcess => World::in_process(seed, size, adapt),
+        Backend::InProcess => CheckedCluster::in_process(size, adapt),
     };
     world.retention = settings.retention;
     world
 }
 
 /// Runs the schedule, waits until nothing is pending, and checks everything.
-pub(crate) async fn follow(world: &mut World, schedule: &Schedule) -> Outcome {
+pub(crate) async fn follow(world: &mut CheckedCluster, schedule: &Schedule) -> Outcome {
     let begin = Instant::now();
     perform(world, schedule, &schedule.steps).await;
     while world.promises.join_next().await.is_some() {}
@@ -152,7 +152,7 @@ pub(crate) async fn follow(world: &mut World, schedule: &Schedule) -> Outcome {
     outcome(world, schedule, begin, settled_in)
 }
 
-async fn perform(world: &mut World, schedule: &Schedule, steps: &[Step]) {
+async fn perform(world: &mut CheckedCluster, schedule: &Schedule, steps: &[Step]) {
     let begin = Instant::now();
     for step in steps {
         sleep_until(begin + step.at).await;
@@ -160,7 +160,7 @@ async fn perform(world: &mut World, schedule: &Schedule, steps: &[Step]) {
     }
 }
 
-async fn act(world: &mut World, schedule: &Schedule, action: Action) {
+async fn act(world: &mut CheckedCluster, schedule: &Schedule, action: Action) {
     match action {
         Action::Tell { from, to, count, size } => drop(world.tell(from, to, count, size)),
         Action::Gossip { from, to } => world.gossip(from, to),
@@ -186,7 +186,7 @@ async fn act(world: &mut World, schedule: &Schedule, action: Action) {
         }
         Action::Mend { from, to } => {
             let whole = world.pipe.clone();
-            world.change(from, to, |pipe| *pipe = Pipe { cut: pipe.cut, ..whole });
+            world.change(from, to, |pipe| *pipe = whole);
         }
         Action::Cut { from, to, both } => {
             world.cut(from, to, true);
@@ -233,7 +233,7 @@ async fn act(world: &mut World, schedule: &Schedule, action: Action) {
 
 /// Calls `flush` in the background. When it succeeds, all tells sent until now must have arrived at some life of
 /// the receiver, except those that were lost before.
-fn flush(world: &World, from: usize, to: usize) {
+fn flush(world: &CheckedCluster, from: usize, to: usize) {
     let Some(life) = &world.nodes[from].life else { return };
     let peer = life.peer(to).clone();
     let tells = peer.stats().tells();
@@ -251,7 +251,7 @@ fn flush(world: &World, from: usize, to: usize) {
 }
 
 /// Panics if the tell does not arrive in time. Only for tells between two healthy nodes.
-fn arrives(world: &World, to: usize, record: Record) -> impl Future<Output = ()> + use<> {
+fn arrives(world: &CheckedCluster, to: usize, record: Record) -> impl Future<Output = ()> + use<> {
     let sink = Arc::clone(&world.nodes[to].life().sink);
     async move {
         let arrival = async {
@@ -264,7 +264,12 @@ fn arrives(world: &World, to: usize, record: Record) -> impl Future<Output = ()>
     }
 }
 
-fn outcome(world: &World, schedule: &Schedule, begin: Instant, settled_in: Duration) -> Outcome {
+fn outcome(
+    world: &CheckedCluster,
+    schedule: &Schedule,
+    begin: Instant,
+    settled_in: Duration,
+) -> Outcome {
     let mut outcome = Outcome {
         delivered: world.delivered(),
         lost: REASONS.map(|reason| world.lost(reason)),

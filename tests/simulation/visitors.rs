@@ -9,10 +9,10 @@ use cluster_quic::bench_support::lane_of;
 use cluster_quic::{Address, ClusterTransport};
 use tokio::time::{Instant, sleep_until, timeout};
 
+use crate::cluster::CheckedCluster;
 use crate::heard::Talk;
 use crate::schedule::PROMPT;
 use crate::sink::{Record, TARGETS, target_path, tell};
-use crate::world::World;
 
 /// How much longer than `retention` a node may know a dead peer that nobody sends to. First the node has to notice
 /// the death (`keep_alive` and `idle_timeout`, 2.5 s). It remembers the peer for `backoff_max` more (0.5 s), and
@@ -29,7 +29,7 @@ pub(crate) struct Visitor {
     last: Instant,
 }
 
-impl World {
+impl CheckedCluster {
     /// Starts a visitor of node `host`. Both send each other gossip.
     pub(crate) fn arrive(&mut self, host: usize) {
         let Some(incarnation) = self.nodes[host].life.as_ref().map(|life| life.incarnation) else {
@@ -54,7 +54,7 @@ impl World {
             if visitor.host.0 == host && visitor.transport.take().is_some() {
                 visitor.last = Instant::now();
                 let address = visitor.address.clone();
-                self.unplug(self.size() + n, &address);
+                self.unplug(&address);
             }
         }
     }

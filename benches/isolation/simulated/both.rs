@@ -4,14 +4,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cluster_quic::simulation::unstable::{Network, Pipe};
 use cluster_quic::{ClusterTransport, Congestion, DevCa, Peer, RemoteMessageSink, gossip_inbox};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::links::Link;
-use super::run::{GOSSIP, Outcome, Sink, World, address, pipes, saturate, simulate};
+use super::run::{Bottleneck, GOSSIP, Outcome, Sink, saturate, simulate};
 use crate::Error;
 use crate::probe::{self, Probe};
 
@@ -34,8 +33,8 @@ struct End {
 }
 
 impl End {
-    fn new(world: &World, number: u8, congestion: Congestion) -> Result<Self, Error> {
-        let node = world.node(number, congestion, 4)?;
+    fn new(world: &Bottleneck, number: u8, congestion: Congestion) -> Result<Self, Error> {
+        let node = world.node(number, congestion, 4);
         let (heard, delays) = mpsc::unbounded_channel();
         let sink =
             Arc::new(Sink { bytes: AtomicU64::new(0), epoch: world.epoch, delays: heard.clone() });
@@ -68,11 +67,7 @@ impl End {
 pub(crate) fn both(ca: &DevCa, link: &Link, plan: Plan) -> Result<[Outcome; 2], Error> {
     let Plan { congestion, back_from, measured_from, time } = plan;
     simulate(async || {
-        let network = Network::new(link.seed, Pipe::default());
-        let [there, back] = pipes(&network, link);
-        network.route(address(1), address(2), there);
-        network.route(address(2), address(1), back);
-        let world = World::new(&network, ca)?;
+        let world = Bottleneck::new(link, ca)?;
         let mut ends = [End::new(&world, 1, congestion)?, End::new(&world, 2, congestion)?];
         let peers = [ends[0].peer(&ends[1]).await?, ends[1].peer(&ends[0]).await?];
         let mut tasks = JoinSet::new();

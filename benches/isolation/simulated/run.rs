@@ -1,15 +1,15 @@
 //! Two nodes over a network in memory, in simulated time.
 
-use std::net::SocketAddr;
 use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cluster_quic::simulation::unstable::{Network, Pipe, PipeId, Stalls};
+use cluster_quic::simulation::Simulation;
+use cluster_quic::simulation::unstable::{Pipe, PipeId, Stalls, socket_of};
 use cluster_quic::{
-    Address, ClusterTransport, Config, Congestion, CustomSocket, DevCa, Identity, Peer,
-    RemoteMessageSink, RemoteTellRef, gossip_inbox,
+    Address, ClusterTransport, Config, Congestion, DevCa, Identity, Peer, RemoteMessageSink,
+    RemoteTellRef, gossip_inbox,
 };
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
@@ -80,47 +80,43 @@ impl RemoteMessageSink for Sink {
 /// As large as TCP's, so that a flow can fill any buffer.
 const TCP_WINDOW: u64 = 4 << 20;
 
-pub(super) struct World {
-    pub(super) network: Network,
-    pub(super) identity: Identity,
+/// A simulation whose nodes send through one link.
+pub(super) struct Bottleneck {
+    simulation: Simulation,
+    /// From the first node of each pair to the second, and back.
+    pipes: [PipeId; 2],
+    identity: Identity,
     pub(super) epoch: Instant,
 }
 
-impl World {
-    pub(super) fn new(network: &Network, ca: &DevCa) -> Result<Self, Error> {
+impl Bottleneck {
+    pub(super) fn new(link: &Link, ca: &DevCa) -> Result<Self, Error> {
+        let simulation = Simulation::shared_with_seed(link.seed, Pipe::default()).without_spares();
+        let pipes = link.pipes().map(|pipe| simulation.network().pipe(pipe));
         Ok(Self {
-            network: network.clone(),
+            simulation,
+            pipes,
             identity: ca.identity(&["127.0.0.1"])?,
             epoch: Instant::now(),
         })
     }
 
-    pub(super) fn node(
-        &self,
-        number: u8,
-        congestion: Congestion,
-        lanes: u8,
-    ) -> Result<ClusterTransport, Error> {
+    /// Starts a node. The pairs are 1 and 2, 3 and 4, and so on.
+    pub(super) fn node(&self, number: u8, congestion: Congestion, lanes: u8) -> ClusterTransport {
         let config = match congestion {
             Congestion::Cubic => {
                 Config::builder("bench").stream_window(TCP_WINDOW).lane_budget(8 << 20)
             }
             _ => Config::builder("bench"),
         };
-        let config = config
-            .congestion(congestion)
-            .tell_lanes(lanes)
-            .incarnation(u64::from(number))
-            .advertise_host("127.0.0.1")
-            .build()?;
-        let socket = self.network.socket(address(number));
-        let socket = CustomSocket { socket, seed: Some([number; 32]) };
-        Ok(ClusterTransport::bind_socket(config, &self.identity, socket)?)
+        let config = config.congestion(congestion).tell_lanes(lanes).incarnation(number.into());
+        let (other, pipe) = match number % 2 {
+            1 => (number + 1, self.pipes[0]),
+            _ => (number - 1, self.pipes[1]),
+        };
+        self.simulation.network().route(socket_of(number), socket_of(other), pipe);
+        self.simulation.bind_at(number, config, &self.identity)
     }
-}
-
-pub(super) fn address(number: u8) -> SocketAddr {
-    SocketAddr::from(([127, 0, 0, 1], 1000 + u16::from(number)))
 }
 
 /// Runs in simulated time.
@@ -130,10 +126,6 @@ pub(super) fn simulate<T>(run: impl AsyncFnOnce() -> Result<T, Error>) -> Result
     let result = runtime.block_on(run());
     runtime.shutdown_background();
     result
-}
-
-pub(super) fn pipes(network: &Network, link: &Link) -> [PipeId; 2] {
-    link.pipes().map(|pipe| network.pipe(pipe))
 }
 
 /// A sending node, its peer, and what is counted at the peer.
@@ -146,15 +138,13 @@ struct Pair {
 
 impl Pair {
     async fn new(
-        world: &World,
+        world: &Bottleneck,
         numbers: [u8; 2],
         congestion: Congestion,
         lanes: u8,
     ) -> Result<Self, Error> {
-        let [a, b] = [
-            world.node(numbers[0], congestion, lanes)?,
-            world.node(numbers[1], congestion, lanes)?,
-        ];
+        let [a, b] =
+            [world.node(numbers[0], congestion, lanes), world.node(numbers[1], congestion, lanes)];
         let (heard, delays) = mpsc::unbounded_channel();
         let sink =
             Arc::new(Sink { bytes: AtomicU64::new(0), epoch: world.epoch, delays: heard.clone() });
@@ -217,12 +207,8 @@ pub(crate) fn one(
     time: Duration,
 ) -> Result<Outcome, Error> {
     simulate(async || {
-        let network = Network::new(link.seed, Pipe::default());
-        let [there, back] = pipes(&network, link);
-        network.route(address(1), address(2), there);
-        network.route(address(2), address(1), back);
-        let world = World::new(&network, ca)?;
-        let epoch = world.epoch;
+        let world = Bottleneck::new(link, ca)?;
+        let (epoch, network, there) = (world.epoch, world.simulation.network(), world.pipes[0]);
         let one_stream = subject == Subject::OneStream;
         let lanes = if one_stream { 1 } else { 4 };
         let mut pair = Pair::new(&world, [1, 2], subject.congestion(), lanes).await?;
@@ -266,13 +252,9 @@ pub(crate) fn shared(
     time: Duration,
 ) -> Result<Vec<Outcome>, Error> {
     simulate(async || {
-        let network = Network::new(link.seed, Pipe::default());
-        let [there, back] = pipes(&network, link);
-        let world = World::new(&network, ca)?;
+        let world = Bottleneck::new(link, ca)?;
         let (mut pairs, mut tasks) = (Vec::new(), tokio::task::JoinSet::new());
         for (from, &congestion) in (1..).step_by(2).zip(flows) {
-            network.route(address(from), address(from + 1), there);
-            network.route(address(from + 1), address(from), back);
             if !pairs.is_empty() {
                 sleep(Duration::from_secs(3) / (flows.len() as u32 - 1)).await;
             }
@@ -313,11 +295,8 @@ pub(crate) fn busy(
     measured: Range<Duration>,
 ) -> Result<(Outcome, f64), Error> {
     simulate(async || {
-        let network = Network::new(link.seed, Pipe::default());
-        let [there, back] = pipes(&network, link);
-        network.route(address(1), address(2), there);
-        network.route(address(2), address(1), back);
-        let (world, of_bbr) = (World::new(&network, ca)?, Arc::new(AtomicU64::new(0)));
+        let (world, of_bbr) = (Bottleneck::new(link, ca)?, Arc::new(AtomicU64::new(0)));
+        let (network, there) = (world.simulation.network(), world.pipes[0]);
         let mut bbr = Some(network.clone().bbr_flow(there, Arc::clone(&of_bbr)));
         let (mut tasks, head_start) = (tokio::task::JoinSet::new(), Duration::from_secs(2));
         if let Busy::BesideBbr { bbr_first: true } = case {
@@ -325,8 +304,8 @@ pub(crate) fn busy(
             sleep(head_start).await;
         }
         let mut pair = Pair::new(&world, [1, 2], Congestion::LowDelay, 4).await?;
-        network.stall(address(1), stalls);
-        network.stall(address(2), Stalls { seed: !stalls.seed, ..stalls });
+        network.stall(socket_of(1), stalls);
+        network.stall(socket_of(2), Stalls { seed: !stalls.seed, ..stalls });
         let peer = pair.peer.clone();
         tasks.spawn(saturate(peer.clone()));
         tasks.spawn(probe::gossip(move |probe| drop(peer.send_gossip(probe)), GOSSIP, world.epoch));

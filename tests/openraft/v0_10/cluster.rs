@@ -12,10 +12,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::{Data, Node, RTT, client, option, uplink};
-use crate::world::World;
+use crate::uplinks::Uplinks;
 
 /// Returns the leader, a follower, and the transport of a third voter that has not started.
-async fn two_of_three(world: &World) -> (Node, Node, ClusterTransport) {
+async fn two_of_three(world: &Uplinks) -> (Node, Node, ClusterTransport) {
     let transports = [1, 2, 3].map(|id| world.node(id, uplink()));
     let members: BTreeMap<u64, _> =
         (1..).zip(transports.iter().map(|node| BasicNode::new(node.address()))).collect();
@@ -26,7 +26,7 @@ async fn two_of_three(world: &World) -> (Node, Node, ClusterTransport) {
     (one, two, three)
 }
 
-async fn three(world: &World) -> [Node; 3] {
+async fn three(world: &Uplinks) -> [Node; 3] {
     let (one, two, three) = two_of_three(world).await;
     let three = Node::start(3, three).await;
     replicate(&one, "first", &three).await;
@@ -43,7 +43,7 @@ async fn replicate(leader: &Node, text: &str, follower: &Node) {
 
 #[tokio::test(start_paused = true)]
 async fn a_partitioned_leader_is_replaced() {
-    let world = World::new();
+    let world = Uplinks::new();
     let nodes = three(&world).await;
     world.cut(1, true);
     nodes[1].until("another leader", |now| now.current_leader > Some(1)).await;
@@ -54,7 +54,7 @@ async fn a_partitioned_leader_is_replaced() {
 
 #[tokio::test(start_paused = true)]
 async fn a_leader_transfer_waits_for_no_election_timeout() {
-    let world = World::new();
+    let world = Uplinks::new();
     let [one, two, three] = three(&world).await;
     let begin = Instant::now();
     one.raft.trigger().transfer_leader(3).await.unwrap();
@@ -65,7 +65,7 @@ async fn a_leader_transfer_waits_for_no_election_timeout() {
 
 #[tokio::test(start_paused = true)]
 async fn an_entry_slower_than_the_election_timeout_causes_no_election() {
-    let world = World::new();
+    let world = Uplinks::new();
     let nodes = three(&world).await;
     let term = nodes[0].metrics().current_term;
     replicate(&nodes[0], &"x".repeat(5_000_000), &nodes[2]).await;
@@ -77,7 +77,7 @@ async fn an_entry_slower_than_the_election_timeout_causes_no_election() {
 async fn a_large_snapshot_causes_no_election() {
     let megabytes: usize =
         std::env::var("CLUSTER_QUIC_SNAPSHOT_MB").map_or(40, |text| text.parse().unwrap());
-    let world = World::new();
+    let world = Uplinks::new();
     let (leader, follower, late) = two_of_three(&world).await;
     // It must know that it is a voter, or it would never start an election.
     let late = Node::start(3, late).await;

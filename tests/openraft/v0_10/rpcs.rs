@@ -13,11 +13,11 @@ use openraft_0_10::type_config::alias::EntryOf;
 use openraft_0_10::{BasicNode, RaftNetworkFactory, RaftNetworkV2, Snapshot, Vote};
 
 use super::{Data, Node, Types, client, option, uplink};
-use crate::world::World;
+use crate::uplinks::Uplinks;
 
 type Client = RaftPeer<Types, Data>;
 
-async fn pair(world: &World) -> (ClusterTransport, Client, Node) {
+async fn pair(world: &Uplinks) -> (ClusterTransport, Client, Node) {
     let (from, to) = (world.node(1, uplink()), Node::start(2, world.node(2, uplink())).await);
     let client = client(&from, 2, &to.transport).await;
     (from, client, to)
@@ -59,7 +59,7 @@ fn assert_unreachable<T: std::fmt::Debug>(result: Result<T, impl ToString>, reas
 
 #[tokio::test(start_paused = true)]
 async fn a_vote_binds_the_receiver_and_a_pre_vote_does_not() {
-    let world = World::new();
+    let world = Uplinks::new();
     let (_from, mut client, _to) = pair(&world).await;
     assert!(client.pre_vote(vote(9), option()).await.unwrap().vote_granted);
     assert!(client.vote(vote(5), option()).await.unwrap().vote_granted);
@@ -73,7 +73,7 @@ async fn a_vote_binds_the_receiver_and_a_pre_vote_does_not() {
 
 #[tokio::test(start_paused = true)]
 async fn an_oversized_batch_is_split() {
-    let world = World::new();
+    let world = Uplinks::new();
     let (_from, mut client, to) = pair(&world).await;
     let response = client.append_entries(entries(&[1, 1, 9 << 20, 9 << 20]), option()).await;
     assert_eq!(response, Ok(AppendEntriesResponse::PartialSuccess(Some(log_id::<Types>(1, 1, 1)))));
@@ -86,7 +86,7 @@ async fn an_oversized_batch_is_split() {
 
 #[tokio::test(start_paused = true)]
 async fn errors_name_their_cause() {
-    let world = World::new();
+    let world = Uplinks::new();
     let (from, mut client, to) = pair(&world).await;
     stop_serving(&to.transport, "", &to.raft);
     assert_unreachable(client.vote(vote(1), option()).await, "does not serve");
@@ -109,7 +109,7 @@ async fn errors_name_their_cause() {
 
 #[tokio::test(start_paused = true)]
 async fn only_the_named_id_and_group_respond() {
-    let world = World::new();
+    let world = Uplinks::new();
     let (from, _, to) = pair(&world).await;
     let mut network = RaftTransport::<Types, Data>::new(&from).group("orders");
     let node = BasicNode::new(to.transport.address());
@@ -124,7 +124,7 @@ async fn only_the_named_id_and_group_respond() {
 async fn versions_refuse_each_other_and_say_why() {
     use openraft::network::{RPCOption, RaftNetwork as _, RaftNetworkFactory as _};
 
-    let world = World::new();
+    let world = Uplinks::new();
     let old = crate::cluster::Node::start(1, world.node(1, uplink())).await;
     let new = Node::start(2, world.node(2, uplink())).await;
     let mut to_old = client(&new.transport, 1, &old.transport).await;

@@ -12,7 +12,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::{MS, SECS};
-use crate::world::World;
+use crate::cluster::CheckedCluster;
 
 const CALLS: usize = 100;
 
@@ -46,20 +46,25 @@ impl Drop for Running {
     }
 }
 
-fn world(seed: u64, random: &mut Random) -> World {
+fn world(seed: u64, random: &mut Random) -> CheckedCluster {
     let adapt = |config: cluster_quic::ConfigBuilder| {
         let config = config.idle_timeout(MS(1_000)).keep_alive(MS(300)).dial_timeout(MS(1_000));
         config.backoff_min(MS(1)).backoff_max(MS(200)).max_calls(PLACES)
     };
     if seed.is_multiple_of(4) {
-        return World::in_process(seed, 2, adapt);
+        return CheckedCluster::in_process(2, adapt);
     }
     let loss = random.unit() * 0.05;
-    World::quic(seed, 2, Pipe { delay: random.millis(0, 20), loss, ..Pipe::default() }, adapt)
+    CheckedCluster::quic(
+        seed,
+        2,
+        Pipe { delay: random.millis(0, 20), loss, ..Pipe::default() },
+        adapt,
+    )
 }
 
 /// Sets the handlers of both nodes.
-fn answer(world: &World, seen: &Arc<Mutex<Seen>>) {
+fn answer(world: &CheckedCluster, seen: &Arc<Mutex<Seen>>) {
     for node in &world.nodes {
         let (node, seen) = (node.life().transport(), Arc::clone(seen));
         node.on_call("work", move |_: Peer, (call, pause, bytes): (usize, Duration, Vec<u8>)| {

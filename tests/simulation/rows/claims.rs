@@ -14,9 +14,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::strangers::hello;
 use super::{MS, SECS};
+use crate::cluster::{CheckedCluster, socket_address};
 use crate::raw::{self, ALPN, Hello};
 use crate::sink::{Record, TARGETS, tell};
-use crate::world::{World, socket_address};
 
 /// A member whose QUIC windows have no limit.
 struct Liar {
@@ -30,7 +30,12 @@ struct Liar {
 impl Liar {
     /// Greets node 0 as if it was node 1. If `acknowledges` is set, it acknowledges every tell as soon as node 0
     /// has handed it to QUIC, without having received it.
-    async fn greet(world: &World, ca: &Ca, stream_window: u64, acknowledges: bool) -> Self {
+    async fn greet(
+        world: &CheckedCluster,
+        ca: &Ca,
+        stream_window: u64,
+        acknowledges: bool,
+    ) -> Self {
         let mut transport = TransportConfig::default();
         transport.stream_receive_window(VarInt::MAX).receive_window(VarInt::MAX);
         let certificate = ca.issue(&Claims::default());
@@ -56,7 +61,7 @@ impl Liar {
         });
         let (tells, (heard, gossip)) = (Arc::<AtomicU64>::default(), mpsc::unbounded_channel());
         tokio::spawn(read(connection, Arc::clone(&tells), heard));
-        let up = |world: &World| world.is_connected(0, 1);
+        let up = |world: &CheckedCluster| world.is_connected(0, 1);
         world.until("the member is accepted", SECS(5), up).await;
         Self { _endpoint: endpoint, tells, gossip }
     }
@@ -84,9 +89,9 @@ async fn read(
 }
 
 /// Starts one node, and leaves a place for a member behind a slow link.
-fn beside_a_slow_link(ca: &Ca, rate: f64) -> World {
+fn beside_a_slow_link(ca: &Ca, rate: f64) -> CheckedCluster {
     let pipe = Pipe { delay: MS(10), rate: Some(rate), queue: 1 << 20, ..Pipe::default() };
-    let mut world = World::quic_with(19, 2, pipe, ca.identity(), super::defaults);
+    let mut world = CheckedCluster::quic_with(19, 2, pipe, ca.identity(), super::defaults);
     world.kill(1);
     world
 }
@@ -156,7 +161,7 @@ fn row_19_a_member_with_boundless_windows_gets_gossip_in_time() {
 
 /// Greets node 0 from a socket of its own, with an address that has this port. The sockets have twelve IP addresses.
 async fn greet_as(
-    world: &World,
+    world: &CheckedCluster,
     ca: &Ca,
     certificate: &Certificate,
     port: u16,
@@ -178,7 +183,7 @@ fn row_19_one_certificate_under_200_addresses_keeps_nobody_out() {
         let ca = Ca::new();
         let adapt =
             |config: cluster_quic::ConfigBuilder| config.max_peers(MAX).retention(RETENTION);
-        let mut world = World::quic_with(19, 2, Pipe::default(), ca.identity(), adapt);
+        let mut world = CheckedCluster::quic_with(19, 2, Pipe::default(), ca.identity(), adapt);
         world.kill(1);
         let transport = world.nodes[0].life().transport().clone();
         let hostile = ca.issue(&Claims::default());

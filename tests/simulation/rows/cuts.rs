@@ -8,9 +8,9 @@ use tokio::time::sleep;
 
 use super::strangers::{hello, lone};
 use super::{MS, SECS, defaults};
+use crate::cluster::{CheckedCluster, socket_address};
 use crate::raw::{self, ALPN, Hello};
 use crate::sink::{Record, tell};
-use crate::world::{World, socket_address};
 
 /// How the connection ends.
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -24,7 +24,7 @@ enum End {
 }
 
 /// Sends both directions through one pipe, so that their packets are counted together.
-fn shared(world: &World) -> (Network, PipeId) {
+fn shared(world: &CheckedCluster) -> (Network, PipeId) {
     let network = world.network().clone();
     let pipe = network.pipe(Pipe { delay: MS(5), ..Pipe::default() });
     for (from, to) in [(0, 1), (1, 0)] {
@@ -37,7 +37,7 @@ fn shared(world: &World) -> (Network, PipeId) {
 /// the exchange has fewer packets.
 fn exchange(k: u64, end: End) -> Option<u64> {
     simulate(async || {
-        let mut world = World::quic(13, 2, Pipe::default(), |config| {
+        let mut world = CheckedCluster::quic(13, 2, Pipe::default(), |config| {
             config.idle_timeout(MS(1_000)).keep_alive(MS(300)).dial_timeout(MS(1_000)).tell_lanes(2)
         });
         let (network, pipe) = shared(&world);
@@ -93,7 +93,7 @@ fn row_13_a_cut_after_any_packet_of_an_exchange_loses_and_doubles_nothing() {
 /// Sends a member's greeting and two tells, without the first `done` ones, and closes the connection after byte `k`.
 /// Returns how many tells were sent completely, or `None` if everything was.
 async fn say(
-    world: &World,
+    world: &CheckedCluster,
     ca: &Ca,
     certificate: &Certificate,
     n: u64,
@@ -140,7 +140,7 @@ fn row_13_a_member_s_words_that_end_after_any_byte_are_taken_frame_by_frame() {
         let ca = Ca::new();
         let mut world = lone(&ca);
         let certificate = ca.issue(&Claims::default());
-        let heard = |world: &World, n| world.nodes[0].life().sink.count(1, 1_000 + n);
+        let heard = |world: &CheckedCluster, n| world.nodes[0].life().sink.count(1, 1_000 + n);
         let mut bytes = 0;
         while let Some(whole) = say(&world, &ca, &certificate, bytes, 0, bytes as usize).await {
             assert_eq!(heard(&world, bytes), whole, "after {bytes} bytes");
@@ -168,7 +168,7 @@ fn row_13_random_cuts_under_load_lose_and_double_nothing() {
             let delay = random.millis(0, 10);
             let pipe = Pipe { delay, ..Pipe::default() };
             let mut world =
-                World::quic(seed, 2, pipe, |config| defaults(config).backoff_min(MS(1)));
+                CheckedCluster::quic(seed, 2, pipe, |config| defaults(config).backoff_min(MS(1)));
             for _ in 0..20 {
                 for (from, to) in [(0, 1), (1, 0)] {
                     let (count, size) = (random.between(1, 30), random.between(32, 3_000));

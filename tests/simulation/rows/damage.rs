@@ -7,7 +7,7 @@ use kit::seeds::{over_seeds, simulate};
 use cluster_quic::simulation::unstable::Pipe;
 
 use super::{SECS, associated, defaults, pair, talk};
-use crate::world::World;
+use crate::cluster::CheckedCluster;
 
 fn lossy(loss: f64) -> Pipe {
     Pipe { loss, delay: super::MS(10), ..Pipe::default() }
@@ -80,7 +80,7 @@ fn row_02_any_packet_of_the_handshake_may_be_lost() {
     for lose in single.chain(first) {
         for (from, to) in [(0, 1), (1, 0)] {
             let took = simulate(async || {
-                let mut world = World::quic(1, 2, lossy(0.0), defaults);
+                let mut world = CheckedCluster::quic(1, 2, lossy(0.0), defaults);
                 world.change(from, to, |pipe| pipe.lose = lose);
                 let took = associated(&mut world).await;
                 world.quiet(SECS(60)).await;

@@ -9,11 +9,11 @@ use kit::seeds::{over_seeds, simulate};
 use tokio::time::{Instant, sleep};
 
 use super::{MS, SECS, associated, defaults, pair};
-use crate::world::World;
+use crate::cluster::CheckedCluster;
 
 /// Kills node 1 under load, and starts it again after `away`. Returns how long node 0 took to notice, the reason
 /// that it reports, and how many tells were lost.
-async fn restart(world: &mut World, away: Duration) -> (Duration, AssociationError, u64) {
+async fn restart(world: &mut CheckedCluster, away: Duration) -> (Duration, AssociationError, u64) {
     associated(world).await;
     world.tell(0, 1, 200, 1_000);
     sleep(MS(15)).await;
@@ -69,7 +69,7 @@ enum Sent {
 
 /// Kills node 1 while tells to it are in flight, and starts it again after `away` with the identity that `world`
 /// has then. Returns how long node 0 took to know the new life.
-async fn back_after(world: &mut World, away: Duration, sent: Sent) -> Duration {
+async fn back_after(world: &mut CheckedCluster, away: Duration, sent: Sent) -> Duration {
     associated(world).await;
     world.tell(0, 1, 20, 100);
     sleep(MS(15)).await;
@@ -91,7 +91,8 @@ async fn back_after(world: &mut World, away: Duration, sent: Sent) -> Duration {
         Sent::ItsOwn => drop(world.tell(1, 0, 1, 100)),
     }
     let new = world.nodes[1].life().incarnation;
-    let known = |world: &World| world.nodes[0].life().stats(1).incarnation.map(|life| life.0);
+    let known =
+        |world: &CheckedCluster| world.nodes[0].life().stats(1).incarnation.map(|life| life.0);
     while known(world) != Some(new) {
         if sent == Sent::Gossip && ticks % 10 == 0 {
             world.gossip(0, 1);
@@ -132,7 +133,7 @@ fn row_10_a_restart_with_another_key_is_noticed_by_a_dial() {
         let noticed = simulate(async || {
             let ca = Ca::new();
             let pipe = Pipe { delay: MS(10), ..Pipe::default() };
-            let mut world = World::quic_with(10, 2, pipe, ca.identity(), defaults);
+            let mut world = CheckedCluster::quic_with(10, 2, pipe, ca.identity(), defaults);
             world.renew(ca.identity());
             back_after(&mut world, MS(200), sent).await
         });

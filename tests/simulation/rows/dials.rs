@@ -2,8 +2,8 @@
 
 use super::strangers::{hello, lone};
 use super::{MS, SECS, pair};
+use crate::cluster::{CheckedCluster, socket_address};
 use crate::raw::{self, ALPN, Hello};
-use crate::world::{World, socket_address};
 use cluster_quic::ConfigBuilder;
 use cluster_quic::simulation::unstable::Pipe;
 use kit::Random;
@@ -12,7 +12,7 @@ use kit::seeds::{over_seeds, simulate};
 use tokio::time::{Instant, sleep};
 
 /// Lets both nodes dial within 30 ms of each other. Returns the number of associations on each side.
-async fn race(world: &mut World, random: &mut Random) -> [u64; 2] {
+async fn race(world: &mut CheckedCluster, random: &mut Random) -> [u64; 2] {
     let first = random.below(2);
     world.tell(first, 1 - first, 5, 100);
     sleep(random.millis(0, 30)).await;
@@ -69,7 +69,7 @@ fn row_12_in_process_as_well() {
     let same: fn(ConfigBuilder) -> ConfigBuilder = super::defaults;
     let run = |seed| {
         simulate(async || {
-            let mut world = World::in_process(seed, 2, same);
+            let mut world = CheckedCluster::in_process(2, same);
             let mut random = Random::new(seed);
             let _ = MS;
             race(&mut world, &mut random).await

@@ -11,8 +11,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::strangers::lone;
 use super::{MS, SECS, associated, pair};
+use crate::cluster::{CheckedCluster, socket_address};
 use crate::sink::Sink;
-use crate::world::{World, socket_address};
 
 const TELLS: u64 = 10_000;
 
@@ -22,7 +22,7 @@ const LINGER: Duration = Duration::from_millis(1_500);
 /// Drains node `n`, and checks that the report is exact and comes in time. Returns the report, the time that it
 /// took, and how many tells were handled.
 async fn drained(
-    world: &mut World,
+    world: &mut CheckedCluster,
     n: usize,
     deadline: Duration,
 ) -> (ShutdownReport, Duration, u64) {

@@ -8,7 +8,7 @@ use tokio::runtime::Handle;
 use tokio::time::sleep;
 
 use super::{MS, SECS};
-use crate::world::World;
+use crate::cluster::CheckedCluster;
 
 const BACKOFF: (Duration, Duration) = (MS_100, SECS_10);
 const MS_100: Duration = Duration::from_millis(100);
@@ -18,9 +18,10 @@ const SECS_10: Duration = Duration::from_secs(10);
 fn row_06_a_flapping_link_is_dialled_by_the_backoff_and_leaves_no_tasks() {
     simulate(async || {
         // Each second of silence breaks the association.
-        let mut world = World::quic(6, 2, Pipe { delay: MS(10), ..Pipe::default() }, |config| {
-            config.idle_timeout(MS(500)).keep_alive(MS(100)).dial_timeout(MS(500))
-        });
+        let mut world =
+            CheckedCluster::quic(6, 2, Pipe { delay: MS(10), ..Pipe::default() }, |config| {
+                config.idle_timeout(MS(500)).keep_alive(MS(100)).dial_timeout(MS(500))
+            });
         let mut tasks = Vec::new();
         for second in 0..300 {
             world.cut_both(0, 1, second % 2 == 1);

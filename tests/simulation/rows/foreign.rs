@@ -9,12 +9,12 @@ use tokio::time::{sleep, timeout};
 
 use super::strangers::{hello, lone};
 use super::{IDLE, MS, SECS};
+use crate::cluster::{CheckedCluster, socket_address};
 use crate::raw::{self, ALPN, Hello};
 use crate::sink::{Record, tell};
-use crate::world::{World, socket_address};
 
 /// Dials node 0 from node 1's socket, and permits `streams` unidirectional streams.
-async fn dial(world: &World, ca: &Ca, streams: u32) -> (Endpoint, Connection) {
+async fn dial(world: &CheckedCluster, ca: &Ca, streams: u32) -> (Endpoint, Connection) {
     let certificate = ca.issue(&Claims::default());
     let mut transport = TransportConfig::default();
     transport.max_concurrent_uni_streams(streams.into()).keep_alive_interval(Some(SECS(2)));
@@ -25,7 +25,12 @@ async fn dial(world: &World, ca: &Ca, streams: u32) -> (Endpoint, Connection) {
 }
 
 /// Dials, greets with the number `attempt`, and is accepted.
-async fn connect(world: &World, ca: &Ca, attempt: u64, streams: u32) -> (Endpoint, Connection) {
+async fn connect(
+    world: &CheckedCluster,
+    ca: &Ca,
+    attempt: u64,
+    streams: u32,
+) -> (Endpoint, Connection) {
     let (endpoint, connection) = dial(world, ca, streams).await;
     raw::greet(&connection, &Hello { attempt, ..hello(world) }).await;
     let accepted = timeout(SECS(1), connection.accept_uni()).await;
@@ -69,7 +74,7 @@ fn row_20_a_lane_that_begins_before_the_number_asked_for_is_refused() {
         let mut events = world.nodes[0].life().transport().events();
         let (_endpoint, connection) = connect(&world, &ca, 1, 10).await;
         raw::tell(&connection, first_tell()).await;
-        let handled = |world: &World| world.nodes[0].life().sink.total() == 1;
+        let handled = |world: &CheckedCluster| world.nodes[0].life().sink.total() == 1;
         world.until("its tell", SECS(1), handled).await;
         connection.close(3_u32.into(), b"");
         assert_eq!(end(&mut events).await, AssociationError::Disconnected);
@@ -94,7 +99,7 @@ fn row_20_an_acceptor_that_begins_a_lane_before_the_number_asked_for_is_refused(
         peer.send_gossip(&1_u8).unwrap();
         let connection = raw::accept(&acceptor, &hello(&world)).await;
         raw::tell(&connection, first_tell()).await;
-        let handled = |world: &World| world.nodes[0].life().sink.total() == 1;
+        let handled = |world: &CheckedCluster| world.nodes[0].life().sink.total() == 1;
         world.until("its tell", SECS(1), handled).await;
         connection.close(3_u32.into(), b"");
         assert_eq!(end(&mut events).await, AssociationError::Disconnected);
@@ -162,7 +167,7 @@ fn row_20_a_lane_s_header_may_come_in_parts() {
         stream.write_all(&bytes[..4]).await.unwrap();
         sleep(IDLE - MS(100)).await;
         stream.write_all(&bytes[4..]).await.unwrap();
-        let handled = |world: &World| world.nodes[0].life().sink.total() == 1;
+        let handled = |world: &CheckedCluster| world.nodes[0].life().sink.total() == 1;
         world.until("its tell", SECS(1), handled).await;
         assert_eq!(world.associations(0, 1), 1);
     });

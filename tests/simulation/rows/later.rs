@@ -8,9 +8,9 @@ use tokio::time::timeout;
 
 use super::SECS;
 use super::strangers::{hello, lone};
+use crate::cluster::{CheckedCluster, socket_address};
 use crate::raw::{self, ALPN, Hello, TELL, framed};
 use crate::sink::{Record, tell};
-use crate::world::{World, socket_address};
 
 const GOSSIP: u8 = 1;
 /// A control message, a lane, a frame and a reason that this version does not know.
@@ -47,7 +47,7 @@ fn a_later_version_and_this_one_use_what_both_know() {
         let greeting = raw::greeting(&Hello { extensions, ..hello(&world) });
         control.write_all(&greeting).await.unwrap();
         control.write_all(&framed(&[LATER, 1, 2, 3])).await.unwrap();
-        let up = |world: &World| world.is_connected(0, 1);
+        let up = |world: &CheckedCluster| world.is_connected(0, 1);
         world.until("they associate", SECS(5), up).await;
 
         // The node stops the unknown lane alone.
@@ -63,8 +63,8 @@ fn a_later_version_and_this_one_use_what_both_know() {
         raw::write(&connection, &raw::stream(TELL, &tells)).await;
         let gossip = [&unknown[..], &framed(&[0, 5, 1, 0, 0])].concat();
         raw::write(&connection, &raw::stream(GOSSIP, &gossip)).await;
-        let stats = |world: &World| world.nodes[0].life().stats(1);
-        let arrived = |world: &World| {
+        let stats = |world: &CheckedCluster| world.nodes[0].life().stats(1);
+        let arrived = |world: &CheckedCluster| {
             world.nodes[0].life().sink.total() == 1 && stats(world).gossip_received == 2
         };
         world.until("what both know arrives", SECS(5), arrived).await;

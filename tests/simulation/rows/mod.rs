@@ -28,7 +28,7 @@ use cluster_quic::simulation::unstable::Pipe;
 use kit::percentile;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::world::World;
+use crate::cluster::CheckedCluster;
 
 pub(crate) const MS: fn(u64) -> Duration = Duration::from_millis;
 pub(crate) const SECS: fn(u64) -> Duration = Duration::from_secs;
@@ -42,13 +42,13 @@ pub(crate) fn defaults(config: ConfigBuilder) -> ConfigBuilder {
 }
 
 /// Two nodes with default settings.
-pub(crate) fn pair(seed: u64, pipe: Pipe) -> World {
-    World::quic(seed, 2, pipe, defaults)
+pub(crate) fn pair(seed: u64, pipe: Pipe) -> CheckedCluster {
+    CheckedCluster::quic(seed, 2, pipe, defaults)
 }
 
 /// Lets both nodes send each other `count` tells, in ten parts spread over `time`. Node 0 also sends gossip, in a
 /// hundred parts, and the ledger is checked with each.
-pub(crate) async fn talk(world: &mut World, count: u64, time: Duration) {
+pub(crate) async fn talk(world: &mut CheckedCluster, count: u64, time: Duration) {
     let begin = Instant::now();
     for part in 0..100 {
         sleep_until(begin + time / 100 * part).await;
@@ -68,9 +68,9 @@ pub(crate) fn percentiles(delays: Vec<Duration>) -> String {
 }
 
 /// Waits until both nodes are connected, and returns how long that took.
-pub(crate) async fn associated(world: &mut World) -> Duration {
+pub(crate) async fn associated(world: &mut CheckedCluster) -> Duration {
     world.tell(0, 1, 1, 100);
-    let both = |world: &World| world.is_connected(0, 1) && world.is_connected(1, 0);
+    let both = |world: &CheckedCluster| world.is_connected(0, 1) && world.is_connected(1, 0);
     let took = world.until("an association", SECS(30), both).await;
     // Let the greeting finish, so that it does not disturb the test.
     sleep(MS(500)).await;

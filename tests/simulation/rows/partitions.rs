@@ -8,7 +8,7 @@ use kit::seeds::simulate;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{IDLE, MS, SECS, associated, pair, percentiles, talk};
-use crate::world::World;
+use crate::cluster::CheckedCluster;
 
 fn pipe() -> Pipe {
     Pipe { delay: MS(10), ..Pipe::default() }
@@ -57,7 +57,7 @@ fn row_04_silence_beyond_the_idle_timeout_costs_one_handshake() {
 fn row_04_a_silent_path_is_no_stuck_lane() {
     for cuts in [&[(0, 1), (1, 0)][..], &[(0, 1)], &[(1, 0)]] {
         simulate(async || {
-            let mut world = World::quic(6, 2, pipe(), |c| c.lane_stuck_after(SECS(2)));
+            let mut world = CheckedCluster::quic(6, 2, pipe(), |c| c.lane_stuck_after(SECS(2)));
             associated(&mut world).await;
             let mut events = [0, 1].map(|n| world.nodes[n].life().transport().events());
             cuts.iter().for_each(|(from, to)| world.cut(*from, *to, true));
@@ -75,7 +75,7 @@ fn row_04_a_silent_path_is_no_stuck_lane() {
 }
 
 /// Returns when node `n`'s first association ended, and why.
-fn down(world: &mut World, n: usize, since: Instant) -> (Duration, String) {
+fn down(world: &mut CheckedCluster, n: usize, since: Instant) -> (Duration, String) {
     world.check();
     let (at, _, reason) = &world.nodes[n].life().downs[0];
     (*at - since, reason.to_string())
@@ -104,7 +104,7 @@ fn one_way(from: usize, talking: bool) {
         }
         world.cut(from, 1 - from, false);
         world.tell(0, 1, 1, 100);
-        let both = |world: &World| world.is_connected(0, 1) && world.is_connected(1, 0);
+        let both = |world: &CheckedCluster| world.is_connected(0, 1) && world.is_connected(1, 0);
         let back = world.until("they are back", SECS(20), both).await;
         println!("row 5: back {back:?} after healing");
         world.quiet(SECS(60)).await;

@@ -5,9 +5,9 @@ use kit::seeds::simulate;
 use tokio::time::sleep;
 
 use super::{MS, SECS, associated, pair};
-use crate::world::World;
+use crate::cluster::CheckedCluster;
 
-fn mtu(world: &World, n: usize) -> u16 {
+fn mtu(world: &CheckedCluster, n: usize) -> u16 {
     world.nodes[n].life().stats(1 - n).link.map_or(0, |link| link.mtu)
 }
 

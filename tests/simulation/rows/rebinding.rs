@@ -5,7 +5,7 @@ use kit::seeds::{over_seeds, simulate};
 use tokio::time::sleep;
 
 use super::{IDLE, MS, SECS, associated, pair};
-use crate::world::socket_address;
+use crate::cluster::socket_address;
 
 /// Changes the port of node `n` after node 0 has dialled node 1. If `forwarded` is set, packets to the old port
 /// still arrive. Returns how long it took until all tells were acknowledged, and the number of associations.

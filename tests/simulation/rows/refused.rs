@@ -7,8 +7,8 @@ use tokio::time::timeout;
 
 use super::strangers::{hello, lone};
 use super::{MS, SECS};
+use crate::cluster::socket_address;
 use crate::raw::{self, ALPN, Hello};
-use crate::world::socket_address;
 
 async fn next(events: &mut Events) -> Event {
     timeout(SECS(10), events.recv()).await.expect("an event").expect("the node lives")

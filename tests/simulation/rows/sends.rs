@@ -5,7 +5,7 @@ use kit::seeds::simulate;
 use tokio::time::sleep;
 
 use super::{MS, SECS, associated, pair};
-use crate::world::socket_address;
+use crate::cluster::socket_address;
 
 #[test]
 fn row_09_failed_sends_are_outlived_without_spinning() {

@@ -15,9 +15,9 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::strangers::{hello, lone};
 use super::{MS, SECS, associated, pair};
+use crate::cluster::{CheckedCluster, socket_address};
 use crate::raw::{self, ALPN, Hello};
 use crate::sink::{Record, Sink, TARGETS, tell};
-use crate::world::{World, socket_address};
 
 const TELLS: u64 = 100;
 
@@ -34,7 +34,7 @@ enum Member {
 const STAYS: Duration = Duration::from_secs(20);
 
 /// Connects as the member, and again whenever the connection ends, `times` times in all.
-async fn come_again(world: &World, ca: &Ca, member: Member, times: u64) {
+async fn come_again(world: &CheckedCluster, ca: &Ca, member: Member, times: u64) {
     let (from, to) = (socket_address(1), socket_address(0));
     let certificate = ca.issue(&Claims::default());
     let network = world.network().clone();
@@ -155,10 +155,10 @@ fn row_19_a_member_that_leaves_over_and_over_holds_its_tells_no_longer() {
 /// greeted.
 async fn beside_a_member(
     adapt: impl Fn(ConfigBuilder) -> ConfigBuilder + 'static,
-) -> (World, Endpoint, Connection) {
+) -> (CheckedCluster, Endpoint, Connection) {
     let ca = Ca::new();
     let pipe = Pipe { delay: MS(5), ..Pipe::default() };
-    let mut world = World::quic_with(19, 3, pipe, ca.identity(), adapt);
+    let mut world = CheckedCluster::quic_with(19, 3, pipe, ca.identity(), adapt);
     world.kill(1);
     let certificate = ca.issue(&Claims::default());
     let (from, to) = (socket_address(1), socket_address(0));
@@ -166,17 +166,17 @@ async fn beside_a_member(
     let (endpoint, connected) = raw::dial(&network, from, to, &ca, Some(&certificate), ALPN).await;
     let connection = connected.unwrap();
     raw::greet(&connection, &hello(&world)).await;
-    let up = |world: &World| world.is_connected(0, 1);
+    let up = |world: &CheckedCluster| world.is_connected(0, 1);
     world.until("the member is accepted", SECS(5), up).await;
     (world, endpoint, connection)
 }
 
 /// Checks that the third node's tells, small and large, are not delayed.
-async fn others_are_untouched(world: &mut World) {
+async fn others_are_untouched(world: &mut CheckedCluster) {
     let before = world.nodes[2].life().stats(0).tells().acknowledged_frames;
     world.tell(2, 0, 10, 100);
     world.tell(2, 0, 1, 4 << 20);
-    let done = |world: &World| {
+    let done = |world: &CheckedCluster| {
         let tells = world.nodes[2].life().stats(0).tells();
         tells.acknowledged_frames == before + 11
     };
@@ -200,7 +200,7 @@ fn row_19_a_tell_that_comes_a_byte_a_second_costs_nobody_anything() {
             }
             sleep(SECS(1)).await;
         }
-        let whole = |world: &World| world.nodes[0].life().sink.count(1, 5) == 1;
+        let whole = |world: &CheckedCluster| world.nodes[0].life().sink.count(1, 5) == 1;
         world.until("its tell", SECS(1), whole).await;
         assert_eq!(world.associations(0, 1), 1);
         println!("row 19: a tell of {} bytes, one a second, arrived", bytes.len());

@@ -11,20 +11,20 @@ use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{MS, SECS, associated, defaults, pair};
+use crate::cluster::{CheckedCluster, socket_address};
 use crate::raw::{self, ALPN, Hello};
 use crate::sink::{Record, tell};
-use crate::world::{World, socket_address};
 
 /// Starts one node that trusts `ca`, and leaves the second address for a stranger.
-pub(super) fn lone(ca: &Ca) -> World {
+pub(super) fn lone(ca: &Ca) -> CheckedCluster {
     let pipe = Pipe { delay: MS(5), ..Pipe::default() };
-    let mut world = World::quic_with(21, 2, pipe, ca.identity(), defaults);
+    let mut world = CheckedCluster::quic_with(21, 2, pipe, ca.identity(), defaults);
     world.kill(1);
     world
 }
 
 /// The greeting of a stranger that claims to be node 1.
-pub(super) fn hello(world: &World) -> Hello {
+pub(super) fn hello(world: &CheckedCluster) -> Hello {
     Hello {
         cluster: "sim".into(),
         address: world.nodes[1].address.to_string(),
@@ -150,7 +150,7 @@ fn row_22_a_member_that_claims_a_living_one_s_address_leaves_it_untouched() {
     simulate(async || {
         let ca = Ca::new();
         let pipe = Pipe { delay: MS(5), ..Pipe::default() };
-        let mut world = World::quic_with(22, 3, pipe, ca.identity(), defaults);
+        let mut world = CheckedCluster::quic_with(22, 3, pipe, ca.identity(), defaults);
         // The stranger uses the third address.
         world.kill(2);
         associated(&mut world).await;
@@ -182,7 +182,10 @@ fn row_22_a_member_that_claims_a_living_one_s_address_leaves_it_untouched() {
 
 /// Lets node 0 dial for `time`. Returns its first error, the number of failed dials, and the shortest pause
 /// between them.
-async fn dial_failures(world: &mut World, time: Duration) -> (AssociationError, usize, Duration) {
+async fn dial_failures(
+    world: &mut CheckedCluster,
+    time: Duration,
+) -> (AssociationError, usize, Duration) {
     assert_eq!(world.tell(0, 1, 10, 100), 10);
     let begin = Instant::now();
     while begin.elapsed() < time {
@@ -224,7 +227,7 @@ fn row_24_another_cluster_is_refused_on_both_sides_without_a_storm() {
     simulate(async || {
         let pipe = Pipe { delay: MS(5), ..Pipe::default() };
         let clusters = std::cell::Cell::new(0);
-        let mut world = World::quic(24, 2, pipe, move |config| {
+        let mut world = CheckedCluster::quic(24, 2, pipe, move |config| {
             clusters.set(clusters.get() + 1);
             config.cluster(format!("cluster-{}", clusters.get()))
         });
@@ -291,7 +294,7 @@ fn row_21_a_good_certificate_of_the_same_make_is_accepted() {
             raw::dial(&network, from, to, &ca, Some(&certificate), ALPN).await;
         // Send exactly what the refused strangers send.
         burst_in(&connected.unwrap(), &hello(&world)).await;
-        let arrived = |world: &World| world.nodes[0].life().sink.total() == 1;
+        let arrived = |world: &CheckedCluster| world.nodes[0].life().sink.total() == 1;
         world.until("its tell", SECS(5), arrived).await;
     });
 }

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
 use super::{MS, SECS};
-use crate::world::World;
+use crate::cluster::CheckedCluster;
 
 const STREAMS: usize = 40;
 
@@ -23,16 +23,21 @@ const PLACES: u32 = 4;
 /// How each stream ended for the side that reads it.
 type Ends = Arc<Mutex<HashMap<usize, Result<usize, StreamError>>>>;
 
-fn world(seed: u64, random: &mut Random) -> World {
+fn world(seed: u64, random: &mut Random) -> CheckedCluster {
     let adapt = |config: cluster_quic::ConfigBuilder| {
         let config = config.idle_timeout(MS(1_000)).keep_alive(MS(300)).dial_timeout(MS(1_000));
         config.backoff_min(MS(1)).backoff_max(MS(200)).max_streams(PLACES)
     };
     if seed.is_multiple_of(4) {
-        return World::in_process(seed, 2, adapt);
+        return CheckedCluster::in_process(2, adapt);
     }
     let loss = random.unit() * 0.05;
-    World::quic(seed, 2, Pipe { delay: random.millis(0, 20), loss, ..Pipe::default() }, adapt)
+    CheckedCluster::quic(
+        seed,
+        2,
+        Pipe { delay: random.millis(0, 20), loss, ..Pipe::default() },
+        adapt,
+    )
 }
 
 /// The byte at a position of a stream.

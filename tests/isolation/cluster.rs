@@ -42,7 +42,8 @@ pub(crate) fn narrow() -> Pipe {
     }
 }
 
-pub(crate) struct World {
+/// A simulation whose nodes receive [`Probe`]s, and keep their threads for sinks that block.
+pub(crate) struct ProbedCluster {
     pub(crate) simulation: Simulation,
     pub(crate) ca: DevCa,
     identity: Identity,
@@ -53,7 +54,7 @@ pub(crate) struct Node {
     pub(crate) gossip: mpsc::Receiver<Gossip<Probe>>,
 }
 
-impl World {
+impl ProbedCluster {
     /// Makes a network whose links are unlimited, except those made by [`join`](Self::join).
     pub(crate) fn new() -> Self {
         let ca = DevCa::new("isolation").unwrap();

@@ -5,10 +5,11 @@ use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_quic::simulation::unstable::{Network, Pipe, PipeId};
+use cluster_quic::simulation::Simulation;
+use cluster_quic::simulation::unstable::{Network, Pipe};
 use cluster_quic::{
-    Address, ClusterTransport, Config, ConfigBuilder, CustomSocket, Identity, InProcessNetwork,
-    Incarnation, PeerState, Runtime,
+    Address, ClusterTransport, Config, ConfigBuilder, Identity, InProcessNetwork, Incarnation,
+    PeerState, Runtime,
 };
 use kit::ed25519::{HOST, identity};
 use tokio::task::JoinSet;
@@ -20,14 +21,15 @@ use crate::visitors::Visitor;
 
 /// The network between the nodes.
 pub(crate) enum Net {
-    Quic { network: Network, pipes: Vec<Vec<PipeId>> },
+    Quic(Simulation),
     InProcess(InProcessNetwork),
 }
 
 /// A function that changes a node's configuration.
 pub(crate) type Adapt = Arc<dyn Fn(ConfigBuilder) -> ConfigBuilder>;
 
-pub(crate) struct World {
+/// Nodes whose lives and tells are recorded, so that [`ledger`](crate::ledger) can check them.
+pub(crate) struct CheckedCluster {
     pub(crate) net: Net,
     pub(crate) nodes: Vec<Node>,
     pub(crate) visitors: Vec<Visitor>,
@@ -40,7 +42,6 @@ pub(crate) struct World {
     adapt: Adapt,
     /// The certificate and CA of the QUIC nodes.
     identity: Identity,
-    seed: u64,
     begin: Instant,
     lives: u64,
     /// How often the ledger was checked.
@@ -78,7 +79,7 @@ fn nodes(addresses: impl Iterator<Item = Address>) -> Vec<Node> {
         .collect()
 }
 
-impl World {
+impl CheckedCluster {
     /// Starts nodes that speak QUIC over a simulated network. Each pair of nodes has a pipe for each direction.
     pub(crate) fn quic(
         seed: u64,
@@ -97,31 +98,24 @@ impl World {
         identity: Identity,
         adapt: impl Fn(ConfigBuilder) -> ConfigBuilder + 'static,
     ) -> Self {
-        let network = Network::new(seed, pipe.clone());
-        let pipes = (0..size).map(|from| {
-            let to = |to| {
-                let id = network.pipe(pipe.clone());
-                network.route(socket_address(from), socket_address(to), id);
-                id
-            };
-            (0..size).map(to).collect()
-        });
-        let pipes = pipes.collect();
+        let simulation = Simulation::shared_with_seed(seed, pipe.clone()).without_spares();
+        for (from, to) in (0..size).flat_map(|from| (0..size).map(move |to| (from, to))) {
+            simulation.network().pipe_between(socket_address(from), socket_address(to));
+        }
         let address = |n| Address::new("sim", HOST, socket_address(n).port()).unwrap();
         let nodes = nodes((0..size).map(address));
-        Self::started(Net::Quic { network, pipes }, nodes, pipe, identity, seed, adapt)
+        Self::started(Net::Quic(simulation), nodes, pipe, identity, adapt)
     }
 
     /// Starts nodes on the in-process backend.
     pub(crate) fn in_process(
-        seed: u64,
         size: usize,
         adapt: impl Fn(ConfigBuilder) -> ConfigBuilder + 'static,
     ) -> Self {
         let address = |n| Address::new("sim", format!("node-{n}"), 1).unwrap();
         let nodes = nodes((0..size).map(address));
         let net = Net::InProcess(InProcessNetwork::new());
-        Self::started(net, nodes, Pipe::default(), identity().clone(), seed, adapt)
+        Self::started(net, nodes, Pipe::default(), identity().clone(), adapt)
     }
 
     fn started(
@@ -129,7 +123,6 @@ impl World {
         nodes: Vec<Node>,
         pipe: Pipe,
         identity: Identity,
-        seed: u64,
         adapt: impl Fn(ConfigBuilder) -> ConfigBuilder + 'static,
     ) -> Self {
         let adapt = Arc::new(adapt);
@@ -143,7 +136,6 @@ impl World {
             pipe,
             adapt,
             identity,
-            seed,
             begin,
             lives: 0,
             checks: 0,
@@ -170,13 +162,7 @@ impl World {
         self.lives += 1;
         let config = self.config();
         match &self.net {
-            Net::Quic { network, .. } => {
-                let socket = network.socket(socket_address(n));
-                let seed = (self.seed << 8) ^ self.lives;
-                let seed = std::array::from_fn(|i| seed.to_le_bytes()[i % 8]);
-                let socket = CustomSocket { socket, seed: Some(seed) };
-                ClusterTransport::bind_socket(config, &self.identity, socket).unwrap()
-            }
+            Net::Quic(simulation) => simulation.bind_to(socket_address(n), config, &self.identity),
             Net::InProcess(network) => {
                 ClusterTransport::in_process(config, network, &format!("node-{n}")).unwrap()
             }
@@ -184,9 +170,9 @@ impl World {
     }
 
     /// Takes a process off the network, as a crash does: it can neither send nor receive any more.
-    pub(crate) fn unplug(&self, n: usize, address: &Address) {
+    pub(crate) fn unplug(&self, address: &Address) {
         match &self.net {
-            Net::Quic { network, .. } => network.unplug(socket_address(n)),
+            Net::Quic(simulation) => simulation.kill(address),
             Net::InProcess(network) => network.kill(address),
         }
     }
@@ -214,7 +200,7 @@ impl World {
     /// Ends node `n` as a crash would.
     pub(crate) fn kill(&mut self, n: usize) {
         let Some(mut life) = self.nodes[n].life.take() else { return };
-        self.unplug(n, &self.nodes[n].address);
+        self.unplug(&self.nodes[n].address);
         life.end();
         self.nodes[n].past.push(life);
     }
@@ -222,7 +208,7 @@ impl World {
     /// Begins to drain node `n`. Call [`drained`](Self::drained) to wait for the end.
     pub(crate) fn drain(&mut self, n: usize, deadline: Duration) {
         let network = match &self.net {
-            Net::Quic { network, .. } => Some(network.clone()),
+            Net::Quic(simulation) => Some(simulation.network().clone()),
             Net::InProcess(_) => None,
         };
         if let Some(life) = &mut self.nodes[n].life {
@@ -312,8 +298,9 @@ impl World {
 
     /// Changes the pipe from one node to another. Does nothing on the in-process backend, which has no pipes.
     pub(crate) fn change(&self, from: usize, to: usize, change: impl FnOnce(&mut Pipe)) {
-        if let Net::Quic { network, pipes } = &self.net {
-            network.change(pipes[from][to], change);
+        if let Net::Quic(simulation) = &self.net {
+            let network = simulation.network();
+            network.change(network.pipe_between(socket_address(from), socket_address(to)), change);
         }
     }
 
@@ -321,7 +308,7 @@ impl World {
     pub(crate) fn cut(&self, from: usize, to: usize, cut: bool) {
         let (a, b) = (&self.nodes[from].address, &self.nodes[to].address);
         match &self.net {
-            Net::Quic { .. } => self.change(from, to, |pipe| pipe.cut = cut),
+            Net::Quic(_) => self.network().partition(socket_address(from), socket_address(to), cut),
             Net::InProcess(network) if cut => network.cut(a, b),
             Net::InProcess(network) => network.heal(a, b),
         }
@@ -334,7 +321,7 @@ impl World {
 
     pub(crate) fn network(&self) -> &Network {
         match &self.net {
-            Net::Quic { network, .. } => network,
+            Net::Quic(simulation) => simulation.network(),
             Net::InProcess(_) => panic!("it has no packets"),
         }
     }
