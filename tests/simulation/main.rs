@@ -16,7 +16,7 @@
 //! * `ledger` has the checks: that no tell is lost silently, doubled or out of order.
 //! * `rows` has tests for single faults. Their numbers are those of the table in `docs/reliability.md`.
 //! * `schedule` makes random mixtures of faults, and `runner` runs them.
-//! * `published` and `repeat` test the simulator itself.
+//! * `published` and `repeat` test the simulator itself, and `turmoil` runs nodes under another one.
 //! * `visitors` are peers that die and never come back.
 //!
 //! A run that hangs ends the whole process after a minute, and prints its seed.
@@ -37,6 +37,7 @@ mod rows;
 mod runner;
 mod schedule;
 mod sink;
+mod turmoil;
 mod visitors;
 
 use cluster_quic::Runtime;
