@@ -40,7 +40,10 @@ fn tutorial_builds_its_example() {
 #[test]
 fn the_page_about_testing_shows_a_test_that_runs() {
     let page = include_str!("../../docs/testing.md");
-    assert!(page.contains(include_str!("../nodes/example.rs")), "tests/nodes/example.rs differs");
+    assert!(
+        page.contains(include_str!("../simulation/example.rs")),
+        "tests/simulation/example.rs differs"
+    );
 }
 
 /// Cargo does not discover them, so it would never compile one that is not listed.
