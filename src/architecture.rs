@@ -188,11 +188,12 @@ fn no_module_imports_a_higher_layer() {
         &["node", "stats"],
         &["link"],
         &["peer"],
-        &["bench_support", "cli_support", "fuzz_support", "raft", "settings", "transport"],
+        &["bench_support", "cli_support", "raft", "settings", "transport"],
         &[
             "atomr",
             "chitchat",
             "foca",
+            "fuzz_support",
             "metrics",
             "openraft",
             "openraft_0_10",

@@ -66,20 +66,22 @@ enum Any {
 pub fn typed(data: &[u8]) {
     for magic in [&b""[..], b"\xd9\xd9\xf6"] {
         let payload = [magic, data].concat();
-        let unpacked = unpack_typed(&payload).expect("it fits");
-        check::<Every>(&payload, unpacked.as_deref());
-        check::<Any>(&payload, unpacked.as_deref());
+        // A raw tell can look like a topic's message.
+        unpack_typed(&payload).expect("it fits");
+        check::<Every>(&payload);
+        check::<Any>(&payload);
     }
 }
 
-fn check<T: Serialize + DeserializeOwned>(payload: &[u8], unpacked: Option<&[u8]>) {
+fn check<T: Serialize + DeserializeOwned>(payload: &[u8]) {
     // Skipping counts more levels than an enum does, and an unpacked array is one more than bytes.
     let unless_too_deep = |error: String| assert!(error.contains("nested more than"), "{error}");
     let again =
         |payload: &[u8]| decode_typed::<T>(payload).map(|value| encode_typed(&value).unwrap());
     let Ok(encoded) = again(payload) else { return };
     decode_typed::<IgnoredAny>(payload).map_or_else(unless_too_deep, drop);
-    for same in [Some(&*encoded), unpacked].into_iter().flatten() {
+    let unpacked = unpack_typed(&encoded).expect("it fits");
+    for same in [Some(&*encoded), unpacked.as_deref()].into_iter().flatten() {
         again(same).map_or_else(unless_too_deep, |same| assert_eq!(same, encoded));
     }
 }
