@@ -7,11 +7,11 @@ use std::sync::Arc;
 use atomr_cluster::{GossipPdu, InProcessClusterTransport, InProcessRegistry, RemoteMessageSink};
 use atomr_core::actor::Address;
 use kit::bench::TcpNode;
-use kit::bench::counter::{Counter, Load, target_path};
+use kit::bench::counter::{Counter, Load, Sending, target_path};
 use tokio::sync::mpsc;
 
 use crate::Error;
-use crate::measure::{Sending, Subject};
+use crate::measure::Subject;
 
 struct CountingSink(Arc<Counter>);
 

@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use cluster_quic::{Config, Congestion, DevCa, RemoteTellRef, bench_support};
-use kit::bench::counter::{Counter, Load, target_path};
+use kit::bench::counter::{Counter, Load, Sending, target_path};
 use quinn::{Connection, Endpoint, RecvStream, SendStream, TokioRuntime, VarInt};
 use serde::{Deserialize, Serialize};
 use tokio::sync::Mutex;
 
 use crate::Error;
-use crate::measure::{SET_UP, Sending, Subject, within};
+use crate::measure::{SET_UP, Subject, within};
 use crate::ours::identity;
 
 const CHUNK: usize = 64 * 1024;

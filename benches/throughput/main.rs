@@ -57,7 +57,6 @@ mod idle;
 mod lanes;
 mod latency;
 mod measure;
-mod names;
 mod options;
 mod ours;
 mod peers;

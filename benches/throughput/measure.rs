@@ -1,14 +1,13 @@
 //! Rounds: calibrated, interleaved over the cases, and summed up.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kit::bench::counter::{Counter, Load, Outcome, STALLED};
+use kit::bench::counter::{Counter, Load, Outcome, Sending};
+use kit::bench::names::named;
 use tokio::time::timeout;
 
 use crate::Error;
-use crate::names::named;
 use crate::options::Options;
 use crate::report::{Report, Row, progress};
 
@@ -20,8 +19,6 @@ const WARM_BYTES: usize = 16 * 1024 * 1024;
 
 /// What there is to be set up is there by then.
 pub(crate) const SET_UP: Duration = Duration::from_secs(20);
-
-pub(crate) type Sending = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
 
 /// Sending and receiving nodes.
 pub(crate) trait Subject: Send + Sync {
@@ -131,24 +128,8 @@ async fn calibrate(case: &Case, payload: usize, round_time: Duration) -> Result<
 
 /// One measurement.
 async fn round(case: &Case, load: Load) -> Result<Outcome, Error> {
-    let counter = case.subject.counter();
-    let begun = counter.begin(load);
-    let mut sending = tokio::spawn(Arc::clone(&case.subject).send(load));
-    let outcome = counter.end(load, begun).await;
-    if outcome.lost > 0 {
-        // It may wait for ever.
-        sending.abort();
-    }
-    let Ok(sent) = timeout(STALLED, &mut sending).await else {
-        sending.abort();
-        return Err(format!("{}: everything came, and sending does not end", case.name).into());
-    };
-    match sent {
-        Ok(sent) => sent?,
-        Err(e) if e.is_cancelled() => {}
-        Err(e) => return Err(e.into()),
-    }
-    Ok(outcome)
+    let outcome = case.subject.counter().round(load, || Arc::clone(&case.subject).send(load)).await;
+    outcome.map_err(|error| format!("{}: {error}", case.name).into())
 }
 
 /// What `wait` is for, or an error that says what did not come.

@@ -6,11 +6,11 @@ use cluster_quic::{
     Address, ClusterTransport, Config, ConfigError, DevCa, Identity, InProcessNetwork, Peer,
     Received, RemoteTellRef, gossip_inbox,
 };
-use kit::bench::counter::{Counter, Load, target_path};
+use kit::bench::counter::{Counter, Load, Sending, target_path};
 use tokio::task::JoinSet;
 
 use crate::Error;
-use crate::measure::{SET_UP, Sending, Subject, within};
+use crate::measure::{SET_UP, Subject, within};
 
 /// One node that sends, and those that it sends to: target `i` is at node `i % nodes`.
 pub(crate) struct Ours {

@@ -1,18 +1,15 @@
 //! Servers that are no nodes, or no good ones.
 
 use std::net::{SocketAddr, UdpSocket};
-use std::sync::Arc;
 
 use cluster_quic::{DevCa, DevCertOptions, DevCertificate};
+use kit::raw::{ALPN, server_config};
 use quinn::Endpoint;
-use quinn::crypto::rustls::QuicServerConfig;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
 /// A QUIC server with any certificate for 127.0.0.1, which never greets.
 pub(crate) struct OddServer {
     pub(crate) certificate: DevCertificate,
-    pub(crate) alpn: &'static [u8],
+    pub(crate) alpn: &'static str,
     /// What it closes every connection with.
     pub(crate) close: Option<(u32, &'static str)>,
 }
@@ -22,7 +19,7 @@ pub(crate) struct Running(SocketAddr);
 impl OddServer {
     pub(crate) fn new(ca: &DevCa, options: &DevCertOptions) -> Self {
         let certificate = ca.issue_with(&["127.0.0.1"], options).unwrap();
-        Self { certificate, alpn: b"cluster-quic/1", close: None }
+        Self { certificate, alpn: ALPN, close: None }
     }
 
     pub(crate) fn good(ca: &DevCa) -> Self {
@@ -31,19 +28,7 @@ impl OddServer {
 
     /// Runs until the test's runtime ends.
     pub(crate) fn start(self) -> Running {
-        let chain = CertificateDer::pem_slice_iter(self.certificate.chain.as_bytes());
-        let chain = chain.collect::<Result<Vec<_>, _>>().unwrap();
-        let key = PrivateKeyDer::from_pem_slice(self.certificate.key.as_bytes()).unwrap();
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let mut tls = rustls::ServerConfig::builder_with_provider(provider)
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .unwrap()
-            .with_no_client_auth()
-            .with_single_cert(chain, key)
-            .unwrap();
-        tls.alpn_protocols = vec![self.alpn.to_vec()];
-        let crypto = Arc::new(QuicServerConfig::try_from(tls).unwrap());
-        let config = quinn::ServerConfig::with_crypto(crypto);
+        let config = server_config(None, &self.certificate.into(), self.alpn);
         let endpoint = Endpoint::server(config, ([127, 0, 0, 1], 0).into()).unwrap();
         let address = endpoint.local_addr().unwrap();
         tokio::spawn(async move {

@@ -1,14 +1,13 @@
 //! `cluster-quic ping`: the real tool against real nodes, and against what is no node; each hint.
 
 use std::net::UdpSocket;
-use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use cluster_quic::{
     Address, AssociationError, ClusterTransport, Config, ConfigBuilder, DevCa, DevCertOptions,
-    Event, Events, PeerState, RecordingSink, gossip_inbox,
+    Event, PeerState,
 };
-use kit::{Folder, Log, event, until};
+use kit::{Folder, HOST, Log, Node, until};
 #[cfg(target_os = "linux")]
 use rustix::process::Signal;
 
@@ -17,18 +16,14 @@ use crate::odd_server::{self, OddServer};
 use crate::process::Running;
 use crate::tool::{Ran, command, run};
 
-const HOST: &str = "127.0.0.1";
-
 /// A cluster's CA, a folder with the files of the ping's own certificate, and a node of that cluster.
-struct Scene {
+struct Target {
     ca: DevCa,
     dir: Folder,
-    node: ClusterTransport,
-    events: Events,
-    sink: Arc<RecordingSink>,
+    node: Node<String, 1>,
 }
 
-impl Scene {
+impl Target {
     fn new() -> Self {
         Self::with(&[HOST, "localhost"], |config| config)
     }
@@ -36,13 +31,10 @@ impl Scene {
     /// `names`: of the node's certificate.
     fn with(names: &[&str], change: impl FnOnce(ConfigBuilder) -> ConfigBuilder) -> Self {
         let (ca, dir) = (DevCa::new("the CA").unwrap(), Folder::new());
-        let config = change(Config::builder("demo")).build().unwrap();
-        let node = ClusterTransport::bind(config, &ca.identity(names).unwrap()).unwrap();
-        let (events, sink) = (node.events(), RecordingSink::new());
-        node.start(gossip_inbox::<String>(1).0, sink.clone()).unwrap();
-        let scene = Self { ca, dir, node, events, sink };
-        scene.own(&scene.ca, scene.ca.certificate());
-        scene
+        let node = Node::bind(change(Config::builder("demo")), &ca.identity(names).unwrap());
+        let target = Self { ca, dir, node };
+        target.own(&target.ca, target.ca.certificate());
+        target
     }
 
     /// Gives the ping a certificate of `issuer`, and trust in `bundle`.
@@ -67,18 +59,9 @@ impl Scene {
         ran.await.unwrap()
     }
 
-    /// The next event that is as wanted.
-    async fn event<T>(&mut self, wanted: impl Fn(&Event) -> Option<T>) -> T {
-        event(&mut self.events, wanted).await
-    }
-
     /// Waits until a peer has ended its connection in order.
     async fn goodbye(&mut self) {
-        let down = self.event(|event| match event {
-            Event::PeerDown { reason, .. } => Some(reason.clone()),
-            _ => None,
-        });
-        assert_eq!(down.await, AssociationError::Goodbye);
+        assert_eq!(self.node.down().await, AssociationError::Goodbye);
     }
 
     fn port(&self) -> u16 {
@@ -109,16 +92,16 @@ fn failed_at(ran: &Ran) -> String {
 #[tokio::test]
 async fn a_ping_says_all_and_disturbs_nobody() {
     let (log, _guard) = Log::begin(tracing::Level::INFO);
-    let mut scene =
-        Scene::with(&[HOST, "b.test"], |config| config.tell_lanes(3).stream_window(128 * 1024));
-    scene.ping(&[]).await.expect(0).says(&[
+    let mut target =
+        Target::with(&[HOST, "b.test"], |config| config.tell_lanes(3).stream_window(128 * 1024));
+    target.ping(&[]).await.expect(0).says(&[
         "with the certificate of CN=pinger.test",
         "✓ name 127.0.0.1 is an IP address",
-        &format!("✓ QUIC 127.0.0.1:{} responded after", scene.port()),
+        &format!("✓ QUIC 127.0.0.1:{} responded after", target.port()),
         "✓ TLS CN=127.0.0.1, for 127.0.0.1, b.test valid until 20",
         "issued by CN=the CA, OU=development CA",
-        &format!("✓ greeting it is {}", scene.node.address()),
-        &format!("incarnation {}, up since 20", scene.node.incarnation()),
+        &format!("✓ greeting it is {}", target.node.address()),
+        &format!("incarnation {}, up since 20", target.node.incarnation()),
         "✓ lanes control, gossip and 3 tell lanes from the node, each with a window of 128 KiB",
         "RTT min ",
         "2 of 2 probes answered",
@@ -126,20 +109,20 @@ async fn a_ping_says_all_and_disturbs_nobody() {
         "TLS version 1.3, ALPN cluster-quic/1",
     ]);
     // A peer came, and shut down.
-    let came = scene.event(|event| match event {
+    let came = target.node.event(|event| match event {
         Event::PeerUp { peer, .. } => Some(peer.clone()),
         _ => None,
     });
     let came = came.await;
     assert_eq!((came.system(), came.host()), ("demo", "pinger.test"));
     assert!((1..1024).contains(&came.port()), "no node's port");
-    scene.goodbye().await;
-    assert_eq!(scene.node.refused_connections(), 0);
-    assert!(scene.sink.records().is_empty());
-    let stats = scene.node.peer_stats(&came).unwrap();
+    target.goodbye().await;
+    assert_eq!(target.node.refused_connections(), 0);
+    assert!(target.node.sink.records().is_empty());
+    let stats = target.node.peer_stats(&came).unwrap();
     assert_eq!((stats.gossip_received, stats.tells_received().delivered_frames), (0, 0));
     // It is not dialled back.
-    let state = || scene.node.peer_stats(&came).map(|peer| peer.state);
+    let state = || target.node.peer_stats(&came).map(|peer| peer.state);
     until("nothing more to do with it", || state().is_none_or(|s| s == PeerState::Idle)).await;
     let log = log.text();
     assert!(log.contains("peer up"), "it is caught: {log}");
@@ -148,17 +131,17 @@ async fn a_ping_says_all_and_disturbs_nobody() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn json_has_the_same() {
-    let scene = Scene::new();
+    let target = Target::new();
     let report =
-        scene.ping(&["--count", "4", "--interval", "1ms", "--json"]).await.expect(0).json();
+        target.ping(&["--count", "4", "--interval", "1ms", "--json"]).await.expect(0).json();
     assert_eq!(report["ok"], true);
-    assert_eq!(report["address"], scene.node.address().to_string());
+    assert_eq!(report["address"], target.node.address().to_string());
     let steps: Vec<_> = report["steps"].as_array().unwrap().iter().map(|s| &s["what"]).collect();
     assert_eq!(steps, ["name", "QUIC", "TLS", "greeting", "lanes"]);
-    assert_eq!(report["answered"], format!("127.0.0.1:{}", scene.port()));
+    assert_eq!(report["answered"], format!("127.0.0.1:{}", target.port()));
     assert!(report["quic_versions"].as_array().unwrap().contains(&1.into()));
     assert_eq!(report["certificate"]["names"], serde_json::json!([HOST, "localhost"]));
-    assert_eq!(report["node"]["incarnation"], scene.node.incarnation().0);
+    assert_eq!(report["node"]["incarnation"], target.node.incarnation().0);
     assert_eq!(report["node"]["alpn"], "cluster-quic/1");
     assert_eq!(report["node"]["tell_lanes"], 8);
     let rtt = &report["rtt_ms"];
@@ -170,17 +153,17 @@ async fn json_has_the_same() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn many_at_once_and_one_after_the_other() {
-    let mut scene = Scene::new();
+    let mut target = Target::new();
     // Each with a name of its own: the ports are drawn at random, and might be the same.
     let names = ["one.test", "two.test", "three.test"];
     for name in names {
-        let issued = scene.ca.issue(&[name]).unwrap();
-        scene.dir.write(&format!("{name}.pem"), issued.chain);
-        scene.dir.write(&format!("{name}-key.pem"), issued.key);
+        let issued = target.ca.issue(&[name]).unwrap();
+        target.dir.write(&format!("{name}.pem"), issued.chain);
+        target.dir.write(&format!("{name}-key.pem"), issued.key);
     }
-    let address = scene.node.address().to_string();
+    let address = target.node.address().to_string();
     let ping = |name: &'static str| {
-        let (address, dir) = (address.clone(), scene.dir.to_path_buf());
+        let (address, dir) = (address.clone(), target.dir.to_path_buf());
         let run = move || run(&dir, &["ping", &address, "--certs", ".", "--as", name]);
         tokio::task::spawn_blocking(run)
     };
@@ -188,103 +171,103 @@ async fn many_at_once_and_one_after_the_other() {
     for ping in all {
         ping.await.unwrap().expect(0);
     }
-    scene.ping(&[]).await.expect(0);
+    target.ping(&[]).await.expect(0);
     for _ in 0..4 {
-        scene.goodbye().await;
+        target.goodbye().await;
     }
-    assert_eq!(scene.node.refused_connections(), 0);
+    assert_eq!(target.node.refused_connections(), 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_that_does_not_resolve() {
-    let scene = Scene::new();
+    let target = Target::new();
     let address = "akka.quic://demo@nowhere.invalid:4400";
-    let ran = scene.ping_at(address, &[]).await.expect(1);
+    let ran = target.ping_at(address, &[]).await.expect(1);
     ran.says(&["✗ name cannot resolve nowhere.invalid", "DNS"]);
-    assert_eq!(failed_at(&scene.ping_at(address, &["--json"]).await.expect(1)), "name");
+    assert_eq!(failed_at(&target.ping_at(address, &["--json"]).await.expect(1)), "name");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nobody_listens() {
-    let scene = Scene::new();
+    let target = Target::new();
     // None that the system gives out: another test could have it in a moment.
     let port = 1;
     let address = format!("akka.quic://demo@127.0.0.1:{port}");
-    let ran = scene.ping_at(&address, &[]).await.expect(1);
+    let ran = target.ping_at(&address, &[]).await.expect(1);
     ran.says(&[
         &format!("✗ QUIC 127.0.0.1:{port}: port unreachable (ICMP)"),
         "check that the node is running",
     ]);
-    assert_eq!(failed_at(&scene.ping_at(&address, &["--json"]).await.expect(1)), "QUIC");
+    assert_eq!(failed_at(&target.ping_at(&address, &["--json"]).await.expect(1)), "QUIC");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_sent_there_vanishes() {
-    let scene = Scene::new();
+    let target = Target::new();
     let silent = UdpSocket::bind((HOST, 0)).unwrap();
     let address = format!("akka.quic://demo@{}", silent.local_addr().unwrap());
     let more = ["--timeout", "300ms"];
-    let ran = scene.ping_at(&address, &more).await.expect(1);
+    let ran = target.ping_at(&address, &more).await.expect(1);
     ran.says(&["✗ QUIC no response within 0.3 s", "a firewall drops UDP"]);
-    let json = scene.ping_at(&address, &["--timeout", "300ms", "--json"]).await.expect(1);
+    let json = target.ping_at(&address, &["--timeout", "300ms", "--json"]).await.expect(1);
     assert_eq!(failed_at(&json), "QUIC");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_is_too_busy_for_a_handshake() {
-    let scene = Scene::new();
+    let target = Target::new();
     let server = odd_server::probes_alone();
     let address = format!("akka.quic://demo@{server}");
-    let ran = scene.ping_at(&address, &["--timeout", "500ms"]).await.expect(1);
+    let ran = target.ping_at(&address, &["--timeout", "500ms"]).await.expect(1);
     ran.says(&["✓ QUIC", "✗ TLS QUIC responds, but the handshake timed out after 0.5 s", "busy"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_with_as_many_peers_as_it_may_have() {
-    let scene = Scene::with(&[HOST], |config| config.max_peers(1));
-    let identity = scene.ca.identity(&[HOST]).unwrap();
+    let target = Target::with(&[HOST], |config| config.max_peers(1));
+    let identity = target.ca.identity(&[HOST]).unwrap();
     let other =
         ClusterTransport::bind(Config::builder("demo").build().unwrap(), &identity).unwrap();
-    other.peer(scene.node.address()).unwrap().connect().await.unwrap();
-    let ran = scene.ping(&[]).await.expect(1);
+    other.peer(target.node.address()).unwrap().connect().await.unwrap();
+    let ran = target.ping(&[]).await.expect(1);
     ran.says(&["✗ greeting refused: the peer says", "max_peers", "reached its peer limit"]);
-    assert_eq!(failed_at(&scene.ping(&["--json"]).await), "greeting");
+    assert_eq!(failed_at(&target.ping(&["--json"]).await), "greeting");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn this_side_does_not_trust_theirs() {
-    let scene = Scene::new();
-    scene.own(&scene.ca, DevCa::new("another").unwrap().certificate());
-    let ran = scene.ping(&[]).await.expect(1);
+    let target = Target::new();
+    target.own(&target.ca, DevCa::new("another").unwrap().certificate());
+    let ran = target.ping(&[]).await.expect(1);
     ran.says(&[
         "· cert the node presents CN=127.0.0.1, for 127.0.0.1, localhost valid until 20",
         "issued by CN=the CA",
         "✗ TLS this side does not trust the node's certificate: its issuer, CN=the CA,",
         "is not in --ca",
     ]);
-    let ran = scene.ping(&["--json"]).await.expect(1);
+    let ran = target.ping(&["--json"]).await.expect(1);
     assert_eq!(failed_at(&ran), "TLS");
     assert_eq!(ran.json()["certificate"]["subject"], "CN=127.0.0.1");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn theirs_does_not_trust_this_side() {
-    let scene = Scene::new();
-    scene.own(&DevCa::new("another").unwrap(), scene.ca.certificate());
-    let ran = scene.ping(&[]).await.expect(1);
+    let target = Target::new();
+    target.own(&DevCa::new("another").unwrap(), target.ca.certificate());
+    let ran = target.ping(&[]).await.expect(1);
     ran.says(&[
         "issued by CN=the CA",
         "✗ TLS the node does not trust this side's certificate, CN=pinger.test: its CA bundle \
          lacks the issuer, CN=another,",
     ]);
-    assert_eq!(failed_at(&scene.ping(&["--json"]).await), "TLS");
+    assert_eq!(failed_at(&target.ping(&["--json"]).await), "TLS");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_name_that_the_certificate_does_not_cover() {
-    let scene = Scene::with(&[HOST, "b.test"], |config| config);
-    let address = format!("akka.quic://demo@localhost:{}", scene.port());
-    let ran = scene.ping_at(&address, &[]).await.expect(1);
+    let target = Target::with(&[HOST, "b.test"], |config| config);
+    let address = format!("akka.quic://demo@localhost:{}", target.port());
+    let ran = target.ping_at(&address, &[]).await.expect(1);
     ran.says(&[
         "✓ name localhost resolves to 127.0.0.1",
         "✗ TLS the node's certificate does not cover localhost, only 127.0.0.1, b.test",
@@ -294,7 +277,7 @@ async fn a_name_that_the_certificate_does_not_cover() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_that_is_not_valid_now() {
-    let scene = Scene::new();
+    let target = Target::new();
     let (now, day) = (SystemTime::now(), Duration::from_secs(86_400));
     let cases = [
         (now - 3 * day, now - day, "✗ TLS the node's certificate has expired", "reissue it"),
@@ -302,42 +285,42 @@ async fn a_certificate_that_is_not_valid_now() {
     ];
     for (not_before, not_after, text, hint) in cases {
         let options = DevCertOptions { not_before, not_after, ..DevCertOptions::default() };
-        let server = OddServer::new(&scene.ca, &options).start();
-        let ran = scene.ping_at(&server.address("demo"), &[]).await.expect(1);
+        let server = OddServer::new(&target.ca, &options).start();
+        let ran = target.ping_at(&server.address("demo"), &[]).await.expect(1);
         ran.says(&[text, hint, "issued by CN=the CA"]);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_for_clients_alone() {
-    let scene = Scene::new();
+    let target = Target::new();
     let options = DevCertOptions { server_auth: false, ..DevCertOptions::default() };
-    let server = OddServer::new(&scene.ca, &options).start();
-    let ran = scene.ping_at(&server.address("demo"), &[]).await.expect(1);
+    let server = OddServer::new(&target.ca, &options).start();
+    let ran = target.ping_at(&server.address("demo"), &[]).await.expect(1);
     ran.says(&["✗ TLS the node's certificate does not allow server authentication", "serverAuth"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn another_system() {
-    let scene = Scene::new();
-    let address = format!("akka.quic://other@127.0.0.1:{}", scene.port());
-    let ran = scene.ping_at(&address, &[]).await.expect(1);
-    let hint = format!("→ ping {}", scene.node.address());
+    let target = Target::new();
+    let address = format!("akka.quic://other@127.0.0.1:{}", target.port());
+    let ran = target.ping_at(&address, &[]).await.expect(1);
+    let hint = format!("→ ping {}", target.node.address());
     ran.says(&["✗ greeting the node belongs to another cluster: `demo`, not `other`", &hint]);
     // A cluster may have another name than its systems.
-    let scene = Scene::with(&[HOST], |config| config.cluster("the-cluster"));
-    let ran = scene.ping(&[]).await.expect(1);
+    let target = Target::with(&[HOST], |config| config.cluster("the-cluster"));
+    let ran = target.ping(&[]).await.expect(1);
     ran.says(&["another cluster: `the-cluster`, not `demo`", "--cluster the-cluster"]);
-    scene.ping(&["--cluster", "the-cluster"]).await.expect(0);
-    assert_eq!(failed_at(&scene.ping(&["--json"]).await), "greeting");
+    target.ping(&["--cluster", "the-cluster"]).await.expect(0);
+    assert_eq!(failed_at(&target.ping(&["--json"]).await), "greeting");
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn another_address_than_the_node_advertises() {
-    let scene = Scene::new();
-    let address = format!("akka.quic://demo@localhost:{}", scene.port());
-    let ran = scene.ping_at(&address, &[]).await.expect(1);
-    let own = scene.node.address();
+    let target = Target::new();
+    let address = format!("akka.quic://demo@localhost:{}", target.port());
+    let ran = target.ping_at(&address, &[]).await.expect(1);
+    let own = target.node.address();
     ran.says(&[
         &format!("✗ greeting the node advertises a different address: {own}"),
         &format!("→ ping {own}"),
@@ -346,21 +329,21 @@ async fn another_address_than_the_node_advertises() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn another_version() {
-    let scene = Scene::new();
-    let server = OddServer { alpn: b"cluster-quic/2", ..OddServer::good(&scene.ca) }.start();
-    let ran = scene.ping_at(&server.address("demo"), &[]).await.expect(1);
+    let target = Target::new();
+    let server = OddServer { alpn: "cluster-quic/2", ..OddServer::good(&target.ca) }.start();
+    let ran = target.ping_at(&server.address("demo"), &[]).await.expect(1);
     ran.says(&["✗ TLS incompatible wire version", env!("CARGO_PKG_VERSION")]);
     // Of the control messages alone: the peer's words.
-    let server = OddServer { close: Some((6, "version 9")), ..OddServer::good(&scene.ca) }.start();
-    let ran = scene.ping_at(&server.address("demo"), &[]).await.expect(1);
+    let server = OddServer { close: Some((6, "version 9")), ..OddServer::good(&target.ca) }.start();
+    let ran = target.ping_at(&server.address("demo"), &[]).await.expect(1);
     ran.says(&["incompatible wire version: the peer says: version 9", env!("CARGO_PKG_VERSION")]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_that_does_not_greet() {
-    let scene = Scene::new();
-    let server = OddServer::good(&scene.ca).start();
-    let ran = scene.ping_at(&server.address("demo"), &["--timeout", "400ms"]).await.expect(1);
+    let target = Target::new();
+    let server = OddServer::good(&target.ca).start();
+    let ran = target.ping_at(&server.address("demo"), &["--timeout", "400ms"]).await.expect(1);
     ran.says(&[
         "✗ greeting the TLS handshake succeeded, but the hello exchange timed out after 0.5 s",
         "busy",
@@ -369,7 +352,7 @@ async fn a_node_that_does_not_greet() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_a_node_says_when_it_refuses() {
-    let scene = Scene::new();
+    let target = Target::new();
     for (close, text) in [
         (
             (12, ""),
@@ -385,22 +368,22 @@ async fn what_a_node_says_when_it_refuses() {
             "✗ greeting refused: the peer says: its \\u{1b}[2J reason → see the node's log",
         ),
     ] {
-        let server = OddServer { close: Some(close), ..OddServer::good(&scene.ca) }.start();
-        let ran = scene.ping_at(&server.address("demo"), &[]).await.expect(1).says(&[text]);
+        let server = OddServer { close: Some(close), ..OddServer::good(&target.ca) }.start();
+        let ran = target.ping_at(&server.address("demo"), &[]).await.expect(1).says(&[text]);
         assert!(!ran.out.contains('\u{1b}'), "no way to the terminal");
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn files_of_the_ping_s_own_that_are_wrong() {
-    let scene = Scene::new();
-    let good = scene.dir.read("key.pem");
-    scene.dir.write("key.pem", "nonsense");
-    let ran = scene.ping(&[]).await.expect(1);
+    let target = Target::new();
+    let good = target.dir.read("key.pem");
+    target.dir.write("key.pem", "nonsense");
+    let ran = target.ping(&[]).await.expect(1);
     assert_eq!(ran.out, "");
     ran.says(&["key.pem: contains no PEM block"]);
-    scene.dir.write("key.pem", good);
-    scene.ping(&[]).await.expect(0);
+    target.dir.write("key.pem", good);
+    target.ping(&[]).await.expect(0);
 }
 
 #[test]
@@ -435,14 +418,14 @@ async fn interrupted_it_prints_what_it_has_measured_and_says_goodbye() {
         // Nothing shows when the first probe is answered, so a signal that comes before it is repeated later.
         let mut out = String::new();
         for wait in [0, 200, 1000, 5000] {
-            let mut scene = Scene::new();
-            let args = args(&scene.node.address().to_string(), &["--count", "100000"]);
+            let mut target = Target::new();
+            let args = args(&target.node.address().to_string(), &["--count", "100000"]);
             let args: Vec<_> = args.iter().map(String::as_str).collect();
-            let mut ping = Running::start(&scene.dir, &args);
+            let mut ping = Running::start(&target.dir, &args);
             ping.until("the last line before the probes", |out| out.contains("tell lanes"));
             tokio::time::sleep(std::time::Duration::from_millis(wait)).await;
             ping.signal(signal);
-            scene.goodbye().await;
+            target.goodbye().await;
             assert_eq!(ping.end().code(), Some(1));
             assert!(ping.err().contains("interrupted"));
             out = ping.out().to_string();
@@ -456,15 +439,15 @@ async fn interrupted_it_prints_what_it_has_measured_and_says_goodbye() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reader_that_has_gone_is_no_fault_and_no_reason_to_leave_without_a_word() {
-    let mut scene = Scene::new();
-    let args = args(&scene.node.address().to_string(), &[]);
+    let mut target = Target::new();
+    let args = args(&target.node.address().to_string(), &[]);
     let args: Vec<_> = args.iter().map(String::as_str).collect();
     let (reader, writer) = std::io::pipe().unwrap();
-    let mut command = command(&scene.dir, &args);
+    let mut command = command(&target.dir, &args);
     let child = command.stdout(writer).stderr(std::process::Stdio::piped()).spawn().unwrap();
-    scene.event(|event| matches!(event, Event::PeerUp { .. }).then_some(())).await;
+    target.node.event(|event| matches!(event, Event::PeerUp { .. }).then_some(())).await;
     drop(reader);
-    scene.goodbye().await;
+    target.goodbye().await;
     let ended = tokio::task::spawn_blocking(move || child.wait_with_output().unwrap());
     let ended = ended.await.unwrap();
     assert_eq!(String::from_utf8_lossy(&ended.stderr), "");
@@ -478,25 +461,25 @@ async fn addresses_of_both_families() {
         return;
     };
     drop(probe);
-    let scene = Scene::with(&["::1"], |config| config.bind("[::1]:0".parse().unwrap()));
-    let ran = scene.ping(&[]).await.expect(0);
-    ran.says(&["✓ name ::1 is an IP address", &format!("✓ QUIC [::1]:{}", scene.port())]);
-    let _: &Address = scene.node.address();
+    let target = Target::with(&["::1"], |config| config.bind("[::1]:0".parse().unwrap()));
+    let ran = target.ping(&[]).await.expect(0);
+    ran.says(&["✓ name ::1 is an IP address", &format!("✓ QUIC [::1]:{}", target.port())]);
+    let _: &Address = target.node.address();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn host_and_port_are_enough_and_a_file_names_the_certificates() {
-    let scene = Scene::with(&[HOST], |config| config.cluster("another name"));
-    scene.ca.write_to(scene.dir.join("certs"), "x", &[HOST]).unwrap();
-    let target = format!(" localhost:{}\r", scene.node.address().port());
-    run(&scene.dir, &["ping", &target]).expect(0).says(&["demo@127.0.0.1"]);
+    let target = Target::with(&[HOST], |config| config.cluster("another name"));
+    target.ca.write_to(target.dir.join("certs"), "x", &[HOST]).unwrap();
+    let dialled = format!(" localhost:{}\r", target.node.address().port());
+    run(&target.dir, &["ping", &dialled]).expect(0).says(&["demo@127.0.0.1"]);
 
-    scene.ca.write_to(scene.dir.join("tls"), "x", &[HOST]).unwrap();
-    std::fs::remove_dir_all(scene.dir.join("certs")).unwrap();
+    target.ca.write_to(target.dir.join("tls"), "x", &[HOST]).unwrap();
+    std::fs::remove_dir_all(target.dir.join("certs")).unwrap();
     let identity = "[identity]\ncert = 'tls/x.pem'\nkey = 'tls/x-key.pem'\nca = 'tls/ca.pem'\n";
-    scene.dir.write("node.toml", identity);
-    run(&scene.dir, &["ping", &target, "--config", "node.toml"]).expect(0);
-    scene.dir.write("node.toml", format!("retension = '1s'\n{identity}"));
-    run(&scene.dir, &["ping", &target, "--config", "node.toml"]).expect(2).says(&["retension"]);
-    run(&scene.dir, &["ping", "localhost:70000"]).expect(2).says(&["port", "65535"]);
+    target.dir.write("node.toml", identity);
+    run(&target.dir, &["ping", &dialled, "--config", "node.toml"]).expect(0);
+    target.dir.write("node.toml", format!("retension = '1s'\n{identity}"));
+    run(&target.dir, &["ping", &dialled, "--config", "node.toml"]).expect(2).says(&["retension"]);
+    run(&target.dir, &["ping", "localhost:70000"]).expect(2).says(&["port", "65535"]);
 }

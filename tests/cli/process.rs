@@ -2,18 +2,19 @@
 
 use std::io::Read;
 use std::path::Path;
-use std::process::{Child, Command, ExitStatus, Stdio};
+use std::process::{Command, ExitStatus, Stdio};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use cluster_quic::DevCa;
+use kit::process::Process;
 use kit::{Folder, LIMIT};
 
 use crate::tool;
 
 /// Killed when dropped.
 pub(crate) struct Running {
-    child: Child,
+    child: Process,
     out: Arc<Mutex<Vec<u8>>>,
     err: Arc<Mutex<Vec<u8>>>,
 }
@@ -35,7 +36,7 @@ impl Running {
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let out = collect(child.stdout.take().unwrap());
         let err = collect(child.stderr.take().unwrap());
-        Self { child, out, err }
+        Self { child: Process(child), out, err }
     }
 
     /// With an output that the caller reads, or does not.
@@ -43,7 +44,7 @@ impl Running {
         let mut child =
             tool::command(dir, args).stdout(out).stderr(Stdio::piped()).spawn().unwrap();
         let err = collect(child.stderr.take().unwrap());
-        Self { child, out: Arc::default(), err }
+        Self { child: Process(child), out: Arc::default(), err }
     }
 
     /// A node; returns its address too.
@@ -76,8 +77,7 @@ impl Running {
 
     #[cfg(target_os = "linux")]
     pub(crate) fn signal(&self, signal: rustix::process::Signal) {
-        let id = rustix::process::Pid::from_child(&self.child);
-        rustix::process::kill_process(id, signal).unwrap();
+        self.child.signal(signal);
     }
 
     /// Waits for its end, and for all that it has printed.
@@ -85,7 +85,7 @@ impl Running {
     pub(crate) fn end(&mut self) -> ExitStatus {
         let begin = Instant::now();
         let status = loop {
-            if let Some(status) = self.child.try_wait().unwrap() {
+            if let Some(status) = self.child.0.try_wait().unwrap() {
                 break status;
             }
             assert!(begin.elapsed() < LIMIT, "still runs:\n{}\n{}", self.out(), self.err());
@@ -112,13 +112,6 @@ fn collect(mut from: impl Read + Send + 'static) -> Arc<Mutex<Vec<u8>>> {
         }) {}
     });
     text
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
 }
 
 /// A folder with certificates for `hosts`, one for each of `names`.

@@ -20,7 +20,7 @@ fn stands(peer: &Peer, after: u64) -> bool {
 pub(crate) async fn tells_survive_any_number_of_cuts(net: impl Net) {
     let a = Node::start(net.node("a", |c| c));
     let b = Node::start(net.node("b", |c| c));
-    let (ab, ba) = (a.peer(&b), b.peer(&a));
+    let (ab, ba) = (a.to(&b), b.to(&a));
     let mut cuts = (0, 0);
     for n in 0..10_000 {
         ab.tell_when_ready(tell(n)).await.unwrap();
@@ -42,7 +42,7 @@ pub(crate) async fn tells_survive_any_number_of_cuts(net: impl Net) {
     b.check_received(a.address(), 10_000);
     a.check_ledger(b.address(), 10_000);
     b.check_ledger(a.address(), 10_000);
-    assert!(a.stats(b.address()).associations > 10);
+    assert!(a.stats_of(b.address()).associations > 10);
 }
 
 pub(crate) async fn a_restarted_peer_gets_only_what_was_never_sent(net: impl Net) {
@@ -68,11 +68,11 @@ pub(crate) async fn a_restarted_peer_gets_only_what_was_never_sent(net: impl Net
     let lost = a
         .event(|event| match event {
             Event::TellsLost { frames, reason, .. } => {
-                assert_eq!(reason, LostReason::PeerRestarted);
-                Some(frames)
+                assert_eq!(*reason, LostReason::PeerRestarted);
+                Some(*frames)
             }
             Event::PeerRestarted { old, new, .. } => {
-                assert_eq!((old, new), (first_life, b.transport.incarnation()));
+                assert_eq!((*old, *new), (first_life, b.transport.incarnation()));
                 None
             }
             _ => None,
@@ -107,18 +107,13 @@ pub(crate) async fn another_cluster_is_refused_on_both_sides(net: impl Net) {
     a.transport.tell(b.address(), tell(0)).unwrap();
     let (error, retry_in) = a
         .event(|event| match event {
-            Event::DialFailed { error, retry_in, .. } => Some((error, retry_in)),
+            Event::DialFailed { error, retry_in, .. } => Some((error.clone(), *retry_in)),
             _ => None,
         })
         .await;
     assert!(matches!(error, AssociationError::Cluster(_)), "{error}");
     assert!(retry_in >= Duration::from_secs(5), "no storm: {retry_in:?}");
-    let refused = b
-        .event(|event| match event {
-            Event::IncomingRefused { error, .. } => Some(error),
-            _ => None,
-        })
-        .await;
+    let refused = b.event(kit::incoming_refused).await;
     assert!(matches!(refused, AssociationError::Cluster(_)), "{refused}");
     assert!(b.sink.is_empty());
 }
@@ -130,7 +125,7 @@ pub(crate) async fn an_unreachable_peer_s_tells_expire(net: impl Net) {
         a.transport.tell(&to, tell(n)).unwrap();
     }
     assert_eq!(a.transport.flush(&to).await, Err(FlushError::Lost { frames: 100 }));
-    let stats = a.stats(&to);
+    let stats = a.stats_of(&to);
     assert_eq!(stats.tells().lost(LostReason::Expired).frames, 100);
     assert!(stats.is_balanced());
     assert!(matches!(stats.last_error, Some(AssociationError::NoAnswer(_))), "{stats:?}");
@@ -151,7 +146,7 @@ pub(crate) async fn an_idle_association_is_released_and_comes_back(net: impl Net
     a.transport.flush(b.address()).await.unwrap();
     b.check_received(a.address(), 2);
     a.check_ledger(b.address(), 2);
-    assert_eq!(a.stats(b.address()).tells().resent_frames, 0);
+    assert_eq!(a.stats_of(b.address()).tells().resent_frames, 0);
 }
 
 pub(crate) async fn a_drain_delivers_everything(net: impl Net) {
@@ -230,7 +225,7 @@ pub(crate) async fn a_tell_whose_handler_panics_is_lost_to_its_sender(net: impl 
     let flushed = a.transport.flush(b.address()).await;
     assert_eq!(flushed, Err(FlushError::Lost { frames: 1 }));
     assert_eq!(sink.0.len(), 9);
-    let tells = a.stats(b.address()).tells();
+    let tells = a.stats_of(b.address()).tells();
     let length = tell(5).borrowed().encoded_len() as u64 + 4;
     let lost = tells.lost(LostReason::HandlerFailed);
     assert_eq!((lost.frames, lost.bytes), (1, length));
@@ -242,18 +237,18 @@ pub(crate) async fn a_tell_whose_handler_panics_is_lost_to_its_sender(net: impl 
             break;
         }
     }
-    assert_eq!(a.stats(b.address()).associations, 1);
+    assert_eq!(a.stats_of(b.address()).associations, 1);
     // The lost tell is not counted again after a reconnect.
     a.transport.peer(b.address()).unwrap().disconnect();
     a.transport.tell(b.address(), tell(10)).unwrap();
     a.transport.flush(b.address()).await.unwrap();
-    assert_eq!(a.stats(b.address()).tells().lost_in_all().frames, 1);
+    assert_eq!(a.stats_of(b.address()).tells().lost_in_all().frames, 1);
 }
 
 pub(crate) async fn a_node_that_shuts_down_under_load_acknowledges_what_it_took(net: impl Net) {
     let mut a = Node::start(net.node("a", |c| c));
     let b = Node::start(net.node("b", |c| c));
-    let peer = a.peer(&b);
+    let peer = a.to(&b);
     peer.tell(tell(0)).unwrap();
     peer.flush().await.unwrap();
     for n in 1..20_000 {
@@ -285,7 +280,7 @@ pub(crate) async fn after_a_shutdown_the_address_is_free_and_events_end(net: imp
     let a = Node::start(net.node("a", |c| c));
     let b = Node::start(net.node("b", |c| c));
     // Keep handles that outlive the node.
-    let (ab, ba) = (a.peer(&b), b.peer(&a));
+    let (ab, ba) = (a.to(&b), b.to(&a));
     ab.tell(tell(0)).unwrap();
     ba.tell(tell(0)).unwrap();
     let (one, two) = tokio::join!(ab.flush(), ba.flush());

@@ -1,14 +1,13 @@
 //! Nodes on either backend, and sinks that check what they get.
 
-use std::collections::HashMap;
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
 use cluster_quic::{
-    Address, AssociationError, ClusterTransport, Config, ConfigBuilder, DevCa, Event, Events,
-    Gossip, Identity, InProcessNetwork, Peer, PeerStats, RecordingSink, RemoteMessageSink,
-    RemoteTell, RemoteTellRef, Tcp, gossip_inbox,
+    Address, ClusterTransport, Config, ConfigBuilder, Identity, InProcessNetwork, RecordingSink,
+    RemoteMessageSink, RemoteTell, RemoteTellRef, Tcp,
 };
+use kit::new_identity;
 use tokio::sync::mpsc;
 
 /// A backend under test.
@@ -41,12 +40,11 @@ pub(crate) struct Quic(Identity, Tcp);
 
 impl Quic {
     pub(crate) fn new() -> Self {
-        let ca = DevCa::new("conformance").unwrap();
-        Self(ca.identity(&["127.0.0.1"]).unwrap(), Tcp::Off)
+        Self(new_identity(), Tcp::Off)
     }
 
     pub(crate) fn over_tcp() -> Self {
-        Self(Self::new().0, Tcp::Only)
+        Self(new_identity(), Tcp::Only)
     }
 }
 
@@ -109,77 +107,7 @@ impl Net for InProcess {
     }
 }
 
-/// A node with its sink and inbox.
-pub(crate) struct Node {
-    pub(crate) transport: ClusterTransport,
-    pub(crate) sink: Arc<RecordingSink>,
-    pub(crate) gossip: mpsc::Receiver<Gossip<String>>,
-    pub(crate) events: Events,
-}
-
-impl Node {
-    pub(crate) fn start(transport: ClusterTransport) -> Self {
-        let sink = RecordingSink::new();
-        let (inbox, gossip) = gossip_inbox(64);
-        let events = transport.events();
-        transport.start(inbox, sink.clone()).unwrap();
-        Self { transport, sink, gossip, events }
-    }
-
-    pub(crate) fn address(&self) -> &Address {
-        self.transport.address()
-    }
-
-    pub(crate) fn peer(&self, other: &Self) -> Peer {
-        self.transport.peer(other.address()).unwrap()
-    }
-
-    pub(crate) fn stats(&self, other: &Address) -> PeerStats {
-        self.transport.peer_stats(other).unwrap()
-    }
-
-    /// Waits for the first event for which `pick` returns a value.
-    pub(crate) async fn event<T>(&mut self, mut pick: impl FnMut(Event) -> Option<T>) -> T {
-        loop {
-            let event = self.events.recv().await.expect("the node lives");
-            if let Some(picked) = pick(event) {
-                return picked;
-            }
-        }
-    }
-
-    /// Waits until an association ends, and returns the reason.
-    pub(crate) async fn down(&mut self) -> AssociationError {
-        self.event(|event| match event {
-            Event::PeerDown { reason, .. } => Some(reason),
-            _ => None,
-        })
-        .await
-    }
-
-    /// Checks that `from`'s tells numbered 0..n have arrived, once and in order per target.
-    pub(crate) fn check_received(&self, from: &Address, n: u64) {
-        let records = self.sink.records();
-        let ours: Vec<_> = records.iter().filter(|(peer, _)| peer == from).collect();
-        assert_eq!(ours.len() as u64, n, "received from {from}");
-        let mut last = HashMap::new();
-        for (_, tell) in ours {
-            let number = number(&tell.payload);
-            let before = last.insert(tell.target_path.clone(), number);
-            assert!(before.is_none_or(|before| before < number), "{before:?} before {number}");
-        }
-    }
-
-    /// Checks that all `n` tells to `to` were acknowledged, and none is lost or pending.
-    pub(crate) fn check_ledger(&self, to: &Address, n: u64) {
-        let stats = self.stats(to);
-        assert!(stats.is_balanced(), "{stats:?}");
-        let tells = stats.tells();
-        assert_eq!(tells.accepted_frames, n);
-        assert_eq!(tells.acknowledged_frames, n);
-        assert_eq!((tells.pending_frames(), tells.lost_in_all().frames), (0, 0));
-    }
-}
+pub(crate) type Node = kit::Node<String, 64>;
 
 /// A tell numbered `n`, to one of 16 targets.
 pub(crate) fn tell(n: u64) -> RemoteTell {

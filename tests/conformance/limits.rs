@@ -46,7 +46,7 @@ pub(crate) async fn a_full_lane_hands_the_tell_back(net: impl Net) {
     };
     assert!(refused.is_full());
     assert_eq!(refused.into_inner(), blocked(n), "it comes back as it was given");
-    let held = a.stats(b.address()).tells();
+    let held = a.stats_of(b.address()).tells();
     assert!(held.queued_bytes + held.in_flight_bytes <= 256 * 1024, "{held:?}");
     assert!(held.refused_full > 0);
     // Gossip does not wait for the tells.
@@ -118,7 +118,7 @@ pub(crate) async fn a_blocked_sink_delays_its_lane_alone(net: impl Net) {
 
 /// Waits for the next event about a stuck lane. Returns the lane, and the details if it has become stuck.
 async fn stuck(a: &mut Node) -> (Lane, Option<(Duration, u64)>) {
-    a.event(|event| match event {
+    a.event(|event| match *event {
         Event::LaneStuck { lane, stuck_for, pending, .. } => {
             Some((lane, Some((stuck_for, pending))))
         }
@@ -146,13 +146,13 @@ pub(crate) async fn a_lane_that_stands_still_is_reported_once(net: impl Net) {
     assert!(stuck_for >= AFTER, "{stuck_for:?}");
     assert_eq!(pending, 4);
     let stats = |a: &Node| {
-        let stats = a.stats(b.address());
+        let stats = a.stats_of(b.address());
         let (_, stats) = *stats.lanes.iter().find(|(of, _)| *of == lane).unwrap();
         (stats.stuck_for.is_some(), stats.stuck_episodes)
     };
     assert_eq!(stats(&a), (true, 1));
-    assert!(a.stats(b.address()).is_balanced());
-    assert!(a.stats(b.address()).tells().stuck_for.is_some_and(|stuck| stuck >= stuck_for));
+    assert!(a.stats_of(b.address()).is_balanced());
+    assert!(a.stats_of(b.address()).tells().stuck_for.is_some_and(|stuck| stuck >= stuck_for));
     // Wait longer: the lane is not reported again, and the other lanes are never reported.
     let again = tokio::time::timeout(AFTER * 2, async {
         tokio::join!(stuck(&mut a), async {
@@ -168,7 +168,7 @@ pub(crate) async fn a_lane_that_stands_still_is_reported_once(net: impl Net) {
     assert_eq!(stuck(&mut a).await, (lane, None));
     peer.flush().await.unwrap();
     assert_eq!(stats(&a), (false, 1));
-    assert!(a.stats(b.address()).is_balanced());
+    assert!(a.stats_of(b.address()).is_balanced());
 }
 
 /// A peer that has no handler for tells yet is alive, so its lanes are reported as stuck.
@@ -181,7 +181,7 @@ pub(crate) async fn a_peer_that_was_not_started_is_stuck(net: impl Net) {
     // The end of the association ends it too.
     b.shutdown(Duration::from_millis(10)).await;
     assert_eq!(stuck(&mut a).await, (lane, None));
-    assert_eq!(a.stats(b.address()).tells().stuck_for, None);
+    assert_eq!(a.stats_of(b.address()).tells().stuck_for, None);
 }
 
 pub(crate) async fn bad_calls_are_typed_errors(net: impl Net) {
@@ -223,7 +223,7 @@ pub(crate) async fn gossip_of_another_type_costs_that_message_alone(net: impl Ne
     a.transport.send_gossip(b.address(), &[0xff_u8, 0xff, 0xff]).unwrap();
     let from = b
         .event(|event| match event {
-            Event::FrameRefused { peer, .. } => Some(peer),
+            Event::FrameRefused { peer, .. } => Some(peer.clone()),
             _ => None,
         })
         .await;
@@ -231,7 +231,7 @@ pub(crate) async fn gossip_of_another_type_costs_that_message_alone(net: impl Ne
     a.transport.tell(b.address(), tell(1)).unwrap();
     a.transport.flush(b.address()).await.unwrap();
     b.check_received(a.address(), 2);
-    let stats = b.stats(a.address());
+    let stats = b.stats_of(a.address());
     assert_eq!((stats.associations, stats.gossip_refused), (1, 1));
 }
 
@@ -241,7 +241,7 @@ pub(crate) async fn gossip_to_nobody_keeps_the_latest(net: impl Net) {
     for n in 0..1000 {
         a.transport.send_gossip(&to, &format!("gossip {n}")).unwrap();
     }
-    let gossip = a.stats(&to).gossip;
+    let gossip = a.stats_of(&to).gossip;
     assert!(gossip.queued_bytes <= 1024 && gossip.queued > 10, "{gossip:?}");
     assert_eq!(gossip.accepted, gossip.sent + gossip.dropped + gossip.queued);
 }

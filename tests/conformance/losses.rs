@@ -16,7 +16,7 @@ pub(crate) async fn a_quarantined_peer_is_refused_until_it_restarts(net: impl Ne
     let mut a = Node::start(net.node("a", |c| c));
     let mut b = Node::start(net.node("b", |c| c));
     let (address, life) = (b.address().clone(), b.transport.incarnation());
-    let peer = a.peer(&b);
+    let peer = a.to(&b);
     let letters = Arc::new(Mutex::new(Vec::new()));
     let keep = Arc::clone(&letters);
     a.transport
@@ -30,8 +30,8 @@ pub(crate) async fn a_quarantined_peer_is_refused_until_it_restarts(net: impl Ne
     peer.flush().await.unwrap();
     peer.tell(tell(100)).unwrap();
     peer.quarantine(life);
-    let quarantined = |event| match event {
-        Event::PeerQuarantined { incarnation, .. } => Some(incarnation),
+    let quarantined = |event: &Event| match event {
+        Event::PeerQuarantined { incarnation, .. } => Some(*incarnation),
         _ => None,
     };
     assert_eq!(a.event(quarantined).await, life);
@@ -44,12 +44,7 @@ pub(crate) async fn a_quarantined_peer_is_refused_until_it_restarts(net: impl Ne
     assert!(matches!(peer.tell_when_ready(tell(101)).await, Err(SendError::Quarantined(_))));
     // The quarantined peer's own dials are refused.
     b.transport.tell(a.address(), tell(0)).unwrap();
-    let refused = a
-        .event(|event| match event {
-            Event::IncomingRefused { error, .. } => Some(error),
-            _ => None,
-        })
-        .await;
+    let refused = a.event(kit::incoming_refused).await;
     assert_eq!(refused, AssociationError::Quarantined);
     assert!(a.sink.is_empty());
     // Tells that were not acknowledged are reported lost, and come back.

@@ -24,7 +24,7 @@ pub(crate) async fn both_directions_share_one_association(net: impl Net) {
     for (here, there) in [(&a, &b), (&b, &a)] {
         here.check_received(there.address(), 100);
         here.check_ledger(there.address(), 100);
-        let stats = here.stats(there.address());
+        let stats = here.stats_of(there.address());
         assert_eq!(stats.associations, 1);
         assert_eq!(stats.incarnation, Some(there.transport.incarnation()));
         assert_eq!((stats.gossip.sent, stats.gossip.dropped), (1, 0));
@@ -36,14 +36,14 @@ pub(crate) async fn both_directions_share_one_association(net: impl Net) {
 pub(crate) async fn order_is_kept_per_target(net: impl Net) {
     let a = Node::start(net.node("a", |c| c.tell_lanes(8)));
     let b = Node::start(net.node("b", |c| c));
-    let peer = a.peer(&b);
+    let peer = a.to(&b);
     for n in 0..20_000 {
         peer.tell_when_ready(&tell(n)).await.unwrap();
     }
     peer.flush().await.unwrap();
     b.check_received(a.address(), 20_000);
     a.check_ledger(b.address(), 20_000);
-    let lanes = a.stats(b.address()).lanes;
+    let lanes = a.stats_of(b.address()).lanes;
     let busy = lanes.iter().filter(|(_, lane)| lane.accepted_frames > 0).count();
     assert!(busy > 1, "16 targets spread over {busy} of 8 lanes");
 }
@@ -81,7 +81,7 @@ pub(crate) async fn simultaneous_dials_lose_nothing(net: impl Net) {
         a.check_received(b.address(), 50);
         for (here, there) in [(&a, &b), (&b, &a)] {
             here.check_ledger(there.address(), 50);
-            assert_eq!(here.stats(there.address()).last_error, None, "no failure is reported");
+            assert_eq!(here.stats_of(there.address()).last_error, None, "no failure is reported");
         }
     }
 }
@@ -139,11 +139,11 @@ pub(crate) async fn any_serde_tell_passes(net: impl Net) {
 pub(crate) async fn connecting_waits_for_the_association(net: impl Net) {
     let a = Node::start(net.node("a", |c| c));
     let b = Node::start(net.node("b", |c| c));
-    a.peer(&b).connect().await.unwrap();
-    let stats = a.stats(b.address());
+    a.to(&b).connect().await.unwrap();
+    let stats = a.stats_of(b.address());
     assert_eq!((stats.state, stats.associations), (cluster_quic::PeerState::Connected, 1));
     assert_eq!(stats.tells().accepted_frames, 0);
-    a.peer(&b).connect().await.unwrap();
+    a.to(&b).connect().await.unwrap();
     let nobody = a.transport.peer(&net.nobody()).unwrap();
     let waiting = tokio::time::timeout(Duration::from_millis(2_500), nobody.connect()).await;
     assert!(waiting.is_err());

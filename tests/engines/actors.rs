@@ -7,9 +7,8 @@ use atomr_cluster::{ClusterEventBus, DaemonConfig, Member, RemoteMessageSink, sp
 use atomr_core::actor::{Actor, ActorPath, ActorRef, ActorSystem, Address, Context, Props};
 use atomr_core::prelude::async_trait;
 use cluster_quic::atomr::{RemoteActors, SelectionError, join_through, remote_sender};
-use cluster_quic::{
-    ClusterTransport, Config, DevCa, Event, InProcessNetwork, LostReason, RemoteTell,
-};
+use cluster_quic::{ClusterTransport, Config, Event, InProcessNetwork, LostReason, RemoteTell};
+use kit::new_identity;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 
@@ -101,15 +100,9 @@ async fn next(results: &mut mpsc::UnboundedReceiver<Got>) -> Got {
 }
 
 async fn event(events: &mut cluster_quic::Events, is: impl Fn(&Event) -> bool) -> Event {
-    let found = async {
-        loop {
-            let event = events.recv().await.expect("a node");
-            if is(&event) {
-                return event;
-            }
-        }
-    };
-    timeout(LIMIT, found).await.expect("in time")
+    timeout(LIMIT, kit::event(events, |event| is(event).then(|| event.clone())))
+        .await
+        .expect("in time")
 }
 
 #[tokio::test(start_paused = true)]
@@ -231,7 +224,7 @@ async fn who_watches_an_actor_of_the_next_process_does_not_take_it_for_dead() {
 /// As above, over QUIC: the runtime of the other node ends without a word.
 #[tokio::test]
 async fn a_watcher_hears_when_a_node_dies_over_quic() {
-    let identity = DevCa::new("sys").unwrap().identity(&["127.0.0.1"]).unwrap();
+    let identity = new_identity();
     let start = async move || {
         let ms = Duration::from_millis;
         let config = Config::builder("sys").idle_timeout(ms(400)).keep_alive(ms(100));
@@ -309,7 +302,7 @@ impl Actor for Order {
 async fn a_million_messages_arrive_in_order_and_once_over_broken_connections() {
     const PARTS: u64 = 5;
     const PART: u64 = 200_000;
-    let identity = DevCa::new("sys").unwrap().identity(&["127.0.0.1"]).unwrap();
+    let identity = new_identity();
     let bind = || {
         let ms = Duration::from_millis;
         let config = Config::builder("sys").backoff_min(ms(10)).backoff_max(ms(50));

@@ -2,13 +2,13 @@
 
 use std::io::{BufRead, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 
 use cluster_quic::Address;
-use kit::process::child;
+use kit::process::{self, child};
 
 pub(crate) struct Process {
-    child: Child,
+    child: process::Process,
     pub(crate) address: Address,
 }
 
@@ -30,20 +30,12 @@ impl Process {
                 break address.parse().unwrap();
             }
         };
-        Self { child, address }
+        Self { child: process::Process(child), address }
     }
 
     /// Ends the process with `SIGKILL`, so that it says goodbye to nobody.
     pub(crate) fn kill(&mut self) {
-        self.child.kill().unwrap();
-        self.child.wait().unwrap();
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        self.child.kill();
     }
 }
 

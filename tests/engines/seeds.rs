@@ -18,7 +18,7 @@ use tokio::time::{sleep, timeout};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-struct Scene {
+struct SeedNetwork {
     world: Simulation,
     ca: DevCa,
     identity: Identity,
@@ -32,7 +32,7 @@ fn at(number: u8) -> SocketAddr {
     ([127, 0, 0, 1], 1000 + u16::from(number)).into()
 }
 
-impl Scene {
+impl SeedNetwork {
     fn new() -> Self {
         let ca = DevCa::new("seeds").unwrap();
         let identity = ca.identity(&["127.0.0.1"]).unwrap();
@@ -78,15 +78,15 @@ async fn halves_merge_after_a_long_partition() {
     // The lengths meet different phases of the dials' backoff.
     for (together_first, seconds) in [(false, 90), (false, 93), (false, 97), (true, 15), (true, 91)]
     {
-        let scene = Scene::new();
-        let border = scene.border();
-        scene.partition(border, !together_first);
-        let nodes = [1, 2, 3, 4].map(|number| scene.swim(number, &[1, 2]));
+        let net = SeedNetwork::new();
+        let border = net.border();
+        net.partition(border, !together_first);
+        let nodes = [1, 2, 3, 4].map(|number| net.swim(number, &[1, 2]));
         sleep(10 * SECOND).await;
-        scene.partition(border, true);
+        net.partition(border, true);
         sleep(seconds * SECOND).await;
         assert!(nodes.iter().all(|(_, swim)| swim.members().len() == 1));
-        scene.partition(border, false);
+        net.partition(border, false);
         sleep(10 * SECOND).await;
         for _ in 0..30 {
             assert!(is_one_cluster(&nodes), "{together_first}, {seconds} s");
@@ -98,16 +98,16 @@ async fn halves_merge_after_a_long_partition() {
 #[tokio::test(start_paused = true)]
 async fn the_only_seed_is_a_member_again_soon_after_its_restart() {
     for (killed, away) in [(true, 0), (false, 0), (true, 3), (true, 20), (false, 22), (true, 100)] {
-        let scene = Scene::new();
-        let mut nodes = Vec::from([1, 2, 3].map(|number| scene.swim(number, &[1])));
+        let net = SeedNetwork::new();
+        let mut nodes = Vec::from([1, 2, 3].map(|number| net.swim(number, &[1])));
         sleep(10 * SECOND).await;
         assert!(is_one_cluster(&nodes));
         if killed {
-            scene.world.network().unplug(at(1));
+            net.world.network().unplug(at(1));
         }
         nodes.remove(0).0.shutdown(SECOND).await;
         sleep(away * SECOND).await;
-        nodes.insert(0, scene.swim(1, &[1]));
+        nodes.insert(0, net.swim(1, &[1]));
         let took = until("one cluster", || is_one_cluster(&nodes)).await;
         assert!(took < 5 * SECOND, "{took:?}, killed: {killed}, after {away} s");
     }
@@ -115,11 +115,11 @@ async fn the_only_seed_is_a_member_again_soon_after_its_restart() {
 
 #[tokio::test(start_paused = true)]
 async fn a_node_has_joined_when_it_knows_a_member_or_is_the_only_seed() {
-    let scene = Scene::new();
-    let (_b, second) = scene.swim(2, &[1, 2]);
+    let net = SeedNetwork::new();
+    let (_b, second) = net.swim(2, &[1, 2]);
     assert!(timeout(20 * SECOND, second.joined()).await.is_err());
     assert_eq!(second.all_members().len(), 1);
-    let (_a, first) = scene.swim(1, &[1]);
+    let (_a, first) = net.swim(1, &[1]);
     assert_eq!(timeout(SECOND / 10, first.joined()).await, Ok(true));
     assert_eq!(timeout(5 * SECOND, second.joined()).await, Ok(true));
     assert_eq!((second.members().len(), second.all_members().len()), (1, 2));
@@ -130,10 +130,10 @@ async fn a_node_has_joined_when_it_knows_a_member_or_is_the_only_seed() {
 
 #[tokio::test(start_paused = true)]
 async fn a_seed_is_found_under_its_advertised_address_until_it_is_a_member() {
-    let scene = Scene::new();
+    let net = SeedNetwork::new();
     let named = |number, name| {
-        let identity = scene.ca.identity(&[name]).unwrap();
-        scene.world.bind_at(number, config().advertise_host(name), &identity)
+        let identity = net.ca.identity(&[name]).unwrap();
+        net.world.bind_at(number, config().advertise_host(name), &identity)
     };
     let (a, b) = (named(1, "a.test"), named(2, "b.test"));
     let mut seeds = a.seeds([at(1), at(2)]).unwrap();
@@ -148,14 +148,13 @@ async fn a_seed_is_found_under_its_advertised_address_until_it_is_a_member() {
 
 #[tokio::test(start_paused = true)]
 async fn seeds_of_another_ca_or_cluster_are_reported_once_and_never_returned() {
-    let scene = Scene::new();
-    let a = scene.node(1);
+    let net = SeedNetwork::new();
+    let a = net.node(1);
     // It trusts our CA, so only our check can refuse it.
     let foreign = DevCa::new("other").unwrap().issue(&["127.0.0.1"]).unwrap();
-    let [chain, key, ca] =
-        [&*foreign.chain, &foreign.key, scene.ca.certificate()].map(str::as_bytes);
-    let _b = scene.world.bind_at(2, config(), &Identity::from_pem(chain, key, ca).unwrap());
-    let _c = scene.world.bind_at(3, config().cluster("other"), &scene.identity);
+    let [chain, key, ca] = [&*foreign.chain, &foreign.key, net.ca.certificate()].map(str::as_bytes);
+    let _b = net.world.bind_at(2, config(), &Identity::from_pem(chain, key, ca).unwrap());
+    let _c = net.world.bind_at(3, config().cluster("other"), &net.identity);
     let mut events = a.events();
     let mut seeds = a.seeds([at(2), at(3)]).unwrap();
     assert!(timeout(60 * SECOND, seeds.absent(|_| false)).await.is_err());

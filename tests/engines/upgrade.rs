@@ -16,7 +16,8 @@ use atomr_cluster::{
 use atomr_core::actor::Address;
 use cluster_quic::atomr::join_through;
 use cluster_quic::atomr::upgrade::{BothTransports, UpgradeError};
-use cluster_quic::{BindError, Config, DevCa, Identity};
+use cluster_quic::{BindError, Config, Identity};
+use kit::new_identity;
 use tokio::runtime::Runtime;
 
 const GOSSIP: Duration = Duration::from_millis(30);
@@ -311,7 +312,7 @@ fn pairs(nodes: &[Arc<Node>]) -> impl Iterator<Item = (&Arc<Node>, &Arc<Node>)> 
 
 #[test]
 fn three_tcp_nodes_become_quic_nodes_one_after_the_other() {
-    let identity = DevCa::new("upgrade").unwrap().identity(&["127.0.0.1"]).unwrap();
+    let identity = new_identity();
     let mut ports: Vec<_> = (0..3).map(|_| port()).collect();
     let watch = Watch::start();
     let mut seed = None;
@@ -376,7 +377,7 @@ fn three_tcp_nodes_become_quic_nodes_one_after_the_other() {
 
 #[test]
 fn an_upgraded_node_can_go_back() {
-    let identity = DevCa::new("upgrade").unwrap().identity(&["127.0.0.1"]).unwrap();
+    let identity = new_identity();
     let ports: Vec<_> = (0..3).map(|_| port()).collect();
     let [a, b, c] = [0, 1, 2].map(|n: usize| ports[n].1);
     let watch = Watch::start();
@@ -401,7 +402,7 @@ fn an_upgraded_node_can_go_back() {
 
 #[test]
 fn what_cannot_be_bound_says_why_and_leaves_nothing_bound() {
-    let identity = DevCa::new("upgrade").unwrap().identity(&["127.0.0.1"]).unwrap();
+    let identity = new_identity();
     let runtime = runtime();
     let bind = |port| runtime.block_on(BothTransports::bind(config(port), &identity));
     assert!(matches!(bind(0), Err(UpgradeError::NoPort)));
@@ -416,7 +417,7 @@ fn what_cannot_be_bound_says_why_and_leaves_nothing_bound() {
 }
 
 fn both(runtime: &Runtime) -> BothTransports {
-    let identity = DevCa::new("upgrade").unwrap().identity(&["127.0.0.1"]).unwrap();
+    let identity = new_identity();
     bound("both", || {
         let (udp, port) = port();
         drop(udp);

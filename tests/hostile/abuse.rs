@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::scene::*;
+use crate::victim::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -38,8 +38,8 @@ async fn fill(connection: &quinn::Connection, first: &[u8]) -> usize {
 
 #[tokio::test]
 async fn windows_filled_before_the_greeting_hold_little_and_are_closed_in_time() {
-    let scene = Scene::with_dial_timeout(SECOND * 2).await;
-    let connection = scene.connect().await;
+    let victim = Victim::with_dial_timeout(SECOND * 2).await;
+    let connection = victim.connect().await;
     let filled = fill(&connection, &[CONTROL, 0, 0]).await;
     let (code, took) = closed(&connection).await;
     println!(
@@ -48,23 +48,23 @@ async fn windows_filled_before_the_greeting_hold_little_and_are_closed_in_time()
     assert_eq!(code, WAITED_TOO_LONG);
     assert!(filled <= 64 * 1024, "{filled} bytes");
     assert!(filled > 1_000, "nothing was filled");
-    scene.healthy_works().await;
+    victim.healthy_works().await;
 }
 
 /// After a goodbye, a connection stays open for a while for a call that is under way.
 #[tokio::test]
 async fn a_member_that_leaves_again_and_again_keeps_one_old_connection() {
-    let mut scene = Scene::new().await;
+    let mut victim = Victim::new().await;
     let (entered, mut calls) = mpsc::unbounded_channel();
     let handler = move |_, _| {
         let _ = entered.send(());
         pending::<Result<Vec<u8>, String>>()
     };
-    scene.victim.on_call_bytes("wait", handler).unwrap();
+    victim.node.on_call_bytes("wait", handler).unwrap();
     let mut left = Vec::new();
     for attempt in 1..=2 {
-        let connection = scene.connect().await;
-        let hello = scene.addressed(&Hello { attempt, ..hello(601) });
+        let connection = victim.connect().await;
+        let hello = victim.addressed(&Hello { attempt, ..hello(601) });
         let mut greeting = open(&connection, CONTROL, &control(&hello)).await;
         let answer = connection.accept_uni().await.expect("the answer to a good greeting");
         let (mut question, call) = connection.open_bi().await.unwrap();
@@ -75,20 +75,20 @@ async fn a_member_that_leaves_again_and_again_keeps_one_old_connection() {
         const GOODBYE: u32 = 3;
         const IDLE: u32 = 1;
         greeting.write_all(&framed(&encode((GOODBYE, IDLE)))).await.unwrap();
-        assert_eq!(scene.down(&hello.address).await, AssociationError::Idle);
+        assert_eq!(victim.down(&hello.address).await, AssociationError::Idle);
         left.push((connection, greeting, answer, question, call));
     }
     let (_, took) = closed(&left[0].0).await;
     assert!(took < SECOND * 3, "the first connection was kept for {took:?}");
-    scene.healthy_works().await;
+    victim.healthy_works().await;
 }
 
 #[tokio::test]
 async fn a_peer_that_reads_nothing_holds_its_lanes_budgets_and_no_more() {
-    let mut scene = Scene::new().await;
+    let mut victim = Victim::new().await;
     let hello = hello(600);
-    let connection = scene.accepted(&hello).await;
-    let peer = scene.victim.peer(&hello.address.parse().unwrap()).unwrap();
+    let connection = victim.accepted(&hello).await;
+    let peer = victim.node.peer(&hello.address.parse().unwrap()).unwrap();
     // Every lane until it refuses, eight times as long as that takes.
     let (mut accepted, mut refused) = (0_u64, 0);
     let large = vec![0x5a; 1 << 20];
@@ -102,11 +102,11 @@ async fn a_peer_that_reads_nothing_holds_its_lanes_budgets_and_no_more() {
         }
         tokio::task::yield_now().await;
     }
-    let (held, gossip) = (scene.victim.held_bytes(), peer.stats().gossip);
+    let (held, gossip) = (victim.node.held_bytes(), peer.stats().gossip);
     println!("a peer that reads nothing: {accepted} MiB accepted, {held} bytes held, {gossip:?}");
     assert!(held <= 128 << 20, "{held} bytes are held for it");
     assert!(gossip.queued_bytes <= 256 * 1024);
-    scene.healthy_works().await;
+    victim.healthy_works().await;
     connection.close(0_u32.into(), b"");
     let tells = peer.stats().tells();
     assert!(peer.stats().is_balanced(), "{tells:?}");
@@ -135,11 +135,11 @@ async fn one_host_that_connects_and_says_nothing_keeps_no_other_out() {
     const SILENT: usize = 300;
     const PLACES: usize = 128;
     // None of them is given up, however long a busy machine takes to gather them.
-    let scene = Scene::with_dial_timeout(SECOND * 120).await;
-    let endpoint = scene.endpoint.clone();
+    let victim = Victim::with_dial_timeout(SECOND * 120).await;
+    let endpoint = victim.endpoint.clone();
     let mut dials = JoinSet::new();
     for _ in 0..SILENT {
-        let connecting = endpoint.connect(scene.socket_address(), HOST).unwrap();
+        let connecting = endpoint.connect(victim.socket_address(), HOST).unwrap();
         dials.spawn(async move {
             let connection = connecting.await?;
             // The first byte of a greeting, so that further streams are none.
@@ -168,11 +168,11 @@ async fn one_host_that_connects_and_says_nothing_keeps_no_other_out() {
     let other = "127.0.0.2";
     let config = Config::builder("test").bind(([127, 0, 0, 2], 0).into()).build().unwrap();
     let honest =
-        ClusterTransport::bind(config, &scene.ca.identity(&[other, HOST]).unwrap()).unwrap();
+        ClusterTransport::bind(config, &victim.ca.identity(&[other, HOST]).unwrap()).unwrap();
     honest.start(gossip_inbox::<String>(16).0, RecordingSink::new()).unwrap();
     let begin = Instant::now();
-    honest.tell(scene.victim.address(), tell("/user/honest")).unwrap();
-    timeout(SECOND * 30, honest.flush(scene.victim.address())).await.unwrap().unwrap();
+    honest.tell(victim.node.address(), tell("/user/honest")).unwrap();
+    timeout(SECOND * 30, honest.flush(victim.node.address())).await.unwrap().unwrap();
     let took = begin.elapsed();
     let after = held(&silent).await;
     println!(
@@ -186,11 +186,11 @@ async fn one_host_that_connects_and_says_nothing_keeps_no_other_out() {
         "{after} are held: it came in only when they had gone"
     );
     // And once they are through, their own host's nodes come in again.
-    scene.healthy_works().await;
+    victim.healthy_works().await;
     dials.shutdown().await;
     silent.iter().for_each(|connection| connection.close(0_u32.into(), b""));
     let good = ClusterFrame::<()>::RemoteTell(tell("/user/late")).encode().unwrap();
-    let late = timeout(SECOND * 30, scene.greet(&hello(800))).await.expect("it comes in again");
+    let late = timeout(SECOND * 30, victim.greet(&hello(800))).await.expect("it comes in again");
     send(&late, TELL, &framed(&good)).await;
-    until("its tell is received", || scene.has_received("/user/late")).await;
+    until("its tell is received", || victim.has_received("/user/late")).await;
 }

@@ -3,27 +3,16 @@
 use std::time::Instant;
 
 use kit::LIMIT;
-use kit::process::child;
+use kit::process::{child, memory};
 use quinn::ConnectionError;
 
 use crate::log::Lines;
-use crate::scene::*;
-
-#[cfg(target_os = "linux")]
-fn resident() -> u64 {
-    let pages = std::fs::read_to_string("/proc/self/statm").unwrap();
-    pages.split(' ').nth(1).unwrap().parse::<u64>().unwrap() * 4096
-}
-
-#[cfg(not(target_os = "linux"))]
-fn resident() -> u64 {
-    0
-}
+use crate::victim::*;
 
 /// When closed connections have gone too, on both sides: they stay for three probe timeouts.
-async fn resident_at_rest(scene: &Scene) -> u64 {
-    scene.endpoint.wait_idle().await;
-    resident()
+async fn resident_at_rest(victim: &Victim) -> u64 {
+    victim.endpoint.wait_idle().await;
+    memory("VmRSS").unwrap_or(0)
 }
 
 #[test]
@@ -35,7 +24,7 @@ fn a_member_that_associates_and_dies_in_a_loop_fills_neither_log_nor_memory() {
 #[ignore = "run by the test above"]
 async fn in_a_process_of_its_own() {
     const ROUNDS: u64 = 200;
-    let mut scene = Scene::new().await;
+    let mut victim = Victim::new().await;
     let lines = Lines::default();
     let counting = lines.count();
     // A length of 0, which no frame has.
@@ -46,7 +35,7 @@ async fn in_a_process_of_its_own() {
     for round in 0..ROUNDS {
         // Another life each time, as a process that crashes has.
         let hello = Hello { incarnation: 5 + round, ..hello(700) };
-        let connection = scene.accepted(&hello).await;
+        let connection = victim.accepted(&hello).await;
         if round % 2 == 0 {
             drop(open(&connection, TELL, &bad).await);
         } else {
@@ -64,15 +53,15 @@ async fn in_a_process_of_its_own() {
             ConnectionError::Reset => unheard += 1,
             other => panic!("{other}"),
         }
-        scene.answers.clear();
+        victim.answers.clear();
         drop(connection);
         if round == ROUNDS / 4 {
-            memory = resident_at_rest(&scene).await;
+            memory = resident_at_rest(&victim).await;
         }
     }
     drop(counting);
     let (lines, took) = (lines.so_far(), begin.elapsed().as_secs());
-    let grown = resident_at_rest(&scene).await.saturating_sub(memory);
+    let grown = resident_at_rest(&victim).await.saturating_sub(memory);
     println!(
         "{ROUNDS} associations that died, {streams} streams reset: {lines} lines in the log, memory grew by \
          {} KiB in the last three quarters",
@@ -83,5 +72,5 @@ async fn in_a_process_of_its_own() {
     assert!(lines <= 20 + took / 5 + 1 + took / 10 + 1, "{lines} lines in {took} s");
     assert!(unheard < ROUNDS / 10, "{unheard} closed without a word");
     assert!(grown < 4 << 20, "{grown} bytes");
-    scene.healthy_works().await;
+    victim.healthy_works().await;
 }

@@ -12,7 +12,7 @@ use kit::LIMIT;
 use tokio::task::JoinSet;
 
 use crate::log::Lines;
-use crate::scene::*;
+use crate::victim::*;
 
 /// What a log gets while `run` runs, on all threads of its runtime, and how many seconds that took.
 fn lines(run: impl AsyncFnOnce()) -> (u64, u64) {
@@ -34,11 +34,11 @@ fn lines(run: impl AsyncFnOnce()) -> (u64, u64) {
 fn outsiders_without_a_certificate_make_a_line_a_second() {
     const DIALS: u64 = 500;
     let (lines, seconds) = lines(async || {
-        let scene = Scene::new().await;
+        let victim = Victim::new().await;
         let mut dials = JoinSet::new();
-        let endpoint = outsider(&scene.ca);
+        let endpoint = outsider(&victim.ca);
         for _ in 0..DIALS {
-            let connecting = endpoint.connect(scene.socket_address(), HOST).unwrap();
+            let connecting = endpoint.connect(victim.socket_address(), HOST).unwrap();
             dials.spawn(async move {
                 // With TLS 1.3 a client may have connected before it is refused.
                 if let Ok(connection) = connecting.await {
@@ -51,10 +51,10 @@ fn outsiders_without_a_certificate_make_a_line_a_second() {
             }
         }
         dials.join_all().await;
-        let refused = scene.victim.refused_connections_by_kind();
+        let refused = victim.node.refused_connections_by_kind();
         println!("of {DIALS} dials without a certificate were refused: {refused:?}");
-        assert!(scene.victim.refused_connections() >= DIALS * 9 / 10, "{refused:?}");
-        scene.healthy_works().await;
+        assert!(victim.node.refused_connections() >= DIALS * 9 / 10, "{refused:?}");
+        victim.healthy_works().await;
     });
     println!("{DIALS} dials without a certificate: {lines} lines in {seconds} s");
     // Of refusals; and a few of those who associate.

@@ -5,18 +5,18 @@ mod abuse;
 mod again;
 mod floods;
 mod log;
-mod scene;
+mod victim;
 
 use std::time::{Duration, Instant};
 
 use cluster_quic::{AssociationError, ClusterFrame};
 use kit::until;
-use scene::*;
+use victim::*;
 
 #[tokio::test]
 async fn greetings_that_are_refused() {
-    let mut scene = Scene::new().await;
-    let victim = scene.victim.address().to_string();
+    let mut victim = Victim::new().await;
+    let own = victim.node.address().to_string();
     let base = hello(9);
     let cases = [
         (Hello { cluster: "other".into(), ..base.clone() }, CLUSTER),
@@ -24,7 +24,7 @@ async fn greetings_that_are_refused() {
         // A member with a good certificate claims what is not its own.
         (Hello { address: "akka.quic://test@victim.example:1".into(), ..base.clone() }, CLAIM),
         (Hello { address: "akka.quic://test@127.0.0.2:1".into(), ..base.clone() }, CLAIM),
-        (Hello { address: victim, ..base.clone() }, CLAIM),
+        (Hello { address: own, ..base.clone() }, CLAIM),
         (Hello { address: "nonsense".into(), ..base.clone() }, PROTOCOL),
         // Meant for another node than this one.
         (Hello { to: "akka.quic://other@127.0.0.1:1".into(), ..base.clone() }, CLAIM),
@@ -32,35 +32,35 @@ async fn greetings_that_are_refused() {
         (Hello { lanes: 200, ..base.clone() }, PROTOCOL),
     ];
     for (hello, code) in cases {
-        let connection = scene.greet(&hello).await;
+        let connection = victim.greet(&hello).await;
         assert_eq!(closed(&connection).await.0, code, "{}", hello.address);
-        let error = scene.refused().await;
+        let error = victim.refused().await;
         assert!(!error.to_string().contains('\u{1b}'), "{error:?}");
     }
-    scene.healthy_works().await;
-    assert_eq!(scene.victim.peers().len(), 1, "strangers are not remembered");
+    victim.healthy_works().await;
+    assert_eq!(victim.node.peers().len(), 1, "strangers are not remembered");
 }
 
 #[tokio::test]
 async fn an_older_incarnation_leaves_the_newer_untouched() {
-    let mut scene = Scene::new().await;
-    let connection = scene.accepted(&hello(9)).await;
-    let older = scene.greet(&Hello { incarnation: 4, attempt: 7, ..hello(9) }).await;
+    let mut victim = Victim::new().await;
+    let connection = victim.accepted(&hello(9)).await;
+    let older = victim.greet(&Hello { incarnation: 4, attempt: 7, ..hello(9) }).await;
     assert_eq!(closed(&older).await.0, STALE);
-    assert!(matches!(scene.refused().await, AssociationError::Stale { .. }));
+    assert!(matches!(victim.refused().await, AssociationError::Stale { .. }));
     assert!(connection.close_reason().is_none());
-    scene.healthy_works().await;
+    victim.healthy_works().await;
 }
 
 #[tokio::test]
 async fn who_does_not_greet_is_closed_in_time() {
-    let mut scene = Scene::with_dial_timeout(Duration::from_secs(1)).await;
+    let mut victim = Victim::with_dial_timeout(Duration::from_secs(1)).await;
     // Says nothing; opens a stream and stops in its header; greets a byte at a time.
-    let silent = scene.connect().await;
-    let half = scene.connect().await;
+    let silent = victim.connect().await;
+    let half = victim.connect().await;
     let mut stream = half.open_uni().await.unwrap();
     stream.write_all(&[CONTROL, 0, 0]).await.unwrap();
-    let slow = scene.connect().await;
+    let slow = victim.connect().await;
     let mut drip = slow.open_uni().await.unwrap();
     tokio::spawn(async move {
         for byte in [0_u8; 9].into_iter().chain(control(&hello(9))) {
@@ -74,14 +74,14 @@ async fn who_does_not_greet_is_closed_in_time() {
         let (code, took) = closed(&connection).await;
         assert_eq!(code, WAITED_TOO_LONG);
         assert!(took < Duration::from_secs(10), "{took:?}");
-        assert!(matches!(scene.refused().await, AssociationError::GreetingTimeout(_)));
+        assert!(matches!(victim.refused().await, AssociationError::GreetingTimeout(_)));
     }
-    scene.healthy_works().await;
+    victim.healthy_works().await;
 }
 
 #[tokio::test]
 async fn first_words_that_are_no_greeting() {
-    let scene = Scene::new().await;
+    let victim = Victim::new().await;
     let cases: [(u8, Vec<u8>); 6] = [
         (CONTROL, framed(&[9, 9, 9])),
         (CONTROL, vec![0, 0, 0, 0]),
@@ -93,12 +93,12 @@ async fn first_words_that_are_no_greeting() {
         (77, vec![]),
     ];
     for (lane, bytes) in cases {
-        let connection = scene.connect().await;
+        let connection = victim.connect().await;
         send(&connection, lane, &bytes).await;
         assert_eq!(closed(&connection).await.0, PROTOCOL, "lane {lane}");
     }
-    scene.healthy_works().await;
-    assert!(!scene.has_received("/early"));
+    victim.healthy_works().await;
+    assert!(!victim.has_received("/early"));
 }
 
 #[track_caller]
@@ -110,7 +110,7 @@ fn check(error: &AssociationError, says: &str) {
 /// A lane's stream that ends within its header, a length prefix, a frame.
 #[tokio::test]
 async fn streams_that_end_too_soon() {
-    let mut scene = Scene::new().await;
+    let mut victim = Victim::new().await;
     let good = framed(&ClusterFrame::<()>::RemoteTell(tell("/user/good")).encode().unwrap());
     let header = [&[TELL][..], &0_u64.to_be_bytes()].concat();
     let cases = [
@@ -130,22 +130,22 @@ async fn streams_that_end_too_soon() {
     ];
     for (port, (what, bytes, says)) in (600..).zip(cases) {
         let hello = hello(port);
-        let connection = scene.accepted(&hello).await;
+        let connection = victim.accepted(&hello).await;
         let begin = Instant::now();
         let mut stream = connection.open_uni().await.unwrap();
         stream.write_all(&bytes).await.unwrap();
         stream.finish().unwrap();
-        let said = scene.down(&hello.address).await;
+        let said = victim.down(&hello.address).await;
         println!("row 20: ends {what}: {said}; {:?} after it was written", begin.elapsed());
         check(&said, says);
         assert_eq!(closed(&connection).await.0, PROTOCOL, "{what}");
     }
-    scene.healthy_works().await;
+    victim.healthy_works().await;
 }
 
 #[tokio::test]
 async fn streams_without_frames_end_the_association() {
-    let mut scene = Scene::new().await;
+    let mut victim = Victim::new().await;
     let cases = [
         ("an empty frame", TELL, vec![0, 0, 0, 0], "an empty frame"),
         (
@@ -158,17 +158,17 @@ async fn streams_without_frames_end_the_association() {
     ];
     for (port, (what, lane, bytes, says)) in (150..).zip(cases) {
         let hello = hello(port);
-        let connection = scene.accepted(&hello).await;
+        let connection = victim.accepted(&hello).await;
         send(&connection, lane, &bytes).await;
-        check(&scene.down(&hello.address).await, says);
+        check(&victim.down(&hello.address).await, says);
         assert_eq!(closed(&connection).await.0, PROTOCOL, "{what}");
     }
-    scene.healthy_works().await;
+    victim.healthy_works().await;
 }
 
 #[tokio::test]
 async fn frames_that_cannot_be_decoded_cost_nothing_else() {
-    let mut scene = Scene::new().await;
+    let mut victim = Victim::new().await;
     let good = ClusterFrame::<()>::RemoteTell(tell("/user/good")).encode().unwrap();
     let trailing = [&good[..], &[0]].concat();
     let nested = [&[0], &[1, 1].repeat(1 << 17)[..]].concat();
@@ -221,29 +221,30 @@ async fn frames_that_cannot_be_decoded_cost_nothing_else() {
     ];
     for (port, (what, lane, bytes, says)) in (100..).zip(cases) {
         let hello = hello(port);
-        let connection = scene.accepted(&hello).await;
+        let connection = victim.accepted(&hello).await;
         send(&connection, lane, &bytes).await;
-        let said = scene.refused_frame(&hello.address).await;
+        let said = victim.refused_frame(&hello.address).await;
         println!("row 20: {what}: {said}");
         assert!(said.starts_with(says), "{said}, instead of {says}");
         // The next tell arrives over the same connection.
         let next = framed(&ClusterFrame::<()>::RemoteTell(tell("/user/next")).encode().unwrap());
         send(&connection, TELL + 1, &next).await;
-        let arrived = |scene: &Scene| {
-            let records = scene.sink.records();
+        let arrived = |victim: &Victim| {
+            let records = victim.sink.records();
             records.iter().any(|(from, _)| from.to_string() == hello.address)
         };
-        until(&format!("the next tell after {what}"), || arrived(&scene)).await;
+        until(&format!("the next tell after {what}"), || arrived(&victim)).await;
         assert!(connection.close_reason().is_none(), "{what}");
     }
-    scene.healthy_works().await;
-    let from_strangers = scene.sink.records().iter().filter(|(from, _)| from.port() < 1000).count();
+    victim.healthy_works().await;
+    let from_strangers =
+        victim.sink.records().iter().filter(|(from, _)| from.port() < 1000).count();
     assert_eq!(from_strangers, 10);
 }
 
 #[tokio::test]
 async fn messages_that_break_the_protocol() {
-    let mut scene = Scene::new().await;
+    let mut victim = Victim::new().await;
     let ack = |lane: u8, next: u64| framed(&encode((2_u32, lane, next)));
     let cases: [(&str, Vec<u8>); 4] = [
         ("duplicate hello", control(&hello(200))),
@@ -252,42 +253,42 @@ async fn messages_that_break_the_protocol() {
         ("gossip is acknowledged", ack(GOSSIP, 0)),
     ];
     for (port, (what, bytes)) in (200..).zip(cases) {
-        let connection = scene.connect().await;
-        let mut first = control(&scene.addressed(&hello(port)));
+        let connection = victim.connect().await;
+        let mut first = control(&victim.addressed(&hello(port)));
         first.extend_from_slice(&bytes);
         send(&connection, CONTROL, &first).await;
         assert_eq!(closed(&connection).await.0, PROTOCOL, "{what}");
     }
     // Two streams for one lane would undo its order.
-    let connection = scene.accepted(&hello(300)).await;
+    let connection = victim.accepted(&hello(300)).await;
     send(&connection, TELL, &[]).await;
     send(&connection, TELL, &[]).await;
     assert_eq!(closed(&connection).await.0, PROTOCOL);
-    scene.healthy_works().await;
+    victim.healthy_works().await;
 }
 
 #[tokio::test]
 async fn a_half_open_stream_stalls_nobody() {
-    let mut scene = Scene::new().await;
-    let connection = scene.accepted(&hello(400)).await;
+    let mut victim = Victim::new().await;
+    let connection = victim.accepted(&hello(400)).await;
     // A stream that never gets beyond its first byte, opened before the good one.
     let mut half = connection.open_uni().await.unwrap();
     half.write_all(&[TELL]).await.unwrap();
     let good = framed(&ClusterFrame::<()>::RemoteTell(tell("/user/behind")).encode().unwrap());
     send(&connection, TELL + 1, &good).await;
-    until("another stream stalls none", || scene.has_received("/user/behind")).await;
+    until("another stream stalls none", || victim.has_received("/user/behind")).await;
     assert!(connection.close_reason().is_none());
 }
 
 /// Without its gossip lane the association would look healthy for ever, and carry no gossip.
 #[tokio::test]
 async fn a_lane_that_is_reset_ends_the_connection() {
-    let mut scene = Scene::new().await;
-    let connection = scene.accepted(&hello(450)).await;
+    let mut victim = Victim::new().await;
+    let connection = victim.accepted(&hello(450)).await;
     let mut gossip = open(&connection, GOSSIP, &framed(&[0, 0, 2, b'h', b'i'])).await;
     // Else it would be one without a header.
     let heard = || {
-        let peers = scene.victim.peers();
+        let peers = victim.node.peers();
         peers.iter().any(|peer| peer.address.port() == 450 && peer.gossip_received == 1)
     };
     until("gossip is received", heard).await;
@@ -296,13 +297,13 @@ async fn a_lane_that_is_reset_ends_the_connection() {
     let ended = tokio::time::timeout(Duration::from_secs(20), connection.closed()).await;
     assert!(ended.is_ok(), "the victim lives with it");
     assert_eq!(closed(&connection).await.0, PROTOCOL);
-    scene.healthy_works().await;
+    victim.healthy_works().await;
 }
 
 #[tokio::test]
 async fn streams_opened_and_reset_without_end_are_cut_off() {
-    let mut scene = Scene::new().await;
-    let connection = scene.accepted(&hello(500)).await;
+    let mut victim = Victim::new().await;
+    let connection = victim.accepted(&hello(500)).await;
     let mut opened = 0;
     while let Ok(mut stream) = connection.open_uni().await {
         let _ = stream.write_all(&[TELL]).await;
@@ -311,5 +312,5 @@ async fn streams_opened_and_reset_without_end_are_cut_off() {
         assert!(opened < 1_000, "the victim takes any number of streams");
     }
     assert_eq!(closed(&connection).await.0, PROTOCOL);
-    scene.healthy_works().await;
+    victim.healthy_works().await;
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use cluster_quic::{ConfigBuilder, Peer};
 use kit::hosts::{Host, Lan, ipv4, ipv6};
 use kit::percentile;
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use kit::process::raise_file_limit;
 
 use crate::node::{Node, PORT, Probe, bind, config, tell};
 
@@ -19,35 +19,35 @@ static NEIGHBOUR_TABLE: Mutex<()> = Mutex::new(());
 
 #[test]
 fn dialled_ipv4() {
-    let Some(scene) = Scene::new(ipv4, |c| c) else { return };
-    scene.check();
+    let Some(peers) = DeadPeers::new(ipv4, |c| c) else { return };
+    peers.check();
 }
 
 #[test]
 fn dialled_ipv6() {
-    let Some(scene) = Scene::new(ipv6, |c| c) else { return };
-    scene.check();
+    let Some(peers) = DeadPeers::new(ipv6, |c| c) else { return };
+    peers.check();
 }
 
 #[test]
 fn dialled_from_a_dual_stack_socket() {
     let any = |c: ConfigBuilder| c.bind((Ipv6Addr::UNSPECIFIED, PORT).into());
-    let Some(scene) = Scene::new(ipv4, any) else { return };
-    scene.check();
+    let Some(peers) = DeadPeers::new(ipv4, any) else { return };
+    peers.check();
 }
 
 #[test]
 fn once_connected_ipv4() {
-    let Some(scene) = Scene::new(ipv4, patient) else { return };
-    scene.connect_and_switch_off();
-    scene.check();
+    let Some(peers) = DeadPeers::new(ipv4, patient) else { return };
+    peers.connect_and_switch_off();
+    peers.check();
 }
 
 #[test]
 fn once_connected_ipv6() {
-    let Some(scene) = Scene::new(ipv6, patient) else { return };
-    scene.connect_and_switch_off();
-    scene.check();
+    let Some(peers) = DeadPeers::new(ipv6, patient) else { return };
+    peers.connect_and_switch_off();
+    peers.check();
 }
 
 /// Keeps connections to dead peers for the whole test.
@@ -64,7 +64,7 @@ pub(crate) fn resolve_for_ever(host: &Host) {
     }
 }
 
-struct Scene {
+struct DeadPeers {
     /// Has the dead peers.
     node: Node,
     host: Host,
@@ -73,7 +73,7 @@ struct Scene {
     _alone: MutexGuard<'static, ()>,
 }
 
-impl Scene {
+impl DeadPeers {
     fn new(ip: fn(u16) -> IpAddr, change: fn(ConfigBuilder) -> ConfigBuilder) -> Option<Self> {
         let _alone = NEIGHBOUR_TABLE.lock().unwrap_or_else(PoisonError::into_inner);
         let lan = Lan::or_skip()?;
@@ -92,8 +92,7 @@ impl Scene {
     }
 
     fn connect_and_switch_off(&self) {
-        let files = getrlimit(Resource::Nofile);
-        setrlimit(Resource::Nofile, Rlimit { current: files.maximum, ..files }).unwrap();
+        raise_file_limit();
         let rack = self.lan.host(9);
         rack.add_addresses(self.dead());
         let runtime = rack.runtime();

@@ -31,7 +31,7 @@ fn firewall_and_mtu_drop_packets() {
 }
 
 #[test]
-fn a_process_runs_on_its_host_and_ends_with_a_panic() {
+fn panic_kills_child_process() {
     let Some(lan) = Lan::or_skip() else { return };
     let namespace = |of: &str| std::fs::read_link(format!("/proc/{of}/ns/net")).ok();
     let own = namespace("thread-self");

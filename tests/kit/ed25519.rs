@@ -9,12 +9,10 @@ use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair,
     PKCS_ED25519, SerialNumber,
 };
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use time::{Duration, OffsetDateTime};
 
-/// The host of all simulated nodes.
-pub const HOST: &str = "127.0.0.1";
+use crate::HOST;
+use crate::pki::Leaf;
 
 /// A certificate authority.
 pub struct Ca {
@@ -38,12 +36,6 @@ impl Default for Claims {
     }
 }
 
-/// A certificate and its key, both PEM.
-pub struct Certificate {
-    pub chain: String,
-    pub key: String,
-}
-
 impl Ca {
     pub fn new() -> Self {
         let key = KeyPair::generate_for(&PKCS_ED25519).unwrap();
@@ -59,7 +51,7 @@ impl Ca {
         Self { issuer: Issuer::new(params, key), pem }
     }
 
-    pub fn issue(&self, claims: &Claims) -> Certificate {
+    pub fn issue(&self, claims: &Claims) -> Leaf {
         let key = KeyPair::generate_for(&PKCS_ED25519).unwrap();
         let mut params = CertificateParams::new(vec![claims.name.to_owned()]).unwrap();
         let now = OffsetDateTime::now_utc();
@@ -68,24 +60,11 @@ impl Ca {
         params.serial_number = Some(SerialNumber::from(vec![2; 8]));
         params.extended_key_usages = claims.usages.clone();
         let chain = params.signed_by(&key, &self.issuer).unwrap().pem();
-        Certificate { chain, key: key.serialize_pem() }
+        Leaf { chain, key: key.serialize_pem() }
     }
 
     pub fn identity(&self) -> Identity {
-        let Certificate { chain, key } = self.issue(&Claims::default());
-        Identity::from_pem(chain.as_bytes(), key.as_bytes(), self.pem.as_bytes()).unwrap()
-    }
-
-    pub fn root(&self) -> CertificateDer<'static> {
-        CertificateDer::from_pem_slice(self.pem.as_bytes()).unwrap()
-    }
-}
-
-impl Certificate {
-    pub fn der(&self) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
-        let chain = CertificateDer::pem_slice_iter(self.chain.as_bytes());
-        let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).unwrap();
-        (chain.map(Result::unwrap).collect(), key)
+        self.issue(&Claims::default()).load(&self.pem).unwrap()
     }
 }
 

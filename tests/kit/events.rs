@@ -1,6 +1,6 @@
 //! Waiting for an event.
 
-use cluster_quic::{Event, Events};
+use cluster_quic::{AssociationError, Event, Events};
 use tokio::time::timeout;
 
 use crate::until::LIMIT;
@@ -18,4 +18,22 @@ pub async fn event<T>(events: &mut Events, mut pick: impl FnMut(&Event) -> Optio
         }
     };
     timeout(LIMIT, picked).await.unwrap_or_else(|_| panic!("it did not come, only {others:#?}"))
+}
+
+/// Picks why a connection has ended.
+pub fn down(event: &Event) -> Option<AssociationError> {
+    let Event::PeerDown { reason, .. } = event else { return None };
+    Some(reason.clone())
+}
+
+/// Picks why a dial has failed.
+pub fn dial_failed(event: &Event) -> Option<AssociationError> {
+    let Event::DialFailed { error, .. } = event else { return None };
+    Some(error.clone())
+}
+
+/// Picks why an incoming connection was refused.
+pub fn incoming_refused(event: &Event) -> Option<AssociationError> {
+    let Event::IncomingRefused { error, .. } = event else { return None };
+    Some(error.clone())
 }

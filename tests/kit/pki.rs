@@ -2,14 +2,14 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use cluster_quic::{Identity, IdentityError};
+use cluster_quic::{DevCertificate, Identity, IdentityError};
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType,
     IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, RevokedCertParams, SanType, SigningKey,
     date_time_ymd,
 };
-use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject;
+use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
 pub struct Ca {
     issuer: CertifiedIssuer<'static, KeyPair>,
@@ -147,7 +147,19 @@ impl Ca {
     }
 }
 
+impl From<DevCertificate> for Leaf {
+    fn from(issued: DevCertificate) -> Self {
+        Self { chain: issued.chain, key: issued.key }
+    }
+}
+
 impl Leaf {
+    pub fn der(&self) -> (Vec<CertificateDer<'static>>, PrivateKeyDer<'static>) {
+        let chain = CertificateDer::pem_slice_iter(self.chain.as_bytes());
+        let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes()).unwrap();
+        (chain.map(Result::unwrap).collect(), key)
+    }
+
     /// Appends an intermediate to the chain.
     pub fn with(mut self, ca: &Ca) -> Self {
         self.chain += &ca.pem();

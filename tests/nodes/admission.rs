@@ -8,12 +8,11 @@ use cluster_quic::{
     Event, Identity, Naming, Peer, Side,
 };
 use kit::pki::Ca;
-use kit::{event, until};
+use kit::{HOST, Testbed, event, until};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-use crate::node::{HOST, Node, problem, tell};
-use crate::world::World;
+use crate::node::{Node, problem, tell};
 
 const CACHE: &str = "spiffe://example.org/cache";
 
@@ -48,11 +47,11 @@ async fn a_new_crl_disconnects_the_revoked_peer_and_no_other() {
 }
 
 async fn revokes(revoke: fn(&Ca, u64) -> String) {
-    let (ca, world) = (Ca::new("ca"), World::new(Pipe::default()));
+    let (ca, bed) = (Ca::new("ca"), Testbed::new(Pipe::default()));
     let leaves =
         [1_u64, 2, 3].map(|n| ca.issue(&[HOST], |leaf| leaf.serial_number = Some(n.into())));
     let [mut strict, revoked, good] =
-        leaves.each_ref().map(|leaf| world.node(&leaf.load(&ca.pem()).unwrap(), |c| c));
+        leaves.each_ref().map(|leaf| bed.node(&leaf.load(&ca.pem()).unwrap(), |c| c));
     strict.connect(&revoked).await;
     strict.connect(&good).await;
     let bundle = ca.pem() + &revoke(&ca, 2) + &ca.revoke(9);
@@ -80,18 +79,18 @@ fn a_crl_reaches_intermediates_in_the_bundle_and_no_other_ca_of_its_name() {
 
 #[tokio::test(start_paused = true)]
 async fn an_exact_name_on_the_allow_list_admits_no_wildcard() {
-    let (ca, world) = (Ca::new("ca"), World::new(Pipe::default()));
-    let strict = world.node(&ca.identity(&[HOST]), |c| c.allow(["DB.x.test"]));
+    let (ca, bed) = (Ca::new("ca"), Testbed::new(Pipe::default()));
+    let strict = bed.node(&ca.identity(&[HOST]), |c| c.allow(["DB.x.test"]));
     let [any, db] =
-        ["*.x.test", "db.x.test"].map(|name| world.node(&ca.identity(&[HOST, name]), |c| c));
+        ["*.x.test", "db.x.test"].map(|name| bed.node(&ca.identity(&[HOST, name]), |c| c));
     refuses(&strict, &any, CertificateProblem::NotAllowed).await;
     db.connect(&strict).await;
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_cluster_on_spiffe_certificates_loses_nothing_when_they_and_their_ca_are_rotated() {
-    let (old, new, world) = (Ca::new("old"), Ca::new("new"), World::new(Pipe::default()));
-    let nodes = [(); 3].map(|()| world.node(&old.identity(&[CACHE]), spiffe));
+    let (old, new, bed) = (Ca::new("old"), Ca::new("new"), Testbed::new(Pipe::default()));
+    let nodes = [(); 3].map(|()| bed.node(&old.identity(&[CACHE]), spiffe));
     let both = old.pem() + &new.pem();
     let mut sent = 0;
     for (ca, bundle) in [(&old, &both), (&new, &both), (&new, &new.pem())] {
@@ -112,9 +111,9 @@ async fn a_cluster_on_spiffe_certificates_loses_nothing_when_they_and_their_ca_a
 
 #[tokio::test(start_paused = true)]
 async fn spiffe_admits_only_the_same_workload_or_the_listed_ones_of_its_trust_domain() {
-    let (ca, world) = (Ca::new("ca"), World::new(Pipe::default()));
-    let lenient = |id| world.node(&ca.identity(&[id]), |c| spiffe(c).authorize(|_| true));
-    let strict = world.node(&ca.identity(&[CACHE]), spiffe);
+    let (ca, bed) = (Ca::new("ca"), Testbed::new(Pipe::default()));
+    let lenient = |id| bed.node(&ca.identity(&[id]), |c| spiffe(c).authorize(|_| true));
+    let strict = bed.node(&ca.identity(&[CACHE]), spiffe);
     let billing = lenient("spiffe://example.org/billing");
     let reason = refuses(&strict, &billing, CertificateProblem::NotAllowed).await;
     assert!(reason.contains("example.org/billing is another workload"), "{reason}");
@@ -122,7 +121,7 @@ async fn spiffe_admits_only_the_same_workload_or_the_listed_ones_of_its_trust_do
     assert!(foreign.to_string().contains("another trust domain"), "{foreign}");
 
     let listed =
-        world.node(&ca.identity(&[CACHE]), |c| spiffe(c).allow(["spiffe://example.org/cache/*"]));
+        bed.node(&ca.identity(&[CACHE]), |c| spiffe(c).allow(["spiffe://example.org/cache/*"]));
     refuses(&listed, &lenient("spiffe://example.org/cache-2"), CertificateProblem::NotAllowed)
         .await;
     let peer = listed.connect(&lenient("spiffe://example.org/cache/7")).await;
@@ -157,11 +156,11 @@ async fn a_certificate_that_does_not_suit_the_naming_is_refused_at_the_start() {
 
 #[tokio::test(start_paused = true)]
 async fn nodes_with_a_shared_name_connect_and_refuse_other_names() {
-    let (ca, world) = (Ca::new("ca"), World::new(Pipe::default()));
+    let (ca, bed) = (Ca::new("ca"), Testbed::new(Pipe::default()));
     let shared = |c: ConfigBuilder| c.naming(Naming::Shared("server.dc1.consul".into()));
-    let [a, b] = [(); 2].map(|()| world.node(&ca.identity(&["server.dc1.consul"]), shared));
+    let [a, b] = [(); 2].map(|()| bed.node(&ca.identity(&["server.dc1.consul"]), shared));
     a.connect(&b).await;
-    let client = world.node(&ca.identity(&["client.dc1.consul", HOST]), |c| c);
+    let client = bed.node(&ca.identity(&["client.dc1.consul", HOST]), |c| c);
     assert!(dial_error(&a, &client).await.to_string().contains("server.dc1.consul"));
 }
 
@@ -173,10 +172,10 @@ async fn the_allow_list_and_the_hook_apply_in_both_directions() {
         |c| c.authorize(|peer| peer.names()[1] == "a.db.test" || panic!("the hook's own fault")),
     ];
     for policy in policies {
-        let (ca, world) = (Ca::new("ca"), World::new(Pipe::default()));
-        let strict = world.node(&ca.identity(&[HOST]), policy);
-        let [web, db] = ["web.a.db.test", "a.db.test"]
-            .map(|name| world.node(&ca.identity(&[HOST, name]), |c| c));
+        let (ca, bed) = (Ca::new("ca"), Testbed::new(Pipe::default()));
+        let strict = bed.node(&ca.identity(&[HOST]), policy);
+        let [web, db] =
+            ["web.a.db.test", "a.db.test"].map(|name| bed.node(&ca.identity(&[HOST, name]), |c| c));
         let reason = refuses(&strict, &web, CertificateProblem::NotAllowed).await;
         assert!(reason.contains("web.a.db.test"), "{reason}");
         db.connect(&strict).await;
@@ -188,8 +187,8 @@ async fn the_allow_list_and_the_hook_apply_in_both_directions() {
 
 #[tokio::test(start_paused = true)]
 async fn handlers_know_the_sender_s_identity_also_after_it_has_left() {
-    let (ca, world) = (Ca::new("ca"), World::new(Pipe::default()));
-    let server = world.without_handlers(&ca.identity(&[HOST]), |c| c);
+    let (ca, bed) = (Ca::new("ca"), Testbed::new(Pipe::default()));
+    let server = bed.without_handlers(&ca.identity(&[HOST]), |c| c);
     let (seen, mut senders) = mpsc::unbounded_channel::<Peer>();
     let [tells, calls, streams] = [(); 3].map(|()| seen.clone());
     server.on_tell(move |tell| std::future::ready(tells.send(tell.peer().clone()))).unwrap();
@@ -199,7 +198,7 @@ async fn handlers_know_the_sender_s_identity_also_after_it_has_left() {
             std::future::ready(streams.send(stream.peer().clone()).map_err(std::io::Error::other))
         })
         .unwrap();
-    let client = world.node(&ca.identity(&[HOST, "urn://client"]), |c| c);
+    let client = bed.node(&ca.identity(&[HOST, "urn://client"]), |c| c);
     let peer = client.peer(server.address()).unwrap();
     peer.tell(tell(0)).unwrap();
     peer.call::<bool>("c", &()).await.unwrap();
@@ -235,9 +234,8 @@ async fn a_federated_ca_cannot_issue_our_ids() {
             leaf.load(&bundle).unwrap()
         };
         assert_eq!(load(&ours).warnings(), [""; 0]);
-        let world = World::new(Pipe::default());
-        let [strict, good, rogue] =
-            [&ours, &ours, &partner].map(|ca| world.node(&load(ca), policy));
+        let bed = Testbed::new(Pipe::default());
+        let [strict, good, rogue] = [&ours, &ours, &partner].map(|ca| bed.node(&load(ca), policy));
         let reason = refuses(&strict, &rogue, CertificateProblem::NotAllowed).await;
         assert!(reason.contains("another SPIFFE trust domain"), "{reason}");
         good.connect(&strict).await;
@@ -265,11 +263,11 @@ fn a_uri_name_constraint_is_named_as_unsupported() {
 
 #[tokio::test(start_paused = true)]
 async fn an_allow_entry_matches_as_meant_or_is_named() {
-    let (ca, world) = (Ca::new("ca"), World::new(Pipe::default()));
-    let peer = world.node(&ca.identity(&[HOST, "a.cache.internal", "::1", CACHE]), |c| c);
+    let (ca, bed) = (Ca::new("ca"), Testbed::new(Pipe::default()));
+    let peer = bed.node(&ca.identity(&[HOST, "a.cache.internal", "::1", CACHE]), |c| c);
     for entry in ["*.cache.internal.", "A.cache.internal.", "[::1]", "spiffe://example.org/*"] {
         assert_eq!(Config::builder("s").allow([entry]).build().unwrap().warnings(), [""; 0]);
-        world.node(&ca.identity(&[HOST]), |c| c.allow([entry])).connect(&peer).await;
+        bed.node(&ca.identity(&[HOST]), |c| c.allow([entry])).connect(&peer).await;
     }
     for entry in [
         "spiffe://example.org/cache/",
@@ -284,16 +282,16 @@ async fn an_allow_entry_matches_as_meant_or_is_named() {
         let config = spiffe(Config::builder("s")).allow([CACHE, entry]).build().unwrap();
         assert!(matches!(config.warnings(), [one] if one.contains(entry)), "{entry}");
     }
-    let node = world.node(&ca.identity(&[CACHE]), spiffe);
+    let node = bed.node(&ca.identity(&[CACHE]), spiffe);
     let warnings = node.set_allow_list([CACHE, "spiffe://partner.org/*"]).unwrap();
     assert!(matches!(&warnings[..], [one] if one.contains("another trust domain")));
 }
 
 #[tokio::test(start_paused = true)]
 async fn a_new_allow_list_judges_live_peers() {
-    let (ca, world) = (Ca::new("ca"), World::new(Pipe::default()));
-    let mut strict = world.node(&ca.identity(&[HOST]), |c| c);
-    let [a, b] = ["a.test", "b.test"].map(|name| world.node(&ca.identity(&[HOST, name]), |c| c));
+    let (ca, bed) = (Ca::new("ca"), Testbed::new(Pipe::default()));
+    let mut strict = bed.node(&ca.identity(&[HOST]), |c| c);
+    let [a, b] = ["a.test", "b.test"].map(|name| bed.node(&ca.identity(&[HOST, name]), |c| c));
     let (from_a, to_b) = (a.connect(&strict).await, strict.connect(&b).await);
     assert!(strict.set_allow_list(["a.*"]).is_err());
     strict.set_allow_list(["b.test"]).unwrap();
@@ -314,14 +312,14 @@ async fn reauthorize_asks_the_hook_and_ends_streams_on_replaced_connections() {
     use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
     use tokio::io::AsyncReadExt;
 
-    let (ca, world) = (Ca::new("ca"), World::new(Pipe::default()));
+    let (ca, bed) = (Ca::new("ca"), Testbed::new(Pipe::default()));
     let admits = Arc::new(AtomicBool::new(true));
     let answer = Arc::clone(&admits);
-    let strict = world.node(&ca.identity(&[HOST]), |c| c.authorize(move |_| answer.load(Relaxed)));
+    let strict = bed.node(&ca.identity(&[HOST]), |c| c.authorize(move |_| answer.load(Relaxed)));
     strict
         .on_stream("held", async |_stream| std::future::pending::<std::io::Result<()>>().await)
         .unwrap();
-    let other = world.node(&ca.identity(&[HOST]), |c| c);
+    let other = bed.node(&ca.identity(&[HOST]), |c| c);
     let peer = other.connect(&strict).await;
     let mut stream = peer.open_stream("held").await.unwrap();
     other.renew(&ca.identity(&[HOST])).unwrap();

@@ -6,9 +6,9 @@ use cluster_quic::{
     Address, AssociationError, BindError, CertificateProblem, ClusterTransport, Config,
     ConfigBuilder, DevCa, Event, Identity, Side,
 };
-use kit::until;
+use kit::{HOST, until};
 
-use crate::node::{self, DAY, HOST, Node, problem, tell};
+use crate::node::{self, DAY, Node, problem, tell};
 
 /// On a busy machine; without a wait for the next dial or for a timeout.
 const SOON: Duration = Duration::from_secs(10);

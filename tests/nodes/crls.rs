@@ -11,13 +11,12 @@ use cluster_quic::{
     IdentityWatch, Side,
 };
 use kit::pki::{Ca, Leaf};
-use kit::{Folder, until};
+use kit::{Folder, HOST, Testbed, until};
 use rcgen::{CertificateParams, DnType, DnValue};
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject;
 
-use crate::node::{DAY, HOST, Node, problem};
-use crate::world::World;
+use crate::node::{DAY, Node, problem};
 
 const PERIOD: Duration = Duration::from_millis(20);
 
@@ -119,7 +118,7 @@ fn a_signer_without_its_path_is_a_warning() {
 
 #[tokio::test(start_paused = true)]
 async fn a_lost_crl_is_reported_unless_it_has_a_successor_or_its_ca_is_gone() {
-    let (ca, namesake, world) = (Ca::new("ca"), Ca::new("ca"), World::new(Pipe::default()));
+    let (ca, namesake, bed) = (Ca::new("ca"), Ca::new("ca"), Testbed::new(Pipe::default()));
     let leaf = ca.issue(&[HOST], serial(1));
     let (first, second, theirs) = (ca.revoke(8), ca.revoke(9), namesake.revoke(7));
     let full = [ca.pem(), namesake.pem(), first.clone(), second.clone(), theirs.clone()];
@@ -129,7 +128,7 @@ async fn a_lost_crl_is_reported_unless_it_has_a_successor_or_its_ca_is_gone() {
         (3, ca.revoke(6), None),
         (1, String::new(), Some("remove the CRL")),
     ] {
-        let mut node = world.node(&leaf.load(&full.concat()).unwrap(), |c| c);
+        let mut node = bed.node(&leaf.load(&full.concat()).unwrap(), |c| c);
         let mut parts = full.clone();
         parts[without] = more;
         node.renew(&leaf.load(&parts.concat()).unwrap()).unwrap();
@@ -256,12 +255,12 @@ async fn crls_apply_beside_a_bad_certificate() {
 
 #[tokio::test(start_paused = true)]
 async fn an_expired_node_takes_the_bundle() {
-    let (ca, dir, world) = (Ca::new("ca"), Folder::new(), World::new(Pipe::default()));
-    let own = ca.issue(&[HOST], |leaf| leaf.not_after = (world.now() + DAY).into());
-    let mut node = world.node(&own.load(&ca.pem()).unwrap(), |c| c);
-    let peer = world.node(&ca.issue(&[HOST], serial(2)).load(&ca.pem()).unwrap(), |c| c);
+    let (ca, dir, bed) = (Ca::new("ca"), Folder::new(), Testbed::new(Pipe::default()));
+    let own = ca.issue(&[HOST], |leaf| leaf.not_after = (bed.now() + DAY).into());
+    let mut node = bed.node(&own.load(&ca.pem()).unwrap(), |c| c);
+    let peer = bed.node(&ca.issue(&[HOST], serial(2)).load(&ca.pem()).unwrap(), |c| c);
     node.connect(&peer).await;
-    world.turn_clock(2 * DAY);
+    bed.turn_clock(2 * DAY);
     let files = IdentityFiles::new(dir.join("cert"), dir.join("key"), dir.join("ca"));
     for (path, text) in
         files.paths().into_iter().zip([own.chain, own.key, ca.pem() + &ca.revoke(2)])
@@ -275,9 +274,9 @@ async fn an_expired_node_takes_the_bundle() {
 
 #[tokio::test(start_paused = true)]
 async fn a_revoked_node_takes_a_bundle_from_memory() {
-    let (ca, world) = (Ca::new("ca"), World::new(Pipe::default()));
+    let (ca, bed) = (Ca::new("ca"), Testbed::new(Pipe::default()));
     let [own, other] = [1, 2].map(|n| ca.issue(&[HOST], serial(n)).load(&ca.pem()).unwrap());
-    let (mut node, peer) = (world.node(&own, |c| c), world.node(&other, |c| c));
+    let (mut node, peer) = (bed.node(&own, |c| c), bed.node(&other, |c| c));
     node.connect(&peer).await;
     let new = own.with_ca_bundle((ca.pem() + &ca.crl([1, 2], |_| {})).as_bytes()).unwrap();
     assert!(new.warnings()[0].contains("is revoked"));

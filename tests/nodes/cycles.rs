@@ -7,7 +7,7 @@ use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
-use crate::world::in_process;
+use crate::node::in_process;
 
 const MINUTE: Duration = Duration::from_secs(60);
 

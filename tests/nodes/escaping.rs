@@ -3,7 +3,7 @@
 use cluster_quic::{Address, CallError, Event, Peer, Received, RemoteTell};
 use kit::Log;
 
-use crate::world::in_process;
+use crate::node::in_process;
 
 const RAW: &str = "é\n\u{1b}[31m\u{85}\u{2028}\u{202e}\u{2066}z";
 const ESCAPED: &str = r"é\n\u{1b}[31m\u{85}\u{2028}\u{202e}\u{2066}z";

@@ -6,11 +6,10 @@ use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{
     AssociationError, CertificateOf, CertificateProblem, DevCa, Event, OnExpiry, PeerState, Side,
 };
-use kit::until;
+use kit::{Testbed, down, until};
 use tokio::time::sleep;
 
-use crate::node::{DAY, Node, down, identity};
-use crate::world::World;
+use crate::node::{DAY, Node, identity};
 
 /// For everything that goes by the runtime's clock: ticks, dials, probes.
 const WHILE: Duration = Duration::from_secs(30);
@@ -25,11 +24,11 @@ async fn warnings(node: &mut Node) -> Vec<(CertificateOf, SystemTime)> {
 }
 
 /// Both nodes' certificates live for `life`; the second one's a day longer.
-async fn pair(world: &World, life: Duration, on_expiry: OnExpiry) -> (DevCa, Node, Node) {
+async fn pair(bed: &Testbed, life: Duration, on_expiry: OnExpiry) -> (DevCa, Node, Node) {
     let ca = DevCa::new("ca").unwrap();
-    let node = |life| world.node(&identity(&ca, &[&ca], life), |c| c.on_expiry(on_expiry));
+    let node = |life| bed.node(&identity(&ca, &[&ca], life), |c| c.on_expiry(on_expiry));
     let (a, b) = (node(life), node(life + DAY));
-    world.join(&a, &b);
+    bed.join(&a, &b);
     a.connect(&b).await;
     b.connect(&a).await;
     (ca, a, b)
@@ -37,8 +36,8 @@ async fn pair(world: &World, life: Duration, on_expiry: OnExpiry) -> (DevCa, Nod
 
 #[tokio::test(start_paused = true)]
 async fn warnings_come_a_week_before_and_then_daily_until_the_certificate_is_replaced() {
-    let world = World::new(Pipe::default());
-    let (ca, mut a, mut b) = pair(&world, 90 * DAY, OnExpiry::GoOn).await;
+    let bed = Testbed::new(Pipe::default());
+    let (ca, mut a, mut b) = pair(&bed, 90 * DAY, OnExpiry::GoOn).await;
     let own = a.identity_expires().unwrap();
     let of_b = b.identity_expires().unwrap();
     assert_eq!(a.to(&b).stats().certificate_expires, Some(of_b));
@@ -46,10 +45,10 @@ async fn warnings_come_a_week_before_and_then_daily_until_the_certificate_is_rep
     let (this, b_s) = (CertificateOf::ThisNode, CertificateOf::Peer(b.address().clone()));
 
     // Eight days and a bit before a's expires, nine before b's.
-    world.turn_clock(82 * DAY - Duration::from_secs(3600));
+    bed.turn_clock(82 * DAY - Duration::from_secs(3600));
     sleep(WHILE).await;
     assert_eq!(warnings(&mut a).await, []);
-    world.turn_clock(DAY + Duration::from_secs(7200));
+    bed.turn_clock(DAY + Duration::from_secs(7200));
     sleep(WHILE).await;
     assert_eq!(warnings(&mut a).await, [(this.clone(), own)]);
     assert_eq!(warnings(&mut b).await, [(CertificateOf::Peer(a.address().clone()), own)]);
@@ -61,7 +60,7 @@ async fn warnings_come_a_week_before_and_then_daily_until_the_certificate_is_rep
     assert_eq!(a.to(&b).stats().state, PeerState::Connected);
     assert_eq!(warnings(&mut b).await, []);
 
-    world.turn_clock(DAY);
+    bed.turn_clock(DAY);
     sleep(WHILE).await;
     let mut said = warnings(&mut a).await;
     said.sort_by_key(|(_, at)| *at);
@@ -70,7 +69,7 @@ async fn warnings_come_a_week_before_and_then_daily_until_the_certificate_is_rep
     // A new certificate for a: of b's alone there is still something to say.
     a.renew(&identity(&ca, &[&ca], 300 * DAY)).unwrap();
     sleep(WHILE).await;
-    world.turn_clock(DAY);
+    bed.turn_clock(DAY);
     sleep(WHILE).await;
     assert_eq!(warnings(&mut a).await, [(b_s, of_b)]);
     let (this, at) = warnings(&mut b).await.pop().unwrap();
@@ -80,18 +79,18 @@ async fn warnings_come_a_week_before_and_then_daily_until_the_certificate_is_rep
 
 #[tokio::test(start_paused = true)]
 async fn a_short_life_is_warned_of_in_its_last_third() {
-    let world = World::new(Pipe::default());
+    let bed = Testbed::new(Pipe::default());
     let ca = DevCa::new("ca").unwrap();
     let hour = Duration::from_secs(3600);
-    let mut node = world.node(&identity(&ca, &[&ca], hour), |config| config);
-    world.turn_clock(hour / 2);
+    let mut node = bed.node(&identity(&ca, &[&ca], hour), |config| config);
+    bed.turn_clock(hour / 2);
     sleep(WHILE).await;
     assert_eq!(warnings(&mut node).await, []);
-    world.turn_clock(hour / 4);
+    bed.turn_clock(hour / 4);
     sleep(WHILE).await;
     assert_eq!(warnings(&mut node).await.len(), 1);
     // Others may have it later still.
-    let mut late = world.node(&identity(&ca, &[&ca], hour), |config| {
+    let mut late = bed.node(&identity(&ca, &[&ca], hour), |config| {
         config.expiry_warning(Duration::from_secs(60))
     });
     sleep(WHILE).await;
@@ -111,16 +110,16 @@ fn expired(error: &AssociationError) -> Side {
 
 #[tokio::test(start_paused = true)]
 async fn connections_outlive_their_certificates_and_new_ones_are_refused() {
-    let world = World::new(Pipe::default());
-    let (ca, mut a, mut b) = pair(&world, 90 * DAY, OnExpiry::GoOn).await;
-    world.turn_clock(100 * DAY);
+    let bed = Testbed::new(Pipe::default());
+    let (ca, mut a, mut b) = pair(&bed, 90 * DAY, OnExpiry::GoOn).await;
+    bed.turn_clock(100 * DAY);
     sleep(WHILE).await;
     for (node, other) in [(&a, &b), (&b, &a)] {
         assert_eq!(node.to(other).stats().state, PeerState::Connected);
         assert_eq!(node.to(other).stats().associations, 1);
     }
     let at = a.identity_expires().unwrap();
-    assert!(at < world.now());
+    assert!(at < bed.now());
     assert!(warnings(&mut a).await.contains(&(CertificateOf::ThisNode, at)));
     // What is gone is gone: no dial succeeds.
     a.to(&b).disconnect();
@@ -138,13 +137,13 @@ async fn connections_outlive_their_certificates_and_new_ones_are_refused() {
 
 #[tokio::test(start_paused = true)]
 async fn an_expired_peer_that_is_to_be_cut_off_is() {
-    let world = World::new(Pipe::default());
-    let (_, mut a, mut b) = pair(&world, 90 * DAY, OnExpiry::End).await;
+    let bed = Testbed::new(Pipe::default());
+    let (_, mut a, mut b) = pair(&bed, 90 * DAY, OnExpiry::End).await;
     // a's has half a day left, b's a day and a half.
-    world.turn_clock(89 * DAY + DAY / 2);
+    bed.turn_clock(89 * DAY + DAY / 2);
     sleep(WHILE).await;
     assert_eq!(a.to(&b).stats().state, PeerState::Connected);
-    world.turn_clock(DAY);
+    bed.turn_clock(DAY);
     let begin = tokio::time::Instant::now();
     assert_eq!(expired(&b.down().await), Side::Us);
     let took = begin.elapsed();
@@ -156,11 +155,11 @@ async fn an_expired_peer_that_is_to_be_cut_off_is() {
 /// Expiry is no reason to take a bundle's change for a revocation.
 #[tokio::test(start_paused = true)]
 async fn a_new_ca_bundle_does_not_end_what_has_expired_meanwhile() {
-    let world = World::new(Pipe::default());
-    let (ca, mut a, b) = pair(&world, 90 * DAY, OnExpiry::GoOn).await;
+    let bed = Testbed::new(Pipe::default());
+    let (ca, mut a, b) = pair(&bed, 90 * DAY, OnExpiry::GoOn).await;
     let other = DevCa::new("other").unwrap();
     // Both certificates are over. a gets a new one; b is late.
-    world.turn_clock(100 * DAY);
+    bed.turn_clock(100 * DAY);
     a.renew(&identity(&ca, &[&ca, &other], 300 * DAY)).unwrap();
     assert_eq!(expired(&a.refused().await), Side::Us);
     sleep(WHILE).await;

@@ -3,16 +3,16 @@
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex};
 
-use cluster_quic::{Config, DevCa, KeyLog};
+use cluster_quic::{Config, KeyLog};
 use kit::process::child;
-use kit::{Folder, LIMIT, Log};
+use kit::{Folder, LIMIT, Log, new_identity};
 use tokio::time::timeout;
 
-use crate::node::{HOST, Node, tell};
+use crate::node::{Node, tell};
 
 /// Two nodes that tell each other something, with these key logs.
 async fn talk(logs: [Option<KeyLog>; 2]) -> [Node; 2] {
-    let identity = DevCa::new("key log").unwrap().identity(&[HOST]).unwrap();
+    let identity = new_identity();
     let nodes = logs.map(|log| {
         let config = Config::builder("keys");
         Node::bind(log.into_iter().fold(config, |config, log| config.key_log(log)), &identity)
@@ -96,6 +96,6 @@ async fn a_key_log_is_said_once_and_aloud() {
     talk([None, None]).await;
     assert_eq!(said(), 0);
     let [node, _] = talk([Some(KeyLog::new(|_| {})), None]).await;
-    node.renew(&DevCa::new("key log").unwrap().identity(&[HOST]).unwrap()).unwrap();
+    node.renew(&new_identity()).unwrap();
     assert_eq!(said(), 1);
 }

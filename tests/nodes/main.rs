@@ -28,5 +28,4 @@ mod rotation_files;
 mod secrets;
 mod settings;
 mod tcp;
-mod world;
 mod yielding;

@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use cluster_quic::metrics::{Options, Reporter};
 use cluster_quic::{
-    ClusterTransport, Config, ConfigBuilder, DevCa, Event, FlushError, InProcessNetwork,
-    LostReason, RemoteTell,
+    ClusterTransport, Config, ConfigBuilder, Event, FlushError, InProcessNetwork, LostReason,
+    RemoteTell,
 };
-use kit::{LIMIT, until};
+use kit::{LIMIT, new_identity, until};
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
 use metrics_util::MetricKindMask;
 
-use crate::node::{HOST, Node};
+use crate::node::Node;
 
 /// Samples by name and labels (sorted), as the text has them.
 type Samples = BTreeMap<(String, Vec<(String, String)>), f64>;
@@ -94,7 +94,7 @@ async fn limit(test: impl Future<Output = ()>) {
 
 /// Three nodes over QUIC; the first has sent to both others, and neither has anything under way.
 async fn talked() -> [Node; 3] {
-    let identity = DevCa::new("metrics").unwrap().identity(&[HOST]).unwrap();
+    let identity = new_identity();
     let mut nodes = [(); 3].map(|()| Node::bind(Config::builder("metrics"), &identity));
     for (from, to, count) in [(0, 1, 100), (0, 2, 50), (1, 0, 1)] {
         let peer = nodes[from].to(&nodes[to]);
@@ -425,7 +425,7 @@ async fn a_reporter_ends_with_its_node() {
 
 #[tokio::test]
 async fn a_certificate_that_has_expired_is_so_for_ever_longer() {
-    let identity = DevCa::new("metrics").unwrap().identity(&[HOST]).unwrap();
+    let identity = new_identity();
     let day = Duration::from_secs(86_400);
     let end = identity.not_after();
     let config = Config::builder("metrics").wall_clock(move || end + 2 * day);

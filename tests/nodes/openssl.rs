@@ -5,14 +5,13 @@ use std::process::Command;
 
 use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{CertificateProblem, Event, Side};
-use kit::Folder;
 use kit::pki::{Ca, Leaf};
+use kit::{Folder, HOST, Testbed};
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use rcgen::{CertificateParams, DnType, DnValue, KeyPair};
 
-use crate::node::{HOST, problem, tell};
-use crate::world::World;
+use crate::node::{problem, tell};
 
 /// Few, so that they collide. 128 needs a leading zero in DER.
 const SERIALS: [u64; 4] = [1, 2, 128, u64::MAX];
@@ -135,7 +134,7 @@ async fn a_node_agrees_with_openssl_or_warns() {
             continue;
         };
 
-        let (own_ca, world) = (Ca::new("own"), World::new(Pipe::default()));
+        let (own_ca, bed) = (Ca::new("own"), Testbed::new(Pipe::default()));
         let (mut bundle, is_complete) = (own_ca.pem(), random.below(3) > 0);
         for one in &all {
             let known = one.keys.iter().filter(|ca| ca.is_root() || is_complete);
@@ -143,8 +142,8 @@ async fn a_node_agrees_with_openssl_or_warns() {
         }
         let identity = own_ca.issue(&[HOST], |_| {}).load(&bundle).unwrap();
         assert!(!is_complete || identity.warnings().is_empty(), "seed {seed}");
-        let mut judge = world.node(&identity, |c| c);
-        let peer = world.node(&leaf.load(&own_ca.pem()).unwrap(), |c| c);
+        let mut judge = bed.node(&identity, |c| c);
+        let peer = bed.node(&leaf.load(&own_ca.pem()).unwrap(), |c| c);
         let (from, to) = random.pick(&[(&judge, &peer), (&peer, &judge)]);
         from.to(to).tell(tell(0)).unwrap();
         let refused = judge.event(|event| match event {

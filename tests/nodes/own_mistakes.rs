@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use cluster_quic::{ClusterTransport, Config, DevCa, InProcessNetwork, Received};
-use kit::{Log, until};
+use cluster_quic::{ClusterTransport, Config, InProcessNetwork, Received};
+use kit::{Log, new_identity, until};
 use tokio::time::sleep;
 use tracing::subscriber::DefaultGuard;
 
-use crate::node::{HOST, tell};
+use crate::node::tell;
 
 /// Keeps this thread's warnings.
 fn warnings() -> (Log, DefaultGuard) {
@@ -63,7 +63,7 @@ async fn a_handler_that_blocks_the_runtime() {
 #[tokio::test]
 async fn a_runtime_that_stood_still() {
     let (log, _guard) = warnings();
-    let identity = DevCa::new("test").unwrap().identity(&[HOST]).unwrap();
+    let identity = new_identity();
     let config = Config::builder("test")
         .idle_timeout(Duration::from_millis(200))
         .keep_alive(Duration::from_millis(50));
@@ -98,7 +98,7 @@ fn a_field_that_bincode_skips_is_logged_once_and_other_limits_point_to_the_typed
 
 #[tokio::test(start_paused = true)]
 async fn a_search_for_seeds_that_is_no_longer_polled_does_not_delay_the_shutdown() {
-    let [node] = crate::world::in_process(|config| config);
+    let [node] = crate::node::in_process(|config| config);
     let (mut seeds, second) =
         (node.seeds(["nobody:1"]).unwrap(), std::time::Duration::from_secs(1));
     let mut absent = std::pin::pin!(seeds.absent(|_| false));

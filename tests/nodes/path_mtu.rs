@@ -2,15 +2,11 @@
 
 use cluster_quic::simulation::Simulation;
 use cluster_quic::simulation::unstable::Pipe;
-use cluster_quic::{Config, ConfigBuilder, DevCa, Identity, Peer, RemoteTell};
-use kit::LIMIT;
+use cluster_quic::{Config, ConfigBuilder, Peer, RemoteTell};
+use kit::{LIMIT, new_identity};
 use tokio::time::timeout;
 
-use crate::node::{HOST, Node};
-
-fn identity() -> Identity {
-    DevCa::new("path mtu").unwrap().identity(&[HOST]).unwrap()
-}
+use crate::node::Node;
 
 /// Sends large tells, because quinn tries a larger packet each time something is acknowledged. Returns the size that
 /// it has found.
@@ -22,7 +18,7 @@ async fn talk(peer: &Peer) -> u16 {
 
 /// What discovery settles for on a network that carries any packet and loses none.
 async fn settled(adapt: impl Fn(ConfigBuilder) -> ConfigBuilder) -> u16 {
-    let identity = identity();
+    let identity = new_identity();
     let world = Simulation::shared(Pipe { mtu: usize::from(u16::MAX), ..Pipe::default() });
     let [a, b] =
         [(); 2].map(|()| Node::start(world.bind(adapt(Config::builder("mtu")), &identity)));
@@ -47,7 +43,7 @@ async fn packets_grow_up_to_the_configured_size() {
 /// The system's socket lets large packets go whole, too: loopback carries any. A busy machine may lose some.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn packets_grow_on_a_real_socket() {
-    let identity = identity();
+    let identity = new_identity();
     let [a, b] = [(); 2].map(|()| Node::bind(Config::builder("mtu"), &identity));
     let peer = a.to(&b);
     let grown = async { while !(6480..=6500).contains(&talk(&peer).await) {} };

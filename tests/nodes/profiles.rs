@@ -8,10 +8,11 @@ use std::time::Duration;
 
 use cluster_quic::simulation::Simulation;
 use cluster_quic::simulation::unstable::Pipe;
-use cluster_quic::{Config, ConfigBuilder, DevCa, RemoteTell, Runtime};
+use cluster_quic::{Config, ConfigBuilder, RemoteTell, Runtime};
+use kit::new_identity;
 use tokio::time::{Instant, timeout};
 
-use crate::node::{HOST, Node};
+use crate::node::Node;
 
 /// A link the same in both directions: bits per second, round trip, and bytes of buffer.
 struct Link {
@@ -53,7 +54,7 @@ async fn part_of_link(link: &Link, config: fn() -> ConfigBuilder) -> f64 {
         queue: link.buffer,
         ..Pipe::default()
     };
-    let identity = DevCa::new("profiles").unwrap().identity(&[HOST]).unwrap();
+    let identity = new_identity();
     let world = Simulation::shared(Pipe::default());
     let [a, b] =
         [(); 2].map(|()| Node::start(world.bind(config().runtime(Runtime::Simulated), &identity)));

@@ -3,14 +3,12 @@
 use std::path::Path;
 use std::time::Duration;
 
-use cluster_quic::{
-    BindError, ClusterTransport, Config, ConfigBuilder, DevCa, Identity, RemoteTell,
-};
-use kit::{Folder, LIMIT, until};
+use cluster_quic::{BindError, ClusterTransport, Config, ConfigBuilder, Identity, RemoteTell};
+use kit::{Folder, LIMIT, new_identity, until};
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::node::{HOST, Node};
+use crate::node::Node;
 
 /// Names and contents of all files in a folder, in order.
 fn files(folder: &Path) -> Vec<(String, String)> {
@@ -22,10 +20,6 @@ fn files(folder: &Path) -> Vec<(String, String)> {
     let mut files: Vec<_> = files.map(file).collect();
     files.sort();
     files
-}
-
-fn identity() -> Identity {
-    DevCa::new("qlog").unwrap().identity(&[HOST]).unwrap()
 }
 
 fn node(identity: &Identity, adapt: impl FnOnce(ConfigBuilder) -> ConfigBuilder) -> Node {
@@ -69,7 +63,7 @@ fn events(text: &str, name: &str) -> usize {
 #[tokio::test]
 async fn each_connection_has_a_valid_file_named_by_peer_and_role() {
     let folder = Folder::new();
-    let identity = identity();
+    let identity = new_identity();
     let [a, b] = [(); 2].map(|()| node(&identity, |c| c.qlog(&*folder)));
     let [port_a, port_b] = [&a, &b].map(|node| node.address().port());
     talk(&a, &b, 100).await;
@@ -116,7 +110,7 @@ async fn each_connection_has_a_valid_file_named_by_peer_and_role() {
 async fn a_file_stays_within_its_limit_and_ends_with_a_whole_record() {
     const LIMIT: u64 = 10_000;
     let folder = Folder::new();
-    let identity = identity();
+    let identity = new_identity();
     let a = node(&identity, |c| c.qlog_limits(LIMIT, 1 << 20).qlog(&*folder));
     let b = node(&identity, |c| c);
     talk(&a, &b, 2_000).await;
@@ -132,7 +126,7 @@ async fn a_file_stays_within_its_limit_and_ends_with_a_whole_record() {
 #[tokio::test]
 async fn all_files_together_have_a_limit() {
     let folder = Folder::new();
-    let identity = identity();
+    let identity = new_identity();
     let mut a = node(&identity, |c| c.qlog(&*folder).qlog_limits(10_000, 25_000));
     let b = node(&identity, |c| c);
     let peer = a.to(&b);
@@ -154,7 +148,7 @@ async fn without_being_asked_for_there_are_none_and_a_bad_folder_is_an_error() {
     let folder = Folder::new();
     let file = folder.join("file");
     std::fs::write(&file, "in the way").unwrap();
-    let identity = identity();
+    let identity = new_identity();
     let config = Config::builder("qlog").qlog(file.join("folder")).build().unwrap();
     let error = ClusterTransport::bind(config, &identity).unwrap_err();
     assert!(

@@ -4,11 +4,10 @@ use std::time::Duration;
 
 use cluster_quic::simulation::unstable::{Pipe, PipeId};
 use cluster_quic::{CertificateProblem, DevCa, Event, Identity, PeerState, Side};
-use kit::{LIMIT, until};
+use kit::{LIMIT, Testbed, down, until};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::node::{self, DAY, Node, down, problem, tell};
-use crate::world::World;
+use crate::node::{self, DAY, Node, problem, tell};
 
 /// How often connections are looked at.
 const TICK: Duration = Duration::from_millis(250);
@@ -17,8 +16,8 @@ fn identity(ca: &DevCa, trusted: &[&DevCa]) -> Identity {
     node::identity(ca, trusted, 30 * DAY)
 }
 
-struct Scene {
-    world: World,
+struct TwoCas {
+    bed: Testbed,
     new: DevCa,
     old: DevCa,
     /// Takes the old CA out of its bundle.
@@ -28,20 +27,19 @@ struct Scene {
     pipes: [PipeId; 2],
 }
 
-async fn scene() -> Scene {
+async fn two_cas() -> TwoCas {
     let (old, new) = (DevCa::new("old").unwrap(), DevCa::new("new").unwrap());
-    let world = World::new(Pipe::default());
-    let strict = world.node(&identity(&new, &[&old, &new]), |config| config);
-    let revoked = world.node(&identity(&old, &[&old, &new]), |config| config);
-    let pipes = world.join(&strict, &revoked);
+    let bed = Testbed::new(Pipe::default());
+    let strict = bed.node(&identity(&new, &[&old, &new]), |config| config);
+    let revoked = bed.node(&identity(&old, &[&old, &new]), |config| config);
+    let pipes = bed.join(&strict, &revoked);
     strict.connect(&revoked).await;
-    Scene { world, new, old, strict, revoked, pipes }
+    TwoCas { bed, new, old, strict, revoked, pipes }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_whose_ca_is_taken_out_is_cut_off_at_once_and_comes_back_with_a_better_certificate()
-{
-    let Scene { new, old, mut strict, mut revoked, .. } = scene().await;
+async fn removed_ca_disconnects_until_renewal() {
+    let TwoCas { new, old, mut strict, mut revoked, .. } = two_cas().await;
     let begin = Instant::now();
     strict.renew(&identity(&new, &[&new])).unwrap();
     let reason = strict.down().await;
@@ -73,11 +71,11 @@ async fn a_peer_whose_ca_is_taken_out_is_cut_off_at_once_and_comes_back_with_a_b
 
 /// The peer, or somebody on the way, lets no handshake through.
 #[tokio::test(start_paused = true)]
-async fn a_revoked_peer_that_answers_no_dial_is_cut_off_after_the_dial_timeout() {
-    let Scene { world, new, mut strict, revoked, pipes, .. } = scene().await;
+async fn silent_revoked_peer_times_out() {
+    let TwoCas { bed, new, mut strict, revoked, pipes, .. } = two_cas().await;
     // Silence alone would end the connection by the idle timeout, 10 s from now.
     strict.renew(&identity(&new, &[&new])).unwrap();
-    world.cut(pipes);
+    bed.cut(pipes);
     let begin = Instant::now();
     let reason = strict.down().await;
     let took = begin.elapsed();
@@ -90,8 +88,8 @@ async fn a_revoked_peer_that_answers_no_dial_is_cut_off_after_the_dial_timeout()
 
 /// The peer has a better certificate already, but the connection is older than that.
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_has_a_better_certificate_by_now_is_not_cut_off() {
-    let Scene { new, mut strict, mut revoked, .. } = scene().await;
+async fn renewed_peer_stays_connected() {
+    let TwoCas { new, mut strict, mut revoked, .. } = two_cas().await;
     let (to, from) = (strict.to(&revoked), revoked.to(&strict));
     let before = to.stats().associations;
     // In one instant: what stands was made with the certificate of the old CA.
@@ -114,8 +112,8 @@ async fn a_peer_that_has_a_better_certificate_by_now_is_not_cut_off() {
 
 /// The peer refuses our new certificate: that is its loss to prevent, and no reason to end what works.
 #[tokio::test(start_paused = true)]
-async fn a_certificate_that_the_peer_does_not_know_yet_leaves_the_connection_as_it_is() {
-    let Scene { old, mut strict, mut revoked, .. } = scene().await;
+async fn refused_renewal_keeps_connection() {
+    let TwoCas { old, mut strict, mut revoked, .. } = two_cas().await;
     let unknown = DevCa::new("unknown").unwrap();
     let (to, from) = (strict.to(&revoked), revoked.to(&strict));
     strict.renew(&identity(&unknown, &[&old])).unwrap();

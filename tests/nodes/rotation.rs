@@ -11,14 +11,13 @@ use cluster_quic::{
     AssociationError, ByteStream, CallError, ConfigBuilder, DevCa, Event, Identity, MAX_FRAME,
     Peer, PeerState, RemoteTell, StreamError,
 };
-use kit::until;
+use kit::{Testbed, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::node::{self, DAY, Node};
-use crate::world::World;
 
 /// Between two probes of gossip.
 const PROBE: Duration = Duration::from_millis(20);
@@ -139,13 +138,13 @@ async fn three_nodes_change_their_ca_with_all_lanes_full() {
 async fn change_of_ca(rate: f64, rtt: Duration, pause: Option<Duration>) -> Duration {
     let (old, new) = (DevCa::new("old").unwrap(), DevCa::new("new").unwrap());
     let pipe = Pipe { rate: Some(rate), delay: rtt / 2, ..Pipe::default() };
-    let world = World::new(pipe);
+    let bed = Testbed::new(pipe);
     let mut nodes: Vec<Node> = (0..3)
-        .map(|_| world.node(&identity(&old, &[&old]), |config| config.lane_budget(128 * 1024)))
+        .map(|_| bed.node(&identity(&old, &[&old]), |config| config.lane_budget(128 * 1024)))
         .collect();
     let pairs = [(0, 1), (0, 2), (1, 0), (1, 2), (2, 0), (2, 1)];
     for (a, b) in [(0, 1), (0, 2), (1, 2)] {
-        world.join(&nodes[a], &nodes[b]);
+        bed.join(&nodes[a], &nodes[b]);
         nodes[a].connect(&nodes[b]).await;
     }
     let peers: Vec<Peer> = pairs.iter().map(|&(a, b)| nodes[a].to(&nodes[b])).collect();
@@ -242,15 +241,15 @@ async fn change_of_ca(rate: f64, rtt: Duration, pause: Option<Duration>) -> Dura
 #[tokio::test(start_paused = true)]
 async fn calls_and_streams_go_on_while_certificates_are_renewed() {
     let ca = DevCa::new("cluster").unwrap();
-    let world = World::new(Pipe { delay: RTT / 2, ..Pipe::default() });
-    let [a, b] = [(), ()].map(|()| world.node(&identity(&ca, &[&ca]), |config| config));
-    let [there, _] = world.join(&a, &b);
+    let bed = Testbed::new(Pipe { delay: RTT / 2, ..Pipe::default() });
+    let [a, b] = [(), ()].map(|()| bed.node(&identity(&ca, &[&ca]), |config| config));
+    let [there, _] = bed.join(&a, &b);
     a.connect(&b).await;
     // How many packets the open connections send when nothing happens.
     let idle = async || {
-        let before = world.packets(there);
+        let before = bed.packets(there);
         sleep(Duration::from_secs(60)).await;
-        world.packets(there) - before
+        bed.packets(there) - before
     };
     let one = idle().await;
 
@@ -293,9 +292,9 @@ async fn calls_and_streams_go_on_while_certificates_are_renewed() {
 #[tokio::test(start_paused = true)]
 async fn a_stream_on_a_replaced_connection_is_given_up_with_its_reason() {
     let ca = DevCa::new("cluster").unwrap();
-    let world = World::new(Pipe { delay: RTT / 2, ..Pipe::default() });
-    let [a, b] = [(), ()].map(|()| world.node(&identity(&ca, &[&ca]), |config| config));
-    world.join(&a, &b);
+    let bed = Testbed::new(Pipe { delay: RTT / 2, ..Pipe::default() });
+    let [a, b] = [(), ()].map(|()| bed.node(&identity(&ca, &[&ca]), |config| config));
+    bed.join(&a, &b);
     let (refuse, refused) = watch::channel(false);
     b.on_stream("upload", move |stream: ByteStream| {
         let mut refused = refused.clone();
@@ -322,10 +321,10 @@ async fn a_stream_on_a_replaced_connection_is_given_up_with_its_reason() {
 async fn tells_do_not_wait_for_a_replaced_connection() {
     let ca = DevCa::new("cluster").unwrap();
     let rate = 20e6;
-    let world = World::new(Pipe { delay: RTT / 2, rate: Some(rate), ..Pipe::default() });
+    let bed = Testbed::new(Pipe { delay: RTT / 2, rate: Some(rate), ..Pipe::default() });
     let room_for_one = |config: ConfigBuilder| config.large_budget(MAX_FRAME + 65536);
-    let [a, b] = [(), ()].map(|()| world.node(&identity(&ca, &[&ca]), room_for_one));
-    world.join(&a, &b);
+    let [a, b] = [(), ()].map(|()| bed.node(&identity(&ca, &[&ca]), room_for_one));
+    bed.join(&a, &b);
     let peer = a.connect(&b).await;
     let called = Arc::new(Notify::new());
     let calls = Arc::clone(&called);

@@ -11,10 +11,10 @@ use cluster_quic::{
     BindError, Config, DevCa, DevCertOptions, DevCertificate, Event, IdentityError, IdentityFiles,
     PeerState,
 };
-use kit::{Folder, LIMIT, until};
+use kit::{Folder, HOST, LIMIT, until};
 use tokio::time::sleep;
 
-use crate::node::{self, DAY, HOST, Node, tell};
+use crate::node::{self, DAY, Node, tell};
 
 const HOUR: Duration = Duration::from_secs(3600);
 

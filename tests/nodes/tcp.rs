@@ -4,23 +4,16 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use cluster_quic::{
-    AssociationError, BindError, Carrier, ClusterTransport, Config, DevCa, Event, Identity, Method,
-    Tcp,
+    AssociationError, BindError, Carrier, ClusterTransport, Config, Event, Identity, Method, Tcp,
 };
-use kit::{LIMIT, Log, event, until};
+use kit::{HOST, LIMIT, Log, event, new_identity, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream, UdpSocket};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::node::HOST;
-
 const LEN: Method<String, usize> = Method::new("len");
 const PREFACE: &[u8] = b"\0cquic/1";
-
-fn identity() -> Identity {
-    DevCa::new("tcp").unwrap().identity(&[HOST]).unwrap()
-}
 
 fn node(identity: &Identity, config: cluster_quic::ConfigBuilder) -> ClusterTransport {
     let node = ClusterTransport::bind(config.build().unwrap(), identity).unwrap();
@@ -47,7 +40,7 @@ async fn closed(stream: &mut TcpStream) {
 
 #[tokio::test]
 async fn settings_mix_in_one_cluster() {
-    let identity = identity();
+    let identity = new_identity();
     let [off, fallback, only] =
         [Tcp::Off, Tcp::Fallback, Tcp::Only].map(|tcp| node(&identity, with(tcp)));
     let mut events = fallback.events();
@@ -63,7 +56,7 @@ async fn settings_mix_in_one_cluster() {
 
 #[tokio::test]
 async fn port_is_taken_only_if_set_and_freed_by_shutdown() {
-    let (identity, taken) = (identity(), TcpListener::bind((HOST, 0)).await.unwrap());
+    let (identity, taken) = (new_identity(), TcpListener::bind((HOST, 0)).await.unwrap());
     let address = taken.local_addr().unwrap();
     let error =
         ClusterTransport::bind(with(Tcp::Fallback).bind(address).build().unwrap(), &identity);
@@ -84,7 +77,7 @@ async fn port_is_taken_only_if_set_and_freed_by_shutdown() {
 
 #[tokio::test]
 async fn foreign_certificate_is_named() {
-    let (a, b) = (node(&identity(), with(Tcp::Only)), node(&identity(), with(Tcp::Only)));
+    let (a, b) = (node(&new_identity(), with(Tcp::Only)), node(&new_identity(), with(Tcp::Only)));
     let mut events = a.events();
     a.send_gossip(b.address(), &()).unwrap();
     let failed = |event: &Event| {
@@ -96,7 +89,7 @@ async fn foreign_certificate_is_named() {
 #[tokio::test]
 async fn strangers_are_closed_and_not_logged() {
     let (log, _guard) = Log::begin(tracing::Level::WARN);
-    let server = node(&identity(), with(Tcp::Fallback).dial_timeout(Duration::from_secs(2)));
+    let server = node(&new_identity(), with(Tcp::Fallback).dial_timeout(Duration::from_secs(2)));
     let (begin, connect) =
         (Instant::now(), async || TcpStream::connect(socket_of(&server)).await.unwrap());
     for bytes in
@@ -122,7 +115,7 @@ async fn strangers_are_closed_and_not_logged() {
 
 #[tokio::test]
 async fn idle_sockets_keep_no_peer_out() {
-    let identity = identity();
+    let identity = new_identity();
     let server = node(&identity, with(Tcp::Only).dial_timeout(2 * LIMIT));
     let mut idle = Vec::new();
     for _ in 0..300 {
@@ -136,7 +129,7 @@ async fn idle_sockets_keep_no_peer_out() {
 
 #[tokio::test]
 async fn stalled_or_broken_connection_concerns_one_peer() {
-    let (identity, proxy) = (identity(), TcpListener::bind((HOST, 0)).await.unwrap());
+    let (identity, proxy) = (new_identity(), TcpListener::bind((HOST, 0)).await.unwrap());
     let (hub, healthy) = (node(&identity, with(Tcp::Only)), node(&identity, with(Tcp::Only)));
     let bind = std::net::SocketAddr::from(([127, 0, 0, 1], kit::free_port()));
     let far = node(
@@ -172,7 +165,7 @@ async fn stalled_or_broken_connection_concerns_one_peer() {
 
 #[tokio::test]
 async fn reset_token_of_a_udp_connection_stays_secret() {
-    let server = node(&identity(), with(Tcp::Only).dial_timeout(Duration::from_secs(1)));
+    let server = node(&new_identity(), with(Tcp::Only).dial_timeout(Duration::from_secs(1)));
     let (udp, mut reset) = (UdpSocket::bind((HOST, 0)).await.unwrap(), [0; 1500]);
     let packet = [0x40; 1200];
     udp.send_to(&packet, socket_of(&server)).await.unwrap();
@@ -187,7 +180,7 @@ async fn reset_token_of_a_udp_connection_stays_secret() {
 #[tokio::test]
 async fn first_datagram_is_small_and_closed_port_is_named() {
     let (client, listener) =
-        (node(&identity(), with(Tcp::Only)), TcpListener::bind((HOST, 0)).await.unwrap());
+        (node(&new_identity(), with(Tcp::Only)), TcpListener::bind((HOST, 0)).await.unwrap());
     let to =
         cluster_quic::Address::new("tcp", HOST, listener.local_addr().unwrap().port()).unwrap();
     let mut events = client.events();
@@ -206,7 +199,7 @@ async fn first_datagram_is_small_and_closed_port_is_named() {
 
 #[tokio::test]
 async fn silent_tcp_port_does_not_blame_udp() {
-    let client = node(&identity(), with(Tcp::Only).dial_timeout(Duration::from_millis(200)));
+    let client = node(&new_identity(), with(Tcp::Only).dial_timeout(Duration::from_millis(200)));
     let silent = TcpListener::bind((HOST, 0)).await.unwrap();
     let to = cluster_quic::Address::new("tcp", HOST, silent.local_addr().unwrap().port()).unwrap();
     let mut events = client.events();
@@ -225,7 +218,7 @@ async fn silent_tcp_port_does_not_blame_udp() {
 #[tokio::test]
 async fn end_of_tcp_connection_fails_calls_with_its_reason() {
     const HANG: Method<(), ()> = Method::new("hang");
-    let (identity, proxy) = (identity(), TcpListener::bind((HOST, 0)).await.unwrap());
+    let (identity, proxy) = (new_identity(), TcpListener::bind((HOST, 0)).await.unwrap());
     let bind = SocketAddr::from(([127, 0, 0, 1], kit::free_port()));
     let far = node(
         &identity,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cluster_quic::RemoteTell;
 
-use crate::world::in_process;
+use crate::node::in_process;
 
 async fn assert_yields<T>(name: &str, mut method: impl AsyncFnMut() -> T) {
     let other = tokio::spawn(async {});

@@ -6,10 +6,10 @@ use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_quic::{Address, ByteStream, CallError, ClusterTransport, Config, DevCa, Feed, Peer};
+use cluster_quic::{Address, ByteStream, CallError, ClusterTransport, Config, Feed, Peer};
 use futures_util::stream::{self, StreamExt};
 use kit::process::child;
-use kit::until;
+use kit::{new_identity, until};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{sleep, timeout};
 
@@ -37,7 +37,7 @@ fn no_end_of_a_call_or_stream_leaks() {
 #[tokio::test]
 #[ignore = "needs the heap for itself"]
 async fn alone() {
-    let identity = DevCa::new("leaks").unwrap().identity(&["127.0.0.1"]).unwrap();
+    let identity = new_identity();
     let config = Config::builder("leaks").stream_window(WINDOW as u64).max_streams(64);
     let [a, b] = [(); 2]
         .map(|()| ClusterTransport::bind(config.clone().build().unwrap(), &identity).unwrap());

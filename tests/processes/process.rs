@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::process::Stdio;
 
 use cluster_quic::{Address, SendError};
-use kit::process::child;
+use kit::process::{child, cpu_time, memory};
 use kit::{Folder, LIMIT, identity};
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
@@ -225,22 +225,8 @@ async fn obey(
     }
 }
 
-/// In user and kernel mode, in ticks of a hundredth of a second (proc(5)).
-fn processor_ms() -> u64 {
-    let stat = std::fs::read_to_string("/proc/self/stat").unwrap();
-    // Behind the name, which may hold anything, in parentheses.
-    let (_, fields) = stat.rsplit_once(')').unwrap();
-    let ticks = fields.split_whitespace().skip(11).take(2);
-    ticks.map(|ticks| ticks.parse::<u64>().unwrap()).sum::<u64>() * 10
-}
-
 fn report(node: &Node) -> Report {
     let peers = node.transport.peers();
-    let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let kib = |name: &str| -> u64 {
-        let line = status.lines().find_map(|line| line.strip_prefix(name)).unwrap();
-        line.trim_matches(|c: char| !c.is_ascii_digit()).parse().unwrap()
-    };
     let mut peers_by_state = BTreeMap::new();
     for peer in &peers {
         let error = peer.last_error.as_ref().map(ToString::to_string);
@@ -255,8 +241,8 @@ fn report(node: &Node) -> Report {
         tasks: tokio::runtime::Handle::current().metrics().num_alive_tasks(),
         allocated: crate::ALLOCATED.current_usage(),
         descriptors: std::fs::read_dir("/proc/self/fd").unwrap().count(),
-        processor_ms: processor_ms(),
-        resident: kib("VmRSS:") * 1024,
-        peak: kib("VmHWM:") * 1024,
+        processor_ms: cpu_time().unwrap().as_millis() as u64,
+        resident: memory("VmRSS").unwrap(),
+        peak: memory("VmHWM").unwrap(),
     }
 }

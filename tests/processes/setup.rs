@@ -69,10 +69,6 @@ impl Node {
 
     /// Waits until a connection ends, and returns the reason.
     pub(crate) async fn down(&mut self) -> AssociationError {
-        let down = |event: &Event| match event {
-            Event::PeerDown { reason, .. } => Some(reason.clone()),
-            _ => None,
-        };
-        self.event(down).await
+        self.event(kit::down).await
     }
 }

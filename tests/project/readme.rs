@@ -2,9 +2,10 @@
 
 use std::io::{BufRead, BufReader, Read};
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
 use kit::Folder;
+use kit::process::Process;
 
 /// The code of an example, without the comment at its top.
 fn example(name: &str) -> String {
@@ -61,18 +62,8 @@ fn every_example_and_benchmark_is_in_its_manifest() {
     }
 }
 
-/// Ends its process with the test.
-struct Running(Child);
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
 /// An example in `folder`, built as this test was.
-fn start(name: &str, folder: &Path) -> Running {
+fn start(name: &str, folder: &Path) -> Process {
     let mut cargo = Command::new(env!("CARGO"));
     cargo.args(["build", "--locked", "--quiet", "--profile", "test", "--example", name]);
     // Another profile or other features would build the dependencies again.
@@ -83,7 +74,7 @@ fn start(name: &str, folder: &Path) -> Running {
     let own = std::env::current_exe().unwrap();
     let program = own.parent().unwrap().with_file_name("examples").join(name);
     let mut program = Command::new(program);
-    Running(program.current_dir(folder).stdout(Stdio::piped()).spawn().unwrap())
+    Process(program.current_dir(folder).stdout(Stdio::piped()).spawn().unwrap())
 }
 
 #[test]

@@ -11,7 +11,8 @@ use cluster_quic::{
     Address, ClusterTransport, Config, ConfigBuilder, Identity, InProcessNetwork, Incarnation,
     PeerState, Runtime,
 };
-use kit::ed25519::{HOST, identity};
+use kit::HOST;
+use kit::ed25519::identity;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 

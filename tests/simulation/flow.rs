@@ -5,21 +5,22 @@ use std::time::Duration;
 
 use cluster_quic::ByteStream;
 use cluster_quic::simulation::unstable::Pipe;
-use kit::ed25519::{Ca, Claims, HOST};
+use kit::HOST;
+use kit::ed25519::{Ca, Claims};
+use kit::raw::{self, ALPN, Hello};
 use quinn::{Connection, Endpoint, RecvStream, SendStream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::{CheckedCluster, socket_address};
-use crate::raw::{self, ALPN, Hello};
 
 const FLOW: &str = "cluster-quic/1+flow";
 const WINDOW: usize = 64 * 1024;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// A byte stream from a raw peer to a node.
-struct Scene {
+struct RawStream {
     world: CheckedCluster,
     _endpoint: Endpoint,
     back: RecvStream,
@@ -28,7 +29,7 @@ struct Scene {
     accepted: ByteStream,
 }
 
-impl Scene {
+impl RawStream {
     async fn new(alpn: &str) -> Self {
         let ca = Ca::new();
         let world = CheckedCluster::quic_with(1, 1, Pipe::default(), ca.identity(), |config| {
@@ -48,18 +49,9 @@ impl Scene {
         if alpn == FLOW {
             raw::write(&connection, &[]).await;
         }
-        let hello = Hello {
-            cluster: "sim".into(),
-            address: format!("akka.quic://sim@{HOST}:{}", from.port()),
-            to: world.nodes[0].address.to_string(),
-            incarnation: 1,
-            session: 0,
-            attempt: 1,
-            lanes: 1,
-            stream_window: WINDOW as u64,
-            resume: None,
-            extensions: Vec::new(),
-        };
+        let address = format!("akka.quic://sim@{HOST}:{}", from.port());
+        let hello = Hello::new("sim", address, &world.nodes[0].address);
+        let hello = Hello { incarnation: 1, lanes: 1, stream_window: WINDOW as u64, ..hello };
         raw::greet(&connection, &hello).await;
         let (mut raw, back) = connection.open_bi().await.unwrap();
         // A byte stream, its name, and no extensions.
@@ -70,72 +62,72 @@ impl Scene {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_peer_that_overruns_its_credit_loses_the_connection() {
-    let mut scene = Scene::new(FLOW).await;
-    scene.raw.write_all(&vec![7; WINDOW]).await.unwrap();
-    timeout(SECOND, scene.connection.closed()).await.expect_err("a full window is permitted");
-    scene.raw.write_all(&[7]).await.unwrap();
-    let reason = timeout(SECOND, scene.connection.closed()).await.unwrap().to_string();
+async fn credit_overrun_closes_connection() {
+    let mut stream = RawStream::new(FLOW).await;
+    stream.raw.write_all(&vec![7; WINDOW]).await.unwrap();
+    timeout(SECOND, stream.connection.closed()).await.expect_err("a full window is permitted");
+    stream.raw.write_all(&[7]).await.unwrap();
+    let reason = timeout(SECOND, stream.connection.closed()).await.unwrap().to_string();
     assert!(reason.contains("exceeded a stream's flow control window"), "{reason}");
-    scene.accepted.read_to_end(&mut Vec::new()).await.expect_err("the stream is incomplete");
+    stream.accepted.read_to_end(&mut Vec::new()).await.expect_err("the stream is incomplete");
 }
 
 /// In a debug build, quinn panics if it still holds a waker for a stream that was read to its end.
 #[tokio::test(start_paused = true)]
-async fn a_stream_is_read_after_all_of_it_has_arrived() {
+async fn read_after_fin() {
     for alpn in [ALPN, FLOW] {
         for len in [0, 1023, 1024, 1025, 50_000] {
-            let mut scene = Scene::new(alpn).await;
-            scene.raw.write_all(&vec![7; len]).await.unwrap();
-            scene.raw.finish().unwrap();
+            let mut stream = RawStream::new(alpn).await;
+            stream.raw.write_all(&vec![7; len]).await.unwrap();
+            stream.raw.finish().unwrap();
             sleep(SECOND).await;
-            assert_eq!(scene.accepted.read_to_end(&mut Vec::new()).await.unwrap(), len);
+            assert_eq!(stream.accepted.read_to_end(&mut Vec::new()).await.unwrap(), len);
         }
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_reset_behind_unread_bytes_is_noticed() {
+async fn reset_behind_unread_bytes() {
     for alpn in [ALPN, FLOW] {
-        let mut scene = Scene::new(alpn).await;
-        scene.raw.write_all(&[7; 10_000]).await.unwrap();
-        scene.accepted.shutdown().await.unwrap();
-        let mut closed = Box::pin(scene.accepted.closed());
+        let mut stream = RawStream::new(alpn).await;
+        stream.raw.write_all(&[7; 10_000]).await.unwrap();
+        stream.accepted.shutdown().await.unwrap();
+        let mut closed = Box::pin(stream.accepted.closed());
         timeout(SECOND, &mut closed).await.expect_err("the peer still writes");
-        scene.raw.reset(0_u32.into()).unwrap();
+        stream.raw.reset(0_u32.into()).unwrap();
         timeout(SECOND, closed).await.unwrap();
     }
 }
 
 /// The peer's own direction stays open or has ended long before, so only the STOP_SENDING tells.
 #[tokio::test(start_paused = true)]
-async fn a_stop_alone_ends_a_blocked_write_and_the_stream() {
+async fn stop_sending_ends_blocked_write() {
     for alpn in [ALPN, FLOW] {
-        let mut scene = Scene::new(alpn).await;
+        let mut stream = RawStream::new(alpn).await;
         let large = vec![7; 4 << 20];
-        let mut writing = Box::pin(scene.accepted.write_all(&large));
+        let mut writing = Box::pin(stream.accepted.write_all(&large));
         timeout(SECOND, &mut writing).await.expect_err("the peer does not read");
-        scene.back.stop(0_u32.into()).unwrap();
+        stream.back.stop(0_u32.into()).unwrap();
         timeout(SECOND / 5, writing).await.unwrap().unwrap_err();
 
-        let mut scene = Scene::new(alpn).await;
-        scene.raw.finish().unwrap();
-        let mut closed = Box::pin(scene.accepted.closed());
+        let mut stream = RawStream::new(alpn).await;
+        stream.raw.finish().unwrap();
+        let mut closed = Box::pin(stream.accepted.closed());
         timeout(SECOND, &mut closed).await.expect_err("the peer still reads");
-        scene.back.stop(0_u32.into()).unwrap();
+        stream.back.stop(0_u32.into()).unwrap();
         timeout(SECOND / 5, closed).await.unwrap();
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unread_response_is_dropped_at_its_deadline() {
+async fn unread_response_expires() {
     for alpn in [ALPN, FLOW] {
-        let scene = Scene::new(alpn).await;
+        let stream = RawStream::new(alpn).await;
         let response: Arc<[u8]> = vec![7; 4 << 20].into();
-        let (node, shared) = (scene.world.nodes[0].life().transport().clone(), response.clone());
+        let (node, shared) = (stream.world.nodes[0].life().transport().clone(), response.clone());
         node.on_call_bytes("c", move |_, _| std::future::ready(Ok::<_, String>(shared.clone())))
             .unwrap();
-        let (mut request, _unread) = scene.connection.open_bi().await.unwrap();
+        let (mut request, _unread) = stream.connection.open_bi().await.unwrap();
         // A call, its time in milliseconds, its name, and no extensions.
         let call = [&[0][..], &2000_u64.to_be_bytes(), &[1, b'c', 0]].concat();
         request.write_all(&raw::framed(&call)).await.unwrap();

@@ -31,7 +31,6 @@ mod ledger;
 mod life;
 mod mixed;
 mod published;
-mod raw;
 mod repeat;
 mod rows;
 mod runner;

@@ -199,7 +199,8 @@ async fn bad_settings_are_errors() {
 
 #[test]
 fn bad_links_panic() {
-    let links: [(&str, fn() -> Link); 7] = [
+    type Make = fn() -> Link;
+    let links: [(&str, Make); 7] = [
         ("`loss`", || Link::new().loss(1.01)),
         ("`loss`", || Link::new().loss(-0.1)),
         ("`loss`", || Link::new().loss(f64::NAN)),

@@ -11,8 +11,7 @@ use cluster_quic::{
     Address, ClusterFrame, ClusterTransport, Config, CustomSocket, Event, Events, Gossip,
     RecordingSink, Runtime, gossip_inbox,
 };
-use kit::ed25519::HOST;
-use kit::until;
+use kit::{HOST, until};
 use tokio::sync::mpsc;
 
 use crate::document::{Block, blocks};

@@ -43,7 +43,7 @@ pub(crate) fn blocks() -> Vec<Block> {
 }
 
 fn blocks_of(name: &str) -> Vec<Block> {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(name);
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name);
     let page = std::fs::read_to_string(path).unwrap();
     let mut lines = page.lines().enumerate();
     let mut blocks = Vec::new();

@@ -188,14 +188,6 @@ fn hostile_gossip_costs_little() {
     }
 }
 
-/// Resident memory in bytes: now, or the most there ever was.
-#[cfg(target_os = "linux")]
-fn resident(field: &str) -> usize {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
-    line.trim().trim_end_matches(" kB").parse::<usize>().unwrap() * 1024
-}
-
 #[test]
 #[ignore = "run by the test above"]
 fn in_a_process_of_its_own() {
@@ -203,7 +195,7 @@ fn in_a_process_of_its_own() {
     let case = &cases[std::env::var(CASE).expect("a case").parse::<usize>().unwrap()];
     let frame = case.frame.clone();
     #[cfg(target_os = "linux")]
-    let before = resident("VmRSS:");
+    let before = kit::process::memory("VmRSS").unwrap() as usize;
     let decode = || {
         let begin = Instant::now();
         ((case.decode)(&frame), begin.elapsed())
@@ -216,7 +208,7 @@ fn in_a_process_of_its_own() {
     eprint!("{:32} {took:>9.1?}", case.name);
     #[cfg(target_os = "linux")]
     {
-        let grown = resident("VmHWM:").saturating_sub(before);
+        let grown = (kit::process::memory("VmHWM").unwrap() as usize).saturating_sub(before);
         eprint!(" {:>7.1} MB", grown as f64 / 1e6);
         assert!(grown <= 2 * MAX_FRAME, "{}: {grown} bytes", case.name);
     }

@@ -2,19 +2,12 @@
 
 use std::collections::HashMap;
 use std::net::SocketAddr;
-use std::sync::Arc;
 
 use cluster_quic::Identity;
 use cluster_quic::simulation::unstable::Network;
-use kit::LIMIT;
-use kit::ed25519::{Ca, Claims, HOST};
-use quinn::crypto::rustls::{QuicClientConfig, QuicServerConfig};
-use quinn::{
-    ClientConfig, Connection, ConnectionError, Endpoint, EndpointConfig, RecvStream, SendStream,
-    ServerConfig, TokioRuntime,
-};
-use rustls::RootCertStore;
-use rustls::server::WebPkiClientVerifier;
+use kit::ed25519::{Ca, Claims};
+use kit::{HOST, LIMIT, raw};
+use quinn::{Connection, ConnectionError, Endpoint, RecvStream, SendStream};
 
 use crate::notation::hex;
 
@@ -34,38 +27,9 @@ impl Peer {
     /// At `address`, and the identity for a node beside it.
     pub(crate) fn new(network: &Network, address: SocketAddr, alpn: &str) -> (Self, Identity) {
         let ca = Ca::new();
-        let (chain, key) = ca.issue(&Claims::default()).der();
-        let mut roots = RootCertStore::empty();
-        roots.add(ca.root()).unwrap();
-        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-        let alpn = vec![alpn.as_bytes().to_vec()];
-        let mut tls = rustls::ClientConfig::builder_with_provider(Arc::clone(&provider))
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .unwrap()
-            .with_root_certificates(roots.clone())
-            .with_client_auth_cert(chain.clone(), key.clone_key())
-            .unwrap();
-        tls.alpn_protocols = alpn.clone();
-        let client = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).unwrap()));
-        let verifier =
-            WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider));
-        let mut tls = rustls::ServerConfig::builder_with_provider(provider)
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .unwrap()
-            .with_client_cert_verifier(verifier.build().unwrap())
-            .with_single_cert(chain, key)
-            .unwrap();
-        tls.alpn_protocols = alpn;
-        let server = ServerConfig::with_crypto(Arc::new(QuicServerConfig::try_from(tls).unwrap()));
-        let socket = network.socket(address);
-        let mut endpoint = Endpoint::new_with_abstract_socket(
-            EndpointConfig::default(),
-            Some(server),
-            socket,
-            Arc::new(TokioRuntime),
-        )
-        .unwrap();
-        endpoint.set_default_client_config(client);
+        let certificate = ca.issue(&Claims::default());
+        let mut endpoint = raw::server(network, address, &ca, &certificate, alpn);
+        endpoint.set_default_client_config(raw::client_config(&ca.pem, Some(&certificate), alpn));
         (Self { endpoint }, ca.identity())
     }
 

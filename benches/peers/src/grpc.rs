@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use cluster_quic::DevCa;
-use kit::bench::counter::{Load, target_path};
+use kit::bench::counter::{Load, Sending, target_path};
 use tokio::net::TcpListener;
 use tokio::sync::mpsc;
 use tokio_stream::StreamExt;
@@ -24,7 +24,7 @@ use crate::grpc_service::{
     CONNECTION_WINDOW, Done, FRAME, Node, NodeClient, NodeServer, Ready, STREAM_WINDOW, Tell,
     payload,
 };
-use crate::subject::{MANIFEST, Probe, Receiver, Sending, Subject};
+use crate::subject::{MANIFEST, Probe, Receiver, Subject};
 
 pub(crate) struct Grpc {
     client: NodeClient<Channel>,

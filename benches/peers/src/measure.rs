@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use kit::bench::counter::{Load, Outcome};
+use kit::bench::names::size;
 use kit::bench::report::progress;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -36,12 +37,7 @@ impl Case {
 
 /// What a load is called: `64B`, `1KiB`; without tells, `idle`.
 pub(crate) fn load_name(payload: Option<usize>) -> String {
-    match payload {
-        None => "idle".into(),
-        Some(bytes @ 0..0x400) => format!("{bytes}B"),
-        Some(bytes @ 0x400..0x10_0000) => format!("{}KiB", bytes >> 10),
-        Some(bytes) => format!("{}MiB", bytes >> 20),
-    }
+    payload.map_or("idle".into(), size)
 }
 
 /// Measures all wanted cases with one payload size, or gossip alone.
@@ -163,20 +159,7 @@ async fn calibrate(case: &Case, payload: usize) -> Result<f64, Error> {
 
 /// Sends tells until the last has come.
 async fn tell_round(case: &Case, load: Load) -> Result<Outcome, Error> {
-    let tells = &case.subject.receiver().tells;
-    let begun = tells.begin(load);
-    let sending = tokio::spawn(Arc::clone(&case.subject).send(load));
-    let outcome = tells.end(load, begun).await;
-    if outcome.lost > 0 {
-        // It may wait for ever.
-        sending.abort();
-    }
-    match sending.await {
-        Ok(sent) => sent?,
-        Err(e) if e.is_cancelled() => {}
-        Err(e) => return Err(e.into()),
-    }
-    Ok(outcome)
+    case.subject.receiver().tells.round(load, || Arc::clone(&case.subject).send(load)).await
 }
 
 /// Sends gossip for `time`, or while there are tells.

@@ -6,11 +6,11 @@ use cluster_quic::{
     Address, ClusterTransport, Config, DevCa, Peer, RemoteMessageSink, RemoteTellRef, SendError,
     gossip_inbox,
 };
-use kit::bench::counter::{Load, target_path};
+use kit::bench::counter::{Load, Sending, target_path};
 use serde_bytes::{ByteBuf, Bytes};
 
 use crate::Error;
-use crate::subject::{MANIFEST, Probe, Receiver, Sending, Subject};
+use crate::subject::{MANIFEST, Probe, Receiver, Subject};
 
 pub(crate) struct Ours {
     peer: Peer,

@@ -1,14 +1,11 @@
 //! What is measured: two nodes in this process, of which one sends to the other.
 
-use std::pin::Pin;
 use std::sync::{Arc, LazyLock, Mutex, PoisonError};
 use std::time::Instant;
 
-use kit::bench::counter::{Counter, Load};
+use kit::bench::counter::{Counter, Load, Sending};
 
 use crate::Error;
-
-pub(crate) type Sending = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
 
 /// What a tell is called where the subject has room for it.
 pub(crate) const MANIFEST: &str = "bench";

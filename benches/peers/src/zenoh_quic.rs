@@ -32,7 +32,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_quic::{DevCa, DevFiles};
-use kit::bench::counter::{Load, target_path};
+use kit::bench::counter::{Load, Sending, target_path};
 use serde_json::json;
 use tempfile::TempDir;
 use tokio::time::{sleep, timeout};
@@ -43,7 +43,7 @@ use zenoh::sample::Locality;
 use zenoh::{Config, Session};
 
 use crate::Error;
-use crate::subject::{MANIFEST, Probe, Receiver, Sending, Subject};
+use crate::subject::{MANIFEST, Probe, Receiver, Subject};
 
 const GOSSIP: &str = "peers/gossip";
 

@@ -1,9 +1,9 @@
 //! The page's charts.
 
+use kit::bench::names::size;
 use kit::bench::report::{Axis, Bar, Bars, Figure, Unit};
 
 use super::row::Row;
-use crate::names::size;
 
 /// A bar for each case, in groups by payload.
 fn by_payload(chart: Bars, rows: &[Row], bar: impl Fn(&Row) -> Option<Bar>) -> Bars {

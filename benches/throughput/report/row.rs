@@ -1,9 +1,8 @@
 //! A case's rounds with one payload size.
 
 use kit::bench::counter::Outcome;
+use kit::bench::names::named;
 use kit::bench::report::{Figure, grouped, median};
-
-use crate::names::named;
 
 pub(crate) struct Row {
     pub(super) case: String,

@@ -1,12 +1,16 @@
 //! What receives the tells of every case: counts them, and checks their order.
 
+use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
+use super::Error;
 use crate::process;
+
+pub type Sending = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
 
 /// The most targets of one round.
 pub const MAX_TARGETS: usize = 64;
@@ -129,6 +133,31 @@ impl Counter {
             self.done.notify_one();
             self.progress.notify_one();
         }
+    }
+
+    /// Sends `load` in a task, and counts until the last tell has come.
+    pub async fn round(
+        &self,
+        load: Load,
+        send: impl FnOnce() -> Sending,
+    ) -> Result<Outcome, Error> {
+        let begun = self.begin(load);
+        let mut sending = tokio::spawn(send());
+        let outcome = self.end(load, begun).await;
+        if outcome.lost > 0 {
+            // It may wait for ever.
+            sending.abort();
+        }
+        let Ok(sent) = timeout(STALLED, &mut sending).await else {
+            sending.abort();
+            return Err("everything came, and sending does not end".into());
+        };
+        match sent {
+            Ok(sent) => sent?,
+            Err(e) if e.is_cancelled() => {}
+            Err(e) => return Err(e.into()),
+        }
+        Ok(outcome)
     }
 
     /// Forgets everything, and expects `load`.

@@ -3,6 +3,7 @@
 pub mod beside_bulk;
 mod command_line;
 pub mod counter;
+pub mod names;
 pub mod report;
 #[cfg(feature = "atomr")]
 mod tcp;

@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use kit::trickle::seeded;
 
+use super::cluster::MixedCluster;
 use super::load::{Load, Sizes};
 use super::probe::heartbeat;
-use super::scene::Scene;
 
 const SIZES: Sizes = [32 * 1024; 2];
 
@@ -14,19 +14,19 @@ const SIZES: Sizes = [32 * 1024; 2];
 async fn the_leader_stays(load: Load, direction: (usize, usize)) {
     let config = openraft::Config::default();
     let interval = Duration::from_millis(config.heartbeat_interval);
-    let scene = Scene::new(50, config).await;
-    load.start_between(&scene, direction, &mut seeded()).await;
+    let cluster = MixedCluster::new(50, config).await;
+    load.start_between(&cluster, direction, &mut seeded()).await;
     // Slow start overshoots once, and its queue in the network can cost one heartbeat. Votes count from the start.
     tokio::time::sleep(Duration::from_millis(500)).await;
-    scene.raft.lock().unwrap().heartbeats.clear();
-    let share = scene.share(&scene.arrivals.call_bytes, Duration::from_secs(10)).await;
-    let votes = scene.raft.lock().unwrap().votes;
-    let longest = heartbeat(&scene);
+    cluster.raft.lock().unwrap().heartbeats.clear();
+    let share = cluster.share(&cluster.arrivals.call_bytes, Duration::from_secs(10)).await;
+    let votes = cluster.raft.lock().unwrap().votes;
+    let longest = heartbeat(&cluster);
     println!("{votes} vote requests, heartbeats within {longest:?}, calls {share:.2} of the link");
     assert_eq!(votes, 0, "a follower started an election");
     assert!(longest < interval, "a heartbeat timed out");
     assert!(share > 0.5, "the calls did not load the link");
-    scene.survived().unwrap();
+    cluster.survived().unwrap();
 }
 
 #[tokio::test(start_paused = true)]

@@ -10,7 +10,7 @@ use kit::trickle::trickle;
 use tokio::io::AsyncWriteExt;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::scene::{Arrivals, STALL, Scene, exchange, target, tell};
+use super::cluster::{Arrivals, MixedCluster, STALL, exchange, target, tell};
 
 /// The smallest and the largest size of a message, in bytes.
 pub(super) type Sizes = [u64; 2];
@@ -48,57 +48,57 @@ pub(super) enum Load {
 }
 
 impl Load {
-    /// Starts the load from the leader to node 2. It runs as long as the scene.
-    pub(super) async fn start(self, scene: &Scene, random: &mut Random) {
-        self.start_between(scene, (1, 2), random).await;
+    /// Starts the load from the leader to node 2. It runs as long as the cluster.
+    pub(super) async fn start(self, cluster: &MixedCluster, random: &mut Random) {
+        self.start_between(cluster, (1, 2), random).await;
     }
 
     pub(super) async fn start_between(
         self,
-        scene: &Scene,
+        cluster: &MixedCluster,
         (from, to): (usize, usize),
         random: &mut Random,
     ) {
         let mut sender = || Sender {
-            peer: scene.peer(from, to),
+            peer: cluster.peer(from, to),
             random: Random::new(random.next()),
-            arrivals: Arc::clone(&scene.arrivals),
+            arrivals: Arc::clone(&cluster.arrivals),
             due: Instant::now(),
         };
         match self {
-            Self::Gossip(share) => scene.spawn(sender().gossip(share * scene.rate)),
+            Self::Gossip(share) => cluster.spawn(sender().gossip(share * cluster.rate)),
             Self::Tells(lanes) => {
                 (1..=lanes)
-                    .for_each(|lane| scene.spawn(sender().tells(lane, Some(scene.rate / 2.0))));
+                    .for_each(|lane| cluster.spawn(sender().tells(lane, Some(cluster.rate / 2.0))));
             }
             Self::Backlog(lanes) => {
-                (1..=lanes).for_each(|lane| scene.spawn(sender().tells(lane, None)))
+                (1..=lanes).for_each(|lane| cluster.spawn(sender().tells(lane, None)))
             }
             Self::Requests(callers, sizes) => {
-                (0..callers).for_each(|_| scene.spawn(sender().calls(sizes, TINY)));
+                (0..callers).for_each(|_| cluster.spawn(sender().calls(sizes, TINY)));
             }
             Self::Responses(callers, sizes) => {
                 for _ in 0..callers {
-                    scene.spawn(
-                        Sender { peer: scene.peer(to, from), ..sender() }.calls(TINY, sizes),
+                    cluster.spawn(
+                        Sender { peer: cluster.peer(to, from), ..sender() }.calls(TINY, sizes),
                     );
                 }
             }
             Self::Streams(streams) => {
-                (0..streams).for_each(|_| scene.spawn(sender().stream("sink")))
+                (0..streams).for_each(|_| cluster.spawn(sender().stream("sink")))
             }
-            Self::MeasuredStream => scene.spawn(sender().stream("sink/measured")),
-            Self::StalledGossip => scene.spawn(sender().stalled_gossip()),
-            Self::StalledLane => scene.spawn(sender().stalled_lane()),
-            Self::StalledCalls(calls) => scene.spawn(sender().stalled_calls(calls)),
-            Self::StalledStream => scene.spawn(sender().stalled_stream()),
+            Self::MeasuredStream => cluster.spawn(sender().stream("sink/measured")),
+            Self::StalledGossip => cluster.spawn(sender().stalled_gossip()),
+            Self::StalledLane => cluster.spawn(sender().stalled_lane()),
+            Self::StalledCalls(calls) => cluster.spawn(sender().stalled_calls(calls)),
+            Self::StalledStream => cluster.spawn(sender().stalled_stream()),
             Self::DeadPeers { dialled, crashed } => {
-                let mut peers: Vec<_> = (0..dialled).map(|n| scene.peer_at(2000 + n)).collect();
+                let mut peers: Vec<_> = (0..dialled).map(|n| cluster.peer_at(2000 + n)).collect();
                 for _ in 0..crashed {
-                    peers.push(scene.crashed_peer().await);
+                    peers.push(cluster.crashed_peer().await);
                 }
                 for peer in peers {
-                    scene.spawn(Sender { peer, ..sender() }.rare_gossip());
+                    cluster.spawn(Sender { peer, ..sender() }.rare_gossip());
                 }
             }
         }

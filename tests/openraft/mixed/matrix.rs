@@ -7,9 +7,9 @@ use kit::trickle::seeded;
 use tokio::time::sleep;
 
 use self::Victim::{Call, Echo, Gossip, Heartbeat, OtherPeer, Tell, Transfer};
+use super::cluster::{MixedCluster, PROMPT};
 use super::load::{LARGE, Load, TINY};
 use super::probe::{LOST, Probe, heartbeat};
-use super::scene::{PROMPT, Scene};
 use crate::cluster::config;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
@@ -107,13 +107,14 @@ impl Aggressor {
     /// Returns a cell for each of [`VICTIMS`], and whether the connections survived.
     #[tokio::main(flavor = "current_thread", start_paused = true)]
     async fn measure(&self, mut random: Random) -> ([Cell; 7], Result<(), String>) {
-        let scene = Scene::new(20, config()).await;
+        let cluster = MixedCluster::new(20, config()).await;
         for load in self.loads {
-            load.start(&scene, &mut random).await;
+            load.start(&cluster, &mut random).await;
         }
         // The bounds hold once the congestion controller has found the link's rate.
         tokio::time::sleep(Duration::from_millis(500)).await;
-        let mut probe = |to| Probe::new(&scene, to, Duration::from_secs(self.seconds), &mut random);
+        let mut probe =
+            |to| Probe::new(&cluster, to, Duration::from_secs(self.seconds), &mut random);
         let (gossip, call, tell, echo, other) = tokio::join!(
             probe(2).gossip(),
             probe(2).call(),
@@ -122,19 +123,19 @@ impl Aggressor {
             probe(3).call(),
         );
         let [gossip, mut raft, call, tell, echo, other] =
-            [gossip, heartbeat(&scene), call, tell, echo, other].map(Cell::delay);
+            [gossip, heartbeat(&cluster), call, tell, echo, other].map(Cell::delay);
 
         // The transfer comes last, because it is a flood itself.
-        Load::MeasuredStream.start(&scene, &mut random).await;
+        Load::MeasuredStream.start(&cluster, &mut random).await;
         sleep(Duration::from_millis(200)).await;
-        let share = scene.share(&scene.arrivals.stream_bytes, Duration::from_secs(1)).await;
+        let share = cluster.share(&cluster.arrivals.stream_bytes, Duration::from_secs(1)).await;
         let transfer =
             Cell { text: format!("{:.1} %", 100.0 * share), within_bound: share >= self.share };
 
-        if scene.raft.lock().unwrap().votes > 0 {
+        if cluster.raft.lock().unwrap().votes > 0 {
             raft = Cell { text: "election".into(), within_bound: false };
         }
-        ([gossip, raft, call, tell, echo, other, transfer], scene.survived())
+        ([gossip, raft, call, tell, echo, other, transfer], cluster.survived())
     }
 }
 

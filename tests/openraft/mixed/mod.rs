@@ -5,9 +5,9 @@
 //! CLUSTER_QUIC_SEED=7 cargo test --test openraft mixed       other sizes and pacing
 //! ```
 
+mod cluster;
 mod leader;
 mod load;
 mod matrix;
 mod probe;
-mod scene;
 mod shares;

@@ -7,30 +7,35 @@ use kit::Random;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::scene::{PROBE, Scene, exchange, target, tell};
+use super::cluster::{MixedCluster, PROBE, exchange, target, tell};
 
 /// The delay that stands for a message that failed, or had not arrived by then.
 pub(super) const LOST: Duration = Duration::from_secs(1);
 
 /// Sends one message after the other, with random pauses.
 pub(super) struct Probe<'a> {
-    scene: &'a Scene,
+    cluster: &'a MixedCluster,
     peer: Peer,
     random: Random,
     end: Instant,
 }
 
 impl<'a> Probe<'a> {
-    pub(super) fn new(scene: &'a Scene, to: usize, period: Duration, random: &mut Random) -> Self {
-        let (peer, random) = (scene.peer(1, to), Random::new(random.next()));
-        Self { scene, peer, random, end: Instant::now() + period }
+    pub(super) fn new(
+        cluster: &'a MixedCluster,
+        to: usize,
+        period: Duration,
+        random: &mut Random,
+    ) -> Self {
+        let (peer, random) = (cluster.peer(1, to), Random::new(random.next()));
+        Self { cluster, peer, random, end: Instant::now() + period }
     }
 
     /// The time until gossip is in the inbox.
     pub(super) async fn gossip(self) -> Duration {
         self.longest(async || {
             self.peer.send_gossip(PROBE).unwrap();
-            self.scene.arrivals.gossip_probe.notified().await;
+            self.cluster.arrivals.gossip_probe.notified().await;
             true
         })
         .await
@@ -41,7 +46,7 @@ impl<'a> Probe<'a> {
         let target = target(&self.peer, 0);
         self.longest(async || {
             self.peer.tell_when_ready(tell(&target, PROBE, &[0; 10])).await.unwrap();
-            self.scene.arrivals.tell_probe.notified().await;
+            self.cluster.arrivals.tell_probe.notified().await;
             true
         })
         .await
@@ -79,8 +84,8 @@ impl<'a> Probe<'a> {
 }
 
 /// The longest time until node 2 responded to a heartbeat. openraft cancels one after its heartbeat interval.
-pub(super) fn heartbeat(scene: &Scene) -> Duration {
-    let sent = scene.raft.lock().unwrap();
+pub(super) fn heartbeat(cluster: &MixedCluster) -> Duration {
+    let sent = cluster.raft.lock().unwrap();
     let delays = sent.heartbeats.iter().filter(|(to, _)| *to == 2).map(|(_, delay)| *delay);
     delays.max().unwrap_or(LOST)
 }

@@ -7,36 +7,36 @@ use kit::Random;
 use kit::trickle::seeded;
 use tokio::time::sleep;
 
+use super::cluster::{Arrivals, MixedCluster, PROMPT};
 use super::load::LARGE;
 use super::load::Load::{self, MeasuredStream, Requests, Responses, Streams, Tells};
 use super::probe::Probe;
-use super::scene::{Arrivals, PROMPT, Scene};
 use crate::cluster::config;
 
-async fn loaded(loads: &[Load], random: &mut Random) -> Scene {
-    let scene = Scene::new(20, config()).await;
+async fn loaded(loads: &[Load], random: &mut Random) -> MixedCluster {
+    let cluster = MixedCluster::new(20, config()).await;
     for load in loads {
-        load.start(&scene, random).await;
+        load.start(&cluster, random).await;
     }
-    scene
+    cluster
 }
 
 async fn a_small_tell_is_prompt(load: Load) {
     let mut random = seeded();
-    let scene = loaded(&[load], &mut random).await;
-    let longest = Probe::new(&scene, 2, Duration::from_secs(5), &mut random).tell().await;
+    let cluster = loaded(&[load], &mut random).await;
+    let longest = Probe::new(&cluster, 2, Duration::from_secs(5), &mut random).tell().await;
     println!("a tell beside {load:?}: {longest:?}");
     assert!(longest < PROMPT, "a tell took {longest:?} or more");
-    scene.survived().unwrap();
+    cluster.survived().unwrap();
 }
 
 async fn keeps_a_tenth(bytes: fn(&Arrivals) -> &AtomicUsize, loads: &[Load]) {
-    let scene = loaded(loads, &mut seeded()).await;
+    let cluster = loaded(loads, &mut seeded()).await;
     sleep(Duration::from_secs(1)).await;
-    let share = scene.share(bytes(&scene.arrivals), Duration::from_secs(2)).await;
+    let share = cluster.share(bytes(&cluster.arrivals), Duration::from_secs(2)).await;
     println!("{loads:?}: {share:.3} of the link");
     assert!(share >= 0.1, "{share:.3} of the link");
-    scene.survived().unwrap();
+    cluster.survived().unwrap();
 }
 
 #[tokio::test(start_paused = true)]

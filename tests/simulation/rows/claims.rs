@@ -6,7 +6,10 @@ use std::time::Duration;
 
 use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{Event, Peer};
-use kit::ed25519::{Ca, Certificate, Claims, HOST};
+use kit::HOST;
+use kit::ed25519::{Ca, Claims};
+use kit::pki::Leaf;
+use kit::raw::{self, ALPN, Hello};
 use kit::seeds::simulate;
 use quinn::{Connection, ConnectionError, Endpoint, TransportConfig, VarInt};
 use tokio::sync::mpsc;
@@ -15,7 +18,6 @@ use tokio::time::{Instant, sleep, timeout};
 use super::strangers::hello;
 use super::{MS, SECS};
 use crate::cluster::{CheckedCluster, socket_address};
-use crate::raw::{self, ALPN, Hello};
 use crate::sink::{Record, TARGETS, tell};
 
 /// A member whose QUIC windows have no limit.
@@ -163,7 +165,7 @@ fn row_19_a_member_with_boundless_windows_gets_gossip_in_time() {
 async fn greet_as(
     world: &CheckedCluster,
     ca: &Ca,
-    certificate: &Certificate,
+    certificate: &Leaf,
     port: u16,
 ) -> (Endpoint, Connection) {
     let (from, to) = (([127, 0, 0, 1 + (port % 12) as u8], port).into(), socket_address(0));

@@ -2,14 +2,15 @@
 
 use cluster_quic::simulation::unstable::{Network, Pipe, PipeId};
 use kit::Random;
-use kit::ed25519::{Ca, Certificate, Claims};
+use kit::ed25519::{Ca, Claims};
+use kit::pki::Leaf;
+use kit::raw::{self, ALPN, Hello};
 use kit::seeds::{over_seeds, simulate};
 use tokio::time::sleep;
 
 use super::strangers::{hello, lone};
 use super::{MS, SECS, defaults};
 use crate::cluster::{CheckedCluster, socket_address};
-use crate::raw::{self, ALPN, Hello};
 use crate::sink::{Record, tell};
 
 /// How the connection ends.
@@ -95,7 +96,7 @@ fn row_13_a_cut_after_any_packet_of_an_exchange_loses_and_doubles_nothing() {
 async fn say(
     world: &CheckedCluster,
     ca: &Ca,
-    certificate: &Certificate,
+    certificate: &Leaf,
     n: u64,
     done: u64,
     k: usize,

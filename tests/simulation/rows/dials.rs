@@ -3,11 +3,11 @@
 use super::strangers::{hello, lone};
 use super::{MS, SECS, pair};
 use crate::cluster::{CheckedCluster, socket_address};
-use crate::raw::{self, ALPN, Hello};
 use cluster_quic::ConfigBuilder;
 use cluster_quic::simulation::unstable::Pipe;
 use kit::Random;
 use kit::ed25519::{Ca, Claims};
+use kit::raw::{self, ALPN, Hello};
 use kit::seeds::{over_seeds, simulate};
 use tokio::time::{Instant, sleep};
 

@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{ClusterTransport, Config, CustomSocket, Runtime, ShutdownReport, gossip_inbox};
-use kit::ed25519::{Ca, HOST};
+use kit::HOST;
+use kit::ed25519::Ca;
 use kit::seeds::simulate;
 use tokio::time::{Instant, sleep, timeout};
 

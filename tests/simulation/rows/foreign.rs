@@ -3,6 +3,7 @@
 
 use cluster_quic::{AssociationError, Event, Events};
 use kit::ed25519::{Ca, Claims};
+use kit::raw::{self, ALPN, Hello};
 use kit::seeds::simulate;
 use quinn::{Connection, ConnectionError, Endpoint, TransportConfig};
 use tokio::time::{sleep, timeout};
@@ -10,7 +11,6 @@ use tokio::time::{sleep, timeout};
 use super::strangers::{hello, lone};
 use super::{IDLE, MS, SECS};
 use crate::cluster::{CheckedCluster, socket_address};
-use crate::raw::{self, ALPN, Hello};
 use crate::sink::{Record, tell};
 
 /// Dials node 0 from node 1's socket, and permits `streams` unidirectional streams.

@@ -2,6 +2,7 @@
 
 use cluster_quic::Event;
 use kit::ed25519::{Ca, Claims};
+use kit::raw::{self, ALPN, Hello, TELL, framed};
 use kit::seeds::simulate;
 use quinn::{ConnectionError, RecvStream};
 use tokio::time::timeout;
@@ -9,7 +10,6 @@ use tokio::time::timeout;
 use super::SECS;
 use super::strangers::{hello, lone};
 use crate::cluster::{CheckedCluster, socket_address};
-use crate::raw::{self, ALPN, Hello, TELL, framed};
 use crate::sink::{Record, tell};
 
 const GOSSIP: u8 = 1;

@@ -75,7 +75,5 @@ fn median(of: &[usize]) -> usize {
 
 /// Returns the process's resident memory in kB, or 0 if the system does not tell.
 fn resident() -> usize {
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
-    line.and_then(|line| line.split_whitespace().next()?.parse().ok()).unwrap_or(0)
+    kit::process::memory("VmRSS").unwrap_or(0) as usize / 1024
 }

@@ -2,13 +2,13 @@
 
 use cluster_quic::{AssociationError, Event, Events, Incarnation};
 use kit::ed25519::{Ca, Claims};
+use kit::raw::{self, ALPN, Hello};
 use kit::seeds::simulate;
 use tokio::time::timeout;
 
 use super::strangers::{hello, lone};
 use super::{MS, SECS};
 use crate::cluster::socket_address;
-use crate::raw::{self, ALPN, Hello};
 
 async fn next(events: &mut Events) -> Event {
     timeout(SECS(10), events.recv()).await.expect("an event").expect("the node lives")

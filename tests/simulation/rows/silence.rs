@@ -8,7 +8,9 @@ use cluster_quic::{
     AssociationError, ClusterTransport, Config, ConfigBuilder, CustomSocket, Event, LostReason,
     Runtime, gossip_inbox,
 };
-use kit::ed25519::{Ca, Claims, HOST};
+use kit::HOST;
+use kit::ed25519::{Ca, Claims};
+use kit::raw::{self, ALPN, Hello};
 use kit::seeds::simulate;
 use quinn::{Connection, Endpoint};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -16,7 +18,6 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::strangers::{hello, lone};
 use super::{MS, SECS, associated, pair};
 use crate::cluster::{CheckedCluster, socket_address};
-use crate::raw::{self, ALPN, Hello};
 use crate::sink::{Record, Sink, TARGETS, tell};
 
 const TELLS: u64 = 100;

@@ -5,14 +5,16 @@ use std::time::Duration;
 
 use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{AssociationError, CertificateProblem, Event, Events, Side};
-use kit::ed25519::{Ca, Certificate, Claims, HOST};
+use kit::HOST;
+use kit::ed25519::{Ca, Claims};
+use kit::pki::Leaf;
+use kit::raw::{self, ALPN, Hello};
 use kit::seeds::simulate;
 use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{MS, SECS, associated, defaults, pair};
 use crate::cluster::{CheckedCluster, socket_address};
-use crate::raw::{self, ALPN, Hello};
 use crate::sink::{Record, tell};
 
 /// Starts one node that trusts `ca`, and leaves the second address for a stranger.
@@ -25,18 +27,7 @@ pub(super) fn lone(ca: &Ca) -> CheckedCluster {
 
 /// The greeting of a stranger that claims to be node 1.
 pub(super) fn hello(world: &CheckedCluster) -> Hello {
-    Hello {
-        cluster: "sim".into(),
-        address: world.nodes[1].address.to_string(),
-        to: world.nodes[0].address.to_string(),
-        incarnation: 5,
-        session: 0,
-        attempt: 1,
-        lanes: 4,
-        stream_window: 1 << 20,
-        resume: None,
-        extensions: Vec::new(),
-    }
+    Hello::new("sim", &world.nodes[1].address, &world.nodes[0].address)
 }
 
 /// Greets, and sends a tell without waiting for the answer.
@@ -88,7 +79,7 @@ fn cases(server: bool) -> Vec<Case> {
     cases
 }
 
-fn certificate(case: &Case, ca: &Ca) -> Option<Certificate> {
+fn certificate(case: &Case, ca: &Ca) -> Option<Leaf> {
     let issuer = if case.0 == "wrong CA" { &Ca::new() } else { ca };
     case.1.as_ref().map(|claims| issuer.issue(claims))
 }

@@ -11,7 +11,7 @@ use bytes::Bytes;
 use cluster_quic::{
     ByteStream, ClusterTransport, Config, Identity, Peer, Received, RemoteTellRef, gossip_inbox,
 };
-use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use kit::process::{memory, raise_file_limit};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt;
@@ -83,8 +83,7 @@ struct Nodes {
 }
 
 pub(crate) fn main() -> Result<()> {
-    let maximum = getrlimit(Resource::Nofile).maximum;
-    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
+    raise_file_limit();
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     let mut nodes =
@@ -162,9 +161,7 @@ impl Nodes {
         let mut sample = std::mem::take(&mut *SAMPLE.lock().unwrap());
         sample.seconds = (now.at - self.sampled.at).as_secs_f64();
         sample.cpu = (now.cpu - self.sampled.cpu).as_secs_f64();
-        let status = std::fs::read_to_string("/proc/self/status")?;
-        let peak = status.split_whitespace().skip_while(|word| *word != "VmHWM:").nth(1);
-        sample.peak_rss_mib = peak.context("no VmHWM")?.parse::<u64>()? / 1024;
+        sample.peak_rss_mib = memory("VmHWM").context("no VmHWM")? >> 20;
         for stats in self.transports.iter().flat_map(ClusterTransport::peers) {
             sample.failed_dials += stats.failed_dials.values().sum::<u64>();
             for (kind, count) in stats.ended {

@@ -1,7 +1,7 @@
 //! Names of cases.
 
 /// `64B`, `1KiB`, `1MiB`.
-pub(crate) fn size(bytes: usize) -> String {
+pub fn size(bytes: usize) -> String {
     match bytes {
         0..1024 => format!("{bytes}B"),
         1024..1_048_576 => format!("{}KiB", bytes / 1024),
@@ -10,6 +10,6 @@ pub(crate) fn size(bytes: usize) -> String {
 }
 
 /// `what/1KiB`.
-pub(crate) fn named(case: &str, payload: usize) -> String {
+pub fn named(case: &str, payload: usize) -> String {
     format!("{case}/{}", size(payload))
 }

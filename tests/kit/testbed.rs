@@ -6,33 +6,33 @@ use std::time::{Duration, SystemTime};
 
 use cluster_quic::simulation::Simulation;
 use cluster_quic::simulation::unstable::{Pipe, PipeId};
-use cluster_quic::{ClusterTransport, Config, ConfigBuilder, Identity, InProcessNetwork, Runtime};
+use cluster_quic::{ClusterTransport, Config, ConfigBuilder, Identity, Runtime};
 
 use crate::node::Node;
 
-pub(crate) struct World {
-    world: Simulation,
+pub struct Testbed {
+    simulation: Simulation,
     /// Seconds by which the wall clock is ahead of the machine's.
     ahead: Arc<AtomicU64>,
     pipe: Pipe,
 }
 
-impl World {
+impl Testbed {
     /// `pipe`: what joins each pair of nodes, in each direction.
-    pub(crate) fn new(pipe: Pipe) -> Self {
-        Self { world: Simulation::shared(pipe.clone()), ahead: Arc::default(), pipe }
+    pub fn new(pipe: Pipe) -> Self {
+        Self { simulation: Simulation::shared(pipe.clone()), ahead: Arc::default(), pipe }
     }
 
-    pub(crate) fn now(&self) -> SystemTime {
+    pub fn now(&self) -> SystemTime {
         SystemTime::now() + Duration::from_secs(self.ahead.load(Ordering::Relaxed))
     }
 
     /// Turns the wall clock, and nothing else.
-    pub(crate) fn turn_clock(&self, by: Duration) {
+    pub fn turn_clock(&self, by: Duration) {
         self.ahead.fetch_add(by.as_secs(), Ordering::Relaxed);
     }
 
-    pub(crate) fn node(
+    pub fn node(
         &self,
         identity: &Identity,
         adapt: impl FnOnce(ConfigBuilder) -> ConfigBuilder,
@@ -40,7 +40,7 @@ impl World {
         Node::start(self.without_handlers(identity, adapt))
     }
 
-    pub(crate) fn without_handlers(
+    pub fn without_handlers(
         &self,
         identity: &Identity,
         adapt: impl FnOnce(ConfigBuilder) -> ConfigBuilder,
@@ -49,32 +49,21 @@ impl World {
         let now = move || SystemTime::now() + Duration::from_secs(ahead.load(Ordering::Relaxed));
         let config = Config::builder("rotation").runtime(Runtime::Simulated);
         let config = config.idle_release(None).wall_clock(now);
-        self.world.bind(adapt(config), identity)
+        self.simulation.bind(adapt(config), identity)
     }
 
-    pub(crate) fn join(&self, a: &Node, b: &Node) -> [PipeId; 2] {
-        self.world.join(a, b, &self.pipe)
+    pub fn join(&self, a: &Node, b: &Node) -> [PipeId; 2] {
+        self.simulation.join(a, b, &self.pipe)
     }
 
     /// How many packets a pipe has carried.
-    pub(crate) fn packets(&self, pipe: PipeId) -> u64 {
-        self.world.network().counts(pipe).packets
+    pub fn packets(&self, pipe: PipeId) -> u64 {
+        self.simulation.network().counts(pipe).packets
     }
 
-    pub(crate) fn cut(&self, pipes: [PipeId; 2]) {
+    pub fn cut(&self, pipes: [PipeId; 2]) {
         for pipe in pipes {
-            self.world.network().change(pipe, |pipe| pipe.cut = true);
+            self.simulation.network().change(pipe, |pipe| pipe.cut = true);
         }
     }
-}
-
-/// Nodes without handlers, on an in-process network of their own.
-pub(crate) fn in_process<const N: usize>(
-    configure: impl Fn(ConfigBuilder) -> ConfigBuilder,
-) -> [ClusterTransport; N] {
-    let network = InProcessNetwork::new();
-    std::array::from_fn(|n| {
-        let config = configure(Config::builder("sys")).build().unwrap();
-        ClusterTransport::in_process(config, &network, &format!("node-{n}")).unwrap()
-    })
 }

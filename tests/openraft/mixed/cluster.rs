@@ -46,7 +46,7 @@ pub(super) struct Arrivals {
     pub(super) stream_bytes: AtomicUsize,
 }
 
-pub(super) struct Scene {
+pub(super) struct MixedCluster {
     load: Mutex<JoinSet<()>>,
     world: Simulation,
     identity: Identity,
@@ -60,7 +60,7 @@ pub(super) struct Scene {
     pub(super) raft: Arc<Mutex<Sent>>,
 }
 
-impl Scene {
+impl MixedCluster {
     /// Starts the cluster. All that a node sends shares one uplink of `megabits` per second, with a deep buffer.
     pub(super) async fn new(megabits: u32, config: openraft::Config) -> Self {
         let identity = DevCa::new("mixed").unwrap().identity(&["127.0.0.1"]).unwrap();
@@ -79,16 +79,16 @@ impl Scene {
             let (log, state) = (Log::default(), State::default());
             nodes.push(Node::with(id.into(), node, noted, config.clone(), log, state).await);
         }
-        let scene =
+        let cluster =
             Self { load: Mutex::default(), world, identity, nodes, uplinks, rate, arrivals, raft };
         for follower in [2, 3] {
-            scene.peer(1, follower).connect().await.unwrap();
+            cluster.peer(1, follower).connect().await.unwrap();
         }
-        found(&scene.nodes).await;
-        assert_eq!(leader(&scene.nodes).await, 0);
+        found(&cluster.nodes).await;
+        assert_eq!(leader(&cluster.nodes).await, 0);
         sleep(Duration::from_millis(500)).await;
-        *scene.raft.lock().unwrap() = Sent::default();
-        scene
+        *cluster.raft.lock().unwrap() = Sent::default();
+        cluster
     }
 
     /// Returns the handle that one node has for another. Nodes count from 1.

@@ -8,14 +8,15 @@ use cluster_quic::{
     AssociationError, ClusterTransport, Config, DevCa, Event, Events, RecordingSink, RemoteTell,
     gossip_inbox,
 };
-use kit::{LIMIT, event};
+pub(crate) use kit::HOST;
+use kit::raw::{self, ALPN, client_config};
+pub(crate) use kit::raw::{Hello, TELL, encode, framed};
+use kit::{LIMIT, event, incoming_refused};
 use quinn::{Connection, ConnectionError, Endpoint, RecvStream, SendStream};
-use serde::{Deserialize, Serialize};
+use serde::Deserialize;
 
-pub(crate) const HOST: &str = "127.0.0.1";
 pub(crate) const CONTROL: u8 = 0;
 pub(crate) const GOSSIP: u8 = 1;
-pub(crate) const TELL: u8 = 2;
 
 /// The victim's gossip: of a kind that a frame can do harm with.
 #[derive(Deserialize)]
@@ -26,10 +27,10 @@ enum Talk {
     Units(Vec<()>),
 }
 
-/// The victim, and a healthy peer of its.
-pub(crate) struct Scene {
+/// A node, a healthy peer of it, and a hostile one.
+pub(crate) struct Victim {
     pub(crate) ca: DevCa,
-    pub(crate) victim: ClusterTransport,
+    pub(crate) node: ClusterTransport,
     pub(crate) events: Events,
     pub(crate) sink: Arc<RecordingSink>,
     pub(crate) healthy: ClusterTransport,
@@ -39,7 +40,7 @@ pub(crate) struct Scene {
     pub(crate) answers: Vec<RecvStream>,
 }
 
-impl Scene {
+impl Victim {
     pub(crate) async fn new() -> Self {
         Self::with_dial_timeout(Duration::from_secs(5)).await
     }
@@ -48,21 +49,21 @@ impl Scene {
         let ca = DevCa::new("hostile").unwrap();
         let identity = ca.identity(&[HOST]).unwrap();
         let config = || Config::builder("test").dial_timeout(limit).build().unwrap();
-        let victim = ClusterTransport::bind(config(), &identity).unwrap();
+        let node = ClusterTransport::bind(config(), &identity).unwrap();
         let healthy = ClusterTransport::bind(config(), &identity).unwrap();
         let sink = RecordingSink::new();
-        let events = victim.events();
-        victim.start(gossip_inbox::<Talk>(16).0, sink.clone()).unwrap();
+        let events = node.events();
+        node.start(gossip_inbox::<Talk>(16).0, sink.clone()).unwrap();
         healthy.start(gossip_inbox::<String>(16).0, RecordingSink::new()).unwrap();
-        let (endpoint, answers) = (endpoint(&ca), Vec::new());
-        let scene = Self { ca, victim, events, sink, healthy, endpoint, answers };
-        scene.healthy_works().await;
-        scene
+        let (endpoint, answers) = (client(&ca, true), Vec::new());
+        let victim = Self { ca, node, events, sink, healthy, endpoint, answers };
+        victim.healthy_works().await;
+        victim
     }
 
     /// The healthy peer's association is the first one still, and carries tells.
     pub(crate) async fn healthy_works(&self) {
-        let to = self.victim.address();
+        let to = self.node.address();
         self.healthy.tell(to, tell("/user/healthy")).unwrap();
         self.healthy.flush(to).await.unwrap();
         assert_eq!(self.healthy.peer_stats(to).unwrap().associations, 1);
@@ -78,7 +79,7 @@ impl Scene {
     }
 
     pub(crate) fn socket_address(&self) -> SocketAddr {
-        ([127, 0, 0, 1], self.victim.address().port()).into()
+        ([127, 0, 0, 1], self.node.address().port()).into()
     }
 
     /// A connection that has greeted as `hello` says.
@@ -97,7 +98,7 @@ impl Scene {
     /// The greeting with the victim's address, unless it has another.
     pub(crate) fn addressed(&self, hello: &Hello) -> Hello {
         let to =
-            if hello.to.is_empty() { self.victim.address().to_string() } else { hello.to.clone() };
+            if hello.to.is_empty() { self.node.address().to_string() } else { hello.to.clone() };
         Hello { to, ..hello.clone() }
     }
 
@@ -135,17 +136,8 @@ impl Scene {
     }
 
     pub(crate) async fn refused(&mut self) -> AssociationError {
-        let refused = |event: &Event| match event {
-            Event::IncomingRefused { error, .. } => Some(error.clone()),
-            _ => None,
-        };
-        event(&mut self.events, refused).await
+        event(&mut self.events, incoming_refused).await
     }
-}
-
-/// An endpoint with a certificate of the cluster's CA.
-fn endpoint(ca: &DevCa) -> Endpoint {
-    client(ca, true)
 }
 
 /// An endpoint without a certificate.
@@ -154,74 +146,14 @@ pub(crate) fn outsider(ca: &DevCa) -> Endpoint {
 }
 
 fn client(ca: &DevCa, member: bool) -> Endpoint {
-    let certificate = ca.issue(&[HOST]).unwrap();
-    let pem = |text: &str| rustls_pem(text);
-    let mut roots = rustls::RootCertStore::empty();
-    roots.add(pem(ca.certificate()).remove(0)).unwrap();
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let tls = rustls::ClientConfig::builder_with_provider(provider)
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .unwrap()
-        .with_root_certificates(roots);
-    let mut tls = match member {
-        true => tls.with_client_auth_cert(pem(&certificate.chain), key(&certificate.key)).unwrap(),
-        false => tls.with_no_client_auth(),
-    };
-    tls.alpn_protocols = vec![b"cluster-quic/1".to_vec()];
-    let crypto = quinn::crypto::rustls::QuicClientConfig::try_from(tls).unwrap();
+    let certificate = member.then(|| ca.issue(&[HOST]).unwrap().into());
     let mut endpoint = Endpoint::client("127.0.0.1:0".parse().unwrap()).unwrap();
-    endpoint.set_default_client_config(quinn::ClientConfig::new(Arc::new(crypto)));
+    endpoint.set_default_client_config(client_config(ca.certificate(), certificate.as_ref(), ALPN));
     endpoint
 }
 
-pub(crate) fn rustls_pem(text: &str) -> Vec<rustls::pki_types::CertificateDer<'static>> {
-    use rustls::pki_types::pem::PemObject;
-    rustls::pki_types::CertificateDer::pem_slice_iter(text.as_bytes()).map(Result::unwrap).collect()
-}
-
-pub(crate) fn key(text: &str) -> rustls::pki_types::PrivateKeyDer<'static> {
-    use rustls::pki_types::pem::PemObject;
-    rustls::pki_types::PrivateKeyDer::from_pem_slice(text.as_bytes()).unwrap()
-}
-
-/// The greeting as it stands on the wire: the fields of `Greeting`, flat.
-#[derive(Clone, Serialize)]
-pub(crate) struct Hello {
-    pub(crate) cluster: String,
-    pub(crate) address: String,
-    pub(crate) to: String,
-    pub(crate) incarnation: u64,
-    pub(crate) session: u64,
-    pub(crate) attempt: u64,
-    pub(crate) lanes: u8,
-    pub(crate) stream_window: u64,
-    pub(crate) resume: Option<()>,
-    pub(crate) extensions: Vec<(u16, Vec<u8>)>,
-}
-
 pub(crate) fn hello(port: u16) -> Hello {
-    Hello {
-        cluster: "test".into(),
-        address: format!("akka.quic://test@{HOST}:{port}"),
-        to: String::new(),
-        incarnation: 5,
-        session: 0,
-        attempt: 1,
-        lanes: 4,
-        stream_window: 1 << 20,
-        resume: None,
-        extensions: Vec::new(),
-    }
-}
-
-pub(crate) fn encode(value: impl Serialize) -> Vec<u8> {
-    bincode::serde::encode_to_vec(value, bincode::config::standard()).unwrap()
-}
-
-pub(crate) fn framed(body: &[u8]) -> Vec<u8> {
-    let mut frame = (body.len() as u32).to_be_bytes().to_vec();
-    frame.extend_from_slice(body);
-    frame
+    Hello::new("test", format!("akka.quic://test@{HOST}:{port}"), "")
 }
 
 /// `Control::Hello`, framed.
@@ -241,11 +173,8 @@ pub(crate) async fn send(connection: &Connection, lane: u8, bytes: &[u8]) {
 /// Opens a stream for a lane and writes `bytes` behind its header.
 pub(crate) async fn open(connection: &Connection, lane: u8, bytes: &[u8]) -> SendStream {
     let mut stream = connection.open_uni().await.unwrap();
-    let mut header = vec![lane];
-    header.extend_from_slice(&0_u64.to_be_bytes());
-    header.extend_from_slice(bytes);
     // The victim may have closed already: what it says then is what counts.
-    let _ = stream.write_all(&header).await;
+    let _ = stream.write_all(&raw::stream(lane, bytes)).await;
     stream
 }
 
