@@ -14,7 +14,7 @@ use serde::{Deserialize, forward_to_deserialize_any};
 use self::access::{Elements, Variant};
 use self::items::{Integer, Tag, utf8};
 use super::memory::{Memory, Slots, is_buffer};
-use super::{Error, MAX_DEPTH, NULL, UNDEFINED};
+use super::{Error, MAX_DEPTH, NULL};
 
 /// `Option`s and newtypes are no levels, but a type may recurse through them without reading a byte.
 const MAX_WRAPPERS: usize = 3 * MAX_DEPTH;
@@ -233,7 +233,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         let tagged = self.rest;
         match self.tag()? {
             Tag::Some => {}
-            Tag::None if self.eat(&[NULL]) || self.eat(&[UNDEFINED]) => {
+            Tag::None if self.eat(&[NULL]) || self.undefined() => {
                 return visitor.visit_none();
             }
             Tag::None => {}
@@ -270,7 +270,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     ) -> Result<V::Value, Error> {
         match self.tag()? {
             Tag::None if self.next_is(major::MAP) => self.compound(Shape::Struct(fields), visitor),
-            Tag::None if self.eat(&[UNDEFINED]) => self.nested(|decoder| {
+            Tag::None if self.undefined() => self.nested(|decoder| {
                 visitor.visit_map(Elements::new(decoder, Some(0), Slots::NONE, &[]))
             }),
             // serde would fill the fields by position.

@@ -154,7 +154,8 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
         let (mut name, mut content) = (Decoder::new(self.name), Decoder::new(self.decoder.rest));
         let name = name.tag().and_then(|_| name.text());
         let has_fields = matches!(content.tag(), Ok(Tag::None)) && content.next_is(major::MAP);
-        if !has_fields && name.is_ok_and(|name| self.variants.contains(&&*name)) {
+        let is_other = name.is_ok_and(|name| !self.variants.contains(&&*name));
+        if !has_fields && !is_other {
             return Err(de::Error::invalid_type(de::Unexpected::NewtypeVariant, &"a unit variant"));
         }
         self.decoder.skip()

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 use cbor4ii::core::{major, marker};
 
 use super::{Decoder, malformed};
-use crate::typed::cbor::{Error, SOME};
+use crate::typed::cbor::{Error, SOME, UNDEFINED};
 use crate::wire::typed::PACKED_ARRAY;
 
 const STRING_REFERENCE: u64 = 25;
@@ -100,7 +100,11 @@ impl<'de> Decoder<'de> {
             return Ok(whole.into());
         }
         let mut joined = Vec::new();
-        self.chunks(major, &mut |chunk| joined.extend_from_slice(chunk))?;
+        self.chunks(major, &mut |chunk| {
+            joined.extend_from_slice(chunk);
+            // No character may span two chunks.
+            if major == major::STRING { utf8(chunk).map(drop) } else { Ok(()) }
+        })?;
         Ok(joined.into())
     }
 
@@ -111,12 +115,16 @@ impl<'de> Decoder<'de> {
 
     /// Consumes a string of indefinite length.
     #[cold]
-    fn chunks(&mut self, major: u8, each: &mut dyn FnMut(&[u8])) -> Result<(), Error> {
+    fn chunks(
+        &mut self,
+        major: u8,
+        each: &mut dyn FnMut(&[u8]) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         if !self.eat(&[major << 5 | marker::START]) {
             return Err(malformed());
         }
         while !self.eat(&[marker::BREAK]) {
-            each(self.definite(major).ok_or_else(malformed)?);
+            each(self.definite(major).ok_or_else(malformed)?)?;
         }
         Ok(())
     }
@@ -178,6 +186,12 @@ impl<'de> Decoder<'de> {
         })
     }
 
+    /// Consumes `undefined` or an unassigned simple value, if one comes next.
+    #[inline]
+    pub(super) fn undefined(&mut self) -> bool {
+        matches!(self.rest, [0xe0..0xf4 | UNDEFINED | 0xf8, ..]) && self.simple().is_ok()
+    }
+
     /// Consumes a simple value.
     pub(super) fn simple(&mut self) -> Result<(), Error> {
         self.rest = match self.rest {
@@ -193,7 +207,7 @@ impl<'de> Decoder<'de> {
         match *self.rest.first().ok_or_else(malformed)? >> 5 {
             major @ (major::BYTES | major::STRING) => match self.definite(major) {
                 Some(_) => Ok(()),
-                None => self.chunks(major, &mut |_| {}),
+                None => self.chunks(major, &mut |_| Ok(())),
             },
             major @ (major::ARRAY | major::MAP) => self.nested(|decoder| {
                 let mut left = decoder.length(major)?;

@@ -157,6 +157,18 @@ fn hidden_errors_and_their_safe_forms() {
     is_refused::<Safe<Op>>(Safe { inner: Some(Plain { value: After::Get }) });
     assert_eq!(convert(&Guessed::Number { value: 256 }), Ok(Guessed::<u8>::Other {}));
     assert_eq!(received(0.1_f64), [None, Some(0.1_f32)]);
+    assert_eq!(received(u64::MAX - 1), [None, Some(u64::MAX as f64)]);
+    assert_eq!(received((1,)), [None, Some(Plain { value: 1 })]);
+}
+
+#[test]
+fn changes_that_only_buffers_refuse() {
+    types! {
+        enum V1 { #[serde(other)] Other }
+        enum V2 { A(u8) }
+    }
+    assert_eq!(received(V2::A(1)), [Some(V1::Other), None]);
+    assert_eq!(received(serde_bytes::Bytes::new(&[1])), [Some(vec![1_u8]), None]);
 }
 
 #[test]

@@ -109,6 +109,8 @@ fn every_type_takes_every_form() {
         // Variants and tuples.
         "bf 6644656c657465 9f0102ff ff" => Op::Delete(1, 2), "b801 6644656c657465 820102" => Op::Delete(1, 2),
         "bf 6450696e67 d9ffff bf616101ff ff" => Before::Ping,
+        // Unassigned simple values, and a repeated key.
+        "f0" => None::<()>, "f8ff" => None::<u8>, "f0" => Grown { ttl: None }, "a2 0001 0002" => BTreeMap::from([(0, 2)]),
         // Tags that only annotate.
         "d9d9f7 d9ffff 07" => 7_u8, "d9ffff f6" => None::<u8>, "d9ffff c24107" => Some(7_u8), "d9ffff f5" => true,
         "d9ffff a1 d9ffff 6161 d9ffff 07" => Plain { a: 7 }, "d9ffff 63507574" => Op::Put, "c4 82 21 196ab3" => (-2, 27315),
@@ -131,7 +133,10 @@ fn no_form_gives_a_wrong_value() {
     fails::<i128>("c350 80000000000000000000000000000000", "128 bits");
     fails::<f64>("c250 ffffffffffffffffffffffffffffffff", "rounded");
     fails::<Flattened>("a1 6161 c249010000000000000000", "expected u8");
-    fails::<Option<u8>>("f0", "expected u8");
+    fails::<u8>("f0", "expected u8");
+    fails::<String>("7f 61c3 61a9 ff", "malformed");
+    fails::<Before>("a1 4450696e67 01", "expected a unit variant");
+    fails::<Plain>("a2 6161 01 6161 02", "duplicate field");
     fails::<Plain>("d9ffff 8107", "expected struct");
     fails::<Plain>("a1 d9ffff00 07", "integer");
     fails::<Plain>("a1 c24100 07", "integer");
