@@ -81,6 +81,10 @@ impl Runtime<NodeId> for Outlet {
                 Change::Down(member.clone())
             }
             Notification::Rename(old, new) => {
+                // foca also lists this node's earlier identities, as down.
+                if self.transport.upgrade().is_some_and(|node| *node.address() == new.address) {
+                    return;
+                }
                 Change::Replaced { old: old.clone(), new: new.clone() }
             }
             Notification::Rejoin(identity) => Change::Rejoined(identity.clone()),

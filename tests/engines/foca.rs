@@ -197,6 +197,25 @@ async fn a_node_that_was_cut_off_comes_back_renewed() {
     assert!(at(Change::Replaced { old: before, new: renewed.clone() }) < at(Change::Up(renewed)));
 }
 
+#[tokio::test(start_paused = true)]
+async fn node_is_never_replaced_in_its_own_view() {
+    let network = InProcessNetwork::with_seed(1);
+    let seeds = ["a", "b"].map(|host| Address::new("engines", host, 1).unwrap());
+    let node = |host| Node::on(in_process(&network, host, 1), &seeds, lan(3));
+    let [a, b, mut c] = ["a", "b", "c"].map(node);
+    let all = [a.address(), b.address(), c.address()];
+    for _ in 0..4 {
+        agree("they find each other", &[&a, &b, &c], &all).await;
+        all[..2].iter().for_each(|other| network.cut(other, &all[2]));
+        agree("two are left", &[&a, &b], &all[..2]).await;
+        all[..2].iter().for_each(|other| network.heal(other, &all[2]));
+    }
+    agree("they find each other", &[&a, &b, &c], &all).await;
+    let own = |change: &_| matches!(change, Change::Replaced { new, .. } if new.address == all[2]);
+    let seen = c.seen().await;
+    assert!(!seen.iter().any(own), "{seen:?}");
+}
+
 /// A suspicion that is refuted costs nothing, now or when its time is up.
 #[tokio::test(start_paused = true)]
 async fn a_node_that_was_cut_off_for_a_moment_stays() {
