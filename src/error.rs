@@ -115,8 +115,8 @@ pub enum BindError {
     /// [`Runtime::Dedicated`](crate::Runtime::Dedicated).
     #[error("no tokio runtime is running: call from within one, or configure Runtime::Dedicated")]
     NoRuntime,
-    /// Another node of the in-process network has this address.
-    #[error("address {0} is already in use on this in-process network")]
+    /// Another node of the in-process or simulated network has this address.
+    #[error("address {0} is in use: shut its node down, or kill it")]
     AddressTaken(Address),
     /// The node's own certificate does not suit [`naming`](crate::ConfigBuilder::naming). Every peer would refuse it.
     #[error("the node's certificate does not match `naming`: {0}")]

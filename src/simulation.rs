@@ -1,6 +1,6 @@
 //! Tests a cluster on a simulated network: real QUIC and TLS, with delay, loss and partitions, on tokio's paused clock.
 //!
-//! Minutes pass in milliseconds, and a seed repeats a run. Enable the features `simulation` of this crate and `test-util` of tokio
+//! Waiting takes no real time, and a seed repeats a run. Enable the features `simulation` of this crate and `test-util` of tokio
 //! in your `[dev-dependencies]`, and mark the test `#[tokio::test(start_paused = true)]`.
 //!
 //! ```
@@ -151,7 +151,7 @@ impl Simulation {
     ///
     /// The node gets a certificate for `host`, and an incarnation from the seed unless `config` sets one. It runs with
     /// [`Runtime::Simulated`]. The settings `bind`, `advertise_host` and `runtime` are ignored. A name resolves once a node has
-    /// started on it, to an address in 198.18.0.0/15.
+    /// started on it, to an address in 198.18.0.0/15, so a node on an IPv6 address cannot reach it.
     ///
     /// # Errors
     /// [`BindError::AddressTaken`] if a node runs at that host and port. [`BindError::Config`] if `host` is invalid or in that range,
@@ -170,7 +170,8 @@ impl Simulation {
         self.bind_socket(config, socket, &identity)
     }
 
-    /// Replaces the link between two nodes, in both directions. Packets in flight keep their arrival times, and a partition stays.
+    /// Replaces the link between two nodes, in both directions. A partition stays. Packets in flight keep their arrival times, and
+    /// later ones queue behind them.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -228,9 +229,10 @@ impl Simulation {
 
     /// Stops a node from sending and receiving for `duration`, and returns at once. Packets wait, and none is lost.
     ///
-    /// Peers see what they would see of a stopped process. The node's own tasks and timers keep running.
+    /// Unlike in a stopped process, the node's tasks and timers keep running. So it takes its peers for silent too, and its membership
+    /// protocol may spread that verdict afterwards.
     #[track_caller]
-    #[doc(alias("stall", "freeze"))]
+    #[doc(alias = "stall")]
     pub fn pause(&self, node: &Address, duration: Duration) {
         self.0.network.pause(self.socket(node), duration);
     }
