@@ -37,7 +37,7 @@ pub enum FrameError {
         tag: u32,
     },
     /// Bytes are left after the frame's content.
-    #[error("{bytes} trailing bytes in the frame")]
+    #[error("trailing bytes in the frame: {bytes}")]
     Trailing {
         /// How many.
         bytes: usize,

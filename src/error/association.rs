@@ -20,8 +20,8 @@ pub enum AssociationError {
     },
     /// The peer did not respond in time, over UDP or TCP: it is down, a firewall drops the packets, or the path's MTU is too small.
     #[error(
-        "no response within {0:?}: check that the peer is running at that address, and that no \
-         firewall or small MTU drops its packets"
+        "no response within {0:?}: check that the peer is running at that address. If the path blocks UDP, \
+         or its MTU is below QUIC's packet size (1228 bytes, 1248 for IPv6), set `tcp` on both nodes"
     )]
     NoAnswer(Duration),
     /// The peer answered or began to connect, but its greeting did not come in time.

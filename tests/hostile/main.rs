@@ -186,7 +186,7 @@ async fn frames_that_cannot_be_decoded_cost_nothing_else() {
             "gossip lane: more elements than the frame has bytes for",
         ),
         ("an unknown variant", TELL, framed(&[7, 0, 0]), "tell 0 lane: unknown frame variant 7"),
-        ("trailing bytes", TELL, framed(&trailing), "tell 0 lane: 1 trailing bytes in the frame"),
+        ("trailing bytes", TELL, framed(&trailing), "tell 0 lane: trailing bytes in the frame: 1"),
         (
             "truncated content",
             TELL,

@@ -89,7 +89,7 @@ fn the_error_names_the_packet_size_if_the_mtu_is_too_small() {
     let Some(mut cluster) = Cluster::new(2, false) else { return };
     cluster.hosts[0].1.set_mtu(1200);
     cluster.start_all();
-    cluster.until(20 * SECOND, has_event("packet size"));
+    cluster.until(20 * SECOND, has_event("packet size (1228 bytes, 1248 for IPv6), set `tcp`"));
 }
 
 #[test]
