@@ -22,20 +22,17 @@ mod typed;
 mod typed_streams;
 mod unpolled;
 
+use std::thread;
+
 use harness::{InProcess, Quic};
 use kit::Watchdog;
+use tokio::runtime::Builder;
 
 macro_rules! on_every_backend {
     (paused { $($paused:ident::$p:ident)* } real { $($real:ident::$r:ident)* }) => {
         mod quic {
-            use super::{Quic, limit};
-            $(#[tokio::test] async fn $p() { limit(super::$paused::$p(Quic::new())).await; })*
-            $(#[tokio::test] async fn $r() { limit(super::$real::$r(Quic::new())).await; })*
-        }
-        mod tcp {
-            use super::{Quic, limit};
-            $(#[tokio::test] async fn $p() { limit(super::$paused::$p(Quic::over_tcp())).await; })*
-            $(#[tokio::test] async fn $r() { limit(super::$real::$r(Quic::over_tcp())).await; })*
+            $(#[test] fn $p() { super::over_udp_and_tcp(super::$paused::$p); })*
+            $(#[test] fn $r() { super::over_udp_and_tcp(super::$real::$r); })*
         }
         mod in_process {
             use super::{InProcess, Watchdog, limit};
@@ -48,6 +45,17 @@ macro_rules! on_every_backend {
             async fn $r() { limit(super::$real::$r(InProcess::default())).await; })*
         }
     };
+}
+
+/// Runs both carriers at once, because these tests mostly wait. A panic names its carrier as the thread.
+fn over_udp_and_tcp<F: Future<Output = ()>>(test: fn(Quic) -> F) {
+    thread::scope(|scope| {
+        for (carrier, net) in [("udp", Quic::new()), ("tcp", Quic::over_tcp())] {
+            let runtime = Builder::new_current_thread().enable_all().build().unwrap();
+            let run = move || runtime.block_on(limit(test(net)));
+            thread::Builder::new().name(carrier.into()).spawn_scoped(scope, run).unwrap();
+        }
+    });
 }
 
 /// Fails a test that takes longer than a minute of real time.
@@ -167,11 +175,11 @@ on_every_backend! {
         services::interceptor_guards_raw_handlers
         services::interceptor_sees_outcomes_and_can_time_out
         services::interceptor_outlives_request_and_delays_nothing
-        services::interceptor_guards_tells_that_waited_for_their_handler
         services::deferred_node_loses_nothing
         services::every_handler_is_named_and_removable
     }
     real {
+        services::interceptor_guards_tells_that_waited_for_their_handler
         services::interceptors_see_refuse_and_amend
         services::only_unhandled_tells_come_back
         typed::a_node_that_drains_refuses_its_own_new_calls_and_returns_its_lost_tells
