@@ -255,7 +255,7 @@ pub(crate) async fn handlers_that_never_end_stop_neither_calls_nor_the_next_conn
     };
     b.on_stream("endless", endless).unwrap();
     b.on_call("double", |_: Peer, n: u8| async move { 2 * n }).unwrap();
-    for _ in 0..2 {
+    for _ in 0..3 {
         let mut open = Vec::new();
         for _ in 0..2 {
             open.push(peer.open_stream("endless").await.unwrap());

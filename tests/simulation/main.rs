@@ -65,7 +65,7 @@ fn random(test: &str, count: u64, runtime: Runtime) {
 
 #[test]
 fn random_schedules() {
-    random("random_schedules", 300, Runtime::Simulated);
+    random("random_schedules", 1_000, Runtime::Simulated);
 }
 
 /// Here sinks run on threads of their own, as in a real node. So the same seed does not give exactly the same run.
