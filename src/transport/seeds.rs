@@ -105,7 +105,9 @@ impl<T> Entry<T> {
         self.due = Some(Instant::now() + retry_in);
         let before = std::mem::replace(&mut self.error, error.map(AssociationError::kind));
         if let Some(error) = error.filter(|_| before != self.error).cloned() {
-            if node.may_log(Instant::now().into_std()) {
+            let now = Instant::now().into_std();
+            let lacks_route = matches!(error, AssociationError::NoRoute(_));
+            if (!lacks_route || node.log_of_routes.lock().line(now)) && node.may_log(now) {
                 tracing::warn!(%seed, %error, ?retry_in, "dial failed");
             }
             node.emit(Event::DialFailed { peer: seed.clone(), error, retry_in });

@@ -1,12 +1,13 @@
 //! Imperfect networks: missing routes, broken ECN, and link-local addresses.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, SocketAddrV6};
+use std::time::Duration;
 
-use cluster_quic::{AssociationError, ClusterTransport, Congestion, DevCa, Event, Peer};
-use kit::Log;
+use cluster_quic::{Address, AssociationError, ClusterTransport, Congestion, Event, Peer, Tcp};
 use kit::hosts::{Host, Lan, ipv4};
+use kit::{Log, until};
 
-use crate::node::{Node, PORT, Probe, bind, config, tell};
+use crate::node::{Node, PORT, Probe, bind, config, identity, tell};
 
 async fn dial_error(node: &ClusterTransport, peer: &Peer) -> AssociationError {
     let mut events = node.events();
@@ -42,24 +43,72 @@ fn a_blackhole_route_leaves_the_offload_on() {
     assert!(node.peer(healthy.ip).stats().link.unwrap().segmentation_offload);
 }
 
-#[test]
-fn a_missing_route_is_named_in_one_warning() {
-    let Some(lan) = Lan::or_skip() else { return };
-    let log = lan.host(1).enter(|| {
+/// Runs `work` with a node on the first host, and checks that one warning names the missing route.
+fn assert_one_warning(
+    lan: &Lan,
+    tcp: Tcp,
+    work: impl AsyncFnOnce(&ClusterTransport, &Host, &Log) + Send,
+) {
+    let host = lan.host(1);
+    let log = host.enter(|| {
         let (log, _guard) = Log::begin(tracing::Level::WARN);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
-            let identity = DevCa::new("test").unwrap().identity(&[ipv4(1).to_string()]).unwrap();
-            let node = ClusterTransport::bind(config(ipv4(1)).build().unwrap(), &identity).unwrap();
-            for n in (1..=20).chain(1..=2) {
-                let error =
-                    dial_error(&node, &node.peer_at(&format!("10.78.0.{n}:1")).unwrap()).await;
-                assert!(error.to_string().contains("Network is unreachable"), "{error}");
-            }
+            let config = config(ipv4(1)).tcp(tcp).build().unwrap();
+            let node = ClusterTransport::bind(config, &identity(ipv4(1))).unwrap();
+            work(&node, &host, &log).await;
         });
         log.text()
     });
-    assert_eq!(log.lines().filter(|line| line.contains("dial failed")).count(), 1, "{log}");
+    let warnings: Vec<_> = log.lines().filter(|line| line.contains("dial failed")).collect();
+    assert!(matches!(warnings[..], [one] if one.contains("Network is unreachable")), "{log}");
+}
+
+#[test]
+fn peers_without_a_route_cause_one_warning() {
+    for tcp in [Tcp::Off, Tcp::Fallback, Tcp::Only] {
+        let Some(lan) = Lan::or_skip() else { return };
+        assert_one_warning(&lan, tcp, async |node, _, _| {
+            for n in (1..=20).chain(1..=2) {
+                let error =
+                    dial_error(node, &node.peer_at(&format!("10.78.0.{n}:1")).unwrap()).await;
+                assert_eq!(error.kind(), "no_route", "{error}");
+            }
+        });
+    }
+}
+
+#[test]
+fn seeds_without_a_route_cause_one_warning() {
+    let Some(lan) = Lan::or_skip() else { return };
+    assert_one_warning(&lan, Tcp::Off, async |node, _, _| {
+        let addresses = (1..=20).map(|n| Address::new("test", &format!("10.78.0.{n}"), 1).unwrap());
+        let addresses: Vec<_> = addresses.collect();
+        let (mut events, mut seeds) = (node.events(), node.seeds(&addresses).unwrap());
+        let all_fail = async {
+            for _ in &addresses {
+                while !matches!(events.recv().await.unwrap(), Event::DialFailed { .. }) {}
+            }
+        };
+        tokio::select! {
+            found = seeds.absent(|_| false) => panic!("{found:?}"),
+            () = all_fail => {}
+        }
+    });
+}
+
+#[test]
+fn a_route_that_vanishes_is_named_before_the_connection_ends() {
+    let Some(lan) = Lan::or_skip() else { return };
+    let other = Node::start(&lan.host(2), ipv4(2));
+    assert_one_warning(&lan, Tcp::Off, async |node, host, log| {
+        let peer = node.peer(other.transport.address()).unwrap();
+        peer.connect().await.unwrap();
+        host.run("ip route flush dev eth0");
+        peer.tell(tell(b"waits")).unwrap();
+        until("a warning", || log.text().contains("dial failed")).await;
+        assert!(peer.is_connected());
+    });
 }
 
 #[test]
@@ -109,4 +158,19 @@ fn link_local_addresses_work_in_the_bound_zone() {
     let any = config(ipv4(3)).bind((Ipv6Addr::UNSPECIFIED, PORT).into());
     let node = Node::with_config(&lan.host(3), ipv4(3), any);
     assert!(no_route(&node, &node.peer(b.ip)).contains("link-local"));
+}
+
+#[test]
+fn a_link_local_node_that_refuses_is_not_dialled_again_at_once() {
+    let Some(lan) = Lan::or_skip() else { return };
+    let [a, b] = [1, 2].map(|n| {
+        let host = lan.host(n);
+        let own = link_local(&host, n);
+        let ip = IpAddr::from(*own.ip());
+        let config = config(ip).bind(own.into()).cluster(format!("cluster-{n}"));
+        Node::with_config(&host, ip, config.dial_timeout(Duration::from_secs(25)))
+    });
+    a.time("the refusal", async {
+        assert_eq!(dial_error(&a.transport, &a.peer(b.ip)).await.kind(), "cluster");
+    });
 }

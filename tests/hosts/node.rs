@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use cluster_quic::{
-    BindError, ByteStream, ClusterTransport, Config, ConfigBuilder, DevCa, Gossip, Peer,
+    BindError, ByteStream, ClusterTransport, Config, ConfigBuilder, DevCa, Gossip, Identity, Peer,
     RemoteTellRef, gossip_inbox,
 };
 use kit::hosts::Host;
@@ -27,12 +27,16 @@ pub(crate) fn config(ip: IpAddr) -> ConfigBuilder {
     config.advertise_host(ip.to_string()).socket_buffer(212_992)
 }
 
+pub(crate) fn identity(ip: IpAddr) -> Identity {
+    CA.identity(&[ip.to_string()]).unwrap()
+}
+
 pub(crate) fn bind(
     runtime: &Runtime,
     ip: IpAddr,
     config: ConfigBuilder,
 ) -> Result<ClusterTransport, BindError> {
-    let identity = CA.identity(&[ip.to_string()]).unwrap();
+    let identity = identity(ip);
     let bind = async move { ClusterTransport::bind(config.build().unwrap(), &identity) };
     runtime.block_on(runtime.spawn(bind)).unwrap()
 }

@@ -69,7 +69,7 @@ impl Dialler {
         let begin = Instant::now();
         let mut lookup = pin!(self.common.resolve(peer));
         let last = route.last.filter(|_| peer.host().parse::<IpAddr>().is_err());
-        let Some(last) = last.filter(|last| !route.refused.contains(last)) else {
+        let Some(last) = last.filter(|last| !has_refused(route, *last)) else {
             return self.race(lookup.await?, host, route).await;
         };
         // Its errors do not count, because the address may belong to another node by now.
@@ -101,7 +101,7 @@ impl Dialler {
         host: &str,
         route: &Route,
     ) -> Result<QuicLink, AssociationError> {
-        addresses.retain(|to| !route.refused.contains(&canonical(*to)));
+        addresses.retain(|to| !has_refused(route, *to));
         if addresses.is_empty() {
             return Err(AssociationError::Superseded);
         }
@@ -248,6 +248,12 @@ async fn fall_back<L, F: Future<Output = Result<L, AssociationError>>>(
         }
         return Some(tcp.await).filter(is_final).unwrap_or(over_udp);
     }
+}
+
+/// Ignores the zone, which a link's address has and a record lacks.
+fn has_refused(route: &Route, to: SocketAddr) -> bool {
+    let to = canonical(to);
+    route.refused.iter().any(|refused| (refused.ip(), refused.port()) == (to.ip(), to.port()))
 }
 
 /// Gives a link-local address the zone of the node's own. Responses come with it, and quinn would take them for a stranger's.

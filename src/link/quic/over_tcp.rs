@@ -10,6 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
+use super::socket::missing_route;
 use super::socket::tcp::{Accepted, Listener, Socket, Tunnel, Tunnels};
 use super::tasks::Tasks;
 use crate::config::Config;
@@ -62,7 +63,10 @@ impl OverTcp {
         to: SocketAddr,
     ) -> Result<(Endpoint, Arc<Tunnel>), AssociationError> {
         let connected = async { endpoint(self.tunnels.connect(self.bound, to).await?, None) };
-        connected.await.map_err(|error| AssociationError::TcpConnect(error.to_string()))
+        connected.await.map_err(|error| match missing_route(&error) {
+            Some(reason) => AssociationError::NoRoute(reason),
+            None => AssociationError::TcpConnect(error.to_string()),
+        })
     }
 
     /// Frees the port, and gives closed connections `linger` for their last packets.

@@ -25,6 +25,7 @@ pub(super) use merge::{Batch, Outlet, QUINN_BATCH};
 #[cfg(feature = "custom-socket")]
 pub(crate) use ports::SpareSocket;
 pub(super) use ports::{OpenSpare, Ports};
+pub(super) use route_errors::missing_route;
 pub(super) use split::{Parts, Split};
 
 /// What one system call sends or receives at most, with segmentation offload.

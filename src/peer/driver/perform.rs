@@ -299,7 +299,11 @@ impl<B: Backend> Driver<B> {
     }
 
     pub(super) fn dial_failed(&mut self, error: AssociationError, retry_in: Duration) {
+        let lacks_route = matches!(error, AssociationError::NoRoute(_));
         if self.is_silent() {
+            if lacks_route && self.peer.may_log(&self.node.log_of_routes) {
+                return warn!(%error, ?retry_in, "dial failed; other peers may lack a route too");
+            }
             return debug!(%error, ?retry_in, "redial of the silent peer failed");
         }
         if self.up && self.session.is_none() {
@@ -321,7 +325,7 @@ impl<B: Backend> Driver<B> {
             // The peer left on purpose, so later dials that fail in the same way need no warning.
             self.peer.status().warned.insert(error.kind());
             say!(self.log, info, %error, ?retry_in, "the peer has shut down, and has not restarted yet");
-        } else if matches!(error, AssociationError::NoRoute(_)) {
+        } else if lacks_route {
             self.peer.status().warned.insert(error.kind());
             match self.peer.may_log(&self.node.log_of_routes) {
                 true => warn!(%error, ?retry_in, "dial failed; other peers may lack a route too"),

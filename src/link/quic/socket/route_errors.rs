@@ -10,23 +10,28 @@ use tokio::sync::SetOnce;
 use crate::error::AssociationError;
 use crate::link::quic::link::canonical;
 
+/// The reason, if this error of a send or a connect means that there is no route.
+pub(in crate::link::quic) fn missing_route(error: &io::Error) -> Option<String> {
+    // Not `EPERM`: a packet filter may pass the next packet, or another port.
+    const EACCES: i32 = 13;
+    Some(match error.kind() {
+        ErrorKind::NetworkUnreachable | ErrorKind::HostUnreachable => error.to_string(),
+        ErrorKind::NetworkDown | ErrorKind::AddrNotAvailable => error.to_string(),
+        _ if error.raw_os_error() == Some(EACCES) => error.to_string(),
+        ErrorKind::InvalidInput if error.raw_os_error().is_some() => format!(
+            "{error}; possible causes: a blackhole route, or a local address that is loopback or was removed"
+        ),
+        _ => return None,
+    })
+}
+
 /// The addresses that are being dialled.
 #[derive(Debug, Default)]
 pub(in crate::link::quic) struct RouteErrors(DashMap<SocketAddr, Weak<SetOnce<String>>>);
 
 impl RouteErrors {
     pub(in crate::link::quic) fn report(&self, to: SocketAddr, error: &io::Error) {
-        // Not `EPERM`: a packet filter may pass the next packet, or another port.
-        const EACCES: i32 = 13;
-        let reason = match error.kind() {
-            ErrorKind::NetworkUnreachable | ErrorKind::HostUnreachable => error.to_string(),
-            ErrorKind::NetworkDown | ErrorKind::AddrNotAvailable => error.to_string(),
-            _ if error.raw_os_error() == Some(EACCES) => error.to_string(),
-            ErrorKind::InvalidInput if error.raw_os_error().is_some() => format!(
-                "{error}; possible causes: a blackhole route, or a local address that is loopback or was removed"
-            ),
-            _ => return,
-        };
+        let Some(reason) = missing_route(error) else { return };
         if let Some((_, watched)) = self.0.remove(&canonical(to))
             && let Some(watched) = watched.upgrade()
         {
