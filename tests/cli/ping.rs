@@ -483,3 +483,29 @@ async fn host_and_port_are_enough_and_a_file_names_the_certificates() {
     run(&target.dir, &["ping", &dialled, "--config", "node.toml"]).expect(2).says(&["retension"]);
     run(&target.dir, &["ping", "localhost:70000"]).expect(2).says(&["port", "65535"]);
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_link_local_target_needs_its_zone() {
+    use std::net::{Ipv6Addr, SocketAddrV6};
+
+    let Some(lan) = kit::hosts::Lan::or_skip() else { return };
+    let [(own, _), (other, bound)] = [1, 2].map(|n| {
+        let (host, ip) = (lan.host(n), Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, n));
+        host.add_addresses([ip.into()]);
+        let zone = host.run("ip -o link show eth0").split(':').next().unwrap().parse().unwrap();
+        (host, SocketAddrV6::new(ip, 4400, 0, zone))
+    });
+    let runtime = other.runtime();
+    let start = async move {
+        Target::with(&["fe80::2"], |config| config.bind(bound.into()).advertise_host("fe80::2"))
+    };
+    let target = runtime.block_on(runtime.spawn(start)).unwrap();
+    let ping = |to| {
+        own.enter(|| run(&target.dir, &Vec::from_iter(args(to, &[]).iter().map(String::as_str))))
+    };
+    ping("[fe80::2%eth0]:4400").expect(0);
+    ping("akka.quic://demo@[fe80::2%eth0]:4400").expect(0);
+    ping("[fe80::2]:4400").expect(1).says(&["link-local", "[fe80::2%eth0]:4400"]);
+    ping("[fe80::2%none]:4400").expect(2).says(&["not an interface"]);
+}

@@ -12,19 +12,26 @@ pub(crate) const SYSTEM: &str = "cluster";
 pub(crate) struct Target {
     address: Address,
     has_system: bool,
+    /// A link-local host with its zone, which an [`Address`] drops.
+    zoned: Option<String>,
 }
 
 impl FromStr for Target {
     type Err = AddressError;
 
     fn from_str(text: &str) -> Result<Self, AddressError> {
-        Ok(Self { address: Address::of_system(SYSTEM, text)?, has_system: text.contains("://") })
+        let zoned = text.split(['[', ']']).nth(1).filter(|host| host.contains('%'));
+        Ok(Self {
+            address: Address::of_system(SYSTEM, text)?,
+            has_system: text.contains("://"),
+            zoned: zoned.map(Into::into),
+        })
     }
 }
 
 impl From<Address> for Target {
     fn from(address: Address) -> Self {
-        Self { address, has_system: true }
+        Self { address, has_system: true, zoned: None }
     }
 }
 
@@ -37,6 +44,11 @@ impl Target {
     /// In the [default system](SYSTEM), if none was given.
     pub(crate) fn address(&self) -> &Address {
         &self.address
+    }
+
+    /// The host as it was given, if that has a zone.
+    pub(crate) fn zoned(&self) -> Option<&str> {
+        self.zoned.as_deref()
     }
 
     /// The address, in `system` if none was given.

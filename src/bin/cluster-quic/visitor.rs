@@ -25,7 +25,7 @@ pub(crate) struct CarrierArgs {
     #[arg(long, value_name = "WHEN", value_parser = cli_support::tcp)]
     tcp: Option<Tcp>,
 
-    /// Where the node was found, if that may be a forwarded port and not its advertised address.
+    /// Where the node was found, if its advertised address may not lead there: a forwarded port, or an address with a zone.
     #[arg(skip)]
     via: Vec<SocketAddr>,
 }
@@ -57,16 +57,28 @@ impl CarrierArgs {
 ///
 /// # Errors
 /// A text that says why the host was not found.
-pub(crate) async fn resolve(address: &Address, limit: Duration) -> Result<Vec<SocketAddr>, String> {
+async fn resolve(address: &Address, limit: Duration) -> Result<Vec<SocketAddr>, String> {
     let host = address.host();
     match timeout(limit, lookup_host((host, address.port()))).await {
         Err(_) => Err(format!("resolving {host} timed out after {limit:?}")),
         Ok(Err(error)) => Err(format!("cannot resolve {host}: {}", tame(&error.to_string()))),
         Ok(Ok(found)) => {
-            let found: Vec<_> = found.collect();
-            if found.is_empty() { Err(format!("{host} has no address")) } else { Ok(found) }
+            let (zoneless, found): (Vec<_>, Vec<_>) = found.partition(lacks_zone);
+            match (found.is_empty(), zoneless.first()) {
+                (false, _) => Ok(found),
+                (true, None) => Err(format!("{host} has no address")),
+                (true, Some(to)) => Err(format!(
+                    "{ip} is link-local, so it needs the interface as its zone, such as [{ip}%eth0]:{}",
+                    to.port(),
+                    ip = to.ip()
+                )),
+            }
         }
     }
+}
+
+fn lacks_zone(to: &SocketAddr) -> bool {
+    matches!(to, SocketAddr::V6(to) if to.ip().is_unicast_link_local() && to.scope_id() == 0)
 }
 
 /// The configuration of a temporary node that visits a node at one of `to`. It takes from `settings` only whom to trust.
@@ -103,6 +115,12 @@ pub(crate) async fn locate(
     carrier.tcp = carrier.tcp.or(settings.tcp);
     // A fallback takes time of its own.
     let limit = if carrier.tcp() == Tcp::Fallback { limit + FALLBACK } else { limit };
+    if let Some(host) = target.zoned() {
+        // The system's resolver knows the names of interfaces.
+        let found = lookup_host((host, target.address().port())).await;
+        let unknown = |_| Failure::usage("the zone after `%` is not an interface of this host");
+        carrier.via = found.map_err(unknown)?.collect();
+    }
     if target.system().is_some() {
         return Ok(());
     }
@@ -110,7 +128,7 @@ pub(crate) async fn locate(
     let guess = target.in_system(system).map_err(Failure::usage)?;
     *target = guess.clone().into();
     let port = port(&guess)?;
-    let Ok(to) = resolve(&guess, limit).await else { return Ok(()) };
+    let Ok(to) = carrier.resolve(&guess, limit).await else { return Ok(()) };
     // The node's refusal names its cluster.
     for may_learn in [cluster.is_none(), false] {
         let name = cluster.clone().unwrap_or_else(|| system.into());
