@@ -245,6 +245,8 @@ impl LowDelay {
             // The cap has limited the flow, so the path has never carried the pacer's rate.
             self.lower(now, cap / rtt, Growth::Startup);
         }
+        self.delays.capped =
+            (ack.in_flight + ack.bytes) as f64 + 2.0 * self.mtu >= self.cap.bytes();
         self.measure_round_trip(now, ack);
         self.advance_slow_start(now, ack, latest);
 

@@ -15,6 +15,8 @@ const SHORT_QUEUE: f64 = 0.008;
 /// For so long a queue must have stood. Each moment without it takes back so many times as much, because TCP pauses now and then.
 const STANDS: f64 = 1.0;
 const EMPTY_WEIGHT: f64 = 4.0;
+/// One late packet counts for at most this time, because a quiet flow measures only every few seconds.
+const MAX_WEIGHT: f64 = 0.2;
 
 /// The queue does not follow if less than this part of the best ratio is left.
 const RATIO_LEFT: f64 = 0.4;
@@ -24,6 +26,8 @@ const ROUTE_CHANGE: f64 = 0.03;
 /// BBR's queue swings by up to so much on a busy host.
 const LARGEST_SWING: f64 = 0.04;
 const RATE_MEMORY: f64 = 0.3;
+/// A flow that is alone keeps more than this part of its rate through its decreases.
+const RATE_KEPT: f64 = 0.8;
 
 /// Each fall of the least delay adds this many times as much to the hidden queue, because a competing flow that loses a packet empties
 /// only a small part of its queue.
@@ -63,6 +67,11 @@ impl Competition {
         if self.unresponsive { LARGEST_SWING * (1.0 - kept).max(0.0) } else { 0.0 }
     }
 
+    /// Whether the rate is near the highest since the queue has stood.
+    pub(super) fn keeps_rate(&self) -> bool {
+        self.rate > RATE_KEPT * self.best_rate
+    }
+
     /// In `passed` seconds this flow has sent `bytes`, the last of which have waited in this `queue`.
     pub(super) fn note_sent(&mut self, passed: f64, bytes: f64, queue: f64) {
         self.rate += (bytes - self.rate * passed) / RATE_MEMORY.max(passed);
@@ -81,8 +90,9 @@ impl Competition {
         }
         let visible = above.max(0.0);
         self.hidden = self.hidden.min(round_trip - visible).max(0.0);
-        let weight = if visible < TOLERANCE { -EMPTY_WEIGHT } else { 1.0 };
-        self.stood = (self.stood + weight * passed).clamp(0.0, STANDS);
+        let time =
+            if visible < TOLERANCE { -EMPTY_WEIGHT * passed } else { passed.min(MAX_WEIGHT) };
+        self.stood = (self.stood + time).clamp(0.0, STANDS);
         self.unresponsive &= self.stood > 0.0;
         self.present &= self.unresponsive || visible + self.hidden > TOLERANCE;
     }

@@ -36,6 +36,9 @@ pub(super) struct Decrease {
 
 impl Decrease {
     pub(super) fn new(rise: Rise, rate_before: f64, rtt: f64, least_rtt: f64) -> Self {
+        let (first, last) = (rise.first.sent, rise.last.sent);
+        let sending = last.bytes_since(first) / last.seconds_since(first);
+        let rate_before = if rise.held { rate_before.min(sending) } else { rate_before };
         // The stalls of a busy host are no part of the path.
         let longest = least_rtt + (1.0 + OTHERS_TOLERANCE) * rise.others;
         let rtt = if rise.contested { rtt.min(longest) } else { rtt };
@@ -97,14 +100,15 @@ impl Decrease {
             (self.rise.first.delay - self.rise.base - self.rise.tolerance - self.delay_increase())
                 .max(0.0);
         let jump = if self.rise.sudden { jump } else { 0.0 };
-        let added = next.bytes_since(sent) / self.arriving() - next.seconds_since(sent);
+        // `max` replaces the result of 0 / 0, if only probes were sent.
+        let added = (next.bytes_since(sent) / self.arriving()).max(0.0) - next.seconds_since(sent);
         (delay - self.rise.base - jump + added).clamp(0.0, LONGEST_QUEUE)
     }
 
     /// Whether the flow has sent too much. If not, it goes on at the rate that arrives, and keeps the size of its steps.
     pub(super) fn was_needed(&self, startup: bool) -> bool {
         match startup {
-            _ if self.rise.overflowed || self.rise.contested => true,
+            _ if self.rise.overflowed || self.rise.contested || self.rise.held => true,
             true => self.delay_increase() > STEEP * self.queued.arrived_after(self.rise.first),
             false => !self.rise.sudden || self.delay_increase() > FLAT,
         }

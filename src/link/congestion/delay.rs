@@ -8,6 +8,7 @@
 //! ```
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::time::Instant;
 
 use super::competition::Competition;
@@ -20,6 +21,10 @@ const PATIENCE: f64 = 0.01;
 
 /// Beside a competing flow haste gains gossip nothing, and a sender that stalls sends in bursts.
 const CONTESTED_PATIENCE: f64 = 0.05;
+
+/// At about 1 Gbit/s the window cap stops the queue in this range, where it would stand for ever. So there the tolerance is the range's
+/// start. A longer queue lifts the cap.
+const HELD_QUEUE: Range<f64> = 0.001..0.0025;
 
 /// Jitter adds this many times its size to the tolerance and to the patience.
 const JITTER_TOLERANCE: f64 = 0.33;
@@ -35,7 +40,8 @@ const FALLING: f64 = 0.05;
 const DRIFT: f64 = 0.0001;
 
 /// A base that is this far above the least delay, and the same after so many decreases in a row, is a longer route. A queue
-/// would have changed.
+/// would have changed. On a wired path any lasting delay counts as competition. So there the tolerance is far enough, if the
+/// decreases have cost no rate.
 const LONGER_ROUTE: f64 = 0.008;
 const SAME_BASES: u32 = 4;
 
@@ -100,6 +106,8 @@ pub(super) struct Rise {
     pub(super) overflowed: bool,
     /// Whether a competing flow fills the buffer.
     pub(super) contested: bool,
+    /// Whether the window cap has held the queue, so that the pacer's rate was not in effect.
+    pub(super) held: bool,
 }
 
 /// The delays of one flow; see the module's documentation.
@@ -127,6 +135,10 @@ pub(super) struct Delays {
     overflowed: bool,
     competition: Competition,
     floor: Floor,
+    /// Whether the window cap limits the flow.
+    pub(super) capped: bool,
+    /// Whether the cap holds a queue at a link. A queue for the receiver's CPU would vary.
+    held: bool,
 }
 
 impl Delays {
@@ -177,6 +189,9 @@ impl Delays {
         {
             self.before = self.recent.pop_front().map_or(delay, |oldest| oldest.delay);
         }
+        let (lowest, highest) = self.recent_range();
+        let is_flat = highest - lowest < FLAT && highest < self.least + HELD_QUEUE.end;
+        self.held = self.capped && is_flat && !self.competition.is_present();
         sample
     }
 
@@ -216,7 +231,9 @@ impl Delays {
     pub(super) fn set_base(&mut self, sample: Sample) {
         let growth = self.base - std::mem::replace(&mut self.base_at_decrease, self.base);
         self.same_bases = if growth.abs() < FLAT { SAME_BASES.min(self.same_bases + 1) } else { 0 };
-        if self.same_bases >= SAME_BASES && self.others_queue() > LONGER_ROUTE {
+        let is_costless = self.wired && self.competition.keeps_rate();
+        let longer = if is_costless { TOLERANCE } else { LONGER_ROUTE };
+        if self.same_bases >= SAME_BASES && self.others_queue() > longer {
             (self.least, self.competition) = (self.base, Competition::default());
         }
         (self.base, self.base_age, self.overflowed) = (sample.delay, 0.0, false);
@@ -224,11 +241,11 @@ impl Delays {
 
     pub(super) fn rise(&self) -> Option<Rise> {
         let (&first, &last) = (self.recent.front()?, self.recent.back()?);
-        let Self { base, overflowed, .. } = *self;
+        let Self { base, overflowed, held, .. } = *self;
         let tolerance = self.tolerance();
-        let lowest = self.recent.iter().map(|sample| sample.delay).fold(f64::MAX, f64::min);
+        let (lowest, _) = self.recent_range();
         let lasts = last.arrived_after(first) >= self.patience();
-        let sudden = lowest - self.before > TOLERANCE;
+        let sudden = !held && lowest - self.before > TOLERANCE;
         let others = self.others_queue();
         (lasts && (overflowed || lowest > base + tolerance)).then_some(Rise {
             first,
@@ -239,6 +256,7 @@ impl Delays {
             sudden,
             overflowed,
             contested: self.competition.is_present(),
+            held,
         })
     }
 
@@ -259,7 +277,8 @@ impl Delays {
         let jitter = if contested { self.jitter.longest() / 2.0 } else { self.jitter.size() };
         let queue = self.others_queue();
         let others = (OTHERS_TOLERANCE * queue).max(self.competition.swing() - queue);
-        TOLERANCE + JITTER_TOLERANCE * jitter + others
+        let own = if self.held { HELD_QUEUE.start } else { TOLERANCE };
+        own + JITTER_TOLERANCE * jitter + others
     }
 
     /// How many times faster the rate has to grow than on an even link, because decreases come more often.
@@ -270,6 +289,12 @@ impl Delays {
     /// The longest round trip of late, without the delay above the base. `None` before the first measurement.
     pub(super) fn round_trip(&self) -> Option<f64> {
         self.last.map(|_| self.round_trip)
+    }
+
+    /// The lowest and the highest recent delay.
+    fn recent_range(&self) -> (f64, f64) {
+        let delays = self.recent.iter().map(|sample| sample.delay);
+        delays.fold((f64::MAX, f64::MIN), |(low, high), delay| (low.min(delay), high.max(delay)))
     }
 
     fn patience(&self) -> f64 {

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
+use super::super::competition::Competition;
 use super::super::{Ack, LowDelay, Measured};
 use super::links::{link, model, ours, quiet, share};
 use super::model::{End, MTU};
@@ -91,5 +92,43 @@ fn a_slower_link_is_not_taken_for_a_swinging_queue() {
         let model = model.connect(stalling(ours(0), 4, runs, 1), quiet()).run(12);
         let delay = model.ends[0].way(0.9, 8, 12);
         assert!(delay < ms(10), "{megabits} Mbit/s, runs {runs}: {delay:?}");
+    }
+}
+
+#[test]
+fn one_late_packet_of_a_quiet_flow_is_no_competition() {
+    let mut competition = Competition::default();
+    let mut late_after = |seconds| {
+        competition.note_delay(0.003, seconds, 0.004);
+        competition.note_queue(0.0, 1e6, true);
+        competition.is_present()
+    };
+    assert!(!late_after(4.0));
+    assert!((0..10).any(|_| late_after(0.1)), "a queue that stands");
+}
+
+#[test]
+fn a_longer_route_on_a_lan_keeps_the_queue_short() {
+    for one_way in [2, 3, 5, 7] {
+        let model = model(lan(100.0, 500_000)).change(2, move |pipe| pipe.delay = ms(one_way));
+        let model = model.connect(ours(0), quiet()).run(14);
+        let (queue, share) =
+            (model.ends[0].way(0.99, 6, 14) - ms(one_way), share(&model, 0, 100.0, 6, 14));
+        println!("{one_way} ms: {queue:?}, {share:.2}");
+        assert!(queue < ms(6) && share > 0.9, "{one_way} ms: {queue:?}, {share}");
+    }
+}
+
+/// At about 1 Gbit/s the window cap stops the queue near the tolerance, so the delay never rises steeply.
+#[test]
+fn the_window_cap_leaves_no_standing_queue() {
+    for (megabits, one_way) in [(1000.0, 125), (1100.0, 100), (1400.0, 125)] {
+        let delay = Duration::from_micros(one_way);
+        let model =
+            model(Pipe { delay, ..lan(megabits, 500_000) }).connect(ours(0), quiet()).run(3);
+        let (queue, share) =
+            (model.ends[0].way(0.5, 1, 3) - delay, share(&model, 0, megabits, 1, 3));
+        println!("{megabits} Mbit/s, {delay:?}: {queue:?}, {share:.2}");
+        assert!(queue < ms(1) && share > 0.9, "{megabits} Mbit/s, {delay:?}: {queue:?}, {share}");
     }
 }
