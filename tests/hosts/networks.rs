@@ -82,7 +82,7 @@ fn peers_without_a_route_cause_one_warning() {
 fn seeds_without_a_route_cause_one_warning() {
     let Some(lan) = Lan::or_skip() else { return };
     assert_one_warning(&lan, Tcp::Off, async |node, _, _| {
-        let addresses = (1..=20).map(|n| Address::new("test", &format!("10.78.0.{n}"), 1).unwrap());
+        let addresses = (1..=20).map(|n| Address::new("test", format!("10.78.0.{n}"), 1).unwrap());
         let addresses: Vec<_> = addresses.collect();
         let (mut events, mut seeds) = (node.events(), node.seeds(&addresses).unwrap());
         let all_fail = async {
