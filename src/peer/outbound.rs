@@ -21,6 +21,7 @@ use crate::wire::frame::FrameError;
 mod budget;
 mod gossip;
 mod lane;
+mod lock;
 mod queue;
 mod receipts;
 mod returned;

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::budget::{PeerBudget, Reservation};
+use super::lock::PriorityMutex;
 use super::queue::{Queue, Writer};
-use super::sync::{AcquireError, Mutex, MutexGuard, Notify, Semaphore};
+use super::sync::{AcquireError, MutexGuard, Notify, Semaphore};
 use super::{
     AHEAD, Attached, CHUNK, CROWD, Loss, Next, Pushed, Receipt, Refused, SMALL, UNIT, Wake,
 };
@@ -26,7 +27,7 @@ impl From<AcquireError> for Refused {
 /// The sending side of one tell lane.
 #[derive(Debug)]
 pub(crate) struct TellLane {
-    queue: Mutex<Queue>,
+    queue: PriorityMutex<Queue>,
     /// Notified when the lane's writer has something to do.
     pub(crate) ready: Notify,
     /// Notified when tells are acknowledged or lost, when the writer catches up, and when the lane begins to refuse
@@ -42,7 +43,7 @@ pub(crate) struct TellLane {
 impl TellLane {
     pub(crate) fn new(budget: usize, shared: Arc<PeerBudget>) -> Self {
         Self {
-            queue: Mutex::new(Queue::new()),
+            queue: PriorityMutex::new(Queue::new()),
             ready: Notify::new(),
             progress: Notify::new(),
             turn: Semaphore::new(1),
@@ -92,7 +93,7 @@ impl TellLane {
     ) -> Result<Pushed, Refused> {
         let frame_len = frame::check_len(len).map_err(Refused::Frame)?;
         let len = len + PREFIX;
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock_low();
         let q = &mut *queue;
         if q.closed || q.quarantined {
             return Err(if q.closed { Refused::Closed } else { Refused::Quarantined });
@@ -383,10 +384,15 @@ impl TellLane {
         self.progress.notify_waiters();
     }
 
-    /// Locks the lane until the result is dropped.
+    /// Locks the lane as a sender does, until the result is dropped.
     #[cfg(test)]
     pub(crate) fn hold(&self) -> impl Drop + '_ {
-        self.lock()
+        self.queue.lock_low()
+    }
+
+    #[cfg(test)]
+    pub(crate) fn has_waiter(&self) -> bool {
+        self.queue.has_waiter()
     }
 
     #[cfg(test)]

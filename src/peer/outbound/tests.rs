@@ -47,6 +47,24 @@ fn drain(lane: &TellLane, epoch: u64) -> Vec<u64> {
 }
 
 #[test]
+fn a_waiting_writer_goes_before_the_next_tell() {
+    for _ in 0..20 {
+        let lane = TellLane::new(1 << 20, budget());
+        let epoch = lane.attach(None).epoch;
+        std::thread::scope(|scope| {
+            let previous_tell = lane.hold();
+            let writer = scope.spawn(|| lane.take(epoch));
+            while !lane.has_waiter() {
+                std::thread::yield_now();
+            }
+            drop(previous_tell);
+            assert_eq!(push(&lane, 0, 8), Ok(Wake::Writer));
+            assert_eq!(writer.join().unwrap(), Next::Nothing);
+        });
+    }
+}
+
+#[test]
 fn small_tells_go_in_chunks() {
     let lane = TellLane::new(1 << 20, budget());
     let writer = lane.attach(None);
