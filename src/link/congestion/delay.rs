@@ -272,13 +272,16 @@ impl Delays {
 
     /// How far the delay may be above the base.
     pub(super) fn tolerance(&self) -> f64 {
+        // A steady queue is no jitter, and could never outgrow the tolerance for that.
+        if self.held {
+            return HELD_QUEUE.start;
+        }
         // All of the jitter would be longer than BBR's queue, and push it aside.
         let contested = self.competition.is_present();
         let jitter = if contested { self.jitter.longest() / 2.0 } else { self.jitter.size() };
         let queue = self.others_queue();
         let others = (OTHERS_TOLERANCE * queue).max(self.competition.swing() - queue);
-        let own = if self.held { HELD_QUEUE.start } else { TOLERANCE };
-        own + JITTER_TOLERANCE * jitter + others
+        TOLERANCE + JITTER_TOLERANCE * jitter + others
     }
 
     /// How many times faster the rate has to grow than on an even link, because decreases come more often.

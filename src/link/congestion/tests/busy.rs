@@ -4,7 +4,8 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use super::super::competition::Competition;
-use super::super::{Ack, LowDelay, Measured};
+use super::super::delay::Delays;
+use super::super::{Ack, LowDelay, Mark, Measured};
 use super::links::{link, model, ours, quiet, share};
 use super::model::{End, MTU};
 use super::ms;
@@ -131,4 +132,20 @@ fn the_window_cap_leaves_no_standing_queue() {
         println!("{megabits} Mbit/s, {delay:?}: {queue:?}, {share:.2}");
         assert!(queue < ms(1) && share > 0.9, "{megabits} Mbit/s, {delay:?}: {queue:?}, {share}");
     }
+}
+
+/// After a stall, the tolerance for jitter is longer than the queue that the cap allows.
+#[test]
+fn a_steady_queue_behind_the_window_cap_is_no_jitter() {
+    let has_risen = |capped| {
+        let (start, mut delays) = (Instant::now(), Delays::default());
+        delays.capped = capped;
+        for (n, micros) in (0..).zip([0, 4000, 0].into_iter().chain([1800; 20])) {
+            let sent = Mark { at: start + ms(5 * n), bytes: 625_000 * n };
+            let back = sent.at + Duration::from_micros(micros + 200);
+            delays.add(Measured { sent, micros: micros as i64, back }, 125e6);
+        }
+        delays.rise().is_some()
+    };
+    assert_eq!([true, false].map(has_risen), [true, false]);
 }
