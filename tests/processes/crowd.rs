@@ -14,8 +14,12 @@ const NODES: usize = 64;
 const ALL: usize = PROCESSES * NODES;
 const ROUNDS: usize = 4;
 
-/// What may be in use more at the end than after the first round: half a kilobyte for each that joins at once.
-const LEFT: usize = ALL * 512;
+/// quinn's tables of connections, their IDs and reset tokens double when a round happens to need more, and never shrink.
+/// So much may that add after the first round, and it may happen in so many rounds in a row.
+const TABLES: usize = ALL * 2048;
+const DOUBLINGS: usize = 8;
+/// A leak adds at least this in every round.
+const LEAK: usize = ALL * 64;
 /// Times what they took at once that may stay resident: the allocator keeps pages, in an arena for each few threads.
 const KEPT: u64 = 4;
 
@@ -54,7 +58,8 @@ async fn a_crowd_of_256_joins_and_leaves_and_what_it_took_comes_back() {
     }
     let mut left: Vec<Report> = Vec::new();
     let mut most = 0;
-    for round in 1..=rounds {
+    let mut has_settled = false;
+    for round in 1..=rounds.max(DOUBLINGS) {
         let begin = Instant::now();
         let joined = all(&mut crowd, || Command::Join { to: to.clone(), nodes: NODES }).await;
         let took = begin.elapsed();
@@ -89,11 +94,16 @@ async fn a_crowd_of_256_joins_and_leaves_and_what_it_took_comes_back() {
             up.resident / 1024,
             after.resident / 1024,
         );
+        has_settled |= left.last().is_some_and(|last| after.allocated < last.allocated + LEAK);
         left.push(after);
+        if has_settled && round >= rounds {
+            break;
+        }
     }
+    assert!(has_settled, "more is in use after every round");
     let last = left.last().unwrap();
     let grown = last.allocated.saturating_sub(left[0].allocated);
-    assert!(grown < LEFT, "{} KiB more in use than after the first round", grown / 1024);
+    assert!(grown < TABLES, "{} KiB more in use than after the first round", grown / 1024);
     let kept = last.resident.saturating_sub(before.resident);
     let at_once = (most - before.allocated) as u64;
     assert!(kept < KEPT * at_once, "{} KiB stay of {} at once", kept / 1024, at_once / 1024);
@@ -102,7 +112,7 @@ async fn a_crowd_of_256_joins_and_leaves_and_what_it_took_comes_back() {
         theirs += process.report().await.processor_ms;
         process.until("the nodes' sockets are closed", |report| report.descriptors == own).await;
     }
-    let joins = (rounds * ALL) as f64;
+    let joins = (left.len() * ALL) as f64;
     println!(
         "processor time per join and leave: {:.1} ms here, {:.1} ms there",
         (last.processor_ms - before.processor_ms) as f64 / joins,
