@@ -1,7 +1,7 @@
 //! What waits to be sent to one peer. Each tell lane has a bounded queue, and keeps sent tells until they are
 //! acknowledged. Gossip has a queue in which newer gossip replaces the oldest.
 //!
-//! A tell is encoded directly into its lane's buffer. The lane's lock is the only lock that this takes.
+//! A small tell is encoded directly into its lane's buffer, under the lane's lock. A large one is encoded before.
 //!
 //! The frames of a lane are numbered from 0. The numbers go on over connections and over restarts of the peer,
 //! so `accepted = acknowledged + lost + pending` can be read off at any moment:
@@ -21,7 +21,6 @@ use crate::wire::frame::FrameError;
 mod budget;
 mod gossip;
 mod lane;
-mod lock;
 mod queue;
 mod receipts;
 mod returned;
@@ -50,7 +49,7 @@ const AHEAD: usize = 1024 * 1024;
 /// 10 KiB.
 const UNIT: u64 = 8 * 1024;
 
-/// Chunks with fewer bytes are small.
+/// Frames and chunks with fewer bytes are small.
 const SMALL: usize = 4 * 1024;
 
 /// If more chunks than this are sent and not acknowledged, the writer pauses after each small one.

@@ -4,10 +4,11 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bytes::BytesMut;
+
 use super::budget::{PeerBudget, Reservation};
-use super::lock::PriorityMutex;
 use super::queue::{Queue, Writer};
-use super::sync::{AcquireError, MutexGuard, Notify, Semaphore};
+use super::sync::{AcquireError, Mutex, MutexGuard, Notify, Semaphore};
 use super::{
     AHEAD, Attached, CHUNK, CROWD, Loss, Next, Pushed, Receipt, Refused, SMALL, UNIT, Wake,
 };
@@ -27,7 +28,7 @@ impl From<AcquireError> for Refused {
 /// The sending side of one tell lane.
 #[derive(Debug)]
 pub(crate) struct TellLane {
-    queue: PriorityMutex<Queue>,
+    queue: Mutex<Queue>,
     /// Notified when the lane's writer has something to do.
     pub(crate) ready: Notify,
     /// Notified when tells are acknowledged or lost, when the writer catches up, and when the lane begins to refuse
@@ -43,7 +44,7 @@ pub(crate) struct TellLane {
 impl TellLane {
     pub(crate) fn new(budget: usize, shared: Arc<PeerBudget>) -> Self {
         Self {
-            queue: PriorityMutex::new(Queue::new()),
+            queue: Mutex::new(Queue::new()),
             ready: Notify::new(),
             progress: Notify::new(),
             turn: Semaphore::new(1),
@@ -93,38 +94,31 @@ impl TellLane {
     ) -> Result<Pushed, Refused> {
         let frame_len = frame::check_len(len).map_err(Refused::Frame)?;
         let len = len + PREFIX;
-        let mut queue = self.queue.lock_low();
+        let mut queue = self.lock();
+        let mut encoded = None;
+        if len >= SMALL {
+            // A mutex is not fair. If a loop of large tells copied under it, all others would block their worker threads until the
+            // lane is full. The first check saves the copy of a tell that is refused.
+            self.check_limits(&mut queue, len, ahead, reservation.is_some())?;
+            drop(queue);
+            let mut buf = BytesMut::with_capacity(len);
+            frame::encode_tell(tell, frame_len, &mut buf);
+            encoded = Some(buf.freeze());
+            queue = self.lock();
+        }
         let q = &mut *queue;
-        if q.closed || q.quarantined {
-            return Err(if q.closed { Refused::Closed } else { Refused::Quarantined });
-        }
-        let limited = ahead.is_some();
-        if ahead.is_some_and(|ahead| q.unsent() >= ahead) {
-            return Err(Refused::Full(BudgetScope::Lane));
-        }
-        let held = q.held + len;
-        let missing = held.saturating_sub(self.exemption + q.granted);
-        let full = held > self.budget || missing > 0 && self.shared.is_over_share();
-        if limited && full && q.held > 0 {
-            q.totals.refused_full += 1;
-            return Err(Refused::Full(BudgetScope::Lane));
-        }
-        if missing > 0 {
-            let reserve = || self.shared.try_reserve(missing);
-            match reservation.map_or_else(reserve, Ok) {
-                Ok(reservation) => q.granted += reservation.keep(),
-                Err(scope) if limited => {
-                    q.totals.refused_full += 1;
-                    return Err(Refused::Full(scope));
-                }
-                Err(_) => {}
-            }
+        let (missing, reserved) = self.check_limits(q, len, ahead, reservation.is_some())?;
+        if missing && let Some(reservation) = reservation.or(reserved) {
+            q.granted += reservation.keep();
         }
         if let Some(receipt) = receipt {
             q.receipts.add(q.next, receipt);
         }
-        q.append(tell, frame_len, len);
-        q.held = held;
+        match encoded {
+            Some(frame) => q.append_large(frame),
+            None => q.append(tell, frame_len, len),
+        }
+        q.held += len;
         let before = q.totals.accepted_bytes;
         q.totals.accepted_bytes += len as u64;
         let unit = before / UNIT != q.totals.accepted_bytes / UNIT;
@@ -140,6 +134,41 @@ impl TellLane {
             }
         };
         Ok(Pushed { wake, unit })
+    }
+
+    /// Checks the limits for a frame of `len` bytes. Returns whether it needs grants, and those unless the caller `has_reserved`.
+    #[inline]
+    fn check_limits(
+        &self,
+        q: &mut Queue,
+        len: usize,
+        ahead: Option<usize>,
+        has_reserved: bool,
+    ) -> Result<(bool, Option<Reservation<'_>>), Refused> {
+        if q.closed || q.quarantined {
+            return Err(if q.closed { Refused::Closed } else { Refused::Quarantined });
+        }
+        let limited = ahead.is_some();
+        if ahead.is_some_and(|ahead| q.unsent() >= ahead) {
+            return Err(Refused::Full(BudgetScope::Lane));
+        }
+        let held = q.held + len;
+        let missing = held.saturating_sub(self.exemption + q.granted);
+        let full = held > self.budget || missing > 0 && self.shared.is_over_share();
+        if limited && full && q.held > 0 {
+            q.totals.refused_full += 1;
+            return Err(Refused::Full(BudgetScope::Lane));
+        }
+        if missing == 0 || has_reserved {
+            return Ok((missing > 0, None));
+        }
+        match self.shared.try_reserve(missing) {
+            Err(scope) if limited => {
+                q.totals.refused_full += 1;
+                Err(Refused::Full(scope))
+            }
+            reserved => Ok((true, reserved.ok())),
+        }
     }
 
     /// Like [`push`](Self::push), but waits while there is no capacity, or while earlier senders wait.
@@ -384,15 +413,10 @@ impl TellLane {
         self.progress.notify_waiters();
     }
 
-    /// Locks the lane as a sender does, until the result is dropped.
+    /// Locks the lane until the result is dropped.
     #[cfg(test)]
     pub(crate) fn hold(&self) -> impl Drop + '_ {
-        self.queue.lock_low()
-    }
-
-    #[cfg(test)]
-    pub(crate) fn has_waiter(&self) -> bool {
-        self.queue.has_waiter()
+        self.lock()
     }
 
     #[cfg(test)]

@@ -247,8 +247,16 @@ impl Queue {
         loss
     }
 
+    /// Appends an encoded frame as a chunk of its own.
+    pub(super) fn append_large(&mut self, bytes: Bytes) {
+        self.seal();
+        self.chunks.push_back(Chunk { first: self.next, frames: 1, bytes });
+        self.next += 1;
+    }
+
     /// Appends the frame of a tell. It is `len` bytes long with its prefix, and `frame_len` bytes without.
     pub(super) fn append(&mut self, tell: &RemoteTellRef<'_>, frame_len: u32, len: usize) {
+        debug_assert!(len < SMALL, "a large frame must be encoded outside the lane's lock");
         if len > STAGED || self.staged.len() + len > STAGE {
             self.unstage();
         }

@@ -47,21 +47,19 @@ fn drain(lane: &TellLane, epoch: u64) -> Vec<u64> {
 }
 
 #[test]
-fn a_waiting_writer_goes_before_the_next_tell() {
-    for _ in 0..20 {
-        let lane = TellLane::new(1 << 20, budget());
-        let epoch = lane.attach(None).epoch;
-        std::thread::scope(|scope| {
-            let previous_tell = lane.hold();
-            let writer = scope.spawn(|| lane.take(epoch));
-            while !lane.has_waiter() {
-                std::thread::yield_now();
-            }
-            drop(previous_tell);
-            assert_eq!(push(&lane, 0, 8), Ok(Wake::Writer));
-            assert_eq!(writer.join().unwrap(), Next::Nothing);
-        });
+fn a_large_tell_is_a_chunk_of_its_own_in_its_place() {
+    let lane = TellLane::new(1 << 20, budget());
+    let writer = lane.attach(None);
+    let lens = [SMALL, SMALL, 64, 1000, CHUNK, 64];
+    for (n, len) in (0..).zip(lens) {
+        push(&lane, n, len).unwrap();
     }
+    let take = || match lane.take(writer.epoch) {
+        Next::Chunk { bytes, .. } => Some(numbers(&bytes)),
+        _ => None,
+    };
+    let chunks: Vec<_> = std::iter::from_fn(take).collect();
+    assert_eq!(chunks, [&[0][..], &[1], &[2, 3], &[4], &[5]]);
 }
 
 #[test]

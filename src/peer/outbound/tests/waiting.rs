@@ -23,9 +23,6 @@ mod budget;
 #[allow(dead_code, clippy::duplicate_mod)]
 #[path = "../lane.rs"]
 mod lane;
-#[allow(dead_code, clippy::duplicate_mod)]
-#[path = "../lock.rs"]
-mod lock;
 
 mod sync;
 
