@@ -301,7 +301,9 @@ impl<B: Backend> Driver<B> {
     pub(super) fn dial_failed(&mut self, error: AssociationError, retry_in: Duration) {
         let lacks_route = matches!(error, AssociationError::NoRoute(_));
         if self.is_silent() {
-            if lacks_route && self.peer.may_log(&self.node.log_of_routes) {
+            let is_news = lacks_route && !self.peer.status().warned.contains(error.kind());
+            if is_news && self.peer.may_log(&self.node.log_of_routes) {
+                self.peer.status().warned.insert(error.kind());
                 return warn!(%error, ?retry_in, "dial failed; other peers may lack a route too");
             }
             return debug!(%error, ?retry_in, "redial of the silent peer failed");
