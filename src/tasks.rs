@@ -9,6 +9,7 @@ use std::task::Poll;
 use std::thread;
 use std::time::Duration;
 
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -62,6 +63,22 @@ pub(crate) async fn after_ready_tasks() {
         Poll::Pending
     })
     .await;
+}
+
+/// From so many bytes on, serde may take a millisecond.
+pub(crate) const LONG_WORK: usize = 256 * 1024;
+
+/// The caller is about to encode or decode so many `bytes`. If that takes long, lets another worker take over.
+///
+/// tokio keeps the task that was woken last in a slot from which no other worker steals, and that is often a connection's task.
+/// And idle workers do not watch the sockets until one of them is woken. The second new task moves both out of the way.
+#[inline]
+pub(crate) fn before_serde(bytes: usize) {
+    if bytes >= LONG_WORK
+        && let Ok(runtime) = Handle::try_current()
+    {
+        (0..2).for_each(|_| drop(runtime.spawn(async {})));
+    }
 }
 
 /// Runs `task`, and turns a panic into an error.

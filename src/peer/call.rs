@@ -223,6 +223,7 @@ impl Peer {
         request: &(impl Serialize + ?Sized),
     ) -> Call<A> {
         let decode = |response: Bytes| {
+            tasks::before_serde(response.len());
             codec::decode(&response).map_err(|error| CallError::Decode(error.to_string()))
         };
         self.calling(name, |buf| codec::encode(request, buf), decode)

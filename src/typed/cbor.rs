@@ -16,6 +16,7 @@ use bytes::BytesMut;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::tasks::before_serde;
 use crate::text::escape_truncated;
 use crate::wire::typed::{MAGIC, MAX_ENCODED, PACKED_MAGIC, fit, inflate};
 use crate::wire::{FrameError, MAX_FRAME};
@@ -70,6 +71,7 @@ pub(super) fn encode_with<T: Serialize + ?Sized>(
 
 /// Returns the value, or the cause in words.
 pub(crate) fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, String> {
+    before_serde(payload.len());
     let inflated = inflate(payload).map_err(|error| format!("it cannot be inflated: {error}"))?;
     let Some((&(MAGIC | PACKED_MAGIC), item)) = inflated.split_first_chunk() else {
         return Err("it is no typed payload: both nodes must use the declaration".into());

@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 
 use super::{PANICKED, finish};
 use crate::peer::Peer;
+use crate::tasks::before_serde;
 use crate::wire::call::{Refusal, Response, refuse, response};
 use crate::wire::codec;
 use crate::wire::frame::CHUNK;
@@ -141,6 +142,7 @@ fn encode(value: &impl Serialize) -> Result<Response, String> {
 }
 
 fn decode<Q: DeserializeOwned>(request: Bytes) -> Result<Q, String> {
+    before_serde(request.len());
     codec::decode(&request).map_err(text)
 }
 

@@ -12,6 +12,7 @@ use crate::context::CallContext;
 use crate::error::SendError;
 use crate::node::Node;
 use crate::peer::Peer;
+use crate::tasks::before_serde;
 use crate::wire::codec;
 use crate::wire::frame::{FrameError, RemoteTell, RemoteTellRef, Tell};
 use crate::wire::typed::{is_topic_payload, split_context};
@@ -120,6 +121,7 @@ impl Received {
     /// # Errors
     /// [`FrameError`]: the payload holds no `T`.
     pub fn decode<'a, T: Deserialize<'a>>(&'a self) -> Result<T, FrameError> {
+        before_serde(self.payload().len());
         codec::decode(self.payload())
     }
 

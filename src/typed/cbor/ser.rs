@@ -7,11 +7,14 @@ use serde::ser::{self, Serialize, SerializeSeq};
 
 use super::packed::{MIN_PACKED, fill, is_byte};
 use super::{Arrays, Error, NULL, SOME, UNDEFINED};
+use crate::tasks::{LONG_WORK, before_serde};
 use crate::wire::typed::{MAX_ENCODED, PACKED_ARRAY};
 
 pub(super) struct Encoder<'a> {
     buf: &'a mut BytesMut,
     limit: usize,
+    /// Beyond this length of `buf` a push is [checked](Self::push_checked).
+    next_check: usize,
     arrays: Arrays,
     pub(super) has_packed: bool,
 }
@@ -21,8 +24,11 @@ impl Write for Encoder<'_> {
 
     #[inline(always)]
     fn push(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        if self.buf.len() + bytes.len() > self.next_check {
+            return self.push_checked(bytes);
+        }
         self.buf.extend_from_slice(bytes);
-        if self.buf.len() > self.limit { Err(Error::new("it is too large")) } else { Ok(()) }
+        Ok(())
     }
 }
 
@@ -34,7 +40,18 @@ impl From<enc::Error<Error>> for Error {
 
 impl<'a> Encoder<'a> {
     pub(super) fn new(buf: &'a mut BytesMut, arrays: Arrays) -> Self {
-        Self { limit: buf.len() + MAX_ENCODED, buf, arrays, has_packed: false }
+        let [limit, next_check] = [MAX_ENCODED, LONG_WORK].map(|len| buf.len() + len);
+        Self { limit, next_check, buf, arrays, has_packed: false }
+    }
+
+    /// The value has turned out to be large, or too large.
+    #[cold]
+    fn push_checked(&mut self, bytes: &[u8]) -> Result<(), Error> {
+        if std::mem::replace(&mut self.next_check, self.limit) < self.limit {
+            before_serde(LONG_WORK);
+        }
+        self.buf.extend_from_slice(bytes);
+        if self.buf.len() > self.limit { Err(Error::new("it is too large")) } else { Ok(()) }
     }
 
     /// Writes an item's head. cbor4ii's takes several calls, which do not inline.
@@ -75,6 +92,7 @@ impl<'a> Encoder<'a> {
 
     /// Writes `len` items that are [bytes](is_byte) as a packed array.
     fn pack(&mut self, len: usize, items: impl Iterator<Item: Serialize>) -> Result<(), Error> {
+        before_serde(len);
         self.has_packed = true;
         self.buf.extend_from_slice(&PACKED_ARRAY);
         self.head(major::BYTES, len as u64)?;

@@ -39,6 +39,7 @@ macro_rules! types {
 
 mod changes;
 mod foreign;
+mod workers;
 
 types! {
     enum Op {
