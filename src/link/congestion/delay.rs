@@ -205,7 +205,11 @@ impl Delays {
     /// `new`: it was sent after the last decrease.
     pub(super) fn note_loss(&mut self, new: bool) {
         let queue = self.last.map_or(0.0, |(_, last)| self.queue(last.delay));
-        self.overflowed |= self.competition.note_loss(queue) && new;
+        if self.competition.note_loss(queue) {
+            self.overflowed |= new;
+            // It counts what was sent. Above the link's rate it would keep the buffer full.
+            self.floor = Floor::default();
+        }
     }
 
     /// The queue of competing flows, if there are any. Jitter is not taken off, because their bursts look like jitter.

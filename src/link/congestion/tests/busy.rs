@@ -149,3 +149,23 @@ fn a_steady_queue_behind_the_window_cap_is_no_jitter() {
     };
     assert_eq!([true, false].map(has_risen), [true, false]);
 }
+
+/// After a shaper's cut, the buffer overflows with packets that were sent before the last decrease.
+#[test]
+fn lost_packets_set_no_floor() {
+    let floor = |losses| {
+        let (start, mut delays) = (Instant::now(), Delays::default());
+        for n in 0..100 {
+            let sent = Mark { at: start + ms(10 * n), bytes: 5000 * n };
+            let queue = ms(50 * n.min(1));
+            let micros = queue.as_micros() as i64;
+            delays.add(Measured { sent, micros, back: sent.at + queue }, 500e3);
+            if n <= losses {
+                delays.note_loss(false);
+            }
+        }
+        delays.floor()
+    };
+    assert!(floor(1) > 300e3);
+    assert_eq!(floor(100), 0.0);
+}
