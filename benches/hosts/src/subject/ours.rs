@@ -61,6 +61,9 @@ impl Subject for Ours {
         let identity = Identity::from_pem(chain.as_bytes(), key.as_bytes(), ca.as_bytes())?;
         let mut config = Config::builder("bench").bind(SocketAddr::new(setup.ip, 0));
         config = config.large_packets(std::env::var_os("PLAIN_PACKETS").is_none());
+        if let Ok(bytes) = std::env::var("SOCKET_BUFFER") {
+            config = config.socket_buffer(bytes.parse()?);
+        }
         config = config.tcp(if setup.over_tcp { Tcp::Only } else { Tcp::Off });
         if let Some(mtu) = setup.packet_cap {
             config = config.max_udp_payload((mtu - IP_AND_UDP_HEADERS).min(MAX_UDP_PAYLOAD));
