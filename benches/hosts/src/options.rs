@@ -15,8 +15,6 @@ usage: cargo run --release -p cluster-quic-hosts -- [--quick] [--rounds N] [--se
   --rounds N   N rounds
   --seconds S  measure for S seconds in each round
 
-For this library, PLAIN_PACKETS=1 turns large packets off, and SOCKET_BUFFER=212992 asks for a stock kernel's buffers.
-
 A case runs if it matches every WORD. `a,b` matches either. A part of a row's name, such as `tells`, matches too.
   subjects  ours tcp tonic
   MTUs      1500 9000
