@@ -57,6 +57,8 @@ const LONGEST_STEP: f64 = 0.35;
 /// The first step after a decrease. A decrease takes more from a faster flow, but a step does not give it as much more. So the rates
 /// of several flows converge.
 const FIRST_STEP: f64 = 24_000.0;
+/// On a wired path it is so many times larger. The short round trip reports an excess before it becomes a long queue.
+const WIRED_STEP: f64 = 3.0;
 /// Below this rate the first step is smaller, because the steps of many slow flows add up to a long queue.
 const SLOW: f64 = 1_000_000.0;
 
@@ -332,7 +334,8 @@ impl LowDelay {
 
     fn first_step(&self, rtt: f64) -> f64 {
         let rate = self.pacer.rate();
-        let usual = FIRST_STEP * (rate / SLOW).min(1.0).sqrt();
+        let scale = if self.delays.is_wired() { WIRED_STEP } else { 1.0 };
+        let usual = scale * FIRST_STEP * (rate / SLOW).min(1.0).sqrt();
         match self.delays.competing_queue() {
             Some(queue) => usual + CONTESTED_STEP * (queue / (rtt + SPARE)).min(1.0) * rate,
             None => usual * self.delays.roughness(),
@@ -348,6 +351,12 @@ impl LowDelay {
             let rtt = self.smoothed_rtt.unwrap_or_default();
             self.decrease = Some(Decrease::new(rise, rate, rtt, self.least_rtt));
             (self.decrease_at, self.rate_before) = (now, rate);
+        }
+        // Steps that go on doubling would let the flow that notices a rise last take the link.
+        if let Growth::Steps(factor) = &mut self.growth
+            && self.delays.show_full_link()
+        {
+            *factor = 1.0;
         }
         // A competing flow takes what a stalled sender leaves, so that may send a window at once, as TCP does.
         self.pacer.catch_up = self.delays.competing_queue().map_or(0.0, |_| self.window_time());

@@ -12,6 +12,11 @@ use super::thresholds::{FLAT, TOLERANCE};
 /// A loss counts only behind a queue of this length.
 const SHORT_QUEUE: f64 = 0.008;
 
+/// Flows that share a link wait for each other's packets. So a queue is empty within the tolerance plus the time of one such
+/// packet at this flow's rate, up to a limit.
+const PACKET: f64 = 1452.0;
+const LONGEST_PACKET_TIME: f64 = 0.0045;
+
 /// For so long a queue must have stood. Each moment without it takes back so many times as much, because TCP pauses now and then.
 const STANDS: f64 = 1.0;
 const EMPTY_WEIGHT: f64 = 4.0;
@@ -81,8 +86,8 @@ impl Competition {
     }
 
     /// A packet took `above` longer than the least delay so far, which is negative for a new low. It was sent `passed` seconds
-    /// after the last measured packet.
-    pub(super) fn note_delay(&mut self, above: f64, passed: f64, round_trip: f64) {
+    /// after the last measured packet, at `rate`.
+    pub(super) fn note_delay(&mut self, above: f64, passed: f64, round_trip: f64, rate: f64) {
         if above < -FLAT {
             self.hidden += HIDDEN_PER_FALL * -above;
         } else if above < TOLERANCE {
@@ -90,8 +95,8 @@ impl Competition {
         }
         let visible = above.max(0.0);
         self.hidden = self.hidden.min(round_trip - visible).max(0.0);
-        let time =
-            if visible < TOLERANCE { -EMPTY_WEIGHT * passed } else { passed.min(MAX_WEIGHT) };
+        let is_empty = visible < TOLERANCE + (PACKET / rate).min(LONGEST_PACKET_TIME);
+        let time = if is_empty { -EMPTY_WEIGHT * passed } else { passed.min(MAX_WEIGHT) };
         self.stood = (self.stood + time).clamp(0.0, STANDS);
         self.unresponsive &= self.stood > 0.0;
         self.present &= self.unresponsive || visible + self.hidden > TOLERANCE;

@@ -155,7 +155,7 @@ impl Delays {
         let sample = Sample { sent, delay };
         self.last = Some((measured, sample));
 
-        self.competition.note_delay(delay - self.least, passed, round_trip);
+        self.competition.note_delay(delay - self.least, passed, round_trip, rate);
         self.least = self.least.min(delay);
         self.base = self.base.max(self.least);
         self.base_age += passed;
@@ -267,6 +267,20 @@ impl Delays {
     /// Whether the last packet took too long.
     pub(super) fn is_long(&self) -> bool {
         self.recent.back().is_some_and(|last| last.delay > self.base + self.tolerance())
+    }
+
+    /// Whether the link is full, though jitter may postpone the rise. Only a wired path tells, because its jitter does not last.
+    pub(super) fn show_full_link(&self) -> bool {
+        let Some(&last) = self.recent.back() else { return false };
+        let is_long = |sample: &&Sample| sample.delay > self.base + TOLERANCE;
+        let first = self.recent.iter().rev().take_while(is_long).last();
+        self.wired
+            && !self.competition.is_present()
+            && first.is_some_and(|&first| last.arrived_after(first) >= PATIENCE)
+    }
+
+    pub(super) fn is_wired(&self) -> bool {
+        self.wired
     }
 
     /// Whether there is a queue that is still becoming shorter.

@@ -229,7 +229,12 @@ fn a_queue_that_does_not_follow_shows_a_competitor() {
         let mut competition = Competition::default();
         for n in 1..400 {
             let at = |[from, to]: [f64; 2]| from + (to - from) * f64::from(n) / 400.0;
-            competition.note_delay(if n % empty_every == 0 { 0.0 } else { at(queues) }, 0.005, 0.2);
+            competition.note_delay(
+                if n % empty_every == 0 { 0.0 } else { at(queues) },
+                0.005,
+                0.2,
+                1e9,
+            );
             competition.note_queue(at(queues), at(rates), false);
         }
         assert_eq!(competition.is_present(), is_competitor, "{name}");

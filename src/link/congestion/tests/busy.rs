@@ -100,7 +100,7 @@ fn a_slower_link_is_not_taken_for_a_swinging_queue() {
 fn one_late_packet_of_a_quiet_flow_is_no_competition() {
     let mut competition = Competition::default();
     let mut late_after = |seconds| {
-        competition.note_delay(0.003, seconds, 0.004);
+        competition.note_delay(0.003, seconds, 0.004, 1e9);
         competition.note_queue(0.0, 1e6, true);
         competition.is_present()
     };

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use super::controllers::LossBased;
+use super::controllers::{LossBased, Ours};
 use super::links::{end, hundred, link, model, ours, quiet, share, tenth};
 use super::model::{End, Model};
 use super::ms;
+use crate::simulation::unstable::{Jitter, Pipe, Stalls};
 
 /// An end that connects and tells at this second. Its controller has never seen the empty link.
 fn newcomer(from: u64) -> End {
@@ -141,6 +142,44 @@ fn twelve_flows_do_not_take_each_other_for_a_download() {
             (share(&model, end, 40.0, 10, 20), model.ends[end].delay(0.99, 10, 20));
         assert!(share > 0.06 && delay < ms(25), "end {end}: {share}, {delay:?}");
     }
+}
+
+/// So many `flows` on `pipe`, which begin a `gap` apart, in processes that run in this part of their time slices.
+fn crowd(flows: u64, gap: Duration, pipe: Pipe, runs: f64, seed: u64) -> Model {
+    let pipe = Pipe { jitter: Jitter::Uniform(Duration::from_micros(100)), ..pipe };
+    (0..flows).fold(Model::new([pipe.clone(), pipe], seed), |model, n| {
+        let begins = ms(40) + gap * n as u32;
+        let sender = End::new(Box::new(Ours::new()), vec![(begins, Duration::MAX)]);
+        let [sender, receiver] = [(sender, 0), (quiet(), 50)].map(|(mut end, offset)| {
+            end.stalls = Some(Stalls { slice: ms(3), runs, seed: 100 * seed + offset + n });
+            end
+        });
+        model.connect(sender, receiver)
+    })
+}
+
+/// Their packets wait for each other, so the queue is seldom shorter than the tolerance.
+#[test]
+fn flows_that_join_one_by_one_do_not_compete_with_each_other() {
+    for seed in 0..8 {
+        let model = crowd(12, ms(300), link(40.0, 10, 500_000), 1.0, seed).run(20);
+        let delay = model.ends[0].delay(0.99, 10, 20);
+        assert!(delay < ms(18), "seed {seed}: {delay:?}");
+    }
+}
+
+#[test]
+fn stalling_flows_on_a_lan_converge_within_seconds() {
+    const FLOWS: usize = 15;
+    const SEEDS: u64 = 16;
+    let least_share = |seed| {
+        let pipe = Pipe { delay: Duration::from_micros(50), ..link(200.0, 0, 2_500_000) };
+        let model = crowd(FLOWS as u64, Duration::from_micros(40), pipe, 0.8, seed).run(3);
+        let rates = model.ends.iter().step_by(2).map(|end| end.rate(1, 3));
+        rates.clone().fold(f64::MAX, f64::min) / rates.sum::<f64>() * FLOWS as f64
+    };
+    let mean = (0..SEEDS).map(least_share).sum::<f64>() / SEEDS as f64;
+    assert!(mean > 0.42, "the slowest flow has {mean} of an even share");
 }
 
 #[test]
