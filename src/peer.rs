@@ -5,7 +5,6 @@ use std::hash::{Hash, Hasher};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::{Context, Waker};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -17,8 +16,9 @@ use crate::context::CallContext;
 use crate::error::{PeerError, SendError};
 use crate::identity::PeerIdentity;
 use crate::lane::Lane;
-use crate::peer::outbound::{Pushed, Refused, TellLane, Wake};
+use crate::peer::outbound::{Refused, TellLane, Wake};
 use crate::stats::{ConnectionInfo, PeerState, PeerStats};
+use crate::tasks::use_budget;
 use crate::wire::frame::{RemoteTellRef, Tell};
 
 pub(crate) mod admission;
@@ -55,13 +55,6 @@ use inbound::activity::MadeIn;
 use shared::refusal;
 pub(crate) use shared::{Origin, PeerCore};
 use status::Status;
-
-/// Uses up one unit of the running task's tokio budget. It must not wait for that, because the tell is already
-/// sent, and a call that is dropped while it waits must not have sent anything.
-fn use_up_unit() {
-    let unit = pin!(coop::consume_budget());
-    let _ = unit.poll(&mut Context::from_waker(Waker::noop()));
-}
 
 /// Another node of the cluster: send it tells and gossip, call it, open streams to it. Made by
 /// [`ClusterTransport::peer`](crate::ClusterTransport::peer); clones are cheap.
@@ -249,9 +242,8 @@ impl Peer {
                 pushed => pushed,
             },
         };
-        if let Ok(Pushed { unit: true, .. }) | Err(_) = pushed {
-            use_up_unit();
-        }
+        // The tell is sent, so a wait here would not be cancel-safe.
+        use_budget(pushed.as_ref().map_or(1, |pushed| pushed.units));
         self.0.pushed(pushed, tell)
     }
 

@@ -5,12 +5,13 @@ use std::future::poll_fn;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
-use std::task::Poll;
+use std::task::{Context, Poll, Waker};
 use std::thread;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+use tokio::task::coop;
 use tokio::time::Instant;
 
 use crate::error::AssociationError;
@@ -63,6 +64,27 @@ pub(crate) async fn after_ready_tasks() {
         Poll::Pending
     })
     .await;
+}
+
+/// How long a loop over messages may keep its thread. tokio interrupts no task, and gossip may wait for two turns on each node.
+pub(crate) const TURN: Duration = Duration::from_micros(250);
+
+/// Uses up `units` of the running task's tokio budget, of about 128, so that it yields sooner. Never waits.
+pub(crate) fn use_budget(units: usize) {
+    let mut context = Context::from_waker(Waker::noop());
+    for _ in 0..units {
+        let Poll::Ready(unit) = coop::poll_proceed(&mut context) else { return };
+        unit.made_progress();
+    }
+}
+
+/// How many bytes of serde's work use up one unit.
+const SERDE_UNIT: usize = 128;
+
+/// The running task has encoded or decoded so many `bytes`. Its budget lasts for about a [`TURN`] of that.
+#[inline]
+pub(crate) fn use_budget_for_serde(bytes: usize) {
+    use_budget(bytes / SERDE_UNIT);
 }
 
 /// From so many bytes on, serde may take a millisecond.

@@ -45,9 +45,9 @@ pub(crate) use receipts::{LostTell, Receipt};
 const AHEAD: usize = 1024 * 1024;
 
 /// How many accepted bytes use up one unit of a task's tokio budget. tokio lets a task use about 128 units
-/// before it yields. If every tell used one, a task that sends tiny tells would yield, and the node send, every
-/// 10 KiB.
-const UNIT: u64 = 8 * 1024;
+/// before it yields, so that is 256 KiB of tells of any size. With a unit for each tell, tiny ones would leave in
+/// small writes, and large ones would keep the thread for milliseconds.
+const UNIT: u64 = 2 * 1024;
 
 /// Frames and chunks with fewer bytes are small.
 const SMALL: usize = 4 * 1024;
@@ -68,8 +68,8 @@ pub(crate) enum Refused {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Pushed {
     pub(crate) wake: Wake,
-    /// Whether the push used up one unit of the task's budget: see [`UNIT`].
-    pub(crate) unit: bool,
+    /// How much of the task's budget the push uses up: see [`UNIT`].
+    pub(crate) units: usize,
 }
 
 /// Which task has to act after a push.

@@ -17,6 +17,7 @@ use super::watch::Watch;
 use super::{MethodError, cbor, feed};
 use crate::error::CallError;
 use crate::peer::handler::{Failure, Measured};
+use crate::tasks::use_budget_for_serde;
 
 /// Why no further item comes.
 #[derive(Clone)]
@@ -161,7 +162,10 @@ impl<T: DeserializeOwned, E> Stream for ItemReceiver<T, E> {
         let budget = ready!(coop::poll_proceed(cx));
         let next = ready!(self.inflow.poll(cx));
         budget.made_progress();
-        let decode = |item: Bytes| Ok(cbor::decode(&item).map_err(CallError::Decode)?);
+        let decode = |item: Bytes| {
+            use_budget_for_serde(item.len());
+            Ok(cbor::decode(&item).map_err(CallError::Decode)?)
+        };
         let item = next.transpose().map(|item| item.and_then(decode));
         Poll::Ready(item.map(|item| item.map_err(|ending| self.errors.of(ending))))
     }

@@ -18,7 +18,7 @@ use crate::peer::flush::Unconfirmed;
 use crate::peer::handler::{Outcome, Route};
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::outbound::LostTell;
-use crate::tasks::after;
+use crate::tasks::{after, use_budget_for_serde};
 use crate::transport::{ClusterTransport, WeakTransport, no_peer};
 use crate::wire::FrameError;
 use crate::wire::frame::RemoteTellRef;
@@ -81,7 +81,9 @@ impl<T> Topic<T> {
         tokio::task::consume_budget().await;
         let node = node.into();
         let (peer, payload) = (peer(&node, to)?, encode(self.name, &node, message)?);
-        peer.tell_when_ready(frame(self.name, &payload)).await.map_err(SendError::without_message)
+        let sent = peer.tell_when_ready(frame(self.name, &payload)).await;
+        use_budget_for_serde(payload.len());
+        sent.map_err(SendError::without_message)
     }
 
     /// Sends a message to each of `members`, and waits up to 10 s until they have handled it. Returns those that have not,

@@ -1,8 +1,13 @@
-//! A loop over an async method lets other tasks run, even if the method never has to wait.
+//! A loop over messages lets other tasks run, even if it never has to wait. Gossip may need its thread.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use cluster_quic::RemoteTell;
+use cluster_quic::{Address, Feed, RemoteTell, RemoteTellRef, Topic, Upload};
+use futures_util::stream;
+use tokio::task::yield_now;
+use tokio::time::sleep;
 
 use crate::node::in_process;
 
@@ -36,4 +41,73 @@ async fn methods_that_return_at_once_still_yield() {
     assert_yields("Tells::recv", async || tells.recv().await).await;
     assert_yields("Events::recv", async || events.recv().await).await;
     assert_yields("shutdown", async || a.shutdown(Duration::ZERO).await).await;
+}
+
+/// Lets the nodes become idle. Then returns how often `method` completes before another task runs.
+async fn turn<T>(mut method: impl AsyncFnMut() -> T) -> usize {
+    sleep(Duration::from_secs(1)).await;
+    let (other, mut done) = (tokio::spawn(async {}), 0);
+    loop {
+        method().await;
+        if other.is_finished() {
+            return done;
+        }
+        done += 1;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_turn_has_fewer_messages_if_they_are_larger() {
+    const TOPIC: Topic<String> = Topic::new("topic");
+    const FEED: Feed<(), String> = Feed::new("feed");
+    const UPLOAD: Upload<(), String, ()> = Upload::new("upload");
+    let [a, b] = in_process(|config| config);
+    let text = "x".repeat(2048);
+    let items = stream::repeat(text.clone());
+    b.on_tell(|_| async {}).unwrap();
+    TOPIC.serve(&b, |_, _| async {}).unwrap();
+    FEED.serve(&b, move |_, ()| std::future::ready(Ok(items.clone()))).unwrap();
+    UPLOAD
+        .serve(&b, |_, (), mut items| async move {
+            while items.recv().await.is_some() {}
+            Ok(())
+        })
+        .unwrap();
+    let mut feed = FEED.subscribe(&a, b.address(), &()).await.unwrap();
+    let mut upload = UPLOAD.open(&a, b.address(), &()).await.unwrap();
+    let tell = |len| a.tell_when_ready(b.address(), RemoteTell::new("/x", "m", vec![0; len]));
+
+    let small = turn(async || tell(64).await.unwrap()).await;
+    let large = turn(async || tell(32 * 1024).await.unwrap()).await;
+    assert!(small > 1000 && large <= 9, "{small} small tells, {large} large ones");
+    let typed = [
+        turn(async || TOPIC.tell_when_ready(&a, b.address(), &text).await.unwrap()).await,
+        turn(async || feed.recv().await.unwrap().unwrap()).await,
+        turn(async || upload.send(&text).await.unwrap()).await,
+    ];
+    assert!(typed.iter().all(|turn| (1..=9).contains(turn)), "{typed:?}");
+}
+
+/// Large tells reach the handler one by one, so no single hand-over lasts for a turn.
+#[tokio::test]
+async fn the_time_of_a_handler_adds_up_over_hand_overs() {
+    const TELLS: usize = 12;
+    let [a, b] = in_process(|config| config);
+    let peer = a.peer(b.address()).unwrap();
+    let handled = Arc::new(AtomicUsize::new(0));
+    let count = Arc::clone(&handled);
+    let slow = move |_: &Address, _: RemoteTellRef<'_>| {
+        std::thread::sleep(Duration::from_millis(1));
+        count.fetch_add(1, Ordering::Relaxed);
+    };
+    b.on_tell_sink(Arc::new(slow)).unwrap();
+    for _ in 0..TELLS {
+        peer.tell(RemoteTell::new("/x", "m", vec![0; 64 * 1024])).unwrap();
+    }
+    let mut seen = 0;
+    while seen < TELLS {
+        yield_now().await;
+        let before = std::mem::replace(&mut seen, handled.load(Ordering::Relaxed));
+        assert!(seen - before <= 2, "tells {before} to {seen} in one turn");
+    }
 }

@@ -2,7 +2,6 @@
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::task::yield_now;
 use tokio::time::Instant;
@@ -12,11 +11,9 @@ use crate::peer::Peer;
 use crate::peer::inbound::Taken;
 use crate::peer::inbound::activity::Activity;
 use crate::sink::RemoteMessageSink;
+use crate::tasks::TURN;
 use crate::wire::frame::{PREFIX, TellDecoder, next_frame};
 use crate::wire::typed::is_topic_frame;
-
-/// After so long the handler lets other tasks run. tokio interrupts no task, and gossip may need the same thread.
-pub(super) const TURN: Duration = Duration::from_millis(1);
 
 /// How many tells a sink gets before the node looks at the clock, because that takes a part of the time of a small tell.
 pub(super) const FEW: usize = 16;

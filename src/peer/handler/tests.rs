@@ -13,6 +13,7 @@ use crate::node::{Identities, Node};
 use crate::peer::Peer;
 use crate::peer::registry::Registry;
 use crate::sink::TellSink;
+use crate::tasks::TURN;
 use crate::wire::control::Instance;
 use crate::wire::frame::{self, RemoteTellRef, Run, TellDecoder};
 
@@ -155,7 +156,7 @@ async fn slow_tells_do_not_add_up() {
     let seen = Arc::new(Mutex::new(Vec::new()));
     let slow = |seen: &Mutex<Vec<&str>>| {
         seen.lock().unwrap().push("tell");
-        std::thread::sleep(2 * hand_over::TURN);
+        std::thread::sleep(2 * TURN);
     };
     let asynchronous = {
         let seen = Arc::clone(&seen);

@@ -121,7 +121,7 @@ impl TellLane {
         q.held += len;
         let before = q.totals.accepted_bytes;
         q.totals.accepted_bytes += len as u64;
-        let unit = before / UNIT != q.totals.accepted_bytes / UNIT;
+        let units = (q.totals.accepted_bytes / UNIT - before / UNIT) as usize;
         let wake = match q.writer {
             Writer::Busy => Wake::Nobody,
             Writer::None if q.next - q.sent > 1 => Wake::Nobody,
@@ -133,7 +133,7 @@ impl TellLane {
                 Wake::Writer
             }
         };
-        Ok(Pushed { wake, unit })
+        Ok(Pushed { wake, units })
     }
 
     /// Checks the limits for a frame of `len` bytes. Returns whether it needs grants, and those unless the caller `has_reserved`.

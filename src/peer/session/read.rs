@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use tokio::task::{JoinSet, coop};
+use tokio::task::{JoinSet, coop, yield_now};
 use tokio::time::{sleep, timeout};
 use tracing::{Instrument, Span};
 
@@ -22,7 +22,7 @@ use crate::peer::inbound::stream::{ControlReader, Intake};
 use crate::peer::limits::bidi_streams;
 use crate::stats::Lost;
 use crate::sync::Mutex;
-use crate::tasks::after_ready_tasks;
+use crate::tasks::{TURN, after_ready_tasks};
 use crate::wire::control::{Control, GoodbyeReason};
 
 /// How long received tells wait for the user to set a handler before the node logs a warning.
@@ -205,7 +205,7 @@ async fn read_tells<L: Link>(
         return Err(AssociationError::Protocol(text));
     }
     intake.ask(inbound.large().within(shared.peer.memory.as_ref(), Class::Tell));
-    let mut next = first;
+    let (mut next, mut worked) = (first, Duration::ZERO);
     loop {
         // Read nothing while the handler is busy. The connection's windows limit how much can wait there.
         lane.free().await;
@@ -226,8 +226,12 @@ async fn read_tells<L: Link>(
             return Err(shared.link.closed().await);
         };
         next += frames;
-        hand_over(shared, HandOver::new(shared.sender(), taken)).await;
+        worked += hand_over(shared, HandOver::new(shared.sender(), taken)).await;
         // Let other tasks run now and then, even if this lane always has something to read.
+        if worked > TURN {
+            worked = Duration::ZERO;
+            yield_now().await;
+        }
         coop::consume_budget().await;
     }
 }
@@ -254,9 +258,10 @@ async fn wait_for_handler<L: Link>(shared: &Shared<L>) {
     }
 }
 
-/// Calls the handler. If it has to wait, it goes on in a task of its own, because it must not end with the
-/// connection.
-async fn hand_over<L: Link>(shared: &Shared<L>, tells: HandOver) {
+/// Calls the handler, and returns for how long it has run. If it has to wait, it goes on in a task of its own, because it must not
+/// end with the connection.
+async fn hand_over<L: Link>(shared: &Shared<L>, tells: HandOver) -> Duration {
+    let begun = tokio::time::Instant::now();
     let (name, mut handling) = shared.handlers.take(tells);
     let node = Arc::clone(&shared.peer.node);
     let mut watched = move |context: &mut Context<'_>| {
@@ -273,9 +278,15 @@ async fn hand_over<L: Link>(shared: &Shared<L>, tells: HandOver) {
         }
         polled
     };
-    if poll_fn(|context| Poll::Ready(watched(context).is_pending())).await {
+    let waits = poll_fn(|context| Poll::Ready(watched(context).is_pending())).await;
+    let worked = begun.elapsed();
+    if waits {
         let peer = Arc::clone(&shared.peer);
         let rest = async move {
+            // A new task runs next, but this handler has had its turn.
+            if worked > TURN {
+                yield_now().await;
+            }
             tokio::select! {
                 biased;
                 () = peer.inbound.over() => {}
@@ -284,4 +295,5 @@ async fn hand_over<L: Link>(shared: &Shared<L>, tells: HandOver) {
         };
         tokio::spawn(rest.in_current_span());
     }
+    worked
 }

@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout_at};
 use super::batch::Batch;
 use crate::node::{Node, OpenSubscription};
 use crate::peer::handler::Failure;
+use crate::tasks::TURN;
 use crate::typed::cbor::Arrays;
 use crate::typed::frame::{HEADER, Kind, SHUTTING_DOWN};
 use crate::wire::frame::{CHUNK, PIECE};
@@ -24,9 +25,8 @@ use crate::wire::frame::{CHUNK, PIECE};
 const GRACE: Duration = Duration::from_millis(250);
 /// How much credit the last items may take, because an endless stream may always be ready.
 const GRACE_CREDIT: u64 = 1 << 20;
-/// A batch ends after so long, because the handler's stream may compute each item. After so many items, the clock is read only
+/// A batch ends after a [`TURN`], because the handler's stream may compute each item. After so many items, the clock is read only
 /// once in as many.
-const BATCH_TIME: Duration = Duration::from_millis(1);
 const ITEMS_PER_CLOCK: u32 = 16;
 
 /// The sending side of one subscription.
@@ -180,7 +180,7 @@ impl Out {
             self.used += header.cost();
             self.batch_len = batch.len().min(PIECE);
             let is_due = count < ITEMS_PER_CLOCK || count % ITEMS_PER_CLOCK == 0;
-            let is_late = is_due && begun.elapsed() > BATCH_TIME;
+            let is_late = is_due && begun.elapsed() > TURN;
             if self.used >= limit || batch.len() + HEADER + header.len > room || is_late {
                 break;
             }

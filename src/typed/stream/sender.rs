@@ -9,6 +9,7 @@ use tokio::sync::oneshot;
 
 use super::FrameWriter;
 use crate::error::CallError;
+use crate::tasks::use_budget_for_serde;
 use crate::typed::MethodError;
 use crate::typed::frame::{Frame, Kind};
 use crate::typed::receiver::Errors;
@@ -21,7 +22,10 @@ pub(in crate::typed) struct Outflow {
 
 impl Outflow {
     pub(super) async fn send(&mut self, frame: Bytes) -> Result<(), CallError> {
-        self.watch.run(self.writer.send(frame)).await?
+        let len = frame.len();
+        let sent = self.watch.run(self.writer.send(frame)).await?;
+        use_budget_for_serde(len);
+        sent
     }
 
     pub(super) async fn finish(mut self, last: Bytes) -> Result<(), CallError> {
