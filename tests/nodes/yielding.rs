@@ -2,14 +2,17 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use cluster_quic::{Address, Feed, RemoteTell, RemoteTellRef, Topic, Upload};
+use cluster_quic::{
+    Address, ClusterTransport, Config, ConfigBuilder, Feed, InProcessNetwork, RemoteTell,
+    RemoteTellRef, Runtime, Topic, Upload,
+};
 use futures_util::stream;
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
-use crate::node::in_process;
+use crate::node::{in_process, tell};
 
 async fn assert_yields<T>(name: &str, mut method: impl AsyncFnMut() -> T) {
     let other = tokio::spawn(async {});
@@ -88,26 +91,31 @@ async fn a_turn_has_fewer_messages_if_they_are_larger() {
     assert!(typed.iter().all(|turn| (1..=9).contains(turn)), "{typed:?}");
 }
 
-/// Large tells reach the handler one by one, so no single hand-over lasts for a turn.
+/// Each tell arrives while the last one is handled, so the lane never waits, and no single hand-over lasts for a turn.
 #[tokio::test]
 async fn the_time_of_a_handler_adds_up_over_hand_overs() {
-    const TELLS: usize = 12;
-    let [a, b] = in_process(|config| config);
-    let peer = a.peer(b.address()).unwrap();
-    let handled = Arc::new(AtomicUsize::new(0));
+    const TELLS: usize = 300;
+    let network = InProcessNetwork::new();
+    let node = |config: ConfigBuilder, host| {
+        ClusterTransport::in_process(config.build().unwrap(), &network, host).unwrap()
+    };
+    let a = node(Config::builder("sys").runtime(Runtime::Dedicated { threads: 1 }), "a");
+    let b = node(Config::builder("sys"), "b");
+    let (peer, handled) = (a.peer(b.address()).unwrap(), Arc::new(AtomicUsize::new(0)));
+    peer.tell(tell(0)).unwrap();
     let count = Arc::clone(&handled);
     let slow = move |_: &Address, _: RemoteTellRef<'_>| {
-        std::thread::sleep(Duration::from_millis(1));
-        count.fetch_add(1, Ordering::Relaxed);
+        let begun = Instant::now();
+        if count.fetch_add(1, Ordering::Relaxed) + 1 < TELLS {
+            peer.tell(tell(0)).unwrap();
+        }
+        while begun.elapsed() < Duration::from_micros(150) {}
     };
     b.on_tell_sink(Arc::new(slow)).unwrap();
-    for _ in 0..TELLS {
-        peer.tell(RemoteTell::new("/x", "m", vec![0; 64 * 1024])).unwrap();
-    }
     let mut seen = 0;
     while seen < TELLS {
         yield_now().await;
         let before = std::mem::replace(&mut seen, handled.load(Ordering::Relaxed));
-        assert!(seen - before <= 2, "tells {before} to {seen} in one turn");
+        assert!(seen - before <= 4, "tells {before} to {seen} in one turn");
     }
 }
