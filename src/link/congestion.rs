@@ -8,8 +8,8 @@
 //! 2. The rate **decreases** to a little less than what arrives at the peer ([`Decrease`]).
 //! 3. The rate **stays** while the delay falls. The delay that remains is the new base for step 1.
 //!
-//! Alone on a link, the flow empties the queue each time. Beside a flow that keeps a queue ([`competition`]), it grows
-//! faster. If its share is small, the delay rises only after much growth. So it gets about half of the link.
+//! Alone on a link, the flow empties the queue each time. Beside a flow that keeps a queue ([`competition`]), it measures the link's
+//! capacity, and takes almost half of that.
 //!
 //! Pure: time comes in as an argument. Rates are bytes per second, and times in `f64` are seconds.
 
@@ -17,9 +17,11 @@ mod cap;
 mod competition;
 mod decrease;
 mod delay;
-mod floor;
 mod jitter;
+mod losses;
 mod pacer;
+mod probe;
+mod standing;
 mod standstill;
 #[cfg(test)]
 mod tests;
@@ -28,9 +30,11 @@ mod thresholds;
 use std::time::{Duration, Instant};
 
 use cap::Cap;
+use competition::Competition;
 use decrease::Decrease;
 use delay::Delays;
 pub(crate) use delay::{Mark, Measured};
+use losses::Losses;
 use pacer::Pacer;
 use standstill::{Standstill, longest_round_trip};
 use thresholds::TOLERANCE;
@@ -62,15 +66,18 @@ const WIRED_STEP: f64 = 3.0;
 /// Below this rate the first step is smaller, because the steps of many slow flows add up to a long queue.
 const SLOW: f64 = 1_000_000.0;
 
-/// Beside a competing flow, a step is larger by up to this part of the rate.
-const CONTESTED_STEP: f64 = 0.5;
+/// Jitter and a wired path enlarge the first step to at most this part of the rate.
+const LARGEST_STEP: f64 = 0.15;
 
 /// The step doubles after this many steps, so that the flow finds any rate within seconds.
 const STEPS_TO_DOUBLE: f64 = 2.0;
 
-/// If more than this part of the packets is lost, the rate is lowered whatever the delay, because the buffer may be
-/// too small to hold a queue that shows.
-const LOSS_LIMIT: f64 = 0.05;
+/// Beside a competing flow, a sender makes up for a stall of at most this time.
+const LONGEST_STALL: f64 = 0.03;
+/// A shorter delay that remains after a decrease may be a jump of the link's own.
+const LONGEST_JUMP: f64 = 0.06;
+
+/// What heavy loss leaves of the rate.
 const AFTER_LOSS: f64 = 0.7;
 
 /// The least time between two measurements of the delay.
@@ -182,8 +189,13 @@ impl LowDelay {
     pub(crate) fn allowance(&self, now: Instant) -> Result<u64, Instant> {
         match self.slow_start {
             SlowStart::Running => Ok(self.window()),
-            _ => self.pacer.allowance(now),
+            _ => self.train(now).map_or_else(|| self.pacer.allowance(now), Ok),
         }
+    }
+
+    /// The allowance while a probe's packets leave, which the pacer does not count.
+    fn train(&self, now: Instant) -> Option<u64> {
+        self.delays.competition.prober.allowance(Mark { at: now, bytes: self.sent })
     }
 
     pub(crate) fn set_mtu(&mut self, mtu: u16) {
@@ -195,18 +207,24 @@ impl LowDelay {
     pub(crate) fn sent(&mut self, now: Instant, bytes: u64) -> Mark {
         let mark = Mark { at: now, bytes: self.sent };
         self.sent += bytes;
-        if self.slow_start != SlowStart::Running {
+        if self.slow_start != SlowStart::Running && self.train(now).is_none() {
             self.pacer.sent(now, bytes);
         }
         mark
     }
 
-    /// Whether the next packet should carry a timestamp. Returns `true` once in each measuring interval.
+    /// Whether the next packet should carry a timestamp. Returns `true` once in each measuring interval, and at both ends of a probe's train.
     pub(crate) fn wants_timestamp(&mut self, now: Instant) -> bool {
         let mark = Mark { at: now, bytes: self.sent };
-        let due = self.is_due(self.stamped, mark);
+        let due = self.delays.competition.prober.on_sent(mark) || self.is_due(self.stamped, mark);
         if due {
             self.stamped = mark;
+            let competition = &mut self.delays.competition;
+            if let Some(spacing) = competition.probe_spacing().filter(|_| !self.pacer.is_slow(now))
+                && let Some(until) = competition.prober.begin(mark, self.pacer.rate(), spacing)
+            {
+                self.pacer.slow_down(now, until);
+            }
         }
         due
     }
@@ -258,7 +276,9 @@ impl LowDelay {
             if ack.in_flight as f64 <= rate * self.round_trip() / 4.0 {
                 self.delays.interrupt(now);
             }
-        } else if (ack.in_flight + ack.bytes) as f64 >= rate * rtt / 2.0 && self.decrease.is_none()
+        } else if (ack.in_flight + ack.bytes) as f64 >= rate * rtt / 2.0
+            && self.decrease.is_none()
+            && ack.newest >= self.lowered
         {
             self.grow(now, ack.bytes as f64, rtt);
         }
@@ -269,7 +289,7 @@ impl LowDelay {
         if persistent {
             return self.lower(now, 0.0, Growth::Startup);
         }
-        self.delays.note_loss(sent >= self.decrease_at);
+        self.delays.on_loss(bytes, sent >= self.decrease_at);
         if sent < self.lowered {
             return;
         }
@@ -318,33 +338,47 @@ impl LowDelay {
 
     fn grow(&mut self, now: Instant, acked: f64, rtt: f64) {
         let rate = self.pacer.rate();
+        let max = self.delays.competition.max_rate().max(self.least_rate());
+        if rate >= max {
+            self.growth = Growth::Steps(1.0);
+        }
         let more = match &mut self.growth {
             _ if self.delays.is_long() => return,
             Growth::Startup => STARTUP * acked / (rtt + SPARE),
-            Growth::Steps(_) if self.delays.are_falling() => return,
+            Growth::Steps(_) if self.delays.are_falling() || self.delays.competition.yields() => {
+                return;
+            }
             Growth::Steps(factor) => {
                 // Bytes count, and not the clock, so that a flow grows only while it sends.
                 let steps = acked / rate / LONGEST_STEP.min(rtt + STEP_TIME);
                 *factor *= (steps / STEPS_TO_DOUBLE).min(1.0).exp2();
-                steps * *factor * self.first_step(rtt)
+                steps * *factor * self.first_step()
             }
         };
-        self.pacer.set_rate(now, rate + more.min(rate));
+        self.pacer.set_rate(now, (rate + more.min(rate)).min(max));
     }
 
-    fn first_step(&self, rtt: f64) -> f64 {
+    fn first_step(&self) -> f64 {
         let rate = self.pacer.rate();
-        let scale = if self.delays.is_wired() { WIRED_STEP } else { 1.0 };
-        let usual = scale * FIRST_STEP * (rate / SLOW).min(1.0).sqrt();
-        match self.delays.competing_queue() {
-            Some(queue) => usual + CONTESTED_STEP * (queue / (rtt + SPARE)).min(1.0) * rate,
-            None => usual * self.delays.roughness(),
-        }
+        let usual = FIRST_STEP * (rate / SLOW).min(1.0).sqrt();
+        let scale = self.delays.roughness() * if self.delays.is_wired() { WIRED_STEP } else { 1.0 };
+        (scale * usual).min(LARGEST_STEP * rate).max(usual) + self.delays.competition.step(rate)
     }
 
     fn measured(&mut self, now: Instant, measured: Measured) {
         let rate = self.rate_at(measured.sent.at);
+        let had_fair_share = self.delays.competition.is_fair(self.pacer.rate());
         let sample = self.delays.add(measured, rate);
+        let is_contested = self.delays.competition.is_present();
+        if had_fair_share && !is_contested {
+            // The other half of the link is free.
+            self.growth =
+                Growth::Steps((LARGEST_STEP * self.pacer.rate() / self.first_step()).max(1.0));
+        }
+        if self.delays.competition.yields() {
+            let next_sample = MEASURE_EVERY.max(Duration::from_secs_f64(self.mtu / rate));
+            self.pacer.slow_down(now, now + 2 * next_sample);
+        }
         if self.decrease.is_none()
             && let Some(rise) = self.delays.rise()
         {
@@ -359,12 +393,16 @@ impl LowDelay {
             *factor = 1.0;
         }
         // A competing flow takes what a stalled sender leaves, so that may send a window at once, as TCP does.
-        self.pacer.catch_up = self.delays.competing_queue().map_or(0.0, |_| self.window_time());
-        let least = self.least_rate().max(self.delays.floor()).min(self.rate_before);
-        let first_step = self.first_step(self.smoothed_rtt.unwrap_or_default());
+        self.pacer.catch_up =
+            if is_contested { LONGEST_STALL.min(self.round_trip() + SPARE) } else { 0.0 };
+        let least = self.least_rate().min(self.rate_before);
+        let first_step = self.first_step();
         let Some(decrease) = &mut self.decrease else { return };
         if sample.sent.at < self.decrease_at {
             decrease.add(sample);
+            if decrease.shows_slower_link() {
+                self.delays.competition = Competition::default();
+            }
             self.pacer.set_rate(now, decrease.rate().max(least));
             self.pacer.hold_back(now, decrease.queue(Mark { at: now, bytes: self.sent }));
             return;
@@ -374,7 +412,9 @@ impl LowDelay {
         } else {
             self.pacer.set_rate(now, decrease.arriving().max(least));
         }
-        if let Some(queue) = self.delays.own_remainder(decrease.peak, sample.delay) {
+        if let Some(queue) = self.delays.own_remainder(decrease.peak, sample.delay)
+            && (is_contested || queue > LONGEST_JUMP)
+        {
             self.pacer.set_rate(now, decrease.delivery_rate().min(self.pacer.rate()).max(least));
             self.pacer.hold_back(now, queue);
         }
@@ -409,31 +449,5 @@ impl LowDelay {
     /// Two packets in a round trip, which is the least that TCP sends too.
     fn least_rate(&self) -> f64 {
         2.0 * self.mtu / self.smoothed_rtt.unwrap_or_default()
-    }
-}
-
-/// How many of the last packets were acknowledged, and how many lost.
-#[derive(Debug, Clone, Default)]
-struct Losses {
-    acked: f64,
-    lost: f64,
-}
-
-impl Losses {
-    /// Both counts are halved at this many packets, so that older ones count less.
-    const SPAN: f64 = 1000.0;
-    /// Fewer lost packets may be chance.
-    const FEW: f64 = 15.0;
-
-    fn add_acked(&mut self, packets: f64) {
-        self.acked += packets;
-        if self.acked + self.lost > Self::SPAN {
-            self.acked /= 2.0;
-            self.lost /= 2.0;
-        }
-    }
-
-    fn are_many(&self) -> bool {
-        self.lost > Self::FEW && self.lost > LOSS_LIMIT * (self.acked + self.lost)
     }
 }

@@ -1,59 +1,59 @@
 //! Notices a competing flow: one that keeps a queue whatever this flow does, as TCP does. Yielding to it would gain gossip nothing, so the
-//! controller competes for its share.
+//! controller claims almost half of the link.
 //!
-//! Other flows of this library cause a queue too, but they all yield, and it soon empties. So the question is whether the queue follows
-//! the rate. It does not if it has stood for a second, and the rate has lost most of its ratio to it: the rate has fallen, or the queue
-//! has grown. A loss behind a queue says so sooner, because the buffer is full.
+//! All follows from the time for which the queue has [stood](Standing):
 //!
-//! The competing flow has left when the queue is empty. `Delays` also forgets a competing flow that turns out to be a longer route.
+//! 1. The flow [**probes**](Prober). If it has most of the link, it is alone, and the delay is jitter or a longer route.
+//! 2. It **yields**: it halves its rate. Other flows of this library do the same, so a queue of theirs empties.
+//! 3. It **competes**, until the queue empties.
 
-use super::thresholds::{FLAT, TOLERANCE};
+use super::delay::Sample;
+use super::probe::{Prober, Spacing};
+use super::standing::{MAX_STOOD, Observation, Role, Standing};
 
-/// A loss counts only behind a queue of this length.
-const SHORT_QUEUE: f64 = 0.008;
+/// After so many seconds each of these begins. Competing takes full effect at [`MAX_STOOD`].
+const PROBE_AFTER: f64 = 0.4;
+const YIELD_AFTER: f64 = 0.5;
+const COMPETE_AFTER: f64 = 1.0;
 
-/// Flows that share a link wait for each other's packets. So a queue is empty within the tolerance plus the time of one such
-/// packet at this flow's rate, up to a limit.
+/// Less than half, so that two competing flows of this library empty the queue.
+const FAIR_SHARE: f64 = 0.46;
+/// A flow with this share is alone. If it does not compete and finds no queue, half is enough.
+const ALONE_SHARE: f64 = 0.8;
+/// Even then it yields to a longer delay than this, which is likely to be its own queue.
+const MAX_JITTER: f64 = 0.1;
+/// Few flows in a crowd have this share.
+const LARGE_SHARE: f64 = 0.25;
+
+/// Flows that share a link wait for each other's packets. A queue is empty within the time of one at this flow's rate, or at
+/// [`LARGE_SHARE`] if that is more, up to a limit.
 const PACKET: f64 = 1452.0;
 const LONGEST_PACKET_TIME: f64 = 0.0045;
 
-/// For so long a queue must have stood. Each moment without it takes back so many times as much, because TCP pauses now and then.
-const STANDS: f64 = 1.0;
-const EMPTY_WEIGHT: f64 = 4.0;
-/// One late packet counts for at most this time, because a quiet flow measures only every few seconds.
-const MAX_WEIGHT: f64 = 0.2;
+/// BBR's queue swings by so much on a busy host. A flow that yielded to each swing would starve.
+const SWING: f64 = 0.03;
 
-/// The queue does not follow if less than this part of the best ratio is left.
-const RATIO_LEFT: f64 = 0.4;
-/// The ratio is that of the rate to the queue plus this, because a shorter queue may be another route.
-const ROUTE_CHANGE: f64 = 0.03;
+/// A step towards the fair share is at most this part of the rate. It shrinks with loss, to nothing at [`MAX_LOSS`], because not
+/// all of many flows can have that share.
+const CONTESTED_STEP: f64 = 0.5;
+const MAX_LOSS: f64 = 0.08;
+/// The loss of so few packets may be chance.
+const FEW_PACKETS: f64 = 3.0;
 
-/// BBR's queue swings by up to so much on a busy host.
-const LARGEST_SWING: f64 = 0.04;
-const RATE_MEMORY: f64 = 0.3;
-/// A flow that is alone keeps more than this part of its rate through its decreases.
-const RATE_KEPT: f64 = 0.8;
-
-/// Each fall of the least delay adds this many times as much to the hidden queue, because a competing flow that loses a packet empties
-/// only a small part of its queue.
-const HIDDEN_PER_FALL: f64 = 6.0;
-/// Each second at the least delay takes this much off the hidden queue, because a competing flow would soon raise the delay again.
-const HIDDEN_FADES: f64 = 0.1;
+/// The rate is a mean over about this time, and the loss over a round trip more.
+const MEMORY: f64 = 0.4;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct Competition {
-    /// Until the queue is empty once.
+    pub(super) prober: Prober,
+    standing: Standing,
     present: bool,
-    /// Until the queue no longer stands.
-    unresponsive: bool,
-    /// An estimate of the queue below the least delay. A flow that has begun after a competing flow has never seen the empty link.
-    hidden: f64,
-    /// For how long the queue has stood, up to [`STANDS`].
-    stood: f64,
-    best_ratio: f64,
-    /// The mean rate of late, and the highest since the queue has stood.
+    /// The mean rate of late, and the highest ever.
     rate: f64,
     best_rate: f64,
+    /// Recent bytes.
+    sent: f64,
+    lost: f64,
 }
 
 impl Competition {
@@ -61,60 +61,111 @@ impl Competition {
         self.present
     }
 
+    /// Whether probes have shown that no other flow uses much of the link.
+    pub(super) fn is_alone(&self) -> bool {
+        self.prober.bottleneck().is_some_and(|link| match (self.present, link.has_queue) {
+            (true, true) => false,
+            (false, false) => self.rate > link.capacity / 2.0,
+            _ => self.rate > ALONE_SHARE * link.capacity,
+        })
+    }
+
+    /// Whether they have shown that the delay is no queue.
+    pub(super) fn has_idle_link(&self) -> bool {
+        self.has_large_share() && self.prober.bottleneck().is_some_and(|link| !link.has_queue)
+    }
+
+    /// Whether to send at half the rate now.
+    pub(super) fn yields(&self) -> bool {
+        let Standing { stood, is_empty, .. } = self.standing;
+        stood > YIELD_AFTER && !is_empty && self.role() == Role::Yielding
+    }
+
+    /// `None` while there is no reason to probe.
+    pub(super) fn probe_spacing(&self) -> Option<Spacing> {
+        let spacing = if self.is_alone() { Spacing::Rare } else { Spacing::Frequent };
+        (self.standing.stood >= PROBE_AFTER).then_some(spacing)
+    }
+
     /// The part of the competing flows' queue that is below the least delay.
     pub(super) fn hidden_queue(&self) -> f64 {
-        if self.present { self.hidden } else { 0.0 }
+        if self.present { self.standing.hidden } else { 0.0 }
     }
 
-    /// The queue that is tolerated as a swing. It grows with what this flow has yielded in vain, or it would yield to each swing and starve.
-    pub(super) fn swing(&self) -> f64 {
-        let kept = self.rate / (RATIO_LEFT * self.best_rate);
-        if self.unresponsive { LARGEST_SWING * (1.0 - kept).max(0.0) } else { 0.0 }
+    /// By how much this `queue` of competing flows may grow before this flow decreases.
+    pub(super) fn tolerance(&self, queue: f64) -> f64 {
+        self.confidence() * SWING.max(queue / 2.0)
     }
 
-    /// Whether the rate is near the highest since the queue has stood.
-    pub(super) fn keeps_rate(&self) -> bool {
-        self.rate > RATE_KEPT * self.best_rate
-    }
-
-    /// In `passed` seconds this flow has sent `bytes`, the last of which have waited in this `queue`.
-    pub(super) fn note_sent(&mut self, passed: f64, bytes: f64, queue: f64) {
-        self.rate += (bytes - self.rate * passed) / RATE_MEMORY.max(passed);
-        // A longer queue is no swing: the link has become slower, or a flow fills its buffer.
-        let is_swing = self.stood > 0.0 && queue < 1.5 * LARGEST_SWING;
-        self.best_rate = if is_swing { self.best_rate.max(self.rate) } else { self.rate };
-    }
-
-    /// A packet took `above` longer than the least delay so far, which is negative for a new low. It was sent `passed` seconds
-    /// after the last measured packet, at `rate`.
-    pub(super) fn note_delay(&mut self, above: f64, passed: f64, round_trip: f64, rate: f64) {
-        if above < -FLAT {
-            self.hidden += HIDDEN_PER_FALL * -above;
-        } else if above < TOLERANCE {
-            self.hidden -= HIDDEN_FADES * passed;
+    /// The rate above which this flow would take too much from a competing one.
+    pub(super) fn max_rate(&self) -> f64 {
+        match self.prober.bottleneck().filter(|_| self.present) {
+            Some(link) if link.has_queue => FAIR_SHARE * link.capacity,
+            Some(link) => link.capacity,
+            None => f64::INFINITY,
         }
-        let visible = above.max(0.0);
-        self.hidden = self.hidden.min(round_trip - visible).max(0.0);
-        let is_empty = visible < TOLERANCE + (PACKET / rate).min(LONGEST_PACKET_TIME);
-        let time = if is_empty { -EMPTY_WEIGHT * passed } else { passed.min(MAX_WEIGHT) };
-        self.stood = (self.stood + time).clamp(0.0, STANDS);
-        self.unresponsive &= self.stood > 0.0;
-        self.present &= self.unresponsive || visible + self.hidden > TOLERANCE;
     }
 
-    /// A packet was lost behind this queue. Returns whether the buffer has overflowed.
-    pub(super) fn note_loss(&mut self, queue: f64) -> bool {
-        let overflowed = queue > SHORT_QUEUE;
-        self.present |= overflowed;
-        overflowed
+    /// Whether `rate` is about the flow's share beside a competing one.
+    pub(super) fn is_fair(&self, rate: f64) -> bool {
+        self.prober.bottleneck().is_some_and(|link| link.has_queue) && rate >= 0.9 * self.max_rate()
     }
 
-    /// Other flows cause this `queue`, while this one sends at `rate`. On a `wired` path no other route explains a delay that stands.
-    pub(super) fn note_queue(&mut self, queue: f64, rate: f64, wired: bool) {
-        let ratio = rate / (queue + ROUTE_CHANGE);
-        self.best_ratio = if self.stood > 0.0 { self.best_ratio.max(ratio) } else { ratio };
-        self.unresponsive |=
-            self.stood == STANDS && (wired || ratio < RATIO_LEFT * self.best_ratio);
-        self.present |= self.unresponsive;
+    /// What a step of growth from `rate` adds to the usual one.
+    pub(super) fn step(&self, rate: f64) -> f64 {
+        if self.standing.is_empty || self.standing.is_falling {
+            return 0.0;
+        }
+        let fair = self.capacity().map_or(f64::INFINITY, |capacity| FAIR_SHARE * capacity);
+        let loss = (self.lost - FEW_PACKETS * PACKET).max(0.0) / self.sent;
+        let step = (fair - rate).clamp(0.0, CONTESTED_STEP * rate);
+        // `max` also replaces the result of 0 / 0.
+        step * self.confidence() * (1.0 - loss / MAX_LOSS).max(0.0)
+    }
+
+    /// The packet `sample` has followed `last`, at `rate`.
+    pub(super) fn on_sample(&mut self, [last, sample]: [Sample; 2], seen: Observation, rate: f64) {
+        let large_rate = LARGE_SHARE * self.capacity().unwrap_or(self.best_rate);
+        let packet_time = (PACKET / rate.max(large_rate)).min(LONGEST_PACKET_TIME);
+        self.standing.add(seen, packet_time, self.role());
+        self.prober.on_sample(last, sample, rate);
+
+        let (took, bytes) = (sample.arrived_after(last), sample.sent.bytes_since(last.sent));
+        self.rate += (bytes - self.rate * took) / MEMORY.max(took);
+        let kept = (-took / (MEMORY + seen.round_trip)).exp();
+        (self.sent, self.lost) = (kept * self.sent + bytes, kept * self.lost);
+        self.best_rate = self.best_rate.max(self.rate);
+
+        if self.is_alone() && self.standing.mean < MAX_JITTER {
+            self.standing.stood = self.standing.stood.min(PROBE_AFTER);
+        }
+        let needed = if self.present { YIELD_AFTER } else { COMPETE_AFTER };
+        self.present = self.standing.stood >= needed;
+    }
+
+    pub(super) fn on_loss(&mut self, bytes: u64) {
+        self.lost += bytes as f64;
+        self.standing.on_loss();
+    }
+
+    /// From 0 to 1. It grows gradually, so that a false alarm ends before it has built a long queue.
+    fn confidence(&self) -> f64 {
+        ((self.standing.stood - COMPETE_AFTER) / (MAX_STOOD - COMPETE_AFTER)).max(0.0)
+    }
+
+    fn role(&self) -> Role {
+        match self.present {
+            true => Role::Competing,
+            false if self.has_large_share() && !self.standing.knows_empty_link() => Role::Newcomer,
+            false => Role::Yielding,
+        }
+    }
+
+    fn has_large_share(&self) -> bool {
+        self.capacity().is_some_and(|capacity| self.rate > LARGE_SHARE * capacity)
+    }
+
+    fn capacity(&self) -> Option<f64> {
+        self.prober.bottleneck().map(|link| link.capacity)
     }
 }

@@ -12,6 +12,8 @@ const MOST_DECREASE: f64 = 0.33;
 const LEAST_KEPT: f64 = 0.1;
 /// The same beside a competing flow. A round trip is long there, so the arrivals show a rate of long ago.
 const LEAST_KEPT_CONTESTED: f64 = 0.4;
+/// Neither holds if packets have kept arriving for so long: the link has not stopped, but is slow.
+const STEADY: f64 = 1.0;
 
 /// The startup ends if the delay grows by this many seconds in a second. A slower rise is another flow's.
 const STEEP: f64 = 0.15;
@@ -30,6 +32,8 @@ pub(super) struct Decrease {
     /// The newest sample, and the newest that has waited in the queue.
     newest: Sample,
     queued: Sample,
+    /// Between two arrivals.
+    longest_gap: f64,
     /// The longest delay.
     pub(super) peak: f64,
 }
@@ -50,12 +54,14 @@ impl Decrease {
             depth,
             newest: rise.last,
             queued: rise.last,
+            longest_gap: rise.last.arrived_after(rise.first),
             peak: rise.last.delay,
         }
     }
 
     /// Adds a sample that was sent before the decrease.
     pub(super) fn add(&mut self, sample: Sample) {
+        self.longest_gap = self.longest_gap.max(sample.arrived_after(self.newest));
         (self.newest, self.peak) = (sample, self.peak.max(sample.delay));
         if sample.delay > self.rise.base + self.rise.tolerance {
             self.queued = sample;
@@ -65,7 +71,9 @@ impl Decrease {
     /// The rate at which this flow's packets have arrived. Not a number if there is only one sample.
     pub(super) fn delivery_rate(&self) -> f64 {
         let first = self.rise.first;
-        self.queued.sent.bytes_since(first.sent) / self.queued.arrived_after(first)
+        // Jitter may explain a part of the delay's growth.
+        let jitter = self.delay_increase().min(self.rise.jitter / 2.0);
+        self.queued.sent.bytes_since(first.sent) / (self.queued.arrived_after(first) - jitter)
     }
 
     /// The same, within the limits of one decrease.
@@ -74,10 +82,21 @@ impl Decrease {
         // Behind a long queue the window keeps a flow far below its pacer's rate.
         let sending = (last.bytes_since(first) / last.seconds_since(first)).min(self.rate_before);
         let least = match self.rise.contested {
+            _ if self.is_steady() => 0.0,
             true => LEAST_KEPT_CONTESTED * sending,
             false => LEAST_KEPT * self.rate_before,
         };
         self.delivery_rate().min(self.rate_before).max(least)
+    }
+
+    /// Whether the link has lost most of its capacity, for good.
+    pub(super) fn shows_slower_link(&self) -> bool {
+        self.is_steady() && self.delivery_rate() < LEAST_KEPT * self.rate_before
+    }
+
+    fn is_steady(&self) -> bool {
+        let arriving_for = self.queued.arrived_after(self.rise.first) - self.longest_gap;
+        arriving_for > STEADY && self.delivery_rate() > 0.0
     }
 
     /// The rate at which to send.

@@ -12,15 +12,15 @@ use std::ops::Range;
 use std::time::Instant;
 
 use super::competition::Competition;
-use super::floor::Floor;
 use super::jitter::Jitter;
+use super::standing::Observation;
 use super::thresholds::{FLAT, TOLERANCE};
 
 /// The delay has risen once it has stayed above the tolerance for this long.
 const PATIENCE: f64 = 0.01;
 
 /// Beside a competing flow haste gains gossip nothing, and a sender that stalls sends in bursts.
-const CONTESTED_PATIENCE: f64 = 0.05;
+const CONTESTED_PATIENCE: f64 = 0.03;
 
 /// At about 1 Gbit/s the window cap stops the queue in this range, where it would stand for ever. So there the tolerance is the range's
 /// start. A longer queue lifts the cap.
@@ -36,14 +36,18 @@ pub(super) const OTHERS_TOLERANCE: f64 = 0.25;
 /// The delay falls if it has reached a new low within this time.
 const FALLING: f64 = 0.05;
 
-/// The least delay rises by this much in a second, because clocks drift.
+/// The least delay rises by this much in a second, because clocks drift. Not beside a competing flow, whose queue it would swallow.
 const DRIFT: f64 = 0.0001;
 
 /// A base that is this far above the least delay, and the same after so many decreases in a row, is a longer route. A queue
-/// would have changed. On a wired path any lasting delay counts as competition. So there the tolerance is far enough, if the
-/// decreases have cost no rate.
+/// would have changed. For a flow that is known to be alone, the tolerance is far enough.
 const LONGER_ROUTE: f64 = 0.008;
 const SAME_BASES: u32 = 4;
+/// So is a base of this age at which probes find no queue.
+const ROUTE_AGE: f64 = 1.0;
+
+/// A loss shows an overflow only behind a queue of this length.
+const SHORT_QUEUE: f64 = 0.008;
 
 /// A long round trip is forgotten within about this time.
 const ROUND_TRIP_MEMORY: f64 = 3.0;
@@ -100,6 +104,8 @@ pub(super) struct Rise {
     pub(super) tolerance: f64,
     /// The queue of other flows.
     pub(super) others: f64,
+    /// The link's own jitter, where it cannot be other flows' bursts.
+    pub(super) jitter: f64,
     /// Whether the delay has jumped from one sample to the next.
     pub(super) sudden: bool,
     /// Whether the buffer has overflowed.
@@ -133,8 +139,7 @@ pub(super) struct Delays {
     round_trip: f64,
     /// Whether the buffer has overflowed since the last decrease.
     overflowed: bool,
-    competition: Competition,
-    floor: Floor,
+    pub(super) competition: Competition,
     /// Whether the window cap limits the flow.
     pub(super) capped: bool,
     /// Whether the cap holds a queue at a link. A queue for the receiver's CPU would vary.
@@ -148,14 +153,22 @@ impl Delays {
         let (earlier, last) = self.last.unwrap_or((measured, Sample { sent, delay: 0.0 }));
         let passed = sent.seconds_since(last.sent);
         let round_trip = back.duration_since(sent.at).as_secs_f64();
-        self.least += passed * DRIFT;
+        if !self.competition.is_present() {
+            self.least += passed * DRIFT;
+        }
         // Whatever the peer's clock says, no packet arrives before the last one, or waits longer than its round trip.
         let change = micros.wrapping_sub(earlier.micros) as f64 / 1e6;
         let delay = (last.delay + change.max(-passed)).min(self.least + round_trip);
         let sample = Sample { sent, delay };
         self.last = Some((measured, sample));
 
-        self.competition.note_delay(delay - self.least, passed, round_trip, rate);
+        let seen = Observation {
+            above: delay - self.least,
+            passed,
+            round_trip,
+            jitter: self.jitter.size(),
+        };
+        self.competition.on_sample([last, sample], seen, rate);
         self.least = self.least.min(delay);
         self.base = self.base.max(self.least);
         self.base_age += passed;
@@ -167,14 +180,6 @@ impl Delays {
         self.wired |= round_trip < TOLERANCE;
         if self.wired && self.base - self.least > FLAT {
             self.jitter.fade(passed);
-        }
-        self.competition.note_sent(passed, sent.bytes_since(last.sent), delay - self.least);
-        self.competition.note_queue(self.others_queue(), rate, self.wired);
-        // After an overflow the competing flow decreases too.
-        if self.competition.is_present() && !self.overflowed {
-            self.floor.add(passed, sent.bytes_since(last.sent), self.whole_queue(delay));
-        } else {
-            self.floor = Floor::default();
         }
         let remembered = self.round_trip * (-passed / ROUND_TRIP_MEMORY).exp();
         self.round_trip = remembered.max(round_trip - (delay - self.base));
@@ -190,6 +195,13 @@ impl Delays {
             self.before = self.recent.pop_front().map_or(delay, |oldest| oldest.delay);
         }
         let (lowest, highest) = self.recent_range();
+        // The route has become longer.
+        if highest < self.base + FLAT
+            && self.base_age > ROUTE_AGE
+            && self.competition.has_idle_link()
+        {
+            self.least = self.base;
+        }
         let is_flat = highest - lowest < FLAT && highest < self.least + HELD_QUEUE.end;
         self.held = self.capped && is_flat && !self.competition.is_present();
         sample
@@ -203,41 +215,25 @@ impl Delays {
 
     /// A packet was lost. Without a queue, that is a fault of the link and no reason to send less.
     /// `new`: it was sent after the last decrease.
-    pub(super) fn note_loss(&mut self, new: bool) {
+    pub(super) fn on_loss(&mut self, bytes: u64, new: bool) {
         let queue = self.last.map_or(0.0, |(_, last)| self.queue(last.delay));
-        if self.competition.note_loss(queue) {
-            self.overflowed |= new;
-            // It counts what was sent. Above the link's rate it would keep the buffer full.
-            self.floor = Floor::default();
-        }
+        self.overflowed |= new && queue > SHORT_QUEUE;
+        self.competition.on_loss(bytes);
     }
 
-    /// The queue of competing flows, if there are any. Jitter is not taken off, because their bursts look like jitter.
-    pub(super) fn competing_queue(&self) -> Option<f64> {
-        self.competition
-            .is_present()
-            .then(|| self.base - self.least + self.competition.hidden_queue())
-    }
-
-    /// The rate below which a decrease would only give the link to a competing flow.
-    pub(super) fn floor(&self) -> f64 {
-        self.last.map_or(0.0, |(_, last)| self.floor.rate(self.whole_queue(last.delay)))
-    }
-
-    /// The queue that remains at `delay`, if a decrease has taken most of it away from its `peak`. Then it follows this flow's rate,
-    /// though it seemed to be a competing flow's.
+    /// The queue that remains at `delay`, if a decrease has taken most of it away from its `peak`. Then it follows this flow's rate.
     pub(super) fn own_remainder(&self, peak: f64, delay: f64) -> Option<f64> {
         let [peak, left] = [peak, delay].map(|delay| self.whole_queue(delay));
-        (self.competition.is_present() && left < peak / 2.0).then_some(left.max(0.0))
+        (left < peak / 2.0).then_some(left.max(0.0))
     }
 
     /// A decrease is over, and has left this delay.
     pub(super) fn set_base(&mut self, sample: Sample) {
         let growth = self.base - std::mem::replace(&mut self.base_at_decrease, self.base);
         self.same_bases = if growth.abs() < FLAT { SAME_BASES.min(self.same_bases + 1) } else { 0 };
-        let is_costless = self.wired && self.competition.keeps_rate();
-        let longer = if is_costless { TOLERANCE } else { LONGER_ROUTE };
-        if self.same_bases >= SAME_BASES && self.others_queue() > longer {
+        let longer = if self.competition.is_alone() { TOLERANCE } else { LONGER_ROUTE };
+        let is_steady = self.same_bases >= SAME_BASES && !self.competition.is_present();
+        if is_steady && self.others_queue() > longer {
             (self.least, self.competition) = (self.base, Competition::default());
         }
         (self.base, self.base_age, self.overflowed) = (sample.delay, 0.0, false);
@@ -250,16 +246,19 @@ impl Delays {
         let (lowest, _) = self.recent_range();
         let lasts = last.arrived_after(first) >= self.patience();
         let sudden = !held && lowest - self.before > TOLERANCE;
-        let others = self.others_queue();
+        let contested = self.competition.is_present();
+        let others = self.queue(if contested { lowest } else { base });
+        let jitter = if contested || self.wired { 0.0 } else { self.jitter.size() };
         (lasts && (overflowed || lowest > base + tolerance)).then_some(Rise {
             first,
             last,
             base,
             tolerance,
             others,
+            jitter,
             sudden,
             overflowed,
-            contested: self.competition.is_present(),
+            contested,
             held,
         })
     }
@@ -294,12 +293,9 @@ impl Delays {
         if self.held {
             return HELD_QUEUE.start;
         }
-        // All of the jitter would be longer than BBR's queue, and push it aside.
-        let contested = self.competition.is_present();
-        let jitter = if contested { self.jitter.longest() / 2.0 } else { self.jitter.size() };
         let queue = self.others_queue();
-        let others = (OTHERS_TOLERANCE * queue).max(self.competition.swing() - queue);
-        TOLERANCE + JITTER_TOLERANCE * jitter + others
+        let others = (OTHERS_TOLERANCE * queue).max(self.competition.tolerance(queue));
+        TOLERANCE + JITTER_TOLERANCE * self.jitter.size() + others
     }
 
     /// How many times faster the rate has to grow than on an even link, because decreases come more often.
@@ -322,7 +318,7 @@ impl Delays {
         if !self.competition.is_present() {
             return PATIENCE + JITTER_PATIENCE * self.jitter.size();
         }
-        PATIENCE + CONTESTED_PATIENCE.max(JITTER_PATIENCE * self.jitter.longest())
+        CONTESTED_PATIENCE
     }
 
     /// The queue that remains after this flow's decrease. Other flows cause it.

@@ -23,8 +23,6 @@ pub(super) struct Jitter {
     bunch: f64,
     /// The longest recent bunch.
     size: f64,
-    /// The same, whether or not a queue stands.
-    longest: f64,
 }
 
 impl Jitter {
@@ -38,7 +36,6 @@ impl Jitter {
         self.bunch = if bunched { (self.bunch + sending - arriving).min(most) } else { 0.0 };
         // A bunch that leaves a long queue behind is no jitter either: other flows have lowered their rates.
         self.size = self.size.max(self.bunch - queue / 2.0).min(most);
-        self.longest = self.longest.max(self.size).min(most);
     }
 
     /// A queue has stood for `passed` seconds, so other flows may have caused the bunches.
@@ -49,9 +46,5 @@ impl Jitter {
 
     pub(super) fn size(&self) -> f64 {
         self.size
-    }
-
-    pub(super) fn longest(&self) -> f64 {
-        self.longest
     }
 }

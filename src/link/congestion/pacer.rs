@@ -41,6 +41,16 @@ impl Pacer {
         self.slow_until = now + Duration::from_secs_f64(2.0 * seconds);
     }
 
+    /// Halves the rate at least until then.
+    pub(super) fn slow_down(&mut self, now: Instant, until: Instant) {
+        self.fill(now);
+        self.slow_until = self.slow_until.max(until);
+    }
+
+    pub(super) fn is_slow(&self, now: Instant) -> bool {
+        now < self.slow_until
+    }
+
     pub(super) fn sent(&mut self, now: Instant, bytes: u64) {
         self.fill(now);
         self.bytes -= bytes as f64;

@@ -1,6 +1,7 @@
 //! The controller's rules one by one. `links.rs` and `shared.rs` have whole flows through simulated links.
 
 mod busy;
+mod competing;
 mod controllers;
 mod links;
 mod model;
@@ -8,7 +9,6 @@ mod shared;
 
 use std::time::{Duration, Instant};
 
-use super::competition::Competition;
 use super::delay::Delays;
 use super::pacer::Pacer;
 use super::{Ack, Growth, LowDelay, Mark, Measured};
@@ -99,7 +99,7 @@ fn a_queue_that_swings_by_itself_does_not_starve_the_flow() {
                 }
             }
         }
-        // Without a floor it falls to a third of this, and on.
+        // A flow that yields to each swing falls below this, and on.
         assert!(hears.rate() > 450_000.0, "{low} to {high} ms in {cycle} ms: {}", hears.rate());
     }
 }
@@ -214,31 +214,6 @@ fn lost_timestamps_do_not_make_the_controller_forget_the_empty_link() {
     hears.echoes = false;
     hears.acks(200, 10, ms(100), false);
     assert!(hears.control.delays.tolerance() > 0.02, "a quarter of the queue of other flows");
-}
-
-#[test]
-fn a_queue_that_does_not_follow_shows_a_competitor() {
-    // Each case takes 2 s, in which the queue and the rate change evenly.
-    for (name, queues, rates, empty_every, is_competitor) in [
-        ("the rate falls in vain", [0.004, 0.004], [1e7, 1e6], 400, true),
-        ("the same, with short pauses", [0.004, 0.004], [1e7, 1e6], 20, true),
-        ("the queue grows", [0.004, 0.1], [1e6, 1e6], 400, true),
-        ("the queue is often empty", [0.004, 0.004], [1e7, 1e6], 4, false),
-        ("a longer route", [0.02, 0.02], [1e6, 1e6], 400, false),
-    ] {
-        let mut competition = Competition::default();
-        for n in 1..400 {
-            let at = |[from, to]: [f64; 2]| from + (to - from) * f64::from(n) / 400.0;
-            competition.note_delay(
-                if n % empty_every == 0 { 0.0 } else { at(queues) },
-                0.005,
-                0.2,
-                1e9,
-            );
-            competition.note_queue(at(queues), at(rates), false);
-        }
-        assert_eq!(competition.is_present(), is_competitor, "{name}");
-    }
 }
 
 #[test]

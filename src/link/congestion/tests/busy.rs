@@ -3,7 +3,6 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use super::super::competition::Competition;
 use super::super::delay::Delays;
 use super::super::{Ack, LowDelay, Mark, Measured};
 use super::links::{link, model, ours, quiet, share};
@@ -36,7 +35,7 @@ fn a_stalling_flow_and_bbr_each_get_a_third_whichever_starts_first() {
 
 #[test]
 fn the_queue_empties_after_a_shaper_has_cut_the_rate_of_a_stalling_receiver() {
-    for seed in 0..10 {
+    for seed in 0..100 {
         let pipe = Pipe { delay: Duration::from_micros(1050), ..lan(50.0, 1_000_000) };
         let sender = stalling(ours(0), 4, if seed % 2 == 0 { 0.5 } else { 1.0 }, seed + 100);
         let model = model(pipe).change(2, |pipe| pipe.rate = Some(125_000.0));
@@ -98,11 +97,13 @@ fn a_slower_link_is_not_taken_for_a_swinging_queue() {
 
 #[test]
 fn one_late_packet_of_a_quiet_flow_is_no_competition() {
-    let mut competition = Competition::default();
+    let (start, mut delays) = (Instant::now(), Delays::default());
+    let mut sent = Mark { at: start, bytes: 0 };
+    delays.add(Measured { sent, micros: 0, back: start + ms(1) }, 1e9);
     let mut late_after = |seconds| {
-        competition.note_delay(0.003, seconds, 0.004, 1e9);
-        competition.note_queue(0.0, 1e6, true);
-        competition.is_present()
+        sent.at += Duration::from_secs_f64(seconds);
+        delays.add(Measured { sent, micros: 3000, back: sent.at + ms(4) }, 1e9);
+        delays.competition.is_present()
     };
     assert!(!late_after(4.0));
     assert!((0..10).any(|_| late_after(0.1)), "a queue that stands");
@@ -148,24 +149,4 @@ fn a_steady_queue_behind_the_window_cap_is_no_jitter() {
         delays.rise().is_some()
     };
     assert_eq!([true, false].map(has_risen), [true, false]);
-}
-
-/// After a shaper's cut, the buffer overflows with packets that were sent before the last decrease.
-#[test]
-fn lost_packets_set_no_floor() {
-    let floor = |losses| {
-        let (start, mut delays) = (Instant::now(), Delays::default());
-        for n in 0..100 {
-            let sent = Mark { at: start + ms(10 * n), bytes: 5000 * n };
-            let queue = ms(50 * n.min(1));
-            let micros = queue.as_micros() as i64;
-            delays.add(Measured { sent, micros, back: sent.at + queue }, 500e3);
-            if n <= losses {
-                delays.note_loss(false);
-            }
-        }
-        delays.floor()
-    };
-    assert!(floor(1) > 300e3);
-    assert_eq!(floor(100), 0.0);
 }

@@ -1,4 +1,4 @@
-//! The controllers as the model wants them: ours, and a flow that only losses stop.
+//! The controllers as the model wants them: ours, and those of competing flows.
 
 use std::time::{Duration, Instant};
 
@@ -59,6 +59,21 @@ impl Control for Ours {
 
     fn wait(&self, now: Duration, _: &mut Pacer, _: Duration) -> Option<Duration> {
         self.control.allowance(self.epoch + now).err().map(|until| until - self.epoch)
+    }
+}
+
+/// TCP that its own host holds to so many bytes, as Linux's small queues do.
+pub(super) struct FixedWindow(pub(super) u64);
+
+impl Control for FixedWindow {
+    fn acked(&mut self, _: Duration, _: Duration, _: u64, _: bool, _: Duration) {}
+
+    fn end_acks(&mut self, _: Duration, _: u64, _: bool) {}
+
+    fn lost(&mut self, _: Duration, _: Duration, _: u64, _: bool) {}
+
+    fn window(&self) -> u64 {
+        self.0
     }
 }
 

@@ -9,7 +9,7 @@ use super::ms;
 use crate::simulation::unstable::{Jitter, Pipe, Stalls};
 
 /// An end that connects and tells at this second. Its controller has never seen the empty link.
-fn newcomer(from: u64) -> End {
+pub(super) fn newcomer(from: u64) -> End {
     let mut end = ours(from);
     end.connects = Duration::from_secs(from);
     end

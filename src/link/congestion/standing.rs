@@ -1,0 +1,117 @@
+//! Says for how long a queue has stood at the bottleneck. Each moment without it takes back several moments with it.
+
+use super::thresholds::TOLERANCE;
+
+/// The most time that counts.
+pub(super) const MAX_STOOD: f64 = 1.5;
+/// One late packet counts for at most this time, because a quiet flow measures only every few seconds.
+const MAX_WEIGHT: f64 = 0.2;
+
+/// What an empty moment takes back in each [`Role`].
+const NEWCOMER_WEIGHT: f64 = 3.0;
+const COMPETING_WEIGHT: f64 = 6.0;
+const YIELDING_WEIGHT: f64 = 12.0;
+
+/// If a queue with a mean of this length collapses, all flows have decreased together, as this library's do.
+const LONG_QUEUE: f64 = 0.012;
+const COLLAPSE_WEIGHT: f64 = 50.0;
+/// It has collapsed below half of its mean, less this, which BBR's swings explain.
+const MEAN_SWING: f64 = 0.02;
+const MEAN_MEMORY: f64 = 0.5;
+
+/// A short buffer often runs empty beside a flow that overflows it. So a queue stands for this long after a loss behind it.
+const AFTER_OVERFLOW: f64 = 0.7;
+
+/// The least delay is that of the empty link once packets have had it for so long.
+const CONFIRMED: f64 = 0.5;
+/// Until then jitter may be another flow's bursts. Afterwards this part of it is no queue.
+const JITTER_PART: f64 = 0.33;
+
+/// Each fall of the least delay adds this many times as much to the hidden queue, because a competing flow that loses a packet empties
+/// only a small part of its queue.
+const HIDDEN_PER_FALL: f64 = 6.0;
+const LEAST_FALL: f64 = 0.0001;
+/// Each second at the least delay takes this much off the hidden queue, because a competing flow would soon raise the delay again.
+const HIDDEN_FADES: f64 = 0.1;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Role {
+    Yielding,
+    /// The flow has a large share, and may never have seen the empty link. Its least delay may be another flow's queue.
+    Newcomer,
+    Competing,
+}
+
+/// One measured packet.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Observation {
+    /// Its delay above the least so far. Negative for a new low.
+    pub(super) above: f64,
+    /// Since the last one was sent.
+    pub(super) passed: f64,
+    pub(super) round_trip: f64,
+    pub(super) jitter: f64,
+}
+
+#[derive(Debug, Clone, Default)]
+pub(super) struct Standing {
+    pub(super) stood: f64,
+    /// Whether the last packet has found no queue.
+    pub(super) is_empty: bool,
+    /// Whether it has found much less than the mean.
+    pub(super) is_falling: bool,
+    /// An estimate of the queue below the least delay.
+    pub(super) hidden: f64,
+    pub(super) mean: f64,
+    /// What is left of [`AFTER_OVERFLOW`].
+    overflowing: f64,
+    /// For how long the queue was empty in all.
+    empty_for: f64,
+}
+
+impl Standing {
+    pub(super) fn knows_empty_link(&self) -> bool {
+        self.empty_for >= CONFIRMED
+    }
+
+    /// A wait of up to `packet_time` is for single packets, and no queue.
+    pub(super) fn add(&mut self, seen: Observation, packet_time: f64, role: Role) {
+        let Observation { above, passed, round_trip, jitter } = seen;
+        if above < -LEAST_FALL {
+            self.hidden += HIDDEN_PER_FALL * -above;
+        } else if above < TOLERANCE {
+            self.hidden -= HIDDEN_FADES * passed;
+        }
+        let visible = above.max(0.0);
+        self.hidden = self.hidden.min(round_trip - visible).max(0.0);
+        let (queue, noise) = match role {
+            Role::Competing => (visible + self.hidden, (self.mean - MEAN_SWING).max(0.0) / 2.0),
+            _ if self.knows_empty_link() => (visible, JITTER_PART * jitter),
+            _ => (visible, 0.0),
+        };
+        self.is_empty = queue < TOLERANCE + packet_time + noise;
+        self.is_falling = queue < self.mean - MEAN_SWING;
+        self.mean += (queue - self.mean) * (passed / MEAN_MEMORY).min(1.0);
+        let is_long = role == Role::Competing && self.mean > LONG_QUEUE;
+        self.overflowing = if is_long { 0.0 } else { self.overflowing - passed };
+        let weight = match role {
+            _ if !self.is_empty || self.overflowing > 0.0 => 0.0,
+            _ if is_long => COLLAPSE_WEIGHT,
+            Role::Newcomer => NEWCOMER_WEIGHT,
+            Role::Competing => COMPETING_WEIGHT,
+            Role::Yielding => YIELDING_WEIGHT,
+        };
+        self.stood = (self.stood + passed.min(MAX_WEIGHT) - weight * passed).clamp(0.0, MAX_STOOD);
+        // So short a round trip hides no queue.
+        if round_trip < TOLERANCE {
+            self.empty_for = CONFIRMED;
+        } else if self.is_empty {
+            self.empty_for += passed;
+        }
+    }
+
+    pub(super) fn on_loss(&mut self) {
+        let overflowed = !self.is_empty && self.mean >= TOLERANCE;
+        self.overflowing = if overflowed { AFTER_OVERFLOW } else { 0.0 };
+    }
+}
