@@ -62,10 +62,12 @@ pub(super) struct Header {
 
 impl Header {
     /// The credit that the frame takes. An empty item takes memory too.
+    #[inline]
     pub(super) fn cost(self) -> u64 {
         if self.kind == Kind::Item { self.len as u64 + 64 } else { 0 }
     }
 
+    #[inline]
     pub(super) fn encode(self) -> [u8; HEADER] {
         let mut header = [self.kind as u8; HEADER];
         header[1..9].copy_from_slice(&self.id.to_be_bytes());
@@ -75,6 +77,7 @@ impl Header {
     }
 
     /// `None` if it is incomplete or of no known kind.
+    #[inline]
     fn decode(bytes: &[u8]) -> Option<Self> {
         use Kind::*;
         const KINDS: [Kind; 12] = [
@@ -165,6 +168,7 @@ impl Run {
 impl Iterator for Run {
     type Item = Frame;
 
+    #[inline]
     fn next(&mut self) -> Option<Frame> {
         let Header { kind, id, len } = Header::decode(&self.frames)?;
         self.frames.advance(HEADER);
@@ -191,6 +195,7 @@ impl Frame {
         Ok(frame.freeze())
     }
 
+    #[inline]
     pub(super) fn header(&self) -> Header {
         Header { kind: self.kind, id: self.id, len: self.body.len() }
     }

@@ -56,6 +56,7 @@ enum Shape {
 }
 
 impl<'de> Decoder<'de> {
+    #[inline]
     pub(super) fn new(item: &'de [u8]) -> Self {
         let memory = Memory::new(usize::MAX);
         Self { rest: item, depth: 0, wrappers: 0, memory, inline: 0, field: "" }
@@ -194,6 +195,22 @@ impl<'de> Decoder<'de> {
     }
 }
 
+/// Most names are so short that a call of `memcmp` takes longer than the comparison.
+#[inline(always)]
+pub(super) fn is_same(a: &[u8], b: &[u8]) -> bool {
+    #[inline(always)]
+    fn ends_match<const N: usize>(a: &[u8], b: &[u8]) -> bool {
+        a.first_chunk::<N>() == b.first_chunk() && a.last_chunk::<N>() == b.last_chunk()
+    }
+    match a.len() {
+        len if len != b.len() => false,
+        2..4 => ends_match::<2>(a, b),
+        4..8 => ends_match::<4>(a, b),
+        8..=16 => ends_match::<8>(a, b),
+        _ => a == b,
+    }
+}
+
 /// Passes the narrowest type, which every visitor of integers takes.
 fn visit_integer<'de, V: Visitor<'de>>(integer: Integer, visitor: V) -> Result<V::Value, Error> {
     match integer {
@@ -323,7 +340,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         if let Some(name) = self.definite(major::STRING) {
             // The expected name needs no check for UTF-8.
-            let name = if name == self.field.as_bytes() { self.field } else { utf8(name)? };
+            let name = if is_same(name, self.field.as_bytes()) { self.field } else { utf8(name)? };
             return visitor.visit_borrowed_str(name);
         }
         match self.tag()? {

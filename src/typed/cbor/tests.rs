@@ -328,3 +328,16 @@ proptest! {
         let _ = (decode::<Tagged>(&payload), decode::<Flat>(&payload), decode::<Vec<After>>(&payload));
     }
 }
+
+#[test]
+fn names_differ_at_any_byte() {
+    for len in 1..20 {
+        let name = vec![b'a'; len];
+        assert!(super::de::is_same(&name, &name) && !super::de::is_same(&name, &name[1..]));
+        for at in 0..len {
+            let mut other = name.clone();
+            other[at] = b'b';
+            assert!(!super::de::is_same(&name, &other), "byte {at} of {len}");
+        }
+    }
+}

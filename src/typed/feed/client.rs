@@ -132,6 +132,7 @@ pub(in crate::typed) fn subscribe(
 }
 
 impl Items {
+    #[inline]
     pub(in crate::typed) fn poll(
         &mut self,
         cx: &mut Context<'_>,
