@@ -18,7 +18,7 @@ use crate::identity::PeerIdentity;
 use crate::lane::Lane;
 use crate::peer::outbound::{Refused, TellLane, Wake};
 use crate::stats::{ConnectionInfo, PeerState, PeerStats};
-use crate::tasks::use_budget;
+use crate::tasks::{use_budget, yield_if_spent};
 use crate::wire::frame::{RemoteTellRef, Tell};
 
 pub(crate) mod admission;
@@ -225,9 +225,7 @@ impl Peer {
     /// [`ShuttingDown`](SendError::ShuttingDown) also end a wait. [`Cycle`](SendError::Cycle) if tell
     /// handlers have waited for each other for 5 s, as [`flush`](Self::flush) describes, and the budgets are used up.
     pub async fn tell_when_ready<T: Tell>(&self, tell: T) -> Result<(), SendError<T>> {
-        if !coop::has_budget_remaining() {
-            coop::consume_budget().await;
-        }
+        yield_if_spent().await;
         let parts = tell.as_tell();
         let (number, len) = (self.0.lane_number(parts.target_path), parts.encoded_len());
         let lane = &self.0.lanes[usize::from(number)];

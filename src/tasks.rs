@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio::task::coop;
+use tokio::task::{coop, yield_now};
 use tokio::time::Instant;
 
 use crate::error::AssociationError;
@@ -78,13 +78,43 @@ pub(crate) fn use_budget(units: usize) {
     }
 }
 
-/// How many bytes of serde's work use up one unit.
-const SERDE_UNIT: usize = 128;
+/// Yields once if the running task's budget is used up. To wait for budget would be quadratic: of many futures in one task, the
+/// first uses it up again in each round.
+pub(crate) async fn yield_if_spent() {
+    if !coop::has_budget_remaining() {
+        yield_now().await;
+    }
+}
+
+/// serde takes about a [`TURN`] for so many bytes.
+const SERDE_TURN: usize = 16 * 1024;
 
 /// The running task has encoded or decoded so many `bytes`. Its budget lasts for about a [`TURN`] of that.
 #[inline]
 pub(crate) fn use_budget_for_serde(bytes: usize) {
-    use_budget(bytes / SERDE_UNIT);
+    use_budget(bytes / (SERDE_TURN / 128));
+}
+
+/// The bytes that one stream has encoded or decoded in its turn. If it used the task's budget instead, other streams that the
+/// task polls would starve.
+#[derive(Default)]
+pub(crate) struct SerdeTurn(usize);
+
+impl SerdeTurn {
+    #[inline]
+    pub(crate) fn add(&mut self, bytes: usize) {
+        self.0 += bytes;
+    }
+
+    /// Yields once if the turn is over.
+    #[inline]
+    pub(crate) fn poll_proceed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.0 < SERDE_TURN {
+            return Poll::Ready(());
+        }
+        self.0 = 0;
+        pin!(yield_now()).poll(cx)
+    }
 }
 
 /// From so many bytes on, serde may take a millisecond.

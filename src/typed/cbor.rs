@@ -32,14 +32,16 @@ const MIN_MEMORY: usize = 32 << 20;
 const MAX_MEMORY: usize = 256 << 20;
 const MAX_DEPTH: usize = 128;
 
+/// The capacity to begin with. Growing a buffer step by step takes longer than encoding a small struct.
+pub(super) const SMALL: usize = 192;
+
 /// Appends the payload for `value`, with packed arrays. Calls, tells and gossip unpack them for an older peer.
 pub(crate) fn encode<T: Serialize + ?Sized>(
     value: &T,
     buf: &mut BytesMut,
 ) -> Result<(), FrameError> {
-    // Growing a buffer step by step takes longer than encoding a small struct.
-    buf.reserve(192);
-    encode_with(Arrays::Packed, value, buf)
+    buf.reserve(SMALL);
+    encode_with(Arrays::Packed, value, buf).map(drop)
 }
 
 /// How sequences of `u8` are written.
@@ -49,15 +51,17 @@ pub(super) enum Arrays {
     Plain,
 }
 
+/// Returns a measure of the work: the bytes that were not copied in bulk.
 pub(super) fn encode_with<T: Serialize + ?Sized>(
     arrays: Arrays,
     value: &T,
     buf: &mut BytesMut,
-) -> Result<(), FrameError> {
+) -> Result<usize, FrameError> {
     let start = buf.len();
     buf.extend_from_slice(&MAGIC);
     let mut encoder = ser::Encoder::new(buf, arrays);
     let encoded = value.serialize(&mut encoder);
+    let copied = encoder.copied;
     if encoder.has_packed {
         buf[start..][..MAGIC.len()].copy_from_slice(&PACKED_MAGIC);
     }
@@ -66,7 +70,7 @@ pub(super) fn encode_with<T: Serialize + ?Sized>(
         return Err(FrameError::TooLarge { len, max: MAX_FRAME });
     }
     encoded.map_err(|error| FrameError::Encode((*error.0).into()))?;
-    fit(buf, start)
+    fit(buf, start).map(|()| len.saturating_sub(copied))
 }
 
 /// Returns the value, or the cause in words.

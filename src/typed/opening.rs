@@ -169,9 +169,6 @@ impl Plan {
             return Err(first.into());
         }
         let watch = || Watch::new(deadline, failing_fast, true);
-        Ok(Opened {
-            inflow: Inflow::new(source, watch()),
-            outflow: Outflow { writer, watch: watch() },
-        })
+        Ok(Opened { inflow: Inflow::new(source, watch()), outflow: Outflow::new(writer, watch()) })
     }
 }

@@ -17,7 +17,7 @@ use super::watch::Watch;
 use super::{MethodError, cbor, feed};
 use crate::error::CallError;
 use crate::peer::handler::{Failure, Measured};
-use crate::tasks::use_budget_for_serde;
+use crate::tasks::SerdeTurn;
 
 /// Why no further item comes.
 #[derive(Clone)]
@@ -139,12 +139,13 @@ impl Inflow {
 pub struct ItemReceiver<T, E = String> {
     inflow: Inflow,
     pub(super) errors: Errors<E>,
+    turn: SerdeTurn,
     types: PhantomData<fn(T)>,
 }
 
 impl<T, E> ItemReceiver<T, E> {
     pub(super) fn new(inflow: Inflow, errors: Errors<E>) -> Self {
-        Self { inflow, errors, types: PhantomData }
+        Self { inflow, errors, turn: SerdeTurn::default(), types: PhantomData }
     }
 }
 
@@ -159,11 +160,12 @@ impl<T: DeserializeOwned, E> Stream for ItemReceiver<T, E> {
     type Item = Result<T, MethodError<E>>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        ready!(self.turn.poll_proceed(cx));
         let budget = ready!(coop::poll_proceed(cx));
         let next = ready!(self.inflow.poll(cx));
         budget.made_progress();
         let decode = |item: Bytes| {
-            use_budget_for_serde(item.len());
+            self.turn.add(item.len());
             Ok(cbor::decode(&item).map_err(CallError::Decode)?)
         };
         let item = next.transpose().map(|item| item.and_then(decode));

@@ -155,7 +155,7 @@ async fn serve_one<Q, T, E, A>(
                     .await
                     .map_err(|e| Failure::from(&e))?;
                 let inflow = Inflow::new(Source::Stream(reader), Watch::default());
-                let outflow = Outflow { writer: writer.clone(), watch: Watch::default() };
+                let outflow = Outflow::new(writer.clone(), Watch::default());
                 handler(from, request, ItemReceiver::new(inflow, Errors::new(name)), outflow).await
             }
             Err(error) => Last::text(Kind::Undecodable, &error, Failure::UNDECODABLE),

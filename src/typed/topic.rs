@@ -7,6 +7,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout_at;
 
+use super::cbor::Arrays;
 use super::{cbor, declaration};
 use crate::address::Address;
 use crate::error::{AssociationError, CallError, HandlerExists, HandlerId, SendError};
@@ -18,7 +19,7 @@ use crate::peer::flush::Unconfirmed;
 use crate::peer::handler::{Outcome, Route};
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::outbound::LostTell;
-use crate::tasks::{after, use_budget_for_serde};
+use crate::tasks::{after, use_budget, use_budget_for_serde, yield_if_spent};
 use crate::transport::{ClusterTransport, WeakTransport, no_peer};
 use crate::wire::FrameError;
 use crate::wire::frame::RemoteTellRef;
@@ -61,7 +62,7 @@ impl<T> Topic<T> {
         T: Serialize,
     {
         let node = node.into();
-        peer(&node, to)?.send(&frame(self.name, &encode(self.name, &node, message)?))
+        peer(&node, to)?.send(&frame(self.name, &encode(self.name, &node, message)?.0))
     }
 
     /// Like [`tell`](Self::tell), but waits while the lane is full; see [`Peer::tell_when_ready`]. Cancel-safe.
@@ -78,11 +79,12 @@ impl<T> Topic<T> {
     where
         T: Serialize,
     {
-        tokio::task::consume_budget().await;
+        yield_if_spent().await;
+        use_budget(1);
         let node = node.into();
-        let (peer, payload) = (peer(&node, to)?, encode(self.name, &node, message)?);
+        let (peer, (payload, work)) = (peer(&node, to)?, encode(self.name, &node, message)?);
         let sent = peer.tell_when_ready(frame(self.name, &payload)).await;
-        use_budget_for_serde(payload.len());
+        use_budget_for_serde(work);
         sent.map_err(SendError::without_message)
     }
 
@@ -112,7 +114,7 @@ impl<T> Topic<T> {
         let send = |member: &Address| {
             let peer = node.peer_or_self(member)?;
             check_context(&node, &peer).map_err(|error| refusal(&error))?;
-            let payload = payload.as_ref().map_err(refusal)?;
+            let (payload, _) = payload.as_ref().map_err(refusal)?;
             let tell = frame(self.name, payload);
             let receipt = peer.send_confirmed(&tell).map_err(|error| refusal(&error))?;
             Ok((peer, receipt))
@@ -249,7 +251,7 @@ impl<T> GossipTopic<T> {
     {
         let node = node.into();
         peer(&node, to)?
-            .send_topic(self.name, &frame(self.name, &encode(self.name, &node, message)?))
+            .send_topic(self.name, &frame(self.name, &encode(self.name, &node, message)?.0))
     }
 
     /// Queues a message for each of `members`. Returns those for which that failed.
@@ -320,15 +322,16 @@ fn check_context(node: &WeakTransport, to: &Peer) -> Result<(), SendError<()>> {
     }
 }
 
+/// Returns the payload, and serde's [work](cbor::encode_with) on it.
 fn encode<T: Serialize>(
     topic: &str,
     node: &WeakTransport,
     message: &T,
-) -> Result<BytesMut, SendError<()>> {
-    let mut payload = BytesMut::new();
-    match cbor::encode(message, &mut payload) {
-        Ok(()) if node.2.has_values() => Ok(with_context(node.2.values(), &payload)),
-        Ok(()) => Ok(payload),
+) -> Result<(BytesMut, usize), SendError<()>> {
+    let mut payload = BytesMut::with_capacity(cbor::SMALL);
+    match cbor::encode_with(Arrays::Packed, message, &mut payload) {
+        Ok(work) if node.2.has_values() => Ok((with_context(node.2.values(), &payload), work)),
+        Ok(work) => Ok((payload, work)),
         Err(FrameError::TooLarge { len, .. }) => Err(SendError::TooLarge { message: (), len }),
         Err(error) => Err(SendError::Encode { message: (), error: format!("`{topic}`: {error}") }),
     }

@@ -1,5 +1,6 @@
 //! A loop over messages lets other tasks run, even if it never has to wait. Gossip may need its thread.
 
+use std::future::{poll_fn, ready};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -8,7 +9,8 @@ use cluster_quic::{
     Address, ClusterTransport, Config, ConfigBuilder, Feed, InProcessNetwork, RemoteTell,
     RemoteTellRef, Runtime, Topic, Upload,
 };
-use futures_util::stream;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{StreamExt, stream};
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
@@ -69,7 +71,7 @@ async fn a_turn_has_fewer_messages_if_they_are_larger() {
     let items = stream::repeat(text.clone());
     b.on_tell(|_| async {}).unwrap();
     TOPIC.serve(&b, |_, _| async {}).unwrap();
-    FEED.serve(&b, move |_, ()| std::future::ready(Ok(items.clone()))).unwrap();
+    FEED.serve(&b, move |_, ()| ready(Ok(items.clone()))).unwrap();
     UPLOAD
         .serve(&b, |_, (), mut items| async move {
             while items.recv().await.is_some() {}
@@ -118,4 +120,40 @@ async fn the_time_of_a_handler_adds_up_over_hand_overs() {
         let before = std::mem::replace(&mut seen, handled.load(Ordering::Relaxed));
         assert!(seen - before <= 4, "tells {before} to {seen} in one turn");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn merged_feeds_take_turns() {
+    const FEED: Feed<usize, (usize, String)> = Feed::new("feed");
+    let [a, b] = in_process(|config| config);
+    FEED.serve(&b, |_, n| ready(Ok(stream::repeat((n, "x".repeat(16 * 1024)))))).unwrap();
+    let mut feeds = Vec::new();
+    for n in 0..3 {
+        feeds.push(FEED.subscribe(&a, b.address(), &n).await.unwrap());
+    }
+    sleep(Duration::from_secs(1)).await;
+    let (mut merged, mut counts) = (stream::select_all(feeds).take(12), [0; 3]);
+    while let Some(item) = merged.next().await {
+        counts[item.unwrap().0] += 1;
+    }
+    assert!(counts.iter().all(|&count| count >= 3), "{counts:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_sends_are_polled_few_times() {
+    const TOPIC: Topic<String> = Topic::new("topic");
+    const SENDS: usize = 400;
+    let [a, b] = in_process(|config| config);
+    TOPIC.serve(&b, |_, _| async {}).unwrap();
+    let (text, polls) = ("x".repeat(16 * 1024), &AtomicUsize::new(0));
+    let counted = |_| {
+        let mut send = Box::pin(TOPIC.tell_when_ready(&a, b.address(), &text));
+        poll_fn(move |cx| {
+            polls.fetch_add(1, Ordering::Relaxed);
+            send.as_mut().poll(cx)
+        })
+    };
+    let sends: FuturesUnordered<_> = (0..SENDS).map(counted).collect();
+    sends.for_each(async |sent| sent.unwrap()).await;
+    assert!(polls.load(Ordering::Relaxed) < 8 * SENDS, "{polls:?} polls");
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
+use tokio::task::coop::unconstrained;
 
 use super::budget::{PeerBudget, Reservation};
 use super::queue::{Queue, Writer};
@@ -189,7 +190,8 @@ impl TellLane {
 
     /// Waits until earlier senders have queued their tells, and then until there is capacity for this one.
     async fn push_in_turn(&self, tell: &RemoteTellRef<'_>, len: usize) -> Result<Pushed, Refused> {
-        let _turn = self.turn.acquire().await?;
+        // Without budget it would not join the queue, and be polled again for each tell before it.
+        let _turn = unconstrained(self.turn.acquire()).await?;
         let mut reserving = pin!(self.shared.reserve(len + PREFIX));
         let mut reservation = None;
         loop {

@@ -17,6 +17,8 @@ pub(super) struct Encoder<'a> {
     next_check: usize,
     arrays: Arrays,
     pub(super) has_packed: bool,
+    /// The bytes of byte strings and packed arrays.
+    pub(super) copied: usize,
 }
 
 impl Write for Encoder<'_> {
@@ -39,9 +41,10 @@ impl From<enc::Error<Error>> for Error {
 }
 
 impl<'a> Encoder<'a> {
+    #[inline]
     pub(super) fn new(buf: &'a mut BytesMut, arrays: Arrays) -> Self {
         let [limit, next_check] = [MAX_ENCODED, LONG_WORK].map(|len| buf.len() + len);
-        Self { limit, next_check, buf, arrays, has_packed: false }
+        Self { limit, next_check, buf, arrays, has_packed: false, copied: 0 }
     }
 
     /// The value has turned out to be large, or too large.
@@ -101,6 +104,7 @@ impl<'a> Encoder<'a> {
         if !fill(&mut self.buf[start..], items) {
             return Err(Error::new("a sequence has another length than it has announced"));
         }
+        self.copied += len;
         Ok(())
     }
 
@@ -157,6 +161,7 @@ impl<'e, 'a> ser::Serializer for &'e mut Encoder<'a> {
 
     unsigned! { serialize_u8: u8, serialize_u16: u16, serialize_u32: u32, serialize_u64: u64 }
 
+    #[inline]
     fn serialize_str(self, value: &str) -> Result<(), Error> {
         self.text(value)
     }
@@ -166,6 +171,7 @@ impl<'e, 'a> ser::Serializer for &'e mut Encoder<'a> {
     }
 
     fn serialize_bytes(self, value: &[u8]) -> Result<(), Error> {
+        self.copied += value.len();
         Ok(types::Bytes(value).encode(self)?)
     }
 

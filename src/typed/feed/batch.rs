@@ -36,7 +36,7 @@ impl<'a> Batch<'a> {
     ) -> Option<Header> {
         self.begin();
         match cbor::encode_with(arrays, value, &mut self.buf) {
-            Ok(()) => Some(self.end(kind)),
+            Ok(_) => Some(self.end(kind)),
             Err(error) => {
                 self.push_text(Kind::Failed, &format!("cannot encode the response: {error}"));
                 None

@@ -1,6 +1,7 @@
 //! [`ItemSender`]: sends the items of a typed stream.
 
 use std::fmt;
+use std::future::poll_fn;
 use std::marker::PhantomData;
 
 use bytes::Bytes;
@@ -9,7 +10,7 @@ use tokio::sync::oneshot;
 
 use super::FrameWriter;
 use crate::error::CallError;
-use crate::tasks::use_budget_for_serde;
+use crate::tasks::SerdeTurn;
 use crate::typed::MethodError;
 use crate::typed::frame::{Frame, Kind};
 use crate::typed::receiver::Errors;
@@ -18,14 +19,18 @@ use crate::typed::watch::Watch;
 pub(in crate::typed) struct Outflow {
     pub(in crate::typed) writer: FrameWriter,
     pub(in crate::typed) watch: Watch,
+    turn: SerdeTurn,
 }
 
 impl Outflow {
+    pub(in crate::typed) fn new(writer: FrameWriter, watch: Watch) -> Self {
+        Self { writer, watch, turn: SerdeTurn::default() }
+    }
+
     pub(super) async fn send(&mut self, frame: Bytes) -> Result<(), CallError> {
-        let len = frame.len();
-        let sent = self.watch.run(self.writer.send(frame)).await?;
-        use_budget_for_serde(len);
-        sent
+        poll_fn(|cx| self.turn.poll_proceed(cx)).await;
+        self.turn.add(frame.len());
+        self.watch.run(self.writer.send(frame)).await?
     }
 
     pub(super) async fn finish(mut self, last: Bytes) -> Result<(), CallError> {
