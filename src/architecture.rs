@@ -143,6 +143,7 @@ fn the_pure_modules_know_no_clock_and_no_runtime() {
         "link/congestion/decrease.rs",
         "link/congestion/delay.rs",
         "link/congestion/jitter.rs",
+        "link/congestion/losses.rs",
         "link/congestion/pacer.rs",
         "link/congestion/probe.rs",
         "link/congestion/standing.rs",

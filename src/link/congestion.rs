@@ -73,7 +73,7 @@ const LARGEST_STEP: f64 = 0.15;
 const STEPS_TO_DOUBLE: f64 = 2.0;
 
 /// Beside a competing flow, a sender makes up for a stall of at most this time.
-const LONGEST_STALL: f64 = 0.03;
+const LONGEST_STALL: f64 = 0.02;
 /// A shorter delay that remains after a decrease may be a jump of the link's own.
 const LONGEST_JUMP: f64 = 0.06;
 

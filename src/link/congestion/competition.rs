@@ -8,13 +8,15 @@
 //! 3. It **competes**, until the queue empties.
 
 use super::delay::Sample;
-use super::probe::{Prober, Spacing};
+use super::probe::{MIN_RATE, Prober, Spacing};
 use super::standing::{MAX_STOOD, Observation, Role, Standing};
 
 /// After so many seconds each of these begins. Competing takes full effect at [`MAX_STOOD`].
 const PROBE_AFTER: f64 = 0.4;
 const YIELD_AFTER: f64 = 0.5;
 const COMPETE_AFTER: f64 = 1.0;
+/// The time does not count beyond this while the flow is alone.
+const MAX_STOOD_ALONE: f64 = 0.1;
 
 /// Less than half, so that two competing flows of this library empty the queue.
 const FAIR_SHARE: f64 = 0.46;
@@ -28,7 +30,7 @@ const LARGE_SHARE: f64 = 0.25;
 /// Flows that share a link wait for each other's packets. A queue is empty within the time of one at this flow's rate, or at
 /// [`LARGE_SHARE`] if that is more, up to a limit.
 const PACKET: f64 = 1452.0;
-const LONGEST_PACKET_TIME: f64 = 0.0045;
+const LONGEST_PACKET_TIME: f64 = 0.012;
 
 /// BBR's queue swings by so much on a busy host. A flow that yielded to each swing would starve.
 const SWING: f64 = 0.03;
@@ -61,6 +63,11 @@ impl Competition {
         self.present
     }
 
+    /// Whether the flow competes, and is fast enough to probe.
+    pub(super) fn is_probed(&self) -> bool {
+        self.present && self.rate >= MIN_RATE
+    }
+
     /// Whether probes have shown that no other flow uses much of the link.
     pub(super) fn is_alone(&self) -> bool {
         self.prober.bottleneck().is_some_and(|link| match (self.present, link.has_queue) {
@@ -83,8 +90,10 @@ impl Competition {
 
     /// `None` while there is no reason to probe.
     pub(super) fn probe_spacing(&self) -> Option<Spacing> {
-        let spacing = if self.is_alone() { Spacing::Rare } else { Spacing::Frequent };
-        (self.standing.stood >= PROBE_AFTER).then_some(spacing)
+        match self.is_alone() {
+            true => (self.standing.stood >= MAX_STOOD_ALONE).then_some(Spacing::Rare),
+            false => (self.standing.stood >= PROBE_AFTER).then_some(Spacing::Frequent),
+        }
     }
 
     /// The part of the competing flows' queue that is below the least delay.
@@ -137,7 +146,7 @@ impl Competition {
         self.best_rate = self.best_rate.max(self.rate);
 
         if self.is_alone() && self.standing.mean < MAX_JITTER {
-            self.standing.stood = self.standing.stood.min(PROBE_AFTER);
+            self.standing.stood = self.standing.stood.min(MAX_STOOD_ALONE);
         }
         let needed = if self.present { YIELD_AFTER } else { COMPETE_AFTER };
         self.present = self.standing.stood >= needed;
@@ -156,7 +165,7 @@ impl Competition {
     fn role(&self) -> Role {
         match self.present {
             true => Role::Competing,
-            false if self.has_large_share() && !self.standing.knows_empty_link() => Role::Newcomer,
+            false if self.has_large_share() && self.standing.yielding_misleads() => Role::Holding,
             false => Role::Yielding,
         }
     }

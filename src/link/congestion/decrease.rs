@@ -6,13 +6,13 @@ use super::thresholds::FLAT;
 /// A decrease goes at least this far below what arrives, so that the queue empties and other flows can grow.
 const LEAST_DECREASE: f64 = 0.04;
 /// A decrease goes this far below it if the queue of other flows is all of the round trip. Cubic decreases by about as much.
-const MOST_DECREASE: f64 = 0.33;
+const MOST_DECREASE: f64 = 0.3;
 
 /// One decrease leaves at least this part of the rate, because a link that has stopped may come back at once.
 const LEAST_KEPT: f64 = 0.1;
 /// The same beside a competing flow. A round trip is long there, so the arrivals show a rate of long ago.
 const LEAST_KEPT_CONTESTED: f64 = 0.4;
-/// Neither holds if packets have kept arriving for so long: the link has not stopped, but is slow.
+/// Neither holds if packets have kept arriving more slowly for so long: the link has not stopped.
 const STEADY: f64 = 1.0;
 
 /// The startup ends if the delay grows by this many seconds in a second. A slower rise is another flow's.
@@ -82,7 +82,7 @@ impl Decrease {
         // Behind a long queue the window keeps a flow far below its pacer's rate.
         let sending = (last.bytes_since(first) / last.seconds_since(first)).min(self.rate_before);
         let least = match self.rise.contested {
-            _ if self.is_steady() => 0.0,
+            _ if self.shows_slower_link() => 0.0,
             true => LEAST_KEPT_CONTESTED * sending,
             false => LEAST_KEPT * self.rate_before,
         };
@@ -91,12 +91,9 @@ impl Decrease {
 
     /// Whether the link has lost most of its capacity, for good.
     pub(super) fn shows_slower_link(&self) -> bool {
-        self.is_steady() && self.delivery_rate() < LEAST_KEPT * self.rate_before
-    }
-
-    fn is_steady(&self) -> bool {
         let arriving_for = self.queued.arrived_after(self.rise.first) - self.longest_gap;
-        arriving_for > STEADY && self.delivery_rate() > 0.0
+        let rate = self.delivery_rate();
+        arriving_for > STEADY && rate > 0.0 && rate < LEAST_KEPT * self.rate_before
     }
 
     /// The rate at which to send.

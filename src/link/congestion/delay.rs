@@ -20,7 +20,7 @@ use super::thresholds::{FLAT, TOLERANCE};
 const PATIENCE: f64 = 0.01;
 
 /// Beside a competing flow haste gains gossip nothing, and a sender that stalls sends in bursts.
-const CONTESTED_PATIENCE: f64 = 0.03;
+const CONTESTED_PATIENCE: f64 = 0.04;
 
 /// At about 1 Gbit/s the window cap stops the queue in this range, where it would stand for ever. So there the tolerance is the range's
 /// start. A longer queue lifts the cap.
@@ -168,6 +168,7 @@ impl Delays {
             round_trip,
             jitter: self.jitter.size(),
         };
+        let ends_train = self.competition.prober.ends_train(sample);
         self.competition.on_sample([last, sample], seen, rate);
         self.least = self.least.min(delay);
         self.base = self.base.max(self.least);
@@ -176,7 +177,9 @@ impl Delays {
             (self.base, self.base_age) = (delay, 0.0);
         }
         let sending = (sent.bytes_since(last.sent) / rate).min(passed);
-        self.jitter.add(passed, sending, sample.arrived_after(last), delay - self.least);
+        // The gap that a probe's train leaves is this flow's own.
+        let arriving = if ends_train { passed } else { sample.arrived_after(last) };
+        self.jitter.add(passed, sending, arriving, delay - self.least);
         self.wired |= round_trip < TOLERANCE;
         if self.wired && self.base - self.least > FLAT {
             self.jitter.fade(passed);
@@ -232,7 +235,8 @@ impl Delays {
         let growth = self.base - std::mem::replace(&mut self.base_at_decrease, self.base);
         self.same_bases = if growth.abs() < FLAT { SAME_BASES.min(self.same_bases + 1) } else { 0 };
         let longer = if self.competition.is_alone() { TOLERANCE } else { LONGER_ROUTE };
-        let is_steady = self.same_bases >= SAME_BASES && !self.competition.is_present();
+        // A full buffer is as steady, but probes tell it from a route.
+        let is_steady = self.same_bases >= SAME_BASES && !self.competition.is_probed();
         if is_steady && self.others_queue() > longer {
             (self.least, self.competition) = (self.base, Competition::default());
         }

@@ -1,6 +1,6 @@
 //! Probes the bottleneck: how fast is it, and does a queue stand there?
 //!
-//! A probe halves the rate for a moment, and then sends what it has saved as a packet train.
+//! A probe halves the rate for a moment, and then sends about what it has saved as a packet train.
 //!
 //! ```text
 //!  delay with a queue   ‾‾‾╲  │‾‾‾        without one        │╲
@@ -20,19 +20,21 @@ const TRAIN_TIME: f64 = 0.004;
 const MIN_TRAIN: f64 = 5_000.0;
 
 /// A slower flow does not probe, because its dip would last too long.
-const MIN_RATE: f64 = 50_000.0;
+pub(super) const MIN_RATE: f64 = 50_000.0;
 
 /// An estimate needs several probes, because a stall of either process spoils single ones.
 const MIN_PROBES: usize = 4;
 const SETTLED_PROBES: usize = 12;
 const MAX_PROBES: usize = 24;
+/// An estimate without a newer probe than this is forgotten.
+const EXPIRY: Duration = Duration::from_secs(20);
 /// Beyond those of a settled estimate, older probes are forgotten.
 const MAX_AGE: Duration = Duration::from_secs(3);
 /// Beyond half of those, so are trains that are this much shorter than the newest, and less precise.
 const MUCH_SHORTER: f64 = 0.4;
 
-/// A queue stands if dips take at least this part of what trains add.
-const MIN_FALL: f64 = 0.2;
+/// A queue stands if dips take at least this part of what trains add. Jitter too falls a little with the rate.
+const MIN_FALL: f64 = 0.33;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Bottleneck {
@@ -54,6 +56,8 @@ pub(super) struct Prober {
     /// Where the last train began, in bytes of the flow.
     last_train: u64,
     in_flight: VecDeque<Probe>,
+    /// How many probes in a row have measured nothing.
+    failures: usize,
     /// The newest is the first.
     responses: VecDeque<Response>,
     bottleneck: Option<Bottleneck>,
@@ -107,7 +111,7 @@ impl Prober {
         let len = (rate * TRAIN_TIME).max(MIN_TRAIN);
         // In lengths of a train.
         let distance = match (self.responses.len(), spacing) {
-            (..MIN_PROBES, _) => 3.0,
+            (..MIN_PROBES, _) if self.failures < MIN_PROBES => 3.0,
             (SETTLED_PROBES.., Spacing::Rare) => 500.0,
             _ => 16.0,
         };
@@ -148,19 +152,31 @@ impl Prober {
         matches!(self.phase, Phase::Head { .. } | Phase::Tail { .. })
     }
 
+    /// Whether `sample` is the first since a train.
+    pub(super) fn ends_train(&self, sample: Sample) -> bool {
+        self.in_flight
+            .front()
+            .and_then(|probe| probe.train)
+            .is_some_and(|at| at < sample.sent.bytes)
+    }
+
     /// The packet `sample` has followed `last`, at `rate`.
     pub(super) fn on_sample(&mut self, last: Sample, sample: Sample, rate: f64) {
+        if self.responses.front().is_some_and(|r| sample.sent.at.duration_since(r.at) > EXPIRY) {
+            (self.responses, self.bottleneck) = Default::default();
+        }
         while let Some(probe) = self.in_flight.front_mut().filter(|p| p.dip < sample.sent.bytes) {
             let before = *probe.delay_before.get_or_insert(last.delay);
-            if probe.train.is_none_or(|train| sample.sent.bytes <= train) {
+            if !self.ends_train(sample) {
                 return;
             }
             self.in_flight.pop_front();
             let bytes = sample.sent.bytes_since(last.sent);
             // What the flow sends at its usual rate adds nothing to the queue.
             let surplus = bytes - rate * sample.sent.seconds_since(last.sent);
-            // Otherwise the sender has stalled or run out of data, or a timestamp is lost.
-            if surplus > bytes / 2.0 {
+            // There is little if the sender has stalled or run out of data, or if a timestamp is lost.
+            self.failures = if surplus > bytes / 2.0 { 0 } else { self.failures.saturating_add(1) };
+            if self.failures == 0 {
                 let [fall, rise] =
                     [before, sample.delay].map(|delay| (delay - last.delay) / surplus);
                 self.add(Response { fall, rise, bytes, at: sample.sent.at });

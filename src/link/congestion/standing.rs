@@ -8,7 +8,7 @@ pub(super) const MAX_STOOD: f64 = 1.5;
 const MAX_WEIGHT: f64 = 0.2;
 
 /// What an empty moment takes back in each [`Role`].
-const NEWCOMER_WEIGHT: f64 = 3.0;
+const HOLDING_WEIGHT: f64 = 3.0;
 const COMPETING_WEIGHT: f64 = 6.0;
 const YIELDING_WEIGHT: f64 = 12.0;
 
@@ -20,12 +20,16 @@ const MEAN_SWING: f64 = 0.02;
 const MEAN_MEMORY: f64 = 0.5;
 
 /// A short buffer often runs empty beside a flow that overflows it. So a queue stands for this long after a loss behind it.
+/// The time runs once the flow knows the empty link.
 const AFTER_OVERFLOW: f64 = 0.7;
 
 /// The least delay is that of the empty link once packets have had it for so long.
 const CONFIRMED: f64 = 0.5;
 /// Until then jitter may be another flow's bursts. Afterwards this part of it is no queue.
 const JITTER_PART: f64 = 0.33;
+
+/// A queue is short below this part of the round trip.
+const SHORT_PART: f64 = 0.15;
 
 /// Each fall of the least delay adds this many times as much to the hidden queue, because a competing flow that loses a packet empties
 /// only a small part of its queue.
@@ -37,8 +41,8 @@ const HIDDEN_FADES: f64 = 0.1;
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Role {
     Yielding,
-    /// The flow has a large share, and may never have seen the empty link. Its least delay may be another flow's queue.
-    Newcomer,
+    /// The flow has a large share, and [yielding would mislead](Standing::yielding_misleads) it.
+    Holding,
     Competing,
 }
 
@@ -63,14 +67,21 @@ pub(super) struct Standing {
     /// An estimate of the queue below the least delay.
     pub(super) hidden: f64,
     pub(super) mean: f64,
+    round_trip: f64,
     /// What is left of [`AFTER_OVERFLOW`].
     overflowing: f64,
-    /// For how long the queue was empty in all.
+    /// For how long the queue was empty since the least delay has last fallen.
     empty_for: f64,
 }
 
 impl Standing {
-    pub(super) fn knows_empty_link(&self) -> bool {
+    /// Whether a flow with a large share would seem to empty even a competing flow's queue by yielding: its least delay may include
+    /// that queue, or the queue is short beside the round trip.
+    pub(super) fn yielding_misleads(&self) -> bool {
+        !self.knows_empty_link() || self.mean < SHORT_PART * self.round_trip
+    }
+
+    fn knows_empty_link(&self) -> bool {
         self.empty_for >= CONFIRMED
     }
 
@@ -81,6 +92,10 @@ impl Standing {
             self.hidden += HIDDEN_PER_FALL * -above;
         } else if above < TOLERANCE {
             self.hidden -= HIDDEN_FADES * passed;
+        }
+        self.round_trip = round_trip;
+        if above < -TOLERANCE {
+            self.empty_for = 0.0;
         }
         let visible = above.max(0.0);
         self.hidden = self.hidden.min(round_trip - visible).max(0.0);
@@ -93,11 +108,15 @@ impl Standing {
         self.is_falling = queue < self.mean - MEAN_SWING;
         self.mean += (queue - self.mean) * (passed / MEAN_MEMORY).min(1.0);
         let is_long = role == Role::Competing && self.mean > LONG_QUEUE;
-        self.overflowing = if is_long { 0.0 } else { self.overflowing - passed };
+        if is_long {
+            self.overflowing = 0.0;
+        } else if self.knows_empty_link() {
+            self.overflowing -= passed;
+        }
         let weight = match role {
             _ if !self.is_empty || self.overflowing > 0.0 => 0.0,
             _ if is_long => COLLAPSE_WEIGHT,
-            Role::Newcomer => NEWCOMER_WEIGHT,
+            Role::Holding => HOLDING_WEIGHT,
             Role::Competing => COMPETING_WEIGHT,
             Role::Yielding => YIELDING_WEIGHT,
         };

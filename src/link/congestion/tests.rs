@@ -81,29 +81,6 @@ fn a_sender_with_nothing_more_to_send_slows_down_only_if_it_has_much_in_flight()
     }
 }
 
-/// As beside BBR on a busy host. The queue is the same whatever this flow sends.
-#[test]
-fn a_queue_that_swings_by_itself_does_not_starve_the_flow() {
-    for (low, high, cycle) in [(3, 25, 200_u64), (3, 25, 260), (6, 30, 180)] {
-        let mut hears = Hears::new();
-        hears.acks(300, 8, ms(1), false);
-        let mut owed = 0.0;
-        for n in 0..8000 {
-            let swing = (n % cycle).min(cycle - n % cycle).saturating_sub(cycle / 8);
-            owed += hears.rate().min(12.5e6) / 1000.0 / MTU as f64;
-            match std::mem::replace(&mut owed, 0.0) {
-                few @ ..1.0 => (owed, hears.now) = (few, hears.now + ms(1)),
-                packets => {
-                    owed = packets.fract();
-                    hears.acks(1, packets as u64, ms((low + swing * 2 / 3).min(high)), false);
-                }
-            }
-        }
-        // A flow that yields to each swing falls below this, and on.
-        assert!(hears.rate() > 450_000.0, "{low} to {high} ms in {cycle} ms: {}", hears.rate());
-    }
-}
-
 /// The peer needs a while for the packets that have waited in its socket.
 #[test]
 fn a_pause_of_the_peer_leaves_rate_and_rtt() {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::controllers::{FixedWindow, LossBased};
+use super::controllers::{LossBased, Windowed};
 use super::links::{end, link, model, ours, quiet, share};
 use super::model::{End, Model};
 use super::ms;
@@ -29,8 +29,24 @@ fn newcomer_beside_cubic_on_a_lan() {
 fn fixed_window_keeps_its_share() {
     for window in [30_000, 100_000, 300_000] {
         let model = model(link(40.0, 1, 1_000_000)).connect(ours(0), quiet());
-        let model = model.connect(end(FixedWindow(window), Some(1)), quiet()).run(12);
+        let model = model.connect(end(Windowed::new(move |_| window), Some(1)), quiet()).run(12);
         assert_fair(&model, 40.0, 6, 12);
+    }
+}
+
+/// As beside BBR on a busy host. Windows are in milliseconds of the link.
+#[test]
+fn swinging_window_does_not_starve_the_flow() {
+    for (low, high, cycle) in [(6, 18, 200), (8, 24, 260), (6, 30, 180)] {
+        let competitor = Windowed::new(move |millis| {
+            let swing = (millis % cycle).min(cycle - millis % cycle).saturating_sub(cycle / 8);
+            12_500 * (low + swing * 2 / 3).min(high)
+        });
+        let pipe = Pipe { delay: Duration::from_micros(50), ..link(100.0, 0, 500_000) };
+        let model = model(pipe).connect(ours(0), quiet());
+        let model = model.connect(end(competitor, Some(1)), quiet()).run(10);
+        let share = share(&model, 0, 100.0, 4, 10);
+        assert!(share > 0.1, "{low} to {high} ms in {cycle} ms: {share}");
     }
 }
 
@@ -38,7 +54,7 @@ fn fixed_window_keeps_its_share() {
 #[test]
 fn share_lasts_for_minutes() {
     let model = model(link(20.0, 1, 500_000)).connect(ours(0), quiet());
-    let model = model.connect(end(FixedWindow(20_000), Some(1)), quiet()).run(200);
+    let model = model.connect(end(Windowed::new(|_| 20_000), Some(1)), quiet()).run(200);
     assert_fair(&model, 20.0, 180, 200);
 }
 

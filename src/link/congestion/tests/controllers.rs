@@ -62,18 +62,30 @@ impl Control for Ours {
     }
 }
 
-/// TCP that its own host holds to so many bytes, as Linux's small queues do.
-pub(super) struct FixedWindow(pub(super) u64);
+/// TCP whose window does not depend on loss: BBR, or a flow that its own host holds back, as Linux's small queues do.
+pub(super) struct Windowed<F> {
+    /// The bytes at each millisecond.
+    window: F,
+    now: Duration,
+}
 
-impl Control for FixedWindow {
+impl<F: Fn(u64) -> u64> Windowed<F> {
+    pub(super) fn new(window: F) -> Self {
+        Self { window, now: Duration::ZERO }
+    }
+}
+
+impl<F: Fn(u64) -> u64> Control for Windowed<F> {
     fn acked(&mut self, _: Duration, _: Duration, _: u64, _: bool, _: Duration) {}
 
-    fn end_acks(&mut self, _: Duration, _: u64, _: bool) {}
+    fn end_acks(&mut self, now: Duration, _: u64, _: bool) {
+        self.now = now;
+    }
 
     fn lost(&mut self, _: Duration, _: Duration, _: u64, _: bool) {}
 
     fn window(&self) -> u64 {
-        self.0
+        (self.window)(self.now.as_millis() as u64)
     }
 }
 
