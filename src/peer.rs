@@ -18,7 +18,7 @@ use crate::identity::PeerIdentity;
 use crate::lane::Lane;
 use crate::peer::outbound::{Refused, TellLane, Wake};
 use crate::stats::{ConnectionInfo, PeerState, PeerStats};
-use crate::tasks::{use_budget, yield_if_spent};
+use crate::tasks::{use_budget, wait_for_budget};
 use crate::wire::frame::{RemoteTellRef, Tell};
 
 pub(crate) mod admission;
@@ -225,7 +225,7 @@ impl Peer {
     /// [`ShuttingDown`](SendError::ShuttingDown) also end a wait. [`Cycle`](SendError::Cycle) if tell
     /// handlers have waited for each other for 5 s, as [`flush`](Self::flush) describes, and the budgets are used up.
     pub async fn tell_when_ready<T: Tell>(&self, tell: T) -> Result<(), SendError<T>> {
-        yield_if_spent().await;
+        let max_units = wait_for_budget().await;
         let parts = tell.as_tell();
         let (number, len) = (self.0.lane_number(parts.target_path), parts.encoded_len());
         let lane = &self.0.lanes[usize::from(number)];
@@ -241,7 +241,7 @@ impl Peer {
             },
         };
         // The tell is sent, so a wait here would not be cancel-safe.
-        use_budget(pushed.as_ref().map_or(1, |pushed| pushed.units));
+        use_budget(pushed.as_ref().map_or(1, |pushed| pushed.units.min(max_units)));
         self.0.pushed(pushed, tell)
     }
 

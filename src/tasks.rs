@@ -78,22 +78,22 @@ pub(crate) fn use_budget(units: usize) {
     }
 }
 
-/// Yields once if the running task's budget is used up. To wait for budget would be quadratic: of many futures in one task, the
-/// first uses it up again in each round.
-pub(crate) async fn yield_if_spent() {
-    if !coop::has_budget_remaining() {
+/// Waits until the running task has budget. Returns how many units the caller may then use up.
+///
+/// That is few if other futures of the task want it too, or each round would complete one and poll all the others.
+pub(crate) async fn wait_for_budget() -> usize {
+    let mut rounds = 0;
+    while !coop::has_budget_remaining() {
         yield_now().await;
+        rounds += 1;
     }
+    if rounds > 1 { 4 } else { usize::MAX }
 }
 
 /// serde takes about a [`TURN`] for so many bytes.
 const SERDE_TURN: usize = 16 * 1024;
-
-/// The running task has encoded or decoded so many `bytes`. Its budget lasts for about a [`TURN`] of that.
-#[inline]
-pub(crate) fn use_budget_for_serde(bytes: usize) {
-    use_budget(bytes / (SERDE_TURN / 128));
-}
+/// So many of them use up one unit of the budget.
+pub(crate) const SERDE_UNIT: usize = SERDE_TURN / 128;
 
 /// The bytes that one stream has encoded or decoded in its turn. If it used the task's budget instead, other streams that the
 /// task polls would starve.

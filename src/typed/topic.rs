@@ -19,7 +19,7 @@ use crate::peer::flush::Unconfirmed;
 use crate::peer::handler::{Outcome, Route};
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::outbound::LostTell;
-use crate::tasks::{after, use_budget, use_budget_for_serde, yield_if_spent};
+use crate::tasks::{SERDE_UNIT, after, use_budget, wait_for_budget};
 use crate::transport::{ClusterTransport, WeakTransport, no_peer};
 use crate::wire::FrameError;
 use crate::wire::frame::RemoteTellRef;
@@ -79,12 +79,12 @@ impl<T> Topic<T> {
     where
         T: Serialize,
     {
-        yield_if_spent().await;
+        let max_units = wait_for_budget().await;
         use_budget(1);
         let node = node.into();
         let (peer, (payload, work)) = (peer(&node, to)?, encode(self.name, &node, message)?);
         let sent = peer.tell_when_ready(frame(self.name, &payload)).await;
-        use_budget_for_serde(work);
+        use_budget((work / SERDE_UNIT).min(max_units));
         sent.map_err(SendError::without_message)
     }
 

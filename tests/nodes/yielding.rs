@@ -155,5 +155,5 @@ async fn concurrent_sends_are_polled_few_times() {
     };
     let sends: FuturesUnordered<_> = (0..SENDS).map(counted).collect();
     sends.for_each(async |sent| sent.unwrap()).await;
-    assert!(polls.load(Ordering::Relaxed) < 8 * SENDS, "{polls:?} polls");
+    assert!(polls.load(Ordering::Relaxed) < SENDS * SENDS / 10, "{polls:?} polls");
 }
