@@ -392,7 +392,7 @@ impl LowDelay {
         {
             *factor = 1.0;
         }
-        // A competing flow takes what a stalled sender leaves, so that may send a window at once, as TCP does.
+        // A competing flow takes what a stalled sender leaves, so that may catch up at once, as TCP does.
         self.pacer.catch_up =
             if is_contested { LONGEST_STALL.min(self.round_trip() + SPARE) } else { 0.0 };
         let least = self.least_rate().min(self.rate_before);

@@ -79,7 +79,7 @@ impl Competition {
 
     /// Whether they have shown that the delay is no queue.
     pub(super) fn has_idle_link(&self) -> bool {
-        self.has_large_share() && self.prober.bottleneck().is_some_and(|link| !link.has_queue)
+        self.has_share(LARGE_SHARE) && self.prober.bottleneck().is_some_and(|link| !link.has_queue)
     }
 
     /// Whether to send at half the rate now.
@@ -90,10 +90,11 @@ impl Competition {
 
     /// `None` while there is no reason to probe.
     pub(super) fn probe_spacing(&self) -> Option<Spacing> {
-        match self.is_alone() {
-            true => (self.standing.stood >= MAX_STOOD_ALONE).then_some(Spacing::Rare),
-            false => (self.standing.stood >= PROBE_AFTER).then_some(Spacing::Frequent),
-        }
+        let after = if self.is_alone() { MAX_STOOD_ALONE } else { PROBE_AFTER };
+        let is_settled =
+            self.is_alone() && (self.has_share(ALONE_SHARE) || self.standing.knows_empty_link());
+        let spacing = if is_settled { Spacing::Rare } else { Spacing::Frequent };
+        (self.standing.stood >= after).then_some(spacing)
     }
 
     /// The part of the competing flows' queue that is below the least delay.
@@ -165,13 +166,15 @@ impl Competition {
     fn role(&self) -> Role {
         match self.present {
             true => Role::Competing,
-            false if self.has_large_share() && self.standing.yielding_misleads() => Role::Holding,
+            false if self.has_share(LARGE_SHARE) && self.standing.yielding_misleads() => {
+                Role::Holding
+            }
             false => Role::Yielding,
         }
     }
 
-    fn has_large_share(&self) -> bool {
-        self.capacity().is_some_and(|capacity| self.rate > LARGE_SHARE * capacity)
+    fn has_share(&self, share: f64) -> bool {
+        self.capacity().is_some_and(|capacity| self.rate > share * capacity)
     }
 
     fn capacity(&self) -> Option<f64> {

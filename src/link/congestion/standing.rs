@@ -25,7 +25,8 @@ const AFTER_OVERFLOW: f64 = 0.7;
 
 /// The least delay is that of the empty link once packets have had it for so long.
 const CONFIRMED: f64 = 0.5;
-/// Until then jitter may be another flow's bursts. Afterwards this part of it is no queue.
+/// Until they have had it for so long, jitter beyond a packet time may be another flow's bursts. Afterwards a part of it is no queue.
+const JITTER_CONFIRMED: f64 = 1.5;
 const JITTER_PART: f64 = 0.33;
 
 /// A queue is short below this part of the round trip.
@@ -81,7 +82,7 @@ impl Standing {
         !self.knows_empty_link() || self.mean < SHORT_PART * self.round_trip
     }
 
-    fn knows_empty_link(&self) -> bool {
+    pub(super) fn knows_empty_link(&self) -> bool {
         self.empty_for >= CONFIRMED
     }
 
@@ -101,8 +102,8 @@ impl Standing {
         self.hidden = self.hidden.min(round_trip - visible).max(0.0);
         let (queue, noise) = match role {
             Role::Competing => (visible + self.hidden, (self.mean - MEAN_SWING).max(0.0) / 2.0),
-            _ if self.knows_empty_link() => (visible, JITTER_PART * jitter),
-            _ => (visible, 0.0),
+            _ if self.empty_for >= JITTER_CONFIRMED => (visible, JITTER_PART * jitter),
+            _ => (visible, (JITTER_PART * jitter).min(packet_time)),
         };
         self.is_empty = queue < TOLERANCE + packet_time + noise;
         self.is_falling = queue < self.mean - MEAN_SWING;
@@ -123,7 +124,7 @@ impl Standing {
         self.stood = (self.stood + passed.min(MAX_WEIGHT) - weight * passed).clamp(0.0, MAX_STOOD);
         // So short a round trip hides no queue.
         if round_trip < TOLERANCE {
-            self.empty_for = CONFIRMED;
+            self.empty_for = f64::INFINITY;
         } else if self.is_empty {
             self.empty_for += passed;
         }
