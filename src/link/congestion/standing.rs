@@ -4,7 +4,7 @@ use super::thresholds::TOLERANCE;
 
 /// The most time that counts.
 pub(super) const MAX_STOOD: f64 = 1.5;
-/// One late packet counts for at most this time, because a quiet flow measures only every few seconds.
+/// One late packet counts for at most this time, because a quiet flow seldom measures.
 const MAX_WEIGHT: f64 = 0.2;
 
 /// What an empty moment takes back in each [`Role`].
@@ -122,6 +122,10 @@ impl Standing {
             Role::Yielding => YIELDING_WEIGHT,
         };
         self.stood = (self.stood + passed.min(MAX_WEIGHT) - weight * passed).clamp(0.0, MAX_STOOD);
+        // After an idle time the next transfer must not yield to a queue of long ago.
+        if role != Role::Competing && passed > MAX_STOOD + round_trip {
+            self.stood = 0.0;
+        }
         // So short a round trip hides no queue.
         if round_trip < TOLERANCE {
             self.empty_for = f64::INFINITY;

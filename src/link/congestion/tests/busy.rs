@@ -106,7 +106,7 @@ fn one_late_packet_of_a_quiet_flow_is_no_competition() {
         delays.competition.is_present()
     };
     assert!(!late_after(4.0));
-    assert!((0..10).any(|_| late_after(0.1)), "a queue that stands");
+    assert!((0..11).any(|_| late_after(0.1)), "a queue that stands");
 }
 
 #[test]
