@@ -4,7 +4,7 @@
 //! fills that queue until it overflows. This controller sends at an even rate ([`Pacer`]), and watches how long its
 //! packets take to the peer ([`Delays`]). It repeats three steps:
 //!
-//! 1. The rate **grows**, slowly at first and then faster, until the delay has risen by a small tolerance.
+//! 1. The rate **grows** ([`Growth`]), slowly at first and then faster, until the delay has risen by a small tolerance.
 //! 2. The rate **decreases** to a little less than what arrives at the peer ([`Decrease`]).
 //! 3. The rate **stays** while the delay falls. The delay that remains is the new base for step 1.
 //!
@@ -17,6 +17,7 @@ mod cap;
 mod competition;
 mod decrease;
 mod delay;
+mod growth;
 mod jitter;
 mod losses;
 mod pacer;
@@ -34,10 +35,11 @@ use competition::Competition;
 use decrease::Decrease;
 use delay::Delays;
 pub(crate) use delay::{Mark, Measured};
+use growth::{Growth, LARGEST_STEP};
 use losses::Losses;
 use pacer::Pacer;
 use standstill::{Standstill, longest_round_trip};
-use thresholds::TOLERANCE;
+use thresholds::{SPARE, TOLERANCE};
 
 /// A new flow, and one that was idle, may send this many packets at once (RFC 9002).
 const INITIAL_PACKETS: f64 = 10.0;
@@ -45,32 +47,6 @@ const INITIAL_PACKETS: f64 = 10.0;
 /// The least window. Within less than two packets quinn sends nothing that needs an acknowledgement, so even gossip
 /// would stop.
 const MIN_PACKETS: f64 = 4.0;
-
-/// The window allows for acknowledgements that are late by this time.
-const SPARE: f64 = 0.008;
-
-/// In the startup, the rate grows by about this part in each round trip. Faster growth would build a longer queue before the
-/// first decrease.
-const STARTUP: f64 = 0.75;
-
-/// The rate grows by one step in a round trip plus this time. So a short round trip is only a small advantage.
-const STEP_TIME: f64 = 0.07;
-/// No step takes longer than this. Cubic too grows with time, and not only with round trips.
-const LONGEST_STEP: f64 = 0.35;
-
-/// The first step after a decrease. A decrease takes more from a faster flow, but a step does not give it as much more. So the rates
-/// of several flows converge.
-const FIRST_STEP: f64 = 24_000.0;
-/// On a wired path it is so many times larger. The short round trip reports an excess before it becomes a long queue.
-const WIRED_STEP: f64 = 3.0;
-/// Below this rate the first step is smaller, because the steps of many slow flows add up to a long queue.
-const SLOW: f64 = 1_000_000.0;
-
-/// Jitter and a wired path enlarge the first step to at most this part of the rate.
-const LARGEST_STEP: f64 = 0.15;
-
-/// The step doubles after this many steps, so that the flow finds any rate within seconds.
-const STEPS_TO_DOUBLE: f64 = 2.0;
 
 /// Beside a competing flow, a sender makes up for a stall of at most this time.
 const LONGEST_STALL: f64 = 0.02;
@@ -118,14 +94,6 @@ pub(crate) struct LowDelay {
     /// How many more measuring intervals may be acknowledged without an echo of a timestamp, and the end of the last one.
     intervals_left: u32,
     counted: Mark,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq)]
-enum Growth {
-    /// The flow does not know the link yet, and grows fast.
-    Startup,
-    /// The next step is this many times the first one.
-    Steps(f64),
 }
 
 /// While a whole RTT is shorter than the tolerated queue, the startup is not paced, like TCP's slow start. The pacer's timer
@@ -342,38 +310,20 @@ impl LowDelay {
         if rate >= max {
             self.growth = Growth::Steps(1.0);
         }
-        let more = match &mut self.growth {
-            _ if self.delays.is_long() => return,
-            Growth::Startup => STARTUP * acked / (rtt + SPARE),
-            Growth::Steps(_) if self.delays.are_falling() || self.delays.competition.yields() => {
-                return;
-            }
-            Growth::Steps(factor) => {
-                // Bytes count, and not the clock, so that a flow grows only while it sends.
-                let steps = acked / rate / LONGEST_STEP.min(rtt + STEP_TIME);
-                *factor *= (steps / STEPS_TO_DOUBLE).min(1.0).exp2();
-                steps * *factor * self.first_step()
-            }
-        };
-        self.pacer.set_rate(now, (rate + more.min(rate)).min(max));
-    }
-
-    fn first_step(&self) -> f64 {
-        let rate = self.pacer.rate();
-        let usual = FIRST_STEP * (rate / SLOW).min(1.0).sqrt();
-        let scale = self.delays.roughness() * if self.delays.is_wired() { WIRED_STEP } else { 1.0 };
-        (scale * usual).min(LARGEST_STEP * rate).max(usual) + self.delays.competition.step(rate)
+        if let Some(more) = self.growth.on_ack(acked, rate, rtt, &self.delays) {
+            self.pacer.set_rate(now, (rate + more.min(rate)).min(max));
+        }
     }
 
     fn measured(&mut self, now: Instant, measured: Measured) {
         let rate = self.rate_at(measured.sent.at);
-        let had_fair_share = self.delays.competition.is_fair(self.pacer.rate());
+        let pacing_rate = self.pacer.rate();
+        let had_fair_share = self.delays.competition.is_fair(pacing_rate);
         let sample = self.delays.add(measured, rate);
         let is_contested = self.delays.competition.is_present();
         if had_fair_share && !is_contested {
             // The other half of the link is free.
-            self.growth =
-                Growth::Steps((LARGEST_STEP * self.pacer.rate() / self.first_step()).max(1.0));
+            self.growth = Growth::from_step(LARGEST_STEP * pacing_rate, pacing_rate, &self.delays);
         }
         if self.delays.competition.yields() {
             let next_sample = MEASURE_EVERY.max(Duration::from_secs_f64(self.mtu / rate));
@@ -396,7 +346,6 @@ impl LowDelay {
         self.pacer.catch_up =
             if is_contested { LONGEST_STALL.min(self.round_trip() + SPARE) } else { 0.0 };
         let least = self.least_rate().min(self.rate_before);
-        let first_step = self.first_step();
         let Some(decrease) = &mut self.decrease else { return };
         if sample.sent.at < self.decrease_at {
             decrease.add(sample);
@@ -408,7 +357,7 @@ impl LowDelay {
             return;
         }
         if decrease.was_needed(self.growth == Growth::Startup) {
-            self.growth = Growth::Steps((decrease.recovery_step() / first_step).max(1.0));
+            self.growth = Growth::from_step(decrease.recovery_step(), pacing_rate, &self.delays);
         } else {
             self.pacer.set_rate(now, decrease.arriving().max(least));
         }

@@ -97,6 +97,10 @@ impl Competition {
         (self.standing.stood >= after).then_some(spacing)
     }
 
+    pub(super) fn mean_queue(&self) -> f64 {
+        self.standing.mean
+    }
+
     /// The part of the competing flows' queue that is below the least delay.
     pub(super) fn hidden_queue(&self) -> f64 {
         if self.present { self.standing.hidden } else { 0.0 }

@@ -282,8 +282,10 @@ impl Delays {
             && first.is_some_and(|&first| last.arrived_after(first) >= PATIENCE)
     }
 
-    pub(super) fn is_wired(&self) -> bool {
-        self.wired
+    /// From 0 to 1: how much of the tolerance the mean queue fills. A lone flow leaves the queue empty most of the time. Only a wired
+    /// path tells.
+    pub(super) fn crowding(&self) -> f64 {
+        if self.wired { (self.competition.mean_queue() / TOLERANCE).min(1.0) } else { 0.0 }
     }
 
     /// Whether there is a queue that is still becoming shorter.

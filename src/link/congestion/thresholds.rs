@@ -5,3 +5,6 @@ pub(super) const TOLERANCE: f64 = 0.0015;
 
 /// A delay that changes by less than this has stayed the same.
 pub(super) const FLAT: f64 = 0.0005;
+
+/// The window allows for acknowledgements that are late by this time.
+pub(super) const SPARE: f64 = 0.008;

@@ -121,6 +121,16 @@ fn a_longer_route_on_a_lan_keeps_the_queue_short() {
     }
 }
 
+/// The steps with which a crowd converges would only overshoot.
+#[test]
+fn a_lone_flow_on_a_lan_keeps_its_steps_small() {
+    for (megabits, quantile, limit) in [(20.0, 0.99, 3100), (100.0, 0.9, 1000)] {
+        let model = model(lan(megabits, 500_000)).connect(ours(0), quiet()).run(14);
+        let delay = model.ends[0].way(quantile, 4, 14);
+        assert!(delay < Duration::from_micros(limit), "{megabits} Mbit/s: {delay:?}");
+    }
+}
+
 /// At about 1 Gbit/s the window cap stops the queue near the tolerance, so the delay never rises steeply.
 #[test]
 fn the_window_cap_leaves_no_standing_queue() {

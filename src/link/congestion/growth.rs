@@ -1,0 +1,75 @@
+//! How fast the rate grows while the delay is short.
+
+use super::delay::Delays;
+use super::thresholds::SPARE;
+
+/// In the startup, the rate grows by about this part in each round trip. Faster growth would build a longer queue before the
+/// first decrease.
+const STARTUP: f64 = 0.75;
+
+/// The rate grows by one step in a round trip plus this time. So a short round trip is only a small advantage.
+const STEP_TIME: f64 = 0.07;
+/// No step takes longer than this. Cubic too grows with time, and not only with round trips.
+const LONGEST_STEP: f64 = 0.35;
+
+/// The first step after a decrease. A decrease takes more from a faster flow, but a step does not give it as much more. So the rates
+/// of several flows converge.
+const FIRST_STEP: f64 = 24_000.0;
+/// Below this rate the first step is smaller, because the steps of many slow flows add up to a long queue.
+const SLOW: f64 = 1_000_000.0;
+
+/// On a [crowded](Delays::crowding) link each step is at least so many first ones, so that the flows converge sooner. A lone flow
+/// would only overshoot further.
+const CROWDED_STEP: f64 = 3.0;
+
+/// Jitter and crowding enlarge a step to at most this part of the rate.
+pub(super) const LARGEST_STEP: f64 = 0.15;
+
+/// The step doubles after this many steps, so that the flow finds any rate within seconds.
+const STEPS_TO_DOUBLE: f64 = 2.0;
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Growth {
+    /// The flow does not know the link yet, and grows fast.
+    Startup,
+    /// The next step is this many times the first one.
+    Steps(f64),
+}
+
+impl Growth {
+    /// Begins with `step`, if that is more than the first step from `rate`.
+    pub(super) fn from_step(step: f64, rate: f64, delays: &Delays) -> Self {
+        Self::Steps((step / first_step(rate, delays)).max(1.0))
+    }
+
+    /// Returns what `acked` bytes add to the `rate`.
+    pub(super) fn on_ack(
+        &mut self,
+        acked: f64,
+        rate: f64,
+        rtt: f64,
+        delays: &Delays,
+    ) -> Option<f64> {
+        match self {
+            _ if delays.is_long() => None,
+            Self::Startup => Some(STARTUP * acked / (rtt + SPARE)),
+            Self::Steps(_) if delays.are_falling() || delays.competition.yields() => None,
+            Self::Steps(factor) => {
+                // Bytes count, and not the clock, so that a flow grows only while it sends.
+                let steps = acked / rate / LONGEST_STEP.min(rtt + STEP_TIME);
+                *factor *= (steps / STEPS_TO_DOUBLE).min(1.0).exp2();
+                let least = scaled_step(rate, CROWDED_STEP * delays.crowding());
+                Some(steps * least.max(*factor * first_step(rate, delays)))
+            }
+        }
+    }
+}
+
+fn first_step(rate: f64, delays: &Delays) -> f64 {
+    scaled_step(rate, delays.roughness()) + delays.competition.step(rate)
+}
+
+fn scaled_step(rate: f64, scale: f64) -> f64 {
+    let usual = FIRST_STEP * (rate / SLOW).min(1.0).sqrt();
+    (scale * usual).min(LARGEST_STEP * rate).max(usual)
+}
