@@ -165,17 +165,18 @@ async fn the_rate_recovers_right_after_a_pause() {
     // A busy receiver acknowledges many packets at once, so the RTT's average recovers slowly.
     let busy = Some([SECOND / 200, SECOND / 100]);
     const RATE: f64 = 2e6;
-    for (caller, seconds, size, fits) in (0..2)
+    for ((caller, seconds, size, fits), warm_up) in (0..2)
         .flat_map(|caller| [1, 3, 7].map(|seconds| (caller, seconds)))
         .flat_map(|(caller, seconds)| [100, 300_000].map(|size| (caller, seconds, size)))
         .flat_map(|(caller, seconds, size)| [1, 5, 10].map(|fits| (caller, seconds, size, fits)))
+        .flat_map(|case| [900_000, 1_000_000, 1_050_000].map(|warm_up| (case, warm_up)))
     {
         let pair = Pair::new(&Pipe { rate: Some(RATE), bursts: busy, ..Pipe::default() }).await;
         let sink = async |_, _| Ok::<_, String>([]);
         pair.nodes[1 - caller].transport.on_call_bytes("sink", sink).unwrap();
         let call = |size| pair.peers[caller].call_bytes("sink", vec![0; size]);
-        // This sets the phase of the pause. At about every other phase, one case of 7 s is up to 0.3 s late.
-        call(980_000).await.unwrap();
+        // This sets the phase of the pause, and so the ports that the dialler has tried and left.
+        call(warm_up).await.unwrap();
         let (length, begin) = (seconds * SECOND, Instant::now());
         pair.network().pause(pair.address(1 - caller), length);
         let during = tokio::spawn(call(size));
@@ -186,7 +187,10 @@ async fn the_rate_recovers_right_after_a_pause() {
         call(250_000).await.unwrap();
         during.await.unwrap().unwrap();
         let late = (begin.elapsed() - length).as_secs_f64() - (250_000 + size) as f64 / RATE;
-        assert!(late < 0.15, "{late} s: caller {caller}, {seconds} s, {size} B, {fits} tenths");
+        assert!(
+            late < 0.15,
+            "{late} s: caller {caller}, {seconds} s, {size} B, {fits}/10, {warm_up}"
+        );
     }
 }
 

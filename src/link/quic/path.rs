@@ -79,6 +79,8 @@ struct State {
     trials: VecDeque<(RangeInclusive<Instant>, Port)>,
     /// Whether the last of them is still in use.
     trying: bool,
+    /// Spare ports that were left at these times. The acceptor may send there until it has received a later packet, so they stay open.
+    draining: Vec<(Instant, Arc<Closable>)>,
 }
 
 impl State {
@@ -86,15 +88,41 @@ impl State {
         let port = self.trials.back().filter(|_| self.trying).map_or(&self.port, |(_, port)| port);
         Egress { port: port.clone(), split: self.size.split() }
     }
+
+    /// Ends all trials. The `newest` acknowledged packet says which port works.
+    fn settle_port(&mut self, now: Instant, newest: Instant) {
+        self.draining.retain(|(left, _)| *left >= newest);
+        if let Some((_, port)) = self.trials.iter_mut().find(|(sent, _)| sent.contains(&newest)) {
+            std::mem::swap(&mut self.port, port);
+        }
+        std::mem::take(&mut self.trials).iter().for_each(|(_, port)| self.drain(now, port));
+        (self.next, self.trying) = (None, false);
+    }
+
+    fn drain(&mut self, now: Instant, port: &Port) {
+        if let Some(spare) = port.spare() {
+            self.draining.retain(|(_, other)| !Arc::ptr_eq(other, spare));
+            self.draining.push((now, Arc::clone(spare)));
+        }
+    }
 }
 
 impl Path {
     pub(super) fn new(port: Port, size: Policy) -> Arc<Self> {
-        let (acks, latest_rtt, next, trials, trying) = Default::default();
+        let (acks, latest_rtt, next, trials, trying, draining) = Default::default();
         Arc::new(Self {
             timestamps: Arc::new(Timestamps::new(tokio::time::Instant::now().into_std())),
             resize: Notify::new(),
-            state: Mutex::new(State { size, acks, latest_rtt, port, next, trials, trying }),
+            state: Mutex::new(State {
+                size,
+                acks,
+                latest_rtt,
+                port,
+                next,
+                trials,
+                trying,
+                draining,
+            }),
             discarded: AtomicU64::new(0),
             lost: AtomicU64::new(0),
             outstanding: AtomicBool::new(false),
@@ -152,8 +180,10 @@ impl Path {
         let state = &mut *self.state();
         state.size.on_sent(now, size);
         if let Some(port) = state.next.take() {
-            if state.trials.len() == MAX_TRIALS {
-                state.trials.pop_front();
+            if state.trials.len() == MAX_TRIALS
+                && let Some((_, oldest)) = state.trials.pop_front()
+            {
+                state.drain(now, &oldest);
             }
             state.trials.push_back((now..=now, port));
             state.trying = true;
@@ -174,10 +204,7 @@ impl Path {
             }
             state.acks += 1;
             state.latest_rtt = Some(now.saturating_duration_since(newest));
-            if let Some((_, port)) = state.trials.iter().find(|(sent, _)| sent.contains(&newest)) {
-                state.port = port.clone();
-            }
-            (state.next, state.trials, state.trying) = Default::default();
+            state.settle_port(now, newest);
         }
         state.egress()
     }
