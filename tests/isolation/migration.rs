@@ -138,6 +138,27 @@ async fn a_saturated_connection_migrates() {
     }
 }
 
+/// Each node's ACKs leave with its data, in packets that no longer arrive. So the connection may be replaced.
+#[tokio::test(start_paused = true)]
+async fn a_lower_mtu_loses_no_tell_while_both_nodes_send() {
+    for (delay, phase) in [1, 50].into_iter().flat_map(|ms| (0..4).map(move |n| (ms, n))) {
+        let pair = Pair::new(&Pipe { delay: Duration::from_millis(delay), ..lan() }).await;
+        let load = pair.peers.each_ref().map(|peer| keep_full(peer, &targets(peer)[..1], 1000));
+        sleep(4 * SECOND + phase * SECOND / 30).await;
+        pair.pipes.iter().for_each(|pipe| pair.network().change(*pipe, |pipe| pipe.mtu = 1300));
+        let begin = Instant::now();
+        until("smaller packets", || {
+            pair.peers.iter().all(|peer| peer.stats().link.is_some_and(|link| link.mtu <= 1300))
+        })
+        .await;
+        assert!(begin.elapsed() < 5 * SECOND / 2, "{delay} ms, {phase}: {:?}", begin.elapsed());
+        drop(load);
+        for peer in &pair.peers {
+            peer.flush().await.unwrap();
+        }
+    }
+}
+
 /// QUIC's own probes would come 6 and 12 s after the last acknowledgement.
 #[tokio::test(start_paused = true)]
 async fn traffic_resumes_right_after_a_partition() {
