@@ -11,7 +11,7 @@ use serde::de::value::UnitDeserializer;
 use serde::de::{self, Deserializer, Visitor};
 use serde::{Deserialize, forward_to_deserialize_any};
 
-use self::access::{Elements, Variant};
+use self::access::{Elements, Fields, Variant};
 use self::items::{Integer, Tag, utf8};
 use super::memory::{Memory, Slots, is_buffer};
 use super::{Error, MAX_DEPTH, NULL};
@@ -28,8 +28,6 @@ pub(super) struct Decoder<'de> {
     memory: Memory,
     /// The size of the place where the next value goes. A larger value must be in a box, which takes memory.
     inline: usize,
-    /// The name that is likely to come next.
-    field: &'static str,
 }
 
 #[cold]
@@ -51,7 +49,7 @@ fn too_many() -> Error {
 enum Shape {
     /// Its elements take memory. Those of the others lie within the value.
     Collection,
-    Struct(&'static [&'static str]),
+    Struct,
     Tuple(usize),
 }
 
@@ -59,7 +57,7 @@ impl<'de> Decoder<'de> {
     #[inline]
     pub(super) fn new(item: &'de [u8]) -> Self {
         let memory = Memory::new(usize::MAX);
-        Self { rest: item, depth: 0, wrappers: 0, memory, inline: 0, field: "" }
+        Self { rest: item, depth: 0, wrappers: 0, memory, inline: 0 }
     }
 
     pub(super) fn whole<T: Deserialize<'de>>(mut self, limit: usize) -> Result<T, Error> {
@@ -134,17 +132,17 @@ impl<'de> Decoder<'de> {
         let is_map = self.next_is(major::MAP);
         self.nested(|decoder| {
             let len = decoder.length(if is_map { major::MAP } else { major::ARRAY })?;
-            let (slots, fields, min) = match shape {
-                Shape::Collection if is_map => (Slots::MAP, &[][..], 0),
-                Shape::Collection => (Slots::VEC, &[][..], 0),
-                Shape::Struct(fields) => (Slots::NONE, fields, 0),
-                Shape::Tuple(len) => (Slots::NONE, &[][..], len),
+            let (slots, min) = match shape {
+                Shape::Collection if is_map => (Slots::MAP, 0),
+                Shape::Collection => (Slots::VEC, 0),
+                Shape::Struct => (Slots::NONE, 0),
+                Shape::Tuple(len) => (Slots::NONE, len),
             };
             // With defaults, serde would accept fewer elements, and not know which ones were skipped.
             if let Some(len) = len.filter(|len| *len < min) {
                 return Err(de::Error::invalid_length(len, &visitor));
             }
-            let mut elements = Elements::new(decoder, len, slots, fields);
+            let mut elements = Elements::new(decoder, len, slots);
             let value = if is_map {
                 visitor.visit_map(&mut elements)
             } else {
@@ -285,11 +283,15 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         fields: &'static [&'static str],
         visitor: V,
     ) -> Result<V::Value, Error> {
+        if let Some(mut left) = self.head(major::MAP) {
+            let value =
+                self.nested(|decoder| visitor.visit_map(Fields::new(decoder, &mut left, fields)));
+            return if left > 0 && value.is_ok() { Err(too_many()) } else { value };
+        }
         match self.tag()? {
-            Tag::None if self.next_is(major::MAP) => self.compound(Shape::Struct(fields), visitor),
-            Tag::None if self.undefined() => self.nested(|decoder| {
-                visitor.visit_map(Elements::new(decoder, Some(0), Slots::NONE, &[]))
-            }),
+            Tag::None if self.next_is(major::MAP) => self.compound(Shape::Struct, visitor),
+            Tag::None if self.undefined() => self
+                .nested(|decoder| visitor.visit_map(Elements::new(decoder, Some(0), Slots::NONE))),
             // serde would fill the fields by position.
             tag if tag == Tag::PackedArray || self.next_is(major::ARRAY) => {
                 Err(de::Error::invalid_type(de::Unexpected::Seq, &visitor))
@@ -336,12 +338,10 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
     }
 
     /// serde would take a number for the position of a field or variant.
-    #[inline]
+    #[inline(never)]
     fn deserialize_identifier<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         if let Some(name) = self.definite(major::STRING) {
-            // The expected name needs no check for UTF-8.
-            let name = if is_same(name, self.field.as_bytes()) { self.field } else { utf8(name)? };
-            return visitor.visit_borrowed_str(name);
+            return visitor.visit_borrowed_str(utf8(name)?);
         }
         match self.tag()? {
             tag if tag == Tag::PositiveBignum || self.next_is(major::UNSIGNED) => {

@@ -36,6 +36,7 @@ impl Slots {
 }
 
 impl Memory {
+    #[inline]
     pub(super) fn new(limit: usize) -> Self {
         Self { used: 0, buffered: 0, limit }
     }
@@ -64,10 +65,16 @@ impl Memory {
         Ok(Scope(Some(self.buffered)))
     }
 
+    /// The same for a field, which lies within its struct.
+    #[inline]
+    pub(super) fn begin_field(&self) -> Scope {
+        Scope(Some(self.buffered))
+    }
+
     /// The element's buffers are freed. An eighth stands for what was made of them.
     #[inline]
     pub(super) fn end(&mut self, Scope(before): Scope) {
-        if let Some(before) = before {
+        if let Some(before) = before.filter(|before| *before != self.buffered) {
             self.used -= (std::mem::replace(&mut self.buffered, before) - before) / 8 * 7;
         }
     }
@@ -77,7 +84,18 @@ impl Memory {
 /// private element types show that. If they change, such values merely reach the limit sooner.
 #[inline]
 pub(super) fn is_buffer<T>() -> bool {
+    let name = bare_name::<T>();
+    is_derived_field::<T>() || name.ends_with("Content") && name.starts_with("serde")
+}
+
+/// Whether `T` is the key of a struct that derives `Deserialize`.
+#[inline(always)]
+pub(super) fn is_derived_field<T>() -> bool {
+    bare_name::<T>().ends_with("::__Field")
+}
+
+#[inline(always)]
+fn bare_name<T>() -> &'static str {
     let name = std::any::type_name::<T>();
-    let name = name.strip_suffix("<'_>").unwrap_or(name);
-    name.ends_with("::__Field") || name.ends_with("Content") && name.starts_with("serde")
+    name.strip_suffix("<'_>").unwrap_or(name)
 }

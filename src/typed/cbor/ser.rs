@@ -66,14 +66,22 @@ impl<'a> Encoder<'a> {
         }
     }
 
+    #[inline]
     fn long_head(&mut self, first: u8, number: u64) -> Result<(), Error> {
         let [a, b, c, d, e, f, g, h] = number.to_be_bytes();
         match number {
-            ..=0xff => self.push(&[first | 24, h]),
-            0x100..=0xffff => self.push(&[first | 25, g, h]),
-            0x1_0000..=0xffff_ffff => self.push(&[first | 26, e, f, g, h]),
-            _ => self.push(&[first | 27, a, b, c, d, e, f, g, h]),
+            ..=0xff => self.push_array([first | 24, h]),
+            0x100..=0xffff => self.push_array([first | 25, g, h]),
+            0x1_0000..=0xffff_ffff => self.push_array([first | 26, e, f, g, h]),
+            _ => self.push_array([first | 27, a, b, c, d, e, f, g, h]),
         }
+    }
+
+    /// As `push`, but the usual path takes no address of the bytes, so that they stay in registers.
+    #[inline(always)]
+    fn push_array<const N: usize>(&mut self, bytes: [u8; N]) -> Result<(), Error> {
+        self.buf.extend_from_slice(&bytes);
+        self.push(&[])
     }
 
     /// Inlined, because the names of fields are constants.

@@ -1,10 +1,13 @@
 //! Gives a visitor the elements of an array or a map, and the content of a variant.
 
+use std::marker::PhantomData;
+
 use cbor4ii::core::{major, marker};
+use serde::de::value::BorrowedStrDeserializer;
 use serde::de::{self, DeserializeSeed, Deserializer, Visitor};
 
 use super::{Decoder, Tag};
-use crate::typed::cbor::memory::Slots;
+use crate::typed::cbor::memory::{Slots, is_derived_field};
 use crate::typed::cbor::{Error, UNDEFINED};
 
 pub(super) struct Elements<'d, 'de> {
@@ -16,19 +19,12 @@ pub(super) struct Elements<'d, 'de> {
     slots: Slots,
     /// Where the last key begins, for error messages.
     key: &'de [u8],
-    /// The keys that are likely to follow.
-    fields: &'static [&'static str],
 }
 
 impl<'d, 'de> Elements<'d, 'de> {
     #[inline]
-    pub(super) fn new(
-        decoder: &'d mut Decoder<'de>,
-        left: Option<usize>,
-        slots: Slots,
-        fields: &'static [&'static str],
-    ) -> Self {
-        Self { decoder, left, counted: 0, slots, key: &[], fields }
+    pub(super) fn new(decoder: &'d mut Decoder<'de>, left: Option<usize>, slots: Slots) -> Self {
+        Self { decoder, left, counted: 0, slots, key: &[] }
     }
 
     #[inline]
@@ -90,11 +86,6 @@ impl<'de> de::MapAccess<'de> for Elements<'_, 'de> {
         seed: S,
     ) -> Result<Option<S::Value>, Error> {
         self.key = self.decoder.rest;
-        if let Some(field) = self.fields.split_off_first() {
-            // The name of a struct's field takes no memory.
-            self.decoder.field = field;
-            return self.has_next().then(|| seed.deserialize(&mut *self.decoder)).transpose();
-        }
         self.has_next().then(|| self.element(seed)).transpose()
     }
 
@@ -105,6 +96,69 @@ impl<'de> de::MapAccess<'de> for Elements<'_, 'de> {
 
     fn size_hint(&self) -> Option<usize> {
         self.hint()
+    }
+}
+
+/// The entries of a struct's map of definite length. They lie within the value, so they need less than [`Elements`].
+pub(super) struct Fields<'d, 'de> {
+    decoder: &'d mut Decoder<'de>,
+    /// Borrowed, because the visitor owns the rest, which lets it keep that in registers.
+    left: &'d mut u64,
+    /// Where the last key begins, for error messages.
+    key: &'de [u8],
+    /// The keys that are likely to follow.
+    names: &'static [&'static str],
+}
+
+impl<'d, 'de> Fields<'d, 'de> {
+    #[inline]
+    pub(super) fn new(
+        decoder: &'d mut Decoder<'de>,
+        left: &'d mut u64,
+        names: &'static [&'static str],
+    ) -> Self {
+        Self { decoder, left, key: &[], names }
+    }
+}
+
+impl<'de> de::MapAccess<'de> for Fields<'_, 'de> {
+    type Error = Error;
+
+    #[inline(always)]
+    fn next_key_seed<S: DeserializeSeed<'de>>(
+        &mut self,
+        seed: S,
+    ) -> Result<Option<S::Value>, Error> {
+        let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
+        (*self.left, self.key) = (left, self.decoder.rest);
+        // The expected name needs no check for UTF-8.
+        if let Some(name) = self.names.split_off_first()
+            && is_derived_field::<S::Value>()
+            && self.decoder.eat_name(name)
+        {
+            return seed.deserialize(BorrowedStrDeserializer::new(name)).map(Some);
+        }
+        seed.deserialize(&mut *self.decoder).map(Some)
+    }
+
+    #[inline(always)]
+    fn next_value_seed<S: DeserializeSeed<'de>>(&mut self, seed: S) -> Result<S::Value, Error> {
+        self.decoder.inline = size_of::<S::Value>();
+        let scope = self.decoder.memory.begin_field();
+        let value = seed.deserialize(&mut *self.decoder);
+        self.decoder.memory.end(scope);
+        value.map_err(|error| in_field(self.key, error))
+    }
+
+    // serde's defaults for these two do not inline.
+    #[inline(always)]
+    fn next_key<K: de::Deserialize<'de>>(&mut self) -> Result<Option<K>, Error> {
+        self.next_key_seed(PhantomData)
+    }
+
+    #[inline(always)]
+    fn next_value<V: de::Deserialize<'de>>(&mut self) -> Result<V, Error> {
+        self.next_value_seed(PhantomData)
     }
 }
 

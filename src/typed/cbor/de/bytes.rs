@@ -40,7 +40,7 @@ impl<'de> Decoder<'de> {
                 decoder.memory.allocate(bytes.len())?;
                 return copy_into_vec(bytes, visitor);
             }
-            let elements = Elements::new(decoder, None, slots, &[]);
+            let elements = Elements::new(decoder, None, slots);
             let mut state = State { elements, counted: tuple.is_some(), unread: bytes.len() };
             let value = visitor.visit_seq(Bytes { bytes, state: &mut state })?;
             if !state.counted {

@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use cbor4ii::core::{major, marker};
 
-use super::{Decoder, malformed};
+use super::{Decoder, is_same, malformed};
 use crate::typed::cbor::{Error, SOME, UNDEFINED};
 use crate::wire::typed::PACKED_ARRAY;
 
@@ -49,6 +49,16 @@ impl<'de> Decoder<'de> {
     #[inline]
     pub(super) fn eat(&mut self, bytes: &[u8]) -> bool {
         self.rest.strip_prefix(bytes).map(|rest| self.rest = rest).is_some()
+    }
+
+    /// Consumes the text `name`, if it comes next and has a head of one byte.
+    #[inline(always)]
+    pub(super) fn eat_name(&mut self, name: &str) -> bool {
+        let Some(([head, text @ ..], rest)) = self.rest.split_at_checked(1 + name.len()) else {
+            return false;
+        };
+        let has_head = name.len() < 24 && *head == major::STRING << 5 | name.len() as u8;
+        (has_head && is_same(text, name.as_bytes())).then(|| self.rest = rest).is_some()
     }
 
     #[inline]
