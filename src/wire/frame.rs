@@ -249,7 +249,7 @@ pub(crate) fn encode_tell(tell: &RemoteTellRef<'_>, len: u32, buf: &mut BytesMut
 }
 
 /// A tell's tag as bincode writes it.
-const TELL_BYTE: u8 = TAG_TELL as u8;
+pub(super) const TELL_BYTE: u8 = TAG_TELL as u8;
 
 /// Appends a gossip frame, prefix included.
 pub(crate) fn encode_gossip<G: Serialize + ?Sized>(

@@ -11,7 +11,7 @@ use miniz_oxide::inflate::{DecompressError, decompress_to_vec_zlib_with_limit};
 pub(crate) use self::unpack::{unpack, unpack_frames, unpack_tell};
 use super::codec::Fields;
 use super::context::{Values, decode_values, encode_values};
-use super::frame::{RemoteTellRef, topic_message};
+use super::frame::{RemoteTellRef, TELL_BYTE, topic_message};
 use super::{FrameError, MAX_FRAME};
 
 /// Tag 55799, with which a payload begins. No bincode value of an ordinary type is mistaken for one.
@@ -132,9 +132,43 @@ pub(crate) fn is_topic_frame(frame: &[u8]) -> bool {
         && topic_message(frame).is_some_and(|tell| is_topic(&tell))
 }
 
+/// The payload, if `frame` is an uncompressed message of `topic` without a context.
+#[inline]
+pub(crate) fn plain_message_of<'a>(topic: &str, frame: &'a [u8]) -> Option<&'a [u8]> {
+    let mut fields = Fields::of(frame.strip_prefix(&[TELL_BYTE])?);
+    let (path, manifest, payload) =
+        (fields.bytes().ok()?, fields.bytes().ok()?, fields.bytes().ok()?);
+    let (&(MAGIC | PACKED_MAGIC), item) = payload.split_first_chunk()? else { return None };
+    let has_no_sender = fields.rest() == [0];
+    let is_of_topic = path == topic.as_bytes() && manifest == MANIFEST.as_bytes() && has_no_sender;
+    (is_of_topic && !item.starts_with(&CONTEXT)).then_some(payload)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::wire::frame::ClusterFrame;
+
+    #[test]
+    fn only_a_plain_message_of_the_topic_is_one() {
+        let payload = b"\xd9\xd9\xf7\x07";
+        let plain =
+            RemoteTellRef { target_path: "t", manifest: MANIFEST, payload, sender_path: None };
+        let message = |tell: RemoteTellRef<'_>, trailing: &[u8]| {
+            let frame = ClusterFrame::<()>::RemoteTell(tell.to_owned()).encode().unwrap();
+            plain_message_of("t", &[&frame, trailing].concat()).map(<[u8]>::to_vec)
+        };
+        assert_eq!([message(plain, &[]), message(plain, &[0])], [Some(payload.to_vec()), None]);
+        for other in [
+            RemoteTellRef { target_path: "t/", ..plain },
+            RemoteTellRef { manifest: "raw", ..plain },
+            RemoteTellRef { sender_path: Some(""), ..plain },
+            RemoteTellRef { payload: &payload[1..], ..plain },
+            RemoteTellRef { payload: &with_context(&Values::new(), payload), ..plain },
+        ] {
+            assert_eq!(message(other, &[]), None, "{other:?}");
+        }
+    }
 
     #[test]
     fn a_compressed_payload_is_known_by_what_it_inflates_to() {

@@ -28,4 +28,5 @@ mod rotation_files;
 mod secrets;
 mod settings;
 mod tcp;
+mod topics;
 mod yielding;

@@ -13,7 +13,7 @@ use crate::peer::inbound::activity::Activity;
 use crate::sink::RemoteMessageSink;
 use crate::tasks::TURN;
 use crate::wire::frame::{PREFIX, TellDecoder, next_frame};
-use crate::wire::typed::is_topic_frame;
+use crate::wire::typed::{is_topic_frame, plain_message_of};
 
 /// How many tells a sink gets before the node looks at the clock, because that takes a part of the time of a small tell.
 pub(super) const FEW: usize = 16;
@@ -90,6 +90,17 @@ impl HandOver {
             };
         }
         None
+    }
+
+    /// The sender and payload of the next tell, if that is another message of `topic` and has no context. Otherwise the tell is left for
+    /// [`next`](Self::next), whose result costs several times as much.
+    pub(super) fn next_of_topic(&mut self, topic: &'static str) -> Option<(Peer, &[u8])> {
+        let piece = self.taken.run.pieces.front().filter(|_| !self.from.0.inbound.is_over())?;
+        let frame = next_frame(&mut &piece[self.at..])?;
+        let payload = plain_message_of(topic, frame)?;
+        self.len = PREFIX + frame.len();
+        self.at += self.len;
+        Some((self.from.clone().for_handler(), payload))
     }
 
     /// Notes that the handler has finished with the last tell, and with which error, if any.

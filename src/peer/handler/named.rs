@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::error::{HandlerExists, HandlerId};
 use crate::sync::RwLock;
@@ -34,11 +35,14 @@ impl<H> Slot<H> {
     }
 }
 
-pub(crate) struct Named<H>(RwLock<BTreeMap<Box<str>, Arc<H>>>);
+pub(crate) struct Named<H> {
+    handlers: RwLock<BTreeMap<Box<str>, Arc<H>>>,
+    removals: AtomicU64,
+}
 
 impl<H> Default for Named<H> {
     fn default() -> Self {
-        Self(RwLock::default())
+        Self { handlers: RwLock::default(), removals: AtomicU64::new(0) }
     }
 }
 
@@ -49,7 +53,7 @@ impl<H> Named<H> {
         id: impl FnOnce(&'a str) -> HandlerId<'a>,
         handler: H,
     ) -> Result<(), HandlerExists> {
-        let mut handlers = self.0.write();
+        let mut handlers = self.handlers.write();
         match handlers.entry(name.into()) {
             Entry::Occupied(_) => Err(HandlerExists::new(id(name))),
             Entry::Vacant(free) => {
@@ -61,17 +65,23 @@ impl<H> Named<H> {
 
     pub(crate) fn remove(&self, name: &str) -> bool {
         // The handler is dropped after the lock is free, because its `drop` is the user's code.
-        let removed = self.0.write().remove(name);
+        let removed = self.handlers.write().remove(name);
+        self.removals.fetch_add(1, Ordering::Release);
         removed.is_some()
     }
 
+    /// While this stays the same, each handler that was looked up since is still set.
+    pub(crate) fn removals(&self) -> u64 {
+        self.removals.load(Ordering::Acquire)
+    }
+
     pub(crate) fn get(&self, name: &str) -> Option<Arc<H>> {
-        self.0.read().get(name).cloned()
+        self.handlers.read().get(name).cloned()
     }
 
     /// The handler for `name`, or for the longest part of it that ends before a `/`.
     pub(crate) fn get_for_path(&self, name: &str) -> Option<Arc<H>> {
-        let handlers = self.0.read();
+        let handlers = self.handlers.read();
         let serves = |part: &str| {
             let rest = name.strip_prefix(part);
             rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
@@ -83,7 +93,7 @@ impl<H> Named<H> {
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.0.read().is_empty()
+        self.handlers.read().is_empty()
     }
 }
 

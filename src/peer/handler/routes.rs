@@ -35,14 +35,24 @@ pub(crate) enum Route {
 }
 
 /// Decodes a payload and calls the handler, whose future returns its error. Or says why the payload cannot be decoded.
-type Begin =
-    Box<dyn Fn(Peer, &[u8]) -> Result<BoxFuture<'static, Option<String>>, String> + Send + Sync>;
+type Begin = Box<dyn Fn(Peer, &[u8]) -> Begun + Send + Sync>;
+type Begun = Result<BoxFuture<'static, Option<String>>, String>;
 
 /// Why a tell is lost, with the text for the log.
 pub(super) enum Missed {
     Failed(String),
     /// No handler has run.
     Unhandled(Failure, String),
+}
+
+impl Missed {
+    fn report(missed: Option<Self>, tells: &mut HandOver) {
+        match missed {
+            None => tells.handled(None),
+            Some(Self::Failed(error)) => tells.handled(Some(error)),
+            Some(Self::Unhandled(_, error)) => tells.unhandled(error),
+        }
+    }
 }
 
 impl Handlers {
@@ -67,17 +77,24 @@ impl Handlers {
         let (handlers, mut tells) = (Arc::clone(self), tells.for_long());
         let handling = in_task(tells.activity(), async move {
             while let Some(mut tell) = tells.next().await {
-                let is_topic = tell.take_context();
+                let (is_topic, removals) = (tell.take_context(), handlers.routes.removals());
                 let target = handlers.find(tell.target_path(), is_topic).await;
                 // Looked up last, so that it guards every handler that was set after it.
                 let missed = match handlers.incoming.get() {
                     None => target.deliver(tell, &tells).await,
                     Some(hook) => Box::pin(target.intercept(&hook, tell, &tells)).await,
                 };
-                match missed {
-                    None => tells.handled(None),
-                    Some(Missed::Failed(error)) => tells.handled(Some(error)),
-                    Some(Missed::Unhandled(_, error)) => tells.unhandled(error),
+                Missed::report(missed, &mut tells);
+                let Some(Route::Topic { name, begin }) = target.route.as_deref() else { continue };
+                // Messages of one topic often follow each other.
+                loop {
+                    tells.pause().await;
+                    if handlers.routes.removals() != removals || handlers.incoming.get().is_some() {
+                        break;
+                    }
+                    let Some((from, payload)) = tells.next_of_topic(name) else { break };
+                    let missed = deliver_message(name, || begin(from, payload)).await;
+                    Missed::report(missed, &mut tells);
                 }
             }
         });
@@ -163,19 +180,7 @@ impl Target {
         let path = tell.target_path();
         match (self.route.as_deref(), self.rest.as_deref()) {
             (Some(Route::Topic { name, begin }), _) if *name == path => {
-                let begin = || begin(tell.peer().clone(), tell.payload());
-                let failed = |error| Missed::Failed(format!("`{name}`: {error}"));
-                match catch_unwind(AssertUnwindSafe(begin)) {
-                    Ok(Ok(handling)) => {
-                        drop(tell);
-                        let error = finish(|| handling).await;
-                        error.unwrap_or_else(|| Some(PANICKED.into())).map(failed)
-                    }
-                    Ok(Err(error)) => {
-                        Some(Missed::Unhandled(Failure::UNDECODABLE, format!("`{name}`: {error}")))
-                    }
-                    Err(_) => Some(failed(PANICKED.into())),
-                }
+                deliver_message(name, move || begin(tell.peer().clone(), tell.payload())).await
             }
             (Some(Route::Raw(handler)), _) | (None, Some(handler)) => {
                 (handler.take_one)(tell, tells.activity()).await.map(Missed::Failed)
@@ -186,6 +191,18 @@ impl Target {
             }
         }
     }
+}
+
+/// Runs the handler of the topic `name`. What `begin` owns is dropped before the handler's future runs.
+async fn deliver_message(name: &str, begin: impl FnOnce() -> Begun) -> Option<Missed> {
+    let error = match catch_unwind(AssertUnwindSafe(begin)) {
+        Ok(Ok(handling)) => finish(|| handling).await.unwrap_or_else(|| Some(PANICKED.into()))?,
+        Ok(Err(error)) => {
+            return Some(Missed::Unhandled(Failure::UNDECODABLE, format!("`{name}`: {error}")));
+        }
+        Err(_) => PANICKED.into(),
+    };
+    Some(Missed::Failed(format!("`{name}`: {error}")))
 }
 
 /// Handles gossip unless the interceptor refuses it or waits.
