@@ -13,10 +13,10 @@ use tokio::time::Instant;
 
 use crate::address::{Address, Incarnation};
 use crate::context::CallContext;
-use crate::error::{PeerError, SendError};
+use crate::error::{Cycle, PeerError, SendError};
 use crate::identity::PeerIdentity;
 use crate::lane::Lane;
-use crate::peer::outbound::{Refused, TellLane, Wake};
+use crate::peer::outbound::{Pushed, Refused, TellLane, Wake};
 use crate::stats::{ConnectionInfo, PeerState, PeerStats};
 use crate::tasks::{use_budget, wait_for_budget};
 use crate::wire::frame::{RemoteTellRef, Tell};
@@ -227,22 +227,40 @@ impl Peer {
     pub async fn tell_when_ready<T: Tell>(&self, tell: T) -> Result<(), SendError<T>> {
         let max_units = wait_for_budget().await;
         let parts = tell.as_tell();
-        let (number, len) = (self.0.lane_number(parts.target_path), parts.encoded_len());
-        let lane = &self.0.lanes[usize::from(number)];
-        let waited = self
-            .unless_cycle(pin!(lane.push_when_ready(&parts, len)), || Goal::Capacity(number))
-            .await;
-        let pushed = match waited {
-            Ok(pushed) => pushed,
-            // Most waits are for the limit on unsent bytes, with budget to spare.
-            Err(cycle) => match lane.push(&parts, len) {
-                Err(Refused::Full(_)) => return Err(SendError::Cycle { message: tell, cycle }),
+        let pushed =
+            match self.0.lane_of(parts.target_path).push_if_ready(&parts, parts.encoded_len()) {
+                // Few senders have to wait. The box keeps the future small for the others.
+                Err(Refused::Full(_)) => match Box::pin(self.push_when_ready(&parts)).await {
+                    Ok(pushed) => pushed,
+                    Err(cycle) => return Err(SendError::Cycle { message: tell, cycle }),
+                },
                 pushed => pushed,
-            },
-        };
+            };
         // The tell is sent, so a wait here would not be cancel-safe.
         use_budget(pushed.as_ref().map_or(1, |pushed| pushed.units.min(max_units)));
         self.0.pushed(pushed, tell)
+    }
+
+    /// Sends `tell` if that needs no wait. Returns how much of the task's budget it has cost.
+    pub(crate) fn send_if_ready(&self, tell: &RemoteTellRef<'_>) -> Option<usize> {
+        let pushed =
+            self.0.lane_of(tell.target_path).push_if_ready(tell, tell.encoded_len()).ok()?;
+        self.0.pushed(Ok(pushed), ()).ok().map(|()| pushed.units)
+    }
+
+    async fn push_when_ready(
+        &self,
+        tell: &RemoteTellRef<'_>,
+    ) -> Result<Result<Pushed, Refused>, Cycle> {
+        let (number, len) = (self.0.lane_number(tell.target_path), tell.encoded_len());
+        let lane = &self.0.lanes[usize::from(number)];
+        let waiting = pin!(lane.push_when_ready(tell, len));
+        let waited = self.unless_cycle(waiting, || Goal::Capacity(number)).await;
+        // Most waits are for the limit on unsent bytes, with budget to spare.
+        waited.or_else(|cycle| match lane.push(tell, len) {
+            Err(Refused::Full(_)) => Err(cycle),
+            pushed => Ok(pushed),
+        })
     }
 
     /// Sends gossip. Never blocks or waits. If the gossip queue is full, the oldest gossip in it is dropped to

@@ -27,7 +27,8 @@ pub(crate) struct Registry {
     pub(crate) dead_letters: Arc<DeadLetters>,
     detector: Arc<Detector>,
     handlers: std::sync::Weak<Handlers>,
-    known: DashMap<Address, Arc<PeerCore>>,
+    /// Each message of a topic looks its peer up. Only members add keys, up to `max_peers`, so a fast hash will do.
+    known: DashMap<Address, Arc<PeerCore>, foldhash::fast::RandomState>,
     quarantined: QuarantineList,
     unreported: Unreported,
     /// How many peers were added so far. One that was forgotten and added again counts again.
@@ -55,7 +56,7 @@ impl Registry {
             dead_letters: DeadLetters::new(config.runtime == Runtime::Simulated),
             detector: parent.map(|parent| Arc::clone(&parent.detector)).unwrap_or_default(),
             handlers: Arc::downgrade(handlers),
-            known: DashMap::new(),
+            known: DashMap::default(),
             quarantined: QuarantineList::new(config.max_peers),
             unreported: Unreported::default(),
             sessions: AtomicU64::new(0),

@@ -51,7 +51,8 @@ pub(super) fn remove(node: &ClusterTransport, name: &str) -> bool {
 /// for a [`Method`](crate::Method).
 ///
 /// The handler's stream is polled only while the subscriber has less than its window unread, so the subscriber holds that much
-/// and one item. The window is 64 KiB, and grows to 1 MiB for a fast reader, out of 32 MiB per node.
+/// and one item. The window is 64 KiB, and grows to 1 MiB for a fast reader, out of 32 MiB per node. At most one
+/// window arrives in a round trip.
 /// Items to one peer are sent in turn, so large ones delay the others. The stream is dropped when the subscriber
 /// drops its [`Subscription`], the connection ends, or either node shuts down. A node may have 4096 subscriptions to each peer,
 /// which together count as one byte stream. A request may have 64 KiB.

@@ -114,6 +114,8 @@ fn headers(mut bytes: &[u8]) -> impl Iterator<Item = Header> {
 pub(super) struct Run {
     pub(super) id: u64,
     frames: Bytes,
+    /// Where the next frame begins.
+    at: usize,
 }
 
 impl Run {
@@ -132,7 +134,7 @@ impl Run {
             let frames =
                 Bytes::copy_from_slice(&buffered[..run.map(|next| HEADER + next.len).sum()]);
             from.consume(frames.len());
-            return Ok(Some(Self { id, frames }));
+            return Ok(Some(Self { id, frames, at: 0 }));
         }
         let mut header = [0; HEADER];
         from.read_exact(&mut header).await?;
@@ -152,16 +154,27 @@ impl Run {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
-        Ok(Some(Self { id, frames: frame.into() }))
+        Ok(Some(Self { id, frames: frame.into(), at: 0 }))
     }
 
     /// One frame that this node makes up itself.
     pub(super) fn of(kind: Kind, text: &str) -> Self {
-        Self { id: 0, frames: Frame::encode(kind, text.as_bytes()) }
+        Self { id: 0, frames: Frame::encode(kind, text.as_bytes()), at: 0 }
     }
 
     pub(super) fn headers(&self) -> impl Iterator<Item = Header> {
-        headers(&self.frames)
+        headers(&self.frames[self.at..])
+    }
+
+    /// Takes the next frame if it is an item, and not the last frame. Borrowing it costs much less than a [`Frame`].
+    #[inline]
+    pub(super) fn inner_item(&mut self) -> Option<&[u8]> {
+        let rest = &self.frames[self.at..];
+        let Header { kind, len, .. } = Header::decode(rest)?;
+        (kind == Kind::Item && HEADER + len < rest.len()).then(|| {
+            self.at += HEADER + len;
+            &rest[HEADER..][..len]
+        })
     }
 }
 
@@ -170,6 +183,7 @@ impl Iterator for Run {
 
     #[inline]
     fn next(&mut self) -> Option<Frame> {
+        self.frames.advance(std::mem::take(&mut self.at));
         let Header { kind, id, len } = Header::decode(&self.frames)?;
         self.frames.advance(HEADER);
         // The last frame takes the memory with it.

@@ -114,7 +114,15 @@ impl Inflow {
         Self { open: Some((source, watch)), measured: Measured::default() }
     }
 
+    /// The next item, if it is [borrowed](super::frame::Run::inner_item) and needs no [`poll`](Self::poll).
     #[inline]
+    fn buffered_item(&mut self) -> Option<&[u8]> {
+        match self.open.as_mut().filter(|(_, watch)| !watch.is_expired())? {
+            (Source::Feed(items), _) => items.buffered_item(),
+            (Source::Stream(frames), _) => frames.run.inner_item(),
+        }
+    }
+
     pub(super) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, Ending>> {
         let Some((source, watch)) = &mut self.open else { return Poll::Ready(Ok(None)) };
         let end = match ready!(watch.poll(cx, |cx| source.poll(cx))) {
@@ -161,15 +169,19 @@ impl<T: DeserializeOwned, E> Stream for ItemReceiver<T, E> {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         ready!(self.turn.poll_proceed(cx));
-        let budget = ready!(coop::poll_proceed(cx));
-        let next = ready!(self.inflow.poll(cx));
-        budget.made_progress();
-        let decode = |item: Bytes| {
-            self.turn.add(item.len());
-            Ok(cbor::decode(&item).map_err(CallError::Decode)?)
+        let Self { inflow, turn, errors, .. } = &mut *self;
+        let mut decode = |item: &[u8]| {
+            turn.add(item.len());
+            cbor::decode(item).map_err(|error| errors.of(CallError::Decode(error)))
         };
-        let item = next.transpose().map(|item| item.and_then(decode));
-        Poll::Ready(item.map(|item| item.map_err(|ending| self.errors.of(ending))))
+        if let Some(item) = inflow.buffered_item() {
+            return Poll::Ready(Some(decode(item)));
+        }
+        let budget = ready!(coop::poll_proceed(cx));
+        let next = ready!(inflow.poll(cx));
+        budget.made_progress();
+        let next = next.map_err(|ending| errors.of(ending)).transpose();
+        Poll::Ready(next.map(|item| decode(&item?)))
     }
 }
 

@@ -41,6 +41,11 @@ impl Watch {
         Self { ready_wins: true, ..Self::new(Some(by), failing_fast, on_link) }
     }
 
+    #[inline]
+    pub(super) fn is_expired(&self) -> bool {
+        !self.ready_wins && self.deadline.is_some_and(|deadline| Instant::now() >= deadline)
+    }
+
     /// Polls `work`, unless the deadline has passed. While that is pending, an unreachable peer is an error too.
     #[inline]
     pub(super) fn poll<T>(
@@ -48,7 +53,7 @@ impl Watch {
         cx: &mut Context<'_>,
         work: impl FnOnce(&mut Context<'_>) -> Poll<T>,
     ) -> Poll<Result<T, CallError>> {
-        if !self.ready_wins && self.deadline.is_some_and(|deadline| Instant::now() >= deadline) {
+        if self.is_expired() {
             return Poll::Ready(Err(CallError::DeadlinePassed));
         }
         match work(cx) {

@@ -225,3 +225,22 @@ async fn a_quiet_feed_waits_for_little_of_many_busy_ones() {
     quiet.next().await.unwrap().unwrap();
     assert!(due.elapsed() < Duration::from_millis(700), "{:?}", due.elapsed());
 }
+
+/// A download's queue makes a LAN's round trip as long.
+#[tokio::test(start_paused = true)]
+async fn a_feed_fills_a_link_with_a_long_round_trip() {
+    const FEED: Feed<usize, String> = Feed::new("feed");
+    const RATE: f64 = 3e6;
+    for (one_way, size) in [(20, 1000), (50, 1000), (50, 60_000)] {
+        let world = ProbedCluster::new();
+        let [a, b] = [(); 2].map(|()| world.node(|c| c, Arc::new(Nowhere)));
+        let delay = Duration::from_millis(one_way);
+        world.join(&a, &b, &Pipe { rate: Some(RATE), delay, ..Pipe::default() });
+        FEED.serve(&b.transport, async |_, size| Ok(stream::repeat("x".repeat(size)))).unwrap();
+        let mut feed = FEED.subscribe(&a.transport, b.address(), &size).await.unwrap();
+        feed.by_ref().take_until(sleep(Duration::from_secs(3))).count().await;
+        let items = feed.take_until(sleep(Duration::from_secs(1))).count().await;
+        let share = (items * size) as f64 / RATE;
+        assert!(share > 0.85, "{one_way} ms, {size} B: {share}");
+    }
+}

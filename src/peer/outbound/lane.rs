@@ -172,24 +172,25 @@ impl TellLane {
         }
     }
 
+    /// Like [`push_when_ready`](Self::push_when_ready), but is [full](Refused::Full) where that would wait.
+    #[inline]
+    pub(crate) fn push_if_ready(
+        &self,
+        tell: &RemoteTellRef<'_>,
+        len: usize,
+    ) -> Result<Pushed, Refused> {
+        if self.turn.available_permits() == 0 {
+            return Err(Refused::Full(BudgetScope::Lane));
+        }
+        self.try_push(tell, len, Some(AHEAD), None, None)
+    }
+
     /// Like [`push`](Self::push), but waits while there is no capacity, or while earlier senders wait.
     pub(crate) async fn push_when_ready(
         &self,
         tell: &RemoteTellRef<'_>,
         len: usize,
     ) -> Result<Pushed, Refused> {
-        if self.turn.available_permits() > 0 {
-            match self.try_push(tell, len, Some(AHEAD), None, None) {
-                Err(Refused::Full(_)) => {}
-                done => return done,
-            }
-        }
-        // Few senders have to wait. The box keeps the future small for the others.
-        Box::pin(self.push_in_turn(tell, len)).await
-    }
-
-    /// Waits until earlier senders have queued their tells, and then until there is capacity for this one.
-    async fn push_in_turn(&self, tell: &RemoteTellRef<'_>, len: usize) -> Result<Pushed, Refused> {
         // Without budget it would not join the queue, and be polled again for each tell before it.
         let _turn = unconstrained(self.turn.acquire()).await?;
         let mut reserving = pin!(self.shared.reserve(len + PREFIX));

@@ -23,7 +23,7 @@ use crate::sync::Mutex;
 use crate::tasks::after;
 use crate::transport::WeakTransport;
 use crate::typed::frame::{
-    Frame, Kind, MAX_SUBSCRIPTIONS, READ_BUFFER, Run, UNSUPPORTED, WINDOW, breach,
+    Frame, Header, Kind, MAX_SUBSCRIPTIONS, READ_BUFFER, Run, UNSUPPORTED, WINDOW, breach,
 };
 use crate::wire::MAX_FRAME;
 use crate::wire::codec::put_bytes;
@@ -131,8 +131,27 @@ pub(in crate::typed) fn subscribe(
     Ok(Items { client, id, runs, run: Run::default(), window })
 }
 
-impl Items {
+impl Client {
+    /// The application has taken a frame.
     #[inline]
+    fn on_read(&self, window: &mut Window, frame: Header) {
+        if window.on_read(frame.cost()) {
+            self.grant(window, frame.id);
+        }
+    }
+
+    fn grant(&self, window: &mut Window, id: u64) {
+        let rtt = self.peer.0.status().link.as_ref().map(|link| link.stats().rtt);
+        let Some(more) = window.credit(Instant::now().into_std(), rtt.unwrap_or_default()) else {
+            return;
+        };
+        self.table.lock().open.entry(id).and_modify(|entry| entry.granted += more);
+        let body = Bytes::copy_from_slice(&more.to_be_bytes());
+        let _ = self.frames.send(Frame { kind: Kind::Credit, id, body });
+    }
+}
+
+impl Items {
     pub(in crate::typed) fn poll(
         &mut self,
         cx: &mut Context<'_>,
@@ -152,13 +171,16 @@ impl Items {
             };
             self.run = run;
         };
-        if let Some(more) = self.window.on_read(frame.header().cost(), || Instant::now().into_std())
-        {
-            self.client.table.lock().open.entry(self.id).and_modify(|entry| entry.granted += more);
-            let body = Bytes::copy_from_slice(&more.to_be_bytes());
-            let _ = self.client.frames.send(Frame { kind: Kind::Credit, id: self.id, body });
-        }
+        self.client.on_read(&mut self.window, frame.header());
         Poll::Ready(Ok(frame))
+    }
+
+    #[inline]
+    pub(in crate::typed) fn buffered_item(&mut self) -> Option<&[u8]> {
+        let item = self.run.inner_item()?;
+        let header = Header { kind: Kind::Item, id: self.id, len: item.len() };
+        self.client.on_read(&mut self.window, header);
+        Some(item)
     }
 
     /// Makes precise why the wait for the first frame has ended.

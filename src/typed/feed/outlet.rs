@@ -10,16 +10,16 @@ use bytes::Bytes;
 use futures_core::Stream;
 use serde::Serialize;
 use tokio::sync::{mpsc, watch};
-use tokio::task::{coop, yield_now};
+use tokio::task::coop;
 use tokio::time::{Instant, timeout_at};
 
 use super::batch::Batch;
 use crate::node::{Node, OpenSubscription};
 use crate::peer::handler::Failure;
-use crate::tasks::TURN;
+use crate::tasks::{SerdeTurn, TURN};
 use crate::typed::cbor::Arrays;
 use crate::typed::frame::{HEADER, Kind, SHUTTING_DOWN};
-use crate::wire::frame::{CHUNK, PIECE};
+use crate::wire::frame::PIECE;
 
 /// How long a shutdown waits for more credit. Items with credit have no time limit, or a busy host would lose them.
 const GRACE: Duration = Duration::from_millis(250);
@@ -28,6 +28,8 @@ const GRACE_CREDIT: u64 = 1 << 20;
 /// A batch ends after a [`TURN`], because the handler's stream may compute each item. After so many items, the clock is read only
 /// once in as many.
 const ITEMS_PER_CLOCK: u32 = 16;
+/// So many bytes fit one system call. A few more would need a second one.
+const MAX_BATCH: usize = 60_000;
 
 /// The sending side of one subscription.
 #[derive(Clone)]
@@ -45,6 +47,7 @@ pub(super) struct Out {
     pub(super) arrays: Arrays,
     /// The length of the last batch. The next one is likely to be the same.
     pub(super) batch_len: usize,
+    pub(super) turn: SerdeTurn,
     pub(super) outcome: Result<(), Failure>,
 }
 
@@ -159,7 +162,7 @@ impl Out {
         let (begun, limit) = (Instant::now(), limit.min(*self.granted.borrow()));
         // Subscriptions take turns while the queue is full, so a quiet one waits for a batch of each.
         let sharing = if self.frames.capacity() == 0 { self.frames.strong_count() / 2 } else { 1 };
-        let room = CHUNK / sharing.max(1);
+        let room = MAX_BATCH / sharing.max(1);
         for count in 1.. {
             let header = match next.map(&split) {
                 Some(Ok(item)) => batch.push_value(Kind::Item, &item, self.arrays),
@@ -189,9 +192,10 @@ impl Out {
                 Poll::Pending => return true,
             }
         }
+        self.turn.add(batch.len());
         drop(batch);
         // The stream's writer and gossip may need this thread.
-        yield_now().await;
+        poll_fn(|cx| self.turn.poll_yield(cx)).await;
         true
     }
 

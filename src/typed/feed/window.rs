@@ -12,6 +12,8 @@ const MAX_WINDOW: u64 = 1 << 20;
 const NODE_BUDGET: usize = 32 << 20;
 /// A window holds what the subscriber reads in this time. So the items of other feeds wait no longer behind it on a slow link.
 const HORIZON: Duration = Duration::from_millis(10);
+/// And in so many round trips, because credit leaves when half of the window is read.
+const ROUND_TRIPS: u32 = 3;
 
 #[derive(Clone)]
 pub(super) struct Budget(Arc<Semaphore>);
@@ -36,20 +38,23 @@ impl Window {
         Self { budget, growth: None, read: 0, last_credit: now }
     }
 
+    #[inline]
     fn size(&self) -> u64 {
         WINDOW + self.growth.as_ref().map_or(0, |growth| growth.num_permits() as u64)
     }
 
-    /// Notes that the application has taken an item. Returns the credit to grant, if that is due.
-    pub(super) fn on_read(&mut self, cost: u64, now: impl FnOnce() -> Instant) -> Option<u64> {
+    /// Notes that the application has taken an item. Returns whether [credit](Self::credit) is due.
+    #[inline]
+    pub(super) fn on_read(&mut self, cost: u64) -> bool {
         self.read += cost;
-        let size = self.size();
-        if self.read < size / 2 {
-            return None;
-        }
-        let (read, now) = (std::mem::take(&mut self.read), now());
+        self.read >= self.size() / 2
+    }
+
+    /// Resizes the window, and returns the credit to grant.
+    pub(super) fn credit(&mut self, now: Instant, rtt: Duration) -> Option<u64> {
+        let (read, size) = (std::mem::take(&mut self.read), self.size());
         let elapsed = now - std::mem::replace(&mut self.last_credit, now);
-        let wanted = (read as f64 * HORIZON.div_duration_f64(elapsed)) as u64;
+        let wanted = (read as f64 * (HORIZON + ROUND_TRIPS * rtt).div_duration_f64(elapsed)) as u64;
         // Credit cannot be taken back, so a window shrinks by at most what was read.
         self.resize(wanted.clamp(size - size / 2, 2 * size).clamp(WINDOW, MAX_WINDOW));
         Some(read + self.size() - size).filter(|credit| *credit > 0)
@@ -78,7 +83,9 @@ mod tests {
     fn read(window: &mut Window, per_item: Duration) -> i64 {
         let start = window.last_credit;
         let before = window.read;
-        let credits = (1..=4096).filter_map(|n| window.on_read(1024, || start + n * per_item));
+        let credits = (1..=4096).filter_map(|n| {
+            window.on_read(1024).then(|| window.credit(start + n * per_item, Duration::ZERO))?
+        });
         (credits.sum::<u64>() + window.read - before) as i64 - (4 << 20)
     }
 

@@ -16,7 +16,7 @@ use crate::typed::frame::{Frame, READ_BUFFER, Run};
 use crate::wire::MAX_FRAME;
 
 pub(in crate::typed) struct FrameReader {
-    run: Run,
+    pub(in crate::typed) run: Run,
     /// The mutex only makes it `Sync`.
     reading: Mutex<Reading>,
     /// Dropped with the reader.
