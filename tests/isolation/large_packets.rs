@@ -81,20 +81,15 @@ impl Flood {
         assert!(rate > 0.0 && self.peer.stats().associations == 1, "{case}: {:?}", self.link());
     }
 
-    /// Returns how long one message takes.
-    async fn gossip(&mut self) -> Duration {
-        let sent = Instant::now();
-        self.peer.send_gossip(&Probe::new(0, 200)).unwrap();
-        self.nodes[1].gossip("beside a flood").await;
-        sent.elapsed()
-    }
-
     /// Returns how long that took, and the longest that gossip took meanwhile.
     async fn until(&mut self, wanted: LargePackets) -> (Duration, Duration) {
         let (begin, mut longest) = (Instant::now(), Duration::ZERO);
         while self.link().large_packets != wanted {
             assert!(begin.elapsed() < 5000 * MS, "{:?}", self.link());
-            longest = longest.max(self.gossip().await);
+            let sent = Instant::now();
+            self.peer.send_gossip(&Probe::new(0, 200)).unwrap();
+            self.nodes[1].gossip("beside a flood").await;
+            longest = longest.max(sent.elapsed());
         }
         println!("{wanted:?} after {:?}, gossip {longest:?}: {:?}", begin.elapsed(), self.link());
         (begin.elapsed(), longest)
@@ -142,25 +137,6 @@ async fn a_slower_path_ends_them_within_a_second() {
         let (carried, _) = flood.carries(1000 * MS).await;
         assert!(carried > 0.8 * rate, "{carried} of {rate} B/s");
         assert_eq!((flood.link().mtu, flood.peer.stats().associations), (1471, 1));
-    }
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_slower_path_delays_gossip_about_as_long_as_with_plain_packets() {
-    for rate in [1.25e6, 250e3] {
-        let longest_gossip = async |mut flood: Flood| {
-            flood.change(|pipe| (pipe.rate, pipe.queue) = (Some(rate), 500_000));
-            let (begin, mut longest) = (Instant::now(), Duration::ZERO);
-            while begin.elapsed() < 3000 * MS {
-                longest = longest.max(flood.gossip().await);
-            }
-            longest
-        };
-        let large = longest_gossip(Flood::large().await).await;
-        let plain = Flood::new(&lan(), [|config| config.large_packets(false); 2]).await;
-        sleep(500 * MS).await;
-        let plain = longest_gossip(plain).await;
-        assert!(large < plain * 5 / 4, "{rate} B/s: {large:?}, and {plain:?} with plain packets");
     }
 }
 

@@ -72,8 +72,6 @@ impl Size {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Change {
     None,
-    /// A fall waits for a round trip, in which the congestion controller empties the queue. Otherwise gossip would wait for both.
-    Draining,
     Wanted,
     /// Full packets are discarded.
     Running,
@@ -170,10 +168,6 @@ impl Policy {
             self.change = Change::Wanted;
             return true;
         }
-        if self.change == Change::Draining && Some(ack.newest) >= self.decided {
-            self.change = Change::Wanted;
-            return true;
-        }
         if self.token.is_none() || self.change != Change::None {
             return false;
         }
@@ -200,9 +194,8 @@ impl Policy {
             return false;
         }
         self.decide(now);
-        self.discarded = None;
-        self.change = if self.size.parts.is_some() { Change::Draining } else { Change::Wanted };
-        self.change == Change::Wanted
+        (self.change, self.discarded) = (Change::Wanted, None);
+        true
     }
 
     fn decide(&mut self, now: Instant) {
@@ -303,7 +296,7 @@ mod tests {
     #[test]
     fn a_slow_or_lossy_path_falls_but_not_a_quiet_sender() {
         for (bytes, lost, backlogged, falls) in
-            [(1250, 0, true, Some(101)), (FAST, FAST / 50, true, Some(101)), (1250, 0, false, None)]
+            [(1250, 0, true, Some(100)), (FAST, FAST / 50, true, Some(100)), (1250, 0, false, None)]
         {
             let mut flow = Flow::new();
             flow.carry(FAST, 0, 1, true);
@@ -318,9 +311,8 @@ mod tests {
         flow.carry(FAST, 0, 1, true);
         let Flow(mut policy, sent) = flow;
         policy.on_loss(sent, 15_000).unwrap();
-        let ack =
-            |newest| policy.on_ack(newest + MS, Ack { bytes: 15_000, newest, backlogged: false });
-        assert_eq!([sent + AFTER_LOSS, sent + AFTER_LOSS + MS].map(ack), [false, true]);
+        let newest = sent + AFTER_LOSS;
+        assert!(policy.on_ack(newest + MS, Ack { bytes: 15_000, newest, backlogged: false }));
     }
 
     #[test]
