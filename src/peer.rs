@@ -241,13 +241,6 @@ impl Peer {
         self.0.pushed(pushed, tell)
     }
 
-    /// Sends `tell` if that needs no wait. Returns how much of the task's budget it has cost.
-    pub(crate) fn send_if_ready(&self, tell: &RemoteTellRef<'_>) -> Option<usize> {
-        let pushed =
-            self.0.lane_of(tell.target_path).push_if_ready(tell, tell.encoded_len()).ok()?;
-        self.0.pushed(Ok(pushed), ()).ok().map(|()| pushed.units)
-    }
-
     async fn push_when_ready(
         &self,
         tell: &RemoteTellRef<'_>,

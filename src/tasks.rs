@@ -1,22 +1,19 @@
 //! Starts threads and runs tasks so that a refused thread or a panic becomes an error. Also computes
 //! deadlines, and notices when the process stood still.
 
-mod turn;
-
 use std::future::poll_fn;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
-use std::task::Poll;
+use std::task::{Context, Poll, Waker};
 use std::thread;
 use std::time::Duration;
 
+use tokio::runtime::Handle;
 use tokio::sync::oneshot;
+use tokio::task::{coop, yield_now};
 use tokio::time::Instant;
 
-pub(crate) use self::turn::{
-    LONG_WORK, SerdeTurn, TURN, after_ready_tasks, before_serde, use_budget, wait_for_budget,
-};
 use crate::error::AssociationError;
 use crate::sync::Mutex;
 
@@ -53,6 +50,88 @@ pub(crate) async fn on_thread<T: Send + 'static>(
     let (done, result) = oneshot::channel();
     start_thread(name, move || drop(done.send(work())))?;
     result.await.map_err(|_| io::Error::other("the thread panicked"))
+}
+
+/// Lets the tasks run that are ready now. tokio's `yield_now` may go on before them, in a runtime with several threads.
+pub(crate) async fn after_ready_tasks() {
+    let mut waited = false;
+    poll_fn(|cx| {
+        if std::mem::replace(&mut waited, true) {
+            return Poll::Ready(());
+        }
+        // tokio puts a task that wakes itself at the end of its queue.
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}
+
+/// How long a loop over messages may keep its thread. tokio interrupts no task, and gossip may wait for two turns on each node.
+pub(crate) const TURN: Duration = Duration::from_micros(250);
+
+/// Uses up `units` of the running task's tokio budget, of about 128, so that it yields sooner. Never waits.
+#[inline]
+pub(crate) fn use_budget(units: usize) {
+    let mut context = Context::from_waker(Waker::noop());
+    for _ in 0..units {
+        let Poll::Ready(unit) = coop::poll_proceed(&mut context) else { return };
+        unit.made_progress();
+    }
+}
+
+/// Waits until the running task has budget. Returns how many units the caller may then use up.
+///
+/// That is few if other futures of the task want it too, or each round would complete one and poll all the others.
+pub(crate) async fn wait_for_budget() -> usize {
+    let mut rounds = 0;
+    while !coop::has_budget_remaining() {
+        yield_now().await;
+        rounds += 1;
+    }
+    if rounds > 1 { 4 } else { usize::MAX }
+}
+
+/// serde takes about a [`TURN`] for so many bytes.
+const SERDE_TURN: usize = 16 * 1024;
+/// So many of them use up one unit of the budget.
+pub(crate) const SERDE_UNIT: usize = SERDE_TURN / 128;
+
+/// The bytes that one stream has encoded or decoded in its turn. If it used the task's budget instead, other streams that the
+/// task polls would starve.
+#[derive(Default)]
+pub(crate) struct SerdeTurn(usize);
+
+impl SerdeTurn {
+    #[inline]
+    pub(crate) fn add(&mut self, bytes: usize) {
+        self.0 += bytes;
+    }
+
+    /// Yields once if the turn is over.
+    #[inline]
+    pub(crate) fn poll_proceed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.0 < SERDE_TURN {
+            return Poll::Ready(());
+        }
+        self.0 = 0;
+        pin!(yield_now()).poll(cx)
+    }
+}
+
+/// From so many bytes on, serde may take a millisecond.
+pub(crate) const LONG_WORK: usize = 256 * 1024;
+
+/// The caller is about to encode or decode so many `bytes`. If that takes long, lets another worker take over.
+///
+/// tokio keeps the task that was woken last in a slot from which no other worker steals, and that is often a connection's task.
+/// And idle workers do not watch the sockets until one of them is woken. The second new task moves both out of the way.
+#[inline]
+pub(crate) fn before_serde(bytes: usize) {
+    if bytes >= LONG_WORK
+        && let Ok(runtime) = Handle::try_current()
+    {
+        (0..2).for_each(|_| drop(runtime.spawn(async {})));
+    }
 }
 
 /// Runs `task`, and turns a panic into an error.

@@ -169,15 +169,16 @@ impl<T: DeserializeOwned, E> Stream for ItemReceiver<T, E> {
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         ready!(self.turn.poll_proceed(cx));
+        let budget = ready!(coop::poll_proceed(cx));
         let Self { inflow, turn, errors, .. } = &mut *self;
         let mut decode = |item: &[u8]| {
             turn.add(item.len());
             cbor::decode(item).map_err(|error| errors.of(CallError::Decode(error)))
         };
         if let Some(item) = inflow.buffered_item() {
+            budget.made_progress();
             return Poll::Ready(Some(decode(item)));
         }
-        let budget = ready!(coop::poll_proceed(cx));
         let next = ready!(inflow.poll(cx));
         budget.made_progress();
         let next = next.map_err(|ending| errors.of(ending)).transpose();

@@ -19,14 +19,11 @@ use crate::peer::flush::Unconfirmed;
 use crate::peer::handler::{Outcome, Route};
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::outbound::LostTell;
-use crate::tasks::{after, use_budget, wait_for_budget};
+use crate::tasks::{SERDE_UNIT, after, use_budget, wait_for_budget};
 use crate::transport::{ClusterTransport, WeakTransport, no_peer};
 use crate::wire::FrameError;
 use crate::wire::frame::RemoteTellRef;
 use crate::wire::typed::{MANIFEST, is_topic, split_context, with_context};
-
-/// Encoding a byte takes about so many times as long as queueing it, unless it is copied in bulk.
-const SERDE_COST: usize = 4;
 
 /// A kind of tell, with messages of the type `T`. They arrive in order, and exactly once while both processes live. `T` can
 /// change as for a [`Method`](crate::Method).
@@ -83,16 +80,12 @@ impl<T> Topic<T> {
         T: Serialize,
     {
         let max_units = wait_for_budget().await;
+        use_budget(1);
         let node = node.into();
-        let prepared =
-            peer(&node, to).and_then(|peer| Ok((peer, encode(self.name, &node, message)?)));
-        let (peer, (payload, work)) = prepared.inspect_err(|_| use_budget(1))?;
-        let tell = frame(self.name, &payload);
-        let Some(units) = peer.send_if_ready(&tell) else {
-            return Box::pin(peer.tell_when_ready(tell)).await.map_err(SendError::without_message);
-        };
-        use_budget((units + units * (SERDE_COST * work / payload.len())).min(max_units));
-        Ok(())
+        let (peer, (payload, work)) = (peer(&node, to)?, encode(self.name, &node, message)?);
+        let sent = peer.tell_when_ready(frame(self.name, &payload)).await;
+        use_budget((work / SERDE_UNIT).min(max_units));
+        sent.map_err(SendError::without_message)
     }
 
     /// Sends a message to each of `members`, and waits up to 10 s until they have handled it. Returns those that have not,

@@ -90,25 +90,7 @@ async fn a_turn_has_fewer_messages_if_they_are_larger() {
         turn(async || feed.recv().await.unwrap().unwrap()).await,
         turn(async || upload.send(&text).await.unwrap()).await,
     ];
-    assert!(typed.iter().all(|turn| (1..=27).contains(turn)), "{typed:?}");
-}
-
-/// While one feed yields the other is ready, so `select!` polls the first again before its task has yielded.
-#[tokio::test(start_paused = true)]
-async fn a_select_over_feeds_yields() {
-    const FEED: Feed<(), String> = Feed::new("feed");
-    let [a, b] = in_process(|config| config);
-    FEED.serve(&b, |_, ()| ready(Ok(stream::repeat("x".repeat(2048))))).unwrap();
-    let mut first = FEED.subscribe(&a, b.address(), &()).await.unwrap();
-    let mut second = FEED.subscribe(&a, b.address(), &()).await.unwrap();
-    let either = async || {
-        tokio::select! {
-            biased;
-            item = first.recv() => item.unwrap().unwrap(),
-            item = second.recv() => item.unwrap().unwrap(),
-        }
-    };
-    assert_eq!(turn(either).await, 2 * 8);
+    assert!(typed.iter().all(|turn| (1..=9).contains(turn)), "{typed:?}");
 }
 
 /// Each tell arrives while the last one is handled, so the lane never waits, and no single hand-over lasts for a turn.

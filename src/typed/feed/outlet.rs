@@ -10,13 +10,13 @@ use bytes::Bytes;
 use futures_core::Stream;
 use serde::Serialize;
 use tokio::sync::{mpsc, watch};
-use tokio::task::coop;
+use tokio::task::{coop, yield_now};
 use tokio::time::{Instant, timeout_at};
 
 use super::batch::Batch;
 use crate::node::{Node, OpenSubscription};
 use crate::peer::handler::Failure;
-use crate::tasks::{SerdeTurn, TURN};
+use crate::tasks::TURN;
 use crate::typed::cbor::Arrays;
 use crate::typed::frame::{HEADER, Kind, SHUTTING_DOWN};
 use crate::wire::frame::PIECE;
@@ -47,7 +47,6 @@ pub(super) struct Out {
     pub(super) arrays: Arrays,
     /// The length of the last batch. The next one is likely to be the same.
     pub(super) batch_len: usize,
-    pub(super) turn: SerdeTurn,
     pub(super) outcome: Result<(), Failure>,
 }
 
@@ -192,10 +191,9 @@ impl Out {
                 Poll::Pending => return true,
             }
         }
-        self.turn.add(batch.len());
         drop(batch);
         // The stream's writer and gossip may need this thread.
-        poll_fn(|cx| self.turn.poll_yield(cx)).await;
+        yield_now().await;
         true
     }
 

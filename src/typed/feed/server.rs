@@ -133,7 +133,6 @@ async fn dispatch(
                     used: 0,
                     arrays,
                     batch_len: 0,
-                    turn: Default::default(),
                     outcome: Ok(()),
                 };
                 let (from, name) = (from.clone().with_received(context), name.to_owned());
