@@ -326,6 +326,9 @@ impl LowDelay {
             self.growth = Growth::from_step(LARGEST_STEP * pacing_rate, pacing_rate, &self.delays);
         }
         if self.delays.competition.yields() {
+            // Half of a rate that the window cap does not allow would be no less.
+            let allowed = self.cap.bytes() / self.smoothed_rtt.unwrap_or_default();
+            self.pacer.set_rate(now, pacing_rate.min(allowed));
             let next_sample = MEASURE_EVERY.max(Duration::from_secs_f64(self.mtu / rate));
             self.pacer.slow_down(now, now + 2 * next_sample);
         }

@@ -46,6 +46,9 @@ const SAME_BASES: u32 = 4;
 /// So is a base of this age at which probes find no queue.
 const ROUTE_AGE: f64 = 1.0;
 
+/// On a wired path, a queue that lasts so long is no jitter.
+const LASTING_QUEUE: f64 = 0.05;
+
 /// A loss shows an overflow only behind a queue of this length.
 const SHORT_QUEUE: f64 = 0.008;
 
@@ -134,6 +137,8 @@ pub(super) struct Delays {
     base_at_decrease: f64,
     same_bases: u32,
     jitter: Jitter,
+    /// For how long every packet has waited in a queue.
+    queued_for: f64,
     /// Whether a round trip was shorter than the tolerance. Unlike a radio link, such a path has no delay that lasts.
     wired: bool,
     round_trip: f64,
@@ -181,7 +186,10 @@ impl Delays {
         let arriving = if ends_train { passed } else { sample.arrived_after(last) };
         self.jitter.add(passed, sending, arriving, delay - self.least);
         self.wired |= round_trip < TOLERANCE;
-        if self.wired && self.base - self.least > FLAT {
+        self.queued_for =
+            if delay - self.least > TOLERANCE { self.queued_for + passed } else { 0.0 };
+        // The base shows a queue only after a decrease. A flow whose jitter spares it those would take the link from the others.
+        if self.wired && (self.base - self.least > FLAT || self.queued_for > LASTING_QUEUE) {
             self.jitter.fade(passed);
         }
         let remembered = self.round_trip * (-passed / ROUND_TRIP_MEMORY).exp();

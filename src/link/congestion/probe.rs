@@ -33,12 +33,16 @@ const MAX_AGE: Duration = Duration::from_secs(3);
 /// Beyond half of those, so are trains that are this much shorter than the newest, and less precise.
 const MUCH_SHORTER: f64 = 0.4;
 
+/// A peer reads packets in batches, so a train that takes less than this time may seem to take none. The estimate of a faster link
+/// grows with the flow's rate, which makes the trains longer.
+const RESOLUTION: f64 = 0.00025;
+
 /// A queue stands if dips take at least this part of what trains add. Jitter too falls a little with the rate.
 const MIN_FALL: f64 = 0.33;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Bottleneck {
-    /// In bytes per second. Infinite if trains add no delay.
+    /// In bytes per second. At most what the trains can [resolve](RESOLUTION).
     pub(super) capacity: f64,
     /// Noise hides the fall if the flow's share is small.
     pub(super) has_queue: bool,
@@ -198,7 +202,7 @@ impl Prober {
         }
         if self.responses.len() >= MIN_PROBES {
             let [fall, rise] = [self.typical(|r| r.fall), self.typical(|r| r.rise)];
-            let capacity = if rise > 0.0 { 1.0 / rise } else { f64::INFINITY };
+            let capacity = 1.0 / rise.max(RESOLUTION / self.typical(|r| r.bytes));
             self.bottleneck = Some(Bottleneck { capacity, has_queue: fall > MIN_FALL * rise });
         }
     }

@@ -3,11 +3,12 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use super::super::delay::Delays;
+use super::super::delay::{Delays, Sample};
+use super::super::probe::{Prober, Spacing};
 use super::super::{Ack, LowDelay, Mark, Measured};
 use super::links::{link, model, ours, quiet, share};
 use super::model::{End, MTU};
-use super::ms;
+use super::{Hears, ms};
 use crate::simulation::unstable::{Pipe, Stalls};
 
 /// An end whose process runs in this part of its time slices.
@@ -159,4 +160,35 @@ fn a_steady_queue_behind_the_window_cap_is_no_jitter() {
         delays.rise().is_some()
     };
     assert_eq!([true, false].map(has_risen), [true, false]);
+}
+
+/// A busy peer reads a whole train at once.
+#[test]
+fn trains_without_a_rise_show_no_endless_capacity() {
+    const RATE: f64 = 1e6;
+    let (start, mut prober) = (Instant::now(), Prober::default());
+    let mut last = Sample { sent: Mark { at: start, bytes: 0 }, delay: 0.0 };
+    let mut next = last.sent;
+    while prober.bottleneck().is_none() {
+        let interval = if prober.allowance(next).is_some() { 1 } else { 1000 };
+        next = Mark { at: next.at + Duration::from_micros(interval), bytes: next.bytes + 1000 };
+        assert!(next.at < start + ms(1000), "no estimate");
+        if prober.on_sent(next) {
+            let sample = Sample { sent: next, delay: 0.0 };
+            prober.on_sample(std::mem::replace(&mut last, sample), sample, RATE);
+        }
+        prober.begin(next, RATE, Spacing::Frequent);
+    }
+    let capacity = prober.bottleneck().unwrap().capacity;
+    assert!((10.0 * RATE..30.0 * RATE).contains(&capacity), "{capacity}");
+}
+
+/// Its window alone would keep a queue, which other flows take for TCP's.
+#[test]
+fn a_flow_behind_the_window_cap_yields_too() {
+    let mut hears = Hears::new();
+    hears.acks(200, 150, ms(1) / 10, false);
+    assert!(hears.rate() > 100e6, "{}", hears.rate());
+    hears.acks(700, 17, ms(10), false);
+    assert!(hears.rate() < 1.1 * 256_000.0 / 0.01, "{}", hears.rate());
 }

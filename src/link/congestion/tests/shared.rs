@@ -158,6 +158,12 @@ fn crowd(flows: u64, gap: Duration, pipe: Pipe, runs: f64, seed: u64) -> Model {
     })
 }
 
+/// The slowest flow's part of an even share, between two seconds.
+fn slowest_share(model: &Model, from: u64, to: u64) -> f64 {
+    let rates = model.ends.iter().step_by(2).map(|end| end.rate(from, to));
+    rates.len() as f64 * rates.clone().fold(f64::MAX, f64::min) / rates.sum::<f64>()
+}
+
 /// Their packets wait for each other, so the queue is seldom shorter than the tolerance.
 #[test]
 fn flows_that_join_one_by_one_do_not_compete_with_each_other() {
@@ -170,16 +176,38 @@ fn flows_that_join_one_by_one_do_not_compete_with_each_other() {
 
 #[test]
 fn stalling_flows_on_a_lan_converge_within_seconds() {
-    const FLOWS: usize = 15;
     const SEEDS: u64 = 16;
     let least_share = |seed| {
         let pipe = Pipe { delay: Duration::from_micros(50), ..link(200.0, 0, 2_500_000) };
-        let model = crowd(FLOWS as u64, Duration::from_micros(40), pipe, 0.8, seed).run(3);
-        let rates = model.ends.iter().step_by(2).map(|end| end.rate(1, 3));
-        rates.clone().fold(f64::MAX, f64::min) / rates.sum::<f64>() * FLOWS as f64
+        let model = crowd(15, Duration::from_micros(40), pipe, 0.8, seed).run(3);
+        slowest_share(&model, 1, 3)
     };
     let mean = (0..SEEDS).map(least_share).sum::<f64>() / SEEDS as f64;
     assert!(mean > 0.42, "the slowest flow has {mean} of an even share");
+}
+
+/// All flows see the same stalls. They must agree on the jitter, or the queue of some looks like TCP's to the others.
+#[test]
+fn flows_into_one_busy_receiver_share_the_link() {
+    const FLOWS: u64 = 15;
+    const SEEDS: u64 = 4;
+    let mut mean_share = 0.0;
+    for seed in 0..SEEDS {
+        let (delay, jitter) = (Duration::from_micros(50), Duration::from_micros(100));
+        let pipe = Pipe { delay, jitter: Jitter::Uniform(jitter), ..link(200.0, 0, 2_500_000) };
+        let connect = |model: Model, n| {
+            let mut sender = End::new(Box::new(Ours::new()), vec![(ms(40 + 5 * n), Duration::MAX)]);
+            sender.stalls = Some(Stalls { slice: ms(3), runs: 0.8, seed: 100 * seed + n + 1 });
+            let mut receiver = quiet();
+            receiver.stalls = Some(Stalls { slice: ms(3), runs: 0.5, seed: 100 * seed });
+            model.connect(sender, receiver)
+        };
+        let model = (0..FLOWS).fold(Model::new([pipe.clone(), pipe], seed), connect).run(9);
+        let delay = model.ends[0].delay(0.99, 1, 9);
+        assert!(delay < ms(28), "seed {seed}: {delay:?}");
+        mean_share += slowest_share(&model, 1, 9) / SEEDS as f64;
+    }
+    assert!(mean_share > 0.5, "the slowest flow has {mean_share} of an even share");
 }
 
 #[test]
