@@ -97,6 +97,10 @@ impl Competition {
         (self.standing.stood >= after).then_some(spacing)
     }
 
+    pub(super) fn mean_rate(&self) -> f64 {
+        self.rate
+    }
+
     pub(super) fn mean_queue(&self) -> f64 {
         self.standing.mean
     }

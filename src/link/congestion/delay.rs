@@ -25,6 +25,8 @@ const CONTESTED_PATIENCE: f64 = 0.04;
 /// At about 1 Gbit/s the window cap stops the queue in this range, where it would stand for ever. So there the tolerance is the range's
 /// start. A longer queue lifts the cap.
 const HELD_QUEUE: Range<f64> = 0.001..0.0025;
+/// A flow below this part of its mean rate waits for a CPU that is slow for a moment. It would take seconds to regain its rate.
+const HELD_RATE: f64 = 0.9;
 
 /// Jitter adds this many times its size to the tolerance and to the patience.
 const JITTER_TOLERANCE: f64 = 0.33;
@@ -214,7 +216,10 @@ impl Delays {
             self.least = self.base;
         }
         let is_flat = highest - lowest < FLAT && highest < self.least + HELD_QUEUE.end;
-        self.held = self.capped && is_flat && !self.competition.is_present();
+        let first = self.recent.front().map_or(sent, |first| first.sent);
+        let usual = self.competition.mean_rate() * sent.seconds_since(first);
+        let is_steady = is_flat && sent.bytes_since(first) >= HELD_RATE * usual;
+        self.held = self.capped && is_steady && !self.competition.is_present();
         sample
     }
 

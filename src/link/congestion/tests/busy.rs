@@ -192,3 +192,14 @@ fn a_flow_behind_the_window_cap_yields_too() {
     hears.acks(700, 17, ms(10), false);
     assert!(hears.rate() < 1.1 * 256_000.0 / 0.01, "{}", hears.rate());
 }
+
+/// For a moment the receiver's CPU is as slow as a link at which the window cap holds a steady queue.
+#[test]
+fn a_slow_moment_behind_the_window_cap_costs_no_rate() {
+    let mut hears = Hears::new();
+    let rate = hears.acks(1000, 400, ms(1) / 10, false);
+    hears.acks(100, 90, Duration::from_micros(1500), false);
+    assert!(hears.rate() >= rate, "{} after {rate}", hears.rate());
+    hears.acks(2000, 90, Duration::from_micros(1500), false);
+    assert!(hears.rate() < rate / 2.0, "a link has become slower: {}", hears.rate());
+}
