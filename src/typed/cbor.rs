@@ -75,13 +75,25 @@ pub(super) fn encode_with<T: Serialize + ?Sized>(
 
 /// Returns the value, or the cause in words.
 pub(crate) fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, String> {
+    decode_counting(payload, &mut 0)
+}
+
+/// Also sets `copied` to the bytes that were copied in bulk.
+#[inline]
+pub(super) fn decode_counting<T: DeserializeOwned>(
+    payload: &[u8],
+    copied: &mut usize,
+) -> Result<T, String> {
     before_serde(payload.len());
     let inflated = inflate(payload).map_err(|error| format!("it cannot be inflated: {error}"))?;
     let Some((&(MAGIC | PACKED_MAGIC), item)) = inflated.split_first_chunk() else {
         return Err("it is no typed payload: both nodes must use the declaration".into());
     };
     let memory = payload.len().saturating_mul(MEMORY_PER_BYTE).clamp(MIN_MEMORY, MAX_MEMORY);
-    de::Decoder::new(item).whole(memory).map_err(|error| escape_truncated(&error.0, 500))
+    let mut decoder = de::Decoder::new(item);
+    let value = decoder.whole(memory);
+    *copied = decoder.copied;
+    value.map_err(|error| escape_truncated(&error.0, 500))
 }
 
 /// One word, so that results stay in registers.

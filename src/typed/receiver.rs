@@ -19,6 +19,9 @@ use crate::error::CallError;
 use crate::peer::handler::{Failure, Measured};
 use crate::tasks::SerdeTurn;
 
+/// A copy in bulk is at least so many times faster than serde.
+const BULK_SPEEDUP: usize = 8;
+
 /// Why no further item comes.
 #[derive(Clone)]
 pub(super) enum Ending {
@@ -172,8 +175,10 @@ impl<T: DeserializeOwned, E> Stream for ItemReceiver<T, E> {
         let budget = ready!(coop::poll_proceed(cx));
         let Self { inflow, turn, errors, .. } = &mut *self;
         let mut decode = |item: &[u8]| {
-            turn.add(item.len());
-            cbor::decode(item).map_err(|error| errors.of(CallError::Decode(error)))
+            let mut copied = 0;
+            let value = cbor::decode_counting(item, &mut copied);
+            turn.add(item.len().saturating_sub(copied) + copied / BULK_SPEEDUP);
+            value.map_err(|error| errors.of(CallError::Decode(error)))
         };
         if let Some(item) = inflow.buffered_item() {
             budget.made_progress();

@@ -93,6 +93,16 @@ async fn a_turn_has_fewer_messages_if_they_are_larger() {
     assert!(typed.iter().all(|turn| (1..=9).contains(turn)), "{typed:?}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn bytes_that_are_copied_in_bulk_take_less_of_a_turn() {
+    const FEED: Feed<(), Vec<u8>> = Feed::new("feed");
+    let [a, b] = in_process(|config| config);
+    FEED.serve(&b, |_, ()| ready(Ok(stream::repeat(vec![7; 2048])))).unwrap();
+    let mut feed = FEED.subscribe(&a, b.address(), &()).await.unwrap();
+    let items = turn(async || assert_eq!(feed.recv().await.unwrap().unwrap(), [7; 2048])).await;
+    assert!((16..=64).contains(&items), "{items}");
+}
+
 /// Each tell arrives while the last one is handled, so the lane never waits, and no single hand-over lasts for a turn.
 #[tokio::test]
 async fn the_time_of_a_handler_adds_up_over_hand_overs() {

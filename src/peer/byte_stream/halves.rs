@@ -1,12 +1,13 @@
 //! The reading and the writing half of a byte stream.
 
 use std::fmt;
+use std::future::poll_fn;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::coop;
 
@@ -92,14 +93,14 @@ impl fmt::Debug for StreamWriter {
 }
 
 /// A piece that the transport holds.
-struct Piece {
-    bytes: Box<[u8]>,
+struct Piece<B> {
+    bytes: B,
     _guard: Guard,
 }
 
-impl AsRef<[u8]> for Piece {
+impl<B: AsRef<[u8]>> AsRef<[u8]> for Piece<B> {
     fn as_ref(&self) -> &[u8] {
-        &self.bytes
+        self.bytes.as_ref()
     }
 }
 
@@ -117,14 +118,50 @@ impl StreamWriter {
         self.verdict = Some(Arc::clone(&self.monitor).verdict());
     }
 
-    fn poll_send(&mut self, cx: &mut Context<'_>, buf: &[u8]) -> Poll<Result<usize, BidiError>> {
+    /// As `write_all`, without a copy. The transport holds the memory of `bytes` until the last of them is delivered.
+    pub(crate) async fn write_owned(&mut self, mut bytes: Bytes) -> io::Result<()> {
+        while !bytes.is_empty() {
+            let write = poll_fn(|cx| self.poll_piece(cx, bytes.len(), |len| bytes.slice(..len)));
+            match write.await? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                written => bytes.advance(written),
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes up to `len` bytes. `take` returns as many of them as there is capacity for.
+    fn poll_piece<B: AsRef<[u8]> + Send + 'static>(
+        &mut self,
+        cx: &mut Context<'_>,
+        len: usize,
+        take: impl FnOnce(usize) -> B,
+    ) -> Poll<io::Result<usize>> {
+        let budget = ready!(coop::poll_proceed(cx));
+        let written = match (self.finished, len) {
+            (true, _) => Err(io::ErrorKind::BrokenPipe.into()),
+            (false, 0) => Ok(0),
+            (false, _) => ready!(self.poll_send(cx, len, take)).map_err(|error| {
+                self.direction = Direction::Ended(Err(error.clone()));
+                failed(error)
+            }),
+        };
+        budget.made_progress();
+        Poll::Ready(written)
+    }
+
+    fn poll_send<B: AsRef<[u8]> + Send + 'static>(
+        &mut self,
+        cx: &mut Context<'_>,
+        len: usize,
+        take: impl FnOnce(usize) -> B,
+    ) -> Poll<Result<usize, BidiError>> {
         let (half, guard) = match &mut self.direction {
             Direction::Open { half, guard } => (half, guard),
             Direction::Ended(end) => return Poll::Ready(end.clone().map(|()| 0)),
         };
-        let len = ready!(half.poll_capacity(cx))?.min(buf.len()).min(CHUNK);
-        let mut piece =
-            Bytes::from_owner(Piece { bytes: buf[..len].into(), _guard: Arc::clone(guard) });
+        let len = ready!(half.poll_capacity(cx))?.min(len).min(CHUNK);
+        let mut piece = Bytes::from_owner(Piece { bytes: take(len), _guard: Arc::clone(guard) });
         ready!(half.poll_write(cx, &mut piece))?;
         Poll::Ready(Ok(len - piece.len()))
     }
@@ -149,17 +186,7 @@ impl AsyncWrite for StreamWriter {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let budget = ready!(coop::poll_proceed(cx));
-        let written = match (self.finished, buf) {
-            (true, _) => Err(io::ErrorKind::BrokenPipe.into()),
-            (false, []) => Ok(0),
-            (false, _) => ready!(self.poll_send(cx, buf)).map_err(|error| {
-                self.direction = Direction::Ended(Err(error.clone()));
-                failed(error)
-            }),
-        };
-        budget.made_progress();
-        Poll::Ready(written)
+        self.poll_piece(cx, buf.len(), |len| Box::<[u8]>::from(&buf[..len]))
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {

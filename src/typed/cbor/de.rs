@@ -28,6 +28,8 @@ pub(super) struct Decoder<'de> {
     memory: Memory,
     /// The size of the place where the next value goes. A larger value must be in a box, which takes memory.
     inline: usize,
+    /// The bytes of byte strings, and of packed arrays that became a `Vec<u8>`.
+    pub(super) copied: usize,
 }
 
 #[cold]
@@ -57,12 +59,12 @@ impl<'de> Decoder<'de> {
     #[inline]
     pub(super) fn new(item: &'de [u8]) -> Self {
         let memory = Memory::new(usize::MAX);
-        Self { rest: item, depth: 0, wrappers: 0, memory, inline: 0 }
+        Self { rest: item, depth: 0, wrappers: 0, memory, inline: 0, copied: 0 }
     }
 
-    pub(super) fn whole<T: Deserialize<'de>>(mut self, limit: usize) -> Result<T, Error> {
+    pub(super) fn whole<T: Deserialize<'de>>(&mut self, limit: usize) -> Result<T, Error> {
         self.memory = Memory::new(limit);
-        let value = T::deserialize(&mut self)?;
+        let value = T::deserialize(&mut *self)?;
         if self.rest.is_empty() { Ok(value) } else { Err(malformed()) }
     }
 
@@ -175,6 +177,7 @@ impl<'de> Decoder<'de> {
             major::BYTES => {
                 let bytes = self.string(major::BYTES)?;
                 self.memory.allocate(bytes.len())?;
+                self.copied += bytes.len();
                 match bytes {
                     Cow::Borrowed(bytes) => visitor.visit_borrowed_bytes(bytes),
                     Cow::Owned(bytes) => visitor.visit_byte_buf(bytes),

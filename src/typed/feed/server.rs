@@ -25,9 +25,12 @@ use crate::typed::frame::{
 use crate::typed::serving;
 use crate::wire::codec::Fields;
 use crate::wire::context::MAX_ENCODED;
+use crate::wire::frame::PIECE;
 
 /// How many batches of frames may wait for the stream, for all subscriptions together.
 const QUEUE: usize = 16;
+/// A smaller batch is copied, because its buffer may be much larger.
+const LARGE_BATCH: usize = PIECE / 2;
 
 pub(super) type Handler = Box<dyn Fn(Peer, Bytes, Out) -> Handling + Send + Sync>;
 pub(super) type Handling = Pin<Box<dyn Future<Output = Result<(), Failure>> + Send>>;
@@ -72,8 +75,15 @@ pub(super) async fn serve(stream: ByteStream, feeds: Weak<Feeds>, node: Arc<Node
             while let Ok(id) = accepts.try_recv() {
                 accept(id).write(&mut writer).await?;
             }
-            writer.write_all(batch.as_deref().unwrap_or_default()).await?;
-            if queue.is_empty() || batch.is_none() {
+            let is_last = batch.is_none();
+            match batch.unwrap_or_default() {
+                large if large.len() >= LARGE_BATCH => {
+                    writer.flush().await?;
+                    writer.get_mut().write_owned(large).await?;
+                }
+                small => writer.write_all(&small).await?,
+            }
+            if is_last || queue.is_empty() {
                 writer.flush().await?;
             }
         }

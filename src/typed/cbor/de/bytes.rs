@@ -38,6 +38,7 @@ impl<'de> Decoder<'de> {
         self.nested(|decoder| {
             if makes_byte_vec::<V>() {
                 decoder.memory.allocate(bytes.len())?;
+                decoder.copied += bytes.len();
                 return copy_into_vec(bytes, visitor);
             }
             let elements = Elements::new(decoder, None, slots);
