@@ -359,7 +359,9 @@ impl LowDelay {
             self.pacer.hold_back(now, decrease.queue(Mark { at: now, bytes: self.sent }));
             return;
         }
-        if decrease.was_needed(self.growth == Growth::Startup) {
+        let is_startup = self.growth == Growth::Startup;
+        let is_overdue = is_startup && Growth::startup_is_overdue(self.least_rtt, &self.delays);
+        if is_overdue || decrease.was_needed(is_startup) {
             self.growth = Growth::from_step(decrease.recovery_step(), pacing_rate, &self.delays);
         } else {
             self.pacer.set_rate(now, decrease.arriving().max(least));

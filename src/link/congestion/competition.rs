@@ -97,6 +97,11 @@ impl Competition {
         (self.standing.stood >= after).then_some(spacing)
     }
 
+    /// For how long a queue has stood.
+    pub(super) fn stood(&self) -> f64 {
+        self.standing.stood
+    }
+
     pub(super) fn mean_rate(&self) -> f64 {
         self.rate
     }

@@ -6,6 +6,8 @@ use super::thresholds::SPARE;
 /// In the startup, the rate grows by about this part in each round trip. Faster growth would build a longer queue before the
 /// first decrease.
 const STARTUP: f64 = 0.75;
+/// In so many round trips it would reach any rate.
+const STARTUP_ROUNDS: f64 = 25.0;
 
 /// The rate grows by one step in a round trip plus this time. So a short round trip is only a small advantage.
 const STEP_TIME: f64 = 0.07;
@@ -40,6 +42,11 @@ impl Growth {
     /// Begins with `step`, if that is more than the first step from `rate`.
     pub(super) fn from_step(step: f64, rate: f64, delays: &Delays) -> Self {
         Self::Steps((step / first_step(rate, delays)).max(1.0))
+    }
+
+    /// Whether a queue has stood for longer than a startup takes. On a busy host its rises may never seem steep enough to end one.
+    pub(super) fn startup_is_overdue(least_rtt: f64, delays: &Delays) -> bool {
+        delays.competition.stood() > STARTUP_ROUNDS * (least_rtt + SPARE)
     }
 
     /// Returns what `acked` bytes add to the `rate`.

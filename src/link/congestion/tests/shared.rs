@@ -186,28 +186,39 @@ fn stalling_flows_on_a_lan_converge_within_seconds() {
     assert!(mean > 0.42, "the slowest flow has {mean} of an even share");
 }
 
+/// Fifteen flows into one process. The senders and that receiver run in these parts of their time slices.
+fn incast([senders, receiver]: [f64; 2], seed: u64) -> Model {
+    let (delay, jitter) = (Duration::from_micros(50), Duration::from_micros(100));
+    let pipe = Pipe { delay, jitter: Jitter::Uniform(jitter), ..link(200.0, 0, 2_500_000) };
+    (0..15).fold(Model::new([pipe.clone(), pipe], seed), |model, n| {
+        let mut from = End::new(Box::new(Ours::new()), vec![(ms(40 + 5 * n), Duration::MAX)]);
+        from.stalls = Some(Stalls { slice: ms(3), runs: senders, seed: 100 * seed + n + 1 });
+        let mut to = quiet();
+        to.stalls = Some(Stalls { slice: ms(3), runs: receiver, seed: 100 * seed });
+        model.connect(from, to)
+    })
+}
+
 /// All flows see the same stalls. They must agree on the jitter, or the queue of some looks like TCP's to the others.
 #[test]
 fn flows_into_one_busy_receiver_share_the_link() {
-    const FLOWS: u64 = 15;
     const SEEDS: u64 = 4;
     let mut mean_share = 0.0;
     for seed in 0..SEEDS {
-        let (delay, jitter) = (Duration::from_micros(50), Duration::from_micros(100));
-        let pipe = Pipe { delay, jitter: Jitter::Uniform(jitter), ..link(200.0, 0, 2_500_000) };
-        let connect = |model: Model, n| {
-            let mut sender = End::new(Box::new(Ours::new()), vec![(ms(40 + 5 * n), Duration::MAX)]);
-            sender.stalls = Some(Stalls { slice: ms(3), runs: 0.8, seed: 100 * seed + n + 1 });
-            let mut receiver = quiet();
-            receiver.stalls = Some(Stalls { slice: ms(3), runs: 0.5, seed: 100 * seed });
-            model.connect(sender, receiver)
-        };
-        let model = (0..FLOWS).fold(Model::new([pipe.clone(), pipe], seed), connect).run(9);
+        let model = incast([0.8, 0.5], seed).run(9);
         let delay = model.ends[0].delay(0.99, 1, 9);
         assert!(delay < ms(28), "seed {seed}: {delay:?}");
         mean_share += slowest_share(&model, 1, 9) / SEEDS as f64;
     }
     assert!(mean_share > 0.5, "the slowest flow has {mean_share} of an even share");
+}
+
+#[test]
+fn stalls_do_not_keep_a_flow_in_its_startup() {
+    for seed in 0..6 {
+        let delay = incast([0.9, 0.4], seed).run(4).ends[0].delay(0.99, 1, 4);
+        assert!(delay < ms(45), "seed {seed}: {delay:?}");
+    }
 }
 
 #[test]
