@@ -53,9 +53,9 @@ pub(super) fn remove(node: &ClusterTransport, name: &str) -> bool {
 /// The handler's stream is polled only while the subscriber has less than its window unread, so the subscriber holds that much
 /// and one item. The window is 64 KiB, and grows to 1 MiB for a fast reader, out of 32 MiB per node. At most one
 /// window arrives in a round trip.
-/// Items to one peer are sent in turn, so large ones delay the others. The stream is dropped when the subscriber
-/// drops its [`Subscription`], the connection ends, or either node shuts down. A node may have 4096 subscriptions to each peer,
-/// which together count as one byte stream. A request may have 64 KiB.
+/// Items to one peer are sent in turn, so large ones delay the others, and a feed that saturates the link does so by about a
+/// round trip. The stream is dropped when the subscriber drops its [`Subscription`], the connection ends, or either node shuts down.
+/// A node may have 4096 subscriptions to each peer, which together count as one byte stream. A request may have 64 KiB.
 ///
 /// A server that [shuts down](ClusterTransport::shutdown) delivers every item that the stream has yielded. It also takes those
 /// that are ready, such as the rest of a channel, up to 1 MiB, and waits up to 250 ms for a subscriber that lags. Then

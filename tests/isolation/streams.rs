@@ -8,6 +8,7 @@ use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{ByteStream, CallError, Feed, Peer, Received};
 use futures_util::{StreamExt, stream};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -243,4 +244,36 @@ async fn a_feed_fills_a_link_with_a_long_round_trip() {
         let share = (items * size) as f64 / RATE;
         assert!(share > 0.85, "{one_way} ms, {size} B: {share}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_saturating_feed_delays_another_by_about_a_round_trip() {
+    const BULK: Feed<(), String> = Feed::new("bulk");
+    const QUIET: Feed<(), ()> = Feed::new("quiet");
+    const ONE_WAY: Duration = Duration::from_millis(50);
+    const PERIOD: Duration = Duration::from_millis(130);
+    let world = ProbedCluster::new();
+    let [a, b] = [(); 2].map(|()| world.node(|c| c, Arc::new(Nowhere)));
+    world.join(&a, &b, &Pipe { rate: Some(1e6), delay: ONE_WAY, ..Pipe::default() });
+    let (ticks, due) = watch::channel(());
+    BULK.serve(&b.transport, async |_, ()| Ok(stream::repeat("x".repeat(1000)))).unwrap();
+    let next_tick = async |mut due: watch::Receiver<()>| Some((due.changed().await.ok()?, due));
+    QUIET
+        .serve(&b.transport, move |_, ()| {
+            std::future::ready(Ok(stream::unfold(due.clone(), next_tick)))
+        })
+        .unwrap();
+    let mut quiet = QUIET.subscribe(&a.transport, b.address(), &()).await.unwrap();
+    tokio::spawn(BULK.subscribe(&a.transport, b.address(), &()).await.unwrap().count());
+    sleep(Duration::from_secs(3)).await;
+    let mut delays = Vec::new();
+    for _ in 0..21 {
+        sleep(PERIOD).await;
+        let sent = Instant::now();
+        ticks.send(()).unwrap();
+        quiet.next().await.unwrap().unwrap();
+        delays.push(sent.elapsed());
+    }
+    let median = kit::percentile(delays, 50.0);
+    assert!(median - ONE_WAY < (2 * ONE_WAY).mul_f64(1.2), "{median:?}");
 }

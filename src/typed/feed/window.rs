@@ -10,10 +10,12 @@ use crate::typed::frame::WINDOW;
 const MAX_WINDOW: u64 = 1 << 20;
 /// By how much the windows of a node may grow together.
 const NODE_BUDGET: usize = 32 << 20;
-/// A window holds what the subscriber reads in this time. So the items of other feeds wait no longer behind it on a slow link.
+/// A window holds what the subscriber reads in this time and in so many round trips. One round trip's items are in flight, and the
+/// rest lets the window grow. On a saturated link the items of other feeds wait behind that rest.
 const HORIZON: Duration = Duration::from_millis(10);
-/// And in so many round trips, because credit leaves when half of the window is read.
-const ROUND_TRIPS: u32 = 3;
+const ROUND_TRIPS: u32 = 2;
+/// Credit is returned in steps of this fraction of the window.
+const CREDIT_STEPS: u64 = 4;
 
 #[derive(Clone)]
 pub(super) struct Budget(Arc<Semaphore>);
@@ -47,7 +49,7 @@ impl Window {
     #[inline]
     pub(super) fn on_read(&mut self, cost: u64) -> bool {
         self.read += cost;
-        self.read >= self.size() / 2
+        self.read >= self.size() / CREDIT_STEPS
     }
 
     /// Resizes the window, and returns the credit to grant.
@@ -56,7 +58,8 @@ impl Window {
         let elapsed = now - std::mem::replace(&mut self.last_credit, now);
         let wanted = (read as f64 * (HORIZON + ROUND_TRIPS * rtt).div_duration_f64(elapsed)) as u64;
         // Credit cannot be taken back, so a window shrinks by at most what was read.
-        self.resize(wanted.clamp(size - size / 2, 2 * size).clamp(WINDOW, MAX_WINDOW));
+        let least = size - size / CREDIT_STEPS;
+        self.resize(wanted.clamp(least, 2 * size).clamp(WINDOW, MAX_WINDOW));
         Some(read + self.size() - size).filter(|credit| *credit > 0)
     }
 
