@@ -3,7 +3,9 @@
 use std::future::ready;
 use std::time::Duration;
 
-use cluster_quic::{CallError, ClusterTransport, Feed, Method, MethodError, Subscription};
+use cluster_quic::{
+    AssociationError, CallError, ClusterTransport, Feed, Method, MethodError, Subscription,
+};
 use futures_util::{StreamExt, stream};
 use tokio::sync::mpsc;
 use tokio::time::sleep;
@@ -129,6 +131,17 @@ pub(crate) async fn a_finite_feed_that_outlasts_the_deadline_is_not_clean(net: i
         let last = export.collect::<Vec<_>>().await.pop();
         assert!(matches!(last, Some(Err(MethodError::Call { .. }))), "{last:?}");
     }
+}
+
+pub(crate) async fn a_deadline_in_mid_item_is_no_protocol_violation(net: impl Net) {
+    const PAGES: Feed<(), Vec<u8>> = Feed::new("pages").finite();
+    let [[a, b], _] = pairs(&net);
+    PAGES.serve(&b, |_, ()| ready(Ok(stream::repeat(vec![7; 4 << 20])))).unwrap();
+    let mut pages = PAGES.subscribe(&a, b.address(), &()).await.unwrap();
+    pages.next().await.unwrap().unwrap();
+    b.shutdown(Duration::ZERO).await;
+    let error = cause(pages.collect::<Vec<_>>().await.pop().unwrap());
+    assert_eq!(error, CallError::ConnectionLost(AssociationError::Goodbye));
 }
 
 pub(crate) async fn an_item_that_cannot_be_encoded_follows_the_earlier_ones(net: impl Net) {

@@ -78,6 +78,7 @@ on_every_backend! {
         feeds::a_finite_feed_is_drained_by_either_node
         feeds::a_finite_feed_can_make_calls_while_it_is_drained
         feeds::a_finite_feed_that_outlasts_the_deadline_is_not_clean
+        feeds::a_deadline_in_mid_item_is_no_protocol_violation
         typed::a_topic_keeps_its_order_and_reports_what_was_not_handled
         typed::a_broadcast_names_the_members_that_have_not_handled_it
         broadcast::a_broadcast_fails_by_its_own_message_alone

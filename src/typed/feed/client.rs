@@ -366,7 +366,9 @@ async fn run(
 
 fn call_error(error: &io::Error) -> CallError {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-        None | Some(StreamError::Dropped | StreamError::Reset(_)) => {
+        // A server drops the stream at its shutdown's deadline.
+        Some(StreamError::Dropped) => CallError::ConnectionLost(AssociationError::Goodbye),
+        None | Some(StreamError::Reset(_)) => {
             CallError::ConnectionLost(AssociationError::Protocol(error.to_string()))
         }
         Some(error) => error.clone().into(),
