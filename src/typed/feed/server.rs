@@ -75,7 +75,7 @@ pub(super) async fn serve(stream: ByteStream, feeds: Weak<Feeds>, node: Arc<Node
             while let Ok(id) = accepts.try_recv() {
                 accept(id).write(&mut writer).await?;
             }
-            let is_last = batch.is_none();
+            let has_accepted = batch.is_none();
             match batch.unwrap_or_default() {
                 large if large.len() >= LARGE_BATCH => {
                     writer.flush().await?;
@@ -83,7 +83,7 @@ pub(super) async fn serve(stream: ByteStream, feeds: Weak<Feeds>, node: Arc<Node
                 }
                 small => writer.write_all(&small).await?,
             }
-            if is_last || queue.is_empty() {
+            if has_accepted || queue.is_empty() {
                 writer.flush().await?;
             }
         }
