@@ -7,7 +7,7 @@ use super::super::delay::{Delays, Sample};
 use super::super::probe::{Prober, Spacing};
 use super::super::{Ack, LowDelay, Mark, Measured};
 use super::links::{link, model, ours, quiet, share};
-use super::model::{End, MTU};
+use super::model::{End, MTU, Model};
 use super::{Hears, ms};
 use crate::simulation::unstable::{Pipe, Stalls};
 
@@ -202,4 +202,15 @@ fn a_slow_moment_behind_the_window_cap_costs_no_rate() {
     assert!(hears.rate() >= rate, "{} after {rate}", hears.rate());
     hears.acks(2000, 90, Duration::from_micros(1500), false);
     assert!(hears.rate() < rate / 2.0, "a link has become slower: {}", hears.rate());
+}
+
+/// Few samples between such bursts find no queue.
+#[test]
+fn long_bursts_on_a_lan_are_no_lasting_queue() {
+    const SEEDS: u64 = 10;
+    let pipe = Pipe { bursts: Some([ms(5), ms(10)]), ..link(100.0, 0, 5_000_000) };
+    let run =
+        |seed| Model::new([pipe.clone(), pipe.clone()], seed).connect(ours(0), quiet()).run(6);
+    let mean = (0..SEEDS).map(|seed| share(&run(seed), 0, 100.0, 1, 6)).sum::<f64>() / SEEDS as f64;
+    assert!(mean > 0.83, "{mean}");
 }
