@@ -88,8 +88,8 @@ impl Standing {
         self.empty_for >= CONFIRMED
     }
 
-    /// A wait of up to `packet_time` is for single packets, and no queue.
-    pub(super) fn add(&mut self, seen: Observation, packet_time: f64, role: Role) {
+    /// A wait of up to `packet_time` is for single packets, and no queue. `is_shared`: probes have found other flows on the link.
+    pub(super) fn add(&mut self, seen: Observation, packet_time: f64, role: Role, is_shared: bool) {
         let Observation { above, passed, round_trip, jitter } = seen;
         if above < -LEAST_FALL {
             self.hidden += HIDDEN_PER_FALL * -above;
@@ -121,7 +121,7 @@ impl Standing {
             _ if is_long => COLLAPSE_WEIGHT,
             Role::Holding => HOLDING_WEIGHT,
             Role::Competing => COMPETING_WEIGHT,
-            Role::Yielding if !self.knows_empty_link() => HOLDING_WEIGHT,
+            Role::Yielding if is_shared && !self.knows_empty_link() => HOLDING_WEIGHT,
             Role::Yielding => YIELDING_WEIGHT,
         };
         self.stood = (self.stood + passed.min(MAX_WEIGHT) - weight * passed).clamp(0.0, MAX_STOOD);
