@@ -150,8 +150,7 @@ impl Competition {
     pub(super) fn on_sample(&mut self, [last, sample]: [Sample; 2], seen: Observation, rate: f64) {
         let large_rate = LARGE_SHARE * self.capacity().unwrap_or(self.best_rate);
         let packet_time = (PACKET / rate.max(large_rate)).min(LONGEST_PACKET_TIME);
-        let is_shared = self.capacity().is_some() && !self.is_alone();
-        self.standing.add(seen, packet_time, self.role(), is_shared);
+        self.standing.add(seen, packet_time, self.role());
         self.prober.on_sample(last, sample, rate);
 
         let (took, bytes) = (sample.arrived_after(last), sample.sent.bytes_since(last.sent));

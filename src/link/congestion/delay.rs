@@ -49,7 +49,7 @@ const SAME_BASES: u32 = 4;
 const ROUTE_AGE: f64 = 1.0;
 
 /// On a wired path, a queue that lasts so long is no jitter.
-const LASTING_QUEUE: f64 = 0.2;
+const LASTING_QUEUE: f64 = 0.15;
 
 /// A loss shows an overflow only behind a queue of this length.
 const SHORT_QUEUE: f64 = 0.008;

@@ -7,7 +7,7 @@ pub(super) const MAX_STOOD: f64 = 1.5;
 /// One late packet counts for at most this time, because a quiet flow seldom measures.
 const MAX_WEIGHT: f64 = 0.2;
 
-/// What an empty moment takes back in each [`Role`]. It counts the least if the queue may only seem empty.
+/// What an empty moment takes back in each [`Role`].
 const HOLDING_WEIGHT: f64 = 3.0;
 const COMPETING_WEIGHT: f64 = 6.0;
 const YIELDING_WEIGHT: f64 = 12.0;
@@ -25,8 +25,6 @@ const AFTER_OVERFLOW: f64 = 0.7;
 
 /// The least delay is that of the empty link once packets have had it for so long.
 const CONFIRMED: f64 = 0.5;
-/// Until then each moment with a queue takes back this part of itself. A rare least delay may be the trough of a competing flow's queue.
-const DOUBT: f64 = 0.25;
 /// Until they have had it for so long, jitter beyond a packet time may be another flow's bursts. Afterwards a part of it is no queue.
 const JITTER_CONFIRMED: f64 = 1.5;
 const JITTER_PART: f64 = 0.33;
@@ -88,8 +86,8 @@ impl Standing {
         self.empty_for >= CONFIRMED
     }
 
-    /// A wait of up to `packet_time` is for single packets, and no queue. `is_shared`: probes have found other flows on the link.
-    pub(super) fn add(&mut self, seen: Observation, packet_time: f64, role: Role, is_shared: bool) {
+    /// A wait of up to `packet_time` is for single packets, and no queue.
+    pub(super) fn add(&mut self, seen: Observation, packet_time: f64, role: Role) {
         let Observation { above, passed, round_trip, jitter } = seen;
         if above < -LEAST_FALL {
             self.hidden += HIDDEN_PER_FALL * -above;
@@ -121,7 +119,6 @@ impl Standing {
             _ if is_long => COLLAPSE_WEIGHT,
             Role::Holding => HOLDING_WEIGHT,
             Role::Competing => COMPETING_WEIGHT,
-            Role::Yielding if is_shared && !self.knows_empty_link() => HOLDING_WEIGHT,
             Role::Yielding => YIELDING_WEIGHT,
         };
         self.stood = (self.stood + passed.min(MAX_WEIGHT) - weight * passed).clamp(0.0, MAX_STOOD);
@@ -134,8 +131,6 @@ impl Standing {
             self.empty_for = f64::INFINITY;
         } else if self.is_empty {
             self.empty_for += passed;
-        } else if !self.knows_empty_link() {
-            self.empty_for = (self.empty_for - DOUBT * passed).max(0.0);
         }
     }
 

@@ -7,7 +7,7 @@ use super::links::{end, link, model, ours, quiet, share};
 use super::model::{End, Model};
 use super::ms;
 use super::shared::newcomer;
-use crate::simulation::unstable::{Jitter, Pipe, Stalls};
+use crate::simulation::unstable::{Jitter, Pipe};
 
 #[track_caller]
 fn assert_fair(model: &Model, megabits: f64, from: u64, to: u64) {
@@ -23,23 +23,6 @@ fn newcomer_beside_cubic_on_a_lan() {
         let model = model.connect(end(LossBased::new(), Some(0)), quiet()).run(20);
         assert_fair(&model, megabits, 8, 20);
     }
-}
-
-/// Linux holds TCP from the same host to a steady queue. The newcomer's least delay includes it.
-#[test]
-fn stalling_newcomer_notices_a_steady_queue() {
-    let is_fair = |&seed: &u64| {
-        let (mut sender, mut receiver) = (newcomer(1), quiet());
-        sender.stalls = Some(Stalls { slice: ms(3), runs: 0.4, seed: 2 * seed });
-        receiver.stalls = Some(Stalls { slice: ms(3), runs: 0.4, seed: 2 * seed + 1 });
-        let tcp = Windowed::new(|millis| 110_000 + millis * 7919 % 13 * 2000);
-        let pipe = Pipe { delay: Duration::from_micros(50), ..link(100.0, 0, 500_000) };
-        let model = model(pipe).connect(sender, receiver).connect(end(tcp, Some(0)), quiet());
-        let model = model.run(9);
-        [0, 2].into_iter().all(|end| share(&model, end, 100.0, 4, 9) > 1.0 / 3.0)
-    };
-    let fair = (0..16).filter(is_fair).count();
-    assert!(fair >= 12, "{fair} of 16 seeds give each a third");
 }
 
 #[test]
