@@ -69,8 +69,11 @@ impl QuicLink {
         made: u64,
         peer: ShownBy,
     ) -> Self {
+        let ports = common.ports.upgrade().filter(|_| tunnel.is_none());
+        let last_read = ports.map(|ports| Arc::clone(&ports.last_read)).unwrap_or_default();
         // The peer's controller may need them even if ours does not.
-        let timestamps = Exchange::start(connection.clone(), Arc::clone(&path.timestamps));
+        let timestamps =
+            Exchange::start(connection.clone(), Arc::clone(&path.timestamps), last_read);
         let since = common.config.wall_clock.now();
         let negotiated = alpn(&connection) == flow::ALPN;
         let streams =

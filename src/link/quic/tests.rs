@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::tasks::Tasks;
+use super::timestamps::{Exchange, Timestamps};
 use super::*;
 use crate::identity::dev_certs::DevCa;
 
@@ -93,6 +94,38 @@ fn closing_with_an_unread_stateless_reset_frees_the_port_and_does_not_panic() {
     starved.block_on(until(|| endpoint.open_connections() == 0));
     assert_eq!(connection.close_reason(), Some(quinn::ConnectionError::Reset));
     freed.unwrap();
+}
+
+/// The task that echoes runs in a runtime of its own, which is held up.
+#[test]
+fn an_echo_leaves_out_the_wait_for_other_tasks() {
+    use tokio::runtime::Builder;
+
+    let runtime = || Builder::new_current_thread().enable_all().build().unwrap();
+    let (main, starved) = (runtime(), runtime());
+    let identity = DevCa::new("test").unwrap().identity(&["127.0.0.1"]).unwrap();
+    let config = Config::builder("test").build().unwrap();
+    let bind = || main.block_on(async { QuicBackend::bind(&config, &identity).unwrap() });
+    let ((dialler, _), (acceptor, own)) = (bind(), bind());
+    let (ours, theirs) = main.block_on(async {
+        let (client, to) = (dialler.client.read().clone(), ([127, 0, 0, 1], own.port()).into());
+        let dial = dialler.endpoint().unwrap().connect_with(client, to, "127.0.0.1").unwrap();
+        let accept = async { acceptor.endpoint().unwrap().accept().await.unwrap().await };
+        tokio::try_join!(dial, accept).unwrap()
+    });
+    let begin = std::time::Instant::now();
+    let _exchange = starved.block_on(async {
+        let last_read = Arc::clone(&acceptor.common.ports.upgrade().unwrap().last_read);
+        Exchange::start(theirs.clone(), Arc::new(Timestamps::new(begin)), last_read)
+    });
+    ours.send_datagram(vec![0; 8].into()).unwrap();
+    main.block_on(until(|| theirs.stats().frame_rx.datagram > 0));
+    let arrived_by = begin.elapsed();
+    std::thread::sleep(Duration::from_millis(1));
+    starved.block_on(async { sleep(Duration::from_millis(1)).await });
+    let echo = main.block_on(ours.read_datagram()).unwrap();
+    let echoed = Duration::from_micros(u64::from_be_bytes(echo[8..].try_into().unwrap()));
+    assert!(!echoed.is_zero() && echoed <= arrived_by, "{echoed:?}, {arrived_by:?}");
 }
 
 async fn until(condition: impl Fn() -> bool) {

@@ -108,13 +108,34 @@ impl Timestamps {
     }
 }
 
+/// When the endpoint last read from its sockets. Every timestamp had arrived by then.
+///
+/// On a busy node each one then waits for the tasks of all connections. The peer would take that for a queue that never empties,
+/// and so for a competing flow's.
+#[derive(Debug, Default)]
+pub(super) struct LastRead(Mutex<Option<Instant>>);
+
+impl LastRead {
+    pub(super) fn set(&self, now: Instant) {
+        *self.0.lock() = Some(now);
+    }
+
+    fn get(&self) -> Option<Instant> {
+        *self.0.lock()
+    }
+}
+
 /// The task of one connection. It ends with the connection, or when this is dropped.
 pub(super) struct Exchange(AbortHandle);
 
 impl Exchange {
     /// Must be called within a tokio runtime.
-    pub(super) fn start(connection: Connection, timestamps: Arc<Timestamps>) -> Arc<Self> {
-        Arc::new(Self(tokio::spawn(exchange(connection, timestamps)).abort_handle()))
+    pub(super) fn start(
+        connection: Connection,
+        timestamps: Arc<Timestamps>,
+        last_read: Arc<LastRead>,
+    ) -> Arc<Self> {
+        Arc::new(Self(tokio::spawn(exchange(connection, timestamps, last_read)).abort_handle()))
     }
 }
 
@@ -124,7 +145,7 @@ impl Drop for Exchange {
     }
 }
 
-async fn exchange(connection: Connection, timestamps: Arc<Timestamps>) {
+async fn exchange(connection: Connection, timestamps: Arc<Timestamps>, last_read: Arc<LastRead>) {
     // tokio's, because a simulation has a clock of its own.
     let now = || tokio::time::Instant::now().into_std();
     let empty = connection.datagram_send_buffer_space();
@@ -142,7 +163,8 @@ async fn exchange(connection: Connection, timestamps: Arc<Timestamps>) {
             received = connection.read_datagram() => {
                 let Ok(datagram) = received else { return };
                 if let Ok(theirs) = <[u8; 8]>::try_from(&datagram[..]) {
-                    let answer = [theirs, timestamps.clock(now()).to_be_bytes()].concat();
+                    let arrived = last_read.get().unwrap_or_else(now);
+                    let answer = [theirs, timestamps.clock(arrived).to_be_bytes()].concat();
                     if connection.datagram_send_buffer_space() + MAX_QUEUED > empty {
                         let _ = connection.send_datagram(answer.into());
                     }

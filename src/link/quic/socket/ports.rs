@@ -18,6 +18,7 @@ use super::join::Join;
 use super::route_errors::RouteErrors;
 use crate::link::quic::path::Port;
 use crate::link::quic::tasks;
+use crate::link::quic::timestamps::LastRead;
 use crate::sync::{Mutex, MutexGuard};
 
 /// Connections share a spare port for so long. The next attempt to reach a peer then tries a new flow.
@@ -35,6 +36,7 @@ pub(in crate::link::quic) struct Ports {
     pub(in crate::link::quic) listening: Arc<Closable>,
     pub(in crate::link::quic) routes: Arc<RouteErrors>,
     pub(in crate::link::quic) join: Arc<Join>,
+    pub(in crate::link::quic) last_read: Arc<LastRead>,
     /// The longest packet that quinn receives.
     max_packet: usize,
     open: Option<OpenSpare>,
@@ -59,8 +61,8 @@ impl Ports {
         max_packet: usize,
     ) -> io::Result<Arc<Self>> {
         let listening = Closable::new(listening)?;
-        let (routes, join, spares) = Default::default();
-        Ok(Arc::new(Self { listening, routes, join, max_packet, open, spares }))
+        let (routes, join, last_read, spares) = Default::default();
+        Ok(Arc::new(Self { listening, routes, join, last_read, max_packet, open, spares }))
     }
 
     pub(in crate::link::quic) fn has_offload(&self) -> bool {
@@ -196,6 +198,9 @@ impl AsyncUdpSocket for Ports {
             |buffers: &mut [IoSliceMut<'_>], metas: &mut _| self.poll_ports(cx, buffers, metas);
         let received = self.join.poll_recv(buffers, metas, read);
         tasks::note_read(received.is_ready());
+        if received.is_ready() {
+            self.last_read.set(Instant::now().into_std());
+        }
         received
     }
 
