@@ -187,9 +187,8 @@ impl LowDelay {
         let due = self.delays.competition.prober.on_sent(mark) || self.is_due(self.stamped, mark);
         if due {
             self.stamped = mark;
-            let competition = &mut self.delays.competition;
-            if let Some(spacing) = competition.probe_spacing().filter(|_| !self.pacer.is_slow(now))
-                && let Some(until) = competition.prober.begin(mark, self.pacer.rate(), spacing)
+            if !self.pacer.is_slow(now)
+                && let Some(until) = self.delays.competition.begin_probe(mark, self.pacer.rate())
             {
                 self.pacer.slow_down(now, until);
             }
@@ -227,6 +226,8 @@ impl LowDelay {
             self.smoothed_rtt = None;
         }
         self.least_rtt = self.least_rtt.min(latest);
+        // Under load, one lucky packet does not show that the timestamps have found the link empty too.
+        self.delays.wired |= ack.app_limited && latest < TOLERANCE;
         let rtt = self.smoothed_rtt.map_or(latest, |smoothed| (smoothed * 7.0 + latest) / 8.0);
         self.smoothed_rtt = Some(rtt);
         if let Some(cap) = self.cap.acked(now, latest, (ack.in_flight + ack.bytes) as f64) {

@@ -7,7 +7,9 @@
 //! 2. It **yields**: it halves its rate. Other flows of this library do the same, so a queue of theirs empties.
 //! 3. It **competes**, until the queue empties.
 
-use super::delay::Sample;
+use std::time::Instant;
+
+use super::delay::{Mark, Sample};
 use super::probe::{MIN_RATE, Prober, Spacing};
 use super::standing::{MAX_STOOD, Observation, Role, Standing};
 
@@ -88,13 +90,16 @@ impl Competition {
         stood > YIELD_AFTER && !is_empty && self.role() == Role::Yielding
     }
 
-    /// `None` while there is no reason to probe.
-    pub(super) fn probe_spacing(&self) -> Option<Spacing> {
-        let after = if self.is_alone() { MAX_STOOD_ALONE } else { PROBE_AFTER };
+    /// Begins a probe if one is due. Returns until when to halve the `rate`.
+    pub(super) fn begin_probe(&mut self, next: Mark, rate: f64) -> Option<Instant> {
+        if self.standing.stood < if self.is_alone() { MAX_STOOD_ALONE } else { PROBE_AFTER } {
+            return None;
+        }
         let is_settled =
             self.is_alone() && (self.has_share(ALONE_SHARE) || self.standing.knows_empty_link());
         let spacing = if is_settled { Spacing::Rare } else { Spacing::Frequent };
-        (self.standing.stood >= after).then_some(spacing)
+        let queue = if self.present { self.standing.mean } else { 0.0 };
+        self.prober.begin(next, rate, spacing, queue)
     }
 
     /// For how long a queue has stood.
@@ -148,7 +153,9 @@ impl Competition {
 
     /// The packet `sample` has followed `last`, at `rate`.
     pub(super) fn on_sample(&mut self, [last, sample]: [Sample; 2], seen: Observation, rate: f64) {
-        let large_rate = LARGE_SHARE * self.capacity().unwrap_or(self.best_rate);
+        // A LAN is fast until probes say otherwise. Judged by its own rate, a starved flow would never see the queue.
+        let assumed = if seen.wired && rate >= MIN_RATE { f64::INFINITY } else { self.best_rate };
+        let large_rate = LARGE_SHARE * self.capacity().unwrap_or(assumed);
         let packet_time = (PACKET / rate.max(large_rate)).min(LONGEST_PACKET_TIME);
         self.standing.add(seen, packet_time, self.role());
         self.prober.on_sample(last, sample, rate);

@@ -118,7 +118,7 @@ impl Decrease {
         let jump = if self.rise.sudden { jump } else { 0.0 };
         // `max` replaces the result of 0 / 0, if only probes were sent.
         let added = (next.bytes_since(sent) / self.arriving()).max(0.0) - next.seconds_since(sent);
-        (delay - self.rise.base - jump + added).clamp(0.0, LONGEST_QUEUE)
+        (delay - self.rise.target - jump + added).clamp(0.0, LONGEST_QUEUE)
     }
 
     /// Whether the flow has sent too much. If not, it goes on at the rate that arrives, and keeps the size of its steps.

@@ -106,6 +106,8 @@ pub(super) struct Rise {
     pub(super) first: Sample,
     pub(super) last: Sample,
     pub(super) base: f64,
+    /// The delay to drain to. On a wired path that is the empty link's, or flows that start together would keep each other's queue.
+    pub(super) target: f64,
     pub(super) tolerance: f64,
     /// The queue of other flows.
     pub(super) others: f64,
@@ -142,7 +144,7 @@ pub(super) struct Delays {
     /// For how long every packet has waited in a queue.
     queued_for: f64,
     /// Whether a round trip was shorter than the tolerance. Unlike a radio link, such a path has no delay that lasts.
-    wired: bool,
+    pub(super) wired: bool,
     round_trip: f64,
     /// Whether the buffer has overflowed since the last decrease.
     overflowed: bool,
@@ -169,11 +171,13 @@ impl Delays {
         let sample = Sample { sent, delay };
         self.last = Some((measured, sample));
 
+        self.wired |= round_trip < TOLERANCE;
         let seen = Observation {
             above: delay - self.least,
             passed,
             round_trip,
-            jitter: self.jitter.size(),
+            jitter: self.lasting_jitter(),
+            wired: self.wired,
         };
         let ends_train = self.competition.prober.ends_train(sample);
         self.competition.on_sample([last, sample], seen, rate);
@@ -187,7 +191,6 @@ impl Delays {
         // The gap that a probe's train leaves is this flow's own.
         let arriving = if ends_train { passed } else { sample.arrived_after(last) };
         self.jitter.add(passed, sending, arriving, delay - self.least);
-        self.wired |= round_trip < TOLERANCE;
         self.queued_for =
             if delay - self.least > TOLERANCE { self.queued_for + passed } else { 0.0 };
         // The base shows a queue only after a decrease. A flow whose jitter spares it those would take the link from the others.
@@ -265,11 +268,13 @@ impl Delays {
         let sudden = !held && lowest - self.before > TOLERANCE;
         let contested = self.competition.is_present();
         let others = self.queue(if contested { lowest } else { base });
-        let jitter = if contested || self.wired { 0.0 } else { self.jitter.size() };
+        let jitter = if contested { 0.0 } else { self.lasting_jitter() };
+        let target = if self.wired && !contested { base - others } else { base };
         (lasts && (overflowed || lowest > base + tolerance)).then_some(Rise {
             first,
             last,
             base,
+            target,
             tolerance,
             others,
             jitter,
@@ -331,6 +336,11 @@ impl Delays {
     fn recent_range(&self) -> (f64, f64) {
         let delays = self.recent.iter().map(|sample| sample.delay);
         delays.fold((f64::MAX, f64::MIN), |(low, high), delay| (low.min(delay), high.max(delay)))
+    }
+
+    /// The jitter that may delay every packet for a while. On a wired path some arrive at once, unless there is a queue.
+    fn lasting_jitter(&self) -> f64 {
+        if self.wired { 0.0 } else { self.jitter.size() }
     }
 
     fn patience(&self) -> f64 {

@@ -18,6 +18,8 @@ use super::delay::{Mark, Sample};
 /// A train has what the flow sends in this time, but at least so many bytes.
 const TRAIN_TIME: f64 = 0.004;
 const MIN_TRAIN: f64 = 5_000.0;
+/// Within a competing flow's queue, a train delays nobody. There it may have this time, so that it outlasts a busy peer's time slice.
+const LONG_TRAIN_TIME: f64 = 0.012;
 
 /// A slower flow does not probe, because its dip would last too long.
 pub(super) const MIN_RATE: f64 = 50_000.0;
@@ -110,16 +112,24 @@ impl Prober {
         self.bottleneck
     }
 
-    /// Begins a probe if one is due. Returns until when to halve the `rate`.
-    pub(super) fn begin(&mut self, next: Mark, rate: f64, spacing: Spacing) -> Option<Instant> {
-        let len = (rate * TRAIN_TIME).max(MIN_TRAIN);
-        // In lengths of a train.
+    /// Begins a probe if one is due. Returns until when to halve the `rate`. `queue` is that of a competing flow.
+    pub(super) fn begin(
+        &mut self,
+        next: Mark,
+        rate: f64,
+        spacing: Spacing,
+        queue: f64,
+    ) -> Option<Instant> {
+        let short = (rate * TRAIN_TIME).max(MIN_TRAIN);
+        // The long trains of many slow flows would keep a queue of their own.
+        let is_fast = short > 2.0 * MIN_TRAIN;
+        let len = if is_fast { rate * queue.clamp(TRAIN_TIME, LONG_TRAIN_TIME) } else { short };
         let distance = match (self.responses.len(), spacing) {
-            (..MIN_PROBES, _) if self.failures < MIN_PROBES => 3.0,
-            (SETTLED_PROBES.., Spacing::Rare) => 500.0,
-            _ => 16.0,
+            (..MIN_PROBES, _) if self.failures < MIN_PROBES => 3.0 * len,
+            (SETTLED_PROBES.., Spacing::Rare) => 500.0 * short,
+            _ => (16.0 * short).max(8.0 * len),
         };
-        let is_due = (next.bytes - self.last_train) as f64 >= distance * len;
+        let is_due = (next.bytes - self.last_train) as f64 >= distance;
         if !is_due || rate < MIN_RATE || !matches!(self.phase, Phase::Idle) {
             return None;
         }

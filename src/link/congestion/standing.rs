@@ -56,6 +56,8 @@ pub(super) struct Observation {
     pub(super) passed: f64,
     pub(super) round_trip: f64,
     pub(super) jitter: f64,
+    /// Whether a round trip was too short to hide a queue.
+    pub(super) wired: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -88,7 +90,7 @@ impl Standing {
 
     /// A wait of up to `packet_time` is for single packets, and no queue.
     pub(super) fn add(&mut self, seen: Observation, packet_time: f64, role: Role) {
-        let Observation { above, passed, round_trip, jitter } = seen;
+        let Observation { above, passed, round_trip, jitter, wired } = seen;
         if above < -LEAST_FALL {
             self.hidden += HIDDEN_PER_FALL * -above;
         } else if above < TOLERANCE {
@@ -126,8 +128,7 @@ impl Standing {
         if role != Role::Competing && passed > MAX_STOOD + round_trip {
             self.stood = 0.0;
         }
-        // So short a round trip hides no queue.
-        if round_trip < TOLERANCE {
+        if wired {
             self.empty_for = f64::INFINITY;
         } else if self.is_empty {
             self.empty_for += passed;

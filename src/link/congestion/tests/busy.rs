@@ -34,6 +34,34 @@ fn a_stalling_flow_and_bbr_each_get_a_third_whichever_starts_first() {
     }
 }
 
+/// The flow's shares beside BBR in 12 runs, in ascending order.
+fn shares_beside_bbr(runs: f64) -> Vec<f64> {
+    let run = |seed: u64| {
+        let from = seed % 2;
+        let mut sender = stalling(ours(from), 4, runs, 2 * seed + 1);
+        sender.connects = Duration::from_secs(from);
+        let receiver = stalling(quiet(), 4, runs, 2 * seed + 2);
+        let model = model(lan(100.0, 500_000)).connect(sender, receiver).with_bbr(1 - from);
+        share(&model.run(9), 0, 100.0, 4, 9)
+    };
+    let mut shares: Vec<_> = (0..12).map(run).collect();
+    shares.sort_by(f64::total_cmp);
+    shares
+}
+
+/// BBR's queue is shorter than the stalls, and than the time between a slow flow's packets.
+#[test]
+fn long_stalls_do_not_hide_a_competing_flow() {
+    let shares = shares_beside_bbr(0.35);
+    assert!(shares[0] > 0.1 && shares[3] > 1.0 / 3.0, "{shares:.2?}");
+}
+
+#[test]
+fn stalls_do_not_inflate_the_capacity() {
+    let shares = shares_beside_bbr(0.6);
+    assert!(shares.iter().all(|share| (1.0 / 3.0..0.55).contains(share)), "{shares:.2?}");
+}
+
 #[test]
 fn the_queue_empties_after_a_shaper_has_cut_the_rate_of_a_stalling_receiver() {
     for seed in 0..100 {
@@ -177,7 +205,7 @@ fn trains_without_a_rise_show_no_endless_capacity() {
             let sample = Sample { sent: next, delay: 0.0 };
             prober.on_sample(std::mem::replace(&mut last, sample), sample, RATE);
         }
-        prober.begin(next, RATE, Spacing::Frequent);
+        prober.begin(next, RATE, Spacing::Frequent, 0.0);
     }
     let capacity = prober.bottleneck().unwrap().capacity;
     assert!((10.0 * RATE..30.0 * RATE).contains(&capacity), "{capacity}");
