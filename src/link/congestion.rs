@@ -145,8 +145,16 @@ impl LowDelay {
 
     /// Bytes that may be in flight. The pacer keeps a flow below this, unless the link stops or suddenly becomes slower.
     pub(crate) fn window(&self) -> u64 {
-        (self.pacer.rate() * self.window_time() + MIN_PACKETS * self.mtu).min(self.cap.bytes())
-            as u64
+        self.window_within(self.cap.bytes())
+    }
+
+    /// The same for a packet with gossip, which would otherwise wait for an acknowledgement from a busy peer.
+    pub(crate) fn gossip_window(&self) -> u64 {
+        self.window_within(self.cap.bytes() + MIN_PACKETS * self.mtu)
+    }
+
+    fn window_within(&self, cap: f64) -> u64 {
+        (self.pacer.rate() * self.window_time() + MIN_PACKETS * self.mtu).min(cap) as u64
     }
 
     pub(crate) fn initial_window(&self) -> u64 {

@@ -10,7 +10,6 @@ use quinn_proto::RttEstimator;
 
 use super::path::{Path, Port};
 use super::socket::QUINN_BATCH;
-use super::timestamps::Timestamps;
 use super::{large, tasks};
 use crate::config::{Config, Congestion};
 use crate::link::congestion::{Ack, LowDelay};
@@ -20,6 +19,9 @@ pub(super) const BATCH: u64 = QUINN_BATCH as u64;
 
 /// When to look again if the pacer permits a packet and quinn sends none.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
+
+/// A packet with gossip may leave this much before its time, because tokio's timer would round so short a wait up to twice that.
+const GOSSIP_LEAD: Duration = Duration::from_millis(1);
 
 /// Makes the controllers of a connection.
 pub(super) struct Factory {
@@ -53,7 +55,7 @@ impl ControllerFactory for Factory {
                 path.timestamps.restart();
                 Box::new(Adapter {
                     control: LowDelay::new(now, current_mtu),
-                    timestamps: Arc::clone(&path.timestamps),
+                    path: Arc::clone(&path),
                     mtu: current_mtu.into(),
                     in_flight: 0,
                     acked: None,
@@ -69,7 +71,7 @@ impl ControllerFactory for Factory {
 #[derive(Clone)]
 struct Adapter {
     control: LowDelay,
-    timestamps: Arc<Timestamps>,
+    path: Arc<Path>,
     mtu: u64,
     /// Bytes in flight. quinn corrects this count with each acknowledgement.
     in_flight: u64,
@@ -83,9 +85,12 @@ impl Controller for Adapter {
         // probe may carry a timestamp.
         let bytes = if tasks::take_request() { bytes } else { 0 };
         self.in_flight += bytes;
-        self.timestamps.note_sent(self.control.sent(now, bytes));
+        if bytes > 0 {
+            self.path.set_gossip_waiting(false);
+        }
+        self.path.timestamps.note_sent(self.control.sent(now, bytes));
         if bytes > 0 && self.control.wants_timestamp(now) {
-            self.timestamps.want();
+            self.path.timestamps.want();
         }
     }
 
@@ -96,7 +101,7 @@ impl Controller for Adapter {
 
     fn on_end_acks(&mut self, now: Instant, in_flight: u64, app_limited: bool, _: Option<u64>) {
         self.in_flight = in_flight;
-        while let Some(measured) = self.timestamps.take() {
+        while let Some(measured) = self.path.timestamps.take() {
             self.control.on_echo(now, measured);
         }
         if let Some((bytes, newest)) = self.acked.take() {
@@ -115,13 +120,19 @@ impl Controller for Adapter {
     }
 
     fn window(&self) -> u64 {
-        let window = self.control.window();
+        let mut window = self.control.window();
         // Outside the connection's task, somebody only reads the statistics.
         let Some(now) = tasks::turn_began() else { return window };
+        // quinn sends a packet if it fits below the window.
+        let one_more = self.in_flight + self.mtu + 1;
+        let gossip = self.path.is_gossip_waiting();
+        if gossip {
+            window = one_more.min(self.control.gossip_window()).max(window);
+        }
         let (paced, again) = match self.control.allowance(now) {
             Ok(bytes) if bytes >= BATCH * self.mtu => (window, now),
-            // quinn sends a packet if it fits below the window.
-            Ok(bytes) => (self.in_flight + bytes + self.mtu + 1, now + RETRY_INTERVAL),
+            Ok(bytes) => (one_more + bytes, now + RETRY_INTERVAL),
+            Err(until) if gossip && until <= now + GOSSIP_LEAD => (one_more, until),
             Err(until) => (1, until),
         };
         tasks::note_request((paced < window).then_some(again), paced < self.mtu);
@@ -249,5 +260,58 @@ impl Controller for Observed {
 
     fn into_any(self: Box<Self>) -> Box<dyn Any> {
         self
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use quinn::Runtime;
+    use tokio::sync::oneshot;
+
+    use super::*;
+
+    const MTU: u16 = 1452;
+
+    /// Fills the window of a flow that has had these `acks`. Returns how many packets leave with each of six gossip messages.
+    async fn packets_with_gossip(acks: u32, rtt: Duration) -> [usize; 6] {
+        let newest = tokio::time::Instant::now().into_std();
+        let mut control = LowDelay::new(newest, MTU);
+        tokio::time::advance(rtt).await;
+        let now = newest + rtt;
+        for _ in 0..acks {
+            control
+                .acked(now, Ack { bytes: 100_000, newest, in_flight: 0, app_limited: acks == 1 });
+        }
+        let path = Path::new(Port::Listening, large::Policy::new(MTU, f64::INFINITY));
+        let mut adapter = Adapter { control, path, mtu: MTU.into(), in_flight: 0, acked: None };
+        let mut send = move |gossip| {
+            adapter.path.set_gossip_waiting(gossip);
+            let mut packets = 0;
+            while adapter.in_flight + adapter.mtu < adapter.window() {
+                adapter.on_sent(now, adapter.mtu, 0);
+                packets += 1;
+            }
+            packets
+        };
+        let (tasks, (done, sent)) = (tasks::Tasks::default(), oneshot::channel());
+        // The first task is the endpoint's.
+        tasks.spawn(Box::pin(async {}));
+        tasks.spawn(Box::pin(async move {
+            send(false);
+            done.send([true; 6].map(send)).unwrap();
+        }));
+        sent.await.unwrap()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn gossip_has_a_few_packets_beyond_the_window_cap() {
+        assert_eq!(packets_with_gossip(20, Duration::from_micros(100)).await, [1, 1, 1, 1, 0, 0]);
+    }
+
+    /// The packets are 0.9 ms apart, and then 2.8 ms.
+    #[tokio::test(start_paused = true)]
+    async fn gossip_leads_the_pacer_by_a_millisecond_at_most() {
+        assert_eq!(packets_with_gossip(1, Duration::from_millis(1)).await, [1, 0, 0, 0, 0, 0]);
+        assert_eq!(packets_with_gossip(1, Duration::from_millis(20)).await, [0; 6]);
     }
 }

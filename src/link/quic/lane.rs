@@ -1,6 +1,7 @@
 //! Lanes over QUIC: a unidirectional stream each.
 
 use std::future::poll_fn;
+use std::sync::Arc;
 use std::task::{Context, Waker};
 use std::time::Duration;
 
@@ -10,6 +11,7 @@ use tokio::time::timeout;
 
 use super::close::Closing;
 use super::flow::{Receiver, Sender};
+use super::path::Path;
 use crate::error::AssociationError;
 use crate::link::{BidiError, LaneReader, LaneWriter, SendHalf};
 
@@ -46,10 +48,15 @@ impl Parent {
 pub(crate) struct QuicWriter {
     pub(super) parent: Parent,
     pub(super) stream: Sender,
+    /// `Some` for the gossip lane, whose packets the congestion controller favours.
+    pub(super) gossip_path: Option<Arc<Path>>,
 }
 
 impl LaneWriter for QuicWriter {
     async fn write(&mut self, mut chunk: Bytes) -> Result<(), AssociationError> {
+        if let Some(path) = &self.gossip_path {
+            path.set_gossip_waiting(true);
+        }
         while !chunk.is_empty() {
             if let Err(error) = poll_fn(|cx| self.stream.poll_write(cx, &mut chunk)).await {
                 let breach = "the peer stopped one of our lanes";

@@ -178,7 +178,8 @@ impl Link for QuicLink {
         let stream = stream.map_err(|e| self.error(&e))?;
         let mut stream = Sender::new(&self.streams, stream, None);
         stream.set_traffic(Traffic::Lane(lane));
-        Ok(QuicWriter { parent: self.parent(), stream })
+        let gossip_path = (lane == Lane::Gossip).then(|| Arc::clone(&self.path));
+        Ok(QuicWriter { parent: self.parent(), stream, gossip_path })
     }
 
     async fn accept_lane(&self) -> Result<QuicReader, AssociationError> {

@@ -65,6 +65,8 @@ pub(super) struct Path {
     /// How many of the next packets ignore the congestion window, and whether all do.
     exempt: AtomicUsize,
     closing: AtomicBool,
+    /// Whether gossip was written since the last packet.
+    gossip_waiting: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -128,6 +130,7 @@ impl Path {
             outstanding: AtomicBool::new(false),
             exempt: AtomicUsize::new(0),
             closing: AtomicBool::new(false),
+            gossip_waiting: AtomicBool::new(false),
         })
     }
 
@@ -140,6 +143,14 @@ impl Path {
     /// Lets the next `packets` leave even if the congestion window is full, as QUIC's own probes do.
     pub(super) fn exempt(&self, packets: usize) {
         self.exempt.fetch_max(packets, Relaxed);
+    }
+
+    pub(super) fn set_gossip_waiting(&self, waiting: bool) {
+        self.gossip_waiting.store(waiting, Relaxed);
+    }
+
+    pub(super) fn is_gossip_waiting(&self) -> bool {
+        self.gossip_waiting.load(Relaxed)
     }
 
     /// Sends the next packets from a port that was not tried lately: the listening one, or a `spare` other than the given ones.
