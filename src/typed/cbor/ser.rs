@@ -66,7 +66,7 @@ impl<'a> Encoder<'a> {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn long_head(&mut self, first: u8, number: u64) -> Result<(), Error> {
         let [a, b, c, d, e, f, g, h] = number.to_be_bytes();
         match number {

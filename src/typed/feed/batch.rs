@@ -23,6 +23,7 @@ impl<'a> Batch<'a> {
         Some(Self { slot, id, buf: BytesMut::with_capacity(capacity), len: 0 })
     }
 
+    #[inline]
     pub(super) fn len(&self) -> usize {
         self.len
     }

@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout_at};
 use super::batch::Batch;
 use crate::node::{Node, OpenSubscription};
 use crate::peer::handler::Failure;
-use crate::tasks::TURN;
+use crate::tasks::{TURN, after_ready_tasks};
 use crate::typed::cbor::Arrays;
 use crate::typed::frame::{HEADER, Kind, SHUTTING_DOWN};
 use crate::wire::frame::PIECE;
@@ -47,6 +47,8 @@ pub(super) struct Out {
     pub(super) arrays: Arrays,
     /// The length of the last batch. The next one is likely to be the same.
     pub(super) batch_len: usize,
+    /// When the task last let the runtime poll for IO.
+    pub(super) turn_began: Instant,
     pub(super) outcome: Result<(), Failure>,
 }
 
@@ -192,8 +194,13 @@ impl Out {
             }
         }
         drop(batch);
-        // The stream's writer and gossip may need this thread.
-        yield_now().await;
+        // Gossip may need this thread. But a yield lets the connection run dry, so each batch would end in a short system call.
+        if self.turn_began.elapsed() > TURN {
+            yield_now().await;
+            self.turn_began = Instant::now();
+        } else {
+            after_ready_tasks().await;
+        }
         true
     }
 

@@ -143,6 +143,7 @@ async fn dispatch(
                     used: 0,
                     arrays,
                     batch_len: 0,
+                    turn_began: tokio::time::Instant::now(),
                     outcome: Ok(()),
                 };
                 let (from, name) = (from.clone().with_received(context), name.to_owned());
