@@ -85,9 +85,7 @@ impl Controller for Adapter {
         // probe may carry a timestamp.
         let bytes = if tasks::take_request() { bytes } else { 0 };
         self.in_flight += bytes;
-        if bytes > 0 {
-            self.path.set_gossip_waiting(false);
-        }
+        self.path.drain_gossip(bytes);
         self.path.timestamps.note_sent(self.control.sent(now, bytes));
         if bytes > 0 && self.control.wants_timestamp(now) {
             self.path.timestamps.want();
@@ -272,8 +270,9 @@ mod tests {
 
     const MTU: u16 = 1452;
 
-    /// Fills the window of a flow that has had these `acks`. Returns how many packets leave with each of six gossip messages.
-    async fn packets_with_gossip(acks: u32, rtt: Duration) -> [usize; 6] {
+    /// Fills the window of a flow that has had these `acks`. Returns how many packets leave with each of four gossip messages. The
+    /// second needs two.
+    async fn packets_with_gossip(acks: u32, rtt: Duration) -> [usize; 4] {
         let newest = tokio::time::Instant::now().into_std();
         let mut control = LowDelay::new(newest, MTU);
         tokio::time::advance(rtt).await;
@@ -285,7 +284,7 @@ mod tests {
         let path = Path::new(Port::Listening, large::Policy::new(MTU, f64::INFINITY));
         let mut adapter = Adapter { control, path, mtu: MTU.into(), in_flight: 0, acked: None };
         let mut send = move |gossip| {
-            adapter.path.set_gossip_waiting(gossip);
+            adapter.path.on_gossip(gossip);
             let mut packets = 0;
             while adapter.in_flight + adapter.mtu < adapter.window() {
                 adapter.on_sent(now, adapter.mtu, 0);
@@ -297,21 +296,21 @@ mod tests {
         // The first task is the endpoint's.
         tasks.spawn(Box::pin(async {}));
         tasks.spawn(Box::pin(async move {
-            send(false);
-            done.send([true; 6].map(send)).unwrap();
+            send(0);
+            done.send([200, 2000, 200, 200].map(send)).unwrap();
         }));
         sent.await.unwrap()
     }
 
     #[tokio::test(start_paused = true)]
     async fn gossip_has_a_few_packets_beyond_the_window_cap() {
-        assert_eq!(packets_with_gossip(20, Duration::from_micros(100)).await, [1, 1, 1, 1, 0, 0]);
+        assert_eq!(packets_with_gossip(20, Duration::from_micros(100)).await, [1, 2, 1, 0]);
     }
 
     /// The packets are 0.9 ms apart, and then 2.8 ms.
     #[tokio::test(start_paused = true)]
     async fn gossip_leads_the_pacer_by_a_millisecond_at_most() {
-        assert_eq!(packets_with_gossip(1, Duration::from_millis(1)).await, [1, 0, 0, 0, 0, 0]);
-        assert_eq!(packets_with_gossip(1, Duration::from_millis(20)).await, [0; 6]);
+        assert_eq!(packets_with_gossip(1, Duration::from_millis(1)).await, [1, 0, 0, 0]);
+        assert_eq!(packets_with_gossip(1, Duration::from_millis(20)).await, [0; 4]);
     }
 }

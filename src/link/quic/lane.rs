@@ -55,7 +55,7 @@ pub(crate) struct QuicWriter {
 impl LaneWriter for QuicWriter {
     async fn write(&mut self, mut chunk: Bytes) -> Result<(), AssociationError> {
         if let Some(path) = &self.gossip_path {
-            path.set_gossip_waiting(true);
+            path.on_gossip(chunk.len());
         }
         while !chunk.is_empty() {
             if let Err(error) = poll_fn(|cx| self.stream.poll_write(cx, &mut chunk)).await {

@@ -65,8 +65,8 @@ pub(super) struct Path {
     /// How many of the next packets ignore the congestion window, and whether all do.
     exempt: AtomicUsize,
     closing: AtomicBool,
-    /// Whether gossip was written since the last packet.
-    gossip_waiting: AtomicBool,
+    /// About how many bytes of packets the gossip needs that waits in quinn.
+    gossip_waiting: AtomicU64,
 }
 
 #[derive(Debug)]
@@ -130,7 +130,7 @@ impl Path {
             outstanding: AtomicBool::new(false),
             exempt: AtomicUsize::new(0),
             closing: AtomicBool::new(false),
-            gossip_waiting: AtomicBool::new(false),
+            gossip_waiting: AtomicU64::new(0),
         })
     }
 
@@ -145,12 +145,20 @@ impl Path {
         self.exempt.fetch_max(packets, Relaxed);
     }
 
-    pub(super) fn set_gossip_waiting(&self, waiting: bool) {
-        self.gossip_waiting.store(waiting, Relaxed);
+    /// Call this before the write, which wakes the connection's task. If that sends in between, the gossip merely waits its turn.
+    pub(super) fn on_gossip(&self, bytes: usize) {
+        let headers = bytes / 16;
+        self.gossip_waiting.fetch_add((bytes + headers) as u64, Relaxed);
+    }
+
+    /// Packets with so many bytes have left. Gossip goes first.
+    pub(super) fn drain_gossip(&self, bytes: u64) {
+        let rest = |waiting: u64| (waiting > 0).then(|| waiting.saturating_sub(bytes));
+        let _ = self.gossip_waiting.fetch_update(Relaxed, Relaxed, rest);
     }
 
     pub(super) fn is_gossip_waiting(&self) -> bool {
-        self.gossip_waiting.load(Relaxed)
+        self.gossip_waiting.load(Relaxed) > 0
     }
 
     /// Sends the next packets from a port that was not tried lately: the listening one, or a `spare` other than the given ones.
