@@ -103,6 +103,30 @@ async fn bytes_that_are_copied_in_bulk_take_less_of_a_turn() {
     assert!((16..=64).contains(&items), "{items}");
 }
 
+#[tokio::test]
+async fn a_feed_whose_stream_yields_ends_its_turn() {
+    const FEED: Feed<(), usize> = Feed::new("feed");
+    const ITEMS: usize = 50;
+    static COMPUTED: AtomicUsize = AtomicUsize::new(0);
+    let [a, b] = in_process(|config| config);
+    let compute = |_| async {
+        yield_now().await;
+        std::thread::sleep(Duration::from_micros(300));
+        COMPUTED.fetch_add(1, Ordering::Relaxed)
+    };
+    FEED.serve(&b, move |_, ()| ready(Ok(stream::iter(0..ITEMS).then(compute)))).unwrap();
+    let other = tokio::spawn(async {
+        let mut seen = 0;
+        while seen < ITEMS {
+            yield_now().await;
+            let before = std::mem::replace(&mut seen, COMPUTED.load(Ordering::Relaxed));
+            assert!(seen - before <= 3, "items {before} to {seen} in one turn");
+        }
+    });
+    let _feed = FEED.subscribe(&a, b.address(), &()).await.unwrap();
+    other.await.unwrap();
+}
+
 /// Each tell arrives while the last one is handled, so the lane never waits, and no single hand-over lasts for a turn.
 #[tokio::test]
 async fn the_time_of_a_handler_adds_up_over_hand_overs() {

@@ -190,7 +190,8 @@ impl Out {
             }
             match poll_fn(|cx| Poll::Ready(items.as_mut().poll_next(cx))).await {
                 Poll::Ready(ready) => next = ready,
-                Poll::Pending => return true,
+                // The stream may only have yielded, and be ready at the next poll.
+                Poll::Pending => break,
             }
         }
         drop(batch);
