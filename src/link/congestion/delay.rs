@@ -193,6 +193,8 @@ impl Delays {
         self.jitter.add(passed, sending, arriving, delay - self.least);
         self.queued_for =
             if delay - self.least > TOLERANCE { self.queued_for + passed } else { 0.0 };
+        // The route may have changed. Otherwise the next short round trip will tell.
+        self.wired &= self.queued_for < ROUND_TRIP_MEMORY;
         // The base shows a queue only after a decrease. A flow whose jitter spares it those would take the link from the others.
         if self.wired && (self.base - self.least > FLAT || self.queued_for > LASTING_QUEUE) {
             self.jitter.fade(passed);
@@ -216,7 +218,7 @@ impl Delays {
             && self.base_age > ROUTE_AGE
             && self.competition.has_idle_link()
         {
-            self.least = self.base;
+            self.adopt_route();
         }
         let is_flat = highest - lowest < FLAT && highest < self.least + HELD_QUEUE.end;
         let first = self.recent.front().map_or(sent, |first| first.sent);
@@ -254,9 +256,16 @@ impl Delays {
         // A full buffer is as steady, but probes tell it from a route.
         let is_steady = self.same_bases >= SAME_BASES && !self.competition.is_probed();
         if is_steady && self.others_queue() > longer {
-            (self.least, self.competition) = (self.base, Competition::default());
+            self.adopt_route();
+            self.competition = Competition::default();
         }
         (self.base, self.base_age, self.overflowed) = (sample.delay, 0.0, false);
+    }
+
+    /// The base is the delay of a longer route.
+    fn adopt_route(&mut self) {
+        self.wired &= self.base - self.least < TOLERANCE;
+        self.least = self.base;
     }
 
     pub(super) fn rise(&self) -> Option<Rise> {

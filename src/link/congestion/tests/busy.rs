@@ -9,7 +9,7 @@ use super::super::{Ack, LowDelay, Mark, Measured};
 use super::links::{link, model, ours, quiet, share};
 use super::model::{End, MTU, Model};
 use super::{Hears, ms};
-use crate::simulation::unstable::{Pipe, Stalls};
+use crate::simulation::unstable::{Jitter, Pipe, Stalls};
 
 /// An end whose process runs in this part of its time slices.
 fn stalling(mut end: End, slice_ms: u64, runs: f64, seed: u64) -> End {
@@ -147,6 +147,19 @@ fn a_longer_route_on_a_lan_keeps_the_queue_short() {
             (model.ends[0].way(0.99, 6, 14) - ms(one_way), share(&model, 0, 100.0, 6, 14));
         println!("{one_way} ms: {queue:?}, {share:.2}");
         assert!(queue < ms(6) && share > 0.9, "{one_way} ms: {queue:?}, {share}");
+    }
+}
+
+/// On a LAN such jitter would be a queue.
+#[test]
+fn a_longer_route_with_jitter_is_no_lan() {
+    for jitter in [2, 5, 10] {
+        let reroute = move |pipe: &mut Pipe| {
+            (pipe.delay, pipe.jitter) = (ms(10), Jitter::Uniform(ms(jitter)));
+        };
+        let model = model(lan(50.0, 1_000_000)).change(2, reroute).connect(ours(0), quiet());
+        let share = share(&model.run(25), 0, 50.0, 10, 25);
+        assert!(share > 0.85, "{jitter} ms: {share}");
     }
 }
 
