@@ -240,7 +240,10 @@ impl LowDelay {
         self.smoothed_rtt = Some(rtt);
         if let Some(cap) = self.cap.acked(now, latest, (ack.in_flight + ack.bytes) as f64) {
             // The cap has limited the flow, so the path has never carried the pacer's rate.
-            self.lower(now, cap / rtt, Growth::Startup);
+            // Only a longer route needs a startup. That would flood a busy receiver, whose stalls hide the rise.
+            let growth =
+                if self.delays.is_lasting() { Growth::Startup } else { Growth::Steps(1.0) };
+            self.lower(now, cap / rtt, growth);
         }
         self.delays.capped =
             (ack.in_flight + ack.bytes) as f64 + 2.0 * self.mtu >= self.cap.bytes();

@@ -196,7 +196,7 @@ impl Delays {
         // The route may have changed. Otherwise the next short round trip will tell.
         self.wired &= self.queued_for < ROUND_TRIP_MEMORY;
         // The base shows a queue only after a decrease. A flow whose jitter spares it those would take the link from the others.
-        if self.wired && (self.base - self.least > FLAT || self.queued_for > LASTING_QUEUE) {
+        if self.wired && (self.base - self.least > FLAT || self.is_lasting()) {
             self.jitter.fade(passed);
         }
         let remembered = self.round_trip * (-passed / ROUND_TRIP_MEMORY).exp();
@@ -292,6 +292,11 @@ impl Delays {
             contested,
             held,
         })
+    }
+
+    /// Whether every packet has been late for longer than stalls explain.
+    pub(super) fn is_lasting(&self) -> bool {
+        self.queued_for > LASTING_QUEUE
     }
 
     /// Whether the last packet took too long.

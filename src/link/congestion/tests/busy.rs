@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::super::delay::{Delays, Sample};
 use super::super::probe::{Prober, Spacing};
-use super::super::{Ack, LowDelay, Mark, Measured};
+use super::super::{Ack, Growth, LowDelay, Mark, Measured};
 use super::links::{link, model, ours, quiet, share};
 use super::model::{End, MTU, Model};
 use super::{Hears, ms};
@@ -232,6 +232,18 @@ fn a_flow_behind_the_window_cap_yields_too() {
     assert!(hears.rate() > 100e6, "{}", hears.rate());
     hears.acks(700, 17, ms(10), false);
     assert!(hears.rate() < 1.1 * 256_000.0 / 0.01, "{}", hears.rate());
+}
+
+#[test]
+fn stalls_that_lift_the_window_cap_begin_no_startup() {
+    let mut hears = Hears::new();
+    hears.acks(200, 150, ms(1) / 10, false);
+    let lifted = (0..5000).any(|millis| {
+        hears.acks(1, 50, if millis % 100 < 15 { ms(1) / 10 } else { ms(3) }, false);
+        hears.control.cap.bytes().is_infinite()
+    });
+    assert!(lifted);
+    assert_ne!(hears.control.growth, Growth::Startup);
 }
 
 /// For a moment the receiver's CPU is as slow as a link at which the window cap holds a steady queue.
