@@ -53,6 +53,9 @@ const LONGEST_STALL: f64 = 0.02;
 /// A shorter delay that remains after a decrease may be a jump of the link's own.
 const LONGEST_JUMP: f64 = 0.06;
 
+/// tokio's timer may make so short a wait twice as long.
+const GOSSIP_LEAD: Duration = Duration::from_millis(1);
+
 /// What heavy loss leaves of the rate.
 const AFTER_LOSS: f64 = 0.7;
 
@@ -151,6 +154,11 @@ impl LowDelay {
     /// The same for a packet with gossip, which would otherwise wait for an acknowledgement from a busy peer.
     pub(crate) fn gossip_window(&self) -> u64 {
         self.window_within(self.cap.bytes() + MIN_PACKETS * self.mtu)
+    }
+
+    /// How far a packet with gossip may be ahead of the pacer. Only on a LAN is that worth an uneven rate.
+    pub(crate) fn gossip_lead(&self) -> Duration {
+        if self.delays.wired { GOSSIP_LEAD } else { Duration::ZERO }
     }
 
     fn window_within(&self, cap: f64) -> u64 {

@@ -20,9 +20,6 @@ pub(super) const BATCH: u64 = QUINN_BATCH as u64;
 /// When to look again if the pacer permits a packet and quinn sends none.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
-/// A packet with gossip may leave this much before its time, because tokio's timer would round so short a wait up to twice that.
-const GOSSIP_LEAD: Duration = Duration::from_millis(1);
-
 /// Makes the controllers of a connection.
 pub(super) struct Factory {
     /// `None` for the low-delay controller.
@@ -130,7 +127,7 @@ impl Controller for Adapter {
         let (paced, again) = match self.control.allowance(now) {
             Ok(bytes) if bytes >= BATCH * self.mtu => (window, now),
             Ok(bytes) => (one_more + bytes, now + RETRY_INTERVAL),
-            Err(until) if gossip && until <= now + GOSSIP_LEAD => (one_more, until),
+            Err(until) if gossip && until <= now + self.control.gossip_lead() => (one_more, until),
             Err(until) => (1, until),
         };
         tasks::note_request((paced < window).then_some(again), paced < self.mtu);
@@ -307,10 +304,10 @@ mod tests {
         assert_eq!(packets_with_gossip(20, Duration::from_micros(100)).await, [1, 2, 1, 0]);
     }
 
-    /// The packets are 0.9 ms apart, and then 2.8 ms.
+    /// The packets are just under 1 ms apart.
     #[tokio::test(start_paused = true)]
-    async fn gossip_leads_the_pacer_by_a_millisecond_at_most() {
+    async fn gossip_leads_the_pacer_by_a_millisecond_on_a_lan() {
         assert_eq!(packets_with_gossip(1, Duration::from_millis(1)).await, [1, 0, 0, 0]);
-        assert_eq!(packets_with_gossip(1, Duration::from_millis(20)).await, [0; 4]);
+        assert_eq!(packets_with_gossip(1, Duration::from_micros(1600)).await, [0; 4]);
     }
 }
