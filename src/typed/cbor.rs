@@ -52,6 +52,7 @@ pub(super) enum Arrays {
 }
 
 /// Returns a measure of the work: the bytes that were not copied in bulk.
+#[inline]
 pub(super) fn encode_with<T: Serialize + ?Sized>(
     arrays: Arrays,
     value: &T,
@@ -74,6 +75,7 @@ pub(super) fn encode_with<T: Serialize + ?Sized>(
 }
 
 /// Returns the value, or the cause in words.
+#[inline]
 pub(crate) fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, String> {
     decode_counting(payload, &mut 0)
 }

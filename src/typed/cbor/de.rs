@@ -62,6 +62,7 @@ impl<'de> Decoder<'de> {
         Self { rest: item, depth: 0, wrappers: 0, memory, inline: 0, copied: 0 }
     }
 
+    #[inline]
     pub(super) fn whole<T: Deserialize<'de>>(&mut self, limit: usize) -> Result<T, Error> {
         self.memory = Memory::new(limit);
         let value = T::deserialize(&mut *self)?;
@@ -280,6 +281,7 @@ impl<'de> Deserializer<'de> for &mut Decoder<'de> {
         }
     }
 
+    #[inline]
     fn deserialize_struct<V: Visitor<'de>>(
         self,
         _: &'static str,

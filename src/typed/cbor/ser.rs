@@ -84,7 +84,16 @@ impl<'a> Encoder<'a> {
         self.push(&[])
     }
 
-    /// Inlined, because the names of fields are constants.
+    /// Inlined, a field's name and its head become one constant. The value that follows checks the length.
+    #[inline(always)]
+    fn field_name(&mut self, name: Name) -> Result<(), Error> {
+        let mut item = [major::STRING << 5 | name.len() as u8; 24];
+        let Some(item) = item.get_mut(..=name.len()) else { return self.text(name) };
+        item[1..].copy_from_slice(name.as_bytes());
+        self.buf.extend_from_slice(item);
+        Ok(())
+    }
+
     #[inline(always)]
     fn text(&mut self, text: &str) -> Result<(), Error> {
         self.head(major::STRING, text.len() as u64)?;
@@ -188,11 +197,12 @@ impl<'e, 'a> ser::Serializer for &'e mut Encoder<'a> {
         self.push(&[NULL])
     }
 
+    #[inline]
     fn serialize_some<T: Serialize + ?Sized>(self, value: &T) -> Result<(), Error> {
         let start = self.buf.len();
         value.serialize(&mut *self)?;
         let content = &self.buf[start..];
-        if matches!(content, [NULL | UNDEFINED]) || content.starts_with(&SOME) {
+        if matches!(content, [NULL | UNDEFINED]) || content.iter().take(SOME.len()).eq(&SOME) {
             let tagged = [&SOME, content].concat();
             self.buf.truncate(start);
             self.buf.extend_from_slice(&tagged);
@@ -300,7 +310,7 @@ macro_rules! compounds {
 
             $(#[inline(always)]
             fn $method<T: Serialize + ?Sized>(&mut self, $($key: Name,)? value: &T) -> Result<(), Error> {
-                $(self.encoder.text($key)?;)?
+                $(self.encoder.field_name($key)?;)?
                 value.serialize(&mut *self.encoder)
             })*
 

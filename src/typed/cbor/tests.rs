@@ -330,6 +330,24 @@ proptest! {
 }
 
 #[test]
+fn a_field_s_name_of_any_length_is_encoded_like_a_key() {
+    struct Field(&'static str);
+    impl Serialize for Field {
+        fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+            use serde::ser::SerializeStruct;
+            let mut fields = serializer.serialize_struct("", 1)?;
+            fields.serialize_field(self.0, &7)?;
+            fields.end()
+        }
+    }
+    let longest: &str = "abc".repeat(100).leak();
+    for name in (0..longest.len()).map(|len| &longest[..len]) {
+        let map = BTreeMap::from([(name, 7)]);
+        assert_eq!(encoded(Arrays::Plain, &Field(name)), encoded(Arrays::Plain, &map));
+    }
+}
+
+#[test]
 fn names_differ_at_any_byte() {
     for len in 1..20 {
         let name = vec![b'a'; len];
