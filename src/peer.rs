@@ -2,7 +2,6 @@
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,13 +12,12 @@ use tokio::time::Instant;
 
 use crate::address::{Address, Incarnation};
 use crate::context::CallContext;
-use crate::error::{Cycle, PeerError, SendError};
+use crate::error::{PeerError, SendError};
 use crate::identity::PeerIdentity;
 use crate::lane::Lane;
-use crate::peer::outbound::{Pushed, Refused, TellLane, Wake};
+use crate::peer::outbound::{Refused, TellLane, Wake};
 use crate::stats::{ConnectionInfo, PeerState, PeerStats};
-use crate::tasks::{use_budget, wait_for_budget};
-use crate::wire::frame::{RemoteTellRef, Tell};
+use crate::wire::frame::RemoteTellRef;
 
 pub(crate) mod admission;
 pub(crate) mod association;
@@ -47,10 +45,10 @@ pub(crate) mod registry;
 pub(crate) mod session;
 mod shared;
 mod status;
+mod tell;
 mod trace;
 mod unreported;
 
-use deadlock::Goal;
 use inbound::activity::MadeIn;
 use shared::refusal;
 pub(crate) use shared::{Origin, PeerCore};
@@ -143,6 +141,7 @@ impl Peer {
     }
 
     /// The handle that a handler gets for a message from this peer.
+    #[inline]
     pub(crate) fn for_handler(mut self) -> Self {
         if let Some(core) = self.0.reply_through.get() {
             self.0 = Arc::clone(core);
@@ -163,97 +162,6 @@ impl Peer {
     /// The peer's address.
     pub fn address(&self) -> &Address {
         self.0.public_address()
-    }
-
-    /// Sends a tell: puts it into its lane's queue and returns. Never blocks or waits. If there is no
-    /// association with the peer yet, the node connects.
-    ///
-    /// ```
-    /// use cluster_quic::raw::{Received, RemoteTell};
-    ///
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let (network, config) = (cluster_quic::InProcessNetwork::new(), cluster_quic::Config::builder("demo").build()?);
-    /// # let a = cluster_quic::ClusterTransport::in_process(config.clone(), &network, "a")?;
-    /// # let b = cluster_quic::ClusterTransport::in_process(config, &network, "b")?;
-    /// b.on_tell_at("/log", |tell: Received| async move { assert_eq!(tell.payload(), b"started") })?;
-    /// let peer = a.peer(b.address())?;
-    /// peer.tell(RemoteTell::new("/log/app", "text", "started"))?;
-    /// peer.flush().await?;
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// All errors hand the tell back: [`Full`](SendError::Full) if a budget is used up,
-    /// [`TooLarge`](SendError::TooLarge), [`Quarantined`](SendError::Quarantined), or
-    /// [`ShuttingDown`](SendError::ShuttingDown).
-    pub fn tell<T: Tell>(&self, tell: T) -> Result<(), SendError<T>> {
-        let parts = tell.as_tell();
-        let lane = self.0.lane_of(parts.target_path);
-        let pushed = lane.push(&parts, parts.encoded_len());
-        self.0.pushed(pushed, tell)
-    }
-
-    /// Like [`tell`](Self::tell), but does not hand the tell back.
-    pub(crate) fn send(&self, tell: &RemoteTellRef<'_>) -> Result<(), SendError<()>> {
-        let pushed = self.0.lane_of(tell.target_path).push(tell, tell.encoded_len());
-        self.0.pushed(pushed, ())
-    }
-
-    /// Sends a tell even if the budgets are used up, for a caller that can neither wait nor take it back.
-    #[cfg(feature = "atomr")]
-    pub(crate) fn send_over_budget(&self, tell: &RemoteTellRef<'_>) -> Result<(), SendError<()>> {
-        let lane = self.0.lane_of(tell.target_path);
-        let pushed = lane.push_over_budget(tell, tell.encoded_len());
-        self.0.pushed(pushed, ())
-    }
-
-    /// Sends a tell. Waits while a budget is used up, or while 1 MiB of the tell's lane is unsent.
-    ///
-    /// Senders that wait for the same lane get capacity in the order in which they came. So do not
-    /// keep this future without polling it, because the senders behind it would wait. A sender that need
-    /// not wait still yields to the runtime now and then, as tokio's own do.
-    ///
-    /// The wait has no limit. If the peer's handler blocks, this call waits as long. Put a timeout on it if
-    /// that matters.
-    ///
-    /// Cancel-safe: a dropped call has sent nothing.
-    ///
-    /// # Errors
-    /// The errors of [`tell`](Self::tell), except `Full`. [`Quarantined`](SendError::Quarantined) and
-    /// [`ShuttingDown`](SendError::ShuttingDown) also end a wait. [`Cycle`](SendError::Cycle) if tell
-    /// handlers have waited for each other for 5 s, as [`flush`](Self::flush) describes, and the budgets are used up.
-    pub async fn tell_when_ready<T: Tell>(&self, tell: T) -> Result<(), SendError<T>> {
-        let max_units = wait_for_budget().await;
-        let parts = tell.as_tell();
-        let pushed =
-            match self.0.lane_of(parts.target_path).push_if_ready(&parts, parts.encoded_len()) {
-                // Few senders have to wait. The box keeps the future small for the others.
-                Err(Refused::Full(_)) => match Box::pin(self.push_when_ready(&parts)).await {
-                    Ok(pushed) => pushed,
-                    Err(cycle) => return Err(SendError::Cycle { message: tell, cycle }),
-                },
-                pushed => pushed,
-            };
-        // The tell is sent, so a wait here would not be cancel-safe.
-        use_budget(pushed.as_ref().map_or(1, |pushed| pushed.units.min(max_units)));
-        self.0.pushed(pushed, tell)
-    }
-
-    async fn push_when_ready(
-        &self,
-        tell: &RemoteTellRef<'_>,
-    ) -> Result<Result<Pushed, Refused>, Cycle> {
-        let (number, len) = (self.0.lane_number(tell.target_path), tell.encoded_len());
-        let lane = &self.0.lanes[usize::from(number)];
-        let waiting = pin!(lane.push_when_ready(tell, len));
-        let waited = self.unless_cycle(waiting, || Goal::Capacity(number)).await;
-        // Most waits are for the limit on unsent bytes, with budget to spare.
-        waited.or_else(|cycle| match lane.push(tell, len) {
-            Err(Refused::Full(_)) => Err(cycle),
-            pushed => Ok(pushed),
-        })
     }
 
     /// Sends gossip. Never blocks or waits. If the gossip queue is full, the oldest gossip in it is dropped to

@@ -5,7 +5,7 @@ use std::future::poll_fn;
 use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 use std::thread;
 use std::time::Duration;
 
@@ -82,13 +82,17 @@ pub(crate) fn use_budget(units: usize) {
 /// Waits until the running task has budget. Returns how many units the caller may then use up.
 ///
 /// That is few if other futures of the task want it too, or each round would complete one and poll all the others.
-pub(crate) async fn wait_for_budget() -> usize {
-    let mut rounds = 0;
-    while !coop::has_budget_remaining() {
-        yield_now().await;
-        rounds += 1;
-    }
-    if rounds > 1 { 4 } else { usize::MAX }
+#[inline]
+pub(crate) fn wait_for_budget() -> impl Future<Output = usize> {
+    let mut rounds = 0_u8;
+    // The body of an `async fn` would not inline into the caller's crate.
+    poll_fn(move |cx| {
+        while !coop::has_budget_remaining() {
+            rounds = rounds.saturating_add(1);
+            ready!(pin!(yield_now()).poll(cx));
+        }
+        Poll::Ready(if rounds > 1 { 4 } else { usize::MAX })
+    })
 }
 
 /// serde takes about a [`TURN`] for so many bytes.

@@ -473,6 +473,7 @@ impl ClusterTransport {
     /// # Ok(())
     /// # }
     /// ```
+    #[inline]
     pub fn downgrade(&self) -> WeakTransport {
         WeakTransport(Arc::downgrade(&self.0), self.1.clone(), CallContext::new())
     }

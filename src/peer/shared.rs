@@ -13,12 +13,11 @@ use super::dyn_link::DynLink;
 use super::handler::{Handlers, Interceptor, Measured, Side};
 use super::inbound::{Fault, Inbound};
 use super::limits::Limits;
-use super::outbound::{Budget, GossipQueue, PeerBudget, Pushed, Refused, TellLane, Wake};
+use super::outbound::{Budget, GossipQueue, PeerBudget, Refused, TellLane};
 use super::status::Status;
 use crate::address::{Address, Incarnation};
 use crate::error::{AssociationError, PeerError, SendError};
 use crate::event::Event;
-use crate::lane::Lane;
 use crate::node::Node;
 use crate::node::log_limit::LogLimit;
 use crate::node::memory::PeerMemory;
@@ -328,29 +327,6 @@ impl PeerCore {
         status.connect |= status.hurry && status.unreachable.is_some();
         drop(status);
         self.wake.notify_one();
-    }
-
-    /// Handles the result of a push. If the lane has no writer yet, wakes the driver to connect. If the tell
-    /// was refused, hands it back.
-    pub(super) fn pushed<T>(
-        &self,
-        pushed: Result<Pushed, Refused>,
-        tell: T,
-    ) -> Result<(), SendError<T>> {
-        let accepted = pushed.map_err(|refused| refusal(refused, tell))?;
-        if accepted.wake == Wake::Driver {
-            self.wake.notify_one();
-        }
-        Ok(())
-    }
-
-    pub(super) fn lane_of(&self, target_path: &str) -> &TellLane {
-        &self.lanes[usize::from(self.lane_number(target_path))]
-    }
-
-    pub(super) fn lane_number(&self, target_path: &str) -> u8 {
-        // There are 1 to 16 lanes, so the cast is safe.
-        Lane::of_target(target_path, self.lanes.len() as u8)
     }
 }
 

@@ -10,9 +10,9 @@ use crate::address::Address;
 use crate::error::{HandlerId, PeerError};
 use crate::link::in_process::{InProcessBackend, InProcessNetwork};
 use crate::node::{Identities, Node};
-use crate::peer::Peer;
 use crate::peer::dead_letters::DeadLetter;
 use crate::peer::hub::Hub;
+use crate::peer::{Peer, PeerCore};
 use crate::stats::{CallStats, PeerStats};
 
 pub(super) struct Loopback {
@@ -103,15 +103,23 @@ impl super::ClusterTransport {
 impl WeakTransport {
     /// Like [`peer`](super::ClusterTransport::peer), but also for the node's own address.
     pub(crate) fn peer_or_self(&self, address: &Address) -> Result<Peer, PeerError> {
+        self.core_of(address).map(|core| self.handle_of(core))
+    }
+
+    #[inline]
+    pub(crate) fn handle_of(&self, core: Arc<PeerCore>) -> Peer {
+        Peer(core, self.1.clone(), None, Default::default())
+    }
+
+    pub(crate) fn core_of(&self, address: &Address) -> Result<Arc<PeerCore>, PeerError> {
         let inner = self.0.upgrade().ok_or(PeerError::ShuttingDown)?;
-        let core = if *address == inner.node.address {
+        if *address == inner.node.address {
             let loopback = inner
                 .loopback
                 .get_or_init(|| inner.node.is_running().then(|| Loopback::start(&inner))?);
-            Arc::clone(&loopback.as_ref().ok_or(PeerError::ShuttingDown)?.peers[0].0)
+            Ok(Arc::clone(&loopback.as_ref().ok_or(PeerError::ShuttingDown)?.peers[0].0))
         } else {
-            inner.registry.peer(address)?
-        };
-        Ok(Peer(core, self.1.clone(), None, Default::default()))
+            inner.registry.peer(address)
+        }
     }
 }

@@ -25,6 +25,7 @@ impl WeakTransport {
 }
 
 impl From<&ClusterTransport> for WeakTransport {
+    #[inline]
     fn from(node: &ClusterTransport) -> Self {
         node.downgrade()
     }

@@ -1,6 +1,7 @@
 //! [`Topic`] and [`GossipTopic`]: typed one-way messages.
 
 use std::marker::PhantomData;
+use std::sync::Arc;
 
 use bytes::BytesMut;
 use serde::Serialize;
@@ -12,13 +13,13 @@ use super::{cbor, declaration};
 use crate::address::Address;
 use crate::error::{AssociationError, CallError, HandlerExists, HandlerId, SendError};
 use crate::event::LostReason;
-use crate::peer::Peer;
 use crate::peer::dead_letters::DeadLetter;
 use crate::peer::dyn_link::BoxFuture;
 use crate::peer::flush::Unconfirmed;
 use crate::peer::handler::{Outcome, Route};
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::outbound::LostTell;
+use crate::peer::{Peer, PeerCore};
 use crate::tasks::{SERDE_UNIT, after, use_budget, wait_for_budget};
 use crate::transport::{ClusterTransport, WeakTransport, no_peer};
 use crate::wire::FrameError;
@@ -62,7 +63,9 @@ impl<T> Topic<T> {
         T: Serialize,
     {
         let node = node.into();
-        peer(&node, to)?.send(&frame(self.name, &encode(self.name, &node, message)?.0))
+        let (peer, mut payload) = (peer(&node, to)?, buffer());
+        encode(self.name, &node, message, &mut payload)?;
+        Peer::new(peer).send(&frame(self.name, &payload))
     }
 
     /// Like [`tell`](Self::tell), but waits while the lane is full; see [`Peer::tell_when_ready`]. Cancel-safe.
@@ -82,10 +85,15 @@ impl<T> Topic<T> {
         let max_units = wait_for_budget().await;
         use_budget(1);
         let node = node.into();
-        let (peer, (payload, work)) = (peer(&node, to)?, encode(self.name, &node, message)?);
-        let sent = peer.tell_when_ready(frame(self.name, &payload)).await;
+        let (peer, mut payload) = (peer(&node, to)?, buffer());
+        let work = encode(self.name, &node, message, &mut payload)?;
+        if !peer.tell_if_ready(&frame(self.name, &payload), max_units) {
+            let peer = node.handle_of(peer);
+            let sent = Box::pin(peer.wait_and_tell(frame(self.name, &payload), max_units)).await;
+            sent.map_err(SendError::without_message)?;
+        }
         use_budget((work / SERDE_UNIT).min(max_units));
-        sent.map_err(SendError::without_message)
+        Ok(())
     }
 
     /// Sends a message to each of `members`, and waits up to 10 s until they have handled it. Returns those that have not,
@@ -110,12 +118,13 @@ impl<T> Topic<T> {
     {
         tokio::task::consume_budget().await;
         let node = node.into();
-        let payload = encode(self.name, &node, message);
+        let mut payload = buffer();
+        let encoded = encode(self.name, &node, message, &mut payload);
         let send = |member: &Address| {
             let peer = node.peer_or_self(member)?;
-            check_context(&node, &peer).map_err(|error| refusal(&error))?;
-            let (payload, _) = payload.as_ref().map_err(refusal)?;
-            let tell = frame(self.name, payload);
+            check_context(&node, &peer.0).map_err(|error| refusal(&error))?;
+            encoded.as_ref().map_err(refusal)?;
+            let tell = frame(self.name, &payload);
             let receipt = peer.send_confirmed(&tell).map_err(|error| refusal(&error))?;
             Ok((peer, receipt))
         };
@@ -250,8 +259,9 @@ impl<T> GossipTopic<T> {
         T: Serialize,
     {
         let node = node.into();
-        peer(&node, to)?
-            .send_topic(self.name, &frame(self.name, &encode(self.name, &node, message)?.0))
+        let (peer, mut payload) = (peer(&node, to)?, buffer());
+        encode(self.name, &node, message, &mut payload)?;
+        Peer::new(peer).send_topic(self.name, &frame(self.name, &payload))
     }
 
     /// Queues a message for each of `members`. Returns those for which that failed.
@@ -308,30 +318,39 @@ impl<T> GossipTopic<T> {
     }
 }
 
-fn peer(node: &WeakTransport, to: &Address) -> Result<Peer, SendError<()>> {
-    let peer = node.peer_or_self(to).map_err(|error| no_peer(error, ()))?;
+fn peer(node: &WeakTransport, to: &Address) -> Result<Arc<PeerCore>, SendError<()>> {
+    let peer = node.core_of(to).map_err(|error| no_peer(error, ()))?;
     check_context(node, &peer).map(|()| peer)
 }
 
 /// An older peer that is not connected yet fails to decode the message instead.
-fn check_context(node: &WeakTransport, to: &Peer) -> Result<(), SendError<()>> {
-    if node.2.has_values() && to.0.lacks_contexts() {
+fn check_context(node: &WeakTransport, to: &PeerCore) -> Result<(), SendError<()>> {
+    if node.2.has_values() && to.lacks_contexts() {
         Err(SendError::Unsupported(()))
     } else {
         Ok(())
     }
 }
 
-/// Returns the payload, and serde's [work](cbor::encode_with) on it.
+#[inline]
+fn buffer() -> BytesMut {
+    BytesMut::with_capacity(cbor::SMALL)
+}
+
+/// Fills an empty `payload`, and returns serde's [work](cbor::encode_with) on it.
 fn encode<T: Serialize>(
     topic: &str,
     node: &WeakTransport,
     message: &T,
-) -> Result<(BytesMut, usize), SendError<()>> {
-    let mut payload = BytesMut::with_capacity(cbor::SMALL);
-    match cbor::encode_with(Arrays::Packed, message, &mut payload) {
-        Ok(work) if node.2.has_values() => Ok((with_context(node.2.values(), &payload), work)),
-        Ok(work) => Ok((payload, work)),
+    payload: &mut BytesMut,
+) -> Result<usize, SendError<()>> {
+    match cbor::encode_with(Arrays::Packed, message, payload) {
+        Ok(work) => {
+            if node.2.has_values() {
+                *payload = with_context(node.2.values(), payload);
+            }
+            Ok(work)
+        }
         Err(FrameError::TooLarge { len, .. }) => Err(SendError::TooLarge { message: (), len }),
         Err(error) => Err(SendError::Encode { message: (), error: format!("`{topic}`: {error}") }),
     }

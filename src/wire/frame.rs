@@ -209,18 +209,21 @@ pub trait Tell {
 }
 
 impl Tell for RemoteTell {
+    #[inline]
     fn as_tell(&self) -> RemoteTellRef<'_> {
         self.borrowed()
     }
 }
 
 impl Tell for &RemoteTell {
+    #[inline]
     fn as_tell(&self) -> RemoteTellRef<'_> {
         self.borrowed()
     }
 }
 
 impl Tell for RemoteTellRef<'_> {
+    #[inline]
     fn as_tell(&self) -> RemoteTellRef<'_> {
         *self
     }

@@ -49,6 +49,7 @@ pub(crate) struct TellId {
 
 impl TellId {
     /// The tell whose handler is the caller.
+    #[inline]
     pub(crate) fn current() -> Option<Self> {
         HANDLING.try_with(|lane| Self { lane: Arc::clone(lane), number: lane.finished() }).ok()
     }
@@ -69,6 +70,7 @@ impl TellId {
 pub(crate) struct MadeIn(pub(crate) Option<TellId>);
 
 impl Clone for MadeIn {
+    #[inline]
     fn clone(&self) -> Self {
         Self(TellId::current().or_else(|| self.0.clone()))
     }

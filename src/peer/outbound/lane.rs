@@ -100,7 +100,10 @@ impl TellLane {
         if len >= SMALL {
             // A mutex is not fair. If a loop of large tells copied under it, all others would block their worker threads until the
             // lane is full. The first check saves the copy of a tell that is refused.
-            self.check_limits(&mut queue, len, ahead, reservation.is_some())?;
+            let missing = self.check_limits(&mut queue, len, ahead)?;
+            if missing > 0 && reservation.is_none() {
+                self.try_reserve(&mut queue, missing, ahead.is_some())?;
+            }
             drop(queue);
             let mut buf = BytesMut::with_capacity(len);
             frame::encode_tell(tell, frame_len, &mut buf);
@@ -108,9 +111,13 @@ impl TellLane {
             queue = self.lock();
         }
         let q = &mut *queue;
-        let (missing, reserved) = self.check_limits(q, len, ahead, reservation.is_some())?;
-        if missing && let Some(reservation) = reservation.or(reserved) {
-            q.granted += reservation.keep();
+        let missing = self.check_limits(q, len, ahead)?;
+        if missing > 0 {
+            let reserved = match reservation {
+                None => self.try_reserve(q, missing, ahead.is_some())?,
+                reserved => reserved,
+            };
+            q.granted += reserved.map_or(0, Reservation::keep);
         }
         if let Some(receipt) = receipt {
             q.receipts.add(q.next, receipt);
@@ -137,15 +144,14 @@ impl TellLane {
         Ok(Pushed { wake, units })
     }
 
-    /// Checks the limits for a frame of `len` bytes. Returns whether it needs grants, and those unless the caller `has_reserved`.
-    #[inline]
+    /// Checks the lane's own limits for a frame of `len` bytes. Returns for how many bytes it needs grants.
+    #[inline(always)]
     fn check_limits(
         &self,
         q: &mut Queue,
         len: usize,
         ahead: Option<usize>,
-        has_reserved: bool,
-    ) -> Result<(bool, Option<Reservation<'_>>), Refused> {
+    ) -> Result<usize, Refused> {
         if q.closed || q.quarantined {
             return Err(if q.closed { Refused::Closed } else { Refused::Quarantined });
         }
@@ -160,15 +166,22 @@ impl TellLane {
             q.totals.refused_full += 1;
             return Err(Refused::Full(BudgetScope::Lane));
         }
-        if missing == 0 || has_reserved {
-            return Ok((missing > 0, None));
-        }
+        Ok(missing)
+    }
+
+    /// Reserves grants for `missing` bytes. A push that is not `limited` goes on without them if there are none.
+    fn try_reserve(
+        &self,
+        q: &mut Queue,
+        missing: usize,
+        limited: bool,
+    ) -> Result<Option<Reservation<'_>>, Refused> {
         match self.shared.try_reserve(missing) {
             Err(scope) if limited => {
                 q.totals.refused_full += 1;
                 Err(Refused::Full(scope))
             }
-            reserved => Ok((true, reserved.ok())),
+            reserved => Ok(reserved.ok()),
         }
     }
 
