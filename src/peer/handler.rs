@@ -29,6 +29,7 @@ mod stream;
 #[cfg(test)]
 mod tests;
 mod threads;
+mod topic;
 
 pub(crate) use call::{CallHandler, refused};
 pub(crate) use hand_over::HandOver;

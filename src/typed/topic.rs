@@ -14,7 +14,6 @@ use crate::address::Address;
 use crate::error::{AssociationError, CallError, HandlerExists, HandlerId, SendError};
 use crate::event::LostReason;
 use crate::peer::dead_letters::DeadLetter;
-use crate::peer::dyn_link::BoxFuture;
 use crate::peer::flush::Unconfirmed;
 use crate::peer::handler::{Outcome, Route};
 use crate::peer::limits::DEFAULT_TIMEOUT;
@@ -162,13 +161,8 @@ impl<T> Topic<T> {
         F: Fn(Peer, T) -> A + Send + Sync + 'static,
         A: Future<Output: Outcome> + Send + 'static,
     {
-        let begin = move |from, payload: &[u8]| {
-            let handling = handler(from, cbor::decode(payload)?);
-            Ok(Box::pin(async { handling.await.error() }) as BoxFuture<'static, _>)
-        };
         node.start_loopback();
-        node.handlers()
-            .set_route(self.name, Route::Topic { name: self.name, begin: Box::new(begin) })
+        node.handlers().set_route(self.name, Route::topic(self.name, cbor::decode::<T>, handler))
     }
 
     /// Like [`serve`](Self::serve), and passes the handler a clone of `state`.

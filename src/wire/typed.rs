@@ -132,16 +132,16 @@ pub(crate) fn is_topic_frame(frame: &[u8]) -> bool {
         && topic_message(frame).is_some_and(|tell| is_topic(&tell))
 }
 
-/// The payload, if `frame` is an uncompressed message of `topic` without a context.
+/// The topic and the payload, if `frame` is a topic's uncompressed message without a context.
 #[inline]
-pub(crate) fn plain_message_of<'a>(topic: &str, frame: &'a [u8]) -> Option<&'a [u8]> {
+pub(crate) fn plain_message(frame: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut fields = Fields::of(frame.strip_prefix(&[TELL_BYTE])?);
     let (path, manifest, payload) =
         (fields.bytes().ok()?, fields.bytes().ok()?, fields.bytes().ok()?);
     let (&(MAGIC | PACKED_MAGIC), item) = payload.split_first_chunk()? else { return None };
     let has_no_sender = fields.rest() == [0];
-    let is_of_topic = path == topic.as_bytes() && manifest == MANIFEST.as_bytes() && has_no_sender;
-    (is_of_topic && !item.starts_with(&CONTEXT)).then_some(payload)
+    let is_topic = manifest == MANIFEST.as_bytes() && has_no_sender;
+    (is_topic && !item.starts_with(&CONTEXT)).then_some((path, payload))
 }
 
 #[cfg(test)]
@@ -156,7 +156,10 @@ mod tests {
             RemoteTellRef { target_path: "t", manifest: MANIFEST, payload, sender_path: None };
         let message = |tell: RemoteTellRef<'_>, trailing: &[u8]| {
             let frame = ClusterFrame::<()>::RemoteTell(tell.to_owned()).encode().unwrap();
-            plain_message_of("t", &[&frame, trailing].concat()).map(<[u8]>::to_vec)
+            let frame = [&frame, trailing].concat();
+            plain_message(&frame)
+                .filter(|(topic, _)| topic == b"t")
+                .map(|(_, payload)| payload.to_vec())
         };
         assert_eq!([message(plain, &[]), message(plain, &[0])], [Some(payload.to_vec()), None]);
         for other in [

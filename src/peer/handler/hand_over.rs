@@ -3,6 +3,7 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
+use bytes::Buf;
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
@@ -13,7 +14,7 @@ use crate::peer::inbound::activity::Activity;
 use crate::sink::RemoteMessageSink;
 use crate::tasks::TURN;
 use crate::wire::frame::{PREFIX, TellDecoder, next_frame};
-use crate::wire::typed::{is_topic_frame, plain_message_of};
+use crate::wire::typed::{is_topic_frame, plain_message};
 
 /// How many tells a sink gets before the node looks at the clock, because that takes a part of the time of a small tell.
 pub(super) const FEW: usize = 16;
@@ -29,11 +30,12 @@ pub(crate) struct HandOver {
     len: usize,
     /// When the handler's turn began.
     begun: Instant,
+    is_compact: bool,
 }
 
 impl HandOver {
     pub(crate) fn new(from: Peer, taken: Taken) -> Self {
-        Self { from, taken, at: 0, len: 0, begun: Instant::now() }
+        Self { from, taken, at: 0, len: 0, begun: Instant::now(), is_compact: false }
     }
 
     pub(super) fn activity(&self) -> Arc<Activity> {
@@ -50,8 +52,18 @@ impl HandOver {
 
     /// Copies small tells, for a handler that may keep them for long. Otherwise they would keep the memory of
     /// all packets that came with them.
+    pub(super) fn compact(&mut self) {
+        if !std::mem::replace(&mut self.is_compact, true) {
+            if let Some(piece) = self.taken.run.pieces.front_mut() {
+                piece.advance(std::mem::take(&mut self.at));
+            }
+            self.taken.run.compact();
+        }
+    }
+
+    /// The same by value.
     pub(super) fn for_long(mut self) -> Self {
-        self.taken.run.compact();
+        self.compact();
         self
     }
 
@@ -92,15 +104,36 @@ impl HandOver {
         None
     }
 
-    /// The sender and payload of the next tell, if that is another message of `topic` and has no context. Otherwise the tell is left for
+    /// The topic of the next tell, if that is a [plain message](plain_message).
+    pub(super) fn peek_topic(&mut self) -> Option<&str> {
+        self.drop_handled_piece();
+        let piece = self.taken.run.pieces.front().filter(|_| !self.from.0.inbound.is_over())?;
+        let (topic, _) = plain_message(next_frame(&mut &piece[self.at..])?)?;
+        str::from_utf8(topic).ok()
+    }
+
+    /// The payload of the next tell, if that is a [plain message](plain_message) of `topic`. Otherwise the tell is left for
     /// [`next`](Self::next), whose result costs several times as much.
-    pub(super) fn next_of_topic(&mut self, topic: &'static str) -> Option<(Peer, &[u8])> {
+    pub(super) fn next_of_topic(&mut self, topic: &str) -> Option<&[u8]> {
+        self.drop_handled_piece();
         let piece = self.taken.run.pieces.front().filter(|_| !self.from.0.inbound.is_over())?;
         let frame = next_frame(&mut &piece[self.at..])?;
-        let payload = plain_message_of(topic, frame)?;
+        let (_, payload) = plain_message(frame).filter(|(path, _)| *path == topic.as_bytes())?;
         self.len = PREFIX + frame.len();
         self.at += self.len;
-        Some((self.from.clone().for_handler(), payload))
+        Some(payload)
+    }
+
+    fn drop_handled_piece(&mut self) {
+        if self.taken.run.pieces.front().is_some_and(|piece| piece.len() == self.at) {
+            self.taken.run.pieces.pop_front();
+            self.at = 0;
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn sender(&self) -> Peer {
+        self.from.clone().for_handler()
     }
 
     /// Notes that the handler has finished with the last tell, and with which error, if any.
@@ -157,6 +190,7 @@ impl HandOver {
     /// Lets other tasks run if the handler has had its turn.
     pub(super) async fn pause(&mut self) {
         if self.begun.elapsed() > TURN {
+            self.compact();
             yield_now().await;
             self.begun = Instant::now();
         }

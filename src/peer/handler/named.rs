@@ -30,6 +30,10 @@ impl<H> Slot<H> {
         removed.is_some()
     }
 
+    pub(crate) fn is_set(&self) -> bool {
+        self.0.read().is_some()
+    }
+
     pub(crate) fn get(&self) -> Option<Arc<H>> {
         self.0.read().clone()
     }

@@ -9,14 +9,14 @@ use std::time::Duration;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep};
 
+use super::topic::TopicRoute;
 use super::{
     Failure, HandOver, Handler, Handlers, Handling, Interceptor, PANICKED, Received, RequestKind,
-    Stopped, finish, in_task,
+    Stopped, in_task,
 };
 use crate::context::CallContext;
 use crate::error::{HandlerExists, HandlerId};
 use crate::peer::Peer;
-use crate::peer::dyn_link::BoxFuture;
 use crate::text::escape_truncated;
 use crate::wire::frame::RemoteTellRef;
 use crate::wire::typed::split_context;
@@ -31,15 +31,11 @@ pub(crate) type TopicHandler = Box<dyn Fn(&Peer, &[u8]) -> Result<(), String> + 
 /// The handler of a path.
 pub(crate) enum Route {
     Raw(Handler),
-    Topic { name: &'static str, begin: Begin },
+    Topic(Box<dyn TopicRoute>),
 }
 
-/// Decodes a payload and calls the handler, whose future returns its error. Or says why the payload cannot be decoded.
-type Begin = Box<dyn Fn(Peer, &[u8]) -> Begun + Send + Sync>;
-type Begun = Result<BoxFuture<'static, Option<String>>, String>;
-
 /// Why a tell is lost, with the text for the log.
-pub(super) enum Missed {
+pub(crate) enum Missed {
     Failed(String),
     /// No handler has run.
     Unhandled(Failure, String),
@@ -67,17 +63,24 @@ impl Handlers {
     }
 
     /// Passes each of `tells` to its handler. Returns the handler's name too.
-    pub(crate) fn take(self: &Arc<Self>, tells: HandOver) -> (&'static str, Handling) {
+    pub(crate) fn take(self: &Arc<Self>, mut tells: HandOver) -> (&'static str, Handling) {
         if let (Some(only), None, None) =
             (self.tells.get(), self.routed_since.get(), self.incoming.get())
             && !tells.has_topic()
         {
             return (only.name, only.take(tells));
         }
-        let (handlers, mut tells) = (Arc::clone(self), tells.for_long());
+        let handlers = Arc::clone(self);
         let handling = in_task(tells.activity(), async move {
-            while let Some(mut tell) = tells.next().await {
-                let (is_topic, removals) = (tell.take_context(), handlers.routes.removals());
+            loop {
+                tells.pause().await;
+                if handlers.deliver_run(&mut tells).await {
+                    continue;
+                }
+                tells.compact();
+                let Some(tell) = tells.try_next() else { return };
+                let Some(mut tell) = tell else { continue };
+                let is_topic = tell.take_context();
                 let target = handlers.find(tell.target_path(), is_topic).await;
                 // Looked up last, so that it guards every handler that was set after it.
                 let missed = match handlers.incoming.get() {
@@ -85,20 +88,27 @@ impl Handlers {
                     Some(hook) => Box::pin(target.intercept(&hook, tell, &tells)).await,
                 };
                 Missed::report(missed, &mut tells);
-                let Some(Route::Topic { name, begin }) = target.route.as_deref() else { continue };
-                // Messages of one topic often follow each other.
-                loop {
-                    tells.pause().await;
-                    if handlers.routes.removals() != removals || handlers.incoming.get().is_some() {
-                        break;
-                    }
-                    let Some((from, payload)) = tells.next_of_topic(name) else { break };
-                    let missed = deliver_message(name, || begin(from, payload)).await;
-                    Missed::report(missed, &mut tells);
-                }
             }
         });
         ("of a topic or path", handling)
+    }
+
+    /// The fast path, for messages of one topic that follow each other. Returns `false` if the next tell cannot take it.
+    async fn deliver_run(&self, tells: &mut HandOver) -> bool {
+        let Some(name) = tells.peek_topic().filter(|_| !self.incoming.is_set()) else {
+            return false;
+        };
+        let removals = self.routes.removals();
+        let route = self.routes.get(route_name(name));
+        let topic = match route.as_deref() {
+            Some(Route::Topic(topic)) if topic.name() == name => topic,
+            _ => return false,
+        };
+        let is_current = || self.routes.removals() == removals && !self.incoming.is_set();
+        if let Some(missed) = topic.deliver_run(tells, &is_current).await {
+            Missed::report(Some(missed), tells);
+        }
+        true
     }
 
     /// Waits for a handler while the node is starting.
@@ -179,9 +189,7 @@ impl Target {
     async fn deliver(&self, tell: Received, tells: &HandOver) -> Option<Missed> {
         let path = tell.target_path();
         match (self.route.as_deref(), self.rest.as_deref()) {
-            (Some(Route::Topic { name, begin }), _) if *name == path => {
-                deliver_message(name, move || begin(tell.peer().clone(), tell.payload())).await
-            }
+            (Some(Route::Topic(topic)), _) if topic.name() == path => topic.deliver(tell).await,
             (Some(Route::Raw(handler)), _) | (None, Some(handler)) => {
                 (handler.take_one)(tell, tells.activity()).await.map(Missed::Failed)
             }
@@ -191,18 +199,6 @@ impl Target {
             }
         }
     }
-}
-
-/// Runs the handler of the topic `name`. What `begin` owns is dropped before the handler's future runs.
-async fn deliver_message(name: &str, begin: impl FnOnce() -> Begun) -> Option<Missed> {
-    let error = match catch_unwind(AssertUnwindSafe(begin)) {
-        Ok(Ok(handling)) => finish(|| handling).await.unwrap_or_else(|| Some(PANICKED.into()))?,
-        Ok(Err(error)) => {
-            return Some(Missed::Unhandled(Failure::UNDECODABLE, format!("`{name}`: {error}")));
-        }
-        Err(_) => PANICKED.into(),
-    };
-    Some(Missed::Failed(format!("`{name}`: {error}")))
 }
 
 /// Handles gossip unless the interceptor refuses it or waits.

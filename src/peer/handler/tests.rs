@@ -17,6 +17,8 @@ use crate::tasks::TURN;
 use crate::wire::control::Instance;
 use crate::wire::frame::{self, RemoteTellRef, Run, TellDecoder};
 
+mod topics;
+
 const LANE: Lane = Lane::Tell(0);
 const LIMIT: Duration = Duration::from_secs(20);
 
