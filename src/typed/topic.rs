@@ -85,14 +85,17 @@ impl<T> Topic<T> {
         use_budget(1);
         let node = node.into();
         let (peer, mut payload) = (peer(&node, to)?, buffer());
-        let work = encode(self.name, &node, message, &mut payload)?;
-        if !peer.tell_if_ready(&frame(self.name, &payload), max_units) {
-            let peer = node.handle_of(peer);
-            let sent = Box::pin(peer.wait_and_tell(frame(self.name, &payload), max_units)).await;
-            sent.map_err(SendError::without_message)?;
+        let work = encode(self.name, &node, message, &mut payload)
+            .inspect_err(|_| use_budget(max_units))?;
+        let units = (work / SERDE_UNIT).min(max_units);
+        if peer.tell_if_ready(&frame(self.name, &payload), usize::MAX) {
+            use_budget(units);
+            return Ok(());
         }
-        use_budget((work / SERDE_UNIT).min(max_units));
-        Ok(())
+        let peer = node.handle_of(peer);
+        let sent = Box::pin(peer.wait_and_tell(frame(self.name, &payload), usize::MAX)).await;
+        use_budget(units);
+        sent.map_err(SendError::without_message)
     }
 
     /// Sends a message to each of `members`, and waits up to 10 s until they have handled it. Returns those that have not,

@@ -3,14 +3,15 @@
 use std::future::{poll_fn, ready};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use cluster_quic::{
-    Address, ClusterTransport, Config, ConfigBuilder, Feed, InProcessNetwork, RemoteTell,
-    RemoteTellRef, Runtime, Topic, Upload,
+    Address, CallContext, ClusterTransport, Config, ConfigBuilder, Feed, InProcessNetwork,
+    RemoteTell, RemoteTellRef, Runtime, Topic, Upload,
 };
+use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 use tokio::task::yield_now;
 use tokio::time::sleep;
 
@@ -190,4 +191,50 @@ async fn concurrent_sends_are_polled_few_times() {
     let sends: FuturesUnordered<_> = (0..SENDS).map(counted).collect();
     sends.for_each(async |sent| sent.unwrap()).await;
     assert!(polls.load(Ordering::Relaxed) < SENDS * SENDS / 10, "{polls:?} polls");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_message_takes_its_part_of_a_turn() {
+    const TOPIC: Topic<(String, SystemTime)> = Topic::new("topic");
+    let [a, b] = in_process(|config| config);
+    let peer = a.peer(b.address()).unwrap();
+    peer.quarantine(b.incarnation());
+    // serde cannot encode the second.
+    for time in [UNIX_EPOCH, UNIX_EPOCH - Duration::from_secs(1)] {
+        let message = ("x".repeat(16 * 1024), time);
+        let send = async || TOPIC.tell_when_ready(&a, &peer, &message).await.unwrap_err();
+        assert_eq!(turn(send).await, 1, "{time:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn concurrent_large_sends_take_turns() {
+    const TOPIC: Topic<Vec<u8>> = Topic::new("topic");
+    let [a, b] = in_process(|config| config);
+    TOPIC.serve(&b, |_, _| async {}).unwrap();
+    let (peer, bytes) = (a.peer(b.address()).unwrap(), vec![7; 128 * 1024]);
+    let mut sends = join_all((0..8).map(|_| TOPIC.tell_when_ready(&a, &peer, &bytes)));
+    let accepted = || peer.stats().tells().accepted_frames;
+    let sent = poll_fn(|cx| {
+        let (before, polled) = (accepted(), sends.poll_unpin(cx));
+        assert!(accepted() - before <= 2, "messages {before} to {} in one turn", accepted());
+        polled
+    });
+    sent.await.into_iter().for_each(Result::unwrap);
+}
+
+/// Without optimization, each move of a future takes as much stack again.
+#[tokio::test(start_paused = true)]
+async fn a_handler_may_keep_a_large_buffer_while_it_yields() {
+    const TOPIC: Topic<u8> = Topic::new("topic");
+    let [a, b] = in_process(|config| config);
+    let handler = |_, byte| async move {
+        let buffer = [byte; 256 * 1024];
+        yield_now().await;
+        assert_eq!(buffer.last(), Some(&7));
+    };
+    TOPIC.serve(&b, handler).unwrap();
+    for context in [CallContext::new(), CallContext::new().with("name", "value").unwrap()] {
+        assert!(TOPIC.broadcast(a.with_context(&context), [b.address()], &7).await.is_empty());
+    }
 }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, sleep};
 
-use super::topic::TopicRoute;
+use super::topic::{TopicRoute, caught};
 use super::{
     Failure, HandOver, Handler, Handlers, Handling, Interceptor, PANICKED, Received, RequestKind,
     Stopped, in_task,
@@ -105,7 +105,7 @@ impl Handlers {
             _ => return false,
         };
         let is_current = || self.routes.removals() == removals && !self.incoming.is_set();
-        if let Some(missed) = topic.deliver_run(tells, &is_current).await {
+        if let Some(missed) = caught(topic.name(), topic.deliver_run(tells, &is_current)).await {
             Missed::report(Some(missed), tells);
         }
         true
@@ -189,7 +189,9 @@ impl Target {
     async fn deliver(&self, tell: Received, tells: &HandOver) -> Option<Missed> {
         let path = tell.target_path();
         match (self.route.as_deref(), self.rest.as_deref()) {
-            (Some(Route::Topic(topic)), _) if topic.name() == path => topic.deliver(tell).await,
+            (Some(Route::Topic(topic)), _) if topic.name() == path => {
+                caught(topic.name(), topic.deliver(tell)).await
+            }
             (Some(Route::Raw(handler)), _) | (None, Some(handler)) => {
                 (handler.take_one)(tell, tells.activity()).await.map(Missed::Failed)
             }

@@ -11,11 +11,14 @@ use crate::peer::dyn_link::BoxFuture;
 /// Says whether a handler may still get messages without being looked up again.
 type IsCurrent<'a> = &'a (dyn Fn() -> bool + Sync);
 
+/// Runs the application's code, so it must be [`caught`].
+type Delivery<'a> = BoxFuture<'a, Option<Missed>>;
+
 /// A topic's handler, without its types.
 pub(crate) trait TopicRoute: Send + Sync {
     fn name(&self) -> &'static str;
 
-    fn deliver(&self, tell: Received) -> BoxFuture<'_, Option<Missed>>;
+    fn deliver(&self, tell: Received) -> Delivery<'_>;
 
     /// Delivers the [plain messages](HandOver::next_of_topic) that come next, with no allocation or copy for each. Stops at
     /// one that is missed, which the caller must report.
@@ -23,7 +26,7 @@ pub(crate) trait TopicRoute: Send + Sync {
         &'a self,
         tells: &'a mut HandOver,
         is_current: IsCurrent<'a>,
-    ) -> BoxFuture<'a, Option<Missed>>;
+    ) -> Delivery<'a>;
 }
 
 impl Route {
@@ -52,31 +55,30 @@ where
         self.name
     }
 
-    fn deliver(&self, tell: Received) -> BoxFuture<'_, Option<Missed>> {
-        Box::pin(caught(self.name, move || async move {
-            let handling = match (self.decode)(tell.payload()) {
+    fn deliver(&self, tell: Received) -> Delivery<'_> {
+        Box::pin(async move {
+            let handling = pin!(match (self.decode)(tell.payload()) {
                 Ok(message) => (self.handler)(tell.peer().clone(), message),
                 Err(error) => return Some(undecodable(self.name, &error)),
-            };
+            });
             drop(tell);
             handling.await.error().map(|error| failed(self.name, &error))
-        }))
+        })
     }
 
     fn deliver_run<'a>(
         &'a self,
         tells: &'a mut HandOver,
         is_current: IsCurrent<'a>,
-    ) -> BoxFuture<'a, Option<Missed>> {
-        Box::pin(caught(self.name, move || async move {
+    ) -> Delivery<'a> {
+        Box::pin(async move {
             while is_current() {
                 // The future is dropped before the message counts as handled, because that may panic too.
                 {
-                    let handling = match (self.decode)(tells.next_of_topic(self.name)?) {
+                    let mut handling = pin!(match (self.decode)(tells.next_of_topic(self.name)?) {
                         Ok(message) => (self.handler)(tells.sender(), message),
                         Err(error) => return Some(undecodable(self.name, &error)),
-                    };
-                    let mut handling = pin!(handling);
+                    });
                     let handled = poll_fn(|cx| {
                         let polled = handling.as_mut().poll(cx);
                         if polled.is_pending() {
@@ -92,15 +94,13 @@ where
                 tells.pause().await;
             }
             None
-        }))
+        })
     }
 }
 
-async fn caught<F>(topic: &str, deliver: impl FnOnce() -> F) -> Option<Missed>
-where
-    F: Future<Output = Option<Missed>>,
-{
-    finish(deliver).await.unwrap_or_else(|| Some(failed(topic, PANICKED)))
+/// Turns a panic into the failure of one message. It takes the box, because each move of a large future needs stack in a debug build.
+pub(super) async fn caught(topic: &str, delivery: Delivery<'_>) -> Option<Missed> {
+    finish(|| delivery).await.unwrap_or_else(|| Some(failed(topic, PANICKED)))
 }
 
 fn failed(topic: &str, error: &str) -> Missed {
