@@ -7,6 +7,10 @@
 //!    and get through. quinn finds a black hole within two round trips, or else after four probe timeouts.
 //! 2. quinn searches upwards from 1200 bytes. The socket sends its probes in parts, or leaves them to the path.
 //!
+//! quinn declares a loss after 1 ms at the earliest, and tokio's timer adds up to two. So in step 1 of a rise the task *pings* the peer
+//! once per round trip, and an acknowledgement ends the wait. A node that slept would also lose its core on a busy host. A fall does
+//! not ping, because its path may be slow.
+//!
 //! The [policy] decides when.
 
 mod policy;
@@ -60,12 +64,21 @@ pub(super) async fn run(
     loop {
         path.resize.notified().await;
         let Some(full) = connection.max_datagram_size() else { continue };
+        let nearly_full = full.saturating_sub(NEARLY_FULL);
         if path.packet_size(Policy::begin_change) {
-            for len in [full, full.saturating_sub(NEARLY_FULL)].repeat(LOSSES) {
-                // In one burst, and before stream data that is discarded can fill the window.
-                path.exempt(2 * LOSSES + 1);
-                let _ = connection.send_datagram(Bytes::from_static(&FILLER[..len]));
-            }
+            send_fillers(&connection, &path, &[full, nearly_full].repeat(LOSSES));
+        } else if path.packet_size(|policy| policy.is_rising()) {
+            // The peer acknowledges every second packet at once.
+            send_fillers(&connection, &path, &[nearly_full; 2]);
         }
+    }
+}
+
+/// Sends them in one burst, even if discarded stream data fills the window.
+fn send_fillers(connection: &Connection, path: &Path, lengths: &[usize]) {
+    for &len in lengths {
+        // Other frames may need a packet first.
+        path.exempt(lengths.len() + 1);
+        let _ = connection.send_datagram(Bytes::from_static(&FILLER[..len]));
     }
 }

@@ -55,7 +55,7 @@ pub(super) struct Egress {
 #[derive(Debug)]
 pub(super) struct Path {
     pub(super) timestamps: Arc<Timestamps>,
-    /// The size of packets is to change.
+    /// Wakes the task that changes the size of packets.
     pub(super) resize: Notify,
     state: Mutex<State>,
     /// Packets that were discarded for such a change, and the most that was reported of the other lost ones.

@@ -31,6 +31,9 @@ const WAITS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_
 /// From this unanswered probe on, nothing is discarded, so that a change cannot make a path seem dead.
 const LAST_PROBE: u32 = 3;
 
+/// A rise pings for at most so many round trips. Even on loopback they outlast quinn's least loss delay of 1 ms.
+const MAX_PINGS: u32 = 128;
+
 /// A packet with the longest DATAGRAM frame lacks at most so many bytes.
 const FULL: u16 = 9;
 /// quinn's least MTU. Only the loss of longer packets shows a black hole.
@@ -47,6 +50,7 @@ pub(in crate::link::quic) struct Policy {
     /// Since the last acknowledgement.
     probes: u32,
     change: Change,
+    pings: Pings,
     /// When the packets of the last change were sent, and their length.
     discarded: Option<(RangeInclusive<Instant>, u16)>,
     period: Period,
@@ -75,6 +79,24 @@ enum Change {
     Wanted,
     /// Full packets are discarded.
     Running,
+}
+
+/// Those of one rise.
+#[derive(Debug, Clone, Default)]
+struct Pings {
+    count: u32,
+    last: Option<Instant>,
+}
+
+impl Pings {
+    /// Returns whether the next is due. They ignore the congestion window, so only one is in flight.
+    fn on_ack(&mut self, now: Instant, newest: Instant) -> bool {
+        let due = self.count < MAX_PINGS && Some(newest) >= self.last;
+        if due {
+            *self = Self { count: self.count + 1, last: Some(now) };
+        }
+        due
+    }
 }
 
 #[derive(Debug, Clone, Default)]
@@ -106,6 +128,7 @@ impl Policy {
             size: Size::plain(MIN_MTU),
             probes: 0,
             change: Change::None,
+            pings: Pings::default(),
             discarded: None,
             period: Period::default(),
             decided: None,
@@ -131,6 +154,10 @@ impl Policy {
 
     fn is_discarding(&self) -> bool {
         self.change == Change::Running && self.probes < LAST_PROBE
+    }
+
+    pub(in crate::link::quic) fn is_rising(&self) -> bool {
+        self.is_discarding() && self.size.parts.is_none()
     }
 
     /// The failure detector sends a probe. Returns whether its packet must not be full.
@@ -161,12 +188,15 @@ impl Policy {
         }
     }
 
-    /// Returns whether the size is to change.
+    /// Returns whether a change is to begin, or a rise needs a ping.
     pub(in crate::link::quic) fn on_ack(&mut self, now: Instant, ack: Ack) -> bool {
         if std::mem::take(&mut self.probes) >= LAST_PROBE && self.change == Change::Running {
             // A full packet may have got through, which resets quinn's count.
             self.change = Change::Wanted;
             return true;
+        }
+        if self.is_rising() {
+            return self.pings.on_ack(now, ack.newest);
         }
         if self.token.is_none() || self.change != Change::None {
             return false;
@@ -194,7 +224,7 @@ impl Policy {
             return false;
         }
         self.decide(now);
-        (self.change, self.discarded) = (Change::Wanted, None);
+        (self.change, self.discarded, self.pings) = (Change::Wanted, None, Pings::default());
         true
     }
 
@@ -270,6 +300,10 @@ mod tests {
 
         /// Carries `bytes` in each millisecond. Returns after how many the size has changed, if it does within a minute.
         fn carry(&mut self, bytes: u64, lost: u64, rtt: u32, backlogged: bool) -> Option<u32> {
+            self.begin(bytes, lost, rtt, backlogged).inspect(|_| self.finish())
+        }
+
+        fn begin(&mut self, bytes: u64, lost: u64, rtt: u32, backlogged: bool) -> Option<u32> {
             let Self(policy, now) = self;
             let took = (1..60_000).find(|_| {
                 *now += MS;
@@ -278,10 +312,36 @@ mod tests {
                 }
                 policy.on_ack(*now, Ack { bytes, newest: *now - rtt * MS, backlogged })
             })?;
-            let size = &mut policy.size.clone();
-            assert!(policy.begin_change() && policy.on_mtu(size, 1200));
-            policy.on_mtu(size, if size.parts.is_some() { 15_194 } else { 1471 });
+            assert!(policy.begin_change());
             Some(took)
+        }
+
+        fn finish(&mut self) {
+            let size = &mut self.0.size.clone();
+            assert!(self.0.on_mtu(size, 1200));
+            self.0.on_mtu(size, if size.parts.is_some() { 15_194 } else { 1471 });
+        }
+
+        /// How many pings follow so many acknowledgements, four in each round trip.
+        fn pings(&mut self, acks: u32) -> u32 {
+            let Self(policy, now) = self;
+            let ack = |_| {
+                *now += MS / 4;
+                u32::from(
+                    policy.on_ack(*now, Ack { bytes: 1, newest: *now - MS, backlogged: true }),
+                )
+            };
+            (0..acks).map(ack).sum()
+        }
+    }
+
+    #[test]
+    fn a_rise_pings_once_per_round_trip_and_a_fall_never() {
+        let mut flow = Flow::new();
+        for (lost, pings) in [(0, [10, MAX_PINGS - 10]), (FAST, [0, 0])].repeat(2) {
+            flow.begin(FAST, lost, 1, true).unwrap();
+            assert_eq!([flow.pings(40), flow.pings(4000)], pings);
+            flow.finish();
         }
     }
 
