@@ -79,7 +79,7 @@ pub(crate) fn use_budget(units: usize) {
     }
 }
 
-/// Waits until the running task has budget. Returns how many units the caller may then use up.
+/// Waits until the running task has budget. Returns how many units the caller may then use up for encoding.
 ///
 /// That is few if other futures of the task want it too, or each round would complete one and poll all the others.
 #[inline]

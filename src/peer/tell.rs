@@ -72,20 +72,16 @@ impl Peer {
     /// [`ShuttingDown`](SendError::ShuttingDown) also end a wait. [`Cycle`](SendError::Cycle) if tell
     /// handlers have waited for each other for 5 s, as [`flush`](Self::flush) describes, and the budgets are used up.
     pub async fn tell_when_ready<T: Tell>(&self, tell: T) -> Result<(), SendError<T>> {
-        let max_units = wait_for_budget().await;
-        if self.0.tell_if_ready(&tell.as_tell(), max_units) {
+        wait_for_budget().await;
+        if self.0.tell_if_ready(&tell.as_tell()) {
             return Ok(());
         }
         // Few senders have to wait. The box keeps the future small for the others.
-        Box::pin(self.wait_and_tell(tell, max_units)).await
+        Box::pin(self.wait_and_tell(tell)).await
     }
 
     /// The slow path, after [`PeerCore::tell_if_ready`].
-    pub(crate) async fn wait_and_tell<T: Tell>(
-        &self,
-        tell: T,
-        max_units: usize,
-    ) -> Result<(), SendError<T>> {
+    pub(crate) async fn wait_and_tell<T: Tell>(&self, tell: T) -> Result<(), SendError<T>> {
         let parts = tell.as_tell();
         let (number, len) = (self.0.lane_number(parts.target_path), parts.encoded_len());
         let lane = &self.0.lanes[usize::from(number)];
@@ -100,18 +96,18 @@ impl Peer {
             },
         };
         // The tell is sent, so a wait here would not be cancel-safe.
-        use_budget(pushed.as_ref().map_or(1, |pushed| pushed.units.min(max_units)));
+        use_budget(pushed.as_ref().map_or(1, |pushed| pushed.units));
         self.0.pushed(pushed, tell)
     }
 }
 
 impl PeerCore {
-    /// Sends a tell unless that would wait or fail, and uses up at most `max_units` of the task's budget.
+    /// Sends a tell unless that would wait or fail, and charges its bytes to the task's budget.
     ///
     /// It returns no `Result`: moving a large value that was just written stalls store forwarding, which costs more than
     /// encoding a small tell.
     #[inline]
-    pub(crate) fn tell_if_ready(&self, tell: &RemoteTellRef<'_>, max_units: usize) -> bool {
+    pub(crate) fn tell_if_ready(&self, tell: &RemoteTellRef<'_>) -> bool {
         let lane = self.lane_of(tell.target_path);
         let Ok(Pushed { wake, units }) = lane.push_if_ready(tell, tell.encoded_len()) else {
             return false;
@@ -119,7 +115,7 @@ impl PeerCore {
         if wake == Wake::Driver {
             self.wake.notify_one();
         }
-        use_budget(units.min(max_units));
+        use_budget(units);
         true
     }
 

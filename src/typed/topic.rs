@@ -88,12 +88,12 @@ impl<T> Topic<T> {
         let work = encode(self.name, &node, message, &mut payload)
             .inspect_err(|_| use_budget(max_units))?;
         let units = (work / SERDE_UNIT).min(max_units);
-        if peer.tell_if_ready(&frame(self.name, &payload), usize::MAX) {
+        if peer.tell_if_ready(&frame(self.name, &payload)) {
             use_budget(units);
             return Ok(());
         }
         let peer = node.handle_of(peer);
-        let sent = Box::pin(peer.wait_and_tell(frame(self.name, &payload), usize::MAX)).await;
+        let sent = Box::pin(peer.wait_and_tell(frame(self.name, &payload))).await;
         use_budget(units);
         sent.map_err(SendError::without_message)
     }

@@ -1,6 +1,7 @@
 //! A loop over messages lets other tasks run, even if it never has to wait. Gossip may need its thread.
 
 use std::future::{poll_fn, ready};
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
@@ -213,14 +214,21 @@ async fn concurrent_large_sends_take_turns() {
     let [a, b] = in_process(|config| config);
     TOPIC.serve(&b, |_, _| async {}).unwrap();
     let (peer, bytes) = (a.peer(b.address()).unwrap(), vec![7; 128 * 1024]);
-    let mut sends = join_all((0..8).map(|_| TOPIC.tell_when_ready(&a, &peer, &bytes)));
+    let typed = async || TOPIC.tell_when_ready(&a, &peer, &bytes).await.unwrap();
+    let raw =
+        async || peer.tell_when_ready(RemoteTell::new("/x", "m", bytes.clone())).await.unwrap();
+    let mut sends = pin!(async {
+        join_all((0..8).map(|_| typed())).await;
+        peer.flush().await.unwrap();
+        join_all((0..8).map(|_| raw())).await;
+    });
     let accepted = || peer.stats().tells().accepted_frames;
     let sent = poll_fn(|cx| {
         let (before, polled) = (accepted(), sends.poll_unpin(cx));
         assert!(accepted() - before <= 2, "messages {before} to {} in one turn", accepted());
         polled
     });
-    sent.await.into_iter().for_each(Result::unwrap);
+    sent.await;
 }
 
 /// Without optimization, each move of a future takes as much stack again.
