@@ -65,6 +65,7 @@ pub(crate) fn all() -> Vec<Case> {
             case(lan, "tells-64B", pair(Flood::Tells(64)), [None, min(2.0)]),
             case(lan, "tells-1KiB", pair(Flood::Tells(1024)), [None, min(1.3)]),
             case(lan, "tells-64KiB", pair(Flood::Tells(64 * 1024)), [min(0.8), min(1.3)]),
+            case(lan, "tells-1MiB", pair(Flood::Tells(1 << 20)), [None, min(1.0)]),
             case(lan, "stream", pair(Flood::Stream), [min(0.8), None]),
             case(lan, "call-idle", Work::Calls(Calls::Idle), [max(1.6), None]),
             case(lan, "call-serial", Work::Calls(Calls::Serial(64)), [max(2.0), None]),
