@@ -1,6 +1,7 @@
 //! The QUIC backend. A node dials and accepts on one UDP port, and if it is set to, over TCP. Each link is a QUIC connection, and each lane
 //! is a unidirectional stream.
 
+mod arrivals;
 mod bidi;
 mod close;
 mod common;

@@ -59,4 +59,5 @@ mod stalled;
 mod streams;
 mod total_memory;
 mod tuning;
+mod two_way;
 mod window;

@@ -17,6 +17,10 @@ use crate::link::congestion::{Ack, LowDelay};
 /// quinn sends up to so many packets before it tells the controller of them.
 pub(super) const BATCH: u64 = QUINN_BATCH as u64;
 
+/// While data waits for the window, quinn sends no acknowledgement either. Two peers that fill their windows at the same time would
+/// wait for each other until a probe timeout. So packets with an acknowledgement may exceed the window by so many.
+const ACK_HEADROOM: u64 = 2;
+
 /// When to look again if the pacer permits a packet and quinn sends none.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -120,6 +124,9 @@ impl Controller for Adapter {
         let Some(now) = tasks::turn_began() else { return window };
         // quinn sends a packet if it fits below the window.
         let one_more = self.in_flight + self.mtu + 1;
+        if one_more > window && tasks::is_ack_pending() {
+            window = one_more.min(window + ACK_HEADROOM * self.mtu);
+        }
         let gossip = self.path.is_gossip_waiting();
         if gossip {
             window = one_more.min(self.control.gossip_window()).max(window);

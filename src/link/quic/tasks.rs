@@ -6,7 +6,7 @@ use std::net::UdpSocket;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
 use quinn::udp::Transmit;
@@ -14,6 +14,7 @@ use quinn::{AsyncTimer, AsyncUdpSocket, Runtime, TokioRuntime};
 use tokio::task::coop;
 use tokio::time::{Sleep, sleep_until};
 
+use super::arrivals::{self, Arrivals};
 use super::path::{Egress, Port};
 use super::socket::{Batch, Closable, Outlet, Split};
 
@@ -48,13 +49,15 @@ impl Runtime for Tasks {
                 task,
                 waited: false,
                 timer: None,
+                arrivals: None,
+                ack_pending: false,
                 outlet: Outlet::default(),
                 listening: self.listening.clone(),
                 egress: Egress::default(),
                 number: 0,
             });
         } else {
-            tokio::spawn(EndpointTask { task, behind_since: None });
+            tokio::spawn(arrivals::deliver(EndpointTask { task, behind_since: None }));
         }
     }
 
@@ -85,6 +88,7 @@ struct Turn {
     refused: Cell<bool>,
     /// Whether quinn's next read of the window is for its own pacer, which is to be bypassed.
     bypass: Cell<bool>,
+    ack_pending: Cell<bool>,
     batch: RefCell<Batch>,
     egress: RefCell<Egress>,
     /// Of the next large packet.
@@ -146,6 +150,11 @@ pub(super) fn take_bypass() -> bool {
     TURN.try_with(|turn| turn.bypass.take()).unwrap_or(false)
 }
 
+/// Whether packets have arrived since the running connection last sent any.
+pub(super) fn is_ack_pending() -> bool {
+    TURN.try_with(|turn| turn.ack_pending.get()).unwrap_or(false)
+}
+
 /// quinn has sent packets. Returns whether it had read the window.
 pub(super) fn take_request() -> bool {
     let take = |turn: &Turn| {
@@ -153,6 +162,7 @@ pub(super) fn take_request() -> bool {
         if !turn.refused.get() {
             turn.again.set(None);
         }
+        turn.ack_pending.set(false);
         turn.requested.take()
     };
     TURN.try_with(take).unwrap_or(false)
@@ -211,6 +221,9 @@ struct ConnectionTask {
     waited: bool,
     /// The pacer's timer, while a packet waits for it.
     timer: Option<Pin<Box<Sleep>>>,
+    /// `None` before the first run.
+    arrivals: Option<Arc<Arrivals>>,
+    ack_pending: bool,
     outlet: Outlet,
     listening: Weak<Closable>,
     egress: Egress,
@@ -237,18 +250,21 @@ impl Future for ConnectionTask {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
+        let arrivals = Arc::clone(self.arrivals.get_or_insert_with(|| Arrivals::new(cx.waker())));
         let turn = Turn {
             began: TokioRuntime.now(),
             requested: false.into(),
             again: None.into(),
             refused: false.into(),
             bypass: false.into(),
+            ack_pending: (arrivals.take() || self.ack_pending).into(),
             batch: std::mem::take(&mut self.outlet.batch).into(),
             egress: std::mem::take(&mut self.egress).into(),
             number: self.number.into(),
         };
         let polled = TURN.sync_scope(turn, || {
-            let polled = self.task.as_mut().poll(cx);
+            let polled = self.task.as_mut().poll(&mut Context::from_waker(&Waker::from(arrivals)));
+            self.ack_pending = is_ack_pending();
             (self.outlet.batch, self.egress, self.number) =
                 TURN.with(|turn| (turn.batch.take(), turn.egress.take(), turn.number.take()));
             match TURN.with(|turn| turn.again.get()) {
@@ -269,7 +285,6 @@ impl Future for ConnectionTask {
 #[cfg(test)]
 mod tests {
     use std::sync::atomic::AtomicU32;
-    use std::task::Waker;
 
     use tokio::sync::mpsc;
 
