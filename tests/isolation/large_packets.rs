@@ -140,6 +140,18 @@ async fn a_slower_path_ends_them_within_a_second() {
     }
 }
 
+/// The queue may be too full for the fillers, depending on the moment.
+#[tokio::test(start_paused = true)]
+async fn a_fall_is_quick_whenever_the_path_slows_down() {
+    for (phase, queue) in (0..10).flat_map(|n| [60_000, 300_000].map(|queue| (n * 6 * MS, queue))) {
+        let mut flood = Flood::large().await;
+        sleep(phase).await;
+        flood.change(|pipe| (pipe.rate, pipe.queue) = (Some(1.25e6), queue));
+        let (took, gossip) = flood.until(LargePackets::Available).await;
+        assert!(took < 600 * MS && gossip < 400 * MS, "{phase:?}, {queue}: {took:?}, {gossip:?}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn the_connection_outlasts_a_fall_behind_a_long_queue() {
     for (rate, queue) in [(125e3, 300_000), (625e3, 1_000_000)] {
@@ -199,7 +211,11 @@ async fn a_restarted_peer_resets_the_connection() {
     flood.world.simulation.network().unplug(flood.address(1));
     sleep(300 * MS).await;
     let _new = flood.world.restart(2);
-    sleep(200 * MS).await;
+    // The next association clears the error.
+    let begin = Instant::now();
+    while flood.peer.stats().last_error.is_none() && begin.elapsed() < 200 * MS {
+        sleep(MS).await;
+    }
     assert_eq!(flood.peer.stats().last_error, Some(AssociationError::Reset));
 }
 
@@ -239,4 +255,26 @@ async fn either_node_can_turn_them_off() {
         sleep(300 * MS).await;
         assert_eq!(flood.link().large_packets, LargePackets::Off);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_rise_sends_pings_instead_of_stream_data() {
+    let flood = Flood::new(&lan(), [|config| config; 2]).await;
+    let network = flood.world.simulation.network();
+    network.record();
+    let before = flood.link().sent_packets;
+    let begin = Instant::now();
+    while flood.link().mtu != 1200 {
+        assert!(begin.elapsed() < 300 * MS, "no rise");
+        sleep(MS).await;
+    }
+    let sent = network.trace().into_iter().filter(|sent| sent.ports.0 == flood.address(0).port());
+    let discarded =
+        (flood.link().sent_packets - before).saturating_sub(sent.clone().count() as u64);
+    assert!(discarded < 16, "{discarded} packets discarded");
+    // The black hole takes the MTU to 1200. Before it, only fillers get through: six, and then the pings.
+    let lengths: Vec<_> = sent.map(|sent| sent.len).take_while(|len| *len != 1200).collect();
+    let fillers =
+        lengths.iter().rev().take_while(|len| **len < 1471).filter(|len| **len > 1400).count();
+    assert!((8..=12).contains(&fillers), "{fillers} fillers");
 }

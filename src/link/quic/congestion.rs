@@ -8,7 +8,7 @@ use quinn::Connection;
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
 
-use super::path::{Path, Port};
+use super::path::{Egress, Path, Port};
 use super::socket::QUINN_BATCH;
 use super::{large, tasks};
 use crate::config::{Config, Congestion};
@@ -63,7 +63,13 @@ impl ControllerFactory for Factory {
                 })
             }
         };
-        Box::new(Observed { inner, path, size: large::Size::plain(current_mtu), acked: None })
+        Box::new(Observed {
+            inner,
+            path,
+            size: large::Size::plain(current_mtu),
+            held: false,
+            acked: None,
+        })
     }
 }
 
@@ -179,15 +185,24 @@ struct Observed {
     inner: Box<dyn Controller>,
     path: Arc<Path>,
     size: large::Size,
+    /// As in [`Egress`], but a new path begins without it.
+    held: bool,
     /// The bytes that the present acknowledgement is for, and when the newest of them were sent.
     acked: Option<(u64, Instant)>,
+}
+
+impl Observed {
+    fn set_egress(&mut self, egress: Egress) {
+        self.held = egress.held;
+        tasks::set_egress(egress);
+    }
 }
 
 impl Controller for Observed {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
         // The last packet may not have fitted the window after all.
         tasks::take_bypass();
-        tasks::set_egress(self.path.on_sent(now, self.size));
+        self.set_egress(self.path.on_sent(now, self.size));
         self.inner.on_sent(now, bytes, last_packet_number);
     }
 
@@ -212,7 +227,8 @@ impl Controller for Observed {
         largest: Option<u64>,
     ) {
         let ack = |(bytes, newest)| large::Ack { bytes, newest, backlogged: !app_limited };
-        tasks::set_egress(self.path.on_ack(now, self.acked.take().map(ack), in_flight));
+        let egress = self.path.on_ack(now, self.acked.take().map(ack), in_flight);
+        self.set_egress(egress);
         self.inner.on_end_acks(now, in_flight, app_limited, largest);
     }
 
@@ -224,7 +240,8 @@ impl Controller for Observed {
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {
-        tasks::set_egress(self.path.on_mtu(&mut self.size, new_mtu));
+        let egress = self.path.on_mtu(&mut self.size, new_mtu);
+        self.set_egress(egress);
         self.inner.on_mtu_update(new_mtu);
     }
 
@@ -237,7 +254,7 @@ impl Controller for Observed {
             return UNLIMITED;
         }
         if !self.path.on_send_request() {
-            return self.inner.window();
+            return if self.held { 1 } else { self.inner.window() };
         }
         tasks::bypass_pacer();
         UNLIMITED
@@ -256,6 +273,7 @@ impl Controller for Observed {
             inner: self.inner.clone_box(),
             path: Arc::clone(&self.path),
             size: self.size,
+            held: false,
             acked: None,
         })
     }

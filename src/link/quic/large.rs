@@ -3,13 +3,13 @@
 //! quinn's packets are as long as its path MTU, which only its own search changes. It searches again at once after a *black hole*: four
 //! separate losses of full packets, with no full packet acknowledged since. So a connection changes its size in two steps:
 //!
-//! 1. The socket discards full packets. The [task](run) sends DATAGRAM frames that fill a packet, and between them some that nearly do
-//!    and get through. quinn finds a black hole within two round trips, or else after four probe timeouts.
+//! 1. The socket discards full packets. The [task](run) sends *fillers*: DATAGRAM frames that fill a packet, and between them some that
+//!    nearly do and get through. quinn finds a black hole within two round trips, or else after four probe timeouts.
 //! 2. quinn searches upwards from 1200 bytes. The socket sends its probes in parts, or leaves them to the path.
 //!
 //! quinn declares a loss after 1 ms at the earliest, and tokio's timer adds up to two. So in step 1 of a rise the task *pings* the peer
-//! once per round trip, and an acknowledgement ends the wait. A node that slept would also lose its core on a busy host. A fall does
-//! not ping, because its path may be slow.
+//! once per round trip, and an acknowledgement ends the wait. A node that slept would also lose its core on a busy host. Stream data
+//! waits meanwhile, or this node's acknowledgements would be discarded with it. A fall does not ping, because its path may be slow.
 //!
 //! The [policy] decides when.
 
@@ -60,21 +60,23 @@ pub(super) async fn run(
     let Some(offer) = ports.upgrade().and_then(|ports| ports.join.offer()) else { return };
     flow.send(Message::LargePackets { token: offer.token });
     let token = *flow.peer_token.wait().await;
-    path.packet_size(|policy| policy.on_offer(token));
+    path.packet_size(|policy| policy.on_offer(token, connection.side()));
     loop {
         path.resize.notified().await;
         let Some(full) = connection.max_datagram_size() else { continue };
         let nearly_full = full.saturating_sub(NEARLY_FULL);
         if path.packet_size(Policy::begin_change) {
             send_fillers(&connection, &path, &[full, nearly_full].repeat(LOSSES));
-        } else if path.packet_size(|policy| policy.is_rising()) {
+        } else if path.packet_size(|policy| policy.is_pinging()) {
             // The peer acknowledges every second packet at once.
             send_fillers(&connection, &path, &[nearly_full; 2]);
+        } else if path.packet_size(Policy::take_extra_loss) {
+            send_fillers(&connection, &path, &[full, nearly_full]);
         }
     }
 }
 
-/// Sends them in one burst, even if discarded stream data fills the window.
+/// Sends them in one burst, whatever the congestion window.
 fn send_fillers(connection: &Connection, path: &Path, lengths: &[usize]) {
     for &len in lengths {
         // Other frames may need a packet first.

@@ -49,6 +49,8 @@ impl Port {
 pub(super) struct Egress {
     pub(super) port: Port,
     pub(super) split: Split,
+    /// Whether only [exempt](Path::exempt) packets may leave.
+    pub(super) held: bool,
 }
 
 /// Shared by a link and its congestion controllers. quinn makes a new controller when the peer migrates.
@@ -88,7 +90,7 @@ struct State {
 impl State {
     fn egress(&self) -> Egress {
         let port = self.trials.back().filter(|_| self.trying).map_or(&self.port, |(_, port)| port);
-        Egress { port: port.clone(), split: self.size.split() }
+        Egress { port: port.clone(), split: self.size.split(), held: self.size.is_pinging() }
     }
 
     /// Ends all trials. The `newest` acknowledged packet says which port works.

@@ -7,12 +7,16 @@
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
+use quinn::Side;
+
 use crate::link::quic::socket::{Parts, Split};
 use crate::stats::LargePackets;
 use crate::wire::parts::Token;
 
 /// The path is judged whenever packets have been in flight for so long.
 const PERIOD: Duration = Duration::from_millis(100);
+/// The acceptor's period before a rise. Peers that rose together would discard each other's acknowledgements.
+const ACCEPTOR_PERIOD: Duration = Duration::from_millis(120);
 /// Large packets are also judged so long after a loss, because few may be sent.
 const AFTER_LOSS: Duration = Duration::from_millis(300);
 /// One acknowledgement counts for at most this time, because a process may have been paused.
@@ -33,6 +37,8 @@ const LAST_PROBE: u32 = 3;
 
 /// A rise pings for at most so many round trips. Even on loopback they outlast quinn's least loss delay of 1 ms.
 const MAX_PINGS: u32 = 128;
+/// A fall adds a loss for so many acknowledgements, each of which shows room in the path's queue. A full queue drops the first burst.
+const EXTRA_LOSSES: u32 = 6;
 
 /// A packet with the longest DATAGRAM frame lacks at most so many bytes.
 const FULL: u16 = 9;
@@ -46,11 +52,14 @@ pub(in crate::link::quic) struct Policy {
     /// Large packets begin at this rate in bytes per second, and end at half of it.
     min_rate: f64,
     token: Option<Token>,
+    side: Side,
     size: Size,
     /// Since the last acknowledgement.
     probes: u32,
     change: Change,
     pings: Pings,
+    /// What is left of [`EXTRA_LOSSES`].
+    extra_losses: u32,
     /// When the packets of the last change were sent, and their length.
     discarded: Option<(RangeInclusive<Instant>, u16)>,
     period: Period,
@@ -89,9 +98,9 @@ struct Pings {
 }
 
 impl Pings {
-    /// Returns whether the next is due. They ignore the congestion window, so only one is in flight.
+    /// Returns whether the next is due. They ignore the congestion window, so each waits for a round trip.
     fn on_ack(&mut self, now: Instant, newest: Instant) -> bool {
-        let due = self.count < MAX_PINGS && Some(newest) >= self.last;
+        let due = Some(newest) >= self.last;
         if due {
             *self = Self { count: self.count + 1, last: Some(now) };
         }
@@ -125,10 +134,12 @@ impl Policy {
             max_plain,
             min_rate,
             token: None,
+            side: Side::Client,
             size: Size::plain(MIN_MTU),
             probes: 0,
             change: Change::None,
             pings: Pings::default(),
+            extra_losses: 0,
             discarded: None,
             period: Period::default(),
             decided: None,
@@ -136,8 +147,8 @@ impl Policy {
         }
     }
 
-    pub(in crate::link::quic) fn on_offer(&mut self, token: Token) {
-        self.token = Some(token);
+    pub(in crate::link::quic) fn on_offer(&mut self, token: Token, side: Side) {
+        (self.token, self.side) = (Some(token), side);
     }
 
     pub(in crate::link::quic) fn split(&self) -> Split {
@@ -156,8 +167,19 @@ impl Policy {
         self.change == Change::Running && self.probes < LAST_PROBE
     }
 
-    pub(in crate::link::quic) fn is_rising(&self) -> bool {
-        self.is_discarding() && self.size.parts.is_none()
+    /// Whether a rise sends pings instead of stream data.
+    pub(in crate::link::quic) fn is_pinging(&self) -> bool {
+        self.is_discarding() && self.size.parts.is_none() && self.pings.count < MAX_PINGS
+    }
+
+    fn wants_extra_loss(&self) -> bool {
+        self.is_discarding() && self.extra_losses > 0
+    }
+
+    pub(in crate::link::quic) fn take_extra_loss(&mut self) -> bool {
+        let wanted = self.wants_extra_loss();
+        self.extra_losses -= u32::from(wanted);
+        wanted
     }
 
     /// The failure detector sends a probe. Returns whether its packet must not be full.
@@ -188,18 +210,18 @@ impl Policy {
         }
     }
 
-    /// Returns whether a change is to begin, or a rise needs a ping.
+    /// Returns whether a change is to begin, or needs more fillers.
     pub(in crate::link::quic) fn on_ack(&mut self, now: Instant, ack: Ack) -> bool {
         if std::mem::take(&mut self.probes) >= LAST_PROBE && self.change == Change::Running {
             // A full packet may have got through, which resets quinn's count.
             self.change = Change::Wanted;
             return true;
         }
-        if self.is_rising() {
+        if self.is_pinging() {
             return self.pings.on_ack(now, ack.newest);
         }
         if self.token.is_none() || self.change != Change::None {
-            return false;
+            return self.wants_extra_loss();
         }
         let period = &mut self.period;
         let since = period.last_ack.replace(now).map_or(ack.newest, |last| last.max(ack.newest));
@@ -209,7 +231,11 @@ impl Policy {
         period.acked += ack.bytes;
         period.near |= now.duration_since(ack.newest) <= MAX_RTT;
         let since_loss = period.first_loss.map(|sent| now.duration_since(sent));
-        if period.time < PERIOD && since_loss < Some(AFTER_LOSS) {
+        let length = match (self.side, self.size.parts) {
+            (Side::Server, None) => ACCEPTOR_PERIOD,
+            _ => PERIOD,
+        };
+        if period.time < length && since_loss < Some(AFTER_LOSS) {
             return false;
         }
         let next = Period { last_ack: Some(now), ..Period::default() };
@@ -225,6 +251,7 @@ impl Policy {
         }
         self.decide(now);
         (self.change, self.discarded, self.pings) = (Change::Wanted, None, Pings::default());
+        self.extra_losses = self.size.parts.map_or(0, |_| EXTRA_LOSSES);
         true
     }
 
@@ -282,117 +309,4 @@ impl Policy {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    const MS: Duration = Duration::from_millis(1);
-    const FAST: u64 = 100_000;
-
-    struct Flow(Policy, Instant);
-
-    impl Flow {
-        fn new() -> Self {
-            let mut policy = Policy::new(6500, 60e6);
-            policy.on_mtu(&mut Size::plain(1200), 1471);
-            policy.on_offer(Token(1));
-            Self(policy, Instant::now())
-        }
-
-        /// Carries `bytes` in each millisecond. Returns after how many the size has changed, if it does within a minute.
-        fn carry(&mut self, bytes: u64, lost: u64, rtt: u32, backlogged: bool) -> Option<u32> {
-            self.begin(bytes, lost, rtt, backlogged).inspect(|_| self.finish())
-        }
-
-        fn begin(&mut self, bytes: u64, lost: u64, rtt: u32, backlogged: bool) -> Option<u32> {
-            let Self(policy, now) = self;
-            let took = (1..60_000).find(|_| {
-                *now += MS;
-                if lost > 0 {
-                    policy.on_loss(*now, lost).unwrap();
-                }
-                policy.on_ack(*now, Ack { bytes, newest: *now - rtt * MS, backlogged })
-            })?;
-            assert!(policy.begin_change());
-            Some(took)
-        }
-
-        fn finish(&mut self) {
-            let size = &mut self.0.size.clone();
-            assert!(self.0.on_mtu(size, 1200));
-            self.0.on_mtu(size, if size.parts.is_some() { 15_194 } else { 1471 });
-        }
-
-        /// How many pings follow so many acknowledgements, four in each round trip.
-        fn pings(&mut self, acks: u32) -> u32 {
-            let Self(policy, now) = self;
-            let ack = |_| {
-                *now += MS / 4;
-                u32::from(
-                    policy.on_ack(*now, Ack { bytes: 1, newest: *now - MS, backlogged: true }),
-                )
-            };
-            (0..acks).map(ack).sum()
-        }
-    }
-
-    #[test]
-    fn a_rise_pings_once_per_round_trip_and_a_fall_never() {
-        let mut flow = Flow::new();
-        for (lost, pings) in [(0, [10, MAX_PINGS - 10]), (FAST, [0, 0])].repeat(2) {
-            flow.begin(FAST, lost, 1, true).unwrap();
-            assert_eq!([flow.pings(40), flow.pings(4000)], pings);
-            flow.finish();
-        }
-    }
-
-    #[test]
-    fn only_a_fast_clean_near_path_rises() {
-        assert_eq!(Flow::new().carry(FAST, 0, 1, true), Some(100));
-        assert_eq!(Flow::new().carry(FAST / 2, 0, 1, true), None);
-        assert_eq!(Flow::new().carry(FAST, FAST / 1000, 1, true), None);
-        assert_eq!(Flow::new().carry(FAST, 0, 20, true), None);
-    }
-
-    #[test]
-    fn a_slow_or_lossy_path_falls_but_not_a_quiet_sender() {
-        for (bytes, lost, backlogged, falls) in
-            [(1250, 0, true, Some(100)), (FAST, FAST / 50, true, Some(100)), (1250, 0, false, None)]
-        {
-            let mut flow = Flow::new();
-            flow.carry(FAST, 0, 1, true);
-            assert_eq!(flow.0.status(), (LargePackets::InUse, 1471));
-            assert_eq!(flow.carry(bytes, lost, 1, backlogged), falls);
-        }
-    }
-
-    #[test]
-    fn a_loss_among_few_packets_falls() {
-        let mut flow = Flow::new();
-        flow.carry(FAST, 0, 1, true);
-        let Flow(mut policy, sent) = flow;
-        policy.on_loss(sent, 15_000).unwrap();
-        let newest = sent + AFTER_LOSS;
-        assert!(policy.on_ack(newest + MS, Ack { bytes: 15_000, newest, backlogged: false }));
-    }
-
-    #[test]
-    fn failed_attempts_become_rare() {
-        let mut flow = Flow::new();
-        let waits = [(); 8].map(|()| {
-            let wait = flow.carry(FAST, 0, 1, true).unwrap() / 1000;
-            flow.carry(FAST, FAST, 1, true).unwrap();
-            wait
-        });
-        assert_eq!(waits, [0, 1, 2, 4, 8, 16, 32, 32]);
-    }
-
-    #[test]
-    fn a_real_black_hole_ends_large_packets() {
-        let mut flow = Flow::new();
-        flow.carry(FAST, 0, 1, true);
-        flow.0.on_mtu(&mut flow.0.size.clone(), 1200);
-        assert_eq!(flow.0.split(), Split { limit: 6500, ..Split::default() });
-        flow.0.on_mtu(&mut Size::plain(1200), 1400);
-        assert!(flow.carry(FAST, 0, 1, true) >= Some(1000));
-    }
-}
+mod tests;
