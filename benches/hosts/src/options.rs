@@ -18,7 +18,8 @@ usage: cargo run --release -p cluster-quic-hosts -- [--quick] [--rounds N] [--se
 A case runs if it matches every WORD. `a,b` matches either. A part of a row's name, such as `tells`, matches too.
   subjects  ours tcp tonic
   MTUs      1500 9000
-  lan       tells-64B tells-1KiB tells-64KiB stream call-idle call-serial call-64-callers call-64-typed call-first-1MB
+  lan       tells-64B tells-1KiB tells-64KiB tells-1MiB stream
+            call-idle call-serial call-64-callers call-64-typed call-first-1MB
   typed     topic feed method, small 1KiB 64KiB list, vec bytes
   nic       tells-1KiB tells-64KiB stream; the last also in the groups nogro and lossy
   wan       tells-1KiB stream call-4MB
