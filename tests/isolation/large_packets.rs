@@ -278,3 +278,24 @@ async fn a_rise_sends_pings_instead_of_stream_data() {
         lengths.iter().rev().take_while(|len| **len < 1471).filter(|len| **len > 1400).count();
     assert!((8..=12).contains(&fillers), "{fillers} fillers");
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_rise_makes_up_for_lost_fillers() {
+    let flood = Flood::new(&lan(), [|config| config; 2]).await;
+    let begin = Instant::now();
+    while flood.link().mtu != 1200 {
+        assert!(begin.elapsed() < 300 * MS, "no rise");
+        sleep(MS).await;
+    }
+    let black_hole = begin.elapsed();
+    drop(flood);
+    for lead in (1..=8).map(|n| n * MS) {
+        let mut flood = Flood::new(&lan(), [|config| config; 2]).await;
+        sleep(black_hole - lead).await;
+        flood.change(|pipe| pipe.cut = true);
+        sleep(2 * MS).await;
+        flood.change(|pipe| pipe.cut = false);
+        let (took, gossip) = flood.until(LargePackets::InUse).await;
+        assert!(took < 250 * MS && gossip < 50 * MS, "{lead:?}: {took:?}, {gossip:?}");
+    }
+}

@@ -18,7 +18,7 @@ use crate::link::congestion::{Ack, LowDelay};
 pub(super) const BATCH: u64 = QUINN_BATCH as u64;
 
 /// While data waits for the window, quinn sends no acknowledgement either. Two peers that fill their windows at the same time would
-/// wait for each other until a probe timeout. So packets with an acknowledgement may exceed the window by so many.
+/// wait for each other until a probe timeout. So after an arrival the next packet may exceed the window, by at most so many.
 const ACK_HEADROOM: u64 = 2;
 
 /// When to look again if the pacer permits a packet and quinn sends none.

@@ -9,7 +9,8 @@
 //!
 //! quinn declares a loss after 1 ms at the earliest, and tokio's timer adds up to two. So in step 1 of a rise the task *pings* the peer
 //! once per round trip, and an acknowledgement ends the wait. A node that slept would also lose its core on a busy host. Stream data
-//! waits meanwhile, or this node's acknowledgements would be discarded with it. A fall does not ping, because its path may be slow.
+//! waits meanwhile, or this node's acknowledgements would be discarded with it. They leave with the pings. A fall does not ping, because
+//! its path may be slow.
 //!
 //! The [policy] decides when.
 
@@ -68,8 +69,8 @@ pub(super) async fn run(
         if path.packet_size(Policy::begin_change) {
             send_fillers(&connection, &path, &[full, nearly_full].repeat(LOSSES));
         } else if path.packet_size(|policy| policy.is_pinging()) {
-            // The peer acknowledges every second packet at once.
-            send_fillers(&connection, &path, &[nearly_full; 2]);
+            // One more loss, in case the path has dropped fillers. The peer acknowledges every second packet at once.
+            send_fillers(&connection, &path, &[full, nearly_full, nearly_full]);
         } else if path.packet_size(Policy::take_extra_loss) {
             send_fillers(&connection, &path, &[full, nearly_full]);
         }

@@ -15,7 +15,7 @@ use crate::wire::parts::Token;
 
 /// The path is judged whenever packets have been in flight for so long.
 const PERIOD: Duration = Duration::from_millis(100);
-/// The acceptor's period before a rise. Peers that rose together would discard each other's acknowledgements.
+/// The acceptor's period before a rise, so that peers seldom rise together and hold up each other's acknowledgements.
 const ACCEPTOR_PERIOD: Duration = Duration::from_millis(120);
 /// Large packets are also judged so long after a loss, because few may be sent.
 const AFTER_LOSS: Duration = Duration::from_millis(300);
