@@ -61,7 +61,7 @@ pub(super) async fn run(
     let Some(offer) = ports.upgrade().and_then(|ports| ports.join.offer()) else { return };
     flow.send(Message::LargePackets { token: offer.token });
     let token = *flow.peer_token.wait().await;
-    path.packet_size(|policy| policy.on_offer(token, connection.side()));
+    path.on_offer(token, connection.side());
     loop {
         path.resize.notified().await;
         let Some(full) = connection.max_datagram_size() else { continue };

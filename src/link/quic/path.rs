@@ -6,6 +6,8 @@
 //!
 //! A single probe would not do. The acceptor may send one packet before it has validated the port, which need not hold an ACK,
 //! and a PATH_RESPONSE from the old port would take it back there.
+//!
+//! Lock order: quinn's connection, then the path.
 
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
@@ -13,6 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use quinn::Side;
 use tokio::sync::Notify;
 
 use super::large::{Ack, Policy, Size};
@@ -20,6 +23,7 @@ use super::socket::{Closable, Split};
 use super::timestamps::Timestamps;
 use crate::link::Echo;
 use crate::sync::{Mutex, MutexGuard};
+use crate::wire::parts::Token;
 
 /// How many trials of other ports may wait for an acknowledgement: those of two seconds.
 const MAX_TRIALS: usize = 8;
@@ -254,7 +258,13 @@ impl Path {
         self.lost.fetch_max(lost, Relaxed).max(lost)
     }
 
-    pub(super) fn packet_size<T>(&self, action: impl FnOnce(&mut Policy) -> T) -> T {
+    /// The peer offers to join large packets.
+    pub(super) fn on_offer(&self, token: Token, side: Side) {
+        self.state().size.on_offer(token, side);
+    }
+
+    /// `action` captures nothing, so that it cannot call the connection under this lock.
+    pub(super) fn packet_size<T>(&self, action: fn(&mut Policy) -> T) -> T {
         action(&mut self.state().size)
     }
 
