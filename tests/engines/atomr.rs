@@ -33,6 +33,12 @@ fn config() -> ConfigBuilder {
     Config::builder("cluster").idle_timeout(ms(1_000)).keep_alive(ms(200)).dial_timeout(ms(500))
 }
 
+/// Outlasts the start of a process, which takes seconds on a busy machine. Both nodes need it, because QUIC uses the shorter
+/// of their idle timeouts.
+fn patient() -> ConfigBuilder {
+    config().idle_timeout(LIMIT).dial_timeout(LIMIT)
+}
+
 impl Node {
     async fn start(config: Config, identity: &Identity, seed: Option<&AtomrAddress>) -> Self {
         let transport = ClusterTransport::bind(config, identity).unwrap();
@@ -197,9 +203,7 @@ async fn a_killed_member_is_downed_after_the_configured_time() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_process_s_return_is_noticed_by_its_reset() {
     let dir = Folder::new();
-    // A process takes seconds to start on a busy machine, and nothing else is to end the association meanwhile.
-    let patient = config().idle_timeout(Duration::from_secs(60)).dial_timeout(LIMIT);
-    let a = Node::start(patient.build().unwrap(), &identity(&dir), None).await;
+    let a = Node::start(patient().build().unwrap(), &identity(&dir), None).await;
     let mut events = a.transport.events();
     let mut first = Process::start(CHILD, &dir, None, free_port());
     let address = first.address.clone();
@@ -244,7 +248,7 @@ fn child_process() {
     let seed = told.seed.as_ref().map(AtomrAddress::from);
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let _entered = runtime.enter();
-    let config = config().bind(([127, 0, 0, 1], told.port).into()).build().unwrap();
+    let config = patient().bind(([127, 0, 0, 1], told.port).into()).build().unwrap();
     let node = runtime.block_on(Node::start(config, &identity(&told.dir), seed.as_ref()));
     serve(node.transport.address());
 }
