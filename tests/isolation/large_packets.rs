@@ -95,6 +95,16 @@ impl Flood {
         (begin.elapsed(), longest)
     }
 
+    /// Waits until a rise has made quinn restart its MTU search, and returns how long that took.
+    async fn until_black_hole(&self) -> Duration {
+        let begin = Instant::now();
+        while self.link().mtu != 1200 {
+            assert!(begin.elapsed() < 300 * MS, "no rise");
+            sleep(MS).await;
+        }
+        begin.elapsed()
+    }
+
     /// Bytes per second, and per packet.
     async fn carries(&self, time: Duration) -> (f64, u64) {
         let count = || (self.peer.stats().tells().acknowledged_bytes, self.link().sent_packets);
@@ -263,11 +273,7 @@ async fn a_rise_sends_pings_instead_of_stream_data() {
     let network = flood.world.simulation.network();
     network.record();
     let before = flood.link().sent_packets;
-    let begin = Instant::now();
-    while flood.link().mtu != 1200 {
-        assert!(begin.elapsed() < 300 * MS, "no rise");
-        sleep(MS).await;
-    }
+    flood.until_black_hole().await;
     let sent = network.trace().into_iter().filter(|sent| sent.ports.0 == flood.address(0).port());
     let discarded =
         (flood.link().sent_packets - before).saturating_sub(sent.clone().count() as u64);
@@ -282,20 +288,16 @@ async fn a_rise_sends_pings_instead_of_stream_data() {
 #[tokio::test(start_paused = true)]
 async fn a_rise_makes_up_for_lost_fillers() {
     let flood = Flood::new(&lan(), [|config| config; 2]).await;
-    let begin = Instant::now();
-    while flood.link().mtu != 1200 {
-        assert!(begin.elapsed() < 300 * MS, "no rise");
-        sleep(MS).await;
-    }
-    let black_hole = begin.elapsed();
+    let black_hole = flood.until_black_hole().await;
     drop(flood);
     for lead in (1..=8).map(|n| n * MS) {
         let mut flood = Flood::new(&lan(), [|config| config; 2]).await;
         sleep(black_hole - lead).await;
         flood.change(|pipe| pipe.cut = true);
-        sleep(2 * MS).await;
+        sleep(MS).await;
         flood.change(|pipe| pipe.cut = false);
-        let (took, gossip) = flood.until(LargePackets::InUse).await;
-        assert!(took < 250 * MS && gossip < 50 * MS, "{lead:?}: {took:?}, {gossip:?}");
+        let held = flood.until_black_hole().await;
+        assert!(held < 18 * MS, "{lead:?}: stream data waited for {held:?}");
+        flood.until(LargePackets::InUse).await;
     }
 }
