@@ -290,14 +290,18 @@ async fn a_rise_makes_up_for_lost_fillers() {
     let flood = Flood::new(&lan(), [|config| config; 2]).await;
     let black_hole = flood.until_black_hole().await;
     drop(flood);
-    for lead in (1..=8).map(|n| n * MS) {
-        let mut flood = Flood::new(&lan(), [|config| config; 2]).await;
+    let after_outage = async |lead, outage| {
+        let flood = Flood::new(&lan(), [|config| config; 2]).await;
         sleep(black_hole - lead).await;
         flood.change(|pipe| pipe.cut = true);
-        sleep(MS).await;
+        sleep(outage).await;
         flood.change(|pipe| pipe.cut = false);
-        let held = flood.until_black_hole().await;
+        flood
+    };
+    for lead in (1..=8).map(|n| n * MS) {
+        let held = after_outage(lead, MS).await.until_black_hole().await;
         assert!(held < 18 * MS, "{lead:?}: stream data waited for {held:?}");
-        flood.until(LargePackets::InUse).await;
+        let (took, gossip) = after_outage(lead, 2 * MS).await.until(LargePackets::InUse).await;
+        assert!(took < 250 * MS && gossip < 50 * MS, "{lead:?}: {took:?}, {gossip:?}");
     }
 }
