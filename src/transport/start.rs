@@ -1,0 +1,175 @@
+//! Starts a node, over QUIC or in process.
+
+use std::sync::{Arc, OnceLock};
+
+use tokio::runtime::Handle;
+
+use super::renewal::warn_of_own;
+use super::runtime::{OwnRuntime, runtime, watch_runtime};
+use super::{ClusterTransport, IN_PROCESS_PORT, Inner};
+use crate::address::Address;
+use crate::config::Config;
+use crate::error::{BindError, ConfigError};
+use crate::identity::Identity;
+use crate::link::in_process::{InProcessBackend, InProcessNetwork};
+use crate::link::quic::QuicBackend;
+use crate::node::{Identities, Node};
+use crate::peer::handler::Handlers;
+use crate::peer::hub::Hub;
+use crate::peer::inbound::activity::MadeIn;
+
+impl ClusterTransport {
+    /// Starts a node that speaks QUIC on the configured UDP socket, with `identity`'s certificate. It accepts
+    /// connections at once. Tells and gossip wait until you set a handler for them, for example with
+    /// [`on_tell`](Self::on_tell). Calls and byte streams without a handler are refused.
+    ///
+    /// ```
+    /// use cluster_quic::{ClusterTransport, Config, DevCa, Method};
+    ///
+    /// const DOUBLE: Method<u32, u32> = Method::new("demo/double");
+    ///
+    /// # #[tokio::main]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let identity = DevCa::new("demo")?.identity(&["127.0.0.1"])?; // in production: from files
+    /// let config = Config::builder("demo").build()?;
+    /// let a = ClusterTransport::bind(config.clone(), &identity)?;
+    /// let b = ClusterTransport::bind(config, &identity)?;
+    /// DOUBLE.serve(&b, |_from, n| async move { Ok(2 * n) })?;
+    /// assert_eq!(DOUBLE.call(&a, b.address(), &21).await?, 42);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`BindError`]: the port is in use, the advertised address cannot be dialled, the certificate does not cover
+    /// that address, or there is no tokio runtime.
+    #[doc(alias = "listen")]
+    pub fn bind(config: Config, identity: &Identity) -> Result<Self, BindError> {
+        Self::over_quic(config, identity, QuicBackend::bind)
+    }
+
+    /// Like [`bind`](Self::bind), but over a socket of your own: a simulated network, or a socket that counts
+    /// or filters packets. [`ConfigBuilder::bind`](crate::ConfigBuilder::bind) is not used. Under tokio's
+    /// paused clock the whole node runs in simulated time.
+    ///
+    /// # Errors
+    /// As for [`bind`](Self::bind).
+    #[cfg(feature = "custom-socket")]
+    pub fn bind_socket(
+        config: Config,
+        identity: &Identity,
+        socket: crate::link::quic::CustomSocket,
+    ) -> Result<Self, BindError> {
+        Self::over_quic(config, identity, |config, identity| {
+            QuicBackend::bind_socket(config, identity, socket, None)
+        })
+    }
+
+    /// Like [`bind_socket`](Self::bind_socket), and a connection can migrate to another local port when the network drops
+    /// its UDP flow, as after [`bind`](Self::bind). `open_spare` returns a socket like the first one on an unused port. The
+    /// node holds up to eight of them, and drops those that no connection uses.
+    ///
+    /// # Errors
+    /// As for [`bind`](Self::bind).
+    #[cfg(feature = "custom-socket")]
+    pub fn bind_socket_with_spares(
+        config: Config,
+        identity: &Identity,
+        socket: crate::link::quic::CustomSocket,
+        open_spare: impl Fn() -> crate::link::quic::SpareSocket + Send + Sync + 'static,
+    ) -> Result<Self, BindError> {
+        Self::over_quic(config, identity, |config, identity| {
+            QuicBackend::bind_socket(config, identity, socket, Some(Box::new(open_spare)))
+        })
+    }
+
+    fn over_quic(
+        config: Config,
+        identity: &Identity,
+        bind: impl FnOnce(&Config, &Identity) -> Result<(QuicBackend, Address), BindError>,
+    ) -> Result<Self, BindError> {
+        let (runtime, own) = runtime(&config)?;
+        let entered = runtime.enter();
+        let (backend, address) = bind(&config, identity)?;
+        drop(entered);
+        let (present, backend) = (Arc::clone(backend.present()), Arc::new(backend));
+        let weak = Arc::downgrade(&backend);
+        let renew = move |identity: &Identity| {
+            weak.upgrade().map_or(Ok(()), |backend| backend.renew(identity))
+        };
+        let identities = Identities(Some((present, Box::new(renew))));
+        Ok(Self::assemble(address, config, identities, backend, runtime, own))
+    }
+
+    /// Starts a node on an in-process network, under the name `host`. It has the same queues, limits, order of
+    /// tells, resuming and errors as over QUIC, but sends over channels. Its port is 1, unless `advertise_port` sets another.
+    ///
+    /// ```
+    /// use cluster_quic::{ClusterTransport, Config, InProcessNetwork, Method};
+    ///
+    /// const PING: Method<(), ()> = Method::new("demo/ping");
+    ///
+    /// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+    /// let (network, config) = (InProcessNetwork::new(), Config::builder("demo").build()?);
+    /// let a = ClusterTransport::in_process(config.clone(), &network, "a")?;
+    /// let b = ClusterTransport::in_process(config, &network, "b")?;
+    /// PING.serve(&b, |_from, ()| async { Ok(()) })?;
+    ///
+    /// network.cut(a.address(), b.address());
+    /// assert!(PING.call(&a, b.address(), &()).await.is_err());
+    /// network.heal(a.address(), b.address());
+    /// a.peer(b.address())?.connect().await?;
+    /// PING.call(&a, b.address(), &()).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`BindError::AddressTaken`], or an address or runtime that cannot be used.
+    #[doc(alias("mock", "test", "in_memory"))]
+    pub fn in_process(
+        config: Config,
+        network: &InProcessNetwork,
+        host: &str,
+    ) -> Result<Self, BindError> {
+        let config = network.adapt(config.in_process());
+        let (runtime, own) = runtime(&config)?;
+        let port = config.advertise_port.unwrap_or(IN_PROCESS_PORT);
+        let address = Address::new(&config.system, host, port).map_err(ConfigError::Address)?;
+        let backend = InProcessBackend::register(network, &address, config.stream_window)?;
+        let identities = Identities::default();
+        Ok(Self::assemble(address, config, identities, Arc::new(backend), runtime, own))
+    }
+
+    fn assemble<B: crate::link::Backend>(
+        address: Address,
+        config: Config,
+        identities: Identities,
+        backend: Arc<B>,
+        runtime: Handle,
+        own: OwnRuntime,
+    ) -> Self {
+        let node = Arc::new(Node::new(address, config, identities, runtime));
+        let handlers = Arc::<Handlers>::default();
+        if !node.config.defers_serving {
+            let _ = handlers.serving.set(());
+        }
+        let (registry, discovery) = Hub::start(&node, &handlers, backend, None);
+        node.runtime.spawn(warn_of_own(Arc::clone(&node)));
+        node.runtime.spawn(watch_runtime(Arc::clone(&node)));
+        tracing::info!(address = %node.address, incarnation = %node.incarnation, "node up");
+        Self(
+            Arc::new(Inner {
+                node,
+                registry,
+                discovery,
+                handlers,
+                loopback: OnceLock::new(),
+                extension: OnceLock::new(),
+                own_runtime: own,
+            }),
+            MadeIn::default(),
+        )
+    }
+}
