@@ -1,6 +1,7 @@
 //! The wire format: what the bytes between two nodes mean. `docs/wire.md` is its specification.
 
 pub(crate) mod bidi;
+pub(crate) mod buffer;
 pub(crate) mod call;
 pub(crate) mod codec;
 pub(crate) mod context;
