@@ -1,7 +1,6 @@
 //! The wire format: what the bytes between two nodes mean. `docs/wire.md` is its specification.
 
 pub(crate) mod bidi;
-pub(crate) mod buffer;
 pub(crate) mod call;
 pub(crate) mod codec;
 pub(crate) mod context;

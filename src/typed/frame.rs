@@ -11,8 +11,8 @@ use crate::peer::call::unsendable;
 use crate::text::escape_truncated;
 use crate::typed::cbor::{self, Arrays};
 use crate::wire::FrameError;
-use crate::wire::buffer::capacity_for;
 use crate::wire::codec::put_bytes;
+use crate::wire::frame::PIECE;
 
 /// The credit with which a subscription begins, in bytes.
 pub(super) const WINDOW: u64 = 64 * 1024;
@@ -142,12 +142,13 @@ impl Run {
         else {
             return Err(breach("unknown or oversized frame"));
         };
-        let mut frame = Vec::with_capacity(capacity_for(HEADER + len, 0));
+        // It grows with what arrives, and not with what is announced.
+        let mut frame = Vec::with_capacity(HEADER + len.min(PIECE));
         frame.extend_from_slice(&header);
         let mut body = from.take(len as u64);
         while body.limit() > 0 {
             if frame.len() == frame.capacity() {
-                frame.reserve_exact(capacity_for(HEADER + len, frame.len()) - frame.len());
+                frame.reserve_exact(frame.len().min(body.limit() as usize));
             }
             if body.read_buf(&mut frame).await? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());

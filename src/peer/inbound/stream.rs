@@ -71,14 +71,20 @@ impl<R: LaneReader> Intake<R> {
         self.reader
     }
 
-    /// If the frame that has begun to arrive is large, waits for its capacity.
-    async fn claim(&mut self, len: usize) {
-        if let Some(large) = self.large.as_ref().filter(|_| self.granted.is_none()) {
+    /// If a large frame has begun to arrive, waits for its capacity.
+    async fn claim(&mut self) -> Result<(), AssociationError> {
+        let Some(large) = self.large.as_ref().filter(|_| self.granted.is_none()) else {
+            return Ok(());
+        };
+        let claimed = self.decoder.claimed();
+        let claimed = claimed.map_err(|e| AssociationError::Protocol(e.to_string()))?;
+        if let Some(len) = claimed {
             self.granted = large.grant(len).await;
             if self.granted.as_ref().is_some_and(Grant::is_backed) {
                 self.decoder.reserve(len);
             }
         }
+        Ok(())
     }
 
     /// Under `total_memory` reads are short. Extends a full one, if the node has memory to spare.
@@ -134,10 +140,7 @@ impl<R: LaneReader> Intake<R> {
                     )));
                 }
             }
-            let incomplete = self.decoder.claimed().map_err(refused)?;
-            if let Some(len) = incomplete {
-                self.claim(len).await;
-            }
+            self.claim().await?;
             self.batch = None;
             if !self.reader.read(&mut self.chunks).await? {
                 return match self.decoder.pending() {
@@ -146,9 +149,6 @@ impl<R: LaneReader> Intake<R> {
                 };
             }
             self.extend_read();
-            if let Some(len) = incomplete {
-                self.decoder.grow(len.min(self.limit), &self.chunks);
-            }
             self.arrivals.fetch_add(1, Ordering::Relaxed);
         }
     }
@@ -203,34 +203,4 @@ fn decode_control(message: &[u8]) -> Result<Control, AssociationError> {
         }
         AssociationError::Protocol(error.to_string())
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A stream, and how many bytes one read returns.
-    struct Reads(Bytes, usize);
-
-    impl LaneReader for Reads {
-        async fn read(&mut self, chunks: &mut Vec<Bytes>) -> Result<bool, AssociationError> {
-            let more = !self.0.is_empty();
-            chunks.push(self.0.split_to(self.1.min(self.0.len())));
-            Ok(more)
-        }
-    }
-
-    #[tokio::test]
-    async fn a_large_frame_holds_no_more_memory_than_its_length() {
-        for (len, read) in [(300_000, 1200), (1 << 20, 200_000), (MAX_FRAME, 60_000)] {
-            let body = (0..251).collect::<Vec<u8>>().repeat(len.div_ceil(251));
-            let sent = Bytes::from([&(len as u32).to_be_bytes(), &body[..len]].concat());
-            let mut intake = Intake::new(Reads(sent.clone(), read));
-            intake.ask(LargeFrames::new(256 << 10, 2 * MAX_FRAME));
-            let mut run = intake.run().await.unwrap().unwrap();
-            let mut frame = run.pieces.pop_front().unwrap().try_into_mut().unwrap();
-            assert!(frame == sent);
-            assert!(!frame.try_reclaim(1), "spare capacity after {len} bytes");
-        }
-    }
 }

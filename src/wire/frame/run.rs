@@ -8,7 +8,6 @@ use bytes::{Buf, Bytes, BytesMut};
 
 use super::FrameError;
 use super::{PREFIX, frame_len, whole_frames};
-use crate::wire::buffer::{capacity_for, reallocate};
 
 /// Whole frames of one lane, in order.
 #[derive(Debug, Clone, Default)]
@@ -137,18 +136,9 @@ impl FrameDecoder {
 
     /// Allocates for all `len` bytes of the incomplete frame.
     pub(crate) fn reserve(&mut self, len: usize) {
-        reallocate(&mut self.gathered, len);
-    }
-
-    /// Allocates for the next `chunks` of an incomplete frame of `len` bytes, so that they do not double a large buffer.
-    pub(crate) fn grow(&mut self, len: usize, chunks: &[Bytes]) {
-        if len <= CREDIT {
-            return;
-        }
-        let arrived = len.min(self.pending() + chunks.iter().map(Bytes::len).sum::<usize>());
-        if arrived > self.gathered.capacity() {
-            reallocate(&mut self.gathered, capacity_for(len, arrived));
-        }
+        // `BytesMut::reserve` may allocate up to twice as much.
+        let begun = std::mem::replace(&mut self.gathered, BytesMut::with_capacity(len));
+        self.gathered.extend_from_slice(&begun);
     }
 
     /// How many bytes of an incomplete frame have arrived.
@@ -203,28 +193,5 @@ impl FrameDecoder {
             run.len += whole;
             run.pieces.push_back(self.gathered.split_to(whole).freeze());
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_large_frame_grows_in_fractions_of_its_length() {
-        const LEN: usize = 5 << 20;
-        let mut stream = ((LEN - PREFIX) as u32).to_be_bytes().to_vec();
-        stream.resize(LEN - 1, 0);
-        let (mut decoder, mut capacities) = (FrameDecoder::default(), Vec::new());
-        for read in stream.chunks(60_000) {
-            let mut chunks = vec![Bytes::copy_from_slice(read)];
-            if let Some(len) = decoder.claimed().unwrap() {
-                decoder.grow(len, &chunks);
-            }
-            decoder.push_all(&mut chunks).unwrap();
-            capacities.push(decoder.gathered.capacity());
-        }
-        capacities.dedup();
-        assert_eq!(capacities, [CREDIT, LEN / 8, LEN]);
     }
 }
