@@ -16,6 +16,7 @@ use kit::Folder;
 const LIMIT: Duration = Duration::from_secs(60);
 const V0_1_0: &str = "mixed_ae4daab";
 const V0_1_1: &str = "mixed_e46622f";
+const V0_1_2: &str = "mixed_4826404";
 const NEW: &str = "mixed_node";
 
 /// A process that runs one of the programs in `mixed/`.
@@ -28,9 +29,19 @@ struct Node {
 impl Node {
     /// Also returns the node's address.
     fn start(program: &'static str, certs: &Path, system: &str) -> (Self, String) {
+        Self::start_over("udp", program, certs, system)
+    }
+
+    /// Releases before 0.1.2 ignore `carrier`.
+    fn start_over(
+        carrier: &str,
+        program: &'static str,
+        certs: &Path,
+        system: &str,
+    ) -> (Self, String) {
         let built = std::env::var("CLUSTER_QUIC_MIXED_NODES").expect("run .ci/mixed-versions");
         let mut command = Command::new(Path::new(&built).join(program));
-        command.arg(certs).arg(system).stdin(Stdio::piped()).stdout(Stdio::piped());
+        command.arg(certs).args([system, carrier]).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut child = command.spawn().unwrap();
         let output = BufReader::new(child.stdout.take().unwrap());
         let (sender, lines) = channel();
@@ -75,18 +86,21 @@ impl Drop for Node {
 }
 
 fn in_each_mix(scenario: impl Fn(&Node, &Node)) {
-    in_each_mix_with(V0_1_0, &scenario);
-    in_each_mix_with(V0_1_1, &scenario);
+    for old in [V0_1_0, V0_1_1, V0_1_2] {
+        in_each_mix_with(old, "udp", &scenario);
+    }
+    in_each_mix_with(V0_1_2, "tcp", &scenario);
 }
 
 /// Runs `scenario(sender, receiver)` on four new pairs: each version sends, and each dials.
-fn in_each_mix_with(old: &'static str, scenario: impl Fn(&Node, &Node)) {
+fn in_each_mix_with(old: &'static str, carrier: &str, scenario: impl Fn(&Node, &Node)) {
     let certs = Folder::new();
     DevCa::load_or_create(&*certs).unwrap();
     for programs in [[old, NEW], [NEW, old]] {
         for dialler in 0..2 {
-            println!("{} sends, {} dials", programs[0], programs[dialler]);
-            let [(sender, from), (receiver, to)] = programs.map(|p| Node::start(p, &certs, "demo"));
+            println!("{} sends, {} dials over {carrier}", programs[0], programs[dialler]);
+            let [(sender, from), (receiver, to)] =
+                programs.map(|p| Node::start_over(carrier, p, &certs, "demo"));
             sender.run(&to);
             receiver.run(&from);
             [&sender, &receiver][dialler].run("dial");
@@ -180,10 +194,30 @@ fn tells_survive_certificate_renewals() {
 #[test]
 #[ignore = "run by .ci/mixed-versions"]
 fn typed_declarations_work() {
-    in_each_mix_with(V0_1_1, |sender, receiver| {
-        sender.run("typed 50");
-        receiver.until("typed?", |counts| counts == "50 50");
-    });
+    for old in [V0_1_1, V0_1_2] {
+        in_each_mix_with(old, "udp", |sender, receiver| {
+            sender.run("typed 50");
+            receiver.until("typed?", |counts| counts == "50 50");
+        });
+    }
+}
+
+#[test]
+#[ignore = "run by .ci/mixed-versions"]
+fn context_and_typed_streams_work_over_both_carriers() {
+    for carrier in ["udp", "tcp"] {
+        in_each_mix_with(V0_1_2, carrier, |sender, _| {
+            sender.run("context");
+            sender.run("typed-streams 40");
+            assert_eq!(sender.ask("carrier?").to_lowercase(), carrier);
+        });
+    }
+}
+
+#[test]
+#[ignore = "run by .ci/mixed-versions"]
+fn large_packets_come_into_use() {
+    in_each_mix_with(V0_1_2, "large-packets", |sender, _| sender.run("large-packets"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -251,7 +285,7 @@ async fn a_released_node_loses_no_context_in_silence() {
 async fn a_released_node_is_found_as_a_seed() {
     let certs = Folder::new();
     let identity = DevCa::load_or_create(&*certs).unwrap().identity(&["127.0.0.1"]).unwrap();
-    for old in [V0_1_0, V0_1_1] {
+    for old in [V0_1_0, V0_1_1, V0_1_2] {
         let (_old, address) = Node::start(old, &certs, "demo");
         let node =
             ClusterTransport::bind(Config::builder("demo").build().unwrap(), &identity).unwrap();

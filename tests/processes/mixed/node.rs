@@ -1,9 +1,12 @@
-//! A node that compiles against ae4daab, e46622f and the present code. It prints its address, and then one line for each
+//! A node that compiles against ae4daab, e46622f, 4826404 and the present code. It prints its address, and then one line for each
 //! command on its input. It exits if anything arrives damaged, twice or out of order.
 
-// `.ci/mixed-versions` defines the feature `untyped` for a release without typed declarations.
+// `.ci/mixed-versions` defines the feature `untyped` for a release without typed declarations, and `no-services` for one that has
+// them, but no context, typed streams, large packets or TCP.
 #![allow(unexpected_cfgs)]
 
+#[cfg(not(any(feature = "untyped", feature = "no-services")))]
+mod services;
 #[cfg(not(feature = "untyped"))]
 mod typed;
 
@@ -44,12 +47,16 @@ async fn main() {
     let args: Vec<_> = std::env::args().collect();
     let ca = DevCa::load(&args[1]).unwrap().unwrap();
     let identity = || ca.identity(&["127.0.0.1"]).unwrap();
-    let config = Config::builder(&args[2]).bind(([127, 0, 0, 1], 0).into()).build().unwrap();
-    let node = ClusterTransport::bind(config, &identity()).unwrap();
+    let config = Config::builder(&args[2]).bind(([127, 0, 0, 1], 0).into());
+    #[cfg(not(any(feature = "untyped", feature = "no-services")))]
+    let config = services::configure(config, &args[3]);
+    let node = ClusterTransport::bind(config.build().unwrap(), &identity()).unwrap();
     let state: &State = Box::leak(Box::default());
     serve(&node, state);
     #[cfg(not(feature = "untyped"))]
     typed::serve(&node);
+    #[cfg(not(any(feature = "untyped", feature = "no-services")))]
+    services::serve(&node);
     println!("{}", node.address());
 
     let mut lines = std::io::stdin().lines().map(Result::unwrap);
@@ -77,6 +84,10 @@ async fn main() {
             "upload" => upload(&peer, count).await,
             #[cfg(not(feature = "untyped"))]
             "typed" => typed::send(&node, peer.address(), count).await,
+            #[cfg(not(any(feature = "untyped", feature = "no-services")))]
+            "context" | "typed-streams" | "large-packets" => {
+                services::run(command, &node, &peer, count).await
+            }
             "shutdown" => assert!(node.shutdown(DEADLINE).await.is_clean()),
             _ => panic!("unknown command {command}"),
         }
@@ -94,6 +105,8 @@ fn report(query: &str, peer: &Peer, ledger: &Ledger) -> Option<String> {
         "certificate?" => format!("{:?}", peer.connection().map(|info| info.certificates)),
         #[cfg(not(feature = "untyped"))]
         "typed?" => typed::report(),
+        #[cfg(not(any(feature = "untyped", feature = "no-services")))]
+        "carrier?" => format!("{:?}", peer.stats().link.unwrap().carrier),
         _ => return None,
     })
 }
