@@ -9,16 +9,15 @@ use std::task::{Context, Poll, Waker};
 use bytes::{Bytes, BytesMut};
 
 use crate::address::{Address, Incarnation};
+use crate::cbor;
 use crate::error::{AssociationError, BindError};
 use crate::lane::Lane;
 use crate::link::in_process::lane::InProcessWriter;
 use crate::link::in_process::{InProcessBackend, InProcessLink, InProcessNetwork};
 use crate::link::{Backend, LaneReader, LaneWriter, Link};
 use crate::peer::inbound::stream::{ControlReader, Intake};
-use crate::typed::cbor;
 use crate::wire::control::{Control, Greeting, Instance, extensions, stream_header};
-use crate::wire::frame::FrameError;
-use crate::wire::frame::{self, FrameDecoder, RemoteTellRef, TellDecoder, next_frame};
+use crate::wire::frame::{self, FrameDecoder, FrameError, RemoteTellRef, TellDecoder, next_frame};
 use crate::wire::{flow, parts, typed};
 
 /// The certificates that the PEM reader finds, and the parts that it reports.

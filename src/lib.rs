@@ -75,6 +75,7 @@
     doc = "\nUsers of `atomr-cluster` find the drop-in for its `TcpClusterTransport` in [`atomr`]."
 )]
 
+mod accept;
 mod address;
 #[cfg(test)]
 mod architecture;
@@ -82,11 +83,13 @@ mod architecture;
 pub mod atomr;
 #[doc(hidden)]
 pub mod bench_support;
+mod cbor;
 #[cfg(feature = "chitchat")]
 pub mod chitchat;
 #[doc(hidden)]
 pub mod cli_support;
 mod config;
+mod connection;
 mod context;
 mod error;
 mod event;
@@ -94,6 +97,7 @@ mod event;
 pub mod foca;
 #[doc(hidden)]
 pub mod fuzz_support;
+mod gossip;
 mod identity;
 mod lane;
 mod link;
@@ -108,6 +112,9 @@ pub mod openraft_0_10;
 mod peer;
 #[cfg(any(feature = "openraft", feature = "unstable-openraft-0_10"))]
 mod raft;
+mod registry;
+mod request;
+mod rpc;
 mod settings;
 #[cfg(feature = "simulation")]
 pub mod simulation;
@@ -115,6 +122,7 @@ mod sink;
 mod stats;
 mod sync;
 mod tasks;
+mod tell;
 mod text;
 mod transport;
 mod typed;
@@ -130,7 +138,7 @@ pub use identity::dev_certs::DevCa;
 pub use identity::dev_certs::DevCertOptions;
 pub use link::in_process::InProcessNetwork;
 pub use peer::Peer;
-pub use peer::byte_stream::ByteStream;
+pub use rpc::stream::ByteStream;
 pub use transport::ClusterTransport;
 pub use typed::{Duplex, Feed, GossipTopic, Method, MethodError, Topic, Upload};
 // Released programs import every name from the root. `doc(hidden)` would take those paths out of the public API.
@@ -184,15 +192,15 @@ pub mod errors {
         CertificateFailure, CertificateProblem, IdentityError, NameMismatch, Side,
     };
     pub use crate::lane::UnknownLane;
-    pub use crate::peer::handler::Failure;
+    pub use crate::request::intercept::Failure;
     pub use crate::wire::frame::FrameError;
 }
 
 /// What operations return and hooks get: calls in flight, subscriptions, stream halves, seeds and weak handles.
 pub mod handles {
     pub use crate::error::HandlerId;
-    pub use crate::peer::byte_stream::{StreamReader, StreamWriter};
-    pub use crate::peer::handler::{Intercepted, RequestKind};
+    pub use crate::request::intercept::{Intercepted, RequestKind};
+    pub use crate::rpc::stream::{StreamReader, StreamWriter};
     pub use crate::transport::WeakTransport;
     pub use crate::transport::seeds::Seeds;
     #[cfg(feature = "tower")]
@@ -208,11 +216,11 @@ pub mod handles {
 pub mod observability {
     pub use crate::event::{Carrier, CertificateOf, LostReason};
     pub use crate::lane::Lane;
-    pub use crate::peer::dead_letters::DeadLetter;
     pub use crate::stats::{
         CallStats, ConnectionInfo, GossipStats, LaneStats, LargePackets, LinkStats, Lost,
         PairStats, PeerState, PeerStats, ReceivedStats, ShutdownReport,
     };
+    pub use crate::tell::dead_letters::DeadLetter;
     pub use crate::transport::Events;
 }
 
@@ -244,10 +252,10 @@ pub mod options {
 /// | you are porting from `atomr-cluster` | [`start`](ClusterTransport::start) |
 pub mod raw {
     pub use crate::address::SCHEME;
-    pub use crate::peer::call::Call;
-    pub use crate::peer::handler::{Outcome, Received, Tells};
+    pub use crate::rpc::call::Call;
     pub use crate::sink::{
         Gossip, GossipInbox, RecordingSink, RemoteMessageSink, TellSink, gossip_inbox,
     };
+    pub use crate::tell::received::{Outcome, Received, Tells};
     pub use crate::wire::frame::{ClusterFrame, MAX_FRAME, RemoteTell, RemoteTellRef, Tell};
 }

@@ -36,7 +36,7 @@ use std::time::Duration;
 
 use ::metrics::{Key, Label, Level, Metadata, with_recorder};
 
-use crate::peer::handler::Side;
+use crate::request::stats::Side;
 use crate::sync::Mutex;
 use crate::tasks::on_thread;
 use crate::transport::{ClusterTransport, WeakTransport};

@@ -32,8 +32,8 @@ use std::fmt;
 
 use crate::raft::{PROTOCOL_0_9, name};
 
-mod client;
-mod server;
+pub(crate) mod client;
+pub(crate) mod server;
 
 pub use client::{RaftPeer, RaftTransport};
 pub use server::{serve, serve_group, stop_serving};

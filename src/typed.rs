@@ -2,16 +2,14 @@
 //!
 //! It is a layer on calls, byte streams, tells and gossip, and adds no delivery rules to theirs.
 
-pub(crate) mod cbor;
-mod feed;
-mod frame;
+pub(crate) mod feed;
 mod method;
 mod opening;
 mod receiver;
 mod removal;
 #[cfg(feature = "tower")]
 mod service;
-mod serving;
+pub(crate) mod serving;
 mod stream;
 mod topic;
 mod watch;

@@ -10,8 +10,8 @@ use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
 
 use crate::peer::Peer;
-use crate::peer::byte_stream::ByteStream;
 use crate::raft::snapshot::{self, Latest, TransferError};
+use crate::rpc::stream::ByteStream;
 
 /// What the follower must know before the snapshot.
 #[derive(Serialize, Deserialize)]

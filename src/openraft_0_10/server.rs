@@ -13,8 +13,8 @@ use tokio::io::{AsyncSeek, AsyncSeekExt, AsyncWrite};
 
 use super::Names;
 use crate::error::HandlerExists;
-use crate::peer::byte_stream::ByteStream;
 use crate::raft::snapshot::{Latest, TransferError, read_data, read_head, respond};
+use crate::rpc::stream::ByteStream;
 use crate::transport::ClusterTransport;
 
 /// Lets `raft` respond to the other nodes. Call it once, right after [`Raft::new`].

@@ -10,8 +10,8 @@ use tokio::time::Instant;
 use crate::context::CallContext;
 use crate::error::{CallError, StreamError};
 use crate::link::{Echo, ReceiveHalf, SendHalf, StreamMonitor};
-use crate::peer::call::exchange::Progress;
 use crate::peer::limits::{Budgets, Held};
+use crate::rpc::call::exchange::Progress;
 use crate::stats::{ConnectionInfo, LinkStats};
 use crate::wire::bidi::Tier;
 

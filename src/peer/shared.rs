@@ -8,9 +8,7 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::deadlock::{Detector, Outbox};
 use super::dyn_link::DynLink;
-use super::handler::{Handlers, Interceptor, Measured, Side};
 use super::inbound::{Fault, Inbound};
 use super::limits::Limits;
 use super::outbound::{Budget, GossipQueue, PeerBudget, Refused, TellLane};
@@ -21,8 +19,12 @@ use crate::event::Event;
 use crate::node::Node;
 use crate::node::log_limit::LogLimit;
 use crate::node::memory::PeerMemory;
+use crate::request::intercept::Interceptor;
+use crate::request::stats::{Measured, Side};
 use crate::stats::{CallStats, PeerState};
 use crate::sync::{Mutex, MutexGuard};
+use crate::tell::deadlock::{Detector, Outbox};
+use crate::tell::handler::Handlers;
 use crate::text::escape;
 use crate::wire::control::Instance;
 use crate::wire::frame::FrameError;
@@ -48,15 +50,15 @@ pub(crate) struct PeerCore {
     /// This node's incarnation and session. When one of them changes, sequence numbers restart.
     pub(crate) instance: Instance,
     /// The node's deadlock detector.
-    pub(super) detector: Arc<Detector>,
-    pub(super) probes: Outbox,
+    pub(crate) detector: Arc<Detector>,
+    pub(crate) probes: Outbox,
     /// Weak, because a handler may hold a peer.
     pub(crate) handlers: Weak<Handlers>,
     pub(crate) lanes: Box<[TellLane]>,
     /// The lost tells of the peer's earlier records that no flush had reported.
-    pub(super) inherited_losses: u64,
+    pub(crate) inherited_losses: u64,
     /// How many of these and of the lanes' lost tells a flush has reported.
-    pub(super) reported_losses: AtomicU64,
+    pub(crate) reported_losses: AtomicU64,
     pub(crate) gossip: GossipQueue,
     /// Whether the peer runs a membership adapter, so that its inbox takes no other gossip.
     pub(super) has_adapter: AtomicBool,
@@ -65,7 +67,7 @@ pub(crate) struct PeerCore {
     /// those messages share their lanes.
     pub(crate) reply_through: OnceLock<Arc<Self>>,
     /// `None` without `total_memory`.
-    pub(super) memory: Option<Arc<PeerMemory>>,
+    pub(crate) memory: Option<Arc<PeerMemory>>,
     /// `None` until there is a call to or from the peer, because most peers have none.
     limits: OnceLock<Box<Limits>>,
     /// Wakes the driver.
@@ -73,10 +75,10 @@ pub(crate) struct PeerCore {
     /// Notified when the association's state changes.
     pub(crate) changed: Notify,
     pub(super) status: Mutex<Status>,
-    pub(super) log: Mutex<LogLimit>,
+    pub(crate) log: Mutex<LogLimit>,
     /// The same for lines that tells cause, again and again if a handler always fails. They must not push out those that
     /// say whether the peer is there.
-    pub(super) log_of_tells: Mutex<LogLimit>,
+    pub(crate) log_of_tells: Mutex<LogLimit>,
 }
 
 impl PeerCore {
@@ -151,7 +153,7 @@ impl PeerCore {
     }
 
     /// Says now and then how many lines about this peer were left out of the log.
-    pub(super) fn say_left_out(&self) {
+    pub(crate) fn say_left_out(&self) {
         let now = Instant::now().into_std();
         for limit in [&self.log, &self.log_of_tells] {
             let left_out = limit.lock().left_out(now);
@@ -256,7 +258,7 @@ impl PeerCore {
     }
 
     /// Waits for a connection other than the one that was tried already.
-    pub(super) async fn link(
+    pub(crate) async fn link(
         &self,
         tried: Option<&Arc<dyn DynLink>>,
     ) -> Result<Arc<dyn DynLink>, PeerError> {
@@ -335,7 +337,7 @@ fn is_news(limit: &Mutex<LogLimit>) -> bool {
     limit.lock().line(Instant::now().into_std())
 }
 
-pub(super) fn refusal<T>(refused: Refused, message: T) -> SendError<T> {
+pub(crate) fn refusal<T>(refused: Refused, message: T) -> SendError<T> {
     match refused {
         Refused::Full(scope) => SendError::Full { message, scope },
         Refused::Closed => SendError::ShuttingDown(message),

@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncSeek, AsyncSeekExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{Mutex, Notify};
 
-use crate::peer::byte_stream::ByteStream;
+use crate::rpc::stream::ByteStream;
 use crate::wire::codec;
 
 /// How much of a snapshot is in memory at a time, beside what the stream holds.

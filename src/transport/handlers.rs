@@ -12,11 +12,14 @@ use super::ClusterTransport;
 use crate::config::Runtime;
 use crate::error::{HandlerExists, HandlerId};
 use crate::peer::Peer;
-use crate::peer::byte_stream::ByteStream;
-use crate::peer::handler::{
-    CallHandler, Handler, Outcome, Received, Route, StreamHandler, Tells, Threads,
-};
+use crate::rpc::call::handler::CallHandler;
+use crate::rpc::stream::ByteStream;
+use crate::rpc::stream::handler::StreamHandler;
 use crate::sink::{GossipInbox, TellSink};
+use crate::tell::handler::Handler;
+use crate::tell::received::{Outcome, Received, Tells};
+use crate::tell::routes::Route;
+use crate::tell::threads::Threads;
 
 impl ClusterTransport {
     /// Calls `handler` for each tell that arrives. It is an `async fn`, or a closure that returns a future.

@@ -7,13 +7,13 @@ use std::sync::Arc;
 
 use super::{Inner, WeakTransport};
 use crate::address::Address;
+use crate::connection::hub::Hub;
 use crate::error::{HandlerId, PeerError};
 use crate::link::in_process::{InProcessBackend, InProcessNetwork};
 use crate::node::{Identities, Node};
-use crate::peer::dead_letters::DeadLetter;
-use crate::peer::hub::Hub;
 use crate::peer::{Peer, PeerCore};
 use crate::stats::{CallStats, PeerStats};
+use crate::tell::dead_letters::DeadLetter;
 
 pub(super) struct Loopback {
     /// The sender's handle for the receiver, and the receiver's for the sender.

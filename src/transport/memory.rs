@@ -1,14 +1,13 @@
 //! Computes how much memory a node of a given configuration can use at most.
 
+use crate::accept::admission::MAX_HANDSHAKES;
 use crate::config::Config;
 use crate::lane::{MAX_STREAMS, MAX_TELL_LANES};
 use crate::link::quic::lane::READ_BATCH;
 use crate::link::quic::{INCOMING_BUFFERS, UNADMITTED_WINDOW};
-use crate::peer::admission::MAX_HANDSHAKES;
 use crate::peer::limits::{BUDGETS, bidi_streams};
 use crate::peer::permits::Pool;
-use crate::wire::frame::CHUNK;
-use crate::wire::frame::MAX_FRAME;
+use crate::wire::frame::{CHUNK, MAX_FRAME};
 
 const KIB: u64 = 1024;
 

@@ -9,11 +9,11 @@ use tokio::task::{JoinSet, coop};
 use tokio::time::{Instant, sleep_until};
 
 use super::ClusterTransport;
+use crate::accept::discovery::{Discovery, Found, Pending};
 use crate::address::{Address, AddressError, Incarnation};
 use crate::error::AssociationError;
 use crate::event::Event;
-use crate::peer::discovery::{Discovery, Found, Pending};
-use crate::peer::registry::Registry;
+use crate::registry::Registry;
 
 /// How often an absent seed is tried, and a name is resolved that leads to no member.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

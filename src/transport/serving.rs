@@ -3,7 +3,8 @@
 use super::{ClusterTransport, WeakTransport};
 use crate::context::CallContext;
 use crate::error::{HandlerExists, HandlerId};
-use crate::peer::handler::{Intercepted, Interceptor, Outcome};
+use crate::request::intercept::{Intercepted, Interceptor};
+use crate::tell::received::Outcome;
 
 impl ClusterTransport {
     /// Passes incoming tells, calls and streams to the handlers from now on, after

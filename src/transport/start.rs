@@ -9,14 +9,14 @@ use super::runtime::{OwnRuntime, runtime, watch_runtime};
 use super::{ClusterTransport, IN_PROCESS_PORT, Inner};
 use crate::address::Address;
 use crate::config::Config;
+use crate::connection::hub::Hub;
 use crate::error::{BindError, ConfigError};
 use crate::identity::Identity;
 use crate::link::in_process::{InProcessBackend, InProcessNetwork};
 use crate::link::quic::QuicBackend;
 use crate::node::{Identities, Node};
-use crate::peer::handler::Handlers;
-use crate::peer::hub::Hub;
 use crate::peer::inbound::activity::MadeIn;
+use crate::tell::handler::Handlers;
 
 impl ClusterTransport {
     /// Starts a node that speaks QUIC on the configured UDP socket, with `identity`'s certificate. It accepts

@@ -3,12 +3,6 @@
 //! All subscriptions to one peer share a byte stream, and each has its own flow control. So an idle one takes no permit,
 //! and no buffers of QUIC.
 
-mod batch;
-mod client;
-mod outlet;
-mod server;
-mod window;
-
 use std::fmt;
 use std::marker::PhantomData;
 use std::pin::Pin;
@@ -19,28 +13,32 @@ use futures_core::Stream;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-pub(super) use self::client::{Items, subscribe};
-use super::frame::{self, Kind};
 use super::opening::Shape;
 use super::receiver::Errors;
-use super::{ItemReceiver, MethodError, Opening, cbor, declaration};
+use super::{ItemReceiver, MethodError, Opening, declaration};
 use crate::address::Address;
+use crate::cbor;
 use crate::error::{CallError, HandlerExists, HandlerId};
-use crate::peer::handler::{Failure, Named, StreamHandler};
-use crate::peer::{Peer, nesting};
+use crate::peer::Peer;
+use crate::request::intercept::Failure;
+use crate::request::nesting;
+use crate::request::table::Named;
+use crate::rpc::feed::{client, outlet, server, window};
+use crate::rpc::frame::{self, Kind};
+use crate::rpc::stream::handler::StreamHandler;
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::wire::FrameError;
 use crate::wire::bidi::Tier;
 
 /// The name of the byte stream.
-const STREAM: &str = "cluster-quic/feeds";
+pub(crate) const STREAM: &str = "cluster-quic/feeds";
 
 /// A node's state for all feeds.
 #[derive(Default)]
-struct Feeds {
-    handlers: Named<server::Handler>,
-    clients: client::Clients,
-    windows: window::Budget,
+pub(crate) struct Feeds {
+    pub(crate) handlers: Named<server::Handler>,
+    pub(crate) clients: client::Clients,
+    pub(crate) windows: window::Budget,
 }
 
 pub(super) fn remove(node: &ClusterTransport, name: &str) -> bool {

@@ -11,12 +11,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::coop;
 
-use super::{cbor, declaration};
+use super::declaration;
 use crate::address::Address;
+use crate::cbor;
 use crate::error::{CallError, HandlerExists, HandlerId};
 use crate::peer::Peer;
-use crate::peer::call::Call;
-use crate::peer::handler::CallHandler;
+use crate::rpc::call::Call;
+use crate::rpc::call::handler::CallHandler;
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::wire::call::{Response, response};
 

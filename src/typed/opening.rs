@@ -9,18 +9,20 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
-use super::frame::{Frame, Kind};
+use super::MethodError;
 use super::receiver::{Ending, Errors, Inflow, Source};
-use super::stream::{FrameWriter, Outflow};
+use super::stream::{self, Outflow};
 use super::watch::Watch;
-use super::{MethodError, feed, stream};
 use crate::address::Address;
 use crate::context::CallContext;
 use crate::error::CallError;
 use crate::peer::Peer;
 use crate::peer::dyn_link::BoxFuture;
-use crate::peer::handler::{RequestKind, intercept};
 use crate::peer::limits::DEFAULT_TIMEOUT;
+use crate::request::intercept::{RequestKind, intercept};
+use crate::rpc::feed::client;
+use crate::rpc::frame::{Frame, Kind};
+use crate::rpc::typed_stream::frames::FrameWriter;
 use crate::sync::Mutex;
 use crate::tasks::{after, until};
 use crate::transport::WeakTransport;
@@ -142,7 +144,7 @@ impl Plan {
         let deadline = context.deadline();
         let (mut source, writer, first) = match self.shape {
             Shape::Feed { finite } => {
-                let mut items = feed::subscribe(&self.node, peer, request, finite, context)?;
+                let mut items = client::subscribe(&self.node, peer, request, finite, context)?;
                 let mut watch = Watch::opening(by, failing_fast, false);
                 let first = watch.run(poll_fn(|cx| items.poll(cx))).await;
                 let first = first.map_err(|error| items.explain(error))??;

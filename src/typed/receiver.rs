@@ -11,12 +11,15 @@ use futures_core::Stream;
 use serde::de::DeserializeOwned;
 use tokio::task::coop;
 
-use super::frame::{Frame, Kind};
-use super::stream::FrameReader;
+use super::MethodError;
 use super::watch::Watch;
-use super::{MethodError, cbor, feed};
+use crate::cbor;
 use crate::error::CallError;
-use crate::peer::handler::{Failure, Measured};
+use crate::request::intercept::Failure;
+use crate::request::stats::Measured;
+use crate::rpc::feed::client;
+use crate::rpc::frame::{Frame, Kind};
+use crate::rpc::typed_stream::frames::FrameReader;
 use crate::tasks::SerdeTurn;
 
 /// A copy in bulk is at least so many times faster than serde.
@@ -89,7 +92,7 @@ impl<E> Errors<E> {
 }
 
 pub(super) enum Source {
-    Feed(feed::Items),
+    Feed(client::Items),
     Stream(FrameReader),
 }
 

@@ -1,12 +1,14 @@
 //! What surrounds the handler of a subscription or a typed stream: its deadline, the interceptor and the metrics.
 
-use super::frame::{DEADLINE_PASSED, Kind, SHUTTING_DOWN};
 use crate::peer::Peer;
-use crate::peer::handler::{Failure, PANICKED, RequestKind, Side, Stopped, finish, intercept};
+use crate::request::intercept::{Failure, RequestKind, Stopped, intercept};
+use crate::request::stats::Side;
+use crate::rpc::frame::{DEADLINE_PASSED, Kind, SHUTTING_DOWN};
 use crate::tasks::until;
+use crate::tell::handler::{PANICKED, finish};
 
 /// Runs `handler` for a request `from` a peer. Returns the last frame to send, unless the handler has sent one.
-pub(super) async fn serve<F: Future<Output = Result<(), Failure>>>(
+pub(crate) async fn serve<F: Future<Output = Result<(), Failure>>>(
     request: (RequestKind, &str),
     from: Peer,
     handler: impl FnOnce(Peer) -> F,

@@ -1,7 +1,6 @@
 //! Typed streams: an [`Upload`] or a [`Duplex`] has a byte stream of its own, with the frames of a feed.
 
 mod duplex;
-mod frames;
 mod sender;
 mod upload;
 
@@ -14,28 +13,30 @@ use serde::de::DeserializeOwned;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-pub use duplex::Duplex;
-pub(super) use frames::{FrameReader, FrameWriter};
-pub use sender::ItemSender;
-pub(super) use sender::Outflow;
-pub use upload::{Upload, Uploading};
-
-use super::frame::{Frame, Kind};
 use super::opening::{Opened, Opening, Shape};
 use super::receiver::{Errors, Inflow, Source};
 use super::watch::Watch;
-use super::{ItemReceiver, cbor, serving};
+use super::{ItemReceiver, serving};
 use crate::address::Address;
+use crate::cbor;
 use crate::context::CallContext;
 use crate::error::{CallError, HandlerExists, HandlerId};
 use crate::link::{BidiError, Ends};
-use crate::peer::byte_stream::ByteStream;
-use crate::peer::call::unsendable;
-use crate::peer::handler::{Failure, RequestKind, StreamHandler};
+use crate::peer::Peer;
 use crate::peer::limits::DEFAULT_TIMEOUT;
-use crate::peer::{Peer, nesting};
+use crate::request::intercept::{Failure, RequestKind};
+use crate::request::nesting;
+use crate::rpc::call::unsendable;
+use crate::rpc::frame::{Frame, Kind};
+use crate::rpc::stream::ByteStream;
+use crate::rpc::stream::handler::StreamHandler;
+use crate::rpc::typed_stream::frames::{FrameReader, FrameWriter};
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::wire::bidi::Tier;
+pub use duplex::Duplex;
+pub use sender::ItemSender;
+pub(super) use sender::Outflow;
+pub use upload::{Upload, Uploading};
 
 /// The name of the byte stream for a declaration's name.
 pub(super) fn path(name: &str) -> String {

@@ -423,12 +423,12 @@ fn lost_tells_come_back_one_by_one() {
     let letters = Arc::new(Mutex::new(Vec::new()));
     let keep = Arc::clone(&letters);
     let to = "akka.quic://s@h:1".parse().unwrap();
-    let hook: crate::peer::dead_letters::Hook = Box::new(move |letter| {
+    let hook: crate::tell::dead_letters::Hook = Box::new(move |letter| {
         let number = u64::from_le_bytes(*letter.tell.payload.first_chunk().unwrap());
         keep.lock().unwrap().push((number, letter.sent));
         assert_ne!(number, 4, "a panic costs its own letter alone");
     });
-    assert_eq!(crate::peer::dead_letters::give_back(&to, &loss, &hook), 1);
+    assert_eq!(crate::tell::dead_letters::give_back(&to, &loss, &hook), 1);
     let expected: Vec<_> = (2..10).map(|n| (n, n < 6)).collect();
     assert_eq!(*letters.lock().unwrap(), expected);
     assert_eq!(push(&lane, 10, 8), Err(Refused::Quarantined));

@@ -8,11 +8,11 @@ use bytes::Bytes;
 use serde::Serialize;
 use tokio::sync::oneshot;
 
-use super::FrameWriter;
 use crate::error::CallError;
+use crate::rpc::frame::{Frame, Kind};
+use crate::rpc::typed_stream::frames::FrameWriter;
 use crate::tasks::SerdeTurn;
 use crate::typed::MethodError;
-use crate::typed::frame::{Frame, Kind};
 use crate::typed::receiver::Errors;
 use crate::typed::watch::Watch;
 

@@ -10,13 +10,14 @@ use serde::de::DeserializeOwned;
 
 use super::{Cancel, Last, Outflow};
 use crate::address::Address;
+use crate::cbor;
 use crate::error::{CallError, HandlerExists};
 use crate::peer::Peer;
+use crate::rpc::frame::{Frame, Kind};
 use crate::transport::{ClusterTransport, WeakTransport};
-use crate::typed::frame::{Frame, Kind};
 use crate::typed::opening::Opened;
 use crate::typed::receiver::{Ending, Errors, Inflow};
-use crate::typed::{ItemReceiver, MethodError, Opening, cbor, declaration};
+use crate::typed::{ItemReceiver, MethodError, Opening, declaration};
 
 /// An RPC whose request `Q` is followed by any number of items `T`. The handler responds with one `R`, or the application's error
 /// `E`. The types can change as for a [`Method`](crate::Method).

@@ -1,0 +1,348 @@
+//! Carries out what the association decides: dials, activates and closes links, and reports it.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use tracing::{Instrument, debug, warn};
+
+use super::Driver;
+use super::reachability::Redial;
+use crate::address::Incarnation;
+use crate::connection::association::{Input, LinkId, Output};
+use crate::connection::hello;
+use crate::connection::input::DriverInput;
+use crate::connection::session::{ActiveLink, Session};
+use crate::error::AssociationError;
+use crate::event::Event;
+use crate::lane::Lane;
+use crate::link::{Backend, Link, Route};
+use crate::peer::limits::DEFAULT_TIMEOUT;
+use crate::peer::outbound::TellLane;
+use crate::tasks::caught;
+use crate::wire::control::Instance;
+
+/// How long this node tries to deliver its last acknowledgements to a peer that has said goodbye.
+const FINAL_ACK_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// If a peer was away for longer than this, the log says for how long.
+const AWAY: Duration = Duration::from_secs(10);
+
+/// How many replaced connections may stay open for their calls and byte streams: both nodes may renew their certificates
+/// while a stream goes on. One more ends the oldest, so that a hostile peer cannot pile up connections.
+const MAX_REPLACED: usize = 3;
+
+impl<B: Backend> Driver<B> {
+    /// Carries out one decision of the association.
+    pub(super) fn perform(&mut self, output: Output) {
+        match output {
+            Output::Dial { link } => self.dial(link),
+            Output::Activate { link, instance } => self.activate(link, instance),
+            Output::Deactivate { link, reason } => self.deactivate(link, reason),
+            Output::Close { link, reason } => self.close_link(link, &reason),
+            Output::ReportDialFailed { error, retry_in } => self.dial_failed(error, retry_in),
+            Output::ReportRefused { error } => {
+                self.node.refused(self.peer.address.to_string(), error);
+            }
+        }
+    }
+
+    pub(super) fn dial(&mut self, link: LinkId) {
+        debug!(attempt = self.association.attempt(), "dialling");
+        let (hub, peer, inbox) =
+            (Arc::clone(&self.hub), Arc::clone(&self.peer), self.inbox.clone());
+        let attempt = self.association.attempt();
+        let silent = self.is_silent();
+        self.reachability.redial = silent.then(|| Redial::new(link));
+        // A dialler's connection tries other ports by itself.
+        let spare_first = silent && matches!(self.association.active(), Some(LinkId::Incoming(_)));
+        let route = Route { last: peer.status().last_found, spare_first, ..Route::default() };
+        let dial = async move {
+            let may_proceed = |handle| async {
+                let (proceed, told) = oneshot::channel();
+                let done = DriverInput::HandshakeDone { id: link, link: handle, proceed };
+                let _ = inbox.send(Box::new(done)).await;
+                told.await.map_err(|_| AssociationError::Superseded)
+            };
+            let dial = || hello::dial(&hub.node, &*hub.backend, &peer, attempt, route, may_proceed);
+            let result = caught(dial).await;
+            let input = match result {
+                Ok(candidate) => DriverInput::Dialled { link, candidate: Box::new(candidate) },
+                Err(error) => DriverInput::DialFailed { link, error },
+            };
+            let _ = inbox.send(Box::new(input)).await;
+        };
+        let span = tracing::debug_span!("dial", attempt);
+        self.dials.insert(link, tokio::spawn(dial.instrument(span.or_current())).abort_handle());
+    }
+
+    pub(super) fn activate(&mut self, link: LinkId, instance: Instance) {
+        let Some(candidate) = self.candidates.remove(&link) else {
+            // Never happens: a candidate goes only with the link.
+            return self.feed(Input::Lost { link, reason: AssociationError::Superseded });
+        };
+        let peer = Arc::clone(&self.peer);
+        // Stop the old connection's readers. If the peer dialled, our response then says where it resumes. If we dialled, our
+        // `Hello` may be out of date, and what arrives twice is left out.
+        peer.inbound.fence();
+        self.adopt(instance);
+        if peer.status().quarantined.take().is_some() {
+            peer.admit();
+        }
+        let (hello, handle) = (candidate.hello.clone(), candidate.link.clone());
+        handle.admit(hello.lanes);
+        let attempt = self.association.attempt();
+        let accept = || hello::of_this_node(&self.node, &peer, &handle, attempt);
+        let inputs = self.inbox.clone();
+        let handlers = &self.hub.handlers;
+        let remote = candidate.remote.clone();
+        let mut session = Session::start(handlers, &peer, link, *candidate, accept, inputs);
+        let user = session.user();
+        for (n, lane) in (0..).zip(peer.lanes.iter()).filter(|(_, lane)| lane.needs_writer()) {
+            let resume = hello.resume.as_ref();
+            let resume = resume.and_then(|resume| resume.next_of(peer.instance, Lane::Tell(n)));
+            session.write_tells(n, lane.attach(resume));
+        }
+        self.session = Some(session);
+        self.reachability.redial = None;
+        self.note_certificate(&handle);
+        let mut status = peer.status();
+        status.warned.clear();
+        status.associations += 1;
+        status.incarnation = Some(instance.incarnation);
+        status.last_error = None;
+        status.unreachable = None;
+        status.identity = handle.identity();
+        status.last_found = handle.info().remote.map(|remote| match link {
+            LinkId::Dialled(_) => remote,
+            LinkId::Incoming(_) => (remote.ip(), peer.address.port()).into(),
+        });
+        status.end_link();
+        status.link =
+            Some(Arc::new(ActiveLink::new(handle.clone(), &self.node.config, &hello, user)));
+        drop(status);
+        let away = self.down_since.take().map(|since| since.elapsed());
+        let away = away.filter(|away| *away > AWAY).map(tracing::field::debug);
+        say!(self.log, info, %remote, incarnation = %instance.incarnation, away, "peer up");
+        // Calls wait for this connection, even if it replaces another one and the state stays the same.
+        peer.changed.notify_waiters();
+        self.up = true;
+        self.note_status();
+        let (peer, incarnation) = (peer.address.clone(), instance.incarnation);
+        self.node.emit(Event::PeerUp { peer, incarnation });
+        self.note_carrier(link, &handle);
+        self.set_reachable();
+        self.attach_writers();
+    }
+
+    /// Refuses this incarnation of the peer and all earlier ones, because the user asked for it.
+    pub(super) fn quarantine(&mut self, incarnation: Incarnation) {
+        let before = self.association.quarantined();
+        self.feed(Input::Quarantine { incarnation });
+        let refused = self.association.quarantined();
+        if refused.is_none() {
+            // The peer has already come back as a later incarnation, which the user did not mean.
+            self.peer.admit();
+        }
+        if refused == before {
+            return;
+        }
+        self.end_replaced(0, &AssociationError::Quarantined);
+        warn!(%incarnation, "peer quarantined");
+        self.peer.status().quarantined = Some(incarnation);
+        self.peer.changed.notify_waiters();
+        let peer = self.peer.address.clone();
+        self.node.emit(Event::PeerQuarantined { peer, incarnation });
+        self.drop_tells(TellLane::quarantine);
+        if self.up && self.session.is_none() {
+            // The peer had closed the link as replaced by another one, which would be refused now.
+            self.say_down(AssociationError::Quarantined);
+        }
+    }
+
+    /// Takes note of the instance of the peer that is connected now. If it is a new one, reports the tells as lost
+    /// that the old one has not acknowledged: it may have handled them, so they are not sent again.
+    pub(super) fn adopt(&mut self, instance: Instance) {
+        let old = self.peer.inbound.adopt(instance);
+        if old == Some(instance) {
+            return;
+        }
+        self.report_failed_tells();
+        // These connections lead to the old process.
+        self.end_replaced(0, &AssociationError::Reset);
+        let new = instance.incarnation;
+        // The lanes count their losses before the event, because its subscribers may call `flush` at once.
+        let losses = self.losses(|lane| lane.restart(new));
+        if let Some(old) = old.map(|old| old.incarnation).filter(|old| *old != new) {
+            say!(self.log, info, %old, %new, "peer restarted");
+            self.node.emit(Event::PeerRestarted { peer: self.peer.address.clone(), old, new });
+        }
+        self.report_lost(losses);
+    }
+
+    /// Starts a writer for each lane that has something to send and no writer.
+    pub(super) fn attach_writers(&mut self) {
+        let Some(session) = &mut self.session else { return };
+        for (n, lane) in (0..).zip(self.peer.lanes.iter()).filter(|(_, lane)| lane.needs_writer()) {
+            // No position to resume from: `activate` has attached all lanes that had unacknowledged tells.
+            session.write_tells(n, lane.attach(None));
+        }
+        if self.peer.gossip.needs_writer() {
+            session.write_gossip(self.peer.gossip.attach());
+        }
+    }
+
+    pub(super) fn deactivate(&mut self, link: LinkId, reason: AssociationError) {
+        let now = Instant::now().into_std();
+        self.note_silence(now);
+        let since = self.silence.link_ended(now);
+        self.peer.lanes.iter().for_each(|lane| lane.detach(since));
+        self.peer.gossip.detach();
+        self.peer.inbound.fence();
+        self.peer.status().end_link();
+        if let Some(session) = self.session.take() {
+            self.end_session(link, session, &reason);
+        }
+        self.report_end(reason);
+        // Now and not at the next tick, because tells do not expire while a lane has a writer.
+        self.expire(now);
+    }
+
+    fn end_session(&mut self, link: LinkId, session: Session<B::Link>, reason: &AssociationError) {
+        debug_assert_eq!(session.id(), link);
+        session.note_end(reason);
+        if *reason != AssociationError::Superseded {
+            // After a goodbye nobody waits for a response, so these connections end like any other that was replaced.
+            let left = matches!(reason, AssociationError::Goodbye | AssociationError::Idle);
+            let end = if left { &AssociationError::Superseded } else { reason };
+            self.end_replaced(0, end);
+        }
+        let limit = self.node.config.dial_timeout.max(DEFAULT_TIMEOUT);
+        // The peer still waits for our last acknowledgements, or responds to a call, so the link stays open for a while.
+        let leaving = match reason {
+            AssociationError::Superseded => {
+                let dialled = matches!(self.association.active(), Some(LinkId::Dialled(_)));
+                self.end_replaced(MAX_REPLACED - 1, reason);
+                let (sender, end) = oneshot::channel();
+                self.replaced.push_back(sender);
+                tokio::spawn(session.retire(dialled, end).in_current_span());
+                return;
+            }
+            AssociationError::Idle => {
+                debug!("idle connection closed");
+                tokio::spawn(session.say_goodbye(AssociationError::Idle, limit).in_current_span())
+            }
+            AssociationError::Goodbye => {
+                tokio::spawn(session.say_goodbye(AssociationError::Goodbye, FINAL_ACK_TIMEOUT))
+            }
+            _ => return session.link().close(reason),
+        };
+        if let Some(earlier) = self.leaving.replace(leaving) {
+            // Without this, a peer that connects and leaves again and again could pile up connections.
+            earlier.abort();
+        }
+    }
+
+    /// Closes the replaced connections, except the newest `keep`.
+    pub(super) fn end_replaced(&mut self, keep: usize, reason: &AssociationError) {
+        self.replaced.retain(|end| !end.is_closed());
+        for end in self.replaced.drain(..self.replaced.len().saturating_sub(keep)) {
+            let _ = end.send(reason.clone());
+        }
+    }
+
+    /// Reports that the association has ended.
+    fn report_end(&mut self, reason: AssociationError) {
+        if !self.up {
+            // `close` has reported it.
+            return;
+        }
+        let mut status = self.peer.status();
+        *status.ended.entry(reason.kind()).or_default() += 1;
+        status.last_error = Some(reason.clone());
+        drop(status);
+        // Replaced, not lost: no `PeerDown`.
+        if reason != AssociationError::Superseded {
+            self.say_down(reason);
+        }
+    }
+
+    pub(super) fn say_down(&mut self, reason: AssociationError) {
+        self.up = false;
+        self.down_since = Some(Instant::now()).filter(|_| reason != AssociationError::Idle);
+        say!(self.log, info, %reason, "peer down");
+        // Before the event, because its subscribers may look at the status at once.
+        self.note_status();
+        let gone = matches!(
+            reason,
+            AssociationError::TimedOut | AssociationError::Unheard | AssociationError::Goodbye
+        );
+        if gone {
+            self.peer.status().unreachable = Some(reason.clone());
+        }
+        self.node.emit(Event::PeerDown { peer: self.peer.address.clone(), reason: reason.clone() });
+        if gone {
+            self.set_unreachable(reason);
+        }
+    }
+
+    pub(super) fn close_link(&mut self, link: LinkId, reason: &AssociationError) {
+        if let Some(dial) = self.dials.remove(&link) {
+            // Dropping the dial closes its link, if it has one already, as superseded.
+            dial.abort();
+        }
+        if let Some(candidate) = self.candidates.remove(&link) {
+            debug!(remote = candidate.remote, %reason, "unused connection closed");
+            candidate.link.close(reason);
+        }
+    }
+
+    pub(super) fn dial_failed(&mut self, error: AssociationError, retry_in: Duration) {
+        let lacks_route = matches!(error, AssociationError::NoRoute(_));
+        if self.is_silent() {
+            let is_news = lacks_route && !self.peer.status().warned.contains(error.kind());
+            if is_news && self.peer.may_log(&self.node.log_of_routes) {
+                self.peer.status().warned.insert(error.kind());
+                return warn!(%error, ?retry_in, "dial failed; other peers may lack a route too");
+            }
+            return debug!(%error, ?retry_in, "redial of the silent peer failed");
+        }
+        if self.up && self.session.is_none() {
+            // The peer had closed the link as replaced by another one, which has not come.
+            self.say_down(error.clone());
+        }
+        let mut status = self.peer.status();
+        *status.failed_dials.entry(error.kind()).or_default() += 1;
+        let known = status.last_error.replace(error.clone());
+        if known.as_ref() == Some(&error) && self.session.is_some() {
+            // The peer may be behind a NAT, so that only itself can replace the connection. One report is enough.
+            return;
+        }
+        let warned = status.warned.contains(error.kind());
+        drop(status);
+        if warned {
+            debug!(%error, ?retry_in, "dial failed again");
+        } else if known == Some(AssociationError::Goodbye) && !error.is_misconfiguration() {
+            // The peer left on purpose, so later dials that fail in the same way need no warning.
+            self.peer.status().warned.insert(error.kind());
+            say!(self.log, info, %error, ?retry_in, "the peer has shut down, and has not restarted yet");
+        } else if lacks_route {
+            self.peer.status().warned.insert(error.kind());
+            match self.peer.may_log(&self.node.log_of_routes) {
+                true => warn!(%error, ?retry_in, "dial failed; other peers may lack a route too"),
+                false => debug!(%error, ?retry_in, "dial failed"),
+            }
+        } else if self.peer.may_log(&self.peer.log) {
+            self.peer.status().warned.insert(error.kind());
+            warn!(%error, ?retry_in, "dial failed");
+        } else {
+            debug!(%error, ?retry_in, "dial failed");
+        }
+        let peer = self.peer.address.clone();
+        self.node.emit(Event::DialFailed { peer, error: error.clone(), retry_in });
+        if self.session.is_none() && self.association.quarantined().is_none() {
+            self.set_unreachable(error);
+        }
+    }
+}

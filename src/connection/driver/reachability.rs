@@ -1,0 +1,191 @@
+//! Reports whether the peer is reachable, and dials it again while its connection is silent.
+//!
+//! A silent connection usually recovers: the peer was paused, or the dialler migrates. But the peer may have another address
+//! or process by now, and only a dial finds that out. Such a dial holds back its hello, which would replace the connection,
+//! until the silent one has proved to be lost.
+
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::Driver;
+use crate::connection::association::{Input, LinkId};
+use crate::connection::health::{INTERVAL, Verdict};
+use crate::error::AssociationError;
+use crate::event::{Carrier, Event};
+use crate::link::{Backend, Link, Probe};
+
+pub(super) struct Reachability<L> {
+    /// When the active link is checked next, if that is before the next tick.
+    pub(super) check_at: Option<Instant>,
+    /// Whether `PeerUnreachable` was emitted, and no `PeerReachable` since.
+    reported: bool,
+    /// The dial that began because of a silence, until it may send its hello.
+    pub(super) redial: Option<Redial<L>>,
+}
+
+pub(super) struct Redial<L> {
+    id: LinkId,
+    /// Set once its handshake is done.
+    held: Option<Held<L>>,
+}
+
+struct Held<L> {
+    link: L,
+    proceed: oneshot::Sender<()>,
+    /// Whether the peer has shown another certificate or IP address than on the silent link.
+    changed: bool,
+    since: Instant,
+    /// How often it was checked, and how often the peer had responded on it.
+    checks: u32,
+    responses: u32,
+}
+
+impl<L> Default for Reachability<L> {
+    fn default() -> Self {
+        Self { check_at: None, reported: false, redial: None }
+    }
+}
+
+impl<L> Redial<L> {
+    pub(super) fn new(id: LinkId) -> Self {
+        Self { id, held: None }
+    }
+}
+
+impl<B: Backend> Driver<B> {
+    /// Checks the path of the active link, and acts on the verdict.
+    pub(super) fn check_path(&mut self) {
+        self.reachability.check_at = None;
+        let Some(session) = &mut self.session else { return };
+        let (verdict, link) = (session.check_path(), session.id());
+        self.reachability.check_at = session.health.is_busy().then(|| Instant::now() + INTERVAL);
+        match verdict {
+            Verdict::Healthy if self.is_silent() => {
+                self.set_reachable();
+                self.cancel_redial();
+            }
+            Verdict::Healthy => {}
+            Verdict::Silent(silence) => {
+                let fresh = !self.is_silent();
+                if fresh {
+                    self.set_unreachable(AssociationError::Silent(silence));
+                }
+                self.judge_redial();
+                self.feed(Input::Renew { fresh });
+            }
+            Verdict::Dead(reason) => self.feed(Input::Lost { link, reason }),
+        }
+    }
+
+    /// Whether there is an active link over which the peer acknowledges nothing.
+    pub(super) fn is_silent(&self) -> bool {
+        let silent = matches!(self.peer.status().unreachable, Some(AssociationError::Silent(_)));
+        silent && self.session.is_some()
+    }
+
+    /// The handshake of dial `id` is done. It sends its hello when `proceed` is sent.
+    pub(super) fn on_handshake(&mut self, id: LinkId, link: B::Link, proceed: oneshot::Sender<()>) {
+        match (&mut self.reachability.redial, &mut self.session) {
+            (Some(redial), Some(session)) if redial.id == id => {
+                // A TCP connection may have the address of a proxy.
+                let is_direct = session.link().stats().carrier == Carrier::Udp;
+                let host = |link: &B::Link| {
+                    let certificate = link.certificate().map(|one| one.fingerprint);
+                    (
+                        link.info().remote.filter(|_| is_direct).map(|remote| remote.ip()),
+                        certificate,
+                    )
+                };
+                let changed = host(&link) != host(session.link());
+                session.health.compare(link.echo());
+                link.probe(Probe::SamePort);
+                let (since, checks, responses) = (Instant::now(), 0, 0);
+                redial.held = Some(Held { link, proceed, changed, since, checks, responses });
+            }
+            _ => self.send_hello(id, proceed),
+        }
+    }
+
+    /// Lets a held dial replace the silent link, if that is lost.
+    fn judge_redial(&mut self) {
+        let (Some(Redial { held: Some(held), .. }), Some(session)) =
+            (&mut self.reachability.redial, &mut self.session)
+        else {
+            return;
+        };
+        let responded = session.health.compare(held.link.echo());
+        held.link.probe(Probe::SamePort);
+        // The peer waits only `dial_timeout` for the hello.
+        let is_late = held.since.elapsed() >= self.node.config.dial_timeout / 2;
+        // An overloaded peer responds now and then on either link. That is no reason to prefer the new one.
+        (held.checks, held.responses) = (held.checks + 1, held.responses + u32::from(responded));
+        let is_better = is_late && 2 * held.responses >= held.checks;
+        if session.health.is_outlived() || (responded && (held.changed || is_better)) {
+            self.release_redial();
+        }
+    }
+
+    /// Lets the redial send its hello, or cancels it if it is not that far.
+    pub(super) fn release_redial(&mut self) {
+        match self.reachability.redial.take_if(|redial| redial.held.is_some()) {
+            Some(Redial { id, held: Some(held) }) => self.send_hello(id, held.proceed),
+            // A new dial does not wait for the backoff of this one's handshake.
+            _ => self.cancel_redial(),
+        }
+    }
+
+    fn send_hello(&mut self, link: LinkId, proceed: oneshot::Sender<()>) {
+        // If the dial was cancelled meanwhile, it must not send its hello.
+        if self.dials.contains_key(&link) {
+            self.feed(Input::HandshakeDone { link });
+            let _ = proceed.send(());
+        }
+    }
+
+    fn cancel_redial(&mut self) {
+        if let Some(Redial { id: link, .. }) = self.reachability.redial.take()
+            && let Some(dial) = self.dials.remove(&link)
+        {
+            dial.abort();
+            self.feed(Input::DialFailed { link, error: AssociationError::Superseded });
+        }
+    }
+
+    pub(super) fn set_reachable(&mut self) {
+        self.peer.status().unreachable = None;
+        if std::mem::take(&mut self.reachability.reported) {
+            say!(self.log, info, "peer reachable again");
+            self.node.emit(Event::PeerReachable { peer: self.peer.address.clone() });
+        }
+    }
+
+    /// A connection has ended or is silent, or a dial has failed.
+    pub(super) fn set_unreachable(&mut self, reason: AssociationError) {
+        use AssociationError as E;
+        let is_silence = matches!(
+            reason,
+            E::Silent(_)
+                | E::TimedOut
+                | E::Unheard
+                | E::NoAnswer(_)
+                | E::NoRoute(_)
+                | E::TcpConnect(_)
+                | E::Resolve { .. }
+        );
+        let mut status = self.peer.status();
+        // The goodbye explains the silence.
+        if is_silence && status.unreachable == Some(E::Goodbye) {
+            return;
+        }
+        status.unreachable = Some(reason.clone());
+        drop(status);
+        self.peer.changed.notify_waiters();
+        if reason != E::Goodbye && !std::mem::replace(&mut self.reachability.reported, true) {
+            if self.session.is_some() {
+                // Otherwise `PeerDown` or `DialFailed` has its line.
+                say!(self.log, info, %reason, "peer unreachable");
+            }
+            self.node.emit(Event::PeerUnreachable { peer: self.peer.address.clone(), reason });
+        }
+    }
+}

@@ -1,0 +1,270 @@
+//! The hello: both nodes say on the control lane who they are, and check it, before they send anything else.
+
+use bytes::BytesMut;
+use tokio::time::{Instant, timeout, timeout_at};
+
+use crate::address::Address;
+use crate::error::AssociationError;
+use crate::lane::{Lane, MAX_TELL_LANES};
+use crate::link::{Backend, Incoming, LaneWriter, Link, Route};
+use crate::node::Node;
+use crate::peer::PeerCore;
+use crate::peer::inbound::stream::ControlReader;
+use crate::text::escape_truncated;
+use crate::wire::bidi::Concurrency;
+use crate::wire::control::{
+    Control, Greeting, PACKED, PROBES, Resume, SERVICES, TIERS, TOPICS, extensions, stream_header,
+};
+use crate::wire::first_release;
+
+/// A link whose peer has sent its hello. Its hello is checked, and its certificate covers its address.
+pub(crate) struct Candidate<L: Link> {
+    pub(crate) link: L,
+    /// The other end, for the log.
+    pub(crate) remote: String,
+    pub(crate) hello: Greeting,
+    pub(crate) reader: ControlReader<L::Reader>,
+    /// If we dialled: our control lane, which is already open, and where our `Hello` asked the peer to resume.
+    pub(crate) dialled: Option<(L::Writer, Option<Resume>)>,
+}
+
+/// This node's hello to a peer.
+pub(crate) fn of_this_node(
+    node: &Node,
+    peer: &PeerCore,
+    link: &impl Link,
+    attempt: u64,
+) -> Greeting {
+    let mut extensions = extensions();
+    // A peer without verdicts is older than tiers and probes, and gets the hello of its own release.
+    if link.has_flow_stream() {
+        let mut limits =
+            Concurrency { max_calls: node.config.max_calls, max_streams: node.config.max_streams };
+        if let Some(memory) = &peer.memory {
+            limits.max_calls = memory.concurrency(limits.max_calls, node.config.stream_window);
+        }
+        extensions.extend([(TIERS, limits.encode()), (PROBES, Vec::new()), (TOPICS, Vec::new())]);
+        extensions.extend([(PACKED, Vec::new()), (SERVICES, Vec::new())]);
+    }
+    Greeting {
+        cluster: node.config.cluster.clone(),
+        address: node.address.clone(),
+        to: peer.address.clone(),
+        instance: peer.instance,
+        attempt,
+        lanes: node.config.tell_lanes,
+        stream_window: node.config.stream_window,
+        resume: peer.inbound.resume(),
+        extensions,
+    }
+}
+
+/// Opens our control lane and sends `first` on it.
+pub(crate) async fn open_control<L: Link>(
+    link: &L,
+    first: &Control,
+) -> Result<L::Writer, AssociationError> {
+    let mut writer = link.open_lane(Lane::Control).await?;
+    let mut buf = BytesMut::from(&stream_header(Lane::Control, 0)[..]);
+    first.encode(&mut buf).map_err(|e| AssociationError::Protocol(e.to_string()))?;
+    writer.write(buf.freeze()).await?;
+    Ok(writer)
+}
+
+/// Dials `peer` and exchanges hellos. Awaits `may_proceed` before the first one. Dropping the future closes the link.
+///
+/// A name may have outdated records, which lead to other nodes. So after a refusal the other records are tried.
+pub(crate) async fn dial<B: Backend, F: Future<Output = Result<(), AssociationError>>>(
+    node: &Node,
+    backend: &B,
+    peer: &PeerCore,
+    attempt: u64,
+    mut route: Route,
+    may_proceed: impl FnOnce(B::Link) -> F,
+) -> Result<Candidate<B::Link>, AssociationError> {
+    use AssociationError as E;
+    let until = Instant::now() + node.config.dial_timeout;
+    let mut link = connect(node, backend, &peer.address, &route).await?;
+    let (mut may_proceed, mut first_refusal) = (Some(may_proceed), None);
+    loop {
+        let mut open = CloseOnDrop::new(&link);
+        if let Some(may_proceed) = may_proceed.take() {
+            may_proceed(link.clone()).await?;
+        }
+        let remote = link.info().remote;
+        let refusal = match introduce(node, &link, peer, attempt).await {
+            Ok(candidate) => {
+                open.keep();
+                return Ok(candidate);
+            }
+            Err(error) => error,
+        };
+        link.close(&refusal);
+        // These come from the peer itself.
+        let is_final = matches!(refusal, E::Superseded | E::Quarantined | E::Outdated(_));
+        let Some(remote) = remote.filter(|_| !is_final) else { return Err(refusal) };
+        route.refused.push(remote);
+        let refusal = first_refusal.get_or_insert(refusal);
+        link = match timeout_at(until, backend.dial(&peer.address, &route)).await {
+            Ok(Ok(link)) => link,
+            Ok(Err(error @ E::Resolve { .. })) => return Err(error),
+            _ => return Err(refusal.clone()),
+        };
+    }
+}
+
+pub(crate) async fn connect<B: Backend>(
+    node: &Node,
+    backend: &B,
+    to: &Address,
+    route: &Route,
+) -> Result<B::Link, AssociationError> {
+    let limit = node.config.dial_timeout;
+    let link = timeout(limit, backend.dial(to, route)).await;
+    link.map_err(|_| AssociationError::NoAnswer(limit))?.map_err(|error| match error {
+        AssociationError::TimedOut => AssociationError::NoAnswer(node.config.idle_timeout),
+        error => error,
+    })
+}
+
+async fn introduce<L: Link>(
+    node: &Node,
+    link: &L,
+    peer: &PeerCore,
+    attempt: u64,
+) -> Result<Candidate<L>, AssociationError> {
+    let own = of_this_node(node, peer, link, attempt);
+    let resume = own.resume.clone();
+    let (hello, reader, writer) = exchange(node, link, own).await?;
+    if hello.address != peer.address {
+        let text = format!("{} answered in place of {}", hello.address, peer.address);
+        return Err(AssociationError::Claim(text));
+    }
+    link.may_claim(&hello.address)?;
+    let remote = link.info().remote;
+    let remote = remote.map_or_else(|| peer.address.to_string(), |remote| remote.to_string());
+    Ok(Candidate { link: link.clone(), remote, hello, reader, dialled: Some((writer, resume)) })
+}
+
+/// Sends `hello`, and returns the peer's `Accepted` with both control lanes. The caller checks the peer's address.
+pub(crate) async fn exchange<L: Link>(
+    node: &Node,
+    link: &L,
+    hello: Greeting,
+) -> Result<(Greeting, ControlReader<L::Reader>, L::Writer), AssociationError> {
+    let exchange = async {
+        let writer = open_control(link, &Control::Hello(hello)).await?;
+        let mut reader = ControlReader::open(link.accept_lane().await?).await?;
+        match reader.next().await? {
+            Some(Control::Accepted(hello)) => Ok((hello, reader, writer)),
+            Some(_) => Err(AssociationError::Protocol(
+                "expected `Accepted` as the first control message".into(),
+            )),
+            None => Err(AssociationError::Protocol("the control lane ended before `Hello`".into())),
+        }
+    };
+    // If the peer is dialling us at the same time, it may respond only after its own dial has failed. That takes up
+    // to its whole limit, and it may have begun a little later than we did.
+    let limit = node.config.dial_timeout + node.config.dial_timeout / 4;
+    let exchanged = timeout(limit, exchange).await;
+    let exchanged = exchanged.map_err(|_| AssociationError::GreetingTimeout(limit))?;
+    let exchanged = exchanged.map_err(|error| explain(node, error))?;
+    check(node, &exchanged.0, &node.address)?;
+    Ok(exchanged)
+}
+
+/// Completes the handshake of an incoming connection, and reads and checks its `Hello`. The association decides
+/// later whether to accept it. The hello may be for [`Address::any`].
+pub(crate) async fn receive<I: Incoming>(
+    node: &Node,
+    incoming: I,
+) -> Result<Candidate<I::Link>, AssociationError> {
+    let limit = node.config.dial_timeout;
+    let remote = incoming.remote();
+    let link = timeout(limit, incoming.complete()).await;
+    let link = link.map_err(|_| AssociationError::GreetingTimeout(limit))??;
+    let mut open = CloseOnDrop::new(&link);
+    let receive = async {
+        let mut reader = ControlReader::open(link.accept_lane().await?).await?;
+        match reader.next().await? {
+            Some(Control::Hello(hello)) => Ok((hello, reader)),
+            Some(_) => Err(AssociationError::Protocol(
+                "expected `Hello` as the first control message".into(),
+            )),
+            None => Err(AssociationError::Protocol("the control lane ended before `Hello`".into())),
+        }
+    };
+    let result = async {
+        let received = timeout(limit, receive).await;
+        let (hello, reader) = received.map_err(|_| AssociationError::GreetingTimeout(limit))??;
+        let discovers = hello.to == Address::any();
+        check(node, &hello, if discovers { &hello.to } else { &node.address })?;
+        if hello.address == node.address && !discovers {
+            return Err(AssociationError::Claim(format!("{} is this node", node.address)));
+        }
+        link.may_claim(&hello.address)?;
+        Ok((hello, reader))
+    };
+    let (hello, reader) = result.await.inspect_err(|error| link.close(error))?;
+    open.keep();
+    Ok(Candidate { link, remote, hello, reader, dialled: None })
+}
+
+/// Names the cause if the peer has refused our hello because it is too old.
+fn explain(node: &Node, error: AssociationError) -> AssociationError {
+    match error {
+        AssociationError::Version(reason) | AssociationError::Protocol(reason)
+            if first_release::is_refusal(&reason, &node.config.cluster) =>
+        {
+            AssociationError::Version(first_release::CAUSE.into())
+        }
+        error => error,
+    }
+}
+
+fn check(node: &Node, hello: &Greeting, to: &Address) -> Result<(), AssociationError> {
+    let ours = &node.config.cluster;
+    if hello.cluster.trim() != ours.trim() {
+        let [theirs, ours] = [&hello.cluster, ours].map(|name| escape_truncated(name, 60));
+        // The other node logs the same text.
+        let text = format!("{} is in `{theirs}`, and {} in `{ours}`", hello.address, node.address);
+        return Err(AssociationError::Cluster(text));
+    }
+    if hello.to != *to {
+        let text = format!("dialled as {}, but this is {}", hello.to, node.address);
+        return Err(AssociationError::Claim(text));
+    }
+    if !(1..=MAX_TELL_LANES).contains(&hello.lanes) {
+        return Err(AssociationError::Protocol(format!(
+            "invalid number of tell lanes: {}",
+            hello.lanes
+        )));
+    }
+    Ok(())
+}
+
+/// Closes the link when its hello exchange is dropped. The peer must hear of it, because it may have put its own connection on
+/// hold until this dial is decided.
+pub(crate) struct CloseOnDrop<L: Link> {
+    link: L,
+    kept: bool,
+}
+
+impl<L: Link> CloseOnDrop<L> {
+    pub(crate) fn new(link: &L) -> Self {
+        Self { link: link.clone(), kept: false }
+    }
+
+    fn keep(&mut self) {
+        self.kept = true;
+    }
+}
+
+impl<L: Link> Drop for CloseOnDrop<L> {
+    fn drop(&mut self) {
+        if !self.kept {
+            // Most often it is closed already, with a better reason.
+            self.link.close(&AssociationError::Superseded);
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! The register of all peers that a node knows, and what they share.
+
+pub(crate) mod quarantine_list;
+pub(crate) mod unreported;
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering, fence};
+
+use dashmap::DashMap;
+
+use self::quarantine_list::QuarantineList;
+use self::unreported::Unreported;
+use crate::address::Address;
+use crate::config::Runtime;
+use crate::error::PeerError;
+use crate::node::{Node, Phase};
+use crate::peer::outbound::Budget;
+use crate::peer::{Origin, PeerCore};
+use crate::tell::dead_letters::DeadLetters;
+use crate::tell::deadlock::Detector;
+use crate::tell::handler::Handlers;
+
+/// Starts the task that drives a peer.
+type StartDriver = Box<dyn Fn(Arc<PeerCore>) + Send + Sync>;
+
+pub(crate) struct Registry {
+    pub(crate) node: Arc<Node>,
+    /// Limits the memory for tells to all peers together.
+    pub(crate) budget: Arc<Budget>,
+    pub(crate) dead_letters: Arc<DeadLetters>,
+    detector: Arc<Detector>,
+    handlers: std::sync::Weak<Handlers>,
+    /// Each message of a topic looks its peer up. Only members add keys, up to `max_peers`, so a fast hash will do.
+    known: DashMap<Address, Arc<PeerCore>, foldhash::fast::RandomState>,
+    quarantined: QuarantineList,
+    unreported: Unreported,
+    /// How many peers were added so far. One that was forgotten and added again counts again.
+    sessions: AtomicU64,
+    /// How many tells were acknowledged by peers that are now forgotten.
+    acknowledged: AtomicU64,
+    start_driver: StartDriver,
+}
+
+impl Registry {
+    /// A hidden node has a `parent`, whose handlers it runs. They share the deadlock detector and the budget.
+    pub(crate) fn new(
+        node: &Arc<Node>,
+        handlers: &Arc<Handlers>,
+        parent: Option<&Self>,
+        start_driver: impl Fn(Arc<PeerCore>) + Send + Sync + 'static,
+    ) -> Arc<Self> {
+        let config = &node.config;
+        Arc::new(Self {
+            node: Arc::clone(node),
+            budget: parent.map_or_else(
+                || Arc::new(Budget::of_node(config)),
+                |parent| Arc::clone(&parent.budget),
+            ),
+            dead_letters: DeadLetters::new(config.runtime == Runtime::Simulated),
+            detector: parent.map(|parent| Arc::clone(&parent.detector)).unwrap_or_default(),
+            handlers: Arc::downgrade(handlers),
+            known: DashMap::default(),
+            quarantined: QuarantineList::new(config.max_peers),
+            unreported: Unreported::default(),
+            sessions: AtomicU64::new(0),
+            acknowledged: AtomicU64::new(0),
+            start_driver: Box::new(start_driver),
+        })
+    }
+
+    /// Sorted by address, because the map's own order is random.
+    pub(crate) fn all(&self) -> Vec<Arc<PeerCore>> {
+        let mut all: Vec<_> = self.known.iter().map(|peer| Arc::clone(&peer)).collect();
+        all.sort_unstable_by(|a, b| a.address.cmp(&b.address));
+        all
+    }
+
+    /// The peer at `address`, if it is known.
+    pub(crate) fn get(&self, address: &Address) -> Option<Arc<PeerCore>> {
+        self.known.get(address).map(|peer| Arc::clone(&peer))
+    }
+
+    /// Whether the peer is known, or half of the slots are free.
+    pub(crate) fn has_room_for(&self, address: &Address) -> bool {
+        let has_capacity = self.known.len() < self.node.config.max_peers.div_ceil(2)
+            || self.known.contains_key(address);
+        if !has_capacity && self.node.may_log(std::time::Instant::now()) {
+            tracing::warn!(%address, "ignoring an address learned from a peer: half of max_peers is in use");
+        }
+        has_capacity
+    }
+
+    /// The peer at `address`. Adds it if it is not known.
+    pub(crate) fn peer(&self, address: &Address) -> Result<Arc<PeerCore>, PeerError> {
+        self.peer_from(address, None)
+    }
+
+    /// Like [`peer`](Self::peer), for a peer that connects from `origin`. Refuses to add it if peers with
+    /// the same certificate, and the same IP address or host name, already take as many slots as are left for others.
+    /// Without this limit one member could take all slots, because it can claim any port and system name, and have several
+    /// IP addresses.
+    pub(crate) fn peer_from(
+        &self,
+        address: &Address,
+        origin: Option<Origin>,
+    ) -> Result<Arc<PeerCore>, PeerError> {
+        if self.node.ended.initialized() {
+            return Err(PeerError::ShuttingDown);
+        }
+        if let Some(peer) = self.get(address) {
+            return Ok(peer);
+        }
+        if *address == self.node.address {
+            return Err(PeerError::Own(address.clone()));
+        }
+        if !self.node.is_running() {
+            return Err(PeerError::ShuttingDown);
+        }
+        let limit = self.node.config.max_peers;
+        let left = limit.saturating_sub(self.known.len());
+        let capacity = self.node.config.peer_capacity();
+        if self.known.len() >= capacity {
+            return Err(PeerError::TooMany { limit: capacity });
+        }
+        // The scan cannot refuse anyone until half of the slots are taken.
+        if let Some(origin) = origin.filter(|_| self.known.len() >= left) {
+            let same = |peer: &PeerCore| {
+                peer.origin.is_some_and(|other| {
+                    let same_host = peer.address.host() == address.host();
+                    other.certificate == origin.certificate
+                        && (same_host || other.host == origin.host)
+                })
+            };
+            let known = self.known.iter().filter(|peer| same(peer)).count();
+            if known >= left {
+                return Err(PeerError::TooManyOfOne { known, limit });
+            }
+        }
+        let entry = self.known.entry(address.clone());
+        // Check again while the entry is locked. A shutdown first sets the phase and then closes the known peers.
+        // So if the phase changes after this check, the shutdown finds this peer.
+        if *self.node.phase.borrow() != Phase::Running {
+            return Err(PeerError::ShuttingDown);
+        }
+        let peer = entry.or_insert_with(|| {
+            let session = self.sessions.fetch_add(1, Ordering::Relaxed);
+            let mut peer = PeerCore::new(
+                address.clone(),
+                session,
+                origin,
+                &self.node,
+                &self.budget,
+                &self.detector,
+            );
+            peer.handlers = self.handlers.clone();
+            peer.inherited_losses = self.unreported.take(address);
+            let peer = Arc::new(peer);
+            if let Some(life) = self.quarantined.take(address) {
+                peer.refuse(life);
+            }
+            (self.start_driver)(Arc::clone(&peer));
+            peer
+        });
+        Ok(Arc::clone(&peer))
+    }
+
+    /// Forgets the peer if `unneeded` returns `true`, and returns whether it did. `unneeded` gets the number of
+    /// references to the peer outside this register, which hands out no further ones meanwhile.
+    pub(crate) fn forget(
+        &self,
+        peer: &Arc<PeerCore>,
+        unneeded: impl Fn(usize, &QuarantineList) -> bool,
+    ) -> bool {
+        let unneeded = |_: &Address, known: &Arc<PeerCore>| {
+            let held = Arc::strong_count(known) - 1;
+            // Makes visible here what other threads did before they dropped their references.
+            fence(Ordering::Acquire);
+            let unneeded = unneeded(held, &self.quarantined);
+            if unneeded {
+                // While the entry is locked, so that the peer's next record finds them.
+                self.unreported.put(&known.address, known.unreported());
+            }
+            unneeded
+        };
+        let forgotten = self.known.remove_if(&peer.address, unneeded).is_some();
+        if forgotten {
+            let acknowledged = peer.lanes.iter().map(|lane| lane.stats().acknowledged_frames);
+            self.acknowledged.fetch_add(acknowledged.sum(), Ordering::Relaxed);
+        }
+        forgotten
+    }
+
+    /// How many tells were acknowledged by peers that are now forgotten.
+    pub(crate) fn acknowledged_by_forgotten(&self) -> u64 {
+        self.acknowledged.load(Ordering::Relaxed)
+    }
+}

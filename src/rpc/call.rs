@@ -1,0 +1,363 @@
+//! [`Call`]: an RPC to a peer.
+
+pub(crate) mod exchange;
+pub(crate) mod handler;
+pub(crate) mod server;
+pub(crate) mod trace;
+
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::task::coop;
+use tokio::time::timeout_at;
+
+use self::exchange::{Exchange, Progress};
+use crate::context::CallContext;
+use crate::error::{AssociationError, CallError};
+use crate::peer::dyn_link::{CallResult, OutgoingCall};
+use crate::peer::limits::{DEFAULT_TIMEOUT, Method};
+use crate::peer::{Peer, PeerCore};
+use crate::request::intercept::{Failure, RequestKind};
+use crate::request::nesting;
+use crate::request::stats::Measured;
+use crate::tasks;
+use crate::wire::bidi::Tier;
+use crate::wire::typed::is_error;
+use crate::wire::{FrameError, call, codec};
+
+/// A call to a peer; made by [`Peer::call`]. It begins when it is first polled, for example by `.await`, or in `tokio::spawn` or
+/// `join_all`. From then on it runs to its end or its deadline even if you stop polling it, so it holds up no other call.
+/// It keeps its response until you take it. Dropping it cancels the call.
+#[must_use = "await it to make the call"]
+pub struct Call<A> {
+    peer: Peer,
+    request: Result<BytesMut, CallError>,
+    options: Options,
+    context: CallContext,
+    measured: Measured,
+    method: Arc<Method>,
+    /// As seen from the task that made the call.
+    tier: Tier,
+    decode: fn(Bytes) -> Result<A, CallError>,
+    /// Set when the call begins.
+    running: Option<Exchange>,
+}
+
+#[derive(Clone, Copy)]
+struct Options {
+    within: Option<Duration>,
+    fail_fast: bool,
+    /// The name of its declaration, if its payload is a typed one.
+    typed: Option<&'static str>,
+}
+
+impl<A> fmt::Debug for Call<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Call({})", self.peer.address())
+    }
+}
+
+impl<A> Call<A> {
+    /// Sets how long the call may take, with all waiting. Default 10 s, or what is left of its context's deadline.
+    pub fn within(mut self, limit: Duration) -> Self {
+        self.options.within = Some(limit);
+        self
+    }
+
+    /// Attaches the values of `context`, and ends by its deadline.
+    pub fn with_context(mut self, context: &CallContext) -> Self {
+        self.context.clone_from(context);
+        self
+    }
+
+    /// Fails with [`CallError::Unreachable`] as soon as the peer is not [reachable](Peer::is_reachable), instead of waiting for
+    /// its return until the deadline. Use it when another node can take the request.
+    ///
+    /// Each such failure has the peer dialled for another [`retention`](crate::ConfigBuilder::retention), so later calls
+    /// succeed once it is back.
+    pub fn fail_fast(mut self) -> Self {
+        self.options.fail_fast = true;
+        self
+    }
+
+    /// Says that the payload is a typed one, which is unpacked for an older peer.
+    pub(crate) fn typed(mut self, name: &'static str) -> Self {
+        self.options.typed = Some(name);
+        self
+    }
+
+    /// Does not wait for the application's calls, on either node.
+    #[cfg(any(feature = "openraft", feature = "unstable-openraft-0_10"))]
+    pub(crate) fn reserved(mut self) -> Self {
+        self.tier = Tier::Reserved;
+        self
+    }
+}
+
+impl<A> Future for Call<A> {
+    type Output = Result<A, CallError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        // A loop of calls that fail at once must let other tasks run.
+        let budget = ready!(coop::poll_proceed(cx));
+        let Self { peer, request, options, context, measured, method, tier, decode, running } =
+            &mut *self;
+        let running = running.get_or_insert_with(|| {
+            let watchdog = &peer.0.limits().watchdog;
+            let (peer, method, options) = (peer.clone(), Arc::clone(method), *options);
+            let tier = match (*tier, nesting::enter()) {
+                (Tier::Reserved, _) | (_, Some(Tier::OUTERMOST)) => Ok(*tier),
+                (_, nested) => nested.ok_or(CallError::TooDeep),
+            };
+            // Nothing reads what is left behind.
+            let request = std::mem::replace(request, Err(CallError::DeadlinePassed));
+            let interceptor;
+            (*measured, interceptor) = peer.0.begin_request(options.typed);
+            let context = match (std::mem::take(context), options.within) {
+                (context, None) if context.deadline().is_some() => context,
+                (context, within) => context.within(within.unwrap_or(DEFAULT_TIMEOUT)),
+            };
+            Exchange::new(watchdog, |progress| match interceptor {
+                None => Box::pin(async move {
+                    run(&peer.0, request?, context, &method, tier?, options, progress).await
+                }),
+                Some(hook) => Box::pin(async move {
+                    let (request, tier) = (request?, tier?);
+                    let name = call::name_of(&request).to_owned();
+                    let deadline = context.deadline();
+                    let begun = AtomicBool::new(false);
+                    let run = |context| {
+                        begun.store(true, Ordering::Relaxed);
+                        run(&peer.0, request, context, &method, tier, options, progress)
+                    };
+                    let outcome = |result: &CallResult| outcome(result, options);
+                    let call =
+                        hook.around((RequestKind::Call, &name), &peer, context, run, outcome);
+                    match tasks::until(deadline, call).await {
+                        Some(result) => result?,
+                        None if begun.load(Ordering::Relaxed) => Err(CallError::DeadlinePassed),
+                        None => Err(CallError::TooMany),
+                    }
+                }),
+            })
+        });
+        budget.made_progress();
+        let result = ready!(running.poll(cx));
+        // The released variant has no field for the name.
+        if matches!(result, Err(CallError::NoHandler))
+            && let Some(name) = method.take_name()
+            && peer.0.node.may_log(tokio::time::Instant::now().into_std())
+        {
+            tracing::warn!(peer = %peer.address(), ?name, "the peer has no handler for this call");
+        }
+        let outcome = outcome(&result, *options);
+        let result = result.and_then(*decode);
+        measured.end(result.as_ref().map_err(Failure::from).and(outcome));
+        Poll::Ready(result)
+    }
+}
+
+fn outcome(result: &CallResult, options: Options) -> Result<(), Failure> {
+    match result.as_ref()? {
+        response if options.typed.is_some() && is_error(response) => Err(Failure::APPLICATION),
+        _ => Ok(()),
+    }
+}
+
+impl Peer {
+    /// Sends the peer a request, and waits for the response of the handler that it has for `name`
+    /// ([`on_call`](crate::ClusterTransport::on_call)). Prefer [`Method`](crate::Method), which checks the
+    /// types and lets them change.
+    ///
+    /// The call may take 10 s; [`within`](Call::within) sets another limit. If the peer is away, the call waits for it until
+    /// then. The call also waits while [`max_calls`](crate::ConfigBuilder::max_calls) are in flight. Messages over 64 KiB
+    /// to one peer take 16 MiB together at most, and further ones wait. On a saturated link, calls keep their share
+    /// beside tells and byte streams.
+    ///
+    /// The request is encoded at once, and the [`Call`] holds that copy until it is sent.
+    ///
+    /// The peer handles the call at most once, because it is never sent twice. If you drop the future, or the
+    /// deadline passes, the peer drops its handler's future.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # async fn example(peer: cluster_quic::Peer) -> Result<(), cluster_quic::CallError> {
+    /// let value: Option<String> = peer.call("kv/get", "some key").await?;
+    /// let soon: Option<String> = peer.call("kv/get", "key").within(Duration::from_secs(1)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// To call several nodes and go on after the first response, let the other calls run on. Dropping a call ends
+    /// its handler on the other node:
+    ///
+    /// ```no_run
+    /// # async fn put(replicas: &[cluster_quic::Peer], value: &str) -> Result<(), &'static str> {
+    /// let mut puts = tokio::task::JoinSet::new();
+    /// for peer in replicas {
+    ///     puts.spawn(peer.call::<()>("kv/put", value));
+    /// }
+    /// while let Some(put) = puts.join_next().await {
+    ///     if let Ok(Ok(())) = put {
+    ///         puts.detach_all();
+    ///         return Ok(());
+    ///     }
+    /// }
+    /// Err("no replica has answered")
+    /// # }
+    /// ```
+    ///
+    /// # bincode
+    /// Request and response are encoded with bincode, which has neither names nor types. So both nodes must use exactly the
+    /// same types, or values change in silence: `21_i32` arrives as `42_u32`. So do enums with `#[serde(skip)]` on a variant,
+    /// and structs with `skip_serializing_if`, which logs a warning. `flatten`, tagged and untagged enums and
+    /// `serde_json::Value` fail, and so does a new field, even with a default. A decoded value may take 32 MiB, 128 levels deep.
+    ///
+    /// # Errors
+    /// [`CallError`] says what happened, and whether the peer may have handled the call.
+    pub fn call<A: DeserializeOwned>(
+        &self,
+        name: &str,
+        request: &(impl Serialize + ?Sized),
+    ) -> Call<A> {
+        let decode = |response: Bytes| {
+            tasks::before_serde(response.len());
+            codec::decode(&response).map_err(|error| CallError::Decode(error.to_string()))
+        };
+        self.calling(name, |buf| codec::encode(request, buf), decode)
+    }
+
+    /// Like [`call`](Self::call), for applications with a codec of their own. The other node sets its handler
+    /// with [`on_call_bytes`](crate::ClusterTransport::on_call_bytes).
+    ///
+    /// # Errors
+    /// The errors of [`call`](Self::call).
+    pub fn call_bytes(&self, name: &str, request: impl AsRef<[u8]>) -> Call<Bytes> {
+        let put = |buf: &mut BytesMut| {
+            buf.extend_from_slice(request.as_ref());
+            Ok(())
+        };
+        self.calling(name, put, Ok)
+    }
+
+    pub(crate) fn calling<A>(
+        &self,
+        name: &str,
+        payload: impl FnOnce(&mut BytesMut) -> Result<(), FrameError>,
+        decode: fn(Bytes) -> Result<A, CallError>,
+    ) -> Call<A> {
+        let request = call::request(name, &trace::current(), payload).map_err(unsendable);
+        Call {
+            peer: self.clone(),
+            request,
+            options: Options { within: None, fail_fast: false, typed: None },
+            context: CallContext::new(),
+            measured: Measured::default(),
+            method: self.0.limits().method(name),
+            // A handler may spawn a call and return. Such a chain holds no permits, and may be of any length.
+            tier: nesting::enter().unwrap_or(Tier::OUTERMOST),
+            decode,
+            running: None,
+        }
+    }
+}
+
+pub(crate) fn unsendable(error: FrameError) -> CallError {
+    match error {
+        FrameError::TooLarge { len, .. } => CallError::TooLarge { len },
+        error => CallError::Encode(error.to_string()),
+    }
+}
+
+async fn run(
+    peer: &PeerCore,
+    mut request: BytesMut,
+    context: CallContext,
+    method: &Method,
+    tier: Tier,
+    Options { fail_fast, typed, .. }: Options,
+    progress: Progress,
+) -> CallResult {
+    let deadline = context.deadline().unwrap_or_else(|| tasks::after(DEFAULT_TIMEOUT));
+    if context.has_values() {
+        request = call::with_values(&request, context.values()).map_err(unsendable)?;
+    }
+    let mut call = OutgoingCall {
+        request: None,
+        typed: typed.is_some(),
+        has_values: context.has_values(),
+        tier,
+        deadline,
+        on_timeout: CallError::TooMany,
+        progress,
+    };
+    let watched = fail_fast.then_some(peer);
+    let calling = async {
+        // A node that drains refuses new calls from itself too, unless a handler makes them.
+        let drains = tier == Tier::OUTERMOST
+            && peer.node.parent.as_ref().is_some_and(|own| !own.is_running());
+        if drains || peer.gossip.is_closed() {
+            return Err(CallError::ShuttingDown);
+        }
+        let unreachable = |reason| CallError::Unreachable { reason, sent: false };
+        if let Some(reason) = fail_fast.then(|| peer.why_unreachable()).flatten() {
+            return Err(unreachable(reason));
+        }
+        let admission = async {
+            let admitted = peer.limits().admit(method, tier).await;
+            let budgets = peer.limits().outgoing.budgets(admitted.tier);
+            (budgets.hold(request, &admitted.permit).await, admitted, budgets)
+        };
+        let (request, admitted, budgets) =
+            unless_unreachable(admission, watched, false).await.map_err(unreachable)?;
+        (call.request, call.tier) = (Some(request), admitted.tier);
+        let mut tried = None;
+        loop {
+            call.on_timeout = CallError::NotConnected(None);
+            let link = unless_unreachable(peer.link(tried.as_ref()), watched, false).await;
+            let link = link.map_err(unreachable)?.map_err(|_| CallError::ShuttingDown)?;
+            let result = unless_unreachable(link.call(&mut call, budgets), watched, true).await;
+            let sent = call.request.is_none();
+            let result = result.map_err(|reason| CallError::Unreachable { reason, sent })?;
+            // If the connection ended before the request was sent, wait for the next one.
+            if sent || !matches!(result, Err(CallError::ConnectionLost(_))) {
+                return result;
+            }
+            tried = Some(link);
+        }
+    };
+    let result = timeout_at(deadline, calling).await;
+    result.unwrap_or_else(|_| {
+        let status = peer.status();
+        Err(match call.on_timeout {
+            // The calls in flight wait for a connection themselves.
+            CallError::TooMany if status.link.is_none() => {
+                CallError::NotConnected(status.why_not_connected())
+            }
+            CallError::NotConnected(_) => CallError::NotConnected(status.why_not_connected()),
+            error => error,
+        })
+    })
+}
+
+/// Runs `work`, unless the `watched` peer becomes unreachable first. `on_link`: whether the work uses a connection.
+async fn unless_unreachable<T>(
+    work: impl Future<Output = T>,
+    watched: Option<&PeerCore>,
+    on_link: bool,
+) -> Result<T, AssociationError> {
+    // Boxed, to keep the future of other calls small.
+    let unreachable = async { Some(Box::pin(watched?.unreachable(on_link)).await) };
+    tokio::select! {
+        biased;
+        done = work => Ok(done),
+        Some(reason) = unreachable => Err(reason),
+    }
+}

@@ -1,0 +1,8 @@
+//! Both ends of subscriptions. All subscriptions to one peer share a byte stream, and each has its own flow control. So an idle
+//! one takes no permit, and no buffers of QUIC.
+
+pub(crate) mod batch;
+pub(crate) mod client;
+pub(crate) mod outlet;
+pub(crate) mod server;
+pub(crate) mod window;

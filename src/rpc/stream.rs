@@ -1,0 +1,283 @@
+//! Byte streams to and from a peer.
+
+mod halves;
+pub(crate) mod handler;
+mod opening;
+pub(crate) mod server;
+
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::{fmt, io};
+
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::task::coop;
+use tokio::time::{Instant, timeout_at};
+
+use crate::context::CallContext;
+use crate::error::{CallError, StreamError};
+use crate::peer::Peer;
+use crate::peer::dyn_link::RawStream;
+use crate::peer::limits::DEFAULT_TIMEOUT;
+use crate::request::intercept::{Failure, RequestKind, Stopped, intercept};
+use crate::request::nesting;
+use crate::wire::bidi::{MAX_NAME, Tier};
+pub use halves::{StreamReader, StreamWriter};
+use opening::while_polled;
+
+/// A stream of bytes in both directions, between two nodes; made by [`Peer::open_stream`]. Read and write it with
+/// tokio's [`AsyncReadExt`](tokio::io::AsyncReadExt) and [`AsyncWriteExt`](tokio::io::AsyncWriteExt).
+///
+/// * **Its end:** `shutdown().await` ends what you send. It succeeds when the other node has received everything and a
+///   handler has accepted the stream. To know that the handler has processed it, read a response from it.
+///   If the other side drops the stream before its end, or the connection breaks, reading returns an error. So
+///   whoever reads up to the end has everything.
+/// * **Backpressure:** writing waits while the other side reads slowly. Other streams, calls, tells and gossip do
+///   not wait for that.
+/// * **A broken connection** ends the stream. Open a new one, and begin again or go on where you were.
+///
+/// You need no checksum against changes on the way, because TLS notices them.
+///
+/// Each write is sent at once. If yours are short, put a [`BufWriter`](tokio::io::BufWriter) around the stream.
+///
+/// ```
+/// use tokio::io::{AsyncReadExt, AsyncWriteExt};
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let (network, config) = (cluster_quic::InProcessNetwork::new(), cluster_quic::Config::builder("demo").build()?);
+/// # let a = cluster_quic::ClusterTransport::in_process(config.clone(), &network, "a")?;
+/// # let b = cluster_quic::ClusterTransport::in_process(config, &network, "b")?;
+/// b.on_stream("length", |mut stream| async move {
+///     let length = tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
+///     stream.write_u64(length).await?;
+///     stream.shutdown().await
+/// })?;
+///
+/// let mut stream = a.peer(b.address())?.open_stream("length").await?;
+/// stream.write_all(b"hello").await?;
+/// stream.shutdown().await?;
+/// assert_eq!(stream.read_u64().await?, 5);
+/// # Ok(())
+/// # }
+/// ```
+#[doc(alias("upload", "download", "file_transfer", "bidirectional"))]
+pub struct ByteStream {
+    reader: StreamReader,
+    writer: StreamWriter,
+    name: Box<str>,
+    peer: Peer,
+    /// See [`RawStream::packed`].
+    pub(crate) packed: bool,
+    pub(crate) services: bool,
+}
+
+impl fmt::Debug for ByteStream {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ByteStream({:?}, {})", self.name, self.peer.address())
+    }
+}
+
+impl Peer {
+    /// Opens a stream of bytes to the handler that the peer has for `name`
+    /// ([`on_stream`](crate::ClusterTransport::on_stream)). Use it for what is too large for a message, such as a
+    /// snapshot. If there is no connection, or too many streams are open, this waits, for up to 10 s.
+    /// To wait longer for a peer that is away, await [`connect`](Self::connect) first. If you stop polling the future, it
+    /// leaves the queue within 100 ms, and joins it again at the next poll. Each time it then keeps its place twice as long.
+    ///
+    /// It does not wait for the peer. While the peer's handlers are busy, the stream waits there, and so does `shutdown`.
+    /// If the peer refuses the stream, reading, writing and `shutdown` return the reason.
+    ///
+    /// ```no_run
+    /// # use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    /// # async fn example(peer: cluster_quic::Peer) -> std::io::Result<()> {
+    /// let mut file = tokio::fs::File::open("snapshot").await?;
+    /// let mut stream = peer.open_stream("snapshot/17").await?;
+    /// tokio::io::copy(&mut file, &mut stream).await?;
+    /// stream.shutdown().await?;
+    /// let mut response = String::new(); // such as how much the other node has stored
+    /// stream.read_to_string(&mut response).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// [`StreamError`] says why there is no stream.
+    pub async fn open_stream(&self, name: &str) -> Result<ByteStream, StreamError> {
+        let hook = self.0.handlers.upgrade().and_then(|own| own.outgoing.get());
+        let deadline = Instant::now() + DEFAULT_TIMEOUT;
+        let open = |context| self.open_with(name, context, deadline);
+        let outcome = |opened: &Result<_, StreamError>| match opened {
+            Ok(_) => Ok(()),
+            Err(error) => Err(Failure::from(&CallError::from(error.clone()))),
+        };
+        let request = (RequestKind::ByteStream, name);
+        let opened = intercept(hook, request, self, CallContext::new(), open, outcome);
+        match timeout_at(deadline, opened).await.map_err(|_| StreamError::TooMany)? {
+            Ok(opened) => opened,
+            Err(Stopped::Refused(text) | Stopped::Abandoned(text)) => {
+                Err(StreamError::Refused(text))
+            }
+        }
+    }
+
+    /// Opens a stream by `deadline`, without the interceptor.
+    pub(crate) async fn open_with(
+        &self,
+        name: &str,
+        context: CallContext,
+        deadline: Instant,
+    ) -> Result<ByteStream, StreamError> {
+        coop::consume_budget().await;
+        let tier = nesting::enter().ok_or(StreamError::TooDeep)?;
+        if name.len() > MAX_NAME {
+            return Err(StreamError::NameTooLong(name.len()));
+        }
+        let attempt = || self.clone().open(name.into(), context.clone(), tier, deadline);
+        let raw = while_polled(&self.0.node.runtime, attempt).await?;
+        let mut stream = ByteStream::new(raw, name, self);
+        stream.writer.await_verdict();
+        Ok(stream)
+    }
+
+    /// Cancel-safe.
+    async fn open(
+        self,
+        name: Box<str>,
+        context: CallContext,
+        tier: Tier,
+        deadline: Instant,
+    ) -> Result<RawStream, StreamError> {
+        let peer = &*self.0;
+        if peer.gossip.is_closed() {
+            return Err(StreamError::ShuttingDown);
+        }
+        // The error if the time runs out now.
+        let mut late = StreamError::TooMany;
+        let opened = async {
+            let limits = &peer.limits().streams;
+            let permit = limits.opened.acquire(tier).await;
+            let mut tried = None;
+            loop {
+                late = StreamError::NotConnected(None);
+                let link = peer.link(tried.as_ref()).await;
+                let link = link.map_err(|_| StreamError::ShuttingDown)?;
+                late = StreamError::TooMany;
+                match link.open(&name, &context, tier).await {
+                    Err(StreamError::ConnectionLost(_)) => tried = Some(link),
+                    opened => {
+                        let mut raw = opened?;
+                        raw.guard = Arc::new((permit, raw.guard));
+                        limits.track(&raw.monitor);
+                        return Ok(raw);
+                    }
+                }
+            }
+        };
+        timeout_at(deadline, opened).await.unwrap_or_else(|_| {
+            Err(match late {
+                StreamError::NotConnected(_) => {
+                    StreamError::NotConnected(peer.status().why_not_connected())
+                }
+                late => late,
+            })
+        })
+    }
+}
+
+impl ByteStream {
+    pub(crate) fn new(raw: RawStream, name: &str, peer: &Peer) -> Self {
+        let RawStream { packed, services, .. } = raw;
+        let (reader, writer) = halves::split(raw);
+        Self {
+            reader,
+            writer,
+            name: name.into(),
+            peer: peer.clone().for_handler(),
+            packed,
+            services,
+        }
+    }
+
+    /// The name with which the stream was opened.
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The node at the other end.
+    pub fn peer(&self) -> &Peer {
+        &self.peer
+    }
+
+    /// Waits until the stream has ended in both directions: the other side has dropped or reset it, both sides have shut it
+    /// down, or the connection has ended. Bytes that have arrived may still be unread. Cancel-safe.
+    ///
+    /// The future does not borrow the stream, so it also works after [`into_split`](Self::into_split). A handler that waits
+    /// for something else uses it to end with its stream:
+    ///
+    /// ```
+    /// # use tokio::{io::AsyncWriteExt, sync::mpsc::Receiver};
+    /// async fn watch(mut stream: cluster_quic::ByteStream, mut changes: Receiver<u64>) -> std::io::Result<()> {
+    ///     loop {
+    ///         tokio::select! {
+    ///             Some(version) = changes.recv() => stream.write_u64(version).await?,
+    ///             () = stream.closed() => return Ok(()),
+    ///             () = stream.shutting_down() => return stream.shutdown().await,
+    ///         }
+    ///     }
+    /// }
+    /// ```
+    pub fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
+        let ends = self.reader.ends();
+        async {
+            coop::consume_budget().await;
+            ends.await;
+        }
+    }
+
+    /// Waits until this node begins to [shut down](crate::ClusterTransport::shutdown). The shutdown waits for open streams,
+    /// so end a long-lived one then. The future does not borrow the stream. Cancel-safe.
+    pub fn shutting_down(&self) -> impl Future<Output = ()> + Send + use<> {
+        self.peer.0.node.shutting_down()
+    }
+
+    /// Resets the stream, in both directions. The other side gets `reason` with [`StreamError::Reset`]. The
+    /// numbers mean what your application says.
+    pub fn reset(self, reason: u32) {
+        self.writer.reset(reason);
+        self.reader.stop(reason);
+    }
+
+    /// Splits the stream, so that one task can read and another write.
+    pub fn into_split(self) -> (StreamReader, StreamWriter) {
+        (self.reader, self.writer)
+    }
+}
+
+impl AsyncRead for ByteStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.reader).poll_read(cx, buf)
+    }
+}
+
+impl AsyncWrite for ByteStream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.writer).poll_write(cx, buf)
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.writer).poll_shutdown(cx)
+    }
+}
