@@ -19,12 +19,12 @@ use crate::connection::hub::Hub;
 use crate::connection::input::DriverInput;
 use crate::error::{AssociationError, PeerError};
 use crate::event::Event;
+use crate::handlers::Handlers;
 use crate::link::{Backend, Incoming, Link};
 use crate::node::{Node, Phase};
 use crate::peer::{Origin, PeerCore};
 use crate::registry::Registry;
 use crate::tasks::caught;
-use crate::tell::handler::Handlers;
 
 /// The error of a connection that has sent no hello yet when another host gets its slot.
 const TAKEN_AWAY: &str =
@@ -60,8 +60,9 @@ impl<B: Backend> Hub<B> {
         let (node, handlers) = (Arc::clone(node), Arc::clone(handlers));
         Arc::new_cyclic(|hub: &Weak<Self>| {
             let hub = hub.clone();
-            let registry =
-                Registry::new(&node, &handlers, parent, move |peer| spawn_driver(&hub, peer));
+            let registry = Registry::new(&node, &handlers.pipeline, parent, move |peer| {
+                spawn_driver(&hub, peer)
+            });
             Self { node, registry, handlers, backend, inboxes: DashMap::new() }
         })
     }

@@ -18,8 +18,8 @@ use serde::de::DeserializeOwned;
 
 use crate::tasks::before_serde;
 use crate::text::escape_truncated;
-use crate::wire::typed::{MAGIC, MAX_ENCODED, PACKED_MAGIC, fit, inflate};
-use crate::wire::{FrameError, MAX_FRAME};
+use crate::wire::FrameError;
+use crate::wire::typed::{MAGIC, MAX_ENCODED, MAX_PLAIN, PACKED_MAGIC, fit, inflate};
 
 const NULL: u8 = 0xf6;
 const UNDEFINED: u8 = 0xf7;
@@ -68,7 +68,7 @@ pub(crate) fn encode_with<T: Serialize + ?Sized>(
     }
     let len = buf.len() - start;
     if len > MAX_ENCODED {
-        return Err(FrameError::TooLarge { len, max: MAX_FRAME });
+        return Err(FrameError::TooLarge { len, max: MAX_PLAIN });
     }
     encoded.map_err(|error| FrameError::Encode((*error.0).into()))?;
     fit(buf, start).map(|()| len.saturating_sub(copied))

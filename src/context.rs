@@ -1,5 +1,6 @@
 //! [`CallContext`]: what a caller attaches to its requests.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,7 +9,8 @@ use tokio::time::Instant;
 
 use crate::error::ContextTooLarge;
 use crate::tasks::after;
-use crate::wire::context::{self as wire, Values};
+use crate::wire::context as wire;
+use crate::wire::context::Values;
 
 /// Named values, such as a request id or a token, and a deadline. A caller attaches them with
 /// [`with_context`](crate::ClusterTransport::with_context), and a handler reads them with [`Peer::context`](crate::Peer::context).
@@ -44,6 +46,8 @@ use crate::wire::context::{self as wire, Values};
 pub struct CallContext {
     /// `None` if there are none, so that a clone costs nothing.
     values: Option<Arc<Values>>,
+    /// Those of the node that has sent the request. They are not passed on, and `values` come before them.
+    of_sender: Option<Arc<Values>>,
     deadline: Option<Instant>,
 }
 
@@ -53,7 +57,7 @@ impl CallContext {
 
     /// Makes one without values and without a deadline.
     pub const fn new() -> Self {
-        Self { values: None, deadline: None }
+        Self { values: None, of_sender: None, deadline: None }
     }
 
     /// Sets a value, and replaces an earlier one of that name.
@@ -68,17 +72,19 @@ impl CallContext {
         Arc::make_mut(self.values.get_or_insert_default()).insert(name.into(), value.into());
         match wire::size(self.values()) {
             ..=Self::MAX_SIZE => Ok(self),
-            size => Err(ContextTooLarge { size }),
+            size => Err(ContextTooLarge { size, max: Self::MAX_SIZE }),
         }
     }
 
     /// Removes a value, such as a token that the next node must not get.
     #[must_use]
     pub fn without(mut self, name: &str) -> Self {
-        self.values.take_if(|values| {
-            Arc::make_mut(values).remove(name);
-            values.is_empty()
-        });
+        for values in [&mut self.values, &mut self.of_sender] {
+            values.take_if(|values| {
+                Arc::make_mut(values).remove(name);
+                values.is_empty()
+            });
+        }
         self
     }
 
@@ -90,12 +96,13 @@ impl CallContext {
 
     /// The value of this name.
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.values().get(name).map(String::as_str)
+        self.values().get(name).or_else(|| self.of_sender.as_ref()?.get(name)).map(String::as_str)
     }
 
     /// All names and values, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
-        self.values().iter().map(|(name, value)| (&**name, &**value))
+        let all = self.of_sender.as_deref().into_iter().flatten().chain(self.values());
+        BTreeMap::from_iter(all.map(|(name, value)| (&**name, &**value))).into_iter()
     }
 
     /// The time until the deadline, if there is one. A method's handler always has one.
@@ -103,14 +110,17 @@ impl CallContext {
         self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()))
     }
 
-    pub(crate) fn received(values: Values, deadline: Option<Instant>) -> Self {
-        Self { values: (!values.is_empty()).then(|| Arc::new(values)), deadline }
+    pub(crate) fn received(
+        values: Values,
+        of_sender: Option<Arc<Values>>,
+        deadline: Option<Instant>,
+    ) -> Self {
+        Self { values: (!values.is_empty()).then(|| Arc::new(values)), of_sender, deadline }
     }
 
-    /// From the extensions of a byte stream or a subscription.
-    pub(crate) fn decode(extensions: &[u8]) -> Self {
-        let (values, time_left) = wire::decode(extensions);
-        Self::received(values, time_left.map(after))
+    /// What a request carries that is sent with this context.
+    pub(crate) fn outgoing(self) -> Self {
+        Self { of_sender: None, ..self }
     }
 
     /// The extensions for a peer. `None` if it would lose values, because it does not read `contexts`.
@@ -140,7 +150,7 @@ impl CallContext {
 impl fmt::Debug for CallContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("CallContext")
-            .field("names", &self.values().keys())
+            .field("names", &Vec::from_iter(self.iter().map(|(name, _)| name)))
             .field("remaining", &self.remaining())
             .finish()
     }

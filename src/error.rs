@@ -206,14 +206,16 @@ pub enum SendError<T> {
         /// Which budget.
         scope: BudgetScope,
     },
-    /// The frame would be longer than [`MAX_FRAME`](crate::MAX_FRAME).
-    #[error("a frame of {len} bytes exceeds the limit of {max}", max = crate::wire::frame::MAX_FRAME)]
+    /// The frame would be longer than [`MAX_FRAME`](crate::MAX_FRAME), or its typed payload leaves less than 16 KiB of that for a header.
+    #[error("a message of {len} bytes exceeds the limit of {max}")]
     #[non_exhaustive]
     TooLarge {
         /// The message that was not sent.
         message: T,
-        /// The length of its frame in bytes.
+        /// The length of its frame or typed payload in bytes.
         len: usize,
+        /// The limit in bytes.
+        max: usize,
     },
     /// The message could not be serialized.
     #[error("cannot encode the message: {error}")]
@@ -294,7 +296,7 @@ impl<T> SendError<T> {
             Self::Unsupported(_) => SendError::Unsupported(message),
             Self::Membership(_) => SendError::Membership(message),
             Self::Full { scope, .. } => SendError::Full { message, scope },
-            Self::TooLarge { len, .. } => SendError::TooLarge { message, len },
+            Self::TooLarge { len, max, .. } => SendError::TooLarge { message, len, max },
             Self::Encode { error, .. } => SendError::Encode { message, error },
             Self::Cycle { cycle, .. } => SendError::Cycle { message, cycle },
             Self::Peer { error, source, .. } => SendError::Peer { message, error, source },
@@ -327,11 +329,13 @@ pub enum FlushError {
 
 /// A [`CallContext`](crate::CallContext) would exceed its [limit](crate::CallContext::MAX_SIZE).
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-#[error("a context of {size} bytes exceeds the limit of {}", crate::wire::context::MAX_CONTEXT)]
+#[error("a context of {size} bytes exceeds the limit of {max}")]
 #[non_exhaustive]
 pub struct ContextTooLarge {
     /// The size that it would have.
     pub size: usize,
+    /// The limit in bytes.
+    pub max: usize,
 }
 
 /// The former name of [`HandlerExists`].

@@ -77,8 +77,6 @@
 
 mod accept;
 mod address;
-#[cfg(test)]
-mod architecture;
 #[cfg(feature = "atomr")]
 pub mod atomr;
 #[doc(hidden)]
@@ -98,6 +96,7 @@ pub mod foca;
 #[doc(hidden)]
 pub mod fuzz_support;
 mod gossip;
+mod handlers;
 mod identity;
 mod lane;
 mod link;
@@ -199,7 +198,8 @@ pub mod errors {
 /// What operations return and hooks get: calls in flight, subscriptions, stream halves, seeds and weak handles.
 pub mod handles {
     pub use crate::error::HandlerId;
-    pub use crate::request::intercept::{Intercepted, RequestKind};
+    pub use crate::request::intercept::Intercepted;
+    pub use crate::request::table::RequestKind;
     pub use crate::rpc::stream::{StreamReader, StreamWriter};
     pub use crate::transport::WeakTransport;
     pub use crate::transport::seeds::Seeds;
@@ -252,10 +252,11 @@ pub mod options {
 /// | you are porting from `atomr-cluster` | [`start`](ClusterTransport::start) |
 pub mod raw {
     pub use crate::address::SCHEME;
+    pub use crate::request::intercept::Outcome;
     pub use crate::rpc::call::Call;
     pub use crate::sink::{
         Gossip, GossipInbox, RecordingSink, RemoteMessageSink, TellSink, gossip_inbox,
     };
-    pub use crate::tell::received::{Outcome, Received, Tells};
+    pub use crate::tell::received::{Received, Tells};
     pub use crate::wire::frame::{ClusterFrame, MAX_FRAME, RemoteTell, RemoteTellRef, Tell};
 }

@@ -5,7 +5,7 @@
 //!
 //! Queues, limits and acknowledgements lie above these traits, so they are the same for every backend.
 
-pub(crate) mod bidi;
+mod bidi;
 mod congestion;
 pub(crate) mod in_process;
 pub(crate) mod quic;

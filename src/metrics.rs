@@ -31,6 +31,7 @@ mod samples;
 mod table;
 mod totals;
 
+use std::cell::LazyCell;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -192,8 +193,10 @@ impl Reporter {
     }
 
     fn record_methods(&self, node: &ClusterTransport) {
-        for (side, word) in [(Side::Client, "client"), (Side::Server, "server")] {
-            for (method, counts) in node.handlers().stats.report(side) {
+        for (side, word) in
+            [(Side::Client, "client"), (Side::Server, "server"), (Side::Receiver, "receiver")]
+        {
+            for (method, counts) in node.handlers().pipeline.stats.report(side) {
                 let key = |metric: &table::Metric, reason: Option<&'static str>| {
                     let mut labels = self.labels.clone();
                     labels.extend([Label::new("method", method.clone()), Label::new("side", word)]);
@@ -212,8 +215,8 @@ impl Reporter {
                     for (reason, count) in counts.errors {
                         counter(key(&table::METHOD_ERRORS, Some(reason))).absolute(count);
                     }
-                    let durations =
-                        recorder.register_histogram(&key(&table::METHOD_DURATION, None), &METADATA);
+                    let key = key(&table::METHOD_DURATION, None);
+                    let durations = LazyCell::new(|| recorder.register_histogram(&key, &METADATA));
                     for (calls, seconds) in counts.latencies.into_values() {
                         durations.record_many(seconds / calls as f64, calls);
                     }

@@ -16,6 +16,7 @@ use crate::identity::Side;
 use crate::node::log_limit::LogLimit;
 use crate::node::memory::NodeMemory;
 use crate::sync::{Mutex, RwLock};
+use crate::wire::context::Values;
 
 mod identities;
 pub(crate) mod log_limit;
@@ -64,6 +65,9 @@ pub(crate) struct Node {
     pub(crate) log_of_routes: Mutex<LogLimit>,
     pub(crate) identities: Identities,
     pub(crate) subscriptions: Subscriptions,
+    /// The values that peers add to every request of this node, and how often they were set.
+    pub(crate) context: Mutex<Arc<Values>>,
+    pub(crate) context_version: AtomicU64,
     /// If this is a hidden node: the one whose messages to itself it carries.
     pub(crate) parent: Option<Arc<Node>>,
     started: tokio::time::Instant,
@@ -79,6 +83,8 @@ impl Node {
         Self {
             identities,
             subscriptions: Subscriptions::default(),
+            context: Mutex::default(),
+            context_version: AtomicU64::new(0),
             parent: None,
             incarnation: config.incarnation.unwrap_or_else(incarnation_now),
             memory: config.memory.as_ref().map(NodeMemory::new),
@@ -98,9 +104,9 @@ impl Node {
         }
     }
 
-    /// The address that users see: a hidden node has its parent's.
-    pub(crate) fn public_address(&self) -> &Address {
-        &self.parent.as_deref().unwrap_or(self).address
+    /// The node that users see: for a hidden node that is its parent.
+    pub(crate) fn public(self: &Arc<Self>) -> &Arc<Self> {
+        self.parent.as_ref().unwrap_or(self)
     }
 
     /// Whether the node accepts new peers, calls and byte streams.

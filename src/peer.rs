@@ -6,31 +6,32 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use serde::Serialize;
 use tokio::task::coop;
 use tokio::time::Instant;
 
 use crate::address::{Address, Incarnation};
 use crate::context::CallContext;
-use crate::error::{PeerError, SendError};
+use crate::error::PeerError;
 use crate::identity::PeerIdentity;
 use crate::lane::Lane;
-use crate::peer::outbound::{Refused, TellLane, Wake};
+use crate::peer::outbound::TellLane;
 use crate::stats::{ConnectionInfo, PeerState, PeerStats};
-use crate::wire::frame::RemoteTellRef;
+use crate::tasks::after;
+use crate::wire::context::Values;
+use inbound::activity::MadeIn;
+use status::Status;
 
-pub(crate) mod dyn_link;
+pub(crate) mod active_link;
+pub(crate) mod channel;
 pub(crate) mod inbound;
 pub(crate) mod limits;
 pub(crate) mod outbound;
 pub(crate) mod permits;
 pub(crate) mod shared;
 mod status;
+pub(crate) mod watchdog;
 
-use inbound::activity::MadeIn;
-use shared::refusal;
 pub(crate) use shared::{Origin, PeerCore};
-use status::Status;
 
 /// Another node of the cluster: send it tells and gossip, call it, open streams to it. Made by
 /// [`ClusterTransport::peer`](crate::ClusterTransport::peer); clones are cheap.
@@ -62,7 +63,7 @@ pub struct Peer(
     /// For a handler: the identity behind the connection that brought its message.
     pub(crate) Option<Arc<PeerIdentity>>,
     /// The context of the request whose handler got this handle.
-    pub(crate) CallContext,
+    CallContext,
 );
 
 /// So that `&peer` stands for its address, as in `METHOD.call(&node, &peer, &request)`.
@@ -103,12 +104,32 @@ impl fmt::Debug for Peer {
 
 impl Peer {
     pub(crate) fn new(core: Arc<PeerCore>) -> Self {
-        Self(core, MadeIn::default(), None, CallContext::new())
+        Self::made_in(core, MadeIn::default())
+    }
+
+    #[inline]
+    pub(crate) fn made_in(core: Arc<PeerCore>, handler: MadeIn) -> Self {
+        Self(core, handler, None, CallContext::new())
     }
 
     pub(crate) fn with_received(mut self, context: CallContext) -> Self {
         self.3 = context;
         self
+    }
+
+    /// Gives it the context of a request that has come from this peer.
+    pub(crate) fn with_request(self, values: Values, deadline: Option<Instant>) -> Self {
+        let of_sender = match &self.0.node.parent {
+            Some(own) => Some(Arc::clone(&own.context.lock())),
+            None => self.0.inbound.context(),
+        };
+        self.with_received(CallContext::received(values, of_sender, deadline))
+    }
+
+    /// The same from the extensions of a byte stream or a subscription.
+    pub(crate) fn with_opening(self, extensions: &[u8]) -> Self {
+        let (values, time_left) = crate::wire::context::decode(extensions);
+        self.with_request(values, time_left.map(after))
     }
 
     /// In a handler: the values and the deadline of the request that came from this peer. Empty for other handles.
@@ -140,55 +161,6 @@ impl Peer {
     /// The peer's address.
     pub fn address(&self) -> &Address {
         self.0.public_address()
-    }
-
-    /// Sends gossip. Never blocks or waits. If the gossip queue is full, the oldest gossip in it is dropped to
-    /// make space.
-    ///
-    /// If the peer is away, its gossip waits for up to [`retention`](crate::ConfigBuilder::retention), and may reach the
-    /// process that comes after it. So put the time into messages that age.
-    ///
-    /// The encoding is bincode, with [its limits](Self::call). A node has one type of this gossip, which a membership
-    /// adapter takes for itself. [`GossipTopic`](crate::GossipTopic) has neither restriction.
-    ///
-    /// # Errors
-    /// [`Encode`](SendError::Encode), [`TooLarge`](SendError::TooLarge),
-    /// [`ShuttingDown`](SendError::ShuttingDown). [`Membership`](SendError::Membership) if this node's adapter talks to
-    /// the peer's.
-    pub fn send_gossip<G: Serialize + ?Sized>(&self, gossip: &G) -> Result<(), SendError<()>> {
-        if self.0.has_adapter.load(Ordering::Relaxed) {
-            return Err(SendError::Membership(()));
-        }
-        self.gossip_pushed(self.0.gossip.push(gossip))
-    }
-
-    /// Queues a packet of a membership adapter.
-    #[cfg(any(feature = "foca", feature = "chitchat"))]
-    pub(crate) fn send_membership(&self, packet: &[u8]) -> Result<(), SendError<()>> {
-        self.note_adapter();
-        self.gossip_pushed(self.0.gossip.push(serde_bytes::Bytes::new(packet)))
-    }
-
-    /// Notes that the peer runs a membership adapter.
-    #[cfg(any(feature = "foca", feature = "chitchat"))]
-    pub(crate) fn note_adapter(&self) {
-        self.0.has_adapter.store(true, Ordering::Relaxed);
-    }
-
-    /// Queues a message of a gossip topic.
-    pub(crate) fn send_topic(
-        &self,
-        topic: &'static str,
-        message: &RemoteTellRef<'_>,
-    ) -> Result<(), SendError<()>> {
-        self.gossip_pushed(self.0.gossip.push_topic(topic, message))
-    }
-
-    fn gossip_pushed(&self, pushed: Result<Wake, Refused>) -> Result<(), SendError<()>> {
-        if pushed.map_err(|refused| refusal(refused, ()))? == Wake::Driver {
-            self.0.wake.notify_one();
-        }
-        Ok(())
     }
 
     /// Connects without sending anything, and waits until the peer is connected. Cancel-safe.

@@ -3,8 +3,8 @@
 pub(crate) mod quarantine_list;
 pub(crate) mod unreported;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering, fence};
+use std::sync::{Arc, Weak};
 
 use dashmap::DashMap;
 
@@ -16,9 +16,9 @@ use crate::error::PeerError;
 use crate::node::{Node, Phase};
 use crate::peer::outbound::Budget;
 use crate::peer::{Origin, PeerCore};
+use crate::request::Pipeline;
 use crate::tell::dead_letters::DeadLetters;
 use crate::tell::deadlock::Detector;
-use crate::tell::handler::Handlers;
 
 /// Starts the task that drives a peer.
 type StartDriver = Box<dyn Fn(Arc<PeerCore>) + Send + Sync>;
@@ -29,7 +29,8 @@ pub(crate) struct Registry {
     pub(crate) budget: Arc<Budget>,
     pub(crate) dead_letters: Arc<DeadLetters>,
     detector: Arc<Detector>,
-    handlers: std::sync::Weak<Handlers>,
+    /// Weak, because an interceptor may hold a peer.
+    pipeline: Weak<Pipeline>,
     /// Each message of a topic looks its peer up. Only members add keys, up to `max_peers`, so a fast hash will do.
     known: DashMap<Address, Arc<PeerCore>, foldhash::fast::RandomState>,
     quarantined: QuarantineList,
@@ -45,7 +46,7 @@ impl Registry {
     /// A hidden node has a `parent`, whose handlers it runs. They share the deadlock detector and the budget.
     pub(crate) fn new(
         node: &Arc<Node>,
-        handlers: &Arc<Handlers>,
+        pipeline: &Arc<Pipeline>,
         parent: Option<&Self>,
         start_driver: impl Fn(Arc<PeerCore>) + Send + Sync + 'static,
     ) -> Arc<Self> {
@@ -58,7 +59,7 @@ impl Registry {
             ),
             dead_letters: DeadLetters::new(config.runtime == Runtime::Simulated),
             detector: parent.map(|parent| Arc::clone(&parent.detector)).unwrap_or_default(),
-            handlers: Arc::downgrade(handlers),
+            pipeline: Arc::downgrade(pipeline),
             known: DashMap::default(),
             quarantined: QuarantineList::new(config.max_peers),
             unreported: Unreported::default(),
@@ -144,15 +145,9 @@ impl Registry {
         }
         let peer = entry.or_insert_with(|| {
             let session = self.sessions.fetch_add(1, Ordering::Relaxed);
-            let mut peer = PeerCore::new(
-                address.clone(),
-                session,
-                origin,
-                &self.node,
-                &self.budget,
-                &self.detector,
-            );
-            peer.handlers = self.handlers.clone();
+            let mut peer =
+                PeerCore::new(address.clone(), session, origin, &self.node, &self.budget);
+            peer.attached = vec![self.pipeline.clone(), Arc::downgrade(&self.detector) as _];
             peer.inherited_losses = self.unreported.take(address);
             let peer = Arc::new(peer);
             if let Some(life) = self.quarantined.take(address) {

@@ -2,12 +2,11 @@
 //! deadlines, and notices when the process stood still.
 
 use std::future::poll_fn;
-use std::io;
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker, ready};
-use std::thread;
 use std::time::Duration;
+use std::{io, thread};
 
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
@@ -138,18 +137,25 @@ pub(crate) fn before_serde(bytes: usize) {
     }
 }
 
+pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// Runs the future that `start` makes. Returns `None` if either panics.
+pub(crate) async fn catch_panic<F: Future>(start: impl FnOnce() -> F) -> Option<F::Output> {
+    let mut work = pin!(catch_unwind(AssertUnwindSafe(start)).ok()?);
+    poll_fn(|cx| {
+        let polled = catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(cx)));
+        polled.map_or(Poll::Ready(None), |polled| polled.map(Some))
+    })
+    .await
+}
+
 /// Runs `task`, and turns a panic into an error.
 pub(crate) async fn caught<T, F>(task: impl FnOnce() -> F) -> Result<T, AssociationError>
 where
     F: Future<Output = Result<T, AssociationError>>,
 {
-    let mut task = pin!(task());
-    let panicked = || AssociationError::Connection("a task of this node panicked".into());
-    poll_fn(|cx| {
-        let poll = catch_unwind(AssertUnwindSafe(|| task.as_mut().poll(cx)));
-        poll.unwrap_or_else(|_| Poll::Ready(Err(panicked())))
-    })
-    .await
+    let panicked = || Err(AssociationError::Connection("a task of this node panicked".into()));
+    catch_panic(task).await.unwrap_or_else(panicked)
 }
 
 /// Returns the moment `time` from now, or one in 30 years if an `Instant` cannot hold it.
@@ -157,6 +163,10 @@ pub(crate) fn after(time: Duration) -> Instant {
     const FAR: Duration = Duration::from_secs(30 * 365 * 86_400);
     let now = Instant::now();
     now.checked_add(time).unwrap_or(now + FAR)
+}
+
+pub(crate) fn has_passed(deadline: Option<Instant>) -> bool {
+    deadline.is_some_and(|deadline| Instant::now() >= deadline)
 }
 
 /// Runs `work`, but not beyond the deadline if there is one.

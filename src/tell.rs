@@ -1,14 +1,15 @@
 //! Tells, from the sender's call to the receiver's handler. Their queues and positions are state of the [peer](crate::peer).
 
+pub(crate) mod acks;
 pub(crate) mod dead_letters;
 pub(crate) mod deadlock;
 pub(crate) mod flush;
 pub(crate) mod hand_over;
 pub(crate) mod handler;
+pub(crate) mod read;
 pub(crate) mod received;
 pub(crate) mod routes;
 pub(crate) mod send;
 #[cfg(test)]
 mod tests;
 pub(crate) mod threads;
-pub(crate) mod topic;

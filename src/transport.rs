@@ -13,7 +13,6 @@ mod serving;
 mod start;
 mod weak;
 
-use std::any::Any;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
@@ -25,13 +24,14 @@ use crate::accept::discovery::Discovery;
 use crate::address::{Address, Incarnation};
 use crate::context::CallContext;
 use crate::error::{FlushError, HandlerExists, HandlerId, PeerError, SendError};
+use crate::handlers::Handlers;
 use crate::node::Node;
 use crate::peer::Peer;
 use crate::peer::inbound::activity::MadeIn;
 use crate::registry::Registry;
+use crate::rpc::feed::client::Clients;
 use crate::stats::PeerStats;
 use crate::tell::dead_letters::DeadLetter;
-use crate::tell::handler::Handlers;
 use crate::transport::runtime::OwnRuntime;
 use crate::wire::frame::Tell;
 pub use events::Events;
@@ -73,8 +73,7 @@ struct Inner {
     handlers: Arc<Handlers>,
     /// Started with the first typed handler, or message to the node itself.
     loopback: OnceLock<Option<loopback::Loopback>>,
-    /// The state of the typed layer.
-    extension: OnceLock<Arc<dyn Any + Send + Sync>>,
+    feed_clients: Clients,
     own_runtime: OwnRuntime,
 }
 
@@ -100,10 +99,8 @@ impl ClusterTransport {
         &self.0.handlers
     }
 
-    /// The state of the layer above. There is only one such type.
-    pub(crate) fn extension<T: Any + Default + Send + Sync>(&self) -> Arc<T> {
-        let state = self.0.extension.get_or_init(|| Arc::new(T::default()));
-        Arc::clone(state).downcast().expect("one type")
+    pub(crate) fn feed_clients(&self) -> &Clients {
+        &self.0.feed_clients
     }
 
     /// The address that other nodes dial.
@@ -151,10 +148,7 @@ impl ClusterTransport {
     /// # Errors
     /// [`PeerError`]: this is the node's own address, too many peers are known, or the node shuts down.
     pub fn peer(&self, address: &Address) -> Result<Peer, PeerError> {
-        self.0
-            .registry
-            .peer(address)
-            .map(|core| Peer(core, self.1.clone(), None, CallContext::new()))
+        self.0.registry.peer(address).map(|core| Peer::made_in(core, self.1.clone()))
     }
 
     /// Like [`peer`](Self::peer), for the node that listens at `host_and_port`: `10.0.0.2:4400` or `db-2.lan:4400`. It has the same
@@ -313,7 +307,11 @@ impl ClusterTransport {
     /// ```
     #[inline]
     pub fn downgrade(&self) -> WeakTransport {
-        WeakTransport(Arc::downgrade(&self.0), self.1.clone(), CallContext::new())
+        WeakTransport {
+            inner: Arc::downgrade(&self.0),
+            made_in: self.1.clone(),
+            context: CallContext::new(),
+        }
     }
 }
 

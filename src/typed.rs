@@ -1,16 +1,14 @@
 //! Typed services: one declaration serves sender and handler, and payloads describe themselves.
 //!
-//! It is a layer on calls, byte streams, tells and gossip, and adds no delivery rules to theirs.
+//! It adds types and their encoding to the calls, subscriptions, streams, tells and gossip of the layers below.
 
 pub(crate) mod feed;
 mod method;
 mod opening;
 mod receiver;
-mod removal;
 #[cfg(feature = "tower")]
 mod service;
-pub(crate) mod serving;
-mod stream;
+pub(crate) mod stream;
 mod topic;
 mod watch;
 

@@ -13,7 +13,7 @@ use crate::connection::hub::Hub;
 use crate::error::AssociationError;
 use crate::link::{Backend, Link, Route};
 use crate::node::Node;
-use crate::peer::dyn_link::BoxFuture;
+use crate::tasks::BoxFuture;
 use crate::wire::control::{Control, Greeting, Instance, extensions};
 
 /// A node that has responded, and whose certificate covers its address.

@@ -8,6 +8,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::*;
+use crate::wire::MAX_FRAME;
 use crate::wire::typed::{MAX_INFLATION, MAX_PLAIN, PACKED_ARRAY, unpack};
 
 fn convert<T: DeserializeOwned>(value: &impl Serialize) -> Result<T, String> {

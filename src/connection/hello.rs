@@ -13,7 +13,7 @@ use crate::peer::inbound::stream::ControlReader;
 use crate::text::escape_truncated;
 use crate::wire::bidi::Concurrency;
 use crate::wire::control::{
-    Control, Greeting, PACKED, PROBES, Resume, SERVICES, TIERS, TOPICS, extensions, stream_header,
+    Control, Greeting, LATER_EXTENSIONS, Resume, TIERS, extensions, stream_header,
 };
 use crate::wire::first_release;
 
@@ -43,8 +43,8 @@ pub(crate) fn of_this_node(
         if let Some(memory) = &peer.memory {
             limits.max_calls = memory.concurrency(limits.max_calls, node.config.stream_window);
         }
-        extensions.extend([(TIERS, limits.encode()), (PROBES, Vec::new()), (TOPICS, Vec::new())]);
-        extensions.extend([(PACKED, Vec::new()), (SERVICES, Vec::new())]);
+        extensions.push((TIERS, limits.encode()));
+        extensions.extend(LATER_EXTENSIONS.map(|id| (id, Vec::new())));
     }
     Greeting {
         cluster: node.config.cluster.clone(),

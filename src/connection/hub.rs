@@ -7,12 +7,12 @@ use tokio::sync::mpsc;
 
 use super::input::DriverInput;
 use crate::address::Address;
+use crate::handlers::Handlers;
 use crate::link::Backend;
 use crate::node::Node;
 use crate::peer::PeerCore;
 use crate::registry::Registry;
 use crate::registry::quarantine_list::QuarantineList;
-use crate::tell::handler::Handlers;
 
 pub(crate) struct Hub<B: Backend> {
     pub(crate) node: Arc<Node>,

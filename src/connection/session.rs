@@ -1,7 +1,7 @@
 //! The tasks of one active link: a writer for each lane that has something to send, a reader for each lane that
 //! the peer opens, and a writer and a reader for the control lane. Each call from the peer has a task too.
 
-mod active;
+mod bidi;
 mod read;
 pub(crate) mod spans;
 mod write;
@@ -21,18 +21,17 @@ use super::hello::Candidate;
 use super::input::DriverInput;
 use crate::config::OnExpiry;
 use crate::error::AssociationError;
+use crate::handlers::Handlers;
 use crate::identity::has_expired;
 use crate::lane::Lane;
 use crate::link::Link;
+use crate::peer::PeerCore;
+use crate::peer::channel::Channel;
 use crate::peer::limits::Limits;
 use crate::peer::outbound::Attached;
-use crate::peer::{Peer, PeerCore};
 use crate::tasks::caught;
-use crate::tell::handler::Handlers;
-use crate::wire::control::{
-    Control, GoodbyeReason, Greeting, Instance, PACKED, PROBES, Resume, SERVICES, TOPICS,
-};
-pub(crate) use active::ActiveLink;
+use crate::wire::control::{Control, Extensions, GoodbyeReason, Greeting};
+use crate::{gossip, tell};
 
 /// If a node has had nothing to acknowledge for so long, it repeats its last acknowledgements. So the peer knows that the
 /// node is alive, even if its sink blocks.
@@ -63,37 +62,25 @@ enum ControlStart<W> {
     Answer(Box<Control>),
 }
 
-pub(crate) struct Shared<L: Link> {
-    pub(crate) handlers: Arc<Handlers>,
-    pub(crate) peer: Arc<PeerCore>,
-    pub(crate) link: L,
+struct Shared<L: Link> {
+    channel: Channel<L>,
+    handlers: Arc<Handlers>,
     id: LinkId,
-    /// The association's tracing span. The spans of its lanes are children of it.
-    pub(crate) span: Span,
-    inbound_epoch: u64,
-    /// Where our hello asked the peer to continue its lanes.
-    resume: Option<Resume>,
-    /// The peer's instance.
-    instance: Instance,
-    /// Set when our control lane is open. Other lanes may be opened only after it.
-    control_open: SetOnce<()>,
     /// Set when the peer's control lane has ended, so that no more acknowledgements come.
     heard_out: SetOnce<()>,
-    /// Set when another connection has replaced this one. Tells and their acknowledgements go over that one.
-    replaced: SetOnce<()>,
-    /// Each call and byte stream over the link has a receiver.
-    pub(crate) users: watch::Sender<()>,
     /// How many acknowledgements have come from the peer, including repeated ones.
     signs: AtomicU64,
-    /// Whether the peer reads deadlock probes.
-    probes: bool,
-    /// Whether it knows gossip topics.
-    pub(crate) topics: bool,
-    /// Whether it reads packed arrays.
-    pub(crate) packed: bool,
-    /// Whether it has the extension [`SERVICES`].
-    pub(crate) services: bool,
+    /// The version of the peer's latest context.
+    seen_context: AtomicU64,
     inputs: mpsc::Sender<Box<DriverInput<L>>>,
+}
+
+impl<L: Link> std::ops::Deref for Shared<L> {
+    type Target = Channel<L>;
+
+    fn deref(&self) -> &Channel<L> {
+        &self.channel
+    }
 }
 
 impl<L: Link> Session<L> {
@@ -116,31 +103,25 @@ impl<L: Link> Session<L> {
                 (ControlStart::Answer(Box::new(Control::Accepted(answer))), resume)
             }
         };
-        let span = spans::association(hello.instance.incarnation, id, &remote);
-        let probes = link.has_flow_stream() && hello.extension(PROBES).is_some();
-        let topics = link.has_flow_stream() && hello.extension(TOPICS).is_some();
-        let packed = link.has_flow_stream() && hello.extension(PACKED).is_some();
-        let services = link.has_flow_stream() && hello.extension(SERVICES).is_some();
-        let shared = Arc::new(Shared {
-            handlers: Arc::clone(handlers),
+        let channel = Channel {
             peer: Arc::clone(peer),
+            span: spans::association(hello.instance.incarnation, id, &remote),
+            extensions: Extensions::of(&hello, link.has_flow_stream()),
             link,
-            id,
-            span,
+            instance: hello.instance,
             inbound_epoch: peer.inbound.epoch(),
             resume,
-            instance: hello.instance,
             control_open: SetOnce::new(),
-            heard_out: SetOnce::new(),
             replaced: SetOnce::new(),
             users: watch::Sender::default(),
-            signs: AtomicU64::new(0),
-            probes,
-            topics,
-            packed,
-            services,
-            inputs,
-        });
+        };
+        // Requests do not wait for a peer that never gets the context.
+        let confirmed = if channel.extensions.node_context { 0 } else { u64::MAX };
+        peer.confirmed_context.store(confirmed, Ordering::Release);
+        let (handlers, (heard_out, signs, seen_context)) =
+            (Arc::clone(handlers), Default::default());
+        let shared =
+            Arc::new(Shared { channel, handlers, id, heard_out, signs, seen_context, inputs });
         let (goodbye, said) = oneshot::channel();
         let mut tasks = JoinSet::new();
         let lane = spans::send(&shared.span, Lane::Control);
@@ -193,7 +174,7 @@ impl<L: Link> Session<L> {
         self.reap();
         let span = spans::send(&self.shared.span, Lane::Tell(n));
         self.tasks.spawn(work(&self.shared, span, move |shared| async move {
-            write::write_tells(&shared, n, attached).await
+            tell::send::write(&shared, n, attached).await
         }));
     }
 
@@ -201,7 +182,7 @@ impl<L: Link> Session<L> {
     pub(crate) fn write_gossip(&mut self, epoch: u64) {
         let span = spans::send(&self.shared.span, Lane::Gossip);
         self.gossip = Some(tokio::spawn(work(&self.shared, span, move |shared| async move {
-            write::write_gossip(&shared, epoch).await
+            gossip::send::write(&shared, epoch).await
         })));
     }
 
@@ -318,31 +299,6 @@ impl<L: Link> Drop for Session<L> {
 }
 
 impl<L: Link> Shared<L> {
-    /// The peer, with this link's identity.
-    pub(crate) fn sender(&self) -> Peer {
-        Peer(Arc::clone(&self.peer), Default::default(), self.link.identity(), Default::default())
-    }
-
-    /// Waits until the node serves, or shuts down.
-    pub(crate) async fn serving(&self) {
-        if !self.handlers.serving.initialized() {
-            // Boxed, to keep the future of every call small.
-            Box::pin(async {
-                tokio::select! {
-                    biased;
-                    _ = self.handlers.serving.wait() => {}
-                    () = self.peer.node.shutting_down() => {}
-                }
-            })
-            .await;
-        }
-    }
-
-    /// Whether the node takes new calls and byte streams.
-    pub(crate) fn is_open(&self) -> bool {
-        self.peer.node.is_running() && self.handlers.serving.initialized()
-    }
-
     fn check_path(&self, health: &mut Health, awaited: bool) -> Verdict {
         if let Some(probe) = health.check(Instant::now().into_std(), self.link.echo(), awaited) {
             self.link.probe(probe);

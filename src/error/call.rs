@@ -1,6 +1,8 @@
 //! [`CallError`]: why a call has no response.
 
 use super::{AssociationError, BudgetScope, Cycle, PeerError, StreamError};
+use crate::wire::FrameError;
+use crate::wire::call::Refusal;
 
 /// Why a call has no response.
 ///
@@ -34,12 +36,14 @@ pub enum CallError {
         "too many calls in flight: max_calls or total_memory is reached, or max_streams for a feed"
     )]
     TooMany,
-    /// The request is longer than [`MAX_FRAME`](crate::MAX_FRAME).
-    #[error("a request of {len} bytes exceeds the limit of {max}", max = crate::wire::MAX_FRAME)]
+    /// The request is longer than [`MAX_FRAME`](crate::MAX_FRAME), or its typed payload leaves less than 16 KiB of that for a header.
+    #[error("a request of {len} bytes exceeds the limit of {max}")]
     #[non_exhaustive]
     TooLarge {
         /// Its length in bytes, or more than the limit if encoding stopped there.
         len: usize,
+        /// The limit in bytes.
+        max: usize,
     },
     /// The request could not be serialized.
     #[error("the request cannot be encoded: {0}")]
@@ -91,6 +95,9 @@ pub enum CallError {
     /// The other side has dropped its end of an [`Upload`](crate::Upload) or a [`Duplex`](crate::Duplex).
     #[error("stream cancelled by peer")]
     Cancelled,
+    /// The deadline had passed before the request was sent, so it was not sent.
+    #[error("deadline exceeded before the request was sent")]
+    Expired,
 }
 
 impl From<PeerError> for CallError {
@@ -120,12 +127,44 @@ impl From<StreamError> for CallError {
 }
 
 impl CallError {
+    pub(crate) fn unsendable(error: FrameError) -> Self {
+        match error {
+            FrameError::TooLarge { len, max } => Self::TooLarge { len, max },
+            error => Self::Encode(error.to_string()),
+        }
+    }
+
+    /// The error that a peer has sent.
+    pub(crate) fn refused(refusal: Refusal, text: String) -> Self {
+        match refusal {
+            Refusal::NoHandler => Self::NoHandler,
+            Refusal::Failed => Self::Failed(text),
+            Refusal::Undecodable => Self::QuestionRefused(text),
+            Refusal::ShuttingDown => Self::ShuttingDown,
+            Refusal::Overloaded => Self::TooMany,
+            Refusal::Refused => Self::Refused(text),
+        }
+    }
+
+    /// The inverse of [`refused`](Self::refused).
+    pub(crate) fn refusal(&self) -> (Refusal, &str) {
+        match self {
+            Self::NoHandler => (Refusal::NoHandler, ""),
+            Self::QuestionRefused(text) => (Refusal::Undecodable, text),
+            Self::ShuttingDown => (Refusal::ShuttingDown, ""),
+            Self::TooMany => (Refusal::Overloaded, "total_memory is exhausted"),
+            Self::Refused(text) => (Refusal::Refused, text),
+            Self::Failed(text) => (Refusal::Failed, text),
+            _ => (Refusal::Failed, ""),
+        }
+    }
+
     /// The error in snake case, for labels of metrics and for scripts.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::NoHandler => "no_handler",
             Self::Failed(_) => "failed",
-            Self::DeadlinePassed => "deadline_passed",
+            Self::DeadlinePassed | Self::Expired => "deadline_passed",
             Self::ConnectionLost(_) => "connection_lost",
             Self::NotConnected(_) | Self::Peer(_) => "not_connected",
             Self::TooMany | Self::TooManySubscriptions | Self::LaneFull(_) => "too_many",

@@ -67,9 +67,9 @@ metrics! {
     REFUSED = Counter "connections_refused_total" Count NodeBy("reason"), "Connections from other nodes that were refused.";
     OWN_EXPIRY = Gauge "identity_expires_seconds" Seconds Node, "Time until the node's own certificate expires; negative once expired.";
 
-    METHOD_CALLS = Counter "method_calls_total" Count Method, "Calls, subscriptions and typed streams started.";
-    METHOD_ERRORS = Counter "method_errors_total" Count MethodBy("reason"), "Failed calls, subscriptions and typed streams. The reason is application, or a `CallError::kind`.";
-    METHOD_DURATION = Histogram "method_duration_seconds" Seconds Method, "Duration of calls, subscriptions and typed streams, accurate to 9 %.";
+    METHOD_CALLS = Counter "method_calls_total" Count Method, "Calls, subscriptions and streams started. The side receiver counts tells and gossip topics by handler.";
+    METHOD_ERRORS = Counter "method_errors_total" Count MethodBy("reason"), "Failed requests. The reason is application, or a `CallError::kind`.";
+    METHOD_DURATION = Histogram "method_duration_seconds" Seconds Method, "Duration of calls, subscriptions and streams, accurate to 9 %.";
 
     ASSOCIATIONS = Counter "associations_total" Count Peer, "Associations established.";
     ENDED = Counter "associations_ended_total" Count PeerBy("reason"), "Associations that ended, or were replaced (superseded).";

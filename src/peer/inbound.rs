@@ -16,8 +16,11 @@ use tokio::sync::{Notify, SetOnce};
 use crate::lane::Lane;
 use crate::stats::ReceivedStats;
 use crate::sync::{Mutex, MutexGuard};
+use crate::wire::context::Values;
 use crate::wire::control::{Instance, Resume};
 use crate::wire::frame::FrameError;
+use activity::Activity;
+use lane::{InboundLane, Position};
 
 pub(crate) mod activity;
 mod lane;
@@ -26,9 +29,7 @@ pub(crate) mod stream;
 #[cfg(test)]
 mod tests;
 
-use activity::Activity;
-pub(crate) use lane::{Handled, Taken};
-use lane::{InboundLane, Position};
+pub(crate) use lane::{Handled, Taken, Unhandled};
 pub(crate) use large::{Grant, LargeFrames};
 
 /// From so many handled bytes on, the acknowledgement is sent at once. Few, so that the sender can use their memory again
@@ -66,6 +67,8 @@ pub(crate) struct Inbound {
 struct InboundState {
     epoch: u64,
     instance: Option<Instance>,
+    /// The values that this instance has set for all of its requests.
+    context: Option<Arc<Values>>,
     lanes: BTreeMap<Lane, Arc<InboundLane>>,
     /// Where former processes had got to, the latest first. One that was only cut off resends tells when it returns.
     former: VecDeque<(Instance, BTreeMap<Lane, Position>)>,
@@ -116,6 +119,7 @@ impl Inbound {
         let mut state = self.lock();
         let old = state.instance.replace(instance);
         if let Some(old) = old.filter(|old| *old != instance) {
+            state.context = None;
             let at = state.former.iter().position(|(former, _)| *former == instance);
             let mut kept = at
                 .and_then(|at| state.former.remove(at))
@@ -130,6 +134,14 @@ impl Inbound {
             }
         }
         old
+    }
+
+    pub(crate) fn context(&self) -> Option<Arc<Values>> {
+        self.lock().context.clone()
+    }
+
+    pub(crate) fn set_context(&self, values: Values) {
+        self.lock().context = Some(values.into());
     }
 
     /// Where the peer is to resume each lane.
@@ -163,7 +175,7 @@ impl Inbound {
     }
 
     /// The runs of a lane's tells for which no handler ran, as far as they end after `said`.
-    pub(crate) fn unhandled(&self, lane: Lane, said: u64) -> Vec<(u64, u64)> {
+    pub(crate) fn unhandled(&self, lane: Lane, said: u64) -> Vec<Unhandled> {
         self.lock().lanes.get(&lane).map(|lane| lane.unhandled(said)).unwrap_or_default()
     }
 

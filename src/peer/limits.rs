@@ -1,7 +1,7 @@
 //! What the calls and byte streams to and from one peer may take: permits, and capacity for large messages.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Waker};
 use std::time::Duration;
@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
+use super::watchdog::Watchdog;
 use crate::config::Config;
 use crate::link::StreamMonitor;
 use crate::node::Node;
@@ -17,7 +18,6 @@ use crate::node::memory::{Class, Lease, PeerMemory};
 use crate::node::overdrafts::Overdrafts;
 use crate::peer::inbound::{Grant, LargeFrames};
 use crate::peer::permits::{Permit, Permits, Pool};
-use crate::rpc::call::exchange::Watchdog;
 use crate::stats::CallStats;
 use crate::sync::Mutex;
 use crate::wire::MAX_FRAME;
@@ -44,7 +44,7 @@ pub(crate) struct Limits {
     interrupted: OnceLock<(u64, u64)>,
     max_calls: u32,
     /// The names of outgoing calls.
-    methods: Mutex<HashMap<Box<str>, Arc<Method>>>,
+    methods: Mutex<HashMap<Box<str>, Arc<CallsOfName>>>,
 }
 
 pub(crate) struct CallLimits {
@@ -85,19 +85,13 @@ pub(crate) struct StreamLimits {
 }
 
 /// The outgoing calls of one name.
-pub(crate) struct Method {
-    /// The name, until the log has said that the peer has no handler for it.
-    unreported: Mutex<Option<Box<str>>>,
+pub(crate) struct CallsOfName {
+    pub(crate) name: Box<str>,
+    /// Whether the log has said that the peer has no handler for it.
+    pub(crate) reported: AtomicBool,
     /// Counts those that hold an ordinary permit.
     in_flight: Arc<()>,
     spare: Permits,
-}
-
-impl Method {
-    /// Returns the name, the first time only.
-    pub(crate) fn take_name(&self) -> Option<Box<str>> {
-        self.unreported.lock().take()
-    }
 }
 
 /// What an outgoing call holds while it is in flight.
@@ -161,7 +155,7 @@ impl Limits {
         }
     }
 
-    pub(crate) fn method(&self, name: &str) -> Arc<Method> {
+    pub(crate) fn calls_of(&self, name: &str) -> Arc<CallsOfName> {
         let mut methods = self.methods.lock();
         if let Some(method) = methods.get(name) {
             return Arc::clone(method);
@@ -169,8 +163,9 @@ impl Limits {
         if methods.len() == methods.capacity() {
             methods.retain(|_, method| Arc::strong_count(method) > 1);
         }
-        let method = Method {
-            unreported: Mutex::new(Some(name.into())),
+        let method = CallsOfName {
+            name: name.into(),
+            reported: AtomicBool::new(false),
             in_flight: Arc::default(),
             spare: Permits::new(self.max_calls / 32),
         };
@@ -179,7 +174,7 @@ impl Limits {
 
     /// Waits for the permit of an outgoing call. If calls of other names hold most permits, a spare one will do, so that
     /// one slow handler does not block all others.
-    pub(crate) async fn admit(&self, method: &Method, tier: Tier) -> Admitted {
+    pub(crate) async fn admit(&self, method: &CallsOfName, tier: Tier) -> Admitted {
         self.outgoing.count.fetch_add(1, Ordering::Relaxed);
         let pool = &self.outgoing.permits;
         let ordinary = |permit| Admitted {

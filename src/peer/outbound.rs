@@ -14,11 +14,12 @@
 
 use bytes::Bytes;
 
-use crate::error::BudgetScope;
+use crate::error::{BudgetScope, CallError};
 use crate::event::LostReason;
 use crate::wire::frame::FrameError;
 
 mod budget;
+mod chunk;
 mod gossip;
 mod lane;
 mod queue;
@@ -89,11 +90,15 @@ pub(crate) struct Loss {
     pub(crate) frames: u64,
     pub(crate) bytes: u64,
     pub(crate) reason: LostReason,
+    pub(crate) cause: Cause,
     /// How many of the frames, counted from the first, were sent over a connection.
     pub(crate) sent: u64,
     /// The frames themselves, in order.
     pub(crate) chunks: Vec<Bytes>,
 }
+
+/// Why the peer has run no handler for a tell, if it has said so.
+pub(crate) type Cause = Option<std::sync::Arc<CallError>>;
 
 /// The right of one writer to take a lane's chunks.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -1,14 +1,15 @@
 //! [`PeerCore`]: what the handles, the driver and the tasks of one peer share.
 
+use std::any::Any;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
-use super::dyn_link::DynLink;
+use super::active_link::DynLink;
 use super::inbound::{Fault, Inbound};
 use super::limits::Limits;
 use super::outbound::{Budget, GossipQueue, PeerBudget, Refused, TellLane};
@@ -19,14 +20,10 @@ use crate::event::Event;
 use crate::node::Node;
 use crate::node::log_limit::LogLimit;
 use crate::node::memory::PeerMemory;
-use crate::request::intercept::Interceptor;
-use crate::request::stats::{Measured, Side};
 use crate::stats::{CallStats, PeerState};
 use crate::sync::{Mutex, MutexGuard};
-use crate::tell::deadlock::{Detector, Outbox};
-use crate::tell::handler::Handlers;
 use crate::text::escape;
-use crate::wire::control::Instance;
+use crate::wire::control::{Instance, Probe};
 use crate::wire::frame::FrameError;
 
 /// How many log lines one peer may cause at once. After that it may cause one per `LOG_REFILL`.
@@ -49,11 +46,12 @@ pub(crate) struct PeerCore {
     pub(crate) origin: Option<Origin>,
     /// This node's incarnation and session. When one of them changes, sequence numbers restart.
     pub(crate) instance: Instance,
-    /// The node's deadlock detector.
-    pub(crate) detector: Arc<Detector>,
-    pub(crate) probes: Outbox,
-    /// Weak, because a handler may hold a peer.
-    pub(crate) handlers: Weak<Handlers>,
+    /// Deadlock probes that wait for the control lane.
+    pub(crate) probes: Mutex<Vec<Probe>>,
+    /// The node's state of higher layers; see [`attached`](Self::attached).
+    pub(crate) attached: Vec<Weak<dyn Any + Send + Sync>>,
+    /// The latest version of this node's context that the peer has confirmed on the present connection.
+    pub(crate) confirmed_context: AtomicU64,
     pub(crate) lanes: Box<[TellLane]>,
     /// The lost tells of the peer's earlier records that no flush had reported.
     pub(crate) inherited_losses: u64,
@@ -61,7 +59,7 @@ pub(crate) struct PeerCore {
     pub(crate) reported_losses: AtomicU64,
     pub(crate) gossip: GossipQueue,
     /// Whether the peer runs a membership adapter, so that its inbox takes no other gossip.
-    pub(super) has_adapter: AtomicBool,
+    pub(crate) has_adapter: AtomicBool,
     pub(crate) inbound: Inbound,
     /// On the hidden node that receives a node's own messages: the sender's record. Handlers get that one, so that all of
     /// those messages share their lanes.
@@ -88,7 +86,6 @@ impl PeerCore {
         origin: Option<Origin>,
         node: &Arc<Node>,
         budget: &Arc<Budget>,
-        detector: &Arc<Detector>,
     ) -> Self {
         let config = &node.config;
         let shared = Arc::new(PeerBudget::new(config.peer_budget, budget));
@@ -98,9 +95,9 @@ impl PeerCore {
             address,
             origin,
             instance: Instance { incarnation: node.incarnation, session },
-            detector: Arc::clone(detector),
-            probes: Outbox::default(),
-            handlers: Weak::new(),
+            probes: Mutex::default(),
+            attached: Vec::new(),
+            confirmed_context: AtomicU64::new(0),
             lanes: (0..config.tell_lanes).map(lane).collect(),
             inherited_losses: 0,
             reported_losses: AtomicU64::new(0),
@@ -229,19 +226,29 @@ impl PeerCore {
         self.changed.notify_waiters();
     }
 
-    /// A request to the peer begins. `declared` is its name, if it has a declaration.
-    pub(crate) fn begin_request(
-        &self,
-        declared: Option<&str>,
-    ) -> (Measured, Option<Arc<Interceptor>>) {
-        let begin =
-            |own: Arc<Handlers>| (own.stats.begin(Side::Client, declared), own.outgoing.get());
-        self.handlers.upgrade().map(begin).unwrap_or_default()
+    /// The node's request pipeline or deadlock detector, while the node lives. Both refer to peers, so they are found by type.
+    pub(crate) fn attached<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
+        self.attached.iter().find_map(|state| state.upgrade()?.downcast().ok())
+    }
+
+    fn knows_context(&self) -> bool {
+        self.confirmed_context.load(Ordering::Acquire)
+            >= self.node.context_version.load(Ordering::Acquire)
+    }
+
+    /// Waits until the peer has this node's context. A request that left earlier could overtake it.
+    pub(crate) async fn context_confirmed(&self) {
+        while !self.knows_context() {
+            let changed = self.changed.notified();
+            if !self.knows_context() {
+                changed.await;
+            }
+        }
     }
 
     /// Whether the peer is connected, and runs a release that takes no context.
     pub(crate) fn lacks_contexts(&self) -> bool {
-        self.status().link.as_ref().is_some_and(|link| !link.has_services())
+        self.status().link.as_ref().is_some_and(|link| !link.extensions().services)
     }
 
     pub(crate) fn limits(&self) -> &Limits {
@@ -257,12 +264,14 @@ impl PeerCore {
         self.limits_in_use().map(Limits::stats).unwrap_or_default()
     }
 
-    /// Waits for a connection other than the one that was tried already.
+    /// Waits for a connection other than the one that was tried already, and for the peer to have this node's context.
     pub(crate) async fn link(
         &self,
         tried: Option<&Arc<dyn DynLink>>,
     ) -> Result<Arc<dyn DynLink>, PeerError> {
-        let other = |link: &Arc<dyn DynLink>| tried.is_none_or(|tried| !Arc::ptr_eq(tried, link));
+        let other = |link: &Arc<dyn DynLink>| {
+            tried.is_none_or(|tried| !Arc::ptr_eq(tried, link)) && self.knows_context()
+        };
         let present = self.status().link.clone().filter(other);
         match present {
             Some(link) if !self.gossip.is_closed() => Ok(link),
@@ -342,7 +351,9 @@ pub(crate) fn refusal<T>(refused: Refused, message: T) -> SendError<T> {
         Refused::Full(scope) => SendError::Full { message, scope },
         Refused::Closed => SendError::ShuttingDown(message),
         Refused::Quarantined => SendError::Quarantined(message),
-        Refused::Frame(FrameError::TooLarge { len, .. }) => SendError::TooLarge { message, len },
+        Refused::Frame(FrameError::TooLarge { len, max }) => {
+            SendError::TooLarge { message, len, max }
+        }
         Refused::Frame(error) => SendError::Encode { message, error: error.to_string() },
     }
 }

@@ -7,10 +7,10 @@ use std::time::SystemTime;
 
 use tokio::time::Instant;
 
+use super::active_link::DynLink;
 use crate::address::Incarnation;
 use crate::error::AssociationError;
 use crate::identity::PeerIdentity;
-use crate::peer::dyn_link::DynLink;
 use crate::stats::{Lost, PeerState};
 
 #[derive(Default)]

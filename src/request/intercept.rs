@@ -6,53 +6,58 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use tokio::runtime::Handle;
-use tokio::sync::oneshot;
+use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
 
+use super::nesting;
+use super::table::{Registration, RequestKind};
 use crate::context::CallContext;
-use crate::error::{CallError, ContextTooLarge};
+use crate::error::{CallError, ContextTooLarge, HandlerId};
 use crate::peer::Peer;
-use crate::peer::dyn_link::BoxFuture;
-use crate::tell::handler::finish;
-use crate::tell::received::Outcome;
+use crate::tasks::{BoxFuture, catch_panic, until};
 
-/// What an [`Intercepted`] request is.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
-#[non_exhaustive]
-pub enum RequestKind {
-    /// A call of a [`Method`](crate::Method), or a raw one.
-    Call,
-    /// A subscription to a [`Feed`](crate::Feed).
-    Feed,
-    /// An [`Upload`](crate::Upload) or a [`Duplex`](crate::Duplex).
-    TypedStream,
-    /// A [`ByteStream`](crate::ByteStream).
-    ByteStream,
-    /// A message of a [`Topic`](crate::Topic), or a raw tell. Only incoming ones are intercepted.
-    Tell,
-    /// A message of a [`GossipTopic`](crate::GossipTopic). Only incoming ones are intercepted. Gossip never waits, so it is dropped
-    /// unless the interceptor proceeds at once.
-    Gossip,
+/// While so many hooks run on after their requests, new requests wait. No permit limits those hooks any more.
+const MAX_LINGERING: usize = 16_384;
+
+/// What a handler returns: nothing, or a `Result`. After an error this node writes a log line, and the sender
+/// learns that the tell was not handled.
+pub trait Outcome {
+    /// The error's text; `None` if all went well.
+    fn error(self) -> Option<String>;
+}
+
+impl Outcome for () {
+    fn error(self) -> Option<String> {
+        None
+    }
+}
+
+impl<E: fmt::Display> Outcome for Result<(), E> {
+    fn error(self) -> Option<String> {
+        self.err().map(|error| error.to_string())
+    }
 }
 
 /// How a request has failed, as an interceptor and the metrics see it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
-pub struct Failure(pub(crate) &'static str);
+pub struct Failure(&'static str);
 
 impl Failure {
     pub(crate) const APPLICATION: Self = Self("application");
     pub(crate) const CANCELLED: Self = Self("cancelled");
-    pub(crate) const DEADLINE: Self = Self("deadline_passed");
     pub(crate) const FAILED: Self = Self("failed");
-    pub(crate) const NO_HANDLER: Self = Self("no_handler");
-    pub(crate) const REFUSED: Self = Self("refused");
-    pub(crate) const SHUTTING_DOWN: Self = Self("shutting_down");
-    pub(crate) const TOO_MANY: Self = Self("too_many");
-    pub(crate) const UNDECODABLE: Self = Self("undecodable");
 
     /// `application` if a typed handler has returned an error, or else a [`CallError::kind`].
     pub fn kind(self) -> &'static str {
         self.0
+    }
+
+    pub(super) fn of<T>(
+        result: &Result<T, CallError>,
+        outcome: fn(&T) -> Result<(), Self>,
+    ) -> Result<(), Self> {
+        outcome(result.as_ref()?)
     }
 }
 
@@ -67,6 +72,7 @@ impl From<&CallError> for Failure {
 pub struct Intercepted {
     name: Box<str>,
     kind: RequestKind,
+    registration: Option<Registration>,
     peer: Peer,
     context: CallContext,
     proceed: oneshot::Sender<Proceeding>,
@@ -75,9 +81,17 @@ pub struct Intercepted {
 type Proceeding = (CallContext, oneshot::Sender<Result<(), Failure>>);
 
 impl Intercepted {
-    /// The name of the declaration, call or byte stream, or a tell's target path.
+    /// The name of the declaration, call or byte stream, or a tell's target path, as the sender has spelled it.
+    ///
+    /// Several names can lead to one handler: that of the stream `dump` also gets `dump/` and `dump/17`. So base an access
+    /// check on [`handler`](Self::handler).
     pub fn name(&self) -> &str {
         &self.name
+    }
+
+    /// The handler that runs if you proceed, with the name under which it was set. `None` for an outgoing request.
+    pub fn handler(&self) -> Option<HandlerId<'_>> {
+        self.registration.as_ref().map(Registration::id)
     }
 
     /// What kind of request it is.
@@ -125,25 +139,21 @@ impl fmt::Debug for Intercepted {
     }
 }
 
-/// Its future returns the hook's error, if any.
-pub(crate) struct Interceptor(Box<dyn Fn(Intercepted) -> Hooked + Send + Sync>);
-
-type Hooked = BoxFuture<'static, Option<String>>;
-
-/// The interceptor has returned before the request's end, with this text.
-pub(crate) enum Stopped {
-    /// The request has not begun.
-    Refused(String),
-    Abandoned(String),
+pub(crate) struct Interceptor {
+    hook: Box<dyn Fn(Intercepted) -> Hooked + Send + Sync>,
+    /// How many hooks run on after their requests.
+    lingering: watch::Sender<usize>,
 }
 
-impl From<Stopped> for CallError {
-    fn from(stopped: Stopped) -> Self {
-        match stopped {
-            Stopped::Refused(text) => Self::Refused(text),
-            Stopped::Abandoned(text) => Self::Failed(text),
-        }
-    }
+/// Returns the hook's error, if any.
+type Hooked = BoxFuture<'static, Option<String>>;
+
+/// The request that a hook is asked about.
+pub(super) struct Subject<'a> {
+    pub(super) kind: RequestKind,
+    pub(super) name: &'a str,
+    pub(super) peer: &'a Peer,
+    pub(super) registration: Option<Registration>,
 }
 
 impl Interceptor {
@@ -153,57 +163,78 @@ impl Interceptor {
         R: Future<Output: Outcome> + Send + 'static,
     {
         let hook = Arc::new(hook);
-        Self(Box::new(move |request| {
+        let hook = Box::new(move |request| -> Hooked {
             let hook = Arc::clone(&hook);
             Box::pin(async move {
-                let error = finish(|| async { hook(request).await.error() }).await;
+                let error = catch_panic(|| async { hook(request).await.error() }).await;
                 error.unwrap_or_else(|| Some("the interceptor panicked".into()))
             })
-        }))
+        });
+        Self { hook, lingering: watch::Sender::new(0) }
     }
 
-    /// Runs `work` when the hook proceeds, with the context as the hook has left it.
-    pub(crate) async fn around<F: Future>(
+    /// Runs `work` when the hook proceeds, with the context as the hook has left it. If the hook returns before `work` does,
+    /// that is dropped if it is `cancellable`, and otherwise decides the result.
+    ///
+    /// `outgoing` has the time by which the hook must proceed, and in how many others it is nested.
+    pub(super) async fn around<T, F: Future<Output = Result<T, CallError>>>(
         &self,
-        (kind, name): (RequestKind, &str),
-        peer: &Peer,
+        Subject { kind, name, peer, registration }: Subject<'_>,
         context: CallContext,
+        outgoing: Option<(Instant, u8)>,
+        cancellable: bool,
         work: impl FnOnce(CallContext) -> F,
-        outcome: impl FnOnce(&F::Output) -> Result<(), Failure>,
-    ) -> Result<F::Output, Stopped> {
-        let (proceed, proceeding) = oneshot::channel();
-        let request = Intercepted { name: name.into(), kind, peer: peer.clone(), context, proceed };
-        let mut hook = (self.0)(request);
+        outcome: fn(&T) -> Result<(), Failure>,
+    ) -> Result<T, CallError> {
         let text = |error: Option<String>| error.unwrap_or("the interceptor returned early".into());
-        let (context, done) = tokio::select! {
-            biased;
-            error = &mut hook => return Err(Stopped::Refused(text(error))),
-            Ok(proceeding) = proceeding => proceeding,
+        let agreed = async {
+            if *self.lingering.borrow() >= MAX_LINGERING {
+                let _ = self.lingering.subscribe().wait_for(|hooks| *hooks < MAX_LINGERING).await;
+            }
+            let ((proceed, proceeding), name, peer) =
+                (oneshot::channel(), name.into(), peer.clone());
+            let mut hook =
+                (self.hook)(Intercepted { name, kind, registration, peer, context, proceed });
+            if let Some((_, hooks)) = outgoing {
+                hook = Box::pin(nesting::in_hook(hooks, hook));
+            }
+            tokio::select! {
+                biased;
+                error = &mut hook => Err(CallError::Refused(text(error))),
+                Ok(proceeding) = proceeding => Ok((hook, proceeding)),
+            }
         };
-        let mut rest = Rest { hook: Some(hook), runtime: &peer.0.node.runtime };
+        let agreed = until(outgoing.map(|(by, _)| by), agreed).await;
+        let (hook, (context, done)) = agreed.unwrap_or(Err(CallError::Expired))?;
+        let (runtime, lingering) = (&peer.0.node.runtime, &self.lingering);
+        let mut rest = Rest { hook: Some(hook), runtime, lingering };
         let result = {
             let mut work = pin!(work(context));
             tokio::select! {
                 biased;
                 result = &mut work => result,
-                error = rest.finish() => return Err(Stopped::Abandoned(text(error))),
+                error = rest.finish() => match cancellable {
+                    true => return Err(CallError::Failed(text(error))),
+                    false => work.await,
+                },
             }
         };
-        let _ = done.send(outcome(&result));
+        let _ = done.send(Failure::of(&result, outcome));
         tokio::select! {
             biased;
             _ = rest.finish() => {}
             // Tells wait for a slow hook, which is backpressure. Other requests have a caller who waits.
             () = ready(()), if kind != RequestKind::Tell => {}
         }
-        Ok(result)
+        result
     }
 }
 
-/// A hook that has proceeded. If this is dropped, the hook still runs to its end, and holds up nothing.
+/// A hook that has proceeded. If this is dropped, the hook still runs to its end.
 struct Rest<'a> {
     hook: Option<Hooked>,
     runtime: &'a Handle,
+    lingering: &'a watch::Sender<usize>,
 }
 
 impl Rest<'_> {
@@ -218,23 +249,12 @@ impl Rest<'_> {
 impl Drop for Rest<'_> {
     fn drop(&mut self) {
         if let Some(hook) = self.hook.take() {
-            self.runtime.spawn(hook);
+            let lingering = self.lingering.clone();
+            lingering.send_modify(|hooks| *hooks += 1);
+            self.runtime.spawn(async move {
+                hook.await;
+                lingering.send_modify(|hooks| *hooks -= 1);
+            });
         }
-    }
-}
-
-/// Runs `work` within the interceptor, if there is one.
-pub(crate) async fn intercept<F: Future>(
-    interceptor: Option<Arc<Interceptor>>,
-    request: (RequestKind, &str),
-    peer: &Peer,
-    context: CallContext,
-    work: impl FnOnce(CallContext) -> F,
-    outcome: impl FnOnce(&F::Output) -> Result<(), Failure>,
-) -> Result<F::Output, Stopped> {
-    match interceptor {
-        None => Ok(work(context).await),
-        // Boxed, to keep the future of other requests small.
-        Some(hook) => Box::pin(hook.around(request, peer, context, work, outcome)).await,
     }
 }

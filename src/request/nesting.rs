@@ -1,4 +1,4 @@
-//! Tracks how deep a call or byte stream is nested in the handlers of others.
+//! Tracks how deep a call or byte stream is nested in the handlers of others, and in their outgoing interceptors.
 
 use std::cell::Cell;
 
@@ -7,6 +7,7 @@ use crate::wire::bidi::{MAX_DEPTH, Tier};
 
 tokio::task_local! {
     static HANDLER: Scope;
+    static HOOKS: u8;
 }
 
 struct Scope {
@@ -46,4 +47,14 @@ pub(crate) fn enter() -> Option<Tier> {
 /// Whether the running handler has made a call that needs the same budgets as its own.
 pub(crate) fn has_reentered() -> bool {
     HANDLER.try_with(|scope| scope.reentered.get()).unwrap_or(false)
+}
+
+/// In how many outgoing interceptors the running code is.
+pub(crate) fn hooks() -> u8 {
+    HOOKS.try_with(|hooks| *hooks).unwrap_or(0)
+}
+
+/// Runs the outgoing interceptor of a request that was made in so many others.
+pub(super) fn in_hook<F: Future>(outer: u8, hook: F) -> impl Future<Output = F::Output> {
+    HOOKS.scope(outer + 1, hook)
 }

@@ -1,11 +1,12 @@
-//! Counts the calls of each name, for the metrics. Without that feature it does nothing.
+//! Counts the requests of each name, for the metrics. Without that feature it does nothing.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use tokio::time::Instant;
 
 use super::intercept::Failure;
+use super::table::RequestKind;
 use crate::sync::{Mutex, RwLock};
 
 /// Stands for names that this node has not declared, so that no peer can create labels.
@@ -19,10 +20,22 @@ const BUCKETS_PER_DOUBLING: f64 = 8.0;
 pub(crate) enum Side {
     Client,
     Server,
+    /// Of tells and gossip. They have no durations, because reading the clock takes a part of the time of a small one.
+    Receiver,
+}
+
+impl Side {
+    pub(super) fn serving(kind: RequestKind) -> Self {
+        if matches!(kind, RequestKind::Tell | RequestKind::Gossip) {
+            Self::Receiver
+        } else {
+            Self::Server
+        }
+    }
 }
 
 #[derive(Default)]
-pub(crate) struct MethodStats([RwLock<HashMap<String, Shared>>; 2]);
+pub(crate) struct MethodStats([RwLock<foldhash::HashMap<String, Shared>>; 3]);
 
 type Shared = Arc<Mutex<Counts>>;
 
@@ -36,10 +49,10 @@ pub(crate) struct Counts {
 }
 
 impl MethodStats {
-    /// A call begins. `declared` is `None` if this node has not declared its name.
-    pub(crate) fn begin(&self, side: Side, declared: Option<&str>) -> Measured {
+    /// Counts so many `requests` of one name. `declared` is `None` if this node has not declared it.
+    fn add(&self, side: Side, declared: Option<&str>, requests: u64) -> Option<Shared> {
         if !cfg!(feature = "metrics") {
-            return Measured::default();
+            return None;
         }
         let (table, name) = (&self.0[side as usize], declared.unwrap_or(OTHER));
         let known = table.read().get(name).cloned();
@@ -48,8 +61,21 @@ impl MethodStats {
             let name = if table.len() < MAX_NAMES { name } else { OTHER };
             Arc::clone(table.entry(name.into()).or_default())
         });
-        counts.lock().calls += 1;
-        Measured(Some((counts, Instant::now())))
+        counts.lock().calls += requests;
+        Some(counts)
+    }
+
+    pub(super) fn begin(&self, side: Side, declared: Option<&str>) -> Measured {
+        let begun = || (!matches!(side, Side::Receiver)).then(Instant::now);
+        Measured(self.add(side, declared, 1).map(|counts| (counts, begun())))
+    }
+
+    /// Counts tells that have ended, of which some have failed.
+    pub(crate) fn count(&self, declared: Option<&str>, tells: u64, failures: &[Failure]) {
+        let Some(counts) = self.add(Side::Receiver, declared, tells) else { return };
+        failures
+            .iter()
+            .for_each(|failure| *counts.lock().errors.entry(failure.kind()).or_default() += 1);
     }
 
     /// Returns all counts, and takes the latencies.
@@ -67,17 +93,18 @@ impl MethodStats {
 
 /// A call in flight. Dropped before its [`end`](Self::end), it counts as cancelled.
 #[derive(Default)]
-pub(crate) struct Measured(Option<(Shared, Instant)>);
+pub(crate) struct Measured(Option<(Shared, Option<Instant>)>);
 
 impl Measured {
     /// Only the first end counts.
     pub(crate) fn end(&mut self, outcome: Result<(), Failure>) {
         let Some((counts, begun)) = self.0.take() else { return };
-        let seconds = begun.elapsed().as_secs_f64();
-        let bucket = (seconds.max(1e-6).log2() * BUCKETS_PER_DOUBLING).floor() as i16;
         let mut counts = counts.lock();
-        let (calls, sum) = counts.latencies.entry(bucket).or_default();
-        (*calls, *sum) = (*calls + 1, *sum + seconds);
+        if let Some(seconds) = begun.map(|begun| begun.elapsed().as_secs_f64()) {
+            let bucket = (seconds.max(1e-6).log2() * BUCKETS_PER_DOUBLING).floor() as i16;
+            let (calls, sum) = counts.latencies.entry(bucket).or_default();
+            (*calls, *sum) = (*calls + 1, *sum + seconds);
+        }
         if let Err(failure) = outcome {
             *counts.errors.entry(failure.kind()).or_default() += 1;
         }

@@ -1,13 +1,72 @@
 //! Handlers that users set and remove at any time: by name, or one for the node.
 
 use std::collections::BTreeMap;
-use std::collections::btree_map::Entry;
+use std::collections::btree_map::Entry::{Occupied, Vacant};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::error::{HandlerExists, HandlerId};
 use crate::sync::RwLock;
 
+/// What an [`Intercepted`](crate::Intercepted) request is.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum RequestKind {
+    /// A call of a [`Method`](crate::Method), or a raw one.
+    Call,
+    /// A subscription to a [`Feed`](crate::Feed).
+    Feed,
+    /// An [`Upload`](crate::Upload) or a [`Duplex`](crate::Duplex).
+    TypedStream,
+    /// A [`ByteStream`](crate::ByteStream).
+    ByteStream,
+    /// A message of a [`Topic`](crate::Topic), or a raw tell. Only incoming ones are intercepted.
+    Tell,
+    /// A message of a [`GossipTopic`](crate::GossipTopic). Only incoming ones are intercepted. Gossip never waits, so it is dropped
+    /// unless the interceptor proceeds at once.
+    Gossip,
+}
+
+/// How a handler was set.
+#[derive(Clone)]
+pub(crate) struct Registration {
+    pub(crate) kind: RequestKind,
+    /// `None` for the handler of all other tells.
+    name: Option<Arc<str>>,
+}
+
+impl Registration {
+    pub(crate) fn name(&self) -> Option<&str> {
+        self.name.as_deref()
+    }
+
+    pub(crate) fn id(&self) -> HandlerId<'_> {
+        let Some(name) = self.name() else { return HandlerId::Tells };
+        match self.kind {
+            RequestKind::Call => HandlerId::Call(name),
+            RequestKind::Feed => HandlerId::Feed(name),
+            RequestKind::TypedStream => HandlerId::TypedStream(name),
+            RequestKind::ByteStream => HandlerId::ByteStream(name),
+            RequestKind::Tell => HandlerId::TellsAt(name),
+            RequestKind::Gossip => HandlerId::GossipTopic(name),
+        }
+    }
+}
+
+pub(crate) struct Entry<H> {
+    pub(crate) registration: Registration,
+    /// Whether dropping the handler's future stops the handler.
+    pub(crate) cancellable: bool,
+    pub(crate) handler: H,
+}
+
+impl<H> Entry<H> {
+    pub(crate) fn new(kind: RequestKind, name: Option<&str>, handler: H) -> Self {
+        let registration = Registration { kind, name: name.map(Arc::from) };
+        Self { registration, cancellable: true, handler }
+    }
+}
+
+/// Here and in a [`Table`], a handler is dropped only while the lock is free, because its `drop` is the user's code.
 pub(crate) struct Slot<H>(RwLock<Option<Arc<H>>>);
 
 impl<H> Default for Slot<H> {
@@ -25,9 +84,13 @@ impl<H> Slot<H> {
         Ok(())
     }
 
+    /// Returns the handler that was set.
+    pub(crate) fn replace(&self, handler: Option<H>) -> Option<Arc<H>> {
+        std::mem::replace(&mut *self.0.write(), handler.map(Arc::new))
+    }
+
     pub(crate) fn remove(&self) -> bool {
-        let removed = self.0.write().take();
-        removed.is_some()
+        self.replace(None).is_some()
     }
 
     pub(crate) fn is_set(&self) -> bool {
@@ -39,65 +102,60 @@ impl<H> Slot<H> {
     }
 }
 
-pub(crate) struct Named<H> {
-    handlers: RwLock<BTreeMap<Box<str>, Arc<H>>>,
-    removals: AtomicU64,
-}
+pub(crate) struct Table<H>(RwLock<BTreeMap<Box<str>, Arc<Entry<H>>>>);
 
-impl<H> Default for Named<H> {
+impl<H> Default for Table<H> {
     fn default() -> Self {
-        Self { handlers: RwLock::default(), removals: AtomicU64::new(0) }
+        Self(RwLock::default())
     }
 }
 
-impl<H> Named<H> {
-    pub(crate) fn set<'a>(
+impl<H> Table<H> {
+    pub(crate) fn set(
         &self,
-        name: &'a str,
-        id: impl FnOnce(&'a str) -> HandlerId<'a>,
+        kind: RequestKind,
+        name: &str,
         handler: H,
     ) -> Result<(), HandlerExists> {
-        let mut handlers = self.handlers.write();
-        match handlers.entry(name.into()) {
-            Entry::Occupied(_) => Err(HandlerExists::new(id(name))),
-            Entry::Vacant(free) => {
-                free.insert(Arc::new(handler));
-                Ok(())
-            }
-        }
+        self.insert(name, Entry::new(kind, Some(name), handler))
     }
 
-    pub(crate) fn remove(&self, name: &str) -> bool {
-        // The handler is dropped after the lock is free, because its `drop` is the user's code.
-        let removed = self.handlers.write().remove(name);
-        self.removals.fetch_add(1, Ordering::Release);
+    pub(crate) fn insert(&self, key: &str, entry: Entry<H>) -> Result<(), HandlerExists> {
+        match self.0.write().entry(key.into()) {
+            Occupied(_) => return Err(HandlerExists::new(entry.registration.id())),
+            Vacant(free) => free.insert(Arc::new(entry)),
+        };
+        Ok(())
+    }
+
+    pub(crate) fn remove(&self, key: &str) -> bool {
+        let removed = self.0.write().remove(key);
         removed.is_some()
     }
 
-    /// While this stays the same, each handler that was looked up since is still set.
-    pub(crate) fn removals(&self) -> u64 {
-        self.removals.load(Ordering::Acquire)
+    pub(crate) fn get(&self, key: &str) -> Option<Arc<Entry<H>>> {
+        self.0.read().get(key).cloned()
     }
 
-    pub(crate) fn get(&self, name: &str) -> Option<Arc<H>> {
-        self.handlers.read().get(name).cloned()
-    }
-
-    /// The handler for `name`, or for the longest part of it that ends before a `/`.
-    pub(crate) fn get_for_path(&self, name: &str) -> Option<Arc<H>> {
-        let handlers = self.handlers.read();
-        let serves = |part: &str| {
-            let rest = name.strip_prefix(part);
-            rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+    /// Of the handlers that are `eligible`, the one for `path`, or for the longest part of it that ends before a `/`.
+    pub(crate) fn get_for_path(
+        &self,
+        path: &str,
+        eligible: impl Fn(&H) -> bool,
+    ) -> Option<Arc<Entry<H>>> {
+        let is_prefix = |key: &str| {
+            path.strip_prefix(key).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         };
-        // Goes through the handlers and not through the parts of the name, because a peer chooses how many parts there are.
-        let (_, handler) =
-            handlers.iter().filter(|(part, _)| serves(part)).max_by_key(|(part, _)| part.len())?;
-        Some(Arc::clone(handler))
+        // Goes through the handlers and not through the parts of the path, because a peer chooses how many parts there are. A
+        // longer prefix sorts after a shorter one.
+        let handlers = self.0.read();
+        let found =
+            handlers.iter().rfind(|(key, entry)| is_prefix(key) && eligible(&entry.handler));
+        found.map(|(_, entry)| Arc::clone(entry))
     }
 
     pub(crate) fn is_empty(&self) -> bool {
-        self.handlers.read().is_empty()
+        self.0.read().is_empty()
     }
 }
 
@@ -106,16 +164,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_handler_of_the_longest_part_gets_the_stream() {
-        let handlers = Named::default();
+    fn longest_prefix_wins() {
+        let handlers = Table::default();
         for name in ["snapshot", "snapshot/old", "a"] {
-            handlers.set(name, HandlerId::ByteStream, name).unwrap();
+            handlers.set(RequestKind::ByteStream, name, name).unwrap();
         }
-        let get = |name| handlers.get_for_path(name).map(|handler| *handler);
+        let get = |name| handlers.get_for_path(name, |_| true).map(|entry| entry.handler);
         assert_eq!(get("snapshot"), Some("snapshot"));
         assert_eq!(get("snapshot/17"), Some("snapshot"));
         assert_eq!(get("snapshot/old/17/x"), Some("snapshot/old"));
         assert_eq!([get("snapshots"), get("b/a"), get("")], [None; 3]);
-        assert!(handlers.set("a", HandlerId::ByteStream, "b").is_err());
+        assert!(handlers.set(RequestKind::ByteStream, "a", "b").is_err());
     }
 }

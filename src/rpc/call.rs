@@ -1,6 +1,7 @@
 //! [`Call`]: an RPC to a peer.
 
-pub(crate) mod exchange;
+mod client;
+mod exchange;
 pub(crate) mod handler;
 pub(crate) mod server;
 pub(crate) mod trace;
@@ -8,7 +9,7 @@ pub(crate) mod trace;
 use std::fmt;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -16,17 +17,16 @@ use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::coop;
-use tokio::time::timeout_at;
 
-use self::exchange::{Exchange, Progress};
+use self::client::Options;
+use self::exchange::Exchange;
 use crate::context::CallContext;
-use crate::error::{AssociationError, CallError};
-use crate::peer::dyn_link::{CallResult, OutgoingCall};
-use crate::peer::limits::{DEFAULT_TIMEOUT, Method};
-use crate::peer::{Peer, PeerCore};
-use crate::request::intercept::{Failure, RequestKind};
-use crate::request::nesting;
-use crate::request::stats::Measured;
+use crate::error::CallError;
+use crate::peer::Peer;
+use crate::peer::limits::{CallsOfName, DEFAULT_TIMEOUT};
+use crate::request::intercept::Failure;
+use crate::request::table::RequestKind;
+use crate::request::{Outgoing, nesting};
 use crate::tasks;
 use crate::wire::bidi::Tier;
 use crate::wire::typed::is_error;
@@ -41,21 +41,13 @@ pub struct Call<A> {
     request: Result<BytesMut, CallError>,
     options: Options,
     context: CallContext,
-    measured: Measured,
-    method: Arc<Method>,
-    /// As seen from the task that made the call.
+    of_name: Arc<CallsOfName>,
+    /// These two as seen from the task that made the call.
     tier: Tier,
+    hooks: u8,
     decode: fn(Bytes) -> Result<A, CallError>,
     /// Set when the call begins.
     running: Option<Exchange>,
-}
-
-#[derive(Clone, Copy)]
-struct Options {
-    within: Option<Duration>,
-    fail_fast: bool,
-    /// The name of its declaration, if its payload is a typed one.
-    typed: Option<&'static str>,
 }
 
 impl<A> fmt::Debug for Call<A> {
@@ -88,8 +80,8 @@ impl<A> Call<A> {
     }
 
     /// Says that the payload is a typed one, which is unpacked for an older peer.
-    pub(crate) fn typed(mut self, name: &'static str) -> Self {
-        self.options.typed = Some(name);
+    pub(crate) fn typed(mut self) -> Self {
+        self.options.typed = true;
         self
     }
 
@@ -107,68 +99,53 @@ impl<A> Future for Call<A> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         // A loop of calls that fail at once must let other tasks run.
         let budget = ready!(coop::poll_proceed(cx));
-        let Self { peer, request, options, context, measured, method, tier, decode, running } =
+        let Self { peer, request, options, context, of_name, tier, hooks, decode, running } =
             &mut *self;
         let running = running.get_or_insert_with(|| {
             let watchdog = &peer.0.limits().watchdog;
-            let (peer, method, options) = (peer.clone(), Arc::clone(method), *options);
+            let (peer, of_name, options, hooks) =
+                (peer.clone(), Arc::clone(of_name), *options, *hooks);
             let tier = match (*tier, nesting::enter()) {
-                (Tier::Reserved, _) | (_, Some(Tier::OUTERMOST)) => Ok(*tier),
-                (_, nested) => nested.ok_or(CallError::TooDeep),
+                (Tier::Reserved, _) | (_, Some(Tier::OUTERMOST)) => Some(*tier),
+                (_, nested) => nested,
             };
             // Nothing reads what is left behind.
-            let request = std::mem::replace(request, Err(CallError::DeadlinePassed));
-            let interceptor;
-            (*measured, interceptor) = peer.0.begin_request(options.typed);
+            let request = std::mem::replace(request, Err(CallError::Expired));
             let context = match (std::mem::take(context), options.within) {
                 (context, None) if context.deadline().is_some() => context,
                 (context, within) => context.within(within.unwrap_or(DEFAULT_TIMEOUT)),
             };
-            Exchange::new(watchdog, |progress| match interceptor {
-                None => Box::pin(async move {
-                    run(&peer.0, request?, context, &method, tier?, options, progress).await
-                }),
-                Some(hook) => Box::pin(async move {
-                    let (request, tier) = (request?, tier?);
-                    let name = call::name_of(&request).to_owned();
-                    let deadline = context.deadline();
-                    let begun = AtomicBool::new(false);
-                    let run = |context| {
-                        begun.store(true, Ordering::Relaxed);
-                        run(&peer.0, request, context, &method, tier, options, progress)
+            Exchange::new(watchdog, |progress| {
+                Box::pin(async move {
+                    let (kind, name, declared) = (RequestKind::Call, &*of_name.name, options.typed);
+                    let outgoing =
+                        Outgoing { kind, name, declared, peer: &peer, context, tier, hooks };
+                    let run = async |context, tier| {
+                        client::run(&peer.0, request?, context, &of_name, tier, options, progress)
+                            .await
                     };
-                    let outcome = |result: &CallResult| outcome(result, options);
-                    let call =
-                        hook.around((RequestKind::Call, &name), &peer, context, run, outcome);
-                    match tasks::until(deadline, call).await {
-                        Some(result) => result?,
-                        None if begun.load(Ordering::Relaxed) => Err(CallError::DeadlinePassed),
-                        None => Err(CallError::TooMany),
-                    }
-                }),
+                    outgoing.send(run, if declared { typed_outcome } else { |_| Ok(()) }).await
+                })
             })
         });
         budget.made_progress();
         let result = ready!(running.poll(cx));
         // The released variant has no field for the name.
         if matches!(result, Err(CallError::NoHandler))
-            && let Some(name) = method.take_name()
+            && !of_name.reported.swap(true, Ordering::Relaxed)
             && peer.0.node.may_log(tokio::time::Instant::now().into_std())
         {
-            tracing::warn!(peer = %peer.address(), ?name, "the peer has no handler for this call");
+            tracing::warn!(peer = %peer.address(), name = ?of_name.name, "the peer has no handler for this call");
         }
-        let outcome = outcome(&result, *options);
-        let result = result.and_then(*decode);
-        measured.end(result.as_ref().map_err(Failure::from).and(outcome));
-        Poll::Ready(result)
+        let (response, mut measured) = result?;
+        let decoded = decode(response);
+        measured.end(decoded.as_ref().map(drop).map_err(Failure::from));
+        Poll::Ready(decoded)
     }
 }
 
-fn outcome(result: &CallResult, options: Options) -> Result<(), Failure> {
-    match result.as_ref()? {
-        response if options.typed.is_some() && is_error(response) => Err(Failure::APPLICATION),
-        _ => Ok(()),
-    }
+fn typed_outcome(response: &Bytes) -> Result<(), Failure> {
+    if is_error(response) { Err(Failure::APPLICATION) } else { Ok(()) }
 }
 
 impl Peer {
@@ -253,111 +230,19 @@ impl Peer {
         payload: impl FnOnce(&mut BytesMut) -> Result<(), FrameError>,
         decode: fn(Bytes) -> Result<A, CallError>,
     ) -> Call<A> {
-        let request = call::request(name, &trace::current(), payload).map_err(unsendable);
+        let request =
+            call::request(name, &trace::current(), payload).map_err(CallError::unsendable);
         Call {
             peer: self.clone(),
             request,
-            options: Options { within: None, fail_fast: false, typed: None },
+            options: Options { within: None, fail_fast: false, typed: false },
             context: CallContext::new(),
-            measured: Measured::default(),
-            method: self.0.limits().method(name),
+            of_name: self.0.limits().calls_of(name),
             // A handler may spawn a call and return. Such a chain holds no permits, and may be of any length.
             tier: nesting::enter().unwrap_or(Tier::OUTERMOST),
+            hooks: nesting::hooks(),
             decode,
             running: None,
         }
-    }
-}
-
-pub(crate) fn unsendable(error: FrameError) -> CallError {
-    match error {
-        FrameError::TooLarge { len, .. } => CallError::TooLarge { len },
-        error => CallError::Encode(error.to_string()),
-    }
-}
-
-async fn run(
-    peer: &PeerCore,
-    mut request: BytesMut,
-    context: CallContext,
-    method: &Method,
-    tier: Tier,
-    Options { fail_fast, typed, .. }: Options,
-    progress: Progress,
-) -> CallResult {
-    let deadline = context.deadline().unwrap_or_else(|| tasks::after(DEFAULT_TIMEOUT));
-    if context.has_values() {
-        request = call::with_values(&request, context.values()).map_err(unsendable)?;
-    }
-    let mut call = OutgoingCall {
-        request: None,
-        typed: typed.is_some(),
-        has_values: context.has_values(),
-        tier,
-        deadline,
-        on_timeout: CallError::TooMany,
-        progress,
-    };
-    let watched = fail_fast.then_some(peer);
-    let calling = async {
-        // A node that drains refuses new calls from itself too, unless a handler makes them.
-        let drains = tier == Tier::OUTERMOST
-            && peer.node.parent.as_ref().is_some_and(|own| !own.is_running());
-        if drains || peer.gossip.is_closed() {
-            return Err(CallError::ShuttingDown);
-        }
-        let unreachable = |reason| CallError::Unreachable { reason, sent: false };
-        if let Some(reason) = fail_fast.then(|| peer.why_unreachable()).flatten() {
-            return Err(unreachable(reason));
-        }
-        let admission = async {
-            let admitted = peer.limits().admit(method, tier).await;
-            let budgets = peer.limits().outgoing.budgets(admitted.tier);
-            (budgets.hold(request, &admitted.permit).await, admitted, budgets)
-        };
-        let (request, admitted, budgets) =
-            unless_unreachable(admission, watched, false).await.map_err(unreachable)?;
-        (call.request, call.tier) = (Some(request), admitted.tier);
-        let mut tried = None;
-        loop {
-            call.on_timeout = CallError::NotConnected(None);
-            let link = unless_unreachable(peer.link(tried.as_ref()), watched, false).await;
-            let link = link.map_err(unreachable)?.map_err(|_| CallError::ShuttingDown)?;
-            let result = unless_unreachable(link.call(&mut call, budgets), watched, true).await;
-            let sent = call.request.is_none();
-            let result = result.map_err(|reason| CallError::Unreachable { reason, sent })?;
-            // If the connection ended before the request was sent, wait for the next one.
-            if sent || !matches!(result, Err(CallError::ConnectionLost(_))) {
-                return result;
-            }
-            tried = Some(link);
-        }
-    };
-    let result = timeout_at(deadline, calling).await;
-    result.unwrap_or_else(|_| {
-        let status = peer.status();
-        Err(match call.on_timeout {
-            // The calls in flight wait for a connection themselves.
-            CallError::TooMany if status.link.is_none() => {
-                CallError::NotConnected(status.why_not_connected())
-            }
-            CallError::NotConnected(_) => CallError::NotConnected(status.why_not_connected()),
-            error => error,
-        })
-    })
-}
-
-/// Runs `work`, unless the `watched` peer becomes unreachable first. `on_link`: whether the work uses a connection.
-async fn unless_unreachable<T>(
-    work: impl Future<Output = T>,
-    watched: Option<&PeerCore>,
-    on_link: bool,
-) -> Result<T, AssociationError> {
-    // Boxed, to keep the future of other calls small.
-    let unreachable = async { Some(Box::pin(watched?.unreachable(on_link)).await) };
-    tokio::select! {
-        biased;
-        done = work => Ok(done),
-        Some(reason) = unreachable => Err(reason),
     }
 }

@@ -6,3 +6,6 @@ pub(crate) mod client;
 pub(crate) mod outlet;
 pub(crate) mod server;
 pub(crate) mod window;
+
+/// The name of the byte stream.
+pub(crate) const STREAM: &str = "cluster-quic/feeds";

@@ -6,7 +6,6 @@ use bytes::{Buf, Bytes, BytesMut};
 use serde::Serialize;
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use super::call::unsendable;
 use crate::cbor::{self, Arrays};
 use crate::error::{AssociationError, CallError};
 use crate::text::escape_truncated;
@@ -44,6 +43,20 @@ pub(crate) enum Kind {
     /// Only for a peer with the extension.
     SubscribeWithContext = 10,
     Refused = 11,
+}
+
+impl Kind {
+    /// The kind and the body of the frame that ends a subscription with `error`.
+    pub(crate) fn of_error(error: &CallError) -> (Self, &str) {
+        match error {
+            CallError::NoHandler => (Self::NoHandler, ""),
+            CallError::ShuttingDown => (Self::NoHandler, SHUTTING_DOWN),
+            CallError::DeadlinePassed | CallError::Expired => (Self::Failed, DEADLINE_PASSED),
+            CallError::Refused(text) => (Self::Refused, text),
+            CallError::QuestionRefused(text) => (Self::Undecodable, text),
+            error => (Self::Failed, error.refusal().1),
+        }
+    }
 }
 
 pub(crate) struct Frame {
@@ -203,7 +216,7 @@ impl Frame {
 
     pub(crate) fn encode_value(kind: Kind, value: &impl Serialize) -> Result<Bytes, CallError> {
         let mut frame = BytesMut::zeroed(HEADER);
-        cbor::encode(value, &mut frame).map_err(unsendable)?;
+        cbor::encode(value, &mut frame).map_err(CallError::unsendable)?;
         let header = Header { kind, id: 0, len: frame.len() - HEADER };
         frame[..HEADER].copy_from_slice(&header.encode());
         Ok(frame.freeze())

@@ -9,14 +9,10 @@ use crate::link::{BidiError, ReceiveHalf, SendHalf};
 use crate::peer::inbound::Grant;
 use crate::wire::frame::CHUNK;
 
-/// Sends a whole message, and ends this direction.
-pub(crate) async fn send(out: &mut impl SendHalf, message: Bytes) -> Result<(), BidiError> {
-    write_all(out, message).await?;
-    out.finish();
-    Ok(())
-}
-
-pub(crate) async fn write_all(out: &mut impl SendHalf, mut bytes: Bytes) -> Result<(), BidiError> {
+pub(crate) async fn write_all(
+    out: &mut (impl SendHalf + ?Sized),
+    mut bytes: Bytes,
+) -> Result<(), BidiError> {
     while !bytes.is_empty() {
         poll_fn(|cx| out.poll_write(cx, &mut bytes)).await?;
     }
@@ -25,7 +21,7 @@ pub(crate) async fn write_all(out: &mut impl SendHalf, mut bytes: Bytes) -> Resu
 
 /// Receives `len` bytes.
 pub(crate) async fn receive(
-    arriving: &mut impl ReceiveHalf,
+    arriving: &mut (impl ReceiveHalf + ?Sized),
     len: usize,
     capacity: Option<&Grant>,
 ) -> Result<BytesMut, BidiError> {
@@ -44,7 +40,7 @@ pub(crate) async fn receive(
 
 /// Fills `buf`. If the peer's message ends before that, the stream counts as reset.
 pub(crate) async fn read_exact(
-    arriving: &mut impl ReceiveHalf,
+    arriving: &mut (impl ReceiveHalf + ?Sized),
     buf: &mut [u8],
 ) -> Result<(), BidiError> {
     let mut buf = ReadBuf::new(buf);
@@ -59,7 +55,9 @@ pub(crate) async fn read_exact(
 }
 
 /// Checks that the peer's message ends here.
-pub(crate) async fn expect_end(arriving: &mut impl ReceiveHalf) -> Result<(), BidiError> {
+pub(crate) async fn expect_end(
+    arriving: &mut (impl ReceiveHalf + ?Sized),
+) -> Result<(), BidiError> {
     let mut one = [0];
     let mut buf = ReadBuf::new(&mut one);
     poll_fn(|cx| arriving.poll_read(cx, &mut buf)).await?;

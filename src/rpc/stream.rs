@@ -14,14 +14,18 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::coop;
 use tokio::time::{Instant, timeout_at};
 
+use super::messages::write_all;
 use crate::context::CallContext;
 use crate::error::{CallError, StreamError};
 use crate::peer::Peer;
-use crate::peer::dyn_link::RawStream;
+use crate::peer::active_link::RawStream;
 use crate::peer::limits::DEFAULT_TIMEOUT;
-use crate::request::intercept::{Failure, RequestKind, Stopped, intercept};
-use crate::request::nesting;
-use crate::wire::bidi::{MAX_NAME, Tier};
+use crate::request::intercept::Failure;
+use crate::request::table::RequestKind;
+use crate::request::{Outgoing, nesting};
+use crate::tasks::{after, has_passed};
+use crate::wire::bidi::{self, MAX_NAME, Tier};
+use crate::wire::control::Extensions;
 pub use halves::{StreamReader, StreamWriter};
 use opening::while_polled;
 
@@ -63,13 +67,11 @@ use opening::while_polled;
 /// ```
 #[doc(alias("upload", "download", "file_transfer", "bidirectional"))]
 pub struct ByteStream {
-    reader: StreamReader,
+    pub(super) reader: StreamReader,
     writer: StreamWriter,
     name: Box<str>,
     peer: Peer,
-    /// See [`RawStream::packed`].
-    pub(crate) packed: bool,
-    pub(crate) services: bool,
+    pub(super) extensions: Extensions,
 }
 
 impl fmt::Debug for ByteStream {
@@ -104,38 +106,50 @@ impl Peer {
     /// # Errors
     /// [`StreamError`] says why there is no stream.
     pub async fn open_stream(&self, name: &str) -> Result<ByteStream, StreamError> {
-        let hook = self.0.handlers.upgrade().and_then(|own| own.outgoing.get());
-        let deadline = Instant::now() + DEFAULT_TIMEOUT;
-        let open = |context| self.open_with(name, context, deadline);
-        let outcome = |opened: &Result<_, StreamError>| match opened {
-            Ok(_) => Ok(()),
-            Err(error) => Err(Failure::from(&CallError::from(error.clone()))),
+        coop::consume_budget().await;
+        let (kind, context, deadline) =
+            (RequestKind::ByteStream, CallContext::new(), after(DEFAULT_TIMEOUT));
+        let request = Outgoing {
+            kind,
+            name,
+            declared: false,
+            peer: self,
+            context,
+            tier: nesting::enter(),
+            hooks: 0,
         };
-        let request = (RequestKind::ByteStream, name);
-        let opened = intercept(hook, request, self, CallContext::new(), open, outcome);
-        match timeout_at(deadline, opened).await.map_err(|_| StreamError::TooMany)? {
-            Ok(opened) => opened,
-            Err(Stopped::Refused(text) | Stopped::Abandoned(text)) => {
-                Err(StreamError::Refused(text))
-            }
-        }
+        let open = async |context, tier| Ok(self.open_with(name, context, tier, deadline).await);
+        let outcome = |opened: &Result<_, StreamError>| {
+            opened
+                .as_ref()
+                .map(drop)
+                .map_err(|error| Failure::from(&CallError::from(error.clone())))
+        };
+        let (opened, mut measured) =
+            request.send(open, outcome).await.map_err(|error| match error {
+                CallError::Refused(text) | CallError::Failed(text) => StreamError::Refused(text),
+                CallError::TooDeep => StreamError::TooDeep,
+                CallError::ShuttingDown => StreamError::ShuttingDown,
+                _ => StreamError::TooMany,
+            })?;
+        measured.end(Ok(()));
+        opened
     }
 
-    /// Opens a stream by `deadline`, without the interceptor.
-    pub(crate) async fn open_with(
+    /// Opens a stream by `deadline`, for a request that has passed its steps.
+    pub(super) async fn open_with(
         &self,
         name: &str,
         context: CallContext,
+        tier: Tier,
         deadline: Instant,
     ) -> Result<ByteStream, StreamError> {
-        coop::consume_budget().await;
-        let tier = nesting::enter().ok_or(StreamError::TooDeep)?;
         if name.len() > MAX_NAME {
             return Err(StreamError::NameTooLong(name.len()));
         }
         let attempt = || self.clone().open(name.into(), context.clone(), tier, deadline);
         let raw = while_polled(&self.0.node.runtime, attempt).await?;
-        let mut stream = ByteStream::new(raw, name, self);
+        let mut stream = ByteStream::new(raw, name.into(), self.clone().for_handler());
         stream.writer.await_verdict();
         Ok(stream)
     }
@@ -163,15 +177,26 @@ impl Peer {
                 let link = peer.link(tried.as_ref()).await;
                 let link = link.map_err(|_| StreamError::ShuttingDown)?;
                 late = StreamError::TooMany;
-                match link.open(&name, &context, tier).await {
-                    Err(StreamError::ConnectionLost(_)) => tried = Some(link),
-                    opened => {
-                        let mut raw = opened?;
-                        raw.guard = Arc::new((permit, raw.guard));
-                        limits.track(&raw.monitor);
-                        return Ok(raw);
-                    }
+                let extensions = link.extensions();
+                if !extensions.bidi || (context.has_values() && !extensions.services) {
+                    return Err(StreamError::Unsupported);
                 }
+                let Ok(mut raw) = link.open_stream(tier).await else {
+                    tried = Some(link);
+                    continue;
+                };
+                // A timeout polls its future before its timer.
+                let fields =
+                    context.encode(extensions.services).filter(|_| !has_passed(context.deadline()));
+                let mut first = fields
+                    .and_then(|fields| bidi::opening(&name, &fields))
+                    .ok_or(StreamError::TooMany)?;
+                bidi::Kind::Bytes(extensions.tier(tier)).write_into(&mut first);
+                // If this fails, the caller learns why from the stream itself.
+                let _ = write_all(&mut *raw.send, first.freeze()).await;
+                raw.guard = Arc::new((permit, raw.guard));
+                limits.track(&raw.monitor);
+                return Ok(raw);
             }
         };
         timeout_at(deadline, opened).await.unwrap_or_else(|_| {
@@ -186,17 +211,10 @@ impl Peer {
 }
 
 impl ByteStream {
-    pub(crate) fn new(raw: RawStream, name: &str, peer: &Peer) -> Self {
-        let RawStream { packed, services, .. } = raw;
+    fn new(raw: RawStream, name: Box<str>, peer: Peer) -> Self {
+        let extensions = raw.extensions;
         let (reader, writer) = halves::split(raw);
-        Self {
-            reader,
-            writer,
-            name: name.into(),
-            peer: peer.clone().for_handler(),
-            packed,
-            services,
-        }
+        Self { reader, writer, name, peer, extensions }
     }
 
     /// The name with which the stream was opened.

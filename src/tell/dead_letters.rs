@@ -10,6 +10,7 @@ use tokio::time::timeout;
 use tracing::{Span, warn};
 
 use crate::address::Address;
+use crate::error::CallError;
 use crate::event::LostReason;
 use crate::peer::outbound::Loss;
 use crate::request::table::Slot;
@@ -28,10 +29,14 @@ const AGAIN: Duration = Duration::from_millis(50);
 pub struct DeadLetter<'a> {
     /// The peer that the tell was for.
     pub to: &'a Address,
-    /// The tell. A topic's payload has packed arrays only if it is too large with plain ones.
+    /// The tell. A topic's payload has packed arrays only if it is too large with plain ones. It contains the values of the
+    /// context that it was sent [with](crate::ClusterTransport::with_context), so do not log it if one of them is a secret.
     pub tell: RemoteTellRef<'a>,
     /// Why it was lost.
     pub reason: LostReason,
+    /// Why the peer has run no handler: [`Refused`](CallError::Refused) with the interceptor's reason,
+    /// [`NoHandler`](CallError::NoHandler) or [`QuestionRefused`](CallError::QuestionRefused). A peer of 0.1.2 does not say.
+    pub cause: Option<&'a CallError>,
     /// Whether the tell was sent over a connection. If so, the peer may have handled it, unless it [says no](Self::is_unhandled).
     pub sent: bool,
 }
@@ -161,7 +166,8 @@ pub(crate) fn give_back(to: &Address, loss: &Loss, hook: &Hook) -> u64 {
             // The hook may read the payload with any CBOR library.
             let plain = unpack_tell(&tell).ok().flatten();
             let tell = RemoteTellRef { payload: plain.as_deref().unwrap_or(tell.payload), ..tell };
-            let letter = DeadLetter { to, tell, reason: loss.reason, sent };
+            let letter =
+                DeadLetter { to, tell, reason: loss.reason, cause: loss.cause.as_deref(), sent };
             panics += u64::from(catch_unwind(AssertUnwindSafe(|| hook(letter))).is_err());
         }
     }

@@ -108,27 +108,32 @@ impl Drop for Registered<'_> {
     }
 }
 
+/// Resolves if the caller's wait for `goal` is part of a cycle. Cancel-safe.
+pub(super) async fn cycle(peer: &Arc<PeerCore>, handle: &MadeIn, goal: Goal) -> Cycle {
+    if let Some(detector) = peer.attached::<Detector>()
+        && let Some(holder) = Holder::of_caller(handle, detector.reader())
+    {
+        let (found, cycle) = oneshot::channel();
+        let wait = Wait::new(Arc::clone(peer), holder, goal);
+        let id = detector.register(Entry { wait, found, forwarded: HashSet::new() });
+        // On the node's runtime, because a blocking handler's executor may have no timers.
+        let prober = peer.node.runtime.spawn(Arc::clone(&detector).probe(id));
+        let _registered = Registered { detector: &detector, id, prober };
+        if let Ok(cycle) = cycle.await {
+            return cycle;
+        }
+    }
+    std::future::pending().await
+}
+
 impl Detector {
+    fn reader(&self) -> Option<Caller> {
+        *self.reader.lock()
+    }
+
     /// Notes that the caller reads the node's tell channel.
     pub(crate) fn note_reader(&self) {
         *self.reader.lock() = Some(Caller::current());
-    }
-
-    /// Resolves if the caller's wait for `goal` is part of a cycle. Cancel-safe.
-    pub(crate) async fn cycle(&self, peer: &Arc<PeerCore>, handle: &MadeIn, goal: Goal) -> Cycle {
-        let holder = Holder::of_caller(handle, *self.reader.lock());
-        if let Some(holder) = holder {
-            let (found, cycle) = oneshot::channel();
-            let wait = Wait::new(Arc::clone(peer), holder, goal);
-            let id = self.register(Entry { wait, found, forwarded: HashSet::new() });
-            // On the node's runtime, because a blocking handler's executor may have no timers.
-            let prober = peer.node.runtime.spawn(Arc::clone(&peer.detector).probe(id));
-            let _registered = Registered { detector: self, id, prober };
-            if let Ok(cycle) = cycle.await {
-                return cycle;
-            }
-        }
-        std::future::pending().await
     }
 
     async fn probe(self: Arc<Self>, id: u64) {
@@ -150,7 +155,7 @@ impl Detector {
 
     /// Sends a wait's own probe, or removes the wait if it no longer holds up a handler.
     fn originate(&self, id: u64, round: u64) {
-        let reader = *self.reader.lock();
+        let reader = self.reader();
         let mut state = self.state.lock();
         match state.waits.get_mut(&id) {
             Some(entry) if entry.wait.holder.is_active(reader) => {
@@ -163,7 +168,7 @@ impl Detector {
 
     /// Handles a probe: ends the wait that it came from, or forwards it.
     pub(crate) fn receive(&self, from: &PeerCore, probe: &Probe) {
-        let reader = *self.reader.lock();
+        let reader = self.reader();
         // Locked first, so that no wait of a later tell is registered after the lanes were read.
         let mut state = self.state.lock();
         let busy = |&(lane, until): &(Lane, u64)| from.inbound.busy_before(lane, until);
@@ -179,7 +184,7 @@ impl Detector {
             let confirmed = wait.is_certain() || stalled.min(wait.stalled_for()) >= GRACE;
             Some(confirmed && probe.confirmed)
         };
-        if probe.path.first() == Some(from.node.public_address()) {
+        if probe.path.first() == Some(&from.node.public().address) {
             let Some(origin) = state.waits.get_mut(&probe.wait) else { return };
             if let Some(confirmed) = confirmed(&mut origin.wait)
                 && state.accept_cycle(from, probe, confirmed)
@@ -201,25 +206,5 @@ impl Detector {
                 wait.send(Probe { confirmed, ..probe.clone() });
             }
         }
-    }
-}
-
-/// The probes that wait for a peer's control lane.
-#[derive(Default)]
-pub(crate) struct Outbox(Mutex<Vec<Probe>>);
-
-impl Outbox {
-    /// Further probes are dropped. Their waits repeat them.
-    const CAPACITY: usize = 256;
-
-    fn push(&self, probe: Probe) {
-        let mut probes = self.0.lock();
-        if probes.len() < Self::CAPACITY {
-            probes.push(probe);
-        }
-    }
-
-    pub(crate) fn take(&self) -> Vec<Probe> {
-        std::mem::take(&mut self.0.lock())
     }
 }

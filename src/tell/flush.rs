@@ -7,7 +7,7 @@ use std::task::Poll;
 
 use tokio::task::coop;
 
-use super::deadlock::Goal;
+use super::deadlock::{self, Goal};
 use crate::error::{Cycle, FlushError, SendError};
 use crate::peer::outbound::{LostTell, Receipt};
 use crate::peer::{Peer, PeerCore};
@@ -94,7 +94,7 @@ impl Peer {
                 loop {
                     let progress = peer.0.lanes[lane].progress.notified();
                     match receipt.get() {
-                        Some(result) => return *result,
+                        Some(result) => return result.clone(),
                         None => progress.await,
                     }
                 }
@@ -115,7 +115,7 @@ impl Peer {
             if let Poll::Ready(output) = wait.as_mut().poll(context) {
                 return Poll::Ready(Ok(output));
             }
-            let detect = || Box::pin(self.0.detector.cycle(&self.0, &self.1, goal()));
+            let detect = || Box::pin(deadlock::cycle(&self.0, &self.1, goal()));
             cycle.get_or_insert_with(detect).as_mut().poll(context).map(Err)
         })
     }

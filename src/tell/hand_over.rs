@@ -1,54 +1,87 @@
-//! Passes received tells to a handler.
+//! Passes received tells to a handler, and notes what became of them.
 
+use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
-use bytes::Buf;
+use bytes::{Buf, Bytes};
 use tokio::task::yield_now;
 use tokio::time::Instant;
 
-use super::handler::PANICKED;
 use super::received::Received;
+use crate::error::CallError;
 use crate::peer::Peer;
 use crate::peer::inbound::Taken;
 use crate::peer::inbound::activity::Activity;
+use crate::request::intercept::Failure;
+use crate::request::{PANICKED, Pass};
 use crate::sink::RemoteMessageSink;
 use crate::tasks::TURN;
-use crate::wire::frame::{PREFIX, TellDecoder, next_frame};
+use crate::text::escape_truncated;
+use crate::wire::call::Refusal;
+use crate::wire::frame::{PREFIX, RemoteTellRef, TellDecoder, next_frame};
 use crate::wire::typed::{is_topic_frame, plain_message};
 
 /// How many tells a sink gets before the node looks at the clock, because that takes a part of the time of a small tell.
 pub(super) const FEW: usize = 16;
 
-/// Tells that were received together and go to the handler one after another. When this is dropped, the lane
+/// How many characters of the reason for a returned tell are sent.
+pub(super) const MAX_REASON: usize = 200;
+
+/// Tells that were received together and go to their handlers one after another. When this is dropped, the lane
 /// goes on.
 pub(crate) struct HandOver {
     from: Peer,
     taken: Taken,
     /// Where the next frame begins in the first piece.
     at: usize,
-    /// The length of the frame that the handler has now.
+    /// The length of the frame that a handler has now, or 0.
     len: usize,
     /// When the handler's turn began.
     begun: Instant,
     is_compact: bool,
+    /// Which tells the present handler gets, for as long as `pass` is valid.
+    scope: Scope,
+    pub(super) pass: Pass,
+    /// How many tells it has finished, and how those failed that did.
+    pub(super) passed: u64,
+    pub(super) failures: Vec<Failure>,
+}
+
+/// Which tells a handler gets after its first one.
+pub(super) enum Scope {
+    /// None. It gets this sender, with the context as the interceptor has left it.
+    One(Peer),
+    /// All up to the next message of a topic.
+    Raw,
+    While(Box<dyn Fn(&RemoteTellRef<'_>) -> bool + Send + Sync>),
 }
 
 impl HandOver {
-    pub(crate) fn new(from: Peer, taken: Taken) -> Self {
-        Self { from, taken, at: 0, len: 0, begun: Instant::now(), is_compact: false }
+    pub(super) fn new(from: Peer, taken: Taken, pass: Pass) -> Self {
+        let (begun, scope, failures) = (Instant::now(), Scope::Raw, Vec::new());
+        Self {
+            from,
+            taken,
+            at: 0,
+            len: 0,
+            begun,
+            is_compact: false,
+            scope,
+            pass,
+            passed: 0,
+            failures,
+        }
     }
 
     pub(super) fn activity(&self) -> Arc<Activity> {
         self.taken.activity()
     }
 
-    /// Whether one of the tells is a topic's message.
-    pub(super) fn has_topic(&self) -> bool {
-        self.taken.run.pieces.iter().any(|piece| {
-            let mut rest = &piece[..];
-            std::iter::from_fn(|| next_frame(&mut rest)).any(is_topic_frame)
-        })
+    /// The next tells go to another handler.
+    pub(super) fn begin(&mut self, scope: Scope, pass: Pass) {
+        (self.scope, self.pass, self.passed) = (scope, pass, 0);
+        self.failures.clear();
     }
 
     /// Copies small tells, for a handler that may keep them for long. Otherwise they would keep the memory of
@@ -62,135 +95,169 @@ impl HandOver {
         }
     }
 
-    /// The same by value.
-    pub(super) fn for_long(mut self) -> Self {
-        self.compact();
-        self
+    /// Where the next frame is in the first piece. `None` after the last one, or when the node has ended.
+    #[inline]
+    fn locate(&mut self) -> Option<Range<usize>> {
+        let pieces = &mut self.taken.run.pieces;
+        while pieces.front()?.len() == self.at {
+            pieces.pop_front();
+            self.at = 0;
+        }
+        let len = next_frame(&mut &pieces[0][self.at..])?.len();
+        (!self.from.0.inbound.is_over()).then_some(self.at + PREFIX..self.at + PREFIX + len)
     }
 
-    /// The next tell. Call [`handled`](Self::handled) after it. `None` after the last tell, or when the node
-    /// has ended. Lets other tasks run if the handler has had its turn.
-    pub(super) async fn next(&mut self) -> Option<Received> {
-        loop {
-            self.pause().await;
-            if let Some(tell) = self.try_next()? {
-                return Some(tell);
+    /// Whether the present handler gets `frame`, which is the next one.
+    #[inline]
+    fn is_in_scope(&self, frame: &[u8]) -> bool {
+        self.pass.is_valid()
+            && match &self.scope {
+                _ if self.passed == 0 => true,
+                Scope::One(_) => false,
+                Scope::Raw => !is_topic_frame(frame),
+                Scope::While(same) => {
+                    TellDecoder::default().decode(frame).is_ok_and(|tell| same(&tell))
+                }
             }
+    }
+
+    /// Shows the next tell, and leaves it. Reports the frames before it that cannot be decoded.
+    pub(super) fn peek<T>(&mut self, show: impl FnOnce(&RemoteTellRef<'_>) -> T) -> Option<T> {
+        loop {
+            let frame = self.locate()?;
+            match TellDecoder::default().decode(&self.taken.run.pieces[0][frame.clone()]) {
+                Ok(tell) => return Some(show(&tell)),
+                Err(error) => self.from.0.report(self.taken.refused(frame.end - self.at, error)),
+            }
+            self.at = frame.end;
         }
     }
 
-    /// Like [`next`](Self::next), but never waits. Returns `Some(None)` for a tell that cannot be decoded.
-    pub(super) fn try_next(&mut self) -> Option<Option<Received>> {
-        while !self.from.0.inbound.is_over() {
-            let piece = self.taken.run.pieces.front()?;
-            let mut rest = &piece[self.at..];
-            let Some(frame) = next_frame(&mut rest) else {
-                self.taken.run.pieces.pop_front();
-                self.at = 0;
-                continue;
-            };
-            self.at = piece.len() - rest.len();
-            self.len = PREFIX + frame.len();
-            return match TellDecoder::default().decode(frame) {
-                Ok(tell) => {
-                    let own = piece.slice_ref(frame);
-                    Some(Some(Received::new(self.from.clone(), own, &tell)))
-                }
-                Err(error) => {
-                    self.from.0.report(self.taken.refused(self.len, error));
-                    Some(None)
-                }
-            };
-        }
-        None
+    /// The next frame, which stays the next one.
+    pub(super) fn next_frame(&mut self) -> Option<Bytes> {
+        let frame = self.locate()?;
+        Some(self.taken.run.pieces[0].slice(frame))
     }
 
-    /// The topic of the next tell, if that is a [plain message](plain_message).
-    pub(super) fn peek_topic(&mut self) -> Option<&str> {
-        self.drop_handled_piece();
-        let piece = self.taken.run.pieces.front().filter(|_| !self.from.0.inbound.is_over())?;
-        let (topic, _) = plain_message(next_frame(&mut &piece[self.at..])?)?;
-        str::from_utf8(topic).ok()
+    /// The next tell for the present handler. Call [`handled`](Self::handled) after it.
+    pub(super) fn next(&mut self) -> Option<Received> {
+        let frame = self.next_frame().filter(|frame| self.is_in_scope(frame))?;
+        let (len, with_values) = (PREFIX + frame.len(), !matches!(self.scope, Scope::One(_)));
+        let tell = Received::new(self.sender(), frame, with_values)?;
+        (self.len, self.at) = (len, self.at + len);
+        Some(tell)
     }
 
     /// The payload of the next tell, if that is a [plain message](plain_message) of `topic`. Otherwise the tell is left for
     /// [`next`](Self::next), whose result costs several times as much.
+    #[inline]
     pub(super) fn next_of_topic(&mut self, topic: &str) -> Option<&[u8]> {
-        self.drop_handled_piece();
-        let piece = self.taken.run.pieces.front().filter(|_| !self.from.0.inbound.is_over())?;
-        let frame = next_frame(&mut &piece[self.at..])?;
-        let (_, payload) = plain_message(frame).filter(|(path, _)| *path == topic.as_bytes())?;
-        self.len = PREFIX + frame.len();
-        self.at += self.len;
+        let frame = self.locate()?;
+        let is_due =
+            self.pass.is_valid() && (self.passed == 0 || !matches!(self.scope, Scope::One(_)));
+        let message = plain_message(&self.taken.run.pieces[0][frame.clone()]);
+        let (_, payload) = message.filter(|(path, _)| is_due && *path == topic.as_bytes())?;
+        (self.len, self.at) = (frame.end - self.at, frame.end);
         Some(payload)
     }
 
-    fn drop_handled_piece(&mut self) {
-        if self.taken.run.pieces.front().is_some_and(|piece| piece.len() == self.at) {
-            self.taken.run.pieces.pop_front();
-            self.at = 0;
-        }
+    /// Undoes [`next`](Self::next). The tells must have been compacted before that.
+    pub(super) fn put_back(&mut self) {
+        self.at -= std::mem::take(&mut self.len);
     }
 
     #[inline(always)]
     pub(super) fn sender(&self) -> Peer {
-        self.from.clone().for_handler()
+        match &self.scope {
+            Scope::One(from) => from.clone(),
+            _ => self.from.clone().for_handler(),
+        }
     }
 
     /// Notes that the handler has finished with the last tell, and with which error, if any.
+    #[inline]
     pub(super) fn handled(&mut self, error: Option<String>) {
+        let len = std::mem::take(&mut self.len);
         match error {
-            None => self.taken.handled(self.len),
-            Some(error) => self.from.0.report(self.taken.failed(self.len, error)),
+            None => self.taken.handled(len),
+            Some(error) => {
+                self.failures.push(Failure::FAILED);
+                self.from.0.report(self.taken.failed(len, error));
+            }
         }
+        self.passed += 1;
         self.taken.publish();
     }
 
-    /// Notes that the last tell has failed before a handler ran. Its sender gets it back.
-    pub(super) fn unhandled(&mut self, error: String) {
-        self.taken.return_next();
-        self.handled(Some(error));
+    /// Notes that the handler has panicked or was cancelled, if it had a tell then.
+    pub(super) fn interrupted(&mut self, error: String) {
+        if self.len > 0 {
+            self.handled(Some(error));
+        }
     }
 
-    /// Passes the next few tells to a sink, which borrows them. Returns `false` after the last one, or when the node has
-    /// ended.
+    /// Notes that the tell to `path` has failed, which a handler has now, or else is the next one. If no handler has run, its
+    /// sender gets it back with the reason.
+    pub(super) fn stopped(&mut self, path: &str, error: CallError) {
+        let path = escape_truncated(path, 200);
+        let (refusal, reason) = error.refusal();
+        let text = match refusal {
+            Refusal::Failed => return self.interrupted(format!("`{path}`: {reason}")),
+            Refusal::NoHandler => format!("`{path}` has no handler"),
+            Refusal::Undecodable => format!("`{path}`: {reason}"),
+            _ => format!("`{path}` was refused: {reason}"),
+        };
+        if self.len == 0 {
+            let Some(frame) = self.locate() else { return };
+            (self.len, self.at) = (frame.end - self.at, frame.end);
+        }
+        self.taken.return_next(refusal, &reason.chars().take(MAX_REASON).collect::<String>());
+        self.handled(Some(text));
+        self.failures.pop();
+        self.failures.push(Failure::from(&error));
+    }
+
+    /// Passes the next few tells to a sink, which borrows them. Returns whether there may be more for it.
     pub(super) fn pass_few(&mut self, sink: &dyn RemoteMessageSink) -> bool {
-        let Self { from, taken, len, .. } = self;
-        let Some(piece) = taken.run.pieces.front().cloned() else { return false };
-        let mut rest = &piece[self.at..];
+        if self.locate().is_none() {
+            return false;
+        }
+        let piece = self.taken.run.pieces[0].clone();
         let mut decoder = TellDecoder::default();
-        let passed = catch_unwind(AssertUnwindSafe(|| {
+        let more = catch_unwind(AssertUnwindSafe(|| {
             for _ in 0..FEW {
-                if from.0.inbound.is_over() {
-                    return;
+                let Some(frame) = next_frame(&mut &piece[self.at..]) else { return true };
+                if self.from.0.inbound.is_over() || !self.is_in_scope(frame) {
+                    return false;
                 }
-                let Some(frame) = next_frame(&mut rest) else { return };
-                *len = PREFIX + frame.len();
-                match decoder.decode(frame) {
-                    Ok(tell) => match sink.try_deliver(from.address(), tell) {
-                        Ok(()) => taken.handled(*len),
-                        Err(error) => from.0.report(taken.failed(*len, error)),
-                    },
-                    Err(error) => from.0.report(taken.refused(*len, error)),
+                let Ok(tell) = decoder.decode(frame) else { return false };
+                self.len = PREFIX + frame.len();
+                self.at += self.len;
+                match sink.try_deliver(self.from.address(), tell) {
+                    Ok(()) => {
+                        self.taken.handled(std::mem::take(&mut self.len));
+                        self.passed += 1;
+                    }
+                    Err(error) => self.handled(Some(error)),
                 }
             }
+            true
         }));
-        if passed.is_err() {
+        if more.is_err() {
             // Only this tell fails. The next call goes on after it.
-            from.0.report(taken.sink_panicked(*len, PANICKED.into()));
+            self.from
+                .0
+                .report(self.taken.sink_panicked(std::mem::take(&mut self.len), PANICKED.into()));
+            self.failures.push(Failure::FAILED);
+            self.passed += 1;
         }
-        self.at = piece.len() - rest.len();
-        if rest.is_empty() {
-            taken.run.pieces.pop_front();
-            self.at = 0;
-        }
-        taken.publish();
-        !from.0.inbound.is_over()
+        self.taken.publish();
+        more.unwrap_or(true)
     }
 
-    /// Lets other tasks run if the handler has had its turn.
+    /// Lets other tasks run if the handler has had its turn. Not within an interceptor, which would take that for the handler's time.
     pub(super) async fn pause(&mut self) {
-        if self.begun.elapsed() > TURN {
+        if self.begun.elapsed() > TURN && !matches!(self.scope, Scope::One(_)) {
             self.compact();
             yield_now().await;
             self.begun = Instant::now();

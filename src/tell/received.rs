@@ -8,14 +8,15 @@ use serde::Deserialize;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::coop;
 
-use crate::context::CallContext;
+use super::deadlock::Detector;
 use crate::error::SendError;
 use crate::node::Node;
 use crate::peer::Peer;
+use crate::request::Pass;
 use crate::tasks::before_serde;
 use crate::wire::codec;
-use crate::wire::frame::{FrameError, RemoteTell, RemoteTellRef, Tell};
-use crate::wire::typed::{is_topic_payload, split_context};
+use crate::wire::frame::{FrameError, RemoteTell, RemoteTellRef, Tell, TellDecoder};
+use crate::wire::typed::{is_topic, split_context};
 
 /// A received tell, and who sent it.
 ///
@@ -35,13 +36,13 @@ pub struct Received {
 }
 
 /// Tells the lane that its tell was handled, when it is dropped.
-struct Handled(Option<oneshot::Sender<()>>);
+struct Handled(Option<oneshot::Sender<Fate>>);
 
 impl Drop for Handled {
     fn drop(&mut self) {
         // A reader that panics has not handled its tell. The sender then learns that the tell is lost.
         if let Some(done) = self.0.take().filter(|_| !std::thread::panicking()) {
-            let _ = done.send(());
+            let _ = done.send(Fate::Handled);
         }
     }
 }
@@ -49,39 +50,37 @@ impl Drop for Handled {
 /// A tell in a channel. If nobody reads it, `done` is dropped without a word.
 pub(crate) struct Unread {
     pub(super) tell: Received,
-    pub(super) done: oneshot::Sender<()>,
+    pub(super) pass: Pass,
+    pub(super) done: oneshot::Sender<Fate>,
+}
+
+pub(super) enum Fate {
+    Handled,
+    /// The interceptor or the handlers have changed while the tell was in the channel, so it goes back to its lane.
+    PassExpired,
 }
 
 impl Received {
-    /// `tell` must have been decoded from `frame`.
-    pub(super) fn new(from: Peer, frame: Bytes, tell: &RemoteTellRef<'_>) -> Self {
+    /// `None` if `frame` is no tell. A topic's payload loses its context, which goes to the sender `with_values`.
+    pub(super) fn new(mut from: Peer, frame: Bytes, with_values: bool) -> Option<Self> {
+        let mut tell = TellDecoder::default().decode(&frame).ok()?;
+        if is_topic(&tell) {
+            let (values, payload) = split_context(tell.payload);
+            tell.payload = payload;
+            if with_values && !values.is_empty() {
+                from = from.with_request(values, None);
+            }
+        }
         let span = |part: &[u8]| Span::of(part, &frame);
-        Self {
-            from: from.for_handler(),
+        Some(Self {
+            from,
             target_path: span(tell.target_path.as_bytes()),
             manifest: span(tell.manifest.as_bytes()),
             payload: span(tell.payload),
             sender_path: tell.sender_path.map(|path| span(path.as_bytes())),
             frame,
             handled: None,
-        }
-    }
-
-    /// Returns whether this is a topic's message. If so, moves its context from the payload to the peer.
-    pub(super) fn take_context(&mut self) -> bool {
-        let manifest = self.manifest.within(&self.frame);
-        let is_topic = self.sender_path.is_none() && is_topic_payload(manifest, self.payload());
-        if is_topic {
-            let (values, payload) = split_context(self.payload.within(&self.frame));
-            self.payload = Span::of(payload, &self.frame);
-            self.from.3 = CallContext::received(values, None);
-        }
-        is_topic
-    }
-
-    pub(super) fn with_context(mut self, context: CallContext) -> Self {
-        self.from.3 = context;
-        self
+        })
     }
 
     fn text(&self, span: Span) -> &str {
@@ -182,25 +181,6 @@ impl fmt::Debug for Received {
     }
 }
 
-/// What a handler returns: nothing, or a `Result`. After an error this node writes a log line, and the sender
-/// learns that the tell was not handled.
-pub trait Outcome {
-    /// The error's text; `None` if all went well.
-    fn error(self) -> Option<String>;
-}
-
-impl Outcome for () {
-    fn error(self) -> Option<String> {
-        None
-    }
-}
-
-impl<E: fmt::Display> Outcome for Result<(), E> {
-    fn error(self) -> Option<String> {
-        self.err().map(|error| error.to_string())
-    }
-}
-
 /// A channel of the tells that arrive; made by [`ClusterTransport::tell_channel`](crate::ClusterTransport::tell_channel).
 pub struct Tells {
     channel: mpsc::UnboundedReceiver<Unread>,
@@ -219,19 +199,22 @@ impl Tells {
 
     /// Waits for the next tell; returns `None` when the node has ended. Cancel-safe.
     pub async fn recv(&mut self) -> Option<Received> {
-        tokio::select! {
-            biased;
-            // What is still in the channel then was reported lost to its sender.
-            _ = self.node.ended.wait() => {
-                coop::consume_budget().await;
-                None
-            }
-            unread = self.channel.recv() => {
-                let Unread { mut tell, done } = unread?;
-                tell.from.0.detector.note_reader();
+        loop {
+            let Unread { mut tell, pass, done } = tokio::select! {
+                biased;
+                // What is still in the channel then was reported lost to its sender.
+                _ = self.node.ended.wait() => {
+                    coop::consume_budget().await;
+                    return None;
+                }
+                unread = self.channel.recv() => unread?,
+            };
+            if pass.is_valid() {
+                tell.from.0.attached::<Detector>().inspect(|detector| detector.note_reader());
                 tell.handled = Some(Handled(Some(done)));
-                Some(tell)
+                return Some(tell);
             }
+            let _ = done.send(Fate::PassExpired);
         }
     }
 }

@@ -1,229 +1,178 @@
-//! Routes tells by their target path, and gossip by its topic.
+//! Routes tells to their handlers by their target path.
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::pin::pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use tokio::task::coop::unconstrained;
+use tokio::sync::SetOnce;
 use tokio::time::{Instant, sleep};
 
-use super::hand_over::HandOver;
-use super::handler::{Handler, Handlers, Handling, PANICKED, in_task};
-use super::received::Received;
-use super::topic::{TopicRoute, caught};
-use crate::context::CallContext;
-use crate::error::{HandlerExists, HandlerId};
-use crate::peer::Peer;
-use crate::request::intercept::{Failure, Interceptor, RequestKind, Stopped};
-use crate::text::escape_truncated;
-use crate::wire::frame::RemoteTellRef;
-use crate::wire::typed::split_context;
+use super::hand_over::{HandOver, Scope};
+use super::handler::Handler;
+use crate::error::{CallError, HandlerExists, HandlerId};
+use crate::peer::inbound::activity::HANDLING;
+use crate::request::table::{Entry, RequestKind, Slot, Table};
+use crate::request::{PANICKED, Pass, Pipeline};
+use crate::sync::Mutex;
+use crate::tasks::{BoxFuture, catch_panic};
+use crate::wire::context::Values;
+use crate::wire::frame::{RemoteTellRef, TellDecoder};
+use crate::wire::typed::{is_topic, is_typed, split_context};
 
 /// For so long after `on_tell` or the first route, a tell without a handler waits, because other modules may still be starting. Later
 /// it fails, or it would block the other routes of its lane for ever.
 const STARTING: Duration = Duration::from_secs(3);
 
-/// Decodes and handles a payload, or says why not.
-pub(crate) type TopicHandler = Box<dyn Fn(&Peer, &[u8]) -> Result<(), String> + Send + Sync>;
-
-/// The handler of a path.
-pub(crate) enum Route {
-    Raw(Handler),
-    Topic(Box<dyn TopicRoute>),
+/// A node's handlers for tells.
+pub(crate) struct Routes {
+    pub(super) pipeline: Arc<Pipeline>,
+    /// By the prefix of the target path, or by the name of a topic.
+    routes: Table<Handler>,
+    /// For the raw tells that have no route.
+    rest: Slot<Entry<Handler>>,
+    /// When the first route was set, and the first handler for the rest.
+    since: [SetOnce<Instant>; 2],
 }
 
-/// Why a tell is lost, with the text for the log.
-pub(crate) enum Missed {
-    Failed(String),
-    /// No handler has run.
-    Unhandled(Failure, String),
-}
-
-impl Missed {
-    fn report(missed: Option<Self>, tells: &mut HandOver) {
-        match missed {
-            None => tells.handled(None),
-            Some(Self::Failed(error)) => tells.handled(Some(error)),
-            Some(Self::Unhandled(_, error)) => tells.unhandled(error),
-        }
+impl Routes {
+    pub(crate) fn new(pipeline: &Arc<Pipeline>) -> Arc<Self> {
+        let (routes, rest, since) = Default::default();
+        Arc::new(Self { pipeline: Arc::clone(pipeline), routes, rest, since })
     }
-}
 
-impl Handlers {
-    pub(crate) fn set_route(&self, prefix: &str, route: Route) -> Result<(), HandlerExists> {
-        self.routes.set(route_name(prefix), HandlerId::TellsAt, route)?;
-        let _ = self.routed_since.set(Instant::now());
+    /// Sets the handler for a prefix, or else for the rest.
+    pub(crate) fn set(&self, prefix: Option<&str>, handler: Handler) -> Result<(), HandlerExists> {
+        let cancellable = handler.cancellable;
+        let entry = Entry { cancellable, ..Entry::new(RequestKind::Tell, prefix, handler) };
+        match prefix {
+            Some(prefix) => self.routes.insert(key(prefix), entry)?,
+            None => self.rest.set(HandlerId::Tells, entry)?,
+        }
+        self.pipeline.expire_passes();
+        let _ = self.since[usize::from(prefix.is_none())].set(Instant::now());
         Ok(())
     }
 
-    pub(crate) fn remove_route(&self, prefix: &str) -> bool {
-        self.routes.remove(route_name(prefix))
+    pub(crate) fn remove(&self, prefix: Option<&str>) -> bool {
+        let removed = prefix.map_or_else(|| self.rest.remove(), |at| self.routes.remove(key(at)));
+        self.pipeline.expire_passes();
+        removed
     }
 
-    /// Passes each of `tells` to its handler. Returns the handler's name too.
-    pub(crate) fn take(self: &Arc<Self>, mut tells: HandOver) -> (&'static str, Handling) {
-        if let (Some(only), None, None) =
-            (self.tells.get(), self.routed_since.get(), self.incoming.get())
-            && !tells.has_topic()
-        {
-            return (only.name, only.take(tells));
+    /// Waits until the user has set any handler.
+    pub(super) async fn any_set(&self) {
+        tokio::select! {
+            biased;
+            _ = self.since[0].wait() => {}
+            _ = self.since[1].wait() => {}
         }
-        let handlers = Arc::clone(self);
-        let handling = in_task(tells.activity(), async move {
-            loop {
+    }
+
+    /// Names the handler for the log, as far as that is certain.
+    pub(super) fn name(&self) -> &'static str {
+        let only = self.rest.get().filter(|_| self.routes.is_empty());
+        only.map_or("of a topic or path", |entry| entry.handler.name)
+    }
+
+    fn lookup(&self, tell: &RemoteTellRef<'_>) -> Option<Arc<Entry<Handler>>> {
+        let path = tell.target_path;
+        let exact = || {
+            self.routes
+                .get(key(path))
+                .filter(|entry| entry.handler.topic.is_none_or(|name| name == path))
+        };
+        if is_topic(tell) {
+            // Any other handler would confirm a message that the application has not understood.
+            return exact();
+        }
+        // A raw tell is for a topic only if it has the topic's name, and either a typed payload or nowhere else to go.
+        let eligible = |handler: &Handler| {
+            handler.topic.is_none_or(|name| name == path && is_typed(tell.payload))
+        };
+        self.routes.get_for_path(path, eligible).or_else(|| self.rest.get()).or_else(exact)
+    }
+
+    /// Passes each of `tells` to its handler.
+    pub(super) fn take(self: &Arc<Self>, tells: HandOver) -> BoxFuture<'static, ()> {
+        let routes = Arc::clone(self);
+        // As the lane's handler, so that the deadlock detector can attribute its waits.
+        Box::pin(HANDLING.scope(tells.activity(), async move {
+            // A handler that blocks moves it to its thread and back.
+            let mut held = Some(tells);
+            while let Some(tells) = &mut held {
                 tells.pause().await;
-                if handlers.deliver_run(&mut tells).await {
-                    continue;
+                let pass = routes.pipeline.pass();
+                let Some(entry) = tells.peek(|tell| routes.lookup(tell)) else { return };
+                match entry.filter(|_| !routes.pipeline.incoming.is_set()) {
+                    Some(entry) => routes.take_run(entry, pass, &mut held).await,
+                    None => Box::pin(routes.take_one(&mut held)).await,
                 }
-                tells.compact();
-                let Some(tell) = tells.try_next() else { return };
-                let Some(mut tell) = tell else { continue };
-                let is_topic = tell.take_context();
-                let target = handlers.find(tell.target_path(), is_topic).await;
-                // Looked up last, so that it guards every handler that was set after it.
-                let missed = match handlers.incoming.get() {
-                    None => target.deliver(tell, &tells).await,
-                    Some(hook) => Box::pin(target.intercept(&hook, tell, &tells)).await,
-                };
-                Missed::report(missed, &mut tells);
             }
-        });
-        ("of a topic or path", handling)
+        }))
     }
 
-    /// The fast path, for messages of one topic that follow each other. Returns `false` if the next tell cannot take it.
-    async fn deliver_run(&self, tells: &mut HandOver) -> bool {
-        let Some(name) = tells.peek_topic().filter(|_| !self.incoming.is_set()) else {
-            return false;
+    /// The fast path, for a node without an interceptor. The tells that follow each other to one handler pass the steps of a
+    /// request together.
+    async fn take_run(
+        self: &Arc<Self>,
+        entry: Arc<Entry<Handler>>,
+        pass: Pass,
+        held: &mut Option<HandOver>,
+    ) {
+        let scope = if self.routes.is_empty() {
+            Scope::Raw
+        } else {
+            let (routes, entry) = (Arc::clone(self), Arc::clone(&entry));
+            Scope::While(Box::new(move |tell| {
+                routes.lookup(tell).is_some_and(|next| Arc::ptr_eq(&next, &entry))
+            }))
         };
-        let removals = self.routes.removals();
-        let route = self.routes.get(route_name(name));
-        let topic = match route.as_deref() {
-            Some(Route::Topic(topic)) if topic.name() == name => topic,
-            _ => return false,
-        };
-        let is_current = || self.routes.removals() == removals && !self.incoming.is_set();
-        if let Some(missed) = caught(topic.name(), topic.deliver_run(tells, &is_current)).await {
-            Missed::report(Some(missed), tells);
+        let Some(tells) = held else { return };
+        tells.begin(scope, pass);
+        let panicked = catch_panic(|| entry.handler.take(held)).await.is_none();
+        let Some(tells) = held else { return };
+        if panicked {
+            tells.interrupted(entry.handler.explain(PANICKED));
         }
-        true
+        self.pipeline.stats.count(entry.registration.name(), tells.passed, &tells.failures);
     }
 
-    /// Waits for a handler while the node is starting.
-    async fn find(&self, path: &str, is_topic: bool) -> Target {
-        loop {
-            // Any other handler would confirm a topic's message that the application has not understood.
-            let (route, rest) = match is_topic {
-                true => (self.routes.get(route_name(path)), None),
-                false => (self.routes.get_for_path(path), self.tells.get()),
-            };
-            if route.is_some() || rest.is_some() || !self.is_starting() {
-                return Target { route, rest };
-            }
+    /// Takes the next tell through the steps of a request.
+    async fn take_one(&self, held: &mut Option<HandOver>) {
+        let Some(tells) = held else { return };
+        tells.compact();
+        let Some(frame) = tells.next_frame() else { return };
+        let Ok(tell) = TellDecoder::default().decode(&frame) else { return };
+        let values = if is_topic(&tell) { split_context(tell.payload).0 } else { Values::new() };
+        let (from, pass) =
+            (tells.sender().with_request(values, None), Mutex::new(self.pipeline.pass()));
+        let lookup = || {
+            *pass.lock() = self.pipeline.pass();
+            self.lookup(&tell)
+        };
+        let since = || self.since.iter().filter_map(SetOnce::get).max();
+        while self.lookup(&tell).is_none() && since().is_some_and(|at| at.elapsed() <= STARTING) {
             sleep(STARTING / 100).await;
         }
-    }
-
-    fn is_starting(&self) -> bool {
-        let since = self.routed_since.get().max(self.tells_since.get());
-        since.is_some_and(|since| since.elapsed() <= STARTING)
-    }
-
-    pub(crate) fn take_topic(
-        &self,
-        from: &Peer,
-        message: &RemoteTellRef<'_>,
-    ) -> Result<(), String> {
-        let (name, (values, payload)) = (message.target_path, split_context(message.payload));
-        let handler = self.topics.get(name);
-        let handle = |context| {
-            let handler = handler.ok_or_else(|| "it has no handler".to_owned())?;
-            let from = from.clone().with_received(context);
-            catch_unwind(AssertUnwindSafe(|| handler(&from, payload)))
-                .unwrap_or_else(|_| Err(PANICKED.into()))
+        let (lent, pass) = (&mut *held, &pass);
+        let run = |entry: Arc<Entry<Handler>>, from| async move {
+            let tells = lent.as_mut().ok_or(CallError::Cancelled)?;
+            tells.begin(Scope::One(from), pass.lock().clone());
+            entry.handler.take(lent).await;
+            // If the pass has expired before the handler got the tell, the next round takes it.
+            let tells =
+                lent.as_ref().filter(|tells| tells.passed > 0).ok_or(CallError::Cancelled)?;
+            Ok(tells.failures.first().copied().map_or(Ok(()), Err))
         };
-        let context = CallContext::received(values, None);
-        let handled = match self.incoming.get() {
-            None => handle(context),
-            Some(hook) => intercept_at_once(&hook, name, from, context, handle),
-        };
-        handled.map_err(|error| format!("topic `{}`: {error}", escape_truncated(name, 200)))
-    }
-}
-
-/// The handlers that a tell may go to.
-struct Target {
-    route: Option<Arc<Route>>,
-    /// The handler of all tells without a route.
-    rest: Option<Arc<Handler>>,
-}
-
-impl Target {
-    async fn intercept(
-        &self,
-        hook: &Interceptor,
-        tell: Received,
-        tells: &HandOver,
-    ) -> Option<Missed> {
-        let (name, from) = (tell.target_path().to_owned(), tell.peer().clone());
-        let deliver = |context| self.deliver(tell.with_context(context), tells);
-        let outcome = |missed: &Option<Missed>| match missed {
-            None => Ok(()),
-            Some(Missed::Failed(_)) => Err(Failure::FAILED),
-            Some(Missed::Unhandled(failure, _)) => Err(*failure),
-        };
-        let (request, context) = ((RequestKind::Tell, &*name), from.context().clone());
-        hook.around(request, &from, context, deliver, outcome).await.unwrap_or_else(|stopped| {
-            let name = escape_truncated(&name, 200);
-            Some(match stopped {
-                Stopped::Refused(text) => {
-                    Missed::Unhandled(Failure::REFUSED, format!("`{name}` was refused: {text}"))
-                }
-                Stopped::Abandoned(text) => Missed::Failed(format!("`{name}`: {text}")),
-            })
-        })
-    }
-
-    async fn deliver(&self, tell: Received, tells: &HandOver) -> Option<Missed> {
-        let path = tell.target_path();
-        match (self.route.as_deref(), self.rest.as_deref()) {
-            (Some(Route::Topic(topic)), _) if topic.name() == path => {
-                caught(topic.name(), topic.deliver(tell)).await
-            }
-            (Some(Route::Raw(handler)), _) | (None, Some(handler)) => {
-                (handler.take_one)(tell, tells.activity()).await.map(Missed::Failed)
-            }
-            _ => {
-                let error = format!("`{}` has no handler", escape_truncated(path, 200));
-                Some(Missed::Unhandled(Failure::NO_HANDLER, error))
-            }
+        let request = (RequestKind::Tell, tell.target_path);
+        let served = self.pipeline.serve(request, from, lookup, run, |outcome| *outcome).await;
+        let Some(tells) = held else { return };
+        if let Some(error) = served.err().filter(|error| *error != CallError::Cancelled) {
+            tells.stopped(tell.target_path, error);
         }
+        tells.begin(Scope::Raw, self.pipeline.pass());
     }
 }
 
-/// Handles gossip unless the interceptor refuses it or waits.
-fn intercept_at_once(
-    hook: &Interceptor,
-    name: &str,
-    from: &Peer,
-    context: CallContext,
-    handle: impl FnOnce(CallContext) -> Result<(), String>,
-) -> Result<(), String> {
-    let mut handled = Err("an interceptor cannot await on gossip".to_owned());
-    let work = |context| {
-        handled = handle(context);
-        std::future::ready(handled.as_ref().map(drop).map_err(|_| Failure::FAILED))
-    };
-    let around = hook.around((RequestKind::Gossip, name), from, context, work, |outcome| *outcome);
-    let polled = pin!(unconstrained(around)).poll(&mut Context::from_waker(Waker::noop()));
-    match polled {
-        Poll::Ready(Err(Stopped::Refused(text))) => Err(format!("it was refused: {text}")),
-        _ => handled,
-    }
-}
-
-fn route_name(prefix: &str) -> &str {
+fn key(prefix: &str) -> &str {
     prefix.strip_suffix('/').unwrap_or(prefix)
 }

@@ -1,11 +1,13 @@
-//! Sends tells: picks the lane, and waits for capacity.
+//! Sends tells: picks the lane, waits for capacity, and writes the lane.
 
 use std::pin::pin;
 
 use super::deadlock::Goal;
-use crate::error::SendError;
+use crate::error::{AssociationError, SendError};
 use crate::lane::Lane;
-use crate::peer::outbound::{Pushed, Refused, TellLane, Wake};
+use crate::link::Link;
+use crate::peer::channel::Channel;
+use crate::peer::outbound::{Attached, Pushed, Refused, TellLane, Wake};
 use crate::peer::shared::refusal;
 use crate::peer::{Peer, PeerCore};
 use crate::tasks::{use_budget, wait_for_budget};
@@ -144,5 +146,21 @@ impl PeerCore {
     pub(super) fn lane_number(&self, target_path: &str) -> u8 {
         // There are 1 to 16 lanes, so the cast is safe.
         Lane::of_target(target_path, self.lanes.len() as u8)
+    }
+}
+
+/// Writes the tells of lane `n` to a connection.
+pub(crate) async fn write<L: Link>(
+    channel: &Channel<L>,
+    n: u8,
+    attached: Attached,
+) -> Result<(), AssociationError> {
+    let lane = &channel.peer.lanes[usize::from(n)];
+    let take = || lane.take(attached.epoch);
+    tokio::select! {
+        biased;
+        // The new connection sends again what is not acknowledged. A write that waits here would keep a copy of it.
+        _ = channel.replaced.wait() => Ok(()),
+        written = channel.write_lane(Lane::Tell(n), attached.first, &lane.ready, take) => written,
     }
 }

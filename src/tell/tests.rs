@@ -1,19 +1,25 @@
-use std::sync::Mutex;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::runtime::Handle;
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::handler::*;
+use super::hand_over::{FEW, HandOver};
+use super::handler::Handler;
+use super::received::{Received, Tells};
+use super::routes::Routes;
+use super::threads::Threads;
 use crate::address::{Address, Incarnation};
 use crate::config::Config;
 use crate::lane::Lane;
 use crate::node::{Identities, Node};
 use crate::peer::Peer;
 use crate::registry::Registry;
-use crate::sink::TellSink;
-use crate::tasks::TURN;
+use crate::request::Pipeline;
+use crate::sink::{RemoteMessageSink, TellSink};
+use crate::tasks::{BoxFuture, TURN};
 use crate::wire::control::Instance;
 use crate::wire::frame::{self, RemoteTellRef, Run, TellDecoder};
 
@@ -54,7 +60,15 @@ async fn hand_over(peer: &Peer, run: Run) -> HandOver {
     let inbound = &peer.0.inbound;
     let epoch = inbound.fence();
     let lane = inbound.lane(epoch, LANE).unwrap();
-    HandOver::new(peer.clone(), lane.take(epoch, 0, run).await.unwrap().unwrap())
+    let taken = lane.take(epoch, 0, run).await.unwrap().unwrap();
+    HandOver::new(peer.clone(), taken, Pipeline::default().pass())
+}
+
+/// Passes `tells` to a node whose only handler is `handler`.
+fn take(handler: Handler, tells: HandOver) -> BoxFuture<'static, ()> {
+    let routes = Routes::new(&Arc::default());
+    routes.set(handler.topic, handler).unwrap();
+    routes.take(tells)
 }
 
 /// A sink that returns its errors.
@@ -118,11 +132,12 @@ async fn all_kinds_of_handlers_behave_the_same() {
     let kinds = [asynchronous, blocking, sink(None), sink(Some(Threads::new(false))), fallible];
     for handler in kinds {
         let (_node, peer, run) = received();
-        let handling = handler.take(hand_over(&peer, run).await);
+        let name = handler.name;
+        let handling = take(handler, hand_over(&peer, run).await);
         timeout(LIMIT, handling).await.expect("all handled");
-        assert_eq!(std::mem::take(&mut *seen.lock().unwrap()), [0, 1, 2, 3, 4], "{}", handler.name);
+        assert_eq!(std::mem::take(&mut *seen.lock().unwrap()), [0, 1, 2, 3, 4], "{name}");
         let stats = peer.0.inbound.stats()[0].1;
-        assert_eq!((stats.delivered_frames, stats.handler_failures), (5, 2), "{}", handler.name);
+        assert_eq!((stats.delivered_frames, stats.handler_failures), (5, 2), "{name}");
         // Each failed tell is acknowledged apart from the others, once.
         assert_eq!(positions(&peer), [1, 2, 3, 4, 5].map(|next| (LANE, next)));
         assert_eq!(positions(&peer), [(LANE, 5)]);
@@ -135,7 +150,7 @@ async fn a_channel_gives_the_next_tell_when_the_last_one_is_dropped() {
     let (node, peer, run) = received();
     let (sender, receiver) = mpsc::unbounded_channel();
     let mut tells = Tells::new(receiver, Arc::clone(&node));
-    let handling = Handler::from_channel(sender).take(hand_over(&peer, run).await);
+    let handling = take(Handler::from_channel(sender), hand_over(&peer, run).await);
     let handling = tokio::spawn(handling);
     for n in 0..5 {
         let tell = timeout(LIMIT, tells.recv()).await.unwrap().unwrap();
@@ -174,16 +189,16 @@ async fn slow_tells_do_not_add_up() {
         Handler::from_sink(sink, name, None)
     };
     // A sink gets a few tells at a time.
-    for (handler, tells) in [(asynchronous, 5), (sink, 3 * hand_over::FEW)] {
+    for (handler, tells) in [(asynchronous, 5), (sink, 3 * FEW)] {
         let (_node, peer, _) = received();
-        let handling = tokio::spawn(handler.take(hand_over(&peer, run(tells)).await));
+        let handling = tokio::spawn(take(handler, hand_over(&peer, run(tells)).await));
         while !handling.is_finished() {
             seen.lock().unwrap().push("others");
             tokio::task::yield_now().await;
         }
         let seen = std::mem::take(&mut *seen.lock().unwrap());
         let mut turns = seen.split(|what| *what == "others").map(<[_]>::len);
-        let most = if tells == 5 { 1 } else { hand_over::FEW };
+        let most = if tells == 5 { 1 } else { FEW };
         assert!(turns.all(|turn| turn <= most), "{seen:?}");
     }
 }
@@ -194,7 +209,7 @@ async fn a_large_tell_gives_its_room_back_when_it_is_handled() {
     let (_node, peer, run) = received();
     let room = Arc::new(());
     let mut tells = hand_over(&peer, Run { held: Some(room.clone()), ..run }).await;
-    assert!(tells.next().await.is_some());
+    assert!(tells.next().is_some());
     assert_eq!(Arc::strong_count(&room), 2);
     tells.handled(None);
     assert_eq!(Arc::strong_count(&room), 1);
@@ -213,7 +228,7 @@ async fn an_error_that_panics_costs_one_tell() {
     let fails = |tell: Received| async move {
         if tell.payload()[0] == 1 { Err(Unprintable) } else { Ok(()) }
     };
-    Handler::from_async(fails).take(hand_over(&peer, run).await).await;
+    take(Handler::from_async(fails), hand_over(&peer, run).await).await;
     let stats = peer.0.inbound.stats()[0].1;
     assert_eq!((stats.delivered_frames, stats.handler_failures), (5, 1));
 }
@@ -223,7 +238,7 @@ async fn tells_that_nobody_reads_from_a_channel_count_as_failed() {
     let (node, peer, run) = received();
     let (sender, receiver) = mpsc::unbounded_channel();
     let mut tells = Tells::new(receiver, Arc::clone(&node));
-    let handling = tokio::spawn(Handler::from_channel(sender).take(hand_over(&peer, run).await));
+    let handling = tokio::spawn(take(Handler::from_channel(sender), hand_over(&peer, run).await));
     drop(timeout(LIMIT, tells.recv()).await.unwrap().expect("the first"));
     drop(tells);
     timeout(LIMIT, handling).await.unwrap().unwrap();
@@ -237,7 +252,7 @@ async fn what_a_lost_handler_leaves_behind_counts_as_failed() {
     let (_node, peer, run) = received();
     let len = run.len as u64;
     let mut tells = hand_over(&peer, run).await;
-    assert!(tells.next().await.is_some());
+    assert!(tells.next().is_some());
     tells.handled(None);
     drop(tells);
     let handled = peer.0.inbound.handled().pop().unwrap();
@@ -256,7 +271,7 @@ async fn no_handler_is_called_after_the_end() {
         }
     };
     let TellSink { sink, name, .. } = Arc::new(sink).into();
-    Handler::from_sink(sink, name, None).take(hand_over(&peer, run).await).await;
+    take(Handler::from_sink(sink, name, None), hand_over(&peer, run).await).await;
     assert_eq!(*seen.lock().unwrap(), [0, 1, 2]);
     assert_eq!(positions(&peer), [(LANE, 3)], "the others are not acknowledged");
 }
@@ -269,8 +284,7 @@ async fn a_reply_goes_to_the_actor_that_sent_the_tell() {
         let mut buf = BytesMut::new();
         frame::encode_tell(&tell, tell.encoded_len() as u32, &mut buf);
         let frame = buf.split_off(frame::PREFIX).freeze();
-        let decoded = TellDecoder::default().decode(&frame).unwrap();
-        Received::new(peer.clone(), frame.clone(), &decoded)
+        Received::new(peer.clone(), frame, false).unwrap()
     };
     tell(Some("/a")).reply("text", "hello").unwrap();
     assert_eq!(peer.stats().tells().accepted_frames, 1);

@@ -24,10 +24,13 @@ impl Threads {
         Self { simulated }
     }
 
-    /// Runs `job` on a thread, and waits for its end.
-    pub(crate) async fn run(self, job: impl FnOnce() + Send + 'static) {
+    /// Runs `job` on a thread, and waits for its result. `None` if it panics.
+    pub(crate) async fn run<T: Send + 'static>(
+        self,
+        job: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
         if self.simulated {
-            return job();
+            return Some(job());
         }
         let span = tracing::Span::current();
         // Stays here while the system refuses a thread.
@@ -36,12 +39,12 @@ impl Threads {
         let mut refused = false;
         loop {
             let waiting = Arc::clone(&job);
-            let run = move || take(&waiting).map_or((), |job| job());
-            let Err(error) = on_thread("cluster-quic-handler", run).await else { return };
-            if job.lock().is_none() {
-                // It has run, and panicked.
-                return;
-            }
+            let run = move || take(&waiting).map(|job| job());
+            let error = match on_thread("cluster-quic-handler", run).await {
+                Ok(result) => return result,
+                Err(_) if job.lock().is_none() => return None,
+                Err(error) => error,
+            };
             if !std::mem::replace(&mut refused, true) {
                 tracing::warn!(%error, "cannot spawn a thread for a blocking handler; its tells are delayed");
             }

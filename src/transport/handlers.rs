@@ -12,13 +12,14 @@ use super::ClusterTransport;
 use crate::config::Runtime;
 use crate::error::{HandlerExists, HandlerId};
 use crate::peer::Peer;
+use crate::request::intercept::Outcome;
+use crate::request::table::RequestKind;
 use crate::rpc::call::handler::CallHandler;
 use crate::rpc::stream::ByteStream;
 use crate::rpc::stream::handler::StreamHandler;
 use crate::sink::{GossipInbox, TellSink};
 use crate::tell::handler::Handler;
-use crate::tell::received::{Outcome, Received, Tells};
-use crate::tell::routes::Route;
+use crate::tell::received::{Received, Tells};
 use crate::tell::threads::Threads;
 
 impl ClusterTransport {
@@ -58,7 +59,7 @@ impl ClusterTransport {
         F: Fn(Received) -> R + Send + Sync + 'static,
         R: Future<Output: Outcome> + Send + 'static,
     {
-        self.set_tells(Handler::from_async(handler))
+        self.0.handlers.tells.set(None, Handler::from_async(handler))
     }
 
     /// Like [`on_tell`](Self::on_tell), for the tells whose target path is `prefix`, or continues it after a `/`. The longest
@@ -74,7 +75,7 @@ impl ClusterTransport {
         F: Fn(Received) -> R + Send + Sync + 'static,
         R: Future<Output: Outcome> + Send + 'static,
     {
-        self.0.handlers.set_route(prefix, Route::Raw(Handler::from_async(handler)))
+        self.0.handlers.tells.set(Some(prefix), Handler::from_async(handler))
     }
 
     /// Like [`on_tell`](Self::on_tell), for a function that may block. It runs on threads of its own, one for
@@ -87,7 +88,7 @@ impl ClusterTransport {
         F: Fn(Received) -> R + Send + Sync + 'static,
         R: Outcome,
     {
-        self.set_tells(Handler::from_blocking(handler, self.threads()))
+        self.0.handlers.tells.set(None, Handler::from_blocking(handler, self.threads()))
     }
 
     /// Calls a [`RemoteMessageSink`](crate::RemoteMessageSink) for each tell that arrives. This is the fastest
@@ -97,7 +98,10 @@ impl ClusterTransport {
     /// [`HandlerExists`]: tells already have a handler.
     pub fn on_tell_sink(&self, sink: impl Into<TellSink>) -> Result<(), HandlerExists> {
         let TellSink { sink, blocks, name } = sink.into();
-        self.set_tells(Handler::from_sink(sink, name, blocks.then(|| self.threads())))
+        self.0
+            .handlers
+            .tells
+            .set(None, Handler::from_sink(sink, name, blocks.then(|| self.threads())))
     }
 
     /// Returns a channel of the tells that arrive, instead of calling a handler. A tell counts as handled when
@@ -108,7 +112,7 @@ impl ClusterTransport {
     pub fn tell_channel(&self) -> Result<Tells, HandlerExists> {
         // Unbounded, but it never holds more than one tell of each lane.
         let (sender, receiver) = mpsc::unbounded_channel();
-        self.set_tells(Handler::from_channel(sender))?;
+        self.0.handlers.tells.set(None, Handler::from_channel(sender))?;
         Ok(Tells::new(receiver, Arc::clone(&self.0.node)))
     }
 
@@ -137,8 +141,8 @@ impl ClusterTransport {
         &self,
         inbox: impl Into<GossipInbox<G>>,
     ) -> Result<(), HandlerExists> {
-        self.0.handlers.gossip.set(HandlerId::Gossip, Box::new(inbox.into()))?;
-        let _ = self.0.handlers.has_gossip.set(());
+        self.0.handlers.gossip.inbox.set(HandlerId::Gossip, Box::new(inbox.into()))?;
+        let _ = self.0.handlers.gossip.has_inbox.set(());
         if self.0.node.ended.initialized() {
             self.0.handlers.end();
         }
@@ -234,7 +238,7 @@ impl ClusterTransport {
         F: Fn(Peer, Q) -> R + Send + Sync + 'static,
         R: Future<Output: Serialize> + Send + 'static,
     {
-        self.0.handlers.calls.set(name, HandlerId::Call, CallHandler::from_async(handler))
+        self.0.handlers.calls.set(RequestKind::Call, name, CallHandler::from_async(handler))
     }
 
     /// Like [`on_call`](Self::on_call), for a handler that may fail. The caller gets the error's text, with
@@ -256,7 +260,7 @@ impl ClusterTransport {
         A: Serialize,
         E: fmt::Display,
     {
-        self.0.handlers.calls.set(name, HandlerId::Call, CallHandler::from_fallible(handler))
+        self.0.handlers.calls.set(RequestKind::Call, name, CallHandler::from_fallible(handler))
     }
 
     /// Like [`on_fallible_call`](Self::on_fallible_call), for applications with a codec of their own. The
@@ -271,7 +275,7 @@ impl ClusterTransport {
         A: AsRef<[u8]>,
         E: fmt::Display,
     {
-        self.0.handlers.calls.set(name, HandlerId::Call, CallHandler::from_bytes(handler))
+        self.0.handlers.calls.set(RequestKind::Call, name, CallHandler::from_bytes(handler))
     }
 
     /// Calls `handler` for each byte stream that a peer opens with this `name`, or with a longer one that
@@ -321,7 +325,7 @@ impl ClusterTransport {
         F: Fn(ByteStream) -> R + Send + Sync + 'static,
         R: Future<Output: Outcome> + Send + 'static,
     {
-        self.0.handlers.streams.set(name, HandlerId::ByteStream, StreamHandler::new(handler))
+        self.0.handlers.streams.set(RequestKind::ByteStream, name, StreamHandler::new(handler))
     }
 
     /// Removes the handlers of calls and byte streams with this name, so that you can set others. What they are busy with
@@ -331,10 +335,35 @@ impl ClusterTransport {
         self.0.handlers.streams.remove(name);
     }
 
-    fn set_tells(&self, handler: Handler) -> Result<(), HandlerExists> {
-        self.0.handlers.tells.set(HandlerId::Tells, handler)?;
-        let _ = self.0.handlers.tells_since.set(tokio::time::Instant::now());
-        Ok(())
+    /// Removes the handler of a declaration, or any other that a [`HandlerId`] names. Returns whether there was one.
+    ///
+    /// What it is busy with goes on. Later requests fail with `NoHandler`, and tells come back as dead letters, until you set another.
+    ///
+    /// ```
+    /// use cluster_quic::{HandlerId, Topic};
+    ///
+    /// # fn example(node: &cluster_quic::ClusterTransport) {
+    /// const EVICT: Topic<u64> = Topic::new("cache/evict");
+    ///
+    /// node.remove_handler(EVICT);
+    /// node.remove_handler(HandlerId::DeadLetters);
+    /// # }
+    /// ```
+    pub fn remove_handler<'a>(&self, handler: impl Into<HandlerId<'a>>) -> bool {
+        let handlers = self.handlers();
+        match handler.into() {
+            HandlerId::Call(name) => handlers.calls.remove(name),
+            HandlerId::ByteStream(name) => handlers.streams.remove(name),
+            HandlerId::Feed(name) => handlers.feeds.remove(name),
+            HandlerId::TypedStream(name) => handlers.typed_streams.remove(name),
+            HandlerId::TellsAt(prefix) => handlers.tells.remove(Some(prefix)),
+            HandlerId::Tells => handlers.tells.remove(None),
+            HandlerId::GossipTopic(name) => handlers.gossip.topics.remove(name),
+            HandlerId::Gossip => handlers.gossip.inbox.remove(),
+            HandlerId::DeadLetters => self.0.registry.dead_letters.hook.remove(),
+            HandlerId::IncomingInterceptor => handlers.pipeline.incoming.remove(),
+            HandlerId::OutgoingInterceptor => handlers.pipeline.outgoing.remove(),
+        }
     }
 
     fn threads(&self) -> Threads {

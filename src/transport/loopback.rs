@@ -108,11 +108,11 @@ impl WeakTransport {
 
     #[inline]
     pub(crate) fn handle_of(&self, core: Arc<PeerCore>) -> Peer {
-        Peer(core, self.1.clone(), None, Default::default())
+        Peer::made_in(core, self.made_in.clone())
     }
 
     pub(crate) fn core_of(&self, address: &Address) -> Result<Arc<PeerCore>, PeerError> {
-        let inner = self.0.upgrade().ok_or(PeerError::ShuttingDown)?;
+        let inner = self.inner.upgrade().ok_or(PeerError::ShuttingDown)?;
         if *address == inner.node.address {
             let loopback = inner
                 .loopback

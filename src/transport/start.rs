@@ -11,12 +11,12 @@ use crate::address::Address;
 use crate::config::Config;
 use crate::connection::hub::Hub;
 use crate::error::{BindError, ConfigError};
+use crate::handlers::Handlers;
 use crate::identity::Identity;
 use crate::link::in_process::{InProcessBackend, InProcessNetwork};
 use crate::link::quic::QuicBackend;
 use crate::node::{Identities, Node};
 use crate::peer::inbound::activity::MadeIn;
-use crate::tell::handler::Handlers;
 
 impl ClusterTransport {
     /// Starts a node that speaks QUIC on the configured UDP socket, with `identity`'s certificate. It accepts
@@ -153,7 +153,7 @@ impl ClusterTransport {
         let node = Arc::new(Node::new(address, config, identities, runtime));
         let handlers = Arc::<Handlers>::default();
         if !node.config.defers_serving {
-            let _ = handlers.serving.set(());
+            let _ = handlers.pipeline.serving.set(());
         }
         let (registry, discovery) = Hub::start(&node, &handlers, backend, None);
         node.runtime.spawn(warn_of_own(Arc::clone(&node)));
@@ -166,7 +166,7 @@ impl ClusterTransport {
                 discovery,
                 handlers,
                 loopback: OnceLock::new(),
-                extension: OnceLock::new(),
+                feed_clients: Default::default(),
                 own_runtime: own,
             }),
             MadeIn::default(),

@@ -9,7 +9,11 @@ use crate::peer::inbound::activity::MadeIn;
 
 /// A handle that does not keep its node alive; made by [`ClusterTransport::downgrade`].
 #[derive(Clone)]
-pub struct WeakTransport(pub(super) Weak<Inner>, pub(super) MadeIn, pub(crate) CallContext);
+pub struct WeakTransport {
+    pub(super) inner: Weak<Inner>,
+    pub(super) made_in: MadeIn,
+    pub(crate) context: CallContext,
+}
 
 impl fmt::Debug for WeakTransport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -20,7 +24,7 @@ impl fmt::Debug for WeakTransport {
 impl WeakTransport {
     /// The transport; `None` if its last handle was dropped.
     pub fn upgrade(&self) -> Option<ClusterTransport> {
-        self.0.upgrade().map(|inner| ClusterTransport(inner, self.1.clone()))
+        self.inner.upgrade().map(|inner| ClusterTransport(inner, self.made_in.clone()))
     }
 }
 

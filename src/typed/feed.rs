@@ -1,7 +1,4 @@
 //! [`Feed`]: a typed RPC whose response is a stream.
-//!
-//! All subscriptions to one peer share a byte stream, and each has its own flow control. So an idle one takes no permit,
-//! and no buffers of QUIC.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -18,32 +15,16 @@ use super::receiver::Errors;
 use super::{ItemReceiver, MethodError, Opening, declaration};
 use crate::address::Address;
 use crate::cbor;
-use crate::error::{CallError, HandlerExists, HandlerId};
+use crate::error::{CallError, HandlerExists};
 use crate::peer::Peer;
-use crate::request::intercept::Failure;
 use crate::request::nesting;
-use crate::request::table::Named;
-use crate::rpc::feed::{client, outlet, server, window};
-use crate::rpc::frame::{self, Kind};
-use crate::rpc::stream::handler::StreamHandler;
+use crate::request::table::RequestKind;
+use crate::rpc::feed::outlet::Out;
+use crate::rpc::feed::server::Handling;
+use crate::rpc::frame;
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::wire::FrameError;
 use crate::wire::bidi::Tier;
-
-/// The name of the byte stream.
-pub(crate) const STREAM: &str = "cluster-quic/feeds";
-
-/// A node's state for all feeds.
-#[derive(Default)]
-pub(crate) struct Feeds {
-    pub(crate) handlers: Named<server::Handler>,
-    pub(crate) clients: client::Clients,
-    pub(crate) windows: window::Budget,
-}
-
-pub(super) fn remove(node: &ClusterTransport, name: &str) -> bool {
-    node.extension::<Feeds>().handlers.remove(name)
-}
 
 /// An RPC with the request `Q`, whose handler returns a `Stream` of `T` or the application's error `E`. The types can change as
 /// for a [`Method`](crate::Method).
@@ -236,37 +217,21 @@ impl<Q, T, E> Feed<Q, T, E> {
         S: Stream<Item: Send> + Send + 'static,
     {
         let (handler, finite) = (Arc::new(handler), self.finite);
-        let handle = move |from, request: bytes::Bytes, out: outlet::Out| {
+        let handle = move |from, request: bytes::Bytes, out: Out| -> Handling {
             let handler = Arc::clone(&handler);
             Box::pin(async move {
-                let decoded = cbor::decode(&request);
+                let decoded = cbor::decode(&request).map_err(CallError::QuestionRefused)?;
                 drop(request);
-                match decoded {
-                    // Like a call's handler, it may call its own node during a drain.
-                    Ok(request) if finite => {
-                        let serving =
-                            async { out.serve(handler(from, request), split, true).await };
-                        nesting::serve(Tier::OUTERMOST, None, serving).await
-                    }
-                    Ok(request) => out.serve(handler(from, request), split, false).await,
-                    Err(error) => {
-                        out.send_text(Kind::Undecodable, &error).await;
-                        Err(Failure::UNDECODABLE)
-                    }
-                }
-            }) as server::Handling
+                let serving = async { out.serve(handler(from, decoded), split, finite).await };
+                // Like a call's handler, a finite one may call its own node during a drain.
+                Ok(if finite {
+                    nesting::serve(Tier::OUTERMOST, None, serving).await
+                } else {
+                    serving.await
+                })
+            })
         };
-        let feeds = node.extension::<Feeds>();
-        feeds.handlers.set(self.name, HandlerId::Feed, Box::new(handle))?;
-        let (feeds, own) = (Arc::downgrade(&feeds), Arc::clone(node.node()));
-        // The node's first feed has set this already.
-        let serve = move |stream| server::serve(stream, feeds.clone(), Arc::clone(&own));
-        let _ = node.handlers().streams.set(
-            STREAM,
-            HandlerId::ByteStream,
-            StreamHandler::new(serve).carrier(),
-        );
-        Ok(())
+        node.handlers().feeds.set(RequestKind::Feed, self.name, Box::new(handle))
     }
 }
 

@@ -14,8 +14,9 @@ use tokio::task::coop;
 use super::declaration;
 use crate::address::Address;
 use crate::cbor;
-use crate::error::{CallError, HandlerExists, HandlerId};
+use crate::error::{CallError, HandlerExists};
 use crate::peer::Peer;
+use crate::request::table::RequestKind;
 use crate::rpc::call::Call;
 use crate::rpc::call::handler::CallHandler;
 use crate::transport::{ClusterTransport, WeakTransport};
@@ -73,7 +74,7 @@ impl<Q, R, E> Method<Q, R, E> {
         let node = node.into();
         let call = |peer: Peer| {
             let call = peer.calling(self.name, |buf| cbor::encode(request, buf), decode);
-            call.typed(self.name).with_context(&node.2)
+            call.typed().with_context(&node.context)
         };
         let call = node.peer_or_self(to).map(call).map_err(CallError::from);
         MethodCall { method: self.name, call }
@@ -101,8 +102,8 @@ impl<Q, R, E> Method<Q, R, E> {
         let decode = |request: Bytes| cbor::decode(&request);
         node.start_loopback();
         node.handlers().calls.set(
+            RequestKind::Call,
             self.name,
-            HandlerId::Call,
             CallHandler::new(decode, handler, encode),
         )
     }

@@ -3,6 +3,7 @@
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -11,24 +12,27 @@ use tokio::time::Instant;
 
 use super::MethodError;
 use super::receiver::{Ending, Errors, Inflow, Source};
-use super::stream::{self, Outflow};
+use super::stream::Outflow;
 use super::watch::Watch;
 use crate::address::Address;
 use crate::context::CallContext;
 use crate::error::CallError;
 use crate::peer::Peer;
-use crate::peer::dyn_link::BoxFuture;
 use crate::peer::limits::DEFAULT_TIMEOUT;
-use crate::request::intercept::{RequestKind, intercept};
+use crate::request::table::RequestKind;
+use crate::request::{Outgoing, nesting};
 use crate::rpc::feed::client;
 use crate::rpc::frame::{Frame, Kind};
+use crate::rpc::typed_stream;
 use crate::rpc::typed_stream::frames::FrameWriter;
 use crate::sync::Mutex;
-use crate::tasks::{after, until};
+use crate::tasks::{BoxFuture, after};
 use crate::transport::WeakTransport;
+use crate::wire::bidi::Tier;
 
 /// Opens a subscription to a [`Feed`](crate::Feed), an [`Upload`](crate::Upload) or a [`Duplex`](crate::Duplex). It begins when it is
-/// first polled, and waits up to 10 s until the handler has accepted. Dropping it cancels that. An upload or a duplex stream makes
+/// first polled, and waits up to 10 s for a connection and a free stream. The handler must accept by the deadline, or within those
+/// 10 s if there is none. Dropping it cancels that. An upload or a duplex stream makes
 /// progress only while you poll this.
 #[must_use = "await it to open the stream"]
 pub struct Opening<O, E = String> {
@@ -59,6 +63,8 @@ struct Plan {
     request: Result<Bytes, CallError>,
     within: Option<Duration>,
     fail_fast: bool,
+    /// In how many outgoing interceptors it was made.
+    hooks: u8,
 }
 
 impl<O, E> Opening<O, E> {
@@ -70,7 +76,16 @@ impl<O, E> Opening<O, E> {
         wrap: fn(Opened, Errors<E>) -> O,
     ) -> Self {
         let (name, to) = (errors.name, to.clone());
-        let plan = Plan { name, shape, node, to, request, within: None, fail_fast: false };
+        let plan = Plan {
+            name,
+            shape,
+            node,
+            to,
+            request,
+            within: None,
+            fail_fast: false,
+            hooks: nesting::hooks(),
+        };
         Self { plan: Some(plan), running: None, errors, wrap }
     }
 
@@ -114,63 +129,69 @@ impl Plan {
     async fn run(self) -> Result<Opened, Ending> {
         tokio::task::consume_budget().await;
         let peer = self.node.peer_or_self(&self.to).map_err(CallError::from)?;
-        let (mut measured, hook) = peer.0.begin_request(Some(self.name));
-        let context = self.within.into_iter().fold(self.node.2.clone(), CallContext::within);
-        let deadline = context.deadline().unwrap_or_else(|| after(DEFAULT_TIMEOUT));
-        let kind = match self.shape {
-            Shape::Feed { .. } => RequestKind::Feed,
-            Shape::Stream => RequestKind::TypedStream,
+        let context = self.within.into_iter().fold(self.node.context.clone(), CallContext::within);
+        let by = context.deadline().unwrap_or_else(|| after(DEFAULT_TIMEOUT));
+        let (kind, tier) = match self.shape {
+            // A subscription holds no permit, so it is never nested.
+            Shape::Feed { .. } => (RequestKind::Feed, Some(Tier::OUTERMOST)),
+            Shape::Stream => (RequestKind::TypedStream, nesting::enter()),
         };
-        let open = |context| self.open(&peer, context, deadline);
+        let Self { name, hooks, .. } = self;
+        let request = Outgoing { kind, name, declared: true, peer: &peer, context, tier, hooks };
+        let open = async |context, tier| Ok(self.open(&peer, context, tier, by).await);
         let outcome = |opened: &Result<_, _>| opened.as_ref().map(drop).map_err(Ending::failure);
-        let opened = until(
-            Some(deadline),
-            intercept(hook, (kind, self.name), &peer, context, open, outcome),
-        );
-        let opened = opened.await.unwrap_or(Ok(Err(CallError::DeadlinePassed.into())));
-        let mut opened = opened.unwrap_or_else(|stopped| Err(Ending::Call(stopped.into())));
-        match &mut opened {
-            Ok(opened) => opened.inflow.measured = measured,
-            Err(ending) => measured.end(Err(ending.failure())),
-        }
-        opened
+        let (opened, measured) = request.send(open, outcome).await?;
+        let mut opened = opened?;
+        opened.inflow.measured = measured;
+        Ok(opened)
     }
 
-    async fn open(&self, peer: &Peer, context: CallContext, by: Instant) -> Result<Opened, Ending> {
+    /// Sends the request, and waits until the handler has accepted it, which it must do `by` then.
+    async fn open(
+        &self,
+        peer: &Peer,
+        context: CallContext,
+        tier: Tier,
+        by: Instant,
+    ) -> Result<Opened, Ending> {
         let (request, failing_fast) = (self.request.clone()?, self.fail_fast.then_some(peer));
         if let Some(reason) = failing_fast.and_then(|peer| peer.0.why_unreachable()) {
             return Err(CallError::Unreachable { reason, sent: false }.into());
         }
-        let deadline = context.deadline();
-        let (mut source, writer, first) = match self.shape {
+        let (deadline, send_by) = (context.deadline(), by.min(after(DEFAULT_TIMEOUT)));
+        let (first, source, writer) = match self.shape {
             Shape::Feed { finite } => {
-                let mut items = client::subscribe(&self.node, peer, request, finite, context)?;
-                let mut watch = Watch::opening(by, failing_fast, false);
-                let first = watch.run(poll_fn(|cx| items.poll(cx))).await;
+                let node = self.node.upgrade().ok_or(CallError::ShuttingDown)?;
+                let mut items =
+                    client::subscribe(node.feed_clients(), peer, request, finite, context)?;
+                drop(node);
+                let mut first = Watch::opening(send_by, failing_fast, false)
+                    .run(poll_fn(|cx| items.poll(cx)))
+                    .await;
+                if matches!(first, Err(CallError::DeadlinePassed)) && items.is_sent() {
+                    first = Watch::opening(by, failing_fast, false)
+                        .run(poll_fn(|cx| items.poll(cx)))
+                        .await;
+                }
                 let first = first.map_err(|error| items.explain(error))??;
-                (Source::Feed(items), FrameWriter::closed(), Some(first))
+                (first, Source::Feed(items), FrameWriter::new(None, Arc::clone(&peer.0.node)))
             }
             Shape::Stream => {
-                let opening = stream::open(peer, self.name, context, by);
-                let (reader, writer) = Watch::new(None, failing_fast, false).run(opening).await??;
-                let sending = writer.send(Frame::encode(Kind::Subscribe, &request));
+                let opening = typed_stream::open(peer, self.name, context, tier, send_by);
+                let (mut reader, writer) =
+                    Watch::new(None, failing_fast, false).run(opening).await??;
                 // If this fails, the reader learns why.
-                let _ = Watch::opening(by, failing_fast, true).run(sending).await?;
-                (Source::Stream(reader), writer, None)
-            }
-        };
-        let first = match first {
-            Some(first) => first,
-            None => {
+                let _ = writer.send(Frame::encode(Kind::Subscribe, &request)).await;
                 let first =
-                    Watch::opening(by, failing_fast, true).run(poll_fn(|cx| source.poll(cx))).await;
-                first??.ok_or(CallError::Cancelled)?
+                    Watch::opening(by, failing_fast, true).run(poll_fn(|cx| reader.poll(cx))).await;
+                (first??.ok_or(CallError::Cancelled)?, Source::Stream(reader), writer)
             }
         };
         if first.kind != Kind::Accepted {
             return Err(first.into());
         }
         let watch = || Watch::new(deadline, failing_fast, true);
-        Ok(Opened { inflow: Inflow::new(source, watch()), outflow: Outflow::new(writer, watch()) })
+        let inflow = Inflow::new(source, watch(), &writer.node);
+        Ok(Opened { inflow, outflow: Outflow::new(writer, watch()) })
     }
 }

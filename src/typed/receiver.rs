@@ -4,6 +4,7 @@ use std::fmt;
 use std::future::poll_fn;
 use std::marker::PhantomData;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -15,6 +16,7 @@ use super::MethodError;
 use super::watch::Watch;
 use crate::cbor;
 use crate::error::CallError;
+use crate::node::Node;
 use crate::request::intercept::Failure;
 use crate::request::stats::Measured;
 use crate::rpc::feed::client;
@@ -113,11 +115,12 @@ impl Source {
 pub(super) struct Inflow {
     open: Option<(Source, Watch)>,
     pub(super) measured: Measured,
+    node: Arc<Node>,
 }
 
 impl Inflow {
-    pub(super) fn new(source: Source, watch: Watch) -> Self {
-        Self { open: Some((source, watch)), measured: Measured::default() }
+    pub(super) fn new(source: Source, watch: Watch, node: &Arc<Node>) -> Self {
+        Self { open: Some((source, watch)), measured: Measured::default(), node: Arc::clone(node) }
     }
 
     /// The next item, if it is [borrowed](super::frame::Run::inner_item) and needs no [`poll`](Self::poll).
@@ -160,6 +163,12 @@ pub struct ItemReceiver<T, E = String> {
 impl<T, E> ItemReceiver<T, E> {
     pub(super) fn new(inflow: Inflow, errors: Errors<E>) -> Self {
         Self { inflow, errors, turn: SerdeTurn::default(), types: PhantomData }
+    }
+
+    /// Waits until this node begins to [shut down](crate::ClusterTransport::shutdown). The shutdown waits for open streams, so
+    /// end a long-lived one then, as the example of [`Duplex`](crate::Duplex) does. The future borrows nothing. Cancel-safe.
+    pub fn shutting_down(&self) -> impl Future<Output = ()> + Send + use<T, E> {
+        self.inflow.node.shutting_down()
     }
 }
 

@@ -11,16 +11,17 @@ use tokio::time::timeout_at;
 use super::declaration;
 use crate::address::Address;
 use crate::cbor::{self, Arrays};
-use crate::error::{AssociationError, CallError, HandlerExists, HandlerId, SendError};
+use crate::error::{AssociationError, CallError, HandlerExists, SendError};
 use crate::event::LostReason;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::outbound::LostTell;
 use crate::peer::{Peer, PeerCore};
+use crate::request::intercept::Outcome;
+use crate::request::table::RequestKind;
 use crate::tasks::{SERDE_UNIT, after, use_budget, wait_for_budget};
 use crate::tell::dead_letters::DeadLetter;
 use crate::tell::flush::Unconfirmed;
-use crate::tell::received::Outcome;
-use crate::tell::routes::Route;
+use crate::tell::handler::Handler;
 use crate::transport::{ClusterTransport, WeakTransport, no_peer};
 use crate::wire::FrameError;
 use crate::wire::frame::RemoteTellRef;
@@ -103,9 +104,10 @@ impl<T> Topic<T> {
     /// each with the reason. It does not wait for an [unreachable](Peer::is_reachable) one.
     ///
     /// Unless the error [`is_unhandled`](CallError::is_unhandled), the message may still arrive, or have been handled.
-    /// [`Failed`](CallError::Failed) means that the member does not serve the topic, cannot decode the message, or that its
-    /// handler failed. Another tell that fails just before or after it can cause that too, across a reconnect, among hundreds
-    /// of failures, or if the member runs an earlier release. [`Cycle`](CallError::Cycle) means that the handler
+    /// [`Refused`](CallError::Refused) holds the reason of the member's interceptor. [`Failed`](CallError::Failed) means that the
+    /// member does not serve the topic, cannot decode the message, or that its handler failed. A member of 0.1.2 reports a refusal
+    /// as `Failed` too. So may any member if another tell fails just before or after the message, across a reconnect or among
+    /// hundreds of failures. [`Cycle`](CallError::Cycle) means that the handler
     /// [waits for the caller](Peer::flush), such as on this node itself if the caller is the topic's handler.
     ///
     /// The next [flush](Peer::flush) reports a lost message too.
@@ -166,7 +168,9 @@ impl<T> Topic<T> {
         A: Future<Output: Outcome> + Send + 'static,
     {
         node.start_loopback();
-        node.handlers().set_route(self.name, Route::topic(self.name, cbor::decode::<T>, handler))
+        node.handlers()
+            .tells
+            .set(Some(self.name), Handler::from_topic(self.name, cbor::decode::<T>, handler))
     }
 
     /// Like [`serve`](Self::serve), and passes the handler a clone of `state`.
@@ -294,8 +298,8 @@ impl<T> GossipTopic<T> {
         let handler = move |from: &Peer, payload: &[u8]| {
             cbor::decode(payload).map(|message| handler(from, message))
         };
-        node.handlers().topics.set(self.name, HandlerId::GossipTopic, Box::new(handler))?;
-        let _ = node.handlers().has_topics.set(());
+        node.handlers().gossip.topics.set(RequestKind::Gossip, self.name, Box::new(handler))?;
+        let _ = node.handlers().gossip.has_topics.set(());
         Ok(())
     }
 
@@ -323,7 +327,7 @@ fn peer(node: &WeakTransport, to: &Address) -> Result<Arc<PeerCore>, SendError<(
 
 /// An older peer that is not connected yet fails to decode the message instead.
 fn check_context(node: &WeakTransport, to: &PeerCore) -> Result<(), SendError<()>> {
-    if node.2.has_values() && to.lacks_contexts() {
+    if node.context.has_values() && to.lacks_contexts() {
         Err(SendError::Unsupported(()))
     } else {
         Ok(())
@@ -344,12 +348,14 @@ fn encode<T: Serialize>(
 ) -> Result<usize, SendError<()>> {
     match cbor::encode_with(Arrays::Packed, message, payload) {
         Ok(work) => {
-            if node.2.has_values() {
-                *payload = with_context(node.2.values(), payload);
+            if node.context.has_values() {
+                *payload = with_context(node.context.values(), payload);
             }
             Ok(work)
         }
-        Err(FrameError::TooLarge { len, .. }) => Err(SendError::TooLarge { message: (), len }),
+        Err(FrameError::TooLarge { len, max }) => {
+            Err(SendError::TooLarge { message: (), len, max })
+        }
         Err(error) => Err(SendError::Encode { message: (), error: format!("`{topic}`: {error}") }),
     }
 }
@@ -361,7 +367,7 @@ fn frame<'a>(topic: &'a str, payload: &'a [u8]) -> RemoteTellRef<'a> {
 /// Why a message was not queued.
 fn refusal(error: &SendError<()>) -> CallError {
     match error {
-        SendError::TooLarge { len, .. } => CallError::TooLarge { len: *len },
+        &SendError::TooLarge { len, max, .. } => CallError::TooLarge { len, max },
         SendError::Encode { error, .. } => CallError::Encode(error.clone()),
         SendError::Unsupported(()) => CallError::Unsupported,
         SendError::Full { scope, .. } => CallError::LaneFull(*scope),
@@ -374,15 +380,17 @@ fn refusal(error: &SendError<()>) -> CallError {
 
 /// Why `peer` has not confirmed a message that was queued.
 fn unconfirmed(why: Unconfirmed, peer: &Peer) -> CallError {
-    let LostTell { reason, sent } = match why {
+    let LostTell { reason, cause, sent } = match why {
         Unconfirmed::Lost(lost) => lost,
         Unconfirmed::Cycle(cycle) => return CallError::Cycle { cycle },
     };
     match reason {
-        LostReason::HandlerFailed => CallError::Failed(
-            "the peer has no handler for the topic, or its handler failed: see the peer's log"
-                .into(),
-        ),
+        LostReason::HandlerFailed => match cause.as_deref() {
+            Some(refused @ CallError::Refused(_)) => refused.clone(),
+            // Released programs expect this variant for these causes.
+            Some(cause) => CallError::Failed(cause.to_string()),
+            None => CallError::Failed("the message was not handled: see the peer's log".into()),
+        },
         LostReason::Expired if sent => CallError::DeadlinePassed,
         LostReason::Expired => CallError::NotConnected(peer.0.status().why_not_connected()),
         LostReason::PeerRestarted => CallError::ConnectionLost(AssociationError::Reset),

@@ -9,9 +9,8 @@ use tokio::time::Instant;
 
 use crate::error::CallError;
 use crate::peer::Peer;
-use crate::peer::dyn_link::BoxFuture;
 use crate::sync::Mutex;
-use crate::tasks::until;
+use crate::tasks::{BoxFuture, has_passed, until};
 
 #[derive(Default)]
 pub(super) struct Watch {
@@ -43,7 +42,7 @@ impl Watch {
 
     #[inline]
     pub(super) fn is_expired(&self) -> bool {
-        !self.ready_wins && self.deadline.is_some_and(|deadline| Instant::now() >= deadline)
+        !self.ready_wins && has_passed(self.deadline)
     }
 
     /// Polls `work`, unless the deadline has passed. While that is pending, an unreachable peer is an error too.

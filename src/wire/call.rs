@@ -33,17 +33,16 @@ pub(crate) enum Refusal {
 }
 
 impl Refusal {
-    /// From the first byte of a response. `None` if the handler has returned a value.
-    fn from_byte(byte: Option<&u8>) -> Option<Self> {
-        Some(match byte {
-            Some(&OK) => return None,
-            Some(1) => Self::NoHandler,
-            Some(3) => Self::Undecodable,
-            Some(4) => Self::ShuttingDown,
-            Some(5) => Self::Overloaded,
-            Some(6) => Self::Refused,
-            _ => Self::Failed,
-        })
+    /// Reasons that this version does not know count as a failure.
+    pub(crate) fn from_byte(byte: u8) -> Self {
+        let known = [
+            Self::NoHandler,
+            Self::Undecodable,
+            Self::ShuttingDown,
+            Self::Overloaded,
+            Self::Refused,
+        ];
+        known.into_iter().find(|refusal| *refusal as u8 == byte).unwrap_or(Self::Failed)
     }
 }
 
@@ -93,11 +92,6 @@ pub(crate) fn request(
         put_bytes(buf, &extensions);
         payload(buf)
     })
-}
-
-/// The name in an encoded request.
-pub(crate) fn name_of(request: &[u8]) -> &str {
-    Fields::of(&request[TIME_LEFT.end..]).text("").unwrap_or_default()
 }
 
 /// Adds a context's values to an encoded request.
@@ -194,12 +188,6 @@ pub(crate) enum Response {
 }
 
 impl Response {
-    /// Why there is no response, if the handler has not made one.
-    pub(crate) fn refusal(&self) -> Option<Refusal> {
-        let Self::Copied(message) = self else { return None };
-        Refusal::from_byte(message.get(PREFIX))
-    }
-
     /// Whether it holds the error of a typed handler.
     pub(crate) fn is_error(&self) -> bool {
         matches!(self, Self::Typed(message) if is_error(&message[PREFIX + 1..]))
@@ -233,10 +221,12 @@ pub(crate) fn refuse(refusal: Refusal, text: &str) -> BytesMut {
 /// The greatest length in bytes of the text that explains a refusal.
 const MAX_TEXT: usize = 1024;
 
-/// Splits a response without its length into its payload, or the reason why there is none. Reasons that this
-/// version does not know count as a failure.
+/// Splits a response without its length into its payload, or the reason why there is none.
 pub(crate) fn read_response(message: &Bytes) -> Result<Bytes, (Refusal, String)> {
-    let Some(refusal) = Refusal::from_byte(message.first()) else { return Ok(message.slice(1..)) };
+    let refusal = match message.first() {
+        Some(&OK) => return Ok(message.slice(1..)),
+        first => first.copied().map_or(Refusal::Failed, Refusal::from_byte),
+    };
     // The peer chose the text, and it ends up in our logs: keep it short and on one line.
     let text = String::from_utf8_lossy(message.get(1..).unwrap_or_default());
     let text = escape_truncated(&text, MAX_TEXT);

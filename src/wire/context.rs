@@ -11,6 +11,8 @@ pub(crate) type Values = BTreeMap<String, String>;
 
 /// The limit on [`size`].
 pub(crate) const MAX_CONTEXT: usize = 8 * 1024;
+/// The same for a node's context, which must fit into a control message.
+pub(crate) const MAX_NODE_CONTEXT: usize = 8000;
 /// The longest result of [`encode`].
 pub(crate) const MAX_ENCODED: usize = MAX_CONTEXT + 32;
 

@@ -6,11 +6,11 @@
 use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
+use super::bidi::{Concurrency, Tier};
 use crate::address::{Address, Incarnation};
 use crate::lane::{Lane, UnknownLane};
 use crate::wire::codec;
-use crate::wire::frame::FrameError;
-use crate::wire::frame::encode_prefixed;
+use crate::wire::frame::{FrameError, encode_prefixed};
 
 /// The names of all wire versions that this node speaks, for the TLS handshake. The highest comes first, because
 /// the acceptor takes the first of its names that the dialler offers too.
@@ -38,6 +38,44 @@ pub(crate) const PACKED: u16 = 5;
 
 /// The extension of nodes that read a call's context, an interceptor's refusal and [`Control::Unhandled`].
 pub(crate) const SERVICES: u16 = 6;
+
+/// The extension of nodes that read [`Control::Context`].
+pub(crate) const NODE_CONTEXT: u16 = 7;
+
+/// The extension of nodes that read [`Control::Returned`].
+pub(crate) const REASONS: u16 = 8;
+
+/// The extensions that say nothing, and are listed only beside a flow stream.
+pub(crate) const LATER_EXTENSIONS: [u16; 6] =
+    [PROBES, TOPICS, PACKED, SERVICES, NODE_CONTEXT, REASONS];
+
+/// Which of these extensions a peer has.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Extensions {
+    pub(crate) bidi: bool,
+    tiers: bool,
+    pub(crate) probes: bool,
+    pub(crate) topics: bool,
+    pub(crate) packed: bool,
+    pub(crate) services: bool,
+    pub(crate) node_context: bool,
+    pub(crate) reasons: bool,
+}
+
+impl Extensions {
+    pub(crate) fn of(hello: &Greeting, has_flow_stream: bool) -> Self {
+        let [probes, topics, packed, services, node_context, reasons] =
+            LATER_EXTENSIONS.map(|id| has_flow_stream && hello.extension(id).is_some());
+        let tiers = hello.extension(TIERS).and_then(Concurrency::decode).is_some();
+        let bidi = hello.extension(BIDI).is_some();
+        Self { bidi, tiers, probes, topics, packed, services, node_context, reasons }
+    }
+
+    /// `tier`, as far as the peer knows it.
+    pub(crate) fn tier(self, tier: Tier) -> Tier {
+        if self.tiers || tier == Tier::Reserved { tier } else { Tier::OUTERMOST }
+    }
+}
 
 /// The greatest length of a control message in bytes, without its length prefix.
 pub(crate) const MAX_CONTROL: usize = 8 * 1024;
@@ -146,13 +184,29 @@ pub(crate) enum Control {
         lane: Lane,
         runs: Vec<(u64, u64)>,
     },
+    /// The encoded values that every request of the sender has from now on.
+    Context {
+        version: u64,
+        values: Vec<u8>,
+    },
+    /// The sender has read the context of this version.
+    ContextSeen {
+        version: u64,
+    },
+    /// Replaces `Unhandled` for one run of tells, and says why. `refusal` is a [`Refusal`](super::call::Refusal).
+    Returned {
+        lane: Lane,
+        run: (u64, u64),
+        refusal: u8,
+        reason: String,
+    },
     /// A message of a later version, which is skipped. This variant stays the last one, and is never sent.
     #[serde(skip)]
     Unknown,
 }
 
 /// How many messages there are in [`Control`]. Greater numbers are [`Control::Unknown`].
-const MESSAGES: u32 = 7;
+const MESSAGES: u32 = 10;
 
 /// So many runs fit into a [`Control::Unhandled`].
 pub(crate) const MAX_RUNS: usize = 400;
@@ -283,6 +337,10 @@ mod tests {
             Control::Failed { lane: Lane::Tell(3), tells: 2, bytes: 300 },
             Control::Probe(largest_probe()),
             Control::Unhandled { lane: Lane::Tell(1), runs: vec![(u64::MAX, u64::MAX); MAX_RUNS] },
+            Control::Context {
+                version: u64::MAX,
+                values: vec![7; crate::wire::context::MAX_NODE_CONTEXT],
+            },
         ] {
             assert_eq!(Control::decode(&body(&message)), Ok(message));
         }

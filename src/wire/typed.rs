@@ -43,7 +43,7 @@ fn compress(buf: &mut BytesMut, start: usize) -> Result<(), FrameError> {
     let len = buf.len() - start;
     let compressed = (len <= MAX_ENCODED).then(|| compress_to_vec_zlib(&buf[start..], 1));
     let Some(mut compressed) = compressed.filter(|compressed| compressed.len() <= MAX_PLAIN) else {
-        return Err(FrameError::TooLarge { len, max: MAX_FRAME });
+        return Err(FrameError::TooLarge { len, max: MAX_PLAIN });
     };
     compressed.resize(compressed.len().max(len.div_ceil(MAX_INFLATION)), 0);
     // A new buffer, because budgets count the length and not the capacity.
@@ -115,12 +115,11 @@ fn topic_magic(tell: &RemoteTellRef<'_>) -> Option<[u8; 3]> {
 
 /// Whether `tell` is a topic's message. Raw tells may have that manifest too.
 pub(crate) fn is_topic(tell: &RemoteTellRef<'_>) -> bool {
-    tell.sender_path.is_none() && is_topic_payload(tell.manifest.as_bytes(), tell.payload)
+    matches!(topic_magic(tell), Some(MAGIC | PACKED_MAGIC))
 }
 
-/// The same for the parts of a tell without a sender.
-pub(crate) fn is_topic_payload(manifest: &[u8], payload: &[u8]) -> bool {
-    manifest == MANIFEST.as_bytes() && matches!(magic(payload), Some(MAGIC | PACKED_MAGIC))
+pub(crate) fn is_typed(payload: &[u8]) -> bool {
+    matches!(magic(payload), Some(MAGIC | PACKED_MAGIC))
 }
 
 /// Like [`is_topic`], for a frame without its prefix. Decodes only frames with that manifest, because every tell comes by.

@@ -5,16 +5,19 @@
 
 mod broadcast;
 mod calls;
+mod deadlines;
 mod endings;
 mod faults;
 mod feeds;
 mod flush;
 mod harness;
+mod interceptors;
 mod limits;
 mod losses;
 mod nesting;
 mod runtime;
 mod services;
+mod steps;
 mod stream_handlers;
 mod streams;
 mod traffic;
@@ -171,6 +174,19 @@ on_every_backend! {
         typed_streams::duplex_ends_with_handler_and_its_sender
         typed_streams::feed_ends_with_application_error
         typed_streams::shutdown_drains_typed_streams
+        typed_streams::cancelled_send_has_sent_nothing
+        typed_streams::accepted_item_leaves_by_itself
+        typed_streams::panic_or_abort_is_no_clean_end
+        typed_streams::idle_stream_can_end_with_either_node
+        deadlines::expired_request_is_not_sent
+        interceptors::new_interceptor_guards_a_tell_in_the_channel
+        interceptors::replacement_also_judges_waiting_requests
+        interceptors::no_spelling_hides_a_handler
+        interceptors::outgoing_interceptor_s_own_requests_get_too_deep
+        interceptors::refused_message_has_its_reason
+        interceptors::node_context_is_never_overtaken
+        interceptors::node_context_ends_with_its_process_and_is_not_passed_on
+        interceptors::raw_tells_pass_a_topic_above_them
         services::context_reaches_every_handler
         services::nested_call_inherits_context_only_if_asked
         services::interceptor_guards_raw_handlers
@@ -180,6 +196,12 @@ on_every_backend! {
         services::every_handler_is_named_and_removable
     }
     real {
+        steps::every_request_at_the_outgoing_hook
+        steps::every_request_at_a_deferred_start
+        steps::every_request_at_the_incoming_hook
+        steps::every_request_in_its_handler
+        interceptors::timeout_keeps_a_lane_s_order
+        interceptors::new_interceptor_stops_a_run_of_tells
         services::interceptor_guards_tells_that_waited_for_their_handler
         services::interceptors_see_refuse_and_amend
         services::only_unhandled_tells_come_back

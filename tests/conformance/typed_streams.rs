@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 use std::time::Duration;
 
 use cluster_quic::{CallError, ClusterTransport, Duplex, Feed, MethodError, Upload};
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 use kit::until;
 use tokio::sync::mpsc;
 use tokio::time::{sleep, timeout};
@@ -121,7 +121,7 @@ pub(crate) async fn slow_reader_stops_sender_and_cancelled_sends_stay_whole(net:
             assert!(sent < 200, "no backpressure");
         }
         go.send_replace(true);
-        assert_eq!(upload.finish().await, Ok(sent + 1));
+        assert_eq!(upload.finish().await, Ok(sent));
     }
 }
 
@@ -234,5 +234,120 @@ pub(crate) async fn shutdown_drains_typed_streams(net: impl Net) {
         assert_eq!(upload.finish().await, Ok(3));
         let report = reports.recv().await.unwrap();
         assert!(report.is_clean() && report.took < MS(5000), "{report:?}");
+    }
+}
+
+pub(crate) async fn cancelled_send_has_sent_nothing(net: impl Net) {
+    const SLOW: Duplex<(), (u32, String), Vec<u32>> = Duplex::new("slow");
+    for [a, b] in pairs(&net) {
+        let slow = SLOW.serve(&b, |_, (), mut items, mut out| async move {
+            let mut numbers = Vec::new();
+            while let Some(item) = items.recv().await {
+                numbers.push(item?.0);
+                sleep(MS(5)).await;
+            }
+            Ok(out.send(&numbers).await?)
+        });
+        slow.unwrap();
+        for repeats in [true, false] {
+            let (mut items, mut result) = SLOW.open(&a, b.address(), &()).await.unwrap();
+            let (mut sent, mut cancelled) = (Vec::new(), 0);
+            for n in 0..50 {
+                let item = (n, "x".repeat(300_000));
+                while sent.last() != Some(&n) {
+                    match items.send(&item).now_or_never() {
+                        Some(result) => sent.push(result.map(|()| n).unwrap()),
+                        None => cancelled += 1,
+                    }
+                    sleep(MS(1)).await;
+                    if !repeats {
+                        break;
+                    }
+                }
+            }
+            items.finish().await.unwrap();
+            assert!(cancelled > 0);
+            assert_eq!(result.recv().await, Some(Ok(sent)));
+        }
+    }
+}
+
+pub(crate) async fn accepted_item_leaves_by_itself(net: impl Net) {
+    const LEN: Duplex<(), String, usize> = Duplex::new("len");
+    for [a, b] in pairs(&net) {
+        let len = LEN.serve(&b, |_, (), mut items, mut out| async move {
+            Ok(out.send(&items.recv().await.unwrap()?.len()).await?)
+        });
+        len.unwrap();
+        let (mut items, mut lengths) = LEN.open(&a, b.address(), &()).await.unwrap();
+        tokio::task::yield_now().await;
+        assert_eq!(items.send(&"x".repeat(5_000_000)).now_or_never(), Some(Ok(())));
+        assert_eq!(lengths.recv().await, Some(Ok(5_000_000)));
+    }
+}
+
+pub(crate) async fn panic_or_abort_is_no_clean_end(net: impl Net) {
+    const TEN: Duplex<String, (), String> = Duplex::new("ten");
+    for [a, b] in pairs(&net) {
+        let (spawned, mut tasks) = mpsc::unbounded_channel();
+        let ten = TEN.serve_with(&b, spawned, |spawned, _, how, _, mut out| async move {
+            let task = tokio::spawn(async move {
+                for _ in 0..3 {
+                    out.send(&String::new()).await.unwrap();
+                }
+                match &*how {
+                    "panic" => panic!("on purpose"),
+                    "abort while idle" => (out.fail_on_drop(), pending::<()>().await).1,
+                    "fail is cancelled" => drop(out.fail(&how)),
+                    "finish" => out.fail_on_drop().finish().await.unwrap(),
+                    _ => loop {
+                        out.send(&"x".repeat(100_000)).await.unwrap();
+                    },
+                }
+            });
+            spawned.send(task).map_err(|error| error.to_string())
+        });
+        ten.unwrap();
+        for how in
+            ["panic", "abort while idle", "abort while sending", "fail is cancelled", "finish"]
+        {
+            let (_items, mut received) = TEN.open(&a, b.address(), &how.into()).await.unwrap();
+            for _ in 0..3 {
+                received.recv().await.unwrap().unwrap();
+            }
+            tasks.recv().await.unwrap().abort();
+            let last = received.filter(|item| std::future::ready(item.is_err())).next().await;
+            assert_eq!(
+                last.map(|error| cause(error).kind()),
+                (how != "finish").then_some("failed"),
+                "{how}"
+            );
+        }
+    }
+}
+
+pub(crate) async fn idle_stream_can_end_with_either_node(net: impl Net) {
+    const IDLE: Duplex<(), (), ()> = Duplex::new("idle");
+    for (n, server_ends) in [true, false].into_iter().enumerate() {
+        let [a, b] = ["a", "b"].map(|name| net.node(&format!("{name}{n}"), |c| c));
+        let idle = IDLE.serve(&b, |_, (), mut items, _out| async move {
+            let shutting_down = items.shutting_down();
+            tokio::select! {
+                () = shutting_down => Ok(()),
+                _ = items.recv() => Ok(()),
+            }
+        });
+        idle.unwrap();
+        let (items, mut received) = IDLE.open(&a, b.address(), &()).await.unwrap();
+        let caller = async {
+            if !server_ends {
+                items.shutting_down().await;
+                items.finish().await.unwrap();
+            }
+            received.recv().await
+        };
+        let (report, end) =
+            tokio::join!(if server_ends { &b } else { &a }.shutdown(MS(30_000)), caller);
+        assert!(end.is_none() && report.is_clean() && report.took < MS(10_000), "{report:?}");
     }
 }

@@ -490,3 +490,47 @@ async fn methods_are_counted_on_both_sides_by_declared_names() {
         assert!(side == "server" || errors("wait", "deadline_passed") == 1.0);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn every_kind_of_request_is_counted_by_its_handler() {
+    use cluster_quic::{Feed, GossipTopic, RemoteTell, Topic};
+    const NOTE: Topic<bool> = Topic::new("note");
+    const LOAD: GossipTopic<()> = GossipTopic::new("load");
+    const WATCH: Feed<(), ()> = Feed::new("watch");
+    for intercepts in [false, true] {
+        let network = InProcessNetwork::new();
+        let node = |host| {
+            ClusterTransport::in_process(Config::builder("m").build().unwrap(), &network, host)
+        };
+        let [a, b] = ["a", "b"].map(|host| node(host).unwrap());
+        NOTE.serve(&b, |_, fails| async move { if fails { Err("no") } else { Ok(()) } }).unwrap();
+        WATCH.serve(&b, |_, ()| async { Ok(futures_util::stream::empty()) }).unwrap();
+        LOAD.serve(&b, |_, ()| {}).and(b.on_tell_at("raw", |_| async {})).unwrap();
+        b.on_stream("bytes", |_| async { Err("no") }).unwrap();
+        if intercepts {
+            b.intercept_incoming(|request| request.proceed()).unwrap();
+        }
+        let peer = a.peer(b.address()).unwrap();
+        for n in 0..3 {
+            NOTE.tell(&a, &peer, &(n == 1)).and(LOAD.send(&a, &peer, &())).unwrap();
+            peer.tell(RemoteTell::new(format!("raw/{n}"), "", [])).unwrap();
+            peer.open_stream(&format!("bytes/{n}")).await.unwrap().closed().await;
+            assert_eq!(WATCH.subscribe(&a, &peer, &()).await.unwrap().recv().await, None);
+        }
+        peer.flush().await.unwrap_err();
+        let text = Scrape::new(&b, Options::new()).text();
+        for (method, side, failed) in [
+            ("note", "receiver", Some(1.0)),
+            ("load", "receiver", None),
+            ("raw", "receiver", None),
+            ("bytes", "server", Some(3.0)),
+            ("watch", "server", None),
+        ] {
+            let labels = [("method", method), ("side", side), ("reason", "failed")];
+            assert_eq!(text.value("method_calls_total", &labels[..2]), 3.0, "{method}");
+            assert!(
+                failed.is_none_or(|failed| text.value("method_errors_total", &labels) == failed)
+            );
+        }
+    }
+}

@@ -131,7 +131,7 @@ fn the_architecture_names_every_module_and_no_file_that_is_not_there() {
         assert!(there, "{name} is not there");
     }
     for module in files.iter().filter(|file| !file.contains('/')) {
-        assert!(named.contains(&**module) || module == "architecture.rs", "{module} is not named");
+        assert!(named.contains(&**module), "{module} is not named");
     }
 }
 

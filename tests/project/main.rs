@@ -1,5 +1,6 @@
 //! The project beside the library: its guides, the README's programs, and the oldest Rust.
 
+mod architecture;
 mod guides;
 mod readme;
 mod rust_version;

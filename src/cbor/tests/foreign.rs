@@ -160,6 +160,6 @@ fn zlib_window_has_any_size() {
         let header = ((bits - 8) << 12 | 0x0800).next_multiple_of(31);
         compressed[..2].copy_from_slice(&header.to_be_bytes());
         assert_eq!(decode(&compressed).ok(), (bits < 16).then_some([1, 2, 3]), "{bits}");
-        assert_eq!(crate::wire::typed::is_topic_payload(b"cbor", &compressed), bits < 16);
+        assert_eq!(crate::wire::typed::is_typed(&compressed), bits < 16);
     }
 }

@@ -44,11 +44,6 @@ fn lane(association: &Span, lane: Option<Lane>, direction: &str) -> Span {
     )
 }
 
-/// The span of a call from the peer.
-pub(crate) fn call(association: &Span, name: &str) -> Span {
-    error_span!(parent: association, "call", name)
-}
-
 /// Adds the lane to a span that [`receive`] has made.
 pub(super) fn name_lane(span: &Span, lane: Lane) {
     span.record("lane", display(lane));

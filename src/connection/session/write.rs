@@ -1,81 +1,18 @@
-//! The writers of a session: for tells, for gossip, and for the acknowledgements on the control lane.
+//! Writes the control lane: acknowledgements, deadlock probes, the node's context, and the goodbye.
 
-use std::collections::BTreeMap;
-use std::time::Duration;
+use std::sync::atomic::Ordering;
 
-use bytes::BytesMut;
-use tokio::sync::{Notify, oneshot};
+use bytes::{Bytes, BytesMut};
+use tokio::sync::oneshot;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::{ControlStart, SIGN_OF_LIFE, Shared};
 use crate::connection::hello;
 use crate::error::AssociationError;
-use crate::lane::Lane;
 use crate::link::{LaneWriter, Link};
-use crate::peer::inbound::{Handled, Inbound};
-use crate::peer::outbound::{Attached, Next};
-use crate::stats::Lost;
-use crate::wire::control::{Control, GoodbyeReason, MAX_RUNS, stream_header};
-use crate::wire::frame::FrameError;
-use crate::wire::typed::unpack_frames;
-
-/// How long a writer waits for more tells if its lane holds many small segments, so that the next one is larger.
-const COALESCE: Duration = Duration::from_millis(1);
-
-pub(super) async fn write_tells<L: Link>(
-    shared: &Shared<L>,
-    n: u8,
-    attached: Attached,
-) -> Result<(), AssociationError> {
-    let lane = &shared.peer.lanes[usize::from(n)];
-    let take = || lane.take(attached.epoch);
-    tokio::select! {
-        biased;
-        // The new connection sends again what is not acknowledged. A write that waits here would keep a copy of it.
-        _ = shared.replaced.wait() => Ok(()),
-        written = write(shared, Lane::Tell(n), attached.first, &lane.ready, take) => written,
-    }
-}
-
-pub(super) async fn write_gossip<L: Link>(
-    shared: &Shared<L>,
-    epoch: u64,
-) -> Result<(), AssociationError> {
-    let gossip = &shared.peer.gossip;
-    write(shared, Lane::Gossip, 0, &gossip.ready, || gossip.take(epoch, shared.topics)).await
-}
-
-/// Opens a lane whose first message has the number `first`, and writes all that `take` returns. `ready` says when there
-/// is more.
-async fn write<L: Link>(
-    shared: &Shared<L>,
-    lane: Lane,
-    first: u64,
-    ready: &Notify,
-    take: impl Fn() -> Next,
-) -> Result<(), AssociationError> {
-    shared.control_open.wait().await;
-    let mut writer = shared.link.open_lane(lane).await?;
-    writer.write(stream_header(lane, first)).await?;
-    loop {
-        match take() {
-            Next::Chunk { bytes, crowded } => {
-                writer.write(if shared.packed { bytes } else { unpack_frames(bytes) }).await?;
-                if crowded {
-                    // quinn is slow with many small segments, and holds a lock meanwhile that gossip needs too.
-                    sleep(COALESCE).await;
-                }
-            }
-            Next::Nothing => ready.notified().await,
-            Next::Detached => {
-                // Another writer has taken over. The wake-up may have been meant for it, so pass it on.
-                ready.notify_one();
-                return Ok(());
-            }
-            Next::Closed => return writer.finish().await,
-        }
-    }
-}
+use crate::tell::acks::Said;
+use crate::wire::context::encode_values;
+use crate::wire::control::{Control, GoodbyeReason};
 
 /// Writes acknowledgements until it is told to say goodbye. Repeats the last ones as a sign of life.
 pub(super) async fn write_control<L: Link>(
@@ -89,7 +26,9 @@ pub(super) async fn write_control<L: Link>(
     };
     let _ = shared.control_open.set(());
     let inbound = &shared.peer.inbound;
-    let mut said = Said { services: shared.services, ..Said::default() };
+    let mut said = Said::new(shared.extensions);
+    // The versions of this node's context and of the peer's that were last named.
+    let (mut announced, mut confirmed) = (0, 0);
     let mut tick = interval(SIGN_OF_LIFE);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     // Whether anything was written since the last tick.
@@ -97,7 +36,7 @@ pub(super) async fn write_control<L: Link>(
     // Tells that came over an earlier connection may not have been acknowledged yet.
     inbound.ack_soon();
     // These may be about waits that have ended long ago.
-    shared.peer.probes.take();
+    shared.peer.probes.lock().clear();
     let reason = loop {
         let sign = tokio::select! {
             biased;
@@ -119,67 +58,35 @@ pub(super) async fn write_control<L: Link>(
                 () = sleep(shared.peer.node.config.ack_delay) => {}
             }
         }
-        let mut news = acknowledge(inbound, &mut said, sign)?;
-        // A probe is no sign of life.
+        let mut news = said.acknowledge(inbound, sign);
+        // The others are no sign of life.
         wrote |= !news.is_empty();
-        for probe in shared.peer.probes.take().into_iter().filter(|_| shared.probes) {
-            Control::Probe(probe).encode(&mut news).map_err(refused)?;
+        let probes = std::mem::take(&mut *shared.peer.probes.lock());
+        news.extend(probes.into_iter().filter(|_| shared.extensions.probes).map(Control::Probe));
+        let version = shared.peer.node.context_version.load(Ordering::Acquire);
+        if shared.extensions.node_context && std::mem::replace(&mut announced, version) != version {
+            news.push(Control::Context {
+                version,
+                values: encode_values(&shared.peer.node.context.lock()),
+            });
+        }
+        let version = shared.seen_context.load(Ordering::Acquire);
+        if std::mem::replace(&mut confirmed, version) != version {
+            news.push(Control::ContextSeen { version });
         }
         if !news.is_empty() {
-            writer.write(news.freeze()).await?;
+            writer.write(encode(news)?).await?;
         }
     };
     // An error: the session has ended without a goodbye.
     let Ok(reason) = reason else { return Ok(()) };
-    let mut last = acknowledge(inbound, &mut said, false)?;
-    Control::Goodbye { reason }.encode(&mut last).map_err(refused)?;
-    writer.write(last.freeze()).await?;
+    let last = said.acknowledge(inbound, false).into_iter().chain([Control::Goodbye { reason }]);
+    writer.write(encode(last)?).await?;
     writer.finish().await
 }
 
-fn refused(error: FrameError) -> AssociationError {
-    AssociationError::Protocol(error.to_string())
-}
-
-/// What one connection has told the peer of each lane.
-#[derive(Default)]
-struct Said {
-    handled: BTreeMap<Lane, Handled>,
-    /// The end of the last run of unhandled tells.
-    unhandled: BTreeMap<Lane, u64>,
-    /// Whether the peer reads those.
-    services: bool,
-}
-
-/// Encodes what was handled since the last time. As a sign of life, repeats the last acknowledgements.
-fn acknowledge(
-    inbound: &Inbound,
-    said: &mut Said,
-    sign: bool,
-) -> Result<BytesMut, AssociationError> {
+fn encode(messages: impl IntoIterator<Item = Control>) -> Result<Bytes, AssociationError> {
     let mut buf = BytesMut::new();
-    let handled = inbound.handled();
-    for now in &handled {
-        let &Handled { lane, next, failed: Lost { frames: tells, bytes } } = now;
-        let last = said.handled.insert(lane, *now);
-        if last == Some(*now) && !sign {
-            continue;
-        }
-        if tells > last.map_or(0, |last| last.failed.frames) {
-            let end = said.unhandled.entry(lane).or_default();
-            for runs in inbound.unhandled(lane, *end).chunks(MAX_RUNS).filter(|_| said.services) {
-                *end = runs.last().map_or(*end, |run| run.1);
-                Control::Unhandled { lane, runs: runs.into() }.encode(&mut buf).map_err(refused)?;
-            }
-            // Before the acknowledgement, so that the sender does not take the failed tells for handled.
-            Control::Failed { lane, tells, bytes }.encode(&mut buf).map_err(refused)?;
-        }
-        Control::Ack { lane, next }.encode(&mut buf).map_err(refused)?;
-    }
-    if sign && handled.is_empty() {
-        // No tell has arrived completely, so there is nothing to repeat. This acknowledges nothing and is only
-        // a sign of life.
-        Control::Ack { lane: Lane::Tell(0), next: 0 }.encode(&mut buf).map_err(refused)?;
-    }
-    Ok(buf)
+    let encoded = messages.into_iter().try_for_each(|message| message.encode(&mut buf));
+    encoded.map(|()| buf.freeze()).map_err(|error| AssociationError::Protocol(error.to_string()))
 }

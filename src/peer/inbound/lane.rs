@@ -11,6 +11,7 @@ use super::activity::Activity;
 use crate::lane::Lane;
 use crate::stats::{Lost, ReceivedStats};
 use crate::sync::{Mutex, MutexGuard};
+use crate::wire::call::Refusal;
 use crate::wire::frame::{FrameError, Run};
 
 #[derive(Debug)]
@@ -56,8 +57,16 @@ struct Failures {
     /// Where runs of failed tells began and ended since the last acknowledgement. Each gets one of its own, so that the
     /// sender learns which tells failed.
     edges: Vec<Handled>,
-    /// The runs of them for which no handler ran, each from its first number to before its second.
-    unhandled: VecDeque<(u64, u64)>,
+    unhandled: VecDeque<Unhandled>,
+}
+
+/// A run of tells for which no handler ran, and why.
+#[derive(Debug, Clone)]
+pub(crate) struct Unhandled {
+    /// From its first number to before its second.
+    pub(crate) run: (u64, u64),
+    pub(crate) refusal: Refusal,
+    pub(crate) reason: Arc<str>,
 }
 
 /// Beyond so many [edges](Failures::edges), failed and handled tells share an acknowledgement.
@@ -65,6 +74,8 @@ const MAX_EDGES: usize = 256;
 
 /// So many [runs](Failures::unhandled) may wait to be sent. Further tells only count as failed.
 const MAX_UNHANDLED: usize = 1 << 14;
+/// Beyond so many, runs get no reason of their own.
+const MAX_REASONS: usize = 1024;
 /// So many are kept afterwards, for the next connection.
 const KEPT_UNHANDLED: usize = 256;
 
@@ -125,11 +136,11 @@ impl InboundLane {
     }
 
     /// The runs of unhandled tells that end after `said`.
-    pub(super) fn unhandled(&self, said: u64) -> Vec<(u64, u64)> {
+    pub(super) fn unhandled(&self, said: u64) -> Vec<Unhandled> {
         let state = self.lock();
         let mut failed = state.progress.failed.lock();
         let runs = &mut failed.unhandled;
-        let new = runs.range(runs.partition_point(|(_, end)| *end <= said)..).copied().collect();
+        let new = runs.range(runs.partition_point(|one| one.run.1 <= said)..).cloned().collect();
         runs.drain(..runs.len().saturating_sub(KEPT_UNHANDLED));
         runs.shrink_to(2 * KEPT_UNHANDLED);
         new
@@ -244,12 +255,19 @@ impl Taken {
     }
 
     /// Notes that no handler runs for the next frame. Call [`failed`](Self::failed) next.
-    pub(crate) fn return_next(&mut self) {
-        let mut failed = self.progress.failed.lock();
-        if let Some((_, end)) = failed.unhandled.back_mut().filter(|(_, end)| *end == self.next) {
-            *end += 1;
-        } else if failed.unhandled.len() < MAX_UNHANDLED {
-            failed.unhandled.push_back((self.next, self.next + 1));
+    pub(crate) fn return_next(&mut self, refusal: Refusal, reason: &str) {
+        let runs = &mut self.progress.failed.lock().unhandled;
+        let has_capacity = runs.len() < MAX_REASONS;
+        let reason =
+            match runs.back_mut().filter(|last| (last.refusal, &*last.reason) == (refusal, reason))
+            {
+                Some(last) if last.run.1 == self.next => return last.run.1 += 1,
+                Some(last) => Arc::clone(&last.reason),
+                None if has_capacity => reason.into(),
+                None => Arc::default(),
+            };
+        if runs.len() < MAX_UNHANDLED {
+            runs.push_back(Unhandled { run: (self.next, self.next + 1), refusal, reason });
         }
     }
 

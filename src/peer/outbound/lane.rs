@@ -11,7 +11,7 @@ use super::budget::{PeerBudget, Reservation};
 use super::queue::{Queue, Writer};
 use super::sync::{AcquireError, Mutex, MutexGuard, Notify, Semaphore};
 use super::{
-    AHEAD, Attached, CHUNK, CROWD, Loss, Next, Pushed, Receipt, Refused, SMALL, UNIT, Wake,
+    AHEAD, Attached, CHUNK, CROWD, Cause, Loss, Next, Pushed, Receipt, Refused, SMALL, UNIT, Wake,
 };
 use crate::address::Incarnation;
 use crate::error::BudgetScope;
@@ -310,12 +310,13 @@ impl TellLane {
     }
 
     /// Notes for which tells no handler ran. They are kept when they are acknowledged.
-    pub(crate) fn unhandled(&self, runs: &[(u64, u64)]) {
+    pub(crate) fn unhandled(&self, (first, end): (u64, u64), cause: Cause) {
         let q = &mut *self.lock();
-        runs.iter().for_each(|run| q.returned.add(*run, q.acked..q.sent));
+        q.receipts.unhandled((first, end.min(q.sent)), &cause);
+        q.returned.add((first, end), cause, q.acked..q.sent);
     }
 
-    pub(crate) fn take_returned(&self) -> Option<Loss> {
+    pub(crate) fn take_returned(&self) -> Vec<Loss> {
         self.lock().returned.take()
     }
 

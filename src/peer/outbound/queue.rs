@@ -3,8 +3,9 @@
 use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Bytes, BytesMut};
 
+use super::chunk::Chunk;
 use super::receipts::Receipts;
 use super::{CHUNK, Loss, SMALL};
 use crate::address::Incarnation;
@@ -91,13 +92,6 @@ pub(super) enum Writer {
     None,
     Waiting,
     Busy,
-}
-
-#[derive(Debug, Clone)]
-pub(super) struct Chunk {
-    pub(super) first: u64,
-    pub(super) frames: u64,
-    pub(super) bytes: Bytes,
 }
 
 impl Queue {
@@ -218,7 +212,7 @@ impl Queue {
         let lost = &mut self.totals.lost[reason as usize];
         lost.frames += frames;
         lost.bytes += bytes;
-        (frames > 0).then_some(Loss { frames, bytes, reason, sent, chunks })
+        (frames > 0).then_some(Loss { frames, bytes, reason, cause: None, sent, chunks })
     }
 
     /// Counts as lost what the peer's handler has failed on. `frames` and `bytes` were acknowledged just now;
@@ -378,19 +372,5 @@ impl Queue {
             self.chunks.shrink_to(FEW_CHUNKS);
         }
         (frames, bytes as u64)
-    }
-}
-
-impl Chunk {
-    /// Splits off the frames before `at`, which must lie within the chunk.
-    pub(super) fn split_to(&mut self, at: u64) -> Self {
-        let frames = at - self.first;
-        // This node encoded the chunk itself, so it has whole frames, and as many as were counted.
-        let len = frame::whole_frames(&self.bytes, frames).map_or(self.bytes.len(), |(_, len)| len);
-        let head = Self { first: self.first, frames, bytes: self.bytes.slice(..len) };
-        self.bytes.advance(len);
-        self.first = at;
-        self.frames -= frames;
-        head
     }
 }

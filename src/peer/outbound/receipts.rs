@@ -3,14 +3,16 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
+use super::Cause;
 use crate::event::LostReason;
 
 /// Set when its tell is acknowledged or lost.
 pub(crate) type Receipt = Arc<OnceLock<Result<(), LostTell>>>;
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(crate) struct LostTell {
     pub(crate) reason: LostReason,
+    pub(crate) cause: Cause,
     /// Whether it was sent over a connection.
     pub(crate) sent: bool,
 }
@@ -24,11 +26,20 @@ impl Receipts {
         self.0.push_back((number, Arc::clone(receipt)));
     }
 
+    /// The peer has run no handler for the tells from `first` to before `end`.
+    pub(super) fn unhandled(&self, (first, end): (u64, u64), cause: &Cause) {
+        let later = self.0.range(self.0.partition_point(|(number, _)| *number < first)..);
+        for (_, receipt) in later.take_while(|(number, _)| *number < end) {
+            let (reason, cause) = (LostReason::HandlerFailed, cause.clone());
+            let _ = receipt.set(Err(LostTell { reason, cause, sent: true }));
+        }
+    }
+
     /// The tells before `next` are handled, or `lost`. Those before `sent` were sent.
     pub(super) fn settle(&mut self, next: u64, lost: Option<LostReason>, sent: u64) {
         let settled = self.0.partition_point(|(number, _)| *number < next);
         for (number, receipt) in self.0.drain(..settled) {
-            let lost = lost.map(|reason| LostTell { reason, sent: number < sent });
+            let lost = lost.map(|reason| LostTell { reason, cause: None, sent: number < sent });
             let _ = receipt.set(lost.map_or(Ok(()), Err));
         }
         if self.0.is_empty() {

@@ -6,20 +6,19 @@
 
 use std::future::poll_fn;
 use std::mem;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
-use std::time::Duration;
 
-use tokio::runtime::Handle;
-use tokio::time::sleep;
+use bytes::Bytes;
 
 use crate::error::{AssociationError, CallError};
-use crate::peer::dyn_link::{BoxFuture, CallResult};
+use crate::peer::watchdog::{Phase, Watchdog, Watched};
+use crate::request::stats::Measured;
 use crate::sync::{Mutex, MutexGuard};
-use crate::tasks::after_ready_tasks;
+use crate::tasks::BoxFuture;
 
-/// How long an owner may take to poll a call that was sent, and is woken.
-const POLL_GRACE: Duration = Duration::from_millis(2);
+/// The response, and the call in the metrics.
+pub(crate) type CallResult = Result<(Bytes, Measured), CallError>;
 
 /// A call that has begun, for its owner. Dropping it cancels the call.
 pub(super) struct Exchange(Arc<Shared>);
@@ -42,13 +41,6 @@ struct State {
     phase: Phase,
     owner: Waker,
     helper: Option<Waker>,
-}
-
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Phase {
-    /// The call waits for a permit, capacity, a connection or a stream.
-    Queued,
-    Sent,
 }
 
 enum Stage {
@@ -153,14 +145,15 @@ impl Shared {
         }
         state
     }
+}
 
-    /// Starts the helper if the call has still been polled so many times.
-    fn help_unless_polled(self: &Arc<Self>, polls: u64) {
+impl Watched for Shared {
+    fn help_unless_polled(self: Arc<Self>, polls: u64) {
         let mut state = self.state();
         if state.polls == polls && state.helper.is_none() && state.is_running() {
             state.helper = Some(Waker::noop().clone());
             drop(state);
-            let helper = Helper(Arc::clone(self));
+            let helper = Helper(Arc::clone(&self));
             self.watchdog.runtime.spawn(poll_fn(move |cx| helper.poll(cx)));
         }
     }
@@ -177,7 +170,7 @@ impl Wake for Shared {
         drop(state);
         match helper {
             Some(helper) => helper.wake(),
-            None => self.watchdog.watch(phase, Woken { call: Arc::downgrade(&self), polls }),
+            None => self.watchdog.watch(phase, (Arc::downgrade(&self) as _, polls)),
         }
         // Also beside a helper, so that the deadline holds while the node's runtime is blocked. Last, so that it runs next.
         owner.wake();
@@ -211,54 +204,5 @@ impl Drop for Helper {
         let owner = state.owner.clone();
         drop((state, call));
         owner.wake();
-    }
-}
-
-/// Finds the calls to one peer whose owners ignore a wake-up.
-pub(crate) struct Watchdog {
-    runtime: Handle,
-    /// The calls that were woken, by [`Phase`]. Each list has a task, except while it is `None`.
-    woken: [Mutex<Option<Vec<Woken>>>; 2],
-}
-
-struct Woken {
-    call: Weak<Shared>,
-    polls: u64,
-}
-
-impl Watchdog {
-    pub(crate) fn new(runtime: &Handle) -> Arc<Self> {
-        Arc::new(Self { runtime: runtime.clone(), woken: Default::default() })
-    }
-
-    fn watch(self: &Arc<Self>, phase: Phase, call: Woken) {
-        let mut woken = self.woken[phase as usize].lock();
-        let idle = woken.is_none();
-        woken.get_or_insert_default().push(call);
-        drop(woken);
-        if idle {
-            self.runtime.spawn(Arc::clone(self).run(phase));
-        }
-    }
-
-    async fn run(self: Arc<Self>, phase: Phase) {
-        while let Some(woken) = self.take(phase) {
-            match phase {
-                // Queued calls wake each other in turn, so delays would add up.
-                Phase::Queued => after_ready_tasks().await,
-                Phase::Sent => sleep(POLL_GRACE).await,
-            }
-            for Woken { call, polls } in woken {
-                if let Some(call) = call.upgrade() {
-                    call.help_unless_polled(polls);
-                }
-            }
-        }
-    }
-
-    fn take(&self, phase: Phase) -> Option<Vec<Woken>> {
-        let mut woken = self.woken[phase as usize].lock();
-        woken.take_if(|woken| woken.is_empty());
-        woken.as_mut().map(mem::take)
     }
 }

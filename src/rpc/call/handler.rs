@@ -2,17 +2,16 @@
 
 use std::any::Any;
 use std::fmt::Display;
-use std::pin::Pin;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::error::CallError;
 use crate::peer::Peer;
-use crate::tasks::before_serde;
-use crate::tell::handler::{PANICKED, finish};
-use crate::wire::call::{Refusal, Response, refuse, response};
+use crate::tasks::{BoxFuture, before_serde};
+use crate::wire::call::{Response, response};
 use crate::wire::codec;
 use crate::wire::frame::CHUNK;
 
@@ -20,11 +19,10 @@ use crate::wire::frame::CHUNK;
 pub(crate) struct CallHandler(Box<dyn Fn(Peer, Bytes) -> Responding + Send + Sync>);
 
 /// Makes the encoded response.
-type Responding = Pin<Box<dyn Future<Output = Response> + Send>>;
+type Responding = BoxFuture<'static, Result<Response, CallError>>;
 
 impl CallHandler {
-    /// Passes a request to the handler. A panic becomes a refusal.
-    pub(crate) fn respond(&self, from: Peer, request: Bytes) -> Responding {
+    pub(super) fn respond(&self, from: Peer, request: Bytes) -> Responding {
         (self.0)(from, request)
     }
 
@@ -103,14 +101,8 @@ impl CallHandler {
         Self(Box::new(move |from, request| {
             let handler = Arc::clone(&handler);
             Box::pin(async move {
-                let responding = || async {
-                    match decode(request) {
-                        Ok(request) => encode(handler(from, request).await)
-                            .unwrap_or_else(|error| refused(Refusal::Failed, &error)),
-                        Err(error) => refused(Refusal::Undecodable, &error),
-                    }
-                };
-                finish(responding).await.unwrap_or_else(|| refused(Refusal::Failed, PANICKED))
+                let request = decode(request).map_err(CallError::QuestionRefused)?;
+                encode(handler(from, request).await).map_err(CallError::Failed)
             })
         }))
     }
@@ -131,10 +123,6 @@ impl<A: AsRef<[u8]>> RawResult for Result<A, String> {
 fn take<A: AsRef<[u8]> + Default + Send + 'static>(result: &mut dyn Any) -> Option<Bytes> {
     let payload = result.downcast_mut::<Result<A, String>>()?.as_mut().ok()?;
     Some(Bytes::from_owner(std::mem::take(payload)))
-}
-
-pub(crate) fn refused(refusal: Refusal, text: &str) -> Response {
-    Response::Copied(refuse(refusal, text))
 }
 
 fn encode(value: &impl Serialize) -> Result<Response, String> {

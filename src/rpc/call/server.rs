@@ -2,166 +2,137 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use tokio::time::{Instant, timeout_at};
-use tracing::Instrument;
+use tracing::{Instrument, Span, error_span};
 
-use super::handler::refused;
+use super::handler::CallHandler;
 use super::trace;
 use crate::config::memory_plan::SMALL_MESSAGE;
-use crate::connection::session::{Shared, spans};
-use crate::context::CallContext;
-use crate::link::{BidiError, Link, SendHalf, Traffic};
+use crate::error::CallError;
+use crate::link::{Link, SendHalf, Traffic};
 use crate::node::memory::{Class, PeerMemory};
+use crate::peer::channel::Channel;
 use crate::peer::limits::Budgets;
 use crate::peer::permits::Permit;
-use crate::request::intercept::{Failure, RequestKind, Stopped};
-use crate::request::nesting;
-use crate::request::stats::Side;
+use crate::request::intercept::Failure;
+use crate::request::table::{Entry, RequestKind, Table};
+use crate::request::{Pipeline, nesting};
 use crate::rpc::messages::{expect_end, receive, write_all};
-use crate::tasks::after;
+use crate::tasks::{after, until};
 use crate::wire::bidi::Tier;
-use crate::wire::call::{Refusal, Request, Response, read_request, refuse};
+use crate::wire::call::{Request, Response, read_request, refuse};
 use crate::wire::frame::CHUNK;
 
-/// Serves a call whose request has `len` bytes. If the caller cancels, or its deadline passes, drops the handler's future.
-pub(crate) async fn serve<L: Link>(
-    shared: &Shared<L>,
-    mut out: L::SendHalf,
-    arriving: L::ReceiveHalf,
-    len: usize,
-    tier: Tier,
-) {
-    if tier == Tier::Reserved {
-        out.set_traffic(Traffic::ReservedCall);
-    }
-    // A small request itself, or the window of one that may have to wait, with slack.
-    let buffered = (len as u64).min(2 * shared.peer.node.config.stream_window);
-    let charge = shared.peer.memory.as_ref().map(|memory| memory.admit(tier, buffered));
-    let overloaded = matches!(charge, Some(None));
-    let response = tokio::select! {
-        biased;
-        // First, so that a cancelled call takes neither a permit nor a handler.
-        _ = poll_fn(|cx| out.poll_done(cx)) => return,
-        response = respond(shared, arriving, len, tier, overloaded) => response,
-    };
-    // A malformed request gets an empty response, like one whose deadline has passed.
-    let ([head, body], deadline) = response.unwrap_or_default();
-    let writing = async {
-        write_all(&mut out, head).await?;
-        write_all(&mut out, body).await
-    };
-    // A caller that neither reads nor cancels must not keep the response's capacity.
-    let written = match deadline {
-        Some(deadline) => timeout_at(deadline, writing).await.unwrap_or(Ok(())),
-        None => writing.await,
-    };
-    if written.is_ok() {
-        out.finish();
-        let _ = poll_fn(|cx| out.poll_done(cx)).await;
-    }
+/// Serves one call.
+pub(crate) struct Server<'a, L> {
+    pub(crate) channel: &'a Channel<L>,
+    pub(crate) pipeline: &'a Pipeline,
+    pub(crate) handlers: &'a Table<CallHandler>,
+    pub(crate) tier: Tier,
 }
 
-/// Returns the response in two parts, and the deadline of a handler's response.
-async fn respond<L: Link>(
-    shared: &Shared<L>,
-    mut arriving: L::ReceiveHalf,
-    len: usize,
-    tier: Tier,
-    overloaded: bool,
-) -> Result<([Bytes; 2], Option<Instant>), BidiError> {
-    let refuse = |refusal| {
-        let text = if refusal == Refusal::Overloaded { "total_memory is exhausted" } else { "" };
-        shared.handlers.stats.begin(Side::Server, None).end(Err(failure(refusal)));
-        Ok(([refuse(refusal, text).freeze(), Bytes::new()], None))
-    };
-    let arrived = Instant::now();
-    shared.serving().await;
-    let refusal = match (shared.is_open(), shared.handlers.calls.is_empty()) {
-        (false, _) => Some(Refusal::ShuttingDown),
-        (true, true) => Some(Refusal::NoHandler),
-        (true, false) => overloaded.then_some(Refusal::Overloaded),
-    };
-    if let Some(refusal) = refusal {
-        // Such a node holds no requests, so it needs no memory for calls.
-        let mut left = len;
-        while left > 0 {
-            left -= receive(&mut arriving, left.min(SMALL_MESSAGE), None).await?.len();
+impl<L: Link> Server<'_, L> {
+    /// The request has `len` bytes. If the caller cancels, or its deadline passes, drops the handler's future.
+    pub(crate) async fn serve(&self, mut out: L::SendHalf, arriving: L::ReceiveHalf, len: usize) {
+        let peer = &self.channel.peer;
+        if self.tier == Tier::Reserved {
+            out.set_traffic(Traffic::ReservedCall);
         }
-        return refuse(refusal);
-    }
-    let limits = &shared.peer.limits().incoming;
-    limits.count.fetch_add(1, Ordering::Relaxed);
-    let permit = match limits.permits.try_acquire(tier) {
-        Some(permit) => permit,
-        None => Box::pin(limits.permits.acquire(tier)).await,
-    };
-    let budgets = limits.budgets(tier);
-    let capacity = budgets.received.grant(len).await;
-    let message = receive(&mut arriving, len, capacity.as_ref()).await?.freeze();
-    expect_end(&mut arriving).await?;
-    let Request { name, time_left, trace, values, payload } =
-        read_request(&message).ok_or(BidiError::Reset(0))?;
-    let Some(handler) = shared.handlers.calls.get(name) else { return refuse(Refusal::NoHandler) };
-    let span = spans::call(&shared.span, name);
-    trace::set_parent(&span, &trace);
-    let name: Box<str> = name.into();
-    drop(message);
-    let mut measured = shared.handlers.stats.begin(Side::Server, Some(&name));
-    let deadline = arrived.checked_add(time_left).unwrap_or_else(|| after(time_left));
-    let handling = async {
-        let from = shared.sender().for_handler();
-        let context = CallContext::received(values, Some(deadline));
-        let handling = match shared.handlers.incoming.get() {
-            None => handler.respond(from.with_received(context), payload),
-            Some(hook) => {
-                let name = name.clone();
-                Box::pin(async move {
-                    let respond =
-                        |context| handler.respond(from.clone().with_received(context), payload);
-                    match hook
-                        .around((RequestKind::Call, &name), &from, context, respond, outcome)
-                        .await
-                    {
-                        Ok(response) => response,
-                        Err(Stopped::Refused(text)) => refused(Refusal::Refused, &text),
-                        Err(Stopped::Abandoned(text)) => refused(Refusal::Failed, &text),
-                    }
-                })
-            }
+        // A small request itself, or the window of one that may have to wait, with slack.
+        let buffered = (len as u64).min(2 * peer.node.config.stream_window);
+        let charge = peer.memory.as_ref().map(|memory| memory.admit(self.tier, buffered));
+        let response = tokio::select! {
+            biased;
+            // First, so that a cancelled call takes neither a permit nor a handler.
+            _ = poll_fn(|cx| out.poll_done(cx)) => return,
+            response = self.respond(arriving, len, matches!(charge, Some(None))) => response,
         };
-        let throttle =
-            Throttle { budgets, memory: shared.peer.memory.as_deref(), name: &name, tier };
-        let response = nesting::serve(tier, capacity, throttle.run(handling)).await;
-        measured.end(outcome(&response));
-        let response = if shared.packed { response } else { response.unpacked() };
-        throttle.reserve(response, &permit).await
-    };
-    let response = timeout_at(deadline, handling.instrument(span)).await;
-    measured.end(Err(Failure::DEADLINE));
-    Ok((response.unwrap_or_default(), Some(deadline)))
-}
+        // A malformed request gets an empty response, like one whose deadline has passed.
+        let ([head, body], deadline) = response.unwrap_or_default();
+        let writing = async {
+            write_all(&mut out, head).await?;
+            write_all(&mut out, body).await
+        };
+        // A caller that neither reads nor cancels must not keep the response's capacity.
+        if until(deadline, writing).await.is_none_or(|written| written.is_ok()) {
+            out.finish();
+            let _ = poll_fn(|cx| out.poll_done(cx)).await;
+        }
+    }
 
-fn outcome(response: &Response) -> Result<(), Failure> {
-    match response.refusal() {
-        Some(refusal) => Err(failure(refusal)),
-        None if response.is_error() => Err(Failure::APPLICATION),
-        None => Ok(()),
+    /// Returns the response in two parts, and the deadline of a handler's response.
+    async fn respond(
+        &self,
+        mut arriving: L::ReceiveHalf,
+        len: usize,
+        overloaded: bool,
+    ) -> Option<([Bytes; 2], Option<Instant>)> {
+        let Self { channel, pipeline, handlers, tier } = *self;
+        let (peer, arrived) = (&channel.peer, Instant::now());
+        let is_open = pipeline.started(&peer.node).await.is_ok() && peer.node.is_running();
+        let rejected = match (is_open, handlers.is_empty()) {
+            (false, _) => Some(CallError::ShuttingDown),
+            (true, true) => Some(CallError::NoHandler),
+            (true, false) => overloaded.then_some(CallError::TooMany),
+        };
+        if let Some(refusal) = rejected.map(|error| encode_error(&pipeline.reject(error))) {
+            // Such a node holds no requests, so it needs no memory for calls.
+            let mut left = len;
+            while left > 0 {
+                left -= receive(&mut arriving, left.min(SMALL_MESSAGE), None).await.ok()?.len();
+            }
+            return Some(([refusal.freeze(), Bytes::new()], None));
+        }
+        let limits = &peer.limits().incoming;
+        limits.count.fetch_add(1, Ordering::Relaxed);
+        let permit = match limits.permits.try_acquire(tier) {
+            Some(permit) => permit,
+            None => Box::pin(limits.permits.acquire(tier)).await,
+        };
+        let budgets = limits.budgets(tier);
+        let capacity = budgets.received.grant(len).await;
+        let message = receive(&mut arriving, len, capacity.as_ref()).await.ok()?.freeze();
+        expect_end(&mut arriving).await.ok()?;
+        let Request { name, time_left, trace, values, payload } = read_request(&message)?;
+        let name: Box<str> = name.into();
+        drop(message);
+        let deadline = arrived.checked_add(time_left).unwrap_or_else(|| after(time_left));
+        let from = channel.sender().with_request(values, Some(deadline)).for_handler();
+        let throttle = &Throttle { budgets, memory: peer.memory.as_deref(), name: &name, tier };
+        let run = |entry: Arc<Entry<CallHandler>>, from| {
+            throttle.run(entry.handler.respond(from, payload))
+        };
+        let outcome = |response: &Response| {
+            if response.is_error() { Err(Failure::APPLICATION) } else { Ok(()) }
+        };
+        let served =
+            pipeline.serve((RequestKind::Call, &name), from, || handlers.get(&name), run, outcome);
+        // A peer must not choose the name of a span.
+        let span = handlers
+            .get(&name)
+            .map_or_else(Span::none, |_| error_span!(parent: &channel.span, "call", name = &*name));
+        trace::set_parent(&span, &trace);
+        let response = match nesting::serve(tier, capacity, served).instrument(span).await {
+            Ok(response) if channel.extensions.packed => response,
+            Ok(response) => response.unpacked(),
+            Err(CallError::DeadlinePassed | CallError::Expired) => return None,
+            Err(error) => Response::Copied(encode_error(&error)),
+        };
+        Some((
+            timeout_at(deadline, throttle.reserve(response, &permit)).await.ok()?,
+            Some(deadline),
+        ))
     }
 }
 
-fn failure(refusal: Refusal) -> Failure {
-    match refusal {
-        Refusal::NoHandler => Failure::NO_HANDLER,
-        Refusal::Failed => Failure::FAILED,
-        Refusal::Undecodable => Failure::UNDECODABLE,
-        Refusal::ShuttingDown => Failure::SHUTTING_DOWN,
-        Refusal::Overloaded => Failure::TOO_MANY,
-        Refusal::Refused => Failure::REFUSED,
-    }
+fn encode_error(error: &CallError) -> BytesMut {
+    let (refusal, text) = error.refusal();
+    refuse(refusal, text)
 }
 
 /// Bounds the responses that wait to be sent.

@@ -11,7 +11,8 @@ use tokio::io::{AsyncWriteExt, BufReader, BufWriter};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use super::window::Window;
+use super::STREAM;
+use super::window::{Budget, Window};
 use crate::address::Address;
 use crate::context::CallContext;
 use crate::error::{AssociationError, CallError, StreamError};
@@ -22,13 +23,17 @@ use crate::rpc::frame::{
     Frame, Header, Kind, MAX_SUBSCRIPTIONS, READ_BUFFER, Run, UNSUPPORTED, WINDOW, breach,
 };
 use crate::sync::Mutex;
-use crate::tasks::after;
-use crate::transport::WeakTransport;
-use crate::typed::feed::{Feeds, STREAM};
+use crate::tasks::{after, has_passed};
 use crate::wire::MAX_FRAME;
+use crate::wire::bidi::Tier;
 use crate::wire::codec::put_bytes;
 
-pub(crate) type Clients = Mutex<HashMap<Address, Weak<Client>>>;
+/// The subscriptions of a node to all peers.
+#[derive(Default)]
+pub(crate) struct Clients {
+    by_peer: Mutex<HashMap<Address, Weak<Client>>>,
+    windows: Budget,
+}
 
 /// Its byte stream ends when the last subscription has dropped it.
 pub(crate) struct Client {
@@ -76,18 +81,17 @@ pub(crate) struct Items {
 }
 
 pub(crate) fn subscribe(
-    node: &WeakTransport,
+    feeds: &Clients,
     peer: &Peer,
     request: Bytes,
     finite: bool,
     context: CallContext,
 ) -> Result<Items, CallError> {
-    let to = peer.address();
-    let node =
-        node.upgrade().filter(|node| node.node().is_running()).ok_or(CallError::ShuttingDown)?;
-    let is_own = to == node.address();
-    let feeds = node.extension::<Feeds>();
-    let mut clients = feeds.clients.lock();
+    let (to, node, is_own) = (peer.address(), peer.0.node.public(), peer.0.node.parent.is_some());
+    if !node.is_running() {
+        return Err(CallError::ShuttingDown);
+    }
+    let mut clients = feeds.by_peer.lock();
     let known = clients
         .get(to)
         .and_then(Weak::upgrade)
@@ -96,13 +100,7 @@ pub(crate) fn subscribe(
         let (frames, queue) = mpsc::unbounded_channel();
         let client = Arc::new(Client { peer: peer.clone(), frames, table: Arc::default() });
         let ending = Ending(Arc::clone(&client.table));
-        node.node().runtime.spawn(run(
-            peer.clone(),
-            queue,
-            ending,
-            is_own,
-            node.node().shutting_down(),
-        ));
+        node.runtime.spawn(run(peer.clone(), queue, ending));
         clients.retain(|_, client| client.strong_count() > 0);
         clients.insert(to.clone(), Arc::downgrade(&client));
         client
@@ -114,7 +112,7 @@ pub(crate) fn subscribe(
     table.last_id += 1;
     let (id, (sender, runs)) = (table.last_id, mpsc::unbounded_channel());
     if table.ended.is_none() {
-        let open = (!is_own).then(|| OpenSubscription::new(node.node(), finite));
+        let open = (!is_own).then(|| OpenSubscription::new(node, finite));
         let finite = finite.then(|| table.finite.subscribe());
         table.open.insert(
             id,
@@ -180,11 +178,15 @@ impl Items {
         Some(item)
     }
 
+    /// Whether the request may have reached the peer.
+    pub(crate) fn is_sent(&self) -> bool {
+        self.client.table.lock().opened
+    }
+
     /// Makes precise why the wait for the first frame has ended.
     pub(crate) fn explain(&self, error: CallError) -> CallError {
         let peer = &self.client.peer;
-        let opened = self.client.table.lock().opened;
-        match (error, opened) {
+        match (error, self.is_sent()) {
             (CallError::Unreachable { reason, .. }, sent) => {
                 CallError::Unreachable { reason, sent }
             }
@@ -235,10 +237,11 @@ impl Ending {
         finite.closed().await;
     }
 
-    /// The frame for a request. `None` if the subscription is cancelled, or ends now because the peer would lose its context.
+    /// The frame for a request. `None` if the subscription is cancelled or past its deadline, or ends now because the peer would lose its context.
     fn request(&self, id: u64, request: Bytes, services: bool) -> Option<Frame> {
         let mut table = self.0.lock();
-        let entry = table.open.get_mut(&id)?;
+        let entry =
+            table.open.get_mut(&id).filter(|entry| !has_passed(entry.context.deadline()))?;
         let Some(context) = std::mem::take(&mut entry.context).encode(services) else {
             let _ = entry.runs.send(Run::of(Kind::NoHandler, UNSUPPORTED));
             return None;
@@ -284,22 +287,16 @@ impl Drop for Ending {
     }
 }
 
-async fn run(
-    peer: Peer,
-    mut queue: mpsc::UnboundedReceiver<Frame>,
-    ending: Ending,
-    is_own: bool,
-    shutting_down: impl Future<Output = ()>,
-) {
-    let mut shutting_down = std::pin::pin!(shutting_down);
+async fn run(peer: Peer, mut queue: mpsc::UnboundedReceiver<Frame>, ending: Ending) {
+    let mut shutting_down = std::pin::pin!(peer.0.node.shutting_down());
     let (services, (reader, writer)) = loop {
         let opened = tokio::select! {
             biased;
-            opened = peer.open_with(STREAM, CallContext::new(), after(DEFAULT_TIMEOUT)) => opened,
+            opened = peer.open_with(STREAM, CallContext::new(), Tier::OUTERMOST, after(DEFAULT_TIMEOUT)) => opened,
             () = &mut shutting_down => Err(StreamError::ShuttingDown),
         };
         match opened {
-            Ok(stream) => break (stream.services, stream.into_split()),
+            Ok(stream) => break (stream.extensions.services, stream.into_split()),
             // Each subscription has its own deadline.
             Err(StreamError::NotConnected(_)) if !ending.0.lock().open.is_empty() => {}
             Err(error) => return ending.end(call_error(&error.into())),
@@ -324,9 +321,10 @@ async fn run(
     let drained = async {
         shutting_down.await;
         // The node's own server ends the byte stream, after its last items.
-        if is_own { pending().await } else { ending.drain().await }
+        if peer.0.node.parent.is_some() { pending().await } else { ending.drain().await }
     };
     let writing = async {
+        peer.0.context_confirmed().await;
         for (id, body) in unsent {
             if let Some(frame) = ending.request(id, body, services) {
                 frame.write(&mut writer).await?;
@@ -343,7 +341,10 @@ async fn run(
             };
             let Some(frame) = frame else { break };
             let frame = match frame.kind {
-                Kind::Subscribe => ending.request(frame.id, frame.body, services),
+                Kind::Subscribe => {
+                    peer.0.context_confirmed().await;
+                    ending.request(frame.id, frame.body, services)
+                }
                 _ => Some(frame),
             };
             if let Some(frame) = frame {

@@ -15,6 +15,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::batch::Batch;
 use crate::cbor::Arrays;
+use crate::error::CallError;
 use crate::node::{Node, OpenSubscription};
 use crate::request::intercept::Failure;
 use crate::rpc::frame::{HEADER, Kind, SHUTTING_DOWN};
@@ -90,7 +91,7 @@ impl Out {
             if self.finite.strong_count() > 1 {
                 self.send_text(Kind::Failed, SHUTTING_DOWN).await;
             }
-            return Err(Failure::SHUTTING_DOWN);
+            return Err(Failure::from(&CallError::ShuttingDown));
         }
         self.outcome
     }

@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::io;
-use std::pin::Pin;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 use tokio::io::{AsyncWriteExt, BufReader, BufWriter};
@@ -13,18 +12,17 @@ use tokio::task::JoinSet;
 
 use super::outlet::Out;
 use crate::cbor::Arrays;
-use crate::context::CallContext;
-use crate::node::Node;
+use crate::error::CallError;
 use crate::peer::Peer;
-use crate::request::intercept::{Failure, RequestKind};
-use crate::rpc::frame::{
-    Frame, Kind, MAX_REQUEST, MAX_SUBSCRIPTIONS, Run, SHUTTING_DOWN, WINDOW, breach,
-};
+use crate::request::Pipeline;
+use crate::request::intercept::Failure;
+use crate::request::table::{Entry, RequestKind, Table};
+use crate::rpc::frame::{Frame, Kind, MAX_REQUEST, MAX_SUBSCRIPTIONS, Run, WINDOW, breach};
 use crate::rpc::stream::{ByteStream, StreamReader};
-use crate::typed::feed::Feeds;
-use crate::typed::serving;
+use crate::tasks::BoxFuture;
 use crate::wire::codec::Fields;
 use crate::wire::context::MAX_ENCODED;
+use crate::wire::control::Extensions;
 use crate::wire::frame::PIECE;
 
 /// How many batches of frames may wait for the stream, for all subscriptions together.
@@ -32,13 +30,17 @@ const QUEUE: usize = 16;
 /// A smaller batch is copied, because its buffer may be much larger.
 const LARGE_BATCH: usize = PIECE / 2;
 
-pub(crate) type Handler = Box<dyn Fn(Peer, Bytes, Out) -> Handling + Send + Sync>;
-pub(crate) type Handling = Pin<Box<dyn Future<Output = Result<(), Failure>> + Send>>;
+pub(crate) type FeedHandler = Box<dyn Fn(Peer, Bytes, Out) -> Handling + Send + Sync>;
+/// Returns how the items have ended, or else the error that is still to be sent.
+pub(crate) type Handling = BoxFuture<'static, Result<Result<(), Failure>, CallError>>;
 
-pub(crate) async fn serve(stream: ByteStream, feeds: Weak<Feeds>, node: Arc<Node>) {
-    let from = stream.peer().clone();
-    let arrays = if stream.packed { Arrays::Packed } else { Arrays::Plain };
-    let services = stream.services;
+pub(crate) async fn serve(
+    stream: ByteStream,
+    pipeline: Arc<Pipeline>,
+    feeds: Arc<Table<FeedHandler>>,
+) {
+    let (from, extensions) = (stream.peer().clone(), stream.extensions);
+    let node = from.0.node.public();
     let (reader, writer) = stream.into_split();
     let (mut reader, mut writer) = (BufReader::new(reader), BufWriter::new(writer));
     let (frames, mut queue) = mpsc::channel::<Bytes>(QUEUE);
@@ -53,7 +55,7 @@ pub(crate) async fn serve(stream: ByteStream, feeds: Weak<Feeds>, node: Arc<Node
         };
         tokio::select! {
             biased;
-            read = dispatch(&mut reader, &node, &from, &feeds, weak_frames, accepted, (arrays, services)) => read,
+            read = dispatch(&mut reader, &from, (pipeline, feeds), weak_frames, accepted, extensions) => read,
             never = open => never,
         }
     };
@@ -96,13 +98,13 @@ pub(crate) async fn serve(stream: ByteStream, feeds: Weak<Feeds>, node: Arc<Node
 
 async fn dispatch(
     reader: &mut BufReader<StreamReader>,
-    node: &Arc<Node>,
     from: &Peer,
-    feeds: &Weak<Feeds>,
+    handlers: (Arc<Pipeline>, Arc<Table<FeedHandler>>),
     frames: mpsc::WeakSender<Bytes>,
     accepted: mpsc::Sender<u64>,
-    (arrays, services): (Arrays, bool),
+    extensions: Extensions,
 ) -> io::Result<()> {
+    let node = from.0.node.public();
     let (mut tasks, mut open) = (JoinSet::new(), BTreeMap::new());
     let finite = Arc::new(());
     let mut run = Run::default();
@@ -121,17 +123,14 @@ async fn dispatch(
             {
                 let mut fields = Fields::of(&body);
                 let malformed = |_| breach("a malformed request");
-                let context = match kind {
-                    Kind::Subscribe => CallContext::new(),
-                    _ => CallContext::decode(fields.bytes().map_err(malformed)?),
+                let context = if kind == Kind::Subscribe {
+                    &[]
+                } else {
+                    fields.bytes().map_err(malformed)?
                 };
                 let name = fields.text("").map_err(malformed)?;
                 // The end of the byte stream is on its way to the subscriber.
                 let Some(frames) = frames.upgrade() else { continue };
-                let handler = match node.is_running() {
-                    true => feeds.upgrade().and_then(|feeds| feeds.handlers.get(name)).ok_or(""),
-                    false => Err(SHUTTING_DOWN),
-                };
                 let (credit, granted) = watch::channel(WINDOW);
                 let out = Out {
                     node: Arc::clone(node),
@@ -141,26 +140,29 @@ async fn dispatch(
                     finite: Arc::downgrade(&finite),
                     granted,
                     used: 0,
-                    arrays,
+                    arrays: if extensions.packed { Arrays::Packed } else { Arrays::Plain },
                     batch_len: 0,
                     turn_began: tokio::time::Instant::now(),
                     outcome: Ok(()),
                 };
-                let (from, name) = (from.clone().with_received(context), name.to_owned());
-                let request = body.slice_ref(fields.rest());
+                let (from, name) = (from.clone().with_opening(context), name.to_owned());
+                let (request, (pipeline, feeds)) =
+                    (body.slice_ref(fields.rest()), handlers.clone());
                 let task = tasks.spawn(async move {
-                    let handler = match handler {
-                        Ok(handler) => handler,
-                        Err(reason) => return out.send_text(Kind::NoHandler, reason).await,
+                    let run = |entry: Arc<Entry<FeedHandler>>, from| {
+                        (entry.handler)(from, request, out.clone())
                     };
-                    let own = out.clone();
-                    let handle = move |from| handler(from, request, own);
-                    match serving::serve((RequestKind::Feed, &name), from, handle).await {
-                        Some((Kind::Refused, text)) if !services => {
-                            out.send_text(Kind::Failed, &text).await
+                    let (subject, lookup) = ((RequestKind::Feed, &*name), || feeds.get(&name));
+                    let served = match out.node.is_running() {
+                        true => pipeline.serve(subject, from, lookup, run, |ended| *ended).await,
+                        false => Err(pipeline.reject(CallError::ShuttingDown)),
+                    };
+                    match served.as_ref().map_err(Kind::of_error) {
+                        Err((Kind::Refused, text)) if !extensions.services => {
+                            out.send_text(Kind::Failed, text).await
                         }
-                        Some((kind, text)) => out.send_text(kind, &text).await,
-                        None => {}
+                        Err((kind, text)) => out.send_text(kind, text).await,
+                        Ok(_) => {}
                     }
                 });
                 open.insert(id, (task, credit));

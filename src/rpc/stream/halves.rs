@@ -1,11 +1,10 @@
 //! The reading and the writing half of a byte stream.
 
-use std::fmt;
 use std::future::poll_fn;
-use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::{fmt, io};
 
 use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -13,7 +12,7 @@ use tokio::task::coop;
 
 use crate::error::StreamError;
 use crate::link::{BidiError, Ends, ReceiveHalf, SendHalf, StreamMonitor, Waiting};
-use crate::peer::dyn_link::{Guard, RawStream};
+use crate::peer::active_link::{Guard, RawStream};
 use crate::wire::bidi::{NO_HANDLER, OWN_CODES, REFUSED, SHUTTING_DOWN, TOO_MANY};
 use crate::wire::frame::CHUNK;
 

@@ -9,22 +9,18 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::Instrument;
 
-use super::ByteStream;
-use super::handler::StreamHandler;
-use crate::connection::session::Shared;
-use crate::context::CallContext;
+use super::handler::Unaccepted;
+use crate::error::CallError;
 use crate::link::{BidiError, Ends, Link, SendHalf, StreamMonitor, Traffic};
-use crate::peer::Peer;
-use crate::peer::dyn_link::RawStream;
+use crate::peer::PeerCore;
+use crate::peer::active_link::RawStream;
+use crate::peer::channel::Channel;
 use crate::peer::inbound::Fault;
 use crate::peer::limits::{DEFAULT_TIMEOUT, StreamLimits};
 use crate::peer::permits::Permit;
-use crate::request::intercept::{Failure, Interceptor, RequestKind, Stopped, intercept};
 use crate::request::nesting;
 use crate::rpc::messages::receive;
-use crate::wire::bidi::{
-    MAX_OPENING, NO_HANDLER, REFUSED, SHUTTING_DOWN, TOO_MANY, Tier, read_opening,
-};
+use crate::wire::bidi::{MAX_OPENING, Tier, read_opening};
 
 /// A peer that finishes its direction and drops the stream has either completed an upload, or left a subscription. For so
 /// long the handler counts as busy with an upload, and keeps its permit.
@@ -39,124 +35,114 @@ const IDLE: Duration = Duration::from_secs(60);
 /// How long a shutdown waits for the handler of a stream that the peer has reset.
 const CLEAN_UP: Duration = Duration::from_secs(1);
 
-/// Passes a stream to its handler. The first message of the stream has `len` more bytes.
-pub(crate) async fn serve<L: Link>(
-    shared: &Shared<L>,
-    mut out: L::SendHalf,
-    mut arriving: L::ReceiveHalf,
-    len: usize,
-    tier: Tier,
-) {
-    out.set_traffic(Traffic::ByteStream);
-    if len > MAX_OPENING {
-        return;
-    }
-    let Ok(fields) = receive(&mut arriving, len, None).await else { return };
-    let Some((name, extensions)) = read_opening(&fields) else { return };
-    let (name, context) = (name.to_owned(), CallContext::decode(extensions));
-    shared.serving().await;
-    let monitor = shared.link.monitor(&out, &arriving);
-    let (open, dropped) = mpsc::channel(1);
-    // A window each way, and slack. A peer without verdicts would not notice a refusal.
-    let memory = shared.peer.memory.as_ref().filter(|_| shared.link.has_flow_stream());
-    let charge =
-        memory.map(|memory| memory.admit(tier, shared.peer.node.config.stream_window * 5 / 2));
-    let overloaded = matches!(charge, Some(None));
-    let stream = RawStream {
-        send: Box::new(out),
-        receive: Box::new(arriving),
-        monitor: Arc::clone(&monitor),
-        guard: Arc::new((open, charge, shared.users.subscribe())),
-        packed: shared.packed,
-        services: shared.services,
-    };
-    let handler = match shared.handlers.streams.get_for_path(&name) {
-        _ if !shared.is_open() => return refuse(stream, SHUTTING_DOWN),
-        None => return refuse(stream, NO_HANDLER),
-        Some(_) if overloaded => return refuse(stream, TOO_MANY),
-        Some(handler) => handler,
-    };
-    let unfinished = shared.peer.limits().streams.unfinished.subscribe();
-    let (peer, link) = (shared.sender().with_received(context), shared.link.clone());
-    let interceptor = shared.handlers.incoming.get().filter(|_| !handler.is_carrier);
-    let incoming = Incoming { peer, link, monitor, name, tier, handler, interceptor };
-    // In a task of its own, because the handler may still read what has arrived after the connection has ended.
-    let task = async move {
-        tokio::select! {
-            biased;
-            () = incoming.peer.0.inbound.over() => {}
-            () = incoming.run(stream, dropped, unfinished) => {}
-        }
-    };
-    tokio::spawn(task.in_current_span());
+/// A stream from the peer whose first message was read.
+pub(crate) struct Arrived<L> {
+    stream: Unaccepted,
+    incoming: Incoming<L>,
+    /// Closes when the application has dropped the stream.
+    dropped: mpsc::Receiver<()>,
+    overloaded: bool,
 }
 
-fn refuse(mut stream: RawStream, code: u64) {
-    stream.monitor.send_verdict(Err(code));
-    stream.send.reset(code);
-    stream.receive.stop(code);
+impl<L: Link> Arrived<L> {
+    /// The first message has `len` more bytes. `None` if it is malformed.
+    pub(crate) async fn read(
+        channel: &Channel<L>,
+        mut out: L::SendHalf,
+        mut arriving: L::ReceiveHalf,
+        len: usize,
+        tier: Tier,
+    ) -> Option<Self> {
+        out.set_traffic(Traffic::ByteStream);
+        let fields =
+            receive(&mut arriving, (len <= MAX_OPENING).then_some(len)?, None).await.ok()?;
+        let (name, extensions) = read_opening(&fields)?;
+        let Channel { peer, link, .. } = channel;
+        let (monitor, (open, dropped)) = (link.monitor(&out, &arriving), mpsc::channel(1));
+        // A window each way, and slack. A peer without verdicts would not notice a refusal.
+        let memory = peer.memory.as_ref().filter(|_| link.has_flow_stream());
+        let charge =
+            memory.map(|memory| memory.admit(tier, peer.node.config.stream_window * 5 / 2));
+        let overloaded = matches!(charge, Some(None));
+        let raw = RawStream {
+            send: Box::new(out),
+            receive: Box::new(arriving),
+            monitor: Arc::clone(&monitor),
+            guard: Arc::new((open, charge, channel.users.subscribe())),
+            extensions: channel.extensions,
+        };
+        let stream =
+            Unaccepted { raw, name: name.into(), from: channel.sender().with_opening(extensions) };
+        let incoming = Incoming {
+            peer: Arc::clone(peer),
+            link: link.clone(),
+            monitor,
+            name: name.into(),
+            tier,
+        };
+        Some(Self { stream, incoming, dropped, overloaded })
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.stream.name
+    }
+
+    pub(crate) fn refuse(self, error: &CallError) {
+        self.stream.refuse(error);
+    }
+
+    /// Runs `handle` when there is a permit for it. That has a task of its own, because a handler may still read what has
+    /// arrived after the connection has ended.
+    pub(crate) fn spawn<F: Future<Output = ()> + Send>(
+        self,
+        handle: impl FnOnce(Unaccepted) -> F + Send + 'static,
+    ) {
+        let Self { stream, incoming, mut dropped, overloaded } = self;
+        if overloaded {
+            return stream.refuse(&CallError::TooMany);
+        }
+        let unfinished = incoming.limits().unfinished.subscribe();
+        let task = async move {
+            let run = async {
+                let Some(permit) = incoming.admit().await else {
+                    return stream.refuse(&CallError::TooMany);
+                };
+                let handling = async {
+                    nesting::serve(incoming.tier, None, handle(stream)).await;
+                    // The handler may have passed the stream on.
+                    dropped.recv().await;
+                };
+                tokio::select! {
+                    biased;
+                    () = handling => {}
+                    () = incoming.supervise(permit, unfinished) => {}
+                }
+            };
+            tokio::select! {
+                biased;
+                () = incoming.peer.inbound.over() => {}
+                () = run => {}
+            }
+        };
+        tokio::spawn(task.in_current_span());
+    }
 }
 
 struct Incoming<L> {
-    peer: Peer,
+    peer: Arc<PeerCore>,
     link: L,
     monitor: Arc<dyn StreamMonitor>,
     name: String,
     tier: Tier,
-    handler: Arc<StreamHandler>,
-    interceptor: Option<Arc<Interceptor>>,
 }
 
 impl<L: Link> Incoming<L> {
-    /// `dropped` closes when the application has dropped the stream.
-    async fn run(
-        &self,
-        stream: RawStream,
-        mut dropped: mpsc::Receiver<()>,
-        unfinished: watch::Receiver<()>,
-    ) {
-        let Some(permit) = self.admit().await else { return refuse(stream, TOO_MANY) };
-        let handling = async {
-            if let Some(error) = nesting::serve(self.tier, None, self.handle(stream)).await {
-                self.report(error);
-            }
-            // The handler may have passed the stream on.
-            dropped.recv().await;
-        };
-        tokio::select! {
-            biased;
-            () = handling => {}
-            () = self.supervise(permit, unfinished) => {}
-        }
-    }
-
-    /// Returns the handler's error.
-    async fn handle(&self, stream: RawStream) -> Option<String> {
-        let mut unclaimed = Some(stream);
-        let handle = |context| {
-            self.monitor.send_verdict(Ok(()));
-            let peer = self.peer.clone().with_received(context);
-            let stream = unclaimed.take().map(|stream| ByteStream::new(stream, &self.name, &peer));
-            async { self.handler.handle(stream?).await }
-        };
-        let outcome = |error: &Option<_>| error.as_ref().map_or(Ok(()), |_| Err(Failure::FAILED));
-        let (request, from) =
-            ((RequestKind::ByteStream, &*self.name), self.peer.clone().for_handler());
-        let (hook, context) = (self.interceptor.clone(), from.context().clone());
-        let handled = intercept(hook, request, &from, context, handle, outcome).await;
-        unclaimed.into_iter().for_each(|stream| refuse(stream, REFUSED));
-        handled.unwrap_or_else(|stopped| match stopped {
-            Stopped::Refused(_) => None,
-            Stopped::Abandoned(text) => Some(text),
-        })
-    }
-
     fn limits(&self) -> &StreamLimits {
-        &self.peer.0.limits().streams
+        &self.peer.limits().streams
     }
 
     fn report(&self, error: String) {
-        self.peer.0.report(Fault::Stream { name: self.name.clone(), error });
+        self.peer.report(Fault::Stream { name: self.name.clone(), error });
     }
 
     /// Waits for a handler's permit. `None` if the stream is to be refused.
@@ -235,7 +221,7 @@ impl<L: Link> Incoming<L> {
             tokio::select! {
                 biased;
                 () = contended => {}
-                () = self.peer.0.node.shutting_down() => {}
+                () = self.peer.node.shutting_down() => {}
                 _ = self.link.closed() => {}
             }
         }
@@ -270,7 +256,7 @@ impl<L: Link> Incoming<L> {
                 self.report("handler cancelled: too many are still running after the peer closed \
                     their streams; await `ByteStream::closed`".into());
             }
-            () = self.peer.0.node.shutting_down(), if !complete => sleep(CLEAN_UP).await,
+            () = self.peer.node.shutting_down(), if !complete => sleep(CLEAN_UP).await,
         }
     }
 }

@@ -1,18 +1,22 @@
 //! Reads and writes the frames of a typed stream. Both are cancel-safe.
 
+use std::future::poll_fn;
 use std::io;
+use std::pin::pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use tokio::io::{AsyncWriteExt, BufReader};
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedMutexGuard, oneshot};
+use tokio::task::JoinSet;
 
 use crate::error::{AssociationError, CallError, StreamError};
-use crate::peer::dyn_link::BoxFuture;
+use crate::node::Node;
 use crate::rpc::frame::{Frame, READ_BUFFER, Run};
-use crate::rpc::stream::{StreamReader, StreamWriter};
+use crate::rpc::stream::{ByteStream, StreamReader, StreamWriter};
 use crate::sync::Mutex;
+use crate::tasks::BoxFuture;
 use crate::wire::MAX_FRAME;
 
 pub(crate) struct FrameReader {
@@ -29,12 +33,14 @@ fn read(mut reader: BufReader<StreamReader>) -> Reading {
     Box::pin(async move { (Run::read(&mut reader, MAX_FRAME).await, reader) })
 }
 
-impl FrameReader {
-    pub(crate) fn new(reader: StreamReader) -> Self {
-        let reading = Mutex::new(read(BufReader::with_capacity(READ_BUFFER, reader)));
-        Self { run: Run::default(), reading, open: None }
-    }
+pub(super) fn split(stream: ByteStream) -> (FrameReader, FrameWriter) {
+    let node = Arc::clone(&stream.peer().0.node);
+    let (reader, writer) = stream.into_split();
+    let reading = Mutex::new(read(BufReader::with_capacity(READ_BUFFER, reader)));
+    (FrameReader { run: Run::default(), reading, open: None }, FrameWriter::new(Some(writer), node))
+}
 
+impl FrameReader {
     /// `None` if the peer has finished.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Frame>, CallError>> {
         if let Some(frame) = self.run.next() {
@@ -50,45 +56,41 @@ impl FrameReader {
 
 /// A handler and the task that ends its stream share it. Dropping the last clone before the end resets the stream.
 #[derive(Clone)]
-pub(crate) struct FrameWriter(Arc<tokio::sync::Mutex<Writing>>);
-
-struct Writing {
-    /// `None` once it has ended.
-    writer: Option<StreamWriter>,
-    /// What a cancelled write has left of its frame.
-    rest: Bytes,
+pub(crate) struct FrameWriter {
+    /// `None` once it has ended. Locked until a frame is written whole.
+    writer: Arc<tokio::sync::Mutex<Option<StreamWriter>>>,
+    /// Has the task that writes the rest of the last frame, if flow control has held that back.
+    background: Arc<Mutex<JoinSet<()>>>,
+    pub(crate) node: Arc<Node>,
 }
 
 impl FrameWriter {
-    pub(crate) fn new(writer: StreamWriter) -> Self {
-        Self(Arc::new(Writing { writer: Some(writer), rest: Bytes::new() }.into()))
+    pub(crate) fn new(writer: Option<StreamWriter>, node: Arc<Node>) -> Self {
+        Self { writer: Arc::new(writer.into()), background: Arc::default(), node }
     }
 
-    pub(crate) fn closed() -> Self {
-        Self(Arc::new(Writing { writer: None, rest: Bytes::new() }.into()))
-    }
-
-    pub(crate) async fn send(&self, frame: Bytes) -> Result<(), CallError> {
-        self.0.lock().await.write(frame).await
+    /// Waits until the last frame is written, and then takes this one without waiting. So a cancelled call has sent nothing.
+    pub(crate) async fn send(&self, mut frame: Bytes) -> Result<(), CallError> {
+        let locked = Arc::clone(&self.writer).lock_owned().await;
+        let mut writer =
+            OwnedMutexGuard::try_map(locked, Option::as_mut).map_err(|_| CallError::Cancelled)?;
+        let write = poll_fn(|cx| Poll::Ready(pin!(writer.write_all_buf(&mut frame)).poll(cx)));
+        if let Poll::Ready(written) = write.await {
+            return written.map_err(call_error);
+        }
+        let mut background = JoinSet::new();
+        // The writer keeps an error, for the next call.
+        background
+            .spawn_on(async move { drop(writer.write_owned(frame).await) }, &self.node.runtime);
+        *self.background.lock() = background;
+        Ok(())
     }
 
     /// Sends `last`, which may be empty, and waits until the peer's transport has everything.
     pub(crate) async fn finish(&self, last: Bytes) -> Result<(), CallError> {
-        let mut writing = self.0.lock().await;
-        writing.write(last).await?;
-        writing.writer.take().ok_or(CallError::Cancelled)?.shutdown().await.map_err(call_error)
-    }
-}
-
-impl Writing {
-    async fn write(&mut self, frame: Bytes) -> Result<(), CallError> {
-        let writer = self.writer.as_mut().ok_or(CallError::Cancelled)?;
-        writer.write_all_buf(&mut self.rest).await.map_err(call_error)?;
-        self.rest = frame;
-        writer.write_all_buf(&mut self.rest).await.map_err(call_error)?;
-        // An empty `Bytes` may still hold its memory.
-        self.rest = Bytes::new();
-        Ok(())
+        self.send(last).await?;
+        let mut writer = self.writer.lock().await.take().ok_or(CallError::Cancelled)?;
+        writer.shutdown().await.map_err(call_error)
     }
 }
 

@@ -13,6 +13,9 @@ use crate::peer::inbound::activity::{Activity, MadeIn, TellId};
 use crate::peer::outbound::TellLane;
 use crate::wire::control::Probe;
 
+/// So many probes may wait for a peer's control lane. Further ones are dropped, and their waits repeat them.
+const MAX_QUEUED: usize = 256;
+
 pub(super) struct Wait {
     peer: Arc<PeerCore>,
     pub(super) holder: Holder,
@@ -42,11 +45,15 @@ impl Wait {
     pub(super) fn send(&self, mut probe: Probe) {
         let Some(hops) = probe.hops.checked_add(1) else { return };
         probe.hops = hops;
-        probe.path.push(self.peer.node.public_address().clone());
+        probe.path.push(self.peer.node.public().address.clone());
         probe.path.truncate(Probe::MAX_PATH);
         let awaited = self.goal.awaited(&self.peer.lanes);
         probe.lanes = awaited.map(|(n, _, until)| (Lane::Tell(n), until)).collect();
-        self.peer.probes.push(probe);
+        let mut probes = self.peer.probes.lock();
+        if probes.len() < MAX_QUEUED {
+            probes.push(probe);
+        }
+        drop(probes);
         self.peer.inbound.ack_soon();
     }
 }

@@ -1,10 +1,12 @@
 use std::future::{poll_fn, ready};
-use std::task::{Context, Waker};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
 
 use bytes::Bytes;
 use proptest::prelude::*;
 
 use super::*;
+use crate::tell::routes::Routes;
 use crate::wire::context::Values;
 use crate::wire::typed::{MAGIC, MANIFEST, with_context};
 
@@ -65,7 +67,7 @@ fn handle(_: Peer, mut fate: Fate) -> impl Future<Output = Result<(), &'static s
 
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 async fn check_delivery(sent: &[(&'static str, Fate, bool)], per_piece: usize) {
-    let (handlers, seen) = (Arc::new(Handlers::default()), Arc::new(Mutex::new(Vec::new())));
+    let (handlers, seen) = (Routes::new(&Arc::default()), Arc::new(Mutex::new(Vec::new())));
     for topic in ["a", "ab"] {
         let (seen, sent) = (Arc::clone(&seen), sent.to_vec());
         let decode = move |payload: &[u8]| {
@@ -77,12 +79,12 @@ async fn check_delivery(sent: &[(&'static str, Fate, bool)], per_piece: usize) {
                 fate => Ok(fate),
             }
         };
-        handlers.set_route(topic, Route::topic(topic, decode, handle)).unwrap();
+        handlers.set(Some(topic), Handler::from_topic(topic, decode, handle)).unwrap();
     }
     let numbered = || (0_u8..).zip(sent.iter().copied());
     let frames: Vec<_> = numbered().map(|(n, m)| message(m.0, n, m.2)).collect();
     let (_node, peer, _) = received();
-    handlers.take(hand_over(&peer, run_of(&frames, per_piece)).await).1.await;
+    handlers.take(hand_over(&peer, run_of(&frames, per_piece)).await).await;
 
     let served = || numbered().filter(|(_, (topic, ..))| *topic != "a/");
     assert_eq!(*seen.lock().unwrap(), served().map(|(n, m)| (n, m.0)).collect::<Vec<_>>());
@@ -119,13 +121,12 @@ async fn a_handler_that_waits_or_computes_pins_no_packets() {
         std::thread::sleep(2 * TURN);
         ready(())
     };
-    let waits = Route::topic("a", |_| Ok(Fate::Waits), handle);
-    for route in [waits, Route::topic("a", |_| Ok(()), computes)] {
-        let ((_node, peer, _), handlers) = (received(), Arc::new(Handlers::default()));
-        handlers.set_route("a", route).unwrap();
+    let waits = Handler::from_topic("a", |_| Ok(Fate::Waits), handle);
+    for route in [waits, Handler::from_topic("a", |_| Ok(()), computes)] {
+        let (_node, peer, _) = received();
         let run = run_of(&[0, 1, 2].map(|n| message("a", n, false)), 3);
         let packet = run.pieces[0].clone();
-        let (_, mut handling) = handlers.take(hand_over(&peer, run).await);
+        let mut handling = take(route, hand_over(&peer, run).await);
         assert!(handling.as_mut().poll(&mut Context::from_waker(Waker::noop())).is_pending());
         assert!(packet.is_unique());
         handling.await;

@@ -5,9 +5,9 @@ use std::marker::PhantomData;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Cancel, ItemSender, Last};
+use super::{Cancel, ItemSender, last};
 use crate::address::Address;
-use crate::error::HandlerExists;
+use crate::error::{CallError, HandlerExists};
 use crate::peer::Peer;
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::typed::opening::Opened;
@@ -29,10 +29,14 @@ use crate::typed::{ItemReceiver, Opening, declaration};
 /// # let a = ClusterTransport::in_process(config()?, &network, "a")?;
 /// # let b = ClusterTransport::in_process(config()?, &network, "b")?;
 /// SCALE.serve(&b, |_from, factor, mut numbers, mut products| async move {
-///     while let Some(number) = numbers.recv().await {
+///     loop {
+///         let number = tokio::select! {
+///             number = numbers.recv() => number,
+///             () = products.shutting_down() => return Err("shutting down".into()),
+///         };
+///         let Some(number) = number else { return Ok(()) };
 ///         products.send(&number?.checked_mul(factor).ok_or("overflow")?).await?;
 ///     }
-///     Ok(())
 /// })?;
 ///
 /// let (mut numbers, mut products) = SCALE.open(&a, b.address(), &2).await?;
@@ -76,7 +80,8 @@ impl<Q, T, R, E> Duplex<Q, T, R, E> {
     }
 
     /// Sets the handler, which gets the caller, the request, the caller's items and a sender. Its error ends its items at once.
-    /// Otherwise they end when it has returned and the sender is dropped, so a spawned task may go on sending.
+    /// Otherwise they end when it has returned and the sender is dropped, so a spawned task may go on sending. If that task
+    /// panics, the caller gets an error. [`fail_on_drop`](ItemSender::fail_on_drop) does the same for a task that is aborted.
     ///
     /// It has a task of its own, which ends if the deadline passes, the connection ends, or the caller drops both halves. If the caller
     /// has finished its items, the handler may first read them, and then has 10 s more.
@@ -95,12 +100,14 @@ impl<Q, T, R, E> Duplex<Q, T, R, E> {
         super::serve(node, self.name, Cancel::AfterReading, move |from, request, items, outflow| {
             let (sender, dropped) = ItemSender::of_handler(outflow, items.errors);
             let handling = handler(from, request, items, sender);
-            async {
-                let Last(frame, outcome) = Last::of(handling.await.map(|()| None::<()>));
-                if outcome.is_ok() {
-                    let _ = dropped.await;
+            async move {
+                let last = last(handling.await.map(|()| None::<()>))?;
+                if last.1.is_ok() && !dropped.is_clean().await {
+                    return Err(CallError::Failed(
+                        "the sender of its items was dropped before their end".into(),
+                    ));
                 }
-                Last(frame, outcome)
+                Ok(last)
             }
         })
     }

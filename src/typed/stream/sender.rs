@@ -46,9 +46,39 @@ impl Outflow {
 pub struct ItemSender<T, E = String> {
     outflow: Outflow,
     errors: Errors<E>,
-    /// Tells a handler's task when its sender is gone.
-    of_handler: Option<oneshot::Sender<()>>,
+    of_handler: Option<Report>,
     types: PhantomData<fn(T)>,
+}
+
+/// What it means if a handler's sender is dropped now.
+#[derive(Clone, Copy, PartialEq)]
+enum End {
+    Clean,
+    /// Its last send was cancelled, as when its task is aborted there.
+    Interrupted,
+    Broken,
+}
+
+/// Tells a handler's task when its sender is gone, and how.
+struct Report(End, Option<oneshot::Sender<End>>);
+
+impl Drop for Report {
+    fn drop(&mut self) {
+        let end = if std::thread::panicking() { End::Broken } else { self.0 };
+        self.1.take().map(|report| report.send(end));
+    }
+}
+
+pub(super) struct Dropped(oneshot::Receiver<End>);
+
+impl Dropped {
+    /// Waits until the sender is gone. Call this when the handler has returned `Ok`, which covers any send that it has cancelled.
+    pub(super) async fn is_clean(mut self) -> bool {
+        match self.0.try_recv() {
+            Ok(end) => end != End::Broken,
+            Err(_) => self.0.await == Ok(End::Clean),
+        }
+    }
 }
 
 impl<T, E> ItemSender<T, E> {
@@ -56,13 +86,38 @@ impl<T, E> ItemSender<T, E> {
         Self { outflow, errors, of_handler: None, types: PhantomData }
     }
 
-    /// The receiver completes when the sender is dropped.
-    pub(super) fn of_handler(outflow: Outflow, errors: Errors<E>) -> (Self, oneshot::Receiver<()>) {
-        let (alive, dropped) = oneshot::channel();
-        (Self { of_handler: Some(alive), ..Self::new(outflow, errors) }, dropped)
+    pub(super) fn of_handler(outflow: Outflow, errors: Errors<E>) -> (Self, Dropped) {
+        let (report, dropped) = oneshot::channel();
+        (
+            Self {
+                of_handler: Some(Report(End::Clean, Some(report))),
+                ..Self::new(outflow, errors)
+            },
+            Dropped(dropped),
+        )
     }
 
-    /// Sends an item, and waits while the other side reads slowly. If you cancel this, the item is sent whole or not at all.
+    fn set_end(&mut self, end: End, unless: Option<End>) {
+        self.of_handler
+            .iter_mut()
+            .filter(|report| Some(report.0) != unless)
+            .for_each(|report| report.0 = end);
+    }
+
+    /// Makes a handler's sender end the items with an error, unless you call [`finish`](Self::finish). Use it in a task that may be
+    /// aborted, because an abort drops the sender just as the task's normal end does. A caller's sender always behaves like this.
+    pub fn fail_on_drop(mut self) -> Self {
+        self.set_end(End::Broken, None);
+        self
+    }
+
+    /// See [`ItemReceiver::shutting_down`](crate::ItemReceiver::shutting_down).
+    pub fn shutting_down(&self) -> impl Future<Output = ()> + Send + use<T, E> {
+        self.outflow.writer.node.shutting_down()
+    }
+
+    /// Sends an item, and waits while the other side reads slowly. Cancel-safe: a cancelled send has sent nothing, and after `Ok` the
+    /// item leaves by itself.
     ///
     /// # Errors
     /// The item cannot be encoded, or the stream has ended. With [`CallError::Cancelled`] the other side has stopped reading, and
@@ -76,18 +131,21 @@ impl<T, E> ItemSender<T, E> {
     {
         let frame = Frame::encode_value(Kind::Item, item);
         async {
-            let sent = async { self.outflow.send(frame?).await };
-            sent.await.map_err(|error| self.errors.of(error))
+            self.set_end(End::Interrupted, Some(End::Broken));
+            let sent = async { self.outflow.send(frame?).await }.await;
+            self.set_end(End::Clean, Some(End::Broken));
+            sent.map_err(|error| self.errors.of(error))
         }
     }
 
     /// Ends the items, and waits until the other node has received them. Only the end of your receiver shows that the handler has
-    /// succeeded. In a handler this is the same as dropping the sender, because the end carries the handler's result.
+    /// succeeded. In a handler this does not wait, because the end carries the handler's result.
     ///
     /// # Errors
     /// The stream has ended before that.
-    pub async fn finish(self) -> Result<(), MethodError<E>> {
+    pub async fn finish(mut self) -> Result<(), MethodError<E>> {
         if self.of_handler.is_some() {
+            self.set_end(End::Clean, None);
             return Ok(());
         }
         self.outflow.finish(Bytes::new()).await.map_err(|error| self.errors.of(error))
@@ -104,9 +162,9 @@ impl<T, E> ItemSender<T, E> {
     where
         E: Serialize,
     {
-        let frame = Frame::encode_value(Kind::Error, error);
+        let (frame, sender) = (Frame::encode_value(Kind::Error, error), self.fail_on_drop());
         async move {
-            let Self { outflow, errors, of_handler: _alive, .. } = self;
+            let Self { outflow, errors, of_handler: _alive, .. } = sender;
             async { outflow.finish(frame?).await }.await.map_err(|error| errors.of(error))
         }
     }

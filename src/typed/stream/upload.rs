@@ -8,7 +8,7 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Cancel, Last, Outflow};
+use super::{Cancel, Outflow, last};
 use crate::address::Address;
 use crate::cbor;
 use crate::error::{CallError, HandlerExists};
@@ -98,7 +98,7 @@ impl<Q, T, R, E> Upload<Q, T, R, E> {
     {
         super::serve(node, self.name, Cancel::AtOnce, move |from, request, items, _| {
             let handling = handler(from, request, items);
-            async { Last::of(handling.await.map(Some)) }
+            async { last(handling.await.map(Some)) }
         })
     }
 
@@ -161,7 +161,13 @@ impl Response {
 }
 
 impl<T, R, E> Uploading<T, R, E> {
-    /// Sends an item, and waits while the handler reads slowly. If you cancel this, the item is sent whole or not at all.
+    /// See [`ItemReceiver::shutting_down`].
+    pub fn shutting_down(&self) -> impl Future<Output = ()> + Send + use<T, R, E> {
+        self.outflow.writer.node.shutting_down()
+    }
+
+    /// Sends an item, and waits while the handler reads slowly. Cancel-safe: a cancelled send has sent nothing, and after `Ok` the item
+    /// leaves by itself.
     ///
     /// # Errors
     /// The item cannot be encoded, the handler has returned an error, or the stream has ended. With [`CallError::Cancelled`] the

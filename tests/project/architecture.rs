@@ -23,7 +23,7 @@ static CODE: LazyLock<Vec<(String, String)>> = LazyLock::new(|| {
     files
         .iter()
         .filter(|path| !path.starts_with(root.join("bin")))
-        .filter(|path| !path.ends_with("tests.rs") && !path.ends_with("architecture.rs"))
+        .filter(|path| !path.ends_with("tests.rs"))
         .filter(|path| !path.components().any(|part| part.as_os_str() == "tests"))
         .map(|path| {
             let text = std::fs::read_to_string(path).unwrap();
@@ -101,6 +101,8 @@ fn tasks_are_spawned_where_a_peer_is_driven() {
         "accept.rs",
         "connection/session",
         "rpc/stream/server.rs",
+        "peer/watchdog.rs",
+        "tell/read.rs",
         "tasks.rs",
         "transport",
         "rpc/feed/",
@@ -140,7 +142,12 @@ fn the_pure_modules_know_no_clock_and_no_runtime() {
         "address.rs",
         "lane.rs",
         "link/congestion.rs",
+        "link/congestion/cap.rs",
         "link/congestion/competition.rs",
+        "link/congestion/growth.rs",
+        "link/congestion/standstill.rs",
+        "link/quic/large/policy.rs",
+        "connection/association/succession.rs",
         "link/congestion/decrease.rs",
         "link/congestion/delay.rs",
         "link/congestion/jitter.rs",
@@ -182,38 +189,67 @@ fn the_pure_modules_know_no_clock_and_no_runtime() {
     }
 }
 
-/// The layers from the bottom up. A module uses its own layer and those below, so there are no circles.
-#[test]
-fn no_module_imports_a_higher_layer() {
-    let layers: [&[&str]; 9] = [
-        &["address", "identity", "lane", "sync", "text"],
-        &["wire"],
-        &["error", "sink"],
-        &["config", "context", "event", "tasks"],
-        &["node", "stats"],
-        &["link"],
-        &["peer"],
-        &["bench_support", "cli_support", "raft", "settings", "transport"],
-        &[
-            "atomr",
-            "chitchat",
-            "foca",
-            "fuzz_support",
-            "metrics",
-            "openraft",
-            "openraft_0_10",
-            "simulation",
-            "typed",
-        ],
-    ];
-    let modules: Vec<_> =
-        (0..).zip(layers).flat_map(|(n, on)| on.iter().map(move |r| (n, *r))).collect();
-    for (above, other) in &modules {
-        let naming = naming(&format!("crate::{other}::"));
-        for (_, module) in modules.iter().filter(|(layer, _)| layer < above) {
-            let own = |file: &&String| file.split(['/', '.']).next() == Some(module);
-            let using: Vec<_> = naming.iter().filter(own).collect();
-            assert!(using.is_empty(), "{using:?} use {other}, which is in layer {above}");
+/// The paths in a file's imports, with each list in braces spread out, as from the crate's root.
+fn imports(file: &str, code: &str) -> Vec<Vec<String>> {
+    let module: Vec<_> = file.trim_end_matches(".rs").split('/').collect();
+    let mut found = Vec::new();
+    for import in code.split("use ").skip(1).filter_map(|rest| rest.split(';').next()) {
+        let (prefix, list) = import.split_once('{').unwrap_or(("", import));
+        for item in list.split([',', '}']).map(str::trim).filter(|item| !item.is_empty()) {
+            let path = format!("{prefix}{item}");
+            let up = path.matches("super::").count();
+            let from = if path.starts_with("crate::") { 0 } else { module.len() - up };
+            let rest = path.split("::").filter(|part| !["crate", "super", "self"].contains(part));
+            found.push(module[..from].iter().copied().chain(rest).map(String::from).collect());
         }
     }
+    found
+}
+
+/// The layers from the bottom up. A module uses its own layer and those below.
+#[test]
+fn no_module_imports_a_higher_layer() {
+    let layers = [
+        "address identity lane sync text",
+        "wire",
+        "error sink",
+        "config context event tasks",
+        "cbor node stats",
+        "link",
+        "peer",
+        "request",
+        "gossip rpc tell",
+        "handlers registry",
+        "connection",
+        "accept",
+        "bench_support cli_support raft settings transport",
+        "atomr chitchat foca fuzz_support metrics openraft openraft_0_10 simulation typed",
+    ];
+    let layer = |module: &str| layers.iter().position(|on| on.split(' ').any(|m| m == module));
+    for (file, code) in CODE.iter() {
+        let Some(own) = layer(file.split(['/', '.']).next().unwrap()) else { continue };
+        let inline = code.split("crate::").skip(1).filter_map(|rest| rest.split("::").next());
+        for other in imports(file, code).iter().map(|path| &*path[0]).chain(inline) {
+            assert!(layer(other) <= Some(own), "{file} uses {other}");
+        }
+    }
+}
+
+/// A module's children are parts of it, so only modules side by side can form a circle.
+#[test]
+fn request_layer_has_no_import_circle() {
+    let folders = ["accept", "connection", "gossip", "peer", "registry", "request", "rpc", "tell"];
+    let mut edges = Vec::new();
+    for (file, code) in CODE.iter() {
+        let own: Vec<_> = file.trim_end_matches(".rs").split('/').collect();
+        for path in imports(file, code).into_iter().filter(|_| folders.contains(&own[0])) {
+            let parting = own.iter().zip(&path).position(|(a, b)| a != b);
+            edges.extend(parting.map(|n| (own[..=n].join("/"), path[..=n].join("/"))));
+        }
+    }
+    // Imports of a module that imports nothing are in no circle.
+    while let Some(n) = edges.iter().position(|(_, to)| edges.iter().all(|(from, _)| from != to)) {
+        edges.swap_remove(n);
+    }
+    assert_eq!(edges, []);
 }

@@ -1,0 +1,73 @@
+//! Queues gossip, and writes its lane.
+
+use std::sync::atomic::Ordering;
+
+use serde::Serialize;
+
+use crate::error::{AssociationError, SendError};
+use crate::lane::Lane;
+use crate::link::Link;
+use crate::peer::Peer;
+use crate::peer::channel::Channel;
+use crate::peer::outbound::{Refused, Wake};
+use crate::peer::shared::refusal;
+use crate::wire::frame::RemoteTellRef;
+
+impl Peer {
+    /// Sends gossip. Never blocks or waits. If the gossip queue is full, the oldest gossip in it is dropped to
+    /// make space.
+    ///
+    /// If the peer is away, its gossip waits for up to [`retention`](crate::ConfigBuilder::retention), and may reach the
+    /// process that comes after it. So put the time into messages that age.
+    ///
+    /// The encoding is bincode, with [its limits](Self::call). A node has one type of this gossip, which a membership
+    /// adapter takes for itself. [`GossipTopic`](crate::GossipTopic) has neither restriction.
+    ///
+    /// # Errors
+    /// [`Encode`](SendError::Encode), [`TooLarge`](SendError::TooLarge),
+    /// [`ShuttingDown`](SendError::ShuttingDown). [`Membership`](SendError::Membership) if this node's adapter talks to
+    /// the peer's.
+    pub fn send_gossip<G: Serialize + ?Sized>(&self, gossip: &G) -> Result<(), SendError<()>> {
+        if self.0.has_adapter.load(Ordering::Relaxed) {
+            return Err(SendError::Membership(()));
+        }
+        self.gossip_pushed(self.0.gossip.push(gossip))
+    }
+
+    /// Queues a packet of a membership adapter.
+    #[cfg(any(feature = "foca", feature = "chitchat"))]
+    pub(crate) fn send_membership(&self, packet: &[u8]) -> Result<(), SendError<()>> {
+        self.note_adapter();
+        self.gossip_pushed(self.0.gossip.push(serde_bytes::Bytes::new(packet)))
+    }
+
+    /// Notes that the peer runs a membership adapter.
+    #[cfg(any(feature = "foca", feature = "chitchat"))]
+    pub(crate) fn note_adapter(&self) {
+        self.0.has_adapter.store(true, Ordering::Relaxed);
+    }
+
+    /// Queues a message of a gossip topic.
+    pub(crate) fn send_topic(
+        &self,
+        topic: &'static str,
+        message: &RemoteTellRef<'_>,
+    ) -> Result<(), SendError<()>> {
+        self.gossip_pushed(self.0.gossip.push_topic(topic, message))
+    }
+
+    fn gossip_pushed(&self, pushed: Result<Wake, Refused>) -> Result<(), SendError<()>> {
+        if pushed.map_err(|refused| refusal(refused, ()))? == Wake::Driver {
+            self.0.wake.notify_one();
+        }
+        Ok(())
+    }
+}
+
+pub(crate) async fn write<L: Link>(
+    channel: &Channel<L>,
+    epoch: u64,
+) -> Result<(), AssociationError> {
+    let (gossip, topics) = (&channel.peer.gossip, channel.extensions.topics);
+    channel.write_lane(Lane::Gossip, 0, &gossip.ready, || gossip.take(epoch, topics)).await
+}

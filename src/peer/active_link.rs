@@ -1,0 +1,166 @@
+//! A peer's present connection with its backend erased, for statistics, calls and byte streams.
+
+use std::any::Any;
+use std::sync::Arc;
+
+use tokio::sync::watch;
+
+use super::limits::streams_from_peer;
+use super::permits::{Permit, Pool};
+use crate::config::Config;
+use crate::error::AssociationError;
+use crate::link::{Echo, Link, Probe, ReceiveHalf, SendHalf, StreamMonitor, Traffic};
+use crate::stats::{ConnectionInfo, LinkStats};
+use crate::tasks::BoxFuture;
+use crate::wire::bidi::{Concurrency, Tier};
+use crate::wire::control::{Extensions, Greeting, TIERS};
+
+pub(crate) trait DynLink: Send + Sync {
+    fn stats(&self) -> LinkStats;
+
+    fn info(&self) -> ConnectionInfo;
+
+    /// Sends a probe, and returns the link's counters.
+    fn probe(&self) -> Echo;
+
+    /// See [`Link::reauthorize`].
+    fn reauthorize(&self);
+
+    fn extensions(&self) -> Extensions;
+
+    fn closed(&self) -> BoxFuture<'_, AssociationError>;
+
+    /// Opens the stream of a call, within the peer's limits.
+    fn open_call(&self, tier: Tier) -> BoxFuture<'_, Result<CallStream, AssociationError>>;
+
+    /// The same for a byte stream.
+    fn open_stream(&self, tier: Tier) -> BoxFuture<'_, Result<RawStream, AssociationError>>;
+}
+
+pub(crate) type CallStream = (Box<dyn SendHalf>, Box<dyn ReceiveHalf>, Option<Permit>);
+
+/// A byte stream of any backend.
+pub(crate) struct RawStream {
+    pub(crate) send: Box<dyn SendHalf>,
+    pub(crate) receive: Box<dyn ReceiveHalf>,
+    pub(crate) monitor: Arc<dyn StreamMonitor>,
+    pub(crate) guard: Guard,
+    /// Those of the process at its other end.
+    pub(crate) extensions: Extensions,
+}
+
+/// Permits and the like, which a stream holds until both directions have ended and the transport has sent everything.
+pub(crate) type Guard = Arc<dyn Any + Send + Sync>;
+
+/// The active link, and what the peer's hello says about it.
+pub(crate) struct ActiveLink<L: Link> {
+    link: L,
+    lanes: u8,
+    window: u64,
+    extensions: Extensions,
+    /// The peer's limits, where they are lower than ours. What exceeds them waits here, because at the peer it would take
+    /// the QUIC streams that other tiers need.
+    calls: Option<Box<Pool>>,
+    streams: Option<Box<Pool>>,
+    /// Keeps the link open while a caller has this.
+    user: watch::Receiver<()>,
+}
+
+impl<L: Link> ActiveLink<L> {
+    pub(crate) fn new(
+        link: L,
+        config: &Config,
+        hello: &Greeting,
+        user: watch::Receiver<()>,
+    ) -> Self {
+        let theirs = hello.extension(TIERS).and_then(Concurrency::decode);
+        let calls = theirs.map(|theirs| theirs.max_calls);
+        let streams = theirs.map(|theirs| streams_from_peer(theirs.max_streams));
+        Self {
+            extensions: Extensions::of(hello, link.has_flow_stream()),
+            link,
+            lanes: hello.lanes,
+            window: hello.stream_window,
+            calls: calls.filter(|n| *n < config.max_calls).map(|n| Pool::for_calls(n).into()),
+            streams: streams
+                .filter(|n| *n < config.max_streams)
+                .map(|n| Pool::for_streams(n).into()),
+            user,
+        }
+    }
+
+    async fn open_bidi(
+        &self,
+        limit: Option<&Pool>,
+        tier: Tier,
+    ) -> Result<(L::SendHalf, L::ReceiveHalf, Option<Permit>), AssociationError> {
+        let admit = async |pool: &Pool| {
+            tokio::select! {
+                biased;
+                permit = pool.acquire(tier) => Ok(permit),
+                reason = self.link.closed() => Err(reason),
+            }
+        };
+        let permit = match limit {
+            None => None,
+            // Boxed, to keep the future of every call small.
+            Some(pool) => Some(Box::pin(admit(pool)).await?),
+        };
+        let (out, arriving) = self.link.open_bidi().await?;
+        Ok((out, arriving, permit))
+    }
+}
+
+impl<L: Link> DynLink for ActiveLink<L> {
+    fn stats(&self) -> LinkStats {
+        self.link.stats()
+    }
+
+    fn probe(&self) -> Echo {
+        self.link.probe(Probe::SamePort);
+        self.link.echo()
+    }
+
+    fn reauthorize(&self) {
+        self.link.reauthorize();
+    }
+
+    #[allow(deprecated)]
+    fn info(&self) -> ConnectionInfo {
+        ConnectionInfo {
+            wire_version: 1,
+            tell_lanes: self.lanes,
+            stream_window: self.window,
+            ..self.link.info()
+        }
+    }
+
+    fn extensions(&self) -> Extensions {
+        self.extensions
+    }
+
+    fn closed(&self) -> BoxFuture<'_, AssociationError> {
+        Box::pin(self.link.closed())
+    }
+
+    fn open_call(&self, tier: Tier) -> BoxFuture<'_, Result<CallStream, AssociationError>> {
+        Box::pin(async move {
+            let (out, arriving, permit) = self.open_bidi(self.calls.as_deref(), tier).await?;
+            Ok((Box::new(out) as _, Box::new(arriving) as _, permit))
+        })
+    }
+
+    fn open_stream(&self, tier: Tier) -> BoxFuture<'_, Result<RawStream, AssociationError>> {
+        Box::pin(async move {
+            let (mut out, arriving, permit) = self.open_bidi(self.streams.as_deref(), tier).await?;
+            out.set_traffic(Traffic::ByteStream);
+            Ok(RawStream {
+                monitor: self.link.monitor(&out, &arriving),
+                send: Box::new(out),
+                receive: Box::new(arriving),
+                guard: Arc::new((permit, self.user.clone())),
+                extensions: self.extensions,
+            })
+        })
+    }
+}

@@ -1,0 +1,174 @@
+//! The calling side of a call: waits for a permit and a connection, sends the request, and reads the response.
+
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use tokio::time::{Instant, timeout, timeout_at};
+
+use super::exchange::Progress;
+use crate::context::CallContext;
+use crate::error::{AssociationError, CallError};
+use crate::link::{BidiError, Traffic};
+use crate::peer::PeerCore;
+use crate::peer::active_link::DynLink;
+use crate::peer::limits::{Budgets, CallsOfName, DEFAULT_TIMEOUT, Held};
+use crate::rpc::messages::{expect_end, read_exact, receive, write_all};
+use crate::tasks::after;
+use crate::wire::bidi::{Kind, Tier, announced};
+use crate::wire::call::{read_response, set_time_left, unpack_request, with_values};
+use crate::wire::frame::PREFIX;
+
+/// How long a peer that resets calls may take to close the connection as well. It does both when it ends.
+const CLOSE_GRACE: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy)]
+pub(super) struct Options {
+    pub(super) within: Option<Duration>,
+    pub(super) fail_fast: bool,
+    /// Whether the payload is a typed one.
+    pub(super) typed: bool,
+}
+
+/// A call that is being made.
+struct Attempt {
+    /// `None` once it is being sent, because no call is sent twice.
+    request: Option<Held<BytesMut>>,
+    typed: bool,
+    /// Whether it carries the values of a context.
+    has_values: bool,
+    tier: Tier,
+    deadline: Instant,
+    /// The error if the deadline passes now.
+    on_timeout: CallError,
+    progress: Progress,
+}
+
+pub(super) async fn run(
+    peer: &PeerCore,
+    mut request: BytesMut,
+    context: CallContext,
+    of_name: &CallsOfName,
+    tier: Tier,
+    Options { fail_fast, typed, .. }: Options,
+    progress: Progress,
+) -> Result<Bytes, CallError> {
+    let (deadline, has_values) =
+        (context.deadline().unwrap_or_else(|| after(DEFAULT_TIMEOUT)), context.has_values());
+    if has_values {
+        request = with_values(&request, context.values()).map_err(CallError::unsendable)?;
+    }
+    let on_timeout = CallError::TooMany;
+    let mut call =
+        Attempt { request: None, typed, has_values, tier, deadline, on_timeout, progress };
+    let watched = fail_fast.then_some(peer);
+    let calling = async {
+        if peer.gossip.is_closed() {
+            return Err(CallError::ShuttingDown);
+        }
+        let unreachable = |reason| CallError::Unreachable { reason, sent: false };
+        if let Some(reason) = watched.and_then(PeerCore::why_unreachable) {
+            return Err(unreachable(reason));
+        }
+        let admission = async {
+            let admitted = peer.limits().admit(of_name, tier).await;
+            let budgets = peer.limits().outgoing.budgets(admitted.tier);
+            (budgets.hold(request, &admitted.permit).await, admitted, budgets)
+        };
+        let (request, admitted, budgets) =
+            unless_unreachable(admission, watched, false).await.map_err(unreachable)?;
+        (call.request, call.tier) = (Some(request), admitted.tier);
+        let mut tried = None;
+        loop {
+            call.on_timeout = CallError::NotConnected(None);
+            let link = unless_unreachable(peer.link(tried.as_ref()), watched, false).await;
+            let link = link.map_err(unreachable)?.map_err(|_| CallError::ShuttingDown)?;
+            let result = unless_unreachable(call.send(&*link, budgets), watched, true).await;
+            let sent = call.request.is_none();
+            let result = result.map_err(|reason| CallError::Unreachable { reason, sent })?;
+            // If the connection ended before the request was sent, wait for the next one.
+            if sent || !matches!(result, Err(CallError::ConnectionLost(_))) {
+                return result;
+            }
+            tried = Some(link);
+        }
+    };
+    let result = timeout_at(deadline, calling).await;
+    result.unwrap_or_else(|_| {
+        let status = peer.status();
+        Err(match call.on_timeout {
+            // The calls in flight wait for a connection themselves.
+            CallError::TooMany if status.link.is_none() => {
+                CallError::NotConnected(status.why_not_connected())
+            }
+            CallError::NotConnected(_) => CallError::NotConnected(status.why_not_connected()),
+            error => error,
+        })
+    })
+}
+
+impl Attempt {
+    /// Sends the request over `link`, and waits for the response.
+    async fn send(&mut self, link: &dyn DynLink, budgets: &Budgets) -> Result<Bytes, CallError> {
+        let extensions = link.extensions();
+        if !extensions.bidi || (self.has_values && !extensions.services) {
+            return Err(CallError::Unsupported);
+        }
+        if let Some(request) = self.request.as_mut().filter(|_| self.typed && !extensions.packed) {
+            unpack_request(&mut request.message).map_err(CallError::unsendable)?;
+        }
+        self.on_timeout = CallError::TooMany;
+        let opened = link.open_call(self.tier).await;
+        let (mut out, mut arriving, _permit) = opened.map_err(CallError::ConnectionLost)?;
+        let time_left = self.deadline.saturating_duration_since(Instant::now());
+        // A timeout polls its future before its timer.
+        let mut request =
+            self.request.take_if(|_| !time_left.is_zero()).ok_or(CallError::Expired)?;
+        self.progress.on_sent();
+        Kind::Call(extensions.tier(self.tier)).write_into(&mut request.message);
+        set_time_left(&mut request.message, time_left);
+        if self.tier == Tier::Reserved {
+            out.set_traffic(Traffic::ReservedCall);
+        }
+        self.on_timeout = CallError::DeadlinePassed;
+        let exchange = async {
+            write_all(&mut *out, request.into()).await?;
+            out.finish();
+            let mut prefix = [0; PREFIX];
+            read_exact(&mut *arriving, &mut prefix).await?;
+            let len = announced(prefix).ok_or(BidiError::Reset(0))?;
+            let capacity = budgets.received.grant(len).await;
+            let response = receive(&mut *arriving, len, capacity.as_ref()).await?.freeze();
+            expect_end(&mut *arriving).await?;
+            Ok(response)
+        };
+        match exchange.await {
+            Ok(response) => read_response(&response)
+                .map_err(|(refusal, text)| CallError::refused(refusal, text)),
+            Err(BidiError::Link(reason)) => Err(CallError::ConnectionLost(reason)),
+            Err(BidiError::Reset(_)) => {
+                let closed = Box::pin(timeout(CLOSE_GRACE, link.closed())).await;
+                // The deadline's timer does not fire while the caller's runtime is blocked.
+                if closed.is_err() && Instant::now() >= self.deadline {
+                    return Err(CallError::DeadlinePassed);
+                }
+                let breach = || AssociationError::Protocol("the peer reset a call".into());
+                Err(CallError::ConnectionLost(closed.unwrap_or_else(|_| breach())))
+            }
+        }
+    }
+}
+
+/// Runs `work`, unless the `watched` peer becomes unreachable first. `on_link`: whether the work uses a connection.
+async fn unless_unreachable<T>(
+    work: impl Future<Output = T>,
+    watched: Option<&PeerCore>,
+    on_link: bool,
+) -> Result<T, AssociationError> {
+    // Boxed, to keep the future of other calls small.
+    let unreachable = async { Some(Box::pin(watched?.unreachable(on_link)).await) };
+    tokio::select! {
+        biased;
+        done = work => Ok(done),
+        Some(reason) = unreachable => Err(reason),
+    }
+}
