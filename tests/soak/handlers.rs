@@ -2,15 +2,16 @@
 
 use std::io;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cluster_quic::{
-    ByteStream, ClusterTransport, Duplex, Feed, GossipTopic, Method, Peer, Received, RequestKind,
-    Topic, Upload,
+    ByteStream, CallContext, CallError, ClusterTransport, Duplex, Feed, GossipTopic, Method, Peer,
+    Received, RequestKind, Topic, Upload, WeakTransport,
 };
 use futures_util::{StreamExt, stream};
 use serde_bytes::ByteBuf;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::journal::Entry;
 use crate::member::Context;
@@ -32,6 +33,11 @@ pub(crate) const UPLOAD: &str = "soak/upload";
 pub(crate) const TYPED_UPLOAD: Upload<(), ByteBuf, usize> = Upload::new("soak/typed-upload");
 pub(crate) const DUPLEX: Duplex<(), ByteBuf, ByteBuf> = Duplex::new("soak/duplex");
 
+pub(crate) const REFUSE: &str = "refuse";
+pub(crate) const TIME_OUT: &str = "time out";
+/// When the incoming interceptor times out.
+pub(crate) const HOOK_LIMIT: Duration = Duration::from_millis(10);
+
 pub(crate) fn serve(node: &ClusterTransport, context: &Arc<Context>) {
     let own = || Arc::clone(context);
     let cx = own();
@@ -40,18 +46,24 @@ pub(crate) fn serve(node: &ClusterTransport, context: &Arc<Context>) {
         let cx = own();
         let handler = move |_, bytes: ByteBuf| {
             let request = handle(&cx, &bytes, Some(path));
-            async move { if request.fails { Err("as requested") } else { Ok(()) } }
+            async move {
+                if !request.delay.is_zero() {
+                    sleep(request.delay).await;
+                }
+                if request.fails { Err("as requested") } else { Ok(()) }
+            }
         };
         topic.serve(node, handler).unwrap();
     }
     let cx = own();
     node.on_dead_letter(move |letter| {
-        // A topic's payload has a CBOR header before the request.
-        let payload = letter.tell.payload;
-        let request = (0..=8).find_map(|skip| Request::decode(payload.get(skip..)?));
+        let typed =
+            [TOPIC, BROADCAST].iter().find_map(|topic| topic.decode_dead_letter(&letter)?.ok());
+        let request = Request::decode(typed.as_ref().map_or(letter.tell.payload, |bytes| bytes));
+        let refused = letter.cause == Some(&CallError::Refused(REFUSE.into()));
         cx.journal.write(request.map_or(Entry::Wrong("a damaged dead letter".into()), |request| {
             let (to, reason) = (cx.member_at(letter.to), letter.reason.kind().into());
-            Entry::DeadLetter { id: request.id, to, sent: letter.sent, reason }
+            Entry::DeadLetter { id: request.id, to, sent: letter.sent, refused, reason }
         }));
     })
     .unwrap();
@@ -98,29 +110,53 @@ pub(crate) fn serve(node: &ClusterTransport, context: &Arc<Context>) {
         Ok(())
     });
     typed_upload.and(duplex).unwrap();
-    // Every second member has interceptors.
-    if context.life.member.is_multiple_of(2) {
-        intercept(node);
+    set_token(node, context.id());
+    if intercepts(context.life.member) {
+        intercept(node, context);
     }
     node.start_serving();
 }
 
-/// Typed streams must carry the context that their caller has attached.
-fn intercept(node: &ClusterTransport) {
-    let incoming = node.intercept_incoming(|request| async move {
-        if request.kind() == RequestKind::TypedStream
-            && request.context().get("operation").is_none()
+/// Every second member has interceptors.
+pub(crate) fn intercepts(member: usize) -> bool {
+    member.is_multiple_of(2)
+}
+
+pub(crate) fn set_token(node: &ClusterTransport, token: u64) {
+    node.set_context(&CallContext::new().with("token", token.to_string()).unwrap()).unwrap();
+}
+
+/// Asks the incoming interceptor to [`REFUSE`] a request, or to [`TIME_OUT`].
+pub(crate) fn asking(node: &WeakTransport, action: &str) -> WeakTransport {
+    node.with_context(&CallContext::new().with("action", action).unwrap())
+}
+
+/// Sets or replaces the interceptors. Every request must carry its node's token, and a typed stream its caller's context too.
+pub(crate) fn intercept(node: &ClusterTransport, cx: &Context) {
+    let journal = Arc::clone(&cx.journal);
+    node.replace_incoming_interceptor(move |request| {
+        let value = |name| request.context().get(name);
+        if value("token").is_none()
+            || request.kind() == RequestKind::TypedStream && value("operation").is_none()
         {
-            return Err("the context is lost");
+            journal.write(Entry::Wrong(format!("{request:?} has lost its context")));
         }
-        let _ = request.proceed().await;
-        Ok(())
+        let (refuses, times_out) =
+            (value("action") == Some(REFUSE), value("action") == Some(TIME_OUT));
+        async move {
+            match (refuses, times_out) {
+                (true, _) => Err(REFUSE),
+                (_, true) => {
+                    timeout(HOOK_LIMIT, request.proceed()).await.map(drop).map_err(|_| TIME_OUT)
+                }
+                _ => request.proceed().await.or(Ok(())),
+            }
+        }
     });
-    let outgoing = node.intercept_outgoing(|mut request| async move {
-        request.set("token", "soak").unwrap();
+    node.replace_outgoing_interceptor(|mut request| async move {
+        request.set("hop", "soak").unwrap();
         request.proceed().await
     });
-    incoming.and(outgoing).unwrap();
 }
 
 fn decode(cx: &Context, bytes: &[u8]) -> Request {

@@ -69,6 +69,8 @@ pub(crate) enum Entry {
         id: u64,
         to: usize,
         sent: bool,
+        /// Whether an interceptor has refused it, as its sender asked.
+        refused: bool,
         reason: String,
     },
     Event {

@@ -23,6 +23,8 @@ pub(crate) enum Kind {
     Call,
     FailFastCall,
     NestedCall,
+    /// A call that an interceptor is to refuse, and succeeds if it does.
+    RefusedCall,
     /// Many calls, dropped at once.
     CancelledCalls,
     /// Calls in `buffer_unordered`, with further ones in the loop's body.
@@ -100,7 +102,7 @@ impl From<CallError> for Failure {
     fn from(error: CallError) -> Self {
         use CallError as E;
         let cause = match error {
-            E::DeadlinePassed | E::NotConnected(_) | E::TooMany => Cause::Deadline,
+            E::DeadlinePassed | E::Expired | E::NotConnected(_) | E::TooMany => Cause::Deadline,
             E::Unreachable { .. } => Cause::Unreachable,
             E::ConnectionLost(_) | E::ShuttingDown | E::Cancelled => Cause::Broken,
             _ => Cause::Wrong,

@@ -57,6 +57,7 @@ pub(crate) fn start(cx: &Arc<Context>) -> JoinSet<()> {
     }
     tasks.spawn(tells::broadcast(worker()));
     tasks.spawn(tells::gossip(worker()));
+    tasks.spawn(calls::intercepted(worker()));
     tasks.spawn(calls::hedged(worker()));
     tasks.spawn(calls::cancelled(worker()));
     tasks.spawn(calls::cancelled_large(worker()));

@@ -65,7 +65,7 @@ fn results(process: &Process, handled: &Handled, excuses: &Excuses, found: &mut 
                 at.is_some()
                     || excuses.may_break((process.life.member, *to), &(span.start..span.end + 1.0))
             }
-            (K::Tell, Outcome::Cancelled) => at.is_none(),
+            (K::Tell, Outcome::Cancelled) | (K::RefusedCall, _) => at.is_none(),
             (_, Outcome::Failed(failure)) if failure.unhandled => at.is_none(),
             _ => true,
         };
@@ -80,15 +80,18 @@ fn tells(process: &Process, handled: &Handled, excuses: &Excuses, found: &mut Ve
     let (member, has_shut_down) = (process.life.member, process.has_shut_down());
     let mut lost = HashMap::new();
     for (at, entry) in &process.entries {
-        let Entry::DeadLetter { id, to, sent, reason } = entry else { continue };
+        let Entry::DeadLetter { id, to, sent, refused, reason } = entry else { continue };
         let mut add = |rule| {
             found.push(process.violation(rule, *at..*at, format!("{id} to n{to}: {reason}")));
         };
-        if lost.insert((*id, *to), *at).is_some() || !sent && handled.contains_key(&(*id, *to)) {
+        if lost.insert((*id, *to), *at).is_some()
+            || (!sent || *refused) && handled.contains_key(&(*id, *to))
+        {
             add("untrue dead letter");
         }
         // A shutdown that loses tells is judged as an operation.
-        if reason != "shut_down" && !excuses.may_lose_tells((member, *to), &(*at..*at)) {
+        if reason != "shut_down" && !refused && !excuses.may_lose_tells((member, *to), &(*at..*at))
+        {
             add("lost tell");
         }
     }

@@ -3,6 +3,7 @@
 use std::future::pending;
 use std::time::Duration;
 
+use cluster_quic::{CallError, MethodError};
 use futures_util::future::try_join_all;
 use futures_util::{FutureExt, StreamExt, stream};
 use kit::Random;
@@ -12,7 +13,9 @@ use tokio::time::timeout;
 
 use super::Worker;
 use crate::MEMBERS;
-use crate::handlers::{CALL, CALL_BYTES, METHOD};
+use crate::handlers::{
+    CALL, CALL_BYTES, METHOD, REFUSE, TIME_OUT, asking, intercept, intercepts, set_token,
+};
 use crate::member::Context;
 use crate::operation::{Failure, Kind, Operation, ensure};
 use crate::payload::{Request, size, size_between};
@@ -102,6 +105,37 @@ pub(super) async fn one_by_one(mut worker: Worker, to: usize) {
             _ => call(cx, to, form, request, DEADLINE).await,
         }
         worker.rest(0, 300).await;
+    }
+}
+
+/// Has calls refused or timed out by interceptors. In between, changes the node's token and replaces its interceptors.
+pub(super) async fn intercepted(mut worker: Worker) {
+    loop {
+        worker.rest(300, 1500).await;
+        let Worker { cx, random } = &mut worker;
+        let node = cx.node.upgrade().unwrap();
+        set_token(&node, cx.id());
+        if intercepts(cx.life.member) {
+            intercept(&node, cx);
+        }
+        drop(node);
+        let to = 2 * random.below(MEMBERS.div_ceil(2));
+        let (kind, action, expected) = match random.chance(0.5) {
+            true => (Kind::RefusedCall, REFUSE, CallError::Refused(REFUSE.into())),
+            false => (Kind::Call, TIME_OUT, CallError::Failed(TIME_OUT.into())),
+        };
+        let operation = Operation { limit: Some(DEADLINE.as_secs_f64()), ..cx.operation(kind, to) };
+        let request = Request { id: operation.id, delay: DEADLINE, ..Request::default() };
+        let call = async {
+            match METHOD
+                .call(asking(&cx.node, action), &cx.addresses[to], &request.encode().into())
+                .await
+            {
+                Err(MethodError::Call { error, .. }) if error == expected => Ok(()),
+                result => ensure(result.map(|_| false)?, "the interceptor has let a call pass"),
+            }
+        };
+        cx.attempt(operation, call).await;
     }
 }
 

@@ -9,7 +9,9 @@ use tokio::time::{sleep, timeout};
 use super::Worker;
 use super::calls::DEADLINE;
 use crate::MEMBERS;
-use crate::handlers::{BROADCAST, GOSSIP, REPLY, TELL, TOPIC};
+use crate::handlers::{
+    BROADCAST, GOSSIP, HOOK_LIMIT, REFUSE, REPLY, TELL, TIME_OUT, TOPIC, asking,
+};
 use crate::journal::Entry;
 use crate::operation::{Cause, Failure, Kind, Operation, Outcome};
 use crate::payload::{Request, size};
@@ -26,7 +28,7 @@ pub(super) async fn tell_and_flush(mut worker: Worker, to: usize) {
     let (mut since, mut failure) = (cx.journal.now(), false);
     loop {
         for _ in 0..worker.random.between(1, 4) {
-            let fails = worker.random.chance(0.01);
+            let fails = worker.random.chance(0.03);
             let accepted = timeout(PATIENCE, tell(&mut worker, to, fails)).await;
             failure |= fails && accepted == Ok(true);
         }
@@ -54,14 +56,19 @@ pub(super) async fn tell_and_flush(mut worker: Worker, to: usize) {
 async fn tell(worker: &mut Worker, to: usize, fails: bool) -> bool {
     let Worker { cx, random } = worker;
     let operation = Operation { bytes: size(random), ..cx.operation(Kind::Tell, to) };
-    let request = Request { id: operation.id, len: operation.bytes, fails, ..Request::default() };
+    // A tell that is to fail may leave that to an interceptor.
+    let action = fails.then(|| random.pick(&[REFUSE, TIME_OUT, ""]));
+    let node = &action.map_or_else(|| cx.node.clone(), |action| asking(&cx.node, action));
+    let delay = if action == Some(TIME_OUT) { 5 * HOOK_LIMIT } else { Duration::ZERO };
+    let request =
+        Request { id: operation.id, len: operation.bytes, fails, delay, ..Request::default() };
     let form = random.below(if fails || to == cx.life.member { 2 } else { 5 });
     let (address, bytes) = (&cx.addresses[to], request.encode());
     let raw = |bytes| RemoteTell::new(TELL, "", bytes);
     let send = async {
         match form {
-            0 => TOPIC.tell(&cx.node, address, &bytes.into())?,
-            1 => TOPIC.tell_when_ready(&cx.node, address, &bytes.into()).await?,
+            0 => TOPIC.tell(node, address, &bytes.into())?,
+            1 => TOPIC.tell_when_ready(node, address, &bytes.into()).await?,
             2 => cx.peer(to).tell(raw(bytes))?,
             3 => cx.peer(to).tell(raw(bytes).with_sender(REPLY))?,
             _ => cx.peer(to).tell_when_ready(raw(bytes)).await?,

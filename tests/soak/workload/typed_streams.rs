@@ -1,7 +1,10 @@
 //! Uploads and duplex streams, with a context.
 
+use std::time::Duration;
+
 use cluster_quic::{CallContext, WeakTransport};
 use serde_bytes::ByteBuf;
+use tokio::time::timeout;
 
 use super::Worker;
 use super::calls::DEADLINE;
@@ -31,7 +34,7 @@ fn opening(cx: &Context, to: usize) -> (Operation, WeakTransport) {
     (operation, cx.node.with_context(&context))
 }
 
-/// Some are dropped halfway, which the handler must not take for their end.
+/// Some are dropped halfway, which the handler must not take for their end. A send that waits is cancelled and repeated.
 async fn upload(Worker { cx, random }: &mut Worker, to: usize) -> Option<()> {
     let (operation, node) = opening(cx, to);
     let (since, open) = (operation.began, TYPED_UPLOAD.open(node, &cx.addresses[to], &()));
@@ -42,7 +45,10 @@ async fn upload(Worker { cx, random }: &mut Worker, to: usize) -> Option<()> {
     let message = Request { id: operation.id, len: bytes, ..Request::default() }.encode();
     let send = async {
         for chunk in message[..if drops { bytes / 2 } else { message.len() }].chunks(100_000) {
-            upload.send(&chunk.to_vec().into()).await?;
+            let (chunk, mut limit) = (chunk.to_vec().into(), Duration::ZERO);
+            while timeout(limit, upload.send(&chunk)).await.ok().transpose()?.is_none() {
+                limit = 4 * limit + Duration::from_millis(1);
+            }
         }
         ensure(drops || upload.finish().await? == message.len(), "a wrong length")
     };
