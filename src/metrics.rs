@@ -2,7 +2,7 @@
 //! other exporter (feature `metrics`).
 //!
 //! A [`Reporter`] reads the statistics when you call it, for example on each scrape or every few seconds. Only
-//! calls do extra work for it, to count by `method`. That label is a name which this node has declared or serves, or else `other`.
+//! requests do extra work for it, to count by `method`. That label is a name which this node has declared or serves, or else `other`.
 //!
 //! ```no_run
 //! # async fn example(node: cluster_quic::ClusterTransport) {

@@ -231,16 +231,18 @@ impl PeerCore {
         self.attached.iter().find_map(|state| state.upgrade()?.downcast().ok())
     }
 
-    fn knows_context(&self) -> bool {
-        self.confirmed_context.load(Ordering::Acquire)
-            >= self.node.context_version.load(Ordering::Acquire)
+    /// Returns a check of whether the peer has this node's present context, or a later one.
+    fn knows_context(&self) -> impl Fn() -> bool {
+        let version = self.node.context_version.load(Ordering::Acquire);
+        move || self.confirmed_context.load(Ordering::Acquire) >= version
     }
 
     /// Waits until the peer has this node's context. A request that left earlier could overtake it.
     pub(crate) async fn context_confirmed(&self) {
-        while !self.knows_context() {
+        let knows_context = self.knows_context();
+        while !knows_context() {
             let changed = self.changed.notified();
-            if !self.knows_context() {
+            if !knows_context() {
                 changed.await;
             }
         }
@@ -269,8 +271,9 @@ impl PeerCore {
         &self,
         tried: Option<&Arc<dyn DynLink>>,
     ) -> Result<Arc<dyn DynLink>, PeerError> {
+        let knows_context = self.knows_context();
         let other = |link: &Arc<dyn DynLink>| {
-            tried.is_none_or(|tried| !Arc::ptr_eq(tried, link)) && self.knows_context()
+            tried.is_none_or(|tried| !Arc::ptr_eq(tried, link)) && knows_context()
         };
         let present = self.status().link.clone().filter(other);
         match present {

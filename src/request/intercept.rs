@@ -188,7 +188,9 @@ impl Interceptor {
     ) -> Result<T, CallError> {
         let text = |error: Option<String>| error.unwrap_or("the interceptor returned early".into());
         let agreed = async {
-            if *self.lingering.borrow() >= MAX_LINGERING {
+            // A hook's own request must not wait for hooks to end.
+            let is_nested = outgoing.is_some_and(|(_, hooks)| hooks > 0);
+            if !is_nested && *self.lingering.borrow() >= MAX_LINGERING {
                 let _ = self.lingering.subscribe().wait_for(|hooks| *hooks < MAX_LINGERING).await;
             }
             let ((proceed, proceeding), name, peer) =

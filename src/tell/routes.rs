@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::hand_over::{HandOver, Scope};
 use super::handler::Handler;
 use crate::error::{CallError, HandlerExists, HandlerId};
+use crate::peer::Peer;
 use crate::peer::inbound::activity::HANDLING;
 use crate::request::table::{Entry, RequestKind, Slot, Table};
 use crate::request::{PANICKED, Pass, Pipeline};
@@ -118,7 +119,7 @@ impl Routes {
         pass: Pass,
         held: &mut Option<HandOver>,
     ) {
-        let scope = if self.routes.is_empty() {
+        let scope = if entry.registration.name().is_none() && self.routes.is_empty() {
             Scope::Raw
         } else {
             let (routes, entry) = (Arc::clone(self), Arc::clone(&entry));
@@ -143,25 +144,35 @@ impl Routes {
         let Some(frame) = tells.next_frame() else { return };
         let Ok(tell) = TellDecoder::default().decode(&frame) else { return };
         let values = if is_topic(&tell) { split_context(tell.payload).0 } else { Values::new() };
-        let (from, pass) =
-            (tells.sender().with_request(values, None), Mutex::new(self.pipeline.pass()));
+        let from = tells.sender().with_request(values, None);
+        // The pass and the interceptor at the latest lookup.
+        let present = || (self.pipeline.pass(), self.pipeline.incoming.get());
+        let seen = Mutex::new(present());
         let lookup = || {
-            *pass.lock() = self.pipeline.pass();
+            let _earlier = std::mem::replace(&mut *seen.lock(), present());
             self.lookup(&tell)
         };
         let since = || self.since.iter().filter_map(SetOnce::get).max();
         while self.lookup(&tell).is_none() && since().is_some_and(|at| at.elapsed() <= STARTING) {
             sleep(STARTING / 100).await;
         }
-        let (lent, pass) = (&mut *held, &pass);
-        let run = |entry: Arc<Entry<Handler>>, from| async move {
-            let tells = lent.as_mut().ok_or(CallError::Cancelled)?;
-            tells.begin(Scope::One(from), pass.lock().clone());
-            entry.handler.take(lent).await;
-            // If the pass has expired before the handler got the tell, the next round takes it.
-            let tells =
-                lent.as_ref().filter(|tells| tells.passed > 0).ok_or(CallError::Cancelled)?;
-            Ok(tells.failures.first().copied().map_or(Ok(()), Err))
+        let (lent, seen) = (&mut *held, &seen);
+        let run = |entry: Arc<Entry<Handler>>, from: Peer| async move {
+            loop {
+                let (pass, hook) = seen.lock().clone();
+                let tells = lent.as_mut().ok_or(CallError::Cancelled)?;
+                tells.begin(Scope::One(from.clone()), pass.clone());
+                entry.handler.take(lent).await;
+                if let Some(tells) = lent.as_ref().filter(|tells| tells.passed > 0) {
+                    return Ok(tells.failures.first().copied().map_or(Ok(()), Err));
+                }
+                // The handler did not get the tell. If it or the interceptor has changed, the next round takes the tell.
+                let is_unchanged = lookup().is_some_and(|now| Arc::ptr_eq(&now, &entry))
+                    && seen.lock().1.as_ref().map(Arc::as_ptr) == hook.as_ref().map(Arc::as_ptr);
+                if pass.is_valid() || !is_unchanged {
+                    return Err(CallError::Cancelled);
+                }
+            }
         };
         let request = (RequestKind::Tell, tell.target_path);
         let served = self.pipeline.serve(request, from, lookup, run, |outcome| *outcome).await;

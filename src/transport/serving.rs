@@ -42,6 +42,9 @@ impl ClusterTransport {
     /// handler that passes its context on does not pass them on. Every peer gets the values, once for each connection, and requests
     /// wait one round trip for that. A peer of 0.1.2 or earlier does not get them.
     ///
+    /// The receiver applies the latest values that it has. So tells that are still queued get the new ones: [`flush`](Self::flush)
+    /// before you withdraw a token.
+    ///
     /// # Errors
     /// [`ContextTooLarge`]: the values take more than 8000 bytes.
     #[doc(alias("credentials", "token"))]
@@ -57,7 +60,8 @@ impl ClusterTransport {
     }
 
     /// Runs `hook` around each handler of this node, for authorisation, logging and limits. Only the inbox of
-    /// [`on_gossip`](Self::on_gossip) is exempt, which a membership adapter takes. Once this returns, no handler starts without it.
+    /// [`on_gossip`](Self::on_gossip) is exempt, which a membership adapter takes. Once this returns, no further request is passed to a
+    /// handler without it. Another thread may just be entering a handler with an earlier one.
     ///
     /// The handler runs while the hook awaits [`proceed`](Intercepted::proceed). If the hook returns or panics before it
     /// proceeds, the request is refused: the caller gets [`CallError::Refused`](crate::CallError::Refused) with the hook's error,

@@ -311,3 +311,19 @@ pub(crate) async fn raw_tells_pass_a_topic_above_them(net: impl Net) {
         assert_eq!(paths.recv().await, Some((name, path.into())));
     }
 }
+
+pub(crate) async fn unrelated_handler_does_not_repeat_the_interceptor(net: impl Net) {
+    let [[a, b], _] = pairs(&net);
+    let (asked, mut questions) = mpsc::unbounded_channel();
+    b.replace_incoming_interceptor(move |request| {
+        asked.send(()).unwrap();
+        request.proceed()
+    });
+    let mut tells = b.tell_channel().unwrap();
+    tell_numbers(&a, &b, 1);
+    until("the tell is in the channel", || !questions.is_empty()).await;
+    NOTE.serve(&b, |_, _| async {}).unwrap();
+    drop(tells.recv().await.unwrap());
+    questions.recv().await.unwrap();
+    assert!(questions.is_empty());
+}

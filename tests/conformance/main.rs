@@ -181,6 +181,7 @@ on_every_backend! {
         deadlines::expired_request_is_not_sent
         interceptors::new_interceptor_guards_a_tell_in_the_channel
         interceptors::replacement_also_judges_waiting_requests
+        interceptors::unrelated_handler_does_not_repeat_the_interceptor
         interceptors::no_spelling_hides_a_handler
         interceptors::outgoing_interceptor_s_own_requests_get_too_deep
         interceptors::refused_message_has_its_reason

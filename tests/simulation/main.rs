@@ -32,6 +32,7 @@ mod life;
 mod mixed;
 mod published;
 mod repeat;
+mod requests;
 mod rows;
 mod runner;
 mod schedule;

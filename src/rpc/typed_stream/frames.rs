@@ -78,11 +78,12 @@ impl FrameWriter {
         if let Poll::Ready(written) = write.await {
             return written.map_err(call_error);
         }
-        let mut background = JoinSet::new();
+        // Locked first, because the task may end, and the next frame be sent, before this returns.
+        let mut background = self.background.lock();
+        *background = JoinSet::new();
         // The writer keeps an error, for the next call.
         background
             .spawn_on(async move { drop(writer.write_owned(frame).await) }, &self.node.runtime);
-        *self.background.lock() = background;
         Ok(())
     }
 

@@ -42,6 +42,10 @@ impl Outflow {
 ///
 /// If the caller drops its sender without [`finish`](Self::finish), the handler gets an error in place of the end. The handler's items
 /// end when it returns.
+///
+/// A handler may pass its sender to a task and return. Then the items end when that task drops the sender. They end with an error if
+/// it does so in a panic, or after a cancelled [`send`](Self::send), because that is how an abort looks. Call `finish` to end cleanly
+/// after a cancelled send. If the task may be aborted elsewhere, or shares the sender, use [`fail_on_drop`](Self::fail_on_drop).
 #[must_use = "dropping it without `finish` cancels the stream"]
 pub struct ItemSender<T, E = String> {
     outflow: Outflow,
