@@ -61,8 +61,9 @@ settings! {
     /// first byte until the handler has finished with it. If there is no capacity, the lane waits for the large
     /// tells of other lanes.
     large_budget: usize,
-    /// How many calls to one peer may be in flight at a time, and how many from it. Default 256. Further calls wait.
-    /// Small reserves come on top: for Raft, for calls that handlers make, and for names that others have crowded out.
+    /// How many calls to one peer may be in flight at a time, and how many from it. Default 256. Further calls wait, and
+    /// are shed if they cannot finish in time. Small reserves come on top, for Raft and for calls that handlers make. From a limit of
+    /// 32 on, names that others have crowded out may borrow as many permits again.
     /// [`Config::memory_limit_of_calls`] says how much memory this takes at most.
     max_calls: u32,
     /// How many byte streams to one peer may be open at a time. Default 16. Further ones wait. Handlers of streams

@@ -4,6 +4,7 @@ use bytes::BytesMut;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::address::Address;
+use crate::config::Config;
 use crate::error::AssociationError;
 use crate::lane::{Lane, MAX_TELL_LANES};
 use crate::link::{Backend, Incoming, LaneWriter, Link, Route};
@@ -38,11 +39,11 @@ pub(crate) fn of_this_node(
     let mut extensions = extensions();
     // A peer without verdicts is older than tiers and probes, and gets the hello of its own release.
     if link.has_flow_stream() {
-        let mut limits =
-            Concurrency { max_calls: node.config.max_calls, max_streams: node.config.max_streams };
-        if let Some(memory) = &peer.memory {
-            limits.max_calls = memory.concurrency(limits.max_calls, node.config.stream_window);
-        }
+        let Config { max_calls, max_streams, stream_window, .. } = node.config;
+        let memory = peer.memory.as_ref();
+        let max_calls =
+            memory.map_or(max_calls, |memory| memory.concurrency(max_calls, stream_window));
+        let limits = Concurrency { max_calls, max_streams, spare_calls: max_calls };
         extensions.push((TIERS, limits.encode()));
         extensions.extend(LATER_EXTENSIONS.map(|id| (id, Vec::new())));
     }

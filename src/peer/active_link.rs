@@ -1,12 +1,12 @@
 //! A peer's present connection with its backend erased, for statistics, calls and byte streams.
 
 use std::any::Any;
-use std::sync::Arc;
+use std::sync::{Arc, Once};
 
 use tokio::sync::watch;
 
 use super::limits::streams_from_peer;
-use super::permits::{Permit, Pool};
+use super::permits::{Permit, Pool, Sizes};
 use crate::config::Config;
 use crate::error::AssociationError;
 use crate::link::{Echo, Link, Probe, ReceiveHalf, SendHalf, StreamMonitor, Traffic};
@@ -30,8 +30,12 @@ pub(crate) trait DynLink: Send + Sync {
 
     fn closed(&self) -> BoxFuture<'_, AssociationError>;
 
-    /// Opens the stream of a call, within the peer's limits.
-    fn open_call(&self, tier: Tier) -> BoxFuture<'_, Result<CallStream, AssociationError>>;
+    /// Opens the stream of a call, within the peer's limits. `permits` gets these limits, so that later calls wait there.
+    fn open_call(
+        &self,
+        tier: Tier,
+        permits: &Pool,
+    ) -> BoxFuture<'_, Result<CallStream, AssociationError>>;
 
     /// The same for a byte stream.
     fn open_stream(&self, tier: Tier) -> BoxFuture<'_, Result<RawStream, AssociationError>>;
@@ -60,8 +64,11 @@ pub(crate) struct ActiveLink<L: Link> {
     extensions: Extensions,
     /// The peer's limits, where they are lower than ours. What exceeds them waits here, because at the peer it would take
     /// the QUIC streams that other tiers need.
-    calls: Option<Box<Pool>>,
-    streams: Option<Box<Pool>>,
+    calls: Option<Pool>,
+    streams: Option<Pool>,
+    /// The limits on calls that suit both nodes.
+    call_permits: Sizes,
+    resized: Once,
     /// Keeps the link open while a caller has this.
     user: watch::Receiver<()>,
 }
@@ -74,17 +81,24 @@ impl<L: Link> ActiveLink<L> {
         user: watch::Receiver<()>,
     ) -> Self {
         let theirs = hello.extension(TIERS).and_then(Concurrency::decode);
-        let calls = theirs.map(|theirs| theirs.max_calls);
+        let own = config.max_calls;
+        let call_permits = match theirs {
+            Some(theirs) => Sizes::of_calls(theirs.max_calls.min(own), theirs.spare_calls.min(own)),
+            None => Sizes::of_calls(own, Concurrency::unannounced_spares(own)),
+        };
         let streams = theirs.map(|theirs| streams_from_peer(theirs.max_streams));
         Self {
             extensions: Extensions::of(hello, link.has_flow_stream()),
             link,
             lanes: hello.lanes,
             window: hello.stream_window,
-            calls: calls.filter(|n| *n < config.max_calls).map(|n| Pool::for_calls(n).into()),
+            calls: (call_permits != Sizes::of_calls(own, own)).then(|| Pool::new(call_permits)),
             streams: streams
                 .filter(|n| *n < config.max_streams)
-                .map(|n| Pool::for_streams(n).into()),
+                .map(Sizes::of_streams)
+                .map(Pool::new),
+            call_permits,
+            resized: Once::new(),
             user,
         }
     }
@@ -143,16 +157,21 @@ impl<L: Link> DynLink for ActiveLink<L> {
         Box::pin(self.link.closed())
     }
 
-    fn open_call(&self, tier: Tier) -> BoxFuture<'_, Result<CallStream, AssociationError>> {
+    fn open_call(
+        &self,
+        tier: Tier,
+        permits: &Pool,
+    ) -> BoxFuture<'_, Result<CallStream, AssociationError>> {
+        self.resized.call_once(|| permits.resize(self.call_permits));
         Box::pin(async move {
-            let (out, arriving, permit) = self.open_bidi(self.calls.as_deref(), tier).await?;
+            let (out, arriving, permit) = self.open_bidi(self.calls.as_ref(), tier).await?;
             Ok((Box::new(out) as _, Box::new(arriving) as _, permit))
         })
     }
 
     fn open_stream(&self, tier: Tier) -> BoxFuture<'_, Result<RawStream, AssociationError>> {
         Box::pin(async move {
-            let (mut out, arriving, permit) = self.open_bidi(self.streams.as_deref(), tier).await?;
+            let (mut out, arriving, permit) = self.open_bidi(self.streams.as_ref(), tier).await?;
             out.set_traffic(Traffic::ByteStream);
             Ok(RawStream {
                 monitor: self.link.monitor(&out, &arriving),

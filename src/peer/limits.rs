@@ -17,7 +17,7 @@ use crate::node::Node;
 use crate::node::memory::{Class, Lease, PeerMemory};
 use crate::node::overdrafts::Overdrafts;
 use crate::peer::inbound::{Grant, LargeFrames};
-use crate::peer::permits::{Permit, Permits, Pool};
+use crate::peer::permits::{NameId, Permit, Pool, Sizes};
 use crate::stats::CallStats;
 use crate::sync::Mutex;
 use crate::wire::MAX_FRAME;
@@ -42,9 +42,10 @@ pub(crate) struct Limits {
     /// Each stream that fails fast holds a clone.
     pub(crate) failing_fast: Arc<()>,
     interrupted: OnceLock<(u64, u64)>,
-    max_calls: u32,
     /// The names of outgoing calls.
     methods: Mutex<HashMap<Box<str>, Arc<CallsOfName>>>,
+    /// How many names there were so far.
+    names: AtomicU64,
 }
 
 pub(crate) struct CallLimits {
@@ -74,9 +75,9 @@ pub(crate) struct StreamLimits {
     /// Notified when a stream joins the queue.
     pub(crate) contended: Notify,
     /// For handlers whose connection has ended.
-    pub(crate) disconnected: Permits,
+    pub(crate) disconnected: Pool,
     /// For handlers whose stream the peer has left.
-    pub(crate) detached: Permits,
+    pub(crate) detached: Pool,
     /// Cancels the oldest of those.
     pub(crate) evict: Notify,
     /// Each handler holds a receiver until it ends, or the peer is known to have reset its stream.
@@ -89,17 +90,7 @@ pub(crate) struct CallsOfName {
     pub(crate) name: Box<str>,
     /// Whether the log has said that the peer has no handler for it.
     pub(crate) reported: AtomicBool,
-    /// Counts those that hold an ordinary permit.
-    in_flight: Arc<()>,
-    spare: Permits,
-}
-
-/// What an outgoing call holds while it is in flight.
-pub(crate) struct Admitted {
-    pub(crate) tier: Tier,
-    pub(crate) permit: Permit,
-    _ordinary: Option<Arc<()>>,
-    _spare: Option<Permit>,
+    pub(crate) id: NameId,
 }
 
 /// A message that keeps its capacity and its call's permit until the transport has dropped it. Without this a peer that
@@ -117,32 +108,35 @@ pub(crate) fn streams_from_peer(max_streams: u32) -> u32 {
     max_streams.saturating_mul(2).saturating_add(STREAM_BACKLOG)
 }
 
+fn call_permits(config: &Config) -> Sizes {
+    Sizes::of_calls(config.max_calls, config.max_calls)
+}
+
 /// How many bidirectional streams a peer may need at a time.
 pub(crate) fn bidi_streams(config: &Config) -> u32 {
     // A handler may keep a stream that the peer has already dropped.
     let kept = 2 * config.max_streams;
-    let open = Pool::for_streams(streams_from_peer(config.max_streams)).total();
-    Pool::for_calls(config.max_calls).total() + open + kept
+    let open = Sizes::of_streams(streams_from_peer(config.max_streams)).total();
+    call_permits(config).total() + open + kept
 }
 
 impl Limits {
     pub(crate) fn new(node: &Node, memory: Option<&Arc<PeerMemory>>) -> Self {
         let config = &node.config;
         let streams = StreamLimits {
-            opened: Pool::for_streams(config.max_streams),
+            opened: Pool::new(Sizes::of_streams(config.max_streams)),
             // Twice as many, because a handler may go on when its stream has ended for the peer.
-            accepted: Pool::for_streams(2 * config.max_streams),
+            accepted: Pool::new(Sizes::of_streams(2 * config.max_streams)),
             queue: watch::Sender::default(),
             contended: Notify::new(),
-            disconnected: Permits::new(2 * config.max_streams),
-            detached: Permits::new(DETACHED),
+            disconnected: Pool::new(Sizes::exactly(2 * config.max_streams)),
+            detached: Pool::new(Sizes::exactly(DETACHED)),
             evict: Notify::new(),
             unfinished: watch::Sender::default(),
             outgoing: Mutex::default(),
         };
-        let max_calls = config.max_calls;
         let [outgoing, incoming] = [Class::ReceivedResponse, Class::Request]
-            .map(|received| CallLimits::new(max_calls, memory, received));
+            .map(|received| CallLimits::new(call_permits(config), memory, received));
         Self {
             outgoing,
             incoming,
@@ -150,7 +144,7 @@ impl Limits {
             watchdog: Watchdog::new(&node.runtime),
             failing_fast: Arc::default(),
             interrupted: OnceLock::new(),
-            max_calls,
+            names: AtomicU64::new(0),
             methods: Mutex::default(),
         }
     }
@@ -166,42 +160,9 @@ impl Limits {
         let method = CallsOfName {
             name: name.into(),
             reported: AtomicBool::new(false),
-            in_flight: Arc::default(),
-            spare: Permits::new(self.max_calls / 32),
+            id: NameId::MIN.saturating_add(self.names.fetch_add(1, Ordering::Relaxed)),
         };
         Arc::clone(methods.entry(name.into()).or_insert(Arc::new(method)))
-    }
-
-    /// Waits for the permit of an outgoing call. If calls of other names hold most permits, a spare one will do, so that
-    /// one slow handler does not block all others.
-    pub(crate) async fn admit(&self, method: &CallsOfName, tier: Tier) -> Admitted {
-        self.outgoing.count.fetch_add(1, Ordering::Relaxed);
-        let pool = &self.outgoing.permits;
-        let ordinary = |permit| Admitted {
-            tier,
-            permit,
-            _ordinary: Some(Arc::clone(&method.in_flight)),
-            _spare: None,
-        };
-        if let Some(permit) = pool.try_acquire(tier) {
-            return ordinary(permit);
-        }
-        let held = Arc::strong_count(&method.in_flight) - 1;
-        let crowded_out = tier == Tier::OUTERMOST && held < self.max_calls as usize / 2;
-        let spare = async {
-            let spare = Some(method.spare.acquire().await);
-            let permit = pool.acquire(Tier::Spare).await;
-            Admitted { tier: Tier::Spare, permit, _ordinary: None, _spare: spare }
-        };
-        // Boxed, to keep the future of every call small.
-        Box::pin(async {
-            tokio::select! {
-                biased;
-                permit = pool.acquire(tier) => ordinary(permit),
-                admitted = spare, if crowded_out => admitted,
-            }
-        })
-        .await
     }
 
     pub(crate) fn stats(&self) -> CallStats {
@@ -250,14 +211,14 @@ async fn until(done: impl Fn() -> bool) {
 }
 
 impl CallLimits {
-    fn new(calls: u32, memory: Option<&Arc<PeerMemory>>, received: fn(Tier) -> Class) -> Self {
+    fn new(sizes: Sizes, memory: Option<&Arc<PeerMemory>>, received: fn(Tier) -> Class) -> Self {
         let large = || LargeFrames::new(CHUNK, MAX_FRAME);
         let budgets = [Tier::OUTERMOST, Tier::Depth(1), Tier::Reserved].map(|tier| Budgets {
             to_send: large(),
             received: large().within(memory, received(tier)),
             overdrafts: Overdrafts::default(),
         });
-        Self { permits: Pool::for_calls(calls), count: AtomicU64::new(0), budgets }
+        Self { permits: Pool::new(sizes), count: AtomicU64::new(0), budgets }
     }
 
     pub(crate) fn budgets(&self, tier: Tier) -> &Budgets {

@@ -1,129 +1,309 @@
-//! Limits how many calls or byte streams are in flight in one direction.
+//! Limits how many calls or byte streams are in flight, and queues the others fairly.
+//!
+//! Each name has a [`Queue`]. A free permit goes to the name with the fewest calls in flight. If other names hold all shared
+//! permits, a name borrows a spare one.
 //!
 //! Work that holds a permit must never wait for a permit of the same pool. So every [`Tier`] but the first has a reserve
 //! that no other can take: the innermost calls can always finish, and then those that wait for them.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+mod queue;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use std::collections::BTreeSet;
+use std::iter::successors;
+use std::num::NonZeroU64;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
+#[cfg(feature = "tower")]
+use tokio::sync::futures::OwnedNotified;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
+
+use self::queue::{Queue, Wait};
+use crate::sync::{Mutex, MutexGuard};
 use crate::wire::bidi::{MAX_DEPTH, Tier};
 
 /// How many of Raft's calls may be in flight. The application's calls may wait for Raft, so Raft must not wait for
 /// them. A Raft group has up to three.
 pub(crate) const RESERVED: u32 = 32;
 
+/// One name may hold this fraction of `max_calls` in spare permits. So a smaller limit has none, and is exact.
+const SPARE_SHARE: u32 = 32;
+
+/// The parts of a pool: the shared permits, and the reserve of each other tier.
+const SHARED: usize = 0;
+const SPARE: usize = MAX_DEPTH as usize + 1;
+const RAFT: usize = SPARE + 1;
+
+fn part_of(tier: Tier) -> usize {
+    match tier {
+        Tier::Depth(depth) => depth.into(),
+        Tier::Spare => SPARE,
+        Tier::Reserved => RAFT,
+    }
+}
+
+/// How many permits each part of a pool has.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Sizes([u32; RAFT + 1]);
+
+impl Sizes {
+    /// Without reserves.
+    pub(crate) fn exactly(limit: u32) -> Self {
+        Self(std::array::from_fn(|part| if part == SHARED { limit } else { 0 }))
+    }
+
+    pub(crate) fn of_streams(limit: u32) -> Self {
+        Self(std::array::from_fn(|part| match part {
+            SHARED => limit,
+            SPARE | RAFT => 0,
+            // An eighth for the first level, and half as many for each further one.
+            depth => (limit >> (2 + depth)).max(1),
+        }))
+    }
+
+    pub(crate) fn of_calls(limit: u32, spare: u32) -> Self {
+        let mut sizes = Self::of_streams(limit);
+        (sizes.0[SPARE], sizes.0[RAFT]) = (spare, RESERVED);
+        sizes
+    }
+
+    pub(crate) fn total(self) -> u32 {
+        self.0.iter().sum()
+    }
+}
+
+/// Stands for the name of a call.
+pub(crate) type NameId = NonZeroU64;
+
+/// Names a queue: the part of its tier, and its name if it has one.
+type Key = (usize, Option<NameId>);
+
+type Waiter = oneshot::Sender<Permit>;
+
+#[derive(Clone)]
+pub(crate) struct Pool(Arc<Mutex<State>>);
+
+#[derive(Default)]
+struct State {
+    sizes: Sizes,
+    used: Sizes,
+    granted: u64,
+    tickets: u64,
+    queues: foldhash::HashMap<Key, Queue<Waiter>>,
+    /// The queues that have waiters.
+    turns: BTreeSet<Turn>,
+    /// Notified when a permit stays free.
+    vacancy: Option<Arc<Notify>>,
+}
+
+/// Orders the queues of each tier: the fewest in flight first, and then the longest wait.
+#[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Turn {
+    tier: usize,
+    rank: Option<(u32, Instant)>,
+    name: Option<NameId>,
+}
+
 /// The permit of one call or stream. It is free again when that has ended and the transport has sent all of it.
-pub(crate) type Permit = Arc<OwnedSemaphorePermit>;
+pub(crate) type Permit = Arc<Granted>;
 
-/// A fixed number of permits, served in order.
-pub(crate) struct Permits {
-    free: Arc<Semaphore>,
-    total: u32,
+pub(crate) struct Granted {
+    pool: Pool,
+    key: Key,
+    part: usize,
+    /// If it has waited.
+    ticket: Option<u64>,
+    started: OnceLock<Instant>,
+    /// Set when the call has ended by itself: how long it took, if it succeeded.
+    took: OnceLock<Option<Duration>>,
 }
 
-impl Permits {
-    pub(crate) fn new(total: u32) -> Self {
-        Self { free: Arc::new(Semaphore::new(total as usize)), total }
-    }
-
-    /// Cancel-safe.
-    pub(crate) async fn acquire(&self) -> Permit {
-        match Arc::clone(&self.free).acquire_owned().await {
-            Ok(permit) => Arc::new(permit),
-            Err(_) => unreachable!("the semaphore is never closed"),
-        }
-    }
-
-    pub(crate) fn try_acquire(&self) -> Option<Permit> {
-        Arc::clone(&self.free).try_acquire_owned().ok().map(Arc::new)
-    }
-
-    pub(crate) fn in_use(&self) -> u64 {
-        u64::from(self.total) - self.free.available_permits() as u64
-    }
-}
-
-/// Shared permits, and the reserve of each tier.
-pub(crate) struct Pool {
-    shared: Permits,
-    /// Only one outermost call at a time queues for `shared`, so nested ones overtake the others.
-    turnstile: Permits,
-    nested: [Permits; MAX_DEPTH as usize],
-    spare: Permits,
-    reserved: Permits,
-    granted: AtomicU64,
-}
+/// A place in a queue, which is left when this is dropped.
+struct Place<'a>(&'a Pool, Key, u64);
 
 impl Pool {
-    pub(crate) fn for_calls(limit: u32) -> Self {
-        let (spare, reserved) = (Permits::new(limit / 8), Permits::new(RESERVED));
-        Self { spare, reserved, ..Self::for_streams(limit) }
+    pub(crate) fn new(sizes: Sizes) -> Self {
+        Self(Arc::new(Mutex::new(State { sizes, ..State::default() })))
     }
 
-    pub(crate) fn for_streams(limit: u32) -> Self {
-        Self {
-            shared: Permits::new(limit),
-            turnstile: Permits::new(1),
-            // An eighth for the first level, and half as many for each further one.
-            nested: std::array::from_fn(|level| Permits::new((limit >> (3 + level)).max(1))),
-            spare: Permits::new(0),
-            reserved: Permits::new(0),
-            granted: AtomicU64::new(0),
-        }
+    /// Permits that are in use stay valid.
+    pub(crate) fn resize(&self, sizes: Sizes) {
+        let mut state = self.0.lock();
+        state.sizes = sizes;
+        self.dispatch(state);
     }
 
-    /// Cancel-safe.
-    pub(crate) async fn acquire(&self, tier: Tier) -> Permit {
-        let permit = match (tier, self.reserve(tier)) {
-            (Tier::Reserved, _) => self.reserved.acquire().await,
-            (_, Some(reserve)) => tokio::select! {
-                biased;
-                permit = reserve.acquire() => permit,
-                permit = self.shared.acquire() => permit,
-            },
-            (_, None) => {
-                let _turn = self.turnstile.acquire().await;
-                self.shared.acquire().await
-            }
-        };
-        self.granted.fetch_add(1, Ordering::Relaxed);
-        permit
-    }
-
-    /// Returns a permit if one is free, and nobody has waited longer for it.
+    /// Returns a permit if one is free. Then nobody waits for it.
     pub(crate) fn try_acquire(&self, tier: Tier) -> Option<Permit> {
-        let may_share = tier != Tier::Reserved && self.turnstile.in_use() == 0;
-        let own = self.reserve(tier).and_then(Permits::try_acquire);
-        let permit = own.or_else(|| may_share.then(|| self.shared.try_acquire())?)?;
-        self.granted.fetch_add(1, Ordering::Relaxed);
-        Some(permit)
+        self.try_grant(&mut self.0.lock(), (part_of(tier), None))
     }
 
-    /// How many permits there are, with all reserves.
-    pub(crate) fn total(&self) -> u32 {
-        self.parts().map(|permits| permits.total).sum()
+    /// Waits in order, for as long as it takes. Cancel-safe.
+    pub(crate) async fn acquire(&self, tier: Tier) -> Permit {
+        let permit = self.wait((part_of(tier), None), None).await;
+        permit.expect("a request without a deadline is not shed")
+    }
+
+    /// Waits in the queue of `name`. `None` if the call is shed. Cancel-safe.
+    pub(crate) async fn admit(&self, tier: Tier, name: NameId, by: Instant) -> Option<Permit> {
+        self.wait((part_of(tier), Some(name)), Some(by)).await
+    }
+
+    async fn wait(&self, key: Key, deadline: Option<Instant>) -> Option<Permit> {
+        let (_place, granted) = {
+            // Before the lock, so that it is dropped after it.
+            let mut shed = Vec::new();
+            let mut state = self.0.lock();
+            if let Some(permit) = self.try_grant(&mut state, key) {
+                return Some(permit);
+            }
+            state.tickets += 1;
+            let (ticket, wait) = (state.tickets, Wait { since: Instant::now(), deadline });
+            let (waiter, granted) = oneshot::channel();
+            state.update(key, |queue| queue.push(ticket, wait, waiter, &mut shed));
+            (Place(self, key, ticket), granted)
+        };
+        granted.await.ok()
+    }
+
+    /// If a call of `name` would have to wait now, returns a future that ends when a permit stays free.
+    #[cfg(feature = "tower")]
+    pub(crate) fn vacancy(&self, tier: Tier, name: NameId) -> Option<OwnedNotified> {
+        let (mut state, key) = (self.0.lock(), (part_of(tier), Some(name)));
+        let is_full = state.free_part(key).is_none();
+        is_full.then(|| Arc::clone(state.vacancy.get_or_insert_default()).notified_owned())
     }
 
     pub(crate) fn in_use(&self) -> u64 {
-        self.parts().map(Permits::in_use).sum()
+        self.0.lock().used.total().into()
     }
 
     /// How many permits were granted so far.
     pub(crate) fn granted(&self) -> u64 {
-        self.granted.load(Ordering::Relaxed)
+        self.0.lock().granted
     }
 
-    fn reserve(&self, tier: Tier) -> Option<&Permits> {
+    fn try_grant(&self, state: &mut State, key: Key) -> Option<Permit> {
+        let part = state.free_part(key)?;
+        Some(self.grant(state, key, part, None))
+    }
+
+    fn grant(&self, state: &mut State, key: Key, part: usize, ticket: Option<u64>) -> Permit {
+        state.used.0[part] += 1;
+        state.granted += 1;
+        state.update(key, |queue| queue.in_flight += 1);
+        let (started, took) = Default::default();
+        Arc::new(Granted { pool: self.clone(), key, part, ticket, started, took })
+    }
+
+    /// Gives free permits to waiters. It wakes them without the lock, because that may drop a permit.
+    fn dispatch(&self, mut state: MutexGuard<'_, State>) {
+        let (mut granted, mut shed) = (Vec::new(), Vec::new());
+        while let Some((key, part)) = state.next_turn() {
+            let next = state.update(key, |queue| queue.pop(Instant::now(), &mut shed));
+            if let Some((ticket, waiter)) = next {
+                granted.push((waiter, self.grant(&mut state, key, part, Some(ticket))));
+            }
+        }
+        let vacancy = state.vacancy.take_if(|_| granted.is_empty());
+        drop(state);
+        vacancy.inspect(|vacancy| vacancy.notify_waiters());
+        granted.into_iter().for_each(|(waiter, permit)| drop(waiter.send(permit)));
+    }
+}
+
+impl State {
+    /// The part from which the queue may take a permit now.
+    fn free_part(&self, key @ (tier, name): Key) -> Option<usize> {
+        let (sizes, used) = (&self.sizes.0, &self.used.0);
+        // Half of the spare permits are kept for names that have no call in flight.
+        let may_borrow = || {
+            let held = self.queues.get(&key).map_or(0, |queue| queue.in_flight);
+            held < sizes[SHARED] / SPARE_SHARE && (held == 0 || used[SPARE] < sizes[SPARE] / 2)
+        };
+        let is_free = |part: usize| used[part] < sizes[part];
         match tier {
-            Tier::Depth(depth) => self.nested.get(usize::from(depth.checked_sub(1)?)),
-            Tier::Spare => Some(&self.spare),
-            Tier::Reserved => Some(&self.reserved),
+            _ if is_free(tier) => Some(tier),
+            SHARED => (name.is_some() && is_free(SPARE) && may_borrow()).then_some(SPARE),
+            RAFT => None,
+            _ => is_free(SHARED).then_some(SHARED),
         }
     }
 
-    fn parts(&self) -> impl Iterator<Item = &Permits> {
-        [&self.shared, &self.spare, &self.reserved].into_iter().chain(&self.nested)
+    /// The queue that gets a permit now, and from which part.
+    fn next_turn(&self) -> Option<(Key, usize)> {
+        let next_tier = |turn: &&Turn| {
+            self.turns.range(Turn { tier: turn.tier + 1, ..Turn::default() }..).next()
+        };
+        let candidates = successors(self.turns.first(), next_tier).filter_map(|turn| {
+            let key = (turn.tier, turn.name);
+            Some((turn.rank, key, self.free_part(key)?))
+        });
+        candidates.min().map(|(_, key, part)| (key, part))
+    }
+
+    /// Changes a queue, and its turn with it.
+    fn update<T>(&mut self, key: Key, change: impl FnOnce(&mut Queue<Waiter>) -> T) -> T {
+        if self.queues.len() == self.queues.capacity() && !self.queues.contains_key(&key) {
+            self.queues.retain(|_, queue| !queue.is_idle());
+            self.queues.reserve(self.queues.len() + 1);
+        }
+        let (queue, (tier, name)) = (self.queues.entry(key).or_default(), key);
+        let turn = |queue: &Queue<_>| {
+            queue.oldest().map(|since| Turn { tier, rank: Some((queue.in_flight, since)), name })
+        };
+        if let Some(turn) = turn(queue) {
+            self.turns.remove(&turn);
+        }
+        let result = change(queue);
+        self.turns.extend(turn(queue));
+        result
+    }
+}
+
+impl Granted {
+    /// Whether it is borrowed from the spare permits.
+    pub(crate) fn is_spare(&self) -> bool {
+        self.part == SPARE
+    }
+
+    /// Whether the call can still finish in time, after a further wait.
+    pub(crate) fn fits(&self, since: Instant, deadline: Instant) -> bool {
+        let wait = Wait { since, deadline: Some(deadline) };
+        self.pool.0.lock().update(self.key, |queue| queue.fits(wait, Instant::now()))
+    }
+
+    /// The call is sent, or its handler starts. Without [`finish`](Self::finish) it then counts as cancelled.
+    pub(crate) fn start(&self, now: Instant) {
+        let _ = self.started.set(now);
+    }
+
+    /// Only a success shows how long such calls take.
+    pub(crate) fn finish(&self, succeeded: bool) {
+        let _ = self.took.set(self.started.get().filter(|_| succeeded).map(Instant::elapsed));
+    }
+}
+
+impl Drop for Granted {
+    fn drop(&mut self) {
+        let mut state = self.pool.0.lock();
+        state.used.0[self.part] -= 1;
+        state.update(self.key, |queue| {
+            queue.in_flight -= 1;
+            match (self.took.get(), self.started.get().and(self.ticket)) {
+                (Some(Some(took)), _) => queue.on_success(*took),
+                (None, Some(ticket)) => queue.on_miss(ticket, Instant::now()),
+                _ => {}
+            }
+        });
+        self.pool.dispatch(state);
+    }
+}
+
+impl Drop for Place<'_> {
+    fn drop(&mut self) {
+        let Self(pool, key, ticket) = *self;
+        let _waiter = pool.0.lock().update(key, |queue| queue.remove(ticket));
     }
 }

@@ -6,7 +6,7 @@ use crate::lane::{MAX_STREAMS, MAX_TELL_LANES};
 use crate::link::quic::lane::READ_BATCH;
 use crate::link::quic::{INCOMING_BUFFERS, UNADMITTED_WINDOW};
 use crate::peer::limits::{BUDGETS, bidi_streams};
-use crate::peer::permits::Pool;
+use crate::peer::permits::Sizes;
 use crate::wire::frame::{CHUNK, MAX_FRAME};
 
 const KIB: u64 = 1024;
@@ -74,7 +74,7 @@ impl Config {
     ///                 + 3 x 2.5 x 16 MiB)
     ///            + writers x 2.5 x (stream_window + 160 KiB)
     ///            + 2 x max_streams x 2.5 x stream_window
-    /// with       permits = about 1.4 x max_calls + 4.5 x max_streams + 80; writers = about 3.5 x max_streams + 32
+    /// with       permits = about 2.3 x max_calls + 4.5 x max_streams + 80; writers = about 3.5 x max_streams + 32
     /// ```
     ///
     /// That is for what this node begins, and for what the peer begins: what QUIC has received, small messages
@@ -93,7 +93,7 @@ impl Config {
         let permitted = u64::from(permitted + permitted / 7);
         let streams = u64::from(self.max_streams);
         let writers: u32 =
-            [1, 2].map(|n| Pool::for_streams(n * self.max_streams).total()).iter().sum();
+            [1, 2].map(|n| Sizes::of_streams(n * self.max_streams).total()).iter().sum();
         let sending = u64::from(writers) * buffered(self.lane_in_quic());
         let left = 2 * streams * buffered(self.stream_window);
         let directions = if self.memory.is_some() { 1 } else { 2 };

@@ -72,16 +72,25 @@ impl Kind {
 pub(crate) struct Concurrency {
     pub(crate) max_calls: u32,
     pub(crate) max_streams: u32,
+    /// How many [spare](Tier::Spare) calls it takes.
+    pub(crate) spare_calls: u32,
 }
 
 impl Concurrency {
     pub(crate) fn encode(self) -> Vec<u8> {
-        [self.max_calls.to_be_bytes(), self.max_streams.to_be_bytes()].concat()
+        [self.max_calls, self.max_streams, self.spare_calls].map(u32::to_be_bytes).concat()
     }
 
     /// Ignores further bytes, which later versions may add.
     pub(crate) fn decode(mut bytes: &[u8]) -> Option<Self> {
-        Some(Self { max_calls: bytes.try_get_u32().ok()?, max_streams: bytes.try_get_u32().ok()? })
+        let (max_calls, max_streams) = (bytes.try_get_u32().ok()?, bytes.try_get_u32().ok()?);
+        let spare_calls = bytes.try_get_u32().unwrap_or(Self::unannounced_spares(max_calls));
+        Some(Self { max_calls, max_streams, spare_calls })
+    }
+
+    /// How many spare calls a node takes that does not say so.
+    pub(crate) fn unannounced_spares(max_calls: u32) -> u32 {
+        max_calls / 8
     }
 }
 

@@ -30,6 +30,7 @@ mod heard;
 mod ledger;
 mod life;
 mod mixed;
+mod overload;
 mod published;
 mod repeat;
 mod requests;

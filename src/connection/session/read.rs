@@ -32,6 +32,9 @@ const HANDLERS_CHECKED: Duration = Duration::from_secs(1);
 /// tasks wait behind every call that was started. The other calls wait in the connection, where they delay nothing.
 const STARTED_TOGETHER: u64 = 16;
 
+/// The peer may open so many calls and byte streams until it has a quarter of them open. Only then it gets all that the limits need.
+const FIRST_PERMITTED: u32 = 512;
+
 pub(super) async fn read_control<L: Link>(
     shared: &Shared<L>,
     mut reader: ControlReader<L::Reader>,
@@ -82,16 +85,21 @@ pub(super) async fn accept_streams<L: Link>(
     let open = Arc::new(Mutex::new(HashSet::new()));
     let mut tasks = JoinSet::new();
     let mut lanes = 0;
-    let (mut started, mut permitted) = (0_u64, false);
+    let (mut started, mut permitted) = (0_u64, 0);
+    let needed = bidi_streams(&shared.peer.node.config);
     // Each lane is opened once, and its id is a `u8`. QUIC alone would let a peer open and reset streams without
     // end.
     while lanes <= u8::MAX.into() {
         // Frees the memory of tasks that have ended.
         while tasks.try_join_next().is_some() {}
         // Not before there are calls or byte streams, because quinn allocates memory for each permitted stream.
-        if started > 0 && !permitted && shared.handlers.accept_bidi() {
-            shared.link.permit_bidi(bidi_streams(&shared.peer.node.config));
-            permitted = true;
+        if started > 0 && permitted < needed && shared.handlers.accept_bidi() {
+            let is_busy = shared.users.receiver_count() >= FIRST_PERMITTED as usize / 4;
+            let due = if is_busy { needed } else { needed.min(FIRST_PERMITTED) };
+            if due > permitted {
+                shared.link.permit_bidi(due);
+                permitted = due;
+            }
         }
         tokio::select! {
             biased;
@@ -118,7 +126,7 @@ pub(super) async fn accept_streams<L: Link>(
             }
             Some(_) = tasks.join_next() => {}
             // The peer may still hold a refused stream when a handler is set, and can open no other.
-            () = async { sleep(HANDLERS_CHECKED).await }, if started > 0 && !permitted => {}
+            () = async { sleep(HANDLERS_CHECKED).await }, if started > 0 && permitted == 0 => {}
         }
     }
     Err(AssociationError::Protocol("more streams than there are lanes".into()))

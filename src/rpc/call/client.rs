@@ -1,5 +1,6 @@
 //! The calling side of a call: waits for a permit and a connection, sends the request, and reads the response.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -11,12 +12,14 @@ use crate::error::{AssociationError, CallError};
 use crate::link::{BidiError, Traffic};
 use crate::peer::PeerCore;
 use crate::peer::active_link::DynLink;
-use crate::peer::limits::{Budgets, CallsOfName, DEFAULT_TIMEOUT, Held};
+use crate::peer::limits::{CallLimits, CallsOfName, DEFAULT_TIMEOUT, Held};
+use crate::peer::permits::Permit;
 use crate::rpc::messages::{expect_end, read_exact, receive, write_all};
 use crate::tasks::after;
 use crate::wire::bidi::{Kind, Tier, announced};
 use crate::wire::call::{read_response, set_time_left, unpack_request, with_values};
-use crate::wire::frame::PREFIX;
+use crate::wire::frame::{CHUNK, PREFIX};
+use crate::wire::typed::is_error;
 
 /// How long a peer that resets calls may take to close the connection as well. It does both when it ends.
 const CLOSE_GRACE: Duration = Duration::from_secs(1);
@@ -69,20 +72,16 @@ pub(super) async fn run(
         if let Some(reason) = watched.and_then(PeerCore::why_unreachable) {
             return Err(unreachable(reason));
         }
-        let admission = async {
-            let admitted = peer.limits().admit(of_name, tier).await;
-            let budgets = peer.limits().outgoing.budgets(admitted.tier);
-            (budgets.hold(request, &admitted.permit).await, admitted, budgets)
-        };
-        let (request, admitted, budgets) =
-            unless_unreachable(admission, watched, false).await.map_err(unreachable)?;
-        (call.request, call.tier) = (Some(request), admitted.tier);
+        let limits = &peer.limits().outgoing;
+        let admission = unless_unreachable(call.admit(limits, of_name, request), watched, false);
+        let permit = admission.await.map_err(unreachable)??;
         let mut tried = None;
         loop {
             call.on_timeout = CallError::NotConnected(None);
             let link = unless_unreachable(peer.link(tried.as_ref()), watched, false).await;
             let link = link.map_err(unreachable)?.map_err(|_| CallError::ShuttingDown)?;
-            let result = unless_unreachable(call.send(&*link, budgets), watched, true).await;
+            let result =
+                unless_unreachable(call.send(&*link, limits, &permit), watched, true).await;
             let sent = call.request.is_none();
             let result = result.map_err(|reason| CallError::Unreachable { reason, sent })?;
             // If the connection ended before the request was sent, wait for the next one.
@@ -92,23 +91,49 @@ pub(super) async fn run(
             tried = Some(link);
         }
     };
-    let result = timeout_at(deadline, calling).await;
-    result.unwrap_or_else(|_| {
+    let result = timeout_at(deadline, calling).await.unwrap_or(Err(call.on_timeout));
+    result.map_err(|error| {
         let status = peer.status();
-        Err(match call.on_timeout {
+        match error {
             // The calls in flight wait for a connection themselves.
-            CallError::TooMany if status.link.is_none() => {
+            CallError::TooMany if status.link.is_none() && !call.progress.is_sent() => {
                 CallError::NotConnected(status.why_not_connected())
             }
             CallError::NotConnected(_) => CallError::NotConnected(status.why_not_connected()),
             error => error,
-        })
+        }
     })
 }
 
 impl Attempt {
+    /// Waits for a permit, and for capacity if the request is large. Fails if the call is shed.
+    async fn admit(
+        &mut self,
+        limits: &CallLimits,
+        of_name: &CallsOfName,
+        request: BytesMut,
+    ) -> Result<Permit, CallError> {
+        limits.count.fetch_add(1, Ordering::Relaxed);
+        let large_since = (request.len() > CHUNK).then(Instant::now);
+        let permit = limits.permits.admit(self.tier, of_name.id, self.deadline).await;
+        let permit = permit.ok_or(CallError::TooMany)?;
+        if permit.is_spare() {
+            self.tier = Tier::Spare;
+        }
+        self.request = Some(limits.budgets(self.tier).hold(request, &permit).await);
+        match large_since {
+            Some(since) if !permit.fits(since, self.deadline) => Err(CallError::TooMany),
+            _ => Ok(permit),
+        }
+    }
+
     /// Sends the request over `link`, and waits for the response.
-    async fn send(&mut self, link: &dyn DynLink, budgets: &Budgets) -> Result<Bytes, CallError> {
+    async fn send(
+        &mut self,
+        link: &dyn DynLink,
+        limits: &CallLimits,
+        permit: &Permit,
+    ) -> Result<Bytes, CallError> {
         let extensions = link.extensions();
         if !extensions.bidi || (self.has_values && !extensions.services) {
             return Err(CallError::Unsupported);
@@ -117,13 +142,15 @@ impl Attempt {
             unpack_request(&mut request.message).map_err(CallError::unsendable)?;
         }
         self.on_timeout = CallError::TooMany;
-        let opened = link.open_call(self.tier).await;
+        let opened = link.open_call(self.tier, &limits.permits).await;
         let (mut out, mut arriving, _permit) = opened.map_err(CallError::ConnectionLost)?;
-        let time_left = self.deadline.saturating_duration_since(Instant::now());
+        let now = Instant::now();
+        let time_left = self.deadline.saturating_duration_since(now);
         // A timeout polls its future before its timer.
         let mut request =
             self.request.take_if(|_| !time_left.is_zero()).ok_or(CallError::Expired)?;
         self.progress.on_sent();
+        permit.start(now);
         Kind::Call(extensions.tier(self.tier)).write_into(&mut request.message);
         set_time_left(&mut request.message, time_left);
         if self.tier == Tier::Reserved {
@@ -136,14 +163,19 @@ impl Attempt {
             let mut prefix = [0; PREFIX];
             read_exact(&mut *arriving, &mut prefix).await?;
             let len = announced(prefix).ok_or(BidiError::Reset(0))?;
-            let capacity = budgets.received.grant(len).await;
+            let capacity = limits.budgets(self.tier).received.grant(len).await;
             let response = receive(&mut *arriving, len, capacity.as_ref()).await?.freeze();
             expect_end(&mut *arriving).await?;
             Ok(response)
         };
         match exchange.await {
-            Ok(response) => read_response(&response)
-                .map_err(|(refusal, text)| CallError::refused(refusal, text)),
+            Ok(response) => {
+                let response = read_response(&response);
+                permit.finish(
+                    response.as_ref().is_ok_and(|response| !(self.typed && is_error(response))),
+                );
+                response.map_err(|(refusal, text)| CallError::refused(refusal, text))
+            }
             Err(BidiError::Link(reason)) => Err(CallError::ConnectionLost(reason)),
             Err(BidiError::Reset(_)) => {
                 let closed = Box::pin(timeout(CLOSE_GRACE, link.closed())).await;

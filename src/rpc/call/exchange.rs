@@ -97,6 +97,10 @@ impl Drop for Exchange {
 }
 
 impl Progress {
+    pub(crate) fn is_sent(&self) -> bool {
+        self.0.state().phase == Phase::Sent
+    }
+
     pub(crate) fn on_sent(&self) {
         self.0.state().phase = Phase::Sent;
     }

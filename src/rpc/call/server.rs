@@ -90,10 +90,7 @@ impl<L: Link> Server<'_, L> {
         }
         let limits = &peer.limits().incoming;
         limits.count.fetch_add(1, Ordering::Relaxed);
-        let permit = match limits.permits.try_acquire(tier) {
-            Some(permit) => permit,
-            None => Box::pin(limits.permits.acquire(tier)).await,
-        };
+        let permit = limits.permits.acquire(tier).await;
         let budgets = limits.budgets(tier);
         let capacity = budgets.received.grant(len).await;
         let message = receive(&mut arriving, len, capacity.as_ref()).await.ok()?.freeze();

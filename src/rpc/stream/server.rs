@@ -171,7 +171,7 @@ impl<L: Link> Incoming<L> {
                 if notices {
                     return None;
                 }
-                let Some(_waiting) = limits.detached.try_acquire() else {
+                let Some(_waiting) = limits.detached.try_acquire(Tier::OUTERMOST) else {
                     self.report("stream dropped: too many are waiting for a handler".into());
                     return None;
                 };
@@ -204,7 +204,7 @@ impl<L: Link> Incoming<L> {
         // The next connection needs the permit. Handlers of ended connections have a limit of their own, because a peer may
         // connect again and again.
         self.link.closed().await;
-        match limits.disconnected.try_acquire() {
+        match limits.disconnected.try_acquire(Tier::OUTERMOST) {
             Some(other) => _permit = other,
             None if complete => {}
             None => {
@@ -236,11 +236,11 @@ impl<L: Link> Incoming<L> {
     async fn detach(&self) -> Permit {
         let limits = self.limits();
         loop {
-            if let Some(permit) = limits.detached.try_acquire() {
+            if let Some(permit) = limits.detached.try_acquire(Tier::OUTERMOST) {
                 return permit;
             }
             limits.evict.notify_one();
-            if let Ok(permit) = timeout(BUSY, limits.detached.acquire()).await {
+            if let Ok(permit) = timeout(BUSY, limits.detached.acquire(Tier::OUTERMOST)).await {
                 return permit;
             }
         }

@@ -1,0 +1,154 @@
+//! More calls than a node can serve.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+use std::time::Duration;
+
+use cluster_quic::{
+    CallError, ClusterTransport, Config, ConfigBuilder, InProcessNetwork, Method, MethodError,
+};
+use futures_util::future::join_all;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+
+const MS: fn(u64) -> Duration = Duration::from_millis;
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Sleeps for so many milliseconds.
+const WORK: Method<u64, ()> = Method::new("work");
+
+struct Cluster {
+    server: ClusterTransport,
+    clients: Vec<ClusterTransport>,
+    started: Arc<AtomicU32>,
+}
+
+/// A call of a steady load.
+struct Done {
+    at: Duration,
+    took: Duration,
+    /// `None` if the caller's own timeout has cancelled it.
+    result: Option<Result<(), MethodError>>,
+}
+
+impl Cluster {
+    fn new(
+        method: Method<u64, ()>,
+        clients: usize,
+        adapt: fn(ConfigBuilder) -> ConfigBuilder,
+    ) -> Self {
+        let network = InProcessNetwork::with_seed(1);
+        let node = |config: ConfigBuilder, host: &str| {
+            ClusterTransport::in_process(config.build().unwrap(), &network, host).unwrap()
+        };
+        let (server, started) = (node(adapt(Config::builder("test")), "server"), Arc::default());
+        let work = |started: Arc<AtomicU32>, _, ms| async move {
+            started.fetch_add(1, SeqCst);
+            sleep(MS(ms)).await;
+            Ok(())
+        };
+        method.serve_with(&server, Arc::clone(&started), work).unwrap();
+        let clients =
+            (0..clients).map(|n| node(Config::builder("test"), &format!("c{n}"))).collect();
+        Self { server, clients, started }
+    }
+
+    /// Makes `rate` calls a second for 100 s, which take `ms` on average. Returns those that end in the last 30 s.
+    async fn load(&self, rate: u32, ms: u64, own_timeout: Duration) -> Vec<Done> {
+        let (begin, mut calls) = (Instant::now(), Vec::new());
+        for (n, client) in (0..100 * rate).zip(self.clients.iter().cycle()) {
+            sleep_until(begin + SECOND * n / rate).await;
+            let ms = ms * (80 + u64::from(n) * 17 % 41) / 100;
+            let (call, since) = (WORK.call(client, self.server.address(), &ms), Instant::now());
+            calls.push(tokio::spawn(async move {
+                let result = timeout(own_timeout, call).await.ok();
+                Done { at: begin.elapsed(), took: since.elapsed(), result }
+            }));
+        }
+        let done = join_all(calls).await.into_iter().map(Result::unwrap);
+        done.filter(|done| (70..100).contains(&done.at.as_secs())).collect()
+    }
+
+    async fn burst(&self, calls: usize, ms: u64) -> Vec<Result<(), MethodError>> {
+        join_all((0..calls).map(|_| WORK.call(&self.clients[0], self.server.address(), &ms))).await
+    }
+}
+
+#[track_caller]
+fn assert_steady(done: &[Done], capacity: usize, fails_within: Duration) {
+    let (good, failed): (Vec<_>, Vec<_>) =
+        done.iter().partition(|done| done.result == Some(Ok(())));
+    assert!(good.len() >= 30 * capacity * 9 / 10, "{} of {capacity} a second", good.len() / 30);
+    let is_safe = |done: &&&Done| matches!(&done.result, Some(Err(error)) if error.is_unhandled());
+    let early = failed.iter().filter(is_safe).filter(|done| done.took <= fails_within).count();
+    assert!(early * 100 >= failed.len() * 98, "{early} of {} fail early and safely", failed.len());
+}
+
+#[tokio::test(start_paused = true)]
+async fn goodput_holds_and_the_excess_fails_early() {
+    for rate in [320, 1000] {
+        let cluster = Cluster::new(WORK, 1, |c| c);
+        assert_steady(&cluster.load(rate, 1000, 60 * SECOND).await, 256, 2 * SECOND);
+        sleep(2 * SECOND).await;
+        assert!(cluster.burst(2000, 1000).await.iter().all(Result::is_ok), "after the overload");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn goodput_holds_if_callers_have_a_shorter_timeout_of_their_own() {
+    let done = Cluster::new(WORK, 1, |c| c).load(400, 1000, 3 * SECOND).await;
+    assert_steady(&done, 256, 2 * SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn goodput_holds_if_the_server_has_the_lower_limit() {
+    let done = Cluster::new(WORK, 1, |c| c.max_calls(4)).load(80, 100, 60 * SECOND).await;
+    assert_steady(&done, 40, SECOND);
+}
+
+#[tokio::test(start_paused = true)]
+async fn burst_gets_all_that_fits_and_starts_nothing_else() {
+    let cluster = Cluster::new(WORK, 1, |c| c);
+    let (good, shed): (Vec<_>, Vec<_>) =
+        cluster.burst(5000, 1000).await.into_iter().partition(Result::is_ok);
+    assert_eq!((good.len(), cluster.started.load(SeqCst)), (9 * 256, 9 * 256));
+    assert!(
+        shed.iter().all(|result| matches!(
+            result,
+            Err(MethodError::Call { error: CallError::TooMany, .. })
+        ))
+    );
+}
+
+#[tokio::test(start_paused = true)]
+async fn impatient_calls_do_not_shed_a_burst() {
+    let cluster = Cluster::new(WORK, 1, |c| c);
+    let impatient = async {
+        loop {
+            let _ =
+                WORK.call(&cluster.clients[0], cluster.server.address(), &1).within(MS(50)).await;
+            sleep(MS(1)).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        results = cluster.burst(2000, 1000) => assert!(results.iter().all(Result::is_ok)),
+        () = impatient => {}
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_polls_of_many_names_delay_no_other_name() {
+    for names in [1, 4, 40, 400] {
+        let Cluster { server, clients, .. } = Cluster::new(WORK, 1, |c| c);
+        let peer = clients[0].peer(server.address()).unwrap();
+        for n in 0..400 {
+            let name = format!("poll/{}", n * names / 400);
+            let _ = server.on_call(&name, |_, ()| pending::<()>());
+            tokio::spawn(peer.call::<()>(&name, &()).within(3600 * SECOND));
+        }
+        sleep(SECOND).await;
+        let quick = WORK.call(&clients[0], server.address(), &1).within(MS(100));
+        assert_eq!(quick.await, Ok(()), "{names} names");
+    }
+}
