@@ -134,7 +134,7 @@ impl Config {
             gossip_budget: 256 * 1024,
             large_budget: 32 * 1024 * 1024,
             max_calls: 256,
-            max_streams: 16,
+            max_streams: 128,
             stream_window: 256 * 1024,
             window_budget: 256 * 1024 * 1024,
             total_memory: None,

@@ -14,7 +14,7 @@ use crate::address::{Address, AddressError};
 use crate::identity::error::copy_io_error;
 
 pub use association::AssociationError;
-pub use call::CallError;
+pub use call::{CallError, Limit};
 pub use cycle::Cycle;
 pub use handler::{HandlerExists, HandlerId};
 pub use stream::StreamError;

@@ -184,7 +184,7 @@ pub mod errors {
     pub use crate::error::AlreadyStarted;
     pub use crate::error::{
         AssociationError, BindError, BudgetScope, CallError, ConfigError, ContextTooLarge, Cycle,
-        FlushError, HandlerExists, PeerError, SendError, StreamError,
+        FlushError, HandlerExists, Limit, PeerError, SendError, StreamError,
     };
     pub use crate::identity::dev_certs::DevCertError;
     pub use crate::identity::{

@@ -1,4 +1,5 @@
-//! The steps around every request: the deferred start, the handler's lookup, the metrics, the deadline and the interceptor.
+//! The steps around every request: the deferred start, the handler's lookup, the metrics, the deadline, the handler's own
+//! limit and the interceptor.
 //!
 //! [`Pipeline::serve`] takes an incoming request through them, and [`Outgoing::send`] an outgoing one. Each kind of request only
 //! supplies its table of handlers, and turns the resulting [`CallError`] into its own wire format.
@@ -10,8 +11,10 @@ pub(crate) mod table;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use tokio::sync::SetOnce;
+use tokio::time::{Instant, timeout_at};
 
 use self::intercept::{Failure, Interceptor, Subject};
 use self::stats::{Measured, MethodStats, Side};
@@ -21,10 +24,14 @@ use crate::error::CallError;
 use crate::node::Node;
 use crate::peer::Peer;
 use crate::peer::limits::DEFAULT_TIMEOUT;
+use crate::peer::permits::{NameId, Permit, Pool};
 use crate::tasks::{after, catch_panic, has_passed, until};
 use crate::wire::bidi::{MAX_DEPTH, Tier};
 
 pub(crate) const PANICKED: &str = "the handler panicked";
+
+/// A request that waits for its handler's limit is shed at most so long before its deadline, and two round trips.
+const REFUSAL_MARGIN: Duration = Duration::from_millis(100);
 
 /// What all requests of a node share.
 #[derive(Default)]
@@ -111,11 +118,17 @@ impl Pipeline {
             result.unwrap_or_else(|| Err(CallError::Failed(PANICKED.into())))
         };
         let served = async {
-            let entry = entry.ok_or(CallError::NoHandler)?;
-            match self.incoming.is_set() {
+            let (mut entry, mut permit) = (entry.ok_or(CallError::NoHandler)?, None);
+            if let Some(permits) = &entry.permits {
+                permit = Some(Box::pin(admit(permits, &from)).await.ok_or(CallError::TooMany)?);
+                entry = lookup().ok_or(CallError::NoHandler)?;
+            }
+            let result = match self.incoming.is_set() {
                 false => start(entry, from).await,
                 true => Box::pin(self.intercept(name, from, entry, lookup, start, outcome)).await,
-            }
+            };
+            permit.inspect(|permit| permit.finish(Failure::of(&result, outcome).is_ok()));
+            result
         };
         let result = until(deadline, served).await.unwrap_or(Err(CallError::DeadlinePassed));
         measured.end(Failure::of(&result, outcome));
@@ -154,6 +167,22 @@ impl Pipeline {
         }
         start.ok_or(CallError::Cancelled)?(entry, from).await
     }
+}
+
+/// Waits for a permit of a handler's own limit. Gives up early enough for the caller to learn that no handler has run.
+async fn admit(permits: &Pool, from: &Peer) -> Option<Permit> {
+    let permit = match permits.try_admit(Tier::OUTERMOST, NameId::MIN) {
+        Some(permit) => permit,
+        None => {
+            let deadline = from.context().deadline().unwrap_or_else(|| after(DEFAULT_TIMEOUT));
+            let (link, left) = (from.0.status().link.clone(), deadline - Instant::now());
+            let rtt = link.map_or(Duration::ZERO, |link| link.stats().rtt);
+            let by = deadline - (2 * rtt + (left / 8).min(REFUSAL_MARGIN)).min(left);
+            timeout_at(by, permits.admit(Tier::OUTERMOST, NameId::MIN, by)).await.ok()??
+        }
+    };
+    permit.start(Instant::now());
+    Some(permit)
 }
 
 /// A call, or the opening of a stream or subscription, that this node makes.

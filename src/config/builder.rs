@@ -66,7 +66,7 @@ settings! {
     /// 32 on, names that others have crowded out may borrow as many permits again.
     /// [`Config::memory_limit_of_calls`] says how much memory this takes at most.
     max_calls: u32,
-    /// How many byte streams to one peer may be open at a time. Default 16. Further ones wait. Handlers of streams
+    /// How many byte streams to one peer may be open at a time, including uploads and duplex streams. Default 128. Further ones wait. Handlers of streams
     /// from one peer may be twice as many, and further streams wait for them. Handlers whose stream the peer has left do not
     /// count. [`Config::memory_limit_of_calls`] includes the streams.
     max_streams: u32,

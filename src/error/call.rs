@@ -28,12 +28,10 @@ pub enum CallError {
     /// goodbye, its quarantine, or the last error of a connection.
     #[error("deadline exceeded while connecting{}", .0.as_ref().map(|e| format!(": {e}")).unwrap_or_default())]
     NotConnected(Option<AssociationError>),
-    /// Until the deadline the call waited for others to end, because
-    /// [`max_calls`](crate::ConfigBuilder::max_calls) were in flight, or large ones took all the capacity. Or the
-    /// peer has refused the call at once, because its [`total_memory`](crate::ConfigBuilder::total_memory) is exhausted.
-    /// The first subscription to a peer also needs one of [`max_streams`](crate::ConfigBuilder::max_streams).
+    /// The request has reached a [`Limit`] of either node. It has waited until its deadline, or was shed because it could not
+    /// finish in time. A [`MethodError`](crate::MethodError) names the limit.
     #[error(
-        "too many calls in flight: max_calls or total_memory is reached, or max_streams for a feed"
+        "too many requests in flight: max_calls, max_streams, max_concurrency or total_memory is reached"
     )]
     TooMany,
     /// The request is longer than [`MAX_FRAME`](crate::MAX_FRAME), or its typed payload leaves less than 16 KiB of that for a header.
@@ -98,6 +96,30 @@ pub enum CallError {
     /// The deadline had passed before the request was sent, so it was not sent.
     #[error("deadline exceeded before the request was sent")]
     Expired,
+}
+
+/// The limit behind a [`CallError::TooMany`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Limit {
+    /// [`max_calls`](crate::ConfigBuilder::max_calls) of either node.
+    #[error("too many calls in flight: max_calls is reached")]
+    MaxCalls,
+    /// The 16 MiB that requests over 64 KiB to one peer share while they are sent.
+    #[error("too many calls in flight: large requests have taken all 16 MiB")]
+    LargeRequests,
+    /// [`Method::max_concurrency`](crate::Method::max_concurrency) at the peer.
+    #[error("too many calls in flight: the method's max_concurrency is reached at the peer")]
+    MaxConcurrency,
+    /// The peer's [`total_memory`](crate::ConfigBuilder::total_memory).
+    #[error("too many calls in flight: the peer's total_memory is exhausted")]
+    TotalMemory,
+    /// [`max_streams`](crate::ConfigBuilder::max_streams) of either node. All subscriptions to a peer share one stream.
+    #[error("too many open streams: max_streams is reached")]
+    MaxStreams,
+    /// The peer has refused a stream, because all its stream handlers stay busy or its `total_memory` is exhausted.
+    #[error("too many open streams: the peer's max_streams or total_memory is reached")]
+    PeerStreams,
 }
 
 impl From<PeerError> for CallError {

@@ -145,6 +145,10 @@ impl Pool {
         permit.expect("a request without a deadline is not shed")
     }
 
+    pub(crate) fn try_admit(&self, tier: Tier, name: NameId) -> Option<Permit> {
+        self.try_grant(&mut self.0.lock(), (part_of(tier), Some(name)))
+    }
+
     /// Waits in the queue of `name`. `None` if the call is shed. Cancel-safe.
     pub(crate) async fn admit(&self, tier: Tier, name: NameId, by: Instant) -> Option<Permit> {
         self.wait((part_of(tier), Some(name)), Some(by)).await

@@ -5,6 +5,7 @@ use std::collections::btree_map::Entry::{Occupied, Vacant};
 use std::sync::Arc;
 
 use crate::error::{HandlerExists, HandlerId};
+use crate::peer::permits::Pool;
 use crate::sync::RwLock;
 
 /// What an [`Intercepted`](crate::Intercepted) request is.
@@ -56,13 +57,15 @@ pub(crate) struct Entry<H> {
     pub(crate) registration: Registration,
     /// Whether dropping the handler's future stops the handler.
     pub(crate) cancellable: bool,
+    /// Limits how many of its requests run at a time.
+    pub(crate) permits: Option<Pool>,
     pub(crate) handler: H,
 }
 
 impl<H> Entry<H> {
     pub(crate) fn new(kind: RequestKind, name: Option<&str>, handler: H) -> Self {
         let registration = Registration { kind, name: name.map(Arc::from) };
-        Self { registration, cancellable: true, handler }
+        Self { registration, cancellable: true, permits: None, handler }
     }
 }
 

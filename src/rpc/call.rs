@@ -21,7 +21,7 @@ use tokio::task::coop;
 use self::client::Options;
 use self::exchange::Exchange;
 use crate::context::CallContext;
-use crate::error::CallError;
+use crate::error::{CallError, Limit};
 use crate::peer::Peer;
 use crate::peer::limits::{CallsOfName, DEFAULT_TIMEOUT};
 use crate::request::intercept::Failure;
@@ -83,6 +83,11 @@ impl<A> Call<A> {
     pub(crate) fn typed(mut self) -> Self {
         self.options.typed = true;
         self
+    }
+
+    /// The limit that the call has reached, if it has failed with `TooMany`.
+    pub(crate) fn limit(&self) -> Option<Limit> {
+        self.running.as_ref()?.limit()
     }
 
     /// Does not wait for the application's calls, on either node.

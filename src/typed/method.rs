@@ -14,9 +14,10 @@ use tokio::task::coop;
 use super::declaration;
 use crate::address::Address;
 use crate::cbor;
-use crate::error::{CallError, HandlerExists};
+use crate::error::{CallError, HandlerExists, Limit};
 use crate::peer::Peer;
-use crate::request::table::RequestKind;
+use crate::peer::permits::{Pool, Sizes};
+use crate::request::table::{Entry, RequestKind};
 use crate::rpc::call::Call;
 use crate::rpc::call::handler::CallHandler;
 use crate::transport::{ClusterTransport, WeakTransport};
@@ -54,12 +55,36 @@ use crate::wire::call::{Response, response};
 #[doc(alias("rpc", "request", "unary", "ask"))]
 pub struct Method<Q, R, E = String> {
     name: &'static str,
+    max_concurrency: Option<u32>,
     types: PhantomData<fn(Q, R, E)>,
 }
 
-declaration!(Method<Q, R, E> is Call);
+declaration!(Method<Q, R, E> is Call, max_concurrency: None);
 
 impl<Q, R, E> Method<Q, R, E> {
+    /// Lets a node that serves this method run at most `limit` of its calls at a time, for all peers together. Further calls wait
+    /// there, before the interceptor. Those that cannot finish in time are shed with [`CallError::TooMany`]. Callers need not declare
+    /// the limit.
+    ///
+    /// The limit has no reserve for nested calls, so the handler should not wait for another call of the same method.
+    ///
+    /// ```
+    /// # fn example(node: &cluster_quic::ClusterTransport) -> Result<(), cluster_quic::errors::HandlerExists> {
+    /// const QUERY: cluster_quic::Method<String, u64> = cluster_quic::Method::new("db/query");
+    ///
+    /// QUERY.max_concurrency(8).serve(node, |_from, text| async move { Ok(text.len() as u64) })
+    /// # }
+    /// ```
+    ///
+    /// # Panics
+    /// If `limit` is 0.
+    #[must_use]
+    #[doc(alias("concurrency_limit", "load_shed"))]
+    pub const fn max_concurrency(self, limit: u32) -> Self {
+        assert!(limit > 0, "max_concurrency must be at least 1");
+        Self { max_concurrency: Some(limit), ..self }
+    }
+
     /// Calls the node at `to`, which may be this node itself. `node` is a `&ClusterTransport`, a `&WeakTransport`, or what
     /// [`with_context`](ClusterTransport::with_context) returns. `to` may be a `&Peer`.
     ///
@@ -101,11 +126,13 @@ impl<Q, R, E> Method<Q, R, E> {
         };
         let decode = |request: Bytes| cbor::decode(&request);
         node.start_loopback();
-        node.handlers().calls.set(
+        let entry = Entry::new(
             RequestKind::Call,
-            self.name,
+            Some(self.name),
             CallHandler::new(decode, handler, encode),
-        )
+        );
+        let permits = self.max_concurrency.map(Sizes::exactly).map(Pool::new);
+        node.handlers().calls.insert(self.name, Entry { permits, ..entry })
     }
 
     /// Like [`serve`](Self::serve), and passes the handler a clone of `state`, such as an `Arc`. So the handler can be an
@@ -162,7 +189,10 @@ impl<R, E> Future for MethodCall<R, E> {
                 Err(error.clone())
             }
         };
-        let result = result.map_err(|error| MethodError::Call { method: self.method, error })?;
+        let result = result.map_err(|error| {
+            let limit = self.call.as_ref().ok().and_then(Call::limit);
+            MethodError::Call { method: self.method, error, limit }
+        })?;
         Poll::Ready(result.map_err(MethodError::Application))
     }
 }
@@ -202,13 +232,15 @@ pub enum MethodError<E = String> {
     #[error("{0}")]
     Application(E),
     /// The call itself has failed.
-    #[error("`{method}`: {error}")]
+    #[error("`{method}`: {}", .limit.map_or_else(|| error.to_string(), |limit| limit.to_string()))]
     #[non_exhaustive]
     Call {
         /// The declaration's name.
         method: &'static str,
         /// The cause.
         error: CallError,
+        /// Which limit was reached, if the cause is [`CallError::TooMany`].
+        limit: Option<Limit>,
     },
 }
 

@@ -173,13 +173,17 @@ impl Plan {
                         .run(poll_fn(|cx| items.poll(cx)))
                         .await;
                 }
-                let first = first.map_err(|error| items.explain(error))??;
+                let first = first.map_err(|error| items.explain(error)).and_then(|first| first);
+                let first =
+                    first.map_err(if items.is_sent() { Ending::from } else { Ending::unsent })?;
                 (first, Source::Feed(items), FrameWriter::new(None, Arc::clone(&peer.0.node)))
             }
             Shape::Stream => {
                 let opening = typed_stream::open(peer, self.name, context, tier, send_by);
-                let (mut reader, writer) =
-                    Watch::new(None, failing_fast, false).run(opening).await??;
+                let (mut reader, writer) = Watch::new(None, failing_fast, false)
+                    .run(opening)
+                    .await?
+                    .map_err(Ending::unsent)?;
                 // If this fails, the reader learns why.
                 let _ = writer.send(Frame::encode(Kind::Subscribe, &request)).await;
                 let first =

@@ -15,7 +15,7 @@ use tokio::task::coop;
 use super::MethodError;
 use super::watch::Watch;
 use crate::cbor;
-use crate::error::CallError;
+use crate::error::{CallError, Limit};
 use crate::node::Node;
 use crate::request::intercept::Failure;
 use crate::request::stats::Measured;
@@ -33,6 +33,8 @@ pub(super) enum Ending {
     /// Holds the encoded error.
     Application(Bytes),
     Call(CallError),
+    /// The stream was not opened, because `max_streams` were open.
+    MaxStreams,
 }
 
 impl From<CallError> for Ending {
@@ -51,10 +53,16 @@ impl From<Frame> for Ending {
 }
 
 impl Ending {
+    /// For an error before the request was sent.
+    pub(super) fn unsent(error: CallError) -> Self {
+        if error == CallError::TooMany { Self::MaxStreams } else { error.into() }
+    }
+
     pub(super) fn failure(&self) -> Failure {
         match self {
             Self::Application(_) => Failure::APPLICATION,
             Self::Call(error) => error.into(),
+            Self::MaxStreams => (&CallError::TooMany).into(),
         }
     }
 }
@@ -82,14 +90,16 @@ impl<E> Errors<E> {
     }
 
     pub(super) fn of(self, ending: impl Into<Ending>) -> MethodError<E> {
-        let error = match ending.into() {
-            Ending::Call(error) => error,
+        let (error, limit) = match ending.into() {
+            Ending::MaxStreams => (CallError::TooMany, Some(Limit::MaxStreams)),
+            Ending::Call(CallError::TooMany) => (CallError::TooMany, Some(Limit::PeerStreams)),
+            Ending::Call(error) => (error, None),
             Ending::Application(encoded) => match (self.decode)(&encoded) {
                 Ok(error) => return MethodError::Application(error),
-                Err(error) => CallError::Decode(error),
+                Err(error) => (CallError::Decode(error), None),
             },
         };
-        MethodError::Call { method: self.name, error }
+        MethodError::Call { method: self.name, error, limit }
     }
 }
 

@@ -1,23 +1,27 @@
 //! Methods as tower services.
 
 use std::future::poll_fn;
-use std::task::{Context, Poll};
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
+use tokio::sync::futures::OwnedNotified;
 use tower_service::Service;
 
 use super::{Method, MethodCall, MethodError};
 use crate::address::Address;
 use crate::error::HandlerExists;
 use crate::peer::Peer;
+use crate::request::nesting;
 use crate::sync::Mutex;
 use crate::transport::{ClusterTransport, WeakTransport};
 
 impl<Q, R, E> Method<Q, R, E> {
-    /// A tower `Service` that calls the node at `to`. It is always ready; a call waits for its permit within its deadline.
+    /// A tower `Service` that calls the node at `to`. It is not ready while a call would have to wait because of
+    /// [`max_calls`](crate::ConfigBuilder::max_calls). Readiness reserves no permit, so a call may still wait within its deadline.
     pub fn client(self, node: impl Into<WeakTransport>, to: Address) -> MethodClient<Q, R, E> {
-        MethodClient { method: self, node: node.into(), to }
+        MethodClient { method: self, node: node.into(), to, vacancy: None }
     }
 
     /// Sets a tower `Service` as the handler. Each call waits until a clone of it is ready. If its layers have errors of their
@@ -85,6 +89,8 @@ pub struct MethodClient<Q, R, E = String> {
     method: Method<Q, R, E>,
     node: WeakTransport,
     to: Address,
+    /// Set while it is not ready.
+    vacancy: Option<Pin<Box<OwnedNotified>>>,
 }
 
 impl<Q, R, E> Clone for MethodClient<Q, R, E> {
@@ -98,7 +104,19 @@ impl<Q: Serialize, R: DeserializeOwned, E: DeserializeOwned> Service<Q> for Meth
     type Error = MethodError<E>;
     type Future = MethodCall<R, E>;
 
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
+        if self.vacancy.is_none()
+            && let (Ok(peer), Some(tier)) = (self.node.peer_or_self(&self.to), nesting::enter())
+        {
+            let limits = peer.0.limits();
+            let name = limits.calls_of(self.method.name()).id;
+            self.vacancy = limits.outgoing.permits.vacancy(tier, name).map(Box::pin);
+        }
+        if let Some(vacancy) = &mut self.vacancy {
+            ready!(vacancy.as_mut().poll(cx));
+            self.vacancy = None;
+        }
+        // Any error is left to the call, because tower discards a service whose `poll_ready` fails.
         Poll::Ready(Ok(()))
     }
 

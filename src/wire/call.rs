@@ -13,6 +13,9 @@ use crate::wire::context::{MAX_CONTEXT, VALUES, Values, decode_values, encode_va
 use crate::wire::frame::{PREFIX, check_len};
 use crate::wire::typed::{is_error, unpack};
 
+/// The text of [`Refusal::Overloaded`] if the method's own limit is the cause.
+pub(crate) const MAX_CONCURRENCY: &str = "max_concurrency is reached";
+
 /// Where a request holds the time until its deadline.
 const TIME_LEFT: std::ops::Range<usize> = PREFIX + 1..PREFIX + 9;
 

@@ -2,11 +2,15 @@
 
 use std::future::pending;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::SeqCst;
 use std::time::Duration;
 
+use cluster_quic::errors::Limit;
+use cluster_quic::simulation::{Link, Simulation};
 use cluster_quic::{
     CallError, ClusterTransport, Config, ConfigBuilder, InProcessNetwork, Method, MethodError,
+    Upload,
 };
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
@@ -150,5 +154,43 @@ async fn long_polls_of_many_names_delay_no_other_name() {
         sleep(SECOND).await;
         let quick = WORK.call(&clients[0], server.address(), &1).within(MS(100));
         assert_eq!(quick.await, Ok(()), "{names} names");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn method_s_limit_holds_for_all_peers_together() {
+    for (clients, limit, rate) in [(1, 1, 13), (1, 8, 400), (20, 8, 100), (20, 8, 800)] {
+        let cluster = Cluster::new(WORK.max_concurrency(limit), clients, |c| c);
+        let done = cluster.load(rate, 100, 60 * SECOND).await;
+        // With one client, 256 calls wait at the server, and the others at the client.
+        assert_steady(&done, 10 * limit as usize, 5 * SECOND);
+        assert!(cluster.started.load(SeqCst) <= 111 * 10 * limit);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn error_names_the_limit() {
+    const UPLOAD: Upload<(), (), ()> = Upload::new("upload");
+    const ALONE: Method<(), ()> = Method::new("alone").max_concurrency(1);
+    let simulation = Simulation::new(1, Link::new().delay(MS(100)));
+    let start = |host| simulation.start(Config::builder("test").build().unwrap(), host).unwrap();
+    let (a, b) = (start("a"), start("b"));
+    UPLOAD.serve(&b, |_, (), _| pending()).and(ALONE.serve(&b, |_, ()| pending())).unwrap();
+    let check = |error: MethodError, expected, setting| {
+        assert!(error.is_unhandled() && error.to_string().contains(setting), "{error}");
+        assert!(matches!(error, MethodError::Call { limit, .. } if limit == Some(expected)));
+    };
+
+    let uploads = join_all((0..128).map(|_| UPLOAD.open(&a, b.address(), &()))).await;
+    assert!(uploads.iter().all(Result::is_ok));
+    check(UPLOAD.open(&a, b.address(), &()).await.unwrap_err(), Limit::MaxStreams, "max_streams");
+
+    let call = || ALONE.call(&a, b.address(), &());
+    for (calls, limit, setting) in
+        [(1, Limit::MaxConcurrency, "max_concurrency"), (255, Limit::MaxCalls, "max_calls")]
+    {
+        (0..calls).for_each(|_| drop(tokio::spawn(call().within(3600 * SECOND))));
+        sleep(SECOND).await;
+        check(call().await.unwrap_err(), limit, setting);
     }
 }

@@ -8,7 +8,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use super::exchange::Progress;
 use crate::context::CallContext;
-use crate::error::{AssociationError, CallError};
+use crate::error::{AssociationError, CallError, Limit};
 use crate::link::{BidiError, Traffic};
 use crate::peer::PeerCore;
 use crate::peer::active_link::DynLink;
@@ -17,7 +17,9 @@ use crate::peer::permits::Permit;
 use crate::rpc::messages::{expect_end, read_exact, receive, write_all};
 use crate::tasks::after;
 use crate::wire::bidi::{Kind, Tier, announced};
-use crate::wire::call::{read_response, set_time_left, unpack_request, with_values};
+use crate::wire::call::{
+    MAX_CONCURRENCY, read_response, set_time_left, unpack_request, with_values,
+};
 use crate::wire::frame::{CHUNK, PREFIX};
 use crate::wire::typed::is_error;
 
@@ -43,6 +45,8 @@ struct Attempt {
     deadline: Instant,
     /// The error if the deadline passes now.
     on_timeout: CallError,
+    /// The limit behind a `TooMany` now.
+    limit: Limit,
     progress: Progress,
 }
 
@@ -60,9 +64,9 @@ pub(super) async fn run(
     if has_values {
         request = with_values(&request, context.values()).map_err(CallError::unsendable)?;
     }
-    let on_timeout = CallError::TooMany;
+    let (on_timeout, limit) = (CallError::TooMany, Limit::MaxCalls);
     let mut call =
-        Attempt { request: None, typed, has_values, tier, deadline, on_timeout, progress };
+        Attempt { request: None, typed, has_values, tier, deadline, on_timeout, limit, progress };
     let watched = fail_fast.then_some(peer);
     let calling = async {
         if peer.gossip.is_closed() {
@@ -99,6 +103,10 @@ pub(super) async fn run(
             CallError::TooMany if status.link.is_none() && !call.progress.is_sent() => {
                 CallError::NotConnected(status.why_not_connected())
             }
+            CallError::TooMany => {
+                call.progress.on_limit(call.limit);
+                CallError::TooMany
+            }
             CallError::NotConnected(_) => CallError::NotConnected(status.why_not_connected()),
             error => error,
         }
@@ -120,6 +128,7 @@ impl Attempt {
         if permit.is_spare() {
             self.tier = Tier::Spare;
         }
+        self.limit = Limit::LargeRequests;
         self.request = Some(limits.budgets(self.tier).hold(request, &permit).await);
         match large_since {
             Some(since) if !permit.fits(since, self.deadline) => Err(CallError::TooMany),
@@ -141,7 +150,7 @@ impl Attempt {
         if let Some(request) = self.request.as_mut().filter(|_| self.typed && !extensions.packed) {
             unpack_request(&mut request.message).map_err(CallError::unsendable)?;
         }
-        self.on_timeout = CallError::TooMany;
+        (self.on_timeout, self.limit) = (CallError::TooMany, Limit::MaxCalls);
         let opened = link.open_call(self.tier, &limits.permits).await;
         let (mut out, mut arriving, _permit) = opened.map_err(CallError::ConnectionLost)?;
         let now = Instant::now();
@@ -174,7 +183,14 @@ impl Attempt {
                 permit.finish(
                     response.as_ref().is_ok_and(|response| !(self.typed && is_error(response))),
                 );
-                response.map_err(|(refusal, text)| CallError::refused(refusal, text))
+                response.map_err(|(refusal, text)| {
+                    self.limit = if text == MAX_CONCURRENCY {
+                        Limit::MaxConcurrency
+                    } else {
+                        Limit::TotalMemory
+                    };
+                    CallError::refused(refusal, text)
+                })
             }
             Err(BidiError::Link(reason)) => Err(CallError::ConnectionLost(reason)),
             Err(BidiError::Reset(_)) => {

@@ -11,7 +11,7 @@ use std::task::{Context, Poll, Wake, Waker};
 
 use bytes::Bytes;
 
-use crate::error::{AssociationError, CallError};
+use crate::error::{AssociationError, CallError, Limit};
 use crate::peer::watchdog::{Phase, Watchdog, Watched};
 use crate::request::stats::Measured;
 use crate::sync::{Mutex, MutexGuard};
@@ -39,6 +39,8 @@ struct State {
     woken: bool,
     polls: u64,
     phase: Phase,
+    /// The limit that the call has reached, if it fails with `TooMany`.
+    limit: Option<Limit>,
     owner: Waker,
     helper: Option<Waker>,
 }
@@ -63,6 +65,7 @@ impl Exchange {
             woken: true,
             polls: 0,
             phase: Phase::Queued,
+            limit: None,
             owner: Waker::noop().clone(),
             helper: None,
         };
@@ -70,6 +73,10 @@ impl Exchange {
         let call = call(Progress(Arc::clone(&shared)));
         shared.state().stage = Stage::Waiting(call);
         Self(shared)
+    }
+
+    pub(super) fn limit(&self) -> Option<Limit> {
+        self.0.state().limit
     }
 
     pub(super) fn poll(&self, cx: &Context<'_>) -> Poll<CallResult> {
@@ -99,6 +106,10 @@ impl Drop for Exchange {
 impl Progress {
     pub(crate) fn is_sent(&self) -> bool {
         self.0.state().phase == Phase::Sent
+    }
+
+    pub(crate) fn on_limit(&self, limit: Limit) {
+        self.0.state().limit = Some(limit);
     }
 
     pub(crate) fn on_sent(&self) {

@@ -25,7 +25,7 @@ use crate::request::{Pipeline, nesting};
 use crate::rpc::messages::{expect_end, receive, write_all};
 use crate::tasks::{after, until};
 use crate::wire::bidi::Tier;
-use crate::wire::call::{Request, Response, read_request, refuse};
+use crate::wire::call::{MAX_CONCURRENCY, Refusal, Request, Response, read_request, refuse};
 use crate::wire::frame::CHUNK;
 
 /// Serves one call.
@@ -118,6 +118,9 @@ impl<L: Link> Server<'_, L> {
             Ok(response) if channel.extensions.packed => response,
             Ok(response) => response.unpacked(),
             Err(CallError::DeadlinePassed | CallError::Expired) => return None,
+            Err(CallError::TooMany) => {
+                Response::Copied(refuse(Refusal::Overloaded, MAX_CONCURRENCY))
+            }
             Err(error) => Response::Copied(encode_error(&error)),
         };
         Some((
