@@ -294,12 +294,12 @@ impl Drop for Granted {
         let mut state = self.pool.0.lock();
         state.used.0[self.part] -= 1;
         state.update(self.key, |queue| {
-            queue.in_flight -= 1;
             match (self.took.get(), self.started.get().and(self.ticket)) {
                 (Some(Some(took)), _) => queue.on_success(*took),
                 (None, Some(ticket)) => queue.on_miss(ticket, Instant::now()),
                 _ => {}
             }
+            queue.release();
         });
         self.pool.dispatch(state);
     }

@@ -92,6 +92,14 @@ impl<W> Queue<W> {
         self.shed_overtaken(wait.since, shed);
     }
 
+    /// A call in flight has ended. An idle queue forgets how long calls took, unless it is idle by chance during an overload.
+    pub(super) fn release(&mut self) {
+        self.in_flight -= 1;
+        if self.is_idle() && !self.is_overloaded() {
+            self.service_time = None;
+        }
+    }
+
     pub(super) fn remove(&mut self, ticket: u64) -> Option<W> {
         self.waiting.remove(&ticket).map(|(_, waiter)| waiter)
     }
