@@ -59,9 +59,11 @@ impl PeerBudget {
         if self.node.scarce { LANE_EXEMPTION } else { CHUNK }
     }
 
-    /// Whether the peer holds more than half as much of a scarce budget as is free. Then its backlogs must not grow.
+    /// Whether the peer holds more than twice as much of the node's budget as is free, or half as much of a scarce one. Then its
+    /// backlogs must not grow. So however many peers do not drain, a part stays free for the others.
     pub(crate) fn is_over_share(&self) -> bool {
-        self.node.scarce && self.peer.used() > self.node.free.available_permits() * CHUNK / 2
+        let free = self.node.free.available_permits() * CHUNK;
+        self.peer.used() > if self.node.scarce { free / 2 } else { free * 2 }
     }
 
     /// Reserves capacity for `bytes`, or returns which budget is used up.

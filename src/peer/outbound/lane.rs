@@ -164,7 +164,13 @@ impl TellLane {
         let full = held > self.budget || missing > 0 && self.shared.is_over_share();
         if limited && full && q.held > 0 {
             q.totals.refused_full += 1;
-            return Err(Refused::Full(BudgetScope::Lane));
+            // A sender that waits needs this lane to drain, and no grant would help it.
+            let is_of_node = held <= self.budget && ahead != Some(AHEAD);
+            return Err(Refused::Full(if is_of_node {
+                BudgetScope::Node
+            } else {
+                BudgetScope::Lane
+            }));
         }
         Ok(missing)
     }
