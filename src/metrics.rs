@@ -38,6 +38,7 @@ use std::time::Duration;
 use ::metrics::{Key, Label, Level, Metadata, with_recorder};
 
 use crate::request::stats::Side;
+use crate::stats::PeerState;
 use crate::sync::Mutex;
 use crate::tasks::on_thread;
 use crate::transport::{ClusterTransport, WeakTransport};
@@ -87,8 +88,8 @@ impl Options {
 
     /// How many peers get a label of their own. All further peers share the label `other`. Default 256.
     ///
-    /// This counts all peers of the reporter's whole life, because a metrics store keeps each label for long.
-    /// Raise it if peers come and go under new addresses.
+    /// When all labels are taken, a peer that is connected in three reports in a row gets the place of one that has departed. A
+    /// metrics store keeps each label for long, so after `peers` such changes there is at most one a minute.
     #[must_use]
     pub fn max_peers(mut self, peers: usize) -> Self {
         self.peers = Some(peers);
@@ -174,6 +175,7 @@ impl Reporter {
         let seen = peers.into_iter().chain(itself).map(|stats| Seen {
             only_passed: samples::came_and_went(&stats),
             samples: samples::of_peer(&stats, stats.address == *node.address(), self.by_lane, now),
+            is_connected: stats.state == PeerState::Connected,
             session: stats.session,
             address: stats.address,
         });

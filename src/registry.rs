@@ -12,7 +12,7 @@ use self::quarantine_list::QuarantineList;
 use self::unreported::Unreported;
 use crate::address::Address;
 use crate::config::Runtime;
-use crate::error::PeerError;
+use crate::error::{AssociationError, PeerError};
 use crate::node::{Node, Phase};
 use crate::peer::outbound::Budget;
 use crate::peer::{Origin, PeerCore};
@@ -120,11 +120,10 @@ impl Registry {
         let limit = self.node.config.max_peers;
         let left = limit.saturating_sub(self.known.len());
         let capacity = self.node.config.peer_capacity();
-        if self.known.len() >= capacity {
-            return Err(PeerError::TooMany { limit: capacity });
-        }
-        // The scan cannot refuse anyone until half of the slots are taken.
-        if let Some(origin) = origin.filter(|_| self.known.len() >= left) {
+        let mut room = capacity.saturating_sub(self.known.len());
+        let mut of_origin = 0;
+        // The scan finds no lack of room until a quarter of the slots are taken.
+        if let Some(origin) = origin.filter(|_| self.known.len() >= limit / 4) {
             let same = |peer: &PeerCore| {
                 peer.origin.is_some_and(|other| {
                     let same_host = peer.address.host() == address.host();
@@ -132,10 +131,18 @@ impl Registry {
                         && (same_host || other.host == origin.host)
                 })
             };
-            let known = self.known.iter().filter(|peer| same(peer)).count();
-            if known >= left {
-                return Err(PeerError::TooManyOfOne { known, limit });
+            of_origin = self.known.iter().filter(|peer| same(peer)).count();
+            room = room.min(left.saturating_sub(of_origin));
+        }
+        if room <= capacity / 4 {
+            self.evict_departed(room <= capacity / 8);
+        }
+        match room {
+            0 if self.known.len() >= capacity => {
+                return Err(PeerError::TooMany { limit: capacity });
             }
+            0 => return Err(PeerError::TooManyOfOne { known: of_origin, limit }),
+            _ => {}
         }
         let entry = self.known.entry(address.clone());
         // Check again while the entry is locked. A shutdown first sets the phase and then closes the known peers.
@@ -157,6 +164,25 @@ impl Registry {
             peer
         });
         Ok(Arc::clone(&peer))
+    }
+
+    /// Has the peers that have departed forgotten early. Those for which tells wait go only if it is `urgent`.
+    fn evict_departed(&self, urgent: bool) {
+        for peer in self.all() {
+            // A peer that may come back needs its record for the numbers of its tells.
+            let is_client = peer.origin.is_some() && peer.inbound.stats().is_empty();
+            let is_settled = peer.is_settled();
+            let mut status = peer.status();
+            let has_departed = match status.unreachable.as_ref().filter(|_| status.link.is_none()) {
+                Some(AssociationError::Goodbye) => is_settled || urgent,
+                Some(_) => is_settled && is_client,
+                None => false,
+            };
+            if has_departed && !(status.evicted && is_settled) {
+                (status.evicted, status.give_up_tells) = (true, !is_settled);
+                peer.wake.notify_one();
+            }
+        }
     }
 
     /// Forgets the peer if `unneeded` returns `true`, and returns whether it did. `unneeded` gets the number of

@@ -76,6 +76,8 @@ pub(crate) struct Driver<B: Backend> {
     activity: Activity,
     /// Whether [`Input::Hurry`] was given, which is once in a shutdown.
     hurried: bool,
+    /// When tells were last given up because the peer was evicted.
+    lost_to_eviction: Option<Instant>,
     /// Beats in each [`tick`](Self::tick).
     pulse: Pulse,
     /// When the peer's [`PeerState`](crate::PeerState) last changed.
@@ -133,6 +135,7 @@ impl<B: Backend> Driver<B> {
             accepted: 0,
             activity: Activity { seen: (0, None), at: Instant::now() },
             hurried: false,
+            lost_to_eviction: None,
             pulse: Pulse::new(),
             state_since: Instant::now(),
             reachability: Reachability::default(),
@@ -191,7 +194,13 @@ impl<B: Backend> Driver<B> {
                         self.input(*input);
                     }
                 }
-                () = peer.wake.notified() => self.woken(),
+                () = peer.wake.notified() => {
+                    self.woken();
+                    let is_evicted = peer.status().evicted;
+                    if is_evicted && self.forget() {
+                        return;
+                    }
+                }
             }
             self.note_status();
         };

@@ -2,9 +2,17 @@
 //! peer that was forgotten and comes back begins its statistics at 0.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+use std::time::{Duration, Instant};
 
 use super::samples::{Counters, Gauges, Samples, Series, fold_in};
 use crate::address::Address;
+use crate::node::log_limit::LogLimit;
+
+/// A peer must be connected in so many reports in a row to take over a label. Short-lived ones do not get that far.
+const SETTLED: u32 = 3;
+
+/// All labels may change hands at once, and after that one in this time, because a metrics store keeps each for long.
+const REASSIGNED_EVERY: Duration = Duration::from_secs(60);
 
 /// The `peer` label of a value.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -24,6 +32,7 @@ pub(super) struct Seen {
     pub(super) session: u64,
     /// The peer only came and went, so it needs no label of its own.
     pub(super) only_passed: bool,
+    pub(super) is_connected: bool,
     pub(super) samples: Samples,
 }
 
@@ -37,13 +46,14 @@ pub(super) struct Shown {
 /// What a reporter remembers from one report to the next.
 #[derive(Debug)]
 pub(super) struct Totals {
-    /// How many peers can get a label of their own, over the reporter's whole life. `None`: there is no `peer`
+    /// How many peers have a label of their own at a time. `None`: there is no `peer`
     /// label.
     labels: Option<usize>,
     /// The peers of the last report.
     known: HashMap<Address, Known>,
-    /// All peers that ever got a label. They keep it, because a metrics store keeps it too.
-    labelled: HashSet<Address>,
+    /// The peers that have a label. One that has departed keeps it until another needs it.
+    labelled: BTreeSet<Address>,
+    reassignments: LogLimit,
     /// The last counters of peers that were forgotten, added up by label.
     gone: BTreeMap<Whose, Counters>,
     /// The gauges of the last report.
@@ -55,6 +65,19 @@ struct Known {
     whose: Whose,
     session: u64,
     counters: Counters,
+    /// The part of them that was counted under an earlier label.
+    relabelled_at: Counters,
+    /// In how many reports in a row it was connected.
+    connected_for: u32,
+}
+
+impl Known {
+    fn own(&self) -> impl Iterator<Item = (Series, u64)> {
+        let earlier = |series| self.relabelled_at.get(series).copied().unwrap_or(0);
+        self.counters
+            .iter()
+            .map(move |(series, value)| (*series, value.saturating_sub(earlier(series))))
+    }
 }
 
 impl Totals {
@@ -62,7 +85,11 @@ impl Totals {
         Self {
             labels,
             known: HashMap::new(),
-            labelled: HashSet::new(),
+            labelled: BTreeSet::new(),
+            reassignments: LogLimit::new(
+                labels.unwrap_or(0).try_into().unwrap_or(u32::MAX),
+                REASSIGNED_EVERY,
+            ),
             gone: BTreeMap::new(),
             gauges: BTreeSet::new(),
         }
@@ -73,33 +100,41 @@ impl Totals {
     pub(super) fn update(&mut self, peers: Vec<Seen>, node: Samples) -> Shown {
         let mut gauges: BTreeMap<Whose, Gauges> = BTreeMap::new();
         let mut now = HashSet::new();
-        for Seen { address, session, only_passed, samples } in peers {
-            // While a peer is known it keeps its label, or `other`, so that no counter falls.
-            let whose = self.known.get(&address).map(|known| known.whose.clone());
-            let whose = whose.unwrap_or_else(|| self.whose(&address, only_passed));
-            let of_whom = gauges.entry(whose.clone()).or_default();
+        self.reassign_labels();
+        for Seen { address, session, only_passed, is_connected, samples } in peers {
+            let mut known = self.known.remove(&address).unwrap_or_else(|| {
+                let (whose, (counters, relabelled_at)) =
+                    (self.whose(&address, only_passed), Default::default());
+                Known { whose, session, counters, relabelled_at, connected_for: 0 }
+            });
+            if std::mem::replace(&mut known.session, session) != session {
+                self.let_go(&known);
+                known.relabelled_at.clear();
+            }
+            known.counters = samples.counters;
+            known.connected_for =
+                if is_connected { known.connected_for.saturating_add(1) } else { 0 };
+            let of_whom = gauges.entry(known.whose.clone()).or_default();
             samples.gauges.into_iter().for_each(|(series, value)| fold_in(of_whom, series, value));
             now.insert(address.clone());
-            let known = Known { whose, session, counters: samples.counters };
-            let before = self.known.insert(address, known);
-            if let Some(before) = before.filter(|before| before.session != session) {
-                self.let_go(before);
-            }
+            self.known.insert(address, known);
         }
         let forgotten: Vec<_> = self.known.extract_if(|peer, _| !now.contains(peer)).collect();
         let known = self.known.values().map(|known| &known.whose);
         let present = known.chain(forgotten.iter().map(|(_, known)| &known.whose)).cloned();
         let present: HashSet<_> = present.chain([Whose::All, Whose::Other]).collect();
-        forgotten.into_iter().for_each(|(_, known)| self.let_go(known));
+        forgotten.iter().for_each(|(_, known)| self.let_go(known));
 
         gauges.entry(Whose::All).or_default().extend(node.gauges);
         let mut shown = Shown::default();
-        let by_known = self.known.values().map(|known| (&known.whose, &known.counters));
-        let gone = self.gone.iter().filter(|(whose, _)| present.contains(whose));
-        for (whose, counters) in gone.chain(by_known) {
-            for (series, value) in counters {
-                *shown.counters.entry((whose.clone(), *series)).or_default() += value;
-            }
+        let mut add = |whose: &Whose, (series, value)| {
+            *shown.counters.entry((whose.clone(), series)).or_default() += value
+        };
+        for (whose, counters) in self.gone.iter().filter(|(whose, _)| present.contains(whose)) {
+            counters.iter().for_each(|(series, value)| add(whose, (*series, *value)));
+        }
+        for known in self.known.values() {
+            known.own().for_each(|counter| add(&known.whose, counter));
         }
         for (series, value) in node.counters {
             shown.counters.insert((Whose::All, series), value);
@@ -128,11 +163,49 @@ impl Totals {
         Whose::Peer(peer.to_string())
     }
 
-    fn let_go(&mut self, known: Known) {
-        let gone = self.gone.entry(known.whose).or_default();
-        for (series, value) in known.counters {
-            *gone.entry(series).or_default() += value;
+    /// Gives the labels of departed peers to those that stay, the longest connected first.
+    fn reassign_labels(&mut self) {
+        let is_due = |known: &Known| known.whose == Whose::Other && known.connected_for >= SETTLED;
+        let due = self.known.iter().filter(|(_, known)| is_due(known));
+        let due: BTreeSet<_> =
+            due.map(|(peer, known)| (known.connected_for, peer.clone())).collect();
+        for (_, peer) in due.into_iter().rev() {
+            if Some(self.labelled.len()) >= self.labels {
+                let is_forgotten = |peer: &&Address| !self.known.contains_key(*peer);
+                let is_away = |peer: &&Address| self.known[*peer].connected_for == 0;
+                let departed = self
+                    .labelled
+                    .iter()
+                    .find(is_forgotten)
+                    .or_else(|| self.labelled.iter().find(is_away));
+                let Some(departed) =
+                    departed.cloned().filter(|_| self.reassignments.line(Instant::now()))
+                else {
+                    return;
+                };
+                self.labelled.remove(&departed);
+                self.relabel(&departed, Whose::Other);
+                self.gone.remove(&Whose::Peer(departed.to_string()));
+            }
+            self.relabel(&peer, Whose::Peer(peer.to_string()));
+            self.labelled.insert(peer);
         }
+    }
+
+    /// What the peer has counted so far stays under its old label, so that no counter falls.
+    fn relabel(&mut self, peer: &Address, whose: Whose) {
+        if let Some(known) = self.known.remove(peer) {
+            self.let_go(&known);
+            self.known.insert(
+                peer.clone(),
+                Known { whose, relabelled_at: known.counters.clone(), ..known },
+            );
+        }
+    }
+
+    fn let_go(&mut self, known: &Known) {
+        let gone = self.gone.entry(known.whose.clone()).or_default();
+        known.own().for_each(|(series, value)| *gone.entry(series).or_default() += value);
     }
 }
 
@@ -153,7 +226,7 @@ mod tests {
         samples.gauges.insert(series(&t::QUEUED), queued);
         samples.gauges.insert(series(&t::RTT), queued);
         samples.gauges.insert(series(&t::MTU), queued);
-        Seen { address, session, only_passed: false, samples }
+        Seen { address, session, only_passed: false, is_connected: false, samples }
     }
 
     type Labelled<T> = Vec<(Whose, T)>;
@@ -221,6 +294,17 @@ mod tests {
         assert_eq!(kept.into_keys().collect::<Vec<_>>(), labels);
         assert_eq!(of_gauges.into_iter().collect::<Vec<_>>(), labels);
         assert_eq!(totals.known.len(), 3);
+    }
+
+    #[test]
+    fn a_peer_that_stays_takes_the_label_of_a_departed_one() {
+        let mut totals = Totals::new(Some(1));
+        let mut kept = BTreeMap::from_iter(update(&mut totals, vec![seen(1, 0, 5, 0.0)]).0);
+        for count in 1..=10 {
+            let peers = vec![Seen { is_connected: true, ..seen(2, 1, count, 0.0) }];
+            kept.extend(update(&mut totals, peers).0);
+        }
+        assert_eq!(Vec::from_iter(kept), [(peer(1), 5), (peer(2), 7), (Whose::Other, 3)]);
     }
 
     #[test]

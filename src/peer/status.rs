@@ -28,6 +28,10 @@ pub(crate) struct Status {
     pub(crate) hurry: bool,
     /// Set when the user has found the peer unreachable. The driver resets it.
     pub(crate) missed: bool,
+    /// Set when the peer has departed and others need its slot. A new connection resets it.
+    pub(crate) evicted: bool,
+    /// Set if they need it so much that its tells are given up. The driver resets it.
+    pub(crate) give_up_tells: bool,
     /// How many associations there were so far.
     pub(crate) associations: u64,
     /// When the peer's latest certificate expires.

@@ -3,11 +3,14 @@
 use std::time::Duration;
 
 use cluster_quic::simulation::{Link, Simulation};
-use cluster_quic::{ClusterTransport, Config, ConfigBuilder, InProcessNetwork, RemoteTell};
+use cluster_quic::{ClusterTransport, Config, ConfigBuilder, InProcessNetwork, Method, RemoteTell};
+use tokio::sync::mpsc;
 use tokio::time::sleep;
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 const SECOND: Duration = Duration::from_secs(1);
+
+const PING: Method<(), ()> = Method::new("ping");
 
 fn config() -> ConfigBuilder {
     Config::builder("test")
@@ -32,4 +35,28 @@ async fn dead_peers_leave_the_node_s_budget_to_a_healthy_one() {
         sleep(SECOND / 10).await;
     }
     assert!(refused > 700, "the dead peers got {} tells", 1000 - refused);
+}
+
+#[tokio::test(start_paused = true)]
+async fn departed_clients_give_up_their_slots_and_no_loss_is_silent() {
+    for (max_peers, pause, tells) in [(4, 10, false), (64, 25, false), (64, 1500, true)] {
+        let simulation = Simulation::new(1, Link::new());
+        let start = |config: ConfigBuilder, host| simulation.start(config.build().unwrap(), host);
+        let server =
+            start(config().max_peers(max_peers).retention(3600 * SECOND), "server").unwrap();
+        PING.serve(&server, |_, ()| async { Ok(()) }).unwrap();
+        let (returned, letters) = mpsc::unbounded_channel();
+        server.on_dead_letter(move |_| drop(returned.send(()))).unwrap();
+        for port in 1..=100 {
+            let client = start(config().advertise_port(port), "clients").unwrap();
+            PING.call(&client, server.address(), &()).within(SECOND).await.unwrap();
+            client.shutdown(SECOND).await;
+            if tells {
+                server.peer(client.address()).unwrap().tell(RemoteTell::new("/a", "", "")).unwrap();
+            }
+            sleep(MS(pause)).await;
+        }
+        let waiting = server.peers().into_iter().map(|peer| peer.tells().pending().frames);
+        assert_eq!(waiting.sum::<u64>() + letters.len() as u64, if tells { 100 } else { 0 });
+    }
 }

@@ -29,6 +29,9 @@ const GOODBYE_GRACE: Duration = Duration::from_millis(50);
 /// The most time that a goodbye gets after the deadline, if the round trip to the peer is long.
 const MAX_GOODBYE_GRACE: Duration = Duration::from_millis(500);
 
+/// An evicted peer whose tells were lost stays for so long, so that the metrics show them.
+const LOSSES_SHOWN: Duration = Duration::from_secs(5);
+
 impl<B: Backend> Driver<B> {
     pub(super) fn tick(&mut self) {
         let now = Instant::now();
@@ -174,12 +177,15 @@ impl<B: Backend> Driver<B> {
 
     /// Forgets the peer, and returns `true`, if it is not connected and was not in use for `retention` and
     /// `backoff_max`. After `retention` its tells have expired. For `backoff_max` more, users can read the losses
-    /// in its statistics.
+    /// in its statistics. An evicted peer goes as soon as nobody uses it.
     pub(super) fn forget(&mut self) -> bool {
         // How many references the driver itself holds: `self.peer`, and the one in `drive`.
         const HELD: usize = 2;
-        let after = self.node.config.retention + self.node.config.backoff_max;
-        if self.association.active().is_some() || self.activity.at.elapsed() < after {
+        let (after, is_evicted) =
+            (self.node.config.retention + self.node.config.backoff_max, self.peer.status().evicted);
+        if self.association.active().is_some()
+            || !(self.activity.at.elapsed() >= after || is_evicted && self.evict())
+        {
             return false;
         }
         let unneeded = |held, quarantined: &QuarantineList| {
@@ -198,6 +204,17 @@ impl<B: Backend> Driver<B> {
         }
         debug!("peer forgotten");
         true
+    }
+
+    /// Gives up what waits for a peer that has said goodbye. Returns whether it may be forgotten now.
+    fn evict(&mut self) -> bool {
+        let now = Instant::now();
+        self.peer.gossip.expire(now, Duration::ZERO);
+        if std::mem::take(&mut self.peer.status().give_up_tells) {
+            self.drop_tells(TellLane::expire_all);
+            self.lost_to_eviction = Some(now);
+        }
+        self.lost_to_eviction.is_none_or(|at| now >= at + LOSSES_SHOWN)
     }
 
     fn release_if_idle(&mut self, now: Instant) {

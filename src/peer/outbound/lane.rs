@@ -363,6 +363,12 @@ impl TellLane {
         self.lose(before, LostReason::Expired, q)
     }
 
+    /// Gives up all tells, however young. The lane must have no writer.
+    pub(crate) fn expire_all(&self) -> Option<Loss> {
+        let q = self.lock();
+        self.lose(q.next, LostReason::Expired, q)
+    }
+
     /// This node stood still for `gap` until `now`. The peer had no chance to connect, so tells expire that much later.
     pub(crate) fn stood_still(&self, now: Instant, gap: Duration) {
         let mut q = self.lock();
