@@ -44,6 +44,9 @@ const TRUST_CHECKED: Duration = Duration::from_millis(250);
 /// repeated one.
 pub(crate) const UNRESPONSIVE: Duration = Duration::from_secs(30);
 
+/// How long calls that crossed a goodbye get for their refusal, apart from round trips.
+const LAST_CALLS: Duration = Duration::from_millis(500);
+
 /// The tasks of an active link. Dropping this ends them, and closes the link.
 pub(crate) struct Session<L: Link> {
     shared: Arc<Shared<L>>,
@@ -51,6 +54,8 @@ pub(crate) struct Session<L: Link> {
     control: JoinHandle<()>,
     gossip: Option<JoinHandle<()>>,
     tasks: JoinSet<()>,
+    /// Has a receiver for as long as a call of this node may use the link.
+    callers: watch::Sender<()>,
     pub(super) health: Health,
 }
 
@@ -138,7 +143,15 @@ impl<L: Link> Session<L> {
             read::accept_streams(shared).await
         }));
         let health = Health::new(peer.node.config.idle_timeout, matches!(id, LinkId::Dialled(_)));
-        Self { shared, goodbye, control, gossip: None, tasks, health }
+        Self {
+            shared,
+            goodbye,
+            control,
+            gossip: None,
+            tasks,
+            callers: watch::Sender::default(),
+            health,
+        }
     }
 
     pub(crate) fn link(&self) -> &L {
@@ -158,6 +171,11 @@ impl<L: Link> Session<L> {
     /// The link stays open while a call or a byte stream holds this, also when another link has replaced it.
     pub(crate) fn user(&self) -> watch::Receiver<()> {
         self.shared.users.subscribe()
+    }
+
+    /// This node does not answer a goodbye while a call holds this.
+    pub(crate) fn caller(&self) -> watch::Receiver<()> {
+        self.callers.subscribe()
     }
 
     pub(crate) fn id(&self) -> LinkId {
@@ -218,7 +236,19 @@ impl<L: Link> Session<L> {
         }
         let idle = *close == AssociationError::Idle;
         let reason = if idle { GoodbyeReason::Idle } else { GoodbyeReason::ShutDown };
-        let _ = timeout_at(end, self.exchange_goodbyes(reason)).await;
+        // A node that leaves refuses calls until the peer says goodbye too, and the peer does that when its calls have ended. So no
+        // call is left to wonder whether it was handled.
+        let last_calls = LAST_CALLS + 2 * self.shared.link.stats().rtt;
+        let exchange = async {
+            if *close == AssociationError::Goodbye {
+                let _ = timeout(last_calls, self.callers.closed()).await;
+            }
+            self.exchange_goodbyes(reason).await;
+            if *close == AssociationError::ShuttingDown {
+                let _ = timeout(last_calls, self.shared.heard_out.wait()).await;
+            }
+        };
+        let _ = timeout_at(end, exchange).await;
     }
 
     /// Ends a connection that another one has replaced, as soon as no call and no byte stream uses it any more. Ends it

@@ -71,6 +71,8 @@ pub(crate) struct ActiveLink<L: Link> {
     resized: Once,
     /// Keeps the link open while a caller has this.
     user: watch::Receiver<()>,
+    /// The same, but byte streams get no clone.
+    _caller: watch::Receiver<()>,
 }
 
 impl<L: Link> ActiveLink<L> {
@@ -79,6 +81,7 @@ impl<L: Link> ActiveLink<L> {
         config: &Config,
         hello: &Greeting,
         user: watch::Receiver<()>,
+        caller: watch::Receiver<()>,
     ) -> Self {
         let theirs = hello.extension(TIERS).and_then(Concurrency::decode);
         let own = config.max_calls;
@@ -100,6 +103,7 @@ impl<L: Link> ActiveLink<L> {
             call_permits,
             resized: Once::new(),
             user,
+            _caller: caller,
         }
     }
 

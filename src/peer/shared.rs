@@ -269,11 +269,11 @@ impl PeerCore {
     /// Waits for a connection other than the one that was tried already, and for the peer to have this node's context.
     pub(crate) async fn link(
         &self,
-        tried: Option<&Arc<dyn DynLink>>,
+        tried: Option<&Weak<dyn DynLink>>,
     ) -> Result<Arc<dyn DynLink>, PeerError> {
         let knows_context = self.knows_context();
         let other = |link: &Arc<dyn DynLink>| {
-            tried.is_none_or(|tried| !Arc::ptr_eq(tried, link)) && knows_context()
+            tried.is_none_or(|tried| !tried.ptr_eq(&Arc::downgrade(link))) && knows_context()
         };
         let present = self.status().link.clone().filter(other);
         match present {

@@ -182,7 +182,7 @@ impl Peer {
                     return Err(StreamError::Unsupported);
                 }
                 let Ok(mut raw) = link.open_stream(tier).await else {
-                    tried = Some(link);
+                    tried = Some(Arc::downgrade(&link));
                     continue;
                 };
                 // A timeout polls its future before its timer.

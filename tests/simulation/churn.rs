@@ -1,5 +1,6 @@
 //! Peers that die, leave and come back.
 
+use std::future::ready;
 use std::time::Duration;
 
 use cluster_quic::simulation::{Link, Simulation};
@@ -58,5 +59,38 @@ async fn departed_clients_give_up_their_slots_and_no_loss_is_silent() {
         }
         let waiting = server.peers().into_iter().map(|peer| peer.tells().pending().frames);
         assert_eq!(waiting.sum::<u64>() + letters.len() as u64, if tells { 100 } else { 0 });
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_clean_shutdown_each_call_was_answered_or_is_unhandled() {
+    for (seed, delay, loss) in [(1, 1, 0.0), (2, 20, 0.0), (3, 5, 0.02)] {
+        let simulation = Simulation::new(seed, Link::new().delay(MS(delay)).loss(loss));
+        let start = |host| simulation.start(config().build().unwrap(), host).unwrap();
+        let client = start("client");
+        for host in ["a", "b", "c", "d", "e"] {
+            let (server, (handled, handlings)) = (start(host), mpsc::unbounded_channel());
+            PING.serve(&server, move |_, ()| ready(handled.send(()).map_err(|_| String::new())))
+                .unwrap();
+            PING.call(&client, server.address(), &()).await.unwrap();
+            let (leaving, mut calls) = (server.clone(), Vec::new());
+            let report = tokio::spawn(async move {
+                sleep(MS(50)).await;
+                leaving.shutdown(10 * SECOND).await
+            });
+            for _ in 0..300 {
+                calls.push(tokio::spawn(PING.call(&client, server.address(), &()).within(SECOND)));
+                sleep(MS(1)).await;
+            }
+            assert!(report.await.unwrap().is_clean());
+            let mut answered = 1;
+            for call in calls {
+                match call.await.unwrap() {
+                    Ok(()) => answered += 1,
+                    Err(error) => assert!(error.is_unhandled(), "seed {seed}: {error}"),
+                }
+            }
+            assert_eq!(answered, handlings.len());
+        }
     }
 }

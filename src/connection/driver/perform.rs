@@ -99,7 +99,7 @@ impl<B: Backend> Driver<B> {
         let handlers = &self.hub.handlers;
         let remote = candidate.remote.clone();
         let mut session = Session::start(handlers, &peer, link, *candidate, accept, inputs);
-        let user = session.user();
+        let (user, caller) = (session.user(), session.caller());
         for (n, lane) in (0..).zip(peer.lanes.iter()).filter(|(_, lane)| lane.needs_writer()) {
             let resume = hello.resume.as_ref();
             let resume = resume.and_then(|resume| resume.next_of(peer.instance, Lane::Tell(n)));
@@ -120,8 +120,13 @@ impl<B: Backend> Driver<B> {
             LinkId::Incoming(_) => (remote.ip(), peer.address.port()).into(),
         });
         status.end_link();
-        status.link =
-            Some(Arc::new(ActiveLink::new(handle.clone(), &self.node.config, &hello, user)));
+        status.link = Some(Arc::new(ActiveLink::new(
+            handle.clone(),
+            &self.node.config,
+            &hello,
+            user,
+            caller,
+        )));
         drop(status);
         let away = self.down_since.take().map(|since| since.elapsed());
         let away = away.filter(|away| *away > AWAY).map(tracing::field::debug);

@@ -1,5 +1,6 @@
 //! The calling side of a call: waits for a permit and a connection, sends the request, and reads the response.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -92,7 +93,7 @@ pub(super) async fn run(
             if sent || !matches!(result, Err(CallError::ConnectionLost(_))) {
                 return result;
             }
-            tried = Some(link);
+            tried = Some(Arc::downgrade(&link));
         }
     };
     let result = timeout_at(deadline, calling).await.unwrap_or(Err(call.on_timeout));
