@@ -67,6 +67,8 @@ pub(crate) enum Input {
     Wanted,
     /// The user waits for the peer's return, so it is dialled as after a lost connection.
     Missed,
+    /// A call or stream waits for a connection, so a long backoff ends early.
+    Awaited,
     /// The peer is back, or this node ends soon and needs it. So it does not wait for the end of a backoff. The next waits are short again.
     Hurry,
     /// The time of [`Association::wake_at`] has come. `pending`: whether something waits to be sent or
@@ -171,6 +173,8 @@ pub(crate) struct Association {
     succession: Succession,
     /// Failed dials and short-lived links since the last link that lasted.
     failures: u32,
+    /// When the present backoff ends if a call waits. `None` if an earlier dial would not help.
+    awaited_until: Option<Instant>,
     /// How many dials in a row the peer has refused in favour of another connection.
     superseded: u32,
     /// Until when to dial a lost peer although there is nothing to send.
@@ -195,6 +199,7 @@ impl Association {
             seen: None,
             succession: Succession::default(),
             failures: 0,
+            awaited_until: None,
             superseded: 0,
             reconnect_until: None,
             quarantined: None,
@@ -255,8 +260,10 @@ impl Association {
             }
             Input::Missed => {
                 self.reconnect_until = Some(now + self.timing.reconnect_for);
+                self.shorten_backoff();
                 return self.handle(now, Input::Wanted);
             }
+            Input::Awaited => self.shorten_backoff(),
             Input::Hurry => {
                 self.failures = 0;
                 if matches!(self.state, State::Backoff { .. }) {

@@ -68,6 +68,8 @@ pub(crate) struct PeerCore {
     pub(crate) memory: Option<Arc<PeerMemory>>,
     /// `None` until there is a call to or from the peer, because most peers have none.
     limits: OnceLock<Box<Limits>>,
+    /// Each call or stream that waits for a connection holds a clone.
+    awaiting_link: Arc<()>,
     /// Wakes the driver.
     pub(crate) wake: Notify,
     /// Notified when the association's state changes.
@@ -110,6 +112,7 @@ impl PeerCore {
             ),
             memory: node.memory.as_ref().map(|memory| memory.for_peer()),
             limits: OnceLock::new(),
+            awaiting_link: Arc::default(),
             wake: Notify::new(),
             changed: Notify::new(),
             status: Mutex::default(),
@@ -278,8 +281,15 @@ impl PeerCore {
         let present = self.status().link.clone().filter(other);
         match present {
             Some(link) if !self.gossip.is_closed() => Ok(link),
-            _ => Box::pin(self.connected(|status| status.link.clone().filter(other))).await,
+            _ => {
+                let _awaiting = Arc::clone(&self.awaiting_link);
+                Box::pin(self.connected(|status| status.link.clone().filter(other))).await
+            }
         }
+    }
+
+    pub(crate) fn is_link_awaited(&self) -> bool {
+        Arc::strong_count(&self.awaiting_link) > 1
     }
 
     /// Connects, and waits until `found` finds in the status what it looks for. Cancel-safe.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use cluster_quic::simulation::{Link, Simulation};
 use cluster_quic::{ClusterTransport, Config, ConfigBuilder, InProcessNetwork, Method, RemoteTell};
 use tokio::sync::mpsc;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 const SECOND: Duration = Duration::from_secs(1);
@@ -92,5 +92,34 @@ async fn after_a_clean_shutdown_each_call_was_answered_or_is_unhandled() {
             }
             assert_eq!(answered, handlings.len());
         }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn waiting_calls_find_a_returned_server_within_about_a_second() {
+    for (away, fail_fast) in (45_000..120_000).step_by(7_300).zip([false, true].into_iter().cycle())
+    {
+        let simulation = Simulation::new(away, Link::new());
+        let start = |host| simulation.start(config().build().unwrap(), host).unwrap();
+        let (client, server) = (start("client"), start("server"));
+        let (node, to) = (client.clone(), server.address().clone());
+        client.peer(&to).unwrap().connect().await.unwrap();
+        simulation.kill(&to);
+        let (answered, mut answers) = mpsc::unbounded_channel();
+        let calling = tokio::spawn(async move {
+            loop {
+                let (call, answered) = (PING.call(&node, &to, &()), answered.clone());
+                let call = if fail_fast { call.fail_fast() } else { call };
+                tokio::spawn(async move { call.await.map(|()| answered.send(())) });
+                sleep(MS(100)).await;
+            }
+        });
+        sleep(MS(away)).await;
+        let dials: u64 = client.peer_stats(server.address()).unwrap().failed_dials.values().sum();
+        assert!(dials <= away / 5000, "{dials} dials in {away} ms");
+        let server = start("server");
+        PING.serve(&server, |_, ()| async { Ok(()) }).unwrap();
+        timeout(MS(1500), answers.recv()).await.unwrap_or_else(|_| panic!("away for {away} ms"));
+        calling.abort();
     }
 }

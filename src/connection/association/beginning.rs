@@ -8,7 +8,7 @@ use crate::wire::control::Instance;
 
 impl Association {
     pub(super) fn dial(&mut self, out: &mut Vec<Output>) {
-        self.attempt += 1;
+        (self.attempt, self.awaited_until) = (self.attempt + 1, None);
         let link = LinkId::Dialled(self.attempt);
         let old = match self.state {
             State::Active(old) => Some(old),

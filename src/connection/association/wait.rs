@@ -6,9 +6,23 @@ use rand_xoshiro::rand_core::Rng;
 
 use super::{Association, State};
 
+/// The longest backoff while a call waits, unless `backoff_min` is longer.
+const AWAITED: Duration = Duration::from_secs(1);
+
 impl Association {
     pub(super) fn back_off(&mut self, now: Instant) -> Duration {
-        self.back_off_for(now, self.doubled(self.failures))
+        let full = self.doubled(self.failures);
+        let wait = self.back_off_for(now, full);
+        let short = AWAITED.max(self.timing.backoff_min);
+        self.awaited_until =
+            (full > short).then(|| now + wait.mul_f64(short.div_duration_f64(full)));
+        wait
+    }
+
+    pub(super) fn shorten_backoff(&mut self) {
+        if let (State::Backoff { until }, Some(sooner)) = (&mut self.state, self.awaited_until) {
+            *until = sooner;
+        }
     }
 
     pub(super) fn back_off_for(&mut self, now: Instant, full: Duration) -> Duration {
