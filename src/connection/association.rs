@@ -244,6 +244,11 @@ impl Association {
         matches!(self.state, State::Idle | State::Closed)
     }
 
+    /// Whether there is no link, and a dial whose handshake is not done.
+    pub(crate) fn is_shaking_hands(&self) -> bool {
+        matches!(self.state, State::Dialing { hello_sent: false, parked: None, old: None, .. })
+    }
+
     /// The incarnation of the peer that is refused, until a later one connects.
     pub(crate) fn quarantined(&self) -> Option<Incarnation> {
         self.quarantined

@@ -321,7 +321,8 @@ impl PeerCore {
     /// Has an unreachable peer dialled, or nobody would notice its return.
     pub(crate) fn why_unreachable(&self) -> Option<AssociationError> {
         let mut status = self.status();
-        let reason = status.why_unreachable()?;
+        let reason =
+            status.why_unreachable().or(status.unanswered.map(AssociationError::NoAnswer))?;
         status.missed = true;
         drop(status);
         self.wake.notify_one();

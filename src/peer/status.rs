@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use tokio::time::Instant;
 
@@ -22,6 +22,8 @@ pub(crate) struct Status {
     pub(crate) last_error: Option<AssociationError>,
     /// Why the peer is unreachable, apart from a quarantine.
     pub(crate) unreachable: Option<AssociationError>,
+    /// Set while a dial has had no response for so long.
+    pub(crate) unanswered: Option<Duration>,
     /// Where the peer was last found.
     pub(crate) last_found: Option<SocketAddr>,
     /// Set when the peer is known to be back, to end a backoff. The driver resets it.

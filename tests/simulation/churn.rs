@@ -6,7 +6,7 @@ use std::time::Duration;
 use cluster_quic::simulation::{Link, Simulation};
 use cluster_quic::{ClusterTransport, Config, ConfigBuilder, InProcessNetwork, Method, RemoteTell};
 use tokio::sync::mpsc;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
 const SECOND: Duration = Duration::from_secs(1);
@@ -121,5 +121,25 @@ async fn waiting_calls_find_a_returned_server_within_about_a_second() {
         PING.serve(&server, |_, ()| async { Ok(()) }).unwrap();
         timeout(MS(1500), answers.recv()).await.unwrap_or_else(|_| panic!("away for {away} ms"));
         calling.abort();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn first_contact_fails_fast_only_if_the_peer_is_dead() {
+    for (delay, dead) in [(1, true), (1, false), (150, false), (400, false)] {
+        let simulation = Simulation::new(1, Link::new().delay(MS(delay)));
+        let start = |host| simulation.start(config().build().unwrap(), host).unwrap();
+        let (client, server) = (start("client"), start("server"));
+        PING.serve(&server, |_, ()| async { Ok(()) }).unwrap();
+        if dead {
+            simulation.kill(server.address());
+        }
+        let begin = Instant::now();
+        match PING.call(&client, server.address(), &()).fail_fast().await {
+            Ok(()) => assert!(!dead),
+            Err(error) => {
+                assert!(dead && error.is_unhandled() && begin.elapsed() <= MS(1010), "{error}")
+            }
+        }
     }
 }

@@ -4,17 +4,28 @@
 //! or process by now, and only a dial finds that out. Such a dial holds back its hello, which would replace the connection,
 //! until the silent one has proved to be lost.
 
+use std::time::Duration;
+
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use super::Driver;
+use super::{Driver, TICK};
+use crate::config::Tcp;
 use crate::connection::association::{Input, LinkId};
 use crate::connection::health::{INTERVAL, Verdict};
 use crate::error::AssociationError;
 use crate::event::{Carrier, Event};
 use crate::link::{Backend, Link, Probe};
 
+/// Requests that fail fast give a handshake so long. That is enough for a geostationary satellite, and one lost packet.
+const HANDSHAKE: Duration = Duration::from_secs(1);
+
+/// The same if the dial may fall back to TCP, which begins after 1.5 s and needs more round trips.
+const HANDSHAKE_WITH_TCP: Duration = Duration::from_secs(3);
+
 pub(super) struct Reachability<L> {
+    /// For how long the present dial has waited for its handshake. It counts ticks, so a stall of this node is no silence.
+    pub(super) unanswered: Duration,
     /// When the active link is checked next, if that is before the next tick.
     pub(super) check_at: Option<Instant>,
     /// Whether `PeerUnreachable` was emitted, and no `PeerReachable` since.
@@ -42,7 +53,7 @@ struct Held<L> {
 
 impl<L> Default for Reachability<L> {
     fn default() -> Self {
-        Self { check_at: None, reported: false, redial: None }
+        Self { unanswered: Duration::ZERO, check_at: None, reported: false, redial: None }
     }
 }
 
@@ -74,6 +85,20 @@ impl<B: Backend> Driver<B> {
                 self.feed(Input::Renew { fresh });
             }
             Verdict::Dead(reason) => self.feed(Input::Lost { link, reason }),
+        }
+    }
+
+    /// At each tick. A slow handshake is no reason for an event, but requests that fail fast give up.
+    pub(super) fn check_handshake(&mut self) {
+        if !self.association.is_shaking_hands() {
+            return;
+        }
+        let limit = if self.node.config.tcp == Tcp::Off { HANDSHAKE } else { HANDSHAKE_WITH_TCP };
+        self.reachability.unanswered += TICK;
+        // The first tick may come right after the dial.
+        if self.reachability.unanswered >= limit && self.state_since.elapsed() >= limit - TICK / 4 {
+            self.peer.status().unanswered = Some(limit);
+            self.peer.changed.notify_waiters();
         }
     }
 

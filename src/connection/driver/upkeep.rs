@@ -51,6 +51,7 @@ impl<B: Backend> Driver<B> {
         if self.reachability.check_at.is_none() {
             self.check_path();
         }
+        self.check_handshake();
         self.note_stuck(now);
         self.give_up_silent(now);
         self.peer.say_left_out();
@@ -236,6 +237,9 @@ impl<B: Backend> Driver<B> {
             (None, false) => PeerState::Connecting,
         };
         let mut status = self.peer.status();
+        if !self.association.is_shaking_hands() {
+            (self.reachability.unanswered, status.unanswered) = (Duration::ZERO, None);
+        }
         if status.state.replace(state) != Some(state) {
             self.state_since = Instant::now();
             self.peer.changed.notify_waiters();
