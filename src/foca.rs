@@ -71,17 +71,18 @@ use serde_bytes::ByteBuf;
 use tokio::sync::{broadcast, mpsc, oneshot, watch};
 use tokio::task::coop;
 
+use crate::address::{Address, AddressError, Incarnation};
+use crate::config::Runtime;
+use crate::error::HandlerExists;
+use crate::sink::gossip_inbox;
+use crate::transport::ClusterTransport;
+use engine::Engine;
+
 mod engine;
 mod outlet;
 mod packet;
 
-use engine::Engine;
 pub use foca::{Config, PeriodicParams};
-
-use crate::address::{Address, AddressError, Incarnation};
-use crate::error::HandlerExists;
-use crate::sink::gossip_inbox;
-use crate::transport::ClusterTransport;
 
 /// How many received packets can wait for the engine. Further ones wait at their senders.
 const INBOX: usize = 256;
@@ -201,7 +202,7 @@ enum Command {
 }
 
 impl Swim {
-    /// Starts SWIM on a task of the current runtime. The node is alone until it [joins](Self::join) another one,
+    /// Starts SWIM on a task of the current runtime, or of the transport's with [`Runtime::Isolated`]. The node is alone until it [joins](Self::join) another one,
     /// or another one joins it.
     ///
     /// # Errors
@@ -223,7 +224,10 @@ impl Swim {
         let system = identity.address.system().to_owned();
         let swim = Self { commands, changes: changes.downgrade(), view: view.subscribe(), system };
         let engine = Engine::new(transport, identity, config, changes, view);
-        tokio::spawn(engine.run(receiver, packets));
+        match transport.node().config.runtime {
+            Runtime::Isolated => transport.runtime().spawn(engine.run(receiver, packets)),
+            _ => tokio::spawn(engine.run(receiver, packets)),
+        };
         Ok(swim)
     }
 

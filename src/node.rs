@@ -55,6 +55,8 @@ pub(crate) struct Node {
     /// Set when all tasks have ended and the socket is closed.
     pub(crate) ended: SetOnce<()>,
     pub(crate) runtime: Handle,
+    /// Where handlers and interceptors run. It differs from `runtime` only with `Runtime::Isolated`.
+    pub(crate) application: Handle,
     /// `None` once the node has ended, so that subscribers end too.
     events: RwLock<Option<broadcast::Sender<Event>>>,
     refusals: Mutex<Refusals>,
@@ -92,6 +94,7 @@ impl Node {
             closing: SetOnce::new(),
             stopping: Arc::default(),
             ended: SetOnce::new(),
+            application: runtime.clone(),
             runtime,
             events: RwLock::new(Some(broadcast::Sender::new(EVENT_BUFFER))),
             refusals: Mutex::default(),

@@ -7,8 +7,8 @@ pub enum Runtime {
     /// On the tokio runtime in which the node is started.
     #[default]
     Current,
-    /// On threads of its own (at least 1). Then an application that keeps its own runtime busy delays neither
-    /// gossip nor acknowledgements.
+    /// On threads of its own (at least 1), together with the handlers and what they spawn. Your other tasks then delay neither
+    /// gossip nor acknowledgements, but a handler that computes does.
     Dedicated {
         /// How many threads.
         threads: usize,
@@ -17,6 +17,12 @@ pub enum Runtime {
     /// dead-letter hooks that otherwise have threads of their own. A sink that blocks stops the whole simulation.
     /// [`InProcessNetwork::with_seed`](crate::InProcessNetwork::with_seed) and the feature `simulation` choose this by themselves.
     Simulated,
+    /// The transport and SWIM run on a thread of their own. Handlers, interceptors and the decoding of requests run on the tokio runtime
+    /// in which the node is started. So handlers that compute delay neither gossip nor acknowledgements. Each request crosses
+    /// threads twice, which adds latency.
+    ///
+    /// The handlers of gossip topics and their interceptor run on the transport's thread, and must return at once.
+    Isolated,
 }
 
 /// The congestion controller: it decides how fast a connection sends.

@@ -141,7 +141,7 @@ impl Limits {
             outgoing,
             incoming,
             streams,
-            watchdog: Watchdog::new(&node.runtime),
+            watchdog: Watchdog::new(&node.application),
             failing_fast: Arc::default(),
             interrupted: OnceLock::new(),
             names: AtomicU64::new(0),

@@ -208,7 +208,7 @@ impl Interceptor {
         };
         let agreed = until(outgoing.map(|(by, _)| by), agreed).await;
         let (hook, (context, done)) = agreed.unwrap_or(Err(CallError::Expired))?;
-        let (runtime, lingering) = (&peer.0.node.runtime, &self.lingering);
+        let (runtime, lingering) = (&peer.0.node.application, &self.lingering);
         let mut rest = Rest { hook: Some(hook), runtime, lingering };
         let result = {
             let mut work = pin!(work(context));

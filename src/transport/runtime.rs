@@ -5,6 +5,7 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep};
 
+use super::ClusterTransport;
 use crate::config::{Config, Runtime};
 use crate::error::BindError;
 use crate::node::Node;
@@ -22,23 +23,30 @@ impl Drop for OwnRuntime {
     }
 }
 
-pub(super) fn runtime(config: &Config) -> Result<(Handle, OwnRuntime), BindError> {
-    match config.runtime {
-        Runtime::Current | Runtime::Simulated => {
-            Ok((Handle::try_current().map_err(|_| BindError::NoRuntime)?, OwnRuntime(None)))
-        }
-        Runtime::Dedicated { threads } => {
-            // If the system refuses one, tokio panics or waits for ever.
-            check_threads(threads).map_err(BindError::Runtime)?;
-            let runtime = tokio::runtime::Builder::new_multi_thread()
-                .worker_threads(threads)
-                .thread_name("cluster-quic")
-                .enable_all()
-                .build()
-                .map_err(BindError::Runtime)?;
-            Ok((runtime.handle().clone(), OwnRuntime(Some(runtime))))
-        }
+impl ClusterTransport {
+    /// The tokio runtime of the transport's tasks. With [`Runtime::Isolated`], spawn your own heartbeats here, so that busy handlers
+    /// do not delay them. Such tasks must neither block nor compute.
+    pub fn runtime(&self) -> &Handle {
+        &self.0.node.runtime
     }
+}
+
+pub(super) fn runtime(config: &Config) -> Result<(Handle, OwnRuntime), BindError> {
+    let current = || Handle::try_current().map_err(|_| BindError::NoRuntime);
+    let threads = match config.runtime {
+        Runtime::Current | Runtime::Simulated => return Ok((current()?, OwnRuntime(None))),
+        Runtime::Dedicated { threads } => threads,
+        Runtime::Isolated => current().map(|_| 1)?,
+    };
+    // If the system refuses one, tokio panics or waits for ever.
+    check_threads(threads).map_err(BindError::Runtime)?;
+    let runtime = tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(threads)
+        .thread_name("cluster-quic")
+        .enable_all()
+        .build()
+        .map_err(BindError::Runtime)?;
+    Ok((runtime.handle().clone(), OwnRuntime(Some(runtime))))
 }
 
 /// Reports that the runtime did not run the node's tasks for so long that peers may have given the node up. They

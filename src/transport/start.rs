@@ -8,7 +8,7 @@ use super::renewal::warn_of_own;
 use super::runtime::{OwnRuntime, runtime, watch_runtime};
 use super::{ClusterTransport, IN_PROCESS_PORT, Inner};
 use crate::address::Address;
-use crate::config::Config;
+use crate::config::{Config, Runtime};
 use crate::connection::hub::Hub;
 use crate::error::{BindError, ConfigError};
 use crate::handlers::Handlers;
@@ -150,7 +150,11 @@ impl ClusterTransport {
         runtime: Handle,
         own: OwnRuntime,
     ) -> Self {
-        let node = Arc::new(Node::new(address, config, identities, runtime));
+        let mut node = Node::new(address, config, identities, runtime);
+        if node.config.runtime == Runtime::Isolated {
+            node.application = Handle::current();
+        }
+        let node = Arc::new(node);
         let handlers = Arc::<Handlers>::default();
         if !node.config.defers_serving {
             let _ = handlers.pipeline.serving.set(());

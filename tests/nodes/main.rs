@@ -11,6 +11,7 @@ mod example;
 mod expiry;
 mod identity;
 mod in_process;
+mod isolated;
 mod key_log;
 mod log_lines;
 mod metrics;

@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use tracing::{Instrument, Span};
 
 use super::{Shared, bidi, spans, work};
+use crate::config::Runtime;
 use crate::error::AssociationError;
 use crate::gossip;
 use crate::lane::Lane;
@@ -115,7 +116,7 @@ pub(super) async fn accept_streams<L: Link>(
                 // Calls arrive in batches, and this `select!` costs too much to run for each.
                 let mut next = Poll::Ready(stream);
                 while let Poll::Ready(stream) = next {
-                    tasks.spawn(serve_bidi(&shared, stream?));
+                    tasks.spawn_on(serve_bidi(&shared, stream?), &shared.peer.node.application);
                     started += 1;
                     if started.is_multiple_of(STARTED_TOGETHER) {
                         after_ready_tasks().await;
@@ -148,7 +149,7 @@ fn serve_bidi<L: Link>(
 }
 
 async fn read_lane<L: Link>(
-    shared: &Shared<L>,
+    shared: &Arc<Shared<L>>,
     mut intake: Intake<L::Reader>,
     open: &Mutex<HashSet<Lane>>,
 ) -> Result<(), AssociationError> {
@@ -167,7 +168,16 @@ async fn read_lane<L: Link>(
                 .await
         }
         Lane::Tell(_) => {
-            tell::read::read(shared, &shared.handlers.tells, intake, lane, first).await
+            let read = move |shared: Arc<Shared<L>>| async move {
+                tell::read::read(&shared, &shared.handlers.tells, intake, lane, first).await
+            };
+            if shared.peer.node.config.runtime != Runtime::Isolated {
+                return read(Arc::clone(shared)).await;
+            }
+            let mut reader = JoinSet::new();
+            reader.spawn_on(work(shared, Span::current(), read), &shared.peer.node.application);
+            reader.join_next().await;
+            Ok(())
         }
     }
 }
