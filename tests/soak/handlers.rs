@@ -110,6 +110,7 @@ pub(crate) fn serve(node: &ClusterTransport, context: &Arc<Context>) {
         Ok(())
     });
     typed_upload.and(duplex).unwrap();
+    crate::surge::serve(node);
     set_token(node, context.id());
     if intercepts(context.life.member) {
         intercept(node, context);

@@ -22,6 +22,7 @@ mod report;
 mod runner;
 mod schedule;
 mod simulated;
+mod surge;
 mod workload;
 #[allow(dead_code, reason = "shared with other programs")]
 use std::sync::{Mutex, PoisonError};

@@ -16,7 +16,8 @@ use tokio::time::{sleep, timeout};
 
 use crate::journal::{Entry, EventKind, Journal, Life, Usage, View};
 use crate::operation::{Cause, Failure, Kind, Operation, Outcome};
-use crate::{HEAP, MEMBERS, handlers, workload};
+use crate::schedule::Fault;
+use crate::{HEAP, MEMBERS, handlers, surge, workload};
 
 const DRAIN: Duration = Duration::from_secs(5);
 
@@ -27,7 +28,7 @@ const HANG: Duration = Duration::from_secs(30);
 pub(crate) fn config(life: Life) -> ConfigBuilder {
     let config = Config::builder("soak").incarnation(life.incarnation).authorize(|_| true);
     // The usual rate is beyond an unoptimized build.
-    let config = large_packets_from(config, 3e6).defer_serving();
+    let config = large_packets_from(config, 3e6).defer_serving().max_peers(surge::MAX_PEERS);
     if life.stock_buffers { config.socket_buffer(212_992) } else { config }
 }
 
@@ -127,6 +128,15 @@ impl Member {
         Self { workload: workload::start(&context), node, context, swim, observers }
     }
 
+    /// See [`surge::cause`].
+    pub(crate) fn cause(
+        &mut self,
+        fault: Fault,
+        client: impl Fn(u32) -> ClusterTransport + Send + 'static,
+    ) {
+        self.workload.spawn(surge::cause(Arc::clone(&self.context), fault, client));
+    }
+
     pub(crate) async fn shut_down(mut self) {
         self.workload.shutdown().await;
         self.observers.shutdown().await;
@@ -166,7 +176,8 @@ async fn record_events(context: Arc<Context>, mut events: Events) {
             }
             _ => (EventKind::Other, None),
         };
-        let peer = peer.map(|peer| context.member_at(peer));
+        // Other peers are the clients of a surge.
+        let peer = peer.and_then(|peer| context.addresses.iter().position(|member| member == peer));
         context.journal.write(Entry::Event { peer, kind, text });
     }
 }

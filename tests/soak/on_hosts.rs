@@ -13,7 +13,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::MEMBERS;
 use crate::journal::{Clock, Life, Seconds};
-use crate::process::{RENEW, SETUP, Setup, UP};
+use crate::process::{SETUP, Setup, UP};
 use crate::runner::{Flow, World};
 use crate::schedule::{Fault, WITH_TCP};
 
@@ -119,11 +119,11 @@ impl World for Hosts {
             Fault::Pause(member) => self.signal(member, Signal::STOP),
             Fault::NewIp(member) => self.site.renumber(member),
             // A process that has crashed is for the checks to report.
-            Fault::Renewal(member) => {
-                _ = writeln!(
-                    self.members[member].as_ref().unwrap().0.stdin.as_ref().unwrap(),
-                    "{RENEW}"
-                );
+            Fault::Renewal(member)
+            | Fault::Overload { from: member, .. }
+            | Fault::Clients { from: member, .. } => {
+                let mut stdin = self.members[member].as_ref().unwrap().0.stdin.as_ref().unwrap();
+                _ = writeln!(stdin, "{}", serde_json::to_string(&fault).unwrap());
             }
             Fault::DnsOutage => self.site.dns.set_firewall(&["udp dport 53 drop"]),
             Fault::BusyCores => {

@@ -1,4 +1,5 @@
-//! The process of a member on a host. It shuts down at the end of its standard input.
+//! The process of a member on a host. Each line of its standard input is a fault for it to cause, and it shuts
+//! down at their end.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -6,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_quic::{Address, ClusterTransport, DevCa, Tcp};
+use cluster_quic::{Address, ClusterTransport, Config, DevCa, Tcp};
 use kit::site::{DOMAIN, SEED_NAME};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
@@ -14,14 +15,12 @@ use tracing_subscriber::EnvFilter;
 
 use crate::journal::{Clock, Entry, Journal, Life, Seconds};
 use crate::member::{Member, config};
-use crate::schedule::WITH_TCP;
+use crate::schedule::{Fault, WITH_TCP};
 
 /// The variable that has the [`Setup`].
 pub(crate) const SETUP: &str = "SOAK_SETUP";
 /// The line that the process prints once it runs.
 pub(crate) const UP: &str = "member is up";
-/// The line that makes it renew its certificate.
-pub(crate) const RENEW: &str = "renew";
 
 const PORT: u16 = 4400;
 
@@ -55,15 +54,26 @@ async fn member() {
     let node = ClusterTransport::bind(config.build().unwrap(), &identity()).unwrap();
     let addresses = std::array::from_fn(|n| Address::new("soak", host(n), PORT).unwrap());
     let seeds = [format!("{SEED_NAME}:{PORT}")];
-    let member = Member::start(life, node, addresses, &seeds, Arc::clone(&journal));
+    let mut member = Member::start(life, node, addresses, &seeds, Arc::clone(&journal));
     tokio::spawn(record_stalls(journal));
     println!("{UP}");
 
     let (sender, mut lines) = mpsc::unbounded_channel();
     std::thread::spawn(move || std::io::stdin().lines().try_for_each(|line| sender.send(line)));
     while let Some(line) = lines.recv().await {
-        assert_eq!(line.unwrap(), RENEW);
-        member.node.renew(&identity()).unwrap();
+        match serde_json::from_str(&line.unwrap()).unwrap() {
+            Fault::Renewal(_) => {
+                member.node.renew(&identity()).unwrap();
+            }
+            fault => {
+                let config = Config::builder("soak").bind(([0, 0, 0, 0], 0).into());
+                let (config, identity) =
+                    (config.advertise_host(host(life.member)).build().unwrap(), identity());
+                member.cause(fault, move |_| {
+                    ClusterTransport::bind(config.clone(), &identity).unwrap()
+                });
+            }
+        }
     }
     member.shut_down().await;
 }

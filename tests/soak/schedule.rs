@@ -5,7 +5,7 @@ use std::time::Duration;
 use kit::Random;
 use serde::{Deserialize, Serialize};
 
-use crate::MEMBERS;
+use crate::{MEMBERS, surge};
 
 /// The members that fall back to TCP, on real hosts. The others have only UDP.
 pub(crate) const WITH_TCP: [usize; 2] = [1, 2];
@@ -44,6 +44,16 @@ pub(crate) enum Fault {
     },
     BusyCores,
     DnsOutage,
+    /// `from` makes more calls than a method of `to` can serve.
+    Overload {
+        from: usize,
+        to: usize,
+    },
+    /// Short-lived clients on the host of `from` call `to`, more of them than it has slots for.
+    Clients {
+        from: usize,
+        to: usize,
+    },
 }
 
 impl Fault {
@@ -55,7 +65,9 @@ impl Fault {
             | Self::Pause(member)
             | Self::NewIp(member)
             | Self::Renewal(member) => member == a || member == b,
-            Self::FlowOutage { from, to, .. } => (from, to) == (a, b) || (from, to) == (b, a),
+            Self::FlowOutage { from, to, .. }
+            | Self::Overload { from, to }
+            | Self::Clients { from, to } => (from, to) == (a, b) || (from, to) == (b, a),
             Self::UdpOutage { .. } => a != b && WITH_TCP.contains(&a) && WITH_TCP.contains(&b),
             Self::Partition(side) => side.contains(&a) != side.contains(&b),
             Self::Start | Self::Loss { .. } | Self::BusyCores | Self::DnsOutage => true,
@@ -112,6 +124,9 @@ impl Schedule {
         self.add(renewal, 0, 0);
         self.add(loss, 2000, 6000);
         self.add(|_| Fault::BusyCores, 2000, 6000);
+        let surge = (surge::LASTS + Duration::from_secs(1)).as_millis() as u64;
+        self.add(overload, surge, surge);
+        self.add(clients, surge, surge);
         // A process that starts during the outage can resolve no name.
         let fault = Fault::Restart { member: mortal(&mut self.random), kill: true, new_ip: false };
         let (lasts, rest) = (Duration::ZERO, self.random.millis(1000, 6000));
@@ -172,6 +187,16 @@ fn flow_outage(random: &mut Random) -> Fault {
 fn partition(random: &mut Random) -> Fault {
     let (a, b) = random.pair(MEMBERS);
     Fault::Partition([a, random.pick(&[a, b])])
+}
+
+fn overload(random: &mut Random) -> Fault {
+    let (from, to) = random.pair(MEMBERS);
+    Fault::Overload { from, to }
+}
+
+fn clients(random: &mut Random) -> Fault {
+    let (from, to) = random.pair(MEMBERS);
+    Fault::Clients { from, to }
 }
 
 fn loss(random: &mut Random) -> Fault {

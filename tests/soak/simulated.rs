@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use cluster_quic::simulation::unstable::{Pipe, PipeId};
-use cluster_quic::{Address, DevCa, Identity, Runtime};
+use cluster_quic::{Address, Config, DevCa, Identity, Runtime};
 use tokio::time::Instant;
 
 use crate::MEMBERS;
@@ -25,6 +25,7 @@ pub(crate) struct Simulation {
     pipes: Vec<((usize, usize), PipeId)>,
     /// The flows of the latest outage.
     dropped: Vec<Flow>,
+    surges: u16,
     ca: DevCa,
     journal: PathBuf,
     begin: Instant,
@@ -48,6 +49,7 @@ impl Simulation {
             members: Default::default(),
             pipes: pipes.collect(),
             dropped: Vec::new(),
+            surges: 0,
             world,
             ca: DevCa::new("soak").unwrap(),
             journal: journal.into(),
@@ -122,6 +124,16 @@ impl World for Simulation {
             Fault::FlowOutage { .. } => {
                 self.dropped = flows.to_vec();
                 self.drop_flows(true);
+            }
+            Fault::Overload { from, .. } | Fault::Clients { from, .. } => {
+                let (world, identity) = (self.world.clone(), self.identity());
+                self.surges += 1;
+                let first_port = 2000 + self.surges % 500 * 100;
+                self.members[from].as_mut().unwrap().cause(fault, move |n| {
+                    let config =
+                        Config::builder("soak").runtime(Runtime::Simulated).build().unwrap();
+                    world.bind_to(([127, 0, 0, 1], first_port + n as u16).into(), config, &identity)
+                });
             }
             _ => unreachable!("{fault:?}"),
         }

@@ -201,7 +201,10 @@ impl Excuses {
             // Beside another fault it lasts as long as that, which may delay the new connections.
             Fault::Renewal(_) => Effects { replaces: until(end, RECOVERY), ..none },
             Fault::Loss { .. } => Effects { loses_packets: Some(span.clone()), ..none },
-            Fault::BusyCores | Fault::DnsOutage => none,
+            Fault::BusyCores
+            | Fault::DnsOutage
+            | Fault::Overload { .. }
+            | Fault::Clients { .. } => none,
         }
     }
 
