@@ -12,8 +12,10 @@ mod meter;
 mod network;
 mod node;
 mod options;
+mod overload;
 mod revocation;
 mod round;
+mod runtimes;
 mod scale;
 mod subject;
 mod tables;
@@ -44,7 +46,9 @@ fn run(options: &Options) -> Result<()> {
         !cases.is_empty()
             || scale::is_selected(options)
             || compete::is_selected(options)
-            || revocation::is_selected(options),
+            || revocation::is_selected(options)
+            || overload::is_selected(options)
+            || runtimes::is_selected(options),
         "no case matches\n\n{}",
         options::USAGE
     );
@@ -74,6 +78,8 @@ fn run(options: &Options) -> Result<()> {
         compete::run(options)?;
     }
     revocation::run(options)?;
+    overload::run(options)?;
+    runtimes::run(options)?;
     scale::run(options)
 }
 

@@ -27,6 +27,8 @@ A case runs if it matches every WORD. `a,b` matches either. A part of a row's na
   cluster   1to1 1to16 15to1
   compete   20Mbit 100Mbit 1000Mbit, 0loops 2loops 6loops, alone bbr cubic, earlier later, 1host 2hosts
   revocation  0loops 2loops
+  overload  1clients 20clients
+  runtimes
   scale     join-100 join-1000 join-1000-one-ip flood-slow-tells flood-stalled-tells flood-stalled-mixed";
 
 #[derive(Default)]
