@@ -28,7 +28,7 @@ pub(crate) mod limits;
 pub(crate) mod outbound;
 pub(crate) mod permits;
 pub(crate) mod shared;
-mod status;
+pub(crate) mod status;
 pub(crate) mod watchdog;
 
 pub(crate) use shared::{Origin, PeerCore};

@@ -15,6 +15,7 @@ use crate::config::Runtime;
 use crate::error::{AssociationError, PeerError};
 use crate::node::{Node, Phase};
 use crate::peer::outbound::Budget;
+use crate::peer::status::Eviction;
 use crate::peer::{Origin, PeerCore};
 use crate::request::Pipeline;
 use crate::tell::dead_letters::DeadLetters;
@@ -85,6 +86,9 @@ impl Registry {
     pub(crate) fn has_room_for(&self, address: &Address) -> bool {
         let has_capacity = self.known.len() < self.node.config.max_peers.div_ceil(2)
             || self.known.contains_key(address);
+        if !has_capacity {
+            self.evict_departed(false);
+        }
         if !has_capacity && self.node.may_log(std::time::Instant::now()) {
             tracing::warn!(%address, "ignoring an address learned from a peer: half of max_peers is in use");
         }
@@ -178,8 +182,9 @@ impl Registry {
                 Some(_) => is_settled && is_client,
                 None => false,
             };
-            if has_departed && !(status.evicted && is_settled) {
-                (status.evicted, status.give_up_tells) = (true, !is_settled);
+            if has_departed {
+                status.eviction =
+                    Some(if is_settled { Eviction::Settled } else { Eviction::WithTells });
                 peer.wake.notify_one();
             }
         }

@@ -75,7 +75,8 @@ settings! {
     ///
     /// The node forgets a peer when it was not connected and nothing was sent to it for `retention` plus
     /// `backoff_max`, and nobody holds a [`Peer`](crate::Peer) of it. It still remembers quarantines, for as
-    /// many forgotten peers as this limit.
+    /// many forgotten peers as this limit. When slots get scarce, it forgets departed peers at once. If that is not enough, it also
+    /// gives up the tells that wait for peers that have shut down, and reports them lost.
     max_peers: usize,
     /// How long tells and gossip wait for a peer that is away. Default 60 s. The node also dials a lost peer
     /// for this long, even if there is nothing to send.

@@ -76,8 +76,8 @@ pub(crate) struct Driver<B: Backend> {
     activity: Activity,
     /// Whether [`Input::Hurry`] was given, which is once in a shutdown.
     hurried: bool,
-    /// When tells were last given up because the peer was evicted.
-    lost_to_eviction: Option<Instant>,
+    /// From when on the peer may be forgotten, if others need its slot.
+    evicted: Option<Instant>,
     /// Beats in each [`tick`](Self::tick).
     pulse: Pulse,
     /// When the peer's [`PeerState`](crate::PeerState) last changed.
@@ -135,7 +135,7 @@ impl<B: Backend> Driver<B> {
             accepted: 0,
             activity: Activity { seen: (0, None), at: Instant::now() },
             hurried: false,
-            lost_to_eviction: None,
+            evicted: None,
             pulse: Pulse::new(),
             state_since: Instant::now(),
             reachability: Reachability::default(),
@@ -196,8 +196,7 @@ impl<B: Backend> Driver<B> {
                 }
                 () = peer.wake.notified() => {
                     self.woken();
-                    let is_evicted = peer.status().evicted;
-                    if is_evicted && self.forget() {
+                    if self.evict() && self.forget() {
                         return;
                     }
                 }

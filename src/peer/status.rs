@@ -30,10 +30,8 @@ pub(crate) struct Status {
     pub(crate) hurry: bool,
     /// Set when the user has found the peer unreachable. The driver resets it.
     pub(crate) missed: bool,
-    /// Set when the peer has departed and others need its slot. A new connection resets it.
-    pub(crate) evicted: bool,
-    /// Set if they need it so much that its tells are given up. The driver resets it.
-    pub(crate) give_up_tells: bool,
+    /// Set when the peer has departed and others need its slot. The driver takes it.
+    pub(crate) eviction: Option<Eviction>,
     /// How many associations there were so far.
     pub(crate) associations: u64,
     /// When the peer's latest certificate expires.
@@ -99,6 +97,14 @@ impl Status {
         let link = self.link.as_ref().map(|link| link.stats()).unwrap_or_default();
         (self.packets.0 + link.sent_packets, self.packets.1 + link.lost_packets)
     }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Eviction {
+    /// No tell waits for the peer.
+    Settled,
+    /// The tells that wait for it are given up.
+    WithTells,
 }
 
 /// How often a lane has been reported as stuck.

@@ -113,7 +113,7 @@ impl<B: Backend> Driver<B> {
         status.associations += 1;
         status.incarnation = Some(instance.incarnation);
         status.last_error = None;
-        (status.unreachable, status.evicted, status.give_up_tells) = (None, false, false);
+        (status.unreachable, status.eviction, self.evicted) = (None, None, None);
         status.identity = handle.identity();
         status.last_found = handle.info().remote.map(|remote| match link {
             LinkId::Dialled(_) => remote,

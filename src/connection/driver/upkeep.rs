@@ -16,6 +16,7 @@ use crate::lane::Lane;
 use crate::link::{Backend, Link};
 use crate::peer::PeerCore;
 use crate::peer::outbound::TellLane;
+use crate::peer::status::Eviction;
 use crate::registry::quarantine_list::QuarantineList;
 use crate::stats::{Lost, PeerState};
 
@@ -185,11 +186,10 @@ impl<B: Backend> Driver<B> {
     pub(super) fn forget(&mut self) -> bool {
         // How many references the driver itself holds: `self.peer`, and the one in `drive`.
         const HELD: usize = 2;
-        let (after, is_evicted) =
-            (self.node.config.retention + self.node.config.backoff_max, self.peer.status().evicted);
-        if self.association.active().is_some()
-            || !(self.activity.at.elapsed() >= after || is_evicted && self.evict())
-        {
+        let after = self.node.config.retention + self.node.config.backoff_max;
+        let is_due = self.activity.at.elapsed() >= after
+            || self.evicted.is_some_and(|at| at <= Instant::now());
+        if self.association.active().is_some() || !is_due {
             return false;
         }
         let unneeded = |held, quarantined: &QuarantineList| {
@@ -210,15 +210,17 @@ impl<B: Backend> Driver<B> {
         true
     }
 
-    /// Gives up what waits for a peer that has said goodbye. Returns whether it may be forgotten now.
-    fn evict(&mut self) -> bool {
-        let now = Instant::now();
-        self.peer.gossip.expire(now, Duration::ZERO);
-        if std::mem::take(&mut self.peer.status().give_up_tells) {
+    /// Gives up what waits for the peer, and returns `true`, if others need its slot.
+    pub(super) fn evict(&mut self) -> bool {
+        let Some(eviction) = self.peer.status().eviction.take() else { return false };
+        let mut at = Instant::now();
+        self.peer.gossip.expire(at, Duration::ZERO);
+        if eviction == Eviction::WithTells {
             self.drop_tells(TellLane::expire_all);
-            self.lost_to_eviction = Some(now);
+            at += LOSSES_SHOWN;
         }
-        self.lost_to_eviction.is_none_or(|at| now >= at + LOSSES_SHOWN)
+        self.evicted = self.evicted.max(Some(at));
+        true
     }
 
     fn release_if_idle(&mut self, now: Instant) {
