@@ -7,6 +7,7 @@
 //! | topic | file |
 //! |---|---|
 //! | settings, membership, tests | `settings.md`, `membership.md`, `testing.md` |
+//! | deadlines, errors, retries and overload | `overload.md` |
 //! | shutdown and restarts, firewalls, memory | `operations.md`, `networking.md`, `memory.md` |
 //! | metrics and logs, errors, new releases | `observability.md`, `troubleshooting.md`, `upgrading.md` |
 //! | guarantees, measurements, the protocol | `reliability.md`, `throughput.md`, `wire.md` |
@@ -28,6 +29,7 @@ pub mod tutorial {}
 /// [flush]: crate::Peer::flush
 /// [membership]: crate::manual#further-pages
 /// [networking]: crate::manual#further-pages
+/// [overload]: crate::manual#further-pages
 /// [restarts]: crate::Event::PeerRestarted
 /// [settings]: crate::ConfigBuilder
 /// [shutdown]: crate::ClusterTransport::shutdown
@@ -82,6 +84,9 @@ mod pages {
     #[cfg(feature = "atomr")]
     #[doc = include_str!("../docs/rolling-upgrade.md")]
     struct RollingUpgrade;
+
+    #[doc = include_str!("../docs/overload.md")]
+    struct Overload;
 
     #[doc = include_str!("../docs/settings.md")]
     struct Settings;

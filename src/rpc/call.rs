@@ -70,7 +70,8 @@ impl<A> Call<A> {
     }
 
     /// Fails with [`CallError::Unreachable`] as soon as the peer is not [reachable](Peer::is_reachable), instead of waiting for
-    /// its return until the deadline. Use it when another node can take the request.
+    /// its return until the deadline. Use it when another node can take the request. If there is no connection yet, it gives the
+    /// handshake one second, or three if [`tcp`](crate::ConfigBuilder::tcp) is on.
     ///
     /// Each such failure has the peer dialled for another [`retention`](crate::ConfigBuilder::retention), so later calls
     /// succeed once it is back.
@@ -159,9 +160,9 @@ impl Peer {
     /// types and lets them change.
     ///
     /// The call may take 10 s; [`within`](Call::within) sets another limit. If the peer is away, the call waits for it until
-    /// then. The call also waits while [`max_calls`](crate::ConfigBuilder::max_calls) are in flight. Messages over 64 KiB
-    /// to one peer take 16 MiB together at most, and further ones wait. On a saturated link, calls keep their share
-    /// beside tells and byte streams.
+    /// then. The call also waits while [`max_calls`](crate::ConfigBuilder::max_calls) are in flight, and is shed with
+    /// [`CallError::TooMany`] if it cannot finish in time then. Messages over 64 KiB to one peer take 16 MiB together at most, and
+    /// further ones wait. On a saturated link, calls keep their share beside tells and byte streams.
     ///
     /// The request is encoded at once, and the [`Call`] holds that copy until it is sent.
     ///

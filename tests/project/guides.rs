@@ -36,6 +36,7 @@ fn options() -> BTreeSet<String> {
 fn rows() -> Vec<(String, String)> {
     let page = read("docs/settings.md");
     let (_, table) = page.split_once("## All settings").expect("the table");
+    let (table, _) = table.split_once("## Runtime").expect("the next table");
     let rows = table.lines().filter_map(|line| line.strip_prefix("| `"));
     let rows = rows.filter_map(|row| {
         let mut cells = row.split(" | ");
