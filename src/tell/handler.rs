@@ -38,9 +38,11 @@ pub(crate) struct Handler {
 
 /// Handles the tells that a [`HandOver`] yields.
 enum Take {
-    InTask(Box<dyn Fn(&mut HandOver) -> BoxFuture<'_, ()> + Send + Sync>),
+    InTask(Box<TakeInTask>),
     OnThread(Threads, Arc<dyn Fn(&mut HandOver) + Send + Sync>),
 }
+
+type TakeInTask = dyn Fn(&mut HandOver) -> BoxFuture<'_, ()> + Send + Sync;
 
 impl Handler {
     fn in_task(

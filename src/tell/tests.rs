@@ -21,7 +21,7 @@ use crate::request::Pipeline;
 use crate::sink::{RemoteMessageSink, TellSink};
 use crate::tasks::{BoxFuture, TURN};
 use crate::wire::control::Instance;
-use crate::wire::frame::{self, RemoteTellRef, Run, TellDecoder};
+use crate::wire::frame::{self, RemoteTellRef, Run};
 
 mod topics;
 

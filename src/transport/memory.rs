@@ -163,7 +163,7 @@ mod tests {
             let config = Config::builder("sys").max_calls(calls).build().unwrap();
             config.memory_limit_of_calls(2) / MIB
         };
-        assert_eq!([limit(1), limit(256)], [1211, 2390]);
+        assert_eq!([limit(1), limit(256)], [4054, 5998]);
     }
 
     #[test]

@@ -22,8 +22,10 @@ const MS: fn(u64) -> Duration = Duration::from_millis;
 const PING: Method<(), ()> = Method::new("ping");
 const NOTE: Topic<u8> = Topic::new("note");
 
+type Handle = Arc<dyn Fn(u8) + Send + Sync>;
+
 /// Sets `handle` as each kind of handler for raw tells in turn. It gets a tell's first byte.
-const TELL_HANDLERS: [fn(&ClusterTransport, Arc<dyn Fn(u8) + Send + Sync>); 5] = [
+const TELL_HANDLERS: [fn(&ClusterTransport, Handle); 5] = [
     |node, handle| node.on_tell_blocking(move |tell| handle(tell.payload()[0])).unwrap(),
     |node, handle| node.on_tell_sink(sink(handle).blocking()).unwrap(),
     |node, handle| {
@@ -36,7 +38,13 @@ const TELL_HANDLERS: [fn(&ClusterTransport, Arc<dyn Fn(u8) + Send + Sync>); 5] =
         });
     },
     |node, handle| node.on_tell_sink(sink(handle)).unwrap(),
-    |node, handle| node.on_tell(move |tell| std::future::ready(handle(tell.payload()[0]))).unwrap(),
+    |node, handle| {
+        node.on_tell(move |tell| {
+            handle(tell.payload()[0]);
+            async {}
+        })
+        .unwrap()
+    },
 ];
 
 fn sink(handle: Arc<dyn Fn(u8) + Send + Sync>) -> TellSink {

@@ -263,7 +263,8 @@ impl Case {
         let (node, to) = (&a.with_context(&CallContext::new().within(limit)), b.address());
         let typed = |result: Result<(), MethodError>| match result {
             Err(MethodError::Call { error, .. }) => Err(error),
-            result => Ok(result.unwrap()),
+            Err(error) => panic!("{error}"),
+            Ok(()) => Ok(()),
         };
         let result = match self.kind {
             K::Method => typed(METHOD.call(node, to, &()).await),

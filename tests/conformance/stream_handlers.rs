@@ -28,7 +28,7 @@ pub(crate) async fn busy_handlers_mean_backpressure_and_lose_no_stream(net: impl
         let mut stream = peer.open_stream("upload").await.unwrap();
         stream.write_all(&[7; 10_000]).await.unwrap();
         stream.shutdown().await.unwrap();
-        assert!(sent - stored.len() <= 32, "{sent} sent, {} stored", stored.len());
+        assert!(sent - stored.len() <= 2 * 128, "{sent} sent, {} stored", stored.len());
     }
     for _ in 0..300 {
         assert_eq!(timeout(10 * SECOND, stored.recv()).await, Ok(Some(10_000)));

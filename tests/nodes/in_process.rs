@@ -118,7 +118,8 @@ async fn a_peer_that_only_gets_calls_is_unreachable_for_as_long_as_they_fail() {
         sleep(Duration::from_secs(2)).await;
     }
     assert!(peer.stats().unreachable_for.unwrap() > Duration::from_secs(138));
-    sleep(Duration::from_secs(10)).await;
+    // The last backoff, and five seconds more.
+    sleep(Duration::from_secs(14)).await;
     assert_eq!(peer.stats().unreachable_for, None, "nobody wants it any more");
 }
 

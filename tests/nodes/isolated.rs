@@ -52,13 +52,13 @@ async fn handlers_and_interceptors_run_on_the_application_s_runtime() {
 async fn gossip_and_swim_go_on_while_a_handler_blocks_the_application() {
     const BEAT: GossipTopic<()> = GossipTopic::new("beat");
     let [a, b] = pair();
-    let swims = [&a, &b].map(|node| Swim::start(node, foca::lan()).unwrap());
+    let swims = [&a, &b].map(|node| Swim::start(node, foca::lan(2)).unwrap());
     swims[0].join_at([b.address().to_string()]).unwrap();
-    until("both are members", || swims.iter().all(|swim| swim.members().len() == 2)).await;
+    until("both are members", || swims.iter().all(|swim| swim.members().len() == 1)).await;
     let (mut events, mut changes) = (a.events(), swims[0].changes());
 
     let (heard, beats) = mpsc::unbounded_channel();
-    BEAT.serve(&b, move |_, ()| drop(heard.send(()))).unwrap();
+    BEAT.serve(&b, move |_, ()| _ = heard.send(())).unwrap();
     let (node, to) = (a.downgrade(), b.address().clone());
     a.runtime().spawn(async move {
         while BEAT.send(&node, &to, &()).is_ok() {

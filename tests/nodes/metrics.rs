@@ -492,6 +492,27 @@ async fn methods_are_counted_on_both_sides_by_declared_names() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn shed_calls_are_counted_on_both_sides() {
+    const WAIT: cluster_quic::Method<(), ()> = cluster_quic::Method::new("wait");
+    let (network, config) = (InProcessNetwork::new(), Config::builder("m").build().unwrap());
+    let [a, b] = ["a", "b"]
+        .map(|host| ClusterTransport::in_process(config.clone(), &network, host).unwrap());
+    let wait = WAIT.max_concurrency(1).serve(&b, |_, ()| async {
+        tokio::time::sleep(Duration::from_secs(4)).await;
+        Ok(())
+    });
+    wait.unwrap();
+    futures_util::future::join_all((0..5).map(|_| WAIT.call(&a, b.address(), &()))).await;
+    for (node, side) in [(&a, "client"), (&b, "server")] {
+        let labels = [("method", "wait"), ("reason", "too_many"), ("side", side)];
+        assert_eq!(
+            Scrape::new(node, Options::new()).text().value("method_errors_total", &labels),
+            3.0
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn every_kind_of_request_is_counted_by_its_handler() {
     use cluster_quic::{Feed, GossipTopic, RemoteTell, Topic};
     const NOTE: Topic<bool> = Topic::new("note");
@@ -526,8 +547,8 @@ async fn every_kind_of_request_is_counted_by_its_handler() {
             ("bytes", "server", Some(3.0)),
             ("watch", "server", None),
         ] {
-            let labels = [("method", method), ("side", side), ("reason", "failed")];
-            assert_eq!(text.value("method_calls_total", &labels[..2]), 3.0, "{method}");
+            let labels = [("method", method), ("reason", "failed"), ("side", side)];
+            assert_eq!(text.value("method_calls_total", &[labels[0], labels[2]]), 3.0, "{method}");
             assert!(
                 failed.is_none_or(|failed| text.value("method_errors_total", &labels) == failed)
             );

@@ -47,7 +47,7 @@ async fn departed_clients_give_up_their_slots_and_no_loss_is_silent() {
             start(config().max_peers(max_peers).retention(3600 * SECOND), "server").unwrap();
         PING.serve(&server, |_, ()| async { Ok(()) }).unwrap();
         let (returned, letters) = mpsc::unbounded_channel();
-        server.on_dead_letter(move |_| drop(returned.send(()))).unwrap();
+        server.on_dead_letter(move |_| _ = returned.send(())).unwrap();
         for port in 1..=100 {
             let client = start(config().advertise_port(port), "clients").unwrap();
             PING.call(&client, server.address(), &()).within(SECOND).await.unwrap();
@@ -57,7 +57,7 @@ async fn departed_clients_give_up_their_slots_and_no_loss_is_silent() {
             }
             sleep(MS(pause)).await;
         }
-        let waiting = server.peers().into_iter().map(|peer| peer.tells().pending().frames);
+        let waiting = server.peers().into_iter().map(|peer| peer.tells().queued_frames);
         assert_eq!(waiting.sum::<u64>() + letters.len() as u64, if tells { 100 } else { 0 });
     }
 }

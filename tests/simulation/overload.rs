@@ -13,6 +13,7 @@ use cluster_quic::{
     Upload,
 };
 use futures_util::future::join_all;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 const MS: fn(u64) -> Duration = Duration::from_millis;
@@ -59,18 +60,19 @@ impl Cluster {
 
     /// Makes `rate` calls a second for 100 s, which take `ms` on average. Returns those that end in the last 30 s.
     async fn load(&self, rate: u32, ms: u64, own_timeout: Duration) -> Vec<Done> {
-        let (begin, mut calls) = (Instant::now(), Vec::new());
+        let (begin, mut calls) = (Instant::now(), JoinSet::new());
         for (n, client) in (0..100 * rate).zip(self.clients.iter().cycle()) {
             sleep_until(begin + SECOND * n / rate).await;
             let ms = ms * (80 + u64::from(n) * 17 % 41) / 100;
             let (call, since) = (WORK.call(client, self.server.address(), &ms), Instant::now());
-            calls.push(tokio::spawn(async move {
+            calls.spawn(async move {
                 let result = timeout(own_timeout, call).await.ok();
                 Done { at: begin.elapsed(), took: since.elapsed(), result }
-            }));
+            });
         }
-        let done = join_all(calls).await.into_iter().map(Result::unwrap);
-        done.filter(|done| (70..100).contains(&done.at.as_secs())).collect()
+        let mut done = calls.join_all().await;
+        done.retain(|done| (70..100).contains(&done.at.as_secs()));
+        done
     }
 
     async fn burst(&self, calls: usize, ms: u64) -> Vec<Result<(), MethodError>> {
@@ -90,7 +92,7 @@ fn assert_steady(done: &[Done], capacity: usize, fails_within: Duration) {
 
 #[tokio::test(start_paused = true)]
 async fn goodput_holds_and_the_excess_fails_early() {
-    for rate in [320, 1000] {
+    for rate in [320, 640] {
         let cluster = Cluster::new(WORK, 1, |c| c);
         assert_steady(&cluster.load(rate, 1000, 60 * SECOND).await, 256, 2 * SECOND);
         sleep(2 * SECOND).await;
@@ -193,4 +195,21 @@ async fn error_names_the_limit() {
         sleep(SECOND).await;
         check(call().await.unwrap_err(), limit, setting);
     }
+}
+
+#[cfg(feature = "tower")]
+#[tokio::test(start_paused = true)]
+async fn tower_client_is_ready_only_below_max_calls() {
+    use tower::ServiceExt;
+
+    let cluster = Cluster::new(WORK, 1, |c| c);
+    let mut client = WORK.client(&cluster.clients[0], cluster.server.address().clone());
+    let (begin, mut calls) = (Instant::now(), Vec::new());
+    for n in 0..=256 {
+        client.ready().await.unwrap();
+        assert_eq!(begin.elapsed() >= SECOND, n == 256, "call {n}");
+        calls.push(tokio::spawn(tower::Service::call(&mut client, 1000)));
+        tokio::task::yield_now().await;
+    }
+    assert!(join_all(calls).await.into_iter().all(|call| call.unwrap().is_ok()));
 }

@@ -38,7 +38,9 @@ pub(super) async fn serve<L: Link>(
             let arrived = Arrived::read(shared, out, arriving, len - 1, tier);
             // Boxed, to keep the future of every call small.
             Box::pin(async {
-                Some(serve_stream(Arc::clone(handlers), &shared.peer.node, arrived.await?).await)
+                if let Some(stream) = arrived.await {
+                    serve_stream(Arc::clone(handlers), &shared.peer.node, stream).await;
+                }
             })
             .await;
         }

@@ -395,14 +395,14 @@ fn tells_that_wait_for_long_need_few_marks() {
 
 #[test]
 fn a_peer_s_budget_leaves_the_others_room() {
-    let node = Arc::new(Budget::new(4 * CHUNK));
+    let node = Arc::new(Budget::new(5 * CHUNK));
     let [greedy, modest] = [(); 2].map(|()| TellLane::new(1 << 30, within(&node, 3 * CHUNK)));
     assert_eq!(fill(&greedy).1, Refused::Full(BudgetScope::Peer));
     assert_eq!(node.used(), 3 * CHUNK);
     assert_eq!(fill(&modest).1, Refused::Full(BudgetScope::Node));
-    assert_eq!(node.used(), 4 * CHUNK);
+    assert_eq!(node.used(), 5 * CHUNK);
     greedy.abandon();
-    assert_eq!(node.used(), CHUNK, "both budgets get back what one lane gives up");
+    assert_eq!(node.used(), 2 * CHUNK, "both budgets get back what one lane gives up");
     assert_eq!(push(&modest, 0, 1000), Ok(Wake::Nobody));
 }
 

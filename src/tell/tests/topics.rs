@@ -68,6 +68,7 @@ fn handle(_: Peer, mut fate: Fate) -> impl Future<Output = Result<(), &'static s
 #[tokio::main(flavor = "current_thread", start_paused = true)]
 async fn check_delivery(sent: &[(&'static str, Fate, bool)], per_piece: usize) {
     let (handlers, seen) = (Routes::new(&Arc::default()), Arc::new(Mutex::new(Vec::new())));
+    handlers.pipeline.serving.set(()).unwrap();
     for topic in ["a", "ab"] {
         let (seen, sent) = (Arc::clone(&seen), sent.to_vec());
         let decode = move |payload: &[u8]| {

@@ -102,7 +102,7 @@ impl<Q, T, R, E> Duplex<Q, T, R, E> {
             let handling = handler(from, request, items, sender);
             async move {
                 let last = last(handling.await.map(|()| None::<()>))?;
-                if last.1.is_ok() && !dropped.is_clean().await {
+                if last.1.is_ok() && !dropped.ends_cleanly().await {
                     return Err(CallError::Failed(
                         "the sender of its items was dropped before their end".into(),
                     ));

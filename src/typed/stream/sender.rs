@@ -77,7 +77,7 @@ pub(super) struct Dropped(oneshot::Receiver<End>);
 
 impl Dropped {
     /// Waits until the sender is gone. Call this when the handler has returned `Ok`, which covers any send that it has cancelled.
-    pub(super) async fn is_clean(mut self) -> bool {
+    pub(super) async fn ends_cleanly(mut self) -> bool {
         match self.0.try_recv() {
             Ok(end) => end != End::Broken,
             Err(_) => self.0.await == Ok(End::Clean),
