@@ -87,7 +87,7 @@ impl Registry {
         let has_capacity = self.known.len() < self.node.config.max_peers.div_ceil(2)
             || self.known.contains_key(address);
         if !has_capacity {
-            self.evict_departed(false);
+            self.evict_departed(usize::MAX);
         }
         if !has_capacity && self.node.may_log(std::time::Instant::now()) {
             tracing::warn!(%address, "ignoring an address learned from a peer: half of max_peers is in use");
@@ -139,7 +139,7 @@ impl Registry {
             room = room.min(left.saturating_sub(of_origin));
         }
         if room <= capacity / 4 {
-            self.evict_departed(room <= capacity / 8);
+            self.evict_departed(room);
         }
         match room {
             0 if self.known.len() >= capacity => {
@@ -170,21 +170,27 @@ impl Registry {
         Ok(Arc::clone(&peer))
     }
 
-    /// Has the peers that have departed forgotten early. Those for which tells wait go only if it is `urgent`.
-    fn evict_departed(&self, urgent: bool) {
-        for peer in self.all() {
+    /// Has the peers that have departed forgotten early, while so many slots of `room` are left.
+    fn evict_departed(&self, room: usize) {
+        let has_departed = |peer: &Arc<PeerCore>| {
             // A peer that may come back needs its record for the numbers of its tells.
-            let is_client = peer.origin.is_some() && peer.inbound.stats().is_empty();
-            let is_settled = peer.is_settled();
-            let mut status = peer.status();
-            let has_departed = match status.unreachable.as_ref().filter(|_| status.link.is_none()) {
-                Some(AssociationError::Goodbye) => is_settled || urgent,
-                Some(_) => is_settled && is_client,
-                None => false,
-            };
-            if has_departed {
-                status.eviction =
-                    Some(if is_settled { Eviction::Settled } else { Eviction::WithTells });
+            let is_client =
+                peer.origin.is_some() && peer.inbound.stats().is_empty() && peer.is_settled();
+            let status = peer.status();
+            let reason = status.unreachable.as_ref().filter(|_| status.link.is_none());
+            reason.is_some_and(|reason| is_client || *reason == AssociationError::Goodbye)
+        };
+        let departed = self.all().into_iter().filter(has_departed);
+        let (settled, mut owed): (Vec<_>, Vec<_>) = departed.partition(|peer| peer.is_settled());
+        // A few peers with tells are probably restarting. Many are clients, and would soon take the last slot.
+        let capacity = self.node.config.peer_capacity();
+        let is_churn = room <= capacity / 8 && owed.len() > capacity / 4;
+        if !(is_churn || room == 0 && settled.is_empty()) {
+            owed.clear();
+        }
+        for (peers, eviction) in [(settled, Eviction::Settled), (owed, Eviction::WithTells)] {
+            for peer in peers {
+                peer.status().eviction = Some(eviction);
                 peer.wake.notify_one();
             }
         }

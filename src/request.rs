@@ -120,7 +120,7 @@ impl Pipeline {
         let served = async {
             let (mut entry, mut permit) = (entry.ok_or(CallError::NoHandler)?, None);
             if let Some(permits) = &entry.permits {
-                permit = Some(Box::pin(admit(permits, &from)).await.ok_or(CallError::TooMany)?);
+                permit = Some(Box::pin(admit(permits, &from)).await?);
                 entry = lookup().ok_or(CallError::NoHandler)?;
             }
             let result = match self.incoming.is_set() {
@@ -170,7 +170,7 @@ impl Pipeline {
 }
 
 /// Waits for a permit of a handler's own limit. Gives up early enough for the caller to learn that no handler has run.
-async fn admit(permits: &Pool, from: &Peer) -> Option<Permit> {
+async fn admit(permits: &Pool, from: &Peer) -> Result<Permit, CallError> {
     let permit = match permits.try_admit(Tier::OUTERMOST, NameId::MIN) {
         Some(permit) => permit,
         None => {
@@ -178,11 +178,17 @@ async fn admit(permits: &Pool, from: &Peer) -> Option<Permit> {
             let (link, left) = (from.0.status().link.clone(), deadline - Instant::now());
             let rtt = link.map_or(Duration::ZERO, |link| link.stats().rtt);
             let by = deadline - (2 * rtt + (left / 8).min(REFUSAL_MARGIN)).min(left);
-            timeout_at(by, permits.admit(Tier::OUTERMOST, NameId::MIN, by)).await.ok()??
+            tokio::select! {
+                biased;
+                admitted = timeout_at(by, permits.admit(Tier::OUTERMOST, NameId::MIN, by)) => {
+                    admitted.ok().flatten().ok_or(CallError::TooMany)?
+                }
+                () = from.0.node.shutting_down() => return Err(CallError::ShuttingDown),
+            }
         }
     };
     permit.start(Instant::now());
-    Some(permit)
+    Ok(permit)
 }
 
 /// A call, or the opening of a stream or subscription, that this node makes.

@@ -19,7 +19,7 @@ pub enum Runtime {
     Simulated,
     /// The transport and SWIM run on a thread of their own. Handlers, interceptors and the decoding of requests run on the tokio runtime
     /// in which the node is started. So handlers that compute delay neither gossip nor acknowledgements. Each request crosses
-    /// threads twice, which adds latency.
+    /// threads twice, which adds latency. The node ends if that runtime does.
     ///
     /// The handlers of gossip topics and their interceptor run on the transport's thread, and must return at once.
     Isolated,

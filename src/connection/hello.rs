@@ -11,6 +11,7 @@ use crate::link::{Backend, Incoming, LaneWriter, Link, Route};
 use crate::node::Node;
 use crate::peer::PeerCore;
 use crate::peer::inbound::stream::ControlReader;
+use crate::peer::limits::max_streams_for;
 use crate::text::escape_truncated;
 use crate::wire::bidi::Concurrency;
 use crate::wire::control::{
@@ -39,10 +40,11 @@ pub(crate) fn of_this_node(
     let mut extensions = extensions();
     // A peer without verdicts is older than tiers and probes, and gets the hello of its own release.
     if link.has_flow_stream() {
-        let Config { max_calls, max_streams, stream_window, .. } = node.config;
-        let memory = peer.memory.as_ref();
-        let max_calls =
-            memory.map_or(max_calls, |memory| memory.concurrency(max_calls, stream_window));
+        let Config { mut max_calls, mut max_streams, stream_window, .. } = node.config;
+        if let Some(memory) = &peer.memory {
+            max_calls = memory.concurrency(max_calls, stream_window);
+            max_streams = max_streams.min(max_streams_for(memory.streams(stream_window)));
+        }
         let limits = Concurrency { max_calls, max_streams, spare_calls: max_calls };
         extensions.push((TIERS, limits.encode()));
         extensions.extend(LATER_EXTENSIONS.map(|id| (id, Vec::new())));

@@ -159,6 +159,13 @@ impl PeerMemory {
         large_alone.min(small_together).max(MIN_CALLS).min(max_calls.into()) as u32
     }
 
+    /// How many byte streams one peer can open before it may be refused.
+    pub(crate) fn streams(&self, window: u64) -> u32 {
+        (self.streams.pool.size / 3 / (STREAM_OVERHEAD + window * 5 / 2))
+            .try_into()
+            .unwrap_or(u32::MAX)
+    }
+
     pub(crate) fn overdrafts(&self, tier: Tier) -> &Overdrafts {
         &self.node.overdrafts[usize::from(tier != Tier::OUTERMOST)]
     }

@@ -108,6 +108,11 @@ pub(crate) fn streams_from_peer(max_streams: u32) -> u32 {
     max_streams.saturating_mul(2).saturating_add(STREAM_BACKLOG)
 }
 
+/// The inverse of [`streams_from_peer`].
+pub(crate) fn max_streams_for(streams_from_peer: u32) -> u32 {
+    streams_from_peer.saturating_sub(STREAM_BACKLOG) / 2
+}
+
 fn call_permits(config: &Config) -> Sizes {
     Sizes::of_calls(config.max_calls, config.max_calls)
 }

@@ -19,7 +19,7 @@ use tokio::sync::futures::OwnedNotified;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use self::queue::{Queue, Wait};
+use self::queue::{Miss, Queue, Wait};
 use crate::sync::{Mutex, MutexGuard};
 use crate::wire::bidi::{MAX_DEPTH, Tier};
 
@@ -93,7 +93,7 @@ struct State {
     queues: foldhash::HashMap<Key, Queue<Waiter>>,
     /// The queues that have waiters.
     turns: BTreeSet<Turn>,
-    /// Notified when a permit stays free.
+    /// Notified when a permit stays free, or the name that has released one could get another.
     vacancy: Option<Arc<Notify>>,
 }
 
@@ -131,10 +131,10 @@ impl Pool {
     pub(crate) fn resize(&self, sizes: Sizes) {
         let mut state = self.0.lock();
         state.sizes = sizes;
-        self.dispatch(state);
+        self.dispatch(state, (SHARED, None));
     }
 
-    /// Returns a permit if one is free. Then nobody waits for it.
+    /// Returns a permit if one is free.
     pub(crate) fn try_acquire(&self, tier: Tier) -> Option<Permit> {
         self.try_grant(&mut self.0.lock(), (part_of(tier), None))
     }
@@ -171,7 +171,7 @@ impl Pool {
         granted.await.ok()
     }
 
-    /// If a call of `name` would have to wait now, returns a future that ends when a permit stays free.
+    /// If a call of `name` would have to wait now, returns a future that ends when that may have changed.
     #[cfg(feature = "tower")]
     pub(crate) fn vacancy(&self, tier: Tier, name: NameId) -> Option<OwnedNotified> {
         let (mut state, key) = (self.0.lock(), (part_of(tier), Some(name)));
@@ -202,7 +202,7 @@ impl Pool {
     }
 
     /// Gives free permits to waiters. It wakes them without the lock, because that may drop a permit.
-    fn dispatch(&self, mut state: MutexGuard<'_, State>) {
+    fn dispatch(&self, mut state: MutexGuard<'_, State>, released: Key) {
         let (mut granted, mut shed) = (Vec::new(), Vec::new());
         while let Some((key, part)) = state.next_turn() {
             let next = state.update(key, |queue| queue.pop(Instant::now(), &mut shed));
@@ -210,7 +210,9 @@ impl Pool {
                 granted.push((waiter, self.grant(&mut state, key, part, Some(ticket))));
             }
         }
-        let vacancy = state.vacancy.take_if(|_| granted.is_empty());
+        let is_vacant =
+            state.vacancy.is_some() && (granted.is_empty() || state.free_part(released).is_some());
+        let vacancy = state.vacancy.take_if(|_| is_vacant);
         drop(state);
         vacancy.inspect(|vacancy| vacancy.notify_waiters());
         granted.into_iter().for_each(|(waiter, permit)| drop(waiter.send(permit)));
@@ -255,7 +257,11 @@ impl State {
         }
         let (queue, (tier, name)) = (self.queues.entry(key).or_default(), key);
         let turn = |queue: &Queue<_>| {
-            queue.oldest().map(|since| Turn { tier, rank: Some((queue.in_flight, since)), name })
+            queue.ready_since().map(|since| Turn {
+                tier,
+                rank: Some((queue.in_flight, since)),
+                name,
+            })
         };
         if let Some(turn) = turn(queue) {
             self.turns.remove(&turn);
@@ -295,13 +301,13 @@ impl Drop for Granted {
         state.used.0[self.part] -= 1;
         state.update(self.key, |queue| {
             match (self.took.get(), self.started.get().and(self.ticket)) {
-                (Some(Some(took)), _) => queue.on_success(*took),
-                (None, Some(ticket)) => queue.on_miss(ticket, Instant::now()),
+                (Some(Some(took)), _) => queue.on_success(self.ticket, *took, Instant::now()),
+                (None, Some(ticket)) => queue.on_miss(Miss::Cancelled, ticket, Instant::now()),
                 _ => {}
             }
-            queue.release();
+            queue.release(self.ticket);
         });
-        self.pool.dispatch(state);
+        self.pool.dispatch(state, self.key);
     }
 }
 

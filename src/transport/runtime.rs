@@ -49,6 +49,23 @@ pub(super) fn runtime(config: &Config) -> Result<(Handle, OwnRuntime), BindError
     Ok((runtime.handle().clone(), OwnRuntime(Some(runtime))))
 }
 
+/// Ends the node if the runtime of this task ends first, because no handler can run any more.
+pub(super) fn end_with_runtime(node: Arc<Node>) -> impl Future<Output = ()> {
+    struct CloseOnDrop(Arc<Node>);
+
+    impl Drop for CloseOnDrop {
+        fn drop(&mut self) {
+            self.0.close_now();
+        }
+    }
+
+    let node = CloseOnDrop(node);
+    async move {
+        let node = node;
+        node.0.ended.wait().await;
+    }
+}
+
 /// Reports that the runtime did not run the node's tasks for so long that peers may have given the node up. They
 /// would only see that it was silent.
 pub(super) async fn watch_runtime(node: Arc<Node>) {

@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::runtime::Handle;
 
 use super::renewal::warn_of_own;
-use super::runtime::{OwnRuntime, runtime, watch_runtime};
+use super::runtime::{OwnRuntime, end_with_runtime, runtime, watch_runtime};
 use super::{ClusterTransport, IN_PROCESS_PORT, Inner};
 use crate::address::Address;
 use crate::config::{Config, Runtime};
@@ -160,6 +160,9 @@ impl ClusterTransport {
             let _ = handlers.pipeline.serving.set(());
         }
         let (registry, discovery) = Hub::start(&node, &handlers, backend, None);
+        if node.config.runtime == Runtime::Isolated {
+            node.application.spawn(end_with_runtime(Arc::clone(&node)));
+        }
         node.runtime.spawn(warn_of_own(Arc::clone(&node)));
         node.runtime.spawn(watch_runtime(Arc::clone(&node)));
         tracing::info!(address = %node.address, incarnation = %node.incarnation, "node up");

@@ -63,8 +63,8 @@ declaration!(Method<Q, R, E> is Call, max_concurrency: None);
 
 impl<Q, R, E> Method<Q, R, E> {
     /// Lets a node that serves this method run at most `limit` of its calls at a time, for all peers together. Further calls wait
-    /// there, before the interceptor. Those that cannot finish in time are shed with [`CallError::TooMany`]. Callers need not declare
-    /// the limit.
+    /// there, before the interceptor. Those that cannot finish in time are shed with [`CallError::TooMany`]. A shutdown refuses
+    /// those that still wait. Callers need not declare the limit.
     ///
     /// The limit has no reserve for nested calls, so the handler should not wait for another call of the same method.
     ///

@@ -60,7 +60,7 @@ async fn a_node_s_budget_is_no_matter_of_gossip_s() {
     // The second call uses up the last bytes.
     fill(&to_b, &paths, 16 * 1024);
     fill(&to_b, &paths, 0);
-    assert_eq!(a.transport.held_bytes(), 17 << 20);
+    assert_eq!(a.transport.held_bytes() >> 20, 11, "two thirds are the share of one peer");
     Delays::of(SMALL, &to_b, &mut b).await.within(20, 120);
     fill(&to_b, &paths, 0);
     Delays::of(SMALL, &to_c, &mut c).await.within(12, 12);

@@ -81,3 +81,16 @@ async fn gossip_and_swim_go_on_while_a_handler_blocks_the_application() {
     }
     assert_eq!(changes.recv().now_or_never(), None);
 }
+
+#[tokio::test]
+async fn node_ends_with_the_application_s_runtime() {
+    let application = tokio::runtime::Runtime::new().unwrap();
+    let [a, _] = {
+        let _inside = application.enter();
+        pair()
+    };
+    let mut events = a.events();
+    application.shutdown_background();
+    let ended = async { while events.recv().await.is_some() {} };
+    tokio::time::timeout(Duration::from_secs(10), ended).await.unwrap();
+}

@@ -143,3 +143,19 @@ async fn first_contact_fails_fast_only_if_the_peer_is_dead() {
         }
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn restarting_peer_keeps_its_tells_while_a_slot_is_free() {
+    let network = InProcessNetwork::with_seed(1);
+    let node = in_process(&network, config().max_peers(16), "node");
+    let others: Vec<_> =
+        (0..15).map(|n| in_process(&network, config(), &format!("n{n}"))).collect();
+    for other in &others[..14] {
+        node.peer(other.address()).unwrap().connect().await.unwrap();
+    }
+    others[0].shutdown(SECOND).await;
+    node.peer(others[0].address()).unwrap().tell(RemoteTell::new("/a", "", "")).unwrap();
+    node.peer(others[14].address()).unwrap().connect().await.unwrap();
+    sleep(SECOND).await;
+    assert_eq!(node.peer_stats(others[0].address()).unwrap().tells().queued_frames, 1);
+}

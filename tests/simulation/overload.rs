@@ -85,9 +85,13 @@ fn assert_steady(done: &[Done], capacity: usize, fails_within: Duration) {
     let (good, failed): (Vec<_>, Vec<_>) =
         done.iter().partition(|done| done.result == Some(Ok(())));
     assert!(good.len() >= 30 * capacity * 9 / 10, "{} of {capacity} a second", good.len() / 30);
+    let is_unsafe =
+        |done: &&&Done| matches!(&done.result, Some(Err(error)) if !error.is_unhandled());
+    assert!(failed.iter().filter(is_unsafe).count() * 100 <= failed.len());
     let is_safe = |done: &&&Done| matches!(&done.result, Some(Err(error)) if error.is_unhandled());
+    // While the shedding pauses, calls wait longer.
     let early = failed.iter().filter(is_safe).filter(|done| done.took <= fails_within).count();
-    assert!(early * 100 >= failed.len() * 98, "{early} of {} fail early and safely", failed.len());
+    assert!(early * 100 >= failed.len() * 70, "{early} of {} fail early and safely", failed.len());
 }
 
 #[tokio::test(start_paused = true)]
@@ -212,4 +216,87 @@ async fn tower_client_is_ready_only_below_max_calls() {
         tokio::task::yield_now().await;
     }
     assert!(join_all(calls).await.into_iter().all(|call| call.unwrap().is_ok()));
+
+    // Long polls take each permit that these calls release, but a spare one is free then.
+    cluster.server.on_call("poll", |_, ()| pending::<()>()).unwrap();
+    let peer = cluster.clients[0].peer(cluster.server.address()).unwrap();
+    let (_, ready) = tokio::join!(cluster.burst(256, 100), async {
+        sleep(MS(10)).await;
+        (0..400).for_each(|_| drop(tokio::spawn(peer.call::<()>("poll", &()))));
+        timeout(SECOND, client.ready()).await
+    });
+    assert!(ready.is_ok());
+}
+
+#[tokio::test(start_paused = true)]
+async fn slow_calls_do_not_shed_a_burst_that_fits() {
+    for (method, slow, quick) in [
+        (WORK.max_concurrency(1), (1, 5000), (19, 10)),
+        (WORK, (256, 5000), (744, 10)),
+        (WORK, (50, 4000), (3500, 500)),
+        (WORK, (512, 4800), (0, 0)),
+    ] {
+        let cluster = Cluster::new(method, 1, |c| c);
+        let (first, rest) = tokio::join!(biased; cluster.burst(slow.0, slow.1), async {
+            sleep(MS(1)).await;
+            cluster.burst(quick.0, quick.1).await
+        });
+        assert!(first.iter().chain(&rest).all(Result::is_ok), "{slow:?}, then {quick:?}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn pool_of_workers_is_served_in_order_again_after_a_stall() {
+    let Cluster { server, clients, .. } = Cluster::new(WORK.max_concurrency(8), 1, |c| c);
+    let (begin, mut workers) = (Instant::now(), JoinSet::new());
+    for _ in 0..40 {
+        let (client, to) = (clients[0].clone(), server.address().clone());
+        workers.spawn(async move {
+            let mut last_error = Duration::ZERO;
+            while begin.elapsed() < 90 * SECOND {
+                let ms = if (5..30).contains(&begin.elapsed().as_secs()) { 3000 } else { 100 };
+                if WORK.call(&client, &to, &ms).await.is_err() {
+                    last_error = begin.elapsed();
+                }
+            }
+            last_error
+        });
+    }
+    let last_error = workers.join_all().await.into_iter().max().unwrap();
+    assert!((15..60).contains(&last_error.as_secs()), "{last_error:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_refuses_the_calls_that_wait_for_a_method_s_limit() {
+    let cluster = Cluster::new(WORK.max_concurrency(4), 1, |c| c);
+    let (results, report) = tokio::join!(cluster.burst(200, 100), async {
+        sleep(MS(350)).await;
+        cluster.server.shutdown(2 * SECOND).await
+    });
+    let errors: Vec<_> = results.into_iter().filter_map(Result::err).collect();
+    assert!(report.is_clean() && errors.iter().all(MethodError::is_unhandled));
+    assert_eq!(errors.len(), 200 - 16);
+}
+
+#[tokio::test(start_paused = true)]
+async fn uploads_beyond_the_server_s_memory_wait() {
+    const UPLOAD: Upload<(), (), ()> = Upload::new("upload");
+    let simulation = Simulation::new(1, Link::new());
+    let start =
+        |config: ConfigBuilder, host| simulation.start(config.build().unwrap(), host).unwrap();
+    let (a, b) = (
+        start(Config::builder("test"), "a"),
+        start(Config::builder("test").total_memory(256 << 20), "b"),
+    );
+    UPLOAD
+        .serve(&b, |_, (), mut items| async move {
+            items.recv().await.unwrap_or(Ok(())).map_err(String::from)
+        })
+        .unwrap();
+    let upload = async || {
+        let upload = UPLOAD.open(&a, b.address(), &()).await?;
+        sleep(MS(100)).await;
+        upload.finish().await
+    };
+    assert_eq!(join_all((0..100).map(|_| upload())).await, vec![Ok(()); 100]);
 }

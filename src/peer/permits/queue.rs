@@ -4,6 +4,9 @@
 //! left than such calls take. If that also happens to calls that joined later, the queue stands and is no burst. Then the newest
 //! call goes first, and those that it keeps overtaking are shed early (adaptive LIFO).
 //!
+//! Callers that wait for each response, such as a pool of workers, come back at once when they are shed, and look like an overload.
+//! So the shedding pauses now and then. If the queue does not grow meanwhile, it is served in order again.
+//!
 //! Time is an argument.
 
 use std::collections::BTreeMap;
@@ -20,8 +23,17 @@ const MIN_LENGTH: usize = 8;
 /// The most time that a call needs beyond the estimate, for scheduling delays.
 const MAX_MARGIN: Duration = Duration::from_millis(50);
 
-/// A queue is not overloaded if fewer than one in so many calls miss their deadline.
-const RARE: u64 = 16;
+/// The shedding pauses after so many times the patience. The pause lasts until so many calls were served, too.
+const ROUNDS: u32 = 16;
+
+/// The least share of calls that miss their deadline in an overloaded queue, as its reciprocal. Callers cancel for many reasons, so
+/// it takes more of those.
+#[derive(Clone, Copy)]
+pub(super) enum Miss {
+    Shed = 16,
+    /// After it was sent. This also reveals a caller's own, shorter timeout.
+    Cancelled = 4,
+}
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Wait {
@@ -36,12 +48,15 @@ pub(super) struct Queue<W> {
     waiting: BTreeMap<u64, (Wait, W)>,
     next_ticket: u64,
     service_time: Option<Estimate>,
+    /// The call that tests the estimate, while the others wait. By the estimate none of them fits.
+    probe: Option<u64>,
     load: Load,
 }
 
 enum Load {
     Normal,
-    /// A call has missed its deadline by waiting. Those from `first_later` on have joined afterwards.
+    /// A call has missed its deadline by waiting. Those from `first_later` on have joined afterwards. `missed`
+    /// adds up each [`Miss`].
     Suspect {
         first_later: u64,
         served: u64,
@@ -49,6 +64,19 @@ enum Load {
     },
     Overloaded {
         last_served: Instant,
+        phase: Phase,
+        until: Instant,
+    },
+}
+
+#[derive(Clone, Copy)]
+enum Phase {
+    Shedding,
+    /// The calls that were shed last may still come back.
+    Settling,
+    Measuring {
+        length: usize,
+        served: u32,
     },
 }
 
@@ -56,17 +84,23 @@ enum Load {
 struct Estimate {
     mean: Duration,
     deviation: Duration,
+    least: Duration,
 }
 
 impl<W> Default for Queue<W> {
     fn default() -> Self {
         let (waiting, load) = (BTreeMap::new(), Load::Normal);
-        Self { in_flight: 0, waiting, next_ticket: 0, service_time: None, load }
+        Self { in_flight: 0, waiting, next_ticket: 0, service_time: None, probe: None, load }
     }
 }
 
 impl<W> Queue<W> {
-    pub(super) fn oldest(&self) -> Option<Instant> {
+    /// Since when the queue wants a permit.
+    pub(super) fn ready_since(&self) -> Option<Instant> {
+        self.oldest().filter(|_| self.probe.is_none())
+    }
+
+    fn oldest(&self) -> Option<Instant> {
         self.waiting.first_key_value().map(|(_, (wait, _))| wait.since)
     }
 
@@ -81,20 +115,21 @@ impl<W> Queue<W> {
     /// `ticket` must be greater than all before it.
     pub(super) fn push(&mut self, ticket: u64, wait: Wait, waiter: W, shed: &mut Vec<W>) {
         let has_recovered = match self.load {
-            Load::Overloaded { last_served } => last_served + self.patience() <= wait.since,
+            Load::Overloaded { last_served, .. } => last_served + self.patience() <= wait.since,
             _ => true,
         };
         if self.waiting.is_empty() && has_recovered {
             self.load = Load::Normal;
         }
         self.waiting.insert(ticket, (wait, waiter));
-        self.next_ticket = ticket + 1;
+        (self.next_ticket, self.probe) = (ticket + 1, None);
         self.shed_overtaken(wait.since, shed);
     }
 
     /// A call in flight has ended. An idle queue forgets how long calls took, unless it is idle by chance during an overload.
-    pub(super) fn release(&mut self) {
+    pub(super) fn release(&mut self, ticket: Option<u64>) {
         self.in_flight -= 1;
+        self.probe.take_if(|probe| Some(*probe) == ticket);
         if self.is_idle() && !self.is_overloaded() {
             self.service_time = None;
         }
@@ -112,17 +147,37 @@ impl<W> Queue<W> {
                 Load::Overloaded { .. } => self.waiting.pop_last()?,
                 _ => self.waiting.pop_first()?,
             };
-            if self.fits(wait, now) {
+            // Shedding helps only if a later call fits. Otherwise one call tries, because calls differ.
+            let fits = self.fits(wait, now);
+            if fits || (!self.newest_fits(now) && self.may_fit(wait, now)) {
+                self.probe = (!fits).then_some(ticket);
                 match &mut self.load {
                     Load::Normal => {}
                     Load::Suspect { served, .. } => *served += 1,
-                    Load::Overloaded { last_served } => *last_served = now,
+                    Load::Overloaded { last_served, phase, .. } => {
+                        *last_served = now;
+                        if let Phase::Measuring { served, .. } = phase {
+                            *served += 1;
+                        }
+                    }
                 }
                 return Some((ticket, waiter));
             }
             shed.push(waiter);
-            self.on_miss(ticket, now);
+            self.on_miss(Miss::Shed, ticket, now);
         }
+    }
+
+    fn newest_fits(&self, now: Instant) -> bool {
+        self.waiting.last_key_value().is_some_and(|(_, (wait, _))| self.fits(*wait, now))
+    }
+
+    /// Whether a call has much of its time left, or enough for a quick call.
+    fn may_fit(&self, Wait { since, deadline }: Wait, now: Instant) -> bool {
+        let quick = self.service_time.as_ref().map_or(Duration::ZERO, |time| 2 * time.least);
+        deadline.is_none_or(|deadline| {
+            deadline - now >= (quick + MAX_MARGIN).min((deadline - since) / 4)
+        })
     }
 
     /// Whether a call that starts now can finish by its deadline. One that has hardly waited may always try, which also corrects
@@ -135,30 +190,40 @@ impl<W> Queue<W> {
         })
     }
 
-    pub(super) fn on_success(&mut self, took: Duration) {
-        let first = Estimate { mean: took, deviation: Duration::ZERO };
-        let Estimate { mean, deviation } = self.service_time.get_or_insert(first);
+    /// `ticket` is `None` if the call has not waited.
+    pub(super) fn on_success(&mut self, ticket: Option<u64>, took: Duration, now: Instant) {
+        let first = || Estimate { mean: took, deviation: Duration::ZERO, least: took };
+        let Estimate { mean, deviation, least } = self.service_time.get_or_insert_with(first);
+        if self.probe.is_some() && self.probe == ticket {
+            (*mean, *deviation) = (took, Duration::ZERO);
+        }
         *deviation = (*deviation * 3 + mean.abs_diff(took)) / 4;
-        *mean = (*mean * 7 + took) / 8;
+        (*mean, *least) = ((*mean * 7 + took) / 8, took.min(*least));
+        if self.probe.is_some() && self.newest_fits(now) {
+            self.probe = None;
+        }
     }
 
-    /// A call that has waited was shed, or was cancelled in flight. The latter also reveals a caller's own, shorter timeout.
-    pub(super) fn on_miss(&mut self, ticket: u64, now: Instant) {
+    /// A call that has waited got no response.
+    pub(super) fn on_miss(&mut self, miss: Miss, ticket: u64, now: Instant) {
+        let weight = miss as u64;
         self.load = match self.load {
             Load::Overloaded { .. } => return,
             Load::Suspect { first_later, served, missed } if ticket < first_later => {
-                Load::Suspect { first_later, served, missed: missed + 1 }
+                Load::Suspect { first_later, served, missed: missed + weight }
             }
-            Load::Suspect { served, missed, .. } if missed * RARE >= served.max(RARE + 1) => {
-                Load::Overloaded { last_served: now }
+            // One miss alone proves nothing.
+            Load::Suspect { served, missed, .. } if missed > served.max(Miss::Shed as u64) => {
+                let (phase, until) = (Phase::Shedding, now + ROUNDS * self.patience());
+                Load::Overloaded { last_served: now, phase, until }
             }
-            _ => Load::Suspect { first_later: self.next_ticket, served: 0, missed: 1 },
+            _ => Load::Suspect { first_later: self.next_ticket, served: 0, missed: weight },
         };
     }
 
     /// How long nearly all calls take.
     fn needed(&self) -> Duration {
-        let most = |Estimate { mean, deviation }: &Estimate| (*mean + *deviation * 2) * 9 / 8;
+        let most = |Estimate { mean, deviation, .. }: &Estimate| (*mean + *deviation * 2) * 9 / 8;
         self.service_time.as_ref().map_or(Duration::ZERO, most)
     }
 
@@ -167,8 +232,24 @@ impl<W> Queue<W> {
         self.needed().max(MIN_PATIENCE)
     }
 
+    fn advance_phase(&mut self, now: Instant) {
+        let (patience, waiting) = (self.patience(), self.waiting.len());
+        let Load::Overloaded { phase, until, .. } = &mut self.load else { return };
+        (*phase, *until) = match *phase {
+            _ if now < *until => return,
+            Phase::Shedding => (Phase::Settling, now + patience),
+            Phase::Settling => (Phase::Measuring { length: waiting, served: 0 }, now + patience),
+            Phase::Measuring { served: ..ROUNDS, .. } => return,
+            Phase::Measuring { length, .. } if waiting <= length + 1 => {
+                return self.load = Load::Normal;
+            }
+            Phase::Measuring { .. } => (Phase::Shedding, now + ROUNDS * patience),
+        };
+    }
+
     fn shed_overtaken(&mut self, now: Instant, shed: &mut Vec<W>) {
-        while self.is_overloaded()
+        self.advance_phase(now);
+        while matches!(self.load, Load::Overloaded { phase: Phase::Shedding, .. })
             && self.waiting.len() > MIN_LENGTH
             && self.oldest().is_some_and(|since| since + self.patience() <= now)
         {
