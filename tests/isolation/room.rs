@@ -74,7 +74,7 @@ async fn a_small_tell_on_an_idle_lane_is_always_taken() {
     hold.still_blocks();
 }
 
-/// Two of three peers are cut off, and what waits for them uses up the node's budget.
+/// Two of three peers are cut off, and what waits for them takes all that they may have of the node's budget.
 #[test]
 fn tells_to_a_healthy_peer_go_on_while_others_are_gone() {
     watched(|| async {
@@ -88,7 +88,7 @@ fn tells_to_a_healthy_peer_go_on_while_others_are_gone() {
             fill(&peer, &targets(&peer), 16 * 1024);
         });
         gone.for_each(drop);
-        until("the budget is used up", || a.transport.held_bytes() == BUDGET).await;
+        assert!((BUDGET * 3 / 4..BUDGET).contains(&a.transport.held_bytes()));
         // Send many times the 64 KiB that a lane may always hold.
         for n in 0..1000 {
             let sent = healthy.tell_when_ready(tell("/user/t", &[0x5a; 1000]));

@@ -65,7 +65,7 @@ enum Load {
     Overloaded {
         last_served: Instant,
         phase: Phase,
-        until: Instant,
+        since: Instant,
     },
 }
 
@@ -214,17 +214,19 @@ impl<W> Queue<W> {
             }
             // One miss alone proves nothing.
             Load::Suspect { served, missed, .. } if missed > served.max(Miss::Shed as u64) => {
-                let (phase, until) = (Phase::Shedding, now + ROUNDS * self.patience());
-                Load::Overloaded { last_served: now, phase, until }
+                Load::Overloaded { last_served: now, phase: Phase::Shedding, since: now }
             }
             _ => Load::Suspect { first_later: self.next_ticket, served: 0, missed: weight },
         };
     }
 
-    /// How long nearly all calls take.
+    /// How long nearly all calls take. Once calls miss their deadline, a permit is better spent on one with time to spare.
     fn needed(&self) -> Duration {
-        let most = |Estimate { mean, deviation, .. }: &Estimate| (*mean + *deviation * 2) * 9 / 8;
-        self.service_time.as_ref().map_or(Duration::ZERO, most)
+        let most = self
+            .service_time
+            .as_ref()
+            .map_or(Duration::ZERO, |time| time.mean + 2 * time.deviation);
+        if matches!(self.load, Load::Normal) { most } else { most + most / 8 }
     }
 
     /// In this time each permit comes free once. A call that has got none of them will not get one later.
@@ -234,17 +236,23 @@ impl<W> Queue<W> {
 
     fn advance_phase(&mut self, now: Instant) {
         let (patience, waiting) = (self.patience(), self.waiting.len());
-        let Load::Overloaded { phase, until, .. } = &mut self.load else { return };
-        (*phase, *until) = match *phase {
-            _ if now < *until => return,
-            Phase::Shedding => (Phase::Settling, now + patience),
-            Phase::Settling => (Phase::Measuring { length: waiting, served: 0 }, now + patience),
-            Phase::Measuring { served: ..ROUNDS, .. } => return,
-            Phase::Measuring { length, .. } if waiting <= length + 1 => {
-                return self.load = Load::Normal;
+        let Load::Overloaded { phase, since, .. } = &mut self.load else { return };
+        let lasted = now - *since;
+        *phase = match *phase {
+            Phase::Shedding if lasted >= ROUNDS * patience => Phase::Settling,
+            Phase::Settling if lasted >= patience => {
+                Phase::Measuring { length: waiting, served: 0 }
             }
-            Phase::Measuring { .. } => (Phase::Shedding, now + ROUNDS * patience),
+            Phase::Measuring { length, served: ROUNDS.. } if lasted >= patience => {
+                if waiting <= length + 1 {
+                    self.load = Load::Normal;
+                    return;
+                }
+                Phase::Shedding
+            }
+            _ => return,
         };
+        *since = now;
     }
 
     fn shed_overtaken(&mut self, now: Instant, shed: &mut Vec<W>) {
