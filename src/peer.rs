@@ -37,7 +37,7 @@ pub(crate) use shared::{Origin, PeerCore};
 /// [`ClusterTransport::peer`](crate::ClusterTransport::peer); clones are cheap.
 ///
 /// The handle does not keep the transport alive. After a shutdown it hands back everything, with
-/// [`SendError::ShuttingDown`].
+/// [`SendError::ShuttingDown`](crate::SendError::ShuttingDown).
 ///
 /// Handlers get one for the sender. To send typed messages, pass its [`address`](Self::address) to a
 /// [declaration](crate::manual::guide#declarations).
