@@ -59,16 +59,21 @@ pub(crate) fn all() -> Vec<Case> {
     let case = |path, name, work, targets| Case { name, path, work, over_tcp: false, targets };
     let pair = |load| Work::Flood { load, senders: 1, receivers: 1 };
     let many = |senders, receivers| Work::Flood { load: Flood::Tells(1024), senders, receivers };
+    let large = [min(0.7), min(1.0)];
     let lan = |mtu| {
         let lan = Path::Lan { mtu };
         [
             case(lan, "tells-64B", pair(Flood::Tells(64)), [None, min(2.0)]),
             case(lan, "tells-1KiB", pair(Flood::Tells(1024)), [None, min(1.3)]),
             case(lan, "tells-64KiB", pair(Flood::Tells(64 * 1024)), [min(0.8), min(1.3)]),
-            case(lan, "tells-1MiB", pair(Flood::Tells(1 << 20)), [None, min(1.0)]),
+            case(lan, "tells-1MiB", pair(Flood::Tells(1 << 20)), [None, min(1.1)]),
+            case(lan, "8-tells-256KiB", pair(Flood::TellsAtOnce(1 << 18)), large),
+            case(lan, "8-tells-1MiB", pair(Flood::TellsAtOnce(1 << 20)), large),
+            case(lan, "8-calls-256KiB", Work::Calls(Calls::AtOnce(1 << 18)), large),
+            case(lan, "8-calls-1MiB", Work::Calls(Calls::AtOnce(1 << 20)), large),
             case(lan, "stream", pair(Flood::Stream), [min(0.8), None]),
             case(lan, "call-idle", Work::Calls(Calls::Idle), [max(1.6), None]),
-            case(lan, "call-serial", Work::Calls(Calls::Serial(64)), [max(2.0), None]),
+            case(lan, "call-serial", Work::Calls(Calls::Serial(64)), [max(2.1), None]),
             case(lan, "call-64-callers", Work::Calls(Calls::Concurrent(64)), [None; 2]),
             case(lan, "call-64-typed", Work::Calls(Calls::Typed(64)), [None, min(2.0)]),
             case(lan, "call-first-1MB", Work::Calls(Calls::First(1_000_000)), [max(4.0), None]),
@@ -85,14 +90,14 @@ pub(crate) fn all() -> Vec<Case> {
     let typed = shapes.map(|(shape, [topic, feed, method])| {
         let lan = Path::Lan { mtu: 1500 };
         [
-            case(lan, topic, pair(Flood::Topic(shape)), [None; 2]),
             case(
                 lan,
-                feed,
-                pair(Flood::Feed(shape)),
-                [None, min(1.0).filter(|_| shape.size() <= 1024)],
+                topic,
+                pair(Flood::Topic(shape)),
+                [None, min(if shape == Shape::Small { 1.1 } else { 1.0 })],
             ),
-            case(lan, method, Work::Calls(Calls::Method(shape)), [None; 2]),
+            case(lan, feed, pair(Flood::Feed(shape)), [None, min(1.0)]),
+            case(lan, method, Work::Calls(Calls::Method(shape)), [None, min(1.0)]),
         ]
     });
     let limited = [

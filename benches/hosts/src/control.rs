@@ -3,6 +3,7 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
+use std::path::Path;
 use std::process::{ChildStdin, ChildStdout, Command, Stdio};
 use std::time::Duration;
 
@@ -14,16 +15,26 @@ use serde::{Deserialize, Serialize};
 
 use crate::network::Network;
 
+/// How many tasks send large messages together.
+pub(crate) const AT_ONCE: usize = 8;
+
 /// The transports that are compared.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Kind {
     Ours,
+    /// An earlier release of ours, in the benchmark's executable of that release.
+    #[serde(rename(serialize = "Ours"))]
+    Earlier,
     Tcp,
     Tonic,
 }
 
 impl Kind {
     pub(crate) const ALL: [Self; 3] = [Self::Ours, Self::Tcp, Self::Tonic];
+
+    pub(crate) fn has_gossip(self) -> bool {
+        matches!(self, Self::Ours | Self::Earlier)
+    }
 }
 
 /// The first line. The node responds with the address that it listens on.
@@ -77,6 +88,8 @@ pub(crate) enum Request {
 pub(crate) enum Flood {
     /// With payloads of this size.
     Tells(usize),
+    /// The same from [`AT_ONCE`] tasks.
+    TellsAtOnce(usize),
     Stream,
     Topic(Shape),
     /// The receiver [subscribes](Request::Subscribe).
@@ -114,10 +127,18 @@ pub(crate) enum Calls {
     Concurrent(usize),
     /// The same through a typed method.
     Typed(usize),
+    /// Requests of this size from [`AT_ONCE`] tasks.
+    AtOnce(usize),
     /// Typed requests from 64 tasks.
     Method(Shape),
     /// One request of this size, right after the handshake.
     First(usize),
+}
+
+impl Calls {
+    pub(crate) fn are_concurrent(self) -> bool {
+        !matches!(self, Self::Idle | Self::Serial(_) | Self::First(_))
+    }
 }
 
 #[derive(Clone, Copy, Serialize, Deserialize)]
@@ -139,7 +160,16 @@ impl NodeProcess {
     }
 
     pub(crate) fn spawn_as(mode: &str, network: &Network, host: usize) -> Result<Self> {
-        let mut command = Command::new(std::env::current_exe()?);
+        Self::spawn_from(&std::env::current_exe()?, mode, network, host)
+    }
+
+    pub(crate) fn spawn_from(
+        executable: &Path,
+        mode: &str,
+        network: &Network,
+        host: usize,
+    ) -> Result<Self> {
+        let mut command = Command::new(executable);
         command.arg(mode).stdin(Stdio::piped()).stdout(Stdio::piped());
         let mut process = network.spawn(host, &mut command)?;
         let input = process.0.stdin.take().context("no standard input")?;

@@ -100,7 +100,7 @@ fn measure(case: &Case, network: &Network, options: &Options) -> Result<Measured
     let mut rounds = Vec::new();
     for _ in 0..options.rounds(case) {
         for subject in options.subjects(case) {
-            let round = round::run(case, subject, network, &credentials, options.timing(case));
+            let round = round::run(case, subject, network, &credentials, options);
             rounds.push((subject, round.with_context(|| format!("{}, {subject:?}", case.name))?));
         }
     }

@@ -10,7 +10,7 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::control::{Api, Calls, Flood, Kind, Request, Setup, Timing};
+use crate::control::{AT_ONCE, Api, Calls, Flood, Kind, Request, Setup, Timing};
 use crate::meter;
 use crate::subject::{self, Caller, Ours, SMALL, Subject, Tcp, Tonic};
 
@@ -26,7 +26,7 @@ pub(crate) fn main() -> Result<()> {
     let runtime = builder.worker_threads(1).thread_name(&setup.role).enable_all().build()?;
     let (sender, requests) = mpsc::unbounded_channel();
     let serving = match setup.subject {
-        Kind::Ours => runtime.spawn(serve::<Ours>(setup, requests)),
+        Kind::Ours | Kind::Earlier => runtime.spawn(serve::<Ours>(setup, requests)),
         Kind::Tcp => runtime.spawn(serve::<Tcp>(setup, requests)),
         Kind::Tonic => runtime.spawn(serve::<Tonic>(setup, requests)),
     };
@@ -77,6 +77,11 @@ async fn handle<S: Subject>(
             for peer in peers.drain(..) {
                 match load {
                     Flood::Tells(size) => meter::spawn(S::send_tells(peer, sender, size)),
+                    Flood::TellsAtOnce(size) => {
+                        for (sender, peer) in (0..).zip(S::share(peer, AT_ONCE)) {
+                            meter::spawn(S::send_tells(peer, sender, size));
+                        }
+                    }
                     Flood::Stream => meter::spawn(S::send_stream(peer)),
                     Flood::Topic(shape) => spawn_endless(node.typed(peer, Api::Topic, shape)),
                     Flood::Feed(_) => {}
@@ -112,6 +117,7 @@ async fn measure_calls(caller: &impl Caller, calls: Calls, timing: Timing) -> Re
         Calls::Idle => (SMALL, Some(IDLE_PAUSE), 1),
         Calls::Serial(size) => (size, None, 1),
         Calls::Concurrent(tasks) | Calls::Typed(tasks) => (SMALL, None, tasks),
+        Calls::AtOnce(size) => (size, None, AT_ONCE),
         Calls::Method(_) => bail!("a method takes no raw bytes"),
     };
     let run = |duration| async move {
@@ -124,7 +130,7 @@ async fn measure_calls(caller: &impl Caller, calls: Calls, timing: Timing) -> Re
     let start = Instant::now();
     let times = run(timing.measure).await?.concat();
     Ok(match calls {
-        Calls::Concurrent(_) | Calls::Typed(_) => {
+        Calls::Concurrent(_) | Calls::Typed(_) | Calls::AtOnce(_) => {
             times.len() as f64 / start.elapsed().as_secs_f64()
         }
         _ => median(times),

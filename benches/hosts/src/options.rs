@@ -1,25 +1,28 @@
 //! The command line, and how long each case runs.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use kit::bench::CommandLine;
 
 use crate::case::{Case, Work};
-use crate::control::{Calls, Kind, Shape, Timing};
+use crate::control::{Calls, Flood, Kind, Shape, Timing};
 use crate::network::{Path, Receiver};
 
 pub(crate) const USAGE: &str = "\
-usage: cargo run --release -p cluster-quic-hosts -- [--quick] [--rounds N] [--seconds S] [WORD]...
+usage: cargo run --release -p cluster-quic-hosts -- [--quick] [--rounds N] [--seconds S] [--earlier EXE] [WORD]...
 
   --quick      one round
   --rounds N   N rounds
   --seconds S  measure for S seconds in each round
+  --earlier EXE  also run the nodes of EXE, which is this benchmark as built from an earlier release
 
 A case runs if it matches every WORD. `a,b` matches either. A part of a row's name, such as `tells`, matches too.
-  subjects  ours tcp tonic
+  subjects  ours tcp tonic earlier
   MTUs      1500 9000
   lan       tells-64B tells-1KiB tells-64KiB tells-1MiB stream
             call-idle call-serial call-64-callers call-64-typed call-first-1MB
+            8-tells-256KiB 8-tells-1MiB 8-calls-256KiB 8-calls-1MiB
   typed     topic feed method, small 1KiB 64KiB list, vec bytes
   nic       tells-1KiB tells-64KiB stream; the last also in the groups nogro and lossy
   wan       tells-1KiB stream call-4MB
@@ -35,6 +38,7 @@ A case runs if it matches every WORD. `a,b` matches either. A part of a row's na
 pub(crate) struct Options {
     rounds: Option<usize>,
     measure: Option<Duration>,
+    earlier: Option<PathBuf>,
     filters: Vec<String>,
 }
 
@@ -51,6 +55,10 @@ impl Options {
                     let valid = |seconds: &f64| (0.1..=3600.0).contains(seconds);
                     let seconds = line.value(&flag, "a number from 0.1 to 3600", valid);
                     options.measure = Some(Duration::from_secs_f64(seconds));
+                }
+                "--earlier" => {
+                    options.earlier =
+                        Some(line.value(&flag, "a file", |path: &PathBuf| path.is_file()));
                 }
                 _ => line.unknown(&flag),
             }
@@ -78,7 +86,21 @@ impl Options {
         let wanted = |subject: &Kind| {
             self.matches(&format!("{group}-{}-{}-{subject:?}", case.path.mtu(), case.name))
         };
-        subjects.iter().copied().filter(wanted).collect()
+        let is_new = matches!(
+            case.work,
+            Work::Calls(Calls::AtOnce(_)) | Work::Flood { load: Flood::TellsAtOnce(_), .. }
+        );
+        let earlier =
+            (self.earlier.is_some() && !is_new && group != "cluster").then_some(Kind::Earlier);
+        subjects.iter().copied().chain(earlier).filter(wanted).collect()
+    }
+
+    /// The program that runs the nodes of `subject`.
+    pub(crate) fn executable(&self, subject: Kind) -> std::io::Result<PathBuf> {
+        self.earlier
+            .clone()
+            .filter(|_| subject == Kind::Earlier)
+            .map_or_else(std::env::current_exe, Ok)
     }
 
     /// Whether these hyphenated words pass the filters.
@@ -106,6 +128,7 @@ impl Options {
     pub(crate) fn timing(&self, case: &Case) -> Timing {
         let millis = match (case.path, case.work) {
             (Path::Lan { .. }, Work::Flood { .. }) => [300, 700],
+            (Path::Lan { .. }, Work::Calls(calls)) if calls.are_concurrent() => [300, 700],
             (Path::Lan { .. }, Work::Calls(_)) => [50, 300],
             (Path::Nic(_), _) => [1000, 1000],
             (Path::Wan | Path::Slow { .. }, _) => [2000, 2000],

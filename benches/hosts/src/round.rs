@@ -7,11 +7,14 @@ use std::thread::sleep;
 use anyhow::{Result, ensure};
 
 use crate::case::{Case, Work};
-use crate::control::{Credentials, Flood, Kind, NodeProcess, Request, Setup, Timing};
+use crate::control::{
+    AT_ONCE, Calls, Credentials, Flood, Kind, NodeProcess, Request, Setup, Shape, Timing,
+};
 use crate::meter::{self, Snapshot};
 use crate::network::Network;
+use crate::options::Options;
 
-/// Calls have only a `value`.
+/// Calls have only a `value`, and `gossip_delays` if they are concurrent.
 #[derive(Default)]
 pub(crate) struct Round {
     /// Payload bytes per second of a flood, or the response to [`Request::Calls`].
@@ -29,11 +32,12 @@ pub(crate) fn run(
     subject: Kind,
     network: &Network,
     credentials: &Credentials,
-    timing: Timing,
+    options: &Options,
 ) -> Result<Round> {
+    let (timing, executable) = (options.timing(case), options.executable(subject)?);
     let start = |hosts: Range<usize>, role: &str| -> Result<(Vec<_>, Vec<SocketAddr>)> {
         let start_one = |host| {
-            let mut node = NodeProcess::spawn(network, host)?;
+            let mut node = NodeProcess::spawn_from(&executable, "node", network, host)?;
             let address: SocketAddr = node.request(&Setup {
                 subject,
                 role: role.into(),
@@ -66,10 +70,29 @@ pub(crate) fn run(
     match case.work {
         Work::Flood { load, .. } => flood(subject, &mut senders, &mut receivers, load, timing),
         Work::Calls(calls) => {
-            let value = senders[0].request(&Request::Calls(calls, timing))?;
-            Ok(Round { value, ..Round::default() })
+            call(subject, [&mut senders[0], &mut receivers[0]], addresses, calls, timing)
         }
     }
+}
+
+fn call(
+    subject: Kind,
+    [caller, callee]: [&mut NodeProcess; 2],
+    addresses: Vec<SocketAddr>,
+    calls: Calls,
+    timing: Timing,
+) -> Result<Round> {
+    let gossips = subject.has_gossip() && calls.are_concurrent();
+    if gossips {
+        // Without a subscriber, a feed is gossip alone.
+        caller.request::<()>(&Request::Flood { sender: 0, load: Flood::Feed(Shape::Small) })?;
+        caller.request::<()>(&Request::Connect(addresses))?;
+    }
+    let start = meter::now() + timing.warm_up;
+    let value = caller.request(&Request::Calls(calls, timing))?;
+    let gossip = Request::GossipDelays { senders: 1, sent: start..meter::now() };
+    let gossip_delays = if gossips { callee.request(&gossip)? } else { Vec::new() };
+    Ok(Round { value, gossip_delays, ..Round::default() })
 }
 
 fn flood(
@@ -89,7 +112,8 @@ fn flood(
     let gossip = Request::GossipDelays { senders: senders.len(), sent: start..meter::now() };
     let after = [snapshots(senders)?, snapshots(receivers)?];
 
-    let flows: Vec<f64> = (0..senders.len())
+    let tasks = if matches!(load, Flood::TellsAtOnce(_)) { AT_ONCE } else { senders.len() };
+    let flows: Vec<f64> = (0..tasks)
         .flat_map(|sender| rates(&before[1], &after[1], move |s| s.bytes[sender] as f64))
         .collect();
     let total: f64 = flows.iter().sum();
@@ -98,7 +122,7 @@ fn flood(
     let cpu = [0, 1].map(|side| cores(side).sum::<f64>() / total * 1e9);
     let slowest_share = flows.iter().copied().fold(total, f64::min) / total * flows.len() as f64;
     let mut gossip_delays = Vec::new();
-    if subject == Kind::Ours {
+    if subject.has_gossip() {
         for node in receivers {
             gossip_delays.extend(node.request::<Vec<f64>>(&gossip)?);
         }

@@ -34,6 +34,11 @@ pub(crate) trait Subject: Sized + Send + Sync + 'static {
     /// Returns after the handshake.
     fn connect(&self, to: SocketAddr) -> impl Future<Output = Result<Self::Connection>> + Send;
 
+    /// Handles for so many tasks. TCP has one, whose messages follow each other without a pause.
+    fn share(to: Self::Connection, _tasks: usize) -> Vec<Self::Connection> {
+        vec![to]
+    }
+
     /// Sends without end, as fast as backpressure permits.
     fn send_tells(
         to: Self::Connection,

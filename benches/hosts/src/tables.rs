@@ -25,6 +25,13 @@ pub(crate) fn print(cases: &[Measured]) {
         let table = if is_typed(&cases[0]) { typed::table(cases) } else { table(cases) };
         println!("{}{table}", if n > 0 { "\n" } else { "" });
     }
+    let rows: Vec<_> = cases.iter().filter_map(Measured::earlier_row).collect();
+    if !rows.is_empty() {
+        let mut table = Table::new();
+        table.load_style(presets::ASCII_MARKDOWN);
+        table.set_header(["work", "÷ the earlier release", "gossip p99, ms", "its gossip p99, ms"]);
+        println!("\n{}", table.add_rows(rows));
+    }
 }
 
 fn table(cases: &[Measured]) -> Table {
@@ -54,6 +61,7 @@ impl Measured {
             Work::Flood { load: Flood::Tells(SMALL), .. } => ("million/s", 1e-6 / SMALL as f64),
             Work::Flood { .. } => ("Mbit/s", MBIT_PER_BYTE),
             Work::Calls(Calls::Concurrent(_) | Calls::Typed(_)) => ("calls/s", 1.0),
+            Work::Calls(Calls::AtOnce(size)) => ("Mbit/s", size as f64 * MBIT_PER_BYTE),
             Work::Calls(Calls::Idle | Calls::Serial(SMALL)) => ("µs", 1e6),
             Work::Calls(_) => ("ms", 1e3),
         };
@@ -75,6 +83,14 @@ impl Measured {
     fn gossip_row(&self) -> Option<Vec<String>> {
         let delays = self.gossip()?.map(number).join(" / ");
         Some(vec![format!("{}: gossip p50 / p99, ms", self.case.name), delays])
+    }
+
+    fn earlier_row(&self) -> Option<[String; 4]> {
+        let subjects = [Kind::Ours, Kind::Earlier];
+        subjects.iter().try_for_each(|subject| self.rounds_of(*subject).next().map(drop))?;
+        let [now, then] = subjects.map(|subject| self.median(subject, |round| round.value));
+        let p99 = |subject| self.gossip_of(subject).map(|[_, p99]| number(p99)).unwrap_or_default();
+        Some([self.case.name.into(), number(now / then), p99(Kind::Ours), p99(Kind::Earlier)])
     }
 
     fn cluster_row(&self) -> [String; 5] {
@@ -107,10 +123,14 @@ impl Measured {
         row
     }
 
-    /// p50 and p99 of the messages of all rounds.
     fn gossip(&self) -> Option<[f64; 2]> {
+        self.gossip_of(Kind::Ours)
+    }
+
+    /// p50 and p99 of the messages of all rounds.
+    fn gossip_of(&self, subject: Kind) -> Option<[f64; 2]> {
         let delays: Vec<_> =
-            self.rounds_of(Kind::Ours).flat_map(|r| r.gossip_delays.clone()).collect();
+            self.rounds_of(subject).flat_map(|r| r.gossip_delays.clone()).collect();
         (!delays.is_empty()).then(|| [50.0, 99.0].map(|percent| percentile(&delays, percent)))
     }
 

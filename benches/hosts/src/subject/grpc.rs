@@ -52,6 +52,10 @@ impl Subject for Tonic {
         Ok(endpoint.connect().await?)
     }
 
+    fn share(to: Self::Connection, tasks: usize) -> Vec<Self::Connection> {
+        vec![to; tasks]
+    }
+
     async fn send_tells(to: Self::Connection, sender: u8, size: usize) -> Result<()> {
         let mut payloads = BytesMut::new();
         let tells = meter::stamps(sender).map(move |stamp| Tell {

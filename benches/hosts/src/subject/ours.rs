@@ -12,7 +12,7 @@ use cluster_quic::{
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Caller, MANIFEST, Subject, TARGET_PATH, read_stream, response, typed, write_stream};
+use super::{Caller, MANIFEST, Subject, read_stream, response, typed, write_stream};
 use crate::control::{Api, Credentials, Setup, Shape};
 use crate::meter;
 
@@ -93,12 +93,16 @@ impl Subject for Ours {
         Ok(peer)
     }
 
+    fn share(to: Self::Connection, tasks: usize) -> Vec<Self::Connection> {
+        vec![to; tasks]
+    }
+
     async fn send_tells(to: Peer, sender: u8, size: usize) -> Result<()> {
-        let mut payload = vec![0x5a; size];
+        let (mut payload, path) = (vec![0x5a; size], format!("/user/target-{sender:02}"));
         for stamp in meter::stamps(sender) {
             payload[..8].copy_from_slice(&stamp.to_le_bytes());
             let tell = RemoteTellRef {
-                target_path: TARGET_PATH,
+                target_path: &path,
                 manifest: MANIFEST,
                 payload: &payload,
                 sender_path: None,
