@@ -27,6 +27,11 @@ pub fn large_packets_from(config: ConfigBuilder, rate: f64) -> ConfigBuilder {
     config.large_packets_from(rate)
 }
 
+/// Gives each call a stream of its own, as earlier releases do.
+pub fn without_call_batches(config: ConfigBuilder) -> ConfigBuilder {
+    config.without_call_batches()
+}
+
 /// The lane of a target path.
 pub fn lane_of(target_path: &str, lanes: u8) -> u8 {
     Lane::of_target(target_path, lanes)

@@ -91,6 +91,8 @@ pub struct Config {
     large_packets: bool,
     /// The rate in bytes per second at which large packets begin. One then takes a quarter of a millisecond.
     pub(crate) large_packets_from: f64,
+    /// Whether small calls may share a stream. Only tests turn it off.
+    pub(crate) call_batches: bool,
     pub(crate) socket_buffer: usize,
     pub(crate) expiry_warning: Duration,
     pub(crate) on_expiry: OnExpiry,
@@ -156,6 +158,7 @@ impl Config {
             max_udp_payload: 6500,
             large_packets: true,
             large_packets_from: 60e6,
+            call_batches: true,
             socket_buffer: 4 * 1024 * 1024,
             expiry_warning: Duration::from_secs(7 * 86_400),
             on_expiry: OnExpiry::GoOn,

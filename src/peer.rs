@@ -22,6 +22,7 @@ use inbound::activity::MadeIn;
 use status::Status;
 
 pub(crate) mod active_link;
+pub(crate) mod batches;
 pub(crate) mod channel;
 pub(crate) mod inbound;
 pub(crate) mod limits;

@@ -1,5 +1,6 @@
 //! The wire format: what the bytes between two nodes mean. `docs/wire.md` is its specification.
 
+pub(crate) mod batch;
 pub(crate) mod bidi;
 pub(crate) mod call;
 pub(crate) mod codec;

@@ -132,6 +132,11 @@ impl ConfigBuilder {
         self
     }
 
+    pub(crate) fn without_call_batches(mut self) -> Self {
+        self.0.call_batches = false;
+        self
+    }
+
     pub(crate) fn dial_at(mut self, addresses: &[SocketAddr]) -> Self {
         self.0.dial_at = addresses.into();
         self

@@ -15,7 +15,7 @@ use crate::peer::limits::max_streams_for;
 use crate::text::escape_truncated;
 use crate::wire::bidi::Concurrency;
 use crate::wire::control::{
-    Control, Greeting, LATER_EXTENSIONS, Resume, TIERS, extensions, stream_header,
+    BATCHES, Control, Greeting, LATER_EXTENSIONS, Resume, TIERS, extensions, stream_header,
 };
 use crate::wire::first_release;
 
@@ -47,7 +47,8 @@ pub(crate) fn of_this_node(
         }
         let limits = Concurrency { max_calls, max_streams, spare_calls: max_calls };
         extensions.push((TIERS, limits.encode()));
-        extensions.extend(LATER_EXTENSIONS.map(|id| (id, Vec::new())));
+        let listed = |id: &u16| *id != BATCHES || node.config.call_batches;
+        extensions.extend(LATER_EXTENSIONS.into_iter().filter(listed).map(|id| (id, Vec::new())));
     }
     Greeting {
         cluster: node.config.cluster.clone(),

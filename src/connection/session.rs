@@ -119,6 +119,7 @@ impl<L: Link> Session<L> {
             control_open: SetOnce::new(),
             replaced: SetOnce::new(),
             users: watch::Sender::default(),
+            starts: Default::default(),
         };
         // Requests do not wait for a peer that never gets the context.
         let confirmed = if channel.extensions.node_context { 0 } else { u64::MAX };

@@ -30,18 +30,35 @@ pub(crate) trait DynLink: Send + Sync {
 
     fn closed(&self) -> BoxFuture<'_, AssociationError>;
 
-    /// Opens the stream of a call, within the peer's limits. `permits` gets these limits, so that later calls wait there.
-    fn open_call(
-        &self,
-        tier: Tier,
-        permits: &Pool,
-    ) -> BoxFuture<'_, Result<CallStream, AssociationError>>;
+    /// The peer's limit on calls, if it is lower than ours. `permits` gets that limit, so that later calls wait there.
+    fn call_limit(&self, permits: &Pool) -> Option<&Pool>;
 
-    /// The same for a byte stream.
+    /// Opens the stream of a call, or of a batch.
+    fn open_call(&self) -> BoxFuture<'_, Result<CallStream, AssociationError>>;
+
+    /// Opens a byte stream, within the peer's limits.
     fn open_stream(&self, tier: Tier) -> BoxFuture<'_, Result<RawStream, AssociationError>>;
 }
 
-pub(crate) type CallStream = (Box<dyn SendHalf>, Box<dyn ReceiveHalf>, Option<Permit>);
+pub(crate) type CallStream = (Box<dyn SendHalf>, Box<dyn ReceiveHalf>);
+
+/// Waits for a permit of one of the peer's limits, unless `link` ends first.
+pub(crate) async fn admit(
+    link: &dyn DynLink,
+    limit: Option<&Pool>,
+    tier: Tier,
+) -> Result<Option<Permit>, AssociationError> {
+    let Some(pool) = limit else { return Ok(None) };
+    // Boxed, to keep the future of every call small.
+    Box::pin(async {
+        tokio::select! {
+            biased;
+            permit = pool.acquire(tier) => Ok(Some(permit)),
+            reason = async { link.closed().await } => Err(reason),
+        }
+    })
+    .await
+}
 
 /// A byte stream of any backend.
 pub(crate) struct RawStream {
@@ -106,27 +123,6 @@ impl<L: Link> ActiveLink<L> {
             _caller: caller,
         }
     }
-
-    async fn open_bidi(
-        &self,
-        limit: Option<&Pool>,
-        tier: Tier,
-    ) -> Result<(L::SendHalf, L::ReceiveHalf, Option<Permit>), AssociationError> {
-        let admit = async |pool: &Pool| {
-            tokio::select! {
-                biased;
-                permit = pool.acquire(tier) => Ok(permit),
-                reason = self.link.closed() => Err(reason),
-            }
-        };
-        let permit = match limit {
-            None => None,
-            // Boxed, to keep the future of every call small.
-            Some(pool) => Some(Box::pin(admit(pool)).await?),
-        };
-        let (out, arriving) = self.link.open_bidi().await?;
-        Ok((out, arriving, permit))
-    }
 }
 
 impl<L: Link> DynLink for ActiveLink<L> {
@@ -161,21 +157,22 @@ impl<L: Link> DynLink for ActiveLink<L> {
         Box::pin(self.link.closed())
     }
 
-    fn open_call(
-        &self,
-        tier: Tier,
-        permits: &Pool,
-    ) -> BoxFuture<'_, Result<CallStream, AssociationError>> {
+    fn call_limit(&self, permits: &Pool) -> Option<&Pool> {
         self.resized.call_once(|| permits.resize(self.call_permits));
+        self.calls.as_ref()
+    }
+
+    fn open_call(&self) -> BoxFuture<'_, Result<CallStream, AssociationError>> {
         Box::pin(async move {
-            let (out, arriving, permit) = self.open_bidi(self.calls.as_ref(), tier).await?;
-            Ok((Box::new(out) as _, Box::new(arriving) as _, permit))
+            let (out, arriving) = self.link.open_bidi().await?;
+            Ok((Box::new(out) as _, Box::new(arriving) as _))
         })
     }
 
     fn open_stream(&self, tier: Tier) -> BoxFuture<'_, Result<RawStream, AssociationError>> {
         Box::pin(async move {
-            let (mut out, arriving, permit) = self.open_bidi(self.streams.as_ref(), tier).await?;
+            let permit = admit(self, self.streams.as_ref(), tier).await?;
+            let (mut out, arriving) = self.link.open_bidi().await?;
             out.set_traffic(Traffic::ByteStream);
             Ok(RawStream {
                 monitor: self.link.monitor(&out, &arriving),

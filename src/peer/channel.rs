@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{Notify, SetOnce, watch};
+use tokio::sync::{Mutex, Notify, SetOnce, watch};
 use tokio::time::sleep;
 use tracing::Span;
 
@@ -12,11 +12,16 @@ use super::{Peer, PeerCore};
 use crate::error::AssociationError;
 use crate::lane::Lane;
 use crate::link::{LaneWriter, Link};
+use crate::tasks::after_ready_tasks;
 use crate::wire::control::{Extensions, Instance, Resume, stream_header};
 use crate::wire::typed::unpack_frames;
 
 /// How long a writer waits for more tells if its lane holds many small segments, so that the next one is larger.
 const COALESCE: Duration = Duration::from_millis(1);
+
+/// How many calls and byte streams are started before other tasks get their turn. The runtime has no priorities, so gossip's
+/// tasks wait behind every call that was started. The other calls wait in the connection, where they delay nothing.
+const STARTED_TOGETHER: u64 = 16;
 
 pub(crate) struct Channel<L> {
     pub(crate) peer: Arc<PeerCore>,
@@ -35,6 +40,24 @@ pub(crate) struct Channel<L> {
     pub(crate) replaced: SetOnce<()>,
     /// Each call and byte stream over the link has a receiver.
     pub(crate) users: watch::Sender<()>,
+    /// Batches take turns to start their calls.
+    pub(crate) starts: Mutex<Starts>,
+}
+
+/// Counts the calls and byte streams that were started.
+#[derive(Default)]
+pub(crate) struct Starts(pub(crate) u64);
+
+impl Starts {
+    /// Counts one, and returns whether other tasks had their turn after it.
+    pub(crate) async fn count(&mut self) -> bool {
+        self.0 += 1;
+        let is_due = self.0.is_multiple_of(STARTED_TOGETHER);
+        if is_due {
+            after_ready_tasks().await;
+        }
+        is_due
+    }
 }
 
 impl<L: Link> Channel<L> {

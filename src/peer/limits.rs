@@ -1,7 +1,7 @@
 //! What the calls and byte streams to and from one peer may take: permits, and capacity for large messages.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::task::{Context, Waker};
 use std::time::Duration;
@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
+use super::batches::Batches;
 use super::watchdog::Watchdog;
 use crate::config::Config;
 use crate::link::StreamMonitor;
@@ -38,6 +39,7 @@ pub(crate) struct Limits {
     pub(crate) outgoing: CallLimits,
     pub(crate) incoming: CallLimits,
     pub(crate) streams: StreamLimits,
+    pub(crate) batches: Batches,
     pub(crate) watchdog: Arc<Watchdog>,
     /// Each stream that fails fast holds a clone.
     pub(crate) failing_fast: Arc<()>,
@@ -90,6 +92,8 @@ pub(crate) struct CallsOfName {
     pub(crate) name: Box<str>,
     /// Whether the log has said that the peer has no handler for it.
     pub(crate) reported: AtomicBool,
+    /// The length of its latest response. The next one is likely to be similar.
+    pub(crate) response_len: AtomicUsize,
     pub(crate) id: NameId,
 }
 
@@ -146,6 +150,7 @@ impl Limits {
             outgoing,
             incoming,
             streams,
+            batches: Batches::default(),
             watchdog: Watchdog::new(&node.application),
             failing_fast: Arc::default(),
             interrupted: OnceLock::new(),
@@ -165,6 +170,7 @@ impl Limits {
         let method = CallsOfName {
             name: name.into(),
             reported: AtomicBool::new(false),
+            response_len: AtomicUsize::new(0),
             id: NameId::MIN.saturating_add(self.names.fetch_add(1, Ordering::Relaxed)),
         };
         Arc::clone(methods.entry(name.into()).or_insert(Arc::new(method)))

@@ -1,5 +1,6 @@
 //! [`Call`]: an RPC to a peer.
 
+pub(crate) mod batch;
 mod client;
 mod exchange;
 pub(crate) mod handler;

@@ -30,6 +30,10 @@ impl Tier {
 pub(crate) enum Kind {
     Call(Tier),
     Bytes(Tier),
+    /// Several small calls.
+    Batch,
+    /// The large response to a call in a batch.
+    Moved,
 }
 
 /// The kinds of nested streams are these plus the depth.
@@ -46,6 +50,8 @@ impl Kind {
             1 => Some(Self::Bytes(Tier::OUTERMOST)),
             2 => Some(Self::Call(Tier::Reserved)),
             3 => Some(Self::Call(Tier::Spare)),
+            4 => Some(Self::Batch),
+            5 => Some(Self::Moved),
             _ => nested(NESTED_CALL).map(Self::Call).or(nested(NESTED_BYTES).map(Self::Bytes)),
         }
     }
@@ -58,6 +64,8 @@ impl Kind {
             Self::Call(Tier::Depth(depth)) => NESTED_CALL + depth,
             Self::Bytes(Tier::Depth(depth @ 1..)) => NESTED_BYTES + depth,
             Self::Bytes(_) => 1,
+            Self::Batch => 4,
+            Self::Moved => 5,
         }
     }
 
@@ -147,7 +155,7 @@ mod tests {
     #[test]
     fn kinds_have_the_documented_bytes() {
         let known: Vec<_> = (0..=u8::MAX).filter_map(Kind::from_byte).map(Kind::to_byte).collect();
-        assert_eq!(known, (0..=3).chain(33..=48).chain(65..=80).collect::<Vec<_>>());
+        assert_eq!(known, (0..=5).chain(33..=48).chain(65..=80).collect::<Vec<_>>());
     }
 
     #[test]

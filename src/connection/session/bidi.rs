@@ -2,20 +2,30 @@
 
 use std::sync::Arc;
 
+use tokio::task::JoinSet;
+
 use super::Shared;
+use crate::config::Runtime;
 use crate::error::CallError;
 use crate::handlers::Handlers;
 use crate::link::Link;
 use crate::node::Node;
+use crate::peer::channel::Channel;
+use crate::request::Pipeline;
+use crate::request::table::Table;
+use crate::rpc::call::batch;
+use crate::rpc::call::handler::CallHandler;
+use crate::rpc::call::server::{Callee, Server};
 use crate::rpc::messages::read_exact;
 use crate::rpc::stream::server::Arrived;
-use crate::rpc::{call, feed, typed_stream};
+use crate::rpc::{feed, typed_stream};
+use crate::wire::batch::{BatchId, OPENING, read_opening};
 use crate::wire::bidi::{Kind, announced};
 use crate::wire::frame::PREFIX;
 
 /// Reads what a stream is for, and serves it. Errors concern this stream alone: dropping it tells the peer.
 pub(super) async fn serve<L: Link>(
-    shared: &Shared<L>,
+    shared: &Arc<Shared<L>>,
     out: L::SendHalf,
     mut arriving: L::ReceiveHalf,
 ) {
@@ -26,13 +36,19 @@ pub(super) async fn serve<L: Link>(
     let ([prefix @ .., kind], handlers) = (head, &shared.handlers);
     match (Kind::from_byte(kind), announced(prefix)) {
         (Some(Kind::Call(tier)), Some(len)) => {
-            let server = call::server::Server {
-                channel: shared,
-                pipeline: &handlers.pipeline,
-                handlers: &handlers.calls,
-                tier,
-            };
-            server.serve(out, arriving, len - 1).await;
+            Server { callee: shared, tier }.serve(out, arriving, len - 1).await;
+        }
+        (Some(kind @ (Kind::Batch | Kind::Moved)), Some(len)) if len == 1 + OPENING => {
+            let mut fields = [0; OPENING];
+            if read_exact(&mut arriving, &mut fields).await.is_err() {
+                return;
+            }
+            let (id, number) = read_opening(fields);
+            if kind == Kind::Batch {
+                Box::pin(serve_batch(shared, (id, number), out, arriving)).await;
+            } else if let Some(limits) = shared.peer.limits_in_use() {
+                limits.batches.on_moved(id, number, Box::new(arriving));
+            }
         }
         (Some(Kind::Bytes(tier)), Some(len)) => {
             let arrived = Arrived::read(shared, out, arriving, len - 1, tier);
@@ -46,6 +62,40 @@ pub(super) async fn serve<L: Link>(
         }
         // A later version may open other kinds of streams. Dropping the stream refuses it.
         _ => {}
+    }
+}
+
+impl<L: Link> Callee for Arc<Shared<L>> {
+    type Link = L;
+
+    fn channel(&self) -> &Channel<L> {
+        &self.channel
+    }
+
+    fn pipeline(&self) -> &Pipeline {
+        &self.handlers.pipeline
+    }
+
+    fn handlers(&self) -> &Table<CallHandler> {
+        &self.handlers.calls
+    }
+}
+
+async fn serve_batch<L: Link>(
+    shared: &Arc<Shared<L>>,
+    opening: (BatchId, u8),
+    out: L::SendHalf,
+    arriving: L::ReceiveHalf,
+) {
+    let (node, serving) =
+        (&shared.peer.node, batch::server::serve(Arc::clone(shared), opening, out, arriving));
+    if node.config.runtime == Runtime::Isolated {
+        // A response must not wait for a later handler that blocks the application's thread.
+        let mut task = JoinSet::new();
+        task.spawn_on(serving, &node.runtime);
+        task.join_next().await;
+    } else {
+        serving.await;
     }
 }
 

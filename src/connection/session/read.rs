@@ -18,20 +18,16 @@ use crate::error::AssociationError;
 use crate::gossip;
 use crate::lane::Lane;
 use crate::link::Link;
+use crate::peer::channel::Starts;
 use crate::peer::inbound::stream::{ControlReader, Intake};
 use crate::peer::limits::bidi_streams;
 use crate::sync::Mutex;
-use crate::tasks::after_ready_tasks;
 use crate::tell::{self, acks};
 use crate::wire::context::decode_values;
 use crate::wire::control::{Control, GoodbyeReason};
 
 /// How often a node without handlers for calls and byte streams looks for some, once the peer has tried to use them.
 const HANDLERS_CHECKED: Duration = Duration::from_secs(1);
-
-/// How many calls and byte streams are started before other tasks get their turn. The runtime has no priorities, so gossip's
-/// tasks wait behind every call that was started. The other calls wait in the connection, where they delay nothing.
-const STARTED_TOGETHER: u64 = 16;
 
 /// The peer may open so many calls and byte streams until it has a quarter of them open. Only then it gets all that the limits need.
 const FIRST_PERMITTED: u32 = 512;
@@ -86,15 +82,17 @@ pub(super) async fn accept_streams<L: Link>(
     let open = Arc::new(Mutex::new(HashSet::new()));
     let mut tasks = JoinSet::new();
     let mut lanes = 0;
-    let (mut started, mut permitted) = (0_u64, 0);
+    let (mut started, mut permitted) = (Starts::default(), 0);
     let needed = bidi_streams(&shared.peer.node.config);
+    let has_batches =
+        || shared.peer.limits_in_use().is_some_and(|limits| limits.batches.are_used());
     // Each lane is opened once, and its id is a `u8`. QUIC alone would let a peer open and reset streams without
     // end.
     while lanes <= u8::MAX.into() {
         // Frees the memory of tasks that have ended.
         while tasks.try_join_next().is_some() {}
         // Not before there are calls or byte streams, because quinn allocates memory for each permitted stream.
-        if started > 0 && permitted < needed && shared.handlers.accept_bidi() {
+        if started.0 > 0 && permitted < needed && (shared.handlers.accept_bidi() || has_batches()) {
             let is_busy = shared.users.receiver_count() >= FIRST_PERMITTED as usize / 4;
             let due = if is_busy { needed } else { needed.min(FIRST_PERMITTED) };
             if due > permitted {
@@ -117,9 +115,7 @@ pub(super) async fn accept_streams<L: Link>(
                 let mut next = Poll::Ready(stream);
                 while let Poll::Ready(stream) = next {
                     tasks.spawn_on(serve_bidi(&shared, stream?), &shared.peer.node.application);
-                    started += 1;
-                    if started.is_multiple_of(STARTED_TOGETHER) {
-                        after_ready_tasks().await;
+                    if started.count().await {
                         break;
                     }
                     next = poll_fn(|cx| Poll::Ready(pin!(shared.link.accept_bidi()).poll(cx))).await;
@@ -127,7 +123,7 @@ pub(super) async fn accept_streams<L: Link>(
             }
             Some(_) = tasks.join_next() => {}
             // The peer may still hold a refused stream when a handler is set, and can open no other.
-            () = async { sleep(HANDLERS_CHECKED).await }, if started > 0 && permitted == 0 => {}
+            () = async { sleep(HANDLERS_CHECKED).await }, if started.0 > 0 && permitted == 0 => {}
         }
     }
     Err(AssociationError::Protocol("more streams than there are lanes".into()))

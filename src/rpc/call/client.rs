@@ -7,20 +7,24 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::batch::client::Client;
 use super::exchange::Progress;
 use crate::context::CallContext;
 use crate::error::{AssociationError, CallError, Limit};
-use crate::link::{BidiError, Traffic};
+use crate::link::{BidiError, ReceiveHalf, Traffic};
 use crate::peer::PeerCore;
-use crate::peer::active_link::DynLink;
-use crate::peer::limits::{CallLimits, CallsOfName, DEFAULT_TIMEOUT, Held};
+use crate::peer::active_link::{CallStream, DynLink, admit};
+use crate::peer::batches::{Reply, Ticket};
+use crate::peer::limits::{Budgets, CallLimits, CallsOfName, DEFAULT_TIMEOUT, Held, Limits};
 use crate::peer::permits::Permit;
 use crate::rpc::messages::{expect_end, read_exact, receive, write_all};
 use crate::tasks::after;
+use crate::wire::batch::MAX_MESSAGE;
 use crate::wire::bidi::{Kind, Tier, announced};
 use crate::wire::call::{
     MAX_CONCURRENCY, read_response, set_time_left, unpack_request, with_values,
 };
+use crate::wire::control::Extensions;
 use crate::wire::frame::{CHUNK, PREFIX};
 use crate::wire::typed::is_error;
 
@@ -49,6 +53,12 @@ struct Attempt {
     /// The limit behind a `TooMany` now.
     limit: Limit,
     progress: Progress,
+}
+
+/// How a request travels.
+enum Started {
+    Alone(Bytes, CallStream),
+    InBatch(Ticket),
 }
 
 pub(super) async fn run(
@@ -86,7 +96,7 @@ pub(super) async fn run(
             let link = unless_unreachable(peer.link(tried.as_ref()), watched, false).await;
             let link = link.map_err(unreachable)?.map_err(|_| CallError::ShuttingDown)?;
             let result =
-                unless_unreachable(call.send(&*link, limits, &permit), watched, true).await;
+                unless_unreachable(call.send(peer, &link, of_name, &permit), watched, true).await;
             let sent = call.request.is_none();
             let result = result.map_err(|reason| CallError::Unreachable { reason, sent })?;
             // If the connection ended before the request was sent, wait for the next one.
@@ -140,11 +150,12 @@ impl Attempt {
     /// Sends the request over `link`, and waits for the response.
     async fn send(
         &mut self,
-        link: &dyn DynLink,
-        limits: &CallLimits,
+        peer: &PeerCore,
+        link: &Arc<dyn DynLink>,
+        of_name: &CallsOfName,
         permit: &Permit,
     ) -> Result<Bytes, CallError> {
-        let extensions = link.extensions();
+        let (extensions, limits) = (link.extensions(), &peer.limits().outgoing);
         if !extensions.bidi || (self.has_values && !extensions.services) {
             return Err(CallError::Unsupported);
         }
@@ -152,34 +163,29 @@ impl Attempt {
             unpack_request(&mut request.message).map_err(CallError::unsendable)?;
         }
         (self.on_timeout, self.limit) = (CallError::TooMany, Limit::MaxCalls);
-        let opened = link.open_call(self.tier, &limits.permits).await;
-        let (mut out, mut arriving, _permit) = opened.map_err(CallError::ConnectionLost)?;
-        let now = Instant::now();
-        let time_left = self.deadline.saturating_duration_since(now);
-        // A timeout polls its future before its timer.
-        let mut request =
-            self.request.take_if(|_| !time_left.is_zero()).ok_or(CallError::Expired)?;
-        self.progress.on_sent();
-        permit.start(now);
-        Kind::Call(extensions.tier(self.tier)).write_into(&mut request.message);
-        set_time_left(&mut request.message, time_left);
-        if self.tier == Tier::Reserved {
-            out.set_traffic(Traffic::ReservedCall);
-        }
-        self.on_timeout = CallError::DeadlinePassed;
-        let exchange = async {
-            write_all(&mut *out, request.into()).await?;
-            out.finish();
-            let mut prefix = [0; PREFIX];
-            read_exact(&mut *arriving, &mut prefix).await?;
-            let len = announced(prefix).ok_or(BidiError::Reset(0))?;
-            let capacity = limits.budgets(self.tier).received.grant(len).await;
-            let response = receive(&mut *arriving, len, capacity.as_ref()).await?.freeze();
-            expect_end(&mut *arriving).await?;
-            Ok(response)
+        let admitted = admit(&**link, link.call_limit(&limits.permits), self.tier).await;
+        let _permit = admitted.map_err(CallError::ConnectionLost)?;
+        let budgets = limits.budgets(self.tier);
+        let response = match self.start(peer, link, of_name, permit).await? {
+            Started::Alone(request, (mut out, mut arriving)) => {
+                let exchange = async {
+                    write_all(&mut *out, request).await?;
+                    out.finish();
+                    receive_response(&mut *arriving, budgets).await
+                };
+                exchange.await
+            }
+            Started::InBatch(ticket) => match ticket.reply().await {
+                Reply::Message(response) => Ok(response),
+                Reply::Moved(mut arriving) => {
+                    Box::pin(receive_response(&mut *arriving, budgets)).await
+                }
+                Reply::Failed(error) => Err(error),
+            },
         };
-        match exchange.await {
+        match response {
             Ok(response) => {
+                of_name.response_len.store(response.len(), Ordering::Relaxed);
                 let response = read_response(&response);
                 permit.finish(
                     response.as_ref().is_ok_and(|response| !(self.typed && is_error(response))),
@@ -205,6 +211,75 @@ impl Attempt {
             }
         }
     }
+
+    /// Joins a batch, begins one, or opens a stream for this call alone.
+    async fn start(
+        &mut self,
+        peer: &PeerCore,
+        link: &Arc<dyn DynLink>,
+        of_name: &CallsOfName,
+        permit: &Permit,
+    ) -> Result<Started, CallError> {
+        let (extensions, Limits { batches, outgoing, .. }) = (link.extensions(), peer.limits());
+        let request_len = self.request.as_ref().map_or(0, |request| request.message.len());
+        let cost = request_len.max(of_name.response_len.load(Ordering::Relaxed));
+        let mut room = None;
+        if extensions.batches
+            && peer.node.config.call_batches
+            && self.tier != Tier::Reserved
+            && cost <= MAX_MESSAGE
+        {
+            if let Some(ticket) = batches.join(link, cost, || self.take_request(extensions, permit))
+            {
+                return Ok(Started::InBatch(ticket));
+            }
+            // A call that has no company does not wait for any.
+            if outgoing.permits.in_use() > 1 {
+                room = batches.size(&**link).checked_sub(cost).filter(|room| *room >= cost);
+            }
+        }
+        let (mut out, arriving) = link.open_call().await.map_err(CallError::ConnectionLost)?;
+        let request = self.take_request(extensions, permit).ok_or(CallError::Expired)?;
+        if let Some(room) = room {
+            let ticket = batches.begin(link, room, request);
+            peer.node
+                .runtime
+                .spawn(Client { batch: Arc::clone(ticket.batch()), out, arriving }.run());
+            return Ok(Started::InBatch(ticket));
+        }
+        if self.tier == Tier::Reserved {
+            out.set_traffic(Traffic::ReservedCall);
+        }
+        Ok(Started::Alone(request, (out, arriving)))
+    }
+
+    /// Completes the request, which counts as sent from now on. `None` if the deadline has passed.
+    fn take_request(&mut self, extensions: Extensions, permit: &Permit) -> Option<Bytes> {
+        let now = Instant::now();
+        let time_left = self.deadline.saturating_duration_since(now);
+        // A timeout polls its future before its timer.
+        let mut request = self.request.take_if(|_| !time_left.is_zero())?;
+        self.progress.on_sent();
+        permit.start(now);
+        Kind::Call(extensions.tier(self.tier)).write_into(&mut request.message);
+        set_time_left(&mut request.message, time_left);
+        self.on_timeout = CallError::DeadlinePassed;
+        Some(request.into())
+    }
+}
+
+/// Receives a response that has a stream of its own.
+async fn receive_response(
+    arriving: &mut dyn ReceiveHalf,
+    budgets: &Budgets,
+) -> Result<Bytes, BidiError> {
+    let mut prefix = [0; PREFIX];
+    read_exact(arriving, &mut prefix).await?;
+    let len = announced(prefix).ok_or(BidiError::Reset(0))?;
+    let capacity = budgets.received.grant(len).await;
+    let response = receive(arriving, len, capacity.as_ref()).await?.freeze();
+    expect_end(arriving).await?;
+    Ok(response)
 }
 
 /// Runs `work`, unless the `watched` peer becomes unreachable first. `on_link`: whether the work uses a connection.

@@ -28,18 +28,32 @@ use crate::wire::bidi::Tier;
 use crate::wire::call::{MAX_CONCURRENCY, Refusal, Request, Response, read_request, refuse};
 use crate::wire::frame::CHUNK;
 
+/// The connection and the handlers with which calls are served.
+pub(crate) trait Callee: Clone + Send + Sync + 'static {
+    type Link: Link;
+
+    fn channel(&self) -> &Channel<Self::Link>;
+    fn pipeline(&self) -> &Pipeline;
+    fn handlers(&self) -> &Table<CallHandler>;
+}
+
 /// Serves one call.
-pub(crate) struct Server<'a, L> {
-    pub(crate) channel: &'a Channel<L>,
-    pub(crate) pipeline: &'a Pipeline,
-    pub(crate) handlers: &'a Table<CallHandler>,
+pub(crate) struct Server<'a, C> {
+    pub(crate) callee: &'a C,
     pub(crate) tier: Tier,
 }
 
-impl<L: Link> Server<'_, L> {
+/// Where a request comes from.
+pub(super) enum Source<R> {
+    /// It has so many bytes, which are still to be read.
+    Stream(R, usize),
+    Read(Bytes),
+}
+
+impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
     /// The request has `len` bytes. If the caller cancels, or its deadline passes, drops the handler's future.
     pub(crate) async fn serve(&self, mut out: L::SendHalf, arriving: L::ReceiveHalf, len: usize) {
-        let peer = &self.channel.peer;
+        let peer = &self.callee.channel().peer;
         if self.tier == Tier::Reserved {
             out.set_traffic(Traffic::ReservedCall);
         }
@@ -50,29 +64,22 @@ impl<L: Link> Server<'_, L> {
             biased;
             // First, so that a cancelled call takes neither a permit nor a handler.
             _ = poll_fn(|cx| out.poll_done(cx)) => return,
-            response = self.respond(arriving, len, matches!(charge, Some(None))) => response,
+            response = self.respond(Source::Stream(arriving, len), matches!(charge, Some(None))) => response,
         };
         // A malformed request gets an empty response, like one whose deadline has passed.
-        let ([head, body], deadline) = response.unwrap_or_default();
-        let writing = async {
-            write_all(&mut out, head).await?;
-            write_all(&mut out, body).await
-        };
-        // A caller that neither reads nor cancels must not keep the response's capacity.
-        if until(deadline, writing).await.is_none_or(|written| written.is_ok()) {
-            out.finish();
-            let _ = poll_fn(|cx| out.poll_done(cx)).await;
-        }
+        let (response, deadline) = response.unwrap_or_default();
+        send_response(&mut out, response, deadline).await;
     }
 
     /// Returns the response in two parts, and the deadline of a handler's response.
-    async fn respond(
+    pub(super) async fn respond(
         &self,
-        mut arriving: L::ReceiveHalf,
-        len: usize,
+        source: Source<L::ReceiveHalf>,
         overloaded: bool,
     ) -> Option<([Bytes; 2], Option<Instant>)> {
-        let Self { channel, pipeline, handlers, tier } = *self;
+        let Self { callee, tier } = *self;
+        let (channel, pipeline, handlers) =
+            (callee.channel(), callee.pipeline(), callee.handlers());
         let (peer, arrived) = (&channel.peer, Instant::now());
         let is_open = pipeline.started(&peer.node).await.is_ok() && peer.node.is_running();
         let rejected = match (is_open, handlers.is_empty()) {
@@ -82,9 +89,10 @@ impl<L: Link> Server<'_, L> {
         };
         if let Some(refusal) = rejected.map(|error| encode_error(&pipeline.reject(error))) {
             // Such a node holds no requests, so it needs no memory for calls.
-            let mut left = len;
-            while left > 0 {
-                left -= receive(&mut arriving, left.min(SMALL_MESSAGE), None).await.ok()?.len();
+            if let Source::Stream(mut arriving, mut left) = source {
+                while left > 0 {
+                    left -= receive(&mut arriving, left.min(SMALL_MESSAGE), None).await.ok()?.len();
+                }
             }
             return Some(([refusal.freeze(), Bytes::new()], None));
         }
@@ -92,9 +100,15 @@ impl<L: Link> Server<'_, L> {
         limits.count.fetch_add(1, Ordering::Relaxed);
         let permit = limits.permits.acquire(tier).await;
         let budgets = limits.budgets(tier);
-        let capacity = budgets.received.grant(len).await;
-        let message = receive(&mut arriving, len, capacity.as_ref()).await.ok()?.freeze();
-        expect_end(&mut arriving).await.ok()?;
+        let (message, capacity) = match source {
+            Source::Read(message) => (message, None),
+            Source::Stream(mut arriving, len) => {
+                let capacity = budgets.received.grant(len).await;
+                let message = receive(&mut arriving, len, capacity.as_ref()).await.ok()?;
+                expect_end(&mut arriving).await.ok()?;
+                (message.freeze(), capacity)
+            }
+        };
         let Request { name, time_left, trace, values, payload } = read_request(&message)?;
         let name: Box<str> = name.into();
         drop(message);
@@ -128,6 +142,28 @@ impl<L: Link> Server<'_, L> {
             Some(deadline),
         ))
     }
+}
+
+/// Sends a response on a stream of its own, and waits until the caller has it.
+pub(super) async fn send_response(
+    out: &mut impl SendHalf,
+    [head, body]: [Bytes; 2],
+    deadline: Option<Instant>,
+) {
+    let writing = async {
+        write_all(out, head).await?;
+        write_all(out, body).await
+    };
+    // A caller that neither reads nor cancels must not keep the response's capacity.
+    if until(deadline, writing).await.is_none_or(|written| written.is_ok()) {
+        out.finish();
+        let _ = poll_fn(|cx| out.poll_done(cx)).await;
+    }
+}
+
+/// The response to a call for which `total_memory` has no room.
+pub(super) fn overloaded(pipeline: &Pipeline) -> [Bytes; 2] {
+    [encode_error(&pipeline.reject(CallError::TooMany)).freeze(), Bytes::new()]
 }
 
 fn encode_error(error: &CallError) -> BytesMut {

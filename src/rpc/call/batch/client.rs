@@ -1,0 +1,80 @@
+//! The calling side of a batch: sends the requests, hands out the responses, and passes cancellations on.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use tokio::io::ReadBuf;
+
+use super::joined;
+use crate::error::AssociationError;
+use crate::link::{BidiError, ReceiveHalf, SendHalf};
+use crate::peer::batches::{Batch, Reply};
+use crate::rpc::messages::{read_exact, receive, write_all};
+use crate::tasks::after_ready_tasks;
+use crate::wire::batch::{HEAD, OPENING, put_opening, read_response_head};
+use crate::wire::bidi::Kind;
+
+/// The task of a batch. If its runtime drops it, the calls fail.
+pub(crate) struct Client {
+    pub(crate) batch: Arc<Batch>,
+    pub(crate) out: Box<dyn SendHalf>,
+    pub(crate) arriving: Box<dyn ReceiveHalf>,
+}
+
+impl Client {
+    /// Ends when no call waits any more. Dropping the stream then cancels whatever the peer still runs.
+    pub(crate) async fn run(mut self) {
+        after_ready_tasks().await;
+        let Self { batch, out, arriving } = &mut self;
+        let ended = tokio::select! {
+            biased;
+            sent = send(batch, &mut **out) => sent,
+            received = receive_responses(batch, &mut **arriving) => received,
+        };
+        if let Err(error) = ended {
+            batch.fail(&error);
+        }
+    }
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        self.batch.fail(&BidiError::Link(AssociationError::ShuttingDown));
+    }
+}
+
+async fn send(batch: &Batch, out: &mut dyn SendHalf) -> Result<(), BidiError> {
+    let requests = batch.seal();
+    let len: usize = requests.iter().map(|request| request.len()).sum();
+    let mut copies = BytesMut::with_capacity(HEAD + OPENING + len);
+    put_opening(&mut copies, Kind::Batch, batch.id, requests.len() as u8);
+    requests.iter().for_each(|request| copies.extend_from_slice(request));
+    if !batch.is_over() {
+        write_all(out, joined(copies, requests)).await?;
+    }
+    while !batch.is_over() {
+        // The peer stops this direction after its last response, which may still be on its way.
+        let _ = write_all(out, batch.take_cancelled().into()).await;
+        batch.changed.notified().await;
+    }
+    Ok(())
+}
+
+async fn receive_responses(batch: &Batch, arriving: &mut dyn ReceiveHalf) -> Result<(), BidiError> {
+    while !batch.is_over() {
+        let mut head = [0; HEAD];
+        let mut begun = ReadBuf::new(&mut head);
+        poll_fn(|cx| arriving.poll_read(cx, &mut begun)).await?;
+        let begun = begun.filled().len();
+        if begun == 0 {
+            // The other responses have moved, or are past their deadlines.
+            return Err(BidiError::Link(batch.link.closed().await));
+        }
+        read_exact(arriving, &mut head[begun..]).await?;
+        let (index, len) = read_response_head(head).ok_or(BidiError::Reset(0))?;
+        batch.reply(index, Reply::Message(receive(arriving, len, None).await?.freeze()));
+        tokio::task::consume_budget().await;
+    }
+    Ok(())
+}

@@ -1,0 +1,135 @@
+//! The serving side of a batch: starts a task for each call, and sends the responses that are ready together.
+
+use std::future::poll_fn;
+
+use bytes::{BufMut, Bytes, BytesMut};
+use tokio::sync::{mpsc, oneshot};
+use tracing::Instrument;
+
+use super::joined;
+use crate::link::{BidiError, Link, SendHalf};
+use crate::node::memory::Charge;
+use crate::rpc::call::server::{Callee, Server, Source, overloaded, send_response};
+use crate::rpc::messages::{read_exact, receive, write_all};
+use crate::tasks::{after_ready_tasks, until};
+use crate::wire::batch::{BatchId, HEAD, Index, MAX_CALLS, MAX_MESSAGE, Requests, put_opening};
+use crate::wire::bidi::{Kind, Tier};
+use crate::wire::frame::PREFIX;
+
+/// A request that has arrived.
+struct Arrived {
+    index: Index,
+    tier: Tier,
+    message: Bytes,
+    /// Its part of `total_memory`.
+    charge: Option<Charge>,
+}
+
+/// A small response, in two parts.
+type Response = (Index, [Bytes; 2], Option<Charge>);
+
+/// Serves a batch of `count` calls. Dropping this cancels them, except those whose responses have moved.
+pub(crate) async fn serve<C: Callee>(
+    callee: C,
+    (id, count): (BatchId, u8),
+    mut out: <C::Link as Link>::SendHalf,
+    mut arriving: <C::Link as Link>::ReceiveHalf,
+) -> Option<()> {
+    let (channel, mut requests) = (callee.channel(), Requests::new(count)?);
+    let (responses, ready) = mpsc::unbounded_channel();
+    let (mut calls, mut index) = (Vec::with_capacity(count.into()), 0);
+    while requests.has_next() {
+        let mut head = [0; HEAD];
+        read_exact(&mut arriving, &mut head).await.ok()?;
+        let (tier, len) = requests.read_head(head)?;
+        let charge = channel.peer.memory.as_ref().map(|memory| memory.admit(tier, len as u64));
+        let message = receive(&mut arriving, len, None).await.ok()?.freeze();
+        match charge {
+            Some(None) => drop(responses.send((index, overloaded(callee.pipeline()), None))),
+            charge => calls.push(Arrived { index, tier, message, charge: charge.flatten() }),
+        }
+        index += 1;
+    }
+    let calling = async {
+        let mut running = [const { None }; MAX_CALLS];
+        let mut turn = channel.starts.lock().await;
+        for call in calls {
+            let (cancel, cancelled) = oneshot::channel();
+            running[usize::from(call.index)] = Some(cancel);
+            let task = serve_call(callee.clone(), id, call, responses.clone(), cancelled);
+            // tokio moves a task's future a dozen times.
+            channel.peer.node.application.spawn(Box::pin(task.instrument(channel.span.clone())));
+            turn.count().await;
+        }
+        drop((turn, responses));
+        // Each call is cancelled once at most.
+        for _ in 0..count {
+            let mut index = [0];
+            read_exact(&mut arriving, &mut index).await.ok()?;
+            *running.get_mut(usize::from(index[0]))? = None;
+        }
+        Some(())
+    };
+    tokio::select! {
+        biased;
+        sent = send_responses(ready, &mut out) => sent.ok()?,
+        _ = calling => return None,
+    }
+    out.finish();
+    poll_fn(|cx| out.poll_done(cx)).await.ok()
+}
+
+/// The task of one call. It is cancelled when the sender of `cancelled` is dropped.
+async fn serve_call(
+    callee: impl Callee,
+    id: BatchId,
+    Arrived { index, tier, message, charge }: Arrived,
+    responses: mpsc::UnboundedSender<Response>,
+    cancelled: oneshot::Receiver<()>,
+) -> Option<()> {
+    let server = Server { callee: &callee, tier };
+    let (response, deadline) = tokio::select! {
+        biased;
+        _ = cancelled => return None,
+        response = server.respond(Source::Read(message), false) => response?,
+    };
+    if response.iter().map(Bytes::len).sum::<usize>() <= PREFIX + MAX_MESSAGE {
+        return responses.send((index, response, charge)).ok();
+    }
+    let channel = callee.channel();
+    let _user = channel.users.subscribe();
+    drop(responses);
+    // Boxed, to keep the future of every call small.
+    Box::pin(async {
+        let (mut out, _) = until(deadline, channel.link.open_bidi()).await?.ok()?;
+        let mut opening = BytesMut::new();
+        put_opening(&mut opening, Kind::Moved, id, index);
+        opening.extend_from_slice(&response[0]);
+        let [_, body] = response;
+        send_response(&mut out, [opening.freeze(), body], deadline).await;
+        Some(())
+    })
+    .await
+}
+
+/// Ends when all calls have.
+async fn send_responses(
+    mut ready: mpsc::UnboundedReceiver<Response>,
+    out: &mut impl SendHalf,
+) -> Result<(), BidiError> {
+    while let Some(first) = ready.recv().await {
+        let mut responses = vec![first];
+        if ready.sender_strong_count() > 0 {
+            after_ready_tasks().await;
+        }
+        responses.extend(std::iter::from_fn(|| ready.try_recv().ok()));
+        let len = responses.iter().map(|(_, [head, body], _)| 1 + head.len() + body.len());
+        let mut copies = BytesMut::with_capacity(len.sum());
+        for (index, parts, _) in &responses {
+            copies.put_u8(*index);
+            parts.iter().for_each(|part| copies.extend_from_slice(part));
+        }
+        write_all(out, joined(copies, responses)).await?;
+    }
+    Ok(())
+}
