@@ -13,11 +13,13 @@ use crate::config::Config;
 use crate::error::AssociationError;
 use crate::event::Event;
 use crate::identity::Side;
+use crate::node::buffers::{Buffers, MAX_KEPT};
 use crate::node::log_limit::LogLimit;
 use crate::node::memory::NodeMemory;
 use crate::sync::{Mutex, RwLock};
 use crate::wire::context::Values;
 
+pub(crate) mod buffers;
 mod identities;
 pub(crate) mod log_limit;
 pub(crate) mod memory;
@@ -47,6 +49,7 @@ pub(crate) struct Node {
     pub(crate) config: Config,
     /// `None` without `total_memory`.
     pub(crate) memory: Option<Arc<NodeMemory>>,
+    pub(crate) buffers: Arc<Buffers>,
     pub(crate) phase: watch::Sender<Phase>,
     /// The deadline of [`Phase::Closing`]. Tasks wait here, because a `watch` channel wakes them in random order.
     closing: SetOnce<Instant>,
@@ -90,6 +93,7 @@ impl Node {
             parent: None,
             incarnation: config.incarnation.unwrap_or_else(incarnation_now),
             memory: config.memory.as_ref().map(NodeMemory::new),
+            buffers: Arc::new(Buffers::new(if config.memory.is_some() { 0 } else { MAX_KEPT })),
             phase: watch::Sender::new(Phase::Running),
             closing: SetOnce::new(),
             stopping: Arc::default(),

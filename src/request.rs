@@ -9,6 +9,7 @@ pub(crate) mod nesting;
 pub(crate) mod stats;
 pub(crate) mod table;
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -104,7 +105,7 @@ impl Pipeline {
     ) -> Result<T, CallError> {
         let deadline = from.context().deadline();
         if kind != RequestKind::Gossip && !self.serving.initialized() {
-            let started = Box::pin(until(deadline, self.started(&from.0.node))).await;
+            let started = until(deadline, pin!(self.started(&from.0.node))).await;
             started.unwrap_or(Err(CallError::Expired)).map_err(|error| self.reject(error))?;
         }
         let entry = lookup();
@@ -117,7 +118,7 @@ impl Pipeline {
             let result = catch_panic(|| run(entry, from)).await;
             result.unwrap_or_else(|| Err(CallError::Failed(PANICKED.into())))
         };
-        let served = async {
+        let served = pin!(async {
             let (mut entry, mut permit) = (entry.ok_or(CallError::NoHandler)?, None);
             if let Some(permits) = &entry.permits {
                 permit = Some(Box::pin(admit(permits, &from)).await?);
@@ -129,7 +130,7 @@ impl Pipeline {
             };
             permit.inspect(|permit| permit.finish(Failure::of(&result, outcome).is_ok()));
             result
-        };
+        });
         let result = until(deadline, served).await.unwrap_or(Err(CallError::DeadlinePassed));
         measured.end(Failure::of(&result, outcome));
         result

@@ -11,7 +11,7 @@ use std::{io, thread};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::{coop, yield_now};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep_until};
 
 use crate::error::AssociationError;
 use crate::sync::Mutex;
@@ -169,12 +169,25 @@ pub(crate) fn has_passed(deadline: Option<Instant>) -> bool {
     deadline.is_some_and(|deadline| Instant::now() >= deadline)
 }
 
-/// Runs `work`, but not beyond the deadline if there is one.
-pub(crate) async fn until<F: Future>(deadline: Option<Instant>, work: F) -> Option<F::Output> {
-    match deadline {
-        Some(deadline) => tokio::time::timeout_at(deadline, work).await.ok(),
-        None => Some(work.await),
-    }
+/// Runs `work`, but not beyond the deadline if there is one. Work that is done at once needs no timer.
+///
+/// It takes a reference, because an `async fn` holds a future that it is given twice.
+pub(crate) async fn until<F: Future>(
+    deadline: Option<Instant>,
+    mut work: Pin<&mut F>,
+) -> Option<F::Output> {
+    let mut timer = pin!(None);
+    poll_fn(|cx| {
+        if let Poll::Ready(done) = work.as_mut().poll(cx) {
+            return Poll::Ready(Some(done));
+        }
+        if timer.is_none() {
+            // The work may use up the task's budget each time.
+            timer.set(deadline.map(|deadline| coop::unconstrained(sleep_until(deadline))));
+        }
+        timer.as_mut().as_pin_mut().map_or(Poll::Pending, |timer| timer.poll(cx).map(|()| None))
+    })
+    .await
 }
 
 /// Notices that this process stood still, because it was stopped or its machine was. What peers did not do meanwhile says

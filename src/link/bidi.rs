@@ -4,8 +4,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use bytes::Bytes;
-use tokio::io::ReadBuf;
+use bytes::{BufMut, Bytes};
 
 use crate::error::AssociationError;
 use crate::lane::Lane;
@@ -52,7 +51,7 @@ pub(crate) trait ReceiveHalf: Send + Sync + 'static {
     fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
+        buf: &mut dyn BufMut,
     ) -> Poll<Result<(), BidiError>>;
 
     /// Reads no more, and tells the peer `code`.

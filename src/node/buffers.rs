@@ -18,6 +18,7 @@ const WORTH_KEEPING: std::ops::RangeInclusive<usize> = 128 << 10..=MAX_KEPT / 3;
 /// A buffer is let go so long after its latest message began.
 const LIFETIME: Duration = Duration::from_secs(1);
 
+#[derive(Debug)]
 pub(crate) struct Buffers {
     /// Oldest first.
     kept: Mutex<VecDeque<Kept>>,
@@ -25,6 +26,7 @@ pub(crate) struct Buffers {
 }
 
 /// An empty handle on a buffer, which is free when the application has dropped its message.
+#[derive(Debug)]
 struct Kept {
     handle: BytesMut,
     capacity: usize,
@@ -62,7 +64,7 @@ impl Buffers {
     }
 
     /// A free buffer for `len` bytes. It prefers the latest, which may still be in the processor's cache.
-    pub(crate) fn take(&self, len: usize) -> Option<BytesMut> {
+    fn take(&self, len: usize) -> Option<BytesMut> {
         let mut kept = self.kept.lock();
         let is_free = |kept: &mut Kept| {
             (len..=len + len / 4).contains(&kept.capacity) && kept.handle.try_reclaim(kept.capacity)

@@ -206,7 +206,7 @@ impl Interceptor {
                 Ok(proceeding) = proceeding => Ok((hook, proceeding)),
             }
         };
-        let agreed = until(outgoing.map(|(by, _)| by), agreed).await;
+        let agreed = until(outgoing.map(|(by, _)| by), pin!(agreed)).await;
         let (hook, (context, done)) = agreed.unwrap_or(Err(CallError::Expired))?;
         let (runtime, lingering) = (&peer.0.node.application, &self.lingering);
         let mut rest = Rest { hook: Some(hook), runtime, lingering };

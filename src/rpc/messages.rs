@@ -2,12 +2,12 @@
 
 use std::future::poll_fn;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use tokio::io::ReadBuf;
 
 use crate::link::{BidiError, ReceiveHalf, SendHalf};
+use crate::node::buffers::Buffers;
 use crate::peer::inbound::Grant;
-use crate::wire::frame::CHUNK;
 
 pub(crate) async fn write_all(
     out: &mut (impl SendHalf + ?Sized),
@@ -19,35 +19,43 @@ pub(crate) async fn write_all(
     Ok(())
 }
 
-/// Receives `len` bytes.
+/// Receives `len` bytes, which are so few that their buffer may be allocated at once.
 pub(crate) async fn receive(
     arriving: &mut (impl ReceiveHalf + ?Sized),
     len: usize,
-    capacity: Option<&Grant>,
 ) -> Result<BytesMut, BidiError> {
-    let mut message = BytesMut::new();
-    if capacity.is_some_and(Grant::is_backed) {
-        message.reserve(len);
-    }
-    while message.len() < len {
-        // In steps, because a peer may announce much and send little.
-        let begin = message.len();
-        message.resize(len.min(begin + CHUNK), 0);
-        read_exact(arriving, &mut message[begin..]).await?;
-    }
+    let mut message = BytesMut::with_capacity(len);
+    read_exact(arriving, (&mut message).limit(len)).await?;
     Ok(message)
+}
+
+/// Receives a request or response of `len` bytes, for which the caller has the `capacity`.
+pub(crate) async fn receive_message(
+    arriving: &mut (impl ReceiveHalf + ?Sized),
+    len: usize,
+    capacity: Option<&Grant>,
+    buffers: &Buffers,
+) -> Result<Bytes, BidiError> {
+    let is_backed = capacity.is_some_and(Grant::is_backed);
+    let mut message = BytesMut::with_capacity(if is_backed { len } else { 0 });
+    while message.len() < len {
+        let arrived = message.len();
+        buffers.make_room(&mut message, arrived + 1, len);
+        let room = message.capacity().min(len) - arrived;
+        read_exact(arriving, (&mut message).limit(room)).await?;
+    }
+    expect_end(arriving).await?;
+    Ok(message.freeze())
 }
 
 /// Fills `buf`. If the peer's message ends before that, the stream counts as reset.
 pub(crate) async fn read_exact(
     arriving: &mut (impl ReceiveHalf + ?Sized),
-    buf: &mut [u8],
+    mut buf: impl BufMut,
 ) -> Result<(), BidiError> {
-    let mut buf = ReadBuf::new(buf);
-    while buf.remaining() > 0 {
-        let before = buf.remaining();
+    while let before @ 1.. = buf.remaining_mut() {
         poll_fn(|cx| arriving.poll_read(cx, &mut buf)).await?;
-        if buf.remaining() == before {
+        if buf.remaining_mut() == before {
             return Err(BidiError::Reset(0));
         }
     }
@@ -55,9 +63,7 @@ pub(crate) async fn read_exact(
 }
 
 /// Checks that the peer's message ends here.
-pub(crate) async fn expect_end(
-    arriving: &mut (impl ReceiveHalf + ?Sized),
-) -> Result<(), BidiError> {
+async fn expect_end(arriving: &mut (impl ReceiveHalf + ?Sized)) -> Result<(), BidiError> {
     let mut one = [0];
     let mut buf = ReadBuf::new(&mut one);
     poll_fn(|cx| arriving.poll_read(cx, &mut buf)).await?;

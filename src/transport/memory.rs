@@ -5,6 +5,7 @@ use crate::config::Config;
 use crate::lane::{MAX_STREAMS, MAX_TELL_LANES};
 use crate::link::quic::lane::READ_BATCH;
 use crate::link::quic::{INCOMING_BUFFERS, UNADMITTED_WINDOW};
+use crate::node::buffers::MAX_KEPT;
 use crate::peer::limits::{BUDGETS, bidi_streams};
 use crate::peer::permits::Sizes;
 use crate::wire::frame::{CHUNK, MAX_FRAME};
@@ -36,6 +37,7 @@ impl Config {
     ///
     /// ```text
     /// node       4 MiB + max(5 MiB, 2048 x max_udp_payload) + 256 handshakes x (96 + 96 + 2.5 x 64) KiB + 8 MiB
+    ///            + 32 MiB of buffers that are kept for reuse
     ///            + 256 MiB for windows that grow, unless stream_window is set
     /// to peers   2 x min(lanes x lane_budget, lanes x 64 KiB + min(node_budget, peers x peer_budget)),
     ///            with lanes = peers x tell_lanes
@@ -61,7 +63,8 @@ impl Config {
             + (BATCHES * PACKETS * u64::from(self.max_udp_payload)).max(MIN_RECEIVE_BUFFER)
             + MAX_HANDSHAKES as u64
                 * (ASSOCIATION + HANDSHAKE + buffered(UNADMITTED_WINDOW.into()))
-            + INCOMING_BUFFERS;
+            + INCOMING_BUFFERS
+            + MAX_KEPT as u64;
         node + self.window_budget + self.outbound(peers) + peers.saturating_mul(self.for_peer())
     }
 
@@ -148,7 +151,7 @@ mod tests {
     fn the_limit_of_the_default_settings() {
         let config = Config::builder("sys").build().unwrap();
         let limit = |peers| config.memory_limit(peers);
-        assert_eq!(limit(0) / MIB, 368);
+        assert_eq!(limit(0) / MIB, 400);
         assert_eq!(config.for_peer() / MIB, 104);
         // The capacity of eight lanes counts twice. With up to eight peers, each can also use its whole peer
         // budget, twice. With more peers the node's budget is the limit.

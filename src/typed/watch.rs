@@ -76,7 +76,7 @@ impl Watch {
                 let Some((peer, _)) = peer else { return pending().await };
                 CallError::Unreachable { reason: peer.0.unreachable(sent).await, sent }
             };
-            let ended = async move { until(deadline, unreachable).await };
+            let ended = async move { until(deadline, pin!(unreachable)).await };
             Mutex::new(Box::pin(async { ended.await.unwrap_or(CallError::DeadlinePassed) }))
         });
         let polled = armed.get_mut().as_mut().poll(cx);

@@ -119,7 +119,8 @@ pub(crate) const OWN_CODES: u64 = 256;
 pub(crate) fn message(
     content: impl FnOnce(&mut BytesMut) -> Result<(), FrameError>,
 ) -> Result<BytesMut, FrameError> {
-    let mut buf = BytesMut::with_capacity(64);
+    // Enough for a small struct, because growing costs more than encoding it.
+    let mut buf = BytesMut::with_capacity(256);
     encode_prefixed(&mut buf, content)?;
     Ok(buf)
 }

@@ -13,7 +13,7 @@ pub use crate::wire::{FrameError, MAX_FRAME};
 
 mod run;
 
-pub(crate) use run::{FrameDecoder, Run};
+pub(crate) use run::{CREDIT, FrameDecoder, Run};
 
 /// How many bytes the length prefix has.
 pub(crate) const PREFIX: usize = 4;

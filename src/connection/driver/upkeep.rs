@@ -47,6 +47,7 @@ impl<B: Backend> Driver<B> {
         let mark = |lane: &TellLane| lane.mark(now.into_std(), self.node.config.retention);
         self.peer.lanes.iter().for_each(mark);
         self.expire(now.into_std());
+        self.node.buffers.expire(now);
         self.report_failed_tells();
         self.hub.registry.dead_letters.attend();
         if self.reachability.check_at.is_none() {

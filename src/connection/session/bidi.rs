@@ -30,7 +30,7 @@ pub(super) async fn serve<L: Link>(
     mut arriving: L::ReceiveHalf,
 ) {
     let mut head = [0; PREFIX + 1];
-    if read_exact(&mut arriving, &mut head).await.is_err() {
+    if read_exact(&mut arriving, &mut head[..]).await.is_err() {
         return;
     }
     let ([prefix @ .., kind], handlers) = (head, &shared.handlers);
@@ -40,7 +40,7 @@ pub(super) async fn serve<L: Link>(
         }
         (Some(kind @ (Kind::Batch | Kind::Moved)), Some(len)) if len == 1 + OPENING => {
             let mut fields = [0; OPENING];
-            if read_exact(&mut arriving, &mut fields).await.is_err() {
+            if read_exact(&mut arriving, &mut fields[..]).await.is_err() {
                 return;
             }
             let (id, number) = read_opening(fields);

@@ -157,6 +157,7 @@ async fn read_lane<L: Link>(
         return Err(AssociationError::Protocol(format!("duplicate {lane} lane")));
     }
     intake.count(&shared.peer.inbound.arrivals);
+    intake.gather_in(&shared.peer.node.buffers);
     match lane {
         Lane::Control => Err(AssociationError::Protocol("duplicate control lane".into())),
         Lane::Gossip => {

@@ -4,8 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
 
-use bytes::{Buf, Bytes};
-use tokio::io::ReadBuf;
+use bytes::{Buf, BufMut, Bytes};
 use tokio::sync::SetOnce;
 use tokio::task::coop;
 
@@ -195,24 +194,24 @@ impl ReceiveHalf for InProcessReceiveHalf {
     fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
+        buf: &mut dyn BufMut,
     ) -> Poll<Result<(), BidiError>> {
         // Other tasks get their turn, although there may be bytes at every call.
         let unit = ready!(coop::poll_proceed(cx));
         let mut state = self.arriving.lock();
-        let before = buf.filled().len();
-        while buf.remaining() > 0
+        let before = buf.remaining_mut();
+        while buf.remaining_mut() > 0
             && let Some(next) = state.unread.front_mut()
         {
-            let len = next.len().min(buf.remaining());
+            let len = next.len().min(buf.remaining_mut());
             buf.put_slice(&next[..len]);
             next.advance(len);
             if next.is_empty() {
                 state.unread.pop_front();
             }
         }
-        if buf.filled().len() > before || buf.remaining() == 0 {
-            state.len -= buf.filled().len() - before;
+        if buf.remaining_mut() < before || before == 0 {
+            state.len -= before - buf.remaining_mut();
             if let Some(writer) = state.writer.take() {
                 writer.wake();
             }

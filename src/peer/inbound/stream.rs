@@ -10,11 +10,12 @@ use crate::config::memory_plan::SMALL_MESSAGE;
 use crate::error::AssociationError;
 use crate::lane::{Lane, UnknownLane};
 use crate::link::LaneReader;
+use crate::node::buffers::Buffers;
 use crate::node::memory::Charge;
 use crate::peer::inbound::{Grant, LargeFrames};
 use crate::wire::control::{Control, MAX_CONTROL, STREAM_HEADER, parse_stream_header};
 use crate::wire::first_release;
-use crate::wire::frame::{FrameDecoder, MAX_FRAME, PREFIX, Run, next_frame};
+use crate::wire::frame::{CHUNK, FrameDecoder, MAX_FRAME, PREFIX, Run, next_frame};
 
 /// How many bytes one read may borrow from the node's memory.
 const BATCH: usize = 192 * 1024;
@@ -29,6 +30,8 @@ pub(crate) struct Intake<R> {
     limit: usize,
     /// Where the lane gets capacity for large frames; `None` if it needs none.
     large: Option<LargeFrames>,
+    /// `None` if the decoder may size all buffers by itself.
+    buffers: Option<Arc<Buffers>>,
     /// The capacity of the large frame that is arriving.
     granted: Option<Grant>,
     /// The memory of the latest read, until its incomplete frame has a grant.
@@ -49,6 +52,7 @@ impl<R: LaneReader> Intake<R> {
             decoder: FrameDecoder::default(),
             limit,
             large: None,
+            buffers: None,
             granted: None,
             batch: None,
             arrivals: Arc::default(),
@@ -58,6 +62,11 @@ impl<R: LaneReader> Intake<R> {
     /// Counts with `arrivals` from now on.
     pub(crate) fn count(&mut self, arrivals: &Arc<AtomicU64>) {
         self.arrivals = Arc::clone(arrivals);
+    }
+
+    /// Gathers large frames in `buffers` from now on.
+    pub(crate) fn gather_in(&mut self, buffers: &Arc<Buffers>) {
+        self.buffers = Some(Arc::clone(buffers));
     }
 
     /// Makes large frames get their capacity from `large` from now on.
@@ -149,6 +158,13 @@ impl<R: LaneReader> Intake<R> {
                 };
             }
             self.extend_read();
+            if let (Some(buffers), Ok(Some(len @ CHUNK..))) =
+                (&self.buffers, self.decoder.claimed())
+            {
+                let needed =
+                    self.decoder.pending() + self.chunks.iter().map(Bytes::len).sum::<usize>();
+                buffers.make_room(self.decoder.buffer(), needed, len);
+            }
             self.arrivals.fetch_add(1, Ordering::Relaxed);
         }
     }

@@ -1,24 +1,26 @@
 //! The calling side of a call: waits for a permit and a connection, sends the request, and reads the response.
 
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use super::batch::client::Client;
 use super::exchange::Progress;
 use crate::context::CallContext;
 use crate::error::{AssociationError, CallError, Limit};
 use crate::link::{BidiError, ReceiveHalf, Traffic};
+use crate::node::buffers::Buffers;
 use crate::peer::PeerCore;
 use crate::peer::active_link::{CallStream, DynLink, admit};
 use crate::peer::batches::{Reply, Ticket};
 use crate::peer::limits::{Budgets, CallLimits, CallsOfName, DEFAULT_TIMEOUT, Held, Limits};
 use crate::peer::permits::Permit;
-use crate::rpc::messages::{expect_end, read_exact, receive, write_all};
-use crate::tasks::after;
+use crate::rpc::messages::{read_exact, receive_message, write_all};
+use crate::tasks::{after, until};
 use crate::wire::batch::MAX_MESSAGE;
 use crate::wire::bidi::{Kind, Tier, announced};
 use crate::wire::call::{
@@ -79,35 +81,45 @@ pub(super) async fn run(
     let mut call =
         Attempt { request: None, typed, has_values, tier, deadline, on_timeout, limit, progress };
     let watched = fail_fast.then_some(peer);
-    let calling = async {
-        if peer.gossip.is_closed() {
-            return Err(CallError::ShuttingDown);
-        }
-        let unreachable = |reason| CallError::Unreachable { reason, sent: false };
-        if let Some(reason) = watched.and_then(PeerCore::why_unreachable) {
-            return Err(unreachable(reason));
-        }
-        let limits = &peer.limits().outgoing;
-        let admission = unless_unreachable(call.admit(limits, of_name, request), watched, false);
-        let permit = admission.await.map_err(unreachable)??;
-        let mut tried = None;
-        loop {
-            call.on_timeout = CallError::NotConnected(None);
-            let link = unless_unreachable(peer.link(tried.as_ref()), watched, false).await;
-            let link = link.map_err(unreachable)?.map_err(|_| CallError::ShuttingDown)?;
-            let result =
-                unless_unreachable(call.send(peer, &link, of_name, &permit), watched, true).await;
-            let sent = call.request.is_none();
-            let result = result.map_err(|reason| CallError::Unreachable { reason, sent })?;
-            // If the connection ended before the request was sent, wait for the next one.
-            if sent || !matches!(result, Err(CallError::ConnectionLost(_))) {
-                return result;
+    let result = until(
+        Some(deadline),
+        pin!(async {
+            if peer.gossip.is_closed() {
+                return Err(CallError::ShuttingDown);
             }
-            tried = Some(Arc::downgrade(&link));
-        }
-    };
-    let result = timeout_at(deadline, calling).await.unwrap_or(Err(call.on_timeout));
-    result.map_err(|error| {
+            let unreachable = |reason| CallError::Unreachable { reason, sent: false };
+            if let Some(reason) = watched.and_then(PeerCore::why_unreachable) {
+                return Err(unreachable(reason));
+            }
+            let limits = &peer.limits().outgoing;
+            let admitted =
+                unless_unreachable(pin!(call.admit(limits, of_name, request)), watched, false)
+                    .await;
+            let permit = admitted.map_err(unreachable)??;
+            let mut tried = None;
+            loop {
+                call.on_timeout = CallError::NotConnected(None);
+                let link =
+                    unless_unreachable(pin!(peer.link(tried.as_ref())), watched, false).await;
+                let link = link.map_err(unreachable)?.map_err(|_| CallError::ShuttingDown)?;
+                let result = unless_unreachable(
+                    pin!(call.send(peer, &link, of_name, &permit)),
+                    watched,
+                    true,
+                )
+                .await;
+                let sent = call.request.is_none();
+                let result = result.map_err(|reason| CallError::Unreachable { reason, sent })?;
+                // If the connection ended before the request was sent, wait for the next one.
+                if sent || !matches!(result, Err(CallError::ConnectionLost(_))) {
+                    return result;
+                }
+                tried = Some(Arc::downgrade(&link));
+            }
+        }),
+    )
+    .await;
+    result.unwrap_or(Err(call.on_timeout)).map_err(|error| {
         let status = peer.status();
         match error {
             // The calls in flight wait for a connection themselves.
@@ -165,20 +177,15 @@ impl Attempt {
         (self.on_timeout, self.limit) = (CallError::TooMany, Limit::MaxCalls);
         let admitted = admit(&**link, link.call_limit(&limits.permits), self.tier).await;
         let _permit = admitted.map_err(CallError::ConnectionLost)?;
-        let budgets = limits.budgets(self.tier);
+        let (budgets, buffers) = (limits.budgets(self.tier), &*peer.node.buffers);
         let response = match self.start(peer, link, of_name, permit).await? {
-            Started::Alone(request, (mut out, mut arriving)) => {
-                let exchange = async {
-                    write_all(&mut *out, request).await?;
-                    out.finish();
-                    receive_response(&mut *arriving, budgets).await
-                };
-                exchange.await
+            Started::Alone(request, stream) => {
+                Box::pin(exchange(request, stream, budgets, buffers)).await
             }
             Started::InBatch(ticket) => match ticket.reply().await {
                 Reply::Message(response) => Ok(response),
                 Reply::Moved(mut arriving) => {
-                    Box::pin(receive_response(&mut *arriving, budgets)).await
+                    Box::pin(receive_response(&mut *arriving, budgets, buffers)).await
                 }
                 Reply::Failed(error) => Err(error),
             },
@@ -268,31 +275,45 @@ impl Attempt {
     }
 }
 
+/// Makes a call on a stream of its own.
+async fn exchange(
+    request: Bytes,
+    (mut out, mut arriving): CallStream,
+    budgets: &Budgets,
+    buffers: &Buffers,
+) -> Result<Bytes, BidiError> {
+    write_all(&mut *out, request).await?;
+    out.finish();
+    receive_response(&mut *arriving, budgets, buffers).await
+}
+
 /// Receives a response that has a stream of its own.
 async fn receive_response(
     arriving: &mut dyn ReceiveHalf,
     budgets: &Budgets,
+    buffers: &Buffers,
 ) -> Result<Bytes, BidiError> {
     let mut prefix = [0; PREFIX];
-    read_exact(arriving, &mut prefix).await?;
+    read_exact(arriving, &mut prefix[..]).await?;
     let len = announced(prefix).ok_or(BidiError::Reset(0))?;
     let capacity = budgets.received.grant(len).await;
-    let response = receive(arriving, len, capacity.as_ref()).await?.freeze();
-    expect_end(arriving).await?;
-    Ok(response)
+    receive_message(arriving, len, capacity.as_ref(), buffers).await
 }
 
 /// Runs `work`, unless the `watched` peer becomes unreachable first. `on_link`: whether the work uses a connection.
 async fn unless_unreachable<T>(
-    work: impl Future<Output = T>,
+    work: Pin<&mut impl Future<Output = T>>,
     watched: Option<&PeerCore>,
     on_link: bool,
 ) -> Result<T, AssociationError> {
+    let Some(peer) = watched else { return Ok(work.await) };
     // Boxed, to keep the future of other calls small.
-    let unreachable = async { Some(Box::pin(watched?.unreachable(on_link)).await) };
-    tokio::select! {
-        biased;
-        done = work => Ok(done),
-        Some(reason) = unreachable => Err(reason),
-    }
+    Box::pin(async {
+        tokio::select! {
+            biased;
+            done = work => Ok(done),
+            reason = peer.unreachable(on_link) => Err(reason),
+        }
+    })
+    .await
 }

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use std::task::Poll;
 
 use bytes::{Bytes, BytesMut};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 use tracing::{Instrument, Span, error_span};
 
 use super::handler::CallHandler;
@@ -22,8 +22,8 @@ use crate::peer::permits::Permit;
 use crate::request::intercept::Failure;
 use crate::request::table::{Entry, RequestKind, Table};
 use crate::request::{Pipeline, nesting};
-use crate::rpc::messages::{expect_end, receive, write_all};
-use crate::tasks::{after, until};
+use crate::rpc::messages::{receive, receive_message, write_all};
+use crate::tasks::{BoxFuture, after, until};
 use crate::wire::bidi::Tier;
 use crate::wire::call::{MAX_CONCURRENCY, Refusal, Request, Response, read_request, refuse};
 use crate::wire::frame::CHUNK;
@@ -91,7 +91,7 @@ impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
             // Such a node holds no requests, so it needs no memory for calls.
             if let Source::Stream(mut arriving, mut left) = source {
                 while left > 0 {
-                    left -= receive(&mut arriving, left.min(SMALL_MESSAGE), None).await.ok()?.len();
+                    left -= receive(&mut arriving, left.min(SMALL_MESSAGE)).await.ok()?.len();
                 }
             }
             return Some(([refusal.freeze(), Bytes::new()], None));
@@ -104,9 +104,9 @@ impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
             Source::Read(message) => (message, None),
             Source::Stream(mut arriving, len) => {
                 let capacity = budgets.received.grant(len).await;
-                let message = receive(&mut arriving, len, capacity.as_ref()).await.ok()?;
-                expect_end(&mut arriving).await.ok()?;
-                (message.freeze(), capacity)
+                let message =
+                    receive_message(&mut arriving, len, capacity.as_ref(), &peer.node.buffers);
+                (message.await.ok()?, capacity)
             }
         };
         let Request { name, time_left, trace, values, payload } = read_request(&message)?;
@@ -121,14 +121,20 @@ impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
         let outcome = |response: &Response| {
             if response.is_error() { Err(Failure::APPLICATION) } else { Ok(()) }
         };
-        let served =
-            pipeline.serve((RequestKind::Call, &name), from, || handlers.get(&name), run, outcome);
         // A peer must not choose the name of a span.
-        let span = handlers
-            .get(&name)
-            .map_or_else(Span::none, |_| error_span!(parent: &channel.span, "call", name = &*name));
+        let mut entry = handlers.get(&name);
+        let span = match entry {
+            Some(_) => error_span!(parent: &channel.span, "call", name = &*name),
+            None => Span::none(),
+        };
+        let lookup = || entry.take().or_else(|| handlers.get(&name));
         trace::set_parent(&span, &trace);
-        let response = match nesting::serve(tier, capacity, served).instrument(span).await {
+        let response = {
+            let served =
+                pin!(pipeline.serve((RequestKind::Call, &name), from, lookup, run, outcome));
+            nesting::serve(tier, capacity, served).instrument(span).await
+        };
+        let response = match response {
             Ok(response) if channel.extensions.packed => response,
             Ok(response) => response.unpacked(),
             Err(CallError::DeadlinePassed | CallError::Expired) => return None,
@@ -137,10 +143,8 @@ impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
             }
             Err(error) => Response::Copied(encode_error(&error)),
         };
-        Some((
-            timeout_at(deadline, throttle.reserve(response, &permit)).await.ok()?,
-            Some(deadline),
-        ))
+        let response = until(Some(deadline), pin!(throttle.reserve(response, &permit))).await?;
+        Some((response, Some(deadline)))
     }
 }
 
@@ -155,7 +159,7 @@ pub(super) async fn send_response(
         write_all(out, body).await
     };
     // A caller that neither reads nor cancels must not keep the response's capacity.
-    if until(deadline, writing).await.is_none_or(|written| written.is_ok()) {
+    if until(deadline, pin!(writing)).await.is_none_or(|written| written.is_ok()) {
         out.finish();
         let _ = poll_fn(|cx| out.poll_done(cx)).await;
     }
@@ -184,9 +188,8 @@ struct Throttle<'a> {
 
 impl Throttle<'_> {
     /// Runs a handler, but not while a response of the same name waits for capacity.
-    async fn run<F: Future>(&self, handling: F) -> F::Output {
+    async fn run<T>(&self, mut handling: BoxFuture<'static, T>) -> T {
         let lists = [Some(&self.budgets.overdrafts), self.memory.map(|m| m.overdrafts(self.tier))];
-        let mut handling = pin!(handling);
         loop {
             let step = poll_fn(|cx| {
                 match lists.into_iter().flatten().find(|list| list.contains(self.name)) {

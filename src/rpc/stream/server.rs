@@ -54,8 +54,7 @@ impl<L: Link> Arrived<L> {
         tier: Tier,
     ) -> Option<Self> {
         out.set_traffic(Traffic::ByteStream);
-        let fields =
-            receive(&mut arriving, (len <= MAX_OPENING).then_some(len)?, None).await.ok()?;
+        let fields = receive(&mut arriving, (len <= MAX_OPENING).then_some(len)?).await.ok()?;
         let (name, extensions) = read_opening(&fields)?;
         let Channel { peer, link, .. } = channel;
         let (monitor, (open, dropped)) = (link.monitor(&out, &arriving), mpsc::channel(1));

@@ -82,7 +82,10 @@ pub(crate) struct FrameDecoder {
 const LARGE_PIECE: usize = 64 * 1024;
 
 /// How many bytes the buffer reserves at most because a length prefix announces them.
-const CREDIT: usize = 256 * 1024;
+pub(crate) const CREDIT: usize = 256 * 1024;
+
+/// A longer frame gets no memory for bytes that have not arrived, except through [`FrameDecoder::buffer`].
+const LARGE_FRAME: usize = 128 * 1024;
 
 /// If a chunk has fewer bytes of whole frames than this, they are copied, because the chunk would keep more
 /// memory than they need.
@@ -122,7 +125,9 @@ impl FrameDecoder {
                 self.whole += len;
             }
             if !chunk.is_empty() {
+                // The reader sizes the buffer of a larger frame.
                 let claimed = frame_len(&chunk)?.unwrap_or(PREFIX);
+                let claimed = if claimed > LARGE_FRAME { left + chunk.len() } else { claimed };
                 self.gather(&chunk, claimed.min(credit));
             }
         }
@@ -139,6 +144,11 @@ impl FrameDecoder {
         // `BytesMut::reserve` may allocate up to twice as much.
         let begun = std::mem::replace(&mut self.gathered, BytesMut::with_capacity(len));
         self.gathered.extend_from_slice(&begun);
+    }
+
+    /// The buffer of the incomplete frame, between two calls of [`push_all`](Self::push_all).
+    pub(crate) fn buffer(&mut self) -> &mut BytesMut {
+        &mut self.gathered
     }
 
     /// How many bytes of an incomplete frame have arrived.

@@ -6,9 +6,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll, Wake, Waker, ready};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{BufMut, Bytes};
 use quinn::{Dir, ReadError, RecvStream, VarInt};
-use tokio::io::ReadBuf;
 use tokio::sync::SetOnce;
 use tokio::time::timeout;
 
@@ -141,12 +140,12 @@ impl ReceiveHalf for Receiver {
     fn poll_read(
         &mut self,
         cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
+        buf: &mut dyn BufMut,
     ) -> Poll<Result<(), BidiError>> {
-        if buf.remaining() == 0 {
+        if buf.remaining_mut() == 0 {
             return Poll::Ready(Ok(()));
         }
-        self.poll_chunks(cx, buf.remaining(), |chunk| buf.put_slice(&chunk)).map_ok(drop)
+        self.poll_chunks(cx, buf.remaining_mut(), |chunk| buf.put_slice(&chunk)).map_ok(drop)
     }
 
     fn stop(&mut self, code: u64) {

@@ -73,7 +73,7 @@ async fn receive_responses(batch: &Batch, arriving: &mut dyn ReceiveHalf) -> Res
         }
         read_exact(arriving, &mut head[begun..]).await?;
         let (index, len) = read_response_head(head).ok_or(BidiError::Reset(0))?;
-        batch.reply(index, Reply::Message(receive(arriving, len, None).await?.freeze()));
+        batch.reply(index, Reply::Message(receive(arriving, len).await?.freeze()));
         tokio::task::consume_budget().await;
     }
     Ok(())

@@ -1,6 +1,8 @@
 //! The serving side of a batch: starts a task for each call, and sends the responses that are ready together.
 
 use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::task::Poll;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::sync::{mpsc, oneshot};
@@ -40,10 +42,10 @@ pub(crate) async fn serve<C: Callee>(
     let (mut calls, mut index) = (Vec::with_capacity(count.into()), 0);
     while requests.has_next() {
         let mut head = [0; HEAD];
-        read_exact(&mut arriving, &mut head).await.ok()?;
+        read_exact(&mut arriving, &mut head[..]).await.ok()?;
         let (tier, len) = requests.read_head(head)?;
         let charge = channel.peer.memory.as_ref().map(|memory| memory.admit(tier, len as u64));
-        let message = receive(&mut arriving, len, None).await.ok()?.freeze();
+        let message = receive(&mut arriving, len).await.ok()?.freeze();
         match charge {
             Some(None) => drop(responses.send((index, overloaded(callee.pipeline()), None))),
             charge => calls.push(Arrived { index, tier, message, charge: charge.flatten() }),
@@ -65,7 +67,7 @@ pub(crate) async fn serve<C: Callee>(
         // Each call is cancelled once at most.
         for _ in 0..count {
             let mut index = [0];
-            read_exact(&mut arriving, &mut index).await.ok()?;
+            read_exact(&mut arriving, &mut index[..]).await.ok()?;
             *running.get_mut(usize::from(index[0]))? = None;
         }
         Some(())
@@ -85,13 +87,16 @@ async fn serve_call(
     id: BatchId,
     Arrived { index, tier, message, charge }: Arrived,
     responses: mpsc::UnboundedSender<Response>,
-    cancelled: oneshot::Receiver<()>,
+    mut cancelled: oneshot::Receiver<()>,
 ) -> Option<()> {
     let server = Server { callee: &callee, tier };
-    let (response, deadline) = tokio::select! {
-        biased;
-        _ = cancelled => return None,
-        response = server.respond(Source::Read(message), false) => response?,
+    let (response, deadline) = {
+        let mut responding = pin!(server.respond(Source::Read(message), false));
+        poll_fn(|cx| match Pin::new(&mut cancelled).poll(cx) {
+            Poll::Ready(_) => Poll::Ready(None),
+            Poll::Pending => responding.as_mut().poll(cx),
+        })
+        .await?
     };
     if response.iter().map(Bytes::len).sum::<usize>() <= PREFIX + MAX_MESSAGE {
         return responses.send((index, response, charge)).ok();
@@ -101,7 +106,7 @@ async fn serve_call(
     drop(responses);
     // Boxed, to keep the future of every call small.
     Box::pin(async {
-        let (mut out, _) = until(deadline, channel.link.open_bidi()).await?.ok()?;
+        let (mut out, _) = until(deadline, pin!(channel.link.open_bidi())).await?.ok()?;
         let mut opening = BytesMut::new();
         put_opening(&mut opening, Kind::Moved, id, index);
         opening.extend_from_slice(&response[0]);
