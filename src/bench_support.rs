@@ -12,10 +12,10 @@ use bytes::{Bytes, BytesMut};
 
 use crate::config::ConfigBuilder;
 use crate::lane::Lane;
+pub use crate::link::quic::{Parts, open_socket, parts};
+use crate::peer::Peer;
 use crate::peer::outbound::{Budget, Next, PeerBudget, TellLane};
 use crate::wire::frame::{self, FrameDecoder, RemoteTellRef, TellDecoder, next_frame};
-
-pub use crate::link::quic::{Parts, open_socket, parts};
 
 /// Appends the tell's frame to `buf`.
 pub fn encode(tell: &RemoteTellRef<'_>, buf: &mut BytesMut) {
@@ -30,6 +30,11 @@ pub fn large_packets_from(config: ConfigBuilder, rate: f64) -> ConfigBuilder {
 /// Gives each call a stream of its own, as earlier releases do.
 pub fn without_call_batches(config: ConfigBuilder) -> ConfigBuilder {
     config.without_call_batches()
+}
+
+/// How many batches of calls were sent to `peer`.
+pub fn batches_sent(peer: &Peer) -> u64 {
+    peer.0.limits().batches.count()
 }
 
 /// The lane of a target path.

@@ -16,9 +16,10 @@ use crate::link::in_process::lane::InProcessWriter;
 use crate::link::in_process::{InProcessBackend, InProcessLink, InProcessNetwork};
 use crate::link::{Backend, LaneReader, LaneWriter, Link};
 use crate::peer::inbound::stream::{ControlReader, Intake};
+use crate::rpc::messages::{read_exact, write_all};
 use crate::wire::control::{Control, Greeting, Instance, extensions, stream_header};
 use crate::wire::frame::{self, FrameDecoder, FrameError, RemoteTellRef, TellDecoder, next_frame};
-use crate::wire::{flow, parts, typed};
+use crate::wire::{batch, flow, parts, typed};
 
 /// The certificates that the PEM reader finds, and the parts that it reports.
 pub fn pem(bytes: &[u8]) -> (Vec<Vec<u8>>, Vec<String>) {
@@ -91,6 +92,18 @@ pub fn split(packet: &[u8], datagram: usize, token: u64, mut number: u16) -> Vec
     let (bytes, len) =
         parts::split(packet, packet.len(), datagram, parts::Token(token), &mut number);
     bytes.chunks(len).map(<[u8]>::to_vec).collect()
+}
+
+/// The responses of a batch, each with the index of its call. `None` if they are malformed.
+pub fn batch_responses(mut stream: &[u8]) -> Option<Vec<(u8, &[u8])>> {
+    let mut responses = Vec::new();
+    while !stream.is_empty() {
+        let (head, rest) = stream.split_first_chunk()?;
+        let (index, len) = batch::read_response_head(*head)?;
+        responses.push((index, rest.get(..len)?));
+        stream = &rest[len..];
+    }
+    Some(responses)
 }
 
 /// Splits a stream's chunks into frames.
@@ -248,6 +261,17 @@ impl Stranger {
     pub async fn open(&self) -> Option<StrangersStream> {
         // The lane given here does not matter: the stream's first bytes name its lane.
         self.link.open_lane(Lane::Control).await.ok().map(StrangersStream)
+    }
+
+    /// Writes `bytes` to a new bidirectional stream and leaves it open. Returns what the node sends until it ends the stream.
+    pub async fn exchange(&self, bytes: Bytes) -> Vec<u8> {
+        let mut received = Vec::new();
+        if let Ok((mut out, mut arriving)) = self.link.open_bidi().await
+            && write_all(&mut out, bytes).await.is_ok()
+        {
+            let _ = read_exact(&mut arriving, &mut received).await;
+        }
+        received
     }
 
     /// Waits until the node closes the link, and returns the reason.

@@ -1,7 +1,7 @@
 //! A cluster transport over QUIC: membership gossip, ordered one-way messages (*tells*), RPC and byte streams.
 //!
 //! Each pair of nodes shares one connection with mutual TLS. Gossip and tells travel on separate long-lived streams
-//! (*lanes*), and each call has its own stream. That prevents head-of-line blocking: a backlog of tells does not hold
+//! (*lanes*), and calls on short-lived ones. That prevents head-of-line blocking: a backlog of tells does not hold
 //! up gossip, so a busy node is not taken for dead.
 //!
 //! | job | send | receive | delivery |

@@ -204,10 +204,14 @@ impl Registry {
         unneeded: impl Fn(usize, &QuarantineList) -> bool,
     ) -> bool {
         let unneeded = |_: &Address, known: &Arc<PeerCore>| {
+            // A thread may remember the peer, and take a reference without the register.
+            known.is_forgotten.store(true, Ordering::Relaxed);
+            fence(Ordering::SeqCst);
             let held = Arc::strong_count(known) - 1;
             // Makes visible here what other threads did before they dropped their references.
             fence(Ordering::Acquire);
             let unneeded = unneeded(held, &self.quarantined);
+            known.is_forgotten.store(unneeded, Ordering::Relaxed);
             if unneeded {
                 // While the entry is locked, so that the peer's next record finds them.
                 self.unreported.put(&known.address, known.unreported());

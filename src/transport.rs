@@ -6,6 +6,7 @@ mod events;
 mod handlers;
 mod loopback;
 mod memory;
+mod recent;
 pub(crate) mod renewal;
 mod runtime;
 pub(crate) mod seeds;

@@ -75,3 +75,8 @@ fn tcp() {
 fn typed() {
     replay("typed", targets::typed);
 }
+
+#[test]
+fn batch() {
+    replay("batch", targets::batch);
+}

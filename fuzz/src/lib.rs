@@ -10,6 +10,7 @@
 //! coverage; with a nightly one it is not needed. The crate has no unsafe code of its own, so there is
 //! little for a sanitizer to find.
 
+mod batch;
 mod typed;
 
 use std::collections::BTreeMap;
@@ -179,10 +180,18 @@ const CLUSTER: &str = "fuzz";
 ///
 /// A healthy peer of the node must not notice.
 pub fn node(data: &[u8]) {
-    // No sockets; and time goes on when there is nothing to do.
+    simulate(visit(data));
+}
+
+/// A member that sends any bytes as a batch of calls.
+pub fn batch(data: &[u8]) {
+    simulate(batch::visit(data));
+}
+
+/// No sockets; and time goes on when there is nothing to do.
+fn simulate(work: impl Future<Output = ()>) {
     let mut runtime = tokio::runtime::Builder::new_current_thread();
-    let runtime = runtime.enable_time().start_paused(true).build().unwrap();
-    runtime.block_on(visit(data));
+    runtime.enable_time().start_paused(true).build().unwrap().block_on(work);
 }
 
 async fn visit(data: &[u8]) {

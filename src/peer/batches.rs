@@ -3,10 +3,11 @@
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use tokio::sync::{Notify, oneshot};
 
 use super::active_link::DynLink;
+use super::limits::Held;
 use crate::link::{BidiError, ReceiveHalf};
 use crate::stats::LinkStats;
 use crate::sync::Mutex;
@@ -18,6 +19,8 @@ const MAX_DURATION: Duration = Duration::from_micros(500);
 const BYTES_PER_CLEAN_PACKET: u64 = 12;
 /// A path that suits no batch of two packets gets none.
 const MIN_SIZE: usize = 2400;
+
+type Request = Held<BytesMut>;
 
 #[derive(Default)]
 pub(crate) struct Batches(Mutex<State>);
@@ -49,7 +52,7 @@ pub(crate) struct Batch {
 
 struct Calls {
     /// Empty once the batch is sealed.
-    requests: Vec<Bytes>,
+    requests: Vec<Request>,
     /// How many more bytes may join.
     room: usize,
     waiting: Vec<Option<oneshot::Sender<Reply>>>,
@@ -94,7 +97,7 @@ impl Batches {
         &self,
         link: &Arc<dyn DynLink>,
         cost: usize,
-        request: impl FnOnce() -> Option<Bytes>,
+        request: impl FnOnce() -> Option<Request>,
     ) -> Option<Ticket> {
         let newest = self.0.lock().newest.upgrade();
         newest.filter(|batch| Arc::ptr_eq(&batch.link, link))?.join(cost, request)
@@ -107,9 +110,12 @@ impl Batches {
     }
 
     /// Begins a batch with `request`, and with `room` for further bytes.
-    pub(crate) fn begin(&self, link: &Arc<dyn DynLink>, room: usize, request: Bytes) -> Ticket {
+    pub(crate) fn begin(&self, link: &Arc<dyn DynLink>, room: usize, request: Request) -> Ticket {
         let (reply_to, reply) = oneshot::channel();
-        let (requests, waiting) = (vec![request], vec![Some(reply_to)]);
+        let (mut requests, mut waiting) =
+            (Vec::with_capacity(MAX_CALLS), Vec::with_capacity(MAX_CALLS));
+        requests.push(request);
+        waiting.push(Some(reply_to));
         let calls = Mutex::new(Calls { requests, room, waiting, cancelled: Vec::new() });
         let mut state = self.0.lock();
         let (id, link) = (state.next_id, Arc::clone(link));
@@ -124,9 +130,9 @@ impl Batches {
         Ticket { batch, index: 0, reply }
     }
 
-    /// Whether there has been a batch, so that the peer may need streams for moved responses.
-    pub(crate) fn are_used(&self) -> bool {
-        self.0.lock().next_id > 0
+    /// How many batches have begun.
+    pub(crate) fn count(&self) -> u64 {
+        self.0.lock().next_id
     }
 
     /// Passes the stream of a moved response to its call. Drops it if that call has ended.
@@ -143,7 +149,7 @@ impl Batch {
     fn join(
         self: Arc<Self>,
         cost: usize,
-        request: impl FnOnce() -> Option<Bytes>,
+        request: impl FnOnce() -> Option<Request>,
     ) -> Option<Ticket> {
         let mut calls = self.calls.lock();
         let index = calls.requests.len();
@@ -157,15 +163,21 @@ impl Batch {
     }
 
     /// Takes the requests. No call joins after this.
-    pub(crate) fn seal(&self) -> Vec<Bytes> {
+    pub(crate) fn seal(&self) -> Vec<Request> {
         std::mem::take(&mut self.calls.lock().requests)
     }
 
-    pub(crate) fn reply(&self, index: Index, reply: Reply) {
-        let call = self.calls.lock().waiting.get_mut(usize::from(index)).and_then(Option::take);
+    /// Returns whether other calls still wait.
+    pub(crate) fn reply(&self, index: Index, reply: Reply) -> bool {
+        let mut calls = self.calls.lock();
+        let waiting = &mut calls.waiting;
+        let call = waiting.get_mut(usize::from(index)).and_then(Option::take);
+        let others_wait = waiting.iter().rev().any(Option::is_some);
+        drop(calls);
         if let Some(call) = call {
             let _ = call.send(reply);
         }
+        others_wait
     }
 
     /// Seals the batch, and fails the calls that still wait.

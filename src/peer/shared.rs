@@ -60,6 +60,8 @@ pub(crate) struct PeerCore {
     pub(crate) gossip: GossipQueue,
     /// Whether the peer runs a membership adapter, so that its inbox takes no other gossip.
     pub(crate) has_adapter: AtomicBool,
+    /// Set while the node decides whether to forget the peer, and for good if it does.
+    pub(crate) is_forgotten: AtomicBool,
     pub(crate) inbound: Inbound,
     /// On the hidden node that receives a node's own messages: the sender's record. Handlers get that one, so that all of
     /// those messages share their lanes.
@@ -105,6 +107,7 @@ impl PeerCore {
             reported_losses: AtomicU64::new(0),
             gossip: GossipQueue::new(config.gossip_budget),
             has_adapter: AtomicBool::new(false),
+            is_forgotten: AtomicBool::new(false),
             reply_through: OnceLock::new(),
             inbound: Inbound::new(
                 usize::try_from(config.stream_window).unwrap_or(usize::MAX),

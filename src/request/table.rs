@@ -32,7 +32,7 @@ pub enum RequestKind {
 pub(crate) struct Registration {
     pub(crate) kind: RequestKind,
     /// `None` for the handler of all other tells.
-    name: Option<Arc<str>>,
+    pub(crate) name: Option<Arc<str>>,
 }
 
 impl Registration {

@@ -104,7 +104,7 @@ impl super::ClusterTransport {
 impl WeakTransport {
     /// Like [`peer`](super::ClusterTransport::peer), but also for the node's own address.
     pub(crate) fn peer_or_self(&self, address: &Address) -> Result<Peer, PeerError> {
-        self.core_of(address).map(|core| self.handle_of(core))
+        self.recent_core_of(address).map(|core| self.handle_of(core))
     }
 
     #[inline]

@@ -1,5 +1,6 @@
 //! [`Topic`] and [`GossipTopic`]: typed one-way messages.
 
+use std::cell::Cell;
 use std::marker::PhantomData;
 use std::sync::Arc;
 
@@ -65,8 +66,8 @@ impl<T> Topic<T> {
     {
         let node = node.into();
         let (peer, mut payload) = (peer(&node, to)?, buffer());
-        encode(self.name, &node, message, &mut payload)?;
-        Peer::new(peer).send(&frame(self.name, &payload))
+        encode(self.name, &node, message, &mut payload.0)?;
+        Peer::new(peer).send(&frame(self.name, &payload.0))
     }
 
     /// Like [`tell`](Self::tell), but waits while the lane is full; see [`Peer::tell_when_ready`]. Cancel-safe.
@@ -87,15 +88,15 @@ impl<T> Topic<T> {
         use_budget(1);
         let node = node.into();
         let (peer, mut payload) = (peer(&node, to)?, buffer());
-        let work = encode(self.name, &node, message, &mut payload)
+        let work = encode(self.name, &node, message, &mut payload.0)
             .inspect_err(|_| use_budget(max_units))?;
         let units = (work / SERDE_UNIT).min(max_units);
-        if peer.tell_if_ready(&frame(self.name, &payload)) {
+        if peer.tell_if_ready(&frame(self.name, &payload.0)) {
             use_budget(units);
             return Ok(());
         }
         let peer = node.handle_of(peer);
-        let sent = Box::pin(peer.wait_and_tell(frame(self.name, &payload))).await;
+        let sent = Box::pin(peer.wait_and_tell(frame(self.name, &payload.0))).await;
         use_budget(units);
         sent.map_err(SendError::without_message)
     }
@@ -124,12 +125,12 @@ impl<T> Topic<T> {
         tokio::task::consume_budget().await;
         let node = node.into();
         let mut payload = buffer();
-        let encoded = encode(self.name, &node, message, &mut payload);
+        let encoded = encode(self.name, &node, message, &mut payload.0);
         let send = |member: &Address| {
             let peer = node.peer_or_self(member)?;
             check_context(&node, &peer.0).map_err(|error| refusal(&error))?;
             encoded.as_ref().map_err(refusal)?;
-            let tell = frame(self.name, &payload);
+            let tell = frame(self.name, &payload.0);
             let receipt = peer.send_confirmed(&tell).map_err(|error| refusal(&error))?;
             Ok((peer, receipt))
         };
@@ -262,8 +263,8 @@ impl<T> GossipTopic<T> {
     {
         let node = node.into();
         let (peer, mut payload) = (peer(&node, to)?, buffer());
-        encode(self.name, &node, message, &mut payload)?;
-        Peer::new(peer).send_topic(self.name, &frame(self.name, &payload))
+        encode(self.name, &node, message, &mut payload.0)?;
+        Peer::new(peer).send_topic(self.name, &frame(self.name, &payload.0))
     }
 
     /// Queues a message for each of `members`. Returns those for which that failed.
@@ -321,7 +322,7 @@ impl<T> GossipTopic<T> {
 }
 
 fn peer(node: &WeakTransport, to: &Address) -> Result<Arc<PeerCore>, SendError<()>> {
-    let peer = node.core_of(to).map_err(|error| no_peer(error, ()))?;
+    let peer = node.recent_core_of(to).map_err(|error| no_peer(error, ()))?;
     check_context(node, &peer).map(|()| peer)
 }
 
@@ -334,9 +335,30 @@ fn check_context(node: &WeakTransport, to: &PeerCore) -> Result<(), SendError<()
     }
 }
 
+/// An encoded message on its way into a queue. The thread keeps the memory for its next one.
+struct Payload(BytesMut);
+
+/// A thread keeps no larger buffer.
+const MAX_SCRATCH: usize = 160 * 1024;
+
+thread_local! {
+    static SCRATCH: Cell<Option<BytesMut>> = const { Cell::new(None) };
+}
+
 #[inline]
-fn buffer() -> BytesMut {
-    BytesMut::with_capacity(cbor::SMALL)
+fn buffer() -> Payload {
+    let kept = SCRATCH.try_with(Cell::take).ok().flatten();
+    Payload(kept.unwrap_or_else(|| BytesMut::with_capacity(cbor::SMALL)))
+}
+
+impl Drop for Payload {
+    #[inline]
+    fn drop(&mut self) {
+        if self.0.capacity() <= MAX_SCRATCH {
+            self.0.clear();
+            let _ = SCRATCH.try_with(|scratch| scratch.set(Some(std::mem::take(&mut self.0))));
+        }
+    }
 }
 
 /// Fills an empty `payload`, and returns serde's [work](cbor::encode_with) on it.

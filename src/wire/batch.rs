@@ -69,3 +69,54 @@ impl Requests {
 pub(crate) fn read_response_head([index, prefix @ ..]: [u8; HEAD]) -> Option<(Index, usize)> {
     Some((index, announced(prefix).filter(|len| *len <= MAX_MESSAGE)?))
 }
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::wire::call::{Trace, request, response, set_time_left};
+    use crate::wire::codec;
+
+    fn head(len: usize, kind: u8) -> [u8; HEAD] {
+        let [a, b, c, d] = (len as u32).to_be_bytes();
+        [a, b, c, d, kind]
+    }
+
+    #[test]
+    fn the_example_in_the_documentation_is_what_this_code_writes() {
+        let (_, example) =
+            include_str!("../../docs/wire.md").split_once("This batch asks").unwrap();
+        let lines = example.split("```").nth(1).unwrap().lines().skip(1);
+        let hex = lines.flat_map(|line| line.split("  ").next().unwrap().split_whitespace());
+        let documented: Vec<_> = hex.map(|byte| u8::from_str_radix(byte, 16).unwrap()).collect();
+        let mut written = BytesMut::new();
+        put_opening(&mut written, Kind::Batch, 7, 3);
+        for key in ["a", "b", "c"] {
+            let mut call =
+                request("get", &Trace::default(), |buf| codec::encode(key, buf)).unwrap();
+            set_time_left(&mut call, Duration::from_millis(1500));
+            written.extend_from_slice(&call);
+        }
+        written.put_slice(&[2, 1]);
+        written.extend_from_slice(&response(|buf| codec::encode("1", buf)).unwrap());
+        put_opening(&mut written, Kind::Moved, 7, 0);
+        assert_eq!(documented, written);
+        assert_eq!(read_opening(*written.last_chunk().unwrap()), (7, 0));
+    }
+
+    #[test]
+    fn what_exceeds_the_limits_of_a_batch_is_refused() {
+        assert!(Requests::new(0).is_none() && Requests::new(33).is_none());
+        let first = |len, kind| Requests::new(32).unwrap().read_head(head(len, kind));
+        assert_eq!(first(4096, 33), Some((Tier::Depth(1), 4095)));
+        assert_eq!([first(0, 0), first(4097, 0), first(9, 1), first(9, 2), first(9, 4)], [None; 5]);
+        let fitting = |calls, len| {
+            let mut requests = Requests::new(calls).unwrap();
+            std::iter::from_fn(|| requests.read_head(head(len, 0))).count()
+        };
+        assert_eq!([fitting(3, 20), fitting(32, 4092), fitting(32, 4093)], [3, 8, 7]);
+        let response = |len: u16| read_response_head([9, 0, 0, (len >> 8) as u8, len as u8]);
+        assert_eq!([0, 4096, 4097].map(response), [None, Some((9, 4096)), None]);
+    }
+}

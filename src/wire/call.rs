@@ -1,9 +1,9 @@
-//! Calls on the wire. A call has a bidirectional stream of its own: the request goes one way, and the response the
-//! other way. Each is one message with its length in front, and the stream ends after it.
+//! Calls on the wire. Outside a [batch](super::batch), a call has a bidirectional stream of its own: the request goes one
+//! way, and the response the other way. Each is one message with its length in front, and the stream ends after it.
 
 use std::time::Duration;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::text::escape_truncated;
 use crate::wire::FrameError;
@@ -56,7 +56,7 @@ pub(crate) struct Request<'a> {
     pub(crate) time_left: Duration,
     pub(crate) trace: Trace,
     pub(crate) values: Values,
-    pub(crate) payload: Bytes,
+    pub(crate) payload: &'a [u8],
 }
 
 /// The caller's span, as W3C Trace Context describes it. Both texts are empty if there is none.
@@ -140,12 +140,12 @@ fn unpack_from(encoded: &mut BytesMut, start: usize) -> Result<(), FrameError> {
 }
 
 /// Decodes a request without its length and the first byte. `None` if it is malformed.
-pub(crate) fn read_request(message: &Bytes) -> Option<Request<'_>> {
+pub(crate) fn read_request(message: &[u8]) -> Option<Request<'_>> {
     let (millis, rest) = message.split_first_chunk()?;
     let mut fields = Fields::of(rest);
     let name = fields.text("").ok()?;
     let (trace, values) = read_extensions(fields.bytes().ok()?);
-    let payload = message.slice_ref(fields.rest());
+    let payload = fields.rest();
     let time_left = Duration::from_millis(u64::from_be_bytes(*millis));
     Some(Request { name, time_left, trace, values, payload })
 }
@@ -225,9 +225,13 @@ pub(crate) fn refuse(refusal: Refusal, text: &str) -> BytesMut {
 const MAX_TEXT: usize = 1024;
 
 /// Splits a response without its length into its payload, or the reason why there is none.
-pub(crate) fn read_response(message: &Bytes) -> Result<Bytes, (Refusal, String)> {
+pub(crate) fn read_response(mut message: Bytes) -> Result<Bytes, (Refusal, String)> {
     let refusal = match message.first() {
-        Some(&OK) => return Ok(message.slice(1..)),
+        Some(&OK) => {
+            // Unlike a slice, this allocates no reference count.
+            message.advance(1);
+            return Ok(message);
+        }
         first => first.copied().map_or(Refusal::Failed, Refusal::from_byte),
     };
     // The peer chose the text, and it ends up in our logs: keep it short and on one line.
@@ -260,14 +264,14 @@ mod tests {
         set_time_left(&mut sent, Duration::from_millis(1500));
         let sent = content(sent).slice(1..);
         let read = read_request(&sent).unwrap();
-        assert_eq!((read.name, &*read.payload), ("kv/get", &b"key"[..]));
+        assert_eq!((read.name, read.payload), ("kv/get", &b"key"[..]));
         assert!(read.values == values);
         assert_eq!((read.time_left, read.trace), (Duration::from_millis(1500), trace));
-        assert_eq!(read_response(&content(response(payload).unwrap())).unwrap(), "key");
+        assert_eq!(read_response(content(response(payload).unwrap())).unwrap(), "key");
         for refusal in
             [Refusal::NoHandler, Refusal::Failed, Refusal::Undecodable, Refusal::ShuttingDown]
         {
-            let read = read_response(&content(refuse(refusal, "why\nnot")));
+            let read = read_response(content(refuse(refusal, "why\nnot")));
             assert_eq!(read, Err((refusal, r"why\nnot".into())));
         }
     }

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Condvar, Mutex};
 use std::time::Duration;
 
+use cluster_quic::bench_support::without_call_batches;
 use cluster_quic::{
     Address, ClusterTransport, Config, ConfigBuilder, Identity, InProcessNetwork, RecordingSink,
     RemoteMessageSink, RemoteTell, RemoteTellRef, Tcp,
@@ -33,7 +34,13 @@ pub(crate) trait Net {
 /// The nodes' settings, with short times so that dials fail fast.
 fn config() -> ConfigBuilder {
     let ms = Duration::from_millis;
-    Config::builder("test").dial_timeout(ms(1_000)).backoff_min(ms(10)).backoff_max(ms(200))
+    let config =
+        Config::builder("test").dial_timeout(ms(1_000)).backoff_min(ms(10)).backoff_max(ms(200));
+    if std::env::var_os("CLUSTER_QUIC_NO_BATCHES").is_some() {
+        without_call_batches(config)
+    } else {
+        config
+    }
 }
 
 pub(crate) struct Quic(Identity, Tcp);

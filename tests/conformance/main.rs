@@ -1,8 +1,11 @@
 //! Tests that every backend must pass. Each runs on QUIC over loopback, with UDP and with TCP, and on the in-process network.
 //!
+//! With `CLUSTER_QUIC_NO_BATCHES=1`, each call has a stream of its own.
+//!
 //! On the in-process network the clock is simulated, except for the tests under `real`. Those wait for other
 //! threads, which does not work with a simulated clock.
 
+mod batches;
 mod broadcast;
 mod calls;
 mod deadlines;
@@ -106,6 +109,10 @@ on_every_backend! {
         traffic::any_serde_tell_passes
         traffic::flush_without_tells_is_done_at_once
         traffic::connecting_waits_for_the_association
+        batches::calls_made_together_have_their_own_outcomes
+        batches::a_cancellation_or_deadline_ends_only_its_own_handler
+        batches::calls_made_together_are_not_repeated_after_a_lost_connection
+        batches::unexpectedly_large_responses_arrive_although_nobody_polls_some
         calls::a_call_gets_its_answer
         calls::each_failure_of_a_call_has_its_error
         calls::a_handler_ends_with_its_call

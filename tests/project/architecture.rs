@@ -93,7 +93,7 @@ fn tasks_are_spawned_where_a_peer_is_driven() {
         "link/quic/timestamps.rs",
         "openraft/entries.rs",
         "rpc/stream/opening.rs",
-        "rpc/call/exchange.rs",
+        "rpc/call/",
         "tell/deadlock.rs",
         "connection/driver",
         "request/intercept.rs",

@@ -23,6 +23,7 @@
 //!
 //! A *life* of a node is one process: a node that is killed and started again at its address has a second life.
 
+mod batches;
 mod churn;
 mod cluster;
 mod example;

@@ -6,6 +6,8 @@
 //! CLUSTER_QUIC_SEED=7 CLUSTER_QUIC_MINUTES=120 cargo test --test soak simulated -- --nocapture
 //! ```
 //!
+//! The last member has no batches of calls. With `CLUSTER_QUIC_NO_BATCHES=1`, none has.
+//!
 //! Members only write down what happens, in the [`journal`]. [`check`] judges it after the run. A failed run keeps the
 //! journal's folder, which on hosts also has each process's log (`RUST_LOG`).
 #![cfg(target_os = "linux")]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use cluster_quic::bench_support::large_packets_from;
+use cluster_quic::bench_support::{large_packets_from, without_call_batches};
 use cluster_quic::foca::{Swim, lan};
 use cluster_quic::observability::LargePackets;
 use cluster_quic::{
@@ -29,6 +29,9 @@ pub(crate) fn config(life: Life) -> ConfigBuilder {
     let config = Config::builder("soak").incarnation(life.incarnation).authorize(|_| true);
     // The usual rate is beyond an unoptimized build.
     let config = large_packets_from(config, 3e6).defer_serving().max_peers(surge::MAX_PEERS);
+    let has_batches =
+        life.member + 1 < MEMBERS && std::env::var_os("CLUSTER_QUIC_NO_BATCHES").is_none();
+    let config = if has_batches { config } else { without_call_batches(config) };
     if life.stock_buffers { config.socket_buffer(212_992) } else { config }
 }
 

@@ -64,5 +64,6 @@ pub(crate) fn start(cx: &Arc<Context>) -> JoinSet<()> {
     tasks.spawn(calls::buffered(worker()));
     tasks.spawn(streams::upload(worker()));
     tasks.spawn(typed_streams::run(worker()));
+    tasks.spawn(calls::together(worker()));
     tasks
 }

@@ -84,8 +84,9 @@ pub(super) async fn accept_streams<L: Link>(
     let mut lanes = 0;
     let (mut started, mut permitted) = (Starts::default(), 0);
     let needed = bidi_streams(&shared.peer.node.config);
+    // Their large responses come on streams that the peer opens.
     let has_batches =
-        || shared.peer.limits_in_use().is_some_and(|limits| limits.batches.are_used());
+        || shared.peer.limits_in_use().is_some_and(|limits| limits.batches.count() > 0);
     // Each lane is opened once, and its id is a `u8`. QUIC alone would let a peer open and reset streams without
     // end.
     while lanes <= u8::MAX.into() {

@@ -193,7 +193,7 @@ impl Attempt {
         match response {
             Ok(response) => {
                 of_name.response_len.store(response.len(), Ordering::Relaxed);
-                let response = read_response(&response);
+                let response = read_response(response);
                 permit.finish(
                     response.as_ref().is_ok_and(|response| !(self.typed && is_error(response))),
                 );
@@ -257,11 +257,11 @@ impl Attempt {
         if self.tier == Tier::Reserved {
             out.set_traffic(Traffic::ReservedCall);
         }
-        Ok(Started::Alone(request, (out, arriving)))
+        Ok(Started::Alone(request.into(), (out, arriving)))
     }
 
     /// Completes the request, which counts as sent from now on. `None` if the deadline has passed.
-    fn take_request(&mut self, extensions: Extensions, permit: &Permit) -> Option<Bytes> {
+    fn take_request(&mut self, extensions: Extensions, permit: &Permit) -> Option<Held<BytesMut>> {
         let now = Instant::now();
         let time_left = self.deadline.saturating_duration_since(now);
         // A timeout polls its future before its timer.
@@ -271,7 +271,7 @@ impl Attempt {
         Kind::Call(extensions.tier(self.tier)).write_into(&mut request.message);
         set_time_left(&mut request.message, time_left);
         self.on_timeout = CallError::DeadlinePassed;
-        Some(request.into())
+        Some(request)
     }
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
 
-use bytes::{Bytes, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 use tokio::time::Instant;
 use tracing::{Instrument, Span, error_span};
 
@@ -100,7 +100,7 @@ impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
         limits.count.fetch_add(1, Ordering::Relaxed);
         let permit = limits.permits.acquire(tier).await;
         let budgets = limits.budgets(tier);
-        let (message, capacity) = match source {
+        let (mut message, capacity) = match source {
             Source::Read(message) => (message, None),
             Source::Stream(mut arriving, len) => {
                 let capacity = budgets.received.grant(len).await;
@@ -110,19 +110,20 @@ impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
             }
         };
         let Request { name, time_left, trace, values, payload } = read_request(&message)?;
-        let name: Box<str> = name.into();
-        drop(message);
+        let mut entry = handlers.get(name);
+        let known = entry.as_ref().and_then(|entry| entry.registration.name.clone());
+        let (name, start) = (known.unwrap_or_else(|| name.into()), message.len() - payload.len());
+        message.advance(start);
         let deadline = arrived.checked_add(time_left).unwrap_or_else(|| after(time_left));
         let from = channel.sender().with_request(values, Some(deadline)).for_handler();
         let throttle = &Throttle { budgets, memory: peer.memory.as_deref(), name: &name, tier };
         let run = |entry: Arc<Entry<CallHandler>>, from| {
-            throttle.run(entry.handler.respond(from, payload))
+            throttle.run(entry.handler.respond(from, message))
         };
         let outcome = |response: &Response| {
             if response.is_error() { Err(Failure::APPLICATION) } else { Ok(()) }
         };
         // A peer must not choose the name of a span.
-        let mut entry = handlers.get(&name);
         let span = match entry {
             Some(_) => error_span!(parent: &channel.span, "call", name = &*name),
             None => Span::none(),

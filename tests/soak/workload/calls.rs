@@ -4,7 +4,7 @@ use std::future::pending;
 use std::time::Duration;
 
 use cluster_quic::{CallError, MethodError};
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use futures_util::{FutureExt, StreamExt, stream};
 use kit::Random;
 use serde_bytes::ByteBuf;
@@ -150,6 +150,22 @@ pub(super) async fn hedged(mut worker: Worker) {
             () = call(cx, second, random.pick(&FORMS), request(random), DEADLINE) => {}
         }
         worker.rest(200, 1000).await;
+    }
+}
+
+/// Makes small calls at once, so that they share batches. Some responses are large, and some calls are dropped.
+pub(super) async fn together(mut worker: Worker) {
+    loop {
+        let to = worker.other();
+        let Worker { cx, random } = &mut worker;
+        let calls = (0..12).map(|_| {
+            let (form, request) =
+                (random.pick(&FORMS), Request { len: random.below(200), ..request(random) });
+            let patience = if random.chance(0.2) { random.millis(1, 300) } else { 2 * DEADLINE };
+            timeout(patience, call(cx, to, form, request, DEADLINE))
+        });
+        join_all(calls).await;
+        worker.rest(500, 2000).await;
     }
 }
 

@@ -46,10 +46,10 @@ impl Drop for Client {
 
 async fn send(batch: &Batch, out: &mut dyn SendHalf) -> Result<(), BidiError> {
     let requests = batch.seal();
-    let len: usize = requests.iter().map(|request| request.len()).sum();
+    let len: usize = requests.iter().map(|request| request.message.len()).sum();
     let mut copies = BytesMut::with_capacity(HEAD + OPENING + len);
     put_opening(&mut copies, Kind::Batch, batch.id, requests.len() as u8);
-    requests.iter().for_each(|request| copies.extend_from_slice(request));
+    requests.iter().for_each(|request| copies.extend_from_slice(&request.message));
     if !batch.is_over() {
         write_all(out, joined(copies, requests)).await?;
     }
@@ -62,7 +62,7 @@ async fn send(batch: &Batch, out: &mut dyn SendHalf) -> Result<(), BidiError> {
 }
 
 async fn receive_responses(batch: &Batch, arriving: &mut dyn ReceiveHalf) -> Result<(), BidiError> {
-    while !batch.is_over() {
+    loop {
         let mut head = [0; HEAD];
         let mut begun = ReadBuf::new(&mut head);
         poll_fn(|cx| arriving.poll_read(cx, &mut begun)).await?;
@@ -73,8 +73,8 @@ async fn receive_responses(batch: &Batch, arriving: &mut dyn ReceiveHalf) -> Res
         }
         read_exact(arriving, &mut head[begun..]).await?;
         let (index, len) = read_response_head(head).ok_or(BidiError::Reset(0))?;
-        batch.reply(index, Reply::Message(receive(arriving, len).await?.freeze()));
-        tokio::task::consume_budget().await;
+        if !batch.reply(index, Reply::Message(receive(arriving, len).await?.freeze())) {
+            return Ok(());
+        }
     }
-    Ok(())
 }

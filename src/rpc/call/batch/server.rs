@@ -1,11 +1,11 @@
 //! The serving side of a batch: starts a task for each call, and sends the responses that are ready together.
 
 use std::future::poll_fn;
-use std::pin::{Pin, pin};
-use std::task::Poll;
+use std::pin::pin;
 
 use bytes::{BufMut, Bytes, BytesMut};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
+use tokio::task::JoinHandle;
 use tracing::Instrument;
 
 use super::joined;
@@ -29,6 +29,15 @@ struct Arrived {
 
 /// A small response, in two parts.
 type Response = (Index, [Bytes; 2], Option<Charge>);
+
+/// The task of a call.
+struct AbortOnDrop(JoinHandle<()>);
+
+impl Drop for AbortOnDrop {
+    fn drop(&mut self) {
+        self.0.abort();
+    }
+}
 
 /// Serves a batch of `count` calls. Dropping this cancels them, except those whose responses have moved.
 pub(crate) async fn serve<C: Callee>(
@@ -56,11 +65,11 @@ pub(crate) async fn serve<C: Callee>(
         let mut running = [const { None }; MAX_CALLS];
         let mut turn = channel.starts.lock().await;
         for call in calls {
-            let (cancel, cancelled) = oneshot::channel();
-            running[usize::from(call.index)] = Some(cancel);
-            let task = serve_call(callee.clone(), id, call, responses.clone(), cancelled);
+            let slot = &mut running[usize::from(call.index)];
+            let task = serve_call(callee.clone(), id, call, responses.clone());
             // tokio moves a task's future a dozen times.
-            channel.peer.node.application.spawn(Box::pin(task.instrument(channel.span.clone())));
+            let task = Box::pin(task.instrument(channel.span.clone()));
+            *slot = Some(AbortOnDrop(channel.peer.node.application.spawn(task)));
             turn.count().await;
         }
         drop((turn, responses));
@@ -81,40 +90,31 @@ pub(crate) async fn serve<C: Callee>(
     poll_fn(|cx| out.poll_done(cx)).await.ok()
 }
 
-/// The task of one call. It is cancelled when the sender of `cancelled` is dropped.
 async fn serve_call(
     callee: impl Callee,
     id: BatchId,
-    Arrived { index, tier, message, charge }: Arrived,
+    call: Arrived,
     responses: mpsc::UnboundedSender<Response>,
-    mut cancelled: oneshot::Receiver<()>,
-) -> Option<()> {
+) {
+    let Arrived { index, tier, message, charge } = call;
     let server = Server { callee: &callee, tier };
-    let (response, deadline) = {
-        let mut responding = pin!(server.respond(Source::Read(message), false));
-        poll_fn(|cx| match Pin::new(&mut cancelled).poll(cx) {
-            Poll::Ready(_) => Poll::Ready(None),
-            Poll::Pending => responding.as_mut().poll(cx),
-        })
-        .await?
+    let Some((response, deadline)) = server.respond(Source::Read(message), false).await else {
+        return;
     };
     if response.iter().map(Bytes::len).sum::<usize>() <= PREFIX + MAX_MESSAGE {
-        return responses.send((index, response, charge)).ok();
+        return drop(responses.send((index, response, charge)));
     }
-    let channel = callee.channel();
-    let _user = channel.users.subscribe();
-    drop(responses);
-    // Boxed, to keep the future of every call small.
-    Box::pin(async {
-        let (mut out, _) = until(deadline, pin!(channel.link.open_bidi())).await?.ok()?;
-        let mut opening = BytesMut::new();
-        put_opening(&mut opening, Kind::Moved, id, index);
-        opening.extend_from_slice(&response[0]);
-        let [_, body] = response;
-        send_response(&mut out, [opening.freeze(), body], deadline).await;
-        Some(())
-    })
-    .await
+    let held = (callee.channel().users.subscribe(), charge);
+    // The batch may end before this does.
+    tokio::spawn(async move {
+        let (_held, opened) = (held, pin!(callee.channel().link.open_bidi()));
+        if let Some(Ok((mut out, _))) = until(deadline, opened).await {
+            let ([head, body], mut opening) = (response, BytesMut::new());
+            put_opening(&mut opening, Kind::Moved, id, index);
+            opening.extend_from_slice(&head);
+            send_response(&mut out, [opening.freeze(), body], deadline).await;
+        }
+    });
 }
 
 /// Ends when all calls have.
