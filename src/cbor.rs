@@ -12,13 +12,15 @@ mod tests;
 
 use std::fmt;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::shared_bytes::lend;
 use crate::tasks::before_serde;
 use crate::text::escape_truncated;
 use crate::wire::FrameError;
+use crate::wire::message::{Appended, SharedPart};
 use crate::wire::typed::{MAGIC, MAX_ENCODED, MAX_PLAIN, PACKED_MAGIC, fit, inflate};
 
 const NULL: u8 = 0xf6;
@@ -30,6 +32,7 @@ const SOME: [u8; 2] = [0xd8, 122];
 const MEMORY_PER_BYTE: usize = 128;
 const MIN_MEMORY: usize = 32 << 20;
 const MAX_MEMORY: usize = 256 << 20;
+const TOO_LARGE: usize = MAX_ENCODED + 1;
 const MAX_DEPTH: usize = 128;
 
 /// The capacity to begin with. Growing a buffer step by step takes longer than encoding a small struct.
@@ -42,6 +45,12 @@ pub(crate) fn encode<T: Serialize + ?Sized>(
 ) -> Result<(), FrameError> {
     buf.reserve(SMALL);
     encode_with(Arrays::Packed, value, buf).map(drop)
+}
+
+/// The same for a call, whose message can leave out one [shared](crate::shared_bytes) field.
+pub(crate) fn encode_sharing<T: Serialize + ?Sized>(value: &T, buf: &mut BytesMut) -> Appended {
+    let mut shared = None;
+    encode_parts(Arrays::Packed, value, buf, Some(&mut shared)).map(|_| shared)
 }
 
 /// How sequences of `u8` are written.
@@ -58,13 +67,32 @@ pub(crate) fn encode_with<T: Serialize + ?Sized>(
     value: &T,
     buf: &mut BytesMut,
 ) -> Result<usize, FrameError> {
+    encode_parts(arrays, value, buf, None)
+}
+
+#[inline]
+fn encode_parts<T: Serialize + ?Sized>(
+    arrays: Arrays,
+    value: &T,
+    buf: &mut BytesMut,
+    shared: Option<&mut Option<SharedPart>>,
+) -> Result<usize, FrameError> {
     let start = buf.len();
     buf.extend_from_slice(&MAGIC);
-    let mut encoder = ser::Encoder::new(buf, arrays);
+    let mut encoder = ser::Encoder::new(buf, arrays, shared.is_some());
     let encoded = value.serialize(&mut encoder);
-    let copied = encoder.copied;
+    let (copied, left_out) = (encoder.copied, encoder.left_out.take());
     if encoder.has_packed {
         buf[start..][..MAGIC.len()].copy_from_slice(&PACKED_MAGIC);
+    }
+    if let (Some(shared), Some((at, bytes))) = (shared, left_out) {
+        let part = SharedPart { bytes, tail: buf.len() - at };
+        match buf.len() - start + part.bytes.len() {
+            ..=MAX_PLAIN => *shared = Some(part),
+            len @ TOO_LARGE.. => return Err(FrameError::TooLarge { len, max: MAX_PLAIN }),
+            // It has to be compressed.
+            _ => part.copy_into(buf),
+        }
     }
     let len = buf.len() - start;
     if len > MAX_ENCODED {
@@ -78,6 +106,11 @@ pub(crate) fn encode_with<T: Serialize + ?Sized>(
 #[inline]
 pub(crate) fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, String> {
     decode_counting(payload, &mut 0)
+}
+
+/// The same for a call, whose [shared](crate::shared_bytes) fields may refer to `payload`.
+pub(crate) fn decode_sharing<T: DeserializeOwned>(payload: &Bytes) -> Result<T, String> {
+    lend(payload, || decode(payload))
 }
 
 /// Also sets `copied` to the bytes that were copied in bulk.

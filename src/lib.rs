@@ -115,6 +115,7 @@ mod registry;
 mod request;
 mod rpc;
 mod settings;
+pub mod shared_bytes;
 #[cfg(feature = "simulation")]
 pub mod simulation;
 mod sink;

@@ -206,7 +206,30 @@ pub(crate) struct Outgoing<'a> {
     pub(crate) hooks: u8,
 }
 
+/// The last steps before a request is sent.
+fn check(peer: &Peer, context: &CallContext, tier: Tier) -> Result<(), CallError> {
+    // A node that drains refuses new requests from itself too, unless a handler makes them.
+    let own = peer.0.node.parent.as_ref();
+    if tier == Tier::OUTERMOST && own.is_some_and(|own| !own.is_running()) {
+        return Err(CallError::ShuttingDown);
+    }
+    if has_passed(context.deadline()) { Err(CallError::Expired) } else { Ok(()) }
+}
+
 impl Outgoing<'_> {
+    /// Lets `work` take the request at once, if no step would delay or refuse it. After `None`, use [`send`](Self::send).
+    pub(crate) fn try_send<T>(
+        &self,
+        work: impl FnOnce(&CallContext, Tier) -> Option<T>,
+    ) -> Option<(T, Measured)> {
+        let pipeline =
+            self.peer.0.attached::<Pipeline>().filter(|steps| !steps.outgoing.is_set())?;
+        let tier = self.tier.filter(|_| self.hooks.max(nesting::hooks()) < MAX_DEPTH)?;
+        check(self.peer, &self.context, tier).ok()?;
+        let sent = work(&self.context, tier)?;
+        Some((sent, pipeline.stats.begin(Side::Client, self.declared.then_some(self.name))))
+    }
+
     /// Runs `work`, which must keep the deadline itself, because its error says how far it got. The request stays in the
     /// metrics until the caller ends the [`Measured`].
     pub(crate) async fn send<T, F: Future<Output = Result<T, CallError>>>(
@@ -221,14 +244,7 @@ impl Outgoing<'_> {
         let (mut measured, hook) = peer.0.attached().map(begin).unwrap_or_default();
         let (context, hooks) = (context.outgoing(), hooks.max(nesting::hooks()));
         let start = |context: CallContext, tier| async move {
-            // A node that drains refuses new requests from itself too, unless a handler makes them.
-            let own = peer.0.node.parent.as_ref();
-            if tier == Tier::OUTERMOST && own.is_some_and(|own| !own.is_running()) {
-                return Err(CallError::ShuttingDown);
-            }
-            if has_passed(context.deadline()) {
-                return Err(CallError::Expired);
-            }
+            check(peer, &context, tier)?;
             work(context, tier).await
         };
         let result = match (tier.filter(|_| hooks < MAX_DEPTH), hook) {
@@ -245,9 +261,7 @@ impl Outgoing<'_> {
                 .await
             }
         };
-        if let failed @ Err(_) = Failure::of(&result, outcome) {
-            measured.end(failed);
-        }
+        measured.end_if_failed(&result, outcome);
         result.map(|value| (value, measured))
     }
 }

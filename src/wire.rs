@@ -9,6 +9,7 @@ pub(crate) mod control;
 pub(crate) mod first_release;
 pub(crate) mod flow;
 pub(crate) mod frame;
+pub(crate) mod message;
 pub(crate) mod parts;
 pub(crate) mod tcp;
 pub(crate) mod typed;

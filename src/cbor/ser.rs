@@ -1,13 +1,15 @@
 //! Maps serde's data model to CBOR. Fields and variants go by their names.
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use cbor4ii::core::enc::{self, Encode, Write};
 use cbor4ii::core::{major, marker, types};
 use serde::ser::{self, Serialize, SerializeSeq};
 
 use super::packed::{MIN_PACKED, fill, is_byte};
 use super::{Arrays, Error, NULL, SOME, UNDEFINED};
+use crate::shared_bytes::share;
 use crate::tasks::{LONG_WORK, before_serde};
+use crate::wire::frame::CHUNK;
 use crate::wire::typed::{MAX_ENCODED, PACKED_ARRAY};
 
 pub(super) struct Encoder<'a> {
@@ -19,6 +21,9 @@ pub(super) struct Encoder<'a> {
     pub(super) has_packed: bool,
     /// The bytes of byte strings and packed arrays.
     pub(super) copied: usize,
+    may_share: bool,
+    /// A byte string whose content is not in `buf`, and its place there.
+    pub(super) left_out: Option<(usize, Bytes)>,
 }
 
 impl Write for Encoder<'_> {
@@ -42,9 +47,18 @@ impl From<enc::Error<Error>> for Error {
 
 impl<'a> Encoder<'a> {
     #[inline]
-    pub(super) fn new(buf: &'a mut BytesMut, arrays: Arrays) -> Self {
+    pub(super) fn new(buf: &'a mut BytesMut, arrays: Arrays, may_share: bool) -> Self {
         let [limit, next_check] = [MAX_ENCODED, LONG_WORK].map(|len| buf.len() + len);
-        Self { limit, next_check, buf, arrays, has_packed: false, copied: 0 }
+        Self {
+            limit,
+            next_check,
+            buf,
+            arrays,
+            has_packed: false,
+            copied: 0,
+            may_share,
+            left_out: None,
+        }
     }
 
     /// The value has turned out to be large, or too large.
@@ -189,6 +203,14 @@ impl<'e, 'a> ser::Serializer for &'e mut Encoder<'a> {
 
     fn serialize_bytes(self, value: &[u8]) -> Result<(), Error> {
         self.copied += value.len();
+        if value.len() > CHUNK
+            && self.may_share
+            && let Some(bytes) = share(value)
+        {
+            self.head(major::BYTES, value.len() as u64)?;
+            (self.may_share, self.left_out) = (false, Some((self.buf.len(), bytes)));
+            return Ok(());
+        }
         Ok(types::Bytes(value).encode(self)?)
     }
 

@@ -1,17 +1,23 @@
 //! The batches of calls that this node sends to a peer: which one is open, how large it may get, and who waits for each response.
 
+use std::pin::Pin;
 use std::sync::{Arc, Weak};
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
+use tokio::time::Instant;
 
 use super::active_link::DynLink;
 use super::limits::Held;
-use crate::link::{BidiError, ReceiveHalf};
+use super::permits::Permit;
+use crate::error::{AssociationError, CallError};
 use crate::stats::LinkStats;
 use crate::sync::Mutex;
 use crate::wire::batch::{BatchId, Index, MAX_CALLS, MAX_REQUESTS};
+use crate::wire::bidi::Tier;
+use crate::wire::call::is_success;
 
 /// A batch takes at most so long at the connection's rate. On a slow path the link is the limit, and not the CPU.
 const MAX_DURATION: Duration = Duration::from_micros(500);
@@ -19,8 +25,6 @@ const MAX_DURATION: Duration = Duration::from_micros(500);
 const BYTES_PER_CLEAN_PACKET: u64 = 12;
 /// A path that suits no batch of two packets gets none.
 const MIN_SIZE: usize = 2400;
-
-type Request = Held<BytesMut>;
 
 #[derive(Default)]
 pub(crate) struct Batches(Mutex<State>);
@@ -52,26 +56,35 @@ pub(crate) struct Batch {
 
 struct Calls {
     /// Empty once the batch is sealed.
-    requests: Vec<Request>,
+    requests: Vec<Held>,
     /// How many more bytes may join.
     room: usize,
-    waiting: Vec<Option<oneshot::Sender<Reply>>>,
+    waiting: Vec<Option<Waiting>>,
     /// Those of which the peer does not know yet.
     cancelled: Vec<Index>,
 }
 
-/// What becomes of a call in a batch.
-pub(crate) enum Reply {
-    /// The response, without its prefix.
-    Message(Bytes),
-    /// A large response follows on this stream.
-    Moved(Box<dyn ReceiveHalf>),
-    Failed(BidiError),
+/// What a batch knows of a call. It ends the call by itself, because the call's owner need not poll it.
+pub(crate) struct Terms {
+    pub(crate) permit: Permit,
+    pub(crate) tier: Tier,
+    pub(crate) typed: bool,
+    pub(crate) deadline: Instant,
 }
+
+/// A call that waits for its reply.
+pub(crate) struct Waiting {
+    pub(crate) terms: Terms,
+    pub(crate) owner: oneshot::Sender<Reply>,
+}
+
+/// The response without its prefix, or why there is none.
+pub(crate) type Reply = Result<Bytes, CallError>;
 
 /// A call's place in a batch. Dropping it before the reply cancels the call.
 pub(crate) struct Ticket {
-    batch: Arc<Batch>,
+    /// Weak, because a batch keeps its connection open.
+    batch: Weak<Batch>,
     index: Index,
     reply: oneshot::Receiver<Reply>,
 }
@@ -92,15 +105,9 @@ impl Sizer {
 }
 
 impl Batches {
-    /// Adds a call of `cost` bytes to the open batch. Does not call `request` if there is none on `link`, or it is full.
-    pub(crate) fn join(
-        &self,
-        link: &Arc<dyn DynLink>,
-        cost: usize,
-        request: impl FnOnce() -> Option<Request>,
-    ) -> Option<Ticket> {
-        let newest = self.0.lock().newest.upgrade();
-        newest.filter(|batch| Arc::ptr_eq(&batch.link, link))?.join(cost, request)
+    /// The latest batch, unless it has ended.
+    pub(crate) fn newest(&self) -> Option<Arc<Batch>> {
+        self.0.lock().newest.upgrade()
     }
 
     /// How many bytes a batch on `link` may have now.
@@ -109,14 +116,17 @@ impl Batches {
         self.0.lock().sizer.size(&path)
     }
 
-    /// Begins a batch with `request`, and with `room` for further bytes.
-    pub(crate) fn begin(&self, link: &Arc<dyn DynLink>, room: usize, request: Request) -> Ticket {
-        let (reply_to, reply) = oneshot::channel();
-        let (mut requests, mut waiting) =
-            (Vec::with_capacity(MAX_CALLS), Vec::with_capacity(MAX_CALLS));
-        requests.push(request);
-        waiting.push(Some(reply_to));
-        let calls = Mutex::new(Calls { requests, room, waiting, cancelled: Vec::new() });
+    /// Begins a batch with one call, and with `room` for further bytes.
+    pub(crate) fn begin(
+        &self,
+        link: &Arc<dyn DynLink>,
+        room: usize,
+        call: (Held, Terms),
+    ) -> (Arc<Batch>, Ticket) {
+        let (requests, waiting) = (Vec::with_capacity(MAX_CALLS), Vec::with_capacity(MAX_CALLS));
+        let mut calls = Calls { requests, room, waiting, cancelled: Vec::new() };
+        let (index, reply) = calls.push(call);
+        let calls = Mutex::new(calls);
         let mut state = self.0.lock();
         let (id, link) = (state.next_id, Arc::clone(link));
         let batch = Arc::new(Batch { id, link, calls, changed: Notify::new() });
@@ -127,7 +137,8 @@ impl Batches {
         }
         state.by_id.insert(id, Arc::downgrade(&batch));
         (state.newest, state.next_id) = (Arc::downgrade(&batch), id + 1);
-        Ticket { batch, index: 0, reply }
+        let ticket = Ticket { batch: Arc::downgrade(&batch), index, reply };
+        (batch, ticket)
     }
 
     /// How many batches have begun.
@@ -135,63 +146,84 @@ impl Batches {
         self.0.lock().next_id
     }
 
-    /// Passes the stream of a moved response to its call. Drops it if that call has ended.
-    pub(crate) fn on_moved(&self, id: BatchId, index: Index, response: Box<dyn ReceiveHalf>) {
-        let batch = self.0.lock().by_id.get(&id).and_then(Weak::upgrade);
-        if let Some(batch) = batch {
-            batch.reply(index, Reply::Moved(response));
-            batch.changed.notify_one();
-        }
+    pub(crate) fn get(&self, id: BatchId) -> Option<Arc<Batch>> {
+        self.0.lock().by_id.get(&id)?.upgrade()
+    }
+}
+
+impl Calls {
+    fn push(&mut self, (request, terms): (Held, Terms)) -> (Index, oneshot::Receiver<Reply>) {
+        let (owner, reply) = oneshot::channel();
+        self.requests.push(request);
+        self.waiting.push(Some(Waiting { terms, owner }));
+        (self.waiting.len() as Index - 1, reply)
     }
 }
 
 impl Batch {
-    fn join(
-        self: Arc<Self>,
+    /// Adds the `call` of `cost` bytes. Does not ask for it if the batch is full or sealed.
+    pub(crate) fn join(
+        self: &Arc<Self>,
         cost: usize,
-        request: impl FnOnce() -> Option<Request>,
+        call: impl FnOnce() -> Option<(Held, Terms)>,
     ) -> Option<Ticket> {
         let mut calls = self.calls.lock();
-        let index = calls.requests.len();
-        let room = calls.room.checked_sub(cost).filter(|_| (1..MAX_CALLS).contains(&index))?;
-        let (reply_to, reply) = oneshot::channel();
-        calls.requests.push(request()?);
-        calls.waiting.push(Some(reply_to));
+        let is_open = (1..MAX_CALLS).contains(&calls.requests.len());
+        let room = calls.room.checked_sub(cost).filter(|_| is_open)?;
+        let (index, reply) = calls.push(call()?);
         calls.room = room;
-        drop(calls);
-        Some(Ticket { batch: self, index: index as Index, reply })
+        Some(Ticket { batch: Arc::downgrade(self), index, reply })
     }
 
     /// Takes the requests. No call joins after this.
-    pub(crate) fn seal(&self) -> Vec<Request> {
+    pub(crate) fn seal(&self) -> Vec<Held> {
         std::mem::take(&mut self.calls.lock().requests)
     }
 
-    /// Returns whether other calls still wait.
-    pub(crate) fn reply(&self, index: Index, reply: Reply) -> bool {
-        let mut calls = self.calls.lock();
-        let waiting = &mut calls.waiting;
-        let call = waiting.get_mut(usize::from(index)).and_then(Option::take);
-        let others_wait = waiting.iter().rev().any(Option::is_some);
-        drop(calls);
-        if let Some(call) = call {
-            let _ = call.send(reply);
+    /// Takes a call out of the batch, unless it has ended.
+    pub(crate) fn take(&self, index: Index) -> Option<Waiting> {
+        self.calls.lock().waiting.get_mut(usize::from(index))?.take()
+    }
+
+    /// The same, and has the peer told to cancel it.
+    fn cancel(&self, index: Index) -> Option<Waiting> {
+        let call = self.take(index)?;
+        self.calls.lock().cancelled.push(index);
+        self.changed.notify_one();
+        Some(call)
+    }
+
+    /// Fails the calls whose deadlines have passed, and returns the next deadline.
+    pub(crate) fn expire(&self, now: Instant) -> Option<Instant> {
+        loop {
+            let calls = self.calls.lock();
+            let deadlines = (0..)
+                .zip(&calls.waiting)
+                .filter_map(|(index, call)| Some((call.as_ref()?.terms.deadline, index)));
+            let (deadline, index) = deadlines.min()?;
+            drop(calls);
+            if deadline > now {
+                return Some(deadline);
+            }
+            self.cancel(index)
+                .into_iter()
+                .for_each(|call| call.end(Err(CallError::DeadlinePassed)));
         }
-        others_wait
     }
 
     /// Seals the batch, and fails the calls that still wait.
-    pub(crate) fn fail(&self, error: &BidiError) {
+    pub(crate) fn fail(&self, reason: &AssociationError) {
         drop(self.seal());
         let waiting = std::mem::take(&mut self.calls.lock().waiting);
-        for call in waiting.into_iter().flatten() {
-            let _ = call.send(Reply::Failed(error.clone()));
-        }
+        waiting
+            .into_iter()
+            .flatten()
+            .for_each(|call| call.end(Err(CallError::ConnectionLost(reason.clone()))));
     }
 
     /// Whether no call waits for a reply any more.
     pub(crate) fn is_over(&self) -> bool {
-        self.calls.lock().waiting.iter().all(Option::is_none)
+        self.calls.lock().waiting.iter().rev().all(Option::is_none)
     }
 
     pub(crate) fn take_cancelled(&self) -> Vec<Index> {
@@ -199,26 +231,32 @@ impl Batch {
     }
 }
 
-impl Ticket {
-    pub(crate) fn batch(&self) -> &Arc<Batch> {
-        &self.batch
+impl Waiting {
+    pub(crate) fn end(self, reply: Reply) {
+        let Self { terms: Terms { permit, typed, .. }, owner } = self;
+        if let Ok(response) = &reply {
+            permit.finish(is_success(response, typed));
+        }
+        drop(permit);
+        let _ = owner.send(reply);
     }
+}
 
-    pub(crate) async fn reply(mut self) -> Reply {
-        (&mut self.reply).await.unwrap_or(Reply::Failed(BidiError::Reset(0)))
+impl Future for Ticket {
+    type Output = Reply;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Reply> {
+        let abandoned = |_| Err(CallError::ConnectionLost(AssociationError::ShuttingDown));
+        Pin::new(&mut self.reply).poll(cx).map(|reply| reply.unwrap_or_else(abandoned))
     }
 }
 
 impl Drop for Ticket {
     fn drop(&mut self) {
-        if self.reply.is_terminated() {
-            return;
-        }
-        let mut calls = self.batch.calls.lock();
-        if let Some(_call) = calls.waiting.get_mut(usize::from(self.index)).and_then(Option::take) {
-            calls.cancelled.push(self.index);
-            drop(calls);
-            self.batch.changed.notify_one();
+        if !self.reply.is_terminated()
+            && let Some(batch) = self.batch.upgrade()
+        {
+            batch.cancel(self.index);
         }
     }
 }

@@ -24,6 +24,7 @@ use crate::sync::Mutex;
 use crate::wire::MAX_FRAME;
 use crate::wire::bidi::Tier;
 use crate::wire::frame::CHUNK;
+use crate::wire::message::Message;
 
 /// How long a call may take if the caller sets no deadline, and how long a byte stream waits to be opened.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
@@ -99,13 +100,17 @@ pub(crate) struct CallsOfName {
 
 /// A message that keeps its capacity and its call's permit until the transport has dropped it. Without this a peer that
 /// acknowledges nothing could make the transport hold any number of messages.
-pub(crate) struct Held<M> {
-    pub(crate) message: M,
+#[derive(Default)]
+pub(crate) struct Held {
+    pub(crate) message: Message,
     /// A response's part of `total_memory`.
     pub(crate) lease: Option<Box<Lease>>,
     _capacity: Option<Grant>,
-    _permit: Permit,
+    _permit: Option<Permit>,
 }
+
+/// One of the [parts](Message::parts) of a message.
+struct Part(Arc<Held>, usize);
 
 /// How many byte streams a node with this `max_streams` lets a peer have open.
 pub(crate) fn streams_from_peer(max_streams: u32) -> u32 {
@@ -244,9 +249,11 @@ impl CallLimits {
 
 impl Budgets {
     /// Waits for capacity to send `message`.
-    pub(crate) async fn hold<M: AsRef<[u8]>>(&self, message: M, permit: &Permit) -> Held<M> {
-        let capacity = self.to_send.grant(message.as_ref().len()).await;
-        Held { message, lease: None, _capacity: capacity, _permit: Arc::clone(permit) }
+    pub(crate) async fn hold(&self, message: Message, permit: &Permit) -> Held {
+        Held {
+            _capacity: self.to_send.grant(message.len()).await,
+            ..Held::small(message, Some(permit))
+        }
     }
 }
 
@@ -270,14 +277,22 @@ impl StreamLimits {
     }
 }
 
-impl<M: AsRef<[u8]> + Send + 'static> From<Held<M>> for Bytes {
-    fn from(held: Held<M>) -> Self {
-        Self::from_owner(held)
+impl Held {
+    /// For a message that needs no capacity.
+    pub(crate) fn small(message: Message, permit: Option<&Permit>) -> Self {
+        Self { message, lease: None, _capacity: None, _permit: permit.cloned() }
+    }
+
+    /// The bytes to write.
+    pub(crate) fn into_parts(self) -> impl Iterator<Item = Bytes> {
+        let held = Arc::new(self);
+        let parts = (0..3).map(move |n| Part(Arc::clone(&held), n));
+        parts.filter(|part| !part.as_ref().is_empty()).map(Bytes::from_owner)
     }
 }
 
-impl<M: AsRef<[u8]>> AsRef<[u8]> for Held<M> {
+impl AsRef<[u8]> for Part {
     fn as_ref(&self) -> &[u8] {
-        self.message.as_ref()
+        self.0.message.parts()[self.1]
     }
 }

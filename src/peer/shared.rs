@@ -291,6 +291,12 @@ impl PeerCore {
         }
     }
 
+    /// Whether [`link`](Self::link) would return this one at once.
+    pub(crate) fn is_ready(&self, link: &Arc<dyn DynLink>) -> bool {
+        let is_present = self.status().link.as_ref().is_some_and(|own| Arc::ptr_eq(own, link));
+        is_present && self.knows_context()() && !self.gossip.is_closed()
+    }
+
     pub(crate) fn is_link_awaited(&self) -> bool {
         Arc::strong_count(&self.awaiting_link) > 1
     }

@@ -7,6 +7,7 @@ use tokio::time::Instant;
 
 use super::intercept::Failure;
 use super::table::RequestKind;
+use crate::error::CallError;
 use crate::sync::{Mutex, RwLock};
 
 /// Stands for names that this node has not declared, so that no peer can create labels.
@@ -96,6 +97,17 @@ impl MethodStats {
 pub(crate) struct Measured(Option<(Shared, Option<Instant>)>);
 
 impl Measured {
+    /// A response that has arrived may still fail to be decoded, so this leaves a success open.
+    pub(crate) fn end_if_failed<T>(
+        &mut self,
+        result: &Result<T, CallError>,
+        outcome: fn(&T) -> Result<(), Failure>,
+    ) {
+        if let failed @ Err(_) = Failure::of(result, outcome) {
+            self.end(failed);
+        }
+    }
+
     /// Only the first end counts.
     pub(crate) fn end(&mut self, outcome: Result<(), Failure>) {
         let Some((counts, begun)) = self.0.take() else { return };

@@ -4,6 +4,7 @@ pub(crate) mod batch;
 mod client;
 mod exchange;
 pub(crate) mod handler;
+mod join;
 pub(crate) mod server;
 pub(crate) mod trace;
 
@@ -24,14 +25,17 @@ use self::exchange::Exchange;
 use crate::context::CallContext;
 use crate::error::{CallError, Limit};
 use crate::peer::Peer;
+use crate::peer::batches::Ticket;
 use crate::peer::limits::{CallsOfName, DEFAULT_TIMEOUT};
 use crate::request::intercept::Failure;
+use crate::request::stats::Measured;
 use crate::request::table::RequestKind;
 use crate::request::{Outgoing, nesting};
 use crate::tasks;
 use crate::wire::bidi::Tier;
+use crate::wire::message::{Appended, Message};
 use crate::wire::typed::is_error;
-use crate::wire::{FrameError, call, codec};
+use crate::wire::{call, codec};
 
 /// A call to a peer; made by [`Peer::call`]. It begins when it is first polled, for example by `.await`, or in `tokio::spawn` or
 /// `join_all`. From then on it runs to its end or its deadline even if you stop polling it, so it holds up no other call.
@@ -39,7 +43,7 @@ use crate::wire::{FrameError, call, codec};
 #[must_use = "await it to make the call"]
 pub struct Call<A> {
     peer: Peer,
-    request: Result<BytesMut, CallError>,
+    request: Result<Message, CallError>,
     options: Options,
     context: CallContext,
     of_name: Arc<CallsOfName>,
@@ -48,7 +52,13 @@ pub struct Call<A> {
     hooks: u8,
     decode: fn(Bytes) -> Result<A, CallError>,
     /// Set when the call begins.
-    running: Option<Exchange>,
+    running: Option<Running>,
+}
+
+enum Running {
+    Exchange(Exchange),
+    /// It has taken the [shortcut](join) into a batch. The limit is set if it fails with `TooMany`.
+    Joined(Ticket, Measured, Option<Limit>),
 }
 
 impl<A> fmt::Debug for Call<A> {
@@ -89,7 +99,10 @@ impl<A> Call<A> {
 
     /// The limit that the call has reached, if it has failed with `TooMany`.
     pub(crate) fn limit(&self) -> Option<Limit> {
-        self.running.as_ref()?.limit()
+        match self.running.as_ref()? {
+            Running::Exchange(exchange) => exchange.limit(),
+            Running::Joined(.., limit) => *limit,
+        }
     }
 
     /// Does not wait for the application's calls, on either node.
@@ -97,6 +110,49 @@ impl<A> Call<A> {
     pub(crate) fn reserved(mut self) -> Self {
         self.tier = Tier::Reserved;
         self
+    }
+
+    fn begin(&mut self) -> Running {
+        let (options, hooks) = (self.options, self.hooks);
+        let tier = match (self.tier, nesting::enter()) {
+            (Tier::Reserved, _) | (_, Some(Tier::OUTERMOST)) => Some(self.tier),
+            (_, nested) => nested,
+        };
+        // Nothing reads what is left behind.
+        let mut request = std::mem::replace(&mut self.request, Err(CallError::Expired));
+        let context = match (std::mem::take(&mut self.context), options.within) {
+            (context, None) if context.deadline().is_some() => context,
+            (context, within) => context.within(within.unwrap_or(DEFAULT_TIMEOUT)),
+        };
+        let (kind, declared, peer, of_name) =
+            (RequestKind::Call, options.typed, &self.peer, &self.of_name);
+        let outgoing = Outgoing { kind, name: &of_name.name, declared, peer, context, tier, hooks };
+        if let Some(batch) = peer.0.limits().batches.newest()
+            && let Ok(request) = &mut request
+            && let Some((ticket, measured)) = outgoing.try_send(|context, tier| {
+                join::try_join(&peer.0, &batch, request, context, of_name, tier, options)
+            })
+        {
+            return Running::Joined(ticket, measured, None);
+        }
+        let (context, peer, of_name) = (outgoing.context, peer.clone(), Arc::clone(of_name));
+        Running::Exchange(Exchange::new(&self.peer.0.limits().watchdog, |progress| {
+            Box::pin(async move {
+                let outgoing = Outgoing {
+                    kind,
+                    name: &of_name.name,
+                    declared,
+                    peer: &peer,
+                    context,
+                    tier,
+                    hooks,
+                };
+                let run = |context, tier| {
+                    client::run(&peer.0, request, context, &of_name, tier, options, progress)
+                };
+                outgoing.send(run, outcome(declared)).await
+            })
+        }))
     }
 }
 
@@ -106,37 +162,29 @@ impl<A> Future for Call<A> {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         // A loop of calls that fail at once must let other tasks run.
         let budget = ready!(coop::poll_proceed(cx));
-        let Self { peer, request, options, context, of_name, tier, hooks, decode, running } =
-            &mut *self;
-        let running = running.get_or_insert_with(|| {
-            let watchdog = &peer.0.limits().watchdog;
-            let (peer, of_name, options, hooks) =
-                (peer.clone(), Arc::clone(of_name), *options, *hooks);
-            let tier = match (*tier, nesting::enter()) {
-                (Tier::Reserved, _) | (_, Some(Tier::OUTERMOST)) => Some(*tier),
-                (_, nested) => nested,
-            };
-            // Nothing reads what is left behind.
-            let request = std::mem::replace(request, Err(CallError::Expired));
-            let context = match (std::mem::take(context), options.within) {
-                (context, None) if context.deadline().is_some() => context,
-                (context, within) => context.within(within.unwrap_or(DEFAULT_TIMEOUT)),
-            };
-            Exchange::new(watchdog, |progress| {
-                Box::pin(async move {
-                    let (kind, name, declared) = (RequestKind::Call, &*of_name.name, options.typed);
-                    let outgoing =
-                        Outgoing { kind, name, declared, peer: &peer, context, tier, hooks };
-                    let run = async |context, tier| {
-                        client::run(&peer.0, request?, context, &of_name, tier, options, progress)
-                            .await
-                    };
-                    outgoing.send(run, if declared { typed_outcome } else { |_| Ok(()) }).await
-                })
-            })
-        });
+        let this = &mut *self;
+        let running = match &mut this.running {
+            Some(running) => running,
+            None => {
+                let running = this.begin();
+                this.running.insert(running)
+            }
+        };
         budget.made_progress();
-        let result = ready!(running.poll(cx));
+        let (peer, of_name, decode) = (&this.peer, &this.of_name, this.decode);
+        let result = match running {
+            Running::Exchange(exchange) => ready!(exchange.poll(cx)),
+            Running::Joined(ticket, measured, limit) => {
+                let result = ready!(Pin::new(ticket).poll(cx)).and_then(|response| {
+                    client::conclude(response, of_name).map_err(|(error, reached)| {
+                        *limit = matches!(error, CallError::TooMany).then_some(reached);
+                        error
+                    })
+                });
+                measured.end_if_failed(&result, outcome(this.options.typed));
+                result.map(|response| (response, std::mem::take(measured)))
+            }
+        };
         // The released variant has no field for the name.
         if matches!(result, Err(CallError::NoHandler))
             && !of_name.reported.swap(true, Ordering::Relaxed)
@@ -151,8 +199,12 @@ impl<A> Future for Call<A> {
     }
 }
 
-fn typed_outcome(response: &Bytes) -> Result<(), Failure> {
-    if is_error(response) { Err(Failure::APPLICATION) } else { Ok(()) }
+/// Tells the application's errors from its other responses.
+fn outcome(typed: bool) -> fn(&Bytes) -> Result<(), Failure> {
+    match typed {
+        true => |response| if is_error(response) { Err(Failure::APPLICATION) } else { Ok(()) },
+        false => |_| Ok(()),
+    }
 }
 
 impl Peer {
@@ -215,26 +267,37 @@ impl Peer {
             tasks::before_serde(response.len());
             codec::decode(&response).map_err(|error| CallError::Decode(error.to_string()))
         };
-        self.calling(name, |buf| codec::encode(request, buf), decode)
+        self.calling(name, |buf| codec::encode(request, buf).map(|()| None), decode)
     }
 
     /// Like [`call`](Self::call), for applications with a codec of their own. The other node sets its handler
-    /// with [`on_call_bytes`](crate::ClusterTransport::on_call_bytes).
+    /// with [`on_call_bytes`](crate::ClusterTransport::on_call_bytes). This copies the request; [`call_shared`](Self::call_shared)
+    /// does not.
     ///
     /// # Errors
     /// The errors of [`call`](Self::call).
     pub fn call_bytes(&self, name: &str, request: impl AsRef<[u8]>) -> Call<Bytes> {
         let put = |buf: &mut BytesMut| {
             buf.extend_from_slice(request.as_ref());
-            Ok(())
+            Ok(None)
         };
         self.calling(name, put, Ok)
+    }
+
+    /// Like [`call_bytes`](Self::call_bytes), but sends a request of more than 64 KiB without copying it. The node keeps a
+    /// reference to it until the peer has received it.
+    ///
+    /// # Errors
+    /// The errors of [`call`](Self::call).
+    #[doc(alias = "zero_copy")]
+    pub fn call_shared(&self, name: &str, request: Bytes) -> Call<Bytes> {
+        self.calling(name, |buf| Ok(call::put_shared(request, buf)), Ok)
     }
 
     pub(crate) fn calling<A>(
         &self,
         name: &str,
-        payload: impl FnOnce(&mut BytesMut) -> Result<(), FrameError>,
+        payload: impl FnOnce(&mut BytesMut) -> Appended,
         decode: fn(Bytes) -> Result<A, CallError>,
     ) -> Call<A> {
         let request =

@@ -8,6 +8,7 @@ use tokio::io::ReadBuf;
 use crate::link::{BidiError, ReceiveHalf, SendHalf};
 use crate::node::buffers::Buffers;
 use crate::peer::inbound::Grant;
+use crate::peer::limits::Held;
 
 pub(crate) async fn write_all(
     out: &mut (impl SendHalf + ?Sized),
@@ -15,6 +16,16 @@ pub(crate) async fn write_all(
 ) -> Result<(), BidiError> {
     while !bytes.is_empty() {
         poll_fn(|cx| out.poll_write(cx, &mut bytes)).await?;
+    }
+    Ok(())
+}
+
+pub(crate) async fn write_message(
+    out: &mut (impl SendHalf + ?Sized),
+    message: Held,
+) -> Result<(), BidiError> {
+    for part in message.into_parts() {
+        write_all(out, part).await?;
     }
     Ok(())
 }

@@ -95,10 +95,10 @@ impl<Q, R, E> Method<Q, R, E> {
         R: DeserializeOwned,
         E: DeserializeOwned,
     {
-        let decode = |response: Bytes| cbor::decode(&response).map_err(CallError::Decode);
+        let decode = |response: Bytes| cbor::decode_sharing(&response).map_err(CallError::Decode);
         let node = node.into();
         let call = |peer: Peer| {
-            let call = peer.calling(self.name, |buf| cbor::encode(request, buf), decode);
+            let call = peer.calling(self.name, |buf| cbor::encode_sharing(request, buf), decode);
             call.typed().with_context(&node.context)
         };
         let call = node.peer_or_self(to).map(call).map_err(CallError::from);
@@ -119,12 +119,12 @@ impl<Q, R, E> Method<Q, R, E> {
         A: Future<Output = Result<R, E>> + Send + 'static,
     {
         let encode = |result: Result<R, E>| {
-            let encoded = response(|buf| cbor::encode(&result, buf));
+            let encoded = response(|buf| cbor::encode_sharing(&result, buf));
             encoded
                 .map(Response::Typed)
                 .map_err(|error| format!("cannot encode the response: {error}"))
         };
-        let decode = |request: Bytes| cbor::decode(&request);
+        let decode = |request: Bytes| cbor::decode_sharing(&request);
         node.start_loopback();
         let entry = Entry::new(
             RequestKind::Call,

@@ -94,12 +94,16 @@ mod tests {
         put_opening(&mut written, Kind::Batch, 7, 3);
         for key in ["a", "b", "c"] {
             let mut call =
-                request("get", &Trace::default(), |buf| codec::encode(key, buf)).unwrap();
+                request("get", &Trace::default(), |buf| codec::encode(key, buf).map(|()| None))
+                    .unwrap()
+                    .buf;
             set_time_left(&mut call, Duration::from_millis(1500));
             written.extend_from_slice(&call);
         }
         written.put_slice(&[2, 1]);
-        written.extend_from_slice(&response(|buf| codec::encode("1", buf)).unwrap());
+        written.extend_from_slice(
+            &response(|buf| codec::encode("1", buf).map(|()| None)).unwrap().buf,
+        );
         put_opening(&mut written, Kind::Moved, 7, 0);
         assert_eq!(documented, written);
         assert_eq!(read_opening(*written.last_chunk().unwrap()), (7, 0));

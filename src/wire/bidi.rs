@@ -3,9 +3,9 @@
 
 use bytes::{Buf, BufMut, BytesMut};
 
-use crate::wire::FrameError;
 use crate::wire::codec::{Fields, put_bytes};
-use crate::wire::frame::{PREFIX, check_len, encode_prefixed};
+use crate::wire::frame::{PREFIX, check_len};
+use crate::wire::message::Message;
 
 /// How deep calls and byte streams may be nested in the handlers of others.
 pub(crate) const MAX_DEPTH: u8 = 16;
@@ -115,16 +115,6 @@ pub(crate) const TOO_MANY: u64 = 3;
 pub(crate) const REFUSED: u64 = 4;
 pub(crate) const OWN_CODES: u64 = 256;
 
-/// Encodes a message with its length in front.
-pub(crate) fn message(
-    content: impl FnOnce(&mut BytesMut) -> Result<(), FrameError>,
-) -> Result<BytesMut, FrameError> {
-    // Enough for a small struct, because growing costs more than encoding it.
-    let mut buf = BytesMut::with_capacity(256);
-    encode_prefixed(&mut buf, content)?;
-    Ok(buf)
-}
-
 /// The length that a message's prefix announces; `None` if no message may have it.
 pub(crate) fn announced(prefix: [u8; PREFIX]) -> Option<usize> {
     let len = u32::from_be_bytes(prefix) as usize;
@@ -137,9 +127,9 @@ pub(crate) fn opening(name: &str, extensions: &[u8]) -> Option<BytesMut> {
         buf.put_u8(Kind::Bytes(Tier::OUTERMOST).to_byte());
         put_bytes(buf, name.as_bytes());
         put_bytes(buf, extensions);
-        Ok(())
+        Ok(None)
     };
-    (name.len() <= MAX_NAME).then(|| message(fields).ok())?
+    (name.len() <= MAX_NAME).then(|| Some(Message::new(fields).ok()?.buf))?
 }
 
 /// Decodes a byte stream's name and extensions from its first message, without the length and the first byte. `None` if it is

@@ -7,10 +7,11 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::text::escape_truncated;
 use crate::wire::FrameError;
-use crate::wire::bidi::{Kind, Tier, message};
+use crate::wire::bidi::{Kind, Tier};
 use crate::wire::codec::{self, Fields, put_bytes};
 use crate::wire::context::{MAX_CONTEXT, VALUES, Values, decode_values, encode_values};
-use crate::wire::frame::{PREFIX, check_len};
+use crate::wire::frame::{CHUNK, PREFIX};
+use crate::wire::message::{Appended, Message, SharedPart};
 use crate::wire::typed::{is_error, unpack};
 
 /// The text of [`Refusal::Overloaded`] if the method's own limit is the cause.
@@ -79,9 +80,9 @@ const MAX_TRACE: usize = 2048;
 pub(crate) fn request(
     name: &str,
     trace: &Trace,
-    payload: impl FnOnce(&mut BytesMut) -> Result<(), FrameError>,
-) -> Result<BytesMut, FrameError> {
-    message(|buf| {
+    payload: impl FnOnce(&mut BytesMut) -> Appended,
+) -> Result<Message, FrameError> {
+    Message::new(|buf| {
         buf.put_u8(Kind::Call(Tier::OUTERMOST).to_byte());
         buf.put_u64(0);
         put_bytes(buf, name.as_bytes());
@@ -98,14 +99,14 @@ pub(crate) fn request(
 }
 
 /// Adds a context's values to an encoded request.
-pub(crate) fn with_values(request: &[u8], values: &Values) -> Result<BytesMut, FrameError> {
-    let mut fields = Fields::of(&request[TIME_LEFT.end..]);
-    let (name, extensions) = (fields.bytes()?, fields.bytes()?);
-    let mut listed: Vec<(u16, &[u8])> = codec::decode(extensions).unwrap_or_default();
-    let (values, mut extensions) = (encode_values(values), BytesMut::new());
-    listed.push((VALUES, &values));
-    codec::encode(&listed, &mut extensions)?;
-    message(|buf| {
+pub(crate) fn with_values(request: Message, values: &Values) -> Result<Message, FrameError> {
+    request.rewrite(|request, buf| {
+        let mut fields = Fields::of(&request[TIME_LEFT.end..]);
+        let (name, extensions) = (fields.bytes()?, fields.bytes()?);
+        let mut listed: Vec<(u16, &[u8])> = codec::decode(extensions).unwrap_or_default();
+        let (values, mut extensions) = (encode_values(values), BytesMut::new());
+        listed.push((VALUES, &values));
+        codec::encode(&listed, &mut extensions)?;
         buf.put_slice(&request[PREFIX..TIME_LEFT.end]);
         put_bytes(buf, name);
         put_bytes(buf, &extensions);
@@ -121,19 +122,20 @@ pub(crate) fn set_time_left(request: &mut BytesMut, left: Duration) {
 }
 
 /// [Unpacks](unpack) the typed payload of an encoded request.
-pub(crate) fn unpack_request(request: &mut BytesMut) -> Result<(), FrameError> {
-    let mut fields = Fields::of(&request[TIME_LEFT.end..]);
+pub(crate) fn unpack_request(request: &mut Message) -> Result<(), FrameError> {
+    let mut fields = Fields::of(&request.buf[TIME_LEFT.end..]);
     let (_name, _extensions) = (fields.bytes()?, fields.bytes()?);
-    let start = request.len() - fields.rest().len();
+    let start = request.buf.len() - fields.rest().len();
     unpack_from(request, start)
 }
 
-fn unpack_from(encoded: &mut BytesMut, start: usize) -> Result<(), FrameError> {
-    if let Some(payload) = unpack(&encoded[start..])? {
-        *encoded = message(|buf| {
-            buf.put_slice(&encoded[PREFIX..start]);
+fn unpack_from(encoded: &mut Message, start: usize) -> Result<(), FrameError> {
+    encoded.flatten();
+    if let Some(payload) = unpack(&encoded.buf[start..])? {
+        *encoded = Message::new(|buf| {
+            buf.put_slice(&encoded.buf[PREFIX..start]);
             buf.put_slice(&payload);
-            Ok(())
+            Ok(None)
         })?;
     }
     Ok(())
@@ -172,9 +174,9 @@ fn read_extensions(extensions: &[u8]) -> (Trace, Values) {
 
 /// Encodes a response. `payload` appends its payload.
 pub(crate) fn response(
-    payload: impl FnOnce(&mut BytesMut) -> Result<(), FrameError>,
-) -> Result<BytesMut, FrameError> {
-    message(|buf| {
+    payload: impl FnOnce(&mut BytesMut) -> Appended,
+) -> Result<Message, FrameError> {
+    Message::new(|buf| {
         buf.put_u8(OK);
         payload(buf)
     })
@@ -182,43 +184,52 @@ pub(crate) fn response(
 
 /// An encoded response.
 pub(crate) enum Response {
-    /// The whole message, in memory of the library.
-    Copied(BytesMut),
-    /// The same, with a typed payload.
-    Typed(BytesMut),
-    /// The payload stays in the handler's memory.
-    Shared { head: Bytes, payload: Bytes },
+    Raw(Message),
+    Typed(Message),
 }
 
 impl Response {
     /// Whether it holds the error of a typed handler.
     pub(crate) fn is_error(&self) -> bool {
-        matches!(self, Self::Typed(message) if is_error(&message[PREFIX + 1..]))
+        matches!(self, Self::Typed(message) if is_error(&message.buf[PREFIX + 1..]))
     }
 
-    /// For a peer that reads no packed arrays.
-    pub(crate) fn unpacked(self) -> Self {
-        let Self::Typed(mut message) = self else { return self };
-        Self::Copied(match unpack_from(&mut message, PREFIX + 1) {
-            Ok(()) => message,
-            Err(error) => refuse(Refusal::Failed, &format!("cannot encode the response: {error}")),
-        })
-    }
-
-    pub(crate) fn shared(payload: Bytes) -> Result<Self, FrameError> {
-        let len = check_len(1 + payload.len())?;
-        Ok(Self::Shared { head: [&len.to_be_bytes()[..], &[OK]].concat().into(), payload })
+    /// The message for a peer that reads `packed` arrays, or not.
+    pub(crate) fn into_message(self, packed: bool) -> Message {
+        match self {
+            Self::Typed(mut message) if !packed => match unpack_from(&mut message, PREFIX + 1) {
+                Ok(()) => message,
+                Err(error) => {
+                    refuse(Refusal::Failed, &format!("cannot encode the response: {error}"))
+                }
+            },
+            Self::Raw(message) | Self::Typed(message) => message,
+        }
     }
 }
 
+/// Appends a payload of raw bytes, or shares it if it is large.
+pub(crate) fn put_shared(payload: Bytes, buf: &mut BytesMut) -> Option<SharedPart> {
+    if payload.len() > CHUNK {
+        return Some(SharedPart { bytes: payload, tail: 0 });
+    }
+    buf.put_slice(&payload);
+    None
+}
+
+/// Whether a response without its length holds a value, and no error of the application.
+pub(crate) fn is_success(response: &[u8], typed: bool) -> bool {
+    matches!(response, [OK, payload @ ..] if !(typed && is_error(payload)))
+}
+
 /// Encodes the reason why there is no response.
-pub(crate) fn refuse(refusal: Refusal, text: &str) -> BytesMut {
+pub(crate) fn refuse(refusal: Refusal, text: &str) -> Message {
     let text = &text.as_bytes()[..text.len().min(MAX_TEXT)];
     let mut buf = BytesMut::with_capacity(PREFIX + 1 + text.len());
     buf.put_u32(1 + text.len() as u32);
     buf.put_u8(refusal as u8);
     buf.put_slice(text);
-    buf
+    buf.into()
 }
 
 /// The greatest length in bytes of the text that explains a refusal.
@@ -245,8 +256,8 @@ mod tests {
     use super::*;
     use crate::wire::bidi::announced;
 
-    fn content(message: BytesMut) -> Bytes {
-        let (prefix, content) = message.split_first_chunk().unwrap();
+    fn content(message: Message) -> Bytes {
+        let (prefix, content) = message.buf.split_first_chunk().unwrap();
         assert_eq!(announced(*prefix), Some(content.len()));
         Bytes::copy_from_slice(content)
     }
@@ -255,13 +266,13 @@ mod tests {
     fn a_request_and_its_response_come_back_as_they_were() {
         let payload = |buf: &mut BytesMut| {
             buf.put_slice(b"key");
-            Ok(())
+            Ok(None)
         };
         let trace = Trace { parent: "00-1".into(), state: String::new() };
         let mut sent = request("kv/get", &trace, payload).unwrap();
         let values = Values::from([("token".into(), "x".repeat(MAX_CONTEXT - 13))]);
-        sent = with_values(&sent, &values).unwrap();
-        set_time_left(&mut sent, Duration::from_millis(1500));
+        sent = with_values(sent, &values).unwrap();
+        set_time_left(&mut sent.buf, Duration::from_millis(1500));
         let sent = content(sent).slice(1..);
         let read = read_request(&sent).unwrap();
         assert_eq!((read.name, read.payload), ("kv/get", &b"key"[..]));
@@ -280,7 +291,7 @@ mod tests {
     #[test]
     fn what_is_too_long_for_the_extensions_is_left_out() {
         let trace = Trace { parent: "00-1".into(), state: "x".repeat(MAX_EXTENSIONS) };
-        let sent = content(request("a", &trace, |_| Ok(())).unwrap()).slice(1..);
+        let sent = content(request("a", &trace, |_| Ok(None)).unwrap()).slice(1..);
         let read = read_request(&sent).unwrap().trace;
         assert_eq!(read, Trace { parent: "00-1".into(), state: String::new() });
         let mut long = BytesMut::new();
@@ -296,9 +307,13 @@ mod tests {
         let hex = lines.flat_map(|line| line.split("  ").next().unwrap().split_whitespace());
         let documented: Vec<_> = hex.map(|byte| u8::from_str_radix(byte, 16).unwrap()).collect();
         let mut written =
-            request("kv/get", &Trace::default(), |buf| codec::encode("a", buf)).unwrap();
+            request("kv/get", &Trace::default(), |buf| codec::encode("a", buf).map(|()| None))
+                .unwrap()
+                .buf;
         set_time_left(&mut written, Duration::from_millis(1500));
-        written.extend_from_slice(&response(|buf| codec::encode(&Some("1"), buf)).unwrap());
+        written.extend_from_slice(
+            &response(|buf| codec::encode(&Some("1"), buf).map(|()| None)).unwrap().buf,
+        );
         assert_eq!(documented, written);
     }
 
@@ -312,7 +327,7 @@ mod tests {
 
     #[test]
     fn malformed_requests_are_refused() {
-        let whole = content(request("name", &Trace::default(), |_| Ok(())).unwrap()).slice(1..);
+        let whole = content(request("name", &Trace::default(), |_| Ok(None)).unwrap()).slice(1..);
         for len in 0..whole.len() {
             assert!(read_request(&whole.slice(..len)).is_none(), "{len} bytes");
         }

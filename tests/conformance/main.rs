@@ -20,6 +20,7 @@ mod losses;
 mod nesting;
 mod runtime;
 mod services;
+mod shared_bytes;
 mod steps;
 mod stream_handlers;
 mod streams;
@@ -113,6 +114,8 @@ on_every_backend! {
         batches::a_cancellation_or_deadline_ends_only_its_own_handler
         batches::calls_made_together_are_not_repeated_after_a_lost_connection
         batches::unexpectedly_large_responses_arrive_although_nobody_polls_some
+        shared_bytes::shared_fields_arrive_whole_at_any_length
+        shared_bytes::a_shared_request_is_held_until_it_is_sent_and_no_longer
         calls::a_call_gets_its_answer
         calls::each_failure_of_a_call_has_its_error
         calls::a_handler_ends_with_its_call

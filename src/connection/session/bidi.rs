@@ -46,8 +46,8 @@ pub(super) async fn serve<L: Link>(
             let (id, number) = read_opening(fields);
             if kind == Kind::Batch {
                 Box::pin(serve_batch(shared, (id, number), out, arriving)).await;
-            } else if let Some(limits) = shared.peer.limits_in_use() {
-                limits.batches.on_moved(id, number, Box::new(arriving));
+            } else {
+                batch::client::on_moved(&shared.peer, id, number, arriving);
             }
         }
         (Some(Kind::Bytes(tier)), Some(len)) => {

@@ -2,7 +2,7 @@
 //!
 //! Each batch has a new stream, so a lost packet delays no call of another batch. A large response moves to a stream of its own.
 
-pub(super) mod client;
+pub(crate) mod client;
 pub(crate) mod server;
 
 use bytes::{Bytes, BytesMut};

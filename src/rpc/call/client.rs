@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use tokio::time::{Instant, timeout};
 
 use super::batch::client::Client;
@@ -13,22 +13,21 @@ use super::exchange::Progress;
 use crate::context::CallContext;
 use crate::error::{AssociationError, CallError, Limit};
 use crate::link::{BidiError, ReceiveHalf, Traffic};
-use crate::node::buffers::Buffers;
 use crate::peer::PeerCore;
 use crate::peer::active_link::{CallStream, DynLink, admit};
-use crate::peer::batches::{Reply, Ticket};
-use crate::peer::limits::{Budgets, CallLimits, CallsOfName, DEFAULT_TIMEOUT, Held, Limits};
+use crate::peer::batches::{Reply, Terms, Ticket};
+use crate::peer::limits::{CallLimits, CallsOfName, DEFAULT_TIMEOUT, Held, Limits};
 use crate::peer::permits::Permit;
-use crate::rpc::messages::{read_exact, receive_message, write_all};
+use crate::rpc::messages::{read_exact, receive_message, write_message};
 use crate::tasks::{after, until};
 use crate::wire::batch::MAX_MESSAGE;
 use crate::wire::bidi::{Kind, Tier, announced};
 use crate::wire::call::{
-    MAX_CONCURRENCY, read_response, set_time_left, unpack_request, with_values,
+    MAX_CONCURRENCY, is_success, read_response, set_time_left, unpack_request, with_values,
 };
 use crate::wire::control::Extensions;
 use crate::wire::frame::{CHUNK, PREFIX};
-use crate::wire::typed::is_error;
+use crate::wire::message::Message;
 
 /// How long a peer that resets calls may take to close the connection as well. It does both when it ends.
 const CLOSE_GRACE: Duration = Duration::from_secs(1);
@@ -44,7 +43,7 @@ pub(super) struct Options {
 /// A call that is being made.
 struct Attempt {
     /// `None` once it is being sent, because no call is sent twice.
-    request: Option<Held<BytesMut>>,
+    request: Option<Held>,
     typed: bool,
     /// Whether it carries the values of a context.
     has_values: bool,
@@ -59,23 +58,24 @@ struct Attempt {
 
 /// How a request travels.
 enum Started {
-    Alone(Bytes, CallStream),
+    Alone(Held, CallStream),
     InBatch(Ticket),
 }
 
 pub(super) async fn run(
     peer: &PeerCore,
-    mut request: BytesMut,
+    request: Result<Message, CallError>,
     context: CallContext,
     of_name: &CallsOfName,
     tier: Tier,
     Options { fail_fast, typed, .. }: Options,
     progress: Progress,
 ) -> Result<Bytes, CallError> {
+    let mut request = request?;
     let (deadline, has_values) =
         (context.deadline().unwrap_or_else(|| after(DEFAULT_TIMEOUT)), context.has_values());
     if has_values {
-        request = with_values(&request, context.values()).map_err(CallError::unsendable)?;
+        request = with_values(request, context.values()).map_err(CallError::unsendable)?;
     }
     let (on_timeout, limit) = (CallError::TooMany, Limit::MaxCalls);
     let mut call =
@@ -142,7 +142,7 @@ impl Attempt {
         &mut self,
         limits: &CallLimits,
         of_name: &CallsOfName,
-        request: BytesMut,
+        request: Message,
     ) -> Result<Permit, CallError> {
         limits.count.fetch_add(1, Ordering::Relaxed);
         let large_since = (request.len() > CHUNK).then(Instant::now);
@@ -177,45 +177,46 @@ impl Attempt {
         (self.on_timeout, self.limit) = (CallError::TooMany, Limit::MaxCalls);
         let admitted = admit(&**link, link.call_limit(&limits.permits), self.tier).await;
         let _permit = admitted.map_err(CallError::ConnectionLost)?;
-        let (budgets, buffers) = (limits.budgets(self.tier), &*peer.node.buffers);
         let response = match self.start(peer, link, of_name, permit).await? {
             Started::Alone(request, stream) => {
-                Box::pin(exchange(request, stream, budgets, buffers)).await
+                Box::pin(self.exchange(request, stream, peer, &**link, permit)).await?
             }
-            Started::InBatch(ticket) => match ticket.reply().await {
-                Reply::Message(response) => Ok(response),
-                Reply::Moved(mut arriving) => {
-                    Box::pin(receive_response(&mut *arriving, budgets, buffers)).await
-                }
-                Reply::Failed(error) => Err(error),
-            },
+            Started::InBatch(ticket) => ticket.await?,
         };
-        match response {
+        conclude(response, of_name).map_err(|(error, limit)| {
+            self.limit = limit;
+            error
+        })
+    }
+
+    /// Makes the call on a stream of its own.
+    async fn exchange(
+        &self,
+        request: Held,
+        (mut out, mut arriving): CallStream,
+        peer: &PeerCore,
+        link: &dyn DynLink,
+        permit: &Permit,
+    ) -> Reply {
+        let exchange = async {
+            write_message(&mut *out, request).await?;
+            out.finish();
+            receive_response(&mut *arriving, peer, self.tier).await
+        };
+        let error = match exchange.await {
             Ok(response) => {
-                of_name.response_len.store(response.len(), Ordering::Relaxed);
-                let response = read_response(response);
-                permit.finish(
-                    response.as_ref().is_ok_and(|response| !(self.typed && is_error(response))),
-                );
-                response.map_err(|(refusal, text)| {
-                    self.limit = if text == MAX_CONCURRENCY {
-                        Limit::MaxConcurrency
-                    } else {
-                        Limit::TotalMemory
-                    };
-                    CallError::refused(refusal, text)
-                })
+                permit.finish(is_success(&response, self.typed));
+                return Ok(response);
             }
-            Err(BidiError::Link(reason)) => Err(CallError::ConnectionLost(reason)),
-            Err(BidiError::Reset(_)) => {
-                let closed = Box::pin(timeout(CLOSE_GRACE, link.closed())).await;
-                // The deadline's timer does not fire while the caller's runtime is blocked.
-                if closed.is_err() && Instant::now() >= self.deadline {
-                    return Err(CallError::DeadlinePassed);
-                }
-                let breach = || AssociationError::Protocol("the peer reset a call".into());
-                Err(CallError::ConnectionLost(closed.unwrap_or_else(|_| breach())))
+            Err(error) => error,
+        };
+        let is_reset = matches!(error, BidiError::Reset(_));
+        match explain(error, link).await {
+            // The deadline's timer does not fire while the caller's runtime is blocked.
+            AssociationError::Protocol(_) if is_reset && Instant::now() >= self.deadline => {
+                Err(CallError::DeadlinePassed)
             }
+            reason => Err(CallError::ConnectionLost(reason)),
         }
     }
 
@@ -228,15 +229,13 @@ impl Attempt {
         permit: &Permit,
     ) -> Result<Started, CallError> {
         let (extensions, Limits { batches, outgoing, .. }) = (link.extensions(), peer.limits());
-        let request_len = self.request.as_ref().map_or(0, |request| request.message.len());
-        let cost = request_len.max(of_name.response_len.load(Ordering::Relaxed));
+        let cost =
+            self.request.as_ref().and_then(|request| cost(&request.message, of_name, self.tier));
         let mut room = None;
-        if extensions.batches
-            && peer.node.config.call_batches
-            && self.tier != Tier::Reserved
-            && cost <= MAX_MESSAGE
-        {
-            if let Some(ticket) = batches.join(link, cost, || self.take_request(extensions, permit))
+        if let Some(cost) = cost.filter(|_| extensions.batches && peer.node.config.call_batches) {
+            let open = batches.newest().filter(|batch| Arc::ptr_eq(&batch.link, link));
+            if let Some(ticket) =
+                open.and_then(|batch| batch.join(cost, || self.take_request(extensions, permit)))
             {
                 return Ok(Started::InBatch(ticket));
             }
@@ -246,58 +245,84 @@ impl Attempt {
             }
         }
         let (mut out, arriving) = link.open_call().await.map_err(CallError::ConnectionLost)?;
-        let request = self.take_request(extensions, permit).ok_or(CallError::Expired)?;
+        let call = self.take_request(extensions, permit).ok_or(CallError::Expired)?;
         if let Some(room) = room {
-            let ticket = batches.begin(link, room, request);
-            peer.node
-                .runtime
-                .spawn(Client { batch: Arc::clone(ticket.batch()), out, arriving }.run());
+            let (batch, ticket) = batches.begin(link, room, call);
+            peer.node.runtime.spawn(Client { batch, out, arriving }.run());
             return Ok(Started::InBatch(ticket));
         }
         if self.tier == Tier::Reserved {
             out.set_traffic(Traffic::ReservedCall);
         }
-        Ok(Started::Alone(request.into(), (out, arriving)))
+        Ok(Started::Alone(call.0, (out, arriving)))
     }
 
     /// Completes the request, which counts as sent from now on. `None` if the deadline has passed.
-    fn take_request(&mut self, extensions: Extensions, permit: &Permit) -> Option<Held<BytesMut>> {
-        let now = Instant::now();
-        let time_left = self.deadline.saturating_duration_since(now);
+    fn take_request(&mut self, extensions: Extensions, permit: &Permit) -> Option<(Held, Terms)> {
+        let (now, Self { tier, typed, deadline, .. }) = (Instant::now(), &*self);
+        let terms =
+            Terms { permit: Arc::clone(permit), tier: *tier, typed: *typed, deadline: *deadline };
         // A timeout polls its future before its timer.
-        let mut request = self.request.take_if(|_| !time_left.is_zero())?;
+        let mut request = self.request.take_if(|_| now < terms.deadline)?;
         self.progress.on_sent();
-        permit.start(now);
-        Kind::Call(extensions.tier(self.tier)).write_into(&mut request.message);
-        set_time_left(&mut request.message, time_left);
+        stamp(&mut request.message, extensions.tier(terms.tier), permit, now, terms.deadline);
         self.on_timeout = CallError::DeadlinePassed;
-        Some(request)
+        Some((request, terms))
     }
 }
 
-/// Makes a call on a stream of its own.
-async fn exchange(
-    request: Bytes,
-    (mut out, mut arriving): CallStream,
-    budgets: &Budgets,
-    buffers: &Buffers,
-) -> Result<Bytes, BidiError> {
-    write_all(&mut *out, request).await?;
-    out.finish();
-    receive_response(&mut *arriving, budgets, buffers).await
+/// How many bytes of a batch a call takes; `None` if it needs a stream of its own.
+pub(super) fn cost(request: &Message, of_name: &CallsOfName, tier: Tier) -> Option<usize> {
+    let cost = request.len().max(of_name.response_len.load(Ordering::Relaxed));
+    (cost <= MAX_MESSAGE && tier != Tier::Reserved).then_some(cost)
+}
+
+/// Completes a request that is sent `now`.
+pub(super) fn stamp(
+    request: &mut Message,
+    tier: Tier,
+    permit: &Permit,
+    now: Instant,
+    deadline: Instant,
+) {
+    permit.start(now);
+    Kind::Call(tier).write_into(&mut request.buf);
+    set_time_left(&mut request.buf, deadline.saturating_duration_since(now));
 }
 
 /// Receives a response that has a stream of its own.
-async fn receive_response(
+pub(super) async fn receive_response(
     arriving: &mut dyn ReceiveHalf,
-    budgets: &Budgets,
-    buffers: &Buffers,
+    peer: &PeerCore,
+    tier: Tier,
 ) -> Result<Bytes, BidiError> {
     let mut prefix = [0; PREFIX];
     read_exact(arriving, &mut prefix[..]).await?;
     let len = announced(prefix).ok_or(BidiError::Reset(0))?;
-    let capacity = budgets.received.grant(len).await;
-    receive_message(arriving, len, capacity.as_ref(), buffers).await
+    let capacity = peer.limits().outgoing.budgets(tier).received.grant(len).await;
+    receive_message(arriving, len, capacity.as_ref(), &peer.node.buffers).await
+}
+
+/// Returns the payload of a response, or else the error and the limit that a `TooMany` stands for.
+pub(super) fn conclude(
+    response: Bytes,
+    of_name: &CallsOfName,
+) -> Result<Bytes, (CallError, Limit)> {
+    of_name.response_len.store(response.len(), Ordering::Relaxed);
+    read_response(response).map_err(|(refusal, text)| {
+        let limit =
+            if text == MAX_CONCURRENCY { Limit::MaxConcurrency } else { Limit::TotalMemory };
+        (CallError::refused(refusal, text), limit)
+    })
+}
+
+/// Why a stream has ended before its response.
+pub(super) async fn explain(error: BidiError, link: &dyn DynLink) -> AssociationError {
+    if let BidiError::Link(reason) = error {
+        return reason;
+    }
+    let closed = Box::pin(timeout(CLOSE_GRACE, link.closed())).await;
+    closed.unwrap_or_else(|_| AssociationError::Protocol("the peer reset a call".into()))
 }
 
 /// Runs `work`, unless the `watched` peer becomes unreachable first. `on_link`: whether the work uses a connection.

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use crate::error::CallError;
 use crate::peer::Peer;
 use crate::tasks::{BoxFuture, before_serde};
-use crate::wire::call::{Response, response};
+use crate::wire::call::{Response, put_shared, response};
 use crate::wire::codec;
 use crate::wire::frame::CHUNK;
 
@@ -75,14 +75,16 @@ impl CallHandler {
                     .or_else(|| take::<Vec<u8>>(&mut result))
                     .or_else(|| take::<Arc<[u8]>>(&mut result))
             {
-                return Response::shared(payload).map_err(text);
+                return response(|buf| Ok(put_shared(payload, buf)))
+                    .map(Response::Raw)
+                    .map_err(text);
             }
             let bytes = result.bytes()?;
             let put = |buf: &mut BytesMut| {
                 buf.extend_from_slice(bytes);
-                Ok(())
+                Ok(None)
             };
-            response(put).map(Response::Copied).map_err(text)
+            response(put).map(Response::Raw).map_err(text)
         })
     }
 
@@ -126,7 +128,7 @@ fn take<A: AsRef<[u8]> + Default + Send + 'static>(result: &mut dyn Any) -> Opti
 }
 
 fn encode(value: &impl Serialize) -> Result<Response, String> {
-    response(|buf| codec::encode(value, buf)).map(Response::Copied).map_err(text)
+    response(|buf| codec::encode(value, buf).map(|()| None)).map(Response::Raw).map_err(text)
 }
 
 fn decode<Q: DeserializeOwned>(request: Bytes) -> Result<Q, String> {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::Poll;
 
-use bytes::{Buf, Bytes, BytesMut};
+use bytes::{Buf, Bytes};
 use tokio::time::Instant;
 use tracing::{Instrument, Span, error_span};
 
@@ -17,16 +17,17 @@ use crate::error::CallError;
 use crate::link::{Link, SendHalf, Traffic};
 use crate::node::memory::{Class, PeerMemory};
 use crate::peer::channel::Channel;
-use crate::peer::limits::Budgets;
+use crate::peer::limits::{Budgets, Held};
 use crate::peer::permits::Permit;
 use crate::request::intercept::Failure;
 use crate::request::table::{Entry, RequestKind, Table};
 use crate::request::{Pipeline, nesting};
-use crate::rpc::messages::{receive, receive_message, write_all};
+use crate::rpc::messages::{receive, receive_message, write_message};
 use crate::tasks::{BoxFuture, after, until};
 use crate::wire::bidi::Tier;
 use crate::wire::call::{MAX_CONCURRENCY, Refusal, Request, Response, read_request, refuse};
 use crate::wire::frame::CHUNK;
+use crate::wire::message::Message;
 
 /// The connection and the handlers with which calls are served.
 pub(crate) trait Callee: Clone + Send + Sync + 'static {
@@ -71,12 +72,12 @@ impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
         send_response(&mut out, response, deadline).await;
     }
 
-    /// Returns the response in two parts, and the deadline of a handler's response.
+    /// Returns the response, and its deadline if it is a handler's.
     pub(super) async fn respond(
         &self,
         source: Source<L::ReceiveHalf>,
         overloaded: bool,
-    ) -> Option<([Bytes; 2], Option<Instant>)> {
+    ) -> Option<(Held, Option<Instant>)> {
         let Self { callee, tier } = *self;
         let (channel, pipeline, handlers) =
             (callee.channel(), callee.pipeline(), callee.handlers());
@@ -94,7 +95,7 @@ impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
                     left -= receive(&mut arriving, left.min(SMALL_MESSAGE)).await.ok()?.len();
                 }
             }
-            return Some(([refusal.freeze(), Bytes::new()], None));
+            return Some((Held::small(refusal, None), None));
         }
         let limits = &peer.limits().incoming;
         limits.count.fetch_add(1, Ordering::Relaxed);
@@ -136,13 +137,10 @@ impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
             nesting::serve(tier, capacity, served).instrument(span).await
         };
         let response = match response {
-            Ok(response) if channel.extensions.packed => response,
-            Ok(response) => response.unpacked(),
+            Ok(response) => response.into_message(channel.extensions.packed),
             Err(CallError::DeadlinePassed | CallError::Expired) => return None,
-            Err(CallError::TooMany) => {
-                Response::Copied(refuse(Refusal::Overloaded, MAX_CONCURRENCY))
-            }
-            Err(error) => Response::Copied(encode_error(&error)),
+            Err(CallError::TooMany) => refuse(Refusal::Overloaded, MAX_CONCURRENCY),
+            Err(error) => encode_error(&error),
         };
         let response = until(Some(deadline), pin!(throttle.reserve(response, &permit))).await?;
         Some((response, Some(deadline)))
@@ -152,26 +150,25 @@ impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
 /// Sends a response on a stream of its own, and waits until the caller has it.
 pub(super) async fn send_response(
     out: &mut impl SendHalf,
-    [head, body]: [Bytes; 2],
+    response: Held,
     deadline: Option<Instant>,
 ) {
-    let writing = async {
-        write_all(out, head).await?;
-        write_all(out, body).await
-    };
     // A caller that neither reads nor cancels must not keep the response's capacity.
-    if until(deadline, pin!(writing)).await.is_none_or(|written| written.is_ok()) {
+    if until(deadline, pin!(write_message(out, response)))
+        .await
+        .is_none_or(|written| written.is_ok())
+    {
         out.finish();
         let _ = poll_fn(|cx| out.poll_done(cx)).await;
     }
 }
 
 /// The response to a call for which `total_memory` has no room.
-pub(super) fn overloaded(pipeline: &Pipeline) -> [Bytes; 2] {
-    [encode_error(&pipeline.reject(CallError::TooMany)).freeze(), Bytes::new()]
+pub(super) fn overloaded(pipeline: &Pipeline) -> Held {
+    Held::small(encode_error(&pipeline.reject(CallError::TooMany)), None)
 }
 
-fn encode_error(error: &CallError) -> BytesMut {
+fn encode_error(error: &CallError) -> Message {
     let (refusal, text) = error.refusal();
     refuse(refusal, text)
 }
@@ -208,32 +205,17 @@ impl Throttle<'_> {
     }
 
     /// Waits for capacity to send a response.
-    async fn reserve(&self, response: Response, permit: &Permit) -> [Bytes; 2] {
-        match response {
-            // `total_memory` also counts payloads that the handler has allocated.
-            Response::Shared { head, payload } => {
-                [head, self.hold(payload, self.memory.is_some(), permit).await]
-            }
-            Response::Copied(message) | Response::Typed(message) => {
-                [Bytes::new(), self.hold(message, true, permit).await]
-            }
-        }
-    }
-
-    async fn hold(
-        &self,
-        message: impl AsRef<[u8]> + Send + 'static,
-        pause: bool,
-        permit: &Permit,
-    ) -> Bytes {
-        let len = message.as_ref().len();
-        let _overdraft = (pause && len > CHUNK).then(|| self.budgets.overdrafts.add(self.name));
+    async fn reserve(&self, message: Message, permit: &Permit) -> Held {
+        let len = message.len();
+        // `total_memory` also counts payloads that the handler has allocated.
+        let pauses = if self.memory.is_some() { len } else { message.buf.len() } > CHUNK;
+        let _overdraft = pauses.then(|| self.budgets.overdrafts.add(self.name));
         let mut held = self.budgets.hold(message, permit).await;
         if let Some(memory) = self.memory.filter(|_| len > SMALL_MESSAGE) {
             let _overdraft = memory.overdrafts(self.tier).add(self.name);
             held.lease =
                 Some(Box::pin(memory.lease(Class::ResponseToSend(self.tier), len)).await.into());
         }
-        held.into()
+        held
     }
 }

@@ -49,6 +49,9 @@ async fn exchange(
         Form::Method => method().await?.into_vec(),
         Form::FailFast => method().fail_fast().await?.into_vec(),
         Form::Bincode => cx.peer(to).call::<ByteBuf>(CALL, &bytes).within(limit).await?.into_vec(),
+        Form::Bytes if request.id.is_multiple_of(2) => {
+            cx.peer(to).call_shared(CALL_BYTES, bytes.into_vec().into()).within(limit).await?.into()
+        }
         Form::Bytes => cx.peer(to).call_bytes(CALL_BYTES, &bytes).within(limit).await?.into(),
     };
     ensure(response == request.answer(), "a wrong response")

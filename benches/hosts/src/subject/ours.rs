@@ -154,7 +154,7 @@ impl Subject for Ours {
 
 impl Caller for Peer {
     async fn request(&self, request: Bytes) -> Result<Bytes> {
-        Ok(self.call_bytes("call", request).await?)
+        Ok(self.call_shared("call", request).await?)
     }
 }
 

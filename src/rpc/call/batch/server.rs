@@ -11,6 +11,7 @@ use tracing::Instrument;
 use super::joined;
 use crate::link::{BidiError, Link, SendHalf};
 use crate::node::memory::Charge;
+use crate::peer::limits::Held;
 use crate::rpc::call::server::{Callee, Server, Source, overloaded, send_response};
 use crate::rpc::messages::{read_exact, receive, write_all};
 use crate::tasks::{after_ready_tasks, until};
@@ -27,8 +28,8 @@ struct Arrived {
     charge: Option<Charge>,
 }
 
-/// A small response, in two parts.
-type Response = (Index, [Bytes; 2], Option<Charge>);
+/// A response that stays in its batch.
+type Response = (Index, Held, Option<Charge>);
 
 /// The task of a call.
 struct AbortOnDrop(JoinHandle<()>);
@@ -101,7 +102,7 @@ async fn serve_call(
     let Some((response, deadline)) = server.respond(Source::Read(message), false).await else {
         return;
     };
-    if response.iter().map(Bytes::len).sum::<usize>() <= PREFIX + MAX_MESSAGE {
+    if response.message.len() <= PREFIX + MAX_MESSAGE {
         return drop(responses.send((index, response, charge)));
     }
     let held = (callee.channel().users.subscribe(), charge);
@@ -109,10 +110,11 @@ async fn serve_call(
     tokio::spawn(async move {
         let (_held, opened) = (held, pin!(callee.channel().link.open_bidi()));
         if let Some(Ok((mut out, _))) = until(deadline, opened).await {
-            let ([head, body], mut opening) = (response, BytesMut::new());
+            let mut opening = BytesMut::new();
             put_opening(&mut opening, Kind::Moved, id, index);
-            opening.extend_from_slice(&head);
-            send_response(&mut out, [opening.freeze(), body], deadline).await;
+            if write_all(&mut out, opening.freeze()).await.is_ok() {
+                send_response(&mut out, response, deadline).await;
+            }
         }
     });
 }
@@ -128,11 +130,11 @@ async fn send_responses(
             after_ready_tasks().await;
         }
         responses.extend(std::iter::from_fn(|| ready.try_recv().ok()));
-        let len = responses.iter().map(|(_, [head, body], _)| 1 + head.len() + body.len());
+        let len = responses.iter().map(|(_, response, _)| 1 + response.message.len());
         let mut copies = BytesMut::with_capacity(len.sum());
-        for (index, parts, _) in &responses {
+        for (index, response, _) in &responses {
             copies.put_u8(*index);
-            parts.iter().for_each(|part| copies.extend_from_slice(part));
+            copies.extend_from_slice(&response.message.buf);
         }
         write_all(out, joined(copies, responses)).await?;
     }

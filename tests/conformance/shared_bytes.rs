@@ -1,0 +1,86 @@
+//! Large `Bytes` in calls are sent without a copy.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use cluster_quic::{CallContext, CallError, Method, MethodError};
+use kit::until;
+use serde::{Deserialize, Serialize};
+use serde_bytes::ByteBuf;
+
+use crate::harness::Net;
+
+#[derive(Debug, PartialEq, Serialize, Deserialize)]
+struct Shared {
+    before: Vec<u8>,
+    #[serde(with = "cluster_quic::shared_bytes")]
+    first: Bytes,
+    #[serde(with = "cluster_quic::shared_bytes")]
+    second: Bytes,
+    after: String,
+}
+
+/// The same on the wire.
+#[derive(Serialize, Deserialize)]
+struct Copied {
+    before: Vec<u8>,
+    first: ByteBuf,
+    second: ByteBuf,
+    after: String,
+}
+
+const SHARED: Method<Shared, Shared> = Method::new("shared");
+
+fn content(len: usize) -> Arc<[u8]> {
+    (0..=250).collect::<Vec<u8>>().repeat(len / 251 + 1)[..len].into()
+}
+
+fn message(first: Bytes, second: usize) -> Shared {
+    Shared {
+        before: vec![1; 100],
+        first,
+        second: Bytes::from_owner(content(second)),
+        after: "end".into(),
+    }
+}
+
+pub(crate) async fn shared_fields_arrive_whole_at_any_length(net: impl Net) {
+    let [a, b] = ["a", "b"].map(|name| net.node(name, |config| config));
+    SHARED.serve(&b, |_, message| async { Ok(message) }).unwrap();
+    Method::<Copied, Copied>::new("copied").serve(&b, |_, message| async { Ok(message) }).unwrap();
+    let node = a.with_context(&CallContext::new().with("token", "secret").unwrap());
+    for (first, second) in [(0, 0), (65_536, 1), (65_537, 0), (10, 300_000), (300_000, 200_000)] {
+        let sent = message(Bytes::from_owner(content(first)), second);
+        for method in [SHARED, Method::new("copied")] {
+            assert!(
+                method.call(&a, b.address(), &sent).await.unwrap() == sent,
+                "{first}, {second}"
+            );
+            assert!(
+                method.call(&node, b.address(), &sent).await.unwrap() == sent,
+                "{first}, {second}"
+            );
+        }
+    }
+    // This one fits only if it is compressed.
+    let sent = message(vec![0; 17 << 20].into(), 5);
+    assert!(SHARED.call(&a, b.address(), &sent).await.unwrap() == sent);
+    let error = SHARED.call(&a, b.address(), &message(vec![0; 130 << 20].into(), 0)).await.err();
+    assert!(matches!(error, Some(MethodError::Call { error: CallError::TooLarge { .. }, .. })));
+}
+
+pub(crate) async fn a_shared_request_is_held_until_it_is_sent_and_no_longer(net: impl Net) {
+    let [a, b] = ["a", "b"].map(|name| net.node(name, |config| config));
+    SHARED.serve(&b, |_, message| async { Ok(message) }).unwrap();
+    b.on_call_bytes("raw", |_, request: Bytes| async { Ok::<_, String>(request) }).unwrap();
+    let (peer, owner) = (a.peer(b.address()).unwrap(), content(1 << 20));
+    let bytes = || Bytes::from_owner(Arc::clone(&owner));
+    let (typed, raw) =
+        (SHARED.call(&a, b.address(), &message(bytes(), 0)), peer.call_shared("raw", bytes()));
+    assert_eq!(Arc::strong_count(&owner), 3, "each call refers to the original");
+    let (typed, raw) = (typed.await.unwrap().first, raw.await.unwrap());
+    assert!(typed == owner[..] && raw == owner[..]);
+    until("the calls let go", || Arc::strong_count(&owner) == 1).await;
+    let too_large = peer.call_shared("raw", vec![0; 16 << 20].into()).await;
+    assert!(matches!(too_large, Err(CallError::TooLarge { .. })));
+}
