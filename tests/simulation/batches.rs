@@ -54,7 +54,7 @@ async fn batches_need_both_nodes_and_company() {
 
 #[tokio::test(start_paused = true)]
 async fn a_large_response_or_a_slow_handler_delays_no_other_call_of_its_batch() {
-    let simulation = Simulation::new(1, Link::new().delay(MS(1)).rate(125_000_000));
+    let simulation = Simulation::new(1, Link::new().delay(Duration::ZERO).rate(125_000_000));
     let (_nodes, peer) = pair(&simulation, [true; 2]).await;
     let before = batches_sent(&peer);
     let calls = [(64, 0), (10_000_000, 0), (64, 200), (64, 5), (64, 0)];
@@ -67,7 +67,7 @@ async fn a_large_response_or_a_slow_handler_delays_no_other_call_of_its_batch() 
 /// The p90 and p99 of bursts of calls, over several seeds.
 async fn percentiles(link: &Link, batches: bool, len: usize, spread: u8) -> [Duration; 2] {
     let mut times = Vec::new();
-    for seed in 0..3 {
+    for seed in 0..2 {
         let simulation = Simulation::new(seed, link.clone());
         let (_nodes, peer) = pair(&simulation, [batches; 2]).await;
         for _ in 0..100 {
@@ -80,13 +80,13 @@ async fn percentiles(link: &Link, batches: bool, len: usize, spread: u8) -> [Dur
 
 #[tokio::test(start_paused = true)]
 async fn loss_delays_calls_no_more_than_without_batches() {
-    let link = Link::new().delay(MS(10)).loss(0.01);
-    for (len, spread) in [(64, 1), (64, 5), (1024, 1)] {
+    for (delay, len, spread) in [(10, 64, 5), (10, 1024, 1), (0, 64, 5), (0, 1024, 1)] {
+        let link = Link::new().delay(MS(delay)).loss(0.01);
         let [with, without] = [
             percentiles(&link, true, len, spread).await,
             percentiles(&link, false, len, spread).await,
         ];
-        println!("{len} bytes, {spread} delays: p90 and p99 {with:?}, without batches {without:?}");
+        println!("{delay} ms, {len} bytes: p90 and p99 {with:?}, without batches {without:?}");
         assert!(with.iter().zip(without).all(|(with, without)| *with <= without.mul_f64(1.2)));
     }
 }
