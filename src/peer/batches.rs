@@ -17,7 +17,7 @@ use crate::stats::LinkStats;
 use crate::sync::Mutex;
 use crate::wire::batch::{BatchId, Index, MAX_CALLS, MAX_REQUESTS};
 use crate::wire::bidi::Tier;
-use crate::wire::call::is_success;
+use crate::wire::call::{is_success, set_time_left};
 
 /// A batch takes at most so long at the connection's rate. On a slow path the link is the limit, and not the CPU.
 const MAX_DURATION: Duration = Duration::from_micros(500);
@@ -175,9 +175,14 @@ impl Batch {
         Some(Ticket { batch: Arc::downgrade(self), index, reply })
     }
 
-    /// Takes the requests. No call joins after this.
-    pub(crate) fn seal(&self) -> Vec<Held> {
-        std::mem::take(&mut self.calls.lock().requests)
+    /// Takes the requests, each with the time that it has left now. No call joins after this.
+    pub(crate) fn seal(&self, now: Instant) -> Vec<Held> {
+        let Calls { requests, waiting, .. } = &mut *self.calls.lock();
+        for (request, call) in requests.iter_mut().zip(waiting) {
+            let deadline = call.as_ref().map_or(now, |call| call.terms.deadline);
+            set_time_left(&mut request.message.buf, deadline.saturating_duration_since(now));
+        }
+        std::mem::take(requests)
     }
 
     /// Takes a call out of the batch, unless it has ended.
@@ -213,7 +218,7 @@ impl Batch {
 
     /// Seals the batch, and fails the calls that still wait.
     pub(crate) fn fail(&self, reason: &AssociationError) {
-        drop(self.seal());
+        drop(self.seal(Instant::now()));
         let waiting = std::mem::take(&mut self.calls.lock().waiting);
         waiting
             .into_iter()

@@ -41,6 +41,7 @@ impl Loopback {
                 inner.node.runtime.clone(),
             );
             node.parent = Some(Arc::clone(&inner.node));
+            node.buffers = Arc::clone(&inner.node.buffers);
             node.application = inner.node.application.clone();
             node.memory.clone_from(&inner.node.memory);
             let node = Arc::new(node);

@@ -8,6 +8,7 @@ use cluster_quic::{CallError, ClusterTransport, ConfigBuilder, Peer};
 use futures_util::future::{join_all, poll_immediate};
 use kit::until;
 use tokio::sync::mpsc;
+use tokio::task::unconstrained;
 use tokio::time::timeout;
 
 use crate::harness::Net;
@@ -135,4 +136,15 @@ pub(crate) async fn unexpectedly_large_responses_arrive_although_nobody_polls_so
         timeout(Duration::from_secs(50), others).await.expect("calls behind unpolled ones");
         unpolled.await;
     }
+}
+
+pub(crate) async fn calls_that_are_dropped_in_their_first_poll_start_no_handler(net: impl Net) {
+    let Pair { nodes: _nodes, peer, mut started, .. } =
+        pair(&net, "dropped", |config| config).await;
+    let mut calls = Vec::from_iter((0..30_u8).map(|n| peer.call::<()>("wait", &n).within(NEVER)));
+    assert_eq!(poll_immediate(unconstrained(join_all(&mut calls))).await, None);
+    calls.drain(1..29);
+    assert_eq!(sorted(&mut started, 2).await, [0, 29]);
+    fill(&peer, 1).await;
+    assert!(started.is_empty());
 }

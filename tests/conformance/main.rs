@@ -116,6 +116,7 @@ on_every_backend! {
         batches::unexpectedly_large_responses_arrive_although_nobody_polls_some
         shared_bytes::shared_fields_arrive_whole_at_any_length
         shared_bytes::a_shared_request_is_held_until_it_is_sent_and_no_longer
+        batches::calls_that_are_dropped_in_their_first_poll_start_no_handler
         calls::a_call_gets_its_answer
         calls::each_failure_of_a_call_has_its_error
         calls::a_handler_ends_with_its_call

@@ -8,6 +8,7 @@ use cluster_quic::foca::{self, Swim};
 use cluster_quic::{
     ClusterTransport, Config, Event, Feed, GossipTopic, Method, Runtime, Topic, Upload,
 };
+use futures_util::future::join_all;
 use futures_util::{FutureExt, stream};
 use kit::{new_identity, until};
 use tokio::sync::mpsc;
@@ -93,4 +94,22 @@ async fn node_ends_with_the_application_s_runtime() {
     application.shutdown_background();
     let ended = async { while events.recv().await.is_some() {} };
     tokio::time::timeout(Duration::from_secs(10), ended).await.unwrap();
+}
+
+/// A response that is too large for its batch comes on a stream that the callee opens.
+#[tokio::test]
+async fn calls_on_the_node_s_runtime_get_large_responses_while_the_application_computes() {
+    const TEXT: Method<usize, String> = Method::new("text");
+    let identity = new_identity();
+    let [a, b] = [Runtime::Isolated, Runtime::Dedicated { threads: 1 }].map(|runtime| {
+        ClusterTransport::bind(Config::builder("test").runtime(runtime).build().unwrap(), &identity)
+            .unwrap()
+    });
+    TEXT.serve(&b, |_, len| async move { Ok("x".repeat(len)) }).unwrap();
+    let calls = |len| join_all([len; 8].map(|len| TEXT.call(&a, b.address(), &len)));
+    calls(1).await;
+    let ((done, finished), large) = (std::sync::mpsc::channel(), calls(5000));
+    a.runtime().spawn(async move { done.send(large.await) });
+    // This blocks the application's only thread.
+    assert!(finished.recv().unwrap().into_iter().all(|text| text.unwrap().len() == 5000));
 }

@@ -14,6 +14,13 @@ pub(crate) struct Case {
     pub(crate) targets: [Option<Target>; 2],
 }
 
+impl Case {
+    /// Whether it runs on the usual path: a LAN with an MTU of 1500.
+    pub(crate) fn is_headline(&self) -> bool {
+        self.path == Path::Lan { mtu: 1500 } && !self.over_tcp
+    }
+}
+
 #[derive(Clone, Copy)]
 pub(crate) enum Work {
     /// Every sender floods every receiver.

@@ -91,7 +91,7 @@ impl Options {
             Work::Calls(Calls::AtOnce(_)) | Work::Flood { load: Flood::TellsAtOnce(_), .. }
         );
         let earlier =
-            (self.earlier.is_some() && !is_new && group != "cluster").then_some(Kind::Earlier);
+            (self.earlier.is_some() && !is_new && case.is_headline()).then_some(Kind::Earlier);
         subjects.iter().copied().chain(earlier).filter(wanted).collect()
     }
 
@@ -114,6 +114,7 @@ impl Options {
         self.rounds.unwrap_or(match (case.path, case.work) {
             // A round is a single call.
             (_, Work::Calls(Calls::First(_))) => 9,
+            _ if case.is_headline() => 5,
             // The link sets the rate, whatever else the machine does.
             (Path::Wan, _) => 1,
             _ => 3,

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use tokio::task::JoinSet;
+use tracing::Instrument;
 
 use super::Shared;
 use crate::config::Runtime;
@@ -19,7 +20,7 @@ use crate::rpc::call::server::{Callee, Server};
 use crate::rpc::messages::read_exact;
 use crate::rpc::stream::server::Arrived;
 use crate::rpc::{feed, typed_stream};
-use crate::wire::batch::{BatchId, OPENING, read_opening};
+use crate::wire::batch::{OPENING, read_opening};
 use crate::wire::bidi::{Kind, announced};
 use crate::wire::frame::PREFIX;
 
@@ -33,35 +34,52 @@ pub(super) async fn serve<L: Link>(
     if read_exact(&mut arriving, &mut head[..]).await.is_err() {
         return;
     }
-    let ([prefix @ .., kind], handlers) = (head, &shared.handlers);
-    match (Kind::from_byte(kind), announced(prefix)) {
-        (Some(Kind::Call(tier)), Some(len)) => {
-            Server { callee: shared, tier }.serve(out, arriving, len - 1).await;
-        }
-        (Some(kind @ (Kind::Batch | Kind::Moved)), Some(len)) if len == 1 + OPENING => {
+    let ([prefix @ .., kind], node) = (head, &shared.peer.node);
+    // A later version may open other kinds of streams. Dropping the stream refuses it.
+    let (Some(kind), Some(len)) = (Kind::from_byte(kind), announced(prefix)) else { return };
+    match kind {
+        // These stay on the node's runtime, so that no response waits for the application's.
+        Kind::Batch | Kind::Moved => {
             let mut fields = [0; OPENING];
-            if read_exact(&mut arriving, &mut fields[..]).await.is_err() {
+            if len != 1 + OPENING || read_exact(&mut arriving, &mut fields[..]).await.is_err() {
                 return;
             }
             let (id, number) = read_opening(fields);
             if kind == Kind::Batch {
-                Box::pin(serve_batch(shared, (id, number), out, arriving)).await;
+                Box::pin(batch::server::serve(Arc::clone(shared), (id, number), out, arriving))
+                    .await;
             } else {
                 batch::client::on_moved(&shared.peer, id, number, arriving);
             }
         }
-        (Some(Kind::Bytes(tier)), Some(len)) => {
-            let arrived = Arrived::read(shared, out, arriving, len - 1, tier);
-            // Boxed, to keep the future of every call small.
-            Box::pin(async {
-                if let Some(stream) = arrived.await {
-                    serve_stream(Arc::clone(handlers), &shared.peer.node, stream).await;
-                }
-            })
-            .await;
+        _ if node.config.runtime == Runtime::Isolated => {
+            let (shared, mut task) = (Arc::clone(shared), JoinSet::new());
+            let serving = async move { serve_request(&shared, kind, len - 1, out, arriving).await };
+            task.spawn_on(Box::pin(serving.in_current_span()), &node.application);
+            task.join_next().await;
         }
-        // A later version may open other kinds of streams. Dropping the stream refuses it.
-        _ => {}
+        _ => serve_request(shared, kind, len - 1, out, arriving).await,
+    }
+}
+
+/// Serves a call or a byte stream, whose first message has `len` more bytes.
+async fn serve_request<L: Link>(
+    shared: &Arc<Shared<L>>,
+    kind: Kind,
+    len: usize,
+    out: L::SendHalf,
+    arriving: L::ReceiveHalf,
+) {
+    if let Kind::Call(tier) = kind {
+        Server { callee: shared, tier }.serve(out, arriving, len).await;
+    } else if let Kind::Bytes(tier) = kind {
+        // Boxed, to keep the future of every call small.
+        Box::pin(async {
+            if let Some(stream) = Arrived::read(shared, out, arriving, len, tier).await {
+                serve_stream(Arc::clone(&shared.handlers), &shared.peer.node, stream).await;
+            }
+        })
+        .await;
     }
 }
 
@@ -78,24 +96,6 @@ impl<L: Link> Callee for Arc<Shared<L>> {
 
     fn handlers(&self) -> &Table<CallHandler> {
         &self.handlers.calls
-    }
-}
-
-async fn serve_batch<L: Link>(
-    shared: &Arc<Shared<L>>,
-    opening: (BatchId, u8),
-    out: L::SendHalf,
-    arriving: L::ReceiveHalf,
-) {
-    let (node, serving) =
-        (&shared.peer.node, batch::server::serve(Arc::clone(shared), opening, out, arriving));
-    if node.config.runtime == Runtime::Isolated {
-        // A response must not wait for a later handler that blocks the application's thread.
-        let mut task = JoinSet::new();
-        task.spawn_on(serving, &node.runtime);
-        task.join_next().await;
-    } else {
-        serving.await;
     }
 }
 

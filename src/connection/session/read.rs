@@ -115,7 +115,7 @@ pub(super) async fn accept_streams<L: Link>(
                 // Calls arrive in batches, and this `select!` costs too much to run for each.
                 let mut next = Poll::Ready(stream);
                 while let Poll::Ready(stream) = next {
-                    tasks.spawn_on(serve_bidi(&shared, stream?), &shared.peer.node.application);
+                    tasks.spawn(serve_bidi(&shared, stream?));
                     if started.count().await {
                         break;
                     }

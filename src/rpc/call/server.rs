@@ -65,7 +65,7 @@ impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
             biased;
             // First, so that a cancelled call takes neither a permit nor a handler.
             _ = poll_fn(|cx| out.poll_done(cx)) => return,
-            response = self.respond(Source::Stream(arriving, len), matches!(charge, Some(None))) => response,
+            response = self.respond(Source::Stream(arriving, len), Instant::now(), matches!(charge, Some(None))) => response,
         };
         // A malformed request gets an empty response, like one whose deadline has passed.
         let (response, deadline) = response.unwrap_or_default();
@@ -76,12 +76,13 @@ impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
     pub(super) async fn respond(
         &self,
         source: Source<L::ReceiveHalf>,
+        arrived: Instant,
         overloaded: bool,
     ) -> Option<(Held, Option<Instant>)> {
         let Self { callee, tier } = *self;
         let (channel, pipeline, handlers) =
             (callee.channel(), callee.pipeline(), callee.handlers());
-        let (peer, arrived) = (&channel.peer, Instant::now());
+        let peer = &channel.peer;
         let is_open = pipeline.started(&peer.node).await.is_ok() && peer.node.is_running();
         let rejected = match (is_open, handlers.is_empty()) {
             (false, _) => Some(CallError::ShuttingDown),
@@ -136,13 +137,15 @@ impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
                 pin!(pipeline.serve((RequestKind::Call, &name), from, lookup, run, outcome));
             nesting::serve(tier, capacity, served).instrument(span).await
         };
+        let is_typed = matches!(response, Ok(Response::Typed(_)));
         let response = match response {
             Ok(response) => response.into_message(channel.extensions.packed),
             Err(CallError::DeadlinePassed | CallError::Expired) => return None,
             Err(CallError::TooMany) => refuse(Refusal::Overloaded, MAX_CONCURRENCY),
             Err(error) => encode_error(&error),
         };
-        let response = until(Some(deadline), pin!(throttle.reserve(response, &permit))).await?;
+        let response =
+            until(Some(deadline), pin!(throttle.reserve(response, is_typed, &permit))).await?;
         Some((response, Some(deadline)))
     }
 }
@@ -205,10 +208,11 @@ impl Throttle<'_> {
     }
 
     /// Waits for capacity to send a response.
-    async fn reserve(&self, message: Message, permit: &Permit) -> Held {
+    async fn reserve(&self, message: Message, is_typed: bool, permit: &Permit) -> Held {
         let len = message.len();
-        // `total_memory` also counts payloads that the handler has allocated.
-        let pauses = if self.memory.is_some() { len } else { message.buf.len() } > CHUNK;
+        // The payload that a raw handler shares counts as the application's, except under `total_memory`.
+        let pauses =
+            if is_typed || self.memory.is_some() { len } else { message.buf.len() } > CHUNK;
         let _overdraft = pauses.then(|| self.budgets.overdrafts.add(self.name));
         let mut held = self.budgets.hold(message, permit).await;
         if let Some(memory) = self.memory.filter(|_| len > SMALL_MESSAGE) {

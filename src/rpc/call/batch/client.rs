@@ -89,7 +89,7 @@ impl Drop for Client {
 }
 
 async fn send(batch: &Batch, out: &mut dyn SendHalf) -> Result<(), BidiError> {
-    let requests = batch.seal();
+    let requests = batch.seal(Instant::now());
     let len: usize = requests.iter().map(|request| request.message.len()).sum();
     let mut copies = BytesMut::with_capacity(HEAD + OPENING + len);
     put_opening(&mut copies, Kind::Batch, batch.id, requests.len() as u8);

@@ -2,14 +2,17 @@
 
 use std::future::poll_fn;
 use std::pin::pin;
+use std::task::{Context, Poll, ready};
 
 use bytes::{BufMut, Bytes, BytesMut};
+use tokio::io::ReadBuf;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
+use tokio::time::Instant;
 use tracing::Instrument;
 
 use super::joined;
-use crate::link::{BidiError, Link, SendHalf};
+use crate::link::{BidiError, Link, ReceiveHalf, SendHalf};
 use crate::node::memory::Charge;
 use crate::peer::limits::Held;
 use crate::rpc::call::server::{Callee, Server, Source, overloaded, send_response};
@@ -24,6 +27,7 @@ struct Arrived {
     index: Index,
     tier: Tier,
     message: Bytes,
+    at: Instant,
     /// Its part of `total_memory`.
     charge: Option<Charge>,
 }
@@ -31,12 +35,40 @@ struct Arrived {
 /// A response that stays in its batch.
 type Response = (Index, Held, Option<Charge>);
 
-/// The task of a call.
-struct AbortOnDrop(JoinHandle<()>);
+/// The calls of a batch, by index. Dropping it cancels them.
+#[derive(Default)]
+struct Calls {
+    tasks: [Option<JoinHandle<()>>; MAX_CALLS],
+    cancelled: [bool; MAX_CALLS],
+}
 
-impl Drop for AbortOnDrop {
+impl Calls {
+    /// Applies the cancellations that have arrived. Ready when the caller has left the batch, or has broken its rules.
+    fn poll_cancellations(
+        &mut self,
+        cx: &mut Context<'_>,
+        arriving: &mut impl ReceiveHalf,
+    ) -> Poll<()> {
+        let mut indices = [0; MAX_CALLS];
+        loop {
+            let mut read = ReadBuf::new(&mut indices);
+            if ready!(arriving.poll_read(cx, &mut read)).is_err() || read.filled().is_empty() {
+                return Poll::Ready(());
+            }
+            for index in read.filled().iter().map(|index| usize::from(*index)) {
+                if self.cancelled.get(index) != Some(&false) {
+                    return Poll::Ready(());
+                }
+                self.cancelled[index] = true;
+                self.tasks[index].iter().for_each(JoinHandle::abort);
+            }
+        }
+    }
+}
+
+impl Drop for Calls {
     fn drop(&mut self) {
-        self.0.abort();
+        self.tasks.iter().flatten().for_each(JoinHandle::abort);
     }
 }
 
@@ -48,8 +80,9 @@ pub(crate) async fn serve<C: Callee>(
     mut arriving: <C::Link as Link>::ReceiveHalf,
 ) -> Option<()> {
     let (channel, mut requests) = (callee.channel(), Requests::new(count)?);
-    let (responses, ready) = mpsc::unbounded_channel();
+    let (responses, finished) = mpsc::unbounded_channel();
     let (mut calls, mut index) = (Vec::with_capacity(count.into()), 0);
+    let at = Instant::now();
     while requests.has_next() {
         let mut head = [0; HEAD];
         read_exact(&mut arriving, &mut head[..]).await.ok()?;
@@ -58,34 +91,38 @@ pub(crate) async fn serve<C: Callee>(
         let message = receive(&mut arriving, len).await.ok()?.freeze();
         match charge {
             Some(None) => drop(responses.send((index, overloaded(callee.pipeline()), None))),
-            charge => calls.push(Arrived { index, tier, message, charge: charge.flatten() }),
+            charge => calls.push(Arrived { index, tier, message, at, charge: charge.flatten() }),
         }
         index += 1;
     }
     let calling = async {
-        let mut running = [const { None }; MAX_CALLS];
-        let mut turn = channel.starts.lock().await;
+        let mut running = Calls::default();
+        let (mut turn, mut has_waited) = (channel.starts.lock().await, true);
         for call in calls {
-            let slot = &mut running[usize::from(call.index)];
-            let task = serve_call(callee.clone(), id, call, responses.clone());
-            // tokio moves a task's future a dozen times.
-            let task = Box::pin(task.instrument(channel.span.clone()));
-            *slot = Some(AbortOnDrop(channel.peer.node.application.spawn(task)));
-            turn.count().await;
+            // Under overload the wait for a turn is long, and callers give up meanwhile.
+            if has_waited
+                && poll_fn(|cx| Poll::Ready(running.poll_cancellations(cx, &mut arriving)))
+                    .await
+                    .is_ready()
+            {
+                return;
+            }
+            let index = usize::from(call.index);
+            if !running.cancelled[index] {
+                let task = serve_call(callee.clone(), id, call, responses.clone());
+                // tokio moves a task's future a dozen times.
+                let task = Box::pin(task.instrument(channel.span.clone()));
+                running.tasks[index] = Some(channel.peer.node.application.spawn(task));
+            }
+            has_waited = turn.count().await;
         }
         drop((turn, responses));
-        // Each call is cancelled once at most.
-        for _ in 0..count {
-            let mut index = [0];
-            read_exact(&mut arriving, &mut index[..]).await.ok()?;
-            *running.get_mut(usize::from(index[0]))? = None;
-        }
-        Some(())
+        poll_fn(|cx| running.poll_cancellations(cx, &mut arriving)).await;
     };
     tokio::select! {
         biased;
-        sent = send_responses(ready, &mut out) => sent.ok()?,
-        _ = calling => return None,
+        sent = send_responses(finished, &mut out) => sent.ok()?,
+        () = calling => return None,
     }
     out.finish();
     poll_fn(|cx| out.poll_done(cx)).await.ok()
@@ -97,9 +134,9 @@ async fn serve_call(
     call: Arrived,
     responses: mpsc::UnboundedSender<Response>,
 ) {
-    let Arrived { index, tier, message, charge } = call;
+    let Arrived { index, tier, message, at, charge } = call;
     let server = Server { callee: &callee, tier };
-    let Some((response, deadline)) = server.respond(Source::Read(message), false).await else {
+    let Some((response, deadline)) = server.respond(Source::Read(message), at, false).await else {
         return;
     };
     if response.message.len() <= PREFIX + MAX_MESSAGE {
@@ -107,7 +144,8 @@ async fn serve_call(
     }
     let held = (callee.channel().users.subscribe(), charge);
     // The batch may end before this does.
-    tokio::spawn(async move {
+    let runtime = callee.channel().peer.node.runtime.clone();
+    runtime.spawn(async move {
         let (_held, opened) = (held, pin!(callee.channel().link.open_bidi()));
         if let Some(Ok((mut out, _))) = until(deadline, opened).await {
             let mut opening = BytesMut::new();
@@ -121,15 +159,15 @@ async fn serve_call(
 
 /// Ends when all calls have.
 async fn send_responses(
-    mut ready: mpsc::UnboundedReceiver<Response>,
+    mut finished: mpsc::UnboundedReceiver<Response>,
     out: &mut impl SendHalf,
 ) -> Result<(), BidiError> {
-    while let Some(first) = ready.recv().await {
+    while let Some(first) = finished.recv().await {
         let mut responses = vec![first];
-        if ready.sender_strong_count() > 0 {
+        if finished.sender_strong_count() > 0 {
             after_ready_tasks().await;
         }
-        responses.extend(std::iter::from_fn(|| ready.try_recv().ok()));
+        responses.extend(std::iter::from_fn(|| finished.try_recv().ok()));
         let len = responses.iter().map(|(_, response, _)| 1 + response.message.len());
         let mut copies = BytesMut::with_capacity(len.sum());
         for (index, response, _) in &responses {
