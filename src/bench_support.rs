@@ -34,7 +34,7 @@ pub fn without_call_batches(config: ConfigBuilder) -> ConfigBuilder {
 
 /// How many batches of calls were sent to `peer`.
 pub fn batches_sent(peer: &Peer) -> u64 {
-    peer.0.limits().batches.count()
+    peer.0.batches.count()
 }
 
 /// The lane of a target path.

@@ -10,7 +10,6 @@ use bytes::Bytes;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
 
-use super::batches::Batches;
 use super::watchdog::Watchdog;
 use crate::config::Config;
 use crate::link::StreamMonitor;
@@ -40,7 +39,6 @@ pub(crate) struct Limits {
     pub(crate) outgoing: CallLimits,
     pub(crate) incoming: CallLimits,
     pub(crate) streams: StreamLimits,
-    pub(crate) batches: Batches,
     pub(crate) watchdog: Arc<Watchdog>,
     /// Each stream that fails fast holds a clone.
     pub(crate) failing_fast: Arc<()>,
@@ -155,7 +153,6 @@ impl Limits {
             outgoing,
             incoming,
             streams,
-            batches: Batches::default(),
             watchdog: Watchdog::new(&node.application),
             failing_fast: Arc::default(),
             interrupted: OnceLock::new(),

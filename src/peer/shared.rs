@@ -10,6 +10,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::active_link::DynLink;
+use super::batches::Batches;
 use super::inbound::{Fault, Inbound};
 use super::limits::Limits;
 use super::outbound::{Budget, GossipQueue, PeerBudget, Refused, TellLane};
@@ -70,6 +71,7 @@ pub(crate) struct PeerCore {
     pub(crate) memory: Option<Arc<PeerMemory>>,
     /// `None` until there is a call to or from the peer, because most peers have none.
     limits: OnceLock<Box<Limits>>,
+    pub(crate) batches: Batches,
     /// Each call or stream that waits for a connection holds a clone.
     awaiting_link: Arc<()>,
     /// Wakes the driver.
@@ -115,6 +117,7 @@ impl PeerCore {
             ),
             memory: node.memory.as_ref().map(|memory| memory.for_peer()),
             limits: OnceLock::new(),
+            batches: Batches::default(),
             awaiting_link: Arc::default(),
             wake: Notify::new(),
             changed: Notify::new(),

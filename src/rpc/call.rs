@@ -5,6 +5,7 @@ mod client;
 mod exchange;
 pub(crate) mod handler;
 mod join;
+mod response;
 pub(crate) mod server;
 pub(crate) mod trace;
 
@@ -127,7 +128,7 @@ impl<A> Call<A> {
         let (kind, declared, peer, of_name) =
             (RequestKind::Call, options.typed, &self.peer, &self.of_name);
         let outgoing = Outgoing { kind, name: &of_name.name, declared, peer, context, tier, hooks };
-        if let Some(batch) = peer.0.limits().batches.newest()
+        if let Some(batch) = peer.0.batches.newest()
             && let Ok(request) = &mut request
             && let Some((ticket, measured)) = outgoing.try_send(|context, tier| {
                 join::try_join(&peer.0, &batch, request, context, of_name, tier, options)

@@ -85,8 +85,7 @@ pub(super) async fn accept_streams<L: Link>(
     let (mut started, mut permitted) = (Starts::default(), 0);
     let needed = bidi_streams(&shared.peer.node.config);
     // Their large responses come on streams that the peer opens.
-    let has_batches =
-        || shared.peer.limits_in_use().is_some_and(|limits| limits.batches.count() > 0);
+    let has_batches = || shared.peer.batches.count() > 0;
     // Each lane is opened once, and its id is a `u8`. QUIC alone would let a peer open and reset streams without
     // end.
     while lanes <= u8::MAX.into() {

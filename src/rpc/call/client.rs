@@ -6,31 +6,29 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::time::{Instant, timeout};
+use tokio::time::Instant;
 
 use super::batch::client::Client;
 use super::exchange::Progress;
+use super::response::{explain, receive_response};
 use crate::context::CallContext;
 use crate::error::{AssociationError, CallError, Limit};
-use crate::link::{BidiError, ReceiveHalf, Traffic};
+use crate::link::{BidiError, Traffic};
 use crate::peer::PeerCore;
 use crate::peer::active_link::{CallStream, DynLink, admit};
 use crate::peer::batches::{Reply, Terms, Ticket};
-use crate::peer::limits::{CallLimits, CallsOfName, DEFAULT_TIMEOUT, Held, Limits};
+use crate::peer::limits::{CallLimits, CallsOfName, DEFAULT_TIMEOUT, Held};
 use crate::peer::permits::Permit;
-use crate::rpc::messages::{read_exact, receive_message, write_message};
+use crate::rpc::messages::write_message;
 use crate::tasks::{after, until};
 use crate::wire::batch::MAX_MESSAGE;
-use crate::wire::bidi::{Kind, Tier, announced};
+use crate::wire::bidi::{Kind, Tier};
 use crate::wire::call::{
     MAX_CONCURRENCY, is_success, read_response, set_time_left, unpack_request, with_values,
 };
 use crate::wire::control::Extensions;
-use crate::wire::frame::{CHUNK, PREFIX};
+use crate::wire::frame::CHUNK;
 use crate::wire::message::Message;
-
-/// How long a peer that resets calls may take to close the connection as well. It does both when it ends.
-const CLOSE_GRACE: Duration = Duration::from_secs(1);
 
 #[derive(Clone, Copy)]
 pub(super) struct Options {
@@ -228,7 +226,8 @@ impl Attempt {
         of_name: &CallsOfName,
         permit: &Permit,
     ) -> Result<Started, CallError> {
-        let (extensions, Limits { batches, outgoing, .. }) = (link.extensions(), peer.limits());
+        let (extensions, batches, outgoing) =
+            (link.extensions(), &peer.batches, &peer.limits().outgoing);
         let cost =
             self.request.as_ref().and_then(|request| cost(&request.message, of_name, self.tier));
         let mut room = None;
@@ -290,19 +289,6 @@ pub(super) fn stamp(
     set_time_left(&mut request.buf, deadline.saturating_duration_since(now));
 }
 
-/// Receives a response that has a stream of its own.
-pub(super) async fn receive_response(
-    arriving: &mut dyn ReceiveHalf,
-    peer: &PeerCore,
-    tier: Tier,
-) -> Result<Bytes, BidiError> {
-    let mut prefix = [0; PREFIX];
-    read_exact(arriving, &mut prefix[..]).await?;
-    let len = announced(prefix).ok_or(BidiError::Reset(0))?;
-    let capacity = peer.limits().outgoing.budgets(tier).received.grant(len).await;
-    receive_message(arriving, len, capacity.as_ref(), &peer.node.buffers).await
-}
-
 /// Returns the payload of a response, or else the error and the limit that a `TooMany` stands for.
 pub(super) fn conclude(
     response: Bytes,
@@ -314,15 +300,6 @@ pub(super) fn conclude(
             if text == MAX_CONCURRENCY { Limit::MaxConcurrency } else { Limit::TotalMemory };
         (CallError::refused(refusal, text), limit)
     })
-}
-
-/// Why a stream has ended before its response.
-pub(super) async fn explain(error: BidiError, link: &dyn DynLink) -> AssociationError {
-    if let BidiError::Link(reason) = error {
-        return reason;
-    }
-    let closed = Box::pin(timeout(CLOSE_GRACE, link.closed())).await;
-    closed.unwrap_or_else(|_| AssociationError::Protocol("the peer reset a call".into()))
 }
 
 /// Runs `work`, unless the `watched` peer becomes unreachable first. `on_link`: whether the work uses a connection.

@@ -13,7 +13,7 @@ use crate::error::{AssociationError, CallError};
 use crate::link::{BidiError, ReceiveHalf, SendHalf};
 use crate::peer::PeerCore;
 use crate::peer::batches::{Batch, Terms};
-use crate::rpc::call::client::{explain, receive_response};
+use crate::rpc::call::response::{explain, receive_response};
 use crate::rpc::messages::{read_exact, receive, write_all};
 use crate::tasks::{after_ready_tasks, until};
 use crate::wire::batch::{BatchId, HEAD, Index, OPENING, put_opening, read_response_head};
@@ -61,7 +61,7 @@ pub(crate) fn on_moved(
     index: Index,
     mut arriving: impl ReceiveHalf,
 ) -> Option<()> {
-    let batch = peer.limits_in_use()?.batches.get(id)?;
+    let batch = peer.batches.get(id)?;
     let (mut call, link, core) = (batch.take(index)?, Arc::clone(&batch.link), Arc::clone(peer));
     batch.changed.notify_one();
     // Not a task of the connection, because what has arrived can be read after its end.
