@@ -9,7 +9,7 @@ use bytes::BytesMut;
 use tokio::time::Instant;
 
 use crate::sync::Mutex;
-use crate::wire::frame::CREDIT;
+use crate::wire::frame::{CHUNK, CREDIT};
 
 /// The most bytes that a node keeps for reuse.
 pub(crate) const MAX_KEPT: usize = 32 << 20;
@@ -51,7 +51,8 @@ impl Buffers {
         let mut larger = is_kept.then(|| self.take(len)).flatten().unwrap_or_else(|| {
             let mut capacity = len;
             while capacity > CREDIT.max(2 * needed) {
-                capacity = capacity.div_ceil(2);
+                // Whole chunks, so that growing does not cut a read short.
+                capacity = capacity.div_ceil(2).next_multiple_of(CHUNK);
             }
             let mut buffer = BytesMut::with_capacity(capacity);
             if is_kept && capacity == len {

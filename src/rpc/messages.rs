@@ -9,6 +9,7 @@ use crate::link::{BidiError, ReceiveHalf, SendHalf};
 use crate::node::buffers::Buffers;
 use crate::peer::inbound::Grant;
 use crate::peer::limits::Held;
+use crate::wire::frame::CHUNK;
 
 pub(crate) async fn write_all(
     out: &mut (impl SendHalf + ?Sized),
@@ -52,7 +53,8 @@ pub(crate) async fn receive_message(
     while message.len() < len {
         let arrived = message.len();
         buffers.make_room(&mut message, arrived + 1, len);
-        let room = message.capacity().min(len) - arrived;
+        // In steps, each of which counts against the task's budget and may return credit.
+        let room = CHUNK.min(message.capacity().min(len) - arrived);
         read_exact(arriving, (&mut message).limit(room)).await?;
     }
     expect_end(arriving).await?;

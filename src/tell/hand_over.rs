@@ -39,8 +39,6 @@ pub(crate) struct HandOver {
     len: usize,
     /// When the handler's turn began.
     begun: Instant,
-    /// How often the handler could have paused in this turn. A quick one reads the clock less often.
-    in_turn: usize,
     is_compact: bool,
     /// Which tells the present handler gets, for as long as `pass` is valid.
     scope: Scope,
@@ -68,7 +66,6 @@ impl HandOver {
             at: 0,
             len: 0,
             begun,
-            in_turn: 0,
             is_compact: false,
             scope,
             pass,
@@ -260,12 +257,10 @@ impl HandOver {
 
     /// Lets other tasks run if the handler has had its turn. Not within an interceptor, which would take that for the handler's time.
     pub(super) async fn pause(&mut self) {
-        self.in_turn += 1;
-        let is_due = self.in_turn < FEW || self.in_turn.is_multiple_of(FEW / 2);
-        if is_due && self.begun.elapsed() > TURN && !matches!(self.scope, Scope::One(_)) {
+        if self.begun.elapsed() > TURN && !matches!(self.scope, Scope::One(_)) {
             self.compact();
             yield_now().await;
-            (self.begun, self.in_turn) = (Instant::now(), 0);
+            self.begun = Instant::now();
         }
     }
 }

@@ -354,8 +354,7 @@ pub(crate) async fn responses_are_not_copied_before_they_have_capacity(net: impl
     }
     assert_eq!(peer.call::<u8>("double", &4_u8).await, Ok(8), "other names go on");
     assert!(copies.load(Ordering::Relaxed) <= 2, "{copies:?} copies");
-    // A few responses may have been delivered meanwhile.
-    assert!(Arc::strong_count(&raw) > CALLS - 8, "{} are not copied", Arc::strong_count(&raw));
+    assert_eq!(Arc::strong_count(&raw), 1 + CALLS);
     let (raw_call, typed_call) = (calls.pop().unwrap(), calls.pop().unwrap());
     drop(calls);
     let (raw_response, typed_response) = tokio::join!(raw_call, typed_call);

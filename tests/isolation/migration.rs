@@ -190,7 +190,7 @@ async fn the_rate_recovers_right_after_a_pause() {
         .flat_map(|caller| [1, 3, 7].map(|seconds| (caller, seconds)))
         .flat_map(|(caller, seconds)| [100, 300_000].map(|size| (caller, seconds, size)))
         .flat_map(|(caller, seconds, size)| [1, 5, 10].map(|fits| (caller, seconds, size, fits)))
-        .flat_map(|case| [920_000, 1_000_000, 1_050_000].map(|warm_up| (case, warm_up)))
+        .flat_map(|case| [900_000, 1_000_000, 1_050_000].map(|warm_up| (case, warm_up)))
     {
         let pair = Pair::new(&Pipe { rate: Some(RATE), bursts: busy, ..Pipe::default() }).await;
         let sink = async |_, _| Ok::<_, String>([]);
