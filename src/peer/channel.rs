@@ -38,7 +38,7 @@ pub(crate) struct Channel<L> {
     pub(crate) control_open: SetOnce<()>,
     /// Set when another connection has replaced this one. Tells and their acknowledgements go over that one.
     pub(crate) replaced: SetOnce<()>,
-    /// Each call and byte stream over the link has a receiver.
+    /// Each call, batch and byte stream over the link has a receiver.
     pub(crate) users: watch::Sender<()>,
     /// Batches take turns to start their calls.
     pub(crate) starts: Mutex<Starts>,

@@ -84,7 +84,7 @@ pub(super) async fn accept_streams<L: Link>(
     let mut lanes = 0;
     let (mut started, mut permitted) = (Starts::default(), 0);
     let needed = bidi_streams(&shared.peer.node.config);
-    // Their large responses come on streams that the peer opens.
+    // The large responses to this node's batches come on streams that the peer opens.
     let has_batches = || shared.peer.batches.count() > 0;
     // Each lane is opened once, and its id is a `u8`. QUIC alone would let a peer open and reset streams without
     // end.
@@ -111,7 +111,7 @@ pub(super) async fn accept_streams<L: Link>(
                 }));
             }
             stream = shared.link.accept_bidi() => {
-                // Calls arrive in batches, and this `select!` costs too much to run for each.
+                // Streams arrive many at a time, and this `select!` costs too much to run for each.
                 let mut next = Poll::Ready(stream);
                 while let Poll::Ready(stream) = next {
                     tasks.spawn(serve_bidi(&shared, stream?));

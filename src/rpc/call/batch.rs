@@ -1,4 +1,4 @@
-//! Both ends of a batch: small calls that are ready together share one stream, because a stream each costs most of their CPU time.
+//! Both ends of a batch: small calls that are ready together share one stream, because a stream each costs a third of their CPU time.
 //!
 //! Each batch has a new stream, so a lost packet delays no call of another batch. A large response moves to a stream of its own.
 

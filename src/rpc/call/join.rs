@@ -1,7 +1,6 @@
 //! A shortcut for the calls that need not wait for anything before they join an open batch.
 //!
-//! The batch's task keeps their deadlines and frees their permits. So they need no future, timer or watchdog of their own, which take a
-//! third of a small call's time.
+//! The batch's task keeps their deadlines and frees their permits. So they need no future, timer or watchdog of their own.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
