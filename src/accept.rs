@@ -227,7 +227,7 @@ mod tests {
         let node = Arc::new(Node::new(address, config, Identities::default(), Handle::current()));
         // Starts no drivers, because the test acts as the driver.
         let registry = Registry::new(&node, &Arc::default(), None, |_| {});
-        let (handlers, backend) = (Arc::default(), Arc::new(backend));
+        let (handlers, backend) = (Handlers::new(), Arc::new(backend));
         Arc::new(Hub { node, registry, handlers, backend, inboxes: DashMap::new() })
     }
 

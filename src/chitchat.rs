@@ -61,13 +61,16 @@ use std::time::Duration;
 use anyhow::{Context, ensure};
 use async_trait::async_trait;
 use chitchat::transport::{Socket, Transport};
-use chitchat::{ChitchatHandle, ChitchatId, ChitchatMessage, Deserializable, Serializable};
+use chitchat::{
+    ChitchatHandle, ChitchatId, ChitchatMessage, Deserializable, NodeState, Serializable,
+};
 use serde_bytes::ByteBuf;
 use tokio::sync::mpsc;
 use tokio::task::coop;
 
 use crate::address::Address;
 use crate::error::{HandlerExists, SendError};
+use crate::group::Group;
 use crate::sink::{Gossip, gossip_inbox};
 use crate::stats::{PeerState, PeerStats};
 use crate::sync::Mutex;
@@ -176,6 +179,30 @@ pub async fn stay_joined(chitchat: &ChitchatHandle, mut seeds: Seeds) {
         () = join => {}
         _ = chitchat.termination_watcher() => {}
     }
+}
+
+/// chitchat's live nodes whose state passes `keep`, as a [`Group`] to call. That may include this node. The group keeps its last
+/// members when chitchat ends.
+///
+/// ```no_run
+/// # async fn example(node: cluster_quic::ClusterTransport, handle: chitchat::ChitchatHandle) {
+/// let searchers = cluster_quic::chitchat::group(&node, &handle, |state| state.get("role") == Some("searcher")).await;
+/// # }
+/// ```
+pub async fn group(
+    node: &ClusterTransport,
+    chitchat: &ChitchatHandle,
+    keep: impl Fn(&NodeState) -> bool + Send + Sync + 'static,
+) -> Group {
+    let live = chitchat.with_chitchat(|state| state.live_nodes_watcher()).await;
+    let system = node.address().system().to_owned();
+    Group::watch(node, live, move |nodes| {
+        let kept = nodes.iter().filter(|(_, state)| keep(state));
+        let sockets = kept.map(|(id, _)| id.gossip_advertise_addr);
+        Vec::from_iter(
+            sockets.flat_map(|at| Address::new(&*system, at.ip().to_string(), at.port())),
+        )
+    })
 }
 
 fn socket_address(address: &Address) -> Option<SocketAddr> {

@@ -3,11 +3,13 @@
 pub use crate::config::values::{duration, listen, lookalike, size};
 use crate::config::{Config, ConfigBuilder, Tcp};
 use crate::error::BindError;
+pub use crate::handlers::Served;
 use crate::identity::Identity;
 pub use crate::identity::faults::Part;
 pub use crate::identity::pem::{Blocks, may_hold_key, read_file};
 pub use crate::identity::report::{Issuer, Report};
-pub use crate::text::{escape, escape_truncated};
+pub use crate::text::{escape, escape_truncated, needs_escape};
+pub use crate::wire::call::LIST;
 
 /// Checks what [`bind`](crate::ClusterTransport::bind) checks, without opening a socket.
 ///

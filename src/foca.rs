@@ -74,6 +74,7 @@ use tokio::task::coop;
 use crate::address::{Address, AddressError, Incarnation};
 use crate::config::Runtime;
 use crate::error::HandlerExists;
+use crate::group::Group;
 use crate::sink::gossip_inbox;
 use crate::transport::ClusterTransport;
 use engine::Engine;
@@ -182,17 +183,25 @@ pub struct Swim {
     commands: mpsc::UnboundedSender<Command>,
     changes: broadcast::WeakSender<Change>,
     view: watch::Receiver<View>,
+    group: Group,
     system: String,
 }
 
 /// What the engine knows of the cluster.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct View {
-    /// `None` once the node has left.
-    own: Option<NodeId>,
+    own: NodeId,
     others: Vec<NodeId>,
+    /// Then the members stay as they were, for the group.
+    has_left: bool,
     /// Whether there are seeds, and all of them are this node.
     founder: bool,
+}
+
+impl View {
+    fn all(&self) -> impl Iterator<Item = &NodeId> {
+        self.others.iter().chain([&self.own])
+    }
 }
 
 #[derive(Debug)]
@@ -220,9 +229,13 @@ impl Swim {
         };
         let (commands, receiver) = mpsc::unbounded_channel();
         let (changes, _) = broadcast::channel(CHANGES);
-        let view = watch::Sender::new(View { own: Some(identity.clone()), ..View::default() });
+        let (own, others) = (identity.clone(), Vec::new());
+        let view = watch::Sender::new(View { own, others, has_left: false, founder: false });
         let system = identity.address.system().to_owned();
-        let swim = Self { commands, changes: changes.downgrade(), view: view.subscribe(), system };
+        let addresses = |view: &View| Vec::from_iter(view.all().map(|id| id.address.clone()));
+        let group = Group::watch(transport, view.subscribe(), addresses);
+        let swim =
+            Self { commands, changes: changes.downgrade(), view: view.subscribe(), group, system };
         let engine = Engine::new(transport, identity, config, changes, view);
         match transport.node().config.runtime {
             Runtime::Isolated => transport.runtime().spawn(engine.run(receiver, packets)),
@@ -256,15 +269,24 @@ impl Swim {
         let _ = self.commands.send(Command::Join(seeds.into_iter().collect()));
     }
 
-    /// The other members, including suspected ones, in no particular order. Empty once this node has left.
-    pub fn members(&self) -> Vec<NodeId> {
-        self.view.borrow().others.clone()
+    /// All members and this node, as a [`Group`] to call. It has only this node until that has [joined](Self::joined). After
+    /// [`leave`](Self::leave) it keeps its last members, so that the requests which a draining node still serves reach all of them.
+    pub fn group(&self) -> Group {
+        self.group.clone()
     }
 
-    /// The [members](Self::members) and this node, sorted by address. Empty once this node has left.
+    /// The other members, including suspected ones, in no particular order. Empty once this node has left.
+    pub fn members(&self) -> Vec<NodeId> {
+        let view = self.view.borrow();
+        if view.has_left { Vec::new() } else { view.others.clone() }
+    }
+
+    /// The [members](Self::members) and this node, sorted by address.
+    ///
+    /// **It is empty once this node has left,** although handlers still run then. So in a handler, use [`group`](Self::group).
     pub fn all_members(&self) -> Vec<NodeId> {
         let view = self.view.borrow();
-        let mut all: Vec<_> = view.others.iter().chain(&view.own).cloned().collect();
+        let mut all: Vec<_> = view.all().filter(|_| !view.has_left).cloned().collect();
         all.sort();
         all
     }
@@ -273,7 +295,8 @@ impl Swim {
     /// makes it the first of its cluster. Returns `false` if the node leaves or ends before that. Cancel-safe.
     pub async fn joined(&self) -> bool {
         coop::consume_budget().await;
-        self.view.clone().wait_for(|view| view.founder || !view.others.is_empty()).await.is_ok()
+        let has_joined = |view: &View| !view.has_left && (view.founder || !view.others.is_empty());
+        self.view.clone().wait_for(has_joined).await.is_ok()
     }
 
     /// Subscribes to all changes from now on.

@@ -14,6 +14,8 @@
 //! | heartbeat, membership state | [`GossipTopic::send`] | [`GossipTopic::serve`] | best effort; a full queue drops the oldest |
 //! | bulk data | [`Peer::open_stream`] | [`on_stream`](ClusterTransport::on_stream) | `AsyncRead` and `AsyncWrite`, with flow control |
 //!
+//! A [`Group`](group::Group) sends a request to any member of a cluster, to all of them, to a quorum or to the owners of a key.
+//!
 //! Queues are bounded in bytes. When a lane is full, `tell` fails with [`SendError::Full`], and `tell_when_ready` applies
 //! backpressure.
 //!
@@ -66,6 +68,7 @@
 //! | `openraft` | `openraft`: Raft, with heartbeats that wait for no snapshot |
 //! | `unstable-openraft-0_10` | `openraft_0_10`: the same for a pre-release of openraft 0.10 |
 //! | `tower` | `Method::client` and `Method::serve_service`: methods as tower services |
+//! | `prost` | `protobuf`: Protobuf messages in every declaration |
 //! | `simulation` | `simulation`: a network for tests, with delay, loss and partitions under real QUIC |
 //! | `custom-socket` | `ClusterTransport::bind_socket`: QUIC over a socket of your own; ties you to quinn's version |
 //! | `cli` | the CLI, `cluster-quic` |
@@ -96,6 +99,7 @@ pub mod foca;
 #[doc(hidden)]
 pub mod fuzz_support;
 mod gossip;
+pub mod group;
 mod handlers;
 mod identity;
 mod lane;
@@ -109,6 +113,8 @@ pub mod openraft;
 #[cfg(feature = "unstable-openraft-0_10")]
 pub mod openraft_0_10;
 mod peer;
+#[cfg(feature = "prost")]
+pub mod protobuf;
 #[cfg(any(feature = "openraft", feature = "unstable-openraft-0_10"))]
 mod raft;
 mod registry;
@@ -120,6 +126,7 @@ pub mod shared_bytes;
 pub mod simulation;
 mod sink;
 mod stats;
+pub mod status;
 mod sync;
 mod tasks;
 mod tell;
@@ -165,6 +172,7 @@ pub mod certs {
 /// | addresses, [`ClusterTransport::peer`] | [`AddressError`], [`PeerError`] | |
 /// | [`Peer::tell`], [`Peer::tell_when_ready`], [`Peer::send_gossip`] | [`SendError`] | hands back a tell that was not accepted |
 /// | [`Method::call`], [`Feed::subscribe`], [`Upload`], [`Duplex`] | [`MethodError`] | the application's own error, or the method's name and a [`CallError`] |
+/// | [`Group::all`](group::Group::all), [`quorum`](group::Group::quorum) | [`Incomplete`](group::Incomplete) | has the partial result |
 /// | [`Peer::call`] | [`CallError`] | says whether the peer may have handled the call |
 /// | [`Peer::open_stream`], reading and writing a [`ByteStream`] | [`StreamError`] | reading and writing return it in an [`io::Error`](std::io::Error) |
 /// | [`Peer::flush`] | [`FlushError`] | tells were lost since the last flush, or handlers wait for each other |

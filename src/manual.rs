@@ -27,6 +27,7 @@ pub mod tutorial {}
 /// [bincode]: crate::Peer::call
 /// [certificate]: crate::Identity
 /// [flush]: crate::Peer::flush
+/// [group retries]: crate::group::Group::any
 /// [membership]: crate::manual#further-pages
 /// [networking]: crate::manual#further-pages
 /// [overload]: crate::manual#further-pages

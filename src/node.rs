@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use rand_xoshiro::SplitMix64;
+use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use tokio::runtime::Handle;
 use tokio::sync::{SetOnce, broadcast, watch};
 
@@ -76,6 +78,13 @@ pub(crate) struct Node {
     /// If this is a hidden node: the one whose messages to itself it carries.
     pub(crate) parent: Option<Arc<Node>>,
     started: tokio::time::Instant,
+    /// How many random number generators it has made.
+    generators: AtomicU64,
+}
+
+tokio::task_local! {
+    /// The node that is encoding an application's error.
+    static ORIGIN: Address;
 }
 
 impl Node {
@@ -106,6 +115,7 @@ impl Node {
             log_of_routes: Mutex::new(LogLimit::new(1, Duration::from_secs(60))),
             log_of_blocking: Mutex::new(LogLimit::new(1, Duration::from_secs(60))),
             started: tokio::time::Instant::now(),
+            generators: AtomicU64::new(0),
             address,
             config,
         }
@@ -114,6 +124,27 @@ impl Node {
     /// The node that users see: for a hidden node that is its parent.
     pub(crate) fn public(self: &Arc<Self>) -> &Arc<Self> {
         self.parent.as_ref().unwrap_or(self)
+    }
+
+    /// Runs `encode`, in which [`origin`](Self::origin) names this node. serde has no other way to pass that to a value.
+    pub(crate) fn as_origin<T>(&self, encode: impl FnOnce() -> T) -> T {
+        ORIGIN.sync_scope(self.parent.as_deref().unwrap_or(self).address.clone(), encode)
+    }
+
+    pub(crate) fn origin() -> Option<Address> {
+        ORIGIN.try_with(Clone::clone).ok()
+    }
+
+    pub(crate) fn uptime(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    /// A new generator, not for secrets. The incarnation seeds it, so a simulation repeats.
+    pub(crate) fn random(&self) -> SplitMix64 {
+        let base = SplitMix64::seed_from_u64(self.incarnation.0).next_u64();
+        SplitMix64::seed_from_u64(
+            base.wrapping_add(self.generators.fetch_add(1, Ordering::Relaxed)),
+        )
     }
 
     /// Whether the node accepts new peers, calls and byte streams.
@@ -214,7 +245,7 @@ impl Node {
     /// Reports a refused connection. Strangers must not flood the log and the event buffers, so there
     /// are at most one warning and [`REFUSALS_REPORTED`] events a second.
     pub(crate) fn refused(&self, remote: String, error: AssociationError) {
-        let second = self.started.elapsed().as_secs();
+        let second = self.uptime().as_secs();
         let mut refusals = self.refusals.lock();
         *refusals.by_kind.entry(error.kind()).or_default() += 1;
         if refusals.second != Some(second) {

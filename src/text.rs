@@ -24,7 +24,8 @@ pub fn escape_truncated(text: &str, mut limit: usize) -> String {
     escaped
 }
 
-fn needs_escape(c: char) -> bool {
+/// Whether [`escape`] replaces the character.
+pub fn needs_escape(c: char) -> bool {
     let separator = matches!(c, '\u{2028}' | '\u{2029}');
     let bidi = matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
     c.is_control() || separator || bidi

@@ -2,6 +2,7 @@
 //!
 //! It adds types and their encoding to the calls, subscriptions, streams, tells and gossip of the layers below.
 
+mod error;
 pub(crate) mod feed;
 mod method;
 mod opening;
@@ -12,8 +13,10 @@ pub(crate) mod stream;
 mod topic;
 mod watch;
 
+pub use error::MethodError;
 pub use feed::{Feed, Subscription};
-pub use method::{Method, MethodCall, MethodError};
+pub(crate) use method::Repeat;
+pub use method::{Method, MethodCall};
 pub use opening::Opening;
 pub use receiver::ItemReceiver;
 #[cfg(feature = "tower")]

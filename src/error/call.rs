@@ -96,6 +96,9 @@ pub enum CallError {
     /// The deadline had passed before the request was sent, so it was not sent.
     #[error("deadline exceeded before the request was sent")]
     Expired,
+    /// The [group](crate::group::Group) is empty.
+    #[error("the group has no members")]
+    NoMembers,
 }
 
 /// The limit behind a [`CallError::TooMany`].
@@ -200,6 +203,7 @@ impl CallError {
             Self::Cycle { .. } => "cycle",
             Self::Refused(_) => "refused",
             Self::Cancelled => "cancelled",
+            Self::NoMembers => "no_members",
         }
     }
 

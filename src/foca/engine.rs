@@ -95,7 +95,7 @@ impl Engine {
                         }
                         Some(Command::Leave(done)) => {
                             self.leave().await;
-                            self.view.send_replace(View::default());
+                            self.view.send_modify(|view| view.has_left = true);
                             let _ = done.send(());
                             return;
                         }
@@ -222,7 +222,7 @@ impl Engine {
         }
         // Before the changes, because whoever hears of one may look at the members at once.
         let members = self.foca.iter_members().map(|member| member.id().clone());
-        let (own, others) = (Some(self.foca.identity().clone()), members.collect());
+        let (own, others) = (self.foca.identity().clone(), members.collect());
         self.view.send_modify(|view| (view.own, view.others) = (own, others));
         for change in std::mem::take(&mut self.outlet.changed) {
             // A backoff from the member's absence would outlast the first probes, and have it suspected again.

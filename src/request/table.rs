@@ -157,6 +157,11 @@ impl<H> Table<H> {
         found.map(|(_, entry)| Arc::clone(entry))
     }
 
+    /// Sorted by name.
+    pub(crate) fn registrations(&self) -> Vec<Registration> {
+        self.0.read().values().map(|entry| entry.registration.clone()).collect()
+    }
+
     pub(crate) fn is_empty(&self) -> bool {
         self.0.read().is_empty()
     }

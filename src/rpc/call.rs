@@ -20,6 +20,7 @@ use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::coop;
+use tokio::time::Instant;
 
 use self::client::Options;
 use self::exchange::Exchange;
@@ -56,6 +57,15 @@ pub struct Call<A> {
     running: Option<Running>,
 }
 
+/// For how long an unreachable peer fails a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FailFast {
+    Never,
+    /// While another node could still take the request.
+    UntilSent,
+    Always,
+}
+
 enum Running {
     Exchange(Exchange),
     /// It has taken the [shortcut](join) into a batch. The limit is set if it fails with `TooMany`.
@@ -88,8 +98,19 @@ impl<A> Call<A> {
     /// Each such failure has the peer dialled for another [`retention`](crate::ConfigBuilder::retention), so later calls
     /// succeed once it is back.
     pub fn fail_fast(mut self) -> Self {
-        self.options.fail_fast = true;
+        self.options.fail_fast = FailFast::Always;
         self
+    }
+
+    /// Makes it one of a group's attempts, which share their deadline.
+    pub(crate) fn of_group(mut self, deadline: Instant, fail_fast: FailFast) -> Self {
+        self.context = std::mem::take(&mut self.context).until(deadline);
+        self.options.fail_fast = fail_fast;
+        self
+    }
+
+    pub(crate) fn peer(&self) -> &Peer {
+        &self.peer
     }
 
     /// Says that the payload is a typed one, which is unpacked for an older peer.
@@ -189,7 +210,7 @@ impl<A> Future for Call<A> {
         // The released variant has no field for the name.
         if matches!(result, Err(CallError::NoHandler))
             && !of_name.reported.swap(true, Ordering::Relaxed)
-            && peer.0.node.may_log(tokio::time::Instant::now().into_std())
+            && peer.0.node.may_log(Instant::now().into_std())
         {
             tracing::warn!(peer = %peer.address(), name = ?of_name.name, "the peer has no handler for this call");
         }
@@ -306,7 +327,7 @@ impl Peer {
         Call {
             peer: self.clone(),
             request,
-            options: Options { within: None, fail_fast: false, typed: false },
+            options: Options { within: None, fail_fast: FailFast::Never, typed: false },
             context: CallContext::new(),
             of_name: self.0.limits().calls_of(name),
             // A handler may spawn a call and return. Such a chain holds no permits, and may be of any length.

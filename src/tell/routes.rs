@@ -11,7 +11,7 @@ use super::handler::Handler;
 use crate::error::{CallError, HandlerExists, HandlerId};
 use crate::peer::Peer;
 use crate::peer::inbound::activity::HANDLING;
-use crate::request::table::{Entry, RequestKind, Slot, Table};
+use crate::request::table::{Entry, Registration, RequestKind, Slot, Table};
 use crate::request::{PANICKED, Pass, Pipeline};
 use crate::sync::Mutex;
 use crate::tasks::{BoxFuture, catch_panic};
@@ -57,6 +57,11 @@ impl Routes {
         let removed = prefix.map_or_else(|| self.rest.remove(), |at| self.routes.remove(key(at)));
         self.pipeline.expire_passes();
         removed
+    }
+
+    pub(crate) fn registrations(&self) -> Vec<Registration> {
+        let rest = self.rest.get().map(|entry| entry.registration.clone());
+        self.routes.registrations().into_iter().chain(rest).collect()
     }
 
     /// Waits until the user has set any handler.

@@ -93,6 +93,10 @@ impl<T> Entry<T> {
         Self { value: None, due: Some(now), attempted: now, error: None }
     }
 
+    fn is_tried(&self) -> bool {
+        self.value.is_some() || self.error.is_some()
+    }
+
     fn is_due(&self, now: Instant) -> bool {
         self.due.is_some_and(|due| due <= now)
     }
@@ -191,6 +195,19 @@ impl Seeds {
         self.names
             .values()
             .all(|name| name.value.as_ref().is_some_and(|all| all.iter().all(is_own)))
+    }
+
+    /// Whether each name was looked up, and each record was identified or has failed.
+    pub(crate) fn are_all_tried(&self) -> bool {
+        self.names.values().all(Entry::is_tried) && self.records.values().all(Entry::is_tried)
+    }
+
+    /// The advertised address of the node behind each record, or the record itself while that is not known.
+    pub(crate) fn addresses(&self) -> Vec<Address> {
+        let address = |(record, entry): (&Address, &Entry<Found>)| {
+            entry.value.as_ref().map_or(record, |found| &found.address).clone()
+        };
+        self.records.iter().map(address).collect()
     }
 
     /// Like [`absent`](Self::absent), but also returns, without a seed, whenever it has learnt something.

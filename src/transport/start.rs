@@ -155,7 +155,7 @@ impl ClusterTransport {
             node.application = Handle::current();
         }
         let node = Arc::new(node);
-        let handlers = Arc::<Handlers>::default();
+        let handlers = Handlers::new();
         if !node.config.defers_serving {
             let _ = handlers.pipeline.serving.set(());
         }

@@ -11,7 +11,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::opening::Shape;
-use super::receiver::Errors;
 use super::{ItemReceiver, MethodError, Opening, declaration};
 use crate::address::Address;
 use crate::cbor;
@@ -114,8 +113,8 @@ impl<Q, T, E> Feed<Q, T, E> {
             }
             error => CallError::Encode(error.to_string()),
         });
-        let (errors, shape) = (Errors::new(self.name), Shape::Feed { finite: self.finite });
-        Opening::new(errors, shape, (node.into(), to), request, |opened, errors| {
+        let shape = Shape::Feed { finite: self.finite };
+        Opening::new(self.name, shape, (node.into(), to), request, |opened, errors| {
             Subscription(ItemReceiver::new(opened.inflow, errors))
         })
     }

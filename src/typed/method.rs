@@ -3,6 +3,7 @@
 use std::fmt;
 use std::marker::PhantomData;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -10,16 +11,17 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::coop;
+use tokio::time::Instant;
 
-use super::declaration;
+use super::{MethodError, declaration};
 use crate::address::Address;
 use crate::cbor;
-use crate::error::{CallError, HandlerExists, Limit};
+use crate::error::{CallError, HandlerExists};
 use crate::peer::Peer;
 use crate::peer::permits::{Pool, Sizes};
 use crate::request::table::{Entry, RequestKind};
-use crate::rpc::call::Call;
 use crate::rpc::call::handler::CallHandler;
+use crate::rpc::call::{Call, FailFast};
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::wire::call::{Response, response};
 
@@ -56,10 +58,20 @@ use crate::wire::call::{Response, response};
 pub struct Method<Q, R, E = String> {
     name: &'static str,
     max_concurrency: Option<u32>,
+    repeat: Repeat,
     types: PhantomData<fn(Q, R, E)>,
 }
 
-declaration!(Method<Q, R, E> is Call, max_concurrency: None);
+declaration!(Method<Q, R, E> is Call, max_concurrency: None, repeat: Repeat::Never);
+
+/// When a group may send a request again that a handler may have got. Users cannot name it.
+#[derive(Clone, Copy, PartialEq, Eq)]
+#[allow(unreachable_pub)]
+pub enum Repeat {
+    Never,
+    AfterFailure,
+    Hedged,
+}
 
 impl<Q, R, E> Method<Q, R, E> {
     /// Lets a node that serves this method run at most `limit` of its calls at a time, for all peers together. Further calls wait
@@ -85,6 +97,35 @@ impl<Q, R, E> Method<Q, R, E> {
         Self { max_concurrency: Some(limit), ..self }
     }
 
+    /// Says that handling a request twice does no harm, even at the same time on two nodes. [`Group::any`](crate::group::Group::any)
+    /// then repeats a call at another member after a crash. A call to one address is never repeated.
+    #[must_use]
+    pub const fn idempotent(self) -> Self {
+        match self.repeat {
+            Repeat::Never => Self { repeat: Repeat::AfterFailure, ..self },
+            _ => self,
+        }
+    }
+
+    /// Lets [`Group::any`](crate::group::Group::any) send the request to a second member when the first has taken longer than 95 % of
+    /// the recent calls. The first response wins, and the other call is cancelled.
+    ///
+    /// ```
+    /// const GET: cluster_quic::Method<u64, String> = cluster_quic::Method::new("kv/get").idempotent().hedged();
+    /// ```
+    ///
+    /// # Panics
+    /// Unless the method is [`idempotent`](Self::idempotent). In a constant, that is a compile error.
+    #[must_use]
+    pub const fn hedged(self) -> Self {
+        assert!(!matches!(self.repeat, Repeat::Never), "only an idempotent method can be hedged");
+        Self { repeat: Repeat::Hedged, ..self }
+    }
+
+    pub(crate) fn repeat(self) -> Repeat {
+        self.repeat
+    }
+
     /// Calls the node at `to`, which may be this node itself. `node` is a `&ClusterTransport`, a `&WeakTransport`, or what
     /// [`with_context`](ClusterTransport::with_context) returns. `to` may be a `&Peer`.
     ///
@@ -101,8 +142,8 @@ impl<Q, R, E> Method<Q, R, E> {
             let call = peer.calling(self.name, |buf| cbor::encode_sharing(request, buf), decode);
             call.typed().with_context(&node.context)
         };
-        let call = node.peer_or_self(to).map(call).map_err(CallError::from);
-        MethodCall { method: self.name, call }
+        let call = node.peer_or_self(to).map(call).map_err(|error| (error.into(), to.clone()));
+        MethodCall { method: self.name, call, _load: None }
     }
 
     /// Sets the handler, which gets the caller and the request. It runs as described at
@@ -118,8 +159,10 @@ impl<Q, R, E> Method<Q, R, E> {
         F: Fn(Peer, Q) -> A + Send + Sync + 'static,
         A: Future<Output = Result<R, E>> + Send + 'static,
     {
-        let encode = |result: Result<R, E>| {
-            let encoded = response(|buf| cbor::encode_sharing(&result, buf));
+        let own = Arc::clone(node.node());
+        let encode = move |result: Result<R, E>| {
+            let encode = || response(|buf| cbor::encode_sharing(&result, buf));
+            let encoded = if result.is_ok() { encode() } else { own.as_origin(encode) };
             encoded
                 .map(Response::Typed)
                 .map_err(|error| format!("cannot encode the response: {error}"))
@@ -162,7 +205,8 @@ impl<Q, R, E> Method<Q, R, E> {
 #[must_use = "await it to make the call"]
 pub struct MethodCall<R, E = String> {
     method: &'static str,
-    call: Result<Call<Result<R, E>>, CallError>,
+    call: Result<Call<Result<R, E>>, (CallError, Address)>,
+    _load: Option<Arc<()>>,
 }
 
 impl<R, E> MethodCall<R, E> {
@@ -176,23 +220,33 @@ impl<R, E> MethodCall<R, E> {
     pub fn fail_fast(self) -> Self {
         Self { call: self.call.map(Call::fail_fast), ..self }
     }
+
+    /// Makes it one of a group's attempts, which share their deadline. It holds `load` until it ends.
+    pub(crate) fn of_group(
+        self,
+        deadline: Instant,
+        fail_fast: FailFast,
+        load: Option<Arc<()>>,
+    ) -> Self {
+        Self { call: self.call.map(|call| call.of_group(deadline, fail_fast)), _load: load, ..self }
+    }
 }
 
 impl<R, E> Future for MethodCall<R, E> {
     type Output = Result<R, MethodError<E>>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let method = self.method;
         let result = match &mut self.call {
-            Ok(call) => ready!(Pin::new(call).poll(cx)),
-            Err(error) => {
+            Ok(call) => ready!(Pin::new(&mut *call).poll(cx)).map_err(|error| {
+                let (peer, limit) = (call.peer(), call.limit());
+                MethodError::new(method, error, limit, Some(peer.0.node.public()), Some(peer))
+            }),
+            Err((error, to)) => {
                 ready!(coop::poll_proceed(cx)).made_progress();
-                Err(error.clone())
+                Err(MethodError::new(method, error.clone(), None, None, Some(to)))
             }
-        };
-        let result = result.map_err(|error| {
-            let limit = self.call.as_ref().ok().and_then(Call::limit);
-            MethodError::Call { method: self.method, error, limit }
-        })?;
+        }?;
         Poll::Ready(result.map_err(MethodError::Application))
     }
 }
@@ -200,61 +254,5 @@ impl<R, E> Future for MethodCall<R, E> {
 impl<R, E> fmt::Debug for MethodCall<R, E> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "MethodCall({})", self.method)
-    }
-}
-
-/// Why a [`Method`] has no response, or a stream no further item.
-///
-/// ```
-/// use cluster_quic::{Method, MethodError};
-///
-/// const GET: Method<u64, String> = Method::new("kv/get");
-///
-/// # #[tokio::main(flavor = "current_thread")]
-/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-/// # let (network, config) = (cluster_quic::InProcessNetwork::new(), cluster_quic::Config::builder("demo").build()?);
-/// # let a = cluster_quic::ClusterTransport::in_process(config.clone(), &network, "a")?;
-/// # let b = cluster_quic::ClusterTransport::in_process(config, &network, "b")?;
-/// let error = GET.call(&a, b.address(), &7).await.unwrap_err();
-/// assert!(error.is_unhandled());
-///
-/// GET.serve(&b, |_from, key| async move { Err(format!("no key {key}")) })?;
-/// let error = GET.call(&a, b.address(), &7).await.unwrap_err();
-/// assert_eq!(error, MethodError::Application("no key 7".into()));
-/// # Ok(())
-/// # }
-/// ```
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
-#[doc(alias = "status")]
-pub enum MethodError<E = String> {
-    /// The handler has returned this error.
-    #[error("{0}")]
-    Application(E),
-    /// The call itself has failed.
-    #[error("`{method}`: {}", .limit.map_or_else(|| error.to_string(), |limit| limit.to_string()))]
-    #[non_exhaustive]
-    Call {
-        /// The declaration's name.
-        method: &'static str,
-        /// The cause.
-        error: CallError,
-        /// Which limit was reached, if the cause is [`CallError::TooMany`].
-        limit: Option<Limit>,
-    },
-}
-
-/// So that `?` works on a nested call in a handler with the default error type.
-impl<E: fmt::Display> From<MethodError<E>> for String {
-    fn from(error: MethodError<E>) -> Self {
-        error.to_string()
-    }
-}
-
-impl<E> MethodError<E> {
-    /// Whether the handler certainly never ran, so that a retry is safe.
-    #[doc(alias = "retry")]
-    pub fn is_unhandled(&self) -> bool {
-        matches!(self, Self::Call { error, .. } if error.is_unhandled())
     }
 }

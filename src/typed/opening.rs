@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::Bytes;
+use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use super::MethodError;
@@ -21,6 +22,7 @@ use crate::peer::Peer;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::request::table::RequestKind;
 use crate::request::{Outgoing, nesting};
+use crate::rpc::call::FailFast;
 use crate::rpc::feed::client;
 use crate::rpc::frame::{Frame, Kind};
 use crate::rpc::typed_stream;
@@ -62,20 +64,27 @@ struct Plan {
     to: Address,
     request: Result<Bytes, CallError>,
     within: Option<Duration>,
-    fail_fast: bool,
+    /// By when the handler must accept, if a group says that.
+    by: Option<Instant>,
+    load: Option<Arc<()>>,
+    fail_fast: FailFast,
     /// In how many outgoing interceptors it was made.
     hooks: u8,
 }
 
 impl<O, E> Opening<O, E> {
     pub(super) fn new(
-        errors: Errors<E>,
+        name: &'static str,
         shape: Shape,
         (node, to): (WeakTransport, &Address),
         request: Result<Bytes, CallError>,
         wrap: fn(Opened, Errors<E>) -> O,
-    ) -> Self {
-        let (name, to) = (errors.name, to.clone());
+    ) -> Self
+    where
+        E: DeserializeOwned,
+    {
+        let own = node.upgrade().map(|node| Arc::clone(node.node()));
+        let (errors, to) = (Errors::new(name, own, to), to.clone());
         let plan = Plan {
             name,
             shape,
@@ -83,7 +92,9 @@ impl<O, E> Opening<O, E> {
             to,
             request,
             within: None,
-            fail_fast: false,
+            by: None,
+            load: None,
+            fail_fast: FailFast::Never,
             hooks: nesting::hooks(),
         };
         Self { plan: Some(plan), running: None, errors, wrap }
@@ -100,7 +111,20 @@ impl<O, E> Opening<O, E> {
     /// Fails as soon as the peer is unreachable, now and for as long as the stream is open; see
     /// [`Call::fail_fast`](crate::Call::fail_fast). Without it, a dead peer shows after `idle_timeout`.
     pub fn fail_fast(mut self) -> Self {
-        self.plan.iter_mut().for_each(|plan| plan.fail_fast = true);
+        self.plan.iter_mut().for_each(|plan| plan.fail_fast = FailFast::Always);
+        self
+    }
+
+    /// Makes it one of a group's attempts, which share the deadline for the opening. The stream holds `load` until its items end.
+    pub(crate) fn of_group(
+        mut self,
+        by: Instant,
+        fail_fast: FailFast,
+        load: Option<Arc<()>>,
+    ) -> Self {
+        if let Some(plan) = &mut self.plan {
+            (plan.by, plan.fail_fast, plan.load) = (Some(by), fail_fast, load);
+        }
         self
     }
 }
@@ -114,8 +138,8 @@ impl<O, E> Future for Opening<O, E> {
         }
         let running = self.running.as_mut().expect("there is a plan until it runs");
         let opened = ready!(running.get_mut().as_mut().poll(cx));
-        let errors = self.errors;
-        Poll::Ready(opened.map(|opened| (self.wrap)(opened, errors)).map_err(|end| errors.of(end)))
+        let opened = opened.map_err(|ending| self.errors.of(ending))?;
+        Poll::Ready(Ok((self.wrap)(opened, self.errors.clone())))
     }
 }
 
@@ -130,7 +154,7 @@ impl Plan {
         tokio::task::consume_budget().await;
         let peer = self.node.peer_or_self(&self.to).map_err(CallError::from)?;
         let context = self.within.into_iter().fold(self.node.context.clone(), CallContext::within);
-        let by = context.deadline().unwrap_or_else(|| after(DEFAULT_TIMEOUT));
+        let by = self.by.or(context.deadline()).unwrap_or_else(|| after(DEFAULT_TIMEOUT));
         let (kind, tier) = match self.shape {
             // A subscription holds no permit, so it is never nested.
             Shape::Feed { .. } => (RequestKind::Feed, Some(Tier::OUTERMOST)),
@@ -142,7 +166,7 @@ impl Plan {
         let outcome = |opened: &Result<_, _>| opened.as_ref().map(drop).map_err(Ending::failure);
         let (opened, measured) = request.send(open, outcome).await?;
         let mut opened = opened?;
-        opened.inflow.measured = measured;
+        (opened.inflow.measured, opened.inflow.load) = (measured, self.load);
         Ok(opened)
     }
 
@@ -154,8 +178,11 @@ impl Plan {
         tier: Tier,
         by: Instant,
     ) -> Result<Opened, Ending> {
-        let (request, failing_fast) = (self.request.clone()?, self.fail_fast.then_some(peer));
-        if let Some(reason) = failing_fast.and_then(|peer| peer.0.why_unreachable()) {
+        let request = self.request.clone()?;
+        // The peer whose absence fails the request: until that is sent, and afterwards.
+        let unsent = (self.fail_fast != FailFast::Never).then_some(peer);
+        let failing_fast = (self.fail_fast == FailFast::Always).then_some(peer);
+        if let Some(reason) = unsent.and_then(|peer| peer.0.why_unreachable()) {
             return Err(CallError::Unreachable { reason, sent: false }.into());
         }
         let (deadline, send_by) = (context.deadline(), by.min(after(DEFAULT_TIMEOUT)));
@@ -165,10 +192,9 @@ impl Plan {
                 let mut items =
                     client::subscribe(node.feed_clients(), peer, request, finite, context)?;
                 drop(node);
-                let mut first = Watch::opening(send_by, failing_fast, false)
-                    .run(poll_fn(|cx| items.poll(cx)))
-                    .await;
-                if matches!(first, Err(CallError::DeadlinePassed)) && items.is_sent() {
+                let mut first =
+                    Watch::opening(send_by, unsent, false).run(poll_fn(|cx| items.poll(cx))).await;
+                if first.is_err() && items.is_sent() {
                     first = Watch::opening(by, failing_fast, false)
                         .run(poll_fn(|cx| items.poll(cx)))
                         .await;
@@ -180,10 +206,8 @@ impl Plan {
             }
             Shape::Stream => {
                 let opening = typed_stream::open(peer, self.name, context, tier, send_by);
-                let (mut reader, writer) = Watch::new(None, failing_fast, false)
-                    .run(opening)
-                    .await?
-                    .map_err(Ending::unsent)?;
+                let (mut reader, writer) =
+                    Watch::new(None, unsent, false).run(opening).await?.map_err(Ending::unsent)?;
                 // If this fails, the reader learns why.
                 let _ = writer.send(Frame::encode(Kind::Subscribe, &request)).await;
                 let first =

@@ -14,6 +14,7 @@ use tokio::task::coop;
 
 use super::MethodError;
 use super::watch::Watch;
+use crate::address::Address;
 use crate::cbor;
 use crate::error::{CallError, Limit};
 use crate::node::Node;
@@ -67,29 +68,30 @@ impl Ending {
     }
 }
 
-/// Makes the errors of one declaration. It has no bounds on `E`, because a released type has none.
+/// Makes the errors of one stream. It has no bounds on `E`, because a released type has none.
 pub(super) struct Errors<E> {
     pub(super) name: &'static str,
     decode: fn(&[u8]) -> Result<E, String>,
+    /// `None` if it had ended.
+    node: Option<Arc<Node>>,
+    peer: Address,
 }
 
 impl<E> Clone for Errors<E> {
     fn clone(&self) -> Self {
-        *self
+        Self { node: self.node.clone(), peer: self.peer.clone(), ..*self }
     }
 }
 
-impl<E> Copy for Errors<E> {}
-
 impl<E> Errors<E> {
-    pub(super) fn new(name: &'static str) -> Self
+    pub(super) fn new(name: &'static str, node: Option<Arc<Node>>, peer: &Address) -> Self
     where
         E: DeserializeOwned,
     {
-        Self { name, decode: cbor::decode }
+        Self { name, decode: cbor::decode, node, peer: peer.clone() }
     }
 
-    pub(super) fn of(self, ending: impl Into<Ending>) -> MethodError<E> {
+    pub(super) fn of(&self, ending: impl Into<Ending>) -> MethodError<E> {
         let (error, limit) = match ending.into() {
             Ending::MaxStreams => (CallError::TooMany, Some(Limit::MaxStreams)),
             Ending::Call(CallError::TooMany) => (CallError::TooMany, Some(Limit::PeerStreams)),
@@ -99,7 +101,7 @@ impl<E> Errors<E> {
                 Err(error) => (CallError::Decode(error), None),
             },
         };
-        MethodError::Call { method: self.name, error, limit }
+        MethodError::new(self.name, error, limit, self.node.as_deref(), Some(&self.peer))
     }
 }
 
@@ -125,12 +127,15 @@ impl Source {
 pub(super) struct Inflow {
     open: Option<(Source, Watch)>,
     pub(super) measured: Measured,
+    /// Lets a group count the stream as its member's load.
+    pub(super) load: Option<Arc<()>>,
     node: Arc<Node>,
 }
 
 impl Inflow {
     pub(super) fn new(source: Source, watch: Watch, node: &Arc<Node>) -> Self {
-        Self { open: Some((source, watch)), measured: Measured::default(), node: Arc::clone(node) }
+        let (measured, node) = (Measured::default(), Arc::clone(node));
+        Self { open: Some((source, watch)), measured, load: None, node }
     }
 
     /// The next item, if it is [borrowed](super::frame::Run::inner_item) and needs no [`poll`](Self::poll).
@@ -152,7 +157,7 @@ impl Inflow {
             Ok(Ok(Some(frame))) => Err(frame.into()),
             Ok(Err(error)) | Err(error) => Err(Ending::Call(error)),
         };
-        self.open = None;
+        (self.open, self.load) = (None, None);
         self.measured.end(end.as_ref().map(drop).map_err(Ending::failure));
         Poll::Ready(end)
     }

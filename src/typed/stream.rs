@@ -17,6 +17,7 @@ use super::watch::Watch;
 use crate::address::Address;
 use crate::cbor;
 use crate::error::{CallError, HandlerExists};
+use crate::node::Node;
 use crate::peer::Peer;
 use crate::request::intercept::Failure;
 use crate::request::table::RequestKind;
@@ -37,7 +38,7 @@ fn opening<O, E: DeserializeOwned>(
 ) -> Opening<O, E> {
     let mut encoded = bytes::BytesMut::new();
     let request = cbor::encode(request, &mut encoded).map(|()| encoded.freeze());
-    Opening::new(Errors::new(name), Shape::Stream, to, request.map_err(CallError::unsendable), wrap)
+    Opening::new(name, Shape::Stream, to, request.map_err(CallError::unsendable), wrap)
 }
 
 /// Sets a handler, whose future returns the last frame.
@@ -55,17 +56,19 @@ where
     A: Future<Output = Result<Last, CallError>> + Send + 'static,
 {
     let handler = Arc::new(handler);
-    let handle = Box::new(move |from, request: Bytes, reader, writer: FrameWriter| -> Handling {
-        let handler = Arc::clone(&handler);
-        Box::pin(async move {
-            let decoded = cbor::decode(&request).map_err(CallError::QuestionRefused)?;
-            drop(request);
-            writer.send(Frame::encode(Kind::Accepted, &[])).await?;
-            let inflow = Inflow::new(Source::Stream(reader), Watch::default(), &writer.node);
-            let items = ItemReceiver::new(inflow, Errors::new(name));
-            handler(from, decoded, items, Outflow::new(writer, Watch::default())).await
-        })
-    });
+    let handle =
+        Box::new(move |from: Peer, request: Bytes, reader, writer: FrameWriter| -> Handling {
+            let handler = Arc::clone(&handler);
+            Box::pin(async move {
+                let decoded = cbor::decode(&request).map_err(CallError::QuestionRefused)?;
+                drop(request);
+                writer.send(Frame::encode(Kind::Accepted, &[])).await?;
+                let inflow = Inflow::new(Source::Stream(reader), Watch::default(), &writer.node);
+                let errors = Errors::new(name, Some(Arc::clone(writer.node.public())), &from);
+                let items = ItemReceiver::new(inflow, errors);
+                handler(from, decoded, items, Outflow::new(writer, Watch::default())).await
+            })
+        });
     node.start_loopback();
     node.handlers().typed_streams.set(
         RequestKind::TypedStream,
@@ -74,12 +77,19 @@ where
     )
 }
 
+fn encode_error(node: &Node, error: &impl Serialize) -> Result<Bytes, CallError> {
+    node.as_origin(|| Frame::encode_value(Kind::Error, error))
+}
+
 /// Encodes what a handler has returned.
-fn last<R: Serialize>(result: Result<Option<R>, impl Serialize>) -> Result<Last, CallError> {
+fn last<R: Serialize>(
+    node: &Node,
+    result: Result<Option<R>, impl Serialize>,
+) -> Result<Last, CallError> {
     let (frame, outcome) = match result {
         Ok(None) => (Ok(Bytes::new()), Ok(())),
         Ok(Some(response)) => (Frame::encode_value(Kind::Item, &response), Ok(())),
-        Err(error) => (Frame::encode_value(Kind::Error, &error), Err(Failure::APPLICATION)),
+        Err(error) => (encode_error(node, &error), Err(Failure::APPLICATION)),
     };
     let unencodable = |error| CallError::Failed(format!("cannot encode the response: {error}"));
     Ok(Last(frame.map_err(unencodable)?, outcome))

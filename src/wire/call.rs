@@ -17,6 +17,9 @@ use crate::wire::typed::{is_error, unpack};
 /// The text of [`Refusal::Overloaded`] if the method's own limit is the cause.
 pub(crate) const MAX_CONCURRENCY: &str = "max_concurrency is reached";
 
+/// The method with which every node lists its handlers.
+pub const LIST: &str = "cluster-quic/list";
+
 /// Where a request holds the time until its deadline.
 const TIME_LEFT: std::ops::Range<usize> = PREFIX + 1..PREFIX + 9;
 

@@ -83,6 +83,8 @@ fn tasks_are_spawned_where_a_peer_is_driven() {
     let modules = [
         "atomr",
         "foca.rs",
+        "group.rs",
+        "group/all.rs",
         "link/quic/dial.rs",
         "link/quic/flow/",
         "link/quic/link.rs",
@@ -140,6 +142,9 @@ fn selects_are_biased() {
 fn the_pure_modules_know_no_clock_and_no_runtime() {
     let pure = [
         "address.rs",
+        "group/balancer.rs",
+        "group/rendezvous.rs",
+        "group/retry.rs",
         "lane.rs",
         "link/congestion.rs",
         "link/congestion/cap.rs",
@@ -223,7 +228,7 @@ fn no_module_imports_a_higher_layer() {
         "connection",
         "accept",
         "bench_support cli_support raft settings transport",
-        "atomr chitchat foca fuzz_support metrics openraft openraft_0_10 simulation typed",
+        "atomr chitchat foca fuzz_support group metrics openraft openraft_0_10 protobuf simulation status typed",
     ];
     let layer = |module: &str| layers.iter().position(|on| on.split(' ').any(|m| m == module));
     for (file, code) in CODE.iter() {

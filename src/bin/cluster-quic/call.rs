@@ -1,4 +1,4 @@
-//! The commands `call`, `tell` and `subscribe`: use a node's declarations with JSON. Payloads describe themselves, so they need no
+//! The commands `list`, `call`, `tell` and `subscribe`: use a node's declarations with JSON. Payloads describe themselves, so they need no
 //! schema.
 
 mod json;
@@ -7,7 +7,7 @@ use std::io::{self, Write};
 use std::time::Duration;
 
 use clap::Args;
-use cluster_quic::cli_support::escape_truncated;
+use cluster_quic::cli_support::{LIST, Served, escape, escape_truncated};
 use cluster_quic::{
     Address, CallContext, CallError, ClusterTransport, Feed, Method, MethodError, Topic,
     WeakTransport,
@@ -33,9 +33,8 @@ const LEAVE: Duration = Duration::from_secs(1);
 #[derive(Debug, Args)]
 #[command(after_help = AFTER_HELP)]
 pub(crate) struct Request {
-    /// The node: HOST:PORT, or akka.quic://SYSTEM@HOST:PORT as it advertises itself
-    #[arg(value_name = "ADDRESS")]
-    target: Target,
+    #[command(flatten)]
+    visit: Visit,
 
     /// The name of the method, topic or feed
     #[arg(id = "declaration", value_name = "NAME")]
@@ -44,6 +43,14 @@ pub(crate) struct Request {
     /// The request or message; - reads it from standard input
     #[arg(value_name = "JSON", default_value = "null", allow_negative_numbers = true)]
     payload: String,
+}
+
+/// The node to ask, and how.
+#[derive(Debug, Args)]
+struct Visit {
+    /// The node: HOST:PORT, or akka.quic://SYSTEM@HOST:PORT as it advertises itself
+    #[arg(value_name = "ADDRESS")]
+    target: Target,
 
     /// A value for the call context; may be repeated
     #[arg(long, short = 'H', value_name = "NAME=VALUE")]
@@ -74,6 +81,27 @@ pub(crate) struct Subscribe {
     count: Option<u64>,
 }
 
+#[derive(Debug, Args)]
+#[command(after_help = LIST_HELP)]
+pub(crate) struct List {
+    #[command(flatten)]
+    visit: Visit,
+
+    /// Print one JSON array
+    #[arg(long)]
+    json: bool,
+}
+
+const LIST_HELP: &str = "\
+Each line has a handler's kind and its name. The node's interceptor sees the request as a call of \
+cluster-quic/list.
+
+Examples:
+  cluster-quic list 127.0.0.1:4401
+  cluster-quic list 127.0.0.1:4401 -H token=secret --json
+
+Exit codes: 0 listed, 1 failed, 2 usage, 4 not connected or refused.";
+
 const AFTER_HELP: &str = "\
 A response, and each item of a feed, is one line of JSON on standard output. So is the handler's own \
 error, on standard error. Other errors begin with their kind, such as no_handler.
@@ -93,6 +121,30 @@ struct Prepared {
     name: &'static str,
     payload: Value,
     timeout: Duration,
+}
+
+pub(crate) fn list(List { visit, json }: List) -> Result<(), Failure> {
+    visit.run(async |node, to, timeout| {
+        let call = Method::<(), Vec<Served>, Json>::new(LIST).call(node, &to, &()).within(timeout);
+        let served = call.await.map_err(|error| match error {
+            MethodError::Call { error: CallError::NoHandler | CallError::Unsupported, .. } => {
+                let text =
+                    "unsupported: a node of version 0.1.2 or earlier cannot list its handlers";
+                Failure::Code(NOT_HANDLED, text.into())
+            }
+            error => failed(error),
+        })?;
+        let mut out = io::stdout().lock();
+        if json {
+            let text = serde_json::to_string(&served).map_err(Failure::wrong)?;
+            return Ok(writeln!(out, "{}", json::escape(&text))?);
+        }
+        for Served { kind, name } in &served {
+            let name = name.as_deref().unwrap_or("(all other paths)");
+            writeln!(out, "{:12}  {}", escape(kind), escape(name))?;
+        }
+        Ok(())
+    })
 }
 
 pub(crate) fn call(request: Request) -> Result<(), Failure> {
@@ -148,11 +200,33 @@ pub(crate) fn subscribe(Subscribe { request, count }: Subscribe) -> Result<(), F
 }
 
 impl Request {
+    fn run(self, send: impl AsyncFnOnce(Prepared) -> Result<(), Failure>) -> Result<(), Failure> {
+        let (payload, name) = (self.payload()?, self.name.leak());
+        self.visit.run(async |node, to, timeout| {
+            send(Prepared { node, to, name, payload, timeout }).await
+        })
+    }
+
+    fn payload(&self) -> Result<Value, Failure> {
+        let parsed = match &*self.payload {
+            "-" => serde_json::from_reader(io::stdin().lock()),
+            text => serde_json::from_str(text),
+        };
+        parsed.map_err(|error| {
+            Failure::usage(format!(
+                "the payload is not valid JSON: {error}. A string needs its quotes: '\"text\"'"
+            ))
+        })
+    }
+}
+
+impl Visit {
+    /// Connects, and gives `send` the temporary node, the visited one and the timeout.
     fn run(
         mut self,
-        send: impl AsyncFnOnce(Prepared) -> Result<(), Failure>,
+        send: impl AsyncFnOnce(WeakTransport, Address, Duration) -> Result<(), Failure>,
     ) -> Result<(), Failure> {
-        let (payload, context) = (self.payload()?, self.context()?);
+        let context = self.context()?;
         crate::block_on(async {
             let (identity, settings) = (self.identity.load_or_issue()?, self.identity.settings()?);
             let (target, cluster, limit) = (&mut self.target, &mut self.cluster, self.timeout);
@@ -176,25 +250,12 @@ impl Request {
                 &identity,
             );
             let node = node.map_err(Failure::wrong)?;
-            let (handle, name) = (node.with_context(&context), self.name.leak());
             let result = match connect(&node, &to, limit).await {
-                Ok(()) => send(Prepared { node: handle, to, name, payload, timeout: limit }).await,
+                Ok(()) => send(node.with_context(&context), to, limit).await,
                 Err(text) => Err(Failure::Code(NOT_HANDLED, format!("not_connected: {text}"))),
             };
             node.shutdown(LEAVE).await;
             result
-        })
-    }
-
-    fn payload(&self) -> Result<Value, Failure> {
-        let parsed = match &*self.payload {
-            "-" => serde_json::from_reader(io::stdin().lock()),
-            text => serde_json::from_str(text),
-        };
-        parsed.map_err(|error| {
-            Failure::usage(format!(
-                "the payload is not valid JSON: {error}. A string needs its quotes: '\"text\"'"
-            ))
         })
     }
 

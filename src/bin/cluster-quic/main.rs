@@ -54,6 +54,8 @@ enum Command {
     Certs(certs::Certs),
     /// Diagnose the connection to a node, step by step
     Ping(ping::Ping),
+    /// Show which methods, topics and streams a node serves
+    List(call::List),
     /// Call a method with JSON, and print its response
     Call(call::Request),
     /// Send JSON to a topic, and wait until it is handled
@@ -97,6 +99,7 @@ fn main() -> ExitCode {
     let result = match Cli::parse().command {
         Command::Certs(certs) => certs::run(&certs),
         Command::Ping(ping) => ping::run(ping),
+        Command::List(args) => call::list(args),
         Command::Call(request) => call::call(request),
         Command::Tell(request) => call::tell(request),
         Command::Subscribe(args) => call::subscribe(args),

@@ -46,7 +46,7 @@ fn node(network: &InProcessNetwork, host: &str, panicked: bool) -> Arc<Registry>
     let node =
         Arc::new(Node::new(address, config, crate::node::Identities::default(), Handle::current()));
     let backend = Fragile { backend, panicked: AtomicBool::new(panicked) };
-    Hub::start(&node, &Arc::default(), Arc::new(backend), None).0
+    Hub::start(&node, &crate::handlers::Handlers::new(), Arc::new(backend), None).0
 }
 
 #[tokio::test(start_paused = true)]

@@ -13,7 +13,7 @@ use crate::link::Link;
 use crate::node::Node;
 use crate::peer::channel::Channel;
 use crate::request::Pipeline;
-use crate::request::table::Table;
+use crate::request::table::Entry;
 use crate::rpc::call::batch;
 use crate::rpc::call::handler::CallHandler;
 use crate::rpc::call::server::{Callee, Server};
@@ -94,8 +94,12 @@ impl<L: Link> Callee for Arc<Shared<L>> {
         &self.handlers.pipeline
     }
 
-    fn handlers(&self) -> &Table<CallHandler> {
-        &self.handlers.calls
+    fn has_handlers(&self) -> bool {
+        !self.handlers.calls.is_empty()
+    }
+
+    fn handler(&self, name: &str) -> Option<Arc<Entry<CallHandler>>> {
+        self.handlers.call(name)
     }
 }
 

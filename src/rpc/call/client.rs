@@ -8,6 +8,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::Instant;
 
+use super::FailFast;
 use super::batch::client::Client;
 use super::exchange::Progress;
 use super::response::{explain, receive_response};
@@ -33,7 +34,7 @@ use crate::wire::message::Message;
 #[derive(Clone, Copy)]
 pub(super) struct Options {
     pub(super) within: Option<Duration>,
-    pub(super) fail_fast: bool,
+    pub(super) fail_fast: FailFast,
     /// Whether the payload is a typed one.
     pub(super) typed: bool,
 }
@@ -78,7 +79,8 @@ pub(super) async fn run(
     let (on_timeout, limit) = (CallError::TooMany, Limit::MaxCalls);
     let mut call =
         Attempt { request: None, typed, has_values, tier, deadline, on_timeout, limit, progress };
-    let watched = fail_fast.then_some(peer);
+    let watched = (fail_fast != FailFast::Never).then_some(peer);
+    let until_sent = (fail_fast == FailFast::UntilSent).then(|| call.progress.clone());
     let result = until(
         Some(deadline),
         pin!(async {
@@ -91,19 +93,17 @@ pub(super) async fn run(
             }
             let limits = &peer.limits().outgoing;
             let admitted =
-                unless_unreachable(pin!(call.admit(limits, of_name, request)), watched, false)
-                    .await;
+                unless_unreachable(pin!(call.admit(limits, of_name, request)), watched, None).await;
             let permit = admitted.map_err(unreachable)??;
             let mut tried = None;
             loop {
                 call.on_timeout = CallError::NotConnected(None);
-                let link =
-                    unless_unreachable(pin!(peer.link(tried.as_ref())), watched, false).await;
+                let link = unless_unreachable(pin!(peer.link(tried.as_ref())), watched, None).await;
                 let link = link.map_err(unreachable)?.map_err(|_| CallError::ShuttingDown)?;
                 let result = unless_unreachable(
                     pin!(call.send(peer, &link, of_name, &permit)),
                     watched,
-                    true,
+                    Some(&|| until_sent.as_ref().is_some_and(Progress::is_sent)),
                 )
                 .await;
                 let sent = call.request.is_none();
@@ -302,20 +302,22 @@ pub(super) fn conclude(
     })
 }
 
-/// Runs `work`, unless the `watched` peer becomes unreachable first. `on_link`: whether the work uses a connection.
+/// Runs `work`, unless the `watched` peer becomes unreachable first. Work that uses a connection passes `on_link`, which says whether
+/// it goes on all the same.
 async fn unless_unreachable<T>(
-    work: Pin<&mut impl Future<Output = T>>,
+    mut work: Pin<&mut impl Future<Output = T>>,
     watched: Option<&PeerCore>,
-    on_link: bool,
+    on_link: Option<&(dyn Fn() -> bool + Sync)>,
 ) -> Result<T, AssociationError> {
     let Some(peer) = watched else { return Ok(work.await) };
     // Boxed, to keep the future of other calls small.
     Box::pin(async {
-        tokio::select! {
+        let reason = tokio::select! {
             biased;
-            done = work => Ok(done),
-            reason = peer.unreachable(on_link) => Err(reason),
-        }
+            done = work.as_mut() => return Ok(done),
+            reason = peer.unreachable(on_link.is_some()) => reason,
+        };
+        if on_link.is_some_and(|goes_on| goes_on()) { Ok(work.await) } else { Err(reason) }
     })
     .await
 }

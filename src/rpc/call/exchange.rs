@@ -24,6 +24,7 @@ pub(crate) type CallResult = Result<(Bytes, Measured), CallError>;
 pub(super) struct Exchange(Arc<Shared>);
 
 /// Lets a call report that it has left all queues.
+#[derive(Clone)]
 pub(crate) struct Progress(Arc<Shared>);
 
 /// It is also the call's waker.

@@ -92,17 +92,18 @@ impl CallHandler {
     pub(crate) fn new<Q, F, R>(
         decode: fn(Bytes) -> Result<Q, String>,
         handler: F,
-        encode: fn(R::Output) -> Result<Response, String>,
+        encode: impl Fn(R::Output) -> Result<Response, String> + Send + Sync + 'static,
     ) -> Self
     where
         Q: Send + 'static,
         F: Fn(Peer, Q) -> R + Send + Sync + 'static,
         R: Future + Send + 'static,
     {
-        let handler = Arc::new(handler);
+        let shared = Arc::new((handler, encode));
         Self(Box::new(move |from, request| {
-            let handler = Arc::clone(&handler);
+            let shared = Arc::clone(&shared);
             Box::pin(async move {
+                let (handler, encode) = &*shared;
                 let request = decode(request).map_err(CallError::QuestionRefused)?;
                 encode(handler(from, request).await).map_err(CallError::Failed)
             })

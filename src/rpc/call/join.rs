@@ -8,6 +8,7 @@ use std::sync::atomic::Ordering;
 use tokio::runtime::Handle;
 use tokio::time::Instant;
 
+use super::FailFast;
 use super::client::{Options, cost, stamp};
 use crate::context::CallContext;
 use crate::peer::PeerCore;
@@ -29,7 +30,12 @@ pub(super) fn try_join(
     let (outgoing, cost) = (&peer.limits().outgoing, cost(request, of_name, tier)?);
     // On another runtime, the deadline would not hold while the node's is blocked.
     let is_at_home = Handle::try_current().is_ok_and(|own| own.id() == peer.node.runtime.id());
-    let is_plain = is_at_home && !fail_fast && !context.has_values();
+    let may_fail_fast = match fail_fast {
+        FailFast::Never => false,
+        FailFast::UntilSent => peer.why_unreachable().is_some(),
+        FailFast::Always => true,
+    };
+    let is_plain = is_at_home && !may_fail_fast && !context.has_values();
     if !is_plain
         || !peer.is_ready(&batch.link)
         || batch.link.call_limit(&outgoing.permits).is_some()

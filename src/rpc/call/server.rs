@@ -14,20 +14,25 @@ use super::handler::CallHandler;
 use super::trace;
 use crate::config::memory_plan::SMALL_MESSAGE;
 use crate::error::CallError;
-use crate::link::{Link, SendHalf, Traffic};
+use crate::link::{Link, ReceiveHalf, SendHalf, Traffic};
+use crate::node::Node;
 use crate::node::memory::{Class, PeerMemory};
 use crate::peer::channel::Channel;
 use crate::peer::limits::{Budgets, Held};
 use crate::peer::permits::Permit;
 use crate::request::intercept::Failure;
-use crate::request::table::{Entry, RequestKind, Table};
+use crate::request::table::{Entry, RequestKind};
 use crate::request::{Pipeline, nesting};
 use crate::rpc::messages::{receive, receive_message, write_message};
 use crate::tasks::{BoxFuture, after, until};
 use crate::wire::bidi::Tier;
-use crate::wire::call::{MAX_CONCURRENCY, Refusal, Request, Response, read_request, refuse};
+use crate::wire::call::{LIST, MAX_CONCURRENCY, Refusal, Request, Response, read_request, refuse};
+use crate::wire::context::MAX_CONTEXT;
 use crate::wire::frame::CHUNK;
 use crate::wire::message::Message;
+
+/// A call of [`LIST`] has no payload to speak of, but may have a context.
+const MAX_LIST_REQUEST: usize = SMALL_MESSAGE + MAX_CONTEXT;
 
 /// The connection and the handlers with which calls are served.
 pub(crate) trait Callee: Clone + Send + Sync + 'static {
@@ -35,7 +40,9 @@ pub(crate) trait Callee: Clone + Send + Sync + 'static {
 
     fn channel(&self) -> &Channel<Self::Link>;
     fn pipeline(&self) -> &Pipeline;
-    fn handlers(&self) -> &Table<CallHandler>;
+    /// Whether the application has set a handler for any call.
+    fn has_handlers(&self) -> bool;
+    fn handler(&self, name: &str) -> Option<Arc<Entry<CallHandler>>>;
 }
 
 /// Serves one call.
@@ -49,6 +56,17 @@ pub(super) enum Source<R> {
     /// It has so many bytes, which are still to be read.
     Stream(R, usize),
     Read(Bytes),
+}
+
+impl<R: ReceiveHalf> Source<R> {
+    /// Whether it is a call of [`LIST`]. Reads the request if that is short enough to be one.
+    async fn asks_for_list(&mut self, node: &Node) -> Option<bool> {
+        if let Self::Stream(arriving, len @ ..=MAX_LIST_REQUEST) = self {
+            *self = Self::Read(receive_message(arriving, *len, None, &node.buffers).await.ok()?);
+        }
+        let Self::Read(message) = self else { return Some(false) };
+        Some(read_request(message).is_some_and(|request| request.name == LIST))
+    }
 }
 
 impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
@@ -75,19 +93,19 @@ impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
     /// Returns the response, and its deadline if it is a handler's.
     pub(super) async fn respond(
         &self,
-        source: Source<L::ReceiveHalf>,
+        mut source: Source<L::ReceiveHalf>,
         arrived: Instant,
         overloaded: bool,
     ) -> Option<(Held, Option<Instant>)> {
         let Self { callee, tier } = *self;
-        let (channel, pipeline, handlers) =
-            (callee.channel(), callee.pipeline(), callee.handlers());
+        let (channel, pipeline) = (callee.channel(), callee.pipeline());
         let peer = &channel.peer;
         let is_open = pipeline.started(&peer.node).await.is_ok() && peer.node.is_running();
-        let rejected = match (is_open, handlers.is_empty()) {
+        let may_serve = callee.has_handlers() || Box::pin(source.asks_for_list(&peer.node)).await?;
+        let rejected = match (is_open, may_serve) {
             (false, _) => Some(CallError::ShuttingDown),
-            (true, true) => Some(CallError::NoHandler),
-            (true, false) => overloaded.then_some(CallError::TooMany),
+            (true, false) => Some(CallError::NoHandler),
+            (true, true) => overloaded.then_some(CallError::TooMany),
         };
         if let Some(refusal) = rejected.map(|error| encode_error(&pipeline.reject(error))) {
             // Such a node holds no requests, so it needs no memory for calls.
@@ -112,7 +130,7 @@ impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
             }
         };
         let Request { name, time_left, trace, values, payload } = read_request(&message)?;
-        let mut entry = handlers.get(name);
+        let mut entry = callee.handler(name);
         let known = entry.as_ref().and_then(|entry| entry.registration.name.clone());
         let (name, start) = (known.unwrap_or_else(|| name.into()), message.len() - payload.len());
         message.advance(start);
@@ -130,7 +148,7 @@ impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
             Some(_) => error_span!(parent: &channel.span, "call", name = &*name),
             None => Span::none(),
         };
-        let lookup = || entry.take().or_else(|| handlers.get(&name));
+        let lookup = || entry.take().or_else(|| callee.handler(&name));
         trace::set_parent(&span, &trace);
         let response = {
             let served =

@@ -79,7 +79,7 @@ impl Out {
                 Err(error) => {
                     self.outcome = Err(Failure::APPLICATION);
                     if let Some(mut batch) = Batch::new(&self.frames, self.id, 0).await {
-                        batch.push_value(Kind::Error, &error, self.arrays);
+                        self.node.as_origin(|| batch.push_value(Kind::Error, &error, self.arrays));
                     }
                 }
             }
@@ -169,7 +169,7 @@ impl Out {
             let header = match next.map(&split) {
                 Some(Ok(item)) => batch.push_value(Kind::Item, &item, self.arrays),
                 Some(Err(error)) => {
-                    batch.push_value(Kind::Error, &error, self.arrays);
+                    self.node.as_origin(|| batch.push_value(Kind::Error, &error, self.arrays));
                     self.outcome = Err(Failure::APPLICATION);
                     return false;
                 }

@@ -1,6 +1,7 @@
 //! [`Duplex`]: a typed RPC with a stream in each direction.
 
 use std::marker::PhantomData;
+use std::sync::Arc;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -74,7 +75,7 @@ impl<Q, T, R, E> Duplex<Q, T, R, E> {
             (node.into(), to),
             request,
             |Opened { inflow, outflow }, errors| {
-                (ItemSender::new(outflow, errors), ItemReceiver::new(inflow, errors))
+                (ItemSender::new(outflow, errors.clone()), ItemReceiver::new(inflow, errors))
             },
         )
     }
@@ -98,10 +99,11 @@ impl<Q, T, R, E> Duplex<Q, T, R, E> {
         A: Future<Output = Result<(), E>> + Send + 'static,
     {
         super::serve(node, self.name, Cancel::AfterReading, move |from, request, items, outflow| {
-            let (sender, dropped) = ItemSender::of_handler(outflow, items.errors);
-            let handling = handler(from, request, items, sender);
+            let (sender, dropped) = ItemSender::of_handler(outflow, items.errors.clone());
+            let (node, handling) =
+                (Arc::clone(&from.0.node), handler(from, request, items, sender));
             async move {
-                let last = last(handling.await.map(|()| None::<()>))?;
+                let last = last(&node, handling.await.map(|()| None::<()>))?;
                 if last.1.is_ok() && !dropped.ends_cleanly().await {
                     return Err(CallError::Failed(
                         "the sender of its items was dropped before their end".into(),

@@ -166,7 +166,8 @@ impl<T, E> ItemSender<T, E> {
     where
         E: Serialize,
     {
-        let (frame, sender) = (Frame::encode_value(Kind::Error, error), self.fail_on_drop());
+        let (frame, sender) =
+            (super::encode_error(&self.outflow.writer.node, error), self.fail_on_drop());
         async move {
             let Self { outflow, errors, of_handler: _alive, .. } = sender;
             async { outflow.finish(frame?).await }.await.map_err(|error| errors.of(error))

@@ -3,12 +3,13 @@
 use std::fmt;
 use std::future::poll_fn;
 use std::marker::PhantomData;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Cancel, Outflow, last};
+use super::{Cancel, Outflow, encode_error, last};
 use crate::address::Address;
 use crate::cbor;
 use crate::error::{CallError, HandlerExists};
@@ -97,8 +98,8 @@ impl<Q, T, R, E> Upload<Q, T, R, E> {
         A: Future<Output = Result<R, E>> + Send + 'static,
     {
         super::serve(node, self.name, Cancel::AtOnce, move |from, request, items, _| {
-            let handling = handler(from, request, items);
-            async { last(handling.await.map(Some)) }
+            let (node, handling) = (Arc::clone(&from.0.node), handler(from, request, items));
+            async move { last(&node, handling.await.map(Some)) }
         })
     }
 
@@ -215,7 +216,8 @@ impl<T, R, E> Uploading<T, R, E> {
         R: DeserializeOwned,
         E: Serialize,
     {
-        self.end(Frame::encode_value(Kind::Error, error))
+        let last = encode_error(&self.outflow.writer.node, error);
+        self.end(last)
     }
 
     async fn end(self, last: Result<Bytes, CallError>) -> Result<R, MethodError<E>>

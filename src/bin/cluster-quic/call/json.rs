@@ -2,6 +2,7 @@
 
 use std::fmt::{self, Write};
 
+use cluster_quic::cli_support::needs_escape;
 use serde::de::{Deserialize, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::Value;
 
@@ -17,16 +18,20 @@ impl fmt::Display for Json {
 
 impl Json {
     fn text(text: &str) -> Self {
-        let mut json = String::new();
-        for c in Value::from(text).to_string().chars() {
-            // JSON permits these, but a terminal may obey them.
-            let _ = match c.is_control() {
-                true => write!(json, "\\u{:04x}", u32::from(c)),
-                false => json.write_char(c),
-            };
-        }
-        Self(json)
+        Self(escape(&Value::from(text).to_string()))
     }
+}
+
+/// Escapes the characters that JSON permits, but a terminal may obey. `json` must be on one line.
+pub(super) fn escape(json: &str) -> String {
+    let mut escaped = String::new();
+    for c in json.chars() {
+        let _ = match needs_escape(c) {
+            true => write!(escaped, "\\u{:04x}", u32::from(c)),
+            false => escaped.write_char(c),
+        };
+    }
+    escaped
 }
 
 impl<'de> Deserialize<'de> for Json {

@@ -1,0 +1,31 @@
+//! Rendezvous hashing. It is a format that docs/wire.md specifies: a change would move the keys in a rolling upgrade.
+
+use std::cmp::Reverse;
+
+/// FNV-1a with 64 bits, and then [`mix`].
+pub(super) fn hash(bytes: &[u8]) -> u64 {
+    let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
+    mix(bytes.iter().fold(0xcbf2_9ce4_8422_2325, step))
+}
+
+/// The finalizer of SplitMix64.
+fn mix(x: u64) -> u64 {
+    let x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    let x = (x ^ (x >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+    x ^ (x >> 31)
+}
+
+/// The positions of the `count` members with the greatest weight for `key`, the greatest first. Both are given as their hashes.
+pub(super) fn best(
+    key: u64,
+    members: impl Iterator<Item = u64>,
+    count: usize,
+) -> impl Iterator<Item = usize> {
+    let mut ranks: Vec<_> = members.map(|member| Reverse(mix(key ^ member))).zip(0..).collect();
+    if count < ranks.len() {
+        ranks.select_nth_unstable(count);
+        ranks.truncate(count);
+    }
+    ranks.sort_unstable();
+    ranks.into_iter().map(|(_, position)| position)
+}

@@ -1,0 +1,162 @@
+//! Decides whether a call to any member may make another attempt, and when.
+
+use std::time::Duration;
+
+use crate::error::CallError;
+use crate::typed::MethodError;
+
+/// Each success earns this part of a retry, up to `MAX_BALANCE`.
+const DEPOSIT: f64 = 0.2;
+const MAX_BALANCE: f64 = 256.0;
+/// Without successes, the balance grows by `REFILL` a second up to `RESERVE`, with which it also begins.
+const REFILL: f64 = 5.0;
+const RESERVE: f64 = 20.0;
+
+/// So many attempts of one call may be in flight or lost, so a request that crashes its handler's process stops there.
+const MAX_COPIES: usize = 3;
+
+/// The pause after a call has tried all members doubles between these.
+const FIRST_PAUSE: Duration = Duration::from_millis(10);
+const MAX_PAUSE: Duration = Duration::from_millis(250);
+
+/// Bounds the attempts that add load, so that they cannot multiply an overload.
+pub(super) struct Budget {
+    balance: f64,
+    refilled: Duration,
+}
+
+impl Default for Budget {
+    fn default() -> Self {
+        Self { balance: RESERVE, refilled: Duration::ZERO }
+    }
+}
+
+impl Budget {
+    pub(super) fn deposit(&mut self) {
+        self.balance = MAX_BALANCE.min(self.balance + DEPOSIT);
+    }
+
+    /// Takes one attempt out, if there is one. `now` counts from any fixed moment.
+    pub(super) fn withdraw(&mut self, now: Duration) -> bool {
+        let idle = now.saturating_sub(std::mem::replace(&mut self.refilled, now));
+        self.balance = self.balance.max(RESERVE.min(self.balance + REFILL * idle.as_secs_f64()));
+        let is_covered = self.balance >= 1.0;
+        self.balance -= f64::from(is_covered);
+        is_covered
+    }
+}
+
+/// Why an attempt has failed, as far as that matters for the next one.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Cause {
+    /// The member is away or leaving, and has not handled the request.
+    Absent,
+    /// The member does not serve the declaration.
+    NotServed,
+    /// The member has shed the request.
+    Overloaded,
+    /// The member has gone with the request.
+    Lost,
+    /// The handler has asked for another attempt.
+    Unavailable,
+    /// No other member would do better.
+    Final,
+}
+
+impl Cause {
+    pub(super) fn of<E: 'static>(error: &MethodError<E>) -> Self {
+        use CallError as C;
+        match error {
+            // A node that drains can still call the peers that it knows.
+            MethodError::Call { error: C::ShuttingDown, .. } => Self::Absent,
+            _ if !error.may_succeed_elsewhere() => Self::Final,
+            MethodError::Application(_) => Self::Unavailable,
+            MethodError::Call { error, .. } => match error {
+                C::NoHandler | C::Unsupported => Self::NotServed,
+                C::TooMany | C::TooManySubscriptions => Self::Overloaded,
+                _ if error.is_unhandled() => Self::Absent,
+                _ => Self::Lost,
+            },
+        }
+    }
+}
+
+/// The state of one call.
+pub(super) struct Retries {
+    idempotent: bool,
+    /// The cause of the latest failure. `Final` stays.
+    cause: Cause,
+    lost: usize,
+    pause: Duration,
+}
+
+impl Retries {
+    pub(super) fn new(idempotent: bool) -> Self {
+        Self { idempotent, cause: Cause::Absent, lost: 0, pause: FIRST_PAUSE }
+    }
+
+    /// `withdraw` pays for the next attempt. That is free after a member that has gone, because the request only moves.
+    pub(super) fn on_failure(&mut self, cause: Cause, withdraw: impl FnOnce() -> bool) {
+        self.lost += usize::from(cause == Cause::Lost);
+        let may_retry = match cause {
+            _ if self.cause == Cause::Final => false,
+            Cause::Absent | Cause::NotServed => true,
+            Cause::Overloaded => withdraw(),
+            Cause::Lost => self.idempotent,
+            Cause::Unavailable => self.idempotent && withdraw(),
+            Cause::Final => false,
+        };
+        self.cause = if may_retry { cause } else { Cause::Final };
+    }
+
+    pub(super) fn may_start(&self, in_flight: usize) -> bool {
+        let max_copies = if self.idempotent { MAX_COPIES } else { 1 };
+        self.cause != Cause::Final && self.lost + in_flight < max_copies
+    }
+
+    /// No member is left to try. Returns when to try them all again, if waiting may help.
+    pub(super) fn pause(&mut self) -> Option<Duration> {
+        let pause = self.pause;
+        self.pause = MAX_PAUSE.min(2 * pause);
+        matches!(self.cause, Cause::Absent | Cause::Lost | Cause::Unavailable).then_some(pause)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn budget_is_a_fifth_of_the_successes_and_a_few_a_second() {
+        let mut budget = Budget::default();
+        let mut retries = |successes, second| {
+            (0..successes).for_each(|_| budget.deposit());
+            (0..).take_while(|_| budget.withdraw(Duration::from_secs(second))).count()
+        };
+        assert_eq!([retries(0, 0), retries(0, 0), retries(102, 0)], [20, 0, 20]);
+        assert_eq!([retries(0, 1), retries(0, 100), retries(100_000, 200)], [5, 20, 256]);
+    }
+
+    #[test]
+    fn attempts_by_cause() {
+        let attempts = |cause, idempotent| {
+            let (mut retries, mut budget) = (Retries::new(idempotent), 0..4);
+            let attempt = |_: &u8| {
+                let may_start = retries.may_start(0);
+                retries.on_failure(cause, || budget.next().is_some());
+                may_start
+            };
+            (0..9).take_while(attempt).count()
+        };
+        for (cause, expected) in [
+            (Cause::Absent, [9, 9]),
+            (Cause::NotServed, [9, 9]),
+            (Cause::Overloaded, [5, 5]),
+            (Cause::Lost, [1, 3]),
+            (Cause::Unavailable, [1, 5]),
+            (Cause::Final, [1, 1]),
+        ] {
+            assert_eq!([attempts(cause, false), attempts(cause, true)], expected, "{cause:?}");
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! [`MethodError`]: the error of all declarations.
+
+use std::any::Any;
+use std::fmt;
+
+use crate::address::Address;
+use crate::error::{AssociationError, CallError, Limit};
+use crate::identity::Side;
+use crate::node::Node;
+use crate::status::{Code, Status};
+
+/// Why a [`Method`](crate::Method) has no response, or a stream no further item.
+///
+/// ```
+/// use cluster_quic::{Method, MethodError};
+///
+/// const GET: Method<u64, String> = Method::new("kv/get");
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let (network, config) = (cluster_quic::InProcessNetwork::new(), cluster_quic::Config::builder("demo").build()?);
+/// # let a = cluster_quic::ClusterTransport::in_process(config.clone(), &network, "a")?;
+/// # let b = cluster_quic::ClusterTransport::in_process(config, &network, "b")?;
+/// let error = GET.call(&a, b.address(), &7).await.unwrap_err();
+/// assert!(error.is_unhandled());
+///
+/// GET.serve(&b, |_from, key| async move { Err(format!("no key {key}")) })?;
+/// let error = GET.call(&a, b.address(), &7).await.unwrap_err();
+/// assert_eq!(error, MethodError::Application("no key 7".into()));
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum MethodError<E = String> {
+    /// The handler has returned this error.
+    #[error("{0}")]
+    Application(E),
+    /// The call itself has failed.
+    #[error("`{method}`: {}", .limit.map_or_else(|| error.to_string(), |limit| limit.to_string()))]
+    #[non_exhaustive]
+    Call {
+        /// The declaration's name.
+        method: &'static str,
+        /// The cause.
+        error: CallError,
+        /// Which limit was reached, if the cause is [`CallError::TooMany`].
+        limit: Option<Limit>,
+        /// The node that was called, or the other end of the stream. `None` if a [group](crate::group) has chosen no member.
+        peer: Option<Box<Address>>,
+        /// Which node is shutting down, if that is the cause. If both are, it is this node.
+        shutting_down: Option<Side>,
+    },
+}
+
+/// So that `?` works on a nested call in a handler with the default error type.
+impl<E: fmt::Display> From<MethodError<E>> for String {
+    fn from(error: MethodError<E>) -> Self {
+        error.to_string()
+    }
+}
+
+impl<E> MethodError<E> {
+    /// `node` is `None` if it has ended.
+    pub(crate) fn new(
+        method: &'static str,
+        error: CallError,
+        limit: Option<Limit>,
+        node: Option<&Node>,
+        peer: Option<&Address>,
+    ) -> Self {
+        let shutting_down = match &error {
+            CallError::ShuttingDown if node.is_some_and(Node::is_running) => Some(Side::Peer),
+            CallError::ShuttingDown => Some(Side::Us),
+            CallError::ConnectionLost(reason)
+            | CallError::NotConnected(Some(reason))
+            | CallError::Unreachable { reason, .. } => match reason {
+                AssociationError::ShuttingDown => Some(Side::Us),
+                AssociationError::Goodbye => Some(Side::Peer),
+                _ => None,
+            },
+            _ => None,
+        };
+        Self::Call { method, error, limit, peer: peer.cloned().map(Box::new), shutting_down }
+    }
+
+    /// Whether the handler certainly never ran, so that a retry is safe.
+    #[doc(alias = "retry")]
+    pub fn is_unhandled(&self) -> bool {
+        matches!(self, Self::Call { error, .. } if error.is_unhandled())
+    }
+
+    /// Whether another node may do better: the peer is away, shutting down or overloaded, does not serve the declaration, or has
+    /// returned a [`Status`] with the code `Unavailable`. Such a retry is safe only if the error
+    /// [`is_unhandled`](Self::is_unhandled), or the method is idempotent. [`Group::any`](crate::group::Group::any) decides both.
+    #[doc(alias("retryable", "transient"))]
+    pub fn may_succeed_elsewhere(&self) -> bool
+    where
+        E: 'static,
+    {
+        use CallError as C;
+        match self {
+            Self::Application(error) => <dyn Any>::downcast_ref::<Status>(error)
+                .is_some_and(|status| status.code == Code::Unavailable),
+            Self::Call { shutting_down: Some(side), .. } => *side == Side::Peer,
+            Self::Call { error, .. } => matches!(
+                error,
+                C::NotConnected(_)
+                    | C::Unreachable { .. }
+                    | C::ConnectionLost(_)
+                    | C::Peer(_)
+                    | C::TooMany
+                    | C::TooManySubscriptions
+                    | C::NoHandler
+                    | C::Unsupported
+            ),
+        }
+    }
+}
