@@ -1,9 +1,11 @@
-//! `call`, `tell` and `subscribe` against a real node.
+//! `list`, `call`, `tell` and `subscribe` against a real node.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use cluster_quic::{ClusterTransport, Config, DevCa, Feed, Method, Topic};
+use cluster_quic::{
+    ClusterTransport, Config, DevCa, Feed, GossipTopic, HandlerId, Method, Topic, Upload,
+};
 use futures_util::stream;
 use kit::Folder;
 use serde_bytes::ByteBuf;
@@ -131,4 +133,41 @@ fn ping_and_call_pass_a_forwarded_port() {
             "42\n"
         );
     }
+}
+
+#[test]
+fn list_shows_each_handler_and_passes_the_interceptor() {
+    let served = Served::new();
+    let node = &served.node;
+    assert_eq!(served.run("list", &[]).expect(0).out, "");
+    // A node without handlers for calls takes another path.
+    Topic::<u8>::new("demo/\u{202e}\n").serve(node, async |_, _| {}).unwrap();
+    let token = format!("token={}", "x".repeat(8000));
+    let json = served.run("list", &["--json", "-H", &token]).expect(0).out;
+    assert_eq!(json, "[{\"kind\":\"tell\",\"name\":\"demo/\\u202e\\n\"}]\n");
+
+    Method::<(), ()>::new("demo/call").serve(node, async |_, ()| Ok(())).unwrap();
+    Feed::<(), ()>::new("demo/feed").serve(node, async |_, ()| Ok(stream::empty())).unwrap();
+    Upload::<(), (), ()>::new("demo/upload").serve(node, async |_, (), _| Ok(())).unwrap();
+    GossipTopic::<()>::new("demo/gossip").serve(node, |_, ()| {}).unwrap();
+    node.on_stream("bytes", async |_| {}).and(node.on_tell(async |_| {})).unwrap();
+    node.replace_incoming_interceptor(async |request| {
+        assert_eq!(request.handler(), Some(HandlerId::Call("cluster-quic/list")));
+        request.context().get("token").ok_or("no token")?;
+        request.proceed().await.map_err(|_| "failed")
+    });
+    served.run("list", &[]).expect(4).says(&["no token"]);
+    let expected = [
+        "call          demo/call",
+        "feed          demo/feed",
+        "typed_stream  demo/upload",
+        "byte_stream   bytes",
+        r"tell          demo/\u{202e}\n",
+        "tell          (all other paths)",
+        "gossip        demo/gossip",
+    ];
+    assert_eq!(
+        Vec::from_iter(served.run("list", &["-H", "token=1"]).expect(0).out.lines()),
+        expected
+    );
 }

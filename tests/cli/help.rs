@@ -18,6 +18,7 @@ fn every_command_tells_its_exit_codes_and_none_minds_a_closed_pipe() {
         &["certs", "show", "--help"],
         &["certs", "check", "--help"],
         &["ping", "--help"],
+        &["list", "--help"],
         &["call", "--help"],
         &["tell", "--help"],
         &["subscribe", "--help"],

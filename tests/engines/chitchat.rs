@@ -136,6 +136,12 @@ async fn five_find_each_other_and_only_the_killed_one_is_dead_beside_a_backlog()
     all.push(dead);
     let found = agree("five find each other", &nodes, &all).await;
 
+    let own = format!("node {}", all[0]);
+    let is_other = move |state: &chitchat::NodeState| state.get("name") != Some(&own);
+    let others =
+        cluster_quic::chitchat::group(&nodes[0].transport, &nodes[0].chitchat, is_other).await;
+    assert_eq!(others.members().len(), 4);
+
     let transports: Vec<_> = nodes.iter().map(|node| node.transport.clone()).collect();
     let sinks: Vec<_> = nodes.iter().map(|node| node.sink.clone()).collect();
     let backlog = Backlog::between(&transports).await;
@@ -144,6 +150,8 @@ async fn five_find_each_other_and_only_the_killed_one_is_dead_beside_a_backlog()
     killed.kill();
     all.pop();
     let down = agree("the killed one is dead", &nodes, &all).await;
+    let members = BTreeSet::from_iter(others.members().iter().map(socket));
+    assert_eq!(members, all[1..].iter().copied().collect());
     assert!(backlog.stands(), "there all the while: {}", backlog.least());
     assert!(handled(&sinks) > handled_before, "and moving");
 

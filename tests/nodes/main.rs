@@ -21,6 +21,8 @@ mod own_mistakes;
 mod path_mtu;
 mod pem_forms;
 mod profiles;
+#[cfg(feature = "prost")]
+mod protobuf;
 #[cfg(feature = "qlog")]
 mod qlog;
 mod revoked;

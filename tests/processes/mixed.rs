@@ -250,6 +250,27 @@ async fn a_released_node_gets_every_vector_that_fits_its_encoding() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by .ci/mixed-versions"]
+async fn released_nodes_are_members_of_a_group() {
+    const LEN: Method<Vec<u8>, usize> = Method::new("typed/len");
+    let certs = Folder::new();
+    let identity = DevCa::load_or_create(&*certs).unwrap().identity(&["127.0.0.1"]).unwrap();
+    let node = ClusterTransport::bind(Config::builder("demo").build().unwrap(), &identity).unwrap();
+    // The first has no declarations.
+    let members = [V0_1_0, V0_1_1, V0_1_2].map(|program| Node::start(program, &certs, "demo"));
+    let addresses = members.each_ref().map(|(_, address)| address.parse().unwrap());
+    for address in &addresses {
+        node.peer(address).unwrap().connect().await.unwrap();
+    }
+    let (group, request) = (cluster_quic::group::Group::new(&node, &addresses), vec![7; 100]);
+    let partial = group.all(LEN, &request).within(LIMIT).await.unwrap_err();
+    assert_eq!((partial.responses.len(), &partial.missing[0].0), (2, &addresses[0]));
+    for _ in 0..100 {
+        assert_eq!(group.any(LEN, &request).within(LIMIT).await, Ok(100));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run by .ci/mixed-versions"]
 async fn a_released_node_loses_no_context_in_silence() {
     use cluster_quic::{CallContext, SendError, Upload};
     const LEN: Method<Vec<u8>, usize> = Method::new("typed/len");

@@ -28,6 +28,7 @@ mod churn;
 mod cluster;
 mod example;
 mod flow;
+mod groups;
 mod heard;
 mod ledger;
 mod life;
@@ -40,6 +41,7 @@ mod rows;
 mod runner;
 mod schedule;
 mod sink;
+mod status;
 mod turmoil;
 mod visitors;
 

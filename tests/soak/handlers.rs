@@ -27,6 +27,8 @@ pub(crate) const GOSSIP: GossipTopic<ByteBuf> = GossipTopic::new("soak/gossip");
 pub(crate) const CALL: &str = "soak/call";
 pub(crate) const CALL_BYTES: &str = "soak/call-bytes";
 pub(crate) const METHOD: Method<ByteBuf, ByteBuf> = Method::new("soak/method");
+pub(crate) const HEDGED: Method<ByteBuf, ByteBuf> =
+    Method::new("soak/hedged").idempotent().hedged();
 pub(crate) const FEED: Feed<ByteBuf, ByteBuf> = Feed::new("soak/feed");
 pub(crate) const ECHO: &str = "soak/echo";
 pub(crate) const UPLOAD: &str = "soak/upload";
@@ -81,6 +83,13 @@ pub(crate) fn serve(node: &ClusterTransport, context: &Arc<Context>) {
         .unwrap();
     let cx = own();
     METHOD.serve(node, move |from, bytes| fallible_call(Arc::clone(&cx), from, bytes)).unwrap();
+    // It may run twice, so it is not in the ledger.
+    let hedged = async |cx: Arc<Context>, _, bytes: ByteBuf| {
+        let request = decode(&cx, &bytes);
+        sleep(request.delay).await;
+        Ok(request.answer().into())
+    };
+    HEDGED.serve_with(node, own(), hedged).unwrap();
 
     let cx = own();
     let feed = move |_, bytes: ByteBuf| {

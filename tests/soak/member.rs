@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use cluster_quic::bench_support::{large_packets_from, without_call_batches};
 use cluster_quic::foca::{Swim, lan};
+use cluster_quic::group::Group;
 use cluster_quic::observability::LargePackets;
 use cluster_quic::{
     Address, ClusterTransport, Config, ConfigBuilder, Event, Events, Peer, WeakTransport,
@@ -128,7 +129,9 @@ impl Member {
         let mut observers = JoinSet::new();
         observers.spawn(record_events(Arc::clone(&context), node.events()));
         observers.spawn(record_state(Arc::clone(&context), Arc::clone(&swim)));
-        Self { workload: workload::start(&context), node, context, swim, observers }
+        let workload =
+            workload::start(&context, swim.group(), Group::new(&node, &context.addresses));
+        Self { workload, node, context, swim, observers }
     }
 
     /// See [`surge::cause`].

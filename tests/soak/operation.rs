@@ -29,6 +29,10 @@ pub(crate) enum Kind {
     CancelledCalls,
     /// Calls in `buffer_unordered`, with further ones in the loop's body.
     BufferedCalls,
+    /// These three go to a group, so any member's faults may excuse them.
+    AnyCall,
+    HedgedCall,
+    Quorum,
     OpenStream,
     /// A round trip in a long-lived byte stream.
     Echo,
@@ -38,6 +42,12 @@ pub(crate) enum Kind {
     Subscribe,
     FeedItem,
     Shutdown,
+}
+
+impl Kind {
+    pub(crate) fn is_to_group(self) -> bool {
+        matches!(self, Self::AnyCall | Self::HedgedCall | Self::Quorum)
+    }
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -1,6 +1,7 @@
 //! What each member sends. It knows nothing of the faults: each task repeats its operations, whatever became of the last.
 
 pub(crate) mod calls;
+pub(crate) mod groups;
 mod streams;
 mod tells;
 mod typed_streams;
@@ -8,6 +9,7 @@ mod typed_streams;
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_quic::group::Group;
 use kit::Random;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -42,7 +44,7 @@ impl Worker {
     }
 }
 
-pub(crate) fn start(cx: &Arc<Context>) -> JoinSet<()> {
+pub(crate) fn start(cx: &Arc<Context>, members: Group, replicas: Group) -> JoinSet<()> {
     let (mut tasks, mut seeds) = (JoinSet::new(), Random::new(cx.life.seed));
     let mut worker = || Worker { cx: Arc::clone(cx), random: Random::new(seeds.next()) };
     // Declarations also reach the node itself.
@@ -65,5 +67,6 @@ pub(crate) fn start(cx: &Arc<Context>) -> JoinSet<()> {
     tasks.spawn(streams::upload(worker()));
     tasks.spawn(typed_streams::run(worker()));
     tasks.spawn(calls::together(worker()));
+    tasks.spawn(groups::run(worker(), members, replicas));
     tasks
 }

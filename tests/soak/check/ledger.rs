@@ -10,6 +10,7 @@ use crate::MEMBERS;
 use crate::journal::{Entry, Seconds};
 use crate::member::IDS;
 use crate::operation::{Kind, Operation, Outcome};
+use crate::workload::groups::QUORUM;
 
 /// When each message was handled, and whether its handler failed, by id and receiver.
 pub(super) type Handled = HashMap<(u64, usize), (Seconds, bool)>;
@@ -55,7 +56,12 @@ fn results(process: &Process, handled: &Handled, excuses: &Excuses, found: &mut 
     use Kind as K;
     for (span, Operation { kind, id, to, outcome, .. }) in process.operations() {
         let at = handled.get(&(*id, *to)).map(|(at, _)| *at);
+        let anywhere = (0..MEMBERS).filter(|member| handled.contains_key(&(*id, *member))).count();
         let is_true = match (kind, outcome) {
+            (K::AnyCall, Outcome::Ok) => anywhere == 1,
+            (K::AnyCall, Outcome::Failed(failure)) if failure.unhandled => anywhere == 0,
+            (K::AnyCall, _) => anywhere <= 1,
+            (K::Quorum, Outcome::Ok) => anywhere >= QUORUM,
             (
                 K::Call | K::FailFastCall | K::NestedCall | K::Broadcast | K::Subscribe,
                 Outcome::Ok,

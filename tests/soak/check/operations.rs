@@ -36,7 +36,14 @@ fn broken_rule(
     if let Outcome::Failed(failure) = &operation.outcome {
         let is_tell = matches!(operation.kind, Kind::Flush | Kind::Broadcast);
         let fails_fast = matches!(operation.kind, Kind::FailFastCall | Kind::Broadcast);
+        let (to_group, mut pairs) = (operation.kind.is_to_group(), operation.also.iter());
         let (excused, rule) = match failure.cause {
+            Cause::Broken if to_group => {
+                (pairs.any(|pair| excuses.may_break(*pair, span)), "broken")
+            }
+            Cause::Unreachable if to_group => {
+                (pairs.any(|pair| excuses.may_be_unreachable(*pair, span)), "false alarm")
+            }
             Cause::Wrong => (false, "wrong result"),
             Cause::Broken if is_tell => (excuses.may_lose_tells(pair, &exposed), "lost tell"),
             Cause::Broken => (excuses.may_break(pair, &exposed), "broken"),

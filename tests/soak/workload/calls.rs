@@ -88,7 +88,7 @@ pub(crate) async fn nested(cx: &Context, caller: usize, to: usize, request: Requ
     cx.attempt(operation, exchange(cx, to, Form::Method, request, DEADLINE)).await;
 }
 
-fn request(random: &mut Random) -> Request {
+pub(super) fn request(random: &mut Random) -> Request {
     let delay =
         if random.chance(0.5) { LONGEST_HANDLER.mul_f64(random.unit()) } else { Duration::ZERO };
     Request { len: size(random), response: size(random), delay, ..Request::default() }
