@@ -94,14 +94,13 @@ async fn chat(node: &ClusterTransport, swim: &Swim) -> Result<(), Box<dyn Error>
             println!("{}: {}", message.author, message.text);
         }
     });
-    let mut lines = BufReader::new(stdin()).lines();
+    let (group, mut lines) = (swim.group(), BufReader::new(stdin()).lines());
     while let Some(text) = lines.next_line().await? {
-        let members = swim.all_members();
         if let Some(word) = text.strip_prefix('?') {
-            println!("{:?}", SEARCH.call(node, &members[0].address, &word.into()).await);
+            println!("{:?}", group.any(SEARCH, &word.into()).await);
         } else {
             let message = Message { author: node.address().port(), text };
-            for (member, error) in SAY.broadcast(node, &members, &message).await {
+            for (member, error) in SAY.broadcast(node, group.members(), &message).await {
                 println!("{member} has not confirmed it: {error}");
             }
         }

@@ -1,21 +1,15 @@
-//! The job runner. A client asks any worker for the least loaded one, uploads the job's input there, and follows its log.
+//! The job runner. A client sends a job and its input to a lightly loaded worker, and gets its log back on the same stream. A
+//! worker's shutdown waits for its jobs, while new ones go to the other workers.
 
-use std::collections::HashMap;
 use std::error::Error;
 use std::hash::{DefaultHasher, Hasher};
-use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use cluster_quic::foca::Swim;
-use cluster_quic::{
-    Address, ClusterTransport, Feed, ItemReceiver, Method, MethodError, Peer, Subscription, Upload,
-    WeakTransport,
-};
-use futures_util::Stream;
-use futures_util::future::join_all;
-use futures_util::stream::poll_fn;
+use cluster_quic::group::Group;
+use cluster_quic::status::{Code, Status};
+use cluster_quic::{Address, ClusterTransport, Duplex, ItemReceiver, ItemSender, Method, Peer};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::broadcast;
 use tokio::time::sleep;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -25,78 +19,43 @@ pub(crate) struct Job {
     pub(crate) steps: u32,
 }
 
-#[derive(Debug, PartialEq, Serialize, Deserialize)]
-pub(crate) enum JobError {
-    /// The worker drains, and has not begun the job.
-    Draining,
-    NoWorker,
-    Duplicate,
-    Unknown,
-    Incomplete,
-    Cancelled,
-}
+const RUN: Duplex<Job, Vec<u8>, String, Status> = Duplex::new("jobs/run");
+const CANCEL: Method<String, (), Status> = Method::new("jobs/cancel");
 
-const PICK: Method<(), Address, JobError> = Method::new("jobs/pick");
-const LOAD: Method<(), usize, JobError> = Method::new("jobs/load");
-const SUBMIT: Upload<Job, Vec<u8>, (), JobError> = Upload::new("jobs/submit");
-const LOG: Feed<String, String, JobError> = Feed::new("jobs/log").finite();
-pub(crate) const CANCEL: Method<String, (), JobError> = Method::new("jobs/cancel");
-
-pub(crate) type Log = Subscription<String, JobError>;
-type Line = Result<String, JobError>;
+pub(crate) type Log = ItemReceiver<String, Status>;
 
 const CHUNK: usize = 256 << 10;
 
-/// Submits a job through any worker, and returns the worker that runs it, and its log.
-pub(crate) async fn submit(
-    node: &WeakTransport,
-    through: &Address,
-    job: &Job,
-    input: &[u8],
-) -> Result<(Address, Log), MethodError<JobError>> {
-    loop {
-        let worker = PICK.call(node, through, &()).await?;
-        let upload = async {
-            let mut upload = SUBMIT.open(node, &worker, job).fail_fast().await?;
-            for chunk in input.chunks(CHUNK) {
-                upload.send(&chunk.to_vec()).await?;
-            }
-            upload.finish().await
-        };
-        match upload.await {
-            Ok(()) => {}
-            Err(MethodError::Application(JobError::Draining)) => continue,
-            Err(MethodError::Call { error, .. }) if error.kind() == "shutting_down" => continue,
-            Err(error) => return Err(error),
-        }
-        let log = LOG.subscribe(node, &worker, &job.name).fail_fast().await?;
-        return Ok((worker, log));
+/// Submits a job, and returns its log.
+pub(crate) async fn submit(workers: &Group, job: &Job, input: &[u8]) -> Result<Log, Status> {
+    let (mut upload, log) = workers.any(RUN, job).fail_fast().await?;
+    for chunk in input.chunks(CHUNK) {
+        upload.send(&chunk.to_vec()).await?;
     }
+    upload.finish().await?;
+    Ok(log)
 }
 
+/// Cancels the jobs of this name, wherever they run.
+pub(crate) async fn cancel(workers: &Group, name: &str) -> Result<(), Status> {
+    workers.all(CANCEL, &name.into()).await?;
+    Ok(())
+}
+
+#[derive(Clone)]
 pub(crate) struct Worker {
-    node: WeakTransport,
-    swim: Swim,
-    jobs: Mutex<HashMap<String, Running>>,
-    /// Each job holds a receiver. The value says whether the worker drains.
-    load: watch::Sender<bool>,
-}
-
-struct Running {
-    cancel: Arc<Notify>,
-    /// Until the client subscribes.
-    log: Option<mpsc::Receiver<Line>>,
+    address: Address,
+    cancelled: broadcast::Sender<String>,
 }
 
 impl Worker {
     /// Serves the clients that know `token`.
     pub(crate) fn start(
         node: &ClusterTransport,
-        swim: Swim,
         token: &'static str,
-    ) -> Result<Arc<Self>, Box<dyn Error>> {
-        let (jobs, load) = Default::default();
-        let worker = Arc::new(Self { node: node.downgrade(), swim, jobs, load });
+    ) -> Result<(), Box<dyn Error>> {
+        let worker =
+            Self { address: node.address().clone(), cancelled: broadcast::Sender::new(1024) };
         node.intercept_incoming(move |request| async move {
             if request.context().get("token") != Some(token) {
                 return Err("no valid token");
@@ -104,90 +63,39 @@ impl Worker {
             let _ = request.proceed().await;
             Ok(())
         })?;
-        PICK.serve_with(node, worker.clone(), Self::pick)?;
-        LOAD.serve_with(node, worker.clone(), Self::load)?;
-        SUBMIT.serve_with(node, worker.clone(), Self::accept)?;
-        LOG.serve_fallible_with(node, worker.clone(), Self::log)?;
-        CANCEL.serve_with(node, worker.clone(), Self::cancel)?;
+        RUN.serve_with(node, worker.clone(), Self::run)?;
+        CANCEL.serve_with(node, worker, Self::cancel)?;
         node.start_serving();
-        Ok(worker)
+        Ok(())
     }
 
-    /// Takes no more jobs, and waits until the others have ended.
-    pub(crate) async fn drain(&self) {
-        self.load.send_replace(true);
-        self.load.closed().await;
-        self.swim.leave().await;
-    }
-
-    async fn pick(self: Arc<Self>, from: Peer, (): ()) -> Result<Address, JobError> {
-        let node = &self.node.with_context(from.context());
-        let loads = self.swim.all_members().into_iter().map(|member| async move {
-            let load = LOAD.call(node, &member.address, &()).fail_fast().await;
-            load.map(|load| (load, member.address))
-        });
-        let least = join_all(loads).await.into_iter().flatten().min();
-        Ok(least.ok_or(JobError::NoWorker)?.1)
-    }
-
-    async fn load(self: Arc<Self>, _: Peer, (): ()) -> Result<usize, JobError> {
-        if *self.load.borrow() { Err(JobError::Draining) } else { Ok(self.load.receiver_count()) }
-    }
-
-    async fn accept(
-        self: Arc<Self>,
+    async fn run(
+        self,
         _: Peer,
         job: Job,
-        mut input: ItemReceiver<Vec<u8>, JobError>,
-    ) -> Result<(), JobError> {
-        let counted = self.load.subscribe();
-        if *counted.borrow() {
-            return Err(JobError::Draining);
-        }
-        let mut digest = DefaultHasher::new();
+        mut input: ItemReceiver<Vec<u8>, Status>,
+        mut log: ItemSender<String, Status>,
+    ) -> Result<(), Status> {
+        let (mut cancelled, mut digest) = (self.cancelled.subscribe(), DefaultHasher::new());
+        log.send(&format!("running at {}", self.address)).await?;
         while let Some(chunk) = input.recv().await {
-            digest.write(&chunk.map_err(|_| JobError::Incomplete)?);
+            digest.write(&chunk?);
         }
-        let ((lines, log), cancel) = (mpsc::channel(16), Arc::<Notify>::default());
-        let mut jobs = self.jobs.lock().unwrap();
-        if jobs.contains_key(&job.name) {
-            return Err(JobError::Duplicate);
+        for step in 1..=job.steps {
+            sleep(Duration::from_millis(100)).await;
+            while let Ok(name) = cancelled.try_recv() {
+                if name == job.name {
+                    return Err(Status::new(Code::Cancelled, format!("cancelled in step {step}")));
+                }
+            }
+            log.send(&format!("step {step} of {}", job.steps)).await?;
         }
-        jobs.insert(job.name.clone(), Running { cancel: cancel.clone(), log: Some(log) });
-        let worker = self.clone();
-        tokio::spawn(async move {
-            let last = tokio::select! {
-                () = run(&job, &lines) => Ok(format!("digest {:x}", digest.finish())),
-                () = cancel.notified() => Err(JobError::Cancelled),
-            };
-            let _ = lines.send(last).await;
-            // The job counts until its log has been taken.
-            let _ = lines.reserve_many(lines.max_capacity()).await;
-            worker.jobs.lock().unwrap().remove(&job.name);
-            drop(counted);
-        });
+        Ok(log.send(&format!("digest {:x}", digest.finish())).await?)
+    }
+
+    async fn cancel(self, _: Peer, name: String) -> Result<(), Status> {
+        // This fails if no job is running.
+        let _ = self.cancelled.send(name);
         Ok(())
-    }
-
-    async fn log(
-        self: Arc<Self>,
-        _: Peer,
-        name: String,
-    ) -> Result<impl Stream<Item = Line>, JobError> {
-        let log = self.jobs.lock().unwrap().get_mut(&name).and_then(|job| job.log.take());
-        let mut log = log.ok_or(JobError::Unknown)?;
-        Ok(poll_fn(move |cx| log.poll_recv(cx)))
-    }
-
-    async fn cancel(self: Arc<Self>, _: Peer, name: String) -> Result<(), JobError> {
-        self.jobs.lock().unwrap().get(&name).ok_or(JobError::Unknown)?.cancel.notify_one();
-        Ok(())
-    }
-}
-
-async fn run(job: &Job, log: &mpsc::Sender<Line>) {
-    for step in 1..=job.steps {
-        sleep(Duration::from_millis(100)).await;
-        let _ = log.send(Ok(format!("step {step} of {}", job.steps))).await;
     }
 }

@@ -10,7 +10,6 @@ mod service;
 use std::error::Error;
 use std::path::Path;
 use std::process::Stdio;
-use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use cluster_quic::foca::{Swim, lan};
@@ -66,13 +65,13 @@ where
     V: Clone + Serialize + DeserializeOwned + Send + Sync + 'static,
 {
     let node = bind(certs.as_ref(), port.parse()?)?;
-    let swim = Arc::new(Swim::start(&node, lan(3))?);
-    let cache = Cache::<V>::start(&node, Arc::clone(&swim))?;
+    let swim = Swim::start(&node, lan(3))?;
+    Cache::<V>::start(&node, &swim)?;
     swim.join_at((!seed.is_empty()).then_some(seed))?;
-    MEMBERS.serve(&node, move |_, ()| std::future::ready(Ok(swim.all_members().len())))?;
+    MEMBERS.serve_with(&node, swim.group(), |all, _, ()| async move { Ok(all.members().len()) })?;
     println!("{}", node.address());
     tokio::io::stdin().read_to_end(&mut Vec::new()).await?;
-    cache.leave().await;
+    swim.leave().await;
     node.shutdown(Duration::from_secs(5)).await;
     Ok(())
 }
@@ -102,11 +101,8 @@ impl Client {
             while !*is_finished.borrow() {
                 let key = format!("busy/{}", self.requests % KEYS);
                 let item = New { stock: self.requests, note: Some("new".into()) };
-                Cache::PUT
-                    .call(&self.node, through[0], &(key.clone(), item))
-                    .await
-                    .map_err(debug)?;
-                Cache::<New>::GET.call(&self.node, through[1], &key).await.map_err(debug)?;
+                Cache::PUT.call(&self.node, through[0], &(key.clone(), item)).await?;
+                Cache::<New>::GET.call(&self.node, through[1], &key).await?;
                 self.requests += 2;
             }
             Ok(())
@@ -123,18 +119,11 @@ impl Client {
     async fn hits(&self, through: &Address) -> Result<u64> {
         let mut hits = 0;
         for n in 0..KEYS {
-            let item = Cache::<New>::GET
-                .call(&self.node, through, &format!("item/{n}"))
-                .await
-                .map_err(debug)?;
+            let item = Cache::<New>::GET.call(&self.node, through, &format!("item/{n}")).await?;
             hits += u64::from(item.is_some_and(|item| item.stock == n));
         }
         Ok(hits)
     }
-}
-
-fn debug(error: impl std::fmt::Debug) -> Box<dyn Error> {
-    format!("a request failed: {error:?}").into()
 }
 
 /// Waits until each of `members` counts so many, and shards have had time to move.
@@ -160,19 +149,16 @@ async fn demo(certs: &Path) -> Result {
     }
     timeout(LIMIT, agreed(&node, &members)).await??;
     for n in 0..KEYS {
-        Cache::PUT
-            .call(&node, &members[0], &(format!("item/{n}"), Old { stock: n }))
-            .await
-            .map_err(debug)?;
+        Cache::PUT.call(&node, &members[0], &(format!("item/{n}"), Old { stock: n })).await?;
     }
     say(format!("three members with one seed hold {KEYS} keys"));
 
     let (key, mut changes) =
         ("price".to_owned(), WATCH.subscribe(&node, &members[1], &"price".into()).await?);
     for stock in [1, 2] {
-        Cache::PUT.call(&node, &members[0], &(key.clone(), Old { stock })).await.map_err(debug)?;
+        Cache::PUT.call(&node, &members[0], &(key.clone(), Old { stock })).await?;
         let changed = timeout(LIMIT, changes.recv()).await?.ok_or("the watch has ended")??;
-        let read = Cache::<Old>::GET.call(&node, &members[2], &changed).await.map_err(debug)?;
+        let read = Cache::<Old>::GET.call(&node, &members[2], &changed).await?;
         read.filter(|item| item.stock == stock).ok_or("a copy was not invalidated")?;
     }
     say("a watch has seen both changes of a key, and its copy was invalidated".into());
@@ -199,11 +185,9 @@ async fn demo(certs: &Path) -> Result {
 
     processes[2].kill().await?;
     timeout(LIMIT, agreed(&node, &members[..2])).await??;
-    say(format!(
-        "{} was killed; the others still have {} keys",
-        members[2],
-        client.hits(&members[0]).await?
-    ));
+    let hits = client.hits(&members[0]).await?;
+    say(format!("{} was killed; the others have {hits} of {KEYS} keys", members[2]));
+    (hits == KEYS).then_some(()).ok_or("keys were lost")?;
     client.keep_busy([&members[0], &members[1]], agreed(&node, &members[..2])).await?;
     say("they own its keys now, and take requests".into());
     node.shutdown(Duration::from_secs(5)).await;
