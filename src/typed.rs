@@ -28,12 +28,13 @@ pub use topic::{GossipTopic, Topic};
 macro_rules! declaration {
     ($name:ident<$($type:ident),*> is $id:ident $(, $field:ident: $default:expr)*) => {
         impl<$($type),*> $name<$($type),*> {
-            /// `name` identifies it on the wire, so never change it. Begin it with your module's, as in `cache/put`.
+            /// Creates the declaration. `name` identifies it on the wire, so never change the name after a release. Prefix it
+            /// with the name of your module, as in `cache/put`.
             pub const fn new(name: &'static str) -> Self {
                 Self { name, $($field: $default,)* types: std::marker::PhantomData }
             }
 
-            /// Its name on the wire.
+            /// The name that identifies this declaration on the wire.
             pub const fn name(self) -> &'static str {
                 self.name
             }

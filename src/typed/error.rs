@@ -9,7 +9,8 @@ use crate::identity::Side;
 use crate::node::Node;
 use crate::status::{Code, Status};
 
-/// Why a [`Method`](crate::Method) has no response, or a stream no further item.
+/// The error of a [`Method`](crate::Method) call or of a typed stream: either the application's own error `E`, or a failure of
+/// the call itself.
 ///
 /// ```
 /// use cluster_quic::{Method, MethodError};
@@ -33,27 +34,28 @@ use crate::status::{Code, Status};
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum MethodError<E = String> {
-    /// The handler has returned this error.
+    /// The application's own error. The handler returned it, or the other side of a stream ended its items with it.
     #[error("{0}")]
     Application(E),
-    /// The call itself has failed.
+    /// The call itself failed, for example because its deadline passed or the connection was lost.
     #[error("`{method}`: {}", .limit.map_or_else(|| error.to_string(), |limit| limit.to_string()))]
     #[non_exhaustive]
     Call {
-        /// The declaration's name.
+        /// The name of the declaration.
         method: &'static str,
         /// The cause.
         error: CallError,
         /// Which limit was reached, if the cause is [`CallError::TooMany`].
         limit: Option<Limit>,
-        /// The node that was called, or the other end of the stream. `None` if a [group](crate::group) has chosen no member.
+        /// The node that was called, or the other end of the stream. `None` if the call went to a [group](crate::group) that
+        /// did not choose a member.
         peer: Option<Box<Address>>,
         /// Which node is shutting down, if that is the cause. If both are, it is this node.
         shutting_down: Option<Side>,
     },
 }
 
-/// So that `?` works on a nested call in a handler with the default error type.
+/// Lets a handler with the default error type, `String`, use `?` on a nested call.
 impl<E: fmt::Display> From<MethodError<E>> for String {
     fn from(error: MethodError<E>) -> Self {
         error.to_string()
@@ -90,9 +92,11 @@ impl<E> MethodError<E> {
         matches!(self, Self::Call { error, .. } if error.is_unhandled())
     }
 
-    /// Whether another node may do better: the peer is away, shutting down or overloaded, does not serve the declaration, or has
-    /// returned a [`Status`] with the code `Unavailable`. Such a retry is safe only if the error
-    /// [`is_unhandled`](Self::is_unhandled), or the method is idempotent. [`Group::any`](crate::group::Group::any) decides both.
+    /// Whether the same request may succeed at another node. That is the case if the peer is unreachable, shutting down or
+    /// overloaded, does not serve the declaration, or returned a [`Status`] with the code `Unavailable`.
+    ///
+    /// Such a retry is safe only if the error [`is_unhandled`](Self::is_unhandled), or the method is idempotent.
+    /// [`Group::any`](crate::group::Group::any) checks both conditions, and retries for you.
     #[doc(alias("retryable", "transient"))]
     pub fn may_succeed_elsewhere(&self) -> bool
     where

@@ -25,21 +25,35 @@ use crate::transport::{ClusterTransport, WeakTransport};
 use crate::wire::FrameError;
 use crate::wire::bidi::Tier;
 
-/// An RPC with the request `Q`, whose handler returns a `Stream` of `T` or the application's error `E`. The types can change as
-/// for a [`Method`](crate::Method).
+/// Declares a server-streaming RPC. The handler gets a request of the type `Q`, and returns a `Stream` of items `T` or the
+/// application's error `E`.
 ///
-/// The handler's stream is polled only while the subscriber has less than its window unread, so the subscriber holds that much
-/// and one item. The window is 64 KiB, and grows to 1 MiB for a fast reader, out of 32 MiB per node. At most one
-/// window arrives in a round trip.
-/// Items to one peer are sent in turn, so large ones delay the others, and a feed that saturates the link does so by about a
-/// round trip. The stream is dropped when the subscriber drops its [`Subscription`], the connection ends, or either node shuts down.
-/// A node may have 4096 subscriptions to each peer, which together count as one byte stream. A request may have 64 KiB.
+/// One node sets a handler with [`serve`](Self::serve), and others [`subscribe`](Self::subscribe). Payloads are encoded as
+/// CBOR, so the types can [change in a rolling upgrade](crate::manual::guide#payloads).
 ///
-/// A server that [shuts down](ClusterTransport::shutdown) delivers every item that the stream has yielded. It also takes those
-/// that are ready, such as the rest of a channel, up to 1 MiB, and waits up to 250 ms for a subscriber that lags. Then
-/// the subscriber gets an error, and the
-/// [report](crate::ShutdownReport::interrupted_subscriptions) counts it. To wait for a stream's end, declare the feed
-/// [`finite`](Self::finite).
+/// # Flow control
+/// Each subscription has its own flow control window. The handler's stream is polled only while the unread items do not fill
+/// that window, so the subscriber buffers at most one window plus one item. A subscription also transfers at most one window
+/// per RTT.
+///
+/// The window starts at 64 KiB, and grows up to 1 MiB for a fast reader. All windows of a node together grow by at most 32 MiB.
+///
+/// # Limits
+/// A node may have 4096 subscriptions to each peer. The encoded request may have up to 64 KiB.
+///
+/// All subscriptions to one peer share one byte stream, and take turns on it. So large items delay the items of other
+/// subscriptions, and a feed that saturates the link delays the others by about one RTT.
+///
+/// # Cancellation and shutdown
+/// The handler's stream is dropped when the subscriber drops its [`Subscription`], the connection ends, or either node shuts
+/// down.
+///
+/// A server that [shuts down](ClusterTransport::shutdown) still delivers every item that the stream has yielded. It also sends
+/// up to 1 MiB of further items that are ready, such as those left in a channel, and waits up to 250 ms for a slow subscriber.
+/// Then the subscriber gets an error, and the [shutdown report](crate::ShutdownReport::interrupted_subscriptions) counts the
+/// subscription as interrupted. To make a shutdown wait for the end of the stream, declare the feed [`finite`](Self::finite).
+///
+/// # Example
 ///
 /// ```
 /// use cluster_quic::{ClusterTransport, Config, Feed, InProcessNetwork};
@@ -67,8 +81,10 @@ pub struct Feed<Q, T, E = String> {
 declaration!(Feed<Q, T, E> is Feed, finite: false);
 
 impl<Q, T, E> Feed<Q, T, E> {
-    /// Says that the handler's streams end by themselves, as the rows of a query do. A [shutdown](ClusterTransport::shutdown) of
-    /// either node then waits for them until its deadline, as for a call. So keep reading such a subscription, or drop it.
+    /// Declares that the handler's streams end by themselves, as the rows of a query do.
+    ///
+    /// A [shutdown](ClusterTransport::shutdown) of either node then waits for the feed's subscriptions until the shutdown's
+    /// deadline, as it does for calls. So keep reading such a subscription, or drop it.
     ///
     /// ```
     /// use std::time::Duration;
@@ -95,8 +111,16 @@ impl<Q, T, E> Feed<Q, T, E> {
         Self { finite: true, ..self }
     }
 
-    /// Subscribes at the node at `to`, which may be this node itself. It waits until the handler has returned its stream, so that no
-    /// later change is missed. Its error is the handler's, or why that was not reached.
+    /// Subscribes to this feed on the node at `to`, which may be this node itself. Await the result to get the
+    /// [`Subscription`].
+    ///
+    /// The future completes once the handler has returned its stream, so the subscriber misses no change that happens after
+    /// that. By default, opening may take 10 s and the subscription itself has no deadline. [`Opening::within`] sets a deadline
+    /// for both.
+    ///
+    /// # Errors
+    /// [`MethodError::Application`] holds the error that the handler returned in place of a stream. [`MethodError::Call`] says
+    /// why the subscription could not be opened.
     pub fn subscribe(
         self,
         node: impl Into<WeakTransport>,
@@ -119,8 +143,14 @@ impl<Q, T, E> Feed<Q, T, E> {
         })
     }
 
-    /// Sets the handler, which gets the subscriber and the request. Each subscription has a task of its own.
-    /// An item leaves when the next poll of its stream has returned, so the stream must not block.
+    /// Sets this feed's handler on `node`. The handler gets the subscriber and the request, and returns the stream of items.
+    /// Each subscription runs in a task of its own.
+    ///
+    /// The stream must not block its thread. Items are sent in batches, so an item may not be sent until the next poll of the
+    /// stream has returned.
+    ///
+    /// The node owns the handler, so a handler that captures a [`ClusterTransport`] keeps the node alive. Capture the result of
+    /// [`downgrade`](ClusterTransport::downgrade) instead.
     ///
     /// # Errors
     /// [`HandlerExists`]: this feed already has a handler.
@@ -136,8 +166,8 @@ impl<Q, T, E> Feed<Q, T, E> {
         self.set_handler(node, handler, Ok)
     }
 
-    /// Like [`serve`](Self::serve), for a stream that may fail. Its first error reaches the subscriber after the earlier items, and ends
-    /// the subscription. A subscriber of 0.1.1 gets it as [`CallError::Failed`].
+    /// Like [`serve`](Self::serve), but for a stream of `Result`s. The stream's first error ends the subscription, and the
+    /// subscriber gets that error after all earlier items. A subscriber on version 0.1.1 gets it as [`CallError::Failed`].
     ///
     /// # Errors
     /// [`HandlerExists`]: this feed already has a handler.
@@ -157,7 +187,7 @@ impl<Q, T, E> Feed<Q, T, E> {
         self.set_handler(node, handler, |item| item)
     }
 
-    /// Like [`serve`](Self::serve), and passes the handler a clone of `state`.
+    /// Like [`serve`](Self::serve), but also passes the handler a clone of `state`.
     ///
     /// # Errors
     /// [`HandlerExists`]: this feed already has a handler.
@@ -179,7 +209,7 @@ impl<Q, T, E> Feed<Q, T, E> {
         self.serve(node, move |from, request| handler(state.clone(), from, request))
     }
 
-    /// Like [`serve_fallible`](Self::serve_fallible), and passes the handler a clone of `state`.
+    /// Like [`serve_fallible`](Self::serve_fallible), but also passes the handler a clone of `state`.
     ///
     /// # Errors
     /// [`HandlerExists`]: this feed already has a handler.
@@ -236,13 +266,14 @@ impl<Q, T, E> Feed<Q, T, E> {
 
 /// The items of a [`Feed`], as a `Stream`. Dropping it cancels the handler's stream.
 ///
-/// It ends without an error only if the handler's stream has ended. After an error it ends, unless only one item could not be
-/// decoded. Subscribe again to go on; items in between are not repeated.
+/// The subscription ends without an error only if the handler's stream has ended. If one item cannot be decoded, you get an
+/// error for that item, and the subscription continues. Any other error, such as a lost connection, ends the subscription. You
+/// can then subscribe again, but the items that you missed are not resent.
 #[must_use = "dropping it cancels the subscription"]
 pub struct Subscription<T, E = String>(ItemReceiver<T, E>);
 
 impl<T: DeserializeOwned, E> Subscription<T, E> {
-    /// Waits for the next item, as `StreamExt::next` does. Cancel-safe.
+    /// Waits for the next item, as `StreamExt::next` does. Returns `None` when the subscription has ended. Cancel-safe.
     pub async fn recv(&mut self) -> Option<Result<T, MethodError<E>>> {
         self.0.recv().await
     }

@@ -25,11 +25,15 @@ use crate::rpc::call::{Call, FailFast};
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::wire::call::{Response, response};
 
-/// An RPC with the request `Q`, the response `R` and the application's error `E`. Caller and handler use one declaration,
-/// so a mismatch does not compile.
+/// Declares a unary RPC with the request type `Q`, the response type `R` and the application's error type `E`.
 ///
-/// Payloads are CBOR, with fields and variants by name. So nodes of different versions understand each other after you add
-/// an optional field, reorder fields or insert a variant. What does not fit is an error that names the cause.
+/// One node sets a handler with [`serve`](Self::serve), and others [`call`](Self::call) it. Both sides use the same
+/// declaration, so a request of the wrong type does not compile.
+///
+/// Payloads are encoded as CBOR, which identifies fields and variants by name. So old and new nodes still understand each other
+/// after you add an optional field, reorder fields or insert a variant. A payload that does not match the receiver's type is
+/// refused, with an error that names the cause. The guide lists the
+/// [compatible changes and the size limits](crate::manual::guide#payloads).
 ///
 /// ```
 /// use cluster_quic::{ClusterTransport, Config, InProcessNetwork, Method, MethodError};
@@ -74,11 +78,14 @@ pub enum Repeat {
 }
 
 impl<Q, R, E> Method<Q, R, E> {
-    /// Lets a node that serves this method run at most `limit` of its calls at a time, for all peers together. Further calls wait
-    /// there, before the interceptor. Those that cannot finish in time are shed with [`CallError::TooMany`]. A shutdown refuses
-    /// those that still wait. Callers need not declare the limit.
+    /// Limits how many calls of this method the serving node runs at a time, from all peers together. Only the serving node
+    /// needs to declare the limit.
     ///
-    /// The limit has no reserve for nested calls, so the handler should not wait for another call of the same method.
+    /// Further calls wait at the serving node, before its interceptor runs. A waiting call is shed with [`CallError::TooMany`]
+    /// if it can no longer finish before its deadline. A shutdown refuses the calls that are still waiting.
+    ///
+    /// Nested calls count against the same limit. So the handler should not wait for another call of the same method, because
+    /// that call may never get a permit.
     ///
     /// ```
     /// # fn example(node: &cluster_quic::ClusterTransport) -> Result<(), cluster_quic::errors::HandlerExists> {
@@ -97,8 +104,9 @@ impl<Q, R, E> Method<Q, R, E> {
         Self { max_concurrency: Some(limit), ..self }
     }
 
-    /// Says that handling a request twice does no harm, even at the same time on two nodes. [`Group::any`](crate::group::Group::any)
-    /// then repeats a call at another member after a crash. A call to one address is never repeated.
+    /// Declares that handling a request twice does no harm, even on two nodes at the same time.
+    /// [`Group::any`](crate::group::Group::any) may then retry a call at another member after the first member has crashed. A
+    /// call to a single address is never retried.
     #[must_use]
     pub const fn idempotent(self) -> Self {
         match self.repeat {
@@ -107,15 +115,16 @@ impl<Q, R, E> Method<Q, R, E> {
         }
     }
 
-    /// Lets [`Group::any`](crate::group::Group::any) send the request to a second member when the first has taken longer than 95 % of
-    /// the recent calls. The first response wins, and the other call is cancelled.
+    /// Enables hedging: if the first member takes longer than 95 % of the recent calls did,
+    /// [`Group::any`](crate::group::Group::any) also sends the request to a second member. It returns the first response, and
+    /// cancels the other call.
     ///
     /// ```
     /// const GET: cluster_quic::Method<u64, String> = cluster_quic::Method::new("kv/get").idempotent().hedged();
     /// ```
     ///
     /// # Panics
-    /// Unless the method is [`idempotent`](Self::idempotent). In a constant, that is a compile error.
+    /// If the method was not declared [`idempotent`](Self::idempotent) first. In a constant, that is a compile error.
     #[must_use]
     pub const fn hedged(self) -> Self {
         assert!(!matches!(self.repeat, Repeat::Never), "only an idempotent method can be hedged");
@@ -126,10 +135,36 @@ impl<Q, R, E> Method<Q, R, E> {
         self.repeat
     }
 
-    /// Calls the node at `to`, which may be this node itself. `node` is a `&ClusterTransport`, a `&WeakTransport`, or what
-    /// [`with_context`](ClusterTransport::with_context) returns. `to` may be a `&Peer`.
+    /// Calls this method on the node at `to`, which may be this node itself. Await the result to make the call.
     ///
-    /// Deadlines, limits and cancellation are those of [`Peer::call`]. The call is handled at most once.
+    /// `node` is the calling node: a `&ClusterTransport`, a `&WeakTransport`, or the handle that
+    /// [`with_context`](ClusterTransport::with_context) returns. You can pass a `&Peer` as `to`.
+    ///
+    /// The request is encoded at once, and the [`MethodCall`] holds the encoded copy until it is sent. The request is never
+    /// sent twice, so the handler runs at most once.
+    ///
+    /// # Deadline
+    /// The deadline is 10 s, or the deadline of the context if there is one. [`within`](MethodCall::within) sets another. The
+    /// deadline covers the whole call, including these waits:
+    ///
+    /// * **For a connection.** If the peer is unreachable, the call waits for it to return. Use
+    ///   [`fail_fast`](MethodCall::fail_fast) to get an error instead.
+    /// * **For a permit,** while [`max_calls`](crate::ConfigBuilder::max_calls) calls to the peer are in flight. A waiting call
+    ///   is shed with [`CallError::TooMany`] if it can no longer finish before its deadline.
+    /// * **For capacity,** if the request is larger than 64 KiB. Such requests to one peer share 16 MiB while they are sent.
+    ///
+    /// On a saturated link, calls keep their share of the bandwidth beside tells and byte streams.
+    ///
+    /// # Cancellation
+    /// Dropping the future cancels the call. The peer then cancels the handler at its next `.await`, as it does when the
+    /// deadline passes. The handler may already have done some or all of its work.
+    ///
+    /// # Errors
+    /// * [`MethodError::Application`] holds the error that the handler returned.
+    /// * [`MethodError::Call`] holds a [`CallError`] that says why the call itself failed.
+    ///
+    /// If the error [`is_unhandled`](MethodError::is_unhandled), no handler ran and a retry is safe. Otherwise, as after a
+    /// timeout or a lost connection, retry only if the method is idempotent.
     pub fn call(self, node: impl Into<WeakTransport>, to: &Address, request: &Q) -> MethodCall<R, E>
     where
         Q: Serialize,
@@ -146,8 +181,32 @@ impl<Q, R, E> Method<Q, R, E> {
         MethodCall { method: self.name, call, _load: None }
     }
 
-    /// Sets the handler, which gets the caller and the request. It runs as described at
-    /// [`on_call`](ClusterTransport::on_call): in a task of its own, which ends if the caller cancels.
+    /// Sets this method's handler on `node`. The handler gets the caller and the request, and returns the response or an error.
+    ///
+    /// Each call runs in a task of its own, so calls are handled concurrently and never wait behind tells. If the handler
+    /// panics, the caller gets [`CallError::Failed`].
+    ///
+    /// You can set the handler at any time, but a call that arrives earlier fails with [`CallError::NoHandler`]. To make early
+    /// calls wait instead, configure [`defer_serving`](crate::ConfigBuilder::defer_serving).
+    ///
+    /// # Cancellation
+    /// The handler's future is dropped if the caller cancels the call, the deadline passes or the connection ends. So the
+    /// handler can stop at any `.await`, even between two steps of a write. Pass work that must finish to `tokio::spawn`, and
+    /// await the spawned task.
+    ///
+    /// # Rules for the handler
+    /// * **Do not block** a worker thread of the runtime. Put blocking work into tokio's `spawn_blocking`.
+    /// * **Do not capture a [`ClusterTransport`].** The node owns the handler, so that handle would keep the node alive after
+    ///   you drop yours. Capture the result of [`downgrade`](ClusterTransport::downgrade) instead.
+    ///
+    /// # Nested calls
+    /// A handler may make calls itself, up to 16 levels deep. Nested calls have their own permits and capacity, so they cannot
+    /// deadlock with the outer calls over `max_calls`. The node recognises a nested call by the task that makes it. To run one
+    /// in another task, create the [`MethodCall`] in the handler and then spawn it.
+    ///
+    /// # Large responses
+    /// Responses over 64 KiB to one peer share 16 MiB while they are sent. While a response waits for that capacity, the node
+    /// pauses this method's other handlers for the same peer.
     ///
     /// # Errors
     /// [`HandlerExists`]: calls of this name already have a handler.
@@ -178,8 +237,8 @@ impl<Q, R, E> Method<Q, R, E> {
         node.handlers().calls.insert(self.name, Entry { permits, ..entry })
     }
 
-    /// Like [`serve`](Self::serve), and passes the handler a clone of `state`, such as an `Arc`. So the handler can be an
-    /// `async fn get(self: Arc<Self>, from: Peer, key: String)`.
+    /// Like [`serve`](Self::serve), but also passes the handler a clone of `state`, such as an `Arc`. The handler can then be a
+    /// method, such as `async fn get(self: Arc<Self>, from: Peer, key: String)`.
     ///
     /// # Errors
     /// [`HandlerExists`]: calls of this name already have a handler.
@@ -201,7 +260,11 @@ impl<Q, R, E> Method<Q, R, E> {
     }
 }
 
-/// A call of a [`Method`]. It begins when it is first polled.
+/// The future of one call, returned by [`Method::call`].
+///
+/// The call starts when the future is first polled, for example by `.await`, `tokio::spawn` or `join_all`. From then on it runs
+/// until it completes or its deadline passes, even if you stop polling it, so it holds up no other call. The future keeps the
+/// response until you poll it again. Dropping the future cancels the call.
 #[must_use = "await it to make the call"]
 pub struct MethodCall<R, E = String> {
     method: &'static str,
@@ -210,13 +273,25 @@ pub struct MethodCall<R, E = String> {
 }
 
 impl<R, E> MethodCall<R, E> {
-    /// Sets how long the call may take, with all waiting. Default 10 s, or what is left of its context's deadline.
+    /// Sets the call's deadline to `limit` after its first poll, in place of the default of 10 s. If the call's
+    /// [context](crate::CallContext) has an earlier deadline, that one applies.
+    ///
+    /// The deadline includes the time spent waiting for a connection and in queues. When it passes, the call fails and the peer
+    /// cancels the handler.
     #[doc(alias("timeout", "deadline"))]
     pub fn within(self, limit: Duration) -> Self {
         Self { call: self.call.map(|call| call.within(limit)), ..self }
     }
 
-    /// Fails as soon as the peer is unreachable; see [`Call::fail_fast`].
+    /// Makes the call fail with [`CallError::Unreachable`] as soon as the peer is not [reachable](Peer::is_reachable). By
+    /// default a call waits for the peer until its deadline. Use this when another node can take the request.
+    ///
+    /// If there is no connection yet, the call waits 1 s for the handshake, or 3 s if [`tcp`](crate::ConfigBuilder::tcp) is
+    /// enabled. After each such failure the node keeps dialling the peer for [`retention`](crate::ConfigBuilder::retention), so
+    /// later calls succeed once the peer is back.
+    ///
+    /// A call that fails after its request was sent may have been handled, so check [`MethodError::is_unhandled`] before you
+    /// retry.
     pub fn fail_fast(self) -> Self {
         Self { call: self.call.map(Call::fail_fast), ..self }
     }

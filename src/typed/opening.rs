@@ -32,10 +32,15 @@ use crate::tasks::{BoxFuture, after};
 use crate::transport::WeakTransport;
 use crate::wire::bidi::Tier;
 
-/// Opens a subscription to a [`Feed`](crate::Feed), an [`Upload`](crate::Upload) or a [`Duplex`](crate::Duplex). It begins when it is
-/// first polled, and waits up to 10 s for a connection and a free stream. The handler must accept by the deadline, or within those
-/// 10 s if there is none. Dropping it cancels that. An upload or a duplex stream makes
-/// progress only while you poll this.
+/// The future that opens a subscription to a [`Feed`](crate::Feed), an [`Upload`](crate::Upload) or a [`Duplex`](crate::Duplex)
+/// stream.
+///
+/// Opening starts when the future is first polled. It waits up to 10 s for a connection and, if
+/// [`max_streams`](crate::ConfigBuilder::max_streams) streams are open, for one of them to end. The peer must accept the
+/// request before the stream's [deadline](Self::within), or within the same 10 s if there is no deadline.
+///
+/// Dropping the future cancels the request. The opening of an upload or a duplex stream makes progress only while you poll the
+/// future.
 #[must_use = "await it to open the stream"]
 pub struct Opening<O, E = String> {
     plan: Option<Plan>,
@@ -100,16 +105,24 @@ impl<O, E> Opening<O, E> {
         Self { plan: Some(plan), running: None, errors, wrap }
     }
 
-    /// Sets a deadline for the whole stream, from its opening to its last item. Then the handler is cancelled too. By default only
-    /// the opening has a limit, unless the [context](crate::CallContext) has a deadline.
+    /// Sets a deadline for the whole stream, from its opening to its last item. When the deadline passes, the stream fails and
+    /// the peer cancels the handler.
+    ///
+    /// If the [context](crate::CallContext) has an earlier deadline, that one applies. Without any deadline, only the opening
+    /// has a time limit.
     #[doc(alias("timeout", "deadline"))]
     pub fn within(mut self, limit: Duration) -> Self {
         self.plan.iter_mut().for_each(|plan| plan.within = Some(limit));
         self
     }
 
-    /// Fails as soon as the peer is unreachable, now and for as long as the stream is open; see
-    /// [`Call::fail_fast`](crate::Call::fail_fast). Without it, a dead peer shows after `idle_timeout`.
+    /// Makes the stream fail with [`CallError::Unreachable`] as soon as the peer is not [reachable](Peer::is_reachable). This
+    /// applies to the opening, and for as long as the stream is open. By default, an open stream notices a dead peer only after
+    /// [`idle_timeout`](crate::ConfigBuilder::idle_timeout).
+    ///
+    /// If there is no connection yet, the opening waits 1 s for the handshake, or 3 s if [`tcp`](crate::ConfigBuilder::tcp) is
+    /// enabled. After each such failure the node keeps dialling the peer for [`retention`](crate::ConfigBuilder::retention), so
+    /// later requests succeed once the peer is back.
     pub fn fail_fast(mut self) -> Self {
         self.plan.iter_mut().for_each(|plan| plan.fail_fast = FailFast::Always);
         self

@@ -165,8 +165,10 @@ impl Inflow {
 
 /// The items that the other side of an [`Upload`](crate::Upload) or a [`Duplex`](crate::Duplex) sends, as a `Stream`.
 ///
-/// It ends without an error only if the sender has finished. After an error it ends, unless only one item could not be decoded.
-/// Dropping it makes the sender's next writes fail.
+/// The stream ends without an error only if the sender has finished. If one item cannot be decoded, you get an error for that
+/// item, and the stream continues. Any other error ends the stream.
+///
+/// Dropping the receiver makes the other side's later sends fail.
 #[must_use = "dropping it stops the sender"]
 pub struct ItemReceiver<T, E = String> {
     inflow: Inflow,
@@ -180,15 +182,17 @@ impl<T, E> ItemReceiver<T, E> {
         Self { inflow, errors, turn: SerdeTurn::default(), types: PhantomData }
     }
 
-    /// Waits until this node begins to [shut down](crate::ClusterTransport::shutdown). The shutdown waits for open streams, so
-    /// end a long-lived one then, as the example of [`Duplex`](crate::Duplex) does. The future borrows nothing. Cancel-safe.
+    /// Waits until this node begins to [shut down](crate::ClusterTransport::shutdown). Cancel-safe.
+    ///
+    /// A shutdown waits for open streams, so end a long-lived stream when this future completes, as the example of
+    /// [`Duplex`](crate::Duplex) does. The future does not borrow the receiver.
     pub fn shutting_down(&self) -> impl Future<Output = ()> + Send + use<T, E> {
         self.inflow.node.shutting_down()
     }
 }
 
 impl<T: DeserializeOwned, E> ItemReceiver<T, E> {
-    /// Waits for the next item, as `StreamExt::next` does. Cancel-safe.
+    /// Waits for the next item, as `StreamExt::next` does. Returns `None` when the stream has ended. Cancel-safe.
     pub async fn recv(&mut self) -> Option<Result<T, MethodError<E>>> {
         poll_fn(|cx| Pin::new(&mut *self).poll_next(cx)).await
     }

@@ -18,14 +18,18 @@ use crate::sync::Mutex;
 use crate::transport::{ClusterTransport, WeakTransport};
 
 impl<Q, R, E> Method<Q, R, E> {
-    /// A tower `Service` that calls the node at `to`. It is not ready while a call would have to wait because of
-    /// [`max_calls`](crate::ConfigBuilder::max_calls). Readiness reserves no permit, so a call may still wait within its deadline.
+    /// Returns a tower `Service` that calls this method on the node at `to`.
+    ///
+    /// The service is not ready while a call would have to wait because of [`max_calls`](crate::ConfigBuilder::max_calls).
+    /// Readiness reserves no permit, so a call may still have to wait, up to its deadline.
     pub fn client(self, node: impl Into<WeakTransport>, to: Address) -> MethodClient<Q, R, E> {
         MethodClient { method: self, node: node.into(), to, vacancy: None }
     }
 
-    /// Sets a tower `Service` as the handler. Each call waits until a clone of it is ready. If its layers have errors of their
-    /// own, convert them with `map_err`.
+    /// Like [`serve`](Self::serve), but with a tower `Service` as the handler. Each call clones the service, and waits until
+    /// the clone is ready.
+    ///
+    /// The service's error must convert into `E`. If its layers have error types of their own, convert them with `map_err`.
     ///
     /// # Errors
     /// [`HandlerExists`]: calls of this name already have a handler.
@@ -39,8 +43,8 @@ impl<Q, R, E> Method<Q, R, E> {
         self.serve_mapped(node, service, |_, request| request)
     }
 
-    /// Like [`serve_service`](Self::serve_service), for a service that also gets the caller, with its
-    /// [identity](Peer::identity) and [context](Peer::context).
+    /// Like [`serve_service`](Self::serve_service), but the service gets the pair of caller and request. So it can read the
+    /// caller's [identity](Peer::identity) and the request's [context](Peer::context).
     ///
     /// # Errors
     /// [`HandlerExists`]: calls of this name already have a handler.
@@ -83,7 +87,8 @@ impl<Q, R, E> Method<Q, R, E> {
     }
 }
 
-/// Calls one [`Method`] of one node; made by [`Method::client`]. It does not keep the node alive.
+/// A tower `Service` that calls one [`Method`] on one node; made by [`Method::client`]. It does not keep the calling node
+/// alive.
 #[derive(Debug)]
 pub struct MethodClient<Q, R, E = String> {
     method: Method<Q, R, E>,

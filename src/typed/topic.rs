@@ -28,8 +28,13 @@ use crate::wire::FrameError;
 use crate::wire::frame::RemoteTellRef;
 use crate::wire::typed::{MANIFEST, is_topic, split_context, with_context};
 
-/// A kind of tell, with messages of the type `T`. They arrive in order, and exactly once while both processes live. `T` can
-/// change as for a [`Method`](crate::Method).
+/// Declares a kind of *tell*: a one-way message of the type `T`, which the receiver acknowledges.
+///
+/// One node sets a handler with [`serve`](Self::serve), and others send to it with [`tell`](Self::tell). The sender names each
+/// receiver; nobody subscribes. A sender's messages on one topic arrive in order, and exactly once while both processes live,
+/// even across reconnects.
+///
+/// Messages are encoded as CBOR, so `T` can [change in a rolling upgrade](crate::manual::guide#payloads).
 ///
 /// ```
 /// # async fn example(node: cluster_quic::ClusterTransport, members: Vec<cluster_quic::Address>) -> Result<(), Box<dyn std::error::Error>> {
@@ -51,10 +56,32 @@ pub struct Topic<T> {
 declaration!(Topic<T> is TellsAt);
 
 impl<T> Topic<T> {
-    /// Queues a message for the node at `to`, which may be this node itself. Never waits.
+    /// Queues a message for the node at `to`, which may be this node itself. Never blocks or waits. If there is no connection
+    /// yet, the node connects.
+    ///
+    /// `node` is the sending node: a `&ClusterTransport`, a `&WeakTransport`, or the handle that
+    /// [`with_context`](ClusterTransport::with_context) returns. You can pass a `&Peer` as `to`.
+    ///
+    /// # Delivery
+    /// `Ok` means only that the message is queued. It stays queued until the receiver has handled and acknowledged it, and is
+    /// resent after a reconnect if necessary. To wait for the acknowledgement, call [`flush`](ClusterTransport::flush).
+    ///
+    /// A queued message can still be lost, for example if its handler fails, the peer crashes, or the peer stays unreachable
+    /// for [`retention`](crate::ConfigBuilder::retention) (60 s by default). The sending node reports each loss with
+    /// [`Event::TellsLost`](crate::Event::TellsLost) and at the next flush. To get the lost messages back, use
+    /// [`on_dead_letter`](ClusterTransport::on_dead_letter). The queue is only in memory, so it does not survive a crash of the
+    /// sender.
     ///
     /// # Errors
-    /// Those of [`ClusterTransport::tell`], and [`SendError::Encode`].
+    /// After an error, the message was not queued.
+    ///
+    /// * [`SendError::Full`]: a budget for queued tells is exhausted. Use [`tell_when_ready`](Self::tell_when_ready) to wait
+    ///   instead.
+    /// * [`SendError::Encode`] or [`SendError::TooLarge`]: the message cannot be encoded, or is too large.
+    /// * [`SendError::Quarantined`]: the peer is [quarantined](Peer::quarantine).
+    /// * [`SendError::ShuttingDown`]: this node is shutting down.
+    /// * [`SendError::Peer`]: the peer is new, and this node already knows too many peers.
+    /// * [`SendError::Unsupported`]: `node` has a context with values, and the peer's version does not support contexts.
     pub fn tell(
         self,
         node: impl Into<WeakTransport>,
@@ -70,10 +97,22 @@ impl<T> Topic<T> {
         Peer::new(peer).send(&frame(self.name, &payload.0))
     }
 
-    /// Like [`tell`](Self::tell), but waits while the lane is full; see [`Peer::tell_when_ready`]. Cancel-safe.
+    /// Like [`tell`](Self::tell), but applies backpressure: it waits while a budget is exhausted, or while the topic's lane has
+    /// 1 MiB of unsent tells. It returns when the message is queued, not when it is handled.
+    ///
+    /// The wait has no time limit, so it lasts for as long as the receiver's handler is stuck. Add a timeout if that matters.
+    ///
+    /// Senders that wait for the same lane proceed in the order in which they arrived. So keep polling the future or drop it,
+    /// because it holds up the senders behind it.
+    ///
+    /// Cancel-safe: if you drop the future before it completes, the message was not sent.
     ///
     /// # Errors
-    /// Those of [`ClusterTransport::tell_when_ready`], and [`SendError::Encode`].
+    /// The errors of [`tell`](Self::tell), except `Full`. A quarantine of the peer or a shutdown of this node ends the wait
+    /// with an error.
+    ///
+    /// [`SendError::Cycle`] means that tell handlers have waited for each other for 5 s and the budgets are exhausted.
+    /// [`Peer::flush`] explains how such deadlocks are detected.
     #[doc(alias = "backpressure")]
     pub async fn tell_when_ready(
         self,
@@ -101,17 +140,23 @@ impl<T> Topic<T> {
         sent.map_err(SendError::without_message)
     }
 
-    /// Sends a message to each of `members`, and waits up to 10 s until they have handled it. Returns those that have not,
-    /// each with the reason. It does not wait for an [unreachable](Peer::is_reachable) one.
+    /// Sends a message to each of `members`, and waits up to 10 s until all have handled it. Returns the members that have not
+    /// confirmed the message, each with the reason. It does not wait for a member that is [unreachable](Peer::is_reachable).
     ///
-    /// Unless the error [`is_unhandled`](CallError::is_unhandled), the message may still arrive, or have been handled.
-    /// [`Refused`](CallError::Refused) holds the reason of the member's interceptor. [`Failed`](CallError::Failed) means that the
-    /// member does not serve the topic, cannot decode the message, or that its handler failed. A member of 0.1.2 reports a refusal
-    /// as `Failed` too. So may any member if another tell fails just before or after the message, across a reconnect or among
-    /// hundreds of failures. [`Cycle`](CallError::Cycle) means that the handler
-    /// [waits for the caller](Peer::flush), such as on this node itself if the caller is the topic's handler.
+    /// Unless a member's error [`is_unhandled`](CallError::is_unhandled), that member may have handled the message, or may
+    /// still do so. Three errors have a special meaning here:
     ///
-    /// The next [flush](Peer::flush) reports a lost message too.
+    /// * [`Refused`](CallError::Refused): the member's interceptor refused the message. The error holds the interceptor's
+    ///   reason.
+    /// * [`Failed`](CallError::Failed): the member does not serve the topic, it cannot decode the message, or its handler
+    ///   failed.
+    /// * [`Cycle`](CallError::Cycle): the member's handler [is waiting for the caller](Peer::flush). For example, the topic's
+    ///   own handler broadcasts to a list that includes its own node.
+    ///
+    /// A member on version 0.1.2 reports a refusal as `Failed`. Newer members may do so too if another tell fails just before
+    /// or after the message, if the nodes reconnect meanwhile, or if hundreds of tells fail.
+    ///
+    /// If the message is lost, the next [flush](Peer::flush) to that member also reports the loss.
     #[must_use = "these members have not confirmed the message"]
     pub async fn broadcast(
         self,
@@ -156,9 +201,29 @@ impl<T> Topic<T> {
         failed
     }
 
-    /// Sets the handler, which gets the sender and the message. It runs as described at
-    /// [`on_tell`](ClusterTransport::on_tell). A message that cannot be decoded is reported lost to its sender. So is one to
-    /// a node that does not serve the topic: `on_tell` does not get it. Both come back as [dead letters](Self::decode_dead_letter).
+    /// Sets this topic's handler on `node`. The handler gets the sender and the message, and returns `()` or a `Result`.
+    ///
+    /// The sender gets its acknowledgement when the handler has finished. The tells in one lane are handled one after another,
+    /// and several topics may share a lane. So a slow handler delays all of that sender's tells in its lane. Tells in other
+    /// lanes, and from other senders, are handled concurrently.
+    ///
+    /// # Failures
+    /// In each of these cases the sender gets [`Event::TellsLost`](crate::Event::TellsLost), and its next flush fails:
+    ///
+    /// * **The handler returns an error or panics.** This node logs the failure, and continues with the next tell.
+    /// * **The message cannot be decoded.** The sender also gets it back as a [dead letter](Self::decode_dead_letter).
+    /// * **The node does not serve the topic.** The message becomes a dead letter too. It never goes to
+    ///   [`on_tell`](ClusterTransport::on_tell).
+    ///
+    /// While a node is starting, a message waits for its handler: until the node has set its first tell handler, and then for
+    /// 3 s more. If setting all handlers takes longer, configure [`defer_serving`](crate::ConfigBuilder::defer_serving).
+    ///
+    /// # Rules for the handler
+    /// * **Do not block** a worker thread of the runtime. Put blocking work into tokio's `spawn_blocking`.
+    /// * **Do not capture a [`ClusterTransport`].** The node owns the handler, so that handle would keep the node alive after
+    ///   you drop yours. Capture the result of [`downgrade`](ClusterTransport::downgrade) instead.
+    /// * **Prefer [`tell`](Self::tell) for sending.** Handlers that flush to each other, or wait in `tell_when_ready`, can
+    ///   deadlock. [`Peer::flush`] says which of these deadlocks the nodes detect.
     ///
     /// # Errors
     /// [`HandlerExists`]: tells to this name already have a handler.
@@ -174,7 +239,7 @@ impl<T> Topic<T> {
             .set(Some(self.name), Handler::from_topic(self.name, cbor::decode::<T>, handler))
     }
 
-    /// Like [`serve`](Self::serve), and passes the handler a clone of `state`.
+    /// Like [`serve`](Self::serve), but also passes the handler a clone of `state`.
     ///
     /// # Errors
     /// [`HandlerExists`]: tells to this name already have a handler.
@@ -193,7 +258,8 @@ impl<T> Topic<T> {
         self.serve(node, move |from, message| handler(state.clone(), from, message))
     }
 
-    /// The message in a [dead letter](ClusterTransport::on_dead_letter), or `None` if that is not for this topic.
+    /// Decodes the message in a [dead letter](ClusterTransport::on_dead_letter). Returns `None` if the letter does not belong
+    /// to this topic.
     ///
     /// ```
     /// # fn example(node: &cluster_quic::ClusterTransport) -> Result<(), Box<dyn std::error::Error>> {
@@ -217,12 +283,13 @@ impl<T> Topic<T> {
     }
 }
 
-/// A kind of gossip, with messages of the type `T`: best effort, and never behind tells. `T` can change as for a
-/// [`Method`](crate::Method).
+/// Declares a kind of *gossip*: a best-effort message of the type `T`, such as a heartbeat, that never waits behind tells.
 ///
-/// Topics work beside a membership adapter and [`send_gossip`](Peer::send_gossip). Each has a queue of its own, with
-/// [`gossip_budget`](crate::ConfigBuilder::gossip_budget) bytes for each peer, so it can only push out its own messages.
-/// Messages to a node of 0.1.0 are dropped.
+/// Messages are encoded as CBOR, so `T` can [change in a rolling upgrade](crate::manual::guide#payloads).
+///
+/// Gossip topics work alongside a membership adapter and [`send_gossip`](Peer::send_gossip). Each topic has its own queue of
+/// [`gossip_budget`](crate::ConfigBuilder::gossip_budget) bytes for each peer, so a busy topic displaces only its own messages.
+/// Messages to a node on version 0.1.0 are dropped.
 ///
 /// ```
 /// const LOAD: cluster_quic::GossipTopic<u8> = cluster_quic::GossipTopic::new("cache/load");
@@ -248,10 +315,20 @@ pub struct GossipTopic<T> {
 declaration!(GossipTopic<T> is GossipTopic);
 
 impl<T> GossipTopic<T> {
-    /// Queues a message for the node at `to`, which may be this node itself. Never waits.
+    /// Queues a message for the node at `to`, which may be this node itself. Never blocks or waits. If the topic's queue for
+    /// that peer is full, its oldest messages are dropped.
+    ///
+    /// Gossip is not acknowledged, and a message that is in flight at a disconnect is lost. So send the latest state
+    /// periodically.
+    ///
+    /// While the peer is unreachable, a message stays queued for up to [`retention`](crate::ConfigBuilder::retention), and may
+    /// reach the peer after a restart. So put a timestamp into messages that can become stale.
     ///
     /// # Errors
-    /// Those of [`ClusterTransport::send_gossip`].
+    /// * [`SendError::Encode`] or [`SendError::TooLarge`]: the message cannot be encoded, or is too large.
+    /// * [`SendError::ShuttingDown`]: this node is shutting down.
+    /// * [`SendError::Peer`]: the peer is new, and this node already knows too many peers.
+    /// * [`SendError::Unsupported`]: `node` has a context with values, and the peer's version does not support contexts.
     pub fn send(
         self,
         node: impl Into<WeakTransport>,
@@ -267,7 +344,8 @@ impl<T> GossipTopic<T> {
         Peer::new(peer).send_topic(self.name, &frame(self.name, &payload.0))
     }
 
-    /// Queues a message for each of `members`. Returns those for which that failed.
+    /// Like [`send`](Self::send), for each of `members`. Returns the members for which the message could not be queued, each
+    /// with the error.
     #[must_use = "these members do not get the message"]
     pub fn broadcast(
         self,
@@ -283,8 +361,14 @@ impl<T> GossipTopic<T> {
         members.into_iter().filter_map(|member| send(member.as_ref())).collect()
     }
 
-    /// Sets the handler, which gets the sender and the message. It must not block, because all gossip from that peer waits
-    /// for it.
+    /// Sets this topic's handler on `node`. The handler gets the sender and the message. It must not block, because all gossip
+    /// from that peer waits for it.
+    ///
+    /// A message that cannot be decoded is dropped. This node reports it with
+    /// [`Event::FrameRefused`](crate::Event::FrameRefused), and the sender is not told.
+    ///
+    /// The node owns the handler, so a handler that captures a [`ClusterTransport`] keeps the node alive. Capture the result of
+    /// [`downgrade`](ClusterTransport::downgrade) instead.
     ///
     /// # Errors
     /// [`HandlerExists`]: this topic already has a handler.
@@ -304,7 +388,7 @@ impl<T> GossipTopic<T> {
         Ok(())
     }
 
-    /// Like [`serve`](Self::serve), and lends the handler `state`.
+    /// Like [`serve`](Self::serve), but also passes the handler a reference to `state`.
     ///
     /// # Errors
     /// [`HandlerExists`]: this topic already has a handler.

@@ -14,10 +14,15 @@ use crate::transport::{ClusterTransport, WeakTransport};
 use crate::typed::opening::Opened;
 use crate::typed::{ItemReceiver, Opening, declaration};
 
-/// An RPC with the request `Q`, after which the caller sends items `T` and the handler items `R`. Either side may end its items with the
-/// application's error `E`. Limits and shutdown are those of an [`Upload`](crate::Upload).
+/// Declares a bidirectional streaming RPC. After a request of the type `Q`, the caller sends items `T` and the handler sends
+/// items `R`. Either side may end its items with the application's error `E`.
 ///
-/// Each direction has its own backpressure. So receive while you send, or both sides may wait for each other.
+/// Payloads are encoded as CBOR, so the types can [change in a rolling upgrade](crate::manual::guide#payloads). An encoded item
+/// may have up to 16 MiB. Each open stream counts against [`max_streams`](crate::ConfigBuilder::max_streams), and fails if the
+/// connection ends. A [shutdown](ClusterTransport::shutdown) waits for open streams until its deadline.
+///
+/// Each direction has its own backpressure. So keep receiving while you send, or the two sides may deadlock, each waiting for
+/// the other to read.
 ///
 /// ```
 /// use cluster_quic::{ClusterTransport, Config, Duplex, InProcessNetwork};
@@ -59,7 +64,10 @@ declaration!(Duplex<Q, T, R, E> is TypedStream);
 type Halves<T, R, E> = (ItemSender<T, E>, ItemReceiver<R, E>);
 
 impl<Q, T, R, E> Duplex<Q, T, R, E> {
-    /// Opens a stream to the node at `to`, which may be this node itself.
+    /// Opens a stream to the node at `to`, which may be this node itself. Await the result to get the sender of your items and
+    /// the receiver of the handler's items.
+    ///
+    /// By default, opening may take 10 s and the stream itself has no deadline. [`Opening::within`] sets a deadline for both.
     pub fn open(
         self,
         node: impl Into<WeakTransport>,
@@ -80,12 +88,21 @@ impl<Q, T, R, E> Duplex<Q, T, R, E> {
         )
     }
 
-    /// Sets the handler, which gets the caller, the request, the caller's items and a sender. Its error ends its items at once.
-    /// Otherwise they end when it has returned and the sender is dropped, so a spawned task may go on sending. If that task
-    /// panics, the caller gets an error. [`fail_on_drop`](ItemSender::fail_on_drop) does the same for a task that is aborted.
+    /// Sets the handler on `node`. The handler gets the caller, the request, a receiver of the caller's items and a sender for
+    /// its own items. Each stream runs in a task of its own.
     ///
-    /// It has a task of its own, which ends if the deadline passes, the connection ends, or the caller drops both halves. If the caller
-    /// has finished its items, the handler may first read them, and then has 10 s more.
+    /// The handler must not block its thread. It should not capture a [`ClusterTransport`] either, because that would keep the
+    /// node alive. Capture the result of [`downgrade`](ClusterTransport::downgrade) instead.
+    ///
+    /// # The end of the handler's items
+    /// If the handler returns an error, its items end at once with that error. Otherwise they end when the handler has returned
+    /// and its sender is dropped, so a task that it has spawned may continue to send. If that task panics, the caller gets an
+    /// error. To report an aborted task as an error too, call [`fail_on_drop`](ItemSender::fail_on_drop).
+    ///
+    /// # Cancellation
+    /// The handler is cancelled if the deadline passes, the connection ends, or the caller drops both its sender and its
+    /// receiver. But if the caller has finished its items before it drops the receiver, the handler can first read those items,
+    /// and is cancelled 10 s later.
     ///
     /// # Errors
     /// [`HandlerExists`]: this name already has a handler.
@@ -114,7 +131,7 @@ impl<Q, T, R, E> Duplex<Q, T, R, E> {
         })
     }
 
-    /// Like [`serve`](Self::serve), and passes the handler a clone of `state`.
+    /// Like [`serve`](Self::serve), but also passes the handler a clone of `state`.
     ///
     /// # Errors
     /// [`HandlerExists`]: this name already has a handler.

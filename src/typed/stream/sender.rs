@@ -40,12 +40,16 @@ impl Outflow {
 
 /// Sends items to the other side of a [`Duplex`](crate::Duplex).
 ///
-/// If the caller drops its sender without [`finish`](Self::finish), the handler gets an error in place of the end. The handler's items
-/// end when it returns.
+/// **The caller** must end its items with [`finish`](Self::finish). If it drops its sender without that, the handler gets an
+/// error instead of the end of the stream.
 ///
-/// A handler may pass its sender to a task and return. Then the items end when that task drops the sender. They end with an error if
-/// it does so in a panic, or after a cancelled [`send`](Self::send), because that is how an abort looks. Call `finish` to end cleanly
-/// after a cancelled send. If the task may be aborted elsewhere, or shares the sender, use [`fail_on_drop`](Self::fail_on_drop).
+/// **The handler's** items end when it returns. It may also move its sender into a task and return, and then the items end when
+/// that task drops the sender.
+///
+/// The caller gets an error if that task drops the sender in a panic. It also gets one if the task's last [`send`](Self::send)
+/// was cancelled, because that looks like an aborted task. So call `finish` to end cleanly after a cancelled send. Use
+/// [`fail_on_drop`](Self::fail_on_drop) if the task may be aborted at any other `.await`, or if it shares the sender with other
+/// tasks.
 #[must_use = "dropping it without `finish` cancels the stream"]
 pub struct ItemSender<T, E = String> {
     outflow: Outflow,
@@ -108,24 +112,31 @@ impl<T, E> ItemSender<T, E> {
             .for_each(|report| report.0 = end);
     }
 
-    /// Makes a handler's sender end the items with an error, unless you call [`finish`](Self::finish). Use it in a task that may be
-    /// aborted, because an abort drops the sender just as the task's normal end does. A caller's sender always behaves like this.
+    /// Makes a handler's sender end the items with an error if it is dropped without [`finish`](Self::finish). A caller's
+    /// sender always behaves like this.
+    ///
+    /// Use it in a task that may be aborted, because the sender cannot distinguish an abort from the task's normal end.
     pub fn fail_on_drop(mut self) -> Self {
         self.set_end(End::Broken, None);
         self
     }
 
-    /// See [`ItemReceiver::shutting_down`](crate::ItemReceiver::shutting_down).
+    /// Waits until this node begins to [shut down](crate::ClusterTransport::shutdown). Cancel-safe.
+    ///
+    /// A shutdown waits for open streams, so end a long-lived stream when this future completes. The future does not borrow the
+    /// sender.
     pub fn shutting_down(&self) -> impl Future<Output = ()> + Send + use<T, E> {
         self.outflow.writer.node.shutting_down()
     }
 
-    /// Sends an item, and waits while the other side reads slowly. Cancel-safe: a cancelled send has sent nothing, and after `Ok` the
-    /// item leaves by itself.
+    /// Sends an item. Applies backpressure: it waits while the other side reads too slowly.
+    ///
+    /// Cancel-safe: a cancelled send has sent nothing. After `Ok`, the item is transmitted without any further call, so you
+    /// need not flush.
     ///
     /// # Errors
-    /// The item cannot be encoded, or the stream has ended. With [`CallError::Cancelled`] the other side has stopped reading, and
-    /// your receiver may get its reason.
+    /// Fails if the item cannot be encoded, or the stream has ended. [`CallError::Cancelled`] means that the other side has
+    /// stopped reading. If it did so because of an error, your receiver may return that error.
     pub fn send(
         &mut self,
         item: &T,
@@ -142,11 +153,16 @@ impl<T, E> ItemSender<T, E> {
         }
     }
 
-    /// Ends the items, and waits until the other node has received them. Only the end of your receiver shows that the handler has
-    /// succeeded. In a handler this does not wait, because the end carries the handler's result.
+    /// Ends this side's items.
+    ///
+    /// On the caller's side, this waits until the other node has received all items. That does not mean that the handler has
+    /// succeeded: for that, read your receiver until it ends without an error.
+    ///
+    /// In a handler, this returns at once. The end of the stream carries the handler's result, so it is sent only after the
+    /// handler has returned.
     ///
     /// # Errors
-    /// The stream has ended before that.
+    /// Fails if the stream ends before the other node has received all items.
     pub async fn finish(mut self) -> Result<(), MethodError<E>> {
         if self.of_handler.is_some() {
             self.set_end(End::Clean, None);
@@ -155,10 +171,10 @@ impl<T, E> ItemSender<T, E> {
         self.outflow.finish(Bytes::new()).await.map_err(|error| self.errors.of(error))
     }
 
-    /// Ends the items with the application's error, which the other side gets after them.
+    /// Ends this side's items with the application's error. The other side gets the error after all earlier items.
     ///
     /// # Errors
-    /// It cannot be encoded, or the stream has ended already.
+    /// Fails if `error` cannot be encoded, or the stream has already ended.
     pub fn fail(
         self,
         error: &E,

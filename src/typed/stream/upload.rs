@@ -20,11 +20,15 @@ use crate::typed::opening::Opened;
 use crate::typed::receiver::{Ending, Errors, Inflow};
 use crate::typed::{ItemReceiver, MethodError, Opening, declaration};
 
-/// An RPC whose request `Q` is followed by any number of items `T`. The handler responds with one `R`, or the application's error
-/// `E`. The types can change as for a [`Method`](crate::Method).
+/// Declares a client-streaming RPC. The caller sends a request of the type `Q`, followed by any number of items `T`. The
+/// handler responds with one `R`, or with the application's error `E`.
 ///
-/// Each upload has a [`ByteStream`](crate::ByteStream) of its own, with its backpressure and its limits. An item may have 16 MiB.
-/// A [shutdown](ClusterTransport::shutdown) waits for it as for a call.
+/// Payloads are encoded as CBOR, so the types can [change in a rolling upgrade](crate::manual::guide#payloads). An encoded item
+/// may have up to 16 MiB.
+///
+/// Each upload uses a [`ByteStream`](crate::ByteStream) of its own. So it has its own backpressure, counts against
+/// [`max_streams`](crate::ConfigBuilder::max_streams), and fails if the connection ends. A
+/// [shutdown](ClusterTransport::shutdown) waits for open uploads until its deadline.
 ///
 /// ```
 /// use cluster_quic::{ClusterTransport, Config, InProcessNetwork, Upload};
@@ -61,7 +65,10 @@ pub struct Upload<Q, T, R, E = String> {
 declaration!(Upload<Q, T, R, E> is TypedStream);
 
 impl<Q, T, R, E> Upload<Q, T, R, E> {
-    /// Begins an upload to the node at `to`, which may be this node itself.
+    /// Starts an upload to the node at `to`, which may be this node itself. Await the result, [`send`](Uploading::send) the
+    /// items, and call [`finish`](Uploading::finish) to get the response.
+    ///
+    /// By default, opening may take 10 s and the upload itself has no deadline. [`Opening::within`] sets a deadline for both.
     pub fn open(
         self,
         node: impl Into<WeakTransport>,
@@ -83,8 +90,14 @@ impl<Q, T, R, E> Upload<Q, T, R, E> {
         )
     }
 
-    /// Sets the handler, which gets the caller, the request and the items. It has a task of its own, which ends if the caller
-    /// cancels, its deadline passes or the connection ends.
+    /// Sets the handler on `node`. The handler gets the caller, the request and a receiver of the items, and returns the
+    /// response or an error.
+    ///
+    /// Each upload runs in a task of its own. The handler is cancelled if the caller cancels the upload, the deadline passes or
+    /// the connection ends.
+    ///
+    /// The handler must not block its thread. It should not capture a [`ClusterTransport`] either, because that would keep the
+    /// node alive. Capture the result of [`downgrade`](ClusterTransport::downgrade) instead.
     ///
     /// # Errors
     /// [`HandlerExists`]: this name already has a handler.
@@ -103,7 +116,7 @@ impl<Q, T, R, E> Upload<Q, T, R, E> {
         })
     }
 
-    /// Like [`serve`](Self::serve), and passes the handler a clone of `state`.
+    /// Like [`serve`](Self::serve), but also passes the handler a clone of `state`.
     ///
     /// # Errors
     /// [`HandlerExists`]: this name already has a handler.
@@ -126,7 +139,9 @@ impl<Q, T, R, E> Upload<Q, T, R, E> {
     }
 }
 
-/// An [`Upload`] in progress. Dropping it cancels the handler, which never takes that for the end of the items.
+/// The caller's side of an [`Upload`] in progress.
+///
+/// Dropping it without [`finish`](Self::finish) cancels the handler. The handler never mistakes that for the end of the items.
 #[must_use = "dropping it cancels the upload"]
 pub struct Uploading<T, R, E = String> {
     outflow: Outflow,
@@ -162,17 +177,23 @@ impl Response {
 }
 
 impl<T, R, E> Uploading<T, R, E> {
-    /// See [`ItemReceiver::shutting_down`].
+    /// Waits until this node begins to [shut down](ClusterTransport::shutdown). Cancel-safe.
+    ///
+    /// A shutdown waits for open uploads, so end a long-lived upload when this future completes. The future does not borrow the
+    /// upload.
     pub fn shutting_down(&self) -> impl Future<Output = ()> + Send + use<T, R, E> {
         self.outflow.writer.node.shutting_down()
     }
 
-    /// Sends an item, and waits while the handler reads slowly. Cancel-safe: a cancelled send has sent nothing, and after `Ok` the item
-    /// leaves by itself.
+    /// Sends an item. Applies backpressure: it waits while the handler reads too slowly.
+    ///
+    /// Cancel-safe: a cancelled send has sent nothing. After `Ok`, the item is transmitted without any further call, so you
+    /// need not flush.
     ///
     /// # Errors
-    /// The item cannot be encoded, the handler has returned an error, or the stream has ended. With [`CallError::Cancelled`] the
-    /// handler may have responded early, which [`finish`](Self::finish) tells.
+    /// Fails if the item cannot be encoded, the handler has returned an error, or the stream has ended. After
+    /// [`CallError::Cancelled`], the handler may have responded without reading all items. Call [`finish`](Self::finish) to get
+    /// that response.
     pub fn send(
         &mut self,
         item: &T,
@@ -193,10 +214,11 @@ impl<T, R, E> Uploading<T, R, E> {
         }
     }
 
-    /// Ends the items, and waits for the response.
+    /// Ends the items, and waits for the handler's response.
     ///
     /// # Errors
-    /// The handler's error, or why there is no response.
+    /// [`MethodError::Application`] holds the error that the handler returned. [`MethodError::Call`] says why there is no
+    /// response.
     pub async fn finish(self) -> Result<R, MethodError<E>>
     where
         R: DeserializeOwned,
@@ -204,10 +226,12 @@ impl<T, R, E> Uploading<T, R, E> {
         self.end(Ok(Bytes::new())).await
     }
 
-    /// Ends the items with the application's error, which the handler gets after them, and waits for its response.
+    /// Ends the items with the application's error, and waits for the handler's response. The handler gets the error after all
+    /// earlier items.
     ///
     /// # Errors
-    /// The handler's error, or why there is no response.
+    /// [`MethodError::Application`] holds the error that the handler returned. [`MethodError::Call`] says why there is no
+    /// response.
     pub fn fail(
         self,
         error: &E,
