@@ -12,34 +12,35 @@ use crate::sync::Mutex;
 use crate::wire::frame::FrameError;
 use crate::wire::frame::{self, RemoteTell, RemoteTellRef};
 
-/// Takes the tells that arrive, borrowed from the receive buffer. This is the fastest kind of handler.
+/// A handler for raw tells that borrows each tell from the receive buffer. This is the fastest kind of handler. Prefer a
+/// [`Topic`](crate::Topic), unless you need the highest message rate.
 ///
-/// A worker thread of the runtime calls `deliver`, with one call at a time per peer and lane. Tells to one
-/// target path come in the order in which they were sent. `deliver` must not block; if yours may, register it
-/// with [`TellSink::blocking`]. If it has to `await`, use [`on_tell`](crate::ClusterTransport::on_tell).
+/// `deliver` runs on a worker thread of the runtime, with one call at a time for each peer and lane. Tells to one target path
+/// arrive in the order in which they were sent. `deliver` must not block, unless you register the sink with
+/// [`TellSink::blocking`]. If your handler has to `await`, use [`on_tell`](crate::ClusterTransport::on_tell).
 ///
-/// The sender gets its acknowledgement when the call returns. A panic is caught and reported as
+/// The sender gets its acknowledgement when `deliver` returns. A panic is caught and reported as
 /// [`Event::HandlerFailed`](crate::Event::HandlerFailed).
 ///
-/// The node holds the sink. A sink that sends should hold a [`Peer`](crate::Peer) or a
-/// [`WeakTransport`](crate::WeakTransport), because a `ClusterTransport` would keep the node alive.
+/// The node owns the sink, so a sink that holds a `ClusterTransport` keeps the node alive. To send from a sink, give it a
+/// [`Peer`](crate::Peer) or a [`WeakTransport`](crate::WeakTransport).
 ///
 /// Every `Fn(&Address, RemoteTellRef<'_>)` is a sink.
 pub trait RemoteMessageSink: Send + Sync + 'static {
-    /// Takes one tell. Copy what you want to keep.
+    /// Handles one tell. The tell is only borrowed, so copy what you want to keep.
     fn deliver(&self, from: &Address, tell: RemoteTellRef<'_>);
 
-    /// The node calls this for each tell. Implement it too if your sink can fail: after an error, the sender learns
-    /// that the tell was not handled. By default it calls [`deliver`](Self::deliver).
+    /// The fallible form of [`deliver`](Self::deliver), and the method that the node calls for each tell. By default it calls
+    /// `deliver`. Override it if your sink can fail: after an error, the sender reports the tell as lost.
     ///
     /// # Errors
-    /// Why the sink did not handle the tell, for the log.
+    /// The text says why the sink did not handle the tell. This node logs it.
     fn try_deliver(&self, from: &Address, tell: RemoteTellRef<'_>) -> Result<(), String> {
         self.deliver(from, tell);
         Ok(())
     }
 
-    /// Returning `true` has the effect of [`TellSink::blocking`]. Asked once, at registration.
+    /// Returning `true` has the same effect as [`TellSink::blocking`]. The node calls this once, when you register the sink.
     #[deprecated(since = "0.1.1", note = "use `TellSink::blocking`")]
     fn may_block(&self) -> bool {
         false
@@ -87,8 +88,8 @@ impl RemoteMessageSink for RecordingSink {
     }
 }
 
-/// The form in which [`on_tell_sink`](crate::ClusterTransport::on_tell_sink) takes a sink. Call `into()` on an `Arc` of any
-/// [`RemoteMessageSink`], or with the feature `atomr` on an `Arc<dyn atomr_cluster::RemoteMessageSink>`.
+/// The argument of [`on_tell_sink`](crate::ClusterTransport::on_tell_sink). An `Arc` of any [`RemoteMessageSink`] converts into
+/// it. With the feature `atomr`, so does an `Arc<dyn atomr_cluster::RemoteMessageSink>`.
 #[derive(Clone)]
 pub struct TellSink {
     pub(crate) sink: Arc<dyn RemoteMessageSink>,
@@ -104,8 +105,8 @@ impl TellSink {
         Self { sink, blocks, name: std::any::type_name::<S>() }
     }
 
-    /// Says that the sink may block: for a lock, a disk, or capacity in a queue. The node then calls it on threads
-    /// of its own.
+    /// Declares that the sink may block, for example on a lock, a disk or a full queue. The node then calls it on separate
+    /// threads.
     ///
     /// ```
     /// # use cluster_quic::{RecordingSink, TellSink};
@@ -116,7 +117,7 @@ impl TellSink {
         Self { blocks: true, ..self }
     }
 
-    /// Says that the sink never blocks, so that the node calls it on the runtime.
+    /// Declares that the sink never blocks, so that the node calls it on the runtime's worker threads.
     #[deprecated(since = "0.1.1", note = "this is the default")]
     #[must_use]
     pub fn never_blocks(self) -> Self {
@@ -152,8 +153,10 @@ pub struct Gossip<G> {
     pub message: G,
 }
 
-/// Where received gossip of type `G` goes. Made by [`gossip_inbox`], or by `into()` from a tokio sender of `G`: a
-/// bounded one, or an unbounded one as `atomr-cluster`'s daemon gives.
+/// The destination of received raw gossip of the type `G`. In new code, prefer a [`GossipTopic`](crate::GossipTopic).
+///
+/// Make an inbox with [`gossip_inbox`], or convert the sender of a tokio channel with `into()`. The channel may be bounded, or
+/// unbounded like that of `atomr-cluster`'s daemon.
 pub struct GossipInbox<G>(Inbox<G>);
 
 enum Inbox<G> {
@@ -168,27 +171,28 @@ impl<G> fmt::Debug for GossipInbox<G> {
     }
 }
 
-/// Makes an inbox that holds up to `capacity` gossip messages (at least 1).
+/// Makes an inbox for [`on_gossip`](crate::ClusterTransport::on_gossip) that holds up to `capacity` messages (at least 1), each
+/// with its sender's address.
 ///
-/// While it is full, the gossip lanes of all peers wait. At the senders newer gossip then replaces older, so
-/// memory is bounded on both sides and the latest gossip arrives.
+/// While the inbox is full, the node stops reading the gossip lanes of all peers. The senders then drop their oldest queued
+/// gossip. So memory is bounded on both sides, and the latest gossip still arrives.
 ///
-/// Once the node serves a [`GossipTopic`](crate::GossipTopic), the lanes go on. Then each peer's latest
-/// [`gossip_budget`](crate::ConfigBuilder::gossip_budget) bytes wait on this node, and
-/// [`gossip_displaced`](crate::PeerStats::gossip_displaced) counts the older messages.
+/// A node that serves a [`GossipTopic`](crate::GossipTopic) keeps reading the lanes, so that a full inbox does not hold up its
+/// topics. It buffers each peer's latest [`gossip_budget`](crate::ConfigBuilder::gossip_budget) bytes of raw gossip, and counts
+/// the older messages that it drops in [`gossip_displaced`](crate::PeerStats::gossip_displaced).
 pub fn gossip_inbox<G>(capacity: usize) -> (GossipInbox<G>, mpsc::Receiver<Gossip<G>>) {
     let (sender, receiver) = mpsc::channel(capacity.max(1));
     (GossipInbox(Inbox::Named(sender)), receiver)
 }
 
-/// While the channel is full, the gossip lanes of all peers wait, as with [`gossip_inbox`].
+/// While the channel is full, the node applies backpressure to the gossip of all peers, as described at [`gossip_inbox`].
 impl<G> From<mpsc::Sender<G>> for GossipInbox<G> {
     fn from(sender: mpsc::Sender<G>) -> Self {
         Self(Inbox::Bounded(sender))
     }
 }
 
-/// The channel stays unbounded, so its reader decides how much it holds.
+/// The node applies no backpressure, so the channel grows without bound if its reader falls behind.
 impl<G> From<mpsc::UnboundedSender<G>> for GossipInbox<G> {
     fn from(sender: mpsc::UnboundedSender<G>) -> Self {
         Self(Inbox::Unbounded(sender))

@@ -38,13 +38,14 @@ use crate::wire::frame::Tell;
 pub use events::Events;
 pub use weak::WeakTransport;
 
-/// A node: sends gossip and tells to other nodes, and passes what they send to your handlers.
+/// A node of the cluster. It sends calls, tells, gossip and streams to other nodes, and passes what they send to your handlers.
 ///
-/// Clones are handles to the same node. [`shutdown`](Self::shutdown) ends the node in order. Dropping the last
-/// clone ends it at once: the node still says goodbye to its peers, but pending tells are lost. Existing
-/// [`Events`] subscriptions report them.
+/// Clones are handles to the same node. [`shutdown`](Self::shutdown) stops the node gracefully. Dropping the last clone stops
+/// it at once: the node still says goodbye to its peers, but pending tells are lost. Existing [`Events`] subscriptions report
+/// those losses.
 ///
-/// A node is server and client at once. Bind it, set its handlers, and send with a [declaration](crate::manual::guide#declarations):
+/// A node is both a server and a client. Bind it, set its handlers, and send with a
+/// [declaration](crate::manual::guide#declarations):
 ///
 /// ```
 /// use std::time::Duration;
@@ -85,9 +86,11 @@ impl fmt::Debug for ClusterTransport {
 }
 
 impl ClusterTransport {
-    /// Whether this node knows the peer, or still has more than half of
-    /// [`max_peers`](crate::ConfigBuilder::max_peers) free. Ask this before you
-    /// send to an address that another node has named, because one faulty node could name any number of them.
+    /// Whether this node already knows the peer at `address`, or still has more than half of its
+    /// [`max_peers`](crate::ConfigBuilder::max_peers) slots free.
+    ///
+    /// Check this before you send to an address that you have learnt from another node. One faulty node could otherwise name
+    /// enough addresses to fill all slots.
     pub fn has_room_for(&self, address: &Address) -> bool {
         self.0.registry.has_room_for(address)
     }
@@ -114,15 +117,18 @@ impl ClusterTransport {
         self.0.node.incarnation
     }
 
-    /// Sets a hook that gets back each tell that was accepted and then lost. [`Event::TellsLost`](crate::Event::TellsLost) reports the
-    /// same losses as numbers. Tells whose handler ran and failed do not come back. Nor do unhandled ones from a peer of 0.1.1 or earlier.
+    /// Sets a hook that receives this node's *dead letters*: the tells that were accepted for sending and then lost.
+    /// [`Topic::decode_dead_letter`](crate::Topic::decode_dead_letter) decodes the message of a topic.
     ///
-    /// The hook gets one tell at a time, and the tells of one lane in order. It may block, because it runs on a
-    /// thread of its own. Tells that wait for the hook use memory beyond the configured budgets. A shutdown
-    /// waits for the hook until its deadline. A panic in the hook is caught.
+    /// [`Event::TellsLost`](crate::Event::TellsLost) counts every lost tell, but two kinds do not reach the hook: tells whose
+    /// handler ran and failed, and tells that a peer on version 0.1.1 or earlier received but did not handle.
     ///
-    /// The node holds the hook. A hook that sends should hold a [`WeakTransport`] or a [`Peer`], because a
-    /// [`ClusterTransport`] would keep the node alive.
+    /// The hook gets one tell at a time, and the tells of one lane in order. It may block, because it runs on a thread of its
+    /// own. Tells that are waiting for the hook use memory beyond the configured budgets. A shutdown waits for the hook until
+    /// the shutdown's deadline. A panic in the hook is caught.
+    ///
+    /// The node owns the hook, so a hook that captures a [`ClusterTransport`] keeps the node alive. To send from the hook,
+    /// capture a [`WeakTransport`] or a [`Peer`].
     ///
     /// # Errors
     /// [`HandlerExists`]: there is a hook already.
@@ -143,17 +149,16 @@ impl ClusterTransport {
         self.on_dead_letter(hook)
     }
 
-    /// Returns a handle for sending to one peer often. The node remembers the peer, but does not connect to it
-    /// yet.
+    /// Returns a handle for the peer at `address`. The node remembers the peer, but does not connect to it yet.
     ///
     /// # Errors
-    /// [`PeerError`]: this is the node's own address, too many peers are known, or the node shuts down.
+    /// [`PeerError`]: `address` is the node's own address, the node knows too many peers, or it is shutting down.
     pub fn peer(&self, address: &Address) -> Result<Peer, PeerError> {
         self.0.registry.peer(address).map(|core| Peer::made_in(core, self.1.clone()))
     }
 
-    /// Like [`peer`](Self::peer), for the node that listens at `host_and_port`: `10.0.0.2:4400` or `db-2.lan:4400`. It has the same
-    /// system as this node. A whole address is fine too.
+    /// Like [`peer`](Self::peer), but takes the address as text, such as `10.0.0.2:4400` or `db-2.lan:4400`. The peer is
+    /// assumed to have the same system name as this node. A full `akka.quic://` address is accepted too.
     ///
     /// # Errors
     /// The errors of [`peer`](Self::peer), and [`PeerError::Address`].
@@ -161,7 +166,8 @@ impl ClusterTransport {
         self.peer(&Address::of_system(self.address().system(), host_and_port)?)
     }
 
-    /// Calls [`Peer::tell`] for the peer at `to`.
+    /// Sends a raw tell to the peer at `to`, as [`Peer::tell`] does. Prefer [`Topic::tell`](crate::Topic::tell), unless you
+    /// bring your own encoding.
     ///
     /// # Errors
     /// The errors of [`Peer::tell`], and [`SendError::Peer`]. All of them hand the tell back.
@@ -172,7 +178,8 @@ impl ClusterTransport {
         }
     }
 
-    /// Calls [`Peer::tell_when_ready`] for the peer at `to`. Cancel-safe.
+    /// Sends a raw tell to the peer at `to` with backpressure, as [`Peer::tell_when_ready`] does. Cancel-safe. Prefer
+    /// [`Topic::tell_when_ready`](crate::Topic::tell_when_ready), unless you bring your own encoding.
     ///
     /// # Errors
     /// The errors of [`Peer::tell_when_ready`], and [`SendError::Peer`]. All of them hand the tell back.
@@ -190,7 +197,8 @@ impl ClusterTransport {
         }
     }
 
-    /// Calls [`Peer::send_gossip`] for the peer at `to`.
+    /// Sends raw gossip to the peer at `to`, as [`Peer::send_gossip`] does. Prefer
+    /// [`GossipTopic::send`](crate::GossipTopic::send).
     ///
     /// # Errors
     /// The errors of [`Peer::send_gossip`], and [`SendError::Peer`].
@@ -207,10 +215,16 @@ impl ClusterTransport {
         self.peer(to).map_err(|error| no_peer(error, ()))?.send_membership(packet)
     }
 
-    /// Calls [`Peer::flush`] for the peer at `to`. Cancel-safe.
+    /// Waits until the peer at `to` has handled and acknowledged every tell that was queued for it so far, typed or raw.
+    /// Cancel-safe.
+    ///
+    /// The wait has no time limit while the peer is connected. [`Peer::flush`] gives the details, and explains flushing from a
+    /// tell handler.
     ///
     /// # Errors
-    /// The errors of [`Peer::flush`], and [`FlushError::Peer`].
+    /// * [`FlushError::Lost`]: tells to this peer were lost, and no earlier flush has reported that.
+    /// * [`FlushError::Cycle`]: tell handlers are waiting for each other.
+    /// * [`FlushError::Peer`]: this node cannot send to `to`.
     pub async fn flush(&self, to: &Address) -> Result<(), FlushError> {
         let is_typed = self.0.loopback().is_some();
         match if is_typed { self.downgrade().peer_or_self(to) } else { self.peer(to) } {
@@ -222,7 +236,7 @@ impl ClusterTransport {
         }
     }
 
-    /// Subscribes to what happens at this node from now on: associations, failures, losses.
+    /// Subscribes to this node's future events, such as connections, disconnects, failures and lost tells.
     ///
     /// ```
     /// use cluster_quic::Event;
@@ -256,7 +270,7 @@ impl ClusterTransport {
         peers.map(|peer| Peer::new(peer).stats()).chain(self.peer_stats(self.address())).collect()
     }
 
-    /// The statistics of one of the [`peers`](Self::peers); `None` if the node does not know it.
+    /// The statistics of the peer at `address`; `None` if the node does not know that peer.
     pub fn peer_stats(&self, address: &Address) -> Option<PeerStats> {
         if address == self.address() {
             return self.0.loopback()?.stats();
@@ -264,8 +278,8 @@ impl ClusterTransport {
         Some(Peer::new(self.0.registry.get(address)?).stats())
     }
 
-    /// How many incoming connections this node has refused. [`Event::IncomingRefused`](crate::Event::IncomingRefused) reports at most 64 of
-    /// them a second.
+    /// How many incoming connections this node has refused. This counts all refusals, whereas
+    /// [`Event::IncomingRefused`](crate::Event::IncomingRefused) reports at most 64 per second.
     pub fn refused_connections(&self) -> u64 {
         self.0.node.refusals()
     }
@@ -282,8 +296,8 @@ impl ClusterTransport {
         self.0.registry.budget.used()
     }
 
-    /// Returns a handle that does not keep the node alive. A handler that sends needs one, because the node holds
-    /// the handler.
+    /// Returns a handle that does not keep the node alive. Use it to send from a handler: the node owns its handlers, so a
+    /// `ClusterTransport` in a handler would form a reference cycle.
     ///
     /// ```
     /// use cluster_quic::Method;

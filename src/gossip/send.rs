@@ -14,19 +14,18 @@ use crate::peer::shared::refusal;
 use crate::wire::frame::RemoteTellRef;
 
 impl Peer {
-    /// Sends gossip. Never blocks or waits. If the gossip queue is full, the oldest gossip in it is dropped to
-    /// make space.
+    /// Queues a raw gossip message. Never blocks or waits. If the gossip queue is full, its oldest messages are dropped.
     ///
-    /// If the peer is away, its gossip waits for up to [`retention`](crate::ConfigBuilder::retention), and may reach the
-    /// process that comes after it. So put the time into messages that age.
+    /// Prefer a [`GossipTopic`](crate::GossipTopic). Raw gossip is encoded with bincode, which has
+    /// [several limitations](Self::call). And all raw gossip of a node has one message type, so you cannot use it alongside a
+    /// membership adapter.
     ///
-    /// The encoding is bincode, with [its limits](Self::call). A node has one type of this gossip, which a membership
-    /// adapter takes for itself. [`GossipTopic`](crate::GossipTopic) has neither restriction.
+    /// While the peer is unreachable, a message stays queued for up to [`retention`](crate::ConfigBuilder::retention), and may
+    /// reach the peer after a restart. So put a timestamp into messages that can become stale.
     ///
     /// # Errors
-    /// [`Encode`](SendError::Encode), [`TooLarge`](SendError::TooLarge),
-    /// [`ShuttingDown`](SendError::ShuttingDown). [`Membership`](SendError::Membership) if this node's adapter talks to
-    /// the peer's.
+    /// [`Encode`](SendError::Encode), [`TooLarge`](SendError::TooLarge) or [`ShuttingDown`](SendError::ShuttingDown).
+    /// [`Membership`](SendError::Membership) if this node's membership adapter exchanges gossip with the peer.
     pub fn send_gossip<G: Serialize + ?Sized>(&self, gossip: &G) -> Result<(), SendError<()>> {
         if self.0.has_adapter.load(Ordering::Relaxed) {
             return Err(SendError::Membership(()));

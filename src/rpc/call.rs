@@ -39,9 +39,11 @@ use crate::wire::message::{Appended, Message};
 use crate::wire::typed::is_error;
 use crate::wire::{call, codec};
 
-/// A call to a peer; made by [`Peer::call`]. It begins when it is first polled, for example by `.await`, or in `tokio::spawn` or
-/// `join_all`. From then on it runs to its end or its deadline even if you stop polling it, so it holds up no other call.
-/// It keeps its response until you take it. Dropping it cancels the call.
+/// The future of one raw call, returned by [`Peer::call`]. Its typed counterpart is [`MethodCall`](crate::MethodCall).
+///
+/// The call starts when the future is first polled, for example by `.await`, `tokio::spawn` or `join_all`. From then on it runs
+/// until it completes or its deadline passes, even if you stop polling it, so it holds up no other call. The future keeps the
+/// response until you poll it again. Dropping the future cancels the call.
 #[must_use = "await it to make the call"]
 pub struct Call<A> {
     peer: Peer,
@@ -79,24 +81,25 @@ impl<A> fmt::Debug for Call<A> {
 }
 
 impl<A> Call<A> {
-    /// Sets how long the call may take, with all waiting. Default 10 s, or what is left of its context's deadline.
+    /// Sets the call's deadline to `limit` after its first poll, in place of the default of 10 s. The deadline includes all
+    /// waiting. If the call's [context](Self::with_context) has an earlier deadline, that one applies.
     pub fn within(mut self, limit: Duration) -> Self {
         self.options.within = Some(limit);
         self
     }
 
-    /// Attaches the values of `context`, and ends by its deadline.
+    /// Sends the values of `context` with the call. If `context` has a deadline, it replaces the default of 10 s.
     pub fn with_context(mut self, context: &CallContext) -> Self {
         self.context.clone_from(context);
         self
     }
 
-    /// Fails with [`CallError::Unreachable`] as soon as the peer is not [reachable](Peer::is_reachable), instead of waiting for
-    /// its return until the deadline. Use it when another node can take the request. If there is no connection yet, it gives the
-    /// handshake one second, or three if [`tcp`](crate::ConfigBuilder::tcp) is on.
+    /// Makes the call fail with [`CallError::Unreachable`] as soon as the peer is not [reachable](Peer::is_reachable). By
+    /// default a call waits for the peer until its deadline. Use this when another node can take the request.
     ///
-    /// Each such failure has the peer dialled for another [`retention`](crate::ConfigBuilder::retention), so later calls
-    /// succeed once it is back.
+    /// If there is no connection yet, the call waits 1 s for the handshake, or 3 s if [`tcp`](crate::ConfigBuilder::tcp) is
+    /// enabled. After each such failure the node keeps dialling the peer for [`retention`](crate::ConfigBuilder::retention), so
+    /// later calls succeed once the peer is back.
     pub fn fail_fast(mut self) -> Self {
         self.options.fail_fast = FailFast::Always;
         self
@@ -230,19 +233,15 @@ fn outcome(typed: bool) -> fn(&Bytes) -> Result<(), Failure> {
 }
 
 impl Peer {
-    /// Sends the peer a request, and waits for the response of the handler that it has for `name`
-    /// ([`on_call`](crate::ClusterTransport::on_call)). Prefer [`Method`](crate::Method), which checks the
-    /// types and lets them change.
+    /// Makes a raw call: sends `request` to the handler that the peer has set for `name` with
+    /// [`on_call`](crate::ClusterTransport::on_call), and waits for the response. Prefer a [`Method`](crate::Method), which
+    /// checks the types and lets them change.
     ///
-    /// The call may take 10 s; [`within`](Call::within) sets another limit. If the peer is away, the call waits for it until
-    /// then. The call also waits while [`max_calls`](crate::ConfigBuilder::max_calls) are in flight, and is shed with
-    /// [`CallError::TooMany`] if it cannot finish in time then. Messages over 64 KiB to one peer take 16 MiB together at most, and
-    /// further ones wait. On a saturated link, calls keep their share beside tells and byte streams.
+    /// The deadline is 10 s, unless you set another with [`within`](Call::within). The request is never sent twice, so the
+    /// handler runs at most once. Queueing, load shedding and cancellation work as described at
+    /// [`Method::call`](crate::Method::call).
     ///
     /// The request is encoded at once, and the [`Call`] holds that copy until it is sent.
-    ///
-    /// The peer handles the call at most once, because it is never sent twice. If you drop the future, or the
-    /// deadline passes, the peer drops its handler's future.
     ///
     /// ```no_run
     /// # use std::time::Duration;
@@ -253,8 +252,8 @@ impl Peer {
     /// # }
     /// ```
     ///
-    /// To call several nodes and go on after the first response, let the other calls run on. Dropping a call ends
-    /// its handler on the other node:
+    /// Dropping a call cancels its handler on the other node. So if you call several nodes and need only the first response,
+    /// detach the other calls to let them finish:
     ///
     /// ```no_run
     /// # async fn put(replicas: &[cluster_quic::Peer], value: &str) -> Result<(), &'static str> {
@@ -273,10 +272,16 @@ impl Peer {
     /// ```
     ///
     /// # bincode
-    /// Request and response are encoded with bincode, which has neither names nor types. So both nodes must use exactly the
-    /// same types, or values change in silence: `21_i32` arrives as `42_u32`. So do enums with `#[serde(skip)]` on a variant,
-    /// and structs with `skip_serializing_if`, which logs a warning. `flatten`, tagged and untagged enums and
-    /// `serde_json::Value` fail, and so does a new field, even with a default. A decoded value may take 32 MiB, 128 levels deep.
+    /// The request and the response are encoded with bincode, which sends neither field names nor types. That has these
+    /// consequences:
+    ///
+    /// * Both nodes must use exactly the same types. Otherwise a value can change without an error: `21_i32` arrives as
+    ///   `42_u32`.
+    /// * Values can also change without an error in an enum with `#[serde(skip)]` on a variant, and in a struct with
+    ///   `skip_serializing_if`. The latter logs a warning.
+    /// * `#[serde(flatten)]`, tagged and untagged enums and `serde_json::Value` fail with an error. So does a field that you
+    ///   add later, even if it has a default.
+    /// * A decoded value may take up to 32 MiB, and may be nested up to 128 levels deep.
     ///
     /// # Errors
     /// [`CallError`] says what happened, and whether the peer may have handled the call.
@@ -292,9 +297,11 @@ impl Peer {
         self.calling(name, |buf| codec::encode(request, buf).map(|()| None), decode)
     }
 
-    /// Like [`call`](Self::call), for applications with a codec of their own. The other node sets its handler
-    /// with [`on_call_bytes`](crate::ClusterTransport::on_call_bytes). This copies the request; [`call_shared`](Self::call_shared)
-    /// does not.
+    /// Like [`call`](Self::call), but the request and the response are bytes. The peer sets its handler with
+    /// [`on_call_bytes`](crate::ClusterTransport::on_call_bytes). Prefer a [`Method`](crate::Method), unless you bring your own
+    /// encoding.
+    ///
+    /// This method copies the request. [`call_shared`](Self::call_shared) avoids that copy for large requests.
     ///
     /// # Errors
     /// The errors of [`call`](Self::call).
@@ -307,7 +314,9 @@ impl Peer {
     }
 
     /// Like [`call_bytes`](Self::call_bytes), but sends a request of more than 64 KiB without copying it. The node keeps a
-    /// reference to it until the peer has received it.
+    /// reference to the request until the peer has received it.
+    ///
+    /// A [`Method`](crate::Method) avoids the copy with [`shared_bytes`](crate::shared_bytes).
     ///
     /// # Errors
     /// The errors of [`call`](Self::call).

@@ -29,20 +29,20 @@ use crate::wire::control::Extensions;
 pub use halves::{StreamReader, StreamWriter};
 use opening::while_polled;
 
-/// A stream of bytes in both directions, between two nodes; made by [`Peer::open_stream`]. Read and write it with
-/// tokio's [`AsyncReadExt`](tokio::io::AsyncReadExt) and [`AsyncWriteExt`](tokio::io::AsyncWriteExt).
+/// A bidirectional byte stream between two nodes; made by [`Peer::open_stream`]. Read and write it with tokio's
+/// [`AsyncReadExt`](tokio::io::AsyncReadExt) and [`AsyncWriteExt`](tokio::io::AsyncWriteExt).
 ///
-/// * **Its end:** `shutdown().await` ends what you send. It succeeds when the other node has received everything and a
-///   handler has accepted the stream. To know that the handler has processed it, read a response from it.
-///   If the other side drops the stream before its end, or the connection breaks, reading returns an error. So
-///   whoever reads up to the end has everything.
-/// * **Backpressure:** writing waits while the other side reads slowly. Other streams, calls, tells and gossip do
-///   not wait for that.
-/// * **A broken connection** ends the stream. Open a new one, and begin again or go on where you were.
+/// * **Finishing:** `shutdown().await` ends your direction of the stream. It succeeds when the other node has received every
+///   byte and a handler has accepted the stream. To know that the handler has also processed the bytes, read a response.
+/// * **Truncation is an error:** if the other side drops the stream without `shutdown`, or the connection is lost, reading
+///   fails. So a reader that reaches the end of the stream has every byte.
+/// * **Backpressure:** writing waits while the other side reads too slowly. That holds up no other stream, call, tell or
+///   gossip.
+/// * **A lost connection** ends the stream. Open a new stream, and restart or resume the transfer yourself.
 ///
-/// You need no checksum against changes on the way, because TLS notices them.
+/// You need no checksum against corruption in transit, because TLS detects it.
 ///
-/// Each write is sent at once. If yours are short, put a [`BufWriter`](tokio::io::BufWriter) around the stream.
+/// Each write is sent at once. If your writes are small, wrap the stream in a [`BufWriter`](tokio::io::BufWriter).
 ///
 /// ```
 /// use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -81,14 +81,20 @@ impl fmt::Debug for ByteStream {
 }
 
 impl Peer {
-    /// Opens a stream of bytes to the handler that the peer has for `name`
-    /// ([`on_stream`](crate::ClusterTransport::on_stream)). Use it for what is too large for a message, such as a
-    /// snapshot. If there is no connection, or too many streams are open, this waits, for up to 10 s.
-    /// To wait longer for a peer that is away, await [`connect`](Self::connect) first. If you stop polling the future, it
-    /// leaves the queue within 100 ms, and joins it again at the next poll. Each time it then keeps its place twice as long.
+    /// Opens a byte stream to the handler that the peer has set for `name` with
+    /// [`on_stream`](crate::ClusterTransport::on_stream). Use it for data that is too large for a message, such as a snapshot.
+    /// For a stream of typed items, prefer an [`Upload`](crate::Upload), a [`Feed`](crate::Feed) or a
+    /// [`Duplex`](crate::Duplex).
     ///
-    /// It does not wait for the peer. While the peer's handlers are busy, the stream waits there, and so does `shutdown`.
-    /// If the peer refuses the stream, reading, writing and `shutdown` return the reason.
+    /// If there is no connection, or [`max_streams`](crate::ConfigBuilder::max_streams) streams are open, this waits for up to
+    /// 10 s. To wait longer for an unreachable peer, await [`connect`](Self::connect) first.
+    ///
+    /// If you stop polling the future while it waits, it leaves the queue within 100 ms, and rejoins it at the next poll. That
+    /// time doubles with each rejoin, so that a slow task eventually gets its stream.
+    ///
+    /// This method does not wait for the peer to accept the stream. While all of the peer's stream handlers are busy, the
+    /// stream is queued at the peer, and `shutdown` waits. If the peer refuses the stream, reading, writing and `shutdown`
+    /// return the reason.
     ///
     /// ```no_run
     /// # use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -230,8 +236,8 @@ impl ByteStream {
     /// Waits until the stream has ended in both directions: the other side has dropped or reset it, both sides have shut it
     /// down, or the connection has ended. Bytes that have arrived may still be unread. Cancel-safe.
     ///
-    /// The future does not borrow the stream, so it also works after [`into_split`](Self::into_split). A handler that waits
-    /// for something else uses it to end with its stream:
+    /// The future does not borrow the stream, so it also works after [`into_split`](Self::into_split). A handler that waits for
+    /// other events can use it to end with its stream:
     ///
     /// ```
     /// # use tokio::{io::AsyncWriteExt, sync::mpsc::Receiver};
@@ -253,14 +259,16 @@ impl ByteStream {
         }
     }
 
-    /// Waits until this node begins to [shut down](crate::ClusterTransport::shutdown). The shutdown waits for open streams,
-    /// so end a long-lived one then. The future does not borrow the stream. Cancel-safe.
+    /// Waits until this node begins to [shut down](crate::ClusterTransport::shutdown). Cancel-safe.
+    ///
+    /// A shutdown waits for open streams, so end a long-lived stream when this future completes. The future does not borrow the
+    /// stream.
     pub fn shutting_down(&self) -> impl Future<Output = ()> + Send + use<> {
         self.peer.0.node.shutting_down()
     }
 
-    /// Resets the stream, in both directions. The other side gets `reason` with [`StreamError::Reset`]. The
-    /// numbers mean what your application says.
+    /// Resets the stream in both directions. The other side gets `reason` in [`StreamError::Reset`]. Your application defines
+    /// what the codes mean.
     pub fn reset(self, reason: u32) {
         self.writer.reset(reason);
         self.reader.stop(reason);

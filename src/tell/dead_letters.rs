@@ -29,21 +29,28 @@ const AGAIN: Duration = Duration::from_millis(50);
 pub struct DeadLetter<'a> {
     /// The peer that the tell was for.
     pub to: &'a Address,
-    /// The tell. A topic's payload has packed arrays only if it is too large with plain ones. It contains the values of the
-    /// context that it was sent [with](crate::ClusterTransport::with_context), so do not log it if one of them is a secret.
+    /// The lost tell. For a topic, [`decode_dead_letter`](crate::Topic::decode_dead_letter) returns its message.
+    ///
+    /// A topic's payload contains the values of the [context](crate::ClusterTransport::with_context) that it was sent with, so
+    /// do not log the payload if one of those is a secret. The message in it is plain CBOR, and uses this library's packed
+    /// arrays only if it would be too large otherwise.
     pub tell: RemoteTellRef<'a>,
     /// Why it was lost.
     pub reason: LostReason,
-    /// Why the peer has run no handler: [`Refused`](CallError::Refused) with the interceptor's reason,
-    /// [`NoHandler`](CallError::NoHandler) or [`QuestionRefused`](CallError::QuestionRefused). A peer of 0.1.2 does not say.
+    /// Why the peer ran no handler: [`Refused`](CallError::Refused) with the interceptor's reason,
+    /// [`NoHandler`](CallError::NoHandler), or [`QuestionRefused`](CallError::QuestionRefused) if it could not decode the
+    /// message. A peer on version 0.1.2 reports no cause.
     pub cause: Option<&'a CallError>,
-    /// Whether the tell was sent over a connection. If so, the peer may have handled it, unless it [says no](Self::is_unhandled).
+    /// Whether the tell was sent over a connection. If so, the peer may have handled it, unless
+    /// [`is_unhandled`](Self::is_unhandled) returns `true`.
     pub sent: bool,
 }
 
 impl DeadLetter<'_> {
-    /// Whether no handler has run for the tell, so that it is safe to send it again. That holds if it was never sent. And with
-    /// [`LostReason::HandlerFailed`], only such tells come back: the peer had no handler, could not decode it, or has refused it.
+    /// Whether no handler has run for the tell, so that it is safe to send it again.
+    ///
+    /// That is true if the tell was never sent. It is also true if the reason is [`LostReason::HandlerFailed`], because such a
+    /// tell becomes a dead letter only if the peer had no handler for it, could not decode it, or refused it.
     pub fn is_unhandled(&self) -> bool {
         !self.sent || self.reason == LostReason::HandlerFailed
     }

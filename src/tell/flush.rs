@@ -20,19 +20,20 @@ pub(crate) enum Unconfirmed {
 }
 
 impl Peer {
-    /// Waits until the peer has handled and acknowledged every tell accepted so far. Cancel-safe.
+    /// Waits until the peer has handled and acknowledged every tell that was queued for it so far, typed or raw. Cancel-safe.
     ///
-    /// Like `fsync`, it reports every loss of tells to this peer that no earlier flush has reported, however long ago that
-    /// was. All handles of the node share this. Flushes that are waiting at the same time each report the loss, and a
-    /// cancelled one leaves it to the next. Of the peers that the node has forgotten, it keeps this for the last 65 536
-    /// with such a loss.
+    /// Like `fsync`, a flush also reports earlier failures. It fails if any tell to this peer was lost and no flush has
+    /// reported that yet, however long ago the loss was. All handles of the node share this record. Concurrent flushes each
+    /// report the loss, and a cancelled flush leaves it to the next one. The record outlives a forgotten peer, for the last 65
+    /// 536 peers that were forgotten with unreported losses.
     ///
-    /// If there is no association, this waits until `retention` gives the tells up. If the peer is connected
-    /// and its handler blocks, it waits without limit. Put a timeout on it if that matters.
+    /// While the peer is disconnected, a flush waits until the tells expire after `retention`. If the peer is connected and its
+    /// handler is stuck, the wait has no time limit. Add a timeout if that matters.
     ///
     /// # In a tell handler
-    /// A tell is acknowledged when its handler returns, so handlers that flush to each other would deadlock. The nodes
-    /// detect such a cycle, and end a wait in it. After [`FlushError::Cycle`], the tells stay queued and are delivered.
+    /// A tell is acknowledged when its handler returns, so handlers that flush to each other would deadlock. The nodes detect
+    /// such a cycle, and end one of its waits with an error. After [`FlushError::Cycle`], the tells stay queued and are still
+    /// delivered.
     ///
     /// | the wait | detected after |
     /// |---|---|
@@ -40,12 +41,16 @@ impl Peer {
     /// | `flush` in the task that reads [`Tells`](crate::Tells), or through a handle made or cloned in a handler that is still running | 5 s without progress |
     /// | `tell_when_ready` in any of these | 5 s without progress; it queues the tell if the budgets allow, or returns [`SendError::Cycle`] |
     ///
-    /// A further cycle over the same backlog is reported at once. The second row is a heuristic: if every handler in the ring
-    /// stalls for 5 s, a task that they do not await gets the error too. Cycles through a call, a 0.1.0 node, or a task whose
-    /// handle did not come from the handler are not detected.
+    /// Once a cycle was detected, another cycle over the same backlog is reported at once. The detection in the second row is a
+    /// heuristic: if every handler in the cycle stalls for 5 s, a flushing task gets the error even if no handler awaits that
+    /// task.
+    ///
+    /// The nodes do not detect a cycle that passes through a call, through a node on version 0.1.0, or through a task whose
+    /// handle did not come from the handler.
     ///
     /// # Errors
-    /// [`FlushError::Lost`] for unreported losses. [`FlushError::Cycle`] if handlers wait for each other.
+    /// [`FlushError::Lost`] if tells were lost that no earlier flush has reported. [`FlushError::Cycle`] if handlers are
+    /// waiting for each other.
     pub async fn flush(&self) -> Result<(), FlushError> {
         let core = &*self.0;
         let reported = core.reported_losses.load(Ordering::Acquire);

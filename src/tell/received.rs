@@ -18,11 +18,11 @@ use crate::wire::codec;
 use crate::wire::frame::{FrameError, RemoteTell, RemoteTellRef, Tell, TellDecoder};
 use crate::wire::typed::{is_topic, split_context};
 
-/// A received tell, and who sent it.
+/// A received raw tell, and who sent it.
 ///
-/// The sender gets its acknowledgement when the handler returns, or, for a tell from the channel [`Tells`],
-/// when you drop the tell. Until then the next tell of the same lane waits. So copy what you want to keep for
-/// longer ([`to_tell`](Received::to_tell)).
+/// The sender gets its acknowledgement when the handler returns. For a tell from the channel [`Tells`], it gets the
+/// acknowledgement when you drop the tell. The next tell of the same lane waits until then, so use
+/// [`to_tell`](Received::to_tell) to keep a copy for longer.
 pub struct Received {
     from: Peer,
     frame: Bytes,
@@ -93,7 +93,7 @@ impl Received {
         &self.from
     }
 
-    /// The path of the actor that the tell is for.
+    /// The name to which the tell is addressed, such as an actor's path.
     pub fn target_path(&self) -> &str {
         self.text(self.target_path)
     }
@@ -108,30 +108,32 @@ impl Received {
         self.payload.within(&self.frame)
     }
 
-    /// Copies the tell, so that you can keep it or send it on.
+    /// Copies the tell, so that you can keep it or forward it.
     pub fn to_tell(&self) -> RemoteTell {
         self.as_tell().to_owned()
     }
 
-    /// Decodes a message that was sent with [`RemoteTell::typed`]. It may borrow from the tell.
-    /// Both nodes must name the same type, because [bincode](Peer::call) does not say what it holds. So look at the
-    /// [`manifest`](Self::manifest) first if there are several.
+    /// Decodes a message that was made with [`RemoteTell::typed`]. The result may borrow from the tell.
+    ///
+    /// Both nodes must use the same type, because [bincode](Peer::call) sends no type information. If the tell can have one of
+    /// several types, check the [`manifest`](Self::manifest) first.
     ///
     /// # Errors
-    /// [`FrameError`]: the payload holds no `T`.
+    /// [`FrameError`]: the payload cannot be decoded as a `T`.
     pub fn decode<'a, T: Deserialize<'a>>(&'a self) -> Result<T, FrameError> {
         before_serde(self.payload().len());
         codec::decode(self.payload())
     }
 
-    /// The path of the actor that waits for a reply; `None` if nobody does.
+    /// The path to which replies go; `None` if the sender expects no reply.
     pub fn sender_path(&self) -> Option<&str> {
         self.sender_path.map(|path| self.text(path))
     }
 
-    /// Sends a reply to the actor that sent the tell. Does not wait for capacity: if the handlers of two nodes
-    /// waited for each other's capacity, both would wait for ever. At the end of a shutdown, this node accepts
-    /// nothing new, and replies fail too.
+    /// Sends a tell back to the sender, addressed to this tell's [`sender_path`](Self::sender_path).
+    ///
+    /// It never waits for capacity, because the handlers of two nodes could otherwise deadlock. In the last phase of a shutdown
+    /// this node accepts no new tells, so replies fail too.
     ///
     /// # Errors
     /// The errors of [`Peer::tell`], and [`SendError::NoSender`] if the tell has no sender path.

@@ -14,8 +14,10 @@ use crate::tasks::{use_budget, wait_for_budget};
 use crate::wire::frame::{RemoteTellRef, Tell};
 
 impl Peer {
-    /// Sends a tell: puts it into its lane's queue and returns. Never blocks or waits. If there is no
-    /// association with the peer yet, the node connects.
+    /// Queues a raw tell in its lane. Never blocks or waits. If there is no connection to the peer yet, the node connects.
+    ///
+    /// Prefer [`Topic::tell`](crate::Topic::tell), unless you bring your own encoding. The delivery guarantees described there
+    /// also apply to raw tells, which arrive in order for each target path.
     ///
     /// ```
     /// use cluster_quic::raw::{Received, RemoteTell};
@@ -34,9 +36,8 @@ impl Peer {
     /// ```
     ///
     /// # Errors
-    /// All errors hand the tell back: [`Full`](SendError::Full) if a budget is used up,
-    /// [`TooLarge`](SendError::TooLarge), [`Quarantined`](SendError::Quarantined), or
-    /// [`ShuttingDown`](SendError::ShuttingDown).
+    /// Every error hands the tell back: [`Full`](SendError::Full) if a budget is exhausted, [`TooLarge`](SendError::TooLarge),
+    /// [`Quarantined`](SendError::Quarantined), or [`ShuttingDown`](SendError::ShuttingDown).
     pub fn tell<T: Tell>(&self, tell: T) -> Result<(), SendError<T>> {
         let parts = tell.as_tell();
         let lane = self.0.lane_of(parts.target_path);
@@ -58,21 +59,24 @@ impl Peer {
         self.0.pushed(pushed, ())
     }
 
-    /// Sends a tell. Waits while a budget is used up, or while 1 MiB of the tell's lane is unsent.
+    /// Like [`tell`](Self::tell), but applies backpressure: it waits while a budget is exhausted, or while the tell's lane has
+    /// 1 MiB of unsent tells. Prefer [`Topic::tell_when_ready`](crate::Topic::tell_when_ready), unless you bring your own
+    /// encoding.
     ///
-    /// Senders that wait for the same lane get capacity in the order in which they came. So do not
-    /// keep this future without polling it, because the senders behind it would wait. A sender that need
-    /// not wait still yields to the runtime now and then, as tokio's own do.
+    /// Senders that wait for the same lane proceed in the order in which they arrived. So keep polling the future or drop it,
+    /// because it holds up the senders behind it. Like tokio's channels, this method occasionally yields to the runtime even if
+    /// it need not wait.
     ///
-    /// The wait has no limit. If the peer's handler blocks, this call waits as long. Put a timeout on it if
-    /// that matters.
+    /// The wait has no time limit, so it lasts for as long as the peer's handler is stuck. Add a timeout if that matters.
     ///
-    /// Cancel-safe: a dropped call has sent nothing.
+    /// Cancel-safe: if you drop the future before it completes, the tell was not sent.
     ///
     /// # Errors
-    /// The errors of [`tell`](Self::tell), except `Full`. [`Quarantined`](SendError::Quarantined) and
-    /// [`ShuttingDown`](SendError::ShuttingDown) also end a wait. [`Cycle`](SendError::Cycle) if tell
-    /// handlers have waited for each other for 5 s, as [`flush`](Self::flush) describes, and the budgets are used up.
+    /// The errors of [`tell`](Self::tell), except `Full`. A quarantine of the peer or a shutdown of this node ends the wait
+    /// with an error.
+    ///
+    /// [`Cycle`](SendError::Cycle) means that tell handlers have waited for each other for 5 s and the budgets are exhausted.
+    /// [`flush`](Self::flush) explains how such deadlocks are detected.
     pub async fn tell_when_ready<T: Tell>(&self, tell: T) -> Result<(), SendError<T>> {
         wait_for_budget().await;
         if self.0.tell_if_ready(&tell.as_tell()) {

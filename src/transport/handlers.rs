@@ -23,16 +23,17 @@ use crate::tell::received::{Received, Tells};
 use crate::tell::threads::Threads;
 
 impl ClusterTransport {
-    /// Calls `handler` for each tell that arrives. It is an `async fn`, or a closure that returns a future.
+    /// Sets the default handler for raw tells. `handler` is an `async fn`, or a closure that returns a future.
     ///
-    /// While a handler is busy, only its lane waits. Tells to one target path are handled in the order in which
-    /// they were sent; handlers of different lanes run at the same time. The sender gets its acknowledgement
-    /// when the handler has finished. If the handler returns an error or panics, this node logs it, and the
-    /// sender learns that the tell was not handled. The messages of a [`Topic`](crate::Topic) do not come here.
+    /// Prefer a [`Topic`](crate::Topic), which checks the message type and has a handler of its own. Use this method if you
+    /// bring your own encoding. It never gets the messages of topics.
     ///
-    /// The node holds the handler, so a handler that held a [`ClusterTransport`] would keep the node alive. To
-    /// send, use [`Received::reply`], [`Received::peer`] or a
-    /// [`WeakTransport`](crate::WeakTransport).
+    /// Tells to one target path are handled in the order in which they were sent. A busy handler delays only its own lane,
+    /// because different lanes are handled concurrently. The sender gets its acknowledgement when the handler has finished. If
+    /// the handler returns an error or panics, this node logs the failure, and the sender reports the tell as lost.
+    ///
+    /// The node owns the handler, so a handler that captures a [`ClusterTransport`] keeps the node alive. To send from a
+    /// handler, use [`Received::reply`], [`Received::peer`] or a [`WeakTransport`](crate::WeakTransport).
     ///
     /// A handler must not block a worker thread of the runtime. Use
     /// [`on_tell_blocking`](Self::on_tell_blocking) if yours may.
@@ -62,11 +63,14 @@ impl ClusterTransport {
         self.0.handlers.tells.set(None, Handler::from_async(handler))
     }
 
-    /// Like [`on_tell`](Self::on_tell), for the tells whose target path is `prefix`, or continues it after a `/`. The longest
-    /// prefix counts, and `on_tell` or its relatives get the rest.
+    /// Like [`on_tell`](Self::on_tell), but only for the raw tells whose target path is `prefix`, or starts with `prefix`
+    /// followed by `/`. If several prefixes match, the longest wins. Raw tells that match no prefix go to the default handler.
     ///
-    /// Once a node has such a handler or a [`Topic`](crate::Topic), a tell without any handler is reported lost to its sender.
-    /// It waits for one only during the first 3 s. For a longer start, use [`defer_serving`](crate::ConfigBuilder::defer_serving).
+    /// Prefer a [`Topic`](crate::Topic), unless you bring your own encoding or need one handler for many paths.
+    ///
+    /// Once a node has a prefix handler or serves a topic, a tell that matches no handler is reported lost to its sender. Only
+    /// during the first 3 s does such a tell wait for a handler to be set. If setting all handlers takes longer, configure
+    /// [`defer_serving`](crate::ConfigBuilder::defer_serving).
     ///
     /// # Errors
     /// [`HandlerExists`]: this prefix already has a handler.
@@ -78,8 +82,10 @@ impl ClusterTransport {
         self.0.handlers.tells.set(Some(prefix), Handler::from_async(handler))
     }
 
-    /// Like [`on_tell`](Self::on_tell), for a function that may block. It runs on threads of its own, one for
-    /// each lane that has tells for it at the moment.
+    /// Like [`on_tell`](Self::on_tell), but for a function that may block. The function runs on separate threads, one for each
+    /// lane that currently has tells for it.
+    ///
+    /// The typed alternative is a [`Topic`](crate::Topic) whose handler awaits tokio's `spawn_blocking`.
     ///
     /// # Errors
     /// [`HandlerExists`]: tells already have a handler.
@@ -91,8 +97,10 @@ impl ClusterTransport {
         self.0.handlers.tells.set(None, Handler::from_blocking(handler, self.threads()))
     }
 
-    /// Calls a [`RemoteMessageSink`](crate::RemoteMessageSink) for each tell that arrives. This is the fastest
-    /// kind of handler, because it borrows the tell. It cannot `await`.
+    /// Like [`on_tell`](Self::on_tell), but with a [`RemoteMessageSink`](crate::RemoteMessageSink) as the handler. This is the
+    /// fastest kind of handler, because it borrows each tell. It cannot `await`.
+    ///
+    /// Prefer a [`Topic`](crate::Topic), unless you need the highest message rate.
     ///
     /// # Errors
     /// [`HandlerExists`]: tells already have a handler.
@@ -104,8 +112,10 @@ impl ClusterTransport {
             .set(None, Handler::from_sink(sink, name, blocks.then(|| self.threads())))
     }
 
-    /// Returns a channel of the tells that arrive, instead of calling a handler. A tell counts as handled when
-    /// you drop it. Until then the next tell of its lane waits.
+    /// Returns a channel that receives the raw tells, in place of a default handler. A tell counts as handled when you drop it,
+    /// and the next tell of its lane waits until then.
+    ///
+    /// Prefer a [`Topic`](crate::Topic), unless you need to receive raw tells in your own `select!` loop.
     ///
     /// # Errors
     /// [`HandlerExists`]: tells already have a handler.
@@ -116,9 +126,13 @@ impl ClusterTransport {
         Ok(Tells::new(receiver, Arc::clone(&self.0.node)))
     }
 
-    /// Puts received gossip of type `G` into `inbox`: the sender of a tokio channel, or what
-    /// [`gossip_inbox`](crate::gossip_inbox) makes if you want to know who sent each message. The channel closes when
-    /// the node has ended.
+    /// Sets the inbox for raw gossip of the type `G`, which peers send with [`Peer::send_gossip`].
+    ///
+    /// Prefer a [`GossipTopic`](crate::GossipTopic). A node has only one inbox for raw gossip, and a membership adapter needs
+    /// that inbox for itself.
+    ///
+    /// `inbox` is the sender of a tokio channel. If you need to know who sent each message, make the inbox with
+    /// [`gossip_inbox`](crate::gossip_inbox) instead. The channel closes when the node has ended.
     ///
     /// ```
     /// # use cluster_quic::{ClusterTransport, Config, InProcessNetwork};
@@ -149,11 +163,13 @@ impl ClusterTransport {
         Ok(())
     }
 
-    /// Sets both handlers: [`on_gossip`](Self::on_gossip) and [`on_tell_sink`](Self::on_tell_sink) in one call, as in
+    /// Calls [`on_gossip`](Self::on_gossip) and [`on_tell_sink`](Self::on_tell_sink), like the method of this name in
     /// `atomr-cluster`. It does not start the node, which has been running since `bind`.
     ///
+    /// In new code, prefer a [`GossipTopic`](crate::GossipTopic) and a [`Topic`](crate::Topic).
+    ///
     /// # Errors
-    /// [`HandlerExists`]: one of the two was set before.
+    /// [`HandlerExists`]: the node already has a gossip inbox or a default tell handler.
     pub fn start<G: DeserializeOwned + Send + 'static>(
         &self,
         inbox: impl Into<GossipInbox<G>>,
@@ -163,15 +179,18 @@ impl ClusterTransport {
         self.on_tell_sink(sink)
     }
 
-    /// Handles the calls of `name`. `handler` is an `async fn`, or a closure that returns a future. It gets the
-    /// caller and the request. What it returns is the response.
+    /// Sets the handler for raw calls named `name`, which peers make with [`Peer::call`]. `handler` is an `async fn`, or a
+    /// closure that returns a future. It gets the caller and the request, and returns the response.
     ///
-    /// Each call has a task of its own, so handlers run at the same time, and none waits for a tell. If the
-    /// caller cancels, if its deadline passes, or if the connection ends, the handler's future is dropped. If
-    /// the handler panics, the caller gets [`CallError::Failed`](crate::CallError::Failed).
+    /// Prefer a [`Method`](crate::Method), which checks the types, lets them change, and lets a node call itself. Raw calls are
+    /// encoded with bincode, which has [several limitations](Peer::call).
     ///
-    /// So a handler can end at any `.await`, also between two steps of a write. Give what must not stop halfway a task of its
-    /// own, and wait for that:
+    /// The handler runs like that of a method, so the rules of [`Method::serve`](crate::Method::serve) for concurrency, panics,
+    /// blocking, nested calls and large responses apply.
+    ///
+    /// The handler's future is dropped if the caller cancels the call, the deadline passes or the connection ends. So the
+    /// handler can stop at any `.await`, even between two steps of a write. Spawn work that must finish, and await the spawned
+    /// task:
     ///
     /// ```
     /// # use cluster_quic::{ClusterTransport, Peer};
@@ -184,17 +203,8 @@ impl ClusterTransport {
     /// # }
     /// ```
     ///
-    /// A handler may make calls too, nested up to 16 deep. They have permits and capacity of their own, so they never wait
-    /// for the calls that wait for them. The node recognises them by the task: to run one in another task, make the
-    /// [`Call`](crate::Call) in the handler, and spawn that.
-    ///
-    /// Responses over 64 KiB to one peer take 16 MiB together. While a further one waits, that peer's other calls of this
-    /// name pause, except for `Bytes`, `Vec<u8>` and `Arc<[u8]>` from [`on_call_bytes`](Self::on_call_bytes), which are not copied.
-    ///
-    /// You can set handlers at any time. As with [`on_tell`](Self::on_tell), a handler must not block a worker thread of
-    /// the runtime: if yours has to block, put that part into tokio's `spawn_blocking`. And it must not hold a
-    /// [`ClusterTransport`], because the node would not end when you drop it. It can hold what [`downgrade`](Self::downgrade) returns, for
-    /// example to ask a third node:
+    /// A handler that captures a [`ClusterTransport`] keeps the node alive after you drop your own handle. Capture the result
+    /// of [`downgrade`](Self::downgrade) instead, for example to call a third node:
     ///
     /// ```
     /// # use std::error::Error;
@@ -213,8 +223,7 @@ impl ClusterTransport {
     /// # }
     /// ```
     ///
-    /// The encoding is bincode, with [its limits](Peer::call), and a node cannot call itself this way.
-    /// [`Method`](crate::Method) has neither restriction.
+    /// This example shows both sides of a raw call:
     ///
     /// ```
     /// # use cluster_quic::{ClusterTransport, Config, InProcessNetwork, Peer};
@@ -241,9 +250,11 @@ impl ClusterTransport {
         self.0.handlers.calls.set(RequestKind::Call, name, CallHandler::from_async(handler))
     }
 
-    /// Like [`on_call`](Self::on_call), for a handler that may fail. The caller gets the error's text, with
-    /// [`CallError::Failed`](crate::CallError::Failed). If the caller needs the error itself, use `on_call` with a
-    /// handler that returns a `Result`: it is a response like any other `serde` type. The caller names it, as in
+    /// Like [`on_call`](Self::on_call), but for a handler that may fail. The caller gets the error's text in
+    /// [`CallError::Failed`](crate::CallError::Failed).
+    ///
+    /// Prefer a [`Method`](crate::Method), whose caller gets the error value itself. To return an error value from a raw call,
+    /// use `on_call` with a handler that returns a `Result`. The caller then names that `Result` as the response type, as in
     /// `peer.call::<Result<Value, StoreError>>(..)`.
     ///
     /// # Errors
@@ -263,8 +274,12 @@ impl ClusterTransport {
         self.0.handlers.calls.set(RequestKind::Call, name, CallHandler::from_fallible(handler))
     }
 
-    /// Like [`on_fallible_call`](Self::on_fallible_call), for applications with a codec of their own. The
-    /// request and the response are bytes, as in [`Peer::call_bytes`].
+    /// Like [`on_fallible_call`](Self::on_fallible_call), but the request and the response are bytes. Peers call the handler
+    /// with [`Peer::call_bytes`]. Prefer a [`Method`](crate::Method), unless you bring your own encoding.
+    ///
+    /// A response over 64 KiB is sent without a copy if it is a `Bytes`, `Vec<u8>` or `Arc<[u8]>`. While such a response waits
+    /// for send capacity, the node does not pause the other calls of this name, unless
+    /// [`total_memory`](crate::ConfigBuilder::total_memory) is set.
     ///
     /// # Errors
     /// [`HandlerExists`]: calls of this name already have a handler.
@@ -278,19 +293,27 @@ impl ClusterTransport {
         self.0.handlers.calls.set(RequestKind::Call, name, CallHandler::from_bytes(handler))
     }
 
-    /// Calls `handler` for each byte stream that a peer opens with this `name`, or with a longer one that
-    /// continues it after a `/`: the handler for `snapshot` also gets `snapshot/17`. If several fit, the longest
-    /// name counts. `handler` is an `async fn`, or a closure that returns a future.
+    /// Sets the handler for the byte streams that peers open with [`Peer::open_stream`]. `handler` is an `async fn`, or a
+    /// closure that returns a future. For a stream of typed items, prefer an [`Upload`](crate::Upload), a [`Feed`](crate::Feed)
+    /// or a [`Duplex`](crate::Duplex).
     ///
-    /// Each stream has a task of its own. If the connection ends, the handler can still read what has arrived, and
-    /// then gets an error. An idle handler learns of the end from [`ByteStream::closed`] and [`ByteStream::shutting_down`].
-    /// Its future is dropped when this node has ended, and with a warning if too many outlive their streams: 1024 that the
-    /// peer has left, or twice [`max_streams`](crate::ConfigBuilder::max_streams) that a disconnect has truncated. If the handler
-    /// returns an error or panics, this node logs it. A handler that responds must end with `shutdown().await`, or the other side gets
-    /// [`StreamError::Dropped`](crate::StreamError::Dropped) in place of the end.
+    /// The handler gets each stream whose name is `name`, or starts with `name` followed by `/`. So the handler for `snapshot`
+    /// also gets `snapshot/17`. If several handlers match, the one with the longest name wins.
     ///
-    /// As with [`on_call`](Self::on_call), you can set handlers at any time. A handler must not hold a
-    /// [`ClusterTransport`], and must not block a worker thread of the runtime.
+    /// Each stream runs in a task of its own. If the handler returns an error or panics, this node logs the failure. A handler
+    /// that writes a response must end with `shutdown().await`. Otherwise the other side gets
+    /// [`StreamError::Dropped`](crate::StreamError::Dropped) instead of the end of the stream.
+    ///
+    /// If the connection ends, the handler can still read the bytes that have arrived, and then gets an error. A handler that
+    /// is neither reading nor writing should await [`ByteStream::closed`] and [`ByteStream::shutting_down`], so that it ends
+    /// with its stream.
+    ///
+    /// The node cancels the handler when the node has ended. It also cancels handlers, and logs a warning, if too many of them
+    /// outlive their streams. For each peer, it tolerates 1024 handlers whose stream the peer has dropped or reset, and twice
+    /// [`max_streams`](crate::ConfigBuilder::max_streams) handlers whose stream was truncated by a disconnect.
+    ///
+    /// You can set the handler at any time. It must not block a worker thread of the runtime. It should not capture a
+    /// [`ClusterTransport`] either, because that would keep the node alive.
     ///
     /// ```
     /// # use cluster_quic::{ByteStream, ClusterTransport, Config, InProcessNetwork};
@@ -335,9 +358,11 @@ impl ClusterTransport {
         self.0.handlers.streams.remove(name);
     }
 
-    /// Removes the handler of a declaration, or any other that a [`HandlerId`] names. Returns whether there was one.
+    /// Removes the handler of a declaration, or any other handler or hook that a [`HandlerId`] names. Returns whether one was
+    /// set.
     ///
-    /// What it is busy with goes on. Later requests fail with `NoHandler`, and tells come back as dead letters, until you set another.
+    /// Requests that the handler is already serving run to completion. Until you set another handler, later requests fail with
+    /// `NoHandler`, and later tells return to their senders as dead letters.
     ///
     /// ```
     /// use cluster_quic::{HandlerId, Topic};

@@ -30,7 +30,8 @@ pub(super) fn split(raw: RawStream) -> (StreamReader, StreamWriter) {
     (reader, StreamWriter { direction, monitor, verdict: None, finished: false })
 }
 
-/// The half of a [`ByteStream`](crate::ByteStream) that reads. Dropping it before the end tells the other side to stop sending.
+/// The read half of a [`ByteStream`](crate::ByteStream). Dropping it before the end of the stream tells the other side to stop
+/// sending.
 pub struct StreamReader {
     direction: Direction<dyn ReceiveHalf>,
     monitor: Arc<dyn StreamMonitor>,
@@ -43,7 +44,7 @@ impl fmt::Debug for StreamReader {
 }
 
 impl StreamReader {
-    /// Reads no more. The other side gets `reason` with [`StreamError::Reset`] when it writes.
+    /// Stops reading. The other side's writes then fail with [`StreamError::Reset`], which holds `reason`.
     pub fn stop(mut self, reason: u32) {
         if let Direction::Open { half, .. } = &mut self.direction {
             half.stop(OWN_CODES + u64::from(reason));
@@ -75,8 +76,8 @@ impl AsyncRead for StreamReader {
     }
 }
 
-/// The half of a [`ByteStream`](crate::ByteStream) that writes. Dropping it before `shutdown` resets the stream. If you cancel a
-/// `shutdown`, the other side may still get everything.
+/// The write half of a [`ByteStream`](crate::ByteStream). Dropping it before `shutdown` resets the stream. If you cancel a
+/// `shutdown` that has begun, the other side may still receive every byte.
 pub struct StreamWriter {
     direction: Direction<dyn SendHalf>,
     monitor: Arc<dyn StreamMonitor>,
@@ -104,8 +105,8 @@ impl<B: AsRef<[u8]>> AsRef<[u8]> for Piece<B> {
 }
 
 impl StreamWriter {
-    /// Discards what was written and is not received yet. The other side gets `reason` with [`StreamError::Reset`] when it
-    /// reads. Has no effect once `shutdown` has begun.
+    /// Resets this direction of the stream, and discards the bytes that the other side has not received yet. The other side's
+    /// reads then fail with [`StreamError::Reset`], which holds `reason`. Has no effect once `shutdown` has begun.
     pub fn reset(mut self, reason: u32) {
         if let Direction::Open { half, .. } = &mut self.direction {
             half.reset(OWN_CODES + u64::from(reason));
