@@ -105,8 +105,8 @@ pub struct Config {
 }
 
 impl Config {
-    /// Starts a configuration with the defaults. `system` can be your application's name. It is a part of each address, so it
-    /// is the same on all nodes.
+    /// Starts a configuration with the default settings. `system` is the system name, for example the name of your application.
+    /// It is part of every address, so use the same one on all nodes.
     ///
     /// ```
     /// use std::time::Duration;
@@ -172,7 +172,7 @@ impl Config {
     }
 
     /// How many peers the node may know at a time: [`max_peers`](ConfigBuilder::max_peers), or fewer if
-    /// [`total_memory`](ConfigBuilder::total_memory) holds no more.
+    /// [`total_memory`](ConfigBuilder::total_memory) is too small for that many.
     pub fn peer_capacity(&self) -> usize {
         self.memory.map_or(self.max_peers, |plan| plan.peers)
     }

@@ -12,8 +12,10 @@ use crate::tasks::after;
 use crate::wire::context as wire;
 use crate::wire::context::Values;
 
-/// Named values, such as a request id or a token, and a deadline. A caller attaches them with
-/// [`with_context`](crate::ClusterTransport::with_context), and a handler reads them with [`Peer::context`](crate::Peer::context).
+/// Metadata that travels with a request: named values, such as a request id or a token, and a deadline.
+///
+/// A caller attaches a context with [`with_context`](crate::ClusterTransport::with_context), and a handler reads it with
+/// [`Peer::context`](crate::Peer::context).
 ///
 /// ```
 /// use std::time::Duration;
@@ -39,8 +41,10 @@ use crate::wire::context::Values;
 /// # }
 /// ```
 ///
-/// Topics carry the values, but no deadline. A node of 0.1.1 or earlier takes no values: calls and streams then fail with
-/// `Unsupported`, and so does a tell, or it is reported lost. `Debug` shows only the names, because values may be secret.
+/// The messages of topics carry the values, but no deadline. `Debug` shows only the names, because the values may be secret.
+///
+/// A node on version 0.1.1 or earlier does not support values. Calls and streams with values then fail with `Unsupported`. A
+/// tell either fails with that error too, or is reported lost.
 #[derive(Clone, Default)]
 #[doc(alias("metadata", "headers", "baggage", "deadline"))]
 pub struct CallContext {
@@ -52,10 +56,10 @@ pub struct CallContext {
 }
 
 impl CallContext {
-    /// The limit in bytes on all names and values together. Each pair counts 8 more.
+    /// The limit in bytes on all names and values together. Each pair counts as 8 bytes more than its name and value.
     pub const MAX_SIZE: usize = wire::MAX_CONTEXT;
 
-    /// Makes one without values and without a deadline.
+    /// Creates a context without values and without a deadline.
     pub const fn new() -> Self {
         Self { values: None, of_sender: None, deadline: None }
     }
@@ -88,13 +92,14 @@ impl CallContext {
         self
     }
 
-    /// Sets the deadline, counted from now, unless there is an earlier one. It replaces a call's default of 10 s.
+    /// Sets the deadline to `limit` from now, unless the context already has an earlier one. A context's deadline replaces a
+    /// call's default of 10 s.
     #[must_use]
     pub fn within(self, limit: Duration) -> Self {
         self.until(after(limit))
     }
 
-    /// The value of this name.
+    /// The value for `name`, if there is one.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.values().get(name).or_else(|| self.of_sender.as_ref()?.get(name)).map(String::as_str)
     }
@@ -105,7 +110,7 @@ impl CallContext {
         BTreeMap::from_iter(all.map(|(name, value)| (&**name, &**value))).into_iter()
     }
 
-    /// The time until the deadline, if there is one. A method's handler always has one.
+    /// The time left until the deadline, if there is one. The context that a method's handler gets always has a deadline.
     pub fn remaining(&self) -> Option<Duration> {
         self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()))
     }

@@ -37,7 +37,7 @@ pub enum ConfigError {
     /// The node's own address cannot be built.
     #[error("invalid node address: {0}")]
     Address(AddressError),
-    /// Never returned: each lane has a send window of its own, so the lanes always fit.
+    /// Never returned, because each lane has its own send window.
     #[deprecated(since = "0.1.1", note = "never returned")]
     #[error(
         "tell lanes could hold {needed} bytes of the send window, but only {available} are left"
@@ -139,20 +139,20 @@ impl BindError {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PeerError {
-    /// The text is no address.
+    /// The text is not a valid address.
     #[error(transparent)]
     Address(#[from] AddressError),
     /// This is the node's own address. A node has no association with itself.
     #[error("{0} is this node's own address")]
     Own(Address),
-    /// The limit `max_peers` is reached, or `total_memory` holds no more peers.
+    /// The node already knows `max_peers` peers, or as many as fit into `total_memory`.
     #[error("too many peers: the limit of max_peers or total_memory ({limit}) is reached")]
     TooMany {
         /// The limit.
         limit: usize,
     },
-    /// Half of `max_peers` is taken by peers with the same certificate on the same host, so that others find
-    /// a slot too. Only a peer that connects can get this error, never a call on this node.
+    /// Peers with the same certificate on the same host already hold half of the `max_peers` slots. The other half is kept for
+    /// other peers. This error applies only to incoming connections; no method of this node returns it.
     #[error(
         "too many peers share one certificate and host ({known}) for max_peers ({limit}): raise it \
          to twice their number, or give each its own certificate"
@@ -164,12 +164,12 @@ pub enum PeerError {
         /// The limit `max_peers`.
         limit: usize,
     },
-    /// The transport shuts down.
+    /// The node is shutting down.
     #[error("the node is shutting down")]
     ShuttingDown,
 }
 
-/// Which budget is used up. Displays as the name of the setting.
+/// Which budget is exhausted. Displays as the name of the setting.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum BudgetScope {
@@ -191,11 +191,12 @@ impl fmt::Display for BudgetScope {
     }
 }
 
-/// Why a tell or gossip was not accepted. The error hands the tell back.
+/// Why a tell or a gossip message was not accepted for sending. The error hands a raw tell back as `T`. For other messages, `T`
+/// is `()`.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum SendError<T> {
-    /// A budget is used up. Wait with [`tell_when_ready`], try again later, or send less.
+    /// A budget is exhausted. Wait with [`tell_when_ready`], try again later, or send less.
     ///
     /// [`tell_when_ready`]: crate::Peer::tell_when_ready
     #[error("the lane is full: {scope} is exhausted")]
@@ -206,7 +207,8 @@ pub enum SendError<T> {
         /// Which budget.
         scope: BudgetScope,
     },
-    /// The frame would be longer than [`MAX_FRAME`](crate::MAX_FRAME), or its typed payload leaves less than 16 KiB of that for a header.
+    /// The message is too large. A frame may have up to [`MAX_FRAME`](crate::MAX_FRAME) bytes. A typed payload must be 16 KiB
+    /// smaller, to leave space for its header.
     #[error("a message of {len} bytes exceeds the limit of {max}")]
     #[non_exhaustive]
     TooLarge {
@@ -226,10 +228,10 @@ pub enum SendError<T> {
         /// What the serializer said.
         error: String,
     },
-    /// The transport shuts down and accepts nothing new.
+    /// The node is shutting down, and accepts no new messages.
     #[error("the node is shutting down")]
     ShuttingDown(T),
-    /// The peer is quarantined, until it comes back with a later incarnation.
+    /// The peer is quarantined until it restarts with a later incarnation.
     #[error("the peer is quarantined")]
     Quarantined(T),
     /// This is a reply to a tell without a sender path, so nobody waits for it.
@@ -247,7 +249,8 @@ pub enum SendError<T> {
         #[deprecated(since = "0.1.1", note = "use `error`")]
         r#source: PeerError,
     },
-    /// A budget is used up, and stays so until the tell handler that waits for it returns.
+    /// Tell handlers are deadlocked: a budget is exhausted, and cannot be freed until the handler that is waiting for it
+    /// returns.
     #[error("{cycle}")]
     #[non_exhaustive]
     Cycle {
@@ -256,10 +259,11 @@ pub enum SendError<T> {
         /// The nodes whose handlers wait for each other.
         cycle: Cycle,
     },
-    /// The peer's inbox for `send_gossip` belongs to a membership adapter, which would discard the message.
+    /// A membership adapter owns the peer's inbox for raw gossip, and would discard the message. Use a
+    /// [`GossipTopic`](crate::GossipTopic) instead.
     #[error("a membership adapter owns the gossip lane: send your own gossip with a `GossipTopic`")]
     Membership(T),
-    /// The message has a [context](crate::CallContext), and the peer runs a release that takes none.
+    /// The message has a [context](crate::CallContext), and the peer's version does not support contexts.
     #[error("the peer's version does not support a call context")]
     Unsupported(T),
 }
@@ -281,7 +285,7 @@ impl<T> SendError<T> {
         }
     }
 
-    /// Whether a budget is used up, so that waiting may help.
+    /// Whether a budget is exhausted, so that a later attempt may succeed.
     pub fn is_full(&self) -> bool {
         matches!(self, Self::Full { .. })
     }
@@ -304,21 +308,21 @@ impl<T> SendError<T> {
     }
 }
 
-/// Why a flush did not end with everything acknowledged.
+/// Why a flush could not confirm that all tells were handled.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum FlushError {
     /// Some tells were lost. [`Event::TellsLost`](crate::Event::TellsLost) reports each loss.
     #[error("{frames} tells were lost since the last flush")]
     Lost {
-        /// How many tells to this peer were lost that no earlier flush has reported.
+        /// The number of lost tells to this peer that no earlier flush has reported.
         frames: u64,
     },
     /// The node cannot send to the peer.
     #[error(transparent)]
     Peer(#[from] PeerError),
-    /// The tells cannot be acknowledged before the tell handler that waits for them returns. They stay queued, and are
-    /// delivered afterwards.
+    /// Tell handlers are deadlocked: the tells cannot be acknowledged until the handler that is flushing them returns. They
+    /// stay queued, and are delivered afterwards.
     #[error("{cycle}")]
     #[non_exhaustive]
     Cycle {

@@ -9,15 +9,15 @@ use crate::wire::frame::FrameError;
 
 /// Something that happened at a node. [`ClusterTransport::events`] delivers it.
 ///
-/// You can construct the variants to test your own event handling, so they never gain
-/// fields. Later releases may add variants, which are `#[non_exhaustive]`.
+/// The variants that are not marked `#[non_exhaustive]` never gain fields, so you can construct them to test your own event
+/// handling. Later releases may add variants, which will be `#[non_exhaustive]`.
 ///
 /// [`ClusterTransport::events`]: crate::ClusterTransport::events
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Event {
-    /// An association is established: lanes flow in both directions. If the peer replaces the connection, this
-    /// event comes again without a [`PeerDown`](Event::PeerDown) before it.
+    /// An association with the peer is established, so messages flow in both directions. If the connection is replaced, this
+    /// event is emitted again without a [`PeerDown`](Event::PeerDown) before it.
     PeerUp {
         /// The peer.
         peer: Address,
@@ -32,8 +32,8 @@ pub enum Event {
         /// Why.
         reason: AssociationError,
     },
-    /// The peer came back as a new process. [`TellsLost`](Event::TellsLost) reports the tells that were sent to
-    /// the old process and not acknowledged.
+    /// The peer restarted. [`TellsLost`](Event::TellsLost) reports the tells that were sent to the old process and not
+    /// acknowledged.
     PeerRestarted {
         /// The peer.
         peer: Address,
@@ -50,8 +50,8 @@ pub enum Event {
         /// The incarnation that is refused from now on.
         incarnation: Incarnation,
     },
-    /// A dial failed. The node dials again by itself while there is something to send, and for `retention` after it has lost
-    /// a connection.
+    /// A dial failed. The node keeps redialling while there is something to send, and for `retention` after it has lost a
+    /// connection.
     DialFailed {
         /// The peer.
         peer: Address,
@@ -69,11 +69,12 @@ pub enum Event {
         /// Why.
         error: AssociationError,
     },
-    /// The node's socket has failed for good, or [`InProcessNetwork::kill`](crate::InProcessNetwork::kill) took
-    /// its network away. The node can reach nobody any more, and nobody can reach it. Shut it down and start
-    /// another one. Comes once.
+    /// The node's socket has failed permanently, or [`InProcessNetwork::kill`](crate::InProcessNetwork::kill) has removed the
+    /// node from its network. The node can no longer send or receive, so shut it down and start a new one. This event is
+    /// emitted once.
     SocketFailed,
-    /// Accepted tells are lost: the node gave them up. The peer may still have handled some that were sent.
+    /// Tells that were accepted for sending are lost, and the node will not resend them. The peer may still have handled those
+    /// that were already sent.
     TellsLost {
         /// The peer that the tells were for.
         peer: Address,
@@ -86,34 +87,33 @@ pub enum Event {
         /// Why.
         reason: LostReason,
     },
-    /// A tell lane makes no progress although the peer is alive. Tells are pending in it, none was acknowledged
-    /// for [`lane_stuck_after`](crate::ConfigBuilder::lane_stuck_after), and the peer still answers on the
-    /// connection.
+    /// A tell lane is making no progress although the peer is alive. The lane has pending tells, none was acknowledged for
+    /// [`lane_stuck_after`](crate::ConfigBuilder::lane_stuck_after), and the peer still responds on the connection.
     ///
-    /// The peer's handler blocks, or the peer has not set one ([`on_tell`](crate::ClusterTransport::on_tell)), or a
-    /// large tell takes long over a slow path. Comes once until [`LaneUnstuck`](Event::LaneUnstuck).
+    /// The usual causes are that the peer's handler is blocked, that the peer has not set any tell handler, or that a large
+    /// tell is crossing a slow path. This event is not repeated for the lane until after [`LaneUnstuck`](Event::LaneUnstuck).
     LaneStuck {
         /// The peer.
         peer: Address,
         /// The lane.
         lane: Lane,
-        /// For how long it has made no progress.
+        /// For how long the lane has made no progress.
         stuck_for: Duration,
         /// How many tells wait in the lane or are in flight.
         pending: u64,
     },
-    /// A lane that was reported stuck makes progress again: its first tell was acknowledged or given up. Also
-    /// comes when the association ends.
+    /// A lane that was reported stuck is making progress again: its oldest tell was acknowledged or reported lost. This event
+    /// is also emitted when the association ends.
     LaneUnstuck {
         /// The peer.
         peer: Address,
         /// The lane.
         lane: Lane,
-        /// For how long it made no progress in all.
+        /// For how long the lane was stuck in total.
         stuck_for: Duration,
     },
-    /// A message from a peer cannot be decoded, and is dropped. The association goes on. If the message is a
-    /// tell, its sender reports it as lost. When there are many such messages, some come without an event.
+    /// A message from a peer could not be decoded, and was dropped. The connection stays open. If the message was a tell, its
+    /// sender reports it as lost. This event is rate-limited, so it may not report every such message.
     FrameRefused {
         /// Who sent it.
         peer: Address,
@@ -122,40 +122,41 @@ pub enum Event {
         /// What was wrong with it.
         error: FrameError,
     },
-    /// The node uses another identity: [`renew`](crate::ClusterTransport::renew) was called, or the
-    /// [watched](crate::ClusterTransport::watch_identity) files changed. New connections use it from now on.
-    /// Standing connections are replaced, each with a [`PeerUp`](Event::PeerUp).
+    /// The node has switched to a new identity, because [`renew`](crate::ClusterTransport::renew) was called or the
+    /// [watched](crate::ClusterTransport::watch_identity) files changed. New connections use the new identity. Open connections
+    /// are replaced, each with a [`PeerUp`](Event::PeerUp).
     IdentityRenewed {
         /// SHA-256 of the node's certificate (DER), 64 lower-case hex digits.
         fingerprint: String,
         /// When it expires.
         expires: SystemTime,
     },
-    /// The [watched](crate::ClusterTransport::watch_identity) files changed to something that the node cannot
-    /// use as a whole. It keeps its certificate, and [applies the bundle's revocations](crate::ClusterTransport::renew_from_files). Comes once while the files stay the same. Also comes each time that reading
-    /// them takes more than a minute.
+    /// The [watched](crate::ClusterTransport::watch_identity) files changed, and do not form a usable identity. The node keeps
+    /// its certificate, but [applies the revocations in the new bundle](crate::ClusterTransport::renew_from_files).
+    ///
+    /// This event is not repeated while the files stay the same. It is also emitted whenever reading the files takes more than
+    /// a minute.
     IdentityRejected {
         /// Which file, what is wrong with it, and what to do.
         reason: String,
     },
-    /// A certificate in use expires soon, or has expired.
-    /// [`expiry_warning`](crate::ConfigBuilder::expiry_warning) says how soon. Comes once for each certificate,
-    /// and then daily while the certificate is in use.
+    /// A certificate in use expires within [`expiry_warning`](crate::ConfigBuilder::expiry_warning), or has expired. This event
+    /// is emitted once for each certificate, and then daily while the certificate is in use.
     CertificateExpiring {
         /// Whose certificate.
         whose: CertificateOf,
         /// When it expires; may be in the past.
         at: SystemTime,
     },
-    /// The subscriber was too slow, and missed the events before the next one. The statistics still count what
-    /// they reported.
+    /// The subscriber was too slow, and has missed events at this point. The node's statistics are not affected.
     Missed {
         /// How many events it missed.
         events: u64,
     },
-    /// This node's handler returned an error for a tell, or panicked. The handler gets the next tells all the
-    /// same. The sender learns that this tell was not handled ([`LostReason::HandlerFailed`]). When there are many
-    /// failures, some come without an event; [`ReceivedStats::handler_failures`](crate::ReceivedStats) counts all.
+    /// This node's handler returned an error for a tell, or panicked. The handler still gets the following tells. The sender
+    /// reports this tell as lost, with [`LostReason::HandlerFailed`].
+    ///
+    /// This event is rate-limited, but [`ReceivedStats::handler_failures`](crate::ReceivedStats) counts every failure.
     HandlerFailed {
         /// Who sent the tell.
         peer: Address,
@@ -173,9 +174,11 @@ pub enum Event {
         /// In which lane.
         lane: Lane,
     },
-    /// The peer has stopped acknowledging packets, or cannot be connected to: see
-    /// [`Peer::is_reachable`](crate::Peer::is_reachable). This closes no connection and loses no tell. Comes once until
-    /// [`PeerReachable`](Event::PeerReachable), and not for a goodbye or a quarantine, which have their own events.
+    /// The peer has stopped acknowledging packets, or a dial to it has failed; see
+    /// [`Peer::is_reachable`](crate::Peer::is_reachable). By itself, this closes no connection and loses no tell.
+    ///
+    /// This event is not repeated for the peer until after [`PeerReachable`](Event::PeerReachable). It is not emitted for a
+    /// clean shutdown or a quarantine, which have their own events.
     #[non_exhaustive]
     PeerUnreachable {
         /// The peer.
@@ -189,15 +192,16 @@ pub enum Event {
         /// The peer.
         peer: Address,
     },
-    /// The node has reloaded an identity, of which a part has no effect: see [`Identity::warnings`](crate::Identity::warnings). Or a
-    /// CRL is gone from the bundle without a newer one. A peer that should be revoked may be admitted.
+    /// The node has reloaded its identity, but may now admit a peer that should be revoked. Either a part of the files is
+    /// ignored (see [`Identity::warnings`](crate::Identity::warnings)), or a CRL has disappeared from the bundle and no newer
+    /// CRL replaces it.
     #[non_exhaustive]
     IdentityWarning {
         /// Which file, what is wrong with it, and what to do.
         warning: String,
     },
-    /// The peer's new connection has another carrier than its last one, or its first one runs over TCP. It follows
-    /// [`PeerUp`](Event::PeerUp).
+    /// The connection to the peer has switched between UDP and TCP, or the first connection to it runs over TCP. This event
+    /// follows [`PeerUp`](Event::PeerUp).
     #[non_exhaustive]
     CarrierChanged {
         /// The peer.
@@ -213,7 +217,7 @@ pub enum Event {
 pub enum CertificateOf {
     /// This node's own.
     ThisNode,
-    /// The certificate that this peer showed on the present connection.
+    /// The certificate that this peer presented on the current connection.
     Peer(Address),
 }
 
@@ -221,7 +225,7 @@ pub enum CertificateOf {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum Carrier {
-    /// UDP datagrams. The in-process backend says this too.
+    /// UDP datagrams. The in-process backend also reports this carrier.
     #[default]
     Udp,
     /// One TCP connection.
@@ -248,16 +252,19 @@ impl std::fmt::Display for Carrier {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum LostReason {
-    /// There was no association for longer than `retention`, or the peer was connected but neither acknowledged
-    /// tells nor gave another sign that it reads them.
+    /// The peer was disconnected for longer than `retention`. Or it was connected, but neither acknowledged the tells nor
+    /// signalled that it was reading them. Tells also expire early if their peer has shut down and other peers need its
+    /// [`max_peers`](crate::ConfigBuilder::max_peers) slot.
     Expired,
-    /// They were sent to an earlier incarnation of the peer and not acknowledged. It may have handled them.
+    /// The tells were sent to an earlier incarnation of the peer, which did not acknowledge them. It may still have handled
+    /// them.
     PeerRestarted,
-    /// The deadline of the shutdown passed, or the transport was dropped.
+    /// The deadline of this node's shutdown passed, or the node was dropped.
     ShutDown,
     /// The peer was quarantined.
     Quarantined,
-    /// The peer's handler returned an error for them or panicked, or the peer could not decode them.
+    /// The peer's handler returned an error or panicked. Or the peer ran no handler, because it had none, could not decode the
+    /// tells, or its interceptor refused them.
     HandlerFailed,
 }
 

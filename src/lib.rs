@@ -1,15 +1,15 @@
 //! A cluster transport over QUIC: membership gossip, ordered one-way messages (*tells*), RPC and byte streams.
 //!
-//! Each pair of nodes shares one connection with mutual TLS. Gossip and tells travel on separate long-lived streams
-//! (*lanes*), and calls on short-lived ones. That prevents head-of-line blocking: a backlog of tells does not hold
-//! up gossip, so a busy node is not taken for dead.
+//! Each pair of nodes shares one connection with mutual TLS. Gossip and tells travel on separate long-lived QUIC streams
+//! (*lanes*), and calls on short-lived streams. That prevents head-of-line blocking: a backlog of tells does not hold up
+//! gossip, so a busy node is not mistaken for a dead one.
 //!
 //! | job | send | receive | delivery |
 //! |---|---|---|---|
 //! | RPC | [`Method::call`] | [`Method::serve`] | at most once, with a deadline |
 //! | streaming response | [`Feed::subscribe`] | [`Feed::serve`] | in order, with backpressure |
-//! | streaming request | [`Upload::open`] | [`Upload::serve`] | the same |
-//! | streams both ways | [`Duplex::open`] | [`Duplex::serve`] | the same |
+//! | streaming request | [`Upload::open`] | [`Upload::serve`] | in order, with backpressure |
+//! | bidirectional streaming | [`Duplex::open`] | [`Duplex::serve`] | in order, with backpressure |
 //! | one-way message | [`Topic::tell`] | [`Topic::serve`] | in order, and exactly once while both processes live |
 //! | heartbeat, membership state | [`GossipTopic::send`] | [`GossipTopic::serve`] | best effort; a full queue drops the oldest |
 //! | bulk data | [`Peer::open_stream`] | [`on_stream`](ClusterTransport::on_stream) | `AsyncRead` and `AsyncWrite`, with flow control |
@@ -51,8 +51,9 @@
 //! # }
 //! ```
 //!
-//! Over a network a node needs an [`Identity`], which is its certificates from PEM files; [`DevCa`] makes some
-//! for development. Call [`ClusterTransport::bind`] instead of `in_process`; everything else is the same.
+//! On a real network, call [`ClusterTransport::bind`] instead of `in_process`; everything else is the same. `bind` needs an
+//! [`Identity`]: the node's certificate, its private key and the CAs that it trusts. [`DevCa`] issues identities for
+//! development.
 //!
 //! # Features
 //!
@@ -65,8 +66,8 @@
 //! | `opentelemetry` | the span of a call is a child of the caller's, across nodes |
 //! | `qlog` | `ConfigBuilder::qlog`: a qlog file for each connection |
 //! | `foca`, `chitchat` | `foca`, `chitchat`: adapters for these gossip engines |
-//! | `openraft` | `openraft`: Raft, with heartbeats that wait for no snapshot |
-//! | `unstable-openraft-0_10` | `openraft_0_10`: the same for a pre-release of openraft 0.10 |
+//! | `openraft` | `openraft`: a network for Raft, in which heartbeats never wait behind a snapshot |
+//! | `unstable-openraft-0_10` | `openraft_0_10`: the same adapter for a pre-release of openraft 0.10 |
 //! | `tower` | `Method::client` and `Method::serve_service`: methods as tower services |
 //! | `prost` | `protobuf`: Protobuf messages in every declaration |
 //! | `simulation` | `simulation`: a network for tests, with delay, loss and partitions under real QUIC |
@@ -167,7 +168,7 @@ pub mod certs {
 /// |---|---|---|
 /// | [`Config::builder`] | [`ConfigError`] | names the setting and its range |
 /// | [`Identity`], [`DevCa`] | [`IdentityError`], [`DevCertError`] | name the file and what is wrong with it |
-/// | [`ClusterTransport::bind`], [`renew`](ClusterTransport::renew) | [`BindError`] | the socket, the identity, the address; a failed `renew` changes nothing |
+/// | [`ClusterTransport::bind`], [`renew`](ClusterTransport::renew) | [`BindError`] | the socket, the identity or the address is unusable; after a failed `renew` the node keeps its certificate |
 /// | [`on_tell`](ClusterTransport::on_tell), [`on_gossip`](ClusterTransport::on_gossip), [`on_call`](ClusterTransport::on_call), [`on_stream`](ClusterTransport::on_stream) | [`HandlerExists`] | a handler is already set |
 /// | addresses, [`ClusterTransport::peer`] | [`AddressError`], [`PeerError`] | |
 /// | [`Peer::tell`], [`Peer::tell_when_ready`], [`Peer::send_gossip`] | [`SendError`] | hands back a tell that was not accepted |
@@ -180,13 +181,12 @@ pub mod certs {
 ///
 /// Some things go wrong after a function has returned:
 ///
-/// * An [`AssociationError`] says why a connection to a peer failed or ended. You find it in
-///   [`Event::PeerDown`], [`Event::DialFailed`], [`Event::IncomingRefused`] and [`PeerStats::last_error`]. Its
-///   [`kind`](AssociationError::kind) is the reason in one word. If
-///   [`is_misconfiguration`](AssociationError::is_misconfiguration) is true, somebody has to change a
-///   certificate or a setting.
-/// * [`Event::TellsLost`] counts tells that were accepted and then lost.
-///   [`on_dead_letter`](ClusterTransport::on_dead_letter) gives them back, except those whose handler ran and failed.
+/// * An [`AssociationError`] says why a connection to a peer failed or ended. You find it in [`Event::PeerDown`],
+///   [`Event::DialFailed`], [`Event::IncomingRefused`] and [`PeerStats::last_error`]. Its [`kind`](AssociationError::kind) is a
+///   short label for the reason. If [`is_misconfiguration`](AssociationError::is_misconfiguration) is true, an operator has to
+///   change a certificate or a setting.
+/// * [`Event::TellsLost`] counts tells that were accepted for sending and then lost.
+///   [`on_dead_letter`](ClusterTransport::on_dead_letter) returns those tells to you, unless their handler ran and failed.
 pub mod errors {
     pub use crate::address::AddressError;
     #[allow(deprecated)]
@@ -204,7 +204,7 @@ pub mod errors {
     pub use crate::wire::frame::FrameError;
 }
 
-/// What operations return and hooks get: calls in flight, subscriptions, stream halves, seeds and weak handles.
+/// The types that operations return and hooks receive: calls in flight, subscriptions, stream halves, seeds and weak handles.
 pub mod handles {
     pub use crate::error::HandlerId;
     pub use crate::request::intercept::Intercepted;
@@ -242,10 +242,11 @@ pub mod options {
     pub use crate::settings::Settings;
 }
 
-/// Raw bytes and bincode, below the typed declarations.
+/// The raw API, whose messages are plain bytes or bincode. Prefer the typed declarations, such as [`Method`] and [`Topic`],
+/// unless you bring your own encoding.
 ///
-/// A [`Peer`] sends them, and [`on_tell`](ClusterTransport::on_tell), [`on_call`](ClusterTransport::on_call) and
-/// [`on_gossip`](ClusterTransport::on_gossip) receive them.
+/// The methods of [`Peer`] send raw messages, and [`on_tell`](ClusterTransport::on_tell),
+/// [`on_call`](ClusterTransport::on_call) and [`on_gossip`](ClusterTransport::on_gossip) receive them.
 ///
 /// # Special cases for receiving tells
 ///

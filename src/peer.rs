@@ -34,14 +34,15 @@ pub(crate) mod watchdog;
 
 pub(crate) use shared::{Origin, PeerCore};
 
-/// Another node of the cluster: send it tells and gossip, call it, open streams to it. Made by
-/// [`ClusterTransport::peer`](crate::ClusterTransport::peer); clones are cheap.
+/// A handle for another node of the cluster; made by [`ClusterTransport::peer`](crate::ClusterTransport::peer). Clones are
+/// cheap.
 ///
-/// The handle does not keep the transport alive. After a shutdown it hands back everything, with
+/// The handle does not keep this node alive. After a shutdown, sending through it fails with
 /// [`SendError::ShuttingDown`](crate::SendError::ShuttingDown).
 ///
-/// Handlers get one for the sender. To send typed messages, pass its [`address`](Self::address) to a
-/// [declaration](crate::manual::guide#declarations).
+/// Each handler gets the `Peer` that sent its message. To send typed messages to a peer, pass its [`address`](Self::address) to
+/// a [declaration](crate::manual::guide#declarations). The handle's own methods open byte streams, and send raw tells, calls
+/// and gossip.
 ///
 /// ```
 /// # #[tokio::main(flavor = "current_thread")]
@@ -67,7 +68,7 @@ pub struct Peer(
     CallContext,
 );
 
-/// So that `&peer` stands for its address, as in `METHOD.call(&node, &peer, &request)`.
+/// Lets you pass `&peer` where an address is expected, as in `METHOD.call(&node, &peer, &request)`.
 impl std::ops::Deref for Peer {
     type Target = Address;
 
@@ -133,9 +134,11 @@ impl Peer {
         self.with_request(values, time_left.map(after))
     }
 
-    /// In a handler: the values and the deadline of the request that came from this peer. Empty for other handles.
+    /// The values and the deadline of the request that is being handled, if this is the handle that a handler got. For other
+    /// handles the context is empty.
     ///
-    /// What you send does not inherit it. Pass it on with [`with_context`](crate::WeakTransport::with_context).
+    /// Requests that the handler makes do not inherit the context. To pass it on, use
+    /// [`with_context`](crate::WeakTransport::with_context).
     pub fn context(&self) -> &CallContext {
         &self.3
     }
@@ -149,8 +152,10 @@ impl Peer {
         self
     }
 
-    /// What the peer's verified certificate says. A handler's handle has the identity that sent its message, also after that
-    /// peer has disconnected. Other handles have that of the latest connection.
+    /// The identity in the peer's verified certificate.
+    ///
+    /// The handle that a handler gets has the identity of the message's sender, even after that peer has disconnected. Other
+    /// handles have the identity from the latest connection.
     ///
     /// `None` before the first connection, and on the in-process network.
     pub fn identity(&self) -> Option<Arc<PeerIdentity>> {
@@ -178,22 +183,27 @@ impl Peer {
         self.0.connected(|status| connected(status).then_some(())).await
     }
 
-    /// Whether the peer is connected now. `false` does not mean that it is away, because a node connects only when there is
-    /// something to send, and closes idle connections. To find out, use [`connect`](Self::connect) with a timeout.
+    /// Whether the peer is connected now. `false` does not mean that the peer is down, because a node connects only when there
+    /// is something to send, and closes idle connections. To find out whether the peer is up, use [`connect`](Self::connect)
+    /// with a timeout.
     pub fn is_connected(&self) -> bool {
         self.0.status().state == Some(PeerState::Connected)
     }
 
-    /// Whether nothing speaks against reaching the peer. It is `false`:
+    /// Whether the node's failure detector considers the peer reachable. A peer counts as reachable unless one of these
+    /// applies:
     ///
-    /// * while the peer's QUIC stack acknowledges no packets. With traffic in flight on a LAN that shows within a second,
-    ///   and on an idle connection after the next keep-alive. Longer RTTs raise the limit. A backlog, a blocked
-    ///   handler and stalls of this node do not count.
-    /// * from a failed dial, a goodbye or a quarantine until the next connection.
+    /// * The peer's QUIC stack has stopped acknowledging packets. On a LAN the node detects that within a second if traffic is
+    ///   in flight, and after the next keep-alive on an idle connection. Detection takes longer with a longer RTT. A backlog, a
+    ///   blocked handler or a stall of this node does not make a peer unreachable.
+    /// * A dial has failed, the peer has shut down, or it was quarantined, and there has been no connection since.
     ///
-    /// It is only a signal: tells still wait, and so do calls unless they [fail fast](crate::Call::fail_fast).
-    /// [`Event::PeerUnreachable`](crate::Event::PeerUnreachable) reports the change. A `false` has the peer dialled for
-    /// another [`retention`](crate::ConfigBuilder::retention), so whoever keeps asking notices its return.
+    /// Tells to an unreachable peer are still queued, and calls still wait for it unless they
+    /// [fail fast](crate::MethodCall::fail_fast). [`Event::PeerUnreachable`](crate::Event::PeerUnreachable) reports when a peer
+    /// becomes unreachable.
+    ///
+    /// Each time this method returns `false`, the node keeps dialling the peer for another
+    /// [`retention`](crate::ConfigBuilder::retention). So if you keep calling it, you notice when the peer returns.
     ///
     /// [`PeerStats::unreachable_for`] measures something else: the time without a connection.
     #[doc(alias("health", "liveness", "failure_detector"))]
@@ -208,22 +218,22 @@ impl Peer {
         self.0.wake.notify_one();
     }
 
-    /// Refuses `incarnation` of the peer and all earlier ones, as a cluster does with a member that it has
-    /// downed. Name the incarnation that was downed: the peer may have restarted since, and its new process is
-    /// healthy.
+    /// Refuses this `incarnation` of the peer and all earlier ones, so that the peer must restart to connect again. Use it for
+    /// a member that the cluster has declared down. Pass the incarnation that was declared down, because the peer may have
+    /// restarted since, and its new process is healthy.
     ///
-    /// The node closes the association, and reports pending tells lost
-    /// ([`LostReason::Quarantined`](crate::LostReason::Quarantined)). It refuses tells and connections until
-    /// the peer comes back with a later incarnation. It still accepts gossip for the peer, because gossip makes
-    /// it dial and so find the later incarnation. Tells that were already received from the peer still go to
-    /// the handler.
+    /// The node closes the association, and reports pending tells as lost
+    /// ([`LostReason::Quarantined`](crate::LostReason::Quarantined)). It refuses tells to the peer, and connections with it,
+    /// until the peer has a later incarnation. It still accepts gossip for the peer, because sending gossip makes the node dial
+    /// and so discover a later incarnation. Tells that were already received from the peer are still handled.
     ///
-    /// If this node has already met a later incarnation, that one is not affected. If it has not met `incarnation` yet,
-    /// it will refuse it. A restart with the clock behind has an earlier incarnation, so it is refused too.
+    /// A later incarnation is not affected, even if this node is already connected to it. An `incarnation` that this node has
+    /// not met yet is refused when it connects. If the peer restarts with its clock set back, its new incarnation may be an
+    /// earlier one, and is then refused too.
     ///
-    /// Tells are refused as soon as this returns. The rest follows at once, and
-    /// [`Event::PeerQuarantined`](crate::Event::PeerQuarantined) reports it. The node remembers the quarantine
-    /// even after it has forgotten the peer, for the last [`max_peers`](crate::ConfigBuilder::max_peers) peers.
+    /// Tells are refused as soon as this method returns. The other effects follow immediately afterwards, and
+    /// [`Event::PeerQuarantined`](crate::Event::PeerQuarantined) reports them. The node remembers the quarantine even after it
+    /// has forgotten the peer, for the last [`max_peers`](crate::ConfigBuilder::max_peers) forgotten peers.
     #[doc(alias("ban", "fence"))]
     pub fn quarantine(&self, incarnation: Incarnation) {
         let core = &*self.0;
@@ -243,7 +253,7 @@ impl Peer {
         core.wake.notify_one();
     }
 
-    /// What the peer has shown and agreed to on the present connection; `None` while there is none.
+    /// The peer's certificates and the negotiated parameters of the current connection; `None` while there is no connection.
     pub fn connection(&self) -> Option<ConnectionInfo> {
         self.0.status().link.as_ref().map(|link| link.info())
     }

@@ -15,8 +15,10 @@ use crate::transport::renewal::IdentityFiles;
 /// Declares each setting with the function that reads its text, and with its builder method if it has a plain one.
 macro_rules! settings {
     ($($name:ident: $type:ty = $read:expr,)* ; $($(#[$doc:meta])* $other:ident: $other_type:ty = $read_other:expr,)*) => {
-        /// A node's settings for any serde source, such as `toml`, `figment` or `config`. All are optional, and an unknown key is
-        /// an error. Times are written as `10s` or `1m30s`, sizes as `4MiB`, and lists also as text with commas.
+        /// A node's settings, which you can deserialize from any serde source, such as `toml`, `figment` or `config`.
+        ///
+        /// Every key is optional, and an unknown key is an error. Write durations as `10s` or `1m30s`, and sizes as `4MiB`. A
+        /// list may also be one comma-separated string.
         ///
         /// ```
         /// let text = r#"{ "bind": ":4400", "advertise_host": "a.internal", "retention": "1m30s", "total_memory": "1GiB" }"#;
@@ -30,7 +32,7 @@ macro_rules! settings {
             $(#[doc = concat!("See [`ConfigBuilder::", stringify!($name), "`].")]
             pub $name: Option<$type>,)*
             $($(#[$doc])* pub $other: Option<$other_type>,)*
-            /// The paths `cert`, `key` and `ca`.
+            /// The paths of the identity's files, under the keys `cert`, `key` and `ca`.
             pub identity: Option<IdentityFiles>,
             warnings: Vec<String>,
         }
@@ -107,17 +109,19 @@ settings! {
     expiry_warning: Duration = values::long_duration,
     on_expiry: OnExpiry = on_expiry,
     ;
-    /// The system's name, instead of the one that the program gives to [`builder`](Self::builder).
+    /// The system name. It overrides the name that the program passes to [`builder`](Self::builder).
     system: String = text,
-    /// Chooses [`Runtime::Dedicated`] with so many threads.
+    /// Selects [`Runtime::Dedicated`] with this number of threads.
     threads: usize = number,
-    /// For [`ClusterTransport::seeds`](crate::ClusterTransport::seeds), or a membership adapter.
+    /// Seed addresses, for you to pass to [`ClusterTransport::seeds`](crate::ClusterTransport::seeds) or a membership adapter.
     seeds: Vec<String> = list,
 }
 
 impl Settings {
-    /// A builder with these settings, which the program can still change. Its `build` checks their ranges, and
-    /// [warns](Config::warnings) of values that may be misread. `system` applies unless the settings name one.
+    /// Returns a builder with these settings, which the program can still change. `system` is the system name, unless the
+    /// settings contain one.
+    ///
+    /// The builder's `build` checks the ranges, and [warns](Config::warnings) about values that may not mean what you intended.
     pub fn builder(&self, system: &str) -> ConfigBuilder {
         let builder = self.apply(Config::builder(self.system.as_deref().unwrap_or(system)));
         let builder = builder.warn(&self.warnings);

@@ -27,7 +27,8 @@ pub struct PeerStats {
     /// The incarnation of the peer that is [quarantined](crate::Peer::quarantine). All earlier ones are refused
     /// too.
     pub quarantined: Option<Incarnation>,
-    /// How long the peer has been needed but disconnected; `None` while it is connected, or not needed.
+    /// For how long the node has needed a connection to the peer without having one. `None` while the peer is connected, or no
+    /// connection is needed.
     ///
     /// This is not the failure detector's verdict, which [`Peer::is_reachable`](crate::Peer::is_reachable) gives. A silent
     /// peer stays connected for `idle_timeout`, and a new peer counts as reachable until a dial fails.
@@ -36,17 +37,17 @@ pub struct PeerStats {
     pub last_error: Option<AssociationError>,
     /// How many associations there were so far.
     pub associations: u64,
-    /// When the certificate expires that the peer showed last. `None` before the first association, and on the
+    /// The expiry time of the certificate that the peer presented last. `None` before the first association, and on the
     /// in-process backend.
     pub certificate_expires: Option<SystemTime>,
     /// How many associations ended, by the [kind](AssociationError::kind) of the reason.
     pub ended: BTreeMap<&'static str, u64>,
     /// How many dials failed, by the [kind](AssociationError::kind) of the failure.
     pub failed_dials: BTreeMap<&'static str, u64>,
-    /// Packets sent over all connections so far. What a connection sends after another one has replaced it does not
-    /// count. Zero on the in-process backend.
+    /// Packets sent over all connections so far, except those that a connection sent after it was replaced. Zero on the
+    /// in-process backend.
     pub sent_packets: u64,
-    /// How many of these packets were taken for lost.
+    /// How many of these packets QUIC has declared lost.
     pub lost_packets: u64,
     /// The present connection; `None` while there is none, and for the node itself.
     pub link: Option<LinkStats>,
@@ -54,15 +55,16 @@ pub struct PeerStats {
     pub gossip: GossipStats,
     /// How many gossip frames came from the peer.
     pub gossip_received: u64,
-    /// How many of them could not be decoded.
+    /// How many of the received gossip frames were dropped because they could not be decoded, had no handler or were refused.
     pub gossip_refused: u64,
-    /// How many of them newer ones displaced while they waited for a missing or full [inbox](crate::gossip_inbox).
+    /// How many of the received gossip frames were dropped in favour of newer ones, while the [inbox](crate::gossip_inbox) was
+    /// full or not set.
     pub gossip_displaced: u64,
     /// Calls to and from the peer, and byte streams.
     pub calls: CallStats,
     /// Tells to the peer, by lane, over all its incarnations.
     pub lanes: Vec<(Lane, LaneStats)>,
-    /// The same tells for each incarnation of the peer, read at the same moment.
+    /// The same tells as in `lanes`, read at the same moment, but split by the peer's incarnation.
     pub pairs: Vec<(Lane, PairStats)>,
     /// Tells from the peer, by lane.
     pub received: Vec<(Lane, ReceivedStats)>,
@@ -80,8 +82,8 @@ impl PeerStats {
         sum
     }
 
-    /// Whether the figures of every lane add up: over all incarnations of the peer, for each of them, and
-    /// between the two. For tests.
+    /// Whether the figures of every lane add up: the totals in `lanes`, the figures for each incarnation in `pairs`, and the
+    /// two against each other. For tests.
     pub fn is_balanced(&self) -> bool {
         let same = |((lane, all), (of, pairs)): (&(Lane, LaneStats), &(Lane, PairStats))| {
             let mut sum = pairs.current;
@@ -103,19 +105,19 @@ impl PeerStats {
     }
 }
 
-/// Calls to and from one peer, and byte streams, since this node knows the peer.
+/// Calls and byte streams to and from one peer, counted since this node first knew the peer.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CallStats {
     /// How many calls this node has made.
     pub made: u64,
-    /// How many calls the peer has made. A node without any handler for calls counts none.
+    /// How many calls the peer has made to this node. A node that has no call handler at all does not count them.
     pub received: u64,
     /// How many streams this node has opened.
     pub streams_opened: u64,
     /// How many streams the peer has opened that this node has a handler for.
     pub streams_accepted: u64,
-    /// How many calls and streams of all these are in flight.
+    /// How many calls and streams are in flight, in both directions together.
     pub under_way: u64,
 }
 
@@ -125,9 +127,9 @@ pub struct CallStats {
 pub enum PeerState {
     /// There is no connection, and none is needed.
     Idle,
-    /// A dial is in flight, or the node waits before the next one.
+    /// A dial is in progress, or the node is backing off before the next one.
     Connecting,
-    /// The peer is connected, and lanes flow.
+    /// The peer is connected, and the hello exchange is complete.
     Connected,
 }
 
@@ -141,12 +143,13 @@ pub struct LinkStats {
     pub congestion_window: u64,
     /// The largest UDP payload in use, in bytes.
     pub mtu: u16,
-    /// Packets that were sent over this connection and taken for lost. [`PeerStats::lost_packets`] counts those
-    /// of all connections.
+    /// Packets that were sent over this connection and declared lost. [`PeerStats::lost_packets`] counts those of all
+    /// connections.
     pub lost_packets: u64,
     /// Packets sent over this connection. [`PeerStats::sent_packets`] counts those of all connections.
     pub sent_packets: u64,
-    /// Whether the node's socket sends many packets in one system call (GSO). Without it, bulk traffic takes several times the CPU.
+    /// Whether the node's socket sends many packets in one system call (GSO). Without that, bulk traffic takes several times as
+    /// much CPU time.
     pub segmentation_offload: bool,
     /// Whether this node sends [large packets](crate::ConfigBuilder::large_packets) to the peer.
     pub large_packets: LargePackets,
@@ -158,17 +161,17 @@ pub struct LinkStats {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LargePackets {
-    /// One of the nodes has turned them off, or is too old.
+    /// One of the nodes has disabled large packets, or its version does not support them.
     #[default]
     Off,
-    /// They begin when the connection carries about 0.5 Gbit/s without loss.
+    /// Both nodes allow large packets. They are used once the connection carries about 0.5 Gbit/s without loss.
     Available,
-    /// Full packets leave as several datagrams each.
+    /// Large packets are in use. Each full packet is sent as several datagrams.
     InUse,
 }
 
-/// What the two ends of a connection have shown each other and agreed on; from
-/// [`Peer::connection`](crate::Peer::connection). The in-process backend leaves most of it empty.
+/// The peer's certificates and the negotiated parameters of a connection; from [`Peer::connection`](crate::Peer::connection).
+/// The in-process backend leaves most fields empty.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct ConnectionInfo {
@@ -181,15 +184,18 @@ pub struct ConnectionInfo {
     /// The wire version.
     #[deprecated(since = "0.1.1", note = "use `protocol`")]
     pub wire_version: u16,
-    /// How many tell lanes the peer sends in.
+    /// How many lanes the peer uses to send tells.
     pub tell_lanes: u8,
     /// How many unread bytes per lane the peer accepts: its `stream_window`.
     pub stream_window: u64,
 }
 
-/// Tells to one peer in one lane. At every moment `accepted = acknowledged + lost + queued + in flight`, in
-/// frames and in bytes. Bytes are those on the wire, with each frame's length prefix. A typed `Vec<u8>` counts as
-/// packed also to a peer on 0.1.1, so the split of such bytes into acknowledged and lost is approximate.
+/// Statistics of the tells to one peer in one lane. At every moment `accepted = acknowledged + lost + queued + in flight`, in
+/// frames and in bytes.
+///
+/// Bytes are counted as on the wire, including each frame's length prefix. One exception is a `Vec<u8>` in a typed message to a
+/// peer on version 0.1.1. It is counted in its packed encoding although that peer gets another, so the split of those bytes
+/// into acknowledged and lost is approximate.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LaneStats {
@@ -197,22 +203,22 @@ pub struct LaneStats {
     pub accepted_frames: u64,
     /// Their bytes.
     pub accepted_bytes: u64,
-    /// Tells that the peer has handled and acknowledged. If its handler failed on a tell, that is in `lost`.
+    /// Tells that the peer has handled and acknowledged. A tell whose handler failed counts as lost instead.
     pub acknowledged_frames: u64,
     /// Their bytes.
     pub acknowledged_bytes: u64,
     /// Tells reported lost, indexed by [`LostReason::index`]; see [`lost`](Self::lost).
     pub(crate) lost: [Lost; LostReason::ALL.len()],
-    /// Tells that no connection has taken yet.
+    /// Tells that are waiting to be sent.
     pub queued_frames: u64,
     /// Their bytes.
     pub queued_bytes: u64,
-    /// Tells that were sent and not acknowledged yet. The lane keeps them to send them again if need be.
+    /// Tells that were sent and are not acknowledged yet. The lane keeps them, so that it can resend them after a reconnect.
     pub in_flight_frames: u64,
     /// Their bytes.
     pub in_flight_bytes: u64,
-    /// How often a tell was refused because a budget was used up. A waiting call can count more than once.
-    /// These tells are not in `accepted`.
+    /// How often a tell was refused because a budget was exhausted. One `tell_when_ready` can count more than once. Refused
+    /// tells do not count as accepted.
     pub refused_full: u64,
     /// Tells sent again after a reconnect.
     pub resent_frames: u64,
@@ -314,11 +320,11 @@ pub struct Lost {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct GossipStats {
-    /// Frames that `send_gossip` has accepted.
+    /// Frames that were accepted for sending, from gossip topics and `send_gossip`.
     pub accepted: u64,
     /// Frames handed to a connection.
     pub sent: u64,
-    /// Frames dropped before they were sent: newer ones replaced them, or they had waited for
+    /// Frames that were dropped before they were sent, for example because the queue was full, or because they had waited for
     /// [`retention`](crate::ConfigBuilder::retention).
     pub dropped: u64,
     /// Frames that wait to be sent.
@@ -335,16 +341,17 @@ pub struct ReceivedStats {
     pub delivered_frames: u64,
     /// Their bytes, on the wire.
     pub delivered_bytes: u64,
-    /// Tells that came again after a reconnect. The handler did not get them again.
+    /// Tells that the peer resent after a reconnect although they had already arrived. They were not passed to the handler
+    /// again.
     pub duplicates: u64,
     /// Frames that could not be decoded.
     pub refused_frames: u64,
     /// Tells for which the handler returned an error or panicked.
     pub handler_failures: u64,
-    /// Those of them on which a [`RemoteMessageSink`](crate::RemoteMessageSink) panicked.
+    /// How many of the handler failures were panics of a [`RemoteMessageSink`](crate::RemoteMessageSink).
     #[deprecated(since = "0.1.1", note = "use `handler_failures`")]
     pub sink_panics: u64,
-    /// Tells that were received and wait for the handler, or are with it.
+    /// Tells that were received, and are waiting for the handler or being handled.
     pub waiting_frames: u64,
     /// Their bytes.
     pub waiting_bytes: u64,
@@ -373,20 +380,23 @@ pub struct ShutdownReport {
     /// How many tells were lost during the shutdown, by peer, whatever the reason.
     /// [`Event::TellsLost`](crate::Event::TellsLost) reports them too.
     pub lost: Vec<(Address, Lost)>,
-    /// How many byte streams were still open at the deadline, or still had a handler at work.
+    /// How many byte streams were still open at the deadline, or still had a running handler.
     pub interrupted_streams: u64,
     /// How many calls to and from peers were still in flight at the deadline.
     pub interrupted_calls: u64,
-    /// How many subscriptions, to this node's feeds or by this node, ended before their stream did. That is how an endless feed
-    /// ends, so the report is still [clean](Self::is_clean). A [finite](crate::Feed::finite) feed that outlasts the deadline
-    /// also interrupts its byte stream.
+    /// How many subscriptions ended before their stream did. This counts subscriptions to this node's feeds, and this node's
+    /// own subscriptions.
+    ///
+    /// An endless feed always ends this way, so these subscriptions leave the report [clean](Self::is_clean). But a
+    /// [finite](crate::Feed::finite) feed that outlasts the deadline also counts as an interrupted byte stream, and then the
+    /// report is not clean.
     pub interrupted_subscriptions: u64,
     /// How long the shutdown took.
     pub took: Duration,
 }
 
 impl ShutdownReport {
-    /// Whether every accepted tell was acknowledged, and no call, byte stream or finite feed was interrupted.
+    /// Whether the shutdown lost no tell, and interrupted no call, byte stream or finite feed.
     pub fn is_clean(&self) -> bool {
         self.lost.is_empty() && self.interrupted_streams == 0 && self.interrupted_calls == 0
     }

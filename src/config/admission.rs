@@ -14,25 +14,30 @@ pub(crate) const BLANK_ALLOW_LIST: &str = "`allow` is empty, so every peer with 
     certificate is admitted: add entries, or remove the key";
 
 impl ConfigBuilder {
-    /// What the nodes' certificates name. Default [`Naming::Host`]. Set it alike on all nodes.
+    /// Which names the nodes' certificates must contain. Default [`Naming::Host`]. Use the same value on all nodes.
     pub fn naming(mut self, naming: Naming) -> Self {
         self.0.policy.naming = naming;
         self
     }
 
-    /// Admits only peers whose certificate has one of these names or URIs. By default everyone may join who has a
-    /// certificate from a CA in the bundle.
+    /// Admits only peers whose certificate contains one of these names or URIs. By default, every peer with a certificate from
+    /// a CA in the bundle may join.
     ///
-    /// `*.db.internal` stands for one label, and `spiffe://example.org/db/*` for all paths below. The list applies to
-    /// dialled and accepted connections, before the hello exchange. The in-process backend has no certificates, and
-    /// ignores it. [`set_allow_list`](crate::ClusterTransport::set_allow_list) replaces it while the node runs.
+    /// A wildcard in a name, as in `*.db.internal`, matches one DNS label. A wildcard in a URI, as in
+    /// `spiffe://example.org/db/*`, matches all paths below the prefix.
+    ///
+    /// The node checks the list for outgoing and incoming connections, before the hello exchange. The in-process backend has no
+    /// certificates, and ignores the list. [`set_allow_list`](crate::ClusterTransport::set_allow_list) replaces the list while
+    /// the node runs.
     pub fn allow(mut self, names: impl IntoIterator<Item = impl AsRef<str>>) -> Self {
         self.0.policy.allow.get_or_insert_default().extend(names);
         self
     }
 
-    /// Admits only peers for which `hook` returns `true`, besides [`allow`](Self::allow). It is called once for each new
-    /// connection and again by [`reauthorize`](crate::ClusterTransport::reauthorize), and must not block. A panic refuses the peer.
+    /// Admits only peers for which `hook` returns `true`. If [`allow`](Self::allow) is set too, a peer must pass both checks.
+    ///
+    /// The hook is called once for each new connection, and again by [`reauthorize`](crate::ClusterTransport::reauthorize). It
+    /// must not block. If it panics, the peer is refused.
     pub fn authorize(
         mut self,
         hook: impl Fn(&PeerIdentity) -> bool + Send + Sync + 'static,
@@ -43,8 +48,8 @@ impl ConfigBuilder {
 }
 
 impl Config {
-    /// Settings that were accepted but may not do what was meant, such as an [`allow`](ConfigBuilder::allow) entry that can match
-    /// no peer. [`build`](ConfigBuilder::build) logs them.
+    /// Warnings about settings that are valid but may not do what you intended, such as an [`allow`](ConfigBuilder::allow)
+    /// entry that cannot match any peer. [`build`](ConfigBuilder::build) also logs them.
     pub fn warnings(&self) -> &[String] {
         &self.warnings
     }

@@ -35,94 +35,108 @@ settings! {
     runtime: Runtime,
     /// How many tell lanes there are to each peer, 1 to 16. Default 8.
     ///
-    /// The target path of a tell decides its lane. A large tell delays small ones in the same lane, and threads
-    /// that send in the same lane wait for each other. With more lanes this happens less often, but each lane
-    /// that is used costs memory per peer. `cargo bench --bench throughput -- lanes` measures rates and delays
-    /// for each number.
+    /// The target path of a tell determines its lane. A large tell delays the small ones behind it in the same lane, and
+    /// threads that send to the same lane contend for it. More lanes make both less likely, but each lane in use costs memory
+    /// for each peer. `cargo bench --bench throughput -- lanes` measures throughput and latency for different numbers of lanes.
     tell_lanes: u8,
-    /// How many bytes one tell lane to one peer may hold, queued and in flight together. Default 32 MiB. Beyond
-    /// that, `tell` refuses.
+    /// How many bytes of tells one lane to one peer may hold, queued and in flight together. Default 32 MiB. Beyond that,
+    /// `tell` fails and `tell_when_ready` waits.
     lane_budget: usize,
-    /// How many bytes all tell lanes to one peer may hold together. Default 128 MiB; the largest frame must fit.
+    /// How many bytes all tell lanes to one peer may hold together. Default 128 MiB. It must be large enough for a frame of the
+    /// maximum size.
     ///
-    /// Lanes reserve this budget in steps of 64 KiB. The first 64 KiB of each lane come on top, and no other
-    /// lane can take them.
+    /// Lanes reserve this budget in steps of 64 KiB. The first 64 KiB of each lane do not count against it, so they are always
+    /// available to that lane.
     peer_budget: usize,
-    /// How many bytes all tell lanes of the node may hold together. Default 1 GiB; the largest frame must fit.
+    /// How many bytes all tell lanes of the node may hold together. Default 1 GiB. It must be large enough for a frame of the
+    /// maximum size.
     ///
-    /// Lanes reserve this budget in steps of 64 KiB. The first 64 KiB of each lane come on top. So small tells
-    /// to healthy peers still go out when unreachable peers have used up the budget.
+    /// Lanes reserve this budget in steps of 64 KiB. The first 64 KiB of each lane do not count against it. So small tells to
+    /// healthy peers are still sent when the backlogs for unreachable peers have exhausted the budget.
     node_budget: usize,
-    /// How many bytes of gossip may wait for one peer. Default 256 KiB. Beyond that, the oldest gossip is
-    /// dropped.
+    /// How many bytes of gossip may be queued for one peer. Default 256 KiB. Beyond that, the oldest gossip is dropped. Each
+    /// gossip topic has its own queue of this size.
     gossip_budget: usize,
-    /// How many bytes of large tells from one peer this node holds at a time. Large tells are those longer than
-    /// `stream_window`. Default 32 MiB; the largest tell must fit. A tell counts from its
-    /// first byte until the handler has finished with it. If there is no capacity, the lane waits for the large
-    /// tells of other lanes.
+    /// How many bytes of large incoming tells this node holds at a time for one peer. Default 32 MiB. It must be large enough
+    /// for a tell of the maximum size.
+    ///
+    /// A tell is large if it is longer than `stream_window`. It counts from the arrival of its first byte until its handler has
+    /// finished. While the budget is exhausted, a lane with a large tell waits until other lanes have finished theirs.
     large_budget: usize,
-    /// How many calls to one peer may be in flight at a time, and how many from it. Default 256. Further calls wait, and
-    /// are shed if they cannot finish in time. Small reserves come on top, for Raft and for calls that handlers make. From a limit of
-    /// 32 on, names that others have crowded out may borrow as many permits again.
-    /// [`Config::memory_limit_of_calls`] says how much memory this takes at most.
+    /// How many calls to one peer may be in flight at a time, and also how many calls from that peer. Default 256. Further
+    /// calls wait, and are shed if they can no longer finish before their deadline.
+    ///
+    /// Raft and the nested calls that handlers make have small reserves of permits beyond this limit. If the limit is at least
+    /// 32, there are also `max_calls` spare permits. A method borrows from those when calls of other methods hold all regular
+    /// permits.
+    ///
+    /// [`Config::memory_limit_of_calls`] gives the most memory that the calls can take.
     max_calls: u32,
-    /// How many byte streams to one peer may be open at a time, including uploads and duplex streams. Default 128. Further ones wait. Handlers of streams
-    /// from one peer may be twice as many, and further streams wait for them. Handlers whose stream the peer has left do not
-    /// count. [`Config::memory_limit_of_calls`] includes the streams.
+    /// How many byte streams this node may have open to one peer at a time, including uploads and duplex streams. Default 128.
+    /// Opening a further stream waits.
+    ///
+    /// The node runs up to twice as many handlers for the streams from one peer, and further incoming streams wait for one of
+    /// them to end. A handler does not count once the peer has dropped or reset its stream.
+    ///
+    /// [`Config::memory_limit_of_calls`] includes the memory of these streams.
     max_streams: u32,
-    /// How many peers the node may know at a time. Default 4096. Peers that connect with the same certificate
-    /// from the same host get at most half of the slots, so that others find a slot.
+    /// How many peers the node may know at a time. Default 4096. Peers that connect with the same certificate from the same
+    /// host get at most half of these slots, so that they cannot lock out the others.
     ///
-    /// The node forgets a peer when it was not connected and nothing was sent to it for `retention` plus
-    /// `backoff_max`, and nobody holds a [`Peer`](crate::Peer) of it. It still remembers quarantines, for as
-    /// many forgotten peers as this limit. When slots get scarce, it forgets departed peers at once. If that is not enough, it also
-    /// gives up the tells that wait for peers that have shut down, and reports them lost.
+    /// The node forgets a peer that has been neither connected nor sent to for `retention` plus `backoff_max`, unless you hold
+    /// a [`Peer`](crate::Peer) handle for it. The node still remembers the quarantines of up to `max_peers` forgotten peers.
+    ///
+    /// When few slots are left, the node forgets departed peers at once. If that is not enough, it also drops the tells that
+    /// are queued for peers that have shut down, and reports those tells as lost.
     max_peers: usize,
-    /// How long tells and gossip wait for a peer that is away. Default 60 s. The node also dials a lost peer
-    /// for this long, even if there is nothing to send.
+    /// How long tells and gossip stay queued for an unreachable peer. Default 60 s. After losing a connection, the node also
+    /// keeps dialling the peer for this long, even if there is nothing to send.
     ///
-    /// Tells expire after this time too if the peer comes back but takes no notice of them
-    /// ([`Unresponsive`](crate::AssociationError::Unresponsive)).
+    /// Tells also expire after this time if the peer accepts connections but is
+    /// [`Unresponsive`](crate::AssociationError::Unresponsive), which takes 30 s to detect.
     retention: Duration,
-    /// How long a dial waits for the handshake. Default 5 s. Then it waits for the hello, up to a quarter
-    /// longer than that.
+    /// How long a dial waits for the QUIC handshake. Default 5 s. The hello exchange that follows may take up to 1.25 times as
+    /// long.
     dial_timeout: Duration,
-    /// A connection is closed when the peer has acknowledged no packet for this long. Default 10 s. The smaller
-    /// setting of both sides counts.
+    /// A connection is closed when the peer has acknowledged no packet for this long. Default 10 s. If the two nodes have
+    /// different values, the smaller one applies.
     idle_timeout: Duration,
-    /// How often the node probes an idle connection. Default 2 s, at most half of `idle_timeout`.
+    /// How often the node probes an idle connection. Default 2 s, or a fifth of `idle_timeout` if that is shorter. It may be at
+    /// most half of `idle_timeout`.
     keep_alive: Duration,
     /// A connection that carried nothing for this long is closed, and the next send opens a new one. Default 5
     /// minutes. `None` keeps connections open.
     idle_release: Option<Duration>,
-    /// How long a tell lane may make no progress before [`Event::LaneStuck`](crate::Event::LaneStuck) reports
-    /// it, if tells are pending and the peer is alive. Default 10 s. Checked four times a second.
+    /// How long a tell lane may make no progress before [`Event::LaneStuck`](crate::Event::LaneStuck) reports it. Default 10 s.
+    /// This applies only while tells are pending and the peer is alive. The node checks four times a second.
     lane_stuck_after: Duration,
     /// How long the node waits after the first failed dial. Default 100 ms. The wait doubles with each further
     /// failure.
     backoff_min: Duration,
-    /// The longest wait between dials. Default 10 s. The node also waits this long after a failure that only a
-    /// change of certificates or configuration can mend.
+    /// The longest wait between dials. Default 10 s. The node also waits this long after a failure that only a change of
+    /// certificates or configuration can fix.
     backoff_max: Duration,
     /// The congestion controller of each connection. Default [`Congestion::LowDelay`].
     congestion: Congestion,
-    /// Whether connections may run over TCP. Default [`Tcp::Off`]. A custom socket permits no other.
+    /// Whether connections may run over TCP. Default [`Tcp::Off`], which is the only value that works with a custom socket.
     tcp: Tcp,
-    /// The largest UDP payload that path MTU discovery tries, 1200 to 6500 bytes. Default 6500, which loopback
-    /// and jumbo frames carry. On other paths discovery settles on less.
+    /// The largest UDP payload that path MTU discovery tries, 1200 to 6500 bytes. Default 6500, which suits loopback and
+    /// networks with jumbo frames. On other paths, discovery settles on a smaller size.
     max_udp_payload: u16,
-    /// Whether a fast connection on a clean LAN may send QUIC packets of 15 kB, each as several datagrams. That saves a third of the CPU
-    /// time or more. Default `true`. Both nodes must allow it. A key log, [`total_memory`](Self::total_memory) and a
-    /// [`max_udp_payload`](Self::max_udp_payload) below 1280 turn it off too.
+    /// Whether a fast connection on a loss-free LAN may send QUIC packets of 15 kB, each split into several datagrams. That
+    /// saves at least a third of the CPU time. Default `true`.
+    ///
+    /// Both nodes must enable it. Large packets are also disabled by a key log, by [`total_memory`](Self::total_memory), and by
+    /// a [`max_udp_payload`](Self::max_udp_payload) below 1280.
     large_packets: bool,
     /// The size of the UDP socket's send buffer and of its receive buffer, in bytes. Default 4 MiB. The system
     /// may grant less (on Linux `net.core.rmem_max` and `wmem_max`); the node logs that once.
     socket_buffer: usize,
-    /// How long before a certificate expires [`Event::CertificateExpiring`](crate::Event::CertificateExpiring)
-    /// comes, for the node's own certificate and those of connected peers. Default 7 days, or a quarter of the
-    /// certificate's life if that is shorter.
+    /// How long before a certificate expires the node emits [`Event::CertificateExpiring`](crate::Event::CertificateExpiring).
+    /// This applies to the node's own certificate and those of connected peers. Default 7 days, or a quarter of the
+    /// certificate's lifetime if that is shorter.
     expiry_warning: Duration,
-    /// Says what to do with an open connection when the peer's certificate expires. Default [`OnExpiry::GoOn`].
+    /// What to do with an open connection when the peer's certificate expires. Default [`OnExpiry::GoOn`].
     on_expiry: OnExpiry,
 }
 
@@ -142,43 +156,48 @@ impl ConfigBuilder {
         self
     }
 
-    /// Lets incoming tells, calls and streams wait until [`start_serving`](crate::ClusterTransport::start_serving), so that the
-    /// application can set its handlers at its own pace. Gossip flows, and the node can send. By default it serves at once.
+    /// Makes incoming tells, calls and streams wait until you call [`start_serving`](crate::ClusterTransport::start_serving),
+    /// so that none arrives before its handler is set. Gossip is not deferred, and the node can send meanwhile. By default a
+    /// node serves at once.
     pub fn defer_serving(mut self) -> Self {
         self.0.defers_serving = true;
         self
     }
 
-    /// The cluster's name. Nodes of different clusters refuse each other; white space around the name does not count.
-    /// Default: the system's name.
+    /// The cluster's name. Nodes with different cluster names refuse each other. Leading and trailing white space is ignored.
+    /// Default: the system name.
     pub fn cluster(mut self, cluster: impl Into<String>) -> Self {
         self.0.cluster = cluster.into();
         self
     }
 
-    /// Fixes the flow control window of every lane, call and byte stream, in both directions: 16 KiB to 8 MiB. A stream
-    /// then moves at most this much per RTT, and at most this much waits for its reader.
+    /// Sets a fixed flow control window for every lane, call and byte stream, in both directions: 16 KiB to 8 MiB. A stream
+    /// then transfers at most this many bytes per RTT, and buffers at most this many for its reader.
     ///
-    /// By default windows tune themselves. They start at 256 KiB, grow with the path's bandwidth-delay product out of
-    /// 256 MiB for the whole node, and shrink when idle. Towards a node of version 0.1.0 they stay at 256 KiB.
+    /// By default, windows are tuned automatically. They start at 256 KiB, grow with the path's bandwidth-delay product, and
+    /// shrink when idle. All windows of a node together grow by at most 256 MiB. With a peer on version 0.1.0 they stay at
+    /// 256 KiB.
     ///
-    /// The in-process backend uses 16 times this value, up to 4 MiB, because it costs no extra memory there, unless
-    /// `total_memory` is set.
+    /// Unless `total_memory` is set, the in-process backend uses 16 times this value, up to 4 MiB, because a larger window
+    /// costs no extra memory there.
     pub fn stream_window(mut self, stream_window: u64) -> Self {
         (self.0.stream_window, self.0.window_budget) = (stream_window, 0);
         self
     }
 
-    /// Bounds the node's memory to so many bytes, at least 256 MiB. By default each peer has buffers of its own, and
+    /// Limits the node's memory to `bytes`, which must be at least 256 MiB. By default each peer has its own buffers, and
     /// [`Config::memory_limit`] grows by over 100 MiB per peer.
     ///
-    /// Each peer gets a small minimum, so 1 GiB holds 1022 peers ([`Config::peer_capacity`]). Larger windows, messages over
-    /// 4 KiB, and incoming calls and byte streams draw on pools that all peers share. While a pool is exhausted, messages
-    /// wait, and new calls and byte streams fail with `TooMany`. `node_budget`, `peer_budget` and `gossip_budget` are
-    /// lowered to fit. A lower [`max_peers`](Self::max_peers) leaves more for the pools.
+    /// Each peer is guaranteed a small minimum, so 1 GiB is enough for 1022 peers ([`Config::peer_capacity`]). Larger windows,
+    /// messages over 4 KiB, and incoming calls and byte streams take their memory from pools that all peers share. While a pool
+    /// is exhausted, messages wait, and new calls and byte streams fail with `TooMany`.
     ///
-    /// The bound assumes peers that are newer than 0.1.0, are not hostile, and have no more `tell_lanes` than this node.
-    /// What the application holds comes on top, with the calls and streams that it starts. See `docs/memory.md`.
+    /// `node_budget`, `peer_budget` and `gossip_budget` are lowered to fit the limit. A lower [`max_peers`](Self::max_peers)
+    /// leaves more memory for the pools.
+    ///
+    /// The limit assumes that peers run a version newer than 0.1.0, are not hostile, and have no more `tell_lanes` than this
+    /// node. It does not cover the application's own memory, or the calls and streams that this node starts. See
+    /// `docs/memory.md`.
     pub fn total_memory(mut self, bytes: u64) -> Self {
         self.0.total_memory = Some(bytes);
         self
@@ -197,19 +216,21 @@ impl ConfigBuilder {
         self
     }
 
-    /// The node's incarnation. It must differ from all earlier ones, and should be greater: peers accept a lower one only
-    /// after a delay, and never past a [quarantine](crate::Peer::quarantine). Default: microseconds since the Unix epoch.
+    /// The node's incarnation, which identifies this run of the node. Default: microseconds since the Unix epoch.
     ///
-    /// If a node comes back with the same incarnation, its peers do not notice the restart. They first refuse
-    /// its dials as old ones ([`Superseded`](crate::AssociationError::Superseded)). Later they silently drop
-    /// its tells, because they take them for tells that they have had.
+    /// It must differ from all of the node's earlier incarnations, and should be greater. Peers accept a lower one only after a
+    /// delay, and not at all if they have [quarantined](crate::Peer::quarantine) a greater one.
+    ///
+    /// If a node restarts with the same incarnation, its peers do not notice the restart. At first they refuse its dials as
+    /// outdated ([`Superseded`](crate::AssociationError::Superseded)). Later they silently drop its tells, because they mistake
+    /// them for duplicates.
     pub fn incarnation(mut self, incarnation: u64) -> Self {
         self.0.incarnation = Some(Incarnation(incarnation));
         self
     }
 
-    /// The clock that certificates' dates are compared with. Default: the system's clock. Tests set it because
-    /// they cannot wait for a certificate to expire. Everything else uses the runtime's clock.
+    /// The clock against which the validity dates of certificates are checked. Default: the system clock. Set it in tests that
+    /// need a certificate to expire. All other timing uses the runtime's clock.
     pub fn wall_clock(
         mut self,
         now: impl Fn() -> std::time::SystemTime + Send + Sync + 'static,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::ConfigBuilder;
 
 impl ConfigBuilder {
-    /// How long a tell's acknowledgement waits for others to go with it. Default 1 ms, at most 100 ms.
+    /// How long a tell's acknowledgement is delayed, so that it can be sent together with others. Default 1 ms, at most 100 ms.
     #[deprecated(since = "0.1.1", note = "leave it at the default")]
     pub fn ack_delay(mut self, ack_delay: Duration) -> Self {
         self.0.ack_delay = ack_delay;

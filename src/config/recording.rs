@@ -36,9 +36,9 @@ impl ConfigBuilder {
     /// off. The files are JSON-SEQ, which qvis reads. Their names are `<time in ms>-<own port>-<number>-<client
     /// or server>-<peer>.sqlog`.
     ///
-    /// The node writes them while it sends and receives packets, so a slow disk slows it down. Connections from
-    /// strangers make files too; [`qlog_limits`](Self::qlog_limits) bounds them all. The in-process backend
-    /// writes none.
+    /// The node writes the files while it sends and receives packets, so a slow disk slows it down. Connections from
+    /// unauthenticated clients create files too, and [`qlog_limits`](Self::qlog_limits) bounds the total. The in-process
+    /// backend writes no files.
     #[cfg(feature = "qlog")]
     pub fn qlog(mut self, folder: impl Into<PathBuf>) -> Self {
         self.0.qlog.folder = Some(folder.into());

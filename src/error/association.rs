@@ -5,7 +5,8 @@ use std::time::Duration;
 use crate::address::Incarnation;
 use crate::identity::CertificateFailure;
 
-/// Why an association could not be established, or why it ended.
+/// Why a connection to a peer could not be established, or why it ended. An *association* is a connection that has completed
+/// the hello exchange.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum AssociationError {
@@ -24,7 +25,7 @@ pub enum AssociationError {
          or its MTU is below QUIC's packet size (1228 bytes, 1248 for IPv6), set `tcp` on both nodes"
     )]
     NoAnswer(Duration),
-    /// The peer answered or began to connect, but its greeting did not come in time.
+    /// The peer responded or began to connect, but did not complete the hello exchange in time.
     #[error("hello exchange timed out after {0:?}")]
     GreetingTimeout(Duration),
     /// One side refused the other's certificate.
@@ -49,36 +50,36 @@ pub enum AssociationError {
         /// The latest incarnation that this node knows.
         known: Incarnation,
     },
-    /// The peer knows a newer incarnation of this node. Either this node's clock went back over a restart, or
-    /// another process has its address. In the first case a later dial succeeds. Holds the peer's message.
+    /// The peer knows a newer incarnation of this node. Either this node's clock went back across a restart, or another process
+    /// is using its address. In the first case a later dial succeeds. Holds the peer's message.
     #[error("the peer knows a newer incarnation of this node: {0}")]
     Outdated(String),
     /// One of the two nodes has quarantined this incarnation of the other. Only a restart of the quarantined
     /// node helps.
     #[error("quarantined: the quarantined node must restart with a new incarnation")]
     Quarantined,
-    /// A frame or message that breaks the protocol.
+    /// A frame or message violated the protocol.
     #[error("protocol violation: {0}")]
     Protocol(String),
     /// One of the two nodes refused the connection for another reason. If it was the peer, the text says so.
     #[error("refused: {0}")]
     Refused(String),
-    /// This node heard nothing from the peer for the idle timeout: crash, partition, or power loss.
+    /// This node received nothing from the peer for the idle timeout, as after a crash, a partition or a power loss.
     #[error("idle timeout: no packets received from the peer")]
     TimedOut,
-    /// This node hears the peer, but the peer acknowledged nothing for about the idle timeout. So the path is
-    /// cut in the other direction.
+    /// One-way connectivity: this node receives the peer's packets, but the peer has acknowledged none of this node's packets
+    /// for about the idle timeout.
     #[error("one-way connectivity: our packets are not acknowledged")]
     Unheard,
-    /// The connection stands, but tells have waited for this long, and the peer neither acknowledged any nor
-    /// gave another sign that it reads them. A peer whose handler merely blocks still gives signs.
+    /// The connection is open, but for this long the peer has neither acknowledged pending tells nor signalled that it is
+    /// reading them. A peer whose handler is merely blocked still sends that signal.
     #[error("peer unresponsive: no acknowledgement of tells for {0:?}")]
     Unresponsive(Duration),
-    /// The peer does not know the connection any more: a new process has its port, or it heard nothing of this node for
-    /// its idle timeout.
+    /// The peer no longer knows the connection. Either a new process has its port, or the peer received nothing from this node
+    /// for its idle timeout.
     #[error("connection reset by peer: it restarted, or timed this node out")]
     Reset,
-    /// The peer said goodbye: a clean shutdown.
+    /// The peer shut down cleanly, and said goodbye.
     #[error("the peer shut down")]
     Goodbye,
     /// The connection carried nothing for `idle_release`, so it was closed. The next send opens a new one.
@@ -89,18 +90,18 @@ pub enum AssociationError {
     Disconnected,
     /// Another connection between the same two nodes replaced this one.
     ///
-    /// If dials keep failing for this reason, this node was restarted with an
-    /// [incarnation](crate::ConfigBuilder::incarnation) that is not greater than before. The peer takes its
-    /// dials for old ones.
+    /// If dials keep failing for this reason, this node was restarted with an [incarnation](crate::ConfigBuilder::incarnation)
+    /// that is not greater than before. The peer then mistakes its dials for outdated ones.
     #[error("superseded by another connection to the same peer")]
     Superseded,
-    /// This node shuts down.
+    /// This node is shutting down.
     #[error("the node is shutting down")]
     ShuttingDown,
     /// The connection failed for another reason.
     #[error("connection failed: {0}")]
     Connection(String),
-    /// The connection is open, but the peer's QUIC stack has acknowledged no packet for this long. This ends no connection.
+    /// The connection is open, but the peer's QUIC stack has acknowledged no packet for this long. The peer counts as
+    /// unreachable, but the connection is not closed for this reason.
     #[error("the peer has acknowledged no packet for {0:.0?}")]
     Silent(Duration),
     /// This host cannot send to the peer's address. Holds the reason, usually the operating system's.
@@ -144,7 +145,7 @@ impl AssociationError {
         }
     }
 
-    /// Whether the association ended in order, so that there is nothing to do.
+    /// Whether the association ended normally, as after a shutdown or an idle period, so that an operator need not act.
     pub fn is_orderly(&self) -> bool {
         matches!(
             self,
@@ -152,8 +153,7 @@ impl AssociationError {
         )
     }
 
-    /// Whether dialling again soon is pointless, because somebody has to change a certificate or the
-    /// configuration first.
+    /// Whether an operator has to change a certificate or the configuration before another dial can succeed.
     pub fn is_misconfiguration(&self) -> bool {
         Self::MISCONFIGURED.contains(&self.kind())
     }

@@ -6,13 +6,13 @@ use crate::wire::call::Refusal;
 
 /// Why a call has no response.
 ///
-/// A call is never sent twice. After some of these errors the peer may have handled it all the same:
-/// [`is_unhandled`](Self::is_unhandled) tells them apart.
+/// A call is never sent twice. After some of these errors, the peer may still have handled the call.
+/// [`is_unhandled`](Self::is_unhandled) says whether a retry is safe.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum CallError {
-    /// The peer has no handler for calls of this name. A [`MethodError`](crate::MethodError) has the name, and the log
-    /// has it once.
+    /// The peer has no handler for calls of this name. A [`MethodError`](crate::MethodError) includes the name, and this node
+    /// also logs it once.
     #[error("the peer has no handler for calls of this name")]
     NoHandler,
     /// The peer's handler returned an error or panicked, or its response cannot be sent. Holds the error's text.
@@ -24,21 +24,22 @@ pub enum CallError {
     /// The connection ended before the response came.
     #[error("connection lost before the response arrived: {0}")]
     ConnectionLost(AssociationError),
-    /// There was no connection to the peer before the deadline. Holds the reason, if one is known: the peer's
-    /// goodbye, its quarantine, or the last error of a connection.
+    /// No connection to the peer was established before the deadline. Holds the reason, if one is known: the peer has shut
+    /// down, it is quarantined, or the last connection failed with this error.
     #[error("deadline exceeded while connecting{}", .0.as_ref().map(|e| format!(": {e}")).unwrap_or_default())]
     NotConnected(Option<AssociationError>),
-    /// The request has reached a [`Limit`] of either node. It has waited until its deadline, or was shed because it could not
-    /// finish in time. A [`MethodError`](crate::MethodError) names the limit.
+    /// The request was not handled because a [`Limit`] of either node was reached. It waited until its deadline, or was shed
+    /// because it could no longer finish in time. A [`MethodError`](crate::MethodError) names the limit.
     #[error(
         "too many requests in flight: max_calls, max_streams, max_concurrency or total_memory is reached"
     )]
     TooMany,
-    /// The request is longer than [`MAX_FRAME`](crate::MAX_FRAME), or its typed payload leaves less than 16 KiB of that for a header.
+    /// The request is too large. A request may have up to [`MAX_FRAME`](crate::MAX_FRAME) bytes. A typed payload must be 16 KiB
+    /// smaller, to leave space for its header.
     #[error("a request of {len} bytes exceeds the limit of {max}")]
     #[non_exhaustive]
     TooLarge {
-        /// Its length in bytes, or more than the limit if encoding stopped there.
+        /// The request's length in bytes. If encoding stopped at the limit, this is only a lower bound.
         len: usize,
         /// The limit in bytes.
         max: usize,
@@ -46,41 +47,42 @@ pub enum CallError {
     /// The request could not be serialized.
     #[error("the request cannot be encoded: {0}")]
     Encode(String),
-    /// The peer's handler expects a request of another type.
+    /// The peer could not decode the request, usually because its handler expects another type.
     #[error("the peer cannot decode the request: {0}")]
     QuestionRefused(String),
-    /// The response has another type than the caller expects.
+    /// The response or a stream's item could not be decoded, usually because this node expects another type.
     #[error("the response cannot be decoded: {0}")]
     Decode(String),
-    /// This node or the peer shuts down, and accepts no new calls.
+    /// This node or the peer is shutting down, and accepts no new calls.
     #[error("this node or the peer is shutting down")]
     ShuttingDown,
-    /// The peer runs a release that has no calls, or takes no [context](crate::CallContext).
+    /// The peer's version does not support calls, or does not support a [context](crate::CallContext).
     #[error("the peer's version does not support calls, or a call context")]
     Unsupported,
     /// The call is nested in more than 16 handlers of calls and byte streams, which suggests a loop.
     #[error("the call is nested in more than {max} handlers", max = crate::wire::bidi::MAX_DEPTH)]
     TooDeep,
-    /// The call [fails fast](crate::Call::fail_fast), and the peer is not [reachable](crate::Peer::is_reachable).
+    /// The call was made with [`fail_fast`](crate::MethodCall::fail_fast), and the peer is not
+    /// [reachable](crate::Peer::is_reachable).
     #[error("the peer is unreachable, and {} the call: {reason}", if *.sent { "may have handled" } else { "did not receive" })]
     #[non_exhaustive]
     Unreachable {
-        /// Why.
+        /// Why the peer is unreachable.
         reason: AssociationError,
         /// Whether the request was sent, so that the peer may have handled it.
         sent: bool,
     },
-    /// This node has as many subscriptions to the peer as a [`Feed`](crate::Feed) permits.
+    /// This node already has 4096 [`Feed`](crate::Feed) subscriptions to the peer, which is the limit.
     #[error("too many subscriptions to this peer: the limit is 4096")]
     TooManySubscriptions,
-    /// The tell's lane is full.
+    /// The message of a [broadcast](crate::Topic::broadcast) was not queued, because this budget for tells is exhausted.
     #[error("the lane is full: {0} is exhausted")]
     LaneFull(BudgetScope),
-    /// This node cannot add the peer.
+    /// This node cannot send to the peer, for example because it already knows too many peers.
     #[error(transparent)]
     Peer(PeerError),
-    /// The message of a [broadcast](crate::Topic::broadcast) cannot be handled before the tell handler that waits for it
-    /// returns. It stays queued, and is delivered afterwards.
+    /// Tell handlers are deadlocked: the message of a [broadcast](crate::Topic::broadcast) cannot be handled until the handler
+    /// that is waiting for it returns. The message stays queued, and is delivered afterwards.
     #[error("{cycle}")]
     #[non_exhaustive]
     Cycle {
@@ -108,7 +110,7 @@ pub enum Limit {
     /// [`max_calls`](crate::ConfigBuilder::max_calls) of either node.
     #[error("too many calls in flight: max_calls is reached")]
     MaxCalls,
-    /// The 16 MiB that requests over 64 KiB to one peer share while they are sent.
+    /// The 16 MiB that all requests over 64 KiB to one peer share while they are being sent.
     #[error("too many calls in flight: large requests have taken all 16 MiB")]
     LargeRequests,
     /// [`Method::max_concurrency`](crate::Method::max_concurrency) at the peer.
@@ -120,7 +122,8 @@ pub enum Limit {
     /// [`max_streams`](crate::ConfigBuilder::max_streams) of either node. All subscriptions to a peer share one stream.
     #[error("too many open streams: max_streams is reached")]
     MaxStreams,
-    /// The peer has refused a stream, because all its stream handlers stay busy or its `total_memory` is exhausted.
+    /// The peer refused a stream, because it was running as many stream handlers as it allows, or its `total_memory` is
+    /// exhausted.
     #[error("too many open streams: the peer's max_streams or total_memory is reached")]
     PeerStreams,
 }
@@ -184,7 +187,7 @@ impl CallError {
         }
     }
 
-    /// The error in snake case, for labels of metrics and for scripts.
+    /// A short name for the error in snake case, for metric labels and scripts.
     pub fn kind(&self) -> &'static str {
         match self {
             Self::NoHandler => "no_handler",
@@ -207,10 +210,14 @@ impl CallError {
         }
     }
 
-    /// Whether the peer has certainly not handled the call. Then it is safe to repeat it. That helps after
-    /// [`NotConnected`](Self::NotConnected) and [`TooMany`](Self::TooMany), after [`NoHandler`](Self::NoHandler) if
-    /// the peer has just started, and after [`ShuttingDown`](Self::ShuttingDown) if it restarts.
-    /// After a failed `send` on an open stream, this is about that item: the handler is running.
+    /// Whether the peer has certainly not handled the call, so that a retry is safe.
+    ///
+    /// A retry may succeed after [`NotConnected`](Self::NotConnected) and [`TooMany`](Self::TooMany). It may also succeed after
+    /// [`NoHandler`](Self::NoHandler) if the peer has just started, and after [`ShuttingDown`](Self::ShuttingDown) if the peer
+    /// restarts.
+    ///
+    /// For the error of a `send` on an open stream, the result refers only to that item, because the stream's handler has
+    /// already started.
     pub fn is_unhandled(&self) -> bool {
         !matches!(
             self,

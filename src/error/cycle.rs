@@ -4,7 +4,8 @@ use std::fmt;
 
 use crate::address::Address;
 
-/// A deadlock: on each of these nodes a tell handler waits for a handler on the next, and the last for the first.
+/// A deadlock between tell handlers. On each of these nodes a handler waits for a handler on the next node, and the last one
+/// waits for the first.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cycle {
     nodes: Vec<Address>,
@@ -16,7 +17,8 @@ impl Cycle {
         Self { truncated: len > nodes.len(), nodes }
     }
 
-    /// The first 12 nodes of the cycle, beginning with this one. A node appears once for each of its handlers in it.
+    /// The first 12 nodes of the cycle, beginning with this node. A node appears once for each of its handlers that is part of
+    /// the cycle.
     pub fn nodes(&self) -> &[Address] {
         &self.nodes
     }

@@ -2,23 +2,24 @@
 
 use std::fmt;
 
-/// One of a node's handlers, for [`remove_handler`](crate::ClusterTransport::remove_handler). Each declaration converts into one.
+/// Identifies one of a node's handlers or hooks, as for [`remove_handler`](crate::ClusterTransport::remove_handler). Each
+/// declaration converts into the id of its handler.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum HandlerId<'a> {
-    /// That of a [`Method`](crate::Method), or of `on_call` and its relatives.
+    /// The handler of a [`Method`](crate::Method), or a raw call handler such as that of `on_call`.
     Call(&'a str),
-    /// That of `on_stream`.
+    /// A handler that was set with `on_stream`.
     ByteStream(&'a str),
-    /// That of a [`Feed`](crate::Feed).
+    /// The handler of a [`Feed`](crate::Feed).
     Feed(&'a str),
-    /// That of an [`Upload`](crate::Upload) or a [`Duplex`](crate::Duplex).
+    /// The handler of an [`Upload`](crate::Upload) or a [`Duplex`](crate::Duplex).
     TypedStream(&'a str),
-    /// That of a [`Topic`](crate::Topic), or of `on_tell_at`.
+    /// The handler of a [`Topic`](crate::Topic), or a handler that was set with `on_tell_at`.
     TellsAt(&'a str),
-    /// That of `on_tell` and its relatives.
+    /// The default handler for raw tells, which `on_tell`, `on_tell_blocking`, `on_tell_sink` or `tell_channel` sets.
     Tells,
-    /// That of a [`GossipTopic`](crate::GossipTopic).
+    /// The handler of a [`GossipTopic`](crate::GossipTopic).
     GossipTopic(&'a str),
     /// The inbox of `on_gossip`.
     Gossip,
@@ -48,7 +49,8 @@ impl fmt::Display for HandlerId<'_> {
     }
 }
 
-/// This handler is set already. The message names it. [Remove](crate::ClusterTransport::remove_handler) it first to replace it.
+/// The node already has this handler, which the error's message names. To replace a handler,
+/// [remove](crate::ClusterTransport::remove_handler) it first.
 #[derive(Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("a handler is already registered for {}", self.text())]
 #[non_exhaustive]

@@ -6,7 +6,7 @@ use super::AssociationError;
 
 /// Why a byte stream could not be opened, or ended early.
 ///
-/// Reading and writing return an [`io::Error`] that holds it:
+/// Reading and writing return this error wrapped in an [`io::Error`]:
 ///
 /// ```
 /// # use cluster_quic::StreamError;
@@ -20,11 +20,10 @@ pub enum StreamError {
     /// The peer has no handler for streams of this name.
     #[error("the peer has no handler for streams of this name")]
     NoHandler,
-    /// The peer has given the stream up with [`reset`](crate::ByteStream::reset), for this reason of its own.
+    /// The peer [reset](crate::ByteStream::reset) the stream. Holds the reason code that its application gave.
     #[error("stream reset by peer with code {0}")]
     Reset(u32),
-    /// The peer has dropped the stream before its end: its handler returned early or panicked, or its process
-    /// ended.
+    /// The peer dropped the stream without finishing it: its handler returned early or panicked, or its process ended.
     #[error("the peer dropped the stream without finishing it")]
     Dropped,
     /// The connection has ended.
@@ -33,23 +32,27 @@ pub enum StreamError {
     /// There was no connection to the peer for 10 s. Holds the last error of a connection, if there was one.
     #[error("timed out after 10 s while connecting{}", .0.as_ref().map(|e| format!(": {e}")).unwrap_or_default())]
     NotConnected(Option<AssociationError>),
-    /// [`max_streams`](crate::ConfigBuilder::max_streams) were open for 10 s, or the peer's handlers were busy with
-    /// twice as many, and none of them ended for 10 s. Or the peer's `total_memory` is exhausted.
+    /// One of three limits was reached:
+    ///
+    /// * This node had [`max_streams`](crate::ConfigBuilder::max_streams) streams open to the peer for 10 s.
+    /// * The peer was running twice `max_streams` handlers for this node's streams, and none of them ended for 10 s.
+    /// * The peer's `total_memory` is exhausted.
     #[error("too many open streams: max_streams or total_memory is reached")]
     TooMany,
     /// The name has more than 4096 bytes.
     #[error("a name of {0} bytes exceeds the limit of {max}", max = crate::wire::bidi::MAX_NAME)]
     NameTooLong(usize),
-    /// This node or the peer shuts down, and accepts no new streams.
+    /// This node or the peer is shutting down, and accepts no new streams.
     #[error("this node or the peer is shutting down")]
     ShuttingDown,
-    /// The peer runs a release that has no streams, or takes no [context](crate::CallContext).
+    /// The peer's version does not support byte streams, or does not support a [context](crate::CallContext).
     #[error("the peer's version does not support streams, or a call context")]
     Unsupported,
     /// The stream is nested in more than 16 handlers of calls and byte streams, which suggests a loop.
     #[error("the stream is nested in more than {max} handlers", max = crate::wire::bidi::MAX_DEPTH)]
     TooDeep,
-    /// An [interceptor](crate::ClusterTransport::intercept_incoming) has refused the stream. Holds the reason if it is this node's.
+    /// An [interceptor](crate::ClusterTransport::intercept_incoming) refused the stream. The text is the interceptor's reason
+    /// only if the interceptor is this node's own.
     #[error("refused: {0}")]
     Refused(String),
 }

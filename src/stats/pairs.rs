@@ -3,14 +3,15 @@
 use super::LaneStats;
 use crate::address::Incarnation;
 
-/// Tells to one peer in one lane, separately for each pair of incarnations: this node's, which never changes,
-/// and the peer's. The figures of each pair [add up](LaneStats::is_balanced) at every moment.
+/// Statistics of the tells to one peer in one lane, split by the peer's incarnation. A *pair* consists of this node's
+/// incarnation, which never changes, and one incarnation of the peer. The figures of each pair [add up](LaneStats::is_balanced)
+/// at every moment.
 ///
-/// A tell belongs to the pair in which it is sent. While it is queued it belongs to the current pair. When the
-/// peer comes back with a new incarnation, queued tells move to the new pair, and leave `accepted` of the old
-/// one. Tells that were sent to the old incarnation and not acknowledged are lost in the old pair
-/// ([`LostReason::PeerRestarted`](crate::LostReason::PeerRestarted)). The first pair also counts what was
-/// accepted or lost before any incarnation of the peer was known.
+/// A tell belongs to the pair in which it is sent, and a queued tell belongs to the current pair. When the peer restarts, the
+/// queued tells move to the new pair, and no longer count as accepted in the old one. Tells that were sent to the old
+/// incarnation and not acknowledged count as lost in the old pair
+/// ([`LostReason::PeerRestarted`](crate::LostReason::PeerRestarted)). The first pair also counts the tells that were accepted
+/// or lost before any incarnation of the peer was known.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct PairStats {
@@ -18,7 +19,7 @@ pub struct PairStats {
     pub incarnation: Option<Incarnation>,
     /// The current pair's figures.
     pub current: LaneStats,
-    /// How many pairs came before the current one, since this node knows the peer.
+    /// How many pairs came before the current one, since this node first knew the peer.
     pub former_pairs: u64,
     /// The sum of all earlier pairs. None of their tells is pending.
     pub former: LaneStats,
