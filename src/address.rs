@@ -23,8 +23,8 @@ const MAX_NAME: usize = 255;
 /// [`host`](Self::host). Names become lower-case and IP addresses take their canonical form, so that different
 /// spellings of one host are equal. The port is never 0.
 ///
-/// The zone of a link-local address, as in `[fe80::1%eth0]`, is dropped, because it has a meaning on one host only. A node
-/// reaches such addresses in the zone that it is [bound](crate::ConfigBuilder::bind) to.
+/// The zone of a link-local address, as in `[fe80::1%eth0]`, is dropped, because a zone is meaningful on only one host. A node
+/// dials link-local addresses in the zone of the address that it is [bound](crate::ConfigBuilder::bind) to.
 ///
 /// ```
 /// use cluster_quic::Address;
@@ -96,7 +96,7 @@ impl Address {
         Self::new(system, host, port.parse().map_err(refused)?)
     }
 
-    /// The actor system's (or cluster member's) name.
+    /// The system name, which all nodes of a cluster share.
     pub fn system(&self) -> &str {
         &self.system
     }
@@ -129,7 +129,7 @@ impl fmt::Display for Address {
     }
 }
 
-/// White space around the text does not count.
+/// Leading and trailing white space is ignored.
 impl FromStr for Address {
     type Err = AddressError;
 
@@ -187,7 +187,7 @@ fn canonical_host(host: &str) -> Result<String, AddressError> {
     Ok(name.to_ascii_lowercase())
 }
 
-/// A number for one start of a node, greater than that of every earlier start at the same address.
+/// A number that identifies one run of a node. It grows with each restart, unless the clock has gone back.
 ///
 /// By default it is the node's start time in microseconds since the Unix epoch. Sequence numbers and
 /// acknowledgements are valid for one incarnation only.

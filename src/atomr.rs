@@ -77,8 +77,8 @@ impl TryFrom<AtomrAddress> for Address {
     }
 }
 
-/// Sending is best effort, as the trait asks: a failure is logged, not returned. Gossip that a daemon sends to
-/// itself is dropped.
+/// Sending is best effort, as the trait requires: a failure is logged, not returned. Gossip that a daemon sends to itself is
+/// dropped.
 impl GossipTransport for ClusterTransport {
     fn send(&self, target: &AtomrAddress, pdu: GossipPdu) {
         let to = match Address::try_from(target) {
@@ -124,8 +124,8 @@ impl RemoteMessageSink for AtomrSink {
 }
 
 impl ClusterTransport {
-    /// Sends a tell, with the parameters of `TcpClusterTransport::send_remote`. Unlike there, a tell that is not
-    /// accepted comes back to the caller in the error.
+    /// Sends a tell, with the parameters of `TcpClusterTransport::send_remote`. Unlike that method, this one returns an error
+    /// that holds the tell if it was not accepted.
     ///
     /// # Errors
     /// [`SendRemoteError`].
@@ -169,14 +169,15 @@ pub enum SendRemoteError {
 /// fails after `within`. The other members learn about the node by gossip. The first node of a cluster has no seed and
 /// only joins itself: `daemon.join(Member::new(own_address, vec![]))`.
 ///
-/// `seed` must be the member's present address. A node that was upgraded to QUIC can still be reached at its old
-/// address, but it answers under the new one, so this function would wait in vain.
+/// `seed` must be the member's current address. A node that was upgraded to QUIC can still be reached at its old address, but
+/// it responds under the new one, so this function would time out.
 ///
-/// `daemon.join` with the seed's address is not enough, over any transport. A daemon advances its own clock in
-/// every round. So a seed that does not know this node sees two concurrent clocks, answers with its own members,
-/// and usually never asks for ours. This function therefore sends the seed our entry unasked. It does not add the
-/// seed to our members, because such an entry would say `Joining` and have no roles. The next round of gossip
-/// would spread it, and it would replace what the other nodes know about the seed.
+/// Calling `daemon.join` with the seed's address is not enough, over any transport. A daemon advances its own vector clock in
+/// every round. So a seed that does not know this node sees two concurrent clocks, responds with its own members, and usually
+/// never asks for this node's. This function therefore pushes this node's entry to the seed.
+///
+/// It does not add the seed to this node's members, because such an entry would say `Joining` and have no roles. The next round
+/// of gossip would spread that entry, and overwrite what the other nodes know about the seed.
 ///
 /// # Errors
 /// [`JoinError`]. After any error but [`Own`](JoinError::Own), another call may succeed. Cancel-safe.
@@ -252,7 +253,7 @@ pub enum JoinError {
         /// The address.
         address: AtomrAddress,
     },
-    /// This node's own daemon did not make it `Up`. The daemon has ended, or it has downed this address.
+    /// This node's own daemon did not mark the node as `Up`. The daemon has ended, or it has downed this address.
     #[error("the local daemon did not mark this node Up within {within:?}")]
     #[non_exhaustive]
     NotUp {
@@ -270,18 +271,19 @@ pub enum JoinError {
     },
 }
 
-/// Starts a task that downs members of `daemon` which this node has not been able to reach for `after`.
+/// Starts a task that downs each member of `daemon` that this node has been unable to reach for the duration `after`.
 ///
 /// An atomr daemon does not notice dead nodes: a killed member stays `Up` until somebody calls `down`. This task
 /// calls it. It also [quarantines](crate::Peer::quarantine) the lost process: if that process is still alive, it
 /// is refused until it is restarted.
 ///
-/// The time counts from the end of the member's last association, or from the first attempt if there was none.
-/// Gossip from another node can bring a downed member back. In the first five seconds the task downs it again at once.
-/// Later it waits for `after` again, because the node may have been restarted.
+/// The time counts from the end of the member's last association, or from the first dial if there was no association.
 ///
-/// The task decides by this node's view alone: in a network partition each side downs the other. That is why it
-/// runs only if you start it. Choose `after` well above the idle timeout and the time that a restart takes.
+/// Gossip from another node can bring a downed member back. If that happens within 5 s, the task downs the member again at
+/// once. If it happens later, the task waits for `after` again, because the node may have restarted.
+///
+/// The task decides by this node's view alone, so in a network partition each side downs the other. That is why it runs only if
+/// you start it. Choose `after` well above both the idle timeout and the time that a restart takes.
 ///
 /// The task ends with the daemon, with the transport, or when you abort the handle. Call within a tokio runtime.
 pub fn down_lost_members(

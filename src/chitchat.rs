@@ -1,8 +1,8 @@
 //! Shared state and membership by [`chitchat`] (feature `chitchat`). chitchat reconciles state with Scuttlebutt
 //! and finds dead nodes with a phi accrual failure detector. Here it uses the gossip lane.
 //!
-//! Pass a [`ChitchatTransport`] to `spawn_chitchat` in place of chitchat's `UdpTransport`. It takes the node's gossip,
-//! so do not call [`ClusterTransport::on_gossip`] too. Tells, calls and byte streams are sent and received as usual.
+//! Pass a [`ChitchatTransport`] to `spawn_chitchat` in place of chitchat's `UdpTransport`. It takes over the node's raw gossip,
+//! so do not call [`ClusterTransport::on_gossip`] too. Tells, calls and byte streams work as usual.
 //!
 //! ```
 //! use std::time::Duration;
@@ -34,19 +34,21 @@
 //!
 //! # Addresses
 //!
-//! chitchat identifies nodes by socket address. So each node must advertise a numeric IP address, and its
-//! certificate must contain that address. All nodes of a cluster must have the same system name. Give the seeds
-//! to [`stay_joined`] instead of chitchat's `seed_nodes`: it learns their advertised addresses, and heals a partition at once.
+//! chitchat identifies nodes by socket address. So each node must advertise a numeric IP address, and its certificate must
+//! contain that address. All nodes of a cluster must have the same system name.
 //!
-//! # What the gossip lane does to Scuttlebutt
+//! Pass the seeds to [`stay_joined`] instead of chitchat's `seed_nodes`. That function learns the seeds' advertised addresses,
+//! and merges the cluster as soon as a partition ends.
+//!
+//! # Scuttlebutt over the gossip lane
 //!
 //! Messages to one peer wait in a queue of [`gossip_budget`](crate::ConfigBuilder::gossip_budget) bytes. When it
 //! is full, a new message displaces the oldest ones. The default of 256 KiB holds at least three of chitchat's
 //! largest messages (64 KiB). That is enough, because a node has one exchange of three messages with a peer at a
 //! time.
 //!
-//! If a message is lost, the next exchange makes up for it, as over UDP. chitchat also sends messages to dead
-//! nodes. Only one of them waits.
+//! If a message is lost, the next exchange makes up for it, as over UDP. chitchat also sends messages to dead nodes, but the
+//! adapter queues at most one message for a disconnected peer.
 //!
 //! # The version of chitchat
 //!
@@ -84,7 +86,7 @@ const INBOX: usize = 64;
 /// For how long [`stay_joined`] looks for a dead node: as long as chitchat remembers one by default.
 const LOOK_FOR: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// Lets chitchat send over a [`ClusterTransport`]. Each value works for one call of `spawn_chitchat`.
+/// Lets chitchat send over a [`ClusterTransport`]. You can pass each value to `spawn_chitchat` only once.
 ///
 /// It does not keep the node alive. When the node ends, chitchat ends too.
 pub struct ChitchatTransport {
@@ -102,10 +104,10 @@ impl fmt::Debug for ChitchatTransport {
 }
 
 impl ChitchatTransport {
-    /// Takes the gossip of `transport`.
+    /// Takes over the raw gossip of `transport`.
     ///
     /// # Errors
-    /// [`ChitchatError`].
+    /// [`ChitchatError`]: the node advertises a host name, or its raw gossip already has an inbox.
     pub fn new(transport: &ClusterTransport) -> Result<Self, ChitchatError> {
         let address = transport.address();
         let own =
@@ -126,15 +128,15 @@ impl ChitchatTransport {
         self.own
     }
 
-    /// Returns chitchat's identity for this node. Its generation is the node's incarnation, so chitchat can tell a
-    /// restarted process from the one before.
+    /// Returns chitchat's identity for this node. Its generation is the node's incarnation, so chitchat can distinguish a
+    /// restarted process from its predecessor.
     pub fn chitchat_id(&self, node_id: &str) -> ChitchatId {
         ChitchatId::new(node_id.to_owned(), self.incarnation, self.own)
     }
 }
 
-/// Has chitchat gossip with each of `seeds` that it does not take for alive, until chitchat or the node ends. chitchat's
-/// `live_nodes_watcher` lists the members with this node, and tells when it has joined.
+/// Makes chitchat gossip with each of `seeds` that it does not consider alive. Runs until chitchat or the node ends. To see
+/// when the node has joined, watch chitchat's `live_nodes_watcher`, which lists the live members including this node.
 ///
 /// The last four nodes that died serve as seeds for a day, so a partition also heals when the seeds are gone.
 ///
@@ -181,8 +183,8 @@ pub async fn stay_joined(chitchat: &ChitchatHandle, mut seeds: Seeds) {
     }
 }
 
-/// chitchat's live nodes whose state passes `keep`, as a [`Group`] to call. That may include this node. The group keeps its last
-/// members when chitchat ends.
+/// A [`Group`] of those live chitchat nodes for whose state `keep` returns `true`, which may include this node. The group keeps
+/// its last members when chitchat ends.
 ///
 /// ```no_run
 /// # async fn example(node: cluster_quic::ClusterTransport, handle: chitchat::ChitchatHandle) {
@@ -281,7 +283,7 @@ impl Socket for Lane {
     }
 }
 
-/// Why a node cannot carry chitchat.
+/// Why a node cannot be used as chitchat's transport.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChitchatError {

@@ -1,8 +1,8 @@
 //! SWIM membership by [`foca`] (feature `foca`): tells you which nodes are in the cluster, which are new and which
 //! are down. It uses the gossip lane, so a backlog of tells does not delay it.
 //!
-//! [`Swim::start`] takes [`ClusterTransport::on_gossip`], and `send_gossip` to members fails. Send your own gossip with a
-//! [`GossipTopic`](crate::GossipTopic). Tells, calls and byte streams work as usual.
+//! [`Swim::start`] takes over the node's raw gossip, so you cannot use [`ClusterTransport::on_gossip`], and `send_gossip` to
+//! members fails. Send your own gossip with a [`GossipTopic`](crate::GossipTopic). Tells, calls and byte streams work as usual.
 //!
 //! ```
 //! use cluster_quic::foca::{Change, Swim, lan};
@@ -26,42 +26,42 @@
 //! # }
 //! ```
 //!
-//! # What the gossip lane does to SWIM
+//! # SWIM over the gossip lane
 //!
-//! SWIM expects datagrams, which may be lost or reordered. The gossip lane does neither while a connection stands.
-//! When a connection breaks, the packets that are on their way are lost.
+//! SWIM expects datagrams, which may be lost or reordered. The gossip lane neither loses nor reorders packets while a
+//! connection is open. When a connection breaks, the packets in flight are lost.
 //!
-//! Packets to one peer wait in a queue of [`gossip_budget`](crate::ConfigBuilder::gossip_budget) bytes (256 KiB).
-//! **Only when this queue is full** does a new packet displace the oldest ones: with packets of 1400 bytes, when
-//! more than 186 of them wait. A node sends each peer a handful of packets in each probe period, and they wait
-//! only while there is no association or the connection stands still. So a ping does not displace an ack.
+//! Packets to one peer wait in a queue of [`gossip_budget`](crate::ConfigBuilder::gossip_budget) bytes (256 KiB). **Only when
+//! this queue is full** does a new packet displace the oldest ones. With packets of 1400 bytes, that takes more than 186
+//! waiting packets. A node sends each peer a handful of packets per probe period, and they wait only while there is no
+//! connection or the connection is stalled. So in practice a ping does not displace an ack.
 //!
-//! Packets that waited for an absent peer arrive late. foca ignores them if they are out of date, because each
+//! Packets that were queued for an unreachable peer arrive late. foca ignores them if they are out of date, because each packet
 //! contains its receiver's identity, an incarnation and the number of the probe.
 //!
-//! `Config::max_packet_size` may be larger than the packets of your network. It only limits how many members foca
-//! can mention in one packet: about 25 with foca's default of 1400 bytes. Set the same value on all nodes, because
-//! foca refuses packets that are longer than its own limit. Keep it to a small part of `gossip_budget`.
+//! `Config::max_packet_size` may be larger than your network's MTU. It only limits how many members foca can mention in one
+//! packet: about 25 with foca's default of 1400 bytes. Set the same value on all nodes, because foca refuses packets that are
+//! longer than its own limit. Keep it well below `gossip_budget`.
 //!
 //! # What a member cannot do
 //!
-//! A member cannot send packets in another member's name: the sender that a packet names must be the node whose
-//! certificate was checked. What a member says about *others* is believed, as always in SWIM, with one exception:
-//! a reachable member that is said to be down has one probe period to respond.
+//! A member cannot send packets in another member's name, because the sender that a packet names must be the authenticated
+//! peer. As always in SWIM, what a member says about *other* members is believed. There is one exception: if a reachable member
+//! is reported down, it gets one probe period to respond.
 //!
 //! # Nodes that were down and come back
 //!
-//! A node that was declared down although it is alive finds out. It comes back with the next
-//! [`renewal`](NodeId::renewal) of its identity. The other nodes see [`Change::Down`], then [`Change::Replaced`]
-//! and [`Change::Up`]. After a partition this concerns both sides, so a node that never saw a member go down may see
-//! [`Change::Replaced`] alone, with the same incarnation.
+//! A node that was declared down although it is alive learns of that, and rejoins with the next [`renewal`](NodeId::renewal) of
+//! its identity. The other nodes see [`Change::Down`], then [`Change::Replaced`] and [`Change::Up`]. After a partition, nodes
+//! on both sides rejoin in this way. So a node that never saw a member go down may see only [`Change::Replaced`], with an
+//! unchanged incarnation.
 //!
 //! To keep a downed process out, call `peer.quarantine(member.incarnation)` on [`Change::Down`]
 //! ([`Peer::quarantine`](crate::Peer::quarantine)). The incarnation limits this to the downed process: if the node
 //! has restarted with a greater one, its new process is let in.
 //!
-//! SWIM does not affect tells. They wait for a peer for [`retention`](crate::ConfigBuilder::retention), even if
-//! SWIM reports it as down.
+//! SWIM does not affect tells. They stay queued for [`retention`](crate::ConfigBuilder::retention), even if SWIM reports their
+//! peer as down.
 
 use std::fmt;
 use std::num::NonZeroU32;
@@ -97,8 +97,8 @@ pub fn lan(nodes: u32) -> Config {
     Config::new_lan(NonZeroU32::new(nodes).unwrap_or(NonZeroU32::MIN))
 }
 
-/// The identity of a member: one process at one address. Of several identities with the same address, the greatest
-/// is the present one, unless it is down and the node has restarted with its clock behind.
+/// The identity of a member: one process at one address. Among the identities with the same address, the greatest is normally
+/// the current one. The exception is a node that was declared down and has restarted with its clock set back.
 ///
 /// This type is not `non_exhaustive`, because it is part of every packet: a new field would change the format.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
@@ -164,18 +164,17 @@ pub enum Change {
     },
     /// This node was declared down, and has come back with this identity.
     Rejoined(NodeId),
-    /// The subscriber was too slow, and some changes before the next one are lost. [`Swim::members`] has the
-    /// present state.
+    /// The subscriber was too slow, and has missed changes at this point. [`Swim::members`] returns the current members.
     Missed {
         /// How many changes are lost.
         changes: u64,
     },
 }
 
-/// A node's membership in a SWIM cluster. [`leave`](Self::leave) ends it and tells the other members. If you drop
-/// it instead, they find out by probing.
+/// A node's membership in a SWIM cluster. [`leave`](Self::leave) ends the membership and notifies the other members. If you
+/// drop this value instead, the others detect the node's absence by probing.
 ///
-/// It does not keep the transport alive, and ends with it.
+/// It does not keep the node alive, and the membership ends when the node does.
 #[derive(Debug)]
 #[must_use = "dropped, this node leaves the cluster without a goodbye"]
 #[doc(alias = "membership")]
@@ -211,8 +210,8 @@ enum Command {
 }
 
 impl Swim {
-    /// Starts SWIM on a task of the current runtime, or of the transport's with [`Runtime::Isolated`]. The node is alone until it [joins](Self::join) another one,
-    /// or another one joins it.
+    /// Starts SWIM in a task on the current runtime, or on the transport's runtime with [`Runtime::Isolated`]. The node is the
+    /// only member until it [joins](Self::join) another node, or another node joins it.
     ///
     /// # Errors
     /// [`HandlerExists`]: the transport's gossip already has an inbox.
@@ -244,15 +243,17 @@ impl Swim {
         Ok(swim)
     }
 
-    /// Joins the cluster that `seeds` belong to. Each is `host:port` or a full address, and a name may have
-    /// [many records](crate::Seeds). One seed that is up is enough. This node may be among them, so all nodes can have the
-    /// same.
+    /// Joins the cluster that `seeds` belong to. Each seed is `host:port` or a full address, and a DNS name may have
+    /// [many records](crate::Seeds). One live seed is enough. The list may include this node, so all nodes can use the same
+    /// list.
     ///
-    /// Returns at once; [`joined`](Self::joined) waits. From now on the node asks each seed that is no member, which merges
-    /// the cluster after a partition or a seed's restart. It remembers the seeds of all calls.
+    /// This method returns at once. To wait until the node has joined, use [`joined`](Self::joined).
+    ///
+    /// From now on the node keeps contacting each seed that is not a member, which merges the cluster after a partition or a
+    /// seed's restart. Each call adds to the seeds of earlier calls.
     ///
     /// # Errors
-    /// [`AddressError`] for the first seed that has neither form. Then none of them is used.
+    /// [`AddressError`] for the first seed that is neither `host:port` nor a full address. Then none of the seeds is used.
     pub fn join_at(
         &self,
         seeds: impl IntoIterator<Item = impl ToString>,
@@ -263,14 +264,15 @@ impl Swim {
         Ok(())
     }
 
-    /// [`join_at`](Self::join_at) for addresses.
+    /// Like [`join_at`](Self::join_at), but takes parsed addresses.
     pub fn join(&self, seeds: impl IntoIterator<Item = Address>) {
         // This fails only if the engine has ended with the transport, so there is no node left to join.
         let _ = self.commands.send(Command::Join(seeds.into_iter().collect()));
     }
 
-    /// All members and this node, as a [`Group`] to call. It has only this node until that has [joined](Self::joined). After
-    /// [`leave`](Self::leave) it keeps its last members, so that the requests which a draining node still serves reach all of them.
+    /// A [`Group`] of all members, including this node. Until this node has [joined](Self::joined), it is the group's only
+    /// member. After [`leave`](Self::leave), the group keeps its last members, so that the handlers of a draining node can
+    /// still call all of them.
     pub fn group(&self) -> Group {
         self.group.clone()
     }
@@ -283,7 +285,8 @@ impl Swim {
 
     /// The [members](Self::members) and this node, sorted by address.
     ///
-    /// **It is empty once this node has left,** although handlers still run then. So in a handler, use [`group`](Self::group).
+    /// **The list is empty once this node has left,** although handlers may still be running then. So in a handler, use
+    /// [`group`](Self::group).
     pub fn all_members(&self) -> Vec<NodeId> {
         let view = self.view.borrow();
         let mut all: Vec<_> = view.all().filter(|_| !view.has_left).cloned().collect();
@@ -304,8 +307,8 @@ impl Swim {
         Changes(self.changes.upgrade().map(|sender| sender.subscribe()))
     }
 
-    /// Leaves the cluster: tells some of the members, which tell the rest. Call [`ClusterTransport::shutdown`]
-    /// next, because it sends what still waits.
+    /// Leaves the cluster by notifying some members, which spread the news to the rest. Call [`ClusterTransport::shutdown`]
+    /// next, because it sends the gossip that is still queued.
     ///
     /// Cancel-safe: the node leaves even if this call is cancelled.
     pub async fn leave(&self) {
@@ -324,8 +327,8 @@ pub struct Changes(Option<broadcast::Receiver<Change>>);
 impl Changes {
     /// Waits for the next change. Returns `None` once the node has left or ended. Cancel-safe.
     ///
-    /// A subscriber with more than 1024 unread changes gets [`Change::Missed`], and then the oldest change that is
-    /// left.
+    /// A subscriber with more than 1024 unread changes gets [`Change::Missed`], and then continues with the oldest change that
+    /// is still buffered.
     pub async fn recv(&mut self) -> Option<Change> {
         coop::consume_budget().await;
         match self.0.as_mut()?.recv().await {

@@ -70,9 +70,8 @@ pub(crate) const ROLES: [&str; 3] = ["certificate chain", "private key", "CA bun
 /// under which other nodes dial this one (subject alternative names). If it limits its extended key usage, it
 /// must allow both server and client authentication.
 ///
-/// Loading an identity verifies the certificate as a peer with the same bundle would. It does not demand that a CA of the
-/// bundle issued it. While a cluster moves from one CA to another, that may not be the
-/// case.
+/// Loading an identity verifies the certificate as a peer with the same bundle would, with one exception: the issuing CA need
+/// not be in the bundle. It may be missing while a cluster moves from one CA to another.
 ///
 /// A CA is trusted for as long as it is in the bundle, even after the CA's own certificate has expired. To end
 /// the trust, take it out of the bundle.
@@ -105,10 +104,11 @@ impl Identity {
     /// - `ca_bundle`: one or more CA certificates. A peer is accepted if any of them issued its
     ///   certificate, and no revocation list in this file (PEM or DER) names it.
     ///
-    /// A file may have up to 16 MiB. Byte order marks, UTF-16, indentation, lost or escaped line breaks and a wrapping in
-    /// base64 do not matter. Parts that cannot be read are logged, and listed by [`warnings`](Self::warnings).
+    /// A file may have up to 16 MiB. The parser tolerates byte order marks, UTF-16, indentation, lost or escaped line breaks,
+    /// and a file that is itself encoded in base64. Parts that cannot be read are logged, and listed by
+    /// [`warnings`](Self::warnings).
     ///
-    /// The files are read now and not watched; [`ClusterTransport::watch_identity`] does that.
+    /// The files are read once. To reload them when they change, use [`ClusterTransport::watch_identity`].
     ///
     /// [`ClusterTransport::watch_identity`]: crate::ClusterTransport::watch_identity
     ///
@@ -139,8 +139,8 @@ impl Identity {
         Self::load(files.each_mut(), SystemTime::now())
     }
 
-    /// What the three files hold to no effect, each with its file and its remedy: a part that cannot be read, a CRL of no known CA,
-    /// or a CA that can issue this node's SPIFFE ID and may be another trust domain's.
+    /// Warnings about the three files, each with the file's name and a remedy. A warning reports a part that cannot be read, a
+    /// CRL from an unknown CA, or a CA that can issue this node's SPIFFE ID but may belong to another trust domain.
     pub fn warnings(&self) -> &[String] {
         &self.inner.warnings
     }
@@ -148,7 +148,8 @@ impl Identity {
     /// Runs the TLS handshake between two nodes with this identity, in memory.
     ///
     /// # Errors
-    /// Why they would refuse each other. Loading tolerates a bundle without the certificate's own CA; this does not.
+    /// Says why the two nodes would refuse each other. Unlike loading an identity, this check fails if the bundle lacks the CA
+    /// that issued the certificate.
     pub fn check_handshake(&self) -> Result<(), CertificateFailure> {
         let handshake = || {
             let clock = WallClock::default();

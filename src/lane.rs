@@ -24,7 +24,7 @@ const FIRST_TELL: u8 = 2;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(into = "u8", try_from = "u8")]
 pub enum Lane {
-    /// Greetings, acknowledgements, goodbyes.
+    /// The hello exchange, acknowledgements and goodbyes.
     Control,
     /// Membership gossip.
     Gossip,

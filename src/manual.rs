@@ -22,7 +22,7 @@
 #[cfg_attr(not(doctest), doc = include_str!("../docs/tutorial.md"))]
 pub mod tutorial {}
 
-/// Each kind of message at work, and its limits.
+/// How to use each kind of message, and its limits.
 ///
 /// [bincode]: crate::Peer::call
 /// [certificate]: crate::Identity

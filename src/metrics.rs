@@ -1,8 +1,9 @@
 //! Publishes a node's statistics through the [`metrics`](https://docs.rs/metrics) facade, for Prometheus or any
 //! other exporter (feature `metrics`).
 //!
-//! A [`Reporter`] reads the statistics when you call it, for example on each scrape or every few seconds. Only
-//! requests do extra work for it, to count by `method`. That label is a name which this node has declared or serves, or else `other`.
+//! A [`Reporter`] reads the statistics when you call it, for example on each scrape or every few seconds. The only extra work
+//! between reports is counting requests by their `method` label. That label is the name of a declaration that this node calls
+//! or of a handler that it serves, or else `other`.
 //!
 //! ```no_run
 //! # async fn example(node: cluster_quic::ClusterTransport) {
@@ -22,10 +23,10 @@
 //!
 //! # Peers that go away
 //!
-//! A node forgets a peer that was not connected and not needed for `retention`. The next report sets the peer's
-//! gauges to 0 and shows its counters a last time. Later reports leave its metrics alone. So an exporter that
-//! drops metrics without updates (`PrometheusBuilder::idle_timeout`) forgets the peer, and any other exporter
-//! keeps showing the last values. If the peer comes back, its counters continue from there.
+//! A node forgets a peer that was neither connected nor needed for `retention`. The next report sets the peer's gauges to 0 and
+//! publishes its counters for the last time. Later reports do not update its metrics. So an exporter that drops idle metrics
+//! (`PrometheusBuilder::idle_timeout`) forgets the peer, and any other exporter keeps showing the last values. If the peer
+//! comes back, its counters continue from those values.
 
 mod samples;
 mod table;
@@ -69,17 +70,17 @@ impl Options {
         Self { peers: Some(256), by_lane: true, labels: Vec::new() }
     }
 
-    /// Reports all peers together, without a `peer` label. Counters and most gauges are summed. Round-trip times
-    /// and the times for which a peer was unreachable or a lane stuck show the longest value. MTUs and the time
-    /// until a certificate expires show the smallest.
+    /// Reports all peers together, without a `peer` label. Counters and most gauges are summed. RTTs, and the times for which a
+    /// peer was unreachable or a lane was stuck, show the maximum. MTUs and the time until a certificate expires show the
+    /// minimum.
     #[must_use]
     pub fn all_peers_together(mut self) -> Self {
         self.peers = None;
         self
     }
 
-    /// Reports all lanes of a peer together, without a `lane` label. With the default number of lanes this makes
-    /// about a third of the series.
+    /// Reports all lanes of a peer together, without a `lane` label. With the default number of lanes, this reduces the number
+    /// of time series to about a third.
     #[must_use]
     pub fn all_lanes_together(mut self) -> Self {
         self.by_lane = false;
@@ -88,8 +89,9 @@ impl Options {
 
     /// How many peers get a label of their own. All further peers share the label `other`. Default 256.
     ///
-    /// When all labels are taken, a peer that is connected in three reports in a row gets the place of one that has departed. A
-    /// metrics store keeps each label for long, so after `peers` such changes there is at most one a minute.
+    /// When all labels are taken, a peer that is connected in three consecutive reports takes the slot of a departed peer. A
+    /// metrics store keeps old labels for a long time, so these reassignments are rate-limited: after the first `peers` of
+    /// them, there is at most one per minute.
     #[must_use]
     pub fn max_peers(mut self, peers: usize) -> Self {
         self.peers = Some(peers);
@@ -125,11 +127,10 @@ impl Reporter {
         Self { node: node.downgrade(), by_lane, labels, totals, described: false }
     }
 
-    /// Writes the present statistics to the installed recorder. The first report also describes the metrics to it.
-    /// Returns `false` when the node is gone. That report sets all gauges to 0, and no further one is needed.
+    /// Writes the current statistics to the installed recorder. The first report also registers the metrics' descriptions.
+    /// Returns `false` when the node is gone; that last report sets all gauges to 0, and you can stop reporting.
     ///
-    /// Holds the lock of each lane of each peer for a moment, one after the other, as
-    /// [`peers`](ClusterTransport::peers) does.
+    /// Like [`peers`](ClusterTransport::peers), this briefly locks each lane of each peer, one after another.
     pub fn report(&mut self) -> bool {
         if !std::mem::replace(&mut self.described, true) {
             describe();
@@ -142,8 +143,7 @@ impl Reporter {
         node.is_some()
     }
 
-    /// Reports at once and then every `period`, until the node is gone. Cancel-safe: reporting stops when the call
-    /// is dropped.
+    /// Reports at once and then every `period`, until the node is gone. Cancel-safe: reporting stops when you drop the future.
     pub async fn publish_every(self, period: Duration) {
         let reporter = Arc::new(Mutex::new(self));
         // tokio's interval panics if the period is 0.

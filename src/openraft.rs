@@ -4,8 +4,8 @@
 //! [stream](crate::Peer::open_stream). All share the one connection that two nodes have, but a heartbeat never
 //! waits for entries or for a snapshot. So followers do not replace a healthy leader.
 //!
-//! You have a log store and a state machine. Give [`Raft::new`] a [`RaftTransport`], and let [`serve`] answer the
-//! other nodes:
+//! You provide the log store and the state machine. Pass a [`RaftTransport`] to [`Raft::new`], and call [`serve`] to handle the
+//! requests of the other nodes:
 //!
 //! ```
 //! # use std::error::Error;
@@ -41,12 +41,12 @@
 //!
 //! # Addresses
 //!
-//! A `BasicNode` holds `host:port`, or a whole [`Address`](crate::Address). If your node type is another one, or holds something
-//! else, say where a node is with [`RaftTransport::with_addresses`].
+//! A `BasicNode` must hold `host:port` or a full [`Address`](crate::Address). If you use another node type, or store something
+//! else in it, provide the addresses with [`RaftTransport::with_addresses`].
 //!
 //! # Forwarding to the leader
 //!
-//! Only the leader can write. The others ask it, over the same connections:
+//! Only the leader can write. The other nodes can forward their writes to it over the same connections:
 //!
 //! ```
 //! # use std::error::Error;
@@ -77,18 +77,19 @@
 //!
 //! # Time limits
 //!
-//! * openraft gives up a heartbeat after one `heartbeat_interval`. So make the interval longer than two round trips.
-//! * A node that hears nobody for about half a second, with openraft's defaults, starts an election. So the leader must find
-//!   a node that comes back sooner than that: give the transport a `dial_timeout` of 500 ms and a `backoff_max` of 100 ms.
-//! * Entries may take up to 60 s. Heartbeats go on meanwhile, and the entries are not sent twice.
-//! * A snapshot has no time limit. If the connection ends, openraft begins again. `install_snapshot_timeout` and
+//! * openraft cancels a heartbeat after one `heartbeat_interval`. So make the interval longer than two RTTs.
+//! * With openraft's defaults, a node starts an election after about half a second without a heartbeat. So the leader must
+//!   reconnect to a returning node faster than that: give the transport a `dial_timeout` of 500 ms and a `backoff_max` of
+//!   100 ms.
+//! * A call that carries log entries may take up to 60 s. Heartbeats continue meanwhile, and the entries are not sent twice.
+//! * A snapshot has no time limit. If the connection ends, openraft restarts the transfer. `install_snapshot_timeout` and
 //!   `snapshot_max_chunk_size` have no effect.
 //!
 //! # Encoding
 //!
-//! Your types are encoded like those of [`Peer::call`](crate::Peer::call), which is compact and does not name
-//! fields. `serde` attributes that need names, such as `flatten` and `untagged`, do not work. One entry may have
-//! up to 16 MiB.
+//! Your types are encoded with bincode, as for [`Peer::call`](crate::Peer::call). That encoding is compact and has no field
+//! names, so `serde` attributes that need names, such as `flatten` and `untagged`, do not work. One entry may have up to
+//! 16 MiB.
 
 use std::fmt;
 use std::sync::Arc;
@@ -154,9 +155,9 @@ impl<C: RaftTypeConfig<Node = BasicNode>> RaftTransport<C> {
 }
 
 impl<C: RaftTypeConfig> RaftTransport<C> {
-    /// Reaches each other node at the address that `addresses` returns for it: `host:port`, or a whole
-    /// [`Address`](crate::Address) as text. The node asks before each message, so another one may move. `addresses` must not
-    /// block.
+    /// Reaches each other node at the address that `addresses` returns for it: `host:port`, or a full
+    /// [`Address`](crate::Address) as text. `addresses` is called before each message, so a node's address may change. It must
+    /// not block.
     pub fn with_addresses(
         transport: &ClusterTransport,
         addresses: impl Fn(&C::NodeId, &C::Node) -> String + Send + Sync + 'static,
@@ -169,7 +170,7 @@ impl<C: RaftTypeConfig> RaftTransport<C> {
         }
     }
 
-    /// For one of several Raft groups on the same nodes. Answer it with [`serve_group`].
+    /// Names the Raft group, if several groups run on the same nodes. Serve that group with [`serve_group`].
     ///
     /// ```
     /// # use cluster_quic::ClusterTransport;
@@ -207,10 +208,11 @@ where
     }
 }
 
-/// Lets `raft` answer the other nodes. Call it once, right after [`Raft::new`]. Until then the other nodes cannot
-/// reach this one.
+/// Lets `raft` handle the requests of the other nodes. Call it once, right after [`Raft::new`]. Until then the other nodes
+/// cannot reach this Raft node.
 ///
-/// The transport keeps `raft` alive until [`stop_serving`]. At the end, shut down first `raft` and then the transport.
+/// The transport keeps `raft` alive until you call [`stop_serving`]. When your program stops, shut down `raft` first and then
+/// the transport.
 ///
 /// # Errors
 /// [`HandlerExists`]: the transport serves a `Raft` with this id already. If a node has several groups, use
@@ -256,8 +258,8 @@ where
     })
 }
 
-/// Ends what [`serve`] or [`serve_group`] has begun. Call it before another `Raft` takes this one's place, for example after a
-/// storage error, or when this node leaves the group. For [`serve`], `group` is empty.
+/// Removes the handlers that [`serve`] or [`serve_group`] has set. Call it before another `Raft` replaces this one, for example
+/// after a storage error, or when this node leaves the group. To undo [`serve`], pass an empty `group`.
 pub fn stop_serving<C: RaftTypeConfig>(transport: &ClusterTransport, group: &str, raft: &Raft<C>) {
     let names = Names::new(group, &raft.metrics().borrow().id);
     [names.append, names.vote, names.snapshot]

@@ -9,11 +9,12 @@
 //! }
 //! ```
 //!
-//! The sender keeps a reference to the first such field of more than 64 KiB, until the peer has received it. On the receiver, a
-//! field that makes up most of its message refers to the buffer in which the message arrived.
+//! The sender does not copy the first such field that has more than 64 KiB. It keeps a reference to that field until the peer
+//! has received it. The receiver does not copy a field that makes up most of its message. That field then points into the
+//! buffer in which the message arrived.
 //!
-//! Other fields are copied once on each node, and so are those of other declarations. The encoding is that of `serde_bytes` in
-//! every format, so each node can adopt this module by itself.
+//! Other fields are copied once on each node, and so are all fields of topics, feeds and streams. In every format the encoding
+//! is the same as that of `serde_bytes`, so you can add the attribute on one node at a time.
 
 use std::cell::RefCell;
 use std::fmt;

@@ -52,9 +52,9 @@ const TERMINATED: &str = "atomr/terminated";
 ///    it after you have exposed the first actors, because messages wait until then.
 /// 3. [`actor_selection`](Self::actor_selection) gives an [`ActorRef`] to an actor of another node.
 ///
-/// Messages from one actor to another arrive in the order of sending and exactly once, also over broken
-/// connections, while both processes live and no outage is longer than `retention`. `ActorRef::tell` never waits and never refuses, so messages that wait to
-/// be sent can take any amount of memory, as in atomr's own mailboxes.
+/// Messages from one actor to another arrive in order and exactly once, even across reconnects, while both processes live and
+/// no outage is longer than `retention`. `ActorRef::tell` never waits and never fails, so the queue of unsent messages is
+/// unbounded, like atomr's own mailboxes.
 ///
 /// Both nodes must be built from the same message types: the receiver compares the type's full name.
 ///
@@ -123,7 +123,7 @@ struct Exposed {
 }
 
 impl RemoteActors {
-    /// Connects `system` with the actors of other nodes. Its `actor_selection` finds them too.
+    /// Connects `system` with the actors of other nodes. The system's own `actor_selection` then finds remote actors too.
     ///
     /// This does not keep the node alive.
     pub fn new(system: &ActorSystem, node: &ClusterTransport) -> Self {
@@ -142,7 +142,7 @@ impl RemoteActors {
 
     /// Lets other nodes send to `actor`, watch it and stop it, until it stops.
     ///
-    /// An actor that expects answers must be exposed before it asks. It can expose itself in `pre_start`.
+    /// An actor that expects replies must be exposed before it sends its request. It can expose itself in `pre_start`.
     pub fn expose_actor<M: DeserializeOwned + Send + 'static>(&self, actor: ActorRef<M>) {
         let path = actor.path().to_string_without_address();
         // The sentry removes the actor from this map, so it must find it there.
@@ -239,7 +239,7 @@ pub enum SelectionError {
     /// This node cannot send to the actor's node.
     #[error(transparent)]
     Peer(#[from] PeerError),
-    /// The path is on this node, but no actor with such messages is exposed there.
+    /// The path is on this node, but no actor with this message type is exposed there.
     #[error("this node exposes no actor for `{message}` at {}", escape(.path))]
     #[non_exhaustive]
     NotExposed {

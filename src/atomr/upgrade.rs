@@ -5,9 +5,8 @@
 //! upgraded yet need no change, because atomr's TCP transport dials a member's host and port whatever the scheme
 //! is. `docs/rolling-upgrade.md`, in the package and the repository, has the procedure.
 //!
-//! While TCP is on, the node is as open as atomr's transport: anybody who reaches the port can send gossip and
-//! tells in any node's name, and can end the process with a frame of ten bytes.
-//! [`end_tcp`](BothTransports::end_tcp) turns TCP off.
+//! While TCP is on, the node is as insecure as atomr's transport: anybody who can reach the port can send gossip and tells in
+//! any node's name, and can crash the process with a frame of ten bytes. [`end_tcp`](BothTransports::end_tcp) turns TCP off.
 
 use std::fmt;
 use std::io;
@@ -104,8 +103,8 @@ impl BothTransports {
         Ok(Self { quic, tcp, listening, tcp_ended: AtomicBool::new(false), runtime })
     }
 
-    /// Sets where gossip and tells go that arrive over either transport. Works once. Messages that arrive by TCP
-    /// have no order relative to those that arrive by QUIC.
+    /// Sets the gossip inbox and the tell sink for both transports. You can call it only once. Messages that arrive over TCP
+    /// are not ordered relative to those that arrive over QUIC.
     ///
     /// # Errors
     /// [`HandlerExists`].
@@ -215,8 +214,8 @@ impl BothTransports {
         }
     }
 
-    /// Ends the node within `deadline`: first TCP, at once, then QUIC, as [`ClusterTransport::shutdown`] does. The
-    /// report covers QUIC only, because atomr's TCP transport counts nothing.
+    /// Shuts the node down within `deadline`. It stops TCP at once, and then shuts QUIC down as [`ClusterTransport::shutdown`]
+    /// does. The report covers only QUIC, because atomr's TCP transport keeps no statistics.
     pub async fn shutdown(&self, deadline: Duration) -> ShutdownReport {
         let begin = Instant::now();
         if timeout(deadline, self.end_tcp()).await.is_err() {
@@ -245,7 +244,7 @@ impl Drop for BothTransports {
     }
 }
 
-/// Sending is best effort, as the trait asks.
+/// Sending is best effort, as the trait requires.
 impl GossipTransport for BothTransports {
     fn send(&self, target: &AtomrAddress, pdu: GossipPdu) {
         match self.goes_by_tcp(target) {

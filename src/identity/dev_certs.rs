@@ -109,7 +109,7 @@ impl Default for DevCertOptions {
 }
 
 impl DevCa {
-    /// Makes a new CA, in memory only. `name` has 1 to 40 characters, and only people read it.
+    /// Creates a new CA, in memory only. `name` has 1 to 40 characters, and is only a label for people to read.
     ///
     /// Two CAs with the same name are still different: the nodes of one do not trust the nodes of the other.
     ///
@@ -141,8 +141,8 @@ impl DevCa {
     /// Loads the CA from `ca.pem` and `ca-key.pem` in `dir`. If neither file exists, it makes a new CA and
     /// writes it there. The folder is created if it does not exist.
     ///
-    /// A CA that exists is never overwritten. Only its owner can read the key file (on Unix). Processes that start together
-    /// get the same CA.
+    /// An existing CA is never overwritten, and processes that start at the same time get the same CA. On Unix, only the key
+    /// file's owner can read it.
     ///
     /// # Errors
     ///
@@ -255,8 +255,8 @@ impl DevCa {
     /// files with these names are replaced. The CA's own `ca.pem` and `ca-key.pem` are written too, unless they
     /// exist.
     ///
-    /// A node name consists of ASCII letters, digits, `-`, `_` and `.`. Each file appears only when it is
-    /// complete. Only its owner can read a key file, from the first byte on (on Unix).
+    /// A node name consists of ASCII letters, digits, `-`, `_` and `.`. Each file appears atomically. On Unix, a key file is
+    /// readable only by its owner from the moment that it is created.
     ///
     /// # Errors
     ///

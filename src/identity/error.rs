@@ -39,7 +39,7 @@ pub enum IdentityError {
         looks_like_der: bool,
     },
 
-    /// A PEM block is cut short or is not base64.
+    /// A PEM block is truncated or is not base64.
     #[error("{place}: invalid PEM: {detail}")]
     #[non_exhaustive]
     MalformedPem {
@@ -173,7 +173,7 @@ pub enum IdentityError {
         place: String,
         /// The subject of the certificate.
         subject: String,
-        /// Whether it has issued itself.
+        /// Whether the certificate is self-signed.
         self_signed: bool,
     },
 
@@ -213,7 +213,7 @@ pub enum IdentityError {
         reason: String,
     },
 
-    /// A renewal would drop a CA or a CRL, which may be in a part of the bundle that cannot be read.
+    /// A renewal was refused, because a part of the new bundle cannot be read, and a CA or a CRL of the old bundle is missing.
     #[error("{warning}. That part may contain a CA or CRL that is in use")]
     #[non_exhaustive]
     Incomplete {
@@ -221,7 +221,7 @@ pub enum IdentityError {
         warning: String,
     },
 
-    /// [Watched](crate::ClusterTransport::watch_identity) files have changed and are in use, but a part of them has no effect.
+    /// The [watched](crate::ClusterTransport::watch_identity) files have changed and are in use, but a part of them is ignored.
     #[error("{warning}")]
     #[non_exhaustive]
     Ineffective {

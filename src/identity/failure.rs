@@ -12,10 +12,10 @@ pub(super) use reading::refused_by_us;
 
 /// A handshake failed because one side refused the other's certificate.
 ///
-/// If this node refused the peer's certificate, [`problem`](Self::problem) is exact. If the peer refused ours,
-/// it is what the peer reported: always a TLS alert, and from a peer with this library also a sentence. Some
-/// problems share an alert. Without the sentence, `problem` may then be a variant that stands for two, such as
-/// [`CertificateProblem::ExpiredOrNotYetValid`].
+/// If this node refused the peer's certificate, [`problem`](Self::problem) is exact. If the peer refused this node's
+/// certificate, `problem` is derived from what the peer reported. Every peer sends a TLS alert, and a peer that uses this
+/// library also sends an explanation. Some problems share an alert, so without the explanation `problem` may be a variant that
+/// covers two causes, such as [`CertificateProblem::ExpiredOrNotYetValid`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CertificateFailure {

@@ -11,8 +11,8 @@ use crate::sync::Mutex;
 /// Receives the TLS secrets of a node's connections, for
 /// [`ConfigBuilder::key_log`](crate::ConfigBuilder::key_log).
 ///
-/// Use it to look for a fault with Wireshark, not in production: anyone who has the secrets and the recorded
-/// packets can read everything that the connections carried.
+/// Use it for debugging with Wireshark, not in production: anyone who has the secrets and the captured packets can read
+/// everything that the connections carried.
 #[derive(Clone)]
 pub struct KeyLog(Arc<dyn Fn(&str) + Send + Sync>);
 

@@ -15,7 +15,7 @@ use super::spiffe::trust_domain;
 use super::verify_peer_name;
 use crate::text::escape_truncated;
 
-/// What a peer's verified certificate says of it; see [`Peer::identity`](crate::Peer::identity).
+/// The names in a peer's verified certificate; see [`Peer::identity`](crate::Peer::identity).
 #[derive(Clone, PartialEq, Eq)]
 pub struct PeerIdentity {
     certificate: CertificateDer<'static>,
@@ -85,9 +85,9 @@ impl fmt::Debug for PeerIdentity {
     }
 }
 
-/// What the certificates of a cluster's nodes name; set with [`naming`](crate::ConfigBuilder::naming).
+/// Which names the certificates of a cluster's nodes must contain; set with [`naming`](crate::ConfigBuilder::naming).
 ///
-/// Only `Host` binds a node to its address. With the others, any admitted node can pose as any other one.
+/// Only `Host` binds a node to its address. With the other variants, any admitted node can impersonate any other node.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Naming {

@@ -9,10 +9,12 @@ use super::trust::{Bundle, Trust};
 use super::{Identity, IdentityError, Inner, Pem, load, validate};
 
 impl Identity {
-    /// The same certificate and key with another CA bundle, for [`renew`](crate::ClusterTransport::renew).
+    /// Returns an identity with the same certificate and key but another CA bundle, for
+    /// [`renew`](crate::ClusterTransport::renew).
     ///
-    /// Unlike [`from_pem`](Self::from_pem), this works if the certificate has expired or the bundle revokes it, and lists that
-    /// among the [`warnings`](Self::warnings). So such a node still disconnects revoked peers.
+    /// Unlike [`from_pem`](Self::from_pem), this succeeds even if the certificate has expired or the bundle revokes it, and
+    /// reports that among the [`warnings`](Self::warnings). So a node with such a certificate can still apply new CRLs and
+    /// disconnect revoked peers.
     ///
     /// # Errors
     /// What is wrong with the bundle.

@@ -19,8 +19,9 @@ use crate::tasks::{BoxFuture, catch_panic, until};
 /// While so many hooks run on after their requests, new requests wait. No permit limits those hooks any more.
 const MAX_LINGERING: usize = 16_384;
 
-/// What a handler returns: nothing, or a `Result`. After an error this node writes a log line, and the sender
-/// learns that the tell was not handled.
+/// The return type of a tell handler, a byte stream's handler or an interceptor: `()` or a `Result`.
+///
+/// If a handler returns an error, this node logs it. For a tell, the sender also reports the tell as lost.
 pub trait Outcome {
     /// The error's text; `None` if all went well.
     fn error(self) -> Option<String>;
@@ -67,7 +68,7 @@ impl From<&CallError> for Failure {
     }
 }
 
-/// A request in the hands of an interceptor; see [`intercept_incoming`](crate::ClusterTransport::intercept_incoming).
+/// A request as an interceptor sees it; see [`intercept_incoming`](crate::ClusterTransport::intercept_incoming).
 #[must_use = "the request is refused unless you `proceed`"]
 pub struct Intercepted {
     name: Box<str>,
@@ -83,8 +84,8 @@ type Proceeding = (CallContext, oneshot::Sender<Result<(), Failure>>);
 impl Intercepted {
     /// The name of the declaration, call or byte stream, or a tell's target path, as the sender has spelled it.
     ///
-    /// Several names can lead to one handler: that of the stream `dump` also gets `dump/` and `dump/17`. So base an access
-    /// check on [`handler`](Self::handler).
+    /// Several names can lead to the same handler: the stream handler for `dump` also gets `dump/` and `dump/17`. So base an
+    /// access check on [`handler`](Self::handler) instead.
     pub fn name(&self) -> &str {
         &self.name
     }
@@ -109,7 +110,7 @@ impl Intercepted {
         &self.context
     }
 
-    /// Sets a value in the context that the handler gets, such as a token, or the user whom a token stands for.
+    /// Sets a value in the context that the handler gets, such as a token, or the user that a token has authenticated.
     ///
     /// # Errors
     /// [`ContextTooLarge`]: the context stays as it was.
@@ -122,7 +123,8 @@ impl Intercepted {
         Ok(())
     }
 
-    /// Lets the request go on, and waits for its end. The caller gets the result without waiting for the rest of the interceptor.
+    /// Lets the request proceed, and waits until it has completed. The caller gets the result at that moment, without waiting
+    /// for the rest of the interceptor.
     ///
     /// # Errors
     /// How the request has failed.

@@ -8,7 +8,7 @@ use crate::error::{HandlerExists, HandlerId};
 use crate::peer::permits::Pool;
 use crate::sync::RwLock;
 
-/// What an [`Intercepted`](crate::Intercepted) request is.
+/// The kind of an [`Intercepted`](crate::Intercepted) request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum RequestKind {
@@ -22,8 +22,8 @@ pub enum RequestKind {
     ByteStream,
     /// A message of a [`Topic`](crate::Topic), or a raw tell. Only incoming ones are intercepted.
     Tell,
-    /// A message of a [`GossipTopic`](crate::GossipTopic). Only incoming ones are intercepted. Gossip never waits, so it is dropped
-    /// unless the interceptor proceeds at once.
+    /// A message of a [`GossipTopic`](crate::GossipTopic). Only incoming ones are intercepted. Gossip never waits, so the
+    /// message is dropped if the interceptor waits for anything before it proceeds.
     Gossip,
 }
 

@@ -7,8 +7,9 @@ use crate::identity::allow_list::AllowList;
 use crate::identity::peer::Policy;
 
 impl ClusterTransport {
-    /// Replaces the [`allow`](crate::ConfigBuilder::allow) list, and does what [`reauthorize`](Self::reauthorize) does. Returns a
-    /// warning for each entry that can match no peer, and logs it.
+    /// Replaces the [`allow`](crate::ConfigBuilder::allow) list, and checks all connected peers against it, as
+    /// [`reauthorize`](Self::reauthorize) does. Returns a warning for each entry that cannot match any peer, and also logs
+    /// these warnings.
     ///
     /// ```
     /// # fn run(node: cluster_quic::ClusterTransport) -> Result<(), cluster_quic::ConfigError> {
@@ -18,7 +19,7 @@ impl ClusterTransport {
     /// ```
     ///
     /// # Errors
-    /// If the list is empty or has a malformed entry. The old list stays then.
+    /// Fails if the list is empty or has a malformed entry. The old list then stays in force.
     pub fn set_allow_list(
         &self,
         names: impl IntoIterator<Item = impl AsRef<str>>,
@@ -36,12 +37,15 @@ impl ClusterTransport {
         Ok(warnings)
     }
 
-    /// Judges all connected peers again, by the allow-list and the [`authorize`](crate::ConfigBuilder::authorize) hook. Call it when
-    /// the hook's answer has changed. The hook runs within this call, so first release the locks that it takes.
+    /// Checks all connected peers again against the allow list and the [`authorize`](crate::ConfigBuilder::authorize) hook.
+    /// Call it when the hook's policy has changed. The hook runs inside this call, so first release any lock that the hook
+    /// takes.
     ///
-    /// The connection of a refused peer is closed when this returns, and [`PeerDown`](crate::Event::PeerDown) follows with
-    /// [`NotAllowed`](crate::CertificateProblem::NotAllowed). One that is just being set up or replaced is closed within a quarter
-    /// of a second. Other peers notice nothing, and a peer that is admitted now connects with its next dial.
+    /// By the time this returns, the connection of each refused peer is closed. [`PeerDown`](crate::Event::PeerDown) follows
+    /// with [`NotAllowed`](crate::CertificateProblem::NotAllowed). If a refused peer's connection is just being established or
+    /// replaced, it is closed within 250 ms.
+    ///
+    /// Other peers are not affected. A peer that is newly admitted connects at its next dial.
     pub fn reauthorize(&self) {
         self.change_policy(|_| {});
     }

@@ -22,26 +22,26 @@ const MOMENT: Duration = Duration::from_millis(500);
 const LINGER: Duration = Duration::from_secs(1);
 
 impl ClusterTransport {
-    /// Ends the node in order, within `deadline`:
+    /// Shuts the node down gracefully, within `deadline`. The steps are:
     ///
-    /// * The node refuses new calls and byte streams from its peers. Handlers still respond to earlier calls, and
-    ///   [finite](crate::Feed::finite) feeds go on. Other feeds send the items that are ready, and end.
-    /// * It sends what it has accepted, and waits for the acknowledgements. Until then you and the handlers can send to the
-    ///   peers that the node knows.
-    /// * Then it accepts nothing new, and waits for the end of calls and byte streams that are in flight.
-    /// * Handlers finish with the tells that they have, and the node acknowledges them.
-    /// * It sends the last gossip, such as "this node leaves", says goodbye to its peers, and closes the socket.
+    /// 1. The node refuses new calls and byte streams from its peers. Handlers still respond to earlier calls, and
+    ///    [finite](crate::Feed::finite) feeds continue. Other feeds send the items that are ready, and end.
+    /// 2. It sends its queued tells, and waits for their acknowledgements. Until this step ends, you and the handlers can still
+    ///    send to the peers that the node knows.
+    /// 3. It stops accepting messages for sending, and waits for the calls and byte streams that are in flight.
+    /// 4. Handlers finish the tells that they have received, and the node acknowledges those.
+    /// 5. It sends its remaining gossip, such as a leave announcement, says goodbye to its peers, and closes the socket.
     ///
-    /// If tells wait for a peer that is away, the second step takes most of the time. The last three steps still get a fifth
-    /// of it, or two seconds if that is less.
+    /// If tells are queued for an unreachable peer, step 2 takes most of the time. The node reserves a fifth of `deadline` for
+    /// the last three steps, or 2 s if that is less.
     ///
-    /// Drop your [`ByteStream`](crate::ByteStream)s first: while there is one, the port can stay taken.
+    /// Drop your [`ByteStream`](crate::ByteStream)s first, because the port can stay bound while one exists.
     ///
-    /// Tells that are still pending at the deadline are reported lost. If you call this more than once, the
-    /// earliest deadline counts. Cancel-safe: the node ends even if you drop the future.
+    /// Tells that are still pending at the deadline are reported lost. If you call this method more than once, the earliest
+    /// deadline applies. Cancel-safe: the shutdown continues even if you drop the future.
     ///
-    /// If the node's runtime has ended, so has the node. Then this returns at once, and the report counts what
-    /// was lost.
+    /// If the node's runtime has already shut down, the node has ended with it. This method then returns at once, and the
+    /// report counts what was lost.
     ///
     /// ```
     /// # async fn example(node: cluster_quic::ClusterTransport) {

@@ -11,8 +11,8 @@ pub struct Events(pub(super) broadcast::Receiver<Event>);
 impl Events {
     /// Waits for the next event; returns `None` once the node has ended. Cancel-safe.
     ///
-    /// A subscriber that is more than 1024 events behind gets [`Event::Missed`], and then the oldest event that
-    /// is left.
+    /// A subscriber that falls more than 1024 events behind gets [`Event::Missed`], and then continues with the oldest event
+    /// that is still buffered.
     pub async fn recv(&mut self) -> Option<Event> {
         match self.0.recv().await {
             Ok(event) => Some(event),

@@ -31,9 +31,9 @@ const MIN_RECEIVE_BUFFER: u64 = 5 * 1024 * KIB;
 impl Config {
     /// The most memory in bytes that a node of this configuration can hold with `peers` peers.
     ///
-    /// It assumes the worst: each peer floods the node in as many lanes as a node may have, every handler
-    /// blocks for ever, and the queues to all peers are full. What the application itself keeps (gossip in its
-    /// inbox, tells in its sink) comes on top, and so does the process without a node.
+    /// This assumes the worst case: each peer floods the node on the maximum number of lanes, every handler blocks for ever,
+    /// and the queues to all peers are full. It does not include the process's base memory, or what the application keeps, such
+    /// as gossip in its inbox or tells in its sink.
     ///
     /// ```text
     /// node       4 MiB + max(5 MiB, 2048 x max_udp_payload) + 256 handshakes x (96 + 96 + 2.5 x 64) KiB + 8 MiB
@@ -49,11 +49,12 @@ impl Config {
     ///            + 1.5 x large_budget + 1.5 x 16 MiB of gossip being gathered + 256 KiB
     /// ```
     ///
-    /// This is a limit, not a forecast: an idle association takes far less. `docs/memory.md` has that figure, and lists what
-    /// lies outside the limit.
+    /// This is an upper bound, not an estimate: an idle connection takes far less. `docs/memory.md` gives that figure, and
+    /// lists the memory that the bound does not cover.
     ///
-    /// With [`total_memory`](crate::ConfigBuilder::total_memory), this is that total less the minimums of absent peers, under
-    /// the assumptions stated there. It then includes the calls and byte streams that peers start.
+    /// With [`total_memory`](crate::ConfigBuilder::total_memory), the result is that total, minus the per-peer minimum for each
+    /// peer slot beyond `peers`. The assumptions of `total_memory` apply. The result then includes the calls and byte streams
+    /// that peers start.
     pub fn memory_limit(&self, peers: usize) -> u64 {
         if let Some(plan) = &self.memory {
             return plan.limit(peers);
@@ -68,9 +69,9 @@ impl Config {
         node + self.window_budget + self.outbound(peers) + peers.saturating_mul(self.for_peer())
     }
 
-    /// The most memory in bytes that calls and byte streams to and from `peers` peers can take, on top of
-    /// [`memory_limit`](Self::memory_limit). A node that makes no calls, opens no streams, and has no handlers
-    /// for them needs none of it.
+    /// The most memory in bytes that calls and byte streams to and from `peers` peers can take, in addition to
+    /// [`memory_limit`](Self::memory_limit). A node needs none of this memory if it makes no calls, opens no streams, and has
+    /// no handlers for either.
     ///
     /// ```text
     /// each peer  2 x (8/7 x permits x (2.5 x stream_window + 2 x 64 KiB)
@@ -80,14 +81,16 @@ impl Config {
     /// with       permits = about 2.3 x max_calls + 4.5 x max_streams + 80; writers = about 3.5 x max_streams + 32
     /// ```
     ///
-    /// That is for what this node begins, and for what the peer begins: what QUIC has received, small messages
-    /// in both directions, three messages of the largest size each way, and what each stream has to send. The last
-    /// line is for streams whose connection has ended, and which are still read. What your callers and handlers
-    /// keep comes on top, such as the request in a [`Call`](crate::Call) that waits, or the response in one that is not polled.
-    /// So does one encoded response per name and worker thread while it waits for capacity.
+    /// The leading factor of 2 stands for the requests that this node starts and those that the peer starts. The terms cover,
+    /// in order: QUIC's receive buffers and small messages in both directions, three messages of the maximum size, each
+    /// stream's send buffer, and streams that are still being read after their connection has ended.
     ///
-    /// With [`total_memory`](crate::ConfigBuilder::total_memory), only the calls and streams that this node starts come on
-    /// top, so the leading factor is 1.
+    /// The result does not include what your callers and handlers keep, such as the request of a waiting [`Call`](crate::Call),
+    /// or the response of one that is not being polled. Nor does it include responses that are waiting for send capacity, of
+    /// which there may be one for each call name and worker thread.
+    ///
+    /// With [`total_memory`](crate::ConfigBuilder::total_memory), `memory_limit` already covers the calls and streams that
+    /// peers start, so the leading factor is 1.
     pub fn memory_limit_of_calls(&self, peers: usize) -> u64 {
         let small = buffered(self.stream_window) + 2 * CHUNK as u64;
         let large = MAX_FRAME as u64 + grown(MAX_FRAME as u64);

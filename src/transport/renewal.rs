@@ -25,66 +25,69 @@ impl ClusterTransport {
     /// Replaces the node's certificate, key and CA bundle while it runs. No tell is lost or delivered out of
     /// order.
     ///
-    /// New connections use the new identity at once. Standing connections are replaced within the next second:
-    /// each old one goes on until its successor stands, and until its calls and byte streams are over. The peers see
-    /// no interruption, and [`PeerUp`](crate::Event::PeerUp) comes again. If a replacement fails, the old connection stays, [`DialFailed`](crate::Event::DialFailed) reports it, and the
-    /// node tries again. [`IdentityRenewed`](crate::Event::IdentityRenewed) says that the new identity is in use.
+    /// New connections use the new identity at once, and [`IdentityRenewed`](crate::Event::IdentityRenewed) reports the switch.
+    /// Open connections are replaced within the next second. Each old connection stays open until its replacement is
+    /// established and its calls and byte streams have ended. So the peers see no interruption, only another
+    /// [`PeerUp`](crate::Event::PeerUp). If a replacement fails, the node keeps the old connection, emits
+    /// [`DialFailed`](crate::Event::DialFailed), and tries again.
     ///
-    /// **Peers whose certificate the new CA bundle does not cover** are cut off. The node first tries to
-    /// replace the connection, because the peer may have a new certificate too. If it has none, the connection
-    /// ends a quarter of a second and a round trip later. If the peer cannot be reached, it ends after
-    /// [`dial_timeout`](crate::ConfigBuilder::dial_timeout). Either way [`PeerDown`](crate::Event::PeerDown) comes, with
+    /// **Peers that the new CA bundle does not trust** are disconnected. The node first tries to replace the connection,
+    /// because the peer may have a new certificate too. If the peer has none, the connection ends after 250 ms plus one RTT. If
+    /// the peer cannot be reached, the connection ends after [`dial_timeout`](crate::ConfigBuilder::dial_timeout). In both
+    /// cases the node emits [`PeerDown`](crate::Event::PeerDown) with
     /// [`AssociationError::Certificate`](crate::AssociationError::Certificate).
     ///
-    /// Gossip that is under way on an old connection may be lost with it. The in-process backend has no
-    /// certificates, so nothing is replaced there.
+    /// Gossip that is in flight on an old connection may be lost. The in-process backend has no certificates, so nothing is
+    /// replaced there.
     ///
-    /// A bundle with an unreadable part lifts no revocation. Each of the identity's [warnings](Identity::warnings) is an
-    /// [`IdentityWarning`](crate::Event::IdentityWarning).
+    /// If a part of the new bundle is unreadable, all earlier revocations stay in force. The node emits an
+    /// [`IdentityWarning`](crate::Event::IdentityWarning) for each of the identity's [warnings](Identity::warnings).
     ///
     /// To change to another CA, give every node a bundle with both CAs, then certificates from the new CA, then
     /// a bundle with the new CA only.
     ///
-    /// A restart with another key is noticed later than usual. The node signs its stateless resets with the key
-    /// that it was bound with, even after a renewal. So the peers notice only when the new process dials them,
-    /// or after their idle timeout.
+    /// If the node later restarts with the new key, its peers notice the restart later than usual: when the new process dials
+    /// them, or after their idle timeout. That is because a node derives its QUIC stateless resets from the key that it was
+    /// bound with, even after a renewal.
     ///
     /// # Errors
-    /// [`BindError`], if the certificate does not cover the node's address or cannot be used, or if damage to the bundle may
-    /// hide a CA or a CRL. The node then keeps its old identity, and adds the new one's readable CRLs.
+    /// [`BindError`], if the certificate does not cover the node's address or cannot be used, or if an unreadable part of the
+    /// bundle may hide a CA or a CRL. The node then keeps its old identity, but adds the readable CRLs of the new bundle.
     pub fn renew(&self, identity: &Identity) -> Result<(), BindError> {
         Reload::Whole(identity.clone()).apply(self.node(), Unchanged::Renew).map(drop)
     }
 
-    /// Reads `files`, and calls [`renew`](Self::renew) with what they hold now. Blocks while it reads and parses, which a
-    /// large CRL makes noticeable.
+    /// Reads `files`, and calls [`renew`](Self::renew) with their current content. This blocks while it reads and parses the
+    /// files, which takes noticeable time with a large CRL.
     ///
     /// # Errors
-    /// [`BindError::Identity`] says which file is wrong and why. Otherwise as for [`renew`](Self::renew). The
-    /// node then keeps its certificate and key, but applies the readable CRLs of the new bundle. If the certificate file is unchanged,
-    /// it takes the whole bundle. So a node whose own certificate is revoked or has expired still disconnects revoked peers.
+    /// [`BindError::Identity`] says which file is invalid and why. The other errors are those of [`renew`](Self::renew).
+    ///
+    /// After an error, the node keeps its certificate and key, but applies the readable CRLs of the new bundle. If the
+    /// certificate file is unchanged, it applies the whole bundle. So a node whose own certificate is revoked or has expired
+    /// still disconnects revoked peers.
     pub fn renew_from_files(&self, files: &IdentityFiles) -> Result<(), BindError> {
         let node = self.node();
         let (present, now) = (node.identities.present(), node.config.wall_clock.now());
         Reload::parse(files, files.read(), present, now).apply(node, Unchanged::Renew).map(drop)
     }
 
-    /// Reads `files` every `period`, and calls [`renew`](Self::renew) when they have changed.
-    /// [`IdentityFiles::PERIOD`] suits most; the shortest period is 10 ms.
+    /// Reads `files` every `period`, and calls [`renew`](Self::renew) when they have changed. [`IdentityFiles::PERIOD`] suits
+    /// most deployments. The shortest period is 10 ms.
     ///
-    /// * Only the content counts, not names or dates. So the files may be written in place, renamed into place,
-    ///   or replaced by the symbolic links of a Kubernetes volume. If they already differ from the node's
-    ///   identity when you call this, that counts as a change.
-    /// * The three files cannot change at the same instant. So the node uses a new content only when it has not
-    ///   changed for a second (or for `period`, if that is shorter), and when key and certificate belong
-    ///   together.
-    /// * If the content is still wrong after a whole `period`, the node does what
-    ///   [`renew_from_files`](Self::renew_from_files) does after an error.
-    ///   [`IdentityRejected`](crate::Event::IdentityRejected), the log and [`IdentityWatch::last_error`] say why, once while the files stay
-    ///   the same. The node tries the same content again later, because a certificate may only not be valid yet.
+    /// * The node compares only the files' content, not their names or timestamps. So the files may be written in place,
+    ///   renamed into place, or replaced through the symbolic links of a Kubernetes volume. If they already differ from the
+    ///   node's identity when you call this, that counts as a change.
+    /// * The three files cannot change atomically. So the node uses new content only when it has been stable for a second (or
+    ///   for `period`, if that is shorter), and the key matches the certificate.
+    /// * If the content is still invalid after a whole `period`, the node does what
+    ///   [`renew_from_files`](Self::renew_from_files) does after an error. It reports the reason through
+    ///   [`IdentityRejected`](crate::Event::IdentityRejected), the log and [`IdentityWatch::last_error`], and does not repeat
+    ///   the report while the files stay the same. It retries the same content later, because the certificate may just not be
+    ///   valid yet.
     ///
-    /// The files are read and parsed on a thread of their own, so a slow disk or a large CRL delays nothing else. The watch ends with the
-    /// transport, or when you drop the handle; see [`IdentityWatch::detach`].
+    /// The files are read and parsed on a separate thread, so a slow disk or a large CRL delays nothing else. The watch ends
+    /// when the node ends. It also ends when you drop the returned handle, unless you call [`IdentityWatch::detach`].
     pub fn watch_identity(&self, files: IdentityFiles, period: Duration) -> IdentityWatch {
         IdentityWatch::start(self.node(), files, period)
     }

@@ -24,8 +24,8 @@ impl Drop for OwnRuntime {
 }
 
 impl ClusterTransport {
-    /// The tokio runtime of the transport's tasks. With [`Runtime::Isolated`], spawn your own heartbeats here, so that busy handlers
-    /// do not delay them. Such tasks must neither block nor compute.
+    /// The tokio runtime that runs the transport's tasks. With [`Runtime::Isolated`], spawn your own heartbeats here, so that
+    /// busy handlers do not delay them. Tasks on this runtime must not block or do CPU-heavy work.
     pub fn runtime(&self) -> &Handle {
         &self.0.node.runtime
     }

@@ -29,8 +29,8 @@ const MAX_PROBES: usize = 32;
 const MAX_LOST: usize = 4;
 
 impl ClusterTransport {
-    /// Begins to look for the nodes at `seeds`, for a membership protocol of your own. Each seed is `host:port` or a full
-    /// address. A name may have many records, and need not be in any certificate.
+    /// Starts discovering the nodes at `seeds`, for a membership protocol of your own. Each seed is `host:port` or a full
+    /// address. A seed's DNS name may have many records, and need not appear in any certificate.
     ///
     /// ```no_run
     /// # use std::collections::HashSet;
@@ -45,7 +45,7 @@ impl ClusterTransport {
     /// ```
     ///
     /// # Errors
-    /// [`AddressError`] for the first seed that has neither form.
+    /// [`AddressError`] for the first seed that is neither `host:port` nor a full address.
     pub fn seeds(
         &self,
         seeds: impl IntoIterator<Item = impl ToString>,
@@ -58,11 +58,12 @@ impl ClusterTransport {
     }
 }
 
-/// The nodes that a cluster is joined through; made by [`ClusterTransport::seeds`].
+/// Discovers the seed nodes through which this node joins a cluster; made by [`ClusterTransport::seeds`]. It does not keep this
+/// node alive.
 ///
-/// It resolves each name again and again, and asks the node behind each record for its advertised address. The node's
-/// certificate must cover that address. [`Event::DialFailed`] says why a seed cannot be used, once for each kind of error.
-/// It does not keep the node alive.
+/// It resolves each seed's name repeatedly, and asks the node behind each DNS record for its advertised address. That node's
+/// certificate must cover the advertised address. [`Event::DialFailed`] reports why a seed cannot be used, once for each kind
+/// of error.
 #[must_use = "call `absent` in a loop"]
 #[doc(alias("discovery", "bootstrap"))]
 pub struct Seeds {
@@ -170,11 +171,12 @@ impl Seeds {
         }
     }
 
-    /// Waits for a seed that is alive, and either is no member or has restarted. Returns its advertised address, to which
-    /// you send your protocol's join request. Returns `None` once this node shuts down.
+    /// Waits for a seed that is alive, and that either is not a member according to `is_member` or has restarted. Returns the
+    /// seed's advertised address, to which you send your protocol's join request. Returns `None` once this node shuts down.
     ///
-    /// A seed comes again every second until it is a member, and whenever it is none any more. So keep calling this after
-    /// you have joined: that is what merges the cluster after a partition. This node itself never comes.
+    /// The same seed is returned every second until it is a member, and again whenever it stops being one. So keep calling this
+    /// method after you have joined, because that merges the cluster after a partition. This node's own address is never
+    /// returned.
     ///
     /// Cancel-safe.
     pub async fn absent(&mut self, is_member: impl Fn(&Address) -> bool) -> Option<Address> {

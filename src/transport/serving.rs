@@ -10,9 +10,11 @@ use crate::request::intercept::{Intercepted, Interceptor, Outcome};
 use crate::wire::context::{MAX_NODE_CONTEXT, size};
 
 impl ClusterTransport {
-    /// Passes incoming tells, calls and streams to the handlers from now on, after
-    /// [`defer_serving`](crate::ConfigBuilder::defer_serving). Until then tells wait at their senders, and calls and streams up
-    /// to their deadlines. That includes the node's own.
+    /// Starts passing incoming tells, calls and streams to the handlers, on a node that is configured with
+    /// [`defer_serving`](crate::ConfigBuilder::defer_serving).
+    ///
+    /// Until you call this, tells wait at their senders, and calls and streams wait up to their deadlines. That includes the
+    /// requests that the node sends to itself.
     ///
     /// ```
     /// # use cluster_quic::{ClusterTransport, Config, InProcessNetwork};
@@ -30,20 +32,24 @@ impl ClusterTransport {
         let _ = self.0.handlers.pipeline.serving.set(());
     }
 
-    /// Returns a handle to pass to a declaration in place of the node. What is sent through it carries `context`.
+    /// Returns a handle that attaches `context` to each request. Pass it to a declaration in place of the node, as in
+    /// `METHOD.call(node.with_context(&context), to, &request)`.
     pub fn with_context(&self, context: &CallContext) -> WeakTransport {
         self.downgrade().with_context(context)
     }
 
-    /// Sets values that every request of this node has from now on, such as a token: calls, subscriptions, streams, tells and
-    /// gossip topics, typed or raw. Call it again to replace them. The deadline of `context` is ignored.
+    /// Attaches the values of `context`, such as a token, to every request that this node sends from now on. That covers typed
+    /// and raw calls, subscriptions, streams and tells, and the messages of gossip topics. Call it again to replace the values.
+    /// The deadline of `context` is ignored.
     ///
-    /// Interceptors and handlers find the values in the request's context, unless the request has its own of the same name. A
-    /// handler that passes its context on does not pass them on. Every peer gets the values, once for each connection, and requests
-    /// wait one round trip for that. A peer of 0.1.2 or earlier does not get them.
+    /// The receiver's interceptors and handlers find these values in the request's context. A value that the request itself
+    /// carries under the same name takes precedence. If a handler passes its context on, these values are left out.
     ///
-    /// The receiver applies the latest values that it has. So tells that are still queued get the new ones: [`flush`](Self::flush)
-    /// before you withdraw a token.
+    /// The node sends the values to every peer once per connection, and requests wait one RTT for that. A peer on version 0.1.2
+    /// or earlier does not get them.
+    ///
+    /// The receiver uses the latest values that it has received, even for tells that were queued earlier. So
+    /// [`flush`](Self::flush) before you withdraw a token.
     ///
     /// # Errors
     /// [`ContextTooLarge`]: the values take more than 8000 bytes.
@@ -59,21 +65,26 @@ impl ClusterTransport {
         Ok(())
     }
 
-    /// Runs `hook` around each handler of this node, for authorisation, logging and limits. Only the inbox of
-    /// [`on_gossip`](Self::on_gossip) is exempt, which a membership adapter takes. Once this returns, no further request is passed to a
-    /// handler without it. Another thread may just be entering a handler with an earlier one.
+    /// Sets an interceptor: `hook` runs around every handler of this node, for example for authorisation, logging or rate
+    /// limits. Only raw gossip bypasses it, which goes to [`on_gossip`](Self::on_gossip) or a membership adapter.
     ///
-    /// The handler runs while the hook awaits [`proceed`](Intercepted::proceed). If the hook returns or panics before it
-    /// proceeds, the request is refused: the caller gets [`CallError::Refused`](crate::CallError::Refused) with the hook's error,
-    /// and a tell comes back as a dead letter. If the caller cancels or its deadline passes, `proceed` fails with `cancelled`, and
-    /// a hook that has not proceeded is dropped.
+    /// Once this method returns, every further request passes the hook. On another thread, a handler may still be starting for
+    /// a request that arrived just before.
     ///
-    /// If the hook returns while the handler runs, as after a timeout, the handler is cancelled and the request fails. A blocking
-    /// handler and the reader of [`tell_channel`](Self::tell_channel) cannot be cancelled. Their lane waits for them, and their own
-    /// result counts.
+    /// The handler runs while the hook awaits [`proceed`](Intercepted::proceed). If the hook returns or panics without calling
+    /// `proceed`, the request is refused. A caller then gets [`CallError::Refused`](crate::CallError::Refused) with the hook's
+    /// error, and a tell returns to its sender as a dead letter.
     ///
-    /// Set it before the handlers that it guards. With [`defer_serving`](crate::ConfigBuilder::defer_serving), that order
-    /// matters only for gossip. List the handlers that need no token, so that any other one is guarded:
+    /// If the caller cancels the request or its deadline passes, `proceed` fails with the kind `cancelled`. A hook that has not
+    /// called `proceed` by then is dropped.
+    ///
+    /// If the hook returns while the handler is running, as after a timeout around `proceed`, the handler is cancelled and the
+    /// request fails. A blocking tell handler and the reader of [`tell_channel`](Self::tell_channel) cannot be cancelled, so
+    /// their lane waits for them, and their own result is reported.
+    ///
+    /// Set the interceptor before the handlers that it guards. With [`defer_serving`](crate::ConfigBuilder::defer_serving),
+    /// that order matters only for gossip topics. In an access check, list the handlers that are public, so that all others are
+    /// guarded by default:
     ///
     /// ```
     /// # fn example(node: &cluster_quic::ClusterTransport) -> Result<(), Box<dyn std::error::Error>> {
@@ -107,8 +118,8 @@ impl ClusterTransport {
         Ok(())
     }
 
-    /// Like [`intercept_incoming`](Self::intercept_incoming), and replaces any earlier hook in the same step. A request on which
-    /// that hook has not yet proceeded must pass the new one too.
+    /// Like [`intercept_incoming`](Self::intercept_incoming), but atomically replaces any earlier hook, so that no request
+    /// passes unchecked in between. A request for which the old hook has not called `proceed` yet must pass the new hook too.
     pub fn replace_incoming_interceptor<F, R>(&self, hook: F)
     where
         F: Fn(Intercepted) -> R + Send + Sync + 'static,
@@ -118,11 +129,14 @@ impl ClusterTransport {
         self.0.handlers.pipeline.expire_passes();
     }
 
-    /// Like [`intercept_incoming`](Self::intercept_incoming), around each call that this node makes, and around the opening of each
-    /// subscription and stream. Tells and gossip are queued without waiting, and do not pass it. So add a token with
-    /// [`set_context`](Self::set_context).
+    /// Like [`intercept_incoming`](Self::intercept_incoming), but `hook` runs around each call that this node makes, and around
+    /// the opening of each subscription and stream.
     ///
-    /// The hook's own calls pass it too, and fail with [`TooDeep`](crate::CallError::TooDeep) when 16 hooks wait for each other.
+    /// Tells and gossip bypass the hook, because sending them never waits. So to add a token to all requests, use
+    /// [`set_context`](Self::set_context) instead.
+    ///
+    /// Calls that the hook makes itself also pass through the hook. They fail with [`TooDeep`](crate::CallError::TooDeep) once
+    /// hooks are nested 16 levels deep.
     ///
     /// ```
     /// # fn example(node: &cluster_quic::ClusterTransport) -> Result<(), Box<dyn std::error::Error>> {
@@ -148,7 +162,7 @@ impl ClusterTransport {
             .set(HandlerId::OutgoingInterceptor, Interceptor::new(hook))
     }
 
-    /// Like [`intercept_outgoing`](Self::intercept_outgoing), and replaces any earlier hook in the same step.
+    /// Like [`intercept_outgoing`](Self::intercept_outgoing), but atomically replaces any earlier hook.
     pub fn replace_outgoing_interceptor<F, R>(&self, hook: F)
     where
         F: Fn(Intercepted) -> R + Send + Sync + 'static,
@@ -159,7 +173,8 @@ impl ClusterTransport {
 }
 
 impl WeakTransport {
-    /// See [`ClusterTransport::with_context`]. It replaces this handle's context, and [`upgrade`](Self::upgrade) leaves it behind.
+    /// Returns a handle that attaches `context` to each request, as [`ClusterTransport::with_context`] does. `context` replaces
+    /// any context of this handle. The result of [`upgrade`](Self::upgrade) does not carry the context.
     #[must_use]
     pub fn with_context(&self, context: &CallContext) -> Self {
         Self { inner: self.inner.clone(), made_in: self.made_in.clone(), context: context.clone() }

@@ -19,9 +19,11 @@ use crate::node::{Identities, Node};
 use crate::peer::inbound::activity::MadeIn;
 
 impl ClusterTransport {
-    /// Starts a node that speaks QUIC on the configured UDP socket, with `identity`'s certificate. It accepts
-    /// connections at once. Tells and gossip wait until you set a handler for them, for example with
-    /// [`on_tell`](Self::on_tell). Calls and byte streams without a handler are refused.
+    /// Starts a node that speaks QUIC on the configured UDP socket, with `identity`'s certificate.
+    ///
+    /// The node accepts connections at once. Incoming tells wait until you set the first tell handler, and gossip until you set
+    /// the first gossip handler. Calls and streams that have no handler yet are refused, unless you configure
+    /// [`defer_serving`](crate::ConfigBuilder::defer_serving).
     ///
     /// ```
     /// use cluster_quic::{ClusterTransport, Config, DevCa, Method};
@@ -65,9 +67,11 @@ impl ClusterTransport {
         })
     }
 
-    /// Like [`bind_socket`](Self::bind_socket), and a connection can migrate to another local port when the network drops
-    /// its UDP flow, as after [`bind`](Self::bind). `open_spare` returns a socket like the first one on an unused port. The
-    /// node holds up to eight of them, and drops those that no connection uses.
+    /// Like [`bind_socket`](Self::bind_socket), but lets a connection migrate to another local port when the network drops its
+    /// UDP flow, as it can with [`bind`](Self::bind).
+    ///
+    /// `open_spare` must return a socket like the first one, on an unused port. The node holds up to eight spare sockets, and
+    /// drops those that no connection uses.
     ///
     /// # Errors
     /// As for [`bind`](Self::bind).
@@ -101,8 +105,9 @@ impl ClusterTransport {
         Ok(Self::assemble(address, config, identities, backend, runtime, own))
     }
 
-    /// Starts a node on an in-process network, under the name `host`. It has the same queues, limits, order of
-    /// tells, resuming and errors as over QUIC, but sends over channels. Its port is 1, unless `advertise_port` sets another.
+    /// Starts a node on an in-process network, under the name `host`. The node sends over channels instead of QUIC, but has the
+    /// same queues, limits, ordering, reconnects and errors. The port in its address is 1, unless `advertise_port` sets
+    /// another.
     ///
     /// ```
     /// use cluster_quic::{ClusterTransport, Config, InProcessNetwork, Method};
@@ -126,7 +131,8 @@ impl ClusterTransport {
     /// ```
     ///
     /// # Errors
-    /// [`BindError::AddressTaken`], or an address or runtime that cannot be used.
+    /// [`BindError::AddressTaken`] if another node has the address, or another [`BindError`] if the address or the runtime
+    /// cannot be used.
     #[doc(alias("mock", "test", "in_memory"))]
     pub fn in_process(
         config: Config,

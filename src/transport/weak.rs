@@ -22,7 +22,7 @@ impl fmt::Debug for WeakTransport {
 }
 
 impl WeakTransport {
-    /// The transport; `None` if its last handle was dropped.
+    /// Returns a strong handle to the node; `None` if the node's last [`ClusterTransport`] was dropped.
     pub fn upgrade(&self) -> Option<ClusterTransport> {
         self.inner.upgrade().map(|inner| ClusterTransport(inner, self.made_in.clone()))
     }

@@ -88,7 +88,7 @@ pub struct RemoteTell {
     /// The message, encoded by the application.
     #[serde(with = "serde_bytes")]
     pub payload: Vec<u8>,
-    /// The path of the sending actor, if it expects an answer.
+    /// The path of the sending actor, if it expects a reply.
     pub sender_path: Option<String>,
 }
 
@@ -122,7 +122,7 @@ impl RemoteTell {
         Ok(Self::new(target_path, manifest, payload))
     }
 
-    /// Adds the path of the sending actor, to which an answer goes.
+    /// Adds the path of the sending actor, to which replies go.
     #[must_use]
     pub fn with_sender(self, sender_path: impl Into<String>) -> Self {
         Self { sender_path: Some(sender_path.into()), ..self }
@@ -152,7 +152,7 @@ pub struct RemoteTellRef<'a> {
     /// The message, encoded by the application.
     #[serde(with = "serde_bytes", borrow)]
     pub payload: &'a [u8],
-    /// The path of the sending actor, if it expects an answer.
+    /// The path of the sending actor, if it expects a reply.
     pub sender_path: Option<&'a str>,
 }
 

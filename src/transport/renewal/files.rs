@@ -60,7 +60,7 @@ impl IdentityFiles {
         Identity::from_pem_files(chain, key, ca_bundle)
     }
 
-    /// The certificate chain, the private key and the CA bundle.
+    /// The paths of the certificate chain, the private key and the CA bundle.
     pub fn paths(&self) -> [&Path; 3] {
         [&self.certificate_chain, &self.private_key, &self.ca_bundle]
     }

@@ -51,7 +51,7 @@ impl IdentityWatch {
         Self { task: Some(task), last_error }
     }
 
-    /// Lets the watch run until the transport ends.
+    /// Lets the watch run until the node ends, without this handle.
     pub fn detach(mut self) {
         self.task = None;
     }
@@ -60,13 +60,15 @@ impl IdentityWatch {
     #[deprecated(since = "0.1.1", note = "drop the watch")]
     pub fn abort(self) {}
 
-    /// Whether the watch has ended because the transport has.
+    /// Whether the watch has ended because the node has ended.
     pub fn is_finished(&self) -> bool {
         self.task.as_ref().is_none_or(JoinHandle::is_finished)
     }
 
-    /// Why the files could not be used at the last try; `None` if they could. This also reports files that may
-    /// just be incomplete, for which no event has come yet, and changed files of which a part has no effect.
+    /// Why the files could not be used at the last attempt; `None` if they could.
+    ///
+    /// This also reports files that may just be partly written, for which no event was emitted yet. And it reports changed
+    /// files that are in use, but of which a part is ignored.
     pub fn last_error(&self) -> Option<Arc<BindError>> {
         self.last_error.lock().clone()
     }
