@@ -126,22 +126,21 @@ impl Group {
     /// keeps its last members when the sender is dropped.
     pub fn watch<T, I>(
         node: &ClusterTransport,
-        mut source: watch::Receiver<T>,
+        source: watch::Receiver<T>,
         members: impl Fn(&T) -> I + Send + Sync + 'static,
     ) -> Self
     where
         T: Send + Sync + 'static,
         I: IntoIterator<Item = Address>,
     {
-        let first = view(members(&source.borrow_and_update()));
-        let state = Mutex::new((source, first));
+        let state = Mutex::new((source, None));
         Self::with_view(node, move || {
             let (source, latest) = &mut *state.lock();
             let value = source.borrow_and_update();
             if value.has_changed() {
-                *latest = view(members(&value));
+                *latest = None;
             }
-            Arc::clone(latest)
+            Arc::clone(latest.get_or_insert_with(|| view(members(&value))))
         })
     }
 

@@ -47,7 +47,8 @@ impl Group {
     }
 
     /// Sends the request to each member once, and returns as soon as `needed` of them have responded. The other calls go on in the
-    /// background until their deadline, so that a write still reaches the slower replicas.
+    /// background until their deadline, so that a write still reaches the slower replicas. A stream that opens after the quorum is
+    /// dropped, so upload to all replicas with [`each`](Self::each) instead.
     ///
     /// Take `needed` from the number of replicas that there should be. A majority of the present members is not safe, because both
     /// sides of a partition would find one.
@@ -215,11 +216,13 @@ impl<R, E: fmt::Display> From<Incomplete<R, E>> for String {
     }
 }
 
-/// It has the code of the first failure, or `Unavailable` if there were too few members.
+/// It has the code and the node of the first failure, or the code `Unavailable` if there were too few members.
 impl<R, E: fmt::Display + 'static> From<Incomplete<R, E>> for Status {
     fn from(error: Incomplete<R, E>) -> Self {
         let message = error.to_string();
-        let first = error.missing.into_iter().next().map(|(_, error)| Self::from(error).code);
-        Self::new(first.unwrap_or(Code::Unavailable), message)
+        match error.missing.into_iter().next() {
+            Some((_, first)) => Self { message, ..first.into() },
+            None => Self::new(Code::Unavailable, message),
+        }
     }
 }

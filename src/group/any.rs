@@ -1,11 +1,14 @@
 //! A call to any member: makes the attempts that the [`Balancer`] chooses and the [`Retries`] allow.
 
+use std::any::Any;
 use std::future::pending;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use rand_xoshiro::rand_core::Rng;
+use tokio::task::unconstrained;
 use tokio::time::{Instant, sleep_until};
 
 use super::balancer::{Balancer, InFlight, Outcome};
@@ -13,16 +16,20 @@ use super::call::{Answer, Declaration, GroupCall, Terms};
 use super::retry::{Cause, Retries};
 use super::{Group, Member};
 use crate::error::CallError;
-use crate::rpc::call::FailFast;
+use crate::rpc::call::{Attempts, FailFast};
+use crate::status::{Code, Status};
 use crate::tasks::{after, has_passed};
 use crate::typed::{MethodError, Repeat};
 
 /// A call tries so many members between two pauses, so a wrong name does not reach each member of a large group.
 const MAX_TRIED: usize = 8;
 
+/// Twice the time after which a dial without a response makes a member unreachable.
+const SHORT_DEADLINE: Duration = Duration::from_secs(2);
+
 impl Group {
     /// Sends the request to one reachable member: the better of two random ones, by their calls and streams in flight, their latency and their
-    /// latest failures.
+    /// error rates.
     ///
     /// | the member | the request goes to another member |
     /// |---|---|
@@ -34,7 +41,7 @@ impl Group {
     /// | refuses it in an interceptor, or returns any other error | no |
     ///
     /// So a request that is not idempotent is handled at most once. The *budget* is a fifth of the declaration's successful calls,
-    /// and five more a second, so retries cannot multiply an overload. While no member is reachable, the call waits for one until its
+    /// and five more a second, so retries cannot multiply an overload. If only an absent member could take the request, the call waits for it until its
     /// deadline.
     ///
     /// # Errors
@@ -56,7 +63,8 @@ async fn run<D: Declaration>(terms: Terms, declaration: D, request: &D::Request)
     let repeat = declaration.describe().1;
     let mut call = AnyCall {
         terms: &terms,
-        retries: Retries::new(repeat != Repeat::Never),
+        is_stream: repeat.is_none(),
+        retries: Retries::new(repeat.is_some_and(|repeat| repeat != Repeat::Never)),
         in_flight: Vec::new(),
         tried: Vec::new(),
         error: None,
@@ -64,8 +72,8 @@ async fn run<D: Declaration>(terms: Terms, declaration: D, request: &D::Request)
     let mut attempts = FuturesUnordered::new();
     // When to try all members again, after none was left.
     let mut resume_at = None;
-    let mut hedge_at = (repeat == Repeat::Hedged).then(|| {
-        let time_left = terms.deadline.saturating_duration_since(Instant::now());
+    let mut hedge_at = (repeat == Some(Repeat::Hedged)).then(|| {
+        let time_left = terms.attempts.deadline.saturating_duration_since(Instant::now());
         after(terms.balancer(|balancer| balancer.hedge_delay(time_left)))
     });
     let (mut is_due, mut has_choice) = (true, true);
@@ -110,6 +118,7 @@ async fn run<D: Declaration>(terms: Terms, declaration: D, request: &D::Request)
 
 struct AnyCall<'a, E> {
     terms: &'a Terms,
+    is_stream: bool,
     retries: Retries,
     /// With the start of each attempt, the oldest first.
     in_flight: Vec<(Member, Instant)>,
@@ -122,7 +131,7 @@ struct AnyCall<'a, E> {
 impl<E: 'static> AnyCall<'_, E> {
     /// Begins an attempt, unless no member is left.
     fn choose(&mut self) -> Option<(Member, InFlight)> {
-        let Terms { group, deadline, .. } = self.terms;
+        let Terms { group, attempts: Attempts { deadline, .. }, .. } = self.terms;
         let (view, mut random) = ((group.view)(), group.node.random());
         if view.is_empty() && self.error.is_none() {
             self.error = Some(self.terms.error(CallError::NoMembers, None));
@@ -143,13 +152,16 @@ impl<E: 'static> AnyCall<'_, E> {
             false
         });
         let (first, second) = (reachable.next(), reachable.next());
+        absent.iter().for_each(|_| self.retries.on_absent());
         let Some(first) = first else {
             let error = absent.map(|(error, member)| self.terms.error(error, Some(&member)));
             self.error = self.error.take().or(error);
             return None;
         };
-        let (is_second, load) =
-            self.terms.balancer(|b| b.begin(first.id, second.map(|member| member.id)));
+        let (first, second) = self.terms.prefer_connected(first, second);
+        let (is_second, load) = self.terms.balancer(|balancer| {
+            balancer.begin(first.id, second.map(|member| member.id), self.is_stream)
+        });
         let member = second.filter(|_| is_second).unwrap_or(first).clone();
         self.tried.push(member.id);
         self.in_flight.push((member.clone(), Instant::now()));
@@ -158,9 +170,12 @@ impl<E: 'static> AnyCall<'_, E> {
 
     /// No member is left. Returns when to try them all again.
     fn pause(&mut self) -> Option<Instant> {
-        let Terms { group, deadline, fail_fast, .. } = self.terms;
+        let Terms { group, attempts: Attempts { deadline, fail_fast, .. }, .. } = self.terms;
         let waits = *fail_fast != FailFast::Always && group.node.is_running();
-        let pause = self.retries.pause().filter(|_| waits && !has_passed(Some(*deadline)))?;
+        let pause = self
+            .retries
+            .pause(self.in_flight.len())
+            .filter(|_| waits && !has_passed(Some(*deadline)))?;
         Some(after(pause).min(*deadline))
     }
 
@@ -171,15 +186,19 @@ impl<E: 'static> AnyCall<'_, E> {
         answer: Result<R, MethodError<E>>,
     ) -> Option<Result<R, MethodError<E>>> {
         let position = self.in_flight.iter().position(|(other, _)| other.id == member)?;
-        self.end(position, if answer.is_ok() { Outcome::Succeeded } else { Outcome::Failed });
-        let Err(error) = answer else {
-            (0..position).for_each(|_| self.end(0, Outcome::Overtaken));
-            return Some(answer);
+        self.end(position, answer.as_ref().err().map_or(Outcome::Succeeded, outcome));
+        let (cause, error) = match answer {
+            Err(error)
+                if error.may_succeed_elsewhere()
+                    || !matches!(error, MethodError::Application(_)) =>
+            {
+                (Cause::of(&error), error)
+            }
+            response => {
+                (0..position).for_each(|_| self.end(0, Outcome::Overtaken));
+                return Some(response);
+            }
         };
-        let cause = Cause::of(&error);
-        if cause == Cause::Final && matches!(error, MethodError::Application(_)) {
-            return Some(Err(error));
-        }
         self.retries.on_failure(cause, || self.terms.withdraw());
         // A later error must not hide that an earlier attempt may have been handled.
         if !error.is_unhandled() || self.error.as_ref().is_none_or(MethodError::is_unhandled) {
@@ -202,7 +221,37 @@ impl<E> Drop for AnyCall<'_, E> {
     }
 }
 
+/// What an error says about the member.
+fn outcome<E: 'static>(error: &MethodError<E>) -> Outcome {
+    let MethodError::Application(error) = error else { return Outcome::Failed };
+    match <dyn Any>::downcast_ref::<Status>(error).map(|status| status.code) {
+        Some(Code::Unavailable | Code::Internal | Code::ResourceExhausted) => Outcome::Failed,
+        _ => Outcome::Erred,
+    }
+}
+
 impl Terms {
+    /// With too little time to find out that a member is dead, drops one of the two if only the other is connected, and dials it for
+    /// later calls.
+    fn prefer_connected<'a>(
+        &self,
+        first: &'a Member,
+        second: Option<&'a Member>,
+    ) -> (&'a Member, Option<&'a Member>) {
+        let is_connected = |member: &Member| {
+            let peer = self.group.transport.peer_or_self(&member.address);
+            peer.is_ok_and(|peer| unconstrained(peer.connect()).now_or_never().is_some())
+        };
+        match second.filter(|_| self.attempts.deadline < after(SHORT_DEADLINE)) {
+            Some(other) => match [first, other].map(is_connected) {
+                [true, false] => (first, None),
+                [false, true] => (other, None),
+                _ => (first, second),
+            },
+            None => (first, second),
+        }
+    }
+
     fn balancer<T>(&self, work: impl FnOnce(&mut Balancer) -> T) -> T {
         work(self.group.balancers.lock().entry(self.name).or_default())
     }

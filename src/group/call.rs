@@ -8,21 +8,24 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::coop::cooperative;
-use tokio::time::Instant;
 
 use super::Group;
 use super::balancer::InFlight;
 use crate::address::Address;
 use crate::error::CallError;
 use crate::peer::limits::DEFAULT_TIMEOUT;
-use crate::rpc::call::FailFast;
+use crate::request::nesting;
+use crate::rpc::call::{Attempts, FailFast};
 use crate::tasks::{BoxFuture, after};
 use crate::typed::{
     Duplex, Feed, ItemReceiver, ItemSender, Method, MethodError, Repeat, Subscription, Upload,
     Uploading,
 };
+use crate::wire::bidi::Tier;
 
-/// A request to a [`Group`]. It begins when it is first polled. Dropping it cancels the request at all members.
+/// A request to a [`Group`]. Dropping it cancels the request at all members. Unlike a call to one address, it borrows its request,
+/// and makes progress only while you poll it. So a handler that makes several should join them rather than spawn them, which also
+/// keeps them [nested](crate::Method::serve).
 ///
 /// A member that is known to be [unreachable](crate::Peer::is_reachable) gets no request. A request that was sent waits for its
 /// response until the deadline, as a call to one node does.
@@ -32,6 +35,9 @@ pub struct GroupCall<'a, T> {
     plan: Option<(Group, Run<'a, T>)>,
     within: Option<Duration>,
     fail_fast: FailFast,
+    /// These two as seen from the task that made the call.
+    tier: Tier,
+    hooks: u8,
     running: Option<BoxFuture<'a, T>>,
 }
 
@@ -46,7 +52,16 @@ impl<'a, T> GroupCall<'a, T> {
         // A loop of calls that fail at once must let other tasks run.
         let run: Run<'a, T> = Box::new(|terms| Box::pin(cooperative(run(terms))));
         let plan = Some((group.clone(), run));
-        Self { name, plan, within: None, fail_fast: FailFast::UntilSent, running: None }
+        let (tier, hooks) = (nesting::enter().unwrap_or(Tier::OUTERMOST), nesting::hooks());
+        Self {
+            name,
+            plan,
+            within: None,
+            fail_fast: FailFast::UntilSent,
+            tier,
+            hooks,
+            running: None,
+        }
     }
 
     /// Sets one deadline for all attempts. Default 10 s, or what is left of the group's [context](Group::with_context). For a
@@ -72,7 +87,9 @@ impl<T> Future for GroupCall<'_, T> {
                 *context = std::mem::take(context).within(limit);
             }
             let deadline = context.deadline().unwrap_or_else(|| after(DEFAULT_TIMEOUT));
-            let terms = Terms { group, name: self.name, deadline, fail_fast: self.fail_fast };
+            let Self { name, fail_fast, tier, hooks, .. } = *self;
+            let terms =
+                Terms { group, name, attempts: Attempts { deadline, fail_fast, tier, hooks } };
             self.running = Some(run(terms));
         }
         self.running.as_mut().expect("there is a plan until it runs").as_mut().poll(cx)
@@ -90,8 +107,7 @@ impl<T> fmt::Debug for GroupCall<'_, T> {
 pub struct Terms {
     pub(super) group: Group,
     pub(super) name: &'static str,
-    pub(super) deadline: Instant,
-    pub(super) fail_fast: FailFast,
+    pub(super) attempts: Attempts,
 }
 
 impl Terms {
@@ -111,8 +127,9 @@ pub trait Declaration: Copy + Send + Sync + 'static {
     /// The application's error.
     type Error: Send + 'static;
 
+    /// Its name, and unless it opens a stream, when it may be repeated.
     #[doc(hidden)]
-    fn describe(self) -> (&'static str, Repeat);
+    fn describe(self) -> (&'static str, Option<Repeat>);
 
     #[doc(hidden)]
     fn attempt(
@@ -140,23 +157,19 @@ macro_rules! declaration {
             type Response = $response;
             type Error = E;
 
-            fn describe(self) -> (&'static str, Repeat) {
+            fn describe(self) -> (&'static str, Option<Repeat>) {
                 (self.name(), $repeat(self))
             }
 
             fn attempt(self, terms: &Terms, to: &Address, request: &Q, load: Option<InFlight>) -> Attempt<Self> {
                 let attempt = self.$send(&terms.group.transport, to, request);
-                Box::pin(attempt.of_group(terms.deadline, terms.fail_fast, load))
+                Box::pin(attempt.of_group(terms.attempts, load))
             }
         }
     };
 }
 
-declaration!(Method<Q, R: DeserializeOwned> by call gives R, Self::repeat);
-declaration!(Feed<Q, T> by subscribe gives Subscription<T, E>, never);
-declaration!(Upload<Q, T, R> by open gives Uploading<T, R, E>, never);
-declaration!(Duplex<Q, T, R> by open gives (ItemSender<T, E>, ItemReceiver<R, E>), never);
-
-fn never<D>(_: D) -> Repeat {
-    Repeat::Never
-}
+declaration!(Method<Q, R: DeserializeOwned> by call gives R, |method: Self| Some(method.repeat()));
+declaration!(Feed<Q, T> by subscribe gives Subscription<T, E>, |_| None);
+declaration!(Upload<Q, T, R> by open gives Uploading<T, R, E>, |_| None);
+declaration!(Duplex<Q, T, R> by open gives (ItemSender<T, E>, ItemReceiver<R, E>), |_| None);

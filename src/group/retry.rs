@@ -87,17 +87,20 @@ pub(super) struct Retries {
     /// The cause of the latest failure. `Final` stays.
     cause: Cause,
     lost: usize,
+    /// Whether a member was away since the last pause.
+    has_absent: bool,
     pause: Duration,
 }
 
 impl Retries {
     pub(super) fn new(idempotent: bool) -> Self {
-        Self { idempotent, cause: Cause::Absent, lost: 0, pause: FIRST_PAUSE }
+        Self { idempotent, cause: Cause::Absent, lost: 0, has_absent: false, pause: FIRST_PAUSE }
     }
 
     /// `withdraw` pays for the next attempt. That is free after a member that has gone, because the request only moves.
     pub(super) fn on_failure(&mut self, cause: Cause, withdraw: impl FnOnce() -> bool) {
         self.lost += usize::from(cause == Cause::Lost);
+        self.has_absent |= matches!(cause, Cause::Absent | Cause::Lost);
         let may_retry = match cause {
             _ if self.cause == Cause::Final => false,
             Cause::Absent | Cause::NotServed => true,
@@ -114,11 +117,19 @@ impl Retries {
         self.cause != Cause::Final && self.lost + in_flight < max_copies
     }
 
-    /// No member is left to try. Returns when to try them all again, if waiting may help.
-    pub(super) fn pause(&mut self) -> Option<Duration> {
-        let pause = self.pause;
+    /// A member was passed over because it is away.
+    pub(super) fn on_absent(&mut self) {
+        self.has_absent = true;
+    }
+
+    /// No member is left to try. Returns when to try them all again, if a member may return or a silent one may be replaced.
+    pub(super) fn pause(&mut self, in_flight: usize) -> Option<Duration> {
+        let (pause, may_change) =
+            (self.pause, std::mem::take(&mut self.has_absent) || in_flight > 0);
         self.pause = MAX_PAUSE.min(2 * pause);
-        matches!(self.cause, Cause::Absent | Cause::Lost | Cause::Unavailable).then_some(pause)
+        let is_refused =
+            matches!(self.cause, Cause::Overloaded | Cause::Unavailable | Cause::Final);
+        (may_change && !is_refused).then_some(pause)
     }
 }
 

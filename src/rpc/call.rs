@@ -68,6 +68,16 @@ pub(crate) enum FailFast {
     Always,
 }
 
+/// What the attempts of a call to a group have in common.
+#[derive(Clone, Copy)]
+pub(crate) struct Attempts {
+    pub(crate) deadline: Instant,
+    pub(crate) fail_fast: FailFast,
+    /// These two as seen from the task that made the call.
+    pub(crate) tier: Tier,
+    pub(crate) hooks: u8,
+}
+
 enum Running {
     Exchange(Exchange),
     /// It has taken the [shortcut](join) into a batch. The limit is set if it fails with `TooMany`.
@@ -105,10 +115,12 @@ impl<A> Call<A> {
         self
     }
 
-    /// Makes it one of a group's attempts, which share their deadline.
-    pub(crate) fn of_group(mut self, deadline: Instant, fail_fast: FailFast) -> Self {
+    pub(crate) fn of_group(
+        mut self,
+        Attempts { deadline, fail_fast, tier, hooks }: Attempts,
+    ) -> Self {
         self.context = std::mem::take(&mut self.context).until(deadline);
-        self.options.fail_fast = fail_fast;
+        (self.options.fail_fast, self.tier, self.hooks) = (fail_fast, tier, hooks);
         self
     }
 

@@ -11,7 +11,6 @@ use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::task::coop;
-use tokio::time::Instant;
 
 use super::{MethodError, declaration};
 use crate::address::Address;
@@ -21,7 +20,7 @@ use crate::peer::Peer;
 use crate::peer::permits::{Pool, Sizes};
 use crate::request::table::{Entry, RequestKind};
 use crate::rpc::call::handler::CallHandler;
-use crate::rpc::call::{Call, FailFast};
+use crate::rpc::call::{Attempts, Call};
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::wire::call::{Response, response};
 
@@ -296,14 +295,9 @@ impl<R, E> MethodCall<R, E> {
         Self { call: self.call.map(Call::fail_fast), ..self }
     }
 
-    /// Makes it one of a group's attempts, which share their deadline. It holds `load` until it ends.
-    pub(crate) fn of_group(
-        self,
-        deadline: Instant,
-        fail_fast: FailFast,
-        load: Option<Arc<()>>,
-    ) -> Self {
-        Self { call: self.call.map(|call| call.of_group(deadline, fail_fast)), _load: load, ..self }
+    /// Makes it one of a group's attempts. It holds `load` until it ends.
+    pub(crate) fn of_group(self, attempts: Attempts, load: Option<Arc<()>>) -> Self {
+        Self { call: self.call.map(|call| call.of_group(attempts)), _load: load, ..self }
     }
 }
 

@@ -22,7 +22,7 @@ use crate::peer::Peer;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::request::table::RequestKind;
 use crate::request::{Outgoing, nesting};
-use crate::rpc::call::FailFast;
+use crate::rpc::call::{Attempts, FailFast};
 use crate::rpc::feed::client;
 use crate::rpc::frame::{Frame, Kind};
 use crate::rpc::typed_stream;
@@ -129,14 +129,10 @@ impl<O, E> Opening<O, E> {
     }
 
     /// Makes it one of a group's attempts, which share the deadline for the opening. The stream holds `load` until its items end.
-    pub(crate) fn of_group(
-        mut self,
-        by: Instant,
-        fail_fast: FailFast,
-        load: Option<Arc<()>>,
-    ) -> Self {
+    pub(crate) fn of_group(mut self, attempts: Attempts, load: Option<Arc<()>>) -> Self {
         if let Some(plan) = &mut self.plan {
-            (plan.by, plan.fail_fast, plan.load) = (Some(by), fail_fast, load);
+            (plan.by, plan.fail_fast) = (Some(attempts.deadline), attempts.fail_fast);
+            (plan.hooks, plan.load) = (attempts.hooks, load);
         }
         self
     }

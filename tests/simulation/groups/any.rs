@@ -13,8 +13,7 @@ async fn moves_on_only_if_that_is_safe_and_can_help() {
     for (id, (method, code, attempts)) in (0..).zip([
         (WORK.idempotent(), Code::NotFound, 1..=1),
         (WORK, Code::Unavailable, 1..=1),
-        // Until the budget is spent.
-        (WORK.idempotent(), Code::Unavailable, 21..=30),
+        (WORK.idempotent(), Code::Unavailable, 3..=3),
     ]) {
         (0..3).for_each(|n| cluster.serve(n, WORK, move |_| (MS(0), Err(Status::new(code, "")))));
         let error = cluster.group.any(method, &id).await.unwrap_err();
@@ -167,4 +166,72 @@ async fn ended_node_fails_at_once_and_says_so() {
     cluster.client.shutdown(SECOND).await;
     let error = timeout(MS(1), cluster.group.any(WORK, &0)).await.unwrap().unwrap_err();
     assert!(matches!(error, MethodError::Call { shutting_down: Some(Side::Us), .. }), "{error:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn waits_for_the_only_member_that_serves_the_method() {
+    for seed in 0..5 {
+        let mut cluster = Cluster::new(seed, 2);
+        cluster.serve_all(MS(0)).await;
+        cluster.members[0].remove_handler(WORK);
+        cluster.members[1].shutdown(SECOND).await;
+        let group = cluster.group.clone();
+        let restart = async {
+            sleep(MS(300)).await;
+            cluster.members[1] = start(&cluster.simulation, "n1");
+            cluster.serve(1, WORK, |_| (MS(0), Ok(())));
+        };
+        assert_eq!(tokio::join!(group.any(WORK, &0), restart).0, Ok(1));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn short_deadline_avoids_a_dead_member_that_was_never_connected() {
+    for seed in 0..5 {
+        let cluster = Cluster::new(seed, 5);
+        cluster.serve_all(MS(10)).await;
+        cluster.simulation.kill(cluster.address(0));
+        let node = start(&cluster.simulation, "other");
+        let group = Group::new(&node, cluster.group.members());
+        node.peer(cluster.address(1)).unwrap().connect().await.unwrap();
+        let mut failed = 0;
+        for id in 0..100 {
+            failed += usize::from(group.any(WORK, &id).within(MS(100)).await.is_err());
+        }
+        assert!(failed <= 1, "seed {seed}: {failed}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn spawned_call_stays_nested() {
+    const HOP: Method<u8, ()> = Method::new("hop");
+    let cluster = Cluster::new(1, 2);
+    for n in 0..2 {
+        let other = Group::new(&cluster.members[n], [cluster.address(1 - n)]);
+        let hop = async |other: Group, _, left: u8| match left {
+            0 => Ok(()),
+            _ => Ok(tokio::spawn(other.any(HOP, &[0, 0, 1][usize::from(left)])).await.unwrap()?),
+        };
+        HOP.serve_with(&cluster.members[n], other, hop).unwrap();
+    }
+    let calls = (0..300).map(|_| HOP.call(&cluster.members[0], cluster.address(1), &2));
+    futures_util::future::try_join_all(calls).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn nearer_member_gets_no_more_streams() {
+    const DUPLEX: Duplex<(), (), ()> = Duplex::new("duplex");
+    let (cluster, mut open) = (Cluster::new(1, 2), Vec::new());
+    cluster.simulation.set_link(
+        cluster.client.address(),
+        cluster.address(0),
+        Link::new().delay(MS(20)),
+    );
+    for member in &cluster.members {
+        DUPLEX.serve(member, async |_, (), _items, _out| std::future::pending().await).unwrap();
+    }
+    // Each takes 128.
+    for _ in 0..240 {
+        open.push(cluster.group.any(DUPLEX, &()).await.unwrap());
+    }
 }

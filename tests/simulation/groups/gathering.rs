@@ -38,6 +38,7 @@ async fn deadline_leaves_a_partial_result_that_says_who_is_missing() {
         partial.to_string(),
         "`work`: got 2 of 4 responses; 2 failed, first akka.quic://test@n2:1: Aborted at akka.quic://test@n2:1: odd"
     );
+    assert_eq!(Status::from(partial).node.as_deref(), Some(cluster.address(2)));
     let good = cluster.group.filter(|member| member.host() != "n2");
     assert_eq!(numbers(&good.all(WORK, &1).await.unwrap()), [1, 0, 3]);
 }

@@ -218,3 +218,45 @@ fn overload_keeps_its_goodput_and_retries_add_little() {
         assert!(answered > CAPACITY * 9 / 10 && attempts <= offered.0 * 6 / 5);
     });
 }
+
+/// The member has been the fastest by far, and the others have long queues.
+#[test]
+fn member_that_begins_to_fail_at_once_loses_its_calls() {
+    over("begins_to_fail", async |seed| {
+        let code = [Code::Internal, Code::Unknown, Code::Unavailable][seed as usize % 3];
+        let cluster = healthy(seed).await;
+        cluster.serve(0, WORK, |_| (MS(0), Ok(())));
+        load(&cluster.group, WORK, (200, MS(2)), SECOND).await;
+        cluster.serve(0, WORK, move |_| (MS(0), Err(Status::new(code, ""))));
+        (1..MEMBERS).for_each(|n| cluster.serve(n, WORK, work(seed, 50)));
+        let attempts = count_attempts(&cluster);
+        load(&cluster.group, WORK, (1000, MS(2)), 10 * SECOND).await;
+        let ids = Vec::from_iter(0..1000);
+        futures_util::future::join_all(ids.iter().map(|id| cluster.group.any(WORK, id))).await;
+        let share = attempts[0].load(Ordering::Relaxed);
+        println!("{code:?}: {share} of 2000 calls");
+        assert!(share < 100);
+    });
+}
+
+#[test]
+fn errors_that_all_members_return_count_against_none() {
+    over("usual_errors", async |seed| {
+        let (cluster, percent) = (healthy(seed).await, [50, 90, 100][seed as usize % 3]);
+        for n in 0..MEMBERS {
+            let (work, mut random) =
+                (work(seed << 8 | n as u64, if n == 0 { 10 } else { 1 }), Random::new(seed));
+            let misses = Vec::from_iter((0..1500).map(|_| random.below(100) < percent));
+            let result = move |id| {
+                if misses[id as usize] { Err(Status::new(Code::NotFound, "")) } else { Ok(()) }
+            };
+            cluster.serve(n, WORK, move |id| (work(id).0, result(id)));
+        }
+        let attempts = count_attempts(&cluster);
+        let calls = load(&cluster.group, WORK.idempotent().hedged(), (1500, MS(4)), SECOND).await;
+        println!("{percent} % misses: {attempts:?}, p99 {:?}", p99(&calls));
+        assert!(
+            p99(&calls) <= MS(64) && attempts[1..].iter().all(|n| n.load(Ordering::Relaxed) > 250)
+        );
+    });
+}
