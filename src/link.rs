@@ -18,6 +18,7 @@ use bytes::Bytes;
 
 use crate::address::Address;
 use crate::error::AssociationError;
+use crate::event::Carrier;
 use crate::identity::{Certificate, CertificateFailure, CertificateProblem, PeerIdentity, Side};
 use crate::lane::Lane;
 use crate::stats::{ConnectionInfo, LinkStats};
@@ -61,8 +62,8 @@ pub(crate) struct Route {
     pub(crate) refused: Vec<SocketAddr>,
     /// Whether a spare port is tried before the listening one, whose flow may be dropped.
     pub(crate) spare_first: bool,
-    /// Whether the dial must not fall back to TCP.
-    pub(crate) udp_only: bool,
+    /// The carrier of a dial that must not fall back.
+    pub(crate) only: Option<Carrier>,
     /// Whether the certificate may be for another host than the dialled one. The caller checks [`Link::may_claim`].
     pub(crate) any_name: bool,
 }
@@ -177,6 +178,27 @@ pub(crate) struct Echo {
     pub(crate) latest_rtt: Option<Duration>,
     /// For a link that this node has dialled: handshakes that the peer may have made with this node.
     pub(crate) handshakes: u32,
+    /// How often the link has moved to another local port.
+    pub(crate) migrations: u32,
+    pub(crate) sizes: Sizes,
+}
+
+/// Which sizes of packets the path delivers.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Sizes {
+    /// Acknowledged packets by their [class](Self::class).
+    pub(crate) acked: [u32; Self::CLASSES],
+    pub(crate) lost_packets: u64,
+    pub(crate) lost_bytes: u64,
+}
+
+impl Sizes {
+    /// The last begins just below QUIC's least MTU.
+    pub(crate) const CLASSES: usize = 10;
+
+    pub(crate) fn class(bytes: u64) -> usize {
+        (bytes / 128).min(Self::CLASSES as u64 - 1) as usize
+    }
 }
 
 /// Where a probe leaves from.

@@ -15,7 +15,7 @@
 use std::time::{Duration, Instant};
 
 use crate::error::AssociationError;
-use crate::link::{Echo, Probe};
+use crate::link::{Echo, Probe, Sizes};
 
 /// The time between two checks while packets are in flight.
 pub(super) const INTERVAL: Duration = Duration::from_millis(125);
@@ -36,6 +36,10 @@ const OUTLIVED_AS_ACCEPTOR: u8 = 8;
 /// A connection that somebody waits on is probed when it has been quiet for so long, and not only by keep-alives.
 const QUIET: Duration = Duration::from_millis(250);
 
+/// The path's MTU is too small if so many checks in a run of [`Losses`] have found new ones. A pause of this length ends a run.
+const LOSSY_CHECKS: u32 = 8;
+const LOSSES_FORGOTTEN: Duration = Duration::from_secs(2);
+
 /// A peer whose packets arrived within this time is still heard.
 const HEARD: Duration = Duration::from_secs(3);
 
@@ -44,6 +48,8 @@ pub(super) enum Verdict {
     Healthy,
     /// The peer is unreachable, and has been silent for this long.
     Silent(Duration),
+    /// The peer acknowledges small packets, but the larger ones are lost again and again.
+    SmallMtu,
     /// The connection is to be closed.
     Dead(AssociationError),
 }
@@ -58,6 +64,7 @@ pub(super) struct Health {
     rtt: Rtt,
     /// `None` while nothing waits for an acknowledgement.
     silence: Option<Silence>,
+    losses: Option<Losses>,
     /// When the peer last showed that it receives our packets.
     pub(super) alive: Option<Instant>,
 }
@@ -76,6 +83,30 @@ struct Silence {
     /// of one back, because a few responses among many losses are chance.
     other: Option<u64>,
     outlived: f32,
+}
+
+/// A run of losses in which no packet of the lost ones' size was acknowledged.
+#[derive(Debug, Clone)]
+struct Losses {
+    before: Sizes,
+    /// How many checks have found new ones, and when the last did.
+    checks: u32,
+    latest: Instant,
+}
+
+impl Losses {
+    fn update(losses: Option<Self>, now: Instant, last: Sizes, sizes: Sizes) -> Option<Self> {
+        let mut losses = losses.filter(|losses| now < losses.latest + LOSSES_FORGOTTEN);
+        if sizes.lost_packets > last.lost_packets {
+            let losses = losses.get_or_insert(Self { before: last, checks: 0, latest: now });
+            (losses.checks, losses.latest) = (losses.checks + 1, now);
+        }
+        losses.filter(|Self { before, .. }| {
+            let bytes = sizes.lost_bytes - before.lost_bytes;
+            let class = Sizes::class(bytes / (sizes.lost_packets - before.lost_packets));
+            sizes.acked[class..] == before.acked[class..]
+        })
+    }
 }
 
 impl Silence {
@@ -97,6 +128,7 @@ impl Health {
             checked: None,
             rtt: Rtt::default(),
             silence: None,
+            losses: None,
             alive: None,
         }
     }
@@ -111,6 +143,7 @@ impl Health {
         if acked || (heard && !echo.outstanding) || echo == Echo::default() {
             self.alive = Some(now);
         }
+        self.losses = Losses::update(self.losses.take(), now, last.sizes, echo.sizes);
         if let Some(sample) = echo.latest_rtt.filter(|_| acked) {
             self.rtt.update(now, sample);
         }
@@ -170,6 +203,9 @@ impl Health {
                 })
             }
             Some(Silence { length, .. }) if *length >= limit => Verdict::Silent(*length),
+            _ if self.losses.as_ref().is_some_and(|run| run.checks >= LOSSY_CHECKS) => {
+                Verdict::SmallMtu
+            }
             _ => Verdict::Healthy,
         }
     }

@@ -343,6 +343,7 @@ impl<L: Link> Shared<L> {
             // As if awaited, because the dialler must migrate before the acceptor finds the connection outlived.
             match self.check_path(&mut health, true) {
                 Verdict::Healthy => {}
+                Verdict::SmallMtu => return AssociationError::SmallMtu,
                 Verdict::Silent(silence) if health.is_outlived() => {
                     return AssociationError::Silent(silence);
                 }

@@ -1,5 +1,6 @@
 //! [`AssociationError`]: why a connection to a peer failed or ended.
 
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use crate::address::Incarnation;
@@ -110,6 +111,18 @@ pub enum AssociationError {
     /// The peer's TCP port cannot be reached. Holds the operating system's reason.
     #[error("cannot connect over TCP: {0}")]
     TcpConnect(String),
+    /// The path delivers small packets, but drops those of QUIC's least size.
+    #[error(
+        "the path drops large packets: its MTU is below QUIC's packet size (1228 bytes, 1248 for IPv6). Raise it, or set `tcp` on \
+         both nodes"
+    )]
+    SmallMtu,
+    /// The response to a dial has come from this address, which is not the dialled one.
+    #[error(
+        "the response came from {0}, not from the dialled address: a proxy or NAT on the path changes the source of UDP responses. \
+         Dial the peer directly, or bind the proxy to the dialled address"
+    )]
+    OtherSource(SocketAddr),
 }
 
 impl AssociationError {
@@ -142,6 +155,8 @@ impl AssociationError {
             Self::Silent(_) => "silent",
             Self::NoRoute(_) => "no_route",
             Self::TcpConnect(_) => "tcp_connect",
+            Self::SmallMtu => "small_mtu",
+            Self::OtherSource(_) => "other_source",
         }
     }
 

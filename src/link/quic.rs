@@ -15,6 +15,7 @@ mod over_tcp;
 mod path;
 #[cfg(feature = "qlog")]
 mod qlog;
+mod reserve;
 mod reset;
 mod resolver;
 mod settings;

@@ -44,6 +44,7 @@ mod backlog;
 mod both;
 mod cluster;
 mod delays;
+mod differential;
 mod gate;
 mod large_packets;
 mod mass_join;

@@ -152,6 +152,7 @@ fn the_pure_modules_know_no_clock_and_no_runtime() {
         "link/congestion/growth.rs",
         "link/congestion/standstill.rs",
         "link/quic/large/policy.rs",
+        "link/quic/reserve.rs",
         "connection/association/succession.rs",
         "link/congestion/decrease.rs",
         "link/congestion/delay.rs",

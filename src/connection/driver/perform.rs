@@ -58,7 +58,8 @@ impl<B: Backend> Driver<B> {
         self.reachability.redial = silent.then(|| Redial::new(link));
         // A dialler's connection tries other ports by itself.
         let spare_first = silent && matches!(self.association.active(), Some(LinkId::Incoming(_)));
-        let route = Route { last: peer.status().last_found, spare_first, ..Route::default() };
+        let (last, only) = (peer.status().last_found, self.carrier.next.take());
+        let route = Route { last, spare_first, only, ..Route::default() };
         let dial = async move {
             let may_proceed = |handle| async {
                 let (proceed, told) = oneshot::channel();
@@ -305,6 +306,7 @@ impl<B: Backend> Driver<B> {
     }
 
     pub(super) fn dial_failed(&mut self, error: AssociationError, retry_in: Duration) {
+        self.note_failed_dial(&error);
         let lacks_route = matches!(error, AssociationError::NoRoute(_));
         if self.is_silent() {
             let is_news = lacks_route && !self.peer.status().warned.contains(error.kind());

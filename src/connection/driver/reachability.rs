@@ -23,6 +23,9 @@ const HANDSHAKE: Duration = Duration::from_secs(1);
 /// The same if the dial may fall back to TCP, which begins after 1.5 s and needs more round trips.
 const HANDSHAKE_WITH_TCP: Duration = Duration::from_secs(3);
 
+/// For TCP's first retransmission timeout, and for the delay with which a silence is noticed.
+const TCP_SLACK: Duration = Duration::from_millis(750);
+
 pub(super) struct Reachability<L> {
     /// For how long the present dial has waited for its handshake. It counts ticks, so a stall of this node is no silence.
     pub(super) unanswered: Duration,
@@ -46,6 +49,8 @@ struct Held<L> {
     /// Whether the peer has shown another certificate or IP address than on the silent link.
     changed: bool,
     since: Instant,
+    /// How long the silent link may stay silent although its path works again.
+    backoff: Duration,
     /// How often it was checked, and how often the peer had responded on it.
     checks: u32,
     responses: u32,
@@ -71,11 +76,18 @@ impl<B: Backend> Driver<B> {
         let (verdict, link) = (session.check_path(), session.id());
         self.reachability.check_at = session.health.is_busy().then(|| Instant::now() + INTERVAL);
         match verdict {
-            Verdict::Healthy if self.is_silent() => {
+            Verdict::Healthy if self.is_silent() || self.has_small_mtu() => {
                 self.set_reachable();
                 self.cancel_redial();
             }
             Verdict::Healthy => {}
+            Verdict::SmallMtu => {
+                if !self.has_small_mtu() {
+                    self.set_unreachable(AssociationError::SmallMtu);
+                    self.cancel_redial();
+                }
+                self.switch_to(Carrier::Tcp);
+            }
             Verdict::Silent(silence) => {
                 let fresh = !self.is_silent();
                 if fresh {
@@ -108,6 +120,10 @@ impl<B: Backend> Driver<B> {
         silent && self.session.is_some()
     }
 
+    fn has_small_mtu(&self) -> bool {
+        self.peer.status().unreachable == Some(AssociationError::SmallMtu)
+    }
+
     /// The handshake of dial `id` is done. It sends its hello when `proceed` is sent.
     pub(super) fn on_handshake(&mut self, id: LinkId, link: B::Link, proceed: oneshot::Sender<()>) {
         match (&mut self.reachability.redial, &mut self.session) {
@@ -125,7 +141,15 @@ impl<B: Backend> Driver<B> {
                 session.health.compare(link.echo());
                 link.probe(Probe::SamePort);
                 let (since, checks, responses) = (Instant::now(), 0, 0);
-                redial.held = Some(Held { link, proceed, changed, since, checks, responses });
+                // TCP doubles the time between its retransmissions, so the next may be as far away as the silence is old. The peer
+                // waits only `dial_timeout` for the hello.
+                let backoff = match session.health.verdict() {
+                    Verdict::Silent(silence) if !is_direct => silence + TCP_SLACK,
+                    _ => Duration::ZERO,
+                };
+                let backoff = backoff.min(self.node.config.dial_timeout * 9 / 10);
+                redial.held =
+                    Some(Held { link, proceed, changed, since, backoff, checks, responses });
             }
             _ => self.send_hello(id, proceed),
         }
@@ -145,7 +169,8 @@ impl<B: Backend> Driver<B> {
         // An overloaded peer responds now and then on either link. That is no reason to prefer the new one.
         (held.checks, held.responses) = (held.checks + 1, held.responses + u32::from(responded));
         let is_better = is_late && 2 * held.responses >= held.checks;
-        if session.health.is_outlived() || (responded && (held.changed || is_better)) {
+        let is_lost = session.health.is_outlived() || (responded && is_better);
+        if (responded && held.changed) || (is_lost && held.since.elapsed() >= held.backoff) {
             self.release_redial();
         }
     }

@@ -63,7 +63,7 @@ impl<B: Backend> Driver<B> {
         }
         self.release_if_idle(now);
         self.look_after_certificates(now);
-        self.try_udp(now);
+        self.check_carrier(now);
         if self.association.is_idle() && self.up {
             // The connection that was to replace the last one has not come.
             self.say_down(AssociationError::Superseded);

@@ -9,6 +9,7 @@ use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicC
 use quinn_proto::RttEstimator;
 
 use super::path::{Egress, Path, Port};
+use super::reserve::Reserve;
 use super::socket::QUINN_BATCH;
 use super::{large, tasks};
 use crate::config::{Config, Congestion};
@@ -202,6 +203,7 @@ impl Controller for Observed {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
         // The last packet may not have fitted the window after all.
         tasks::take_bypass();
+        tasks::reserve(|reserve| reserve.on_sent(now, bytes, &self.path));
         self.set_egress(self.path.on_sent(now, self.size));
         self.inner.on_sent(now, bytes, last_packet_number);
     }
@@ -216,6 +218,7 @@ impl Controller for Observed {
     ) {
         let (sum, newest) = self.acked.unwrap_or((0, sent));
         self.acked = Some((sum + bytes, newest.max(sent)));
+        self.path.on_packet_acked(bytes);
         self.inner.on_ack(now, sent, bytes, app_limited, rtt);
     }
 
@@ -226,6 +229,7 @@ impl Controller for Observed {
         app_limited: bool,
         largest: Option<u64>,
     ) {
+        tasks::reserve(Reserve::on_ack);
         let ack = |(bytes, newest)| large::Ack { bytes, newest, backlogged: !app_limited };
         let egress = self.path.on_ack(now, self.acked.take().map(ack), in_flight);
         self.set_egress(egress);
@@ -250,10 +254,13 @@ impl Controller for Observed {
         if tasks::turn_began().is_none() {
             return self.inner.window();
         }
+        tasks::reserve(Reserve::on_window_read);
         if tasks::take_bypass() {
             return UNLIMITED;
         }
-        if !self.path.on_send_request() {
+        // A plain packet would take the acknowledgement from a loss probe, and the socket could not protect it.
+        let is_overdue = self.size.has_parts() && tasks::reserve(|reserve| reserve.is_overdue());
+        if !self.path.on_send_request() && !is_overdue {
             return if self.held { 1 } else { self.inner.window() };
         }
         tasks::bypass_pacer();

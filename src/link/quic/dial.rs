@@ -109,14 +109,15 @@ impl Dialler {
         let over_tcp =
             || first_of(addresses.clone(), |to| tcp.clone().connect(to, host.to_owned()));
         let over_udp = self.race_ports(addresses.clone(), host, route);
-        match self.common.config.tcp {
-            Tcp::Only => over_tcp().await,
-            Tcp::Fallback if !route.udp_only => {
-                fall_back(over_udp, TCP_AFTER.min(self.common.config.dial_timeout / 2), over_tcp)
-                    .await
-            }
+        match (self.common.config.tcp, route.only) {
+            (Tcp::Only, _) | (_, Some(Carrier::Tcp)) => over_tcp().await,
+            (Tcp::Fallback, None) => fall_back(over_udp, self.tcp_after(), over_tcp).await,
             _ => over_udp.await,
         }
+    }
+
+    fn tcp_after(&self) -> Duration {
+        TCP_AFTER.min(self.common.config.dial_timeout / 2)
     }
 
     /// Dials from the listening port, which may be the only one that a firewall permits, and from a spare one.
@@ -134,7 +135,12 @@ impl Dialler {
         let first = route.spare_first.then(spare).flatten().unwrap_or_default();
         let listening_second = matches!(first, Port::Spare(_));
         let later = async {
-            sleep(SECOND_PORT_AFTER.min(self.common.config.dial_timeout / 2)).await;
+            let after = match self.common.config.tcp {
+                // Before TCP, which would otherwise win on a path where UDP works from another port.
+                Tcp::Fallback => self.tcp_after() * 2 / 3,
+                _ => SECOND_PORT_AFTER.min(self.common.config.dial_timeout / 2),
+            };
+            sleep(after).await;
             let second = if listening_second { Some(Port::Listening) } else { spare() };
             let Some(second) = second else { return pending().await };
             match from(second).await {
@@ -155,7 +161,14 @@ impl Dialler {
     }
 
     async fn connect(self, to: SocketAddr, host: String) -> Result<QuicLink, AssociationError> {
-        let link = self.handshake(to, &host, Windows::Wide).await?;
+        let (to, link) = match self.handshake(to, &host, Windows::Wide).await {
+            // A relay that listens on all addresses may respond from another one, and quinn would ignore that. It listens there too.
+            Err(AssociationError::OtherSource(from)) if from.port() == to.port() => {
+                let dialled = timeout(OTHERS, self.handshake(from, &host, Windows::Wide)).await;
+                (from, dialled.unwrap_or(Err(AssociationError::OtherSource(from)))?)
+            }
+            link => (to, link?),
+        };
         if link.has_flow_stream() {
             return Ok(link);
         }

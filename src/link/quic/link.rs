@@ -29,7 +29,7 @@ use crate::identity::{
     verify_peer_name,
 };
 use crate::lane::{Lane, MAX_TELL_LANES};
-use crate::link::{Echo, Link, Probe, SendHalf, StreamMonitor, Traffic};
+use crate::link::{Echo, Link, Probe, SendHalf, Sizes, StreamMonitor, Traffic};
 use crate::stats::{ConnectionInfo, LinkStats};
 use crate::wire::flow;
 
@@ -309,7 +309,10 @@ impl Link for QuicLink {
     fn echo(&self) -> Echo {
         let dialled = self.peer == ShownBy::Acceptor;
         let handshakes = if dialled { self.handshakes().load(Ordering::Relaxed) } else { 0 };
-        Echo { heard: self.connection.stats().udp_rx.datagrams, handshakes, ..self.path.echo() }
+        let (stats, echo) = (self.connection.stats(), self.path.echo());
+        let (lost_packets, lost_bytes) = (stats.path.lost_packets, stats.path.lost_bytes);
+        let sizes = Sizes { lost_packets, lost_bytes, ..echo.sizes };
+        Echo { heard: stats.udp_rx.datagrams, handshakes, sizes, ..echo }
     }
 
     fn probe(&self, probe: Probe) {

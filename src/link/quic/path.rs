@@ -12,7 +12,7 @@
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
 use quinn::Side;
@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 use super::large::{Ack, Policy, Size};
 use super::socket::{Closable, Split};
 use super::timestamps::Timestamps;
-use crate::link::Echo;
+use crate::link::{Echo, Sizes};
 use crate::sync::{Mutex, MutexGuard};
 use crate::wire::parts::Token;
 
@@ -67,6 +67,7 @@ pub(super) struct Path {
     /// Packets that were discarded for such a change, and the most that was reported of the other lost ones.
     discarded: AtomicU64,
     lost: AtomicU64,
+    acked: [AtomicU32; Sizes::CLASSES],
     outstanding: AtomicBool,
     /// How many of the next packets ignore the congestion window, and whether all do.
     exempt: AtomicUsize,
@@ -80,6 +81,7 @@ struct State {
     size: Policy,
     acks: u64,
     latest_rtt: Option<Duration>,
+    migrations: u32,
     port: Port,
     /// The port whose trial begins with the next packet.
     next: Option<Port>,
@@ -102,6 +104,7 @@ impl State {
         self.draining.retain(|(left, _)| *left >= newest);
         if let Some((_, port)) = self.trials.iter_mut().find(|(sent, _)| sent.contains(&newest)) {
             std::mem::swap(&mut self.port, port);
+            self.migrations += 1;
         }
         std::mem::take(&mut self.trials).iter().for_each(|(_, port)| self.drain(now, port));
         (self.next, self.trying) = (None, false);
@@ -125,6 +128,7 @@ impl Path {
                 size,
                 acks,
                 latest_rtt,
+                migrations: 0,
                 port,
                 next,
                 trials,
@@ -133,6 +137,7 @@ impl Path {
             }),
             discarded: AtomicU64::new(0),
             lost: AtomicU64::new(0),
+            acked: Default::default(),
             outstanding: AtomicBool::new(false),
             exempt: AtomicUsize::new(0),
             closing: AtomicBool::new(false),
@@ -142,13 +147,31 @@ impl Path {
 
     /// The counters that the path knows.
     pub(super) fn echo(&self) -> Echo {
-        let State { acks, latest_rtt, .. } = *self.state();
-        Echo { outstanding: self.outstanding.load(Relaxed), acks, latest_rtt, ..Echo::default() }
+        let State { acks, latest_rtt, migrations, .. } = *self.state();
+        let sizes =
+            Sizes { acked: self.acked.each_ref().map(|n| n.load(Relaxed)), ..Sizes::default() };
+        let outstanding = self.outstanding.load(Relaxed);
+        Echo { outstanding, acks, latest_rtt, migrations, sizes, ..Echo::default() }
+    }
+
+    /// Only the connection's task calls this, so it needs no atomic addition.
+    pub(super) fn on_packet_acked(&self, bytes: u64) {
+        let count = &self.acked[Sizes::class(bytes)];
+        count.store(count.load(Relaxed).wrapping_add(1), Relaxed);
     }
 
     /// Lets the next `packets` leave even if the congestion window is full, as QUIC's own probes do.
     pub(super) fn exempt(&self, packets: usize) {
         self.exempt.fetch_max(packets, Relaxed);
+    }
+
+    pub(super) fn has_exempt(&self) -> bool {
+        self.closing.load(Relaxed) || self.exempt.load(Relaxed) > 0
+    }
+
+    /// A loss probe ignores the window by itself, and carries the failure detector's probe if one waits.
+    pub(super) fn on_loss_probe(&self) {
+        let _ = self.exempt.compare_exchange(1, 0, Relaxed, Relaxed);
     }
 
     /// Call this before the write, which wakes the connection's task. If that sends in between, the gossip merely waits its turn.

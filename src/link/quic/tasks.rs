@@ -16,6 +16,7 @@ use tokio::time::{Sleep, sleep_until};
 
 use super::arrivals::{self, Arrivals};
 use super::path::{Egress, Port};
+use super::reserve::Reserve;
 use super::socket::{Batch, Closable, Outlet, Split};
 
 /// quinn's runtime for one endpoint: tokio's, with another order.
@@ -55,6 +56,7 @@ impl Runtime for Tasks {
                 listening: self.listening.clone(),
                 egress: Egress::default(),
                 number: 0,
+                reserve: Reserve::default(),
             });
         } else {
             tokio::spawn(arrivals::deliver(EndpointTask { task, behind_since: None }));
@@ -93,15 +95,17 @@ struct Turn {
     egress: RefCell<Egress>,
     /// Of the next large packet.
     number: RefCell<u16>,
+    reserve: RefCell<Reserve>,
 }
 
 /// Sends on `socket`. In a connection's task the packets may wait for more until the end of the run.
 pub(super) fn send(socket: &dyn AsyncUdpSocket, transmit: &Transmit<'_>) -> io::Result<()> {
-    let batched = TURN.try_with(|Turn { batch, egress, number, .. }| {
+    let batched = TURN.try_with(|Turn { batch, egress, number, reserve, .. }| {
         egress.borrow().split.send(
             socket,
             &mut batch.borrow_mut(),
             &mut number.borrow_mut(),
+            reserve.borrow().is_overdue(),
             transmit,
         )
     });
@@ -116,6 +120,11 @@ pub(super) fn port() -> Port {
 /// What becomes of the running task's packets.
 pub(super) fn split() -> Split {
     TURN.try_with(|turn| turn.egress.borrow().split).unwrap_or_default()
+}
+
+/// Runs `action` on the running connection's reserve of loss probes.
+pub(super) fn reserve<T: Default>(action: impl FnOnce(&mut Reserve) -> T) -> T {
+    TURN.try_with(|turn| action(&mut turn.reserve.borrow_mut())).unwrap_or_default()
 }
 
 /// Holds for the running connection until further notice.
@@ -228,6 +237,7 @@ struct ConnectionTask {
     listening: Weak<Closable>,
     egress: Egress,
     number: u16,
+    reserve: Reserve,
 }
 
 impl ConnectionTask {
@@ -251,23 +261,27 @@ impl Future for ConnectionTask {
             return Poll::Pending;
         }
         let arrivals = Arc::clone(self.arrivals.get_or_insert_with(|| Arrivals::new(cx.waker())));
+        let (began, arrived) = (TokioRuntime.now(), arrivals.take());
+        self.reserve.begin_run(began, arrived);
         let turn = Turn {
-            began: TokioRuntime.now(),
+            began,
             requested: false.into(),
             again: None.into(),
             refused: false.into(),
             bypass: false.into(),
-            ack_pending: (arrivals.take() || self.ack_pending).into(),
+            ack_pending: (arrived || self.ack_pending).into(),
             batch: std::mem::take(&mut self.outlet.batch).into(),
             egress: std::mem::take(&mut self.egress).into(),
             number: self.number.into(),
+            reserve: std::mem::take(&mut self.reserve).into(),
         };
         let polled = TURN.sync_scope(turn, || {
             let polled = self.task.as_mut().poll(&mut Context::from_waker(&Waker::from(arrivals)));
             self.ack_pending = is_ack_pending();
             (self.outlet.batch, self.egress, self.number) =
                 TURN.with(|turn| (turn.batch.take(), turn.egress.take(), turn.number.take()));
-            match TURN.with(|turn| turn.again.get()) {
+            self.reserve = reserve(std::mem::take);
+            match self.reserve.held_until().or(TURN.with(|turn| turn.again.get())) {
                 Some(at) => self.wake_at(at.into(), cx),
                 None => self.timer = None,
             }

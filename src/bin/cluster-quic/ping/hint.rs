@@ -39,6 +39,7 @@ pub(super) fn explain(error: &E, known: &Known<'_>) -> Line {
              try again, or raise --timeout",
         ),
         E::NoRoute(_) => Line::wrong("QUIC", said).hint("check this host's addresses and routes"),
+        E::OtherSource(_) => Line::wrong("QUIC", said).hint("between containers, use a network that they share"),
         E::TcpConnect(_) => Line::wrong("QUIC", said)
             .hint("nothing listens on that TCP port, or the node's `tcp` setting is off"),
         E::NoAnswer(limit) => Line::wrong("QUIC", no_answer(*limit)).hint(match known.tcp {

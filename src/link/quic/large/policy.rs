@@ -56,6 +56,8 @@ pub(in crate::link::quic) struct Policy {
     size: Size,
     /// Since the last acknowledgement.
     probes: u32,
+    /// Whether the path has lost packets in this period or the last.
+    lossy: bool,
     change: Change,
     pings: Pings,
     /// What is left of [`EXTRA_LOSSES`].
@@ -79,6 +81,10 @@ pub(in crate::link::quic) struct Size {
 impl Size {
     pub(in crate::link::quic) fn plain(mtu: u16) -> Self {
         Self { mtu, parts: None }
+    }
+
+    pub(in crate::link::quic) fn has_parts(self) -> bool {
+        self.parts.is_some()
     }
 }
 
@@ -137,6 +143,7 @@ impl Policy {
             side: Side::Client,
             size: Size::plain(MIN_MTU),
             probes: 0,
+            lossy: false,
             change: Change::None,
             pings: Pings::default(),
             extra_losses: 0,
@@ -159,8 +166,9 @@ impl Policy {
             None => self.max_plain,
         };
         // quinn would pad a nearly full packet to the length of the one before it.
-        let batch = if self.change == Change::None { Split::batch_of(mtu, parts) } else { 1 };
-        Split { limit, parts, silent: self.probes > 0, batch }
+        let changing = self.change != Change::None;
+        let batch = if changing { 1 } else { Split::batch_of(mtu, parts) };
+        Split { limit, parts, silent: self.probes > 0, lossy: self.lossy, changing, batch }
     }
 
     fn is_discarding(&self) -> bool {
@@ -241,6 +249,7 @@ impl Policy {
         let next = Period { last_ack: Some(now), ..Period::default() };
         let Period { time, backlogged, acked, lost, near, .. } = std::mem::replace(period, next);
         let (rate, loss) = (acked as f64 / time.as_secs_f64(), lost as f64 / acked as f64);
+        self.lossy = lost > 0;
         let lasted = self.decided.map_or(Duration::MAX, |at| now.duration_since(at));
         let wanted = match self.size.parts {
             None => near && rate >= self.min_rate && loss < CLEAN && lasted >= self.wait,
@@ -278,7 +287,7 @@ impl Policy {
         if let Some((_, len)) = self.discarded.as_ref().filter(|(times, _)| times.contains(&sent)) {
             return Err(bytes.div_ceil((*len).into()));
         }
-        self.period.lost += bytes;
+        (self.period.lost, self.lossy) = (self.period.lost + bytes, true);
         self.period.first_loss = self.period.first_loss.or(self.size.parts.and(Some(sent)));
         let parts = self.size.parts.map_or(1, |parts| self.size.mtu.div_ceil(parts.datagram));
         Ok(bytes.div_ceil(parts.into()))

@@ -17,6 +17,7 @@ use super::closable::Closable;
 use super::join::Join;
 use super::route_errors::RouteErrors;
 use crate::link::quic::path::Port;
+use crate::link::quic::reserve::Reserve;
 use crate::link::quic::tasks;
 use crate::link::quic::timestamps::LastRead;
 use crate::sync::{Mutex, MutexGuard};
@@ -174,6 +175,7 @@ impl AsyncUdpSocket for Ports {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         // No ECN, as with Linux's TCP by default: some paths drop or mark all packets that ask for it.
         let transmit = &Transmit { ecn: None, ..transmit.clone() };
+        self.routes.on_sent(transmit.destination, transmit.contents);
         match self.sending(|socket| tasks::send(socket, transmit)) {
             // That is a lost packet. On an error quinn would end the connection's task but not the connection.
             Err(error) if error.kind() != io::ErrorKind::WouldBlock => {
@@ -183,6 +185,9 @@ impl AsyncUdpSocket for Ports {
                     self.routes.report(transmit.destination, &error);
                 }
                 Ok(())
+            }
+            Ok(()) if tasks::reserve(Reserve::on_departure) => {
+                Err(io::ErrorKind::WouldBlock.into())
             }
             sent => sent,
         }
@@ -198,7 +203,10 @@ impl AsyncUdpSocket for Ports {
             |buffers: &mut [IoSliceMut<'_>], metas: &mut _| self.poll_ports(cx, buffers, metas);
         let received = self.join.poll_recv(buffers, metas, read);
         tasks::note_read(received.is_ready());
-        if received.is_ready() {
+        if let Poll::Ready(Ok(count)) = received {
+            for (buffer, meta) in buffers.iter().zip(&metas[..count]) {
+                self.routes.on_received(meta.addr, &buffer[..meta.len]);
+            }
             self.last_read.set(Instant::now().into_std());
         }
         received
@@ -209,6 +217,9 @@ impl AsyncUdpSocket for Ports {
     }
 
     fn max_transmit_segments(&self) -> usize {
+        if tasks::reserve(|reserve| reserve.is_stalled()) {
+            return 1;
+        }
         // The pacer and the range of `max_udp_payload` need this limit, which quinn has but does not promise.
         self.sending(Closable::max_transmit_segments).min(tasks::split().batch)
     }
@@ -234,6 +245,10 @@ type SocketPoller = Pin<Box<dyn UdpPoller>>;
 
 impl UdpPoller for Poller {
     fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        // The connection's task has a timer for that.
+        if tasks::reserve(|reserve| reserve.held_until()).is_some() {
+            return Poll::Pending;
+        }
         let Port::Spare(socket) = tasks::port() else {
             return self.listening.as_mut().poll_writable(cx);
         };

@@ -1,4 +1,4 @@
-//! Tells dials that the OS has no route to their address. quinn takes a failed send for a lost packet.
+//! Tells dials what quinn takes for lost packets: that the OS has no route, or that the response comes from another address.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
@@ -25,45 +25,78 @@ pub(in crate::link::quic) fn missing_route(error: &io::Error) -> Option<String> 
     })
 }
 
-/// The addresses that are being dialled.
 #[derive(Debug, Default)]
-pub(in crate::link::quic) struct RouteErrors(DashMap<SocketAddr, Weak<SetOnce<String>>>);
+pub(in crate::link::quic) struct RouteErrors {
+    /// The addresses that are being dialled.
+    dials: DashMap<SocketAddr, Weak<SetOnce<AssociationError>>>,
+    /// The same by the connection ID to which the response will go.
+    by_id: DashMap<Box<[u8]>, SocketAddr>,
+}
+
+/// The destination and source connection IDs of a packet with a long header (RFC 8999, section 5.1).
+fn connection_ids(packet: &[u8]) -> Option<[&[u8]; 2]> {
+    let [0x80..=0xff, _, _, _, _, len, rest @ ..] = packet else { return None };
+    let (destination, [len, rest @ ..]) = rest.split_at_checked((*len).into())? else {
+        return None;
+    };
+    Some([destination, rest.get(..(*len).into())?])
+}
 
 impl RouteErrors {
     pub(in crate::link::quic) fn report(&self, to: SocketAddr, error: &io::Error) {
-        let Some(reason) = missing_route(error) else { return };
-        if let Some((_, watched)) = self.0.remove(&canonical(to))
-            && let Some(watched) = watched.upgrade()
+        missing_route(error)
+            .into_iter()
+            .for_each(|why| self.fail(to, AssociationError::NoRoute(why)));
+    }
+
+    pub(in crate::link::quic) fn on_sent(&self, to: SocketAddr, packet: &[u8]) {
+        // The lock on the dial is held meanwhile, so that its end removes the ID.
+        if let Some([_, id]) = connection_ids(packet)
+            && let Some(dial) = self.dials.get(&canonical(to))
         {
-            let _ = watched.set(reason);
+            self.by_id.insert(id.into(), *dial.key());
+        }
+    }
+
+    pub(in crate::link::quic) fn on_received(&self, from: SocketAddr, packet: &[u8]) {
+        let dialled = connection_ids(packet).and_then(|[id, _]| self.by_id.remove(id));
+        if let Some((_, to)) = dialled.filter(|(_, to)| *to != canonical(from)) {
+            self.fail(to, AssociationError::OtherSource(canonical(from)));
+        }
+    }
+
+    fn fail(&self, to: SocketAddr, error: AssociationError) {
+        if let Some(dial) = self.dials.remove(&canonical(to)).and_then(|(_, dial)| dial.upgrade()) {
+            let _ = dial.set(error);
         }
     }
 
     /// Catches the errors for `to` from now on.
     pub(in crate::link::quic) fn watch(self: &Arc<Self>, to: SocketAddr) -> Watch {
         let to = canonical(to);
-        let mut entry = self.0.entry(to).or_default();
-        let reason = entry.upgrade().unwrap_or_default();
-        *entry = Arc::downgrade(&reason);
-        Watch { all: Arc::clone(self), to, reason }
+        let mut entry = self.dials.entry(to).or_default();
+        let error = entry.upgrade().unwrap_or_default();
+        *entry = Arc::downgrade(&error);
+        Watch { all: Arc::clone(self), to, error }
     }
 }
 
 pub(in crate::link::quic) struct Watch {
     all: Arc<RouteErrors>,
     to: SocketAddr,
-    reason: Arc<SetOnce<String>>,
+    error: Arc<SetOnce<AssociationError>>,
 }
 
 impl Watch {
     pub(in crate::link::quic) async fn error(&self) -> AssociationError {
-        AssociationError::NoRoute(self.reason.wait().await.clone())
+        self.error.wait().await.clone()
     }
 }
 
 impl Drop for Watch {
     fn drop(&mut self) {
-        drop(std::mem::take(&mut self.reason));
-        self.all.0.remove_if(&self.to, |_, reason| reason.strong_count() == 0);
+        drop(std::mem::take(&mut self.error));
+        self.all.dials.remove_if(&self.to, |_, error| error.strong_count() == 0);
+        self.all.by_id.retain(|_, to| *to != self.to);
     }
 }

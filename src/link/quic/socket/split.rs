@@ -1,6 +1,7 @@
 //! Sends a connection's large packets in parts, and discards those that it must not send.
 
 use std::io;
+use std::iter::repeat_n;
 
 use quinn::AsyncUdpSocket;
 use quinn::udp::Transmit;
@@ -11,6 +12,9 @@ use crate::wire::parts::{self, Token};
 /// Enough of a packet for a stateless reset, which must be shorter.
 const STUB: usize = 100;
 
+/// Every path carries datagrams of this length.
+const MIN_DATAGRAM: u16 = 1200;
+
 /// What becomes of a connection's packets, by their length.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::link::quic) struct Split {
@@ -19,6 +23,10 @@ pub(in crate::link::quic) struct Split {
     pub(in crate::link::quic) parts: Option<Parts>,
     /// Whether the peer is silent, and may have restarted.
     pub(in crate::link::quic) silent: bool,
+    /// Whether packets in parts were lost lately.
+    pub(in crate::link::quic) lossy: bool,
+    /// Whether the size of packets is changing.
+    pub(in crate::link::quic) changing: bool,
     /// How many packets quinn may make for one send.
     pub(in crate::link::quic) batch: usize,
 }
@@ -32,7 +40,14 @@ pub(in crate::link::quic) struct Parts {
 
 impl Default for Split {
     fn default() -> Self {
-        Self { limit: u16::MAX, parts: None, silent: false, batch: QUINN_BATCH }
+        Self {
+            limit: u16::MAX,
+            parts: None,
+            silent: false,
+            lossy: false,
+            changing: false,
+            batch: QUINN_BATCH,
+        }
     }
 }
 
@@ -43,12 +58,25 @@ impl Split {
         (MAX_BYTES / (usize::from(mtu) + headers)).min(QUINN_BATCH)
     }
 
-    /// `number` counts the packets that have left in parts. After an error nothing was sent.
+    /// For the few large packets on which the connection's recovery depends: how often to send their parts, which are then short enough
+    /// for any path. At a loss of 20 %, three copies let 90 % of these packets arrive instead of 5 %. A fall sends a whole burst of
+    /// them, so it gets two.
+    fn copies(self, overdue: bool) -> Option<usize> {
+        match (self.silent || overdue, self.lossy) {
+            (true, true) => Some(3),
+            (true, false) => Some(1),
+            (false, lossy) => (lossy && self.changing).then_some(2),
+        }
+    }
+
+    /// `number` counts the packets that have left in parts. `overdue`: whether the packet has an acknowledgement that the peer has long
+    /// waited for. After an error nothing was sent.
     pub(in crate::link::quic) fn send(
         self,
         socket: &dyn AsyncUdpSocket,
         batch: &mut Batch,
         number: &mut u16,
+        overdue: bool,
         transmit: &Transmit<'_>,
     ) -> io::Result<()> {
         let all = transmit.contents;
@@ -60,7 +88,7 @@ impl Split {
                 return Ok(());
             }
             let last = Transmit { contents, segment_size: None, ..transmit.clone() };
-            return self.send(socket, batch, number, &last);
+            return self.send(socket, batch, number, overdue, &last);
         }
         let Some(Parts { token, datagram }) = self.parts.filter(|p| size > p.datagram.into())
         else {
@@ -75,12 +103,14 @@ impl Split {
                 ..transmit.clone()
             })?;
         }
+        let (datagram, copies) = self.copies(overdue).map_or((datagram, 1), |n| (MIN_DATAGRAM, n));
         let (datagrams, stride) = parts::split(all, size, datagram.into(), token, number);
         let per_call = socket.max_transmit_segments().clamp(1, MAX_BYTES / stride);
-        let mut sends = datagrams.chunks(per_call * stride).map(|contents| {
-            let segment_size = Some(stride).filter(|_| contents.len() > stride);
-            socket.try_send(&Transmit { contents, segment_size, ..transmit.clone() })
-        });
+        let mut sends =
+            repeat_n(datagrams.chunks(per_call * stride), copies).flatten().map(|contents| {
+                let segment_size = Some(stride).filter(|_| contents.len() > stride);
+                socket.try_send(&Transmit { contents, segment_size, ..transmit.clone() })
+            });
         sends.next().transpose()?;
         // An error would make quinn repeat the first packets. The others count as lost instead.
         let _ = sends.try_for_each(|sent| sent);

@@ -1,0 +1,153 @@
+//! Runs one random path twice, with large packets and without. They must break nothing that survives without them.
+//!
+//! ```text
+//! CLUSTER_QUIC_SEEDS=500 cargo test --all-features --test isolation differential -- --nocapture
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_quic::Event;
+use cluster_quic::bench_support::large_packets_from;
+use cluster_quic::observability::LargePackets;
+use cluster_quic::simulation::unstable::Pipe;
+use kit::Random;
+use kit::seeds::{over_seeds, simulate};
+use tokio::io::{AsyncWriteExt, copy, sink};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use crate::cluster::{Nowhere, ProbedCluster};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// Bytes per second. Here that is fast, because simulating more takes long.
+const RATE: f64 = 4e6;
+
+#[derive(Debug, Clone, Copy)]
+enum Change {
+    Loss(f64),
+    Mtu(usize),
+    Rate(f64),
+    /// The UDP flow between the listening ports is dropped.
+    Filter,
+}
+
+#[derive(Debug, Clone)]
+struct Episode {
+    change: Change,
+    /// Indexes of the two directions.
+    directions: std::ops::Range<usize>,
+    after: Duration,
+    lasts: Duration,
+}
+
+fn episodes(seed: u64) -> Vec<Episode> {
+    let mut random = Random::new(seed);
+    let episode = |_| Episode {
+        change: match random.below(8) {
+            0..4 => Change::Loss(random.pick(&[0.02, 0.05, 0.1, 0.1, 0.15, 0.2])),
+            4..6 => Change::Mtu(random.between(1200, 1450) as usize),
+            6 => Change::Rate(RATE / random.between(2, 8) as f64),
+            _ => Change::Filter,
+        },
+        directions: [0..2, 0..2, 0..1, 1..2][random.below(4)].clone(),
+        after: random.millis(1200, 1600),
+        lasts: random.millis(1500, 3000),
+    };
+    (0..2).map(episode).collect()
+}
+
+#[derive(Debug, Default)]
+struct Harm {
+    broken: bool,
+    alarms: usize,
+    had_large_packets: bool,
+}
+
+/// A byte stream fills each direction.
+async fn run(seed: u64, large_packets: bool) -> Harm {
+    let (world, mut harm) = (ProbedCluster::new(), Harm::default());
+    let network = world.simulation.network();
+    network.enable_offload();
+    let config = |config| large_packets_from(config, RATE / 4.0).large_packets(large_packets);
+    let [a, b] = [(); 2].map(|()| world.node(config, Arc::new(Nowhere)));
+    let clean = Pipe { rate: Some(RATE), queue: 500_000, ..Pipe::default() };
+    let pipes = world.join(&a, &b, &clean);
+    let (peers, mut streams) = ([a.connect(&b).await, b.peer(&a)], JoinSet::new());
+    let mut events = [&a, &b].map(|node| node.transport.events());
+    for (node, peer) in [&b, &a].into_iter().zip(&peers) {
+        let read = async |mut stream| copy(&mut stream, &mut sink()).await.map(drop);
+        node.transport.on_stream("bulk", read).unwrap();
+        let mut stream = peer.open_stream("bulk").await.unwrap();
+        streams.spawn(async move { while stream.write_all(&[7; 65_536]).await.is_ok() {} });
+    }
+    let flow = [&a, &b].map(|node| ([127, 0, 0, 1], node.address().port()).into());
+    for Episode { change, directions, after, lasts } in episodes(seed) {
+        sleep(after).await;
+        let link = peers[0].stats().link.unwrap_or_default();
+        harm.had_large_packets |= link.large_packets == LargePackets::InUse;
+        for n in directions {
+            match change {
+                Change::Loss(loss) => network.change(pipes[n], |pipe| pipe.loss = loss),
+                Change::Mtu(mtu) => network.change(pipes[n], |pipe| pipe.mtu = mtu),
+                Change::Rate(rate) => network.change(pipes[n], |pipe| pipe.rate = Some(rate)),
+                Change::Filter => network.drop_flow((flow[n], flow[1 - n]), true),
+            }
+        }
+        sleep(lasts).await;
+        pipes.iter().for_each(|pipe| network.change(*pipe, |pipe| *pipe = clean.clone()));
+    }
+    sleep(SECOND / 2).await;
+    harm.broken = streams.try_join_next().is_some() || peers[0].stats().associations > 1;
+    for events in &mut events {
+        while let Ok(Some(event)) = timeout(Duration::ZERO, events.recv()).await {
+            harm.alarms += usize::from(matches!(event, Event::PeerUnreachable { .. }));
+        }
+    }
+    harm
+}
+
+#[test]
+fn large_packets_do_no_harm() {
+    let both = |seed| [true, false].map(|large| simulate(async || run(seed, large).await));
+    let runs =
+        over_seeds("large_packets_do_no_harm", 6, both, |seed| format!("{:?}", episodes(seed)));
+    assert!(
+        runs.iter().all(|[with, without]| with.had_large_packets && !without.had_large_packets)
+    );
+    let mut failed = 0;
+    for (seed, [with, without]) in (kit::seeds::only().unwrap_or(0)..).zip(&runs) {
+        // The manual allows a brief alarm after a sudden slowdown. It also does so above 10 % loss.
+        let is_mild =
+            |episode: &Episode| matches!(episode.change, Change::Mtu(_) | Change::Loss(..=0.1));
+        let has_false_alarm = with.alarms > without.alarms && episodes(seed).iter().all(is_mild);
+        if with.broken || without.broken || has_false_alarm {
+            println!("seed {seed}: {:?}\n  with {with:?}\n  without {without:?}", episodes(seed));
+            failed += 1;
+        }
+    }
+    assert_eq!(failed, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn path_that_drops_large_packets_is_reported_with_its_cause() {
+    for mtu in [600, 1100] {
+        let world = ProbedCluster::new();
+        let [a, b] = [(); 2].map(|()| world.node(|config| config, Arc::new(Nowhere)));
+        let [there, _] = world.join(&a, &b, &Pipe::default());
+        b.transport.on_call("len", async |_, bytes: Vec<u8>| bytes.len()).unwrap();
+        let peer = a.connect(&b).await;
+        sleep(SECOND).await;
+        let mut events = a.transport.events();
+        world.simulation.network().change(there, |pipe| pipe.mtu = mtu);
+        let call = tokio::spawn(peer.call::<usize>("len", &vec![7_u8; 2000]));
+        let event = timeout(5 * SECOND, events.recv()).await.unwrap();
+        let Some(Event::PeerUnreachable { reason, .. }) = event else { panic!("{event:?}") };
+        assert_eq!(reason.kind(), "small_mtu");
+        world.simulation.network().change(there, |pipe| pipe.mtu = 1472);
+        assert_eq!(call.await.unwrap(), Ok(2000));
+        let event = timeout(SECOND, events.recv()).await.unwrap();
+        assert!(matches!(event, Some(Event::PeerReachable { .. })), "{event:?}");
+    }
+}
