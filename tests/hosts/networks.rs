@@ -174,3 +174,42 @@ fn a_link_local_node_that_refuses_is_not_dialled_again_at_once() {
         assert_eq!(dial_error(&a.transport, &a.peer(b.ip)).await.kind(), "cluster");
     });
 }
+
+/// Docker's proxy for a published port responds from the address of the bridge, whichever address was dialled.
+#[test]
+fn relay_that_responds_from_another_address_is_followed_or_named() {
+    for responds_from_same_port in [true, false] {
+        let Some(lan) = Lan::or_skip() else { return };
+        let hosts = [1, 2, 3].map(|n| lan.host(n));
+        hosts[1].add_addresses([ipv4(9)]);
+        let (a, behind) =
+            (Node::start(&hosts[0], ipv4(1)), std::net::SocketAddr::new(ipv4(3), PORT));
+        let mut b = Node::with_config(&hosts[2], ipv4(9), config(ipv4(9)).bind(behind));
+        let relay = hosts[1].runtime();
+        let [near, far] = [PORT, 0].map(|port| {
+            let bind = tokio::net::UdpSocket::bind(("0.0.0.0", port));
+            relay.block_on(relay.spawn(bind)).unwrap().unwrap()
+        });
+        relay.spawn(async move {
+            let (mut request, mut response, mut client) = ([0; 9000], [0; 9000], behind);
+            let back = if responds_from_same_port { &near } else { &far };
+            loop {
+                let _ = tokio::select! {
+                    Ok((len, from)) = near.recv_from(&mut request) => {
+                        client = from;
+                        far.send_to(&request[..len], behind).await
+                    }
+                    Ok(len) = far.recv(&mut response) => back.send_to(&response[..len], client).await,
+                };
+            }
+        });
+        if responds_from_same_port {
+            a.probe(Probe::Stream, &mut b);
+            continue;
+        }
+        a.time("the error", async {
+            let error = a.peer(b.ip).call::<u8>("echo", &7_u8).fail_fast().await.unwrap_err();
+            assert!(error.to_string().contains(&format!("came from {}:", ipv4(2))), "{error}");
+        });
+    }
+}

@@ -79,6 +79,85 @@ fn falls_back_and_returns_without_losing_a_tell() {
     assert_eq!((handled.load(SeqCst), peer.stats().associations), (sent, 3));
 }
 
+/// Makes calls of 2 kB until `done`, and returns how long that took.
+fn call_until(from: &Node, to: &Node, limit: Duration, done: impl Fn() -> bool) -> Duration {
+    let _ = to.transport.on_call("len", async |_, bytes: Vec<u8>| bytes.len());
+    let (peer, begin) = (from.peer(to.ip), Instant::now());
+    while !done() && begin.elapsed() < limit {
+        from.runtime.spawn(peer.call::<usize>("len", &vec![7_u8; 2000]));
+        sleep(SECOND / 20);
+    }
+    begin.elapsed()
+}
+
+#[test]
+fn reaches_udp_although_the_flow_between_the_listening_ports_is_dropped() {
+    let Some(lan) = Lan::or_skip() else { return };
+    let (hosts, [a, mut b]) = pair(&lan);
+    let rule = format!("udp sport {PORT} udp dport {PORT} drop");
+    hosts[1].set_firewall(&[&rule]);
+    a.probe(Probe::Call, &mut b);
+    assert_eq!(carrier(&a, &b), Some(Carrier::Udp));
+
+    hosts[1].set_firewall(&[NO_UDP]);
+    call_until(&a, &b, 20 * SECOND, || carrier(&a, &b) == Some(Carrier::Tcp));
+    hosts[1].set_firewall(&[&rule]);
+    call_until(&a, &b, 25 * SECOND, || carrier(&a, &b) == Some(Carrier::Udp));
+    assert_eq!((carrier(&a, &b), a.peer(b.ip).stats().associations), (Some(Carrier::Udp), 3));
+}
+
+#[test]
+fn settles_on_tcp_if_each_udp_flow_ends_after_its_first_packets() {
+    let Some(lan) = Lan::or_skip() else { return };
+    let (hosts, [a, b]) = pair(&lan);
+    hosts[1].set_firewall(&[
+        "meter flows { udp sport limit rate 1/day burst 20 packets } accept",
+        NO_UDP,
+    ]);
+    let took = call_until(&a, &b, 20 * SECOND, || carrier(&a, &b) == Some(Carrier::Tcp));
+    assert!(took < 10 * SECOND, "{took:?}");
+    // The first trial of UDP completes its handshake.
+    let associations = a.peer(b.ip).stats().associations;
+    call_until(&a, &b, 21 * SECOND, || false);
+    assert_eq!(a.peer(b.ip).stats().associations, associations);
+}
+
+#[test]
+fn falls_back_if_a_live_path_begins_to_drop_large_packets() {
+    let Some(lan) = Lan::or_skip() else { return };
+    let (hosts, [a, mut b]) = pair(&lan);
+    b.transport.on_call("len", async |_, bytes: Vec<u8>| bytes.len()).unwrap();
+    a.probe(Probe::Stream, &mut b);
+    hosts[1].set_firewall(&["udp length > 1100 drop"]);
+    // With one call, the probes of the failure detector stay small, so the connection is never silent.
+    let (call, begin) = (a.peer(b.ip).call::<usize>("len", &vec![7_u8; 2000]), Instant::now());
+    a.runtime.spawn(call);
+    while carrier(&a, &b) != Some(Carrier::Tcp) {
+        assert!(begin.elapsed() < 5 * SECOND);
+        sleep(SECOND / 20);
+    }
+    a.probe(Probe::Stream, &mut b);
+}
+
+#[test]
+fn connection_over_tcp_outlasts_an_outage_of_up_to_three_seconds() {
+    let Some(lan) = Lan::or_skip() else { return };
+    let hosts = [1, 2].map(|n| lan.host(n));
+    let [a, mut b] = [1, 2].map(|n| {
+        Node::with_config(&hosts[usize::from(n) - 1], ipv4(n), config(ipv4(n)).tcp(Tcp::Only))
+    });
+    a.probe(Probe::Call, &mut b);
+    // Just after a retransmission, the next is furthest away.
+    for millis in [800, 1600, 2900] {
+        call_until(&a, &b, SECOND / 2, || false);
+        hosts.iter().for_each(|host| host.set_firewall(&["meta l4proto tcp drop"]));
+        call_until(&a, &b, Duration::from_millis(millis), || false);
+        hosts.iter().for_each(|host| host.set_firewall(&[]));
+        a.probe(Probe::Call, &mut b);
+        assert_eq!(a.peer(b.ip).stats().associations, 1, "{millis} ms");
+    }
+}
+
 #[test]
 fn passes_a_plain_tcp_proxy() {
     let Some(lan) = Lan::or_skip() else { return };
