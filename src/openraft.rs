@@ -264,5 +264,5 @@ pub fn stop_serving<C: RaftTypeConfig>(transport: &ClusterTransport, group: &str
     let names = Names::new(group, &raft.metrics().borrow().id);
     [names.append, names.vote, names.snapshot]
         .iter()
-        .for_each(|name| transport.remove_handlers(name));
+        .for_each(|name| transport.remove_call_and_stream_handlers(name));
 }

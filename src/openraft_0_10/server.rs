@@ -92,7 +92,7 @@ pub fn stop_serving<C: RaftTypeConfig, S: RaftStateMachine<C>>(
     let Names { append, vote, pre_vote, transfer, snapshot } = Names::new(group, raft.node_id());
     let refused = Names::of_0_9(group, raft.node_id());
     for name in [append, vote, pre_vote, transfer, snapshot].iter().chain(&refused) {
-        transport.remove_handlers(name);
+        transport.remove_call_and_stream_handlers(name);
     }
 }
 

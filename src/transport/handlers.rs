@@ -353,9 +353,18 @@ impl ClusterTransport {
 
     /// Removes the handlers of calls and byte streams with this name, so that you can set others. What they are busy with
     /// goes on. [`remove_handler`](Self::remove_handler) removes any other.
-    pub fn remove_handlers(&self, name: &str) {
+    pub fn remove_call_and_stream_handlers(&self, name: &str) {
         self.0.handlers.calls.remove(name);
         self.0.handlers.streams.remove(name);
+    }
+
+    /// The former name of [`remove_call_and_stream_handlers`](Self::remove_call_and_stream_handlers).
+    #[deprecated(
+        since = "0.1.3",
+        note = "use `remove_handler` or `remove_call_and_stream_handlers`"
+    )]
+    pub fn remove_handlers(&self, name: &str) {
+        self.remove_call_and_stream_handlers(name);
     }
 
     /// Removes the handler of a declaration, or any other handler or hook that a [`HandlerId`] names. Returns whether one was

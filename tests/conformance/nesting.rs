@@ -28,7 +28,7 @@ async fn forward(
 ) -> Vec<Result<usize, CallError>> {
     for (node, next) in ring {
         let next = next.clone();
-        node.remove_handlers("forward");
+        node.remove_call_and_stream_handlers("forward");
         node.on_call_bytes("forward", move |_, request: Bytes| {
             let next = next.clone();
             async move {
