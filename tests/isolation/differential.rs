@@ -1,7 +1,7 @@
 //! Runs one random path twice, with large packets and without. They must break nothing that survives without them.
 //!
 //! ```text
-//! CLUSTER_QUIC_SEEDS=500 cargo test --all-features --test isolation differential -- --nocapture
+//! CLUSTER_QUIC_SEEDS=100 cargo test --all-features --test isolation differential -- --nocapture
 //! ```
 
 use std::sync::Arc;

@@ -258,9 +258,7 @@ impl Controller for Observed {
         if tasks::take_bypass() {
             return UNLIMITED;
         }
-        // A plain packet would take the acknowledgement from a loss probe, and the socket could not protect it.
-        let is_overdue = self.size.has_parts() && tasks::reserve(|reserve| reserve.is_overdue());
-        if !self.path.on_send_request() && !is_overdue {
+        if !self.path.on_send_request() && !tasks::is_overdue() {
             return if self.held { 1 } else { self.inner.window() };
         }
         tasks::bypass_pacer();

@@ -15,9 +15,12 @@ use super::path::Path;
 /// A probe timeout takes longer, because it includes the peer's acknowledgement delay.
 const MIN_TIMEOUT: Duration = Duration::from_millis(4);
 
+/// With a longer one, the failure detector redials before a reserve can help.
+const MAX_TIMEOUT: Duration = Duration::from_millis(100);
+
 /// A connection that has waited so long for its window lets one large packet exceed it when something arrives, because the peer may
 /// be waiting for that acknowledgement too.
-const OVERDUE: Duration = Duration::from_millis(30);
+const OVERDUE: Duration = Duration::from_millis(60);
 
 /// The length of a loss probe that stream data has filled.
 const FULL_PROBE: RangeInclusive<u64> = 1150..=1200;
@@ -34,6 +37,8 @@ pub(super) struct Reserve {
     overdue: bool,
     last_sent: Option<Instant>,
     hold: Option<Hold>,
+    /// Whether there was a hold when this run began.
+    was_held: bool,
 }
 
 #[derive(Debug)]
@@ -46,18 +51,19 @@ struct Hold {
 
 impl Reserve {
     pub(super) fn begin_run(&mut self, now: Instant, arrived: bool) {
-        let was_held = self.hold.is_some();
+        self.was_held = self.hold.is_some();
         self.hold
             .take_if(|hold| hold.begun && (arrived || now >= hold.until || hold.path.has_exempt()));
-        self.waiting = std::mem::take(&mut self.asked) || was_held;
-        self.stalled =
-            self.waiting && (was_held || self.last_sent.is_some_and(|at| now >= at + MIN_TIMEOUT));
+        self.waiting = std::mem::take(&mut self.asked) || self.was_held;
+        self.stalled = self.waiting
+            && (self.was_held || self.last_sent.is_some_and(|at| now >= at + MIN_TIMEOUT));
         self.overdue =
             self.waiting && arrived && self.last_sent.is_some_and(|at| now >= at + OVERDUE);
     }
 
-    pub(super) fn is_overdue(&self) -> bool {
-        self.overdue
+    /// An arrival that acknowledges something shows that the path works, so it counts only if that is `lossy`.
+    pub(super) fn is_overdue(&self, lossy: bool) -> bool {
+        self.overdue && (self.waiting || lossy)
     }
 
     pub(super) fn is_stalled(&self) -> bool {
@@ -76,7 +82,7 @@ impl Reserve {
     pub(super) fn on_sent(&mut self, now: Instant, bytes: u64, path: &Arc<Path>) {
         let gap = now.saturating_duration_since(self.last_sent.replace(now).unwrap_or(now));
         let is_probe = !std::mem::take(&mut self.asked) && FULL_PROBE.contains(&bytes);
-        if is_probe && self.waiting && self.stalled {
+        if is_probe && self.waiting && self.stalled && (self.was_held || gap < MAX_TIMEOUT) {
             path.on_loss_probe();
             if path.has_exempt() {
                 return;

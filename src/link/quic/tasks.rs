@@ -105,7 +105,7 @@ pub(super) fn send(socket: &dyn AsyncUdpSocket, transmit: &Transmit<'_>) -> io::
             socket,
             &mut batch.borrow_mut(),
             &mut number.borrow_mut(),
-            reserve.borrow().is_overdue(),
+            reserve.borrow().is_overdue(egress.borrow().split.lossy),
             transmit,
         )
     });
@@ -125,6 +125,16 @@ pub(super) fn split() -> Split {
 /// Runs `action` on the running connection's reserve of loss probes.
 pub(super) fn reserve<T: Default>(action: impl FnOnce(&mut Reserve) -> T) -> T {
     TURN.try_with(|turn| action(&mut turn.reserve.borrow_mut())).unwrap_or_default()
+}
+
+/// Whether the running connection may send a large packet for an overdue acknowledgement. A plain one would take that from a loss
+/// probe, and the socket could not protect it.
+pub(super) fn is_overdue() -> bool {
+    let is_overdue = |Turn { egress, reserve, .. }: &Turn| {
+        let Split { parts, lossy, .. } = egress.borrow().split;
+        parts.is_some() && reserve.borrow().is_overdue(lossy)
+    };
+    TURN.try_with(is_overdue).unwrap_or(false)
 }
 
 /// Holds for the running connection until further notice.

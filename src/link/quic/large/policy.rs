@@ -29,6 +29,10 @@ const MAX_RTT: Duration = Duration::from_millis(5);
 const CLEAN: f64 = 0.0005;
 const LOSSY: f64 = 0.01;
 
+/// Parts are repeated only after so many packets were lost without a clean period between them. On a path that is merely slow,
+/// the copies would lengthen the queue.
+const MANY_LOST: u64 = 12;
+
 /// The wait before the next attempt. It doubles, unless the last one has lasted for the longest wait.
 const WAITS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(32);
 
@@ -56,8 +60,8 @@ pub(in crate::link::quic) struct Policy {
     size: Size,
     /// Since the last acknowledgement.
     probes: u32,
-    /// Whether the path has lost packets in this period or the last.
-    lossy: bool,
+    /// The bytes that the path has lost since the last period without a loss.
+    lost: u64,
     change: Change,
     pings: Pings,
     /// What is left of [`EXTRA_LOSSES`].
@@ -81,10 +85,6 @@ pub(in crate::link::quic) struct Size {
 impl Size {
     pub(in crate::link::quic) fn plain(mtu: u16) -> Self {
         Self { mtu, parts: None }
-    }
-
-    pub(in crate::link::quic) fn has_parts(self) -> bool {
-        self.parts.is_some()
     }
 }
 
@@ -143,7 +143,7 @@ impl Policy {
             side: Side::Client,
             size: Size::plain(MIN_MTU),
             probes: 0,
-            lossy: false,
+            lost: 0,
             change: Change::None,
             pings: Pings::default(),
             extra_losses: 0,
@@ -166,9 +166,10 @@ impl Policy {
             None => self.max_plain,
         };
         // quinn would pad a nearly full packet to the length of the one before it.
+        let lossy = parts.is_some() && self.lost >= MANY_LOST * u64::from(mtu);
         let changing = self.change != Change::None;
         let batch = if changing { 1 } else { Split::batch_of(mtu, parts) };
-        Split { limit, parts, silent: self.probes > 0, lossy: self.lossy, changing, batch }
+        Split { limit, parts, silent: self.probes > 0, lossy, changing, batch }
     }
 
     fn is_discarding(&self) -> bool {
@@ -249,7 +250,7 @@ impl Policy {
         let next = Period { last_ack: Some(now), ..Period::default() };
         let Period { time, backlogged, acked, lost, near, .. } = std::mem::replace(period, next);
         let (rate, loss) = (acked as f64 / time.as_secs_f64(), lost as f64 / acked as f64);
-        self.lossy = lost > 0;
+        self.lost *= u64::from(lost > 0);
         let lasted = self.decided.map_or(Duration::MAX, |at| now.duration_since(at));
         let wanted = match self.size.parts {
             None => near && rate >= self.min_rate && loss < CLEAN && lasted >= self.wait,
@@ -287,7 +288,8 @@ impl Policy {
         if let Some((_, len)) = self.discarded.as_ref().filter(|(times, _)| times.contains(&sent)) {
             return Err(bytes.div_ceil((*len).into()));
         }
-        (self.period.lost, self.lossy) = (self.period.lost + bytes, true);
+        self.period.lost += bytes;
+        self.lost += bytes;
         self.period.first_loss = self.period.first_loss.or(self.size.parts.and(Some(sent)));
         let parts = self.size.parts.map_or(1, |parts| self.size.mtu.div_ceil(parts.datagram));
         Ok(bytes.div_ceil(parts.into()))

@@ -23,7 +23,7 @@ pub(in crate::link::quic) struct Split {
     pub(in crate::link::quic) parts: Option<Parts>,
     /// Whether the peer is silent, and may have restarted.
     pub(in crate::link::quic) silent: bool,
-    /// Whether packets in parts were lost lately.
+    /// Whether many large packets were lost lately.
     pub(in crate::link::quic) lossy: bool,
     /// Whether the size of packets is changing.
     pub(in crate::link::quic) changing: bool,
