@@ -100,10 +100,13 @@ impl Group {
 /// error. The requests are sent when it is first polled, and dropping it cancels those in flight.
 #[must_use = "nothing is sent unless you poll it"]
 pub struct Responses<R, E = String> {
-    calls: FuturesUnordered<BoxFuture<'static, (usize, Result<R, MethodError<E>>)>>,
+    calls: FuturesUnordered<Numbered<R, E>>,
     /// `None` for a member whose result was taken.
     pending: Vec<Option<Address>>,
 }
+
+/// A call, with its member's position.
+type Numbered<R, E> = BoxFuture<'static, (usize, Result<R, MethodError<E>>)>;
 
 impl<R: 'static, E: 'static> Responses<R, E> {
     fn start<D: Declaration<Response = R, Error = E>>(

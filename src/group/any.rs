@@ -36,7 +36,7 @@ impl Group {
     /// | is unreachable before it is sent, is shutting down, or has no such handler | yes |
     /// | sheds it with `TooMany` | within the budget |
     /// | crashes or becomes unreachable after it was sent | if the method is [idempotent](crate::Method::idempotent), twice at most |
-    /// | returns a [`Status`](crate::status::Status) with the code `Unavailable` | if the method is idempotent, within the budget |
+    /// | returns a [`Status`] with the code `Unavailable` | if the method is idempotent, within the budget |
     /// | is slower than 95 % of the recent calls | if the method is [hedged](crate::Method::hedged), within the budget |
     /// | refuses it in an interceptor, or returns any other error | no |
     ///

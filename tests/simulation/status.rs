@@ -100,7 +100,11 @@ async fn error_says_which_node_is_shutting_down() {
     const UPLOAD: Upload<(), (), ()> = Upload::new("upload");
     const FEED: Feed<(), ()> = Feed::new("feed");
     let [a, b, c] = nodes();
-    SLOW.serve(&b, async |_, ()| Ok(sleep(SECOND).await)).unwrap();
+    SLOW.serve(&b, async |_, ()| {
+        sleep(SECOND).await;
+        Ok(())
+    })
+    .unwrap();
     let errors = async |from: &ClusterTransport, to: &ClusterTransport, side| {
         let to = to.address();
         for error in [

@@ -83,7 +83,10 @@ async fn request_that_crashes_members_stops_at_three_and_is_not_called_unhandled
         cluster.serve_all(MS(0)).await;
         for n in 0..size {
             let (simulation, own) = (cluster.simulation.clone(), cluster.address(n).clone());
-            cluster.serve(n, WORK, move |_| (MS(0), Ok(simulation.kill(&own))));
+            cluster.serve(n, WORK, move |_| {
+                simulation.kill(&own);
+                (MS(0), Ok(()))
+            });
         }
         let error = cluster.group.any(WORK.idempotent(), &0).within(60 * SECOND).await.unwrap_err();
         assert!(!error.is_unhandled(), "{error}");
@@ -234,4 +237,23 @@ async fn nearer_member_gets_no_more_streams() {
     for _ in 0..240 {
         open.push(cluster.group.any(DUPLEX, &()).await.unwrap());
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn panics_are_not_repeated_and_leave_the_group_usable() {
+    let cluster = Cluster::new(1, 3);
+    (0..3).for_each(|n| cluster.serve(n, WORK, |id| (MS(10 / id), Ok(()))));
+    let error = cluster.group.any(WORK.idempotent(), &0).await.unwrap_err();
+    assert!(matches!(cause(&error), CallError::Failed(_)) && cluster.handlers_of(0).len() == 1);
+
+    let (members, source) = tokio::sync::watch::channel(Vec::new());
+    let panics = Mutex::new(true);
+    let group = Group::watch(&cluster.client, source, move |members: &Vec<Address>| {
+        let panics = std::mem::take(&mut *panics.lock().unwrap());
+        assert!(!panics, "on purpose");
+        members.clone()
+    });
+    members.send_replace(cluster.group.members());
+    assert!(tokio::spawn(group.any(WORK, &1)).await.unwrap_err().is_panic());
+    assert_eq!(group.all(WORK, &1).await.unwrap().len(), 3);
 }
