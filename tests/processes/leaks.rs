@@ -103,7 +103,11 @@ fn serve(node: &ClusterTransport) {
 async fn calls(meter: &mut Meter, peer: &Peer) {
     let call = |request: &[u8]| peer.call_bytes("call", request);
     let failed = async |request| assert!(matches!(call(request).await, Err(CallError::Failed(_))));
+    // One at a time first. quinn's memory grows until each permitted stream was used once, which takes batches many rounds.
+    meter.concurrent = 1;
     meter.run("small call", async || drop(call(b"").await.unwrap())).await;
+    meter.concurrent = BATCH;
+    meter.run("small call in a batch", async || drop(call(b"").await.unwrap())).await;
     // One at a time, so that a response may overtake the acknowledgement of its request.
     meter.concurrent = 1;
     meter.run("large request", async || drop(call(&LARGE).await.unwrap())).await;
