@@ -28,8 +28,8 @@ const MAX_TRIED: usize = 8;
 const SHORT_DEADLINE: Duration = Duration::from_secs(2);
 
 impl Group {
-    /// Sends the request to one reachable member: the better of two random ones, by their calls and streams in flight, their latency and their
-    /// error rates.
+    /// Sends the request to one reachable member: the better of two random ones, by their error rates, their latency, and their
+    /// calls and streams in flight.
     ///
     /// | the member | the request goes to another member |
     /// |---|---|
@@ -40,9 +40,9 @@ impl Group {
     /// | is slower than 95 % of the recent calls | if the method is [hedged](crate::Method::hedged), within the budget |
     /// | refuses it in an interceptor, or returns any other error | no |
     ///
-    /// So a request that is not idempotent is handled at most once. The *budget* is a fifth of the declaration's successful calls,
-    /// and five more a second, so retries cannot multiply an overload. If only an absent member could take the request, the call waits for it until its
-    /// deadline.
+    /// So a request that is not idempotent is handled at most once. The *budget* is a fifth of the declaration's responses, and five
+    /// more a second, so retries cannot multiply an overload. If only an absent member could take the request, the call waits for it
+    /// until its deadline.
     ///
     /// # Errors
     /// [`CallError::NoMembers`] if the group is empty, or else the last attempt's error. It

@@ -5,10 +5,10 @@ use std::time::Duration;
 use crate::error::CallError;
 use crate::typed::MethodError;
 
-/// Each success earns this part of a retry, up to `MAX_BALANCE`.
+/// Each response earns this part of a retry, up to `MAX_BALANCE`.
 const DEPOSIT: f64 = 0.2;
 const MAX_BALANCE: f64 = 256.0;
-/// Without successes, the balance grows by `REFILL` a second up to `RESERVE`, with which it also begins.
+/// Without responses, the balance grows by `REFILL` a second up to `RESERVE`, with which it also begins.
 const REFILL: f64 = 5.0;
 const RESERVE: f64 = 20.0;
 
