@@ -9,7 +9,7 @@ use cluster_quic::foca::{Swim, lan};
 use cluster_quic::group::Group;
 use cluster_quic::observability::LargePackets;
 use cluster_quic::{
-    Address, ClusterTransport, Config, ConfigBuilder, Event, Events, Peer, WeakTransport,
+    Address, ClusterTransport, Config, ConfigBuilder, Event, Events, LostReason, Peer, WeakTransport,
 };
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
@@ -154,10 +154,17 @@ impl Member {
             takes: workload::calls::LONGEST_HANDLER.as_secs_f64(),
             ..context.operation(Kind::Shutdown, context.life.member)
         };
+        let peers: Vec<_> = (0..MEMBERS).map(|member| context.peer(member)).collect();
+        // The report also has tells that are lost during the drain for another reason, such as the peer's restart.
+        // The ledger judges those by their dead letters.
+        let is_cut = |address: &Address| {
+            let tells = peers[context.member_at(address)].stats().tells();
+            tells.lost(LostReason::ShutDown).frames + tells.pending_frames() > 0
+        };
         let drain = async {
             let report = self.node.shutdown(DRAIN).await;
-            let cut =
-                report.interrupted_calls + report.interrupted_streams + report.lost.len() as u64;
+            let lanes = report.lost.iter().filter(|(address, _)| is_cut(address)).count();
+            let cut = report.interrupted_calls + report.interrupted_streams + lanes as u64;
             if cut == 0 {
                 Ok(())
             } else {
