@@ -75,7 +75,7 @@ impl Reserve {
     }
 
     pub(super) fn on_ack(&mut self) {
-        (self.waiting, self.hold) = (false, None);
+        (self.waiting, self.stalled, self.hold) = (false, false, None);
     }
 
     /// quinn has made packets of so many `bytes`.
