@@ -93,6 +93,8 @@ pub(crate) struct CallsOfName {
     pub(crate) reported: AtomicBool,
     /// The length of its latest response. The next one is likely to be similar.
     pub(crate) response_len: AtomicUsize,
+    /// Whether its latest call took too long to gain from a batch.
+    pub(crate) is_slow: AtomicBool,
     pub(crate) id: NameId,
 }
 
@@ -173,6 +175,7 @@ impl Limits {
             name: name.into(),
             reported: AtomicBool::new(false),
             response_len: AtomicUsize::new(0),
+            is_slow: AtomicBool::new(false),
             id: NameId::MIN.saturating_add(self.names.fetch_add(1, Ordering::Relaxed)),
         };
         Arc::clone(methods.entry(name.into()).or_insert(Arc::new(method)))

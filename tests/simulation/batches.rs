@@ -64,6 +64,17 @@ async fn a_large_response_or_a_slow_handler_delays_no_other_call_of_its_batch() 
     assert!(times[3] < MS(15) && times[4] < MS(10), "{times:?}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn slow_calls_get_no_batches_until_they_are_quick_again() {
+    let simulation = Simulation::new(1, Link::new().delay(Duration::ZERO));
+    let (_nodes, peer) = pair(&simulation, [true; 2]).await;
+    for (delay, expected) in [(50, 1), (50, 0), (1, 0), (1, 1)] {
+        let before = batches_sent(&peer);
+        join_all([delay; 20].map(|delay| timed(&peer, 64, 64, delay))).await;
+        assert_eq!(batches_sent(&peer) - before, expected, "{delay} ms");
+    }
+}
+
 /// The p90 and p99 of bursts of calls, over several seeds.
 async fn percentiles(link: &Link, batches: bool, len: usize, spread: u8) -> [Duration; 2] {
     let mut times = Vec::new();

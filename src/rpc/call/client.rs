@@ -31,6 +31,10 @@ use crate::wire::control::Extensions;
 use crate::wire::frame::CHUNK;
 use crate::wire::message::Message;
 
+/// Slower calls are not batched. `max_calls` holds them to a rate at which their streams cost little. And on an overloaded callee
+/// their responses would wait for the batch's task, behind all handlers that are ready to run.
+const SLOW_CALL: Duration = Duration::from_millis(25);
+
 #[derive(Clone, Copy)]
 pub(super) struct Options {
     pub(super) within: Option<Duration>,
@@ -59,6 +63,15 @@ struct Attempt {
 enum Started {
     Alone(Held, CallStream),
     InBatch(Ticket),
+}
+
+/// Notes whether a call was slow, however it ends.
+struct Timed<'a>(&'a CallsOfName, Instant);
+
+impl Drop for Timed<'_> {
+    fn drop(&mut self) {
+        self.0.is_slow.store(self.1.elapsed() > SLOW_CALL, Ordering::Relaxed);
+    }
 }
 
 pub(super) async fn run(
@@ -175,7 +188,9 @@ impl Attempt {
         (self.on_timeout, self.limit) = (CallError::TooMany, Limit::MaxCalls);
         let admitted = admit(&**link, link.call_limit(&limits.permits), self.tier).await;
         let _permit = admitted.map_err(CallError::ConnectionLost)?;
-        let response = match self.start(peer, link, of_name, permit).await? {
+        let started = self.start(peer, link, of_name, permit).await?;
+        let _timed = Timed(of_name, Instant::now());
+        let response = match started {
             Started::Alone(request, stream) => {
                 Box::pin(self.exchange(request, stream, peer, &**link, permit)).await?
             }
@@ -273,7 +288,8 @@ impl Attempt {
 /// How many bytes of a batch a call takes; `None` if it needs a stream of its own.
 pub(super) fn cost(request: &Message, of_name: &CallsOfName, tier: Tier) -> Option<usize> {
     let cost = request.len().max(of_name.response_len.load(Ordering::Relaxed));
-    (cost <= MAX_MESSAGE && tier != Tier::Reserved).then_some(cost)
+    let is_quick = !of_name.is_slow.load(Ordering::Relaxed);
+    (cost <= MAX_MESSAGE && tier != Tier::Reserved && is_quick).then_some(cost)
 }
 
 /// Completes a request that is sent `now`.
