@@ -385,14 +385,9 @@ impl Incoming for QuicIncoming {
         let windows = Windows::requested_by(incoming.orig_dst_cid());
         let transport = unadmitted(&common.config, windows);
         let mut server = ServerConfig::clone(&server);
-        let (path, remote) = (common.path(Port::Listening), incoming.remote_address());
-        server.transport_config(common.for_connection(
-            transport,
-            &path,
-            "server",
-            remote,
-            carrier_of(tunnel.as_deref()),
-        ));
+        let carrier = carrier_of(tunnel.as_deref());
+        let (path, remote) = (common.path(Port::Listening, carrier), incoming.remote_address());
+        server.transport_config(common.for_connection(transport, &path, "server", remote, carrier));
         let connecting = incoming.accept_with(server.into()).map_err(|e| handshake_error(&e))?;
         let connection = tokio::select! {
             biased;

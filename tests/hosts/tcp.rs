@@ -2,12 +2,17 @@
 
 use std::net::SocketAddr;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering::SeqCst};
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::SeqCst;
 use std::thread::sleep;
 use std::time::{Duration, Instant};
 
-use cluster_quic::{Carrier, Tcp, Topic};
+use cluster_quic::bench_support::large_packets_from;
+use cluster_quic::observability::LargePackets;
+use cluster_quic::{Carrier, Event, Tcp, Topic};
+use futures_util::FutureExt;
 use kit::hosts::{Host, Lan, ipv4};
+use tokio::io::{AsyncWriteExt, copy, sink};
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::node::{Node, PORT, Probe, config};
@@ -156,6 +161,41 @@ fn connection_over_tcp_outlasts_an_outage_of_up_to_three_seconds() {
         a.probe(Probe::Call, &mut b);
         assert_eq!(a.peer(b.ip).stats().associations, 1, "{millis} ms");
     }
+}
+
+#[test]
+fn packets_over_tcp_suit_the_rate() {
+    let Some(lan) = Lan::or_skip() else { return };
+    let hosts = [1, 2].map(|n| lan.host(n));
+    let [a, mut b] = [1, 2].map(|n| {
+        let config = large_packets_from(config(ipv4(n)).tcp(Tcp::Only), 1e6);
+        Node::with_config(&hosts[usize::from(n) - 1], ipv4(n), config)
+    });
+    lan.limit_downlink(2, 1, 2000);
+    let read = async |mut stream| copy(&mut stream, &mut sink()).await.map(drop);
+    b.transport.on_stream("bulk", read).unwrap();
+    let (peer, mut events) = (a.peer(b.ip), a.transport.events());
+    a.runtime.spawn(async move {
+        let mut stream = peer.open_stream("bulk").await.unwrap();
+        while stream.write_all(&[7; 65_536]).await.is_ok() {}
+    });
+    sleep(4 * SECOND);
+    let mut delays = [(); 15].map(|()| a.probe(Probe::Gossip, &mut b));
+    delays.sort();
+    // A packet of 15 kB alone would take 120 ms.
+    assert!(delays[7] < SECOND / 10, "{delays:?}");
+    while let Some(Some(event)) = events.recv().now_or_never() {
+        assert!(!matches!(event, Event::PeerUnreachable { .. }), "{event:?}");
+    }
+
+    lan.limit_downlink(2, 100, 50);
+    let begin = Instant::now();
+    while a.peer(b.ip).stats().link.unwrap().large_packets != LargePackets::InUse {
+        assert!(begin.elapsed() < 30 * SECOND);
+        sleep(SECOND / 20);
+    }
+    a.probe(Probe::Stream, &mut b);
+    assert_eq!(a.peer(b.ip).stats().associations, 1);
 }
 
 #[test]

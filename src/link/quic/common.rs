@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use super::congestion::Factory;
 use super::flow::WindowBudget;
 use super::large::Policy;
-use super::over_tcp::{OverTcp, set_packet_size};
+use super::over_tcp::{OverTcp, PLAIN_PACKET};
 use super::path::{Path, Port};
 use super::resolver::Resolver;
 use super::settings::allow_large_packets;
@@ -55,8 +55,12 @@ impl Common {
     }
 
     /// The path of a new connection.
-    pub(super) fn path(&self, port: Port) -> Arc<Path> {
-        Path::new(port, Policy::new(self.config.max_udp_payload, self.config.large_packets_from))
+    pub(super) fn path(&self, port: Port, carrier: Carrier) -> Arc<Path> {
+        let max_plain = match carrier {
+            Carrier::Udp => self.config.max_udp_payload,
+            Carrier::Tcp => PLAIN_PACKET,
+        };
+        Path::new(port, Policy::new(max_plain, self.config.large_packets_from))
     }
 
     /// Completes the settings of one connection: its path, and a qlog file if the node writes them.
@@ -70,8 +74,9 @@ impl Common {
         carrier: Carrier,
     ) -> Arc<TransportConfig> {
         if carrier == Carrier::Tcp {
-            set_packet_size(&mut transport, &self.config);
-        } else if self.config.uses_large_packets() {
+            transport.mtu_discovery_config(None).initial_mtu(PLAIN_PACKET);
+        }
+        if self.config.uses_large_packets() {
             allow_large_packets(&mut transport);
         }
         transport.congestion_controller_factory(Factory::new(&self.config, Some(Arc::clone(path))));

@@ -195,7 +195,7 @@ impl Dialler {
         let permit = self.common.dial_starts.acquire().await;
         let transport = windows.transport_config(&self.common.config);
         let mut client = self.client.clone();
-        let path = self.common.path(self.port.clone());
+        let path = self.common.path(self.port.clone(), self.carrier);
         client.transport_config(self.common.for_connection(
             transport,
             &path,

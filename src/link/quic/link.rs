@@ -243,10 +243,7 @@ impl Link for QuicLink {
 
     fn admit(&self, lanes: u8) {
         self.streams.flow.open_windows(self.common.config.stream_window);
-        if self.has_flow_stream()
-            && self.carrier == Carrier::Udp
-            && self.common.config.uses_large_packets()
-        {
+        if self.has_flow_stream() && self.common.config.uses_large_packets() {
             let (path, flow) = (Arc::clone(&self.path), Arc::clone(&self.streams.flow));
             let task = large::run(self.connection.clone(), path, flow, self.common.ports.clone());
             self.streams.flow.spawn(task);

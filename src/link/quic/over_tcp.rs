@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use quinn::{Endpoint, EndpointConfig, ServerConfig, TransportConfig};
+use quinn::{Endpoint, EndpointConfig, ServerConfig};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -22,8 +22,9 @@ use crate::wire::tcp::MAX_DATAGRAM;
 /// The packets before the end of a TCP connection get so long to be processed, because they may say why it has ended.
 const LAST_PACKETS: Duration = Duration::from_millis(20);
 
-/// A peer's share of `total_memory` has no room for longer packets.
-const SMALL_DATAGRAM: u16 = 1472;
+/// TCP carries packets of any length, but gossip cannot overtake one that has begun. So only a fast path gets
+/// [longer ones](super::large).
+pub(super) const PLAIN_PACKET: u16 = 1472;
 
 /// A connection that another node opens over TCP.
 pub(super) struct TcpIncoming {
@@ -110,12 +111,6 @@ async fn first_packets(
             }
         });
     }
-}
-
-/// Packets have a fixed length, because TCP carries any. `min_mtu` stays low, because quinn pads the handshake to it.
-pub(super) fn set_packet_size(transport: &mut TransportConfig, config: &Config) {
-    let size = if config.memory.is_some() { SMALL_DATAGRAM } else { MAX_DATAGRAM };
-    transport.mtu_discovery_config(None).initial_mtu(size);
 }
 
 pub(super) fn carrier_of(tunnel: Option<&Tunnel>) -> Carrier {

@@ -17,13 +17,14 @@ use socket2::SockRef;
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::{Notify, SetOnce, watch};
 
-pub(in crate::link::quic) use listener::{Accepted, Listener};
-
 use crate::error::AssociationError;
+use crate::link::quic::tasks;
 use crate::sync::Mutex;
 use crate::wire::tcp::{MAX_DATAGRAM, PREFACE, PREFIX, next_datagram};
 
-/// How many packets quinn makes for one write, and gets from one read.
+pub(in crate::link::quic) use listener::{Accepted, Listener};
+
+/// How many packets quinn gets from one read.
 const BATCH: usize = 4;
 
 /// The kernel takes no more while so many bytes are unsent, because gossip cannot overtake them.
@@ -211,6 +212,9 @@ impl AsyncUdpSocket for Socket {
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let datagrams = transmit.contents.chunks(transmit.segment_size.unwrap_or(usize::MAX));
+        // Discarding packets is the only way to change quinn's packet size.
+        let limit = usize::from(tasks::split().limit);
+        let datagrams = datagrams.filter(|one| one.len() <= limit);
         let lengths: Vec<_> =
             datagrams.clone().map(|one| (one.len() as u16).to_be_bytes()).collect();
         let parts =
@@ -242,7 +246,7 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        BATCH
+        tasks::split().batch
     }
 
     fn may_fragment(&self) -> bool {
