@@ -17,17 +17,16 @@ use crate::meter::{self, Snapshot};
 use crate::network::{Network, Path};
 use crate::options::Options;
 
-/// Of the bottleneck, in bytes.
-pub(crate) const BUFFER: u32 = 500_000;
 const HEAD_START: Duration = Duration::from_secs(1);
 const WARM_UP: Duration = Duration::from_secs(3);
 const MEASURE: Duration = Duration::from_secs(5);
-/// Each flow is to get so much of the link.
-const LEAST_SHARE: f64 = 1.0 / 3.0;
+/// Each flow is to get so much of the link in every round.
+const LEAST_SHARE: f64 = 0.25;
 
 #[derive(Clone, Copy)]
 struct Case {
     mbit: u32,
+    buffer_kb: u32,
     /// Threads that spin meanwhile.
     loops: usize,
     tcp: Option<Competitor>,
@@ -49,8 +48,11 @@ impl Case {
                 competitors.push(Some(Competitor { congestion_control, starts_first, same_host }));
             }
         }
-        let machines = [20, 100, 1000].into_iter().flat_map(|mbit| [0, 2, 6].map(|n| (mbit, n)));
-        let cases = |(mbit, loops)| competitors.iter().map(move |&tcp| Self { mbit, loops, tcp });
+        let links = [(20, 500), (100, 500), (500, 2500), (1000, 500), (1000, 2500)];
+        let machines = links.into_iter().flat_map(|link| [0, 2, 6].map(|n| (link, n)));
+        let cases = |((mbit, buffer_kb), loops)| {
+            competitors.iter().map(move |&tcp| Self { mbit, buffer_kb, loops, tcp })
+        };
         machines.flat_map(cases).collect()
     }
 
@@ -60,7 +62,7 @@ impl Case {
             let order = if tcp.starts_first { "earlier" } else { "later" };
             format!("{}-{order}-{hosts}", tcp.congestion_control)
         });
-        format!("{}Mbit-{}loops-{tcp}", self.mbit, self.loops)
+        format!("{}Mbit-{}kB-{}loops-{tcp}", self.mbit, self.buffer_kb, self.loops)
     }
 }
 
@@ -80,24 +82,28 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     table.set_header([
         "case",
         "cluster-quic, Mbit/s",
+        "its worst round",
         "TCP",
+        "its worst round",
         "gossip p50, ms",
         "p99",
-        "a third each",
+        "a quarter each",
     ]);
     for case in selected(options) {
         let (count, measure) = options.rounds_and_time(1, MEASURE);
         let rounds = (0..count).map(|_| round(case, measure)).collect::<Result<Vec<_>>>()?;
         let [ours, tcp] = [0, 1].map(|n| median(rounds.iter().map(|r| r.mbit[n]).collect()));
+        let worst = [0, 1].map(|n| rounds.iter().map(|r| r.mbit[n]).fold(f64::MAX, f64::min));
         let delays: Vec<_> = rounds.into_iter().flat_map(|round| round.gossip_delays).collect();
         let [p50, p99] = [50.0, 99.0].map(|percent| percentile(&delays, percent));
-        let met = ours.min(tcp) >= LEAST_SHARE * f64::from(case.mbit);
+        let met = worst[0].min(worst[1]) >= LEAST_SHARE * f64::from(case.mbit);
         let verdict = case.tcp.map_or("", |_| if met { "met" } else { "**missed**" });
-        let figures = [ours, tcp, p50, p99].map(|figure| format!("{figure:.1}"));
+        let figures =
+            [ours, worst[0], tcp, worst[1], p50, p99].map(|figure| format!("{figure:.1}"));
         table.add_row([&[case.name()][..], &figures, &[verdict.into()]].concat());
     }
     if !table.is_empty() {
-        println!("\n### A byte stream beside TCP, {} kB of buffer\n\n{table}", BUFFER / 1000);
+        println!("\n### A byte stream beside TCP\n\n{table}");
     }
     Ok(())
 }
@@ -110,7 +116,9 @@ struct Round {
 
 fn round(case: Case, measure: Duration) -> Result<Round> {
     let same_host = case.tcp.is_none_or(|tcp| tcp.same_host);
-    let network = Network::new(Path::Shared { mbit: case.mbit, uplink: same_host })?;
+    let Case { mbit, buffer_kb, .. } = case;
+    let network =
+        Network::new(Path::Shared { mbit, queue_ms: buffer_kb * 8 / mbit, uplink: same_host })?;
     let credentials = Credentials::new(&network)?;
     let start = |host: usize, role: &str| -> Result<(NodeProcess, SocketAddr)> {
         let mut node = NodeProcess::spawn(&network, host)?;

@@ -8,7 +8,6 @@ use anyhow::Result;
 use kit::hosts::{Host, Lan, ipv4};
 use kit::process::Process;
 
-use crate::compete::BUFFER;
 use crate::wan::{MBIT, MTU, QUEUE, RTT, Wan};
 
 pub(crate) const MAX_HOSTS: u16 = 17;
@@ -35,6 +34,7 @@ pub(crate) enum Path {
     /// Three hosts. The bottleneck is the first one's uplink, or else the last one's downlink.
     Shared {
         mbit: u32,
+        queue_ms: u32,
         uplink: bool,
     },
 }
@@ -124,10 +124,8 @@ impl Network {
             }
             Path::Uplink => hosts[0].limit_uplink(MBIT, QUEUE_MS),
             Path::Downlink => lan.limit_downlink(count, MBIT, QUEUE_MS),
-            Path::Shared { mbit, uplink } => match (uplink, BUFFER / (mbit * 125)) {
-                (true, queue_ms) => hosts[0].limit_uplink(mbit, queue_ms),
-                (false, queue_ms) => lan.limit_downlink(count, mbit, queue_ms),
-            },
+            Path::Shared { mbit, queue_ms, uplink: true } => hosts[0].limit_uplink(mbit, queue_ms),
+            Path::Shared { mbit, queue_ms, .. } => lan.limit_downlink(count, mbit, queue_ms),
         }
         Ok(Self { addresses, packet_cap: None, hosts, _lan: Some(lan), _wan: wan })
     }

@@ -28,7 +28,7 @@ A case runs if it matches every WORD. `a,b` matches either. A part of a row's na
   wan       tells-1KiB stream call-4MB
   carrier   stream tells-64KiB call-serial, all over TCP
   cluster   1to1 1to16 15to1
-  compete   20Mbit 100Mbit 1000Mbit, 0loops 2loops 6loops, alone bbr cubic, earlier later, 1host 2hosts
+  compete   20Mbit 100Mbit 500Mbit 1000Mbit, 500kB 2500kB, 0loops 2loops 6loops, alone bbr cubic, earlier later, 1host 2hosts
   revocation  0loops 2loops
   overload  1clients 20clients
   runtimes
