@@ -35,7 +35,7 @@ use competition::Competition;
 use decrease::Decrease;
 use delay::Delays;
 pub(crate) use delay::{Mark, Measured};
-use growth::{Growth, LARGEST_STEP};
+use growth::Growth;
 use losses::Losses;
 use pacer::Pacer;
 use standstill::{Standstill, longest_round_trip};
@@ -58,6 +58,8 @@ const GOSSIP_LEAD: Duration = Duration::from_millis(1);
 
 /// What heavy loss leaves of the rate.
 const AFTER_LOSS: f64 = 0.7;
+/// Beside a competing flow, loss lowers the rate at most this often. BBR keeps a short buffer overflowing whatever this flow does.
+const CONTESTED_LOSS_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The least time between two measurements of the delay.
 const MEASURE_EVERY: Duration = Duration::from_millis(5);
@@ -281,6 +283,10 @@ impl LowDelay {
         if sent < self.lowered {
             return;
         }
+        if self.delays.competition.is_present() && now < self.lowered + CONTESTED_LOSS_INTERVAL {
+            self.losses = Losses::default();
+            return;
+        }
         self.losses.lost += bytes as f64 / self.mtu;
         if self.losses.are_many() {
             self.lower(now, AFTER_LOSS * self.rate_at(sent), Growth::Steps(1.0));
@@ -338,13 +344,8 @@ impl LowDelay {
     fn measured(&mut self, now: Instant, measured: Measured) {
         let rate = self.rate_at(measured.sent.at);
         let pacing_rate = self.pacer.rate();
-        let had_fair_share = self.delays.competition.is_fair(pacing_rate);
         let sample = self.delays.add(measured, rate);
         let is_contested = self.delays.competition.is_present();
-        if had_fair_share && !is_contested {
-            // The other half of the link is free.
-            self.growth = Growth::from_step(LARGEST_STEP * pacing_rate, pacing_rate, &self.delays);
-        }
         if self.delays.competition.yields() {
             // Half of a rate that the window cap does not allow would be no less.
             let allowed = self.cap.bytes() / self.smoothed_rtt.unwrap_or_default();
@@ -379,9 +380,7 @@ impl LowDelay {
             self.pacer.hold_back(now, decrease.queue(Mark { at: now, bytes: self.sent }));
             return;
         }
-        let is_startup = self.growth == Growth::Startup;
-        let is_overdue = is_startup && Growth::startup_is_overdue(self.least_rtt, &self.delays);
-        if is_overdue || decrease.was_needed(is_startup) {
+        if decrease.was_needed(self.growth == Growth::Startup) {
             self.growth = Growth::from_step(decrease.recovery_step(), pacing_rate, &self.delays);
         } else {
             self.pacer.set_rate(now, decrease.arriving().max(least));

@@ -71,7 +71,7 @@ impl Competition {
     }
 
     /// Whether probes have shown that no other flow uses much of the link.
-    pub(super) fn is_alone(&self) -> bool {
+    fn is_alone(&self) -> bool {
         self.prober.bottleneck().is_some_and(|link| match (self.present, link.has_queue) {
             (true, true) => false,
             (false, false) => self.rate > link.capacity / 2.0,
@@ -102,17 +102,8 @@ impl Competition {
         self.prober.begin(next, rate, spacing, queue)
     }
 
-    /// For how long a queue has stood.
-    pub(super) fn stood(&self) -> f64 {
-        self.standing.stood
-    }
-
     pub(super) fn mean_rate(&self) -> f64 {
         self.rate
-    }
-
-    pub(super) fn mean_queue(&self) -> f64 {
-        self.standing.mean
     }
 
     /// The part of the competing flows' queue that is below the least delay.
@@ -132,11 +123,6 @@ impl Competition {
             Some(link) => link.capacity,
             None => f64::INFINITY,
         }
-    }
-
-    /// Whether `rate` is about the flow's share beside a competing one.
-    pub(super) fn is_fair(&self, rate: f64) -> bool {
-        self.prober.bottleneck().is_some_and(|link| link.has_queue) && rate >= 0.9 * self.max_rate()
     }
 
     /// What a step of growth from `rate` adds to the usual one.

@@ -14,7 +14,7 @@ use std::time::Instant;
 use super::competition::Competition;
 use super::jitter::Jitter;
 use super::standing::Observation;
-use super::thresholds::{FLAT, TOLERANCE};
+use super::thresholds::{FLAT, JITTER_TOLERANCE, TOLERANCE};
 
 /// The delay has risen once it has stayed above the tolerance for this long.
 const PATIENCE: f64 = 0.01;
@@ -28,8 +28,7 @@ const HELD_QUEUE: Range<f64> = 0.001..0.0025;
 /// A flow below this part of its mean rate waits for a CPU that is slow for a moment. It would take seconds to regain its rate.
 const HELD_RATE: f64 = 0.9;
 
-/// Jitter adds this many times its size to the tolerance and to the patience.
-const JITTER_TOLERANCE: f64 = 0.33;
+/// Jitter adds this many times its size to the patience.
 const JITTER_PATIENCE: f64 = 5.0;
 
 /// This part of the queue of other flows is added to the tolerance, because they cause rises of their own.
@@ -41,9 +40,7 @@ const FALLING: f64 = 0.05;
 /// The least delay rises by this much in a second, because clocks drift. Not beside a competing flow, whose queue it would swallow.
 const DRIFT: f64 = 0.0001;
 
-/// A base that is this far above the least delay, and the same after so many decreases in a row, is a longer route. A queue
-/// would have changed. For a flow that is known to be alone, the tolerance is far enough.
-const LONGER_ROUTE: f64 = 0.008;
+/// A base that is above the least delay, and the same after so many decreases in a row, is a longer route. A queue would have changed.
 const SAME_BASES: u32 = 4;
 /// So is a base of this age at which probes find no queue.
 const ROUTE_AGE: f64 = 1.0;
@@ -252,10 +249,9 @@ impl Delays {
     pub(super) fn set_base(&mut self, sample: Sample) {
         let growth = self.base - std::mem::replace(&mut self.base_at_decrease, self.base);
         self.same_bases = if growth.abs() < FLAT { SAME_BASES.min(self.same_bases + 1) } else { 0 };
-        let longer = if self.competition.is_alone() { TOLERANCE } else { LONGER_ROUTE };
         // A full buffer is as steady, but probes tell it from a route.
         let is_steady = self.same_bases >= SAME_BASES && !self.competition.is_probed();
-        if is_steady && self.others_queue() > longer {
+        if is_steady && self.others_queue() > TOLERANCE {
             self.adopt_route();
             self.competition = Competition::default();
         }
@@ -312,12 +308,6 @@ impl Delays {
         self.wired
             && !self.competition.is_present()
             && first.is_some_and(|&first| last.arrived_after(first) >= PATIENCE)
-    }
-
-    /// From 0 to 1: how much of the tolerance the mean queue fills. A lone flow leaves the queue empty most of the time. Only a wired
-    /// path tells.
-    pub(super) fn crowding(&self) -> f64 {
-        if self.wired { (self.competition.mean_queue() / TOLERANCE).min(1.0) } else { 0.0 }
     }
 
     /// Whether there is a queue that is still becoming shorter.

@@ -6,8 +6,6 @@ use super::thresholds::SPARE;
 /// In the startup, the rate grows by about this part in each round trip. Faster growth would build a longer queue before the
 /// first decrease.
 const STARTUP: f64 = 0.75;
-/// In so many round trips it would reach any rate.
-const STARTUP_ROUNDS: f64 = 25.0;
 
 /// The rate grows by one step in a round trip plus this time. So a short round trip is only a small advantage.
 const STEP_TIME: f64 = 0.07;
@@ -20,12 +18,8 @@ const FIRST_STEP: f64 = 24_000.0;
 /// Below this rate the first step is smaller, because the steps of many slow flows add up to a long queue.
 const SLOW: f64 = 1_000_000.0;
 
-/// On a [crowded](Delays::crowding) link each step is at least so many first ones, so that the flows converge sooner. A lone flow
-/// would only overshoot further.
-const CROWDED_STEP: f64 = 3.0;
-
-/// Jitter and crowding enlarge a step to at most this part of the rate.
-pub(super) const LARGEST_STEP: f64 = 0.15;
+/// Jitter enlarges a step to at most this part of the rate.
+const LARGEST_STEP: f64 = 0.15;
 
 /// The step doubles after this many steps, so that the flow finds any rate within seconds.
 const STEPS_TO_DOUBLE: f64 = 2.0;
@@ -44,11 +38,6 @@ impl Growth {
         Self::Steps((step / first_step(rate, delays)).max(1.0))
     }
 
-    /// Whether a queue has stood for longer than a startup takes. On a busy host its rises may never seem steep enough to end one.
-    pub(super) fn startup_is_overdue(least_rtt: f64, delays: &Delays) -> bool {
-        delays.competition.stood() > STARTUP_ROUNDS * (least_rtt + SPARE)
-    }
-
     /// Returns what `acked` bytes add to the `rate`.
     pub(super) fn on_ack(
         &mut self,
@@ -65,18 +54,13 @@ impl Growth {
                 // Bytes count, and not the clock, so that a flow grows only while it sends.
                 let steps = acked / rate / LONGEST_STEP.min(rtt + STEP_TIME);
                 *factor *= (steps / STEPS_TO_DOUBLE).min(1.0).exp2();
-                let least = scaled_step(rate, CROWDED_STEP * delays.crowding());
-                Some(steps * least.max(*factor * first_step(rate, delays)))
+                Some(steps * (*factor * first_step(rate, delays)))
             }
         }
     }
 }
 
 fn first_step(rate: f64, delays: &Delays) -> f64 {
-    scaled_step(rate, delays.roughness()) + delays.competition.step(rate)
-}
-
-fn scaled_step(rate: f64, scale: f64) -> f64 {
     let usual = FIRST_STEP * (rate / SLOW).min(1.0).sqrt();
-    (scale * usual).min(LARGEST_STEP * rate).max(usual)
+    (delays.roughness() * usual).min(LARGEST_STEP * rate).max(usual) + delays.competition.step(rate)
 }

@@ -1,6 +1,6 @@
 //! Says for how long a queue has stood at the bottleneck. Each moment without it takes back several moments with it.
 
-use super::thresholds::TOLERANCE;
+use super::thresholds::{JITTER_TOLERANCE, TOLERANCE};
 
 /// The most time that counts.
 pub(super) const MAX_STOOD: f64 = 1.5;
@@ -23,11 +23,9 @@ const MEAN_MEMORY: f64 = 0.5;
 /// The time runs once the flow knows the empty link.
 const AFTER_OVERFLOW: f64 = 0.7;
 
-/// The least delay is that of the empty link once packets have had it for so long.
+/// The least delay is that of the empty link once packets have had it for so long. Until then, jitter beyond a packet time may be
+/// another flow's bursts.
 const CONFIRMED: f64 = 0.5;
-/// Until they have had it for so long, jitter beyond a packet time may be another flow's bursts. Afterwards a part of it is no queue.
-const JITTER_CONFIRMED: f64 = 1.5;
-const JITTER_PART: f64 = 0.33;
 
 /// A queue is short below this part of the round trip.
 const SHORT_PART: f64 = 0.15;
@@ -104,8 +102,8 @@ impl Standing {
         self.hidden = self.hidden.min(round_trip - visible).max(0.0);
         let (queue, noise) = match role {
             Role::Competing => (visible + self.hidden, (self.mean - MEAN_SWING).max(0.0) / 2.0),
-            _ if self.empty_for >= JITTER_CONFIRMED => (visible, JITTER_PART * jitter),
-            _ => (visible, (JITTER_PART * jitter).min(packet_time)),
+            _ if self.knows_empty_link() => (visible, JITTER_TOLERANCE * jitter),
+            _ => (visible, (JITTER_TOLERANCE * jitter).min(packet_time)),
         };
         self.is_empty = queue < TOLERANCE + packet_time + noise;
         self.is_falling = queue < self.mean - MEAN_SWING;

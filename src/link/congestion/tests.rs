@@ -61,6 +61,20 @@ fn only_heavy_loss_lowers_the_rate() {
     assert_eq!(hears.rate(), rate * 0.7);
 }
 
+#[test]
+fn beside_a_competing_flow_loss_lowers_the_rate_at_most_five_times_a_second() {
+    let mut hears = Hears::new();
+    hears.acks(200, 10, ms(2), false);
+    hears.acks(2000, 10, ms(10), false);
+    assert!(hears.control.delays.competition.is_present());
+    let lowers = [1, 20, 100, 100].map(|millis| {
+        let before = hears.acks(millis, 10, ms(10), false);
+        hears.control.lost(hears.now, hears.now, 500 * MTU, false);
+        hears.rate() < before
+    });
+    assert_eq!(lowers, [true, false, false, true]);
+}
+
 /// quinn does not always notice that a sender has no more to send. A rate that grew without limit would allow
 /// any queue as soon as the link becomes slower.
 #[test]

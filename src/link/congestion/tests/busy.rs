@@ -163,7 +163,7 @@ fn a_longer_route_with_jitter_is_no_lan() {
     }
 }
 
-/// The steps with which a crowd converges would only overshoot.
+/// Larger steps would only overshoot.
 #[test]
 fn a_lone_flow_on_a_lan_keeps_its_steps_small() {
     for (megabits, quantile, limit) in [(20.0, 0.99, 3100), (100.0, 0.9, 1000)] {
