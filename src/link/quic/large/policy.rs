@@ -60,6 +60,8 @@ pub(in crate::link::quic) struct Policy {
     size: Size,
     /// Since the last acknowledgement.
     probes: u32,
+    /// Whether data was waiting at the last acknowledgement.
+    backlogged: bool,
     /// The bytes that the path has lost since the last period without a loss.
     lost: u64,
     change: Change,
@@ -143,6 +145,7 @@ impl Policy {
             side: Side::Client,
             size: Size::plain(MIN_MTU),
             probes: 0,
+            backlogged: false,
             lost: 0,
             change: Change::None,
             pings: Pings::default(),
@@ -169,7 +172,17 @@ impl Policy {
         let lossy = parts.is_some() && self.lost >= MANY_LOST * u64::from(mtu);
         let changing = self.change != Change::None;
         let batch = if changing { 1 } else { Split::batch_of(mtu, parts) };
-        Split { limit, parts, silent: self.probes > 0, lossy, changing, batch }
+        let probe =
+            self.token.filter(|_| self.splits_probes()).map(|token| (token, mtu - FULL - 1));
+        Split { limit, parts, probe, silent: self.probes > 0, lossy, changing, batch }
+    }
+
+    /// If the path's MTU shrinks under bulk in both directions, all acknowledgements are lost with the full packets that carry them. So
+    /// probes then leave in parts. They are not full, or their acknowledgements would hide the black hole from quinn.
+    fn splits_probes(&self) -> bool {
+        let is_plain = self.size.parts.is_none() && self.change == Change::None;
+        let can_shrink = self.size.mtu > MIN_MTU + 4 * FULL;
+        self.probes > 0 && self.backlogged && self.token.is_some() && is_plain && can_shrink
     }
 
     fn is_discarding(&self) -> bool {
@@ -194,7 +207,7 @@ impl Policy {
     /// The failure detector sends a probe. Returns whether its packet must not be full.
     pub(in crate::link::quic) fn on_probe(&mut self) -> bool {
         self.probes = self.probes.saturating_add(1);
-        self.is_discarding()
+        self.is_discarding() || self.splits_probes()
     }
 
     /// What is in use, and the longest datagram.
@@ -221,6 +234,7 @@ impl Policy {
 
     /// Returns whether a change is to begin, or needs more fillers.
     pub(in crate::link::quic) fn on_ack(&mut self, now: Instant, ack: Ack) -> bool {
+        self.backlogged = ack.backlogged;
         if std::mem::take(&mut self.probes) >= LAST_PROBE && self.change == Change::Running {
             // A full packet may have got through, which resets quinn's count.
             self.change = Change::Wanted;
