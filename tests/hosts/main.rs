@@ -4,6 +4,7 @@
 
 mod cluster;
 mod dead_peers;
+mod differential;
 mod healing;
 mod member;
 mod namespaces;

@@ -67,7 +67,7 @@ pub fn minutes(usual: u64) -> u64 {
 }
 
 /// The seeds to run: `count` of them, unless the environment names others.
-fn chosen(count: u64) -> std::ops::Range<u64> {
+pub fn chosen(count: u64) -> std::ops::Range<u64> {
     match only() {
         Some(seed) => seed..seed + 1,
         None => 0..number("CLUSTER_QUIC_SEEDS").unwrap_or(count),
