@@ -76,7 +76,7 @@ use crate::error::{BindError, ConfigError};
 use crate::identity::Identity;
 use crate::options::CustomSocket;
 use crate::sync::Mutex;
-use crate::transport::{ClusterTransport, IN_PROCESS_PORT};
+use crate::transport::{ClusterTransport, IN_PROCESS_PORT, WeakTransport};
 use certificates::Authority;
 pub use link::Link;
 use network::Network;
@@ -106,8 +106,8 @@ struct Shared {
 
 #[derive(Default)]
 struct Nodes {
-    /// The socket of each address at which a node was started.
-    sockets: BTreeMap<Address, SocketAddr>,
+    /// The socket of each address at which a node was started, and the latest node there.
+    sockets: BTreeMap<Address, (SocketAddr, WeakTransport)>,
     /// Made for the first node that needs it.
     authority: Option<Authority>,
     starts: u64,
@@ -147,7 +147,7 @@ impl Simulation {
     }
 
     /// Starts a node on `host`, a DNS name or an IP address. Its port is 1 unless `advertise_port` sets another, as
-    /// [in process](ClusterTransport::in_process). To restart a node, [`kill`](Self::kill) it or shut it down, and start it again.
+    /// [in process](ClusterTransport::in_process). To restart a node, [`crash`](Self::crash) it or shut it down, and start it again.
     ///
     /// The node gets a certificate for `host`, and an incarnation from the seed unless `config` sets one. It runs with
     /// [`Runtime::Simulated`]. The settings `bind`, `advertise_host` and `runtime` are ignored. A name resolves once a node has
@@ -237,11 +237,21 @@ impl Simulation {
         self.0.network.pause(self.socket(node), duration);
     }
 
-    /// Takes a node off the network without a goodbye, as a crash would, and frees its address. Packets that it has sent still arrive.
+    /// Ends a node as a crash of its process would, and frees its address.
     ///
-    /// Its tasks keep running until you drop its [`ClusterTransport`].
+    /// The node says no goodbye, but packets that it has sent still arrive. Its running handlers are cancelled, the messages in its queues
+    /// are not handled, and whatever you send through it fails. Abort the tasks that you have spawned for it yourself.
     #[track_caller]
-    #[doc(alias = "crash")]
+    pub fn crash(&self, node: &Address) {
+        self.kill(node);
+        let running = self.0.nodes.lock().sockets[node].1.upgrade();
+        running.inspect(ClusterTransport::abort);
+    }
+
+    /// Takes a node off the network without a goodbye, and frees its address. Packets that it has sent still arrive.
+    ///
+    /// Its handlers keep running until you drop its [`ClusterTransport`]. To stop them too, use [`crash`](Self::crash).
+    #[track_caller]
     pub fn kill(&self, node: &Address) {
         self.0.network.unplug(self.socket(node));
     }
@@ -290,13 +300,13 @@ impl Simulation {
         } else {
             ClusterTransport::bind_socket_with_spares(config, identity, socket, network.spares(at))
         }?;
-        nodes.lock().sockets.insert(node.address().clone(), at);
+        nodes.lock().sockets.insert(node.address().clone(), (at, node.downgrade()));
         Ok(node)
     }
 
     #[track_caller]
     fn socket(&self, node: &Address) -> SocketAddr {
-        let socket = self.0.nodes.lock().sockets.get(node).copied();
+        let socket = self.0.nodes.lock().sockets.get(node).map(|(socket, _)| *socket);
         let Some(socket) = socket else {
             panic!("no node of this simulation was started at {node}")
         };

@@ -30,6 +30,10 @@ pub(crate) trait DynLink: Send + Sync {
 
     fn closed(&self) -> BoxFuture<'_, AssociationError>;
 
+    /// Closes the link without a goodbye.
+    #[cfg(feature = "simulation")]
+    fn abort(&self);
+
     /// The peer's limit on calls, if it is lower than ours. `permits` gets that limit, so that later calls wait there.
     fn call_limit(&self, permits: &Pool) -> Option<&Pool>;
 
@@ -155,6 +159,11 @@ impl<L: Link> DynLink for ActiveLink<L> {
 
     fn closed(&self) -> BoxFuture<'_, AssociationError> {
         Box::pin(self.link.closed())
+    }
+
+    #[cfg(feature = "simulation")]
+    fn abort(&self) {
+        self.link.close(&AssociationError::ShuttingDown);
     }
 
     fn call_limit(&self, permits: &Pool) -> Option<&Pool> {

@@ -87,6 +87,14 @@ impl ClusterTransport {
         report
     }
 
+    /// Ends the node at once. Unlike dropping its last handle, this leaves calls no time for a goodbye.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn abort(&self) {
+        self.0.close_now();
+        let links = self.0.registry.all().into_iter().filter_map(|peer| peer.status().link.clone());
+        links.for_each(|link| link.abort());
+    }
+
     fn report<'a>(
         &self,
         peers: impl Iterator<Item = (&'a Peer, Lost)>,
@@ -219,6 +227,13 @@ async fn end(node: Arc<Node>, peers: Vec<Peer>, open: Open, deadline: Instant) {
     }
 }
 
+impl Inner {
+    fn close_now(&self) {
+        self.node.close_now();
+        close_loopback(self.loopback().map_or(&[], |own| &own.peers), Instant::now().into_std());
+    }
+}
+
 impl Drop for Inner {
     fn drop(&mut self) {
         if self.node.is_running() {
@@ -227,8 +242,7 @@ impl Drop for Inner {
                 "the last handle of this node was dropped without `shutdown`: the node stops, and pending messages are lost"
             );
         }
-        self.node.close_now();
-        close_loopback(self.loopback().map_or(&[], |own| &own.peers), Instant::now().into_std());
+        self.close_now();
         let own = std::mem::replace(&mut self.own_runtime, OwnRuntime(None));
         if own.0.is_some() {
             let node = Arc::clone(&self.node);

@@ -21,7 +21,7 @@ async fn survives_partition_and_crash() {
     assert_eq!(double(&b).await.unwrap(), 42);
 
     simulation.heal(a.address(), c.address());
-    simulation.kill(c.address());
+    simulation.crash(c.address());
     let _restarted = start("c");
     assert_eq!(double(&a).await.unwrap(), 42);
 }

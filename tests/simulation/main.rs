@@ -26,6 +26,7 @@
 mod batches;
 mod churn;
 mod cluster;
+mod crash;
 mod example;
 mod flow;
 mod groups;

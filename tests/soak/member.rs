@@ -9,7 +9,8 @@ use cluster_quic::foca::{Swim, lan};
 use cluster_quic::group::Group;
 use cluster_quic::observability::LargePackets;
 use cluster_quic::{
-    Address, ClusterTransport, Config, ConfigBuilder, Event, Events, LostReason, Peer, WeakTransport,
+    Address, ClusterTransport, Config, ConfigBuilder, Event, Events, LostReason, Peer,
+    WeakTransport,
 };
 use tokio::sync::Notify;
 use tokio::task::JoinSet;
