@@ -25,6 +25,9 @@ const MAX_WEIGHT: Duration = Duration::from_millis(40);
 /// A change takes some twenty round trips with small packets, so only a LAN's are short enough.
 const MAX_RTT: Duration = Duration::from_millis(5);
 
+/// Each probe in parts reveals one of the four losses that make a black hole. With a longer RTT a new connection is quicker.
+const MAX_SPLIT_PROBE_RTT: Duration = Duration::from_millis(50);
+
 /// Large packets begin if less than the first part of the bytes is lost, and end above the second. Each lost datagram loses eleven.
 const CLEAN: f64 = 0.0005;
 const LOSSY: f64 = 0.01;
@@ -60,7 +63,7 @@ pub(in crate::link::quic) struct Policy {
     size: Size,
     /// Since the last acknowledgement.
     probes: u32,
-    /// Whether data was waiting at the last acknowledgement.
+    /// Whether data was waiting at the last acknowledgement, and that came within [`MAX_SPLIT_PROBE_RTT`].
     backlogged: bool,
     /// The bytes that the path has lost since the last period without a loss.
     lost: u64,
@@ -234,7 +237,7 @@ impl Policy {
 
     /// Returns whether a change is to begin, or needs more fillers.
     pub(in crate::link::quic) fn on_ack(&mut self, now: Instant, ack: Ack) -> bool {
-        self.backlogged = ack.backlogged;
+        self.backlogged = ack.backlogged && now.duration_since(ack.newest) <= MAX_SPLIT_PROBE_RTT;
         if std::mem::take(&mut self.probes) >= LAST_PROBE && self.change == Change::Running {
             // A full packet may have got through, which resets quinn's count.
             self.change = Change::Wanted;
