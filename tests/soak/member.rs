@@ -155,12 +155,14 @@ impl Member {
             takes: workload::calls::LONGEST_HANDLER.as_secs_f64(),
             ..context.operation(Kind::Shutdown, context.life.member)
         };
-        let peers: Vec<_> = (0..MEMBERS).map(|member| context.peer(member)).collect();
+        let peers: Vec<_> = context.addresses.iter().map(|to| self.node.peer(to).ok()).collect();
         // The report also has tells that are lost during the drain for another reason, such as the peer's restart.
         // The ledger judges those by their dead letters.
         let is_cut = |address: &Address| {
-            let tells = peers[context.member_at(address)].stats().tells();
-            tells.lost(LostReason::ShutDown).frames + tells.pending_frames() > 0
+            let tells = peers[context.member_at(address)].as_ref().map(|peer| peer.stats().tells());
+            tells.is_none_or(|tells| {
+                tells.lost(LostReason::ShutDown).frames + tells.pending_frames() > 0
+            })
         };
         let drain = async {
             let report = self.node.shutdown(DRAIN).await;
