@@ -28,7 +28,11 @@ async fn a_crashed_node_runs_no_handler_and_says_no_goodbye() {
     let steps: [Arc<AtomicU32>; 3] = Default::default();
     let [tells, calls, streams] = steps.clone();
     TELL.serve(&b, move |_, _| work(Arc::clone(&tells), 3)).unwrap();
-    CALL.serve_with(&b, calls, async |calls, _, ()| Ok(work(calls, 500).await)).unwrap();
+    CALL.serve_with(&b, calls, async |calls, _, ()| {
+        work(calls, 500).await;
+        Ok(())
+    })
+    .unwrap();
     let stream = move |stream: ByteStream| {
         let work = work(Arc::clone(&streams), 500);
         async move {
