@@ -114,10 +114,14 @@ fn in_each_mix_with(old: &'static str, carrier: &str, scenario: impl Fn(&Node, &
 #[ignore = "run by .ci/mixed-versions"]
 fn tells_survive_broken_connections() {
     in_each_mix(|sender, receiver| {
-        sender.run("tell-and-break 10000");
-        sender.run("flush");
-        assert_eq!(receiver.ask("tells?"), "10000");
-        assert_eq!(sender.ask("resent?"), "true");
+        // By chance, all breaks of a round may come at moments when no tell is on its way.
+        let has_resent = (1..=5).any(|round| {
+            sender.run("tell-and-break 10000");
+            sender.run("flush");
+            assert_eq!(receiver.ask("tells?"), (round * 10_000).to_string());
+            sender.ask("resent?") == "true"
+        });
+        assert!(has_resent);
     });
 }
 

@@ -173,7 +173,11 @@ fn number(bytes: &[u8]) -> u32 {
 
 /// With `breaks`, the receiver and the sender take turns to close the connection under the tells.
 async fn tell(peer: &Peer, count: u32, paths: u32, breaks: bool) {
-    for n in 0..count {
+    // With breaks, a further command continues the numbers of the last one.
+    static NEXT: std::sync::atomic::AtomicU32 = std::sync::atomic::AtomicU32::new(0);
+    let first =
+        if breaks { NEXT.fetch_add(count, std::sync::atomic::Ordering::Relaxed) } else { 0 };
+    for n in first..first + count {
         let manifest = if breaks && n % 4000 == 1000 { "break" } else { "" };
         let tell = RemoteTell::new(format!("/{}", n % paths), manifest, payload(n / paths, 1024));
         peer.tell_when_ready(tell).await.unwrap();
