@@ -61,19 +61,19 @@ fn episodes(seed: u64) -> Vec<Episode> {
 #[derive(Debug, Default)]
 struct Harm {
     broken: bool,
+    replaced: bool,
     alarms: usize,
     had_large_packets: bool,
 }
 
 /// A byte stream fills each direction.
-async fn run(seed: u64, large_packets: bool) -> Harm {
+async fn run(clean: &Pipe, episodes: Vec<Episode>, large_packets: bool) -> Harm {
     let (world, mut harm) = (ProbedCluster::new(), Harm::default());
     let network = world.simulation.network();
     network.enable_offload();
     let config = |config| large_packets_from(config, RATE / 4.0).large_packets(large_packets);
     let [a, b] = [(); 2].map(|()| world.node(config, Arc::new(Nowhere)));
-    let clean = Pipe { rate: Some(RATE), queue: 500_000, ..Pipe::default() };
-    let pipes = world.join(&a, &b, &clean);
+    let pipes = world.join(&a, &b, clean);
     let (peers, mut streams) = ([a.connect(&b).await, b.peer(&a)], JoinSet::new());
     let mut events = [&a, &b].map(|node| node.transport.events());
     for (node, peer) in [&b, &a].into_iter().zip(&peers) {
@@ -83,7 +83,7 @@ async fn run(seed: u64, large_packets: bool) -> Harm {
         streams.spawn(async move { while stream.write_all(&[7; 65_536]).await.is_ok() {} });
     }
     let flow = [&a, &b].map(|node| ([127, 0, 0, 1], node.address().port()).into());
-    for Episode { change, directions, after, lasts } in episodes(seed) {
+    for Episode { change, directions, after, lasts } in episodes {
         sleep(after).await;
         let link = peers[0].stats().link.unwrap_or_default();
         harm.had_large_packets |= link.large_packets == LargePackets::InUse;
@@ -99,7 +99,8 @@ async fn run(seed: u64, large_packets: bool) -> Harm {
         pipes.iter().for_each(|pipe| network.change(*pipe, |pipe| *pipe = clean.clone()));
     }
     sleep(SECOND / 2).await;
-    harm.broken = streams.try_join_next().is_some() || peers[0].stats().associations > 1;
+    harm.broken = streams.try_join_next().is_some();
+    harm.replaced = peers[0].stats().associations > 1;
     for events in &mut events {
         while let Ok(Some(event)) = timeout(Duration::ZERO, events.recv()).await {
             harm.alarms += usize::from(matches!(event, Event::PeerUnreachable { .. }));
@@ -110,7 +111,9 @@ async fn run(seed: u64, large_packets: bool) -> Harm {
 
 #[test]
 fn large_packets_do_no_harm() {
-    let both = |seed| [true, false].map(|large| simulate(async || run(seed, large).await));
+    let lan = Pipe { rate: Some(RATE), queue: 500_000, ..Pipe::default() };
+    let both =
+        |seed| [true, false].map(|large| simulate(async || run(&lan, episodes(seed), large).await));
     let runs =
         over_seeds("large_packets_do_no_harm", 6, both, |seed| format!("{:?}", episodes(seed)));
     assert!(
@@ -122,12 +125,39 @@ fn large_packets_do_no_harm() {
         let is_mild =
             |episode: &Episode| matches!(episode.change, Change::Mtu(_) | Change::Loss(..=0.1));
         let has_false_alarm = with.alarms > without.alarms && episodes(seed).iter().all(is_mild);
-        if with.broken || without.broken || has_false_alarm {
+        if with.broken || without.broken || with.replaced || without.replaced || has_false_alarm {
             println!("seed {seed}: {:?}\n  with {with:?}\n  without {without:?}", episodes(seed));
             failed += 1;
         }
     }
     assert_eq!(failed, 0);
+}
+
+#[test]
+fn shrinking_mtu_breaks_no_stream() {
+    let path = |seed| {
+        let mut random = Random::new(seed);
+        let pipe = Pipe {
+            rate: Some(RATE / random.pick(&[4.0, 8.0, 32.0])),
+            delay: Duration::from_millis(random.pick(&[0, 10, 25, 50, 100])),
+            loss: random.pick(&[0.0, 0.0, 0.01, 0.05]),
+            queue: 100_000,
+            ..Pipe::default()
+        };
+        let episode = Episode {
+            change: Change::Mtu(random.between(1200, 1440) as usize),
+            directions: [0..2, 0..2, 0..1, 1..2][random.below(4)].clone(),
+            after: random.millis(3000, 4000),
+            lasts: 15 * SECOND,
+        };
+        (pipe, episode)
+    };
+    let survives = |seed| {
+        let (pipe, episode) = path(seed);
+        let harm = simulate(async || run(&pipe, vec![episode], true).await);
+        assert!(!harm.broken && !harm.replaced, "{harm:?}");
+    };
+    over_seeds("shrinking_mtu_breaks_no_stream", 16, survives, |seed| format!("{:?}", path(seed)));
 }
 
 #[tokio::test(start_paused = true)]

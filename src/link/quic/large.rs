@@ -43,7 +43,7 @@ pub(super) const SEND_BUFFER: usize = 2 * LOSSES * (MAX_PACKET as usize + 64);
 
 static FILLER: [u8; MAX_PACKET as usize] = [0; MAX_PACKET as usize];
 
-/// The datagram for a probe of the failure detector. During a change or a backlog it leaves no room for stream data, which would fill its packet.
+/// The datagram for a probe of the failure detector. During a change it leaves no room for stream data, which would fill its packet.
 pub(super) fn probe(connection: &Connection, path: &Path) -> Bytes {
     match connection.max_datagram_size().filter(|_| path.packet_size(Policy::on_probe)) {
         Some(full) => Bytes::from_static(&FILLER[..full.saturating_sub(NEARLY_FULL)]),

@@ -3,6 +3,10 @@
 //! ```text
 //!  plain ── fast and clean ──▶ rising ── the MTU changes ──▶ large ── slow or lossy ──▶ falling ── the MTU falls ──▶ plain
 //! ```
+//!
+//! If the path's MTU shrinks under bulk in both directions, all acknowledgements are lost with the full packets that carry them, so quinn
+//! finds no black hole. Therefore a backlogged connection that hears nothing *fragments*: its plain packets leave in parts that any path
+//! carries. If packets then turn out to be lost, it falls, so that quinn searches for the MTU again.
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
@@ -24,9 +28,6 @@ const MAX_WEIGHT: Duration = Duration::from_millis(40);
 
 /// A change takes some twenty round trips with small packets, so only a LAN's are short enough.
 const MAX_RTT: Duration = Duration::from_millis(5);
-
-/// Each probe in parts reveals one of the four losses that make a black hole. With a longer RTT a new connection is quicker.
-const MAX_SPLIT_PROBE_RTT: Duration = Duration::from_millis(50);
 
 /// Large packets begin if less than the first part of the bytes is lost, and end above the second. Each lost datagram loses eleven.
 const CLEAN: f64 = 0.0005;
@@ -63,8 +64,9 @@ pub(in crate::link::quic) struct Policy {
     size: Size,
     /// Since the last acknowledgement.
     probes: u32,
-    /// Whether data was waiting at the last acknowledgement, and that came within [`MAX_SPLIT_PROBE_RTT`].
+    /// Whether data was waiting at the last acknowledgement.
     backlogged: bool,
+    is_fragmenting: bool,
     /// The bytes that the path has lost since the last period without a loss.
     lost: u64,
     change: Change,
@@ -149,6 +151,7 @@ impl Policy {
             size: Size::plain(MIN_MTU),
             probes: 0,
             backlogged: false,
+            is_fragmenting: false,
             lost: 0,
             change: Change::None,
             pings: Pings::default(),
@@ -165,27 +168,29 @@ impl Policy {
     }
 
     pub(in crate::link::quic) fn split(&self) -> Split {
-        let Size { mtu, parts } = self.size;
+        let (mtu, parts) = (self.size.mtu, self.parts());
         let limit = match parts {
             _ if self.is_discarding() => mtu - FULL - 1,
             Some(_) => u16::MAX,
             None => self.max_plain,
         };
+        // Without acknowledgements no loss is known. These are the last probes before an alarm.
+        let may_be_lossy =
+            self.lost >= MANY_LOST * u64::from(mtu) || self.probes.abs_diff(LAST_PROBE) <= 1;
+        let lossy = parts.is_some() && may_be_lossy;
         // quinn would pad a nearly full packet to the length of the one before it.
-        let lossy = parts.is_some() && self.lost >= MANY_LOST * u64::from(mtu);
         let changing = self.change != Change::None;
         let batch = if changing { 1 } else { Split::batch_of(mtu, parts) };
-        let probe =
-            self.token.filter(|_| self.splits_probes()).map(|token| (token, mtu - FULL - 1));
-        Split { limit, parts, probe, silent: self.probes > 0, lossy, changing, batch }
+        Split { limit, parts, silent: self.probes > 0, lossy, changing, batch }
     }
 
-    /// If the path's MTU shrinks under bulk in both directions, all acknowledgements are lost with the full packets that carry them. So
-    /// probes then leave in parts. They are not full, or their acknowledgements would hide the black hole from quinn.
-    fn splits_probes(&self) -> bool {
-        let is_plain = self.size.parts.is_none() && self.change == Change::None;
-        let can_shrink = self.size.mtu > MIN_MTU + 4 * FULL;
-        self.probes > 0 && self.backlogged && self.token.is_some() && is_plain && can_shrink
+    fn parts(&self) -> Option<Parts> {
+        let token = self.token.filter(|_| self.is_fragmenting);
+        token.map(|token| Parts { token, datagram: MIN_MTU }).or(self.size.parts)
+    }
+
+    fn can_change(&self) -> bool {
+        self.token.is_some() && self.size.mtu > MIN_MTU + 4 * FULL
     }
 
     fn is_discarding(&self) -> bool {
@@ -194,7 +199,7 @@ impl Policy {
 
     /// Whether a rise sends pings instead of stream data.
     pub(in crate::link::quic) fn is_pinging(&self) -> bool {
-        self.is_discarding() && self.size.parts.is_none() && self.pings.count < MAX_PINGS
+        self.is_discarding() && self.parts().is_none() && self.pings.count < MAX_PINGS
     }
 
     fn wants_extra_loss(&self) -> bool {
@@ -210,7 +215,11 @@ impl Policy {
     /// The failure detector sends a probe. Returns whether its packet must not be full.
     pub(in crate::link::quic) fn on_probe(&mut self) -> bool {
         self.probes = self.probes.saturating_add(1);
-        self.is_discarding() || self.splits_probes()
+        let is_plain = self.parts().is_none() && self.change == Change::None;
+        if self.backlogged && is_plain && self.can_change() {
+            (self.is_fragmenting, self.period) = (true, Period::default());
+        }
+        self.is_discarding()
     }
 
     /// What is in use, and the longest datagram.
@@ -228,6 +237,7 @@ impl Policy {
     pub(in crate::link::quic) fn on_sent(&mut self, now: Instant, size: Size) {
         if std::mem::replace(&mut self.size, size) != size {
             (self.change, self.period) = (Change::None, Period::default());
+            self.is_fragmenting = false;
         }
         if self.is_discarding() {
             let first = self.discarded.take().map_or(now, |(sent, _)| *sent.start());
@@ -237,7 +247,7 @@ impl Policy {
 
     /// Returns whether a change is to begin, or needs more fillers.
     pub(in crate::link::quic) fn on_ack(&mut self, now: Instant, ack: Ack) -> bool {
-        self.backlogged = ack.backlogged && now.duration_since(ack.newest) <= MAX_SPLIT_PROBE_RTT;
+        self.backlogged = ack.backlogged;
         if std::mem::take(&mut self.probes) >= LAST_PROBE && self.change == Change::Running {
             // A full packet may have got through, which resets quinn's count.
             self.change = Change::Wanted;
@@ -269,16 +279,18 @@ impl Policy {
         let (rate, loss) = (acked as f64 / time.as_secs_f64(), lost as f64 / acked as f64);
         self.lost *= u64::from(lost > 0);
         let lasted = self.decided.map_or(Duration::MAX, |at| now.duration_since(at));
+        self.is_fragmenting &= lost > 0;
         let wanted = match self.size.parts {
+            _ if self.is_fragmenting => true,
             None => near && rate >= self.min_rate && loss < CLEAN && lasted >= self.wait,
             Some(_) => loss > LOSSY || (rate < self.min_rate / 2.0 && 2 * backlogged >= time),
         };
-        if !wanted || self.size.mtu <= MIN_MTU + 4 * FULL {
+        if !wanted || !self.can_change() {
             return false;
         }
         self.decide(now);
         (self.change, self.discarded, self.pings) = (Change::Wanted, None, Pings::default());
-        self.extra_losses = self.size.parts.map_or(0, |_| EXTRA_LOSSES);
+        self.extra_losses = self.parts().map_or(0, |_| EXTRA_LOSSES);
         true
     }
 
@@ -317,7 +329,9 @@ impl Policy {
         let (Size { mtu: before, parts }, running) = (*size, self.change == Change::Running);
         let parts = match parts {
             _ if mtu >= before => parts,
-            None if running => self.token.map(|token| Parts { token, datagram: before }),
+            None if running && !self.is_fragmenting => {
+                self.token.map(|token| Parts { token, datagram: before })
+            }
             _ => None,
         };
         if mtu < before {
@@ -327,7 +341,7 @@ impl Policy {
             {
                 self.decide(at);
             }
-            self.change = Change::None;
+            (self.change, self.is_fragmenting) = (Change::None, false);
         }
         *size = Size { mtu, parts };
         (self.size, self.period) =

@@ -21,8 +21,6 @@ pub(in crate::link::quic) struct Split {
     /// Longer packets are discarded, as by a path that does not carry them.
     pub(in crate::link::quic) limit: u16,
     pub(in crate::link::quic) parts: Option<Parts>,
-    /// Plain packets of up to this length leave in parts too, because they are probes of the failure detector.
-    pub(in crate::link::quic) probe: Option<(Token, u16)>,
     /// Whether the peer is silent, and may have restarted.
     pub(in crate::link::quic) silent: bool,
     /// Whether many large packets were lost lately.
@@ -45,7 +43,6 @@ impl Default for Split {
         Self {
             limit: u16::MAX,
             parts: None,
-            probe: None,
             silent: false,
             lossy: false,
             changing: false,
@@ -93,9 +90,8 @@ impl Split {
             let last = Transmit { contents, segment_size: None, ..transmit.clone() };
             return self.send(socket, batch, number, overdue, &last);
         }
-        let probe = self.probe.filter(|(_, longest)| size <= usize::from(*longest));
-        let parts = self.parts.or(probe.map(|(token, _)| Parts { token, datagram: MIN_DATAGRAM }));
-        let Some(Parts { token, datagram }) = parts.filter(|p| size > p.datagram.into()) else {
+        let Some(Parts { token, datagram }) = self.parts.filter(|p| size > p.datagram.into())
+        else {
             return batch.send(socket, transmit);
         };
         batch.flush(socket)?;
