@@ -65,7 +65,7 @@ impl<B: Backend> Driver<B> {
         let interval = TRIAL_INTERVAL.saturating_mul(2_u32.saturating_pow(watch.failed_returns));
         watch.next_trial =
             (carrier == Carrier::Tcp && may_return).then(|| trial_after(now, interval));
-        (watch.trial, watch.counts) = (None, (0, 0));
+        (watch.next, watch.trial, watch.counts) = (None, None, (0, 0));
     }
 
     /// A dial has failed. If its handshake has passed but not its hello, UDP may carry too little.
@@ -123,10 +123,12 @@ impl<B: Backend> Driver<B> {
             };
             // To the peer this is a dial that was cancelled before its hello, for which it waits `dial_timeout`.
             let _open = CloseOnDrop::new(&link);
-            let end = Instant::now() + hub.node.config.dial_timeout * 3 / 4;
+            let limit = hub.node.config.dial_timeout * 3 / 4;
+            let (end, gap) =
+                (Instant::now() + limit, TRIAL_PROBE_GAP.min(limit / (2 * TRIAL_ACKS as u32)));
             while link.echo().acks < TRIAL_ACKS && Instant::now() < end {
                 link.probe(Probe::SamePort);
-                sleep(TRIAL_PROBE_GAP).await;
+                sleep(gap).await;
             }
             link.echo().acks >= TRIAL_ACKS
         });

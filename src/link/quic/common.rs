@@ -56,11 +56,12 @@ impl Common {
 
     /// The path of a new connection.
     pub(super) fn path(&self, port: Port, carrier: Carrier) -> Arc<Path> {
-        let max_plain = match carrier {
-            Carrier::Udp => self.config.max_udp_payload,
-            Carrier::Tcp => PLAIN_PACKET,
+        let policy = |max_plain| Policy::new(max_plain, self.config.large_packets_from);
+        let policy = match carrier {
+            Carrier::Udp => policy(self.config.max_udp_payload),
+            Carrier::Tcp => policy(PLAIN_PACKET).without_fragments(),
         };
-        Path::new(port, Policy::new(max_plain, self.config.large_packets_from))
+        Path::new(port, policy)
     }
 
     /// Completes the settings of one connection: its path, and a qlog file if the node writes them.

@@ -6,7 +6,7 @@
 //!
 //! If the path's MTU shrinks under bulk in both directions, all acknowledgements are lost with the full packets that carry them, so quinn
 //! finds no black hole. Therefore a backlogged connection that hears nothing *fragments*: its plain packets leave in parts that any path
-//! carries. If packets then turn out to be lost, it falls, so that quinn searches for the MTU again.
+//! carries. If it has to do so twice in a row and packets are lost, it falls, so that quinn searches for the MTU again.
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
@@ -21,13 +21,16 @@ use crate::wire::parts::Token;
 const PERIOD: Duration = Duration::from_millis(100);
 /// The acceptor's period before a rise, so that peers seldom rise together and hold up each other's acknowledgements.
 const ACCEPTOR_PERIOD: Duration = Duration::from_millis(120);
-/// Large packets are also judged so long after a loss, because few may be sent.
-const AFTER_LOSS: Duration = Duration::from_millis(300);
+/// Large packets are also judged so long after a loss, and fragments so long after they began, because few may be sent.
+const AFTER_TROUBLE: Duration = Duration::from_millis(300);
 /// One acknowledgement counts for at most this time, because a process may have been paused.
 const MAX_WEIGHT: Duration = Duration::from_millis(40);
 
 /// A change takes some twenty round trips with small packets, so only a LAN's are short enough.
 const MAX_RTT: Duration = Duration::from_millis(5);
+
+/// A path that needs fragments again within this time has not just had an outage.
+const FRAGMENTS_AGAIN: Duration = Duration::from_secs(5);
 
 /// Large packets begin if less than the first part of the bytes is lost, and end above the second. Each lost datagram loses eleven.
 const CLEAN: f64 = 0.0005;
@@ -66,7 +69,10 @@ pub(in crate::link::quic) struct Policy {
     probes: u32,
     /// Whether data was waiting at the last acknowledgement.
     backlogged: bool,
+    can_fragment: bool,
     is_fragmenting: bool,
+    /// When a period with fragments last ended.
+    fragmented: Option<Instant>,
     /// The bytes that the path has lost since the last period without a loss.
     lost: u64,
     change: Change,
@@ -129,7 +135,8 @@ struct Period {
     backlogged: Duration,
     acked: u64,
     lost: u64,
-    first_loss: Option<Instant>,
+    /// When the first lost large packet was sent, or the first fragments were acknowledged.
+    first_trouble: Option<Instant>,
     near: bool,
 }
 
@@ -151,7 +158,9 @@ impl Policy {
             size: Size::plain(MIN_MTU),
             probes: 0,
             backlogged: false,
+            can_fragment: true,
             is_fragmenting: false,
+            fragmented: None,
             lost: 0,
             change: Change::None,
             pings: Pings::default(),
@@ -163,13 +172,18 @@ impl Policy {
         }
     }
 
+    /// For a path whose MTU cannot shrink.
+    pub(in crate::link::quic) fn without_fragments(self) -> Self {
+        Self { can_fragment: false, ..self }
+    }
+
     pub(in crate::link::quic) fn on_offer(&mut self, token: Token, side: Side) {
         (self.token, self.side) = (Some(token), side);
     }
 
     pub(in crate::link::quic) fn split(&self) -> Split {
         let (mtu, parts) = (self.size.mtu, self.parts());
-        let limit = match parts {
+        let limit = match self.size.parts {
             _ if self.is_discarding() => mtu - FULL - 1,
             Some(_) => u16::MAX,
             None => self.max_plain,
@@ -181,7 +195,9 @@ impl Policy {
         // quinn would pad a nearly full packet to the length of the one before it.
         let changing = self.change != Change::None;
         let batch = if changing { 1 } else { Split::batch_of(mtu, parts) };
-        Split { limit, parts, silent: self.probes > 0, lossy, changing, batch }
+        // quinn's probes of the MTU must find out what the path itself carries.
+        let max_split = if self.is_fragmenting { mtu } else { u16::MAX };
+        Split { limit, parts, max_split, silent: self.probes > 0, lossy, changing, batch }
     }
 
     fn parts(&self) -> Option<Parts> {
@@ -216,7 +232,7 @@ impl Policy {
     pub(in crate::link::quic) fn on_probe(&mut self) -> bool {
         self.probes = self.probes.saturating_add(1);
         let is_plain = self.parts().is_none() && self.change == Change::None;
-        if self.backlogged && is_plain && self.can_change() {
+        if self.backlogged && is_plain && self.can_fragment && self.can_change() {
             (self.is_fragmenting, self.period) = (true, Period::default());
         }
         self.is_discarding()
@@ -266,12 +282,13 @@ impl Policy {
         period.backlogged += weight * u32::from(ack.backlogged);
         period.acked += ack.bytes;
         period.near |= now.duration_since(ack.newest) <= MAX_RTT;
-        let since_loss = period.first_loss.map(|sent| now.duration_since(sent));
+        period.first_trouble = period.first_trouble.or(self.is_fragmenting.then_some(now));
+        let since_trouble = period.first_trouble.map(|sent| now.duration_since(sent));
         let length = match (self.side, self.size.parts) {
             (Side::Server, None) => ACCEPTOR_PERIOD,
             _ => PERIOD,
         };
-        if period.time < length && since_loss < Some(AFTER_LOSS) {
+        if period.time < length && since_trouble < Some(AFTER_TROUBLE) {
             return false;
         }
         let next = Period { last_ack: Some(now), ..Period::default() };
@@ -279,9 +296,13 @@ impl Policy {
         let (rate, loss) = (acked as f64 / time.as_secs_f64(), lost as f64 / acked as f64);
         self.lost *= u64::from(lost > 0);
         let lasted = self.decided.map_or(Duration::MAX, |at| now.duration_since(at));
-        self.is_fragmenting &= lost > 0;
         let wanted = match self.size.parts {
-            _ if self.is_fragmenting => true,
+            _ if self.is_fragmenting => {
+                let is_again =
+                    self.fragmented.replace(now).is_some_and(|at| now < at + FRAGMENTS_AGAIN);
+                self.is_fragmenting = is_again && lost > 0;
+                self.is_fragmenting
+            }
             None => near && rate >= self.min_rate && loss < CLEAN && lasted >= self.wait,
             Some(_) => loss > LOSSY || (rate < self.min_rate / 2.0 && 2 * backlogged >= time),
         };
@@ -319,7 +340,7 @@ impl Policy {
         }
         self.period.lost += bytes;
         self.lost += bytes;
-        self.period.first_loss = self.period.first_loss.or(self.size.parts.and(Some(sent)));
+        self.period.first_trouble = self.period.first_trouble.or(self.size.parts.and(Some(sent)));
         let parts = self.size.parts.map_or(1, |parts| self.size.mtu.div_ceil(parts.datagram));
         Ok(bytes.div_ceil(parts.into()))
     }

@@ -21,6 +21,8 @@ pub(in crate::link::quic) struct Split {
     /// Longer packets are discarded, as by a path that does not carry them.
     pub(in crate::link::quic) limit: u16,
     pub(in crate::link::quic) parts: Option<Parts>,
+    /// Longer packets leave whole.
+    pub(in crate::link::quic) max_split: u16,
     /// Whether the peer is silent, and may have restarted.
     pub(in crate::link::quic) silent: bool,
     /// Whether many large packets were lost lately.
@@ -43,6 +45,7 @@ impl Default for Split {
         Self {
             limit: u16::MAX,
             parts: None,
+            max_split: u16::MAX,
             silent: false,
             lossy: false,
             changing: false,
@@ -90,8 +93,9 @@ impl Split {
             let last = Transmit { contents, segment_size: None, ..transmit.clone() };
             return self.send(socket, batch, number, overdue, &last);
         }
-        let Some(Parts { token, datagram }) = self.parts.filter(|p| size > p.datagram.into())
-        else {
+        let parts =
+            self.parts.filter(|p| size > p.datagram.into() && size <= self.max_split.into());
+        let Some(Parts { token, datagram }) = parts else {
             return batch.send(socket, transmit);
         };
         batch.flush(socket)?;
