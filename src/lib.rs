@@ -67,7 +67,7 @@
 //! | `qlog` | `ConfigBuilder::qlog`: a qlog file for each connection |
 //! | `foca`, `chitchat` | `foca`, `chitchat`: adapters for these gossip engines |
 //! | `openraft` | `openraft`: a network for Raft, in which heartbeats never wait behind a snapshot |
-//! | `unstable-openraft-0_10` | `openraft_0_10`: the same adapter for a pre-release of openraft 0.10 |
+//! | `openraft-0_10` | `openraft_0_10`: the same adapter for openraft 0.10 |
 //! | `tower` | `Method::client` and `Method::serve_service`: methods as tower services |
 //! | `prost` | `protobuf`: Protobuf messages in every declaration |
 //! | `simulation` | `simulation`: a network for tests, with delay, loss and partitions under real QUIC |
@@ -111,12 +111,12 @@ pub mod metrics;
 mod node;
 #[cfg(feature = "openraft")]
 pub mod openraft;
-#[cfg(feature = "unstable-openraft-0_10")]
+#[cfg(feature = "openraft-0_10")]
 pub mod openraft_0_10;
 mod peer;
 #[cfg(feature = "prost")]
 pub mod protobuf;
-#[cfg(any(feature = "openraft", feature = "unstable-openraft-0_10"))]
+#[cfg(any(feature = "openraft", feature = "openraft-0_10"))]
 mod raft;
 mod registry;
 mod request;

@@ -1,6 +1,4 @@
-//! Raft by openraft 0.10 (feature `unstable-openraft-0_10`): its network, and the handlers on the receiving node.
-//!
-//! **Unstable:** this module needs exactly openraft 0.10.0-alpha.37. Its types and messages will follow later versions.
+//! Raft by openraft 0.10 (feature `openraft-0_10`): its network, and the handlers on the receiving node.
 //!
 //! Heartbeats, votes, entries and leader transfers are [calls](crate::Peer::call), and a snapshot is a
 //! [byte stream](crate::Peer::open_stream). A heartbeat waits neither for entries nor for a snapshot.
@@ -33,13 +31,14 @@ use std::fmt;
 use crate::raft::{PROTOCOL_0_9, name};
 
 pub(crate) mod client;
+mod rejection;
 pub(crate) mod server;
 
 pub use client::{RaftPeer, RaftTransport};
 pub use server::{serve, serve_group, stop_serving};
 
 /// The prefix of all names. The encoding is positional, so versions with different messages must not share a name.
-const PROTOCOL: &str = "raft-0.10a37";
+const PROTOCOL: &str = "raft-0.10";
 
 /// The names of a Raft node's calls, and of its byte stream.
 struct Names {

@@ -5,13 +5,12 @@ use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft_0_10::entry::RaftEntry;
 use openraft_0_10::errors::{
     NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable,
 };
 use openraft_0_10::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2};
 use openraft_0_10::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft_0_10::type_config::alias::SnapshotOf;
@@ -23,6 +22,7 @@ use tokio::io::{AsyncRead, AsyncSeek};
 use tokio::task::coop;
 
 use super::Names;
+use super::rejection::{AppendResponse, Rejection};
 use crate::error::{CallError, StreamError};
 use crate::peer::Peer;
 use crate::raft::snapshot::{self, TransferError};
@@ -203,7 +203,7 @@ where
         &mut self,
         mut request: AppendEntriesRequest<C>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<C>, RPCError<C>> {
+    ) -> Result<AppendResult<C>, RPCError<C>> {
         let peer = self.look_up().await?;
         let interval = option.hard_ttl();
         let offered = request.entries.len();
@@ -211,13 +211,14 @@ where
         loop {
             request.entries.truncate(self.max_batch);
             let sent = request.entries.len();
-            match call(&peer, &self.names.append, &request, interval, limit).await {
-                Ok(AppendEntriesResponse::Success) if sent < offered => {
-                    self.max_batch += 1;
-                    let last = request.entries.last().map(RaftEntry::log_id);
-                    return Ok(AppendEntriesResponse::PartialSuccess(last));
+            match call::<AppendResponse<C>>(&peer, &self.names.append, &request, interval, limit)
+                .await
+            {
+                // The response names the last entry that was sent, so openraft offers the others again.
+                Ok(response) => {
+                    self.max_batch += usize::from(response.is_ok() && sent < offered);
+                    return Ok(response.map_err(Rejection::into_error));
                 }
-                Ok(response) => return Ok(response),
                 Err(error) if sent > 1 && needs_smaller_batch(&error) => self.max_batch = sent / 2,
                 Err(error) => {
                     return Err(self.rpc_error(
@@ -244,7 +245,8 @@ where
         request: VoteRequest<C>,
         option: RPCOption,
     ) -> Result<VoteResponse<C>, RPCError<C>> {
-        self.rpc(|n| &n.pre_vote, &request, &request.vote, RPCTypes::Vote, option.hard_ttl()).await
+        self.rpc(|n| &n.pre_vote, &request, &request.vote, RPCTypes::PreVote, option.hard_ttl())
+            .await
     }
 
     async fn transfer_leader(

@@ -12,6 +12,7 @@ use serde::{Deserialize, Deserializer, de};
 use tokio::io::{AsyncSeek, AsyncSeekExt, AsyncWrite};
 
 use super::Names;
+use super::rejection::Rejection;
 use crate::error::HandlerExists;
 use crate::raft::snapshot::{Latest, TransferError, read_data, read_head, respond};
 use crate::rpc::stream::ByteStream;
@@ -59,15 +60,15 @@ where
     }
     let names = Names::new(group, raft.node_id());
     macro_rules! forward {
-        ($name:ident, $method:ident) => {{
+        ($name:ident, $method:ident $(, $convert:expr)?) => {{
             let raft = raft.clone();
             transport.on_fallible_call(&names.$name, move |_from, request| {
                 let raft = raft.clone();
-                async move { raft.$method(request).await }
+                async move { raft.$method(request).await$(.map($convert))? }
             })
         }};
     }
-    forward!(append, append_entries)?;
+    forward!(append, append_entries, |result| result.map_err(Rejection::new))?;
     forward!(vote, vote)?;
     forward!(pre_vote, pre_vote)?;
     forward!(transfer, handle_transfer_leader)?;

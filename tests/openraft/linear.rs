@@ -7,14 +7,15 @@ use std::time::Duration;
 
 use cluster_quic::openraft::RaftTransport;
 use cluster_quic::simulation::unstable::{Pipe, Random};
-use openraft::{Raft, ServerState};
+use cluster_quic::{Address, ClusterTransport};
+use openraft::{BasicNode, ServerState};
 use stateright::semantics::register::{Register, RegisterOp, RegisterRet};
 use stateright::semantics::{ConsistencyTester, LinearizabilityTester};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cluster::{LIMIT, Node, config, found};
-use crate::store::{Log, State, TypeConfig, Write};
+use crate::cluster::{LIMIT, Node, config};
+use crate::store::{Log, State, Write};
 use crate::uplinks::Uplinks;
 
 const NODES: u64 = 3;
@@ -28,7 +29,68 @@ const KEY_EVERY: Duration = Duration::from_millis(500);
 const FAULTS: usize = 30;
 
 /// The value of a key: the number of the write, or 0 if there was none.
-type Value = u64;
+pub(crate) type Value = u64;
+
+/// A node of a replicated store, with either version of openraft.
+pub(crate) trait Replica: Send + Sync + 'static {
+    /// What survives a restart.
+    type Log: Clone + Default;
+
+    async fn start(id: u64, transport: ClusterTransport, log: Self::Log) -> Self;
+    fn transport(&self) -> &ClusterTransport;
+    async fn initialize(&self, members: BTreeMap<u64, Address>);
+    /// It may be wrong.
+    fn is_leader(&self) -> bool;
+    /// Returns whether the write has succeeded.
+    fn write(&self, key: u64, value: Value) -> impl Future<Output = bool> + Send;
+    /// `None` if the read has failed.
+    fn read(&self, key: u64) -> impl Future<Output = Option<Value>> + Send;
+    async fn kill(&self);
+}
+
+impl Replica for Node {
+    type Log = Log;
+
+    async fn start(id: u64, transport: ClusterTransport, log: Log) -> Self {
+        let network = RaftTransport::new(&transport);
+        Self::with(id, transport, network, config(), log, State::default()).await
+    }
+
+    fn transport(&self) -> &ClusterTransport {
+        &self.transport
+    }
+
+    async fn initialize(&self, members: BTreeMap<u64, Address>) {
+        let members = members.into_iter().map(|(id, address)| (id, BasicNode::new(address)));
+        self.raft.initialize(BTreeMap::from_iter(members)).await.unwrap();
+    }
+
+    fn is_leader(&self) -> bool {
+        self.raft.metrics().borrow().state == ServerState::Leader
+    }
+
+    async fn write(&self, key: u64, value: Value) -> bool {
+        self.raft
+            .client_write(Write { key: format!("key-{key}"), value: value.to_string() })
+            .await
+            .is_ok()
+    }
+
+    async fn read(&self, key: u64) -> Option<Value> {
+        self.raft.ensure_linearizable().await.ok()?;
+        Some(
+            self.state
+                .read(&format!("key-{key}"))
+                .pop()
+                .map_or(0, |(_, value)| value.parse().unwrap()),
+        )
+    }
+
+    async fn kill(&self) {
+        self.transport.shutdown(Duration::ZERO).await;
+        self.raft.shutdown().await.unwrap();
+    }
+}
 
 /// What a client did with a key.
 struct Operation {
@@ -85,19 +147,16 @@ impl History {
 }
 
 /// The nodes that run, and what the clients did.
-#[derive(Default)]
-struct Shared {
-    nodes: Mutex<BTreeMap<u64, (Raft<TypeConfig>, State)>>,
+struct Shared<R> {
+    nodes: Mutex<BTreeMap<u64, Arc<R>>>,
     history: Mutex<History>,
 }
 
-impl Shared {
-    /// A node that takes itself for the leader. It may be wrong.
-    fn leader(&self, random: &mut Random) -> Option<(Raft<TypeConfig>, State)> {
+impl<R: Replica> Shared<R> {
+    /// A node that takes itself for the leader.
+    fn leader(&self, random: &mut Random) -> Option<Arc<R>> {
         let nodes = self.nodes.lock().unwrap();
-        let leads =
-            |(raft, _): &&(Raft<_>, _)| raft.metrics().borrow().state == ServerState::Leader;
-        let leaders: Vec<_> = nodes.values().filter(leads).collect();
+        let leaders: Vec<_> = nodes.values().filter(|node| node.is_leader()).collect();
         let chosen = (random.chance() * leaders.len() as f64) as usize;
         leaders.get(chosen).map(|node| (*node).clone())
     }
@@ -107,26 +166,21 @@ impl Shared {
         let begin = Instant::now();
         for number in 1.. {
             sleep(Duration::from_millis((random.chance() * 200.0) as u64)).await;
-            let Some((raft, state)) = self.leader(&mut random) else { continue };
+            let Some(leader) = self.leader(&mut random) else { continue };
             let newest = KEYS + (begin.elapsed().as_millis() / KEY_EVERY.as_millis()) as u64;
             let key = newest - (random.chance() * KEYS as f64) as u64;
-            let name = format!("key-{key}");
             let begin = |what| self.history.lock().unwrap().begin(key, thread, what);
             let end = |operation, answer| self.history.lock().unwrap().end(operation, answer);
             if random.chance() < 0.5 {
                 let value = thread * 1_000_000 + number;
                 let operation = begin(RegisterOp::Write(value));
-                let write = raft.client_write(Write { key: name, value: value.to_string() });
-                match timeout(Duration::from_secs(1), write).await {
-                    Ok(Ok(_)) => end(operation, RegisterRet::WriteOk),
+                match timeout(Duration::from_secs(1), leader.write(key, value)).await {
+                    Ok(true) => end(operation, RegisterRet::WriteOk),
                     _ => thread += CLIENTS,
                 }
             } else {
                 let operation = begin(RegisterOp::Read);
-                let current = timeout(Duration::from_secs(1), raft.ensure_linearizable()).await;
-                if let Ok(Ok(_)) = current {
-                    let value =
-                        state.read(&name).pop().map_or(0, |(_, value)| value.parse().unwrap());
+                if let Ok(Some(value)) = timeout(Duration::from_secs(1), leader.read(key)).await {
                     end(operation, RegisterRet::ReadOk(value));
                 }
             }
@@ -135,22 +189,20 @@ impl Shared {
 }
 
 /// Cuts off, kills and starts nodes at random.
-async fn schedule(seed: u64) -> History {
+async fn schedule<R: Replica>(seed: u64) -> History {
     let world = Uplinks::new();
     let mut random = Random::new(seed);
-    let shared = Arc::<Shared>::default();
-    let logs: BTreeMap<u64, Log> = (1..=NODES).map(|id| (id, Log::default())).collect();
+    let shared = Arc::new(Shared { nodes: Mutex::default(), history: Mutex::default() });
+    let logs: BTreeMap<u64, R::Log> = (1..=NODES).map(|id| (id, R::Log::default())).collect();
     // A node that starts again has its log, and makes its state from that.
     let start = async |id: u64| {
-        let transport = world.node(id, Pipe::default());
-        let (network, state) = (RaftTransport::new(&transport), State::default());
-        let node = Node::with(id, transport, network, config(), logs[&id].clone(), state).await;
-        shared.nodes.lock().unwrap().insert(id, (node.raft.clone(), node.state.clone()));
+        let node = Arc::new(R::start(id, world.node(id, Pipe::default()), logs[&id].clone()).await);
+        shared.nodes.lock().unwrap().insert(id, Arc::clone(&node));
         node
     };
-    let nodes = [start(1).await, start(2).await, start(3).await];
-    found(&nodes).await;
-    let mut nodes: BTreeMap<_, _> = nodes.into_iter().map(|node| (node.id, node)).collect();
+    let mut nodes = BTreeMap::from([(1, start(1).await), (2, start(2).await), (3, start(3).await)]);
+    let members = nodes.iter().map(|(id, node)| (*id, node.transport().address().clone()));
+    nodes[&1].initialize(members.collect()).await;
     let mut clients = JoinSet::new();
     for client in 0..CLIENTS {
         let random = Random::new(seed * 1000 + client);
@@ -175,7 +227,7 @@ async fn schedule(seed: u64) -> History {
             Some(node) => {
                 shared.nodes.lock().unwrap().remove(&id);
                 world.cut(id, true);
-                node.kill().await;
+                R::kill(&node).await;
             }
         }
     }
@@ -185,8 +237,12 @@ async fn schedule(seed: u64) -> History {
             false => drop(nodes.insert(id, start(id).await)),
         }
     }
-    let wait = nodes[&1].raft.wait(Some(LIMIT));
-    wait.metrics(|now| now.current_leader.is_some(), "a leader at the end").await.unwrap();
+    let elected = async {
+        while shared.leader(&mut random).is_none() {
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    timeout(LIMIT, elected).await.expect("a leader at the end");
     sleep(Duration::from_secs(2)).await;
     clients.shutdown().await;
     std::mem::take(&mut *shared.history.lock().unwrap())
@@ -194,13 +250,17 @@ async fn schedule(seed: u64) -> History {
 
 #[tokio::test(start_paused = true)]
 async fn the_store_is_linearizable_in_random_schedules() {
+    check_random_schedules::<Node>().await;
+}
+
+pub(crate) async fn check_random_schedules<R: Replica>() {
     let number = |name: &str| std::env::var(name).ok().map(|text| text.parse::<u64>().unwrap());
     let seeds = match number("CLUSTER_QUIC_SEED") {
         Some(seed) => seed..seed + 1,
         None => 0..number("CLUSTER_QUIC_SEEDS").unwrap_or(5),
     };
     for seed in seeds {
-        let history = schedule(seed).await;
+        let history = schedule::<R>(seed).await;
         let done = history.operations.iter().filter(|operation| operation.ended.is_some()).count();
         println!("seed {seed}: {done} operations of {}", history.operations.len());
         assert!(done > 50, "seed {seed}: only {done} operations succeeded");

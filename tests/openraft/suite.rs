@@ -13,7 +13,7 @@ mod snapshot;
 #[path = "../../examples/raft_kv/store.rs"]
 mod store;
 mod uplinks;
-#[cfg(feature = "unstable-openraft-0_10")]
+#[cfg(feature = "openraft-0_10")]
 mod v0_10;
 
 use openraft::StorageError;

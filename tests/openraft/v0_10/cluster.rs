@@ -114,7 +114,7 @@ async fn a_large_snapshot_causes_no_election() {
             "under half the link's rate"
         );
         let sent = Instant::now();
-        prober.append_entries(probe.clone(), option()).await.unwrap();
+        assert!(prober.append_entries(probe.clone(), option()).await.unwrap().is_err());
         rtts.push(sent.elapsed());
     }
     assert!(clients.try_join_next().is_none(), "a write failed");

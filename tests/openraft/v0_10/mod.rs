@@ -13,6 +13,7 @@ use openraft_0_10::{BasicNode, Config, Raft, RaftMetrics, RaftNetworkFactory, Sn
 use self::store::{Data, Store, Types};
 
 mod cluster;
+mod linear;
 mod rpcs;
 mod store;
 
@@ -40,15 +41,19 @@ struct Node {
 impl Node {
     /// Uses openraft's default timeouts. Pre-votes are off, because they would hide missed heartbeats.
     async fn start(id: u64, transport: ClusterTransport) -> Self {
+        let store = Store::default();
+        Self::with(id, transport, store.clone(), store).await
+    }
+
+    async fn with(id: u64, transport: ClusterTransport, log: Store, store: Store) -> Self {
         let config = Config {
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: 0,
             enable_pre_vote: Some(false),
             ..Config::default()
         };
-        let (network, store) = (RaftTransport::new(&transport), Store::default());
-        let raft =
-            Raft::new(id, Arc::new(config), network, store.clone(), store.clone()).await.unwrap();
+        let network = RaftTransport::new(&transport);
+        let raft = Raft::new(id, Arc::new(config), network, log, store.clone()).await.unwrap();
         serve(&transport, &raft, || async { Ok(Data::default()) }).unwrap();
         Self { transport, raft, store }
     }

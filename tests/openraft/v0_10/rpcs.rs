@@ -7,7 +7,7 @@ use cluster_quic::ClusterTransport;
 use cluster_quic::openraft_0_10::{RaftPeer, RaftTransport, serve, serve_group, stop_serving};
 use openraft_0_10::entry::RaftEntry;
 use openraft_0_10::errors::{RPCError, ReplicationClosed, StreamingError};
-use openraft_0_10::raft::{AppendEntriesRequest, AppendEntriesResponse, VoteRequest};
+use openraft_0_10::raft::{AppendEntriesRequest, AppendError, VoteRequest};
 use openraft_0_10::testing::log_id;
 use openraft_0_10::type_config::alias::EntryOf;
 use openraft_0_10::{BasicNode, RaftNetworkFactory, RaftNetworkV2, Snapshot, Vote};
@@ -66,7 +66,7 @@ async fn a_vote_binds_the_receiver_and_a_pre_vote_does_not() {
     assert!(!client.vote(vote(4), option()).await.unwrap().vote_granted);
     assert!(!client.pre_vote(vote(4), option()).await.unwrap().vote_granted);
     let response = client.append_entries(entries(&[1]), option()).await.unwrap();
-    assert_eq!(response, AppendEntriesResponse::HigherVote(vote(5).vote));
+    assert_eq!(response, Err(AppendError::HigherVote(vote(5).vote)));
     let refused = tokio::time::timeout(5 * super::RTT, snapshot(&mut client, pending())).await;
     assert_eq!(refused.expect("refused before the data"), Ok(5));
 }
@@ -76,12 +76,24 @@ async fn an_oversized_batch_is_split() {
     let world = Uplinks::new();
     let (_from, mut client, to) = pair(&world).await;
     let response = client.append_entries(entries(&[1, 1, 9 << 20, 9 << 20]), option()).await;
-    assert_eq!(response, Ok(AppendEntriesResponse::PartialSuccess(Some(log_id::<Types>(1, 1, 1)))));
+    assert_eq!(response, Ok(Ok(Some(log_id::<Types>(1, 1, 1)))));
     assert_eq!(to.store.lock().log.len(), 2);
     assert_unreachable(
         client.append_entries(entries(&[17 << 20]), option()).await,
         "exceeds the limit",
     );
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_conflict_arrives_with_its_hint() {
+    let world = Uplinks::new();
+    let (_from, mut client, to) = pair(&world).await;
+    client.append_entries(entries(&[1, 1]), option()).await.unwrap().unwrap();
+    let ahead =
+        AppendEntriesRequest { prev_log_id: Some(log_id::<Types>(1, 1, 9)), ..entries(&[]) };
+    let expected = to.raft.append_entries(ahead.clone()).await.unwrap();
+    assert!(matches!(expected, Err(AppendError::Conflict { hint: Some(_), .. })), "{expected:?}");
+    assert_eq!(client.append_entries(ahead, option()).await, Ok(expected));
 }
 
 #[tokio::test(start_paused = true)]
