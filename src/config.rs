@@ -2,7 +2,10 @@
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
 use std::time::Duration;
+
+use rustls::crypto::CryptoProvider;
 
 use crate::address::{Address, Incarnation, check_system};
 use crate::error::ConfigError;
@@ -98,6 +101,7 @@ pub struct Config {
     pub(crate) on_expiry: OnExpiry,
     pub(crate) wall_clock: WallClock,
     pub(crate) policy: Policy,
+    pub(crate) crypto_provider: Option<Arc<CryptoProvider>>,
     pub(crate) warnings: Vec<String>,
     pub(crate) key_log: Option<KeyLog>,
     #[cfg(feature = "qlog")]
@@ -164,6 +168,7 @@ impl Config {
             on_expiry: OnExpiry::GoOn,
             wall_clock: WallClock::default(),
             policy: Policy::default(),
+            crypto_provider: None,
             warnings: Vec::new(),
             key_log: None,
             #[cfg(feature = "qlog")]

@@ -19,6 +19,7 @@ mod load;
 mod name;
 pub(crate) mod peer;
 pub(crate) mod pem;
+mod provider;
 pub(crate) mod redact;
 mod replace;
 pub(crate) mod report;
@@ -39,12 +40,9 @@ use std::time::SystemTime;
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
 use rustls::client::Resumption;
 use rustls::crypto::CryptoProvider;
-use rustls::crypto::aws_lc_rs::{self as provider, cipher_suite};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::NoServerSessionStorage;
-use rustls::{
-    ClientConfig, ClientConnection, ServerConfig, ServerConnection, SupportedCipherSuite,
-};
+use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
 
 pub use error::IdentityError;
 pub(crate) use expiry::Warnings;
@@ -55,6 +53,8 @@ pub(crate) use load::Pem;
 pub use name::NameMismatch;
 pub(crate) use name::{bare_host, verify_peer_name};
 pub use peer::{Naming, PeerIdentity};
+use provider::crypto_provider;
+pub(crate) use provider::initial_suite;
 use trust::Trust;
 pub(crate) use trust::{Certificate, sha256};
 pub(crate) use verifier::ShownBy;
@@ -154,8 +154,8 @@ impl Identity {
         let handshake = || {
             let clock = WallClock::default();
             let general = |error: IdentityError| rustls::Error::General(error.to_string());
-            let client = Arc::new(self.client_config(&[], &clock).map_err(general)?);
-            let server = Arc::new(self.server_config(&[], &clock).map_err(general)?);
+            let client = Arc::new(self.client_config(&[], &clock, None).map_err(general)?);
+            let server = Arc::new(self.server_config(&[], &clock, None).map_err(general)?);
             let mut sides: [rustls::Connection; 2] = [
                 ClientConnection::new(client, trust::any_host())?.into(),
                 ServerConnection::new(server)?.into(),
@@ -227,12 +227,13 @@ impl Identity {
         &self,
         alpn: &[&[u8]],
         clock: &WallClock,
+        provider: Option<&Arc<CryptoProvider>>,
     ) -> Result<ServerConfig, IdentityError> {
-        let provider = crypto_provider();
+        let (provider, trust) = self.trust_with(provider)?;
         let mut config = ServerConfig::builder_with_details(provider, Arc::new(clock.clone()))
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(configuration)?
-            .with_client_cert_verifier(Arc::clone(&self.inner.trust.of_diallers))
+            .with_client_cert_verifier(trust.of_diallers)
             .with_single_cert(self.inner.chain.clone(), self.inner.key.clone_key())
             .map_err(configuration)?;
         config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
@@ -249,19 +250,31 @@ impl Identity {
         &self,
         alpn: &[&[u8]],
         clock: &WallClock,
+        provider: Option<&Arc<CryptoProvider>>,
     ) -> Result<ClientConfig, IdentityError> {
-        let clock = Arc::new(clock.clone());
-        let mut config = ClientConfig::builder_with_details(crypto_provider(), clock)
+        let ((provider, trust), clock) = (self.trust_with(provider)?, Arc::new(clock.clone()));
+        let mut config = ClientConfig::builder_with_details(provider, clock)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(configuration)?
             .dangerous()
-            .with_custom_certificate_verifier(self.inner.trust.of_acceptors.clone())
+            .with_custom_certificate_verifier(trust.of_acceptors)
             .with_client_auth_cert(self.inner.chain.clone(), self.inner.key.clone_key())
             .map_err(configuration)?;
         config.alpn_protocols = alpn.iter().map(|name| name.to_vec()).collect();
         config.resumption = Resumption::disabled();
         config.enable_early_data = false;
         Ok(config)
+    }
+
+    /// The application's `provider` or else the default one, and verifiers that accept only its signature algorithms.
+    fn trust_with(
+        &self,
+        provider: Option<&Arc<CryptoProvider>>,
+    ) -> Result<(Arc<CryptoProvider>, Trust), IdentityError> {
+        let provider = provider.map_or_else(crypto_provider, Arc::clone);
+        let Trust { bundle, restrictions, .. } = &self.inner.trust;
+        let trust = Trust::with_provider(bundle.clone(), Arc::clone(restrictions), &provider)?;
+        Ok((provider, trust))
     }
 
     /// Derives 32 secret bytes from the private key. They are the same after a restart, and different for each
@@ -327,39 +340,6 @@ fn derive(key: &[u8], label: &str) -> [u8; 32] {
     let filled = key.expand(&info, HKDF_SHA256).and_then(|okm| okm.fill(&mut secret));
     filled.expect("one block is not too long");
     secret
-}
-
-/// The cryptography that every connection uses. It is independent of rustls' default provider, which the
-/// application may have set to another one.
-fn crypto_provider() -> Arc<CryptoProvider> {
-    Arc::new(CryptoProvider { cipher_suites: cipher_suites(), ..provider::default_provider() })
-}
-
-/// The cipher suites in order of preference. The dialler's order decides.
-///
-/// If the CPU has instructions for AES, AES with a 128-bit key comes first: it is faster than with a
-/// 256-bit key, and every implementation of TLS 1.3 has it. Otherwise ChaCha20 comes first, because AES is slow
-/// without these instructions.
-fn cipher_suites() -> Vec<SupportedCipherSuite> {
-    let aes = [cipher_suite::TLS13_AES_128_GCM_SHA256, cipher_suite::TLS13_AES_256_GCM_SHA384]
-        .into_iter();
-    let chacha = std::iter::once(cipher_suite::TLS13_CHACHA20_POLY1305_SHA256);
-    if has_aes_instructions() { aes.chain(chacha).collect() } else { chacha.chain(aes).collect() }
-}
-
-#[cfg(any(target_arch = "x86", target_arch = "x86_64"))]
-fn has_aes_instructions() -> bool {
-    std::arch::is_x86_feature_detected!("aes") && std::arch::is_x86_feature_detected!("pclmulqdq")
-}
-
-#[cfg(target_arch = "aarch64")]
-fn has_aes_instructions() -> bool {
-    std::arch::is_aarch64_feature_detected!("aes")
-}
-
-#[cfg(not(any(target_arch = "x86", target_arch = "x86_64", target_arch = "aarch64")))]
-fn has_aes_instructions() -> bool {
-    false
 }
 
 fn configuration(error: rustls::Error) -> IdentityError {

@@ -3,6 +3,8 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use rustls::crypto::CryptoProvider;
+
 use super::{Config, ConfigBuilder};
 use crate::address::Address;
 use crate::error::{BindError, ConfigError};
@@ -17,6 +19,28 @@ impl ConfigBuilder {
     /// Which names the nodes' certificates must contain. Default [`Naming::Host`]. Use the same value on all nodes.
     pub fn naming(mut self, naming: Naming) -> Self {
         self.0.policy.naming = naming;
+        self
+    }
+
+    /// Uses this provider of rustls 0.23 for all connections, for example for FIPS or to restrict the cipher suites. By default
+    /// the node uses aws-lc, whichever provider the process has installed.
+    ///
+    /// The node then offers and accepts only the provider's TLS 1.3 cipher suites, key exchanges and signature algorithms.
+    /// [Binding](crate::ClusterTransport::bind) fails if the provider has no cipher suite for QUIC, or cannot use the node's
+    /// key. [Some other operations](crate::manual::certificates#your-own-crypto-provider) still use aws-lc.
+    ///
+    /// ```
+    /// use rustls::crypto::CryptoProvider;
+    /// use rustls::crypto::aws_lc_rs::{cipher_suite, default_provider};
+    ///
+    /// let cipher_suites = vec![cipher_suite::TLS13_AES_256_GCM_SHA384];
+    /// let provider = CryptoProvider { cipher_suites, ..default_provider() };
+    /// let config = cluster_quic::Config::builder("demo").crypto_provider(provider).build()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[doc(alias("fips", "ring", "cipher_suites"))]
+    pub fn crypto_provider(mut self, provider: impl Into<Arc<CryptoProvider>>) -> Self {
+        self.0.crypto_provider = Some(provider.into());
         self
     }
 

@@ -23,8 +23,9 @@ fn clock() -> WallClock {
 #[tokio::test]
 async fn the_acceptor_takes_the_highest_version_that_both_speak() {
     let identity = DevCa::new("one").unwrap().identity(NAMES).unwrap();
-    let server = identity.server_config(&[b"test/3", b"test/2", b"test/1"], &clock()).unwrap();
-    let client = identity.client_config(&[b"test/1", b"test/2"], &clock()).unwrap();
+    let server =
+        identity.server_config(&[b"test/3", b"test/2", b"test/1"], &clock(), None).unwrap();
+    let client = identity.client_config(&[b"test/1", b"test/2"], &clock(), None).unwrap();
     let seen = handshake(server, client).await;
     assert_eq!(seen.acceptor.unwrap(), Some(b"test/2".to_vec()));
 }
@@ -52,8 +53,9 @@ async fn another_ca_with_the_name_of_a_trusted_one_is_refused_by_either_side() {
 #[test]
 fn the_key_exchange_is_hybrid_and_nothing_is_resumed() {
     let ca = DevCa::new("one").unwrap();
-    let server = ca.identity(NAMES).unwrap().server_config(&[ALPN], &clock()).unwrap();
-    let client = Arc::new(ca.identity(NAMES).unwrap().client_config(&[ALPN], &clock()).unwrap());
+    let server = ca.identity(NAMES).unwrap().server_config(&[ALPN], &clock(), None).unwrap();
+    let client =
+        Arc::new(ca.identity(NAMES).unwrap().client_config(&[ALPN], &clock(), None).unwrap());
     assert!(!client.enable_early_data);
     assert_eq!(server.max_early_data_size, 0);
     let server = Arc::new(server);
@@ -77,7 +79,7 @@ fn the_key_exchange_is_hybrid_and_nothing_is_resumed() {
         );
         assert_eq!(
             dialer.negotiated_cipher_suite(),
-            cipher_suites().first().copied(),
+            crypto_provider().cipher_suites.first().copied(),
             "the dialer's first choice"
         );
         assert_eq!(dialer.protocol_version(), Some(ProtocolVersion::TLSv1_3));
@@ -151,8 +153,8 @@ fn assert_refusal(refusing: &ConnectionError, refused: &ConnectionError) {
 }
 
 async fn connect(acceptor: &Identity, dialer: &Identity) -> Seen {
-    let server = acceptor.server_config(&[ALPN], &clock()).unwrap();
-    handshake(server, dialer.client_config(&[ALPN], &clock()).unwrap()).await
+    let server = acceptor.server_config(&[ALPN], &clock(), None).unwrap();
+    handshake(server, dialer.client_config(&[ALPN], &clock(), None).unwrap()).await
 }
 
 async fn handshake(server: ServerConfig, client: ClientConfig) -> Seen {

@@ -7,6 +7,7 @@ use aws_lc_rs::digest;
 use rustls::RootCertStore;
 use rustls::client::WebPkiServerVerifier;
 use rustls::client::danger::ServerCertVerifier;
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
@@ -96,16 +97,24 @@ impl std::panic::RefUnwindSafe for Trust {}
 impl Trust {
     /// `own`: the node's certificate chain.
     pub(super) fn new(bundle: Bundle, own: &[CertificateDer<'_>]) -> Result<Self, IdentityError> {
-        let Bundle { cas, roots, crls } = &bundle;
-        let restrictions = Arc::new(Restrictions::new(cas, crls, own));
+        let restrictions = Arc::new(Restrictions::new(&bundle.cas, &bundle.crls, own));
+        Self::with_provider(bundle, restrictions, &crypto_provider())
+    }
+
+    pub(super) fn with_provider(
+        bundle: Bundle,
+        restrictions: Arc<Restrictions>,
+        provider: &Arc<CryptoProvider>,
+    ) -> Result<Self, IdentityError> {
+        let roots = &bundle.roots;
         let failed = |error: rustls::server::VerifierBuilderError| IdentityError::Configuration {
             detail: error.to_string(),
         };
         let of_diallers =
-            WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), crypto_provider())
+            WebPkiClientVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(provider))
                 .build();
         let of_acceptors =
-            WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), crypto_provider())
+            WebPkiServerVerifier::builder_with_provider(Arc::clone(roots), Arc::clone(provider))
                 .build();
         Ok(Self {
             of_diallers: Arc::new(DiallerVerifier(

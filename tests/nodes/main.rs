@@ -4,6 +4,7 @@ mod admission;
 mod busy_end;
 mod certificates;
 mod crls;
+mod crypto_provider;
 mod cycles;
 mod deprecated;
 mod escaping;

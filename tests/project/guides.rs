@@ -69,7 +69,7 @@ fn the_defaults_in_the_table_are_the_defaults() {
             "cluster" | "advertise_host" | "advertise_port" | "incarnation" | "wall_clock" => {
                 continue;
             }
-            "naming" | "allow" | "authorize" => continue,
+            "naming" | "allow" | "authorize" | "crypto_provider" => continue,
             // Not there without its feature, or nowhere.
             "total_memory" | "key_log" | "qlog" | "qlog_limits" => continue,
             name if name.ends_with("_budget")

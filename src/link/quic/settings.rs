@@ -15,7 +15,7 @@ use super::large;
 use super::reset::ResetKey;
 use crate::config::Config;
 use crate::error::BindError;
-use crate::identity::{Identity, IdentityError};
+use crate::identity::{Identity, IdentityError, initial_suite};
 use crate::wire::control::ALPN;
 use crate::wire::parts::MAX_PACKET;
 
@@ -141,11 +141,13 @@ pub(super) fn server_crypto(
     config: &Config,
     identity: &Identity,
 ) -> Result<Arc<QuicServerConfig>, BindError> {
-    let mut tls = identity.server_config(ALPN, &config.wall_clock)?;
+    let mut tls =
+        identity.server_config(ALPN, &config.wall_clock, config.crypto_provider.as_ref())?;
     if let Some(log) = &config.key_log {
         tls.key_log = log.for_rustls();
     }
-    let crypto = QuicServerConfig::try_from(tls);
+    let initial = initial_suite(tls.crypto_provider())?;
+    let crypto = QuicServerConfig::with_initial(Arc::new(tls), initial);
     crypto.map(Arc::new).map_err(|e| no_cipher(&e))
 }
 
@@ -153,11 +155,13 @@ pub(super) fn client_crypto(
     config: &Config,
     identity: &Identity,
 ) -> Result<Arc<QuicClientConfig>, BindError> {
-    let mut tls = identity.client_config(ALPN, &config.wall_clock)?;
+    let mut tls =
+        identity.client_config(ALPN, &config.wall_clock, config.crypto_provider.as_ref())?;
     if let Some(log) = &config.key_log {
         tls.key_log = log.for_rustls();
     }
-    let crypto = QuicClientConfig::try_from(tls);
+    let initial = initial_suite(tls.crypto_provider())?;
+    let crypto = QuicClientConfig::with_initial(Arc::new(tls), initial);
     crypto.map(Arc::new).map_err(|e| no_cipher(&e))
 }
 

@@ -1,0 +1,58 @@
+//! The cryptography of connections, unless the application brings its own.
+
+use std::sync::Arc;
+
+use rustls::crypto::CryptoProvider;
+use rustls::crypto::aws_lc_rs::{cipher_suite, default_provider};
+use rustls::quic::Suite;
+use rustls::{CipherSuite, SupportedCipherSuite};
+
+use super::IdentityError;
+
+/// It is independent of rustls' process-wide provider, which the application may have set to another one, or not at all.
+pub(super) fn crypto_provider() -> Arc<CryptoProvider> {
+    Arc::new(CryptoProvider { cipher_suites: cipher_suites(), ..default_provider() })
+}
+
+/// The suite for QUIC's Initial packets. That is always AES-128-GCM, with keys that anybody can derive (RFC 9001, section 5.2).
+///
+/// # Errors
+/// If `provider` has no suite for QUIC at all.
+pub(crate) fn initial_suite(provider: &CryptoProvider) -> Result<Suite, IdentityError> {
+    let for_quic = |suite: &SupportedCipherSuite| suite.tls13()?.quic_suite();
+    let mut suites = provider.cipher_suites.iter().filter_map(for_quic).peekable();
+    let has_any = suites.peek().is_some();
+    let mut suites = suites.chain(for_quic(&cipher_suite::TLS13_AES_128_GCM_SHA256));
+    let initial =
+        suites.find(|one| one.suite.common.suite == CipherSuite::TLS13_AES_128_GCM_SHA256);
+    initial.filter(|_| has_any).ok_or_else(|| IdentityError::Configuration {
+        detail: "the crypto provider has no TLS 1.3 cipher suite that supports QUIC".into(),
+    })
+}
+
+/// The cipher suites in order of preference. The dialler's order decides.
+///
+/// If the CPU has instructions for AES, AES with a 128-bit key comes first: it is faster than with a
+/// 256-bit key, and every implementation of TLS 1.3 has it. Otherwise ChaCha20 comes first, because AES is slow
+/// without these instructions.
+fn cipher_suites() -> Vec<SupportedCipherSuite> {
+    let aes = [cipher_suite::TLS13_AES_128_GCM_SHA256, cipher_suite::TLS13_AES_256_GCM_SHA384]
+        .into_iter();
+    let chacha = std::iter::once(cipher_suite::TLS13_CHACHA20_POLY1305_SHA256);
+    if has_aes_instructions() { aes.chain(chacha).collect() } else { chacha.chain(aes).collect() }
+}
+
+#[cfg(any(target_arch = "x86", target_arch = "x86_64"))]
+fn has_aes_instructions() -> bool {
+    std::arch::is_x86_feature_detected!("aes") && std::arch::is_x86_feature_detected!("pclmulqdq")
+}
+
+#[cfg(target_arch = "aarch64")]
+fn has_aes_instructions() -> bool {
+    std::arch::is_aarch64_feature_detected!("aes")
+}
+
+#[cfg(not(any(target_arch = "x86", target_arch = "x86_64", target_arch = "aarch64")))]
+fn has_aes_instructions() -> bool {
+    false
+}
