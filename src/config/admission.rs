@@ -110,6 +110,6 @@ impl Config {
 }
 
 pub(crate) fn check_allow_list(list: &AllowList) -> Result<(), ConfigError> {
-    let must = "hosts, `*.DOMAIN`, URIs or `URI/*`".into();
+    let must = "hosts, `*.DOMAIN`, URIs or `URI/*`, one for each entry, without a port or a label such as `DNS:`".into();
     list.check().map_err(|value| ConfigError::OutOfRange { field: "allow", value, must })
 }

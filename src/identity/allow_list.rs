@@ -56,7 +56,9 @@ fn matches(entry: &str, peer: &PeerIdentity) -> bool {
         let parent = entry.strip_suffix('*').filter(|parent| parent.ends_with('/'));
         let is_below = |uri: &str| {
             let rest = parent.and_then(|parent| uri.strip_prefix(parent));
-            rest.is_some_and(|rest| !rest.is_empty() && !rest.contains(".."))
+            // A valid SPIFFE ID has no segment `..`, and nothing that could be decoded to one.
+            let may_leave = |rest: &str| rest.contains("..") && trust_domain(uri).is_none();
+            rest.is_some_and(|rest| !rest.is_empty() && !may_leave(rest))
         };
         return peer.uris().iter().any(|uri| uri == entry || is_below(uri));
     }
@@ -79,7 +81,18 @@ fn why_void(entry: &str, only_svids: bool, own_domain: Option<&str>) -> Option<&
                 .then_some("it is neither a DNS name nor an IP address"),
         };
     };
+    if !scheme.chars().all(|c| c.is_ascii_alphanumeric() || "+-.".contains(c)) {
+        return Some(
+            "write one URI alone, without quotes or a label such as the `URI:` that openssl prints",
+        );
+    }
+    if scheme.to_ascii_lowercase().starts_with("akka") {
+        return Some("it is a node's address. Write only its host");
+    }
     if !scheme.eq_ignore_ascii_case("spiffe") {
+        if entry.ends_with(',') || entry.contains(",URI:") || entry.contains(",DNS:") {
+            return Some("write each name as an entry of its own, without commas");
+        }
         return match entry.chars().all(|c| c.is_ascii_graphic()) {
             true => only_svids.then_some("an X.509-SVID has no URI other than its SPIFFE ID"),
             false => Some("a URI may contain only visible ASCII characters"),

@@ -1,6 +1,8 @@
 //! Finds out which CA has signed a certificate or a CRL. rustls verifies a chain, but does not tell its path.
 
-use rustls::pki_types::CertificateDer;
+use std::ops::RangeInclusive;
+
+use rustls::pki_types::{CertificateDer, UnixTime};
 use x509_parser::asn1_rs::{Any, BitString};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::error::X509Error;
@@ -25,6 +27,8 @@ pub(super) struct Linked {
     pub(super) key: Vec<u8>,
     authority_key_id: Option<Vec<u8>>,
     is_ca: bool,
+    /// In seconds since 1970.
+    validity: RangeInclusive<i64>,
 }
 
 impl Linked {
@@ -44,6 +48,8 @@ impl Linked {
             key: parsed.public_key().raw.to_vec(),
             authority_key_id: parsed.extensions().iter().find_map(key_id),
             is_ca: parsed.is_ca(),
+            validity: parsed.validity().not_before.timestamp()
+                ..=parsed.validity().not_after.timestamp(),
         })
     }
 
@@ -72,6 +78,19 @@ impl Linked {
         let is_open = !has_root(&ours) || !has_root(&theirs);
         let are_related = |a: &Self, b: &Self| a.key == b.key || (is_open && are_siblings(a, b));
         ours.iter().any(|a| theirs.iter().any(|b| are_related(a, b)))
+    }
+
+    /// Whether the CA among `cas` that issued the intermediate `old` has issued this one in its place: with the same name and key,
+    /// no earlier, and valid `now`. The holder of a revoked key cannot make such a certificate.
+    pub(super) fn supersedes(&self, old: &Self, cas: &[&Self], now: UnixTime) -> bool {
+        let has_issued = |ca: &Self, one: &Self| {
+            ca.subject == one.issuer && verify(&one.der, &ca.key) == Signature::Valid
+        };
+        old.is_ca
+            && (&self.subject, &self.key) == (&old.subject, &old.key)
+            && self.validity.start() >= old.validity.start()
+            && now.as_secs().try_into().is_ok_and(|now| self.validity.contains(&now))
+            && cas.iter().any(|ca| ca.key != old.key && has_issued(ca, old) && has_issued(ca, self))
     }
 
     pub(super) fn is_self_issued(&self) -> bool {

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use rustls::pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::{CertificateError, Error};
 
 use super::crl::Crl;
@@ -63,6 +63,7 @@ impl Revocations {
         &self,
         leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
     ) -> Result<(), Error> {
         if self.crls.is_empty() {
             return Ok(());
@@ -77,7 +78,9 @@ impl Revocations {
         }
         let cas = with_descendants(&self.cas, &presented);
         let is_revoked = |one| self.crls.iter().any(|crl| revokes(crl, one, &cas));
-        match leaf.lineage(&cas).into_iter().any(is_revoked) {
+        let is_superseded =
+            |old| cas.iter().any(|new| new.supersedes(old, &cas, now) && !is_revoked(*new));
+        match leaf.lineage(&cas).into_iter().any(|one| is_revoked(one) && !is_superseded(one)) {
             true => Err(CertificateError::Revoked.into()),
             false => Ok(()),
         }

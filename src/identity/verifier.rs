@@ -48,7 +48,7 @@ impl Restrictions {
         by: ShownBy,
         now: UnixTime,
     ) -> Result<(), Error> {
-        self.revocations.check(leaf, intermediates)?;
+        self.revocations.check(leaf, intermediates, now)?;
         self.domains.check(leaf, intermediates, |roots, between| match by {
             ShownBy::Dialler => {
                 WebPkiClientVerifier::builder_with_provider(roots.into(), crypto_provider())

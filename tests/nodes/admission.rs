@@ -287,6 +287,40 @@ async fn an_allow_entry_matches_as_meant_or_is_named() {
     assert!(matches!(&warnings[..], [one] if one.contains("another trust domain")));
 }
 
+#[test]
+fn a_pasted_allow_entry_is_named_with_its_cure() {
+    for (entry, cure) in [
+        ("akka.quic://demo@a.internal:4400", "only its host"),
+        ("akka.tcp://demo@10.0.0.1:4400", "only its host"),
+        ("a.internal:4400", "without a port"),
+        ("demo@a.internal:4400", "without a port"),
+        ("DNS:a.internal", "`DNS:`"),
+        ("IP Address:10.0.0.1", "`DNS:`"),
+        ("URI:spiffe://example.org/cache", "`URI:`"),
+        ("\"spiffe://example.org/cache\"", "without quotes"),
+        ("DNS:a.internal,URI:https://example.org/a", "one URI alone"),
+        ("https://example.org/a,", "without commas"),
+    ] {
+        let said = match Config::builder("s").allow([entry]).build() {
+            Ok(config) => config.warnings().concat(),
+            Err(error) => error.to_string(),
+        };
+        assert!(said.contains(cure), "{entry}: {said}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_wildcard_admits_dots_in_a_segment_but_no_way_out_of_its_path() {
+    let (ca, bed) = (Ca::new("ca"), Testbed::new(Pipe::default()));
+    let node = |uri: &str| bed.node(&ca.identity(&[HOST, uri]), |c| c);
+    let strict = || bed.node(&ca.identity(&[HOST]), |c| c.allow([format!("{CACHE}/*")]));
+    strict().connect(&node(&format!("{CACHE}/a..b"))).await;
+    for path in ["../db", "..%2Fdb"] {
+        let error = dial_error(&strict(), &node(&format!("{CACHE}/{path}"))).await;
+        assert!(error.to_string().contains("not authorized"), "{error}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_new_allow_list_judges_live_peers() {
     let (ca, bed) = (Ca::new("ca"), Testbed::new(Pipe::default()));

@@ -12,7 +12,7 @@ use cluster_quic::{
 };
 use kit::pki::{Ca, Leaf};
 use kit::{Folder, HOST, Testbed, until};
-use rcgen::{CertificateParams, DnType, DnValue};
+use rcgen::{CertificateParams, DnType, DnValue, KeyPair, date_time_ymd};
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject;
 
@@ -77,6 +77,31 @@ fn a_rekeyed_intermediate_revokes_for_its_old_key() {
     assert_eq!(leaf.load(&apart).unwrap().warnings(), [""; 0]);
     let unknown_signer = leaf.load(&(root.pem() + &new.revoke(2))).unwrap();
     assert!(unknown_signer.warnings()[0].contains("re-keyed"));
+}
+
+#[test]
+fn a_revoked_intermediate_counts_unless_its_issuer_has_replaced_it() {
+    let (root, key) = (Ca::new("root"), KeyPair::generate().unwrap().serialize_pem());
+    let copy = |parent: &Ca, number, [from, until]: [i32; 2]| {
+        Ca::with("middle", KeyPair::from_pem(&key).unwrap(), Some(parent), |params| {
+            serial(number)(params);
+            (params.not_before, params.not_after) =
+                (date_time_ymd(from, 1, 1), date_time_ymd(until, 1, 1));
+        })
+    };
+    let old = copy(&root, 2, [2010, 2200]);
+    let bundle = [root.pem(), old.pem(), root.crl([2, 4], |_| {})].concat();
+    let leaf = |ca: &Ca| ca.issue(&[HOST], serial(9)).with(ca);
+    leaf(&copy(&root, 3, [2020, 2200])).load(&bundle).unwrap().check_handshake().unwrap();
+    for (what, ca) in [
+        ("revoked too", copy(&root, 4, [2020, 2200])),
+        ("older", copy(&root, 3, [2000, 2200])),
+        ("expired", copy(&root, 3, [2020, 2021])),
+        ("made with the revoked key", copy(&old, 3, [2020, 2200])),
+        ("of a namesake of the root", copy(&Ca::new("root"), 3, [2020, 2200])),
+    ] {
+        assert!(is_revoked(&leaf(&ca), &bundle), "{what}");
+    }
 }
 
 #[test]
