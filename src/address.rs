@@ -14,6 +14,9 @@ pub const SCHEME: &str = "akka.quic";
 /// The host of [`Address::any`]. No node can have it (RFC 6761).
 pub(crate) const ANY_HOST: &str = "any.invalid";
 
+/// The system name of a node that only guesses the cluster's name when it asks another node for its address.
+pub const GUESSING_SYSTEM: &str = "any.invalid";
+
 /// The longest system name or host, in bytes.
 const MAX_NAME: usize = 255;
 

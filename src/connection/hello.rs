@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::address::Address;
+use crate::address::{Address, GUESSING_SYSTEM};
 use crate::config::Config;
 use crate::error::AssociationError;
 use crate::lane::{Lane, MAX_TELL_LANES};
@@ -202,7 +202,16 @@ pub(crate) async fn receive<I: Incoming>(
         let received = timeout(limit, receive).await;
         let (hello, reader) = received.map_err(|_| AssociationError::GreetingTimeout(limit))??;
         let discovers = hello.to == Address::any();
-        check(node, &hello, if discovers { &hello.to } else { &node.address })?;
+        match check(node, &hello, if discovers { &hello.to } else { &node.address }) {
+            // The peer learns the cluster's name from this. Nobody is misconfigured, so it does not count as a refusal.
+            Err(error @ AssociationError::Cluster(_))
+                if discovers && hello.address.system() == GUESSING_SYSTEM =>
+            {
+                link.close(&error);
+                return Err(AssociationError::Superseded);
+            }
+            checked => checked?,
+        }
         if hello.address == node.address && !discovers {
             return Err(AssociationError::Claim(format!("{} is this node", node.address)));
         }

@@ -10,6 +10,8 @@ use futures_util::stream;
 use kit::Folder;
 use serde_bytes::ByteBuf;
 
+#[cfg(target_os = "linux")]
+use crate::process::Running;
 use crate::tool::{Ran, run};
 
 /// A node as in the README, whose folder has only the development CA.
@@ -29,10 +31,13 @@ impl Served {
         Self { dir, node, _runtime: runtime }
     }
 
+    fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.node.address().port())
+    }
+
     #[track_caller]
     fn run(&self, command: &str, more: &[&str]) -> Ran {
-        let address = format!("127.0.0.1:{}", self.node.address().port());
-        run(&self.dir, &[&[command, &address], more].concat())
+        run(&self.dir, &[&[command, &self.address()], more].concat())
     }
 }
 
@@ -64,6 +69,68 @@ fn call_prints_json_and_tells_errors_apart() {
 }
 
 #[test]
+fn values_arrive_exactly_or_are_refused() {
+    let served = Served::new();
+    type Numbers = (f64, u128, i128);
+    Method::<Numbers, Numbers>::new("echo").serve(&served.node, async |_, all| Ok(all)).unwrap();
+    let exact = format!("[0.9999999999999999,{},{}]", u128::from(u64::MAX) + 2, i128::MIN);
+    assert_eq!(served.run("call", &["echo", &exact]).expect(0).out.trim_end(), exact);
+    served.run("call", &["echo", "[1e999,0,0]"]).expect(2).says(&["cannot be sent exactly"]);
+
+    let unbounded = async |_, ()| Ok((f64::NAN, f32::INFINITY, f64::NEG_INFINITY));
+    Method::<(), (f64, f32, f64)>::new("unbounded").serve(&served.node, unbounded).unwrap();
+    let printed = served.run("call", &["unbounded"]).expect(0).out;
+    assert_eq!(printed.trim_end(), r#"["NaN","Infinity","-Infinity"]"#);
+}
+
+#[test]
+fn a_response_of_12_mb_is_printed() {
+    let served = Served::new();
+    let large = async |_, ()| Ok((vec![7; 12_000_000], Vec::new()));
+    Method::<(), (Vec<u8>, Vec<u8>)>::new("large").serve(&served.node, large).unwrap();
+    let output =
+        crate::tool::command(&served.dir, &["call", &served.address(), "large", "-t", "2m"])
+            .output()
+            .unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stderr), "");
+    assert!(output.stdout == format!("[[{}7],[]]\n", "7,".repeat(11_999_999)).as_bytes());
+}
+
+#[test]
+fn each_command_has_an_address_of_its_own_and_is_not_refused() {
+    let (served, systems) = (Served::new(), Arc::new(Mutex::new(Vec::new())));
+    let note = Method::<(), ()>::new("note").serve_with(
+        &served.node,
+        systems.clone(),
+        |systems, from, ()| {
+            systems.lock().unwrap().push(from.address().system().to_owned());
+            async { Ok(()) }
+        },
+    );
+    note.unwrap();
+    (0..2).for_each(|_| drop(served.run("call", &["note"]).expect(0)));
+    let systems = systems.lock().unwrap();
+    assert_ne!(systems[0], systems[1]);
+    assert_eq!(served.node.refused_connections(), 0);
+    served.run("call", &["note", "--cluster", "other"]).expect(4);
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_signal_ends_a_subscription_whose_reader_stalls() {
+    let served = Served::new();
+    let items = async |_, ()| Ok(stream::repeat("x".repeat(1_000_000)));
+    Feed::<(), String>::new("long").serve(&served.node, items).unwrap();
+    let (mut reader, writer) = std::io::pipe().unwrap();
+    let mut tool =
+        Running::start_into(&served.dir, &["subscribe", &served.address(), "long"], writer);
+    // The first item is larger than the pipe.
+    std::io::Read::read_exact(&mut reader, &mut [0]).unwrap();
+    tool.signal(rustix::process::Signal::TERM);
+    assert!(tool.end().success());
+}
+
+#[test]
 fn call_to_nobody_is_safe_to_repeat() {
     let (served, silent) = (Served::new(), std::net::UdpSocket::bind("127.0.0.1:0").unwrap());
     let address = silent.local_addr().unwrap().to_string();
@@ -81,7 +148,10 @@ fn tell_succeeds_once_handled() {
     greet.unwrap();
     served.run("tell", &["greet", "\"Ada\""]).expect(0);
     served.run("tell", &["greet", "\"\""]).expect(1).says(&["failed:"]);
-    served.run("tell", &["greet", "7"]).expect(4).says(&["unhandled:"]);
+    served.run("tell", &["greet", "7"]).expect(4).says(&["unhandled: undecodable:"]);
+    served.run("tell", &["other"]).expect(4).says(&["unhandled: no_handler:"]);
+    served.node.replace_incoming_interceptor(async |_| Err::<(), _>("no token"));
+    served.run("tell", &["greet", "\"Bob\""]).expect(4).says(&["unhandled: refused: no token"]);
     assert_eq!(*names.lock().unwrap(), ["Ada", ""]);
 }
 
@@ -156,7 +226,7 @@ fn list_shows_each_handler_and_passes_the_interceptor() {
         request.context().get("token").ok_or("no token")?;
         request.proceed().await.map_err(|_| "failed")
     });
-    served.run("list", &[]).expect(4).says(&["no token"]);
+    assert_eq!(served.run("list", &[]).expect(4).err, "cluster-quic: refused: no token\n");
     let expected = [
         "call          demo/call",
         "feed          demo/feed",

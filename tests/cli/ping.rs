@@ -114,8 +114,7 @@ async fn a_ping_says_all_and_disturbs_nobody() {
         _ => None,
     });
     let came = came.await;
-    assert_eq!((came.system(), came.host()), ("demo", "pinger.test"));
-    assert!((1..1024).contains(&came.port()), "no node's port");
+    assert_eq!((&came.system()[..4], came.host(), came.port()), ("cli-", "pinger.test", 1));
     target.goodbye().await;
     assert_eq!(target.node.refused_connections(), 0);
     assert!(target.node.sink.records().is_empty());

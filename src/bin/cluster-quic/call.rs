@@ -2,8 +2,9 @@
 //! schema.
 
 mod json;
+mod payload;
 
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::time::Duration;
 
 use clap::Args;
@@ -12,7 +13,7 @@ use cluster_quic::{
     Address, CallContext, CallError, ClusterTransport, Feed, Method, MethodError, Topic,
     WeakTransport,
 };
-use serde_json::Value;
+use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use crate::failure::Failure;
@@ -21,6 +22,7 @@ use crate::stop::Stop;
 use crate::target::Target;
 use crate::visitor::{self, CarrierArgs};
 use json::Json;
+use payload::Payload;
 
 /// The exit codes beyond those of every command.
 const APPLICATION_ERROR: u8 = 3;
@@ -119,7 +121,7 @@ struct Prepared {
     node: WeakTransport,
     to: Address,
     name: &'static str,
-    payload: Value,
+    payload: Payload,
     timeout: Duration,
 }
 
@@ -158,20 +160,28 @@ pub(crate) fn tell(request: Request) -> Result<(), Failure> {
     request.run(async |Prepared { node, to, name, payload, timeout: limit }| {
         let own = node.upgrade().ok_or_else(|| unsuccessful(&CallError::ShuttingDown))?;
         let (returned, mut letters) = tokio::sync::mpsc::unbounded_channel();
-        own.on_dead_letter(move |letter| _ = returned.send(letter.is_unhandled()))
-            .map_err(Failure::wrong)?;
-        Topic::new(name).tell(node, &to, &payload).map_err(|error| {
-            Failure::Code(NOT_HANDLED, format!("not_sent: {error}"))
-        })?;
+        own.on_dead_letter(move |letter| {
+            _ = returned.send((letter.is_unhandled(), letter.cause.cloned()))
+        })
+        .map_err(Failure::wrong)?;
+        Topic::new(name)
+            .tell(node, &to, &payload)
+            .map_err(|error| Failure::Code(NOT_HANDLED, format!("not_sent: {error}")))?;
         let flushed = timeout(limit, own.flush(&to)).await;
         let Ok(flushed) = flushed else { return Err(unsuccessful(&CallError::DeadlinePassed)) };
         let Err(error) = flushed else { return Ok(()) };
         // The shutdown waits for the hook.
         own.shutdown(LEAVE).await;
         Err(match letters.try_recv() {
-            Ok(true) => {
-                let text = "unhandled: the node has no such topic, cannot decode the message, or has refused it";
-                Failure::Code(NOT_HANDLED, text.into())
+            Ok((true, cause)) => {
+                let text = match cause {
+                    Some(CallError::NoHandler) => {
+                        "no_handler: the node does not serve this topic".into()
+                    }
+                    Some(cause) => describe(&cause),
+                    None => format!("{error}; see the node's log"),
+                };
+                Failure::Code(NOT_HANDLED, format!("unhandled: {text}"))
             }
             _ => Failure::wrong(format!("failed: {error}; see the node's log")),
         })
@@ -181,21 +191,24 @@ pub(crate) fn tell(request: Request) -> Result<(), Failure> {
 pub(crate) fn subscribe(Subscribe { request, count }: Subscribe) -> Result<(), Failure> {
     request.run(async |Prepared { node, to, name, payload, timeout: limit }| {
         let mut stop = Stop::new();
-        // `within` would end the whole feed.
-        let opening = Feed::<_, Json, Json>::new(name).subscribe(node, &to, &payload).fail_fast();
-        let opened = timeout(limit, opening).await;
-        let mut items =
-            opened.map_err(|_| unsuccessful(&CallError::DeadlinePassed))?.map_err(failed)?;
-        for _ in 0..count.unwrap_or(u64::MAX) {
-            tokio::select! {
-                item = items.recv() => match item {
-                    Some(item) => print(&item.map_err(failed)?)?,
-                    None => break,
-                },
-                _ = stop.wait() => break,
+        let subscription = async {
+            // `within` would end the whole feed.
+            let opening =
+                Feed::<_, Json, Json>::new(name).subscribe(node, &to, &payload).fail_fast();
+            let opened = timeout(limit, opening).await;
+            let mut items =
+                opened.map_err(|_| unsuccessful(&CallError::DeadlinePassed))?.map_err(failed)?;
+            for _ in 0..count.unwrap_or(u64::MAX) {
+                let Some(item) = items.recv().await.transpose().map_err(failed)? else { break };
+                // The output's reader may stall, and a signal must end the command all the same.
+                spawn_blocking(move || print(&item)).await.map_err(Failure::wrong)??;
             }
+            Ok(())
+        };
+        tokio::select! {
+            ended = subscription => ended,
+            _ = stop.wait() => Ok(()),
         }
-        Ok(())
     })
 }
 
@@ -207,16 +220,13 @@ impl Request {
         })
     }
 
-    fn payload(&self) -> Result<Value, Failure> {
-        let parsed = match &*self.payload {
-            "-" => serde_json::from_reader(io::stdin().lock()),
-            text => serde_json::from_str(text),
-        };
-        parsed.map_err(|error| {
-            Failure::usage(format!(
-                "the payload is not valid JSON: {error}. A string needs its quotes: '\"text\"'"
-            ))
-        })
+    fn payload(&self) -> Result<Payload, Failure> {
+        let mut bytes = Vec::new();
+        match &*self.payload {
+            "-" => _ = io::stdin().read_to_end(&mut bytes).map_err(Failure::usage)?,
+            text => bytes.extend(text.bytes()),
+        }
+        Payload::parse(&bytes).map_err(Failure::usage)
     }
 }
 
@@ -242,9 +252,14 @@ impl Visit {
             let addresses = self.carrier.resolve(&to, limit).await;
             let addresses = addresses
                 .map_err(|text| Failure::Code(NOT_HANDLED, format!("not_connected: {text}")))?;
-            let config = visitor::config(to.system(), &identity, &settings, &addresses, "call")
-                .cluster(cluster.as_deref().unwrap_or(to.system()))
-                .advertise_port(visitor::port(&to)?);
+            let config = visitor::config(
+                &visitor::unique_system(),
+                &identity,
+                &settings,
+                &addresses,
+                "call",
+            )
+            .cluster(cluster.as_deref().unwrap_or(to.system()));
             let node = ClusterTransport::bind(
                 self.carrier.apply(config).build().map_err(Failure::usage)?,
                 &identity,
@@ -301,6 +316,12 @@ fn failed(error: MethodError<Json>) -> Failure {
 }
 
 fn unsuccessful(error: &CallError) -> Failure {
-    let text = format!("{}: {}", error.kind(), escape_truncated(&error.to_string(), 1200));
-    Failure::Code(if error.is_unhandled() { NOT_HANDLED } else { 1 }, text)
+    Failure::Code(if error.is_unhandled() { NOT_HANDLED } else { 1 }, describe(error))
+}
+
+/// The error's kind, and then its text.
+fn describe(error: &CallError) -> String {
+    let (prefix, text) =
+        (format!("{}: ", error.kind()), escape_truncated(&error.to_string(), 1200));
+    format!("{prefix}{}", text.strip_prefix(&prefix).unwrap_or(&text))
 }

@@ -248,12 +248,16 @@ impl LoadArgs {
     /// Makes the temporary node that sends the load. Its address has a host name that its certificate covers, and
     /// a port from [`visitor::port`].
     fn node(&self, identity: &Identity, to: &[SocketAddr]) -> Result<ClusterTransport, Failure> {
-        let system = self.target.address().system();
         let config = self
             .carrier
-            .apply(visitor::config(system, identity, &self.identity.settings()?, to, "load"))
+            .apply(visitor::config(
+                &visitor::unique_system(),
+                identity,
+                &self.identity.settings()?,
+                to,
+                "load",
+            ))
             .cluster(self.cluster.as_deref().unwrap_or(self.target.address().system()))
-            .advertise_port(visitor::port(self.target.address())?)
             .dial_timeout(self.patience.min(Duration::from_secs(5)))
             .retention(self.patience.max(Duration::from_millis(100)))
             .idle_timeout(self.silence())

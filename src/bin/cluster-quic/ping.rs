@@ -77,7 +77,7 @@ The steps: name (DNS resolution), QUIC (something answers on the UDP port), TLS 
 certificate), greeting (the hello exchange: cluster and incarnation), lanes. Then the round-trip time of \
 probes that open no connection, and what was negotiated.
 
-The pinged node sees a peer with a name of this certificate and a port below 1024 that connects and shuts down. Nothing is sent to its actors.
+The pinged node sees a peer with a name of this certificate, a system name that begins with cli- and the port 1. It connects and shuts down. Nothing is sent to its actors.
 
 Examples:
   cluster-quic ping akka.quic://demo@127.0.0.1:4400
@@ -127,7 +127,6 @@ impl Ping {
     ) -> Result<(), Failure> {
         // Do this before the first time limit starts: the first random number of a process takes a tenth of a
         // second, and seconds on a busy machine.
-        let port = visitor::port(self.target.address())?;
         let Some(addresses) = self.resolve(outcome).await? else { return Ok(()) };
         // Leave out what cannot be reached: the host may have IPv6 addresses although this machine has no IPv6.
         let (answered, tried) = match self.ask(&addresses, outcome).await? {
@@ -234,9 +233,14 @@ impl Ping {
         let system = self.target.address().system();
         let config = self
             .carrier
-            .apply(visitor::config(system, identity, &self.identity.settings()?, addresses, "ping"))
+            .apply(visitor::config(
+                &visitor::unique_system(),
+                identity,
+                &self.identity.settings()?,
+                addresses,
+                "ping",
+            ))
             .cluster(self.cluster.as_deref().unwrap_or(system))
-            .advertise_port(port)
             .dial_timeout(self.timeout)
             .build()
             .map_err(Failure::usage)?;

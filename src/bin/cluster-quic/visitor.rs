@@ -1,9 +1,9 @@
 //! Addresses for commands that join the visited node's cluster as a temporary node.
 
+use std::hash::{BuildHasher, RandomState};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::time::Duration;
 
-use aws_lc_rs::rand;
 use clap::Args;
 use cluster_quic::{
     Address, AssociationError, ClusterTransport, Config, ConfigBuilder, Event, Events, Identity,
@@ -15,6 +15,9 @@ use tokio::time::timeout;
 use crate::failure::Failure;
 use crate::report::tame;
 use crate::target::{SYSTEM, Target};
+
+/// What a temporary node advertises. No real node listens there.
+const PORT: u16 = 1;
 
 const FALLBACK: Duration = Duration::from_secs(2);
 
@@ -94,7 +97,10 @@ pub(crate) fn config(
     let is_plain = |name: &&String| !name.starts_with('*') && !name.contains(':');
     let name = identity.names().iter().find(is_plain).or(identity.names().first());
     let host = name.map_or("*.invalid", String::as_str).replacen('*', label, 1);
-    let config = Config::builder(system).bind(SocketAddr::new(any(to), 0)).advertise_host(host);
+    let config = Config::builder(system)
+        .bind(SocketAddr::new(any(to), 0))
+        .advertise_host(host)
+        .advertise_port(PORT);
     let config = config.naming(settings.naming.clone().unwrap_or_default());
     match &settings.allow {
         Some(allow) => config.allow(allow),
@@ -127,13 +133,12 @@ pub(crate) async fn locate(
     let system = settings.system.as_deref().unwrap_or(SYSTEM);
     let guess = target.in_system(system).map_err(Failure::usage)?;
     *target = guess.clone().into();
-    let port = port(&guess)?;
     let Ok(to) = carrier.resolve(&guess, limit).await else { return Ok(()) };
     // The node's refusal names its cluster.
     for may_learn in [cluster.is_none(), false] {
         let name = cluster.clone().unwrap_or_else(|| system.into());
         let config =
-            config(system, identity, settings, &to, "ask").cluster(&name).advertise_port(port);
+            config(cli_support::GUESSING_SYSTEM, identity, settings, &to, "ask").cluster(&name);
         let node = ClusterTransport::bind(
             carrier.apply(config).build().map_err(Failure::usage)?,
             identity,
@@ -197,16 +202,10 @@ pub(crate) fn any(to: &[SocketAddr]) -> IpAddr {
     }
 }
 
-/// Chooses the port that the temporary node advertises: a random one below 1024, where no real node listens.
-///
-/// The socket's own port will not do. A real node with the same certificate may advertise it, and the visited node
-/// would take this one for that node.
-pub(crate) fn port(visited: &Address) -> Result<u16, Failure> {
-    let mut random = [0; 2];
-    rand::fill(&mut random)
-        .map_err(|_| Failure::wrong("the system's random number generator failed"))?;
-    let port = 1 + u16::from_be_bytes(random) % 1022;
-    Ok(if port >= visited.port() { port + 1 } else { port })
+/// A system name that no other node has. The visited node would take two nodes with the same address for one that has restarted.
+pub(crate) fn unique_system() -> String {
+    // Its keys come from the operating system's random number generator.
+    format!("cli-{:016x}", RandomState::new().hash_one(std::process::id()))
 }
 
 #[cfg(test)]
