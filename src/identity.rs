@@ -35,7 +35,7 @@ pub(crate) mod wall_clock;
 use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
 use rustls::client::Resumption;
@@ -43,6 +43,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::NoServerSessionStorage;
 use rustls::{ClientConfig, ClientConnection, ServerConfig, ServerConnection};
+use x509_parser::time::ASN1Time;
 
 pub use error::IdentityError;
 pub(crate) use expiry::Warnings;
@@ -323,6 +324,14 @@ impl fmt::Debug for Identity {
             .field("fingerprint", &format_args!("{}", self.fingerprint()))
             .finish_non_exhaustive()
     }
+}
+
+/// Converts a certificate's date. One before 1601 becomes the start of that year, because Windows has no earlier `SystemTime`.
+fn system_time(date: ASN1Time) -> SystemTime {
+    const YEAR_1601: i64 = -11_644_473_600;
+    let seconds = date.timestamp().max(YEAR_1601);
+    let distance = Duration::from_secs(seconds.unsigned_abs());
+    if seconds < 0 { UNIX_EPOCH - distance } else { UNIX_EPOCH + distance }
 }
 
 /// `YYYY-MM-DD HH:MM UTC`, rounded down to the minute.

@@ -9,7 +9,7 @@ use super::crl::Crl;
 use super::load::Pem;
 use super::revocation::Revocations;
 use super::trust::{Bundle, Trust};
-use super::{IdentityError, PeerIdentity, diagnosis, iso_utc};
+use super::{IdentityError, PeerIdentity, diagnosis, iso_utc, system_time};
 use crate::text::escape;
 
 /// Further lists without effect are not reported.
@@ -63,7 +63,7 @@ pub(super) fn load(
         {
             found.doubts.push(format!("{place}: the CA {name} {}", diagnosis::URI_CONSTRAINT));
         }
-        let not_after = SystemTime::from(ca.validity().not_after.to_datetime());
+        let not_after = system_time(ca.validity().not_after);
         if not_after < now {
             found.expired_cas.push(format!(
                 "{place}: the CA {name} expired on {} and is still trusted; remove it from the bundle unless that is intended",

@@ -9,7 +9,7 @@ use x509_parser::objects::{oid_registry, oid2sn};
 use x509_parser::public_key::PublicKey;
 use x509_parser::x509::X509Version;
 
-use super::iso_utc;
+use super::{iso_utc, system_time};
 use crate::text::escape;
 
 const KEYS: &str = "Use ECDSA P-256, P-384 or P-521, Ed25519, or RSA of 2048 to 8192 bits";
@@ -183,7 +183,7 @@ fn of_usage(certificate: &X509Certificate<'_>) -> Option<String> {
 /// Describes the validity, if it begins or ends at `date`.
 fn of_dates(certificate: &X509Certificate<'_>, date: u64) -> Option<String> {
     let dates = [certificate.validity().not_before, certificate.validity().not_after];
-    let [from, until] = dates.map(|date| iso_utc(date.to_datetime().into()));
+    let [from, until] = dates.map(|date| iso_utc(system_time(date)));
     match dates.iter().position(|one| one.timestamp().try_into() == Ok(date))? {
         0 => Some(format!("is valid only from {from}. Check this machine's clock")),
         _ => Some(format!("expired on {until}. Issue a new one")),

@@ -16,7 +16,7 @@ use super::name::{SHORT_WILDCARD, is_short_wildcard, names};
 use super::pem::{self, Blocks};
 use super::trust::{Certificate, Trust};
 use super::verifier::ShownBy;
-use super::{PeerIdentity, crypto_provider, diagnosis, redact};
+use super::{PeerIdentity, crypto_provider, diagnosis, redact, system_time};
 use crate::text::escape;
 
 /// PEM text and where it came from.
@@ -249,8 +249,8 @@ fn check_dates(
     place: String,
     now: SystemTime,
 ) -> Result<(), IdentityError> {
-    let not_before = SystemTime::from(parsed.validity().not_before.to_datetime());
-    let not_after = SystemTime::from(parsed.validity().not_after.to_datetime());
+    let not_before = system_time(parsed.validity().not_before);
+    let not_after = system_time(parsed.validity().not_after);
     if now > not_after {
         return Err(IdentityError::Expired { place, not_after, now });
     }

@@ -229,3 +229,12 @@ fn an_expired_certificate_that_nobody_needs_does_not_end_a_chain() {
     let identity = Identity::from_pem(chain.as_bytes(), key.as_bytes(), ca.as_bytes()).unwrap();
     assert!(identity.not_after() > SystemTime::now() + HOUR);
 }
+
+#[test]
+fn every_date_of_a_certificate_is_one_that_windows_has() {
+    let shown = |seconds| iso_utc(system_time(ASN1Time::from_timestamp(seconds).unwrap()));
+    // Go's zero time, and the date for "no expiry" of RFC 5280.
+    assert_eq!(shown(-62_135_596_800), "1601-01-01 00:00 UTC");
+    assert_eq!(shown(253_402_300_799), "9999-12-31 23:59 UTC");
+    assert_eq!(shown(-60), "1969-12-31 23:59 UTC");
+}

@@ -18,7 +18,7 @@ use x509_parser::prelude::FromDer;
 use super::crl::Crl;
 use super::failure::{CertificateFailure, refused_by_us};
 use super::verifier::{AcceptorVerifier, DiallerVerifier, Restrictions, ShownBy};
-use super::{Identity, IdentityError, crypto_provider};
+use super::{Identity, IdentityError, crypto_provider, system_time};
 use crate::address::ANY_HOST;
 use crate::identity::wall_clock::WallClock;
 
@@ -39,7 +39,7 @@ impl Certificate {
         let dates = |der: &CertificateDer<'_>| {
             let (_, parsed) = X509Certificate::from_der(der).ok()?;
             let [from, to] = [parsed.validity().not_before, parsed.validity().not_after];
-            Some((SystemTime::from(from.to_datetime()), SystemTime::from(to.to_datetime())))
+            Some((system_time(from), system_time(to)))
         };
         let (leaf, intermediates) = chain.split_first()?;
         let (not_before, mut not_after) = dates(leaf)?;

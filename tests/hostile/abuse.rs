@@ -130,6 +130,7 @@ async fn held(connections: &[quinn::Connection]) -> usize {
     answers.into_iter().filter(|answer| *answer == Some(None)).count()
 }
 
+#[cfg_attr(not(any(target_os = "linux", windows)), ignore = "127.0.0.2 is not a local address")]
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn one_host_that_connects_and_says_nothing_keeps_no_other_out() {
     const SILENT: usize = 300;

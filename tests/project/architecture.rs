@@ -55,6 +55,12 @@ fn only_the_quic_backend_and_its_certificates_know_quinn() {
     );
 }
 
+/// `SystemTime::from` panics on Windows for a date before 1601.
+#[test]
+fn the_library_converts_the_dates_of_certificates_in_one_place() {
+    assert_eq!(naming("to_datetime"), [""; 0]);
+}
+
 #[test]
 fn only_the_adapter_knows_atomr() {
     let naming = naming("atomr_");

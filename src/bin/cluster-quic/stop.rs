@@ -76,16 +76,35 @@ impl Stop {
 #[cfg(unix)]
 fn hang_up_is_ignored() -> bool {
     // Only Linux has this file.
-    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let Ok(status) = std::fs::read_to_string("/proc/self/status") else {
+        return survives_hang_up(&["sh"]);
+    };
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let ignored = ignored.and_then(|signals| u64::from_str_radix(signals.trim(), 16).ok());
     // SIGHUP is signal 1, which is the lowest bit.
     ignored.is_some_and(|signals| signals & 1 == 1)
 }
 
+/// Lets a new `shell` send itself SIGHUP. A child process ignores the signals that its parent ignores.
+#[cfg(unix)]
+fn survives_hang_up(shell: &[&str]) -> bool {
+    let output = std::process::Command::new(shell[0])
+        .args(&shell[1..])
+        .args(["-c", "kill -HUP $$"])
+        .output();
+    output.is_ok_and(|output| output.status.success())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[cfg(unix)]
+    #[test]
+    fn nohup_is_found_without_proc() {
+        assert!(survives_hang_up(&["nohup", "sh"]));
+        assert_eq!(survives_hang_up(&["sh"]), hang_up_is_ignored());
+    }
 
     #[tokio::test]
     async fn a_closed_terminal_is_reported_once() {

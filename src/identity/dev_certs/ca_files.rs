@@ -11,7 +11,7 @@ use x509_parser::prelude::{FromDer, Pem};
 use super::DevCa;
 use super::error::{DevCertError, describe};
 use super::files::{await_placement, read};
-use crate::identity::iso_utc;
+use crate::identity::{iso_utc, system_time};
 
 /// The paths of the CA's two files in a folder.
 pub(super) struct CaFiles {
@@ -71,7 +71,7 @@ impl CaFiles {
         if parsed.public_key().raw != key.subject_public_key_info() {
             return Err(unusable(&self.key, &"it is not the key of ca.pem"));
         }
-        let not_after = SystemTime::from(parsed.validity().not_after.to_datetime());
+        let not_after = system_time(parsed.validity().not_after);
         if not_after < SystemTime::now() {
             let problem = format!("it expired on {}", iso_utc(not_after));
             return Err(unusable(&self.certificate, &problem));

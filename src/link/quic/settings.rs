@@ -22,6 +22,9 @@ use crate::wire::parts::MAX_PACKET;
 /// Bytes of datagrams that quinn holds in each direction. If there are more, it drops the oldest.
 const DATAGRAMS: usize = 1024;
 
+/// The least value of `socket_buffer`.
+const MIN_BUFFER: usize = 64 * 1024;
+
 /// Opens and binds the node's UDP socket.
 ///
 /// # Errors
@@ -55,10 +58,16 @@ pub(super) fn bind_socket(address: SocketAddr, buffer: usize) -> std::io::Result
         let _ = socket.set_only_v6(false);
     }
     // Small buffers lose packets even on loopback. The system may grant less than requested.
-    let _ = socket.set_recv_buffer_size(buffer);
-    let _ = socket.set_send_buffer_size(buffer);
+    request_buffer(buffer, |size| socket.set_recv_buffer_size(size));
+    request_buffer(buffer, |size| socket.set_send_buffer_size(size));
     socket.bind(&address.into())?;
     Ok(socket.into())
+}
+
+/// Linux reduces a size that is too large. The BSDs refuse it, so this asks for less and less, and returns what was accepted.
+fn request_buffer(wanted: usize, set: impl Fn(usize) -> std::io::Result<()>) -> Option<usize> {
+    let sizes = std::iter::successors(Some(wanted), |size| Some(size / 8 * 7));
+    sizes.take_while(|size| *size >= MIN_BUFFER).find(|size| set(*size).is_ok())
 }
 
 pub(super) fn transport_config(config: &Config) -> TransportConfig {
@@ -181,6 +190,18 @@ mod tests {
         let _ = socket.set_recv_buffer_size(wanted);
         let _ = socket.set_send_buffer_size(wanted);
         [socket.recv_buffer_size().unwrap(), socket.send_buffer_size().unwrap()]
+    }
+
+    #[test]
+    fn a_system_that_refuses_large_buffers_grants_nearly_its_limit() {
+        let system = |limit| {
+            move |size| {
+                if size <= limit { Ok(()) } else { Err(std::io::ErrorKind::OutOfMemory.into()) }
+            }
+        };
+        assert!(request_buffer(4 << 20, system(1_864_135)) > Some(1_600_000));
+        assert_eq!(request_buffer(4 << 20, system(usize::MAX)), Some(4 << 20));
+        assert_eq!(request_buffer(4 << 20, system(0)), None);
     }
 
     /// Packets that arrive while the receiving task does not run wait in the socket's buffer. If it is full

@@ -1,8 +1,8 @@
 //! All that lies under quinn. For UDP it sees one socket, [`Ports`], and for [`tcp`] one for each connection.
 //!
 //! ```text
-//! sending     quinn → ports → split or merge → closable → linux
-//! receiving   linux → closable → ports → join → quinn
+//! sending     quinn → ports → split or merge → closable → linux or portable
+//! receiving   linux or portable → closable → ports → join → quinn
 //! ```
 
 mod closable;
@@ -10,6 +10,9 @@ mod join;
 #[cfg(target_os = "linux")]
 mod linux;
 mod merge;
+mod poller;
+#[cfg(any(test, not(target_os = "linux")))]
+mod portable;
 mod ports;
 mod route_errors;
 mod split;
@@ -36,5 +39,5 @@ pub(super) fn wrap_socket(socket: std::net::UdpSocket) -> io::Result<Arc<dyn Asy
     #[cfg(target_os = "linux")]
     return Ok(Arc::new(linux::Socket::new(socket)?));
     #[cfg(not(target_os = "linux"))]
-    quinn::Runtime::wrap_udp_socket(&quinn::TokioRuntime, socket)
+    Ok(Arc::new(portable::Socket::new(socket)?))
 }

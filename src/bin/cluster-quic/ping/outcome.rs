@@ -269,9 +269,10 @@ fn large_packets(link: &LinkStats) -> (&'static str, &'static str) {
 /// an empty text.
 fn started(incarnation: Incarnation, now: SystemTime) -> String {
     const PLAUSIBLE: Duration = Duration::from_secs(1_577_836_800);
-    let begin = SystemTime::UNIX_EPOCH + Duration::from_micros(incarnation.0);
-    let plausible = begin > SystemTime::UNIX_EPOCH + PLAUSIBLE && begin <= now;
-    if plausible { format!(", up since {}", day(begin)) } else { String::new() }
+    let begin = SystemTime::UNIX_EPOCH.checked_add(Duration::from_micros(incarnation.0));
+    let plausible =
+        begin.filter(|begin| *begin > SystemTime::UNIX_EPOCH + PLAUSIBLE && *begin <= now);
+    plausible.map_or_else(String::new, |begin| format!(", up since {}", day(begin)))
 }
 
 /// Converts to milliseconds, rounded to two decimal places.

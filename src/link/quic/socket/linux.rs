@@ -13,13 +13,12 @@ mod group;
 mod offload;
 mod unanswered;
 
-use std::fmt;
 use std::io::{self, ErrorKind, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Once};
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
@@ -33,6 +32,7 @@ use group::Group;
 use offload::Offload;
 use unanswered::{SILENCE, Unanswered};
 
+use super::poller::Poller;
 use crate::sync::{Mutex, RwLock, RwLockReadGuard};
 
 /// One UDP port, for one quinn endpoint.
@@ -128,7 +128,9 @@ impl Socket {
 
 impl AsyncUdpSocket for Socket {
     fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
-        Box::pin(Poller { socket: self, waiting: None })
+        Poller::boxed(move || {
+            self.full.load(Ordering::Relaxed).then(|| Arc::clone(&self).writable())
+        })
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
@@ -183,32 +185,5 @@ impl AsyncUdpSocket for Socket {
 
     fn may_fragment(&self) -> bool {
         self.udp.may_fragment()
-    }
-}
-
-/// Makes one connection wait while the socket is full.
-struct Poller {
-    socket: Arc<Socket>,
-    waiting: Option<Writable>,
-}
-
-type Writable = Pin<Box<dyn Future<Output = io::Result<()>> + Send + Sync>>;
-
-impl UdpPoller for Poller {
-    fn poll_writable(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let Self { socket, waiting } = self.get_mut();
-        let mut result = Ok(());
-        if socket.full.load(Ordering::Relaxed) {
-            let writable = waiting.get_or_insert_with(|| Box::pin(Arc::clone(socket).writable()));
-            result = ready!(writable.as_mut().poll(cx));
-        }
-        *waiting = None;
-        Poll::Ready(result)
-    }
-}
-
-impl fmt::Debug for Poller {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Poller").finish_non_exhaustive()
     }
 }
