@@ -142,7 +142,7 @@ impl DevCa {
     /// writes it there. The folder is created if it does not exist.
     ///
     /// An existing CA is never overwritten, and processes that start at the same time get the same CA. On Unix, only the key
-    /// file's owner can read it.
+    /// file's owner can read it, on Unix. On Windows the file has the permissions of its folder.
     ///
     /// # Errors
     ///
@@ -256,7 +256,7 @@ impl DevCa {
     /// exist.
     ///
     /// A node name consists of ASCII letters, digits, `-`, `_` and `.`. Each file appears atomically. On Unix, a key file is
-    /// readable only by its owner from the moment that it is created.
+    /// readable only by its owner from the moment that it is created, on Unix. On Windows it has the permissions of its folder.
     ///
     /// # Errors
     ///

@@ -245,8 +245,7 @@ fn interrupted(signal: &str) -> String {
 }
 
 impl LoadArgs {
-    /// Makes the temporary node that sends the load. Its address has a host name that its certificate covers, and
-    /// a port from [`visitor::port`].
+    /// Makes the temporary node that sends the load. Its address has a host name that its certificate covers.
     fn node(&self, identity: &Identity, to: &[SocketAddr]) -> Result<ClusterTransport, Failure> {
         let config = self
             .carrier

@@ -134,7 +134,7 @@ impl Ping {
             Asked::Nothing(silent) => (None, silent),
             Asked::Refused => return Ok(()),
         };
-        let node = self.node(identity, &tried, port)?;
+        let node = self.node(identity, &tried)?;
         let mut stop = Stop::new();
         let associated = tokio::select! {
             associated = self.associate(&node, ours, &addresses, answered, outcome) => associated,
@@ -228,7 +228,6 @@ impl Ping {
         &self,
         identity: &Identity,
         addresses: &[SocketAddr],
-        port: u16,
     ) -> Result<ClusterTransport, Failure> {
         let system = self.target.address().system();
         let config = self
