@@ -25,3 +25,11 @@ conda_tool() {
     [[ -x $root/bin/$3 ]] || micromamba create --quiet --yes --prefix "$root" --channel conda-forge "$1=$2"
     PATH="$root/bin:$PATH"
 }
+
+# without_c TRIPLE: prints Cargo settings that replace the build scripts which compile C. `cargo check` links nothing.
+without_c() {
+    local version
+    version=$(sed -n '/^name = "aws-lc-sys"/{n;s/^version = "\(.*\)"/\1/p}' Cargo.lock)
+    printf '[target.%s.aws_lc_%s]\nrustc-cfg = ["universal"]\ninclude = "none"\n' "$1" "${version//./_}"
+    printf '[target.%s.zstd]\nrustc-cfg = []\n' "$1"
+}
