@@ -27,7 +27,10 @@ impl ConfigBuilder {
     ///
     /// The node then offers and accepts only the provider's TLS 1.3 cipher suites, key exchanges and signature algorithms.
     /// [Binding](crate::ClusterTransport::bind) fails if the provider has no cipher suite for QUIC, or cannot use the node's
-    /// key. [Some other operations](crate::manual::certificates#your-own-crypto-provider) still use aws-lc.
+    /// key.
+    ///
+    /// The node still uses aws-lc to check an identity when it is loaded or renewed, for the signatures of CRLs, for fingerprints
+    /// and tokens, and for QUIC's Initial packets if the provider lacks AES-128-GCM. `certs/README.md` has the full list.
     ///
     /// ```
     /// use rustls::crypto::CryptoProvider;
