@@ -96,7 +96,7 @@ fn a_loss_among_few_packets_falls() {
     flow.carry(FAST, 0, 1, true);
     let Flow(mut policy, sent) = flow;
     policy.on_loss(sent, 15_000).unwrap();
-    let newest = sent + AFTER_LOSS;
+    let newest = sent + AFTER_TROUBLE;
     assert!(policy.on_ack(newest + MS, Ack { bytes: 15_000, newest, backlogged: false }));
 }
 
