@@ -72,10 +72,16 @@ fn matches(entry: &str, peer: &PeerIdentity) -> bool {
 }
 
 fn why_void(entry: &str, only_svids: bool, own_domain: Option<&str>) -> Option<&'static str> {
-    let Some((scheme, _)) = entry.split_once("://") else {
+    let Some((scheme, rest)) = entry.split_once("://") else {
         return match entry.strip_prefix("*.") {
             Some(parent) => (parent.parse::<IpAddr>().is_ok() || parent.contains(':'))
                 .then_some("an IP address cannot have a wildcard"),
+            None if super::bare_host(entry)
+                .parse()
+                .is_ok_and(|ip: IpAddr| ip != ip.to_canonical()) =>
+            {
+                Some("write an IPv4 address without `::ffff:`")
+            }
             None => rustls::pki_types::ServerName::try_from(super::bare_host(entry))
                 .is_err()
                 .then_some("it is neither a DNS name nor an IP address"),
@@ -86,11 +92,16 @@ fn why_void(entry: &str, only_svids: bool, own_domain: Option<&str>) -> Option<&
             "write one URI alone, without quotes or a label such as the `URI:` that openssl prints",
         );
     }
-    if scheme.to_ascii_lowercase().starts_with("akka") {
+    let has_only_port = !rest.contains('/')
+        && rest.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
+    if has_only_port || scheme.to_ascii_lowercase().starts_with("akka") {
         return Some("it is a node's address. Write only its host");
     }
     if !scheme.eq_ignore_ascii_case("spiffe") {
-        if entry.ends_with(',') || entry.contains(",URI:") || entry.contains(",DNS:") {
+        if rest.ends_with(',')
+            || rest.contains(",DNS:")
+            || rest.contains(',') && rest.contains("://")
+        {
             return Some("write each name as an entry of its own, without commas");
         }
         return match entry.chars().all(|c| c.is_ascii_graphic()) {

@@ -7,7 +7,7 @@ use x509_parser::asn1_rs::{Any, BitString};
 use x509_parser::certificate::X509Certificate;
 use x509_parser::error::X509Error;
 use x509_parser::extensions::{ParsedExtension, X509Extension};
-use x509_parser::oid_registry::OID_PKCS1_RSASSAPSS;
+use x509_parser::oid_registry::{self as oids, OID_PKCS1_RSASSAPSS, Oid};
 use x509_parser::prelude::FromDer;
 use x509_parser::public_key::PublicKey;
 use x509_parser::verify::verify_signature;
@@ -15,6 +15,15 @@ use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo};
 
 use super::crypto_provider;
 use super::distinguished_name::DistinguishedName;
+
+/// The alternative names count, because they may name a SPIFFE trust domain.
+const CONSTRAINTS: [Oid<'static>; 5] = [
+    oids::OID_X509_EXT_BASIC_CONSTRAINTS,
+    oids::OID_X509_EXT_NAME_CONSTRAINTS,
+    oids::OID_X509_EXT_KEY_USAGE,
+    oids::OID_X509_EXT_EXTENDED_KEY_USAGE,
+    oids::OID_X509_EXT_SUBJECT_ALT_NAME,
+];
 
 /// A certificate, as far as it links to others.
 #[derive(Debug, Clone)]
@@ -29,6 +38,8 @@ pub(super) struct Linked {
     is_ca: bool,
     /// In seconds since 1970.
     validity: RangeInclusive<i64>,
+    /// The values of the extensions that limit what a CA may issue.
+    constraints: [Option<Vec<u8>>; 5],
 }
 
 impl Linked {
@@ -40,6 +51,8 @@ impl Linked {
             }
             _ => None,
         };
+        let value_of =
+            |id| parsed.extensions().iter().find(|one| one.oid == id).map(|one| one.value.to_vec());
         Some(Self {
             der: der.clone().into_owned(),
             subject: parsed.subject().into(),
@@ -48,6 +61,7 @@ impl Linked {
             key: parsed.public_key().raw.to_vec(),
             authority_key_id: parsed.extensions().iter().find_map(key_id),
             is_ca: parsed.is_ca(),
+            constraints: CONSTRAINTS.map(value_of),
             validity: parsed.validity().not_before.timestamp()
                 ..=parsed.validity().not_after.timestamp(),
         })
@@ -82,12 +96,15 @@ impl Linked {
 
     /// Whether the CA among `cas` that issued the intermediate `old` has issued this one in its place: with the same name and key,
     /// no earlier, and valid `now`. The holder of a revoked key cannot make such a certificate.
+    ///
+    /// The constraints must be the same too, because rustls may have verified the chain through `old`.
     pub(super) fn supersedes(&self, old: &Self, cas: &[&Self], now: UnixTime) -> bool {
         let has_issued = |ca: &Self, one: &Self| {
             ca.subject == one.issuer && verify(&one.der, &ca.key) == Signature::Valid
         };
         old.is_ca
-            && (&self.subject, &self.key) == (&old.subject, &old.key)
+            && (&self.subject, &self.key, &self.constraints)
+                == (&old.subject, &old.key, &old.constraints)
             && self.validity.start() >= old.validity.start()
             && now.as_secs().try_into().is_ok_and(|now| self.validity.contains(&now))
             && cas.iter().any(|ca| ca.key != old.key && has_issued(ca, old) && has_issued(ca, self))

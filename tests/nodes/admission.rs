@@ -292,6 +292,9 @@ fn a_pasted_allow_entry_is_named_with_its_cure() {
     for (entry, cure) in [
         ("akka.quic://demo@a.internal:4400", "only its host"),
         ("akka.tcp://demo@10.0.0.1:4400", "only its host"),
+        ("quic://a.internal:4400", "only its host"),
+        ("::ffff:10.0.0.1", "without `::ffff:`"),
+        ("https://example.org/a,https://example.org/b", "without commas"),
         ("a.internal:4400", "without a port"),
         ("demo@a.internal:4400", "without a port"),
         ("DNS:a.internal", "`DNS:`"),

@@ -12,7 +12,7 @@ use cluster_quic::{
 };
 use kit::pki::{Ca, Leaf};
 use kit::{Folder, HOST, Testbed, until};
-use rcgen::{CertificateParams, DnType, DnValue, KeyPair, date_time_ymd};
+use rcgen::{BasicConstraints, CertificateParams, DnType, DnValue, IsCa, KeyPair, date_time_ymd};
 use rustls::pki_types::CertificateRevocationListDer;
 use rustls::pki_types::pem::PemObject;
 
@@ -93,7 +93,15 @@ fn a_revoked_intermediate_counts_unless_its_issuer_has_replaced_it() {
     let bundle = [root.pem(), old.pem(), root.crl([2, 4], |_| {})].concat();
     let leaf = |ca: &Ca| ca.issue(&[HOST], serial(9)).with(ca);
     leaf(&copy(&root, 3, [2020, 2200])).load(&bundle).unwrap().check_handshake().unwrap();
+    let constrained = |params: &mut CertificateParams| {
+        params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
+        params.not_before = date_time_ymd(2020, 1, 1);
+    };
     for (what, ca) in [
+        (
+            "with new constraints",
+            Ca::with("middle", KeyPair::from_pem(&key).unwrap(), Some(&root), constrained),
+        ),
         ("revoked too", copy(&root, 4, [2020, 2200])),
         ("older", copy(&root, 3, [2000, 2200])),
         ("expired", copy(&root, 3, [2020, 2021])),
