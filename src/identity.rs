@@ -267,6 +267,24 @@ impl Identity {
         Ok(config)
     }
 
+    /// Checks that peers with the same `provider` could verify this node's chain.
+    pub(crate) fn check_provider(
+        &self,
+        provider: &Arc<CryptoProvider>,
+        now: SystemTime,
+    ) -> Result<(), IdentityError> {
+        let vouch = |trust: &Trust| trust.vouch(&self.inner.chain, ShownBy::Acceptor, now);
+        let (_, trust) = self.trust_with(Some(provider))?;
+        match vouch(&trust) {
+            Err(error) if vouch(&self.inner.trust).is_ok() => Err(IdentityError::Configuration {
+                detail: format!(
+                    "the crypto provider cannot verify this node's certificate chain: {error}"
+                ),
+            }),
+            _ => Ok(()),
+        }
+    }
+
     /// The application's `provider` or else the default one, and verifiers that accept only its signature algorithms.
     fn trust_with(
         &self,

@@ -25,9 +25,10 @@ impl ConfigBuilder {
     /// Uses this provider of rustls 0.23 for all connections, for example for FIPS or to restrict the cipher suites. By default
     /// the node uses aws-lc, whichever provider the process has installed.
     ///
-    /// The node then offers and accepts only the provider's TLS 1.3 cipher suites, key exchanges and signature algorithms.
+    /// The node then offers and accepts only the provider's TLS 1.3 cipher suites and key exchanges, and accepts only its
+    /// signature algorithms.
     /// [Binding](crate::ClusterTransport::bind) fails if the provider has no cipher suite for QUIC, or cannot use the node's
-    /// key.
+    /// key or verify its chain.
     ///
     /// The node still uses aws-lc to check an identity when it is loaded or renewed, for the signatures of CRLs, for fingerprints
     /// and tokens, and for QUIC's Initial packets if the provider lacks AES-128-GCM. `certs/README.md` has the full list.
@@ -104,6 +105,9 @@ impl Config {
         identity: &Identity,
         own: &Address,
     ) -> Result<(), BindError> {
+        if let Some(provider) = &self.crypto_provider {
+            identity.check_provider(provider, self.wall_clock.now())?;
+        }
         if self.policy.naming != Naming::Host {
             return self.policy.check_naming(identity.as_peer()).map_err(BindError::Naming);
         }

@@ -46,21 +46,23 @@ async fn a_node_offers_nothing_but_what_its_provider_has() {
         .map(|group| CryptoProvider { kx_groups: vec![group], ..default_provider() });
     assert_eq!(connect([&p384, &default_provider()]).await, [true; 2]);
     assert_eq!(connect([&p384, &x25519]).await, [false; 2]);
-
-    let mut distrustful = default_provider();
-    distrustful.signature_verification_algorithms.all = &[];
-    assert_eq!(connect([&distrustful, &default_provider()]).await, [false; 2]);
 }
 
 #[tokio::test]
-async fn a_provider_without_a_suite_for_quic_is_refused_at_the_start() {
+async fn an_unusable_provider_is_refused_at_the_start() {
     let usual = cipher_suite::TLS13_AES_128_GCM_SHA256.tls13().unwrap();
     let common = rustls::crypto::CipherSuiteCommon { ..usual.common };
     let only_tcp = Box::leak(Box::new(rustls::Tls13CipherSuite { common, quic: None, ..*usual }));
-    let config = Config::builder("test").crypto_provider(with_suite((&*only_tcp).into()));
-    let error = ClusterTransport::bind(config.build().unwrap(), &Ca::new("ca").identity(&[HOST]))
-        .unwrap_err();
-    assert!(error.to_string().contains("no TLS 1.3 cipher suite that supports QUIC"), "{error}");
+    let mut distrustful = default_provider();
+    distrustful.signature_verification_algorithms.all = &[];
+    for (provider, cause) in [
+        (with_suite((&*only_tcp).into()), "no TLS 1.3 cipher suite that supports QUIC"),
+        (distrustful, "cannot verify this node's certificate chain"),
+    ] {
+        let config = Config::builder("test").crypto_provider(provider).build().unwrap();
+        let error = ClusterTransport::bind(config, &Ca::new("ca").identity(&[HOST])).unwrap_err();
+        assert!(error.to_string().contains(cause), "{error}");
+    }
 }
 
 /// No other test of this program may install a default provider.

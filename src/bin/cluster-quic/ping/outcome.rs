@@ -68,6 +68,7 @@ struct Connection {
     sent_packets: u64,
     lost_packets: u64,
     /// These two are what the dial offered first, which every node of this library accepts.
+    /// This and the key exchange are what `ping` offers first. quinn does not report what the node has chosen.
     cipher_suite: String,
     key_exchange: String,
 }
