@@ -9,6 +9,7 @@ use crate::identity::Identity;
 pub use crate::identity::faults::Part;
 pub use crate::identity::pem::{Blocks, may_hold_key, read_file};
 pub use crate::identity::report::{Issuer, Report};
+pub use crate::identity::system_time;
 pub use crate::text::{escape, escape_truncated, needs_escape};
 pub use crate::wire::call::LIST;
 

@@ -345,7 +345,7 @@ impl fmt::Debug for Identity {
 }
 
 /// Converts a certificate's date. One before 1601 becomes the start of that year, because Windows has no earlier `SystemTime`.
-fn system_time(date: ASN1Time) -> SystemTime {
+pub fn system_time(date: ASN1Time) -> SystemTime {
     const YEAR_1601: i64 = -11_644_473_600;
     let seconds = date.timestamp().max(YEAR_1601);
     let distance = Duration::from_secs(seconds.unsigned_abs());

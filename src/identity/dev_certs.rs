@@ -142,7 +142,7 @@ impl DevCa {
     /// writes it there. The folder is created if it does not exist.
     ///
     /// An existing CA is never overwritten, and processes that start at the same time get the same CA. On Unix, only the key
-    /// file's owner can read it, on Unix. On Windows the file has the permissions of its folder.
+    /// file's owner can read it. On Windows the file has the permissions of its folder.
     ///
     /// # Errors
     ///

@@ -2,14 +2,12 @@
 //! every few milliseconds here; how it decides is tested without files and clocks, beside it.
 
 use std::fs;
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, SystemTime};
 
 use cluster_quic::{
     BindError, Config, DevCa, DevCertOptions, DevCertificate, Event, IdentityError, IdentityFiles,
-    PeerState,
 };
 use kit::{Folder, HOST, LIMIT, until};
 use tokio::time::sleep;
@@ -121,7 +119,7 @@ impl Volume<'_> {
         for (name, content) in files_of(issued, bundle) {
             fs::write(self.dir.join(&version).join(name), content).unwrap();
             if self.versions == 1 {
-                symlink(Path::new("..data").join(name), self.dir.join(name)).unwrap();
+                symlink(std::path::Path::new("..data").join(name), self.dir.join(name)).unwrap();
             }
         }
         symlink(&version, self.dir.join("..data_tmp")).unwrap();
@@ -162,7 +160,7 @@ async fn a_kubernetes_volume_is_followed_and_standing_connections_with_it() {
     put(&other, &issue(&new_ca, 30), new_ca.certificate());
     renewed(&mut peer).await;
     until("the peer sees it", || seen.stats().certificate_expires == node.identity_expires()).await;
-    assert_eq!(seen.stats().state, PeerState::Connected);
+    assert_eq!(seen.stats().state, cluster_quic::PeerState::Connected);
     assert!(watch.last_error().is_none());
     silence(&mut node).await;
 }

@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::time::SystemTime;
 
 use aws_lc_rs::digest;
+use cluster_quic::cli_support::system_time;
 use serde::Serialize;
 use time::OffsetDateTime;
 use x509_parser::certificate::X509Certificate;
@@ -70,8 +71,8 @@ impl Description {
             ca: parsed.is_ca(),
             serial: hex(&parsed.serial.to_bytes_be()),
             version: parsed.version().0 + 1,
-            from: from.into(),
-            until: until.into(),
+            from: system_time(validity.not_before),
+            until: system_time(validity.not_after),
             now,
         })
     }
