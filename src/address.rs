@@ -17,6 +17,9 @@ pub(crate) const ANY_HOST: &str = "any.invalid";
 /// The system name of a node that only guesses the cluster's name when it asks another node for its address.
 pub const GUESSING_SYSTEM: &str = "any.invalid";
 
+/// What the system name of each of the CLI's temporary nodes begins with.
+pub const VISITOR_PREFIX: &str = "cli-";
+
 /// The longest system name or host, in bytes.
 const MAX_NAME: usize = 255;
 

@@ -1,6 +1,6 @@
 //! What the CLI shares with the library. Not a public API.
 
-pub use crate::address::GUESSING_SYSTEM;
+pub use crate::address::{GUESSING_SYSTEM, VISITOR_PREFIX};
 pub use crate::config::values::{duration, listen, lookalike, size};
 use crate::config::{Config, ConfigBuilder, Tcp};
 use crate::error::BindError;

@@ -4,14 +4,17 @@ use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime};
 
 use super::table::{self as t, Kind, Metric};
+use crate::address::VISITOR_PREFIX;
 use crate::error::AssociationError;
 use crate::event::LostReason;
 use crate::lane::Lane;
 use crate::stats::{LaneStats, PeerState, PeerStats, ReceivedStats};
 
-/// Whether the peer has said goodbye and nothing was ever sent, as after `cluster-quic ping`. Such peers would use up the
-/// labels.
+/// Whether the peer is a command of the CLI, or has said goodbye and nothing was ever sent. Such peers would use up the labels.
 pub(super) fn came_and_went(peer: &PeerStats) -> bool {
+    if peer.address.system().starts_with(VISITOR_PREFIX) && peer.address.port() == 1 {
+        return true;
+    }
     let calls = &peer.calls;
     let messages = peer.tells().accepted_frames
         + peer.gossip.accepted

@@ -48,6 +48,23 @@ fn a_node_whose_reader_has_gone_leaves_in_order() {
 }
 
 #[test]
+fn a_signal_ends_a_node_whose_reader_stalls() {
+    let dir = crate::process::node_certificate();
+    let (reader, mut writer) = std::io::pipe().unwrap();
+    let args = ["node", "--plain", "--every", "100ms"];
+    let mut node = Running::start_into(&dir, &args, writer.try_clone().unwrap());
+    let mut lines = BufReader::new(reader).lines();
+    assert!(lines.next().unwrap().unwrap().contains(" is up"));
+    std::thread::spawn(move || std::io::copy(&mut std::io::repeat(b'x'), &mut writer));
+    // The node may take the first signal before its next write.
+    for _ in 0..2 {
+        std::thread::sleep(std::time::Duration::from_secs(1));
+        node.signal(rustix::process::Signal::TERM);
+    }
+    assert_eq!(node.end().code(), Some(1));
+}
+
+#[test]
 fn a_node_whose_terminal_is_closed_leaves_in_order() {
     let (dir, witness, address) = witness();
     let args = ["node", "--join", &address];

@@ -127,6 +127,7 @@ impl Ping {
     ) -> Result<(), Failure> {
         // Do this before the first time limit starts: the first random number of a process takes a tenth of a
         // second, and seconds on a busy machine.
+        let _ = aws_lc_rs::rand::fill(&mut [0]);
         let Some(addresses) = self.resolve(outcome).await? else { return Ok(()) };
         // Leave out what cannot be reached: the host may have IPv6 addresses although this machine has no IPv6.
         let (answered, tried) = match self.ask(&addresses, outcome).await? {

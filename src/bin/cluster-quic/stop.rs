@@ -1,21 +1,42 @@
 //! Waits for signals that ask the tool to stop: SIGINT, SIGTERM and SIGHUP.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
 /// The signal that says that the terminal was closed.
 const HANG_UP: &str = "SIGHUP";
+
+/// A command that takes no signal for so long is blocked, as by output that nobody reads. The signal then ends the process.
+const BLOCKED: Duration = Duration::from_secs(5);
 
 /// Receives the names of signals that ask the tool to stop.
 pub(crate) struct Stop {
     signals: UnboundedReceiver<&'static str>,
     /// Whether the tool is already stopping.
     ending: bool,
+    /// How many signals the command has taken.
+    taken: Arc<AtomicU64>,
 }
 
 impl Stop {
     /// Watches for signals from now on. Call within a tokio runtime.
     pub(crate) fn new() -> Self {
         let (sender, receiver) = unbounded_channel();
+        let stop = Self::of(receiver);
+        let taken = Arc::clone(&stop.taken);
+        let forward = move |name| {
+            let (before, taken) = (taken.load(Relaxed), Arc::clone(&taken));
+            tokio::spawn(async move {
+                tokio::time::sleep(BLOCKED).await;
+                if taken.load(Relaxed) == before {
+                    std::process::exit(1);
+                }
+            });
+            sender.send(name).is_ok()
+        };
         #[cfg(unix)]
         {
             use tokio::signal::unix::{SignalKind, signal};
@@ -30,22 +51,22 @@ impl Stop {
                 }
                 // If this fails, the signal ends the process as usual.
                 let Ok(mut signals) = signal(kind) else { continue };
-                let sender = sender.clone();
-                tokio::spawn(async move {
-                    while signals.recv().await.is_some() && sender.send(name).is_ok() {}
-                });
+                let forward = forward.clone();
+                tokio::spawn(
+                    async move { while signals.recv().await.is_some() && forward(name) {} },
+                );
             }
         }
         #[cfg(not(unix))]
-        tokio::spawn(async move {
-            while tokio::signal::ctrl_c().await.is_ok() && sender.send("Ctrl-C").is_ok() {}
-        });
-        Self::of(receiver)
+        tokio::spawn(
+            async move { while tokio::signal::ctrl_c().await.is_ok() && forward("Ctrl-C") {} },
+        );
+        stop
     }
 
     /// Takes the signals' names from any channel, so that tests can send them.
     pub(crate) fn of(signals: UnboundedReceiver<&'static str>) -> Self {
-        Self { signals, ending: false }
+        Self { signals, ending: false, taken: Arc::default() }
     }
 
     /// Notes that the tool is stopping for another reason than a signal.
@@ -59,7 +80,7 @@ impl Stop {
     /// closed, so a second one does not mean that the user wants the tool to stop at once.
     pub(crate) async fn wait(&mut self) -> &'static str {
         loop {
-            match self.signals.recv().await {
+            match self.signals.recv().await.inspect(|_| _ = self.taken.fetch_add(1, Relaxed)) {
                 Some(HANG_UP) if self.ending => {}
                 Some(name) => {
                     self.ending = true;

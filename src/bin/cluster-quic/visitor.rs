@@ -205,7 +205,11 @@ pub(crate) fn any(to: &[SocketAddr]) -> IpAddr {
 /// A system name that no other node has. The visited node would take two nodes with the same address for one that has restarted.
 pub(crate) fn unique_system() -> String {
     // Its keys come from the operating system's random number generator.
-    format!("cli-{:016x}", RandomState::new().hash_one(std::process::id()))
+    format!(
+        "{}{:016x}",
+        cli_support::VISITOR_PREFIX,
+        RandomState::new().hash_one(std::process::id())
+    )
 }
 
 #[cfg(test)]
