@@ -24,7 +24,15 @@
 //! }
 //! ```
 //!
-//! `docs/openraft.md` has the settings and limits.
+//! # Time limits
+//!
+//! * A heartbeat, a vote and a leader transfer time out after openraft's `hard_ttl`. For a heartbeat, that is one
+//!   `heartbeat_interval`, so make the interval longer than two RTTs.
+//! * A call that carries log entries may take up to 60 s. Heartbeats continue meanwhile, and the entries are not sent twice.
+//! * A snapshot has no time limit, so `install_snapshot_timeout` has no effect. If the connection ends, openraft restarts the
+//!   transfer.
+//!
+//! `docs/openraft.md` has more settings and limits.
 
 use std::fmt;
 
