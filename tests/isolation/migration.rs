@@ -138,7 +138,7 @@ async fn a_saturated_connection_migrates() {
     }
 }
 
-/// Each node's ACKs leave with its data, in packets that no longer arrive. With a long RTT the connection may be replaced.
+/// Each node's ACKs leave with its data, in packets that no longer arrive.
 #[tokio::test(start_paused = true)]
 async fn a_lower_mtu_loses_no_tell_while_both_nodes_send() {
     for (delay, phase) in [1, 50].into_iter().flat_map(|ms| (0..4).map(move |n| (ms, n))) {
@@ -156,7 +156,7 @@ async fn a_lower_mtu_loses_no_tell_while_both_nodes_send() {
         for peer in &pair.peers {
             peer.flush().await.unwrap();
         }
-        assert!(delay == 50 || pair.connections() == [1, 1], "phase {phase}");
+        assert_eq!(pair.connections(), [1, 1], "{delay} ms, {phase}");
     }
 }
 

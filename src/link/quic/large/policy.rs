@@ -6,7 +6,7 @@
 //!
 //! If the path's MTU shrinks under bulk in both directions, all acknowledgements are lost with the full packets that carry them, so quinn
 //! finds no black hole. Therefore a backlogged connection that hears nothing *fragments*: its plain packets leave in parts that any path
-//! carries. If it has to do so twice in a row and packets are lost, it falls, so that quinn searches for the MTU again.
+//! carries. If packets then turn out to be lost, it falls, so that quinn searches for the MTU again.
 
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
@@ -28,9 +28,6 @@ const MAX_WEIGHT: Duration = Duration::from_millis(40);
 
 /// A change takes some twenty round trips with small packets, so only a LAN's are short enough.
 const MAX_RTT: Duration = Duration::from_millis(5);
-
-/// A path that needs fragments again within this time has not just had an outage.
-const FRAGMENTS_AGAIN: Duration = Duration::from_secs(5);
 
 /// Large packets begin if less than the first part of the bytes is lost, and end above the second. Each lost datagram loses eleven.
 const CLEAN: f64 = 0.0005;
@@ -71,8 +68,6 @@ pub(in crate::link::quic) struct Policy {
     backlogged: bool,
     can_fragment: bool,
     is_fragmenting: bool,
-    /// When a period with fragments last ended.
-    fragmented: Option<Instant>,
     /// The bytes that the path has lost since the last period without a loss.
     lost: u64,
     change: Change,
@@ -160,7 +155,6 @@ impl Policy {
             backlogged: false,
             can_fragment: true,
             is_fragmenting: false,
-            fragmented: None,
             lost: 0,
             change: Change::None,
             pings: Pings::default(),
@@ -298,9 +292,7 @@ impl Policy {
         let lasted = self.decided.map_or(Duration::MAX, |at| now.duration_since(at));
         let wanted = match self.size.parts {
             _ if self.is_fragmenting => {
-                let is_again =
-                    self.fragmented.replace(now).is_some_and(|at| now < at + FRAGMENTS_AGAIN);
-                self.is_fragmenting = is_again && lost > 0;
+                self.is_fragmenting = lost > 0;
                 self.is_fragmenting
             }
             None => near && rate >= self.min_rate && loss < CLEAN && lasted >= self.wait,

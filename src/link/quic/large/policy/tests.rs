@@ -122,28 +122,21 @@ fn a_real_black_hole_ends_large_packets() {
 }
 
 #[test]
-fn fragments_end_without_a_fall_unless_they_are_needed_again() {
-    let mut flow = Flow::new();
-    let mut after_silence = |lost| {
+fn fragments_end_with_a_fall_only_if_packets_were_lost() {
+    for (lost, falls) in [(0, false), (1471, true)] {
+        let mut flow = Flow::new();
         assert_eq!(flow.begin(1000, 0, 1, true), None);
-        let mut falls = Vec::new();
-        for _ in 0..2 {
-            let Flow(policy, now) = &mut flow;
-            policy.on_probe();
-            let Split { parts, max_split, limit, .. } = policy.split();
-            assert_eq!((parts.unwrap().datagram, max_split, limit), (1200, 1471, 6500));
-            policy.on_loss(*now, lost).unwrap();
-            // Two acknowledgements are enough.
-            let mut ack = || {
-                *now += AFTER_TROUBLE;
-                policy.on_ack(*now, Ack { bytes: 1000, newest: *now - MS, backlogged: true })
-            };
-            let is_falling = ack() || ack();
-            assert_eq!(policy.split().parts.is_some(), is_falling);
-            falls.push(is_falling);
-        }
-        falls
-    };
-    assert_eq!(after_silence(0), [false, false]);
-    assert_eq!(after_silence(1471), [false, true]);
+        let Flow(policy, now) = &mut flow;
+        policy.on_probe();
+        let Split { parts, max_split, limit, .. } = policy.split();
+        assert_eq!((parts.unwrap().datagram, max_split, limit), (1200, 1471, 6500));
+        policy.on_loss(*now, lost).unwrap();
+        // Two acknowledgements are enough.
+        let mut ack = || {
+            *now += AFTER_TROUBLE;
+            policy.on_ack(*now, Ack { bytes: 1000, newest: *now - MS, backlogged: true })
+        };
+        assert_eq!((ack(), ack()), (false, falls));
+        assert_eq!(policy.split().parts.is_some(), falls);
+    }
 }
