@@ -68,6 +68,14 @@ fn start(name: &str, folder: &Path) -> Process {
     cargo.args(["build", "--locked", "--quiet", "--profile", "test", "--example", name]);
     // Another profile or other features would build the dependencies again.
     cargo.args(cfg!(feature = "cli").then_some("--all-features"));
+    // So would the variables that Cargo has set for this test, because the build script of `ring` watches them.
+    for (name, _) in std::env::vars_os() {
+        if name.to_str().is_some_and(|name| {
+            name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_")
+        }) {
+            cargo.env_remove(name);
+        }
+    }
     cargo.arg("--manifest-path").arg(concat!(env!("CARGO_MANIFEST_DIR"), "/Cargo.toml"));
     assert!(cargo.status().unwrap().success(), "{name} does not build");
     // target/debug/deps/project-0123456789abcdef
