@@ -1,4 +1,4 @@
-//! Raft by [`openraft`] (feature `openraft`): its network, and the handlers on the receiving node.
+//! An adapter for [`openraft`] (feature `openraft`): the network that sends Raft's messages, and the handlers that receive them.
 //!
 //! Heartbeats, votes and log entries are [calls](crate::Peer::call), and a snapshot is a
 //! [stream](crate::Peer::open_stream). All share the one connection that two nodes have, but a heartbeat never
@@ -42,7 +42,7 @@
 //! # Addresses
 //!
 //! A `BasicNode` must hold `host:port` or a full [`Address`](crate::Address). If you use another node type, or store something
-//! else in it, provide the addresses with [`RaftTransport::with_addresses`].
+//! other than the address in the `BasicNode`, provide the addresses with [`RaftTransport::with_addresses`].
 //!
 //! # Forwarding to the leader
 //!
@@ -208,8 +208,8 @@ where
     }
 }
 
-/// Lets `raft` handle the requests of the other nodes. Call it once, right after [`Raft::new`]. Until then the other nodes
-/// cannot reach this Raft node.
+/// Lets `raft` handle the requests of the other nodes. Call it once, right after [`Raft::new`]. The other nodes cannot reach this
+/// Raft node until you have called `serve`.
 ///
 /// The transport keeps `raft` alive until you call [`stop_serving`]. When your program stops, shut down `raft` first and then
 /// the transport.
@@ -227,8 +227,8 @@ where
     serve_group(transport, "", raft)
 }
 
-/// Like [`serve`], for one of several Raft groups on the same nodes. Its [`RaftTransport`] has the same
-/// [`group`](RaftTransport::group).
+/// Like [`serve`], for one of several Raft groups on the same nodes. Pass the same name to [`RaftTransport::group`] when you create
+/// the network for `raft`.
 ///
 /// # Errors
 /// [`HandlerExists`]: the transport serves a `Raft` of this group with this id already.

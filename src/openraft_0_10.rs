@@ -1,4 +1,5 @@
-//! Raft by openraft 0.10 (feature `openraft-0_10`): its network, and the handlers on the receiving node.
+//! An adapter for openraft 0.10 (feature `openraft-0_10`): the network that sends Raft's messages, and the handlers that receive
+//! them.
 //!
 //! Heartbeats, votes, entries and leader transfers are [calls](crate::Peer::call), and a snapshot is a
 //! [byte stream](crate::Peer::open_stream). A heartbeat waits neither for entries nor for a snapshot.
@@ -26,8 +27,8 @@
 //!
 //! # Time limits
 //!
-//! * A heartbeat, a vote and a leader transfer time out after openraft's `hard_ttl`. For a heartbeat, that is one
-//!   `heartbeat_interval`, so make the interval longer than two RTTs.
+//! * A heartbeat, a vote and a leader transfer time out after the limit that openraft passes with the request
+//!   (`RPCOption::hard_ttl`). For a heartbeat, that limit is one `heartbeat_interval`, so make the interval longer than two RTTs.
 //! * A call that carries log entries may take up to 60 s. Heartbeats continue meanwhile, and the entries are not sent twice.
 //! * A snapshot has no time limit, so `install_snapshot_timeout` has no effect. If the connection ends, openraft restarts the
 //!   transfer.

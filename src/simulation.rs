@@ -1,7 +1,7 @@
 //! Tests a cluster on a simulated network: real QUIC and TLS, with delay, loss and partitions, on tokio's paused clock.
 //!
-//! Waiting takes no real time, and a seed repeats a run. Enable the features `simulation` of this crate and `test-util` of tokio
-//! in your `[dev-dependencies]`, and mark the test `#[tokio::test(start_paused = true)]`.
+//! Waiting takes no real time, and the same random seed reproduces a run. Enable the features `simulation` of this crate and
+//! `test-util` of tokio in your `[dev-dependencies]`, and mark the test `#[tokio::test(start_paused = true)]`.
 //!
 //! ```
 //! use std::time::Duration;
@@ -28,11 +28,13 @@
 //!
 //! # What a seed repeats
 //!
-//! The same program with the same seed has the same run, also in another process. All nodes get the same events, messages and errors,
-//! in the same order and at the same simulated times. Packets have the same times and lengths. That covers membership by `foca`, and it
-//! holds for [`InProcessNetwork::with_seed`](crate::InProcessNetwork::with_seed) too.
+//! A program behaves identically each time it runs with the same seed, even in another process. All nodes get the same events,
+//! messages and errors, in the same order and at the same simulated times. Packets have the same times and lengths. SWIM membership
+//! through the `foca` adapter is reproducible too, and so is a run on
+//! [`InProcessNetwork::with_seed`](crate::InProcessNetwork::with_seed).
 //!
-//! It takes a current-thread runtime that starts with its clock paused, and one runtime per run. Your own code must repeat as well:
+//! Each run needs a current-thread runtime of its own, which starts with its clock paused. Your own code must be deterministic as
+//! well:
 //!
 //! | source of randomness | use instead |
 //! |---|---|
@@ -40,16 +42,18 @@
 //! | the order of a `HashMap` or `HashSet` | `BTreeMap`, `BTreeSet` |
 //! | several tasks that wait on one `watch` channel, or in `Swim::joined` | `Notify`, `broadcast`; one task |
 //! | `std::time::Instant`, `SystemTime` | `tokio::time::Instant` |
-//! | threads, `spawn_blocking`, files, real sockets | nothing: the paused clock does not wait for all of them |
+//! | threads, `spawn_blocking`, files, real sockets | avoid them, because the paused clock does not wait for all of them |
 //!
-//! A seed does not decide these:
+//! These can differ between runs with the same seed:
 //!
 //! * The bytes of packets. TLS secrets and connection IDs come from the system's random numbers, as in production.
 //! * What atomr, chitchat and openraft do, because they draw their own random numbers.
-//! * When `watch_identity` and the metrics exporter read, because they use threads. Which log lines a rate limit suppresses.
-//! * The run under another version of this crate or its dependencies. Keep `Cargo.lock` with a seed that found a bug.
+//! * The times at which `watch_identity` reads its files and the metrics exporter reads the statistics, because both use threads.
+//!   The log lines that a rate limit suppresses can differ too.
+//! * The whole run, if the version of this crate or of a dependency changes. So if a seed finds a bug, save `Cargo.lock` together
+//!   with that seed.
 //!
-//! Pass time with `sleep`. Nodes take tokio's `advance` for a pause of the whole process.
+//! Let time pass with `tokio::time::sleep`. Nodes treat a jump by `tokio::time::advance` as a pause of the whole process.
 
 #[doc(hidden)]
 mod bbr;
@@ -122,7 +126,8 @@ impl fmt::Debug for Simulation {
 }
 
 impl Simulation {
-    /// A network in which each pair of nodes has its own `link`, in each direction. `seed` decides all that is random.
+    /// Creates a network in which each pair of nodes has a separate link in each direction, with the properties of `link`. `seed`
+    /// determines all of the simulation's random choices.
     ///
     /// # Panics
     /// Outside a tokio runtime, because the simulation uses the runtime's clock.
@@ -146,16 +151,17 @@ impl Simulation {
         }))
     }
 
-    /// Starts a node on `host`, a DNS name or an IP address. Its port is 1 unless `advertise_port` sets another, as
-    /// [in process](ClusterTransport::in_process). To restart a node, [`crash`](Self::crash) it or shut it down, and start it again.
+    /// Starts a node on `host`, a DNS name or an IP address. As with [`ClusterTransport::in_process`], the node's port is 1 unless
+    /// `advertise_port` sets another. To restart a node, [`crash`](Self::crash) it or shut it down, and start it again.
     ///
     /// The node gets a certificate for `host`, and an incarnation from the seed unless `config` sets one. It runs with
-    /// [`Runtime::Simulated`]. The settings `bind`, `advertise_host` and `runtime` are ignored. A name resolves once a node has
-    /// started on it, to an address in 198.18.0.0/15, so a node on an IPv6 address cannot reach it.
+    /// [`Runtime::Simulated`]. The settings `bind`, `advertise_host` and `runtime` are ignored. A DNS name resolves only after a
+    /// node has started on it. It resolves to an IPv4 address in 198.18.0.0/15, so a node on an IPv6 address cannot reach a node
+    /// that was started on a name.
     ///
     /// # Errors
-    /// [`BindError::AddressTaken`] if a node runs at that host and port. [`BindError::Config`] if `host` is invalid or in that range,
-    /// or if the setting `tcp` is on: the network carries only UDP.
+    /// [`BindError::AddressTaken`] if a node runs at that host and port. [`BindError::Config`] if `host` is invalid or is an IP
+    /// address in 198.18.0.0/15. Also `BindError::Config` if the setting `tcp` is on, because the network carries only UDP.
     pub fn start(&self, mut config: Config, host: &str) -> Result<ClusterTransport, BindError> {
         let port = config.advertise_port.unwrap_or(IN_PROCESS_PORT);
         let address = Address::new(&config.system, host, port).map_err(ConfigError::Address)?;
@@ -170,8 +176,8 @@ impl Simulation {
         self.bind_socket(config, socket, &identity)
     }
 
-    /// Replaces the link between two nodes, in both directions. A partition stays. Packets in flight keep their arrival times, and
-    /// later ones queue behind them.
+    /// Replaces the link between two nodes, in both directions. A partition between them stays in effect. Packets in flight keep
+    /// their arrival times, and later ones queue behind them.
     ///
     /// ```
     /// # use std::time::Duration;
@@ -229,8 +235,8 @@ impl Simulation {
 
     /// Stops a node from sending and receiving for `duration`, and returns at once. Packets wait, and none is lost.
     ///
-    /// Unlike in a stopped process, the node's tasks and timers keep running. So it takes its peers for silent too, and its membership
-    /// protocol may spread that verdict afterwards.
+    /// Unlike in a stopped process, the node's tasks and timers keep running. So the paused node also sees its peers as silent, and
+    /// after the pause its membership protocol may tell other nodes that those peers have failed.
     #[track_caller]
     #[doc(alias = "stall")]
     pub fn pause(&self, node: &Address, duration: Duration) {
@@ -240,7 +246,8 @@ impl Simulation {
     /// Ends a node as a crash of its process would, and frees its address.
     ///
     /// The node says no goodbye, but packets that it has sent still arrive. Its running handlers are cancelled, the messages in its queues
-    /// are not handled, and whatever you send through it fails. Abort the tasks that you have spawned for it yourself.
+    /// are not handled, and whatever you send through it fails. Tasks that your test has spawned for the node keep running, so you
+    /// must abort those.
     #[track_caller]
     pub fn crash(&self, node: &Address) {
         self.kill(node);

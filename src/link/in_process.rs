@@ -1,6 +1,6 @@
 //! Connects the nodes of one process by channels: for tests, and for clusters within one process.
 //!
-//! Encoding, queues, hellos and acknowledgements are the same as with QUIC. A test can partition
+//! Encoding, queues, the hello exchange and acknowledgements are the same as with QUIC. A test can partition
 //! two nodes, heal the partition, and kill nodes.
 
 use std::collections::{HashMap, HashSet};
@@ -78,11 +78,12 @@ impl InProcessNetwork {
         Self::default()
     }
 
-    /// An empty network on which a seed repeats a run: the same events, in the same order and at the same times. That takes a
-    /// current-thread runtime that starts with its clock paused, as in `#[tokio::test(start_paused = true)]`.
+    /// An empty network whose runs are reproducible: the same `seed` gives the same events, in the same order and at the same
+    /// times. This requires a current-thread runtime that starts with its clock paused, as in
+    /// `#[tokio::test(start_paused = true)]`.
     ///
-    /// Nodes get their incarnations from the seed unless their settings have one, and they run with [`Runtime::Simulated`]. The module
-    /// `simulation` lists what a seed does not decide.
+    /// Each node's incarnation is derived from the seed, unless the node's `Config` sets an incarnation. All nodes run with
+    /// [`Runtime::Simulated`]. The module `simulation` lists what can still differ between runs with the same seed.
     pub fn with_seed(seed: u64) -> Self {
         Self(Arc::new(Shared { incarnations: Some(Incarnations::new(seed)), ..Shared::default() }))
     }

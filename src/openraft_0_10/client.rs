@@ -1,4 +1,5 @@
-//! The sending side. openraft 0.10 sends heartbeats from a task of their own, so unlike with 0.9 none are added here.
+//! The sending side. openraft 0.10 sends heartbeats from a separate task. So this adapter, unlike the one for 0.9, adds no
+//! heartbeats of its own.
 
 use std::fmt;
 use std::marker::PhantomData;
@@ -58,8 +59,8 @@ impl<C: RaftTypeConfig<Node = BasicNode>, D> RaftTransport<C, D> {
 }
 
 impl<C: RaftTypeConfig, D> RaftTransport<C, D> {
-    /// Reaches each node at the address that `addresses` returns: `host:port`, or a whole [`Address`](crate::Address)
-    /// as text. `addresses` runs before each message, so a node may move. It must not block.
+    /// Reaches each node at the address that `addresses` returns: `host:port`, or a full [`Address`](crate::Address) as text.
+    /// `addresses` is called before each message, so a node's address may change. The function must not block.
     pub fn with_addresses(
         transport: &ClusterTransport,
         addresses: impl Fn(&C::NodeId, &C::Node) -> String + Send + Sync + 'static,
@@ -72,7 +73,7 @@ impl<C: RaftTypeConfig, D> RaftTransport<C, D> {
         Self { find, group: String::new(), data: PhantomData }
     }
 
-    /// For one of several Raft groups on the same nodes. Serve it with [`serve_group`](super::serve_group).
+    /// Names the Raft group, if several groups run on the same nodes. Serve that group with [`serve_group`](super::serve_group).
     pub fn group(self, name: &str) -> Self {
         Self { group: name.to_owned(), ..self }
     }

@@ -1,4 +1,4 @@
-//! The response to entries. openraft leaves its encoding to the network.
+//! The response to a call that appends log entries. openraft leaves the encoding of that response to the network adapter.
 
 use openraft_0_10::RaftTypeConfig;
 use openraft_0_10::raft::{AppendError, ConflictHint};

@@ -20,13 +20,14 @@ use crate::transport::ClusterTransport;
 
 /// Lets `raft` respond to the other nodes. Call it once, right after [`Raft::new`].
 ///
-/// `new_snapshot` creates an empty buffer or file for each incoming snapshot. The state machine gets it complete and
-/// rewound. If the transfer fails, it is dropped.
+/// `new_snapshot` creates an empty buffer or file for each incoming snapshot. The adapter writes the whole snapshot into it, seeks
+/// back to the start, and then passes it to the state machine. If the transfer fails, the adapter drops the buffer or file.
 ///
 /// The transport keeps `raft` alive until [`stop_serving`]. Shut down `raft` before the transport.
 ///
 /// # Errors
-/// [`HandlerExists`]: the transport serves a `Raft` with this id already, of either version of openraft.
+/// [`HandlerExists`]: the transport already serves a `Raft` with this id, whether through this module or through the one for
+/// openraft 0.9.
 pub fn serve<C, S, F>(
     transport: &ClusterTransport,
     raft: &Raft<C, S>,
@@ -83,8 +84,8 @@ where
     })
 }
 
-/// Removes the handlers of [`serve`] or [`serve_group`], so that another `Raft` can replace this one. For [`serve`],
-/// `group` is empty.
+/// Removes the handlers that [`serve`] or [`serve_group`] has set, so that another `Raft` can replace this one. To undo [`serve`],
+/// pass an empty `group`.
 pub fn stop_serving<C: RaftTypeConfig, S: RaftStateMachine<C>>(
     transport: &ClusterTransport,
     group: &str,
