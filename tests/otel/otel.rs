@@ -18,7 +18,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 fn export_spans(provider: &SdkTracerProvider) {
     let spans = tracing_opentelemetry::layer()
         .with_tracer(provider.tracer("my-node"))
-        // A task has neither a thread nor times of being busy that are worth a clock's reading at each poll.
+        // A task moves between threads, and tracking its idle time would read the clock at each poll.
         .with_threads(false)
         .with_tracked_inactivity(false)
         .with_location(false);
