@@ -57,9 +57,14 @@ pub(crate) struct Node {
 impl ProbedCluster {
     /// Makes a network whose links are unlimited, except those made by [`join`](Self::join).
     pub(crate) fn new() -> Self {
+        Self::with_seed(7)
+    }
+
+    /// `seed` decides which packets the links lose.
+    pub(crate) fn with_seed(seed: u64) -> Self {
         let ca = DevCa::new("isolation").unwrap();
         let identity = ca.identity(&["127.0.0.1"]).unwrap();
-        Self { simulation: Simulation::shared(Pipe::default()), ca, identity }
+        Self { simulation: Simulation::shared_with_seed(seed, Pipe::default()), ca, identity }
     }
 
     pub(crate) fn node(

@@ -4,6 +4,7 @@
 //! CLUSTER_QUIC_SEEDS=100 cargo test --all-features --test isolation differential -- --nocapture
 //! ```
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,7 +38,7 @@ enum Change {
 struct Episode {
     change: Change,
     /// Indexes of the two directions.
-    directions: std::ops::Range<usize>,
+    directions: Range<usize>,
     after: Duration,
     lasts: Duration,
 }
@@ -58,7 +59,7 @@ fn episodes(seed: u64) -> Vec<Episode> {
     (0..2).map(episode).collect()
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq)]
 struct Harm {
     broken: bool,
     replaced: bool,
@@ -67,8 +68,8 @@ struct Harm {
 }
 
 /// A byte stream fills each direction.
-async fn run(clean: &Pipe, episodes: Vec<Episode>, large_packets: bool) -> Harm {
-    let (world, mut harm) = (ProbedCluster::new(), Harm::default());
+async fn run(seed: u64, clean: &Pipe, episodes: Vec<Episode>, large_packets: bool) -> Harm {
+    let (world, mut harm) = (ProbedCluster::with_seed(seed), Harm::default());
     let network = world.simulation.network();
     network.enable_offload();
     let config = |config| large_packets_from(config, RATE / 4.0).large_packets(large_packets);
@@ -112,8 +113,9 @@ async fn run(clean: &Pipe, episodes: Vec<Episode>, large_packets: bool) -> Harm 
 #[test]
 fn large_packets_do_no_harm() {
     let lan = Pipe { rate: Some(RATE), queue: 500_000, ..Pipe::default() };
-    let both =
-        |seed| [true, false].map(|large| simulate(async || run(&lan, episodes(seed), large).await));
+    let both = |seed| {
+        [true, false].map(|large| simulate(async || run(seed, &lan, episodes(seed), large).await))
+    };
     let runs =
         over_seeds("large_packets_do_no_harm", 6, both, |seed| format!("{:?}", episodes(seed)));
     assert!(
@@ -131,6 +133,30 @@ fn large_packets_do_no_harm() {
         }
     }
     assert_eq!(failed, 0);
+}
+
+/// Checks that one sudden `change` does no harm, whenever it comes.
+fn assert_harmless(test: &str, change: Change, directions: Range<usize>, large_packets: bool) {
+    let lan = Pipe { rate: Some(RATE), queue: 500_000, ..Pipe::default() };
+    let episode = |seed| {
+        let after = Random::new(seed).millis(700, 1000);
+        Episode { change, directions: directions.clone(), after, lasts: 2 * SECOND }
+    };
+    let survives = |seed| {
+        let harm = simulate(async || run(seed, &lan, vec![episode(seed)], large_packets).await);
+        assert_eq!(harm, Harm { had_large_packets: large_packets, ..Harm::default() });
+    };
+    over_seeds(test, 24, survives, |seed| format!("{:?}", episode(seed)));
+}
+
+#[test]
+fn sudden_loss_raises_no_alarm() {
+    assert_harmless("sudden_loss_raises_no_alarm", Change::Loss(0.1), 0..2, true);
+}
+
+#[test]
+fn backlogged_dialler_migrates() {
+    assert_harmless("backlogged_dialler_migrates", Change::Filter, 1..2, false);
 }
 
 #[test]
@@ -154,7 +180,7 @@ fn shrinking_mtu_breaks_no_stream() {
     };
     let survives = |seed| {
         let (pipe, episode) = path(seed);
-        let harm = simulate(async || run(&pipe, vec![episode], true).await);
+        let harm = simulate(async || run(seed, &pipe, vec![episode], true).await);
         assert!(!harm.broken && !harm.replaced, "{harm:?}");
     };
     over_seeds("shrinking_mtu_breaks_no_stream", 16, survives, |seed| format!("{:?}", path(seed)));

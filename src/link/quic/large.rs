@@ -12,7 +12,7 @@
 //! waits meanwhile, or this node's acknowledgements would be discarded with it. They leave with the pings. A fall does not ping, because
 //! its path may be slow.
 //!
-//! The [policy] decides when.
+//! Step 1 also discards the acknowledgements in full packets, so it pauses while none come back. The [policy] decides when.
 
 mod policy;
 
@@ -26,7 +26,6 @@ pub(super) use policy::{Ack, Policy, Size};
 use super::flow::Flow;
 use super::path::Path;
 use super::socket::Ports;
-use super::timestamps::PROBE;
 use crate::wire::flow::Message;
 use crate::wire::parts::MAX_PACKET;
 
@@ -42,14 +41,6 @@ pub(super) const RECEIVE_BUFFER: usize = MAX_PACKET as usize + 1024;
 pub(super) const SEND_BUFFER: usize = 2 * LOSSES * (MAX_PACKET as usize + 64);
 
 static FILLER: [u8; MAX_PACKET as usize] = [0; MAX_PACKET as usize];
-
-/// The datagram for a probe of the failure detector. During a change it leaves no room for stream data, which would fill its packet.
-pub(super) fn probe(connection: &Connection, path: &Path) -> Bytes {
-    match connection.max_datagram_size().filter(|_| path.packet_size(Policy::on_probe)) {
-        Some(full) => Bytes::from_static(&FILLER[..full.saturating_sub(NEARLY_FULL)]),
-        None => PROBE,
-    }
-}
 
 /// Offers the peer to join its parts, and changes the size of this node's packets. It runs for as long as the flow task.
 pub(super) async fn run(

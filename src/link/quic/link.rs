@@ -16,10 +16,10 @@ use super::flow::{FlowTask, Receiver, Sender};
 use super::lane::{Parent, QuicReader, QuicWriter, READ_BATCH};
 use super::large;
 use super::over_tcp::{carrier_of, ended};
-use super::path::Path;
+use super::path::{PROBE_PACKETS, Path};
 use super::settings::streams;
 use super::socket::tcp::Tunnel;
-use super::timestamps::Exchange;
+use super::timestamps::{Exchange, PROBE};
 use crate::address::Address;
 use crate::config::memory_plan::SMALL_MESSAGE;
 use crate::error::AssociationError;
@@ -321,10 +321,10 @@ impl Link for QuicLink {
         } else {
             self.path.end_trial();
         }
-        let datagram = large::probe(&self.connection, &self.path);
-        self.path.exempt(1);
+        self.path.packet_size(large::Policy::on_probe);
+        self.path.exempt(PROBE_PACKETS);
         // Fails if the peer takes no datagrams. Then QUIC's own probes remain.
-        let _ = self.connection.send_datagram(datagram);
+        let _ = self.connection.send_datagram(PROBE);
     }
 }
 

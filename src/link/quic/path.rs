@@ -31,6 +31,10 @@ const MAX_TRIALS: usize = 8;
 /// A probe avoids so many of the spare ports that were tried last. More would open more sockets for each paused peer.
 const AVOIDED: usize = 2;
 
+/// As many as QUIC's own probes have, so that the peer acknowledges them at once. A delayed acknowledgement may find the
+/// anti-amplification limit of a new port used up.
+pub(super) const PROBE_PACKETS: usize = 2;
+
 /// Where packets leave from.
 #[derive(Debug, Clone, Default)]
 pub(super) enum Port {
@@ -169,11 +173,6 @@ impl Path {
         self.closing.load(Relaxed) || self.exempt.load(Relaxed) > 0
     }
 
-    /// A loss probe ignores the window by itself, and carries the failure detector's probe if one waits.
-    pub(super) fn on_loss_probe(&self) {
-        let _ = self.exempt.compare_exchange(1, 0, Relaxed, Relaxed);
-    }
-
     /// Call this before the write, which wakes the connection's task. If that sends in between, the gossip merely waits its turn.
     pub(super) fn on_gossip(&self, bytes: usize) {
         let headers = bytes / 16;
@@ -247,6 +246,10 @@ impl Path {
         self.outstanding.store(in_flight > 0, Relaxed);
         let state = &mut *self.state();
         if let Some(ack @ Ack { newest, .. }) = ack {
+            if state.size.is_silent() {
+                // Lost probes fill the window until a later packet is acknowledged.
+                self.exempt(PROBE_PACKETS);
+            }
             if state.size.on_ack(now, ack) {
                 self.resize.notify_one();
             }

@@ -18,8 +18,8 @@ const MIN_TIMEOUT: Duration = Duration::from_millis(4);
 /// With a longer one, the failure detector redials before a reserve can help.
 const MAX_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// A connection that has waited so long for its window lets one large packet exceed it when something arrives, because the peer may
-/// be waiting for that acknowledgement too.
+/// A connection that has waited so long for its window lets one packet exceed it when something arrives, because the peer may be
+/// waiting for that acknowledgement too. On a lossy path it does so at this interval even if it has not waited.
 const OVERDUE: Duration = Duration::from_millis(60);
 
 /// The length of a loss probe that stream data has filled.
@@ -35,6 +35,9 @@ pub(super) struct Reserve {
     stalled: bool,
     /// Whether the next packet has an acknowledgement that is [`OVERDUE`].
     overdue: bool,
+    /// The same on a lossy path, and when that was last so.
+    due: bool,
+    last_due: Option<Instant>,
     last_sent: Option<Instant>,
     hold: Option<Hold>,
     /// Whether there was a hold when this run began.
@@ -59,11 +62,13 @@ impl Reserve {
             && (self.was_held || self.last_sent.is_some_and(|at| now >= at + MIN_TIMEOUT));
         self.overdue =
             self.waiting && arrived && self.last_sent.is_some_and(|at| now >= at + OVERDUE);
+        self.due = arrived && self.last_due.is_none_or(|at| now >= at + OVERDUE);
+        self.last_due = self.last_due.max(self.due.then_some(now));
     }
 
-    /// An arrival that acknowledges something shows that the path works, so it counts only if that is `lossy`.
+    /// Unless the path is `lossy`, an arrival that acknowledges something shows that it works.
     pub(super) fn is_overdue(&self, lossy: bool) -> bool {
-        self.overdue && (self.waiting || lossy)
+        (self.overdue && self.waiting) || (self.due && lossy)
     }
 
     pub(super) fn is_stalled(&self) -> bool {
@@ -82,11 +87,8 @@ impl Reserve {
     pub(super) fn on_sent(&mut self, now: Instant, bytes: u64, path: &Arc<Path>) {
         let gap = now.saturating_duration_since(self.last_sent.replace(now).unwrap_or(now));
         let is_probe = !std::mem::take(&mut self.asked) && FULL_PROBE.contains(&bytes);
-        if is_probe && self.waiting && self.stalled && (self.was_held || gap < MAX_TIMEOUT) {
-            path.on_loss_probe();
-            if path.has_exempt() {
-                return;
-            }
+        let is_stalled = self.waiting && self.stalled && (self.was_held || gap < MAX_TIMEOUT);
+        if is_probe && is_stalled && !path.has_exempt() {
             // quinn doubles its timeout.
             let until = now + 2 * gap.max(MIN_TIMEOUT);
             self.hold = Some(Hold { until, path: Arc::clone(path), begun: false });
@@ -95,7 +97,7 @@ impl Reserve {
 
     /// A packet has left. Returns whether quinn must take it for blocked, and so makes no further packet. It repeats that one later.
     pub(super) fn on_departure(&mut self) -> bool {
-        self.overdue = false;
+        (self.overdue, self.due) = (false, false);
         self.hold.as_mut().is_some_and(|hold| !std::mem::replace(&mut hold.begun, true))
     }
 

@@ -127,12 +127,12 @@ pub(super) fn reserve<T: Default>(action: impl FnOnce(&mut Reserve) -> T) -> T {
     TURN.try_with(|turn| action(&mut turn.reserve.borrow_mut())).unwrap_or_default()
 }
 
-/// Whether the running connection may send a large packet for an overdue acknowledgement. A plain one would take that from a loss
-/// probe, and the socket could not protect it.
+/// Whether the running connection may exceed its window for an overdue acknowledgement. A packet that the path may drop for its length
+/// would take that from a loss probe.
 pub(super) fn is_overdue() -> bool {
     let is_overdue = |Turn { egress, reserve, .. }: &Turn| {
-        let Split { parts, lossy, .. } = egress.borrow().split;
-        parts.is_some() && reserve.borrow().is_overdue(lossy)
+        let Split { fits_any_path, lossy, .. } = egress.borrow().split;
+        fits_any_path && reserve.borrow().is_overdue(lossy)
     };
     TURN.try_with(is_overdue).unwrap_or(false)
 }

@@ -33,15 +33,12 @@ const MAX_RTT: Duration = Duration::from_millis(5);
 const CLEAN: f64 = 0.0005;
 const LOSSY: f64 = 0.01;
 
-/// Parts are repeated only after so many packets were lost without a clean period between them. On a path that is merely slow,
-/// the copies would lengthen the queue.
-const MANY_LOST: u64 = 12;
-
 /// The wait before the next attempt. It doubles, unless the last one has lasted for the longest wait.
 const WAITS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(32);
 
-/// From this unanswered probe on, nothing is discarded, so that a change cannot make a path seem dead.
-const LAST_PROBE: u32 = 3;
+/// The connection has stalled if no acknowledgement has come for so long, or for half an RTT. A change then pauses, because both nodes
+/// may be discarding each other's.
+const STALL: Duration = Duration::from_millis(60);
 
 /// A rise pings for at most so many round trips. Even on loopback they outlast quinn's least loss delay of 1 ms.
 const MAX_PINGS: u32 = 128;
@@ -62,14 +59,16 @@ pub(in crate::link::quic) struct Policy {
     token: Option<Token>,
     side: Side,
     size: Size,
-    /// Since the last acknowledgement.
-    probes: u32,
+    /// Whether the failure detector has probed since the last acknowledgement.
+    silent: bool,
+    /// See [`STALL`].
+    stalls_at: Option<Instant>,
     /// Whether data was waiting at the last acknowledgement.
     backlogged: bool,
     can_fragment: bool,
     is_fragmenting: bool,
-    /// The bytes that the path has lost since the last period without a loss.
-    lost: u64,
+    /// From a stall with a backlog until a period without a loss.
+    lossy: bool,
     change: Change,
     pings: Pings,
     /// What is left of [`EXTRA_LOSSES`].
@@ -102,6 +101,8 @@ enum Change {
     Wanted,
     /// Full packets are discarded.
     Running,
+    /// Since this time. The change begins again when a later packet is acknowledged.
+    Paused(Instant),
 }
 
 /// Those of one rise.
@@ -151,11 +152,12 @@ impl Policy {
             token: None,
             side: Side::Client,
             size: Size::plain(MIN_MTU),
-            probes: 0,
+            silent: false,
+            stalls_at: None,
             backlogged: false,
             can_fragment: true,
             is_fragmenting: false,
-            lost: 0,
+            lossy: false,
             change: Change::None,
             pings: Pings::default(),
             extra_losses: 0,
@@ -182,16 +184,14 @@ impl Policy {
             Some(_) => u16::MAX,
             None => self.max_plain,
         };
-        // Without acknowledgements no loss is known. These are the last probes before an alarm.
-        let may_be_lossy =
-            self.lost >= MANY_LOST * u64::from(mtu) || self.probes.abs_diff(LAST_PROBE) <= 1;
-        let lossy = parts.is_some() && may_be_lossy;
+        let fits_any_path = parts.is_some() || mtu <= MIN_MTU;
+        let (silent, lossy) = (self.silent, self.lossy && fits_any_path);
         // quinn would pad a nearly full packet to the length of the one before it.
         let changing = self.change != Change::None;
         let batch = if changing { 1 } else { Split::batch_of(mtu, parts) };
         // quinn's probes of the MTU must find out what the path itself carries.
         let max_split = if self.is_fragmenting { mtu } else { u16::MAX };
-        Split { limit, parts, max_split, silent: self.probes > 0, lossy, changing, batch }
+        Split { limit, parts, max_split, fits_any_path, silent, lossy, changing, batch }
     }
 
     fn parts(&self) -> Option<Parts> {
@@ -204,7 +204,15 @@ impl Policy {
     }
 
     fn is_discarding(&self) -> bool {
-        self.change == Change::Running && self.probes < LAST_PROBE
+        self.change == Change::Running
+    }
+
+    fn check_stall(&mut self, now: Instant) {
+        let is_stalled = Some(now) > self.stalls_at;
+        self.lossy |= is_stalled && self.backlogged;
+        if is_stalled && self.is_discarding() {
+            self.change = Change::Paused(now);
+        }
     }
 
     /// Whether a rise sends pings instead of stream data.
@@ -222,14 +230,17 @@ impl Policy {
         wanted
     }
 
-    /// The failure detector sends a probe. Returns whether its packet must not be full.
-    pub(in crate::link::quic) fn on_probe(&mut self) -> bool {
-        self.probes = self.probes.saturating_add(1);
+    pub(in crate::link::quic) fn is_silent(&self) -> bool {
+        self.silent
+    }
+
+    /// The failure detector sends a probe.
+    pub(in crate::link::quic) fn on_probe(&mut self) {
+        self.silent = true;
         let is_plain = self.parts().is_none() && self.change == Change::None;
         if self.backlogged && is_plain && self.can_fragment && self.can_change() {
             (self.is_fragmenting, self.period) = (true, Period::default());
         }
-        self.is_discarding()
     }
 
     /// What is in use, and the longest datagram.
@@ -249,6 +260,7 @@ impl Policy {
             (self.change, self.period) = (Change::None, Period::default());
             self.is_fragmenting = false;
         }
+        self.check_stall(now);
         if self.is_discarding() {
             let first = self.discarded.take().map_or(now, |(sent, _)| *sent.start());
             self.discarded = Some((first..=now, self.size.mtu));
@@ -257,8 +269,10 @@ impl Policy {
 
     /// Returns whether a change is to begin, or needs more fillers.
     pub(in crate::link::quic) fn on_ack(&mut self, now: Instant, ack: Ack) -> bool {
-        self.backlogged = ack.backlogged;
-        if std::mem::take(&mut self.probes) >= LAST_PROBE && self.change == Change::Running {
+        self.check_stall(now);
+        (self.backlogged, self.silent) = (ack.backlogged, false);
+        self.stalls_at = Some(now + STALL.max(now.duration_since(ack.newest) / 2));
+        if matches!(self.change, Change::Paused(since) if ack.newest >= since) {
             // A full packet may have got through, which resets quinn's count.
             self.change = Change::Wanted;
             return true;
@@ -288,7 +302,7 @@ impl Policy {
         let next = Period { last_ack: Some(now), ..Period::default() };
         let Period { time, backlogged, acked, lost, near, .. } = std::mem::replace(period, next);
         let (rate, loss) = (acked as f64 / time.as_secs_f64(), lost as f64 / acked as f64);
-        self.lost *= u64::from(lost > 0);
+        self.lossy &= lost > 0;
         let lasted = self.decided.map_or(Duration::MAX, |at| now.duration_since(at));
         let wanted = match self.size.parts {
             _ if self.is_fragmenting => {
@@ -331,7 +345,6 @@ impl Policy {
             return Err(bytes.div_ceil((*len).into()));
         }
         self.period.lost += bytes;
-        self.lost += bytes;
         self.period.first_trouble = self.period.first_trouble.or(self.size.parts.and(Some(sent)));
         let parts = self.size.parts.map_or(1, |parts| self.size.mtu.div_ceil(parts.datagram));
         Ok(bytes.div_ceil(parts.into()))
@@ -339,7 +352,8 @@ impl Policy {
 
     /// quinn has found a larger MTU for the path that had `size`, or a black hole. Returns whether that has ended a change.
     pub(in crate::link::quic) fn on_mtu(&mut self, size: &mut Size, mtu: u16) -> bool {
-        let (Size { mtu: before, parts }, running) = (*size, self.change == Change::Running);
+        let Size { mtu: before, parts } = *size;
+        let running = matches!(self.change, Change::Running | Change::Paused(_));
         let parts = match parts {
             _ if mtu >= before => parts,
             None if running && !self.is_fragmenting => {

@@ -23,9 +23,11 @@ pub(in crate::link::quic) struct Split {
     pub(in crate::link::quic) parts: Option<Parts>,
     /// Longer packets leave whole.
     pub(in crate::link::quic) max_split: u16,
+    /// Whether full packets are short enough for any path, whole or in parts.
+    pub(in crate::link::quic) fits_any_path: bool,
     /// Whether the peer is silent, and may have restarted.
     pub(in crate::link::quic) silent: bool,
-    /// Whether many large packets were lost lately.
+    /// Whether the path loses so many packets that acknowledgements go missing. Only if `fits_any_path`.
     pub(in crate::link::quic) lossy: bool,
     /// Whether the size of packets is changing.
     pub(in crate::link::quic) changing: bool,
@@ -46,6 +48,7 @@ impl Default for Split {
             limit: u16::MAX,
             parts: None,
             max_split: u16::MAX,
+            fits_any_path: false,
             silent: false,
             lossy: false,
             changing: false,
@@ -65,11 +68,7 @@ impl Split {
     /// for any path. At a loss of 20 %, three copies let 90 % of these packets arrive instead of 5 %. A fall sends a whole burst of
     /// them, so it gets two.
     fn copies(self, overdue: bool) -> Option<usize> {
-        match (self.silent || overdue, self.lossy) {
-            (true, true) => Some(3),
-            (true, false) => Some(1),
-            (false, lossy) => (lossy && self.changing).then_some(2),
-        }
+        if self.silent || overdue { Some(3) } else { (self.lossy && self.changing).then_some(2) }
     }
 
     /// `number` counts the packets that have left in parts. `overdue`: whether the packet has an acknowledgement that the peer has long
@@ -100,7 +99,8 @@ impl Split {
         };
         batch.flush(socket)?;
         if self.silent {
-            // A live peer drops this. A restarted one responds with a stateless reset, which it cannot do for a part.
+            // A live peer drops this. A restarted one responds with a stateless reset, which it cannot do for a part. It goes first,
+            // because quinn limits the rate of resets.
             socket.try_send(&Transmit {
                 contents: &all[..STUB],
                 segment_size: None,

@@ -64,6 +64,26 @@ fn the_fillers_of_a_change_are_bounded() {
 }
 
 #[test]
+fn a_change_without_acknowledgements_pauses() {
+    for (rtt, stall) in [(1, STALL), (400, 200 * MS)] {
+        let mut flow = Flow::new();
+        flow.carry(FAST, 0, 1, true);
+        flow.begin(FAST, FAST, rtt, true).unwrap();
+        let Flow(mut policy, begun) = flow;
+        let mut discards = |at| {
+            policy.on_sent(at, policy.size);
+            policy.split().limit < 15_194
+        };
+        let paused = begun + stall + MS;
+        assert_eq!([begun + stall, paused].map(&mut discards), [true, false]);
+        let mut ack =
+            |newest| policy.on_ack(paused + MS, Ack { bytes: 1, newest, backlogged: true });
+        assert_eq!([begun, paused].map(&mut ack), [false, true]);
+        assert!(policy.begin_change());
+    }
+}
+
+#[test]
 fn the_acceptor_rises_later_and_falls_as_soon() {
     let mut flow = Flow::new();
     flow.0.on_offer(Token(1), Side::Server);
@@ -116,7 +136,7 @@ fn a_real_black_hole_ends_large_packets() {
     let mut flow = Flow::new();
     flow.carry(FAST, 0, 1, true);
     flow.0.on_mtu(&mut flow.0.size.clone(), 1200);
-    assert_eq!(flow.0.split(), Split { limit: 6500, ..Split::default() });
+    assert_eq!(flow.0.split(), Split { limit: 6500, fits_any_path: true, ..Split::default() });
     flow.0.on_mtu(&mut Size::plain(1200), 1400);
     assert!(flow.carry(FAST, 0, 1, true) >= Some(1000));
 }
