@@ -8,10 +8,10 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_quic::Event;
 use cluster_quic::bench_support::large_packets_from;
 use cluster_quic::observability::LargePackets;
 use cluster_quic::simulation::unstable::Pipe;
+use cluster_quic::{Event, Peer};
 use kit::Random;
 use kit::seeds::{over_seeds, simulate};
 use tokio::io::{AsyncWriteExt, copy, sink};
@@ -29,7 +29,8 @@ const RATE: f64 = 4e6;
 enum Change {
     Loss(f64),
     Mtu(usize),
-    Rate(f64),
+    /// Bytes per second, and the queue's length in bytes.
+    Rate(f64, u64),
     /// The UDP flow between the listening ports is dropped.
     Filter,
 }
@@ -49,7 +50,7 @@ fn episodes(seed: u64) -> Vec<Episode> {
         change: match random.below(8) {
             0..4 => Change::Loss(random.pick(&[0.02, 0.05, 0.1, 0.1, 0.15, 0.2])),
             4..6 => Change::Mtu(random.between(1200, 1450) as usize),
-            6 => Change::Rate(RATE / random.between(2, 8) as f64),
+            6 => Change::Rate(RATE / random.between(2, 8) as f64, random.pick(&[30_000, 500_000])),
             _ => Change::Filter,
         },
         directions: [0..2, 0..2, 0..1, 1..2][random.below(4)].clone(),
@@ -65,6 +66,12 @@ struct Harm {
     replaced: bool,
     alarms: usize,
     had_large_packets: bool,
+    /// Whether either node still had them at the end of the last episode.
+    kept_large_packets: bool,
+}
+
+fn is_large(peer: &Peer) -> bool {
+    peer.stats().link.is_some_and(|link| link.large_packets == LargePackets::InUse)
 }
 
 /// A byte stream fills each direction.
@@ -86,17 +93,19 @@ async fn run(seed: u64, clean: &Pipe, episodes: Vec<Episode>, large_packets: boo
     let flow = [&a, &b].map(|node| ([127, 0, 0, 1], node.address().port()).into());
     for Episode { change, directions, after, lasts } in episodes {
         sleep(after).await;
-        let link = peers[0].stats().link.unwrap_or_default();
-        harm.had_large_packets |= link.large_packets == LargePackets::InUse;
+        harm.had_large_packets |= is_large(&peers[0]);
         for n in directions {
             match change {
                 Change::Loss(loss) => network.change(pipes[n], |pipe| pipe.loss = loss),
                 Change::Mtu(mtu) => network.change(pipes[n], |pipe| pipe.mtu = mtu),
-                Change::Rate(rate) => network.change(pipes[n], |pipe| pipe.rate = Some(rate)),
+                Change::Rate(rate, queue) => {
+                    network.change(pipes[n], |pipe| (pipe.rate, pipe.queue) = (Some(rate), queue))
+                }
                 Change::Filter => network.drop_flow((flow[n], flow[1 - n]), true),
             }
         }
         sleep(lasts).await;
+        harm.kept_large_packets = peers.iter().any(is_large);
         pipes.iter().for_each(|pipe| network.change(*pipe, |pipe| *pipe = clean.clone()));
     }
     sleep(SECOND / 2).await;
@@ -157,6 +166,25 @@ fn sudden_loss_raises_no_alarm() {
 #[test]
 fn backlogged_dialler_migrates() {
     assert_harmless("backlogged_dialler_migrates", Change::Filter, 1..2, false);
+}
+
+/// The fillers of a fall overflow such a queue.
+#[test]
+fn large_packets_end_behind_a_short_queue() {
+    let lan = Pipe { rate: Some(RATE), queue: 100_000, ..Pipe::default() };
+    let episode = |seed| {
+        let mut random = Random::new(seed);
+        let change =
+            Change::Rate(RATE / random.pick(&[10.0, 16.0]), random.between(16_000, 100_000));
+        Episode { change, directions: 0..2, after: random.millis(700, 1000), lasts: 6 * SECOND }
+    };
+    let ends = |seed| {
+        let harm = simulate(async || run(seed, &lan, vec![episode(seed)], true).await);
+        assert!(harm.had_large_packets && !harm.kept_large_packets && !harm.replaced, "{harm:?}");
+    };
+    over_seeds("large_packets_end_behind_a_short_queue", 12, ends, |seed| {
+        format!("{:?}", episode(seed))
+    });
 }
 
 #[test]

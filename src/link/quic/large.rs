@@ -3,7 +3,7 @@
 //! quinn's packets are as long as its path MTU, which only its own search changes. It searches again at once after a *black hole*: four
 //! separate losses of full packets, with no full packet acknowledged since. So a connection changes its size in two steps:
 //!
-//! 1. The socket discards full packets. The [task](run) sends *fillers*: DATAGRAM frames that fill a packet, and between them some that
+//! 1. The socket discards full packets. The [task](run) sends [*fillers*](Fillers): DATAGRAM frames that fill a packet, and some that
 //!    nearly do and get through. quinn finds a black hole within two round trips, or else after four probe timeouts.
 //! 2. quinn searches upwards from 1200 bytes. The socket sends its probes in parts, or leaves them to the path.
 //!
@@ -16,12 +16,15 @@
 
 mod policy;
 
+use std::iter::repeat_n;
 use std::sync::{Arc, Weak};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quinn::Connection;
+use tokio::time::interval;
 
-pub(super) use policy::{Ack, Policy, Size};
+pub(super) use policy::{Ack, Fillers, Policy, Size};
 
 use super::flow::Flow;
 use super::path::Path;
@@ -31,6 +34,9 @@ use crate::wire::parts::MAX_PACKET;
 
 /// Two more than quinn needs, because a packet between two of them may be lost.
 const LOSSES: usize = 6;
+
+/// Between [spaced](Fillers::Spaced) fillers. It must exceed the resolution of tokio's timer.
+const SPACING: Duration = Duration::from_millis(2);
 
 /// A DATAGRAM frame that is this much shorter than the longest leaves no room for stream data. With an ACK frame its packet is still
 /// not full.
@@ -57,8 +63,15 @@ pub(super) async fn run(
         path.resize.notified().await;
         let Some(full) = connection.max_datagram_size() else { continue };
         let nearly_full = full.saturating_sub(NEARLY_FULL);
-        if path.packet_size(Policy::begin_change) {
+        let fillers = path.begin_change(connection.rtt());
+        if fillers == Some(Fillers::Alternating) {
             send_fillers(&connection, &path, &[full, nearly_full].repeat(LOSSES));
+        } else if fillers == Some(Fillers::Spaced) {
+            let mut ticks = interval(SPACING);
+            for len in repeat_n(full, LOSSES).chain([nearly_full]) {
+                ticks.tick().await;
+                send_fillers(&connection, &path, &[len]);
+            }
         } else if path.packet_size(|policy| policy.is_pinging()) {
             // One more loss, in case the path has dropped fillers. The peer acknowledges every second packet at once.
             send_fillers(&connection, &path, &[full, nearly_full, nearly_full]);

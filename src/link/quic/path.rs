@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use quinn::Side;
 use tokio::sync::Notify;
 
-use super::large::{Ack, Policy, Size};
+use super::large::{Ack, Fillers, Policy, Size};
 use super::socket::{Closable, Split};
 use super::timestamps::Timestamps;
 use crate::link::{Echo, Sizes};
@@ -287,6 +287,10 @@ impl Path {
     /// The peer offers to join large packets.
     pub(super) fn on_offer(&self, token: Token, side: Side) {
         self.state().size.on_offer(token, side);
+    }
+
+    pub(super) fn begin_change(&self, rtt: Duration) -> Option<Fillers> {
+        self.state().size.begin_change(rtt)
     }
 
     /// `action` captures nothing, so that it cannot call the connection under this lock.

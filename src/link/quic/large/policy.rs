@@ -45,6 +45,9 @@ const MAX_PINGS: u32 = 128;
 /// A fall adds a loss for so many acknowledgements, each of which shows room in the path's queue. A full queue drops the first burst.
 const EXTRA_LOSSES: u32 = 6;
 
+/// From this RTT on, large fillers are [spaced](Fillers::Spaced), because several would overflow the path's queue.
+const SLOW_RTT: Duration = Duration::from_millis(40);
+
 /// A packet with the longest DATAGRAM frame lacks at most so many bytes.
 const FULL: u16 = 9;
 /// quinn's least MTU. Only the loss of longer packets shows a black hole.
@@ -98,11 +101,22 @@ impl Size {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Change {
     None,
+    /// A fall already discards full packets, which would take the fillers' room in the path's queue.
     Wanted,
     /// Full packets are discarded.
     Running,
     /// Since this time. The change begins again when a later packet is acknowledged.
     Paused(Instant),
+}
+
+/// How a change makes quinn count separate losses.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(in crate::link::quic) enum Fillers {
+    /// A filler that gets through follows each full one.
+    Alternating,
+    /// The full ones leave at intervals, so that quinn's timer declares them lost one by one. Only the last filler has to get through.
+    /// The intervals must fit into a quarter of the RTT.
+    Spaced,
 }
 
 /// Those of one rise.
@@ -204,12 +218,15 @@ impl Policy {
     }
 
     fn is_discarding(&self) -> bool {
-        self.change == Change::Running
+        match self.change {
+            Change::Wanted => self.parts().is_some(),
+            change => change == Change::Running,
+        }
     }
 
     fn check_stall(&mut self, now: Instant) {
         let is_stalled = Some(now) > self.stalls_at;
-        self.lossy |= is_stalled && self.backlogged;
+        self.lossy |= is_stalled && self.backlogged && self.token.is_some();
         if is_stalled && self.is_discarding() {
             self.change = Change::Paused(now);
         }
@@ -237,10 +254,6 @@ impl Policy {
     /// The failure detector sends a probe.
     pub(in crate::link::quic) fn on_probe(&mut self) {
         self.silent = true;
-        let is_plain = self.parts().is_none() && self.change == Change::None;
-        if self.backlogged && is_plain && self.can_fragment && self.can_change() {
-            (self.is_fragmenting, self.period) = (true, Period::default());
-        }
     }
 
     /// What is in use, and the longest datagram.
@@ -261,6 +274,12 @@ impl Policy {
             self.is_fragmenting = false;
         }
         self.check_stall(now);
+        // A busy host often stalls briefly.
+        let is_unheard = self.backlogged && self.stalls_at.is_some_and(|at| now > at + STALL);
+        let is_plain = self.parts().is_none() && self.change == Change::None;
+        if is_unheard && is_plain && self.can_fragment && self.can_change() {
+            (self.is_fragmenting, self.period) = (true, Period::default());
+        }
         if self.is_discarding() {
             let first = self.discarded.take().map_or(now, |(sent, _)| *sent.start());
             self.discarded = Some((first..=now, self.size.mtu));
@@ -271,10 +290,11 @@ impl Policy {
     pub(in crate::link::quic) fn on_ack(&mut self, now: Instant, ack: Ack) -> bool {
         self.check_stall(now);
         (self.backlogged, self.silent) = (ack.backlogged, false);
-        self.stalls_at = Some(now + STALL.max(now.duration_since(ack.newest) / 2));
+        let rtt = now.duration_since(ack.newest);
+        self.stalls_at = Some(now + STALL.max(rtt / 2));
         if matches!(self.change, Change::Paused(since) if ack.newest >= since) {
             // A full packet may have got through, which resets quinn's count.
-            self.change = Change::Wanted;
+            (self.change, self.discarded) = (Change::Wanted, None);
             return true;
         }
         if self.is_pinging() {
@@ -289,7 +309,7 @@ impl Policy {
         period.time += weight;
         period.backlogged += weight * u32::from(ack.backlogged);
         period.acked += ack.bytes;
-        period.near |= now.duration_since(ack.newest) <= MAX_RTT;
+        period.near |= rtt <= MAX_RTT;
         period.first_trouble = period.first_trouble.or(self.is_fragmenting.then_some(now));
         let since_trouble = period.first_trouble.map(|sent| now.duration_since(sent));
         let length = match (self.side, self.size.parts) {
@@ -317,7 +337,6 @@ impl Policy {
         }
         self.decide(now);
         (self.change, self.discarded, self.pings) = (Change::Wanted, None, Pings::default());
-        self.extra_losses = self.parts().map_or(0, |_| EXTRA_LOSSES);
         true
     }
 
@@ -329,13 +348,18 @@ impl Policy {
         }
     }
 
-    /// Returns whether the change is still wanted. From then on full packets are discarded.
-    pub(in crate::link::quic) fn begin_change(&mut self) -> bool {
-        let wanted = self.change == Change::Wanted;
-        if wanted {
-            self.change = Change::Running;
+    /// Returns `None` if no change is wanted any more. From then on full packets are discarded. `rtt` is the smoothed one.
+    pub(in crate::link::quic) fn begin_change(&mut self, rtt: Duration) -> Option<Fillers> {
+        if self.change != Change::Wanted {
+            return None;
         }
-        wanted
+        let (fillers, extra_losses) = match self.parts() {
+            None => (Fillers::Alternating, 0),
+            Some(_) if self.size.parts.is_some() && rtt >= SLOW_RTT => (Fillers::Spaced, 0),
+            Some(_) => (Fillers::Alternating, EXTRA_LOSSES),
+        };
+        (self.change, self.extra_losses) = (Change::Running, extra_losses);
+        Some(fillers)
     }
 
     /// Packets are lost, the last of which left at `sent`. Returns the bytes that the path has dropped, or else as an error how many
@@ -353,7 +377,7 @@ impl Policy {
     /// quinn has found a larger MTU for the path that had `size`, or a black hole. Returns whether that has ended a change.
     pub(in crate::link::quic) fn on_mtu(&mut self, size: &mut Size, mtu: u16) -> bool {
         let Size { mtu: before, parts } = *size;
-        let running = matches!(self.change, Change::Running | Change::Paused(_));
+        let running = self.is_discarding() || matches!(self.change, Change::Paused(_));
         let parts = match parts {
             _ if mtu >= before => parts,
             None if running && !self.is_fragmenting => {

@@ -217,7 +217,7 @@ impl AsyncUdpSocket for Ports {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        if tasks::reserve(|reserve| reserve.is_stalled()) {
+        if tasks::reserve(|reserve| reserve.is_stalled()) || tasks::is_overdue() {
             return 1;
         }
         // The pacer and the range of `max_udp_payload` need this limit, which quinn has but does not promise.

@@ -29,7 +29,7 @@ impl Flow {
             }
             policy.on_ack(*now, Ack { bytes, newest: *now - rtt * MS, backlogged })
         })?;
-        assert!(policy.begin_change());
+        assert!(policy.begin_change(rtt * MS).is_some());
         Some(took)
     }
 
@@ -65,7 +65,9 @@ fn the_fillers_of_a_change_are_bounded() {
 
 #[test]
 fn a_change_without_acknowledgements_pauses() {
-    for (rtt, stall) in [(1, STALL), (400, 200 * MS)] {
+    for (rtt, stall, fillers) in
+        [(1, STALL, Fillers::Alternating), (400, 200 * MS, Fillers::Spaced)]
+    {
         let mut flow = Flow::new();
         flow.carry(FAST, 0, 1, true);
         flow.begin(FAST, FAST, rtt, true).unwrap();
@@ -77,9 +79,9 @@ fn a_change_without_acknowledgements_pauses() {
         let paused = begun + stall + MS;
         assert_eq!([begun + stall, paused].map(&mut discards), [true, false]);
         let mut ack =
-            |newest| policy.on_ack(paused + MS, Ack { bytes: 1, newest, backlogged: true });
+            |newest| policy.on_ack(paused + rtt * MS, Ack { bytes: 1, newest, backlogged: true });
         assert_eq!([begun, paused].map(&mut ack), [false, true]);
-        assert!(policy.begin_change());
+        assert_eq!(policy.begin_change(rtt * MS), Some(fillers));
     }
 }
 
@@ -147,7 +149,8 @@ fn fragments_end_with_a_fall_only_if_packets_were_lost() {
         let mut flow = Flow::new();
         assert_eq!(flow.begin(1000, 0, 1, true), None);
         let Flow(policy, now) = &mut flow;
-        policy.on_probe();
+        *now += 3 * STALL;
+        policy.on_sent(*now, policy.size);
         let Split { parts, max_split, limit, .. } = policy.split();
         assert_eq!((parts.unwrap().datagram, max_split, limit), (1200, 1471, 6500));
         policy.on_loss(*now, lost).unwrap();
