@@ -84,7 +84,7 @@ impl<'de> Decoder<'de> {
         if is_exact && (number.is_nan() || narrow(number) == number) {
             Ok(number)
         } else {
-            Err(Error::new(format_args!("the number {number:e} would be rounded")))
+            Err(Error::new(format_args!("a number near {number:e} would be rounded")))
         }
     }
 

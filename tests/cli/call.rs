@@ -2,11 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
 use cluster_quic::{
     ClusterTransport, Config, DevCa, Feed, GossipTopic, HandlerId, Method, Topic, Upload,
 };
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use kit::Folder;
 use serde_bytes::ByteBuf;
 
@@ -18,17 +19,20 @@ use crate::tool::{Ran, run};
 struct Served {
     dir: Folder,
     node: ClusterTransport,
-    _runtime: tokio::runtime::Runtime,
+    runtime: tokio::runtime::Runtime,
 }
 
 impl Served {
     fn new() -> Self {
-        let (dir, runtime) = (Folder::new(), tokio::runtime::Runtime::new().unwrap());
+        // With one thread, a task that blocks pauses the node.
+        let runtime =
+            tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+        let (dir, runtime) = (Folder::new(), runtime.unwrap());
         let identity =
             DevCa::load_or_create(dir.join("certs")).unwrap().identity(&["127.0.0.1"]).unwrap();
         let config = Config::builder("demo").build().unwrap();
         let node = runtime.block_on(async { ClusterTransport::bind(config, &identity) }).unwrap();
-        Self { dir, node, _runtime: runtime }
+        Self { dir, node, runtime }
     }
 
     fn address(&self) -> String {
@@ -167,6 +171,20 @@ fn subscribe_prints_a_line_for_each_item() {
     let ran = served.run("subscribe", &["count", "9"]).expect(3);
     assert_eq!((&*ran.out, &*ran.err), ("0\n1\n2\n", "3\n"));
     served.run("subscribe", &["other"]).expect(4).says(&["no_handler:"]);
+}
+
+#[test]
+fn subscribe_outlasts_pauses_of_the_node() {
+    let served = Served::new();
+    let item = async |n| {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        std::thread::sleep(Duration::from_millis(1500) * n);
+        n
+    };
+    let items = move |_, ()| async move { Ok(stream::iter(0..2).then(item)) };
+    Feed::<(), u32>::new("slow").serve(&served.node, items).unwrap();
+    served.runtime.spawn(async { std::thread::sleep(Duration::from_millis(2500)) });
+    assert_eq!(served.run("subscribe", &["slow"]).expect(0).out, "0\n1\n");
 }
 
 #[test]

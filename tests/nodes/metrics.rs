@@ -325,6 +325,20 @@ async fn who_only_came_and_went_takes_no_label() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn a_command_of_the_cli_takes_no_label() {
+    let network = InProcessNetwork::new();
+    let a = in_process(&network, "a", |config| config);
+    let mut scrape = Scrape::new(&a, Options::new());
+    for (system, port, is_cli) in [("cli-0a", 1, true), ("cli-0b", 2, false), ("app", 1, false)] {
+        let config = Config::builder(system).cluster("metrics").advertise_port(port);
+        let b = Node::in_process(config, &network, system);
+        b.to(&a).tell(tell(0)).unwrap();
+        b.to(&a).flush().await.unwrap();
+        assert_eq!(scrape.text().has_label("peer", &b.address().to_string()), !is_cli, "{system}");
+    }
+}
+
 #[tokio::test]
 async fn peers_beyond_the_limit_share_a_label() {
     limit(async {

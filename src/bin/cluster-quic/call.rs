@@ -4,10 +4,12 @@
 mod json;
 mod payload;
 
+use std::fmt::Display;
 use std::io::{self, Read, Write};
 use std::time::Duration;
 
 use clap::Args;
+use cluster_quic::AssociationError::{GreetingTimeout, NoAnswer};
 use cluster_quic::cli_support::{LIST, Served, escape, escape_truncated};
 use cluster_quic::{
     Address, CallContext, CallError, ClusterTransport, Feed, Method, MethodError, Topic,
@@ -28,8 +30,7 @@ use payload::Payload;
 const APPLICATION_ERROR: u8 = 3;
 const NOT_HANDLED: u8 = 4;
 
-/// How long asking a node for its names, and saying goodbye, may take.
-const ASK: Duration = Duration::from_secs(2);
+/// How long saying goodbye may take.
 const LEAVE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
@@ -193,8 +194,7 @@ pub(crate) fn subscribe(Subscribe { request, count }: Subscribe) -> Result<(), F
         let mut stop = Stop::new();
         let subscription = async {
             // `within` would end the whole feed.
-            let opening =
-                Feed::<_, Json, Json>::new(name).subscribe(node, &to, &payload).fail_fast();
+            let opening = Feed::<_, Json, Json>::new(name).subscribe(node, &to, &payload);
             let opened = timeout(limit, opening).await;
             let mut items =
                 opened.map_err(|_| unsuccessful(&CallError::DeadlinePassed))?.map_err(failed)?;
@@ -240,14 +240,12 @@ impl Visit {
         crate::block_on(async {
             let (identity, settings) = (self.identity.load_or_issue()?, self.identity.settings()?);
             let (target, cluster, limit) = (&mut self.target, &mut self.cluster, self.timeout);
-            visitor::locate(
-                target,
-                cluster,
-                &mut self.carrier,
-                (&identity, &settings),
-                limit.min(ASK),
-            )
-            .await?;
+            let own = (&identity, &settings);
+            let unanswered =
+                visitor::locate(target, cluster, &mut self.carrier, own, limit).await?;
+            if let Some(error @ (NoAnswer(_) | GreetingTimeout(_))) = &unanswered {
+                return Err(not_connected(error));
+            }
             let to = target.address().clone();
             let addresses = self.carrier.resolve(&to, limit).await;
             let addresses = addresses
@@ -267,7 +265,8 @@ impl Visit {
             let node = node.map_err(Failure::wrong)?;
             let result = match connect(&node, &to, limit).await {
                 Ok(()) => send(node.with_context(&context), to, limit).await,
-                Err(text) => Err(Failure::Code(NOT_HANDLED, format!("not_connected: {text}"))),
+                // The names were guessed, so this error may only be about them.
+                Err(text) => Err(not_connected(unanswered.map_or(text, |error| error.to_string()))),
             };
             node.shutdown(LEAVE).await;
             result
@@ -294,8 +293,14 @@ async fn connect(node: &ClusterTransport, to: &Address, limit: Duration) -> Resu
         }
     };
     let connected = timeout(limit, connected).await;
-    let connected = connected.unwrap_or_else(|_| Err(format!("no connection within {limit:?}")));
-    connected.map_err(|text| format!("{text}. Run `cluster-quic ping` for details"))
+    connected.unwrap_or_else(|_| Err(format!("no connection within {limit:?}")))
+}
+
+fn not_connected(reason: impl Display) -> Failure {
+    Failure::Code(
+        NOT_HANDLED,
+        format!("not_connected: {reason}. Run `cluster-quic ping` for details"),
+    )
 }
 
 fn print(value: &Json) -> io::Result<()> {

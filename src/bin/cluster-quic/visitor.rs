@@ -108,15 +108,15 @@ pub(crate) fn config(
     }
 }
 
-/// Completes `host:port` and the cluster's name by asking the node. If that fails, it returns the defaults, so that the
-/// command itself finds and explains the fault.
+/// Completes `host:port` and the cluster's name by asking the node. If the node does not answer, it sets the defaults, so that the
+/// command itself finds and explains the fault, and returns the reason.
 pub(crate) async fn locate(
     target: &mut Target,
     cluster: &mut Option<String>,
     carrier: &mut CarrierArgs,
     (identity, settings): (&Identity, &Settings),
     limit: Duration,
-) -> Result<(), Failure> {
+) -> Result<Option<AssociationError>, Failure> {
     *cluster = cluster.take().or(settings.cluster.clone());
     carrier.tcp = carrier.tcp.or(settings.tcp);
     // A fallback takes time of its own.
@@ -128,12 +128,12 @@ pub(crate) async fn locate(
         carrier.via = found.map_err(unknown)?.collect();
     }
     if target.system().is_some() {
-        return Ok(());
+        return Ok(None);
     }
     let system = settings.system.as_deref().unwrap_or(SYSTEM);
     let guess = target.in_system(system).map_err(Failure::usage)?;
     *target = guess.clone().into();
-    let Ok(to) = carrier.resolve(&guess, limit).await else { return Ok(()) };
+    let Ok(to) = carrier.resolve(&guess, limit).await else { return Ok(None) };
     // The node's refusal names its cluster.
     for may_learn in [cluster.is_none(), false] {
         let name = cluster.clone().unwrap_or_else(|| system.into());
@@ -173,11 +173,12 @@ pub(crate) async fn locate(
                 *cluster = text.rsplit('`').nth(1).map(Into::into);
                 continue;
             }
-            _ => {}
+            Ok(Err(error)) => return Ok(error),
+            Err(_) => return Ok(Some(AssociationError::NoAnswer(limit))),
         }
         break;
     }
-    Ok(())
+    Ok(None)
 }
 
 /// Waits until a dial fails or the connection ends, and returns the reason.
