@@ -33,3 +33,10 @@ without_c() {
     printf '[target.%s.aws_lc_%s]\nrustc-cfg = ["universal"]\ninclude = "none"\n' "$1" "${version//./_}"
     printf '[target.%s.zstd]\nrustc-cfg = []\n' "$1"
 }
+
+# unlinked COMMAND...: runs a command of cargo that links nothing, such as `check`, and so needs no C code compiled.
+unlinked() {
+    mkdir -p "$CARGO_TARGET_DIR"
+    without_c "$(rustc --print host-tuple)" >"$CARGO_TARGET_DIR/without-c.toml"
+    cargo "$1" --config "$CARGO_TARGET_DIR/without-c.toml" "${@:2}"
+}
