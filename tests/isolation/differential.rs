@@ -60,7 +60,7 @@ fn episodes(seed: u64) -> Vec<Episode> {
     (0..2).map(episode).collect()
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug, Default, PartialEq)]
 struct Harm {
     broken: bool,
     replaced: bool,
@@ -68,12 +68,6 @@ struct Harm {
     had_large_packets: bool,
     /// Whether either node still had them at the end of the last episode.
     kept_large_packets: bool,
-}
-
-impl Harm {
-    fn is_lost(&self) -> bool {
-        self.broken || self.replaced
-    }
 }
 
 fn is_large(peer: &Peer) -> bool {
@@ -142,9 +136,7 @@ fn large_packets_do_no_harm() {
         let is_mild =
             |episode: &Episode| matches!(episode.change, Change::Mtu(_) | Change::Loss(..=0.1));
         let has_false_alarm = with.alarms > without.alarms && episodes(seed).iter().all(is_mild);
-        // Without splitting, the manual does not promise that the connection survives a shrinking MTU.
-        let shrinks = episodes(seed).iter().any(|episode| matches!(episode.change, Change::Mtu(_)));
-        if with.is_lost() || (without.is_lost() && !shrinks) || has_false_alarm {
+        if with.broken || without.broken || with.replaced || without.replaced || has_false_alarm {
             println!("seed {seed}: {:?}\n  with {with:?}\n  without {without:?}", episodes(seed));
             failed += 1;
         }
@@ -161,8 +153,7 @@ fn assert_harmless(test: &str, change: Change, directions: Range<usize>, large_p
     };
     let survives = |seed| {
         let harm = simulate(async || run(seed, &lan, vec![episode(seed)], large_packets).await);
-        assert_eq!(harm.had_large_packets, large_packets);
-        assert!(!harm.is_lost() && harm.alarms == 0, "{harm:?}");
+        assert_eq!(harm, Harm { had_large_packets: large_packets, ..Harm::default() });
     };
     over_seeds(test, 24, survives, |seed| format!("{:?}", episode(seed)));
 }
@@ -189,7 +180,7 @@ fn large_packets_end_behind_a_short_queue() {
     };
     let ends = |seed| {
         let harm = simulate(async || run(seed, &lan, vec![episode(seed)], true).await);
-        assert!(harm.had_large_packets && !harm.kept_large_packets && !harm.is_lost(), "{harm:?}");
+        assert!(harm.had_large_packets && !harm.kept_large_packets && !harm.replaced, "{harm:?}");
     };
     over_seeds("large_packets_end_behind_a_short_queue", 12, ends, |seed| {
         format!("{:?}", episode(seed))
@@ -218,7 +209,7 @@ fn shrinking_mtu_breaks_no_stream() {
     let survives = |seed| {
         let (pipe, episode) = path(seed);
         let harm = simulate(async || run(seed, &pipe, vec![episode], true).await);
-        assert!(!harm.is_lost(), "{harm:?}");
+        assert!(!harm.broken && !harm.replaced, "{harm:?}");
     };
     over_seeds("shrinking_mtu_breaks_no_stream", 16, survives, |seed| format!("{:?}", path(seed)));
 }
