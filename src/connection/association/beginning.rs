@@ -34,10 +34,12 @@ impl Association {
         }
     }
 
-    /// Gives up the old link, which a new one replaces.
-    fn retire(old: Option<Lived>, out: &mut Vec<Output>) {
-        if let Some(Lived { link, .. }) = old {
-            out.push(Output::Deactivate { link, reason: AssociationError::Superseded });
+    /// Stops our dial, and closes the connection that is parked behind it.
+    pub(super) fn cancel_dial(&self, reason: &AssociationError, out: &mut Vec<Output>) {
+        if let State::Dialing { link, parked, .. } = self.state {
+            let close = |link| Output::Close { link, reason: reason.clone() };
+            out.push(close(link));
+            out.extend(parked.map(|parked| close(parked.link)));
         }
     }
 
@@ -49,7 +51,7 @@ impl Association {
         attempt: u64,
         out: &mut Vec<Output>,
     ) {
-        let State::Dialing { link: ours, parked, old, .. } = self.state else {
+        let State::Dialing { link: ours, parked, .. } = self.state else {
             return superseded(link, out);
         };
         if ours != link {
@@ -71,7 +73,6 @@ impl Association {
         if let Some(parked) = parked {
             superseded(parked.link, out);
         }
-        Self::retire(old, out);
         self.activate(now, link, instance, out);
     }
 
@@ -87,7 +88,6 @@ impl Association {
             return;
         }
         if let Some(parked) = parked {
-            Self::retire(old, out);
             return self.activate(now, parked.link, parked.instance, out);
         }
         if let Some(old) = old {
@@ -135,9 +135,7 @@ impl Association {
     ) {
         let previous = self.seen;
         if let Err(error) = self.check_succession(now, instance, out) {
-            out.push(Output::Close { link, reason: error.clone() });
-            out.push(Output::ReportRefused { error });
-            return;
+            return refuse(link, error, out);
         }
         let of_process = previous.filter(|(known, _)| known.incarnation == instance.incarnation);
         // This is a late hello: the peer has cancelled that dial.
@@ -149,10 +147,7 @@ impl Association {
             return;
         }
         if self.refuses(instance) {
-            let error = AssociationError::Quarantined;
-            out.push(Output::Close { link, reason: error.clone() });
-            out.push(Output::ReportRefused { error });
-            return;
+            return refuse(link, AssociationError::Quarantined, out);
         }
         self.see(instance, attempt);
         let restarted = previous.is_some_and(|(known, _)| known != instance);
@@ -165,25 +160,16 @@ impl Association {
                     superseded(parked.link, out);
                 }
             }
-            State::Dialing { link: ours, parked, old, .. } => {
-                superseded(ours, out);
-                if let Some(parked) = parked {
-                    superseded(parked.link, out);
-                }
-                Self::retire(old, out);
-                self.activate(now, link, instance, out);
-            }
-            State::Active(old) => {
-                Self::retire(Some(old), out);
-                self.activate(now, link, instance, out);
-            }
-            State::Idle | State::Backoff { .. } | State::Closed => {
+            _ => {
+                self.cancel_dial(&AssociationError::Superseded, out);
                 self.activate(now, link, instance, out);
             }
         }
     }
 
+    /// Gives up the active link, if there is one, and uses this one.
     fn activate(&mut self, now: Instant, link: LinkId, instance: Instance, out: &mut Vec<Output>) {
+        self.deactivate(AssociationError::Superseded, out);
         // The quarantined incarnation was refused before, so this is a later one.
         self.quarantined = None;
         self.succession.gone_at = None;
@@ -195,6 +181,11 @@ impl Association {
 
 fn superseded(link: LinkId, out: &mut Vec<Output>) {
     out.push(Output::Close { link, reason: AssociationError::Superseded });
+}
+
+fn refuse(link: LinkId, error: AssociationError, out: &mut Vec<Output>) {
+    out.push(Output::Close { link, reason: error.clone() });
+    out.push(Output::ReportRefused { error });
 }
 
 fn stale(claimed: Instance, known: Instance) -> AssociationError {

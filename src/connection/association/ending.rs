@@ -67,41 +67,29 @@ impl Association {
         }
         self.quarantined = Some(incarnation);
         self.reconnect_until = None;
-        let reason = AssociationError::Quarantined;
+        self.deactivate(AssociationError::Quarantined, out);
         match self.state {
-            State::Active(Lived { link, .. }) => {
-                self.state = State::Idle;
-                out.push(Output::Deactivate { link, reason });
-            }
+            State::Active(_) => self.state = State::Idle,
             // Our dial goes on, because a later incarnation may answer it. The other links are to the refused one.
-            State::Dialing { link, hello_sent, parked, old } => {
+            State::Dialing { link, hello_sent, parked, .. } => {
                 self.state = State::Dialing { link, hello_sent, parked: None, old: None };
-                if let Some(Lived { link, .. }) = old {
-                    out.push(Output::Deactivate { link, reason: reason.clone() });
-                }
                 if let Some(Parked { link, .. }) = parked {
-                    out.push(Output::Close { link, reason });
+                    out.push(Output::Close { link, reason: AssociationError::Quarantined });
                 }
             }
             State::Idle | State::Backoff { .. } | State::Closed => {}
         }
     }
 
+    /// Has the driver give up the active link, if there is one. The caller sets the next state.
+    pub(super) fn deactivate(&self, reason: AssociationError, out: &mut Vec<Output>) {
+        out.extend(self.active().map(|link| Output::Deactivate { link, reason }));
+    }
+
     pub(super) fn shutdown(&mut self, out: &mut Vec<Output>) {
-        let reason = AssociationError::ShuttingDown;
-        match std::mem::replace(&mut self.state, State::Closed) {
-            State::Active(Lived { link, .. }) => out.push(Output::Deactivate { link, reason }),
-            State::Dialing { link, parked, old, .. } => {
-                if let Some(Lived { link, .. }) = old {
-                    out.push(Output::Deactivate { link, reason: reason.clone() });
-                }
-                out.push(Output::Close { link, reason: reason.clone() });
-                if let Some(parked) = parked {
-                    out.push(Output::Close { link: parked.link, reason });
-                }
-            }
-            State::Idle | State::Backoff { .. } | State::Closed => {}
-        }
+        self.deactivate(AssociationError::ShuttingDown, out);
+        self.cancel_dial(&AssociationError::ShuttingDown, out);
+        self.state = State::Closed;
     }
 
     pub(super) fn release(&mut self, out: &mut Vec<Output>) {
