@@ -19,6 +19,18 @@ fn instance(incarnation: u64) -> Instance {
     Instance { incarnation: Incarnation(incarnation), session: 0 }
 }
 
+/// The `n`-th dial of the peer arrives, from this incarnation.
+fn incoming(n: u64, life: u64) -> Input {
+    Input::Incoming { link: LinkId::Incoming(n), instance: instance(life), attempt: n }
+}
+
+/// An association whose active link the peer has dialled.
+fn connected(preferred: bool, now: Instant) -> (Association, LinkId) {
+    let mut association = Association::new(preferred, timing(), 7);
+    association.handle(now, incoming(1, 1));
+    (association, LinkId::Incoming(1))
+}
+
 fn dial(association: &mut Association, now: Instant) -> LinkId {
     match association.handle(now, Input::Wanted)[..] {
         [Output::Dial { link }] => link,
@@ -89,7 +101,7 @@ fn wait_after(
     reason: AssociationError,
 ) -> Duration {
     let link = LinkId::Incoming(n);
-    association.handle(*now, Input::Incoming { link, instance: instance(1), attempt: n });
+    association.handle(*now, incoming(n, 1));
     *now += Duration::from_secs(seconds);
     association.handle(*now, Input::Lost { link, reason });
     association.wake_at().unwrap() - *now
@@ -117,10 +129,8 @@ fn short_lived_links_lengthen_the_wait_and_a_stable_one_resets_it() {
 
 #[test]
 fn a_lost_peer_is_dialled_for_a_while_and_then_not_any_more() {
-    let mut association = Association::new(false, timing(), 7);
     let mut now = Instant::now();
-    let link = LinkId::Incoming(1);
-    association.handle(now, Input::Incoming { link, instance: instance(1), attempt: 1 });
+    let (mut association, link) = connected(false, now);
     association.handle(now, Input::Lost { link, reason: AssociationError::TimedOut });
     let end = now + timing().reconnect_for;
     let mut dials = 0;
@@ -138,10 +148,8 @@ fn a_lost_peer_is_dialled_for_a_while_and_then_not_any_more() {
 
 #[test]
 fn a_peer_that_said_goodbye_is_not_dialled() {
-    let mut association = Association::new(false, timing(), 7);
     let now = Instant::now();
-    let link = LinkId::Incoming(1);
-    association.handle(now, Input::Incoming { link, instance: instance(1), attempt: 1 });
+    let (mut association, link) = connected(false, now);
     association.handle(now, Input::Lost { link, reason: AssociationError::Goodbye });
     let at = association.wake_at().unwrap();
     assert!(association.handle(at, Input::Timer { pending: false }).is_empty());
@@ -153,7 +161,7 @@ fn an_older_incarnation_is_refused_and_the_link_to_the_newer_one_stays() {
     let mut association = Association::new(false, timing(), 7);
     let now = Instant::now();
     let (new, old) = (LinkId::Incoming(1), LinkId::Incoming(2));
-    association.handle(now, Input::Incoming { link: new, instance: instance(5), attempt: 1 });
+    association.handle(now, incoming(1, 5));
     let outputs =
         association.handle(now, Input::Incoming { link: old, instance: instance(4), attempt: 9 });
     assert!(matches!(
@@ -173,8 +181,7 @@ fn a_parked_connection_is_taken_when_the_preferred_dial_fails() {
     let ours = dial(&mut association, now);
     association.handle(now, Input::HandshakeDone { link: ours });
     let parked = LinkId::Incoming(1);
-    let incoming = Input::Incoming { link: parked, instance: instance(1), attempt: 1 };
-    assert_eq!(association.handle(now, incoming), []);
+    assert_eq!(association.handle(now, incoming(1, 1)), []);
     let failed = Input::DialFailed { link: ours, error: AssociationError::TimedOut };
     let outputs = association.handle(now, failed);
     assert_eq!(outputs, [Output::Activate { link: parked, instance: instance(1) }]);
@@ -187,8 +194,7 @@ fn a_peer_that_has_not_answered_the_preferred_dial_need_not_wait_for_it() {
     let now = Instant::now();
     let ours = dial(&mut association, now);
     let link = LinkId::Incoming(1);
-    let outputs =
-        association.handle(now, Input::Incoming { link, instance: instance(1), attempt: 1 });
+    let outputs = association.handle(now, incoming(1, 1));
     let given_up = Output::Close { link: ours, reason: AssociationError::Superseded };
     assert_eq!(outputs, [given_up, Output::Activate { link, instance: instance(1) }]);
 }
@@ -199,11 +205,9 @@ fn shutdown_closes_all_links_and_refuses_new_ones() {
     let mut association = Association::new(true, timing(), 7);
     let link = dial(&mut association, now);
     association.handle(now, Input::HandshakeDone { link });
-    let incoming =
-        |n| Input::Incoming { link: LinkId::Incoming(n), instance: instance(1), attempt: n };
-    association.handle(now, incoming(1));
+    association.handle(now, incoming(1, 1));
     assert_eq!(association.handle(now, Input::Shutdown).len(), 2);
-    let outputs = association.handle(now, incoming(2));
+    let outputs = association.handle(now, incoming(2, 1));
     assert!(matches!(outputs[..], [Output::Close { .. }]), "new connections are refused");
 }
 
@@ -211,11 +215,6 @@ fn shutdown_closes_all_links_and_refuses_new_ones() {
 fn a_quarantined_incarnation_is_refused_and_the_next_one_is_not() {
     let now = Instant::now();
     let mut association = Association::new(false, timing(), 7);
-    let incoming = |n, life| Input::Incoming {
-        link: LinkId::Incoming(n),
-        instance: instance(life),
-        attempt: n,
-    };
     association.handle(now, incoming(1, 5));
     let quarantine = Input::Quarantine { incarnation: Incarnation(5) };
     let outputs = association.handle(now, quarantine.clone());
@@ -259,9 +258,7 @@ fn a_quarantined_incarnation_is_refused_and_the_next_one_is_not() {
 #[test]
 fn a_failed_renewal_keeps_the_old_link_and_is_tried_again() {
     let now = Instant::now();
-    let mut association = Association::new(true, timing(), 7);
-    let old = LinkId::Incoming(1);
-    association.handle(now, Input::Incoming { link: old, instance: instance(1), attempt: 1 });
+    let (mut association, old) = connected(true, now);
     let renew =
         |association: &mut Association, at| association.handle(at, Input::Renew { fresh: false });
     let [Output::Dial { link }] = renew(&mut association, now)[..] else { panic!("no dial") };
@@ -310,9 +307,7 @@ fn dials_that_are_superseded_over_and_over_become_rarer_and_are_reported() {
     assert!(waits[..3].iter().all(|wait| *wait <= timing().backoff_min), "{waits:?}");
     assert!(waits[11] >= timing().backoff_max / 2, "{waits:?}");
     // The peer's connection arrives after all.
-    let link = LinkId::Incoming(1);
-    let incoming = Input::Incoming { link, instance: instance(1), attempt: 1 };
-    association.handle(now, incoming);
+    association.handle(now, incoming(1, 1));
     let link = LinkId::Dialled(association.attempt());
     association.handle(now, Input::DialFailed { link, error: AssociationError::TimedOut });
     assert_eq!((association.active(), association.superseded), (Some(LinkId::Incoming(1)), 0));
@@ -321,9 +316,7 @@ fn dials_that_are_superseded_over_and_over_become_rarer_and_are_reported() {
 #[test]
 fn a_peer_lost_during_a_renewal_is_dialled_again_like_any_other() {
     let now = Instant::now();
-    let mut association = Association::new(true, timing(), 7);
-    let old = LinkId::Incoming(1);
-    association.handle(now, Input::Incoming { link: old, instance: instance(1), attempt: 1 });
+    let (mut association, old) = connected(true, now);
     association.handle(now, Input::Renew { fresh: true });
     association.handle(now, Input::Lost { link: old, reason: AssociationError::TimedOut });
     let retry_in = failing(&mut association, now, AssociationError::TimedOut);

@@ -330,34 +330,29 @@ mod tests {
         CertificateFailure { by: Side::Us, problem, detail: None }.into()
     }
 
-    fn addresses(n: u16) -> Vec<SocketAddr> {
-        (1..=n).map(|port| SocketAddr::from(([127, 0, 0, 1], port))).collect()
+    /// Dials the ports from 1 on, each of which gives its response at once, or never. Returns the port that was taken, and when.
+    async fn first_port(
+        responses: &[Option<Result<(), AssociationError>>],
+    ) -> (Result<u16, AssociationError>, Duration) {
+        let addresses = (1..=responses.len() as u16).map(|port| ([127, 0, 0, 1], port).into());
+        let begin = Instant::now();
+        let first = first_of(addresses.collect(), |to| {
+            let response = responses[usize::from(to.port()) - 1].clone();
+            async move {
+                let Some(response) = response else { return pending().await };
+                response.map(|()| to.port())
+            }
+        });
+        (timeout(Duration::from_secs(60), first).await.expect("in time"), begin.elapsed())
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_address_that_does_not_answer_does_not_hide_the_error_of_another() {
-        let begin = Instant::now();
-        let result = first_of(addresses(3), |to| async move {
-            match to.port() {
-                1 => pending::<Result<(), _>>().await,
-                2 => Err(untrusted()),
-                _ => Err(AssociationError::TimedOut),
-            }
-        });
-        let result = timeout(Duration::from_secs(60), result).await.expect("in time");
-        assert_eq!(result.unwrap_err(), untrusted());
-        assert_eq!(begin.elapsed(), NEXT_ADDRESS_AFTER + OTHERS);
+        let [refuses, times_out] = [untrusted(), AssociationError::TimedOut].map(Err).map(Some);
+        let first = first_port(&[None, refuses.clone(), times_out.clone()]).await;
+        assert_eq!(first, (Err(untrusted()), NEXT_ADDRESS_AFTER + OTHERS));
         // An error that comes last is returned at once.
-        let begin = Instant::now();
-        let result: Result<(), _> = first_of(addresses(2), |to| async move {
-            match to.port() {
-                1 => Err(AssociationError::TimedOut),
-                _ => Err(untrusted()),
-            }
-        })
-        .await;
-        assert_eq!(result.unwrap_err(), untrusted());
-        assert_eq!(begin.elapsed(), Duration::ZERO);
+        assert_eq!(first_port(&[times_out, refuses]).await, (Err(untrusted()), Duration::ZERO));
     }
 
     #[tokio::test(start_paused = true)]
@@ -393,26 +388,13 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_refusal_does_not_keep_the_last_of_many_records_from_being_tried() {
-        let result = first_of(addresses(12), |to| async move {
-            match to.port() {
-                1 => Err(untrusted()),
-                12 => Ok(()),
-                _ => pending().await,
-            }
-        });
-        assert_eq!(result.await, Ok(()));
+        let mut responses = vec![None; 12];
+        (responses[0], responses[11]) = (Some(Err(untrusted())), Some(Ok(())));
+        assert_eq!(first_port(&responses).await.0, Ok(12));
     }
 
     #[tokio::test(start_paused = true)]
     async fn an_outdated_dns_entry_does_not_prevent_the_connection() {
-        let result = first_of(addresses(3), |to| async move {
-            match to.port() {
-                1 => Err(untrusted()),
-                2 => pending().await,
-                port => Ok(port),
-            }
-        })
-        .await;
-        assert_eq!(result.unwrap(), 3);
+        assert_eq!(first_port(&[Some(Err(untrusted())), None, Some(Ok(()))]).await.0, Ok(3));
     }
 }

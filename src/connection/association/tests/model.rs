@@ -1,7 +1,7 @@
 //! Tests two associations that are connected to each other. The connections are simulated, and the test chooses in
 //! which order messages arrive.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 
 use proptest::prelude::*;
 
@@ -17,8 +17,6 @@ struct Wire {
     dialler: usize,
     /// What each node calls it. `None`: the node does not know it yet, or has closed it.
     names: [Option<LinkId>; 2],
-    /// Whether the node that was dialled has received the hello.
-    has_hello: bool,
     dead: bool,
     /// The messages on their way to each node, in order.
     mail: [VecDeque<Mail>; 2],
@@ -63,8 +61,7 @@ struct Model {
     nodes: [Association; 2],
     instances: [Instance; 2],
     /// All connections, the oldest first.
-    wires: BTreeMap<usize, Wire>,
-    next_wire: usize,
+    wires: Vec<Wire>,
     accepted: [u64; 2],
     active: [Option<usize>; 2],
     activations: usize,
@@ -82,8 +79,7 @@ impl Model {
                 Association::new(false, timing(), !seed),
             ],
             instances: [instance(10_000); 2],
-            wires: BTreeMap::new(),
-            next_wire: 0,
+            wires: Vec::new(),
             accepted: [0; 2],
             active: [None; 2],
             activations: 0,
@@ -107,19 +103,17 @@ impl Model {
                 mail[1 - side].push_back(Mail::Knock);
                 let mut names = [None; 2];
                 names[side] = Some(link);
-                let wire = Wire { dialler: side, names, has_hello: false, dead: false, mail };
-                self.wires.insert(self.next_wire, wire);
-                self.next_wire += 1;
+                self.wires.push(Wire { dialler: side, names, dead: false, mail });
             }
             Output::Activate { link, .. } => {
                 assert_eq!(self.active[side], None, "activated over an active link");
                 let n = self.named(side, link).expect("activates a link that it has");
                 self.active[side] = Some(n);
                 self.activations += 1;
-                if self.wires[&n].dialler != side {
+                if self.wires[n].dialler != side {
                     let attempt = self.nodes[side].attempt();
                     let accepted = Mail::Accepted { instance: self.instances[side], attempt };
-                    self.wires.get_mut(&n).unwrap().mail[1 - side].push_back(accepted);
+                    self.wires[n].mail[1 - side].push_back(accepted);
                 }
             }
             Output::Deactivate { link, reason } => {
@@ -127,7 +121,7 @@ impl Model {
                     self.breaks += 1;
                 }
                 let n = self.active[side].take().expect("deactivates an active link");
-                assert_eq!(self.wires[&n].names[side], Some(link));
+                assert_eq!(self.wires[n].names[side], Some(link));
                 self.close(side, link, reason);
             }
             Output::Close { link, reason } => self.close(side, link, reason),
@@ -137,7 +131,7 @@ impl Model {
 
     fn close(&mut self, side: usize, link: LinkId, reason: AssociationError) {
         let Some(n) = self.named(side, link) else { return };
-        let wire = self.wires.get_mut(&n).unwrap();
+        let wire = &mut self.wires[n];
         wire.dead = true;
         // As on a real connection: this node reads no more, the peer reads what was sent before.
         wire.mail[side].clear();
@@ -146,7 +140,7 @@ impl Model {
     }
 
     fn named(&self, side: usize, link: LinkId) -> Option<usize> {
-        self.wires.iter().find(|(_, wire)| wire.names[side] == Some(link)).map(|(n, _)| *n)
+        self.wires.iter().position(|wire| wire.names[side] == Some(link))
     }
 
     /// Delivers messages in the given order, and then all that are left.
@@ -160,18 +154,12 @@ impl Model {
     }
 
     fn mailboxes(&self) -> Vec<(usize, usize)> {
-        let of = |(n, wire): (&usize, &Wire)| {
-            [LOW, HIGH]
-                .into_iter()
-                .filter(|side| !wire.mail[*side].is_empty())
-                .map(|s| (*n, s))
-                .collect::<Vec<_>>()
-        };
-        self.wires.iter().flat_map(of).collect()
+        let all = (0..self.wires.len()).flat_map(|n| [(n, LOW), (n, HIGH)]);
+        all.filter(|&(n, side)| !self.wires[n].mail[side].is_empty()).collect()
     }
 
     fn deliver(&mut self, n: usize, side: usize) {
-        let wire = self.wires.get_mut(&n).unwrap();
+        let wire = &mut self.wires[n];
         let Some(mail) = wire.mail[side].pop_front() else { return };
         match mail {
             Mail::Knock => wire.mail[1 - side].push_back(Mail::Answer),
@@ -180,13 +168,12 @@ impl Model {
                 self.feed(side, Input::HandshakeDone { link });
                 let attempt = self.nodes[side].attempt();
                 let hello = Mail::Hello { instance: self.instances[side], attempt };
-                self.wires.get_mut(&n).unwrap().mail[1 - side].push_back(hello);
+                self.wires[n].mail[1 - side].push_back(hello);
             }
             Mail::Hello { instance, attempt } => {
-                wire.has_hello = true;
                 self.accepted[side] += 1;
                 let link = LinkId::Incoming(self.accepted[side]);
-                self.wires.get_mut(&n).unwrap().names[side] = Some(link);
+                self.wires[n].names[side] = Some(link);
                 self.feed(side, Input::Incoming { link, instance, attempt });
             }
             Mail::Accepted { instance, attempt } => {
@@ -205,7 +192,7 @@ impl Model {
                         Input::Lost { link, reason }
                     },
                 );
-                self.wires.get_mut(&n).unwrap().names[side] = None;
+                self.wires[n].names[side] = None;
             }
         }
     }
@@ -223,7 +210,7 @@ impl Model {
             Step::Fire(side) => self.fire(side),
             Step::Cut(n) => {
                 let living: Vec<_> =
-                    self.wires.iter().filter(|(_, w)| !w.dead).map(|(n, _)| *n).collect();
+                    (0..self.wires.len()).filter(|n| !self.wires[*n].dead).collect();
                 if let Some(n) = living.get(n % living.len().max(1)) {
                     self.cut(*n);
                 }
@@ -243,7 +230,7 @@ impl Model {
     }
 
     fn cut(&mut self, n: usize) {
-        let wire = self.wires.get_mut(&n).unwrap();
+        let wire = &mut self.wires[n];
         wire.dead = true;
         for side in [LOW, HIGH] {
             wire.mail[side].clear();
@@ -252,9 +239,7 @@ impl Model {
     }
 
     fn restart(&mut self, side: usize, behind: bool) {
-        let all: Vec<_> = self.wires.keys().copied().collect();
-        for n in all {
-            let wire = self.wires.get_mut(&n).unwrap();
+        for wire in &mut self.wires {
             wire.dead = true;
             wire.names[side] = None;
             wire.mail[side].clear();
@@ -266,15 +251,13 @@ impl Model {
         let step = if behind { -99 } else { 101 };
         self.instances[side] =
             instance(self.instances[side].incarnation.0.saturating_add_signed(step));
-        self.nodes[side] = Association::new(side == LOW, timing(), self.next_wire as u64);
+        self.nodes[side] = Association::new(side == LOW, timing(), self.wires.len() as u64);
     }
 
     /// Delivers all messages and fires all timers until both nodes use the same connection.
     fn settle(&mut self) {
         for _ in 0..200 {
-            while let Some(&(n, side)) = self.mailboxes().first() {
-                self.deliver(n, side);
-            }
+            self.deliver_all(Vec::new());
             if self.active[LOW].is_some() && self.active[LOW] == self.active[HIGH] {
                 return;
             }
@@ -315,9 +298,9 @@ proptest! {
         }
         model.settle();
         let active = model.active[LOW].unwrap();
-        prop_assert_eq!(model.nodes[LOW].active(), model.wires[&active].names[LOW]);
-        prop_assert_eq!(model.nodes[HIGH].active(), model.wires[&active].names[HIGH]);
-        let living = model.wires.values().filter(|wire| !wire.dead).count();
+        prop_assert_eq!(model.nodes[LOW].active(), model.wires[active].names[LOW]);
+        prop_assert_eq!(model.nodes[HIGH].active(), model.wires[active].names[HIGH]);
+        let living = model.wires.iter().filter(|wire| !wire.dead).count();
         prop_assert_eq!(living, 1, "one connection is open");
     }
 
