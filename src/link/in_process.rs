@@ -59,7 +59,7 @@ struct Registration {
     id: u64,
     /// How many unread bytes the node accepts per lane.
     window: u64,
-    incoming: mpsc::Sender<Connecting>,
+    incoming: mpsc::Sender<InProcessLink>,
 }
 
 impl fmt::Debug for InProcessNetwork {
@@ -149,7 +149,7 @@ pub(crate) struct InProcessBackend {
     network: InProcessNetwork,
     address: Address,
     id: u64,
-    incoming: tokio::sync::Mutex<mpsc::Receiver<Connecting>>,
+    incoming: tokio::sync::Mutex<mpsc::Receiver<InProcessLink>>,
 }
 
 impl InProcessBackend {
@@ -179,12 +179,9 @@ impl InProcessBackend {
         }
     }
 
-    /// Makes a link to `peer`. Returns this node's end, and the peer's end with the queue in which the peer
-    /// accepts it. `None` if the peer cannot be reached.
-    fn connect(
-        &self,
-        peer: &Address,
-    ) -> Option<(InProcessLink, mpsc::Sender<Connecting>, Connecting)> {
+    /// Makes a link to `peer`. Returns this node's end and the peer's, with the queue in which the peer accepts it. `None` if
+    /// the peer cannot be reached.
+    fn connect(&self, peer: &Address) -> Option<([InProcessLink; 2], mpsc::Sender<InProcessLink>)> {
         let mut network = self.network.lock();
         let alive = network.nodes.get(&self.address).filter(|own| own.id == self.id)?;
         let own_window = alive.window;
@@ -199,9 +196,11 @@ impl InProcessBackend {
             Arc::new(Wire { ends: [self.address.clone(), peer.clone()], ended: SetOnce::new() });
         network.links.retain(|link| link.strong_count() > 0);
         network.links.push(Arc::downgrade(&wire));
-        let ours = InProcessLink::new(&wire, 0, window, lanes, calls);
-        let theirs = InProcessLink::new(&wire, 1, own_window, their_lanes, their_calls);
-        Some((ours, queue, Connecting(theirs)))
+        let end = |side, window: u64, lanes, calls| {
+            let window = usize::try_from(window).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
+            InProcessLink(Arc::new(End { wire: Arc::clone(&wire), side, window, lanes, calls }))
+        };
+        Some(([end(0, window, lanes, calls), end(1, own_window, their_lanes, their_calls)], queue))
     }
 }
 
@@ -213,17 +212,17 @@ impl Drop for InProcessBackend {
 
 impl Backend for InProcessBackend {
     type Link = InProcessLink;
-    type Incoming = Connecting;
+    type Incoming = InProcessLink;
 
     async fn dial(&self, peer: &Address, _: &Route) -> Result<InProcessLink, AssociationError> {
         loop {
             let changed = self.network.0.changed.notified();
             tokio::pin!(changed);
             changed.as_mut().enable();
-            if let Some((link, queue, connecting)) = self.connect(peer)
-                && queue.send(connecting).await.is_ok()
+            if let Some(([ours, theirs], queue)) = self.connect(peer)
+                && queue.send(theirs).await.is_ok()
             {
-                return Ok(link);
+                return Ok(ours);
             }
             // As on a real network, a node that cannot be reached does not respond. Try again when the network
             // has changed, until the caller cancels.
@@ -231,7 +230,7 @@ impl Backend for InProcessBackend {
         }
     }
 
-    async fn accept(&self) -> Option<Connecting> {
+    async fn accept(&self) -> Option<InProcessLink> {
         self.incoming.lock().await.recv().await
     }
 
@@ -240,13 +239,12 @@ impl Backend for InProcessBackend {
     }
 }
 
-pub(crate) struct Connecting(InProcessLink);
-
-impl Incoming for Connecting {
-    type Link = InProcessLink;
+/// There is no handshake, so a link is complete when it arrives.
+impl Incoming for InProcessLink {
+    type Link = Self;
 
     fn remote(&self) -> String {
-        self.0.remote().to_string()
+        self.peer().to_string()
     }
 
     fn origin(&self) -> Option<IpAddr> {
@@ -255,8 +253,8 @@ impl Incoming for Connecting {
 
     fn defer(self) {}
 
-    async fn complete(self) -> Result<InProcessLink, AssociationError> {
-        Ok(self.0)
+    async fn complete(self) -> Result<Self, AssociationError> {
+        Ok(self)
     }
 }
 
@@ -306,23 +304,8 @@ impl<T> Openings<T> {
 }
 
 impl InProcessLink {
-    fn new(
-        wire: &Arc<Wire>,
-        side: usize,
-        window: u64,
-        lanes: Openings<mpsc::Receiver<Piece>>,
-        calls: Openings<bidi::Pipes>,
-    ) -> Self {
-        let window = usize::try_from(window).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
-        Self(Arc::new(End { wire: Arc::clone(wire), side, window, lanes, calls }))
-    }
-
-    fn remote(&self) -> &Address {
+    fn peer(&self) -> &Address {
         &self.0.wire.ends[1 - self.0.side]
-    }
-
-    async fn ended(&self) -> AssociationError {
-        self.0.wire.ended(self.0.side).await
     }
 
     /// Returns the result of `work`, or an error if the link ends first. `work` returns `None` if the other end has gone.
@@ -332,10 +315,10 @@ impl InProcessLink {
     ) -> Result<T, AssociationError> {
         tokio::select! {
             biased;
-            reason = self.ended() => Err(reason),
+            reason = self.closed() => Err(reason),
             done = work => match done {
                 Some(done) => Ok(done),
-                None => Err(self.ended().await),
+                None => Err(self.closed().await),
             },
         }
     }
@@ -367,7 +350,7 @@ impl Link for InProcessLink {
 
     async fn accept_lane(&self) -> Result<InProcessReader, AssociationError> {
         let accepted = async { self.0.lanes.accept.lock().await.recv().await };
-        Ok(InProcessReader::new(self, self.unless_ended(accepted).await?))
+        Ok(InProcessReader { chunks: self.unless_ended(accepted).await?, link: self.clone() })
     }
 
     async fn open_bidi(
@@ -409,7 +392,7 @@ impl Link for InProcessLink {
     }
 
     async fn closed(&self) -> AssociationError {
-        self.ended().await
+        self.0.wire.ended(self.0.side).await
     }
 
     fn is_current(&self) -> bool {
@@ -425,7 +408,7 @@ impl Link for InProcessLink {
     }
 
     fn may_claim(&self, address: &Address) -> Result<(), AssociationError> {
-        match self.remote() {
+        match self.peer() {
             remote if remote == address => Ok(()),
             remote => Err(AssociationError::Claim(format!("{remote} claims to be {address}"))),
         }

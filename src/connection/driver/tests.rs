@@ -8,7 +8,7 @@ use super::*;
 use crate::address::Address;
 use crate::config::Config;
 use crate::error::AssociationError;
-use crate::link::in_process::{Connecting, InProcessBackend, InProcessLink, InProcessNetwork};
+use crate::link::in_process::{InProcessBackend, InProcessLink, InProcessNetwork};
 use crate::registry::Registry;
 
 /// Panics on the first dial.
@@ -19,7 +19,7 @@ struct Fragile {
 
 impl Backend for Fragile {
     type Link = InProcessLink;
-    type Incoming = Connecting;
+    type Incoming = InProcessLink;
 
     async fn dial(
         &self,
@@ -30,7 +30,7 @@ impl Backend for Fragile {
         self.backend.dial(peer, route).await
     }
 
-    async fn accept(&self) -> Option<Connecting> {
+    async fn accept(&self) -> Option<InProcessLink> {
         self.backend.accept().await
     }
 

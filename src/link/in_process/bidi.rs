@@ -10,7 +10,7 @@ use tokio::task::coop;
 
 use super::{InProcessLink, Wire};
 use crate::error::AssociationError;
-use crate::link::{BidiError, Ends, ReceiveHalf, SendHalf, StreamMonitor, Traffic, Waiting};
+use crate::link::{BidiError, Ends, Link, ReceiveHalf, SendHalf, StreamMonitor, Traffic, Waiting};
 use crate::sync::{Mutex, MutexGuard};
 use crate::wire::frame::PIECE;
 
@@ -98,7 +98,7 @@ impl LinkEnd {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<BidiError> {
         let waiting = self.waiting.get_or_insert_with(|| {
             let link = self.link.clone();
-            Box::pin(async move { link.ended().await })
+            Box::pin(async move { link.closed().await })
         });
         let ended = waiting.as_mut().poll(cx);
         if ended.is_ready() {

@@ -7,7 +7,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::InProcessLink;
 use crate::error::AssociationError;
-use crate::link::{LaneReader, LaneWriter};
+use crate::link::{LaneReader, LaneWriter, Link};
 
 /// How many chunks one read returns at most.
 const READ_BATCH: usize = 64;
@@ -31,7 +31,7 @@ pub(crate) struct InProcessWriter {
 
 impl LaneWriter for InProcessWriter {
     async fn write(&mut self, chunk: Bytes) -> Result<(), AssociationError> {
-        let Some(chunks) = &self.chunks else { return Err(self.link.ended().await) };
+        let Some(chunks) = &self.chunks else { return Err(self.link.closed().await) };
         // A chunk that is larger than the window takes the whole window.
         let bytes = chunk.len().min(self.link.0.window);
         let permits = u32::try_from(bytes).unwrap_or(u32::MAX);
@@ -50,14 +50,8 @@ impl LaneWriter for InProcessWriter {
 }
 
 pub(crate) struct InProcessReader {
-    link: InProcessLink,
-    chunks: mpsc::Receiver<Piece>,
-}
-
-impl InProcessReader {
-    pub(super) fn new(link: &InProcessLink, chunks: mpsc::Receiver<Piece>) -> Self {
-        Self { link: link.clone(), chunks }
-    }
+    pub(super) link: InProcessLink,
+    pub(super) chunks: mpsc::Receiver<Piece>,
 }
 
 impl LaneReader for InProcessReader {
