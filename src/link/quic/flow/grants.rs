@@ -3,28 +3,23 @@
 use std::collections::BTreeMap;
 use std::sync::Weak;
 
+use super::receive::Inbound;
 use crate::wire::flow::Message;
 
 /// How many requests may wait for their streams. One for a stream that has ended waits until others push it out.
 const MAX_EARLY: usize = 256;
 
-/// A receiving stream whose window can change.
-pub(super) trait Resize: Send + Sync {
-    /// Moves the extra window towards `wanted`, and returns it.
-    fn resize(&self, wanted: u64) -> u64;
-}
-
 #[derive(Default)]
 pub(super) struct Grants {
     /// The streams that are long enough to need a window, each with its extra window.
-    streams: BTreeMap<u64, (Weak<dyn Resize>, u64)>,
+    streams: BTreeMap<u64, (Weak<Inbound>, u64)>,
     /// Requests that have overtaken their streams.
     early: BTreeMap<u64, u64>,
     extra: u64,
 }
 
 impl Grants {
-    pub(super) fn insert(&mut self, id: u64, stream: Weak<dyn Resize>) -> Option<Message> {
+    pub(super) fn insert(&mut self, id: u64, stream: Weak<Inbound>) -> Option<Message> {
         self.streams.insert(id, (stream, 0));
         let wanted = self.early.remove(&id)?;
         self.request(id, wanted)

@@ -13,9 +13,8 @@ use tokio::time::timeout;
 
 use super::budget::Reservation;
 use super::buffer::Buffer;
-use super::grants::Resize;
 use super::reassembly::Reassembly;
-use super::state::{Drain, Flow, Job};
+use super::state::{Flow, Job};
 use super::task::FlowTask;
 use crate::error::AssociationError;
 use crate::link::{BidiError, ReceiveHalf};
@@ -181,12 +180,12 @@ impl Inbound {
     pub(in crate::link::quic) async fn ended(self: &Arc<Self>) -> Result<(), BidiError> {
         if !self.flow.negotiated && !self.watched.swap(true, Ordering::Relaxed) {
             let this = Arc::clone(self);
-            self.flow.submit(Job::Spawn(Box::pin(async move {
+            self.flow.spawn(async move {
                 while !this.end.initialized() {
                     this.wake_by_ref();
                     let _ = timeout(RESET_CHECK, this.end.wait()).await;
                 }
-            })));
+            });
         }
         self.end.wait().await.clone()
     }
@@ -205,7 +204,7 @@ impl Inbound {
         let long = state.consumed + state.buffer.len() as u64 >= INITIAL_WINDOW / 4;
         if long && state.extra.is_none() && self.flow.negotiated {
             state.extra = Some(self.flow.budget.reservation());
-            self.flow.submit(Job::Register(self.id, Arc::downgrade(self) as _));
+            self.flow.submit(Job::Register(self.id, Arc::downgrade(self)));
         }
     }
 
@@ -260,6 +259,39 @@ impl Inbound {
         state.stream = None;
         state.reassembly = None;
         let _ = self.end.set(end);
+    }
+
+    /// Moves the extra window towards `wanted`, and returns it.
+    pub(super) fn resize(&self, wanted: u64) -> u64 {
+        let state = &mut *self.state.lock();
+        let (window, unread) = (self.window(state), state.buffer.len() as u64);
+        let Some(extra) = &mut state.extra else { return 0 };
+        if wanted < extra.bytes() {
+            let needed = state.reassembly.as_ref().map_or(0, |r| r.needed_window(state.consumed));
+            extra.resize(wanted.max(unread.max(needed).saturating_sub(window - extra.bytes())));
+            // The credit that was not due yet may be most of the smaller window.
+            state.credited = state.consumed;
+            self.flow.credit(self.id, state.consumed);
+        } else if unread <= INITIAL_WINDOW.max(window / 2) && state.stream.is_some() {
+            // Only for a reader that keeps up. For a slow one, a larger window would only hold a longer backlog.
+            // The smallest window arrives in one burst, before any reader can run.
+            extra.resize(wanted.min(MAX_EXTRA));
+        }
+        extra.bytes()
+    }
+
+    pub(super) fn drain(self: Arc<Self>) {
+        self.queued.store(false, Ordering::SeqCst);
+        let mut state = self.state.lock();
+        // What is left from the last time is a backlog.
+        state.buffer.compact();
+        self.fill(&mut state, READ_AHEAD);
+        let has_news = state.buffer.len() > 0 || state.stream.is_none();
+        let reader = state.reader.take_if(|_| has_news);
+        drop(state);
+        if let Some(reader) = reader {
+            reader.wake();
+        }
     }
 }
 
@@ -318,47 +350,11 @@ fn read_up_to(
     }
 }
 
-impl Resize for Inbound {
-    fn resize(&self, wanted: u64) -> u64 {
-        let state = &mut *self.state.lock();
-        let (window, unread) = (self.window(state), state.buffer.len() as u64);
-        let Some(extra) = &mut state.extra else { return 0 };
-        if wanted < extra.bytes() {
-            let needed = state.reassembly.as_ref().map_or(0, |r| r.needed_window(state.consumed));
-            extra.resize(wanted.max(unread.max(needed).saturating_sub(window - extra.bytes())));
-            // The credit that was not due yet may be most of the smaller window.
-            state.credited = state.consumed;
-            self.flow.credit(self.id, state.consumed);
-        } else if unread <= INITIAL_WINDOW.max(window / 2) && state.stream.is_some() {
-            // Only for a reader that keeps up. For a slow one, a larger window would only hold a longer backlog.
-            // The smallest window arrives in one burst, before any reader can run.
-            extra.resize(wanted.min(MAX_EXTRA));
-        }
-        extra.bytes()
-    }
-}
-
-impl Drain for Inbound {
-    fn drain(self: Arc<Self>) {
-        self.queued.store(false, Ordering::SeqCst);
-        let mut state = self.state.lock();
-        // What is left from the last time is a backlog.
-        state.buffer.compact();
-        self.fill(&mut state, READ_AHEAD);
-        let has_news = state.buffer.len() > 0 || state.stream.is_none();
-        let reader = state.reader.take_if(|_| has_news);
-        drop(state);
-        if let Some(reader) = reader {
-            reader.wake();
-        }
-    }
-}
-
 impl Wake for Inbound {
     /// quinn calls this under its connection's lock, so the stream cannot be read here.
     fn wake(self: Arc<Self>) {
         if !self.queued.swap(true, Ordering::SeqCst) {
-            self.flow.submit(Job::Drain(Arc::clone(&self) as _));
+            self.flow.submit(Job::Drain(Arc::clone(&self)));
         }
     }
 }

@@ -8,8 +8,8 @@ use quinn::RecvStream;
 use tokio::sync::{SetOnce, mpsc};
 
 use super::budget::WindowBudget;
-use super::grants::Resize;
 use super::ledger::Ledger;
+use super::receive::Inbound;
 use super::stop::StopWatcher;
 use crate::error::AssociationError;
 use crate::link::Waiting;
@@ -39,7 +39,7 @@ pub(in crate::link::quic) struct Flow {
 /// Work for the connection's flow task.
 pub(super) enum Job {
     /// quinn has news for this stream. A stream is queued at most once at a time.
-    Drain(Arc<dyn Drain>),
+    Drain(Arc<Inbound>),
     Send(Message),
     /// There are credits to send, or more streams.
     Credit,
@@ -54,15 +54,11 @@ pub(super) enum Job {
     /// This sending stream uses most of its window.
     Tune(u64),
     /// This receiving stream is long enough to need a window.
-    Register(u64, Weak<dyn Resize>),
+    Register(u64, Weak<Inbound>),
     Unregister(u64),
     /// The peer requests this extra window for a stream.
     Request(u64, u64),
     Close(Box<AssociationError>),
-}
-
-pub(super) trait Drain: Send + Sync {
-    fn drain(self: Arc<Self>);
 }
 
 impl Flow {
