@@ -14,7 +14,7 @@ use crate::error::AssociationError;
 use crate::link::{Backend, Link, Route};
 use crate::node::Node;
 use crate::tasks::BoxFuture;
-use crate::wire::control::{Control, Greeting, Instance, extensions};
+use crate::wire::control::Control;
 
 /// A node that has responded, and whose certificate covers its address.
 #[derive(Debug, Clone)]
@@ -46,7 +46,7 @@ impl<B: Backend> Discovery for Hub<B> {
             let link = hello::connect(node, &*self.backend, &record, &route).await?;
             let _open = CloseOnDrop::new(&link);
             let (address, incarnation) =
-                match hello::exchange(node, &link, hello(node, Address::any())).await {
+                match hello::exchange(node, &link, hello::plain(node, Address::any())).await {
                     Ok((accepted, ..)) => (accepted.address, Some(accepted.instance.incarnation)),
                     Err(error) => (named_in_refusal(&error).ok_or(error)?, None),
                 };
@@ -66,22 +66,8 @@ fn named_in_refusal(error: &AssociationError) -> Option<Address> {
 pub(super) async fn respond(node: &Node, link: &impl Link, to: Address) {
     let _open = CloseOnDrop::new(link);
     let response = async {
-        let _lane = hello::open_control(link, &Control::Accepted(hello(node, to))).await;
+        let _lane = hello::open_control(link, &Control::Accepted(hello::plain(node, to))).await;
         link.closed().await
     };
     let _ = timeout(node.config.dial_timeout, response).await;
-}
-
-fn hello(node: &Node, to: Address) -> Greeting {
-    Greeting {
-        cluster: node.config.cluster.clone(),
-        address: node.address.clone(),
-        to,
-        instance: Instance { incarnation: node.incarnation, session: 0 },
-        attempt: 0,
-        lanes: node.config.tell_lanes,
-        stream_window: node.config.stream_window,
-        resume: None,
-        extensions: extensions(),
-    }
 }

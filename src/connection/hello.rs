@@ -15,7 +15,8 @@ use crate::peer::limits::max_streams_for;
 use crate::text::escape_truncated;
 use crate::wire::bidi::Concurrency;
 use crate::wire::control::{
-    BATCHES, Control, Greeting, LATER_EXTENSIONS, Resume, TIERS, extensions, stream_header,
+    BATCHES, Control, Greeting, Instance, LATER_EXTENSIONS, Resume, TIERS, extensions,
+    stream_header,
 };
 use crate::wire::first_release;
 
@@ -30,6 +31,21 @@ pub(crate) struct Candidate<L: Link> {
     pub(crate) dialled: Option<(L::Writer, Option<Resume>)>,
 }
 
+/// This node's hello to `to`, with nothing of an association in it.
+pub(crate) fn plain(node: &Node, to: Address) -> Greeting {
+    Greeting {
+        cluster: node.config.cluster.clone(),
+        address: node.address.clone(),
+        to,
+        instance: Instance { incarnation: node.incarnation, session: 0 },
+        attempt: 0,
+        lanes: node.config.tell_lanes,
+        stream_window: node.config.stream_window,
+        resume: None,
+        extensions: extensions(),
+    }
+}
+
 /// This node's hello to a peer.
 pub(crate) fn of_this_node(
     node: &Node,
@@ -37,7 +53,8 @@ pub(crate) fn of_this_node(
     link: &impl Link,
     attempt: u64,
 ) -> Greeting {
-    let mut extensions = extensions();
+    let mut hello = plain(node, peer.address.clone());
+    let extensions = &mut hello.extensions;
     // A peer without verdicts is older than tiers and probes, and gets the hello of its own release.
     if link.has_flow_stream() {
         let Config { mut max_calls, mut max_streams, stream_window, .. } = node.config;
@@ -50,17 +67,7 @@ pub(crate) fn of_this_node(
         let listed = |id: &u16| *id != BATCHES || node.config.call_batches;
         extensions.extend(LATER_EXTENSIONS.into_iter().filter(listed).map(|id| (id, Vec::new())));
     }
-    Greeting {
-        cluster: node.config.cluster.clone(),
-        address: node.address.clone(),
-        to: peer.address.clone(),
-        instance: peer.instance,
-        attempt,
-        lanes: node.config.tell_lanes,
-        stream_window: node.config.stream_window,
-        resume: peer.inbound.resume(),
-        extensions,
-    }
+    Greeting { instance: peer.instance, attempt, resume: peer.inbound.resume(), ..hello }
 }
 
 /// Opens our control lane and sends `first` on it.
@@ -73,6 +80,15 @@ pub(crate) async fn open_control<L: Link>(
     first.encode(&mut buf).map_err(|e| AssociationError::Protocol(e.to_string()))?;
     writer.write(buf.freeze()).await?;
     Ok(writer)
+}
+
+/// Accepts the peer's control lane, and reads its first message.
+async fn accept_control<L: Link>(
+    link: &L,
+) -> Result<(Control, ControlReader<L::Reader>), AssociationError> {
+    let mut reader = ControlReader::open(link.accept_lane().await?).await?;
+    let ended = || AssociationError::Protocol("the control lane ended before `Hello`".into());
+    Ok((reader.next().await?.ok_or_else(ended)?, reader))
 }
 
 /// Dials `peer` and exchanges hellos. Awaits `may_proceed` before the first one. Dropping the future closes the link.
@@ -158,13 +174,11 @@ pub(crate) async fn exchange<L: Link>(
 ) -> Result<(Greeting, ControlReader<L::Reader>, L::Writer), AssociationError> {
     let exchange = async {
         let writer = open_control(link, &Control::Hello(hello)).await?;
-        let mut reader = ControlReader::open(link.accept_lane().await?).await?;
-        match reader.next().await? {
-            Some(Control::Accepted(hello)) => Ok((hello, reader, writer)),
-            Some(_) => Err(AssociationError::Protocol(
+        match accept_control(link).await? {
+            (Control::Accepted(hello), reader) => Ok((hello, reader, writer)),
+            _ => Err(AssociationError::Protocol(
                 "expected `Accepted` as the first control message".into(),
             )),
-            None => Err(AssociationError::Protocol("the control lane ended before `Hello`".into())),
         }
     };
     // If the peer is dialling us at the same time, it may respond only after its own dial has failed. That takes up
@@ -189,13 +203,11 @@ pub(crate) async fn receive<I: Incoming>(
     let link = link.map_err(|_| AssociationError::GreetingTimeout(limit))??;
     let mut open = CloseOnDrop::new(&link);
     let receive = async {
-        let mut reader = ControlReader::open(link.accept_lane().await?).await?;
-        match reader.next().await? {
-            Some(Control::Hello(hello)) => Ok((hello, reader)),
-            Some(_) => Err(AssociationError::Protocol(
+        match accept_control(&link).await? {
+            (Control::Hello(hello), reader) => Ok((hello, reader)),
+            _ => Err(AssociationError::Protocol(
                 "expected `Hello` as the first control message".into(),
             )),
-            None => Err(AssociationError::Protocol("the control lane ended before `Hello`".into())),
         }
     };
     let result = async {
@@ -258,26 +270,23 @@ fn check(node: &Node, hello: &Greeting, to: &Address) -> Result<(), AssociationE
 
 /// Closes the link when its hello exchange is dropped. The peer must hear of it, because it may have put its own connection on
 /// hold until this dial is decided.
-pub(crate) struct CloseOnDrop<L: Link> {
-    link: L,
-    kept: bool,
-}
+pub(crate) struct CloseOnDrop<L: Link>(Option<L>);
 
 impl<L: Link> CloseOnDrop<L> {
     pub(crate) fn new(link: &L) -> Self {
-        Self { link: link.clone(), kept: false }
+        Self(Some(link.clone()))
     }
 
     fn keep(&mut self) {
-        self.kept = true;
+        self.0 = None;
     }
 }
 
 impl<L: Link> Drop for CloseOnDrop<L> {
     fn drop(&mut self) {
-        if !self.kept {
+        if let Some(link) = &self.0 {
             // Most often it is closed already, with a better reason.
-            self.link.close(&AssociationError::Superseded);
+            link.close(&AssociationError::Superseded);
         }
     }
 }

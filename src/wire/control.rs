@@ -16,10 +16,6 @@ use crate::wire::frame::{FrameError, encode_prefixed};
 /// the acceptor takes the first of its names that the dialler offers too.
 pub(crate) const ALPN: &[&[u8]] = &[super::flow::ALPN, b"cluster-quic/1"];
 
-/// The extensions that this node lists in every hello: an id, and what the extension says. A feature that not
-/// every node has gets an extension, and is used only with a peer that lists it too.
-pub(crate) const EXTENSIONS: &[(u16, &[u8])] = &[(BIDI, b"")];
-
 /// The extension of nodes that accept bidirectional streams, for calls and byte streams.
 pub(crate) const BIDI: u16 = 1;
 
@@ -114,7 +110,7 @@ pub(crate) struct Greeting {
     /// Where the receiver of this hello continues its tell lanes. `None` if the sender does not know the
     /// receiver yet.
     pub(crate) resume: Option<Resume>,
-    /// See [`EXTENSIONS`]. The receiver ignores those that it does not know.
+    /// See [`extensions`]. The receiver ignores those that it does not know.
     pub(crate) extensions: Vec<(u16, Vec<u8>)>,
 }
 
@@ -125,9 +121,10 @@ impl Greeting {
     }
 }
 
-/// [`EXTENSIONS`], as a hello contains them.
+/// The extensions that this node lists in every hello: an id, and what the extension says. A feature that not
+/// every node has gets an extension, and is used only with a peer that lists it too.
 pub(crate) fn extensions() -> Vec<(u16, Vec<u8>)> {
-    EXTENSIONS.iter().map(|(id, content)| (*id, content.to_vec())).collect()
+    vec![(BIDI, Vec::new())]
 }
 
 /// One life of a node, as one peer sees it. Sequence numbers and dial numbers count within an instance.
