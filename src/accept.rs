@@ -44,27 +44,16 @@ impl<B: Backend> Hub<B> {
         backend: Arc<B>,
         parent: Option<&Registry>,
     ) -> (Arc<Registry>, Weak<dyn Discovery>) {
-        let hub = Self::new(node, handlers, backend, parent);
+        let hub = Arc::new_cyclic(|hub: &Weak<Self>| {
+            let (hub, node, handlers) = (hub.clone(), Arc::clone(node), Arc::clone(handlers));
+            let start_driver = move |peer| spawn_driver(&hub, peer);
+            let registry = Registry::new(&node, &handlers.pipeline, parent, start_driver);
+            Self { node, registry, handlers, backend, inboxes: DashMap::new() }
+        });
         let registry = Arc::clone(&hub.registry);
         let discovery = Arc::downgrade(&hub);
         node.runtime.spawn(run(hub));
         (registry, discovery)
-    }
-
-    fn new(
-        node: &Arc<Node>,
-        handlers: &Arc<Handlers>,
-        backend: Arc<B>,
-        parent: Option<&Registry>,
-    ) -> Arc<Self> {
-        let (node, handlers) = (Arc::clone(node), Arc::clone(handlers));
-        Arc::new_cyclic(|hub: &Weak<Self>| {
-            let hub = hub.clone();
-            let registry = Registry::new(&node, &handlers.pipeline, parent, move |peer| {
-                spawn_driver(&hub, peer)
-            });
-            Self { node, registry, handlers, backend, inboxes: DashMap::new() }
-        })
     }
 
     /// Waits until the dead letters' hook has taken all lost tells, or the shutdown's deadline has passed.
@@ -121,23 +110,18 @@ impl<B: Backend> Hub<B> {
         // Kept until the link is handed over, so that the peer is not forgotten meanwhile.
         let known = self.registry.peer_from(peer, origin);
         let inbox_of = |peer: &Arc<PeerCore>| self.inboxes.get(&peer.address).map(|i| i.clone());
-        let inbox = known.as_ref().map(inbox_of);
-        let (link, error) = match inbox {
+        let link = candidate.link.clone();
+        let error = match known.as_ref().map(inbox_of) {
             Ok(Some(inbox)) => match inbox.send(Box::new(DriverInput::Incoming(candidate))).await {
                 Ok(()) => return,
-                Err(unsent) => match *unsent.0 {
-                    DriverInput::Incoming(candidate) => {
-                        (candidate.link, AssociationError::ShuttingDown)
-                    }
-                    _ => return,
-                },
+                Err(_) => AssociationError::ShuttingDown,
             },
             Err(e @ &(PeerError::TooMany { .. } | PeerError::TooManyOfOne { .. })) => {
                 let error = AssociationError::Refused(e.to_string());
                 self.node.refused(remote, error.clone());
-                (candidate.link, error)
+                error
             }
-            Ok(None) | Err(_) => (candidate.link, AssociationError::ShuttingDown),
+            Ok(None) | Err(_) => AssociationError::ShuttingDown,
         };
         link.close(&error);
     }
@@ -216,7 +200,6 @@ mod tests {
     use crate::config::Config;
     use crate::connection::association::LinkId;
     use crate::link::in_process::{InProcessBackend, InProcessNetwork};
-    use crate::node::Identities;
 
     const LIMIT: Duration = Duration::from_secs(20);
 
@@ -224,7 +207,7 @@ mod tests {
         let address = Address::new("sys", host, 1).unwrap();
         let config = Config::builder("sys").build().unwrap();
         let backend = InProcessBackend::register(network, &address, 1 << 18).unwrap();
-        let node = Arc::new(Node::new(address, config, Identities::default(), Handle::current()));
+        let node = Arc::new(Node::new(address, config, Handle::current()));
         // Starts no drivers, because the test acts as the driver.
         let registry = Registry::new(&node, &Arc::default(), None, |_| {});
         let (handlers, backend) = (Handlers::new(), Arc::new(backend));

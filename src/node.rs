@@ -88,14 +88,9 @@ tokio::task_local! {
 }
 
 impl Node {
-    pub(crate) fn new(
-        address: Address,
-        config: Config,
-        identities: Identities,
-        runtime: Handle,
-    ) -> Self {
+    pub(crate) fn new(address: Address, config: Config, runtime: Handle) -> Self {
         Self {
-            identities,
+            identities: Identities::default(),
             subscriptions: Subscriptions::default(),
             context: Mutex::default(),
             context_version: AtomicU64::new(0),

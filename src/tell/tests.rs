@@ -14,7 +14,7 @@ use super::threads::Threads;
 use crate::address::{Address, Incarnation};
 use crate::config::Config;
 use crate::lane::Lane;
-use crate::node::{Identities, Node};
+use crate::node::Node;
 use crate::peer::Peer;
 use crate::registry::Registry;
 use crate::request::Pipeline;
@@ -32,7 +32,7 @@ const LIMIT: Duration = Duration::from_secs(20);
 fn received() -> (Arc<Node>, Peer, Run) {
     let address = |host| Address::new("sys", host, 1).unwrap();
     let config = Config::builder("sys").build().unwrap();
-    let node = Arc::new(Node::new(address("a"), config, Identities::default(), Handle::current()));
+    let node = Arc::new(Node::new(address("a"), config, Handle::current()));
     let registry = Registry::new(&node, &Arc::default(), None, |_| {});
     let peer = Peer::new(registry.peer(&address("b")).unwrap());
     peer.0.inbound.adopt(Instance { incarnation: Incarnation(1), session: 0 });

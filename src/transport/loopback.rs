@@ -10,7 +10,7 @@ use crate::address::Address;
 use crate::connection::hub::Hub;
 use crate::error::{HandlerId, PeerError};
 use crate::link::in_process::{InProcessBackend, InProcessNetwork};
-use crate::node::{Identities, Node};
+use crate::node::Node;
 use crate::peer::{Peer, PeerCore};
 use crate::stats::{CallStats, PeerStats};
 use crate::tell::dead_letters::DeadLetter;
@@ -34,12 +34,7 @@ impl Loopback {
             let config = inner.node.config.clone().in_process();
             let backend =
                 InProcessBackend::register(&network, address, config.stream_window).ok()?;
-            let mut node = Node::new(
-                address.clone(),
-                config,
-                Identities::default(),
-                inner.node.runtime.clone(),
-            );
+            let mut node = Node::new(address.clone(), config, inner.node.runtime.clone());
             node.parent = Some(Arc::clone(&inner.node));
             node.buffers = Arc::clone(&inner.node.buffers);
             node.application = inner.node.application.clone();

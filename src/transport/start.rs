@@ -101,8 +101,9 @@ impl ClusterTransport {
         let renew = move |identity: &Identity| {
             weak.upgrade().map_or(Ok(()), |backend| backend.renew(identity))
         };
-        let identities = Identities(Some((present, Box::new(renew))));
-        Ok(Self::assemble(address, config, identities, backend, runtime, own))
+        let mut node = Node::new(address, config, runtime);
+        node.identities = Identities(Some((present, Box::new(renew))));
+        Ok(Self::assemble(node, backend, own))
     }
 
     /// Starts a node on an in-process network, under the name `host`. The node sends over channels instead of QUIC, but has the
@@ -144,19 +145,10 @@ impl ClusterTransport {
         let port = config.advertise_port.unwrap_or(IN_PROCESS_PORT);
         let address = Address::new(&config.system, host, port).map_err(ConfigError::Address)?;
         let backend = InProcessBackend::register(network, &address, config.stream_window)?;
-        let identities = Identities::default();
-        Ok(Self::assemble(address, config, identities, Arc::new(backend), runtime, own))
+        Ok(Self::assemble(Node::new(address, config, runtime), Arc::new(backend), own))
     }
 
-    fn assemble<B: crate::link::Backend>(
-        address: Address,
-        config: Config,
-        identities: Identities,
-        backend: Arc<B>,
-        runtime: Handle,
-        own: OwnRuntime,
-    ) -> Self {
-        let mut node = Node::new(address, config, identities, runtime);
+    fn assemble<B: crate::link::Backend>(mut node: Node, backend: Arc<B>, own: OwnRuntime) -> Self {
         if node.config.runtime == Runtime::Isolated {
             node.application = Handle::current();
         }
