@@ -13,7 +13,7 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::link::host;
 use crate::link::quic::MAX_INCOMING;
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 
 /// How many incoming connections may be in their handshake or hello exchange.
 pub(crate) const MAX_HANDSHAKES: usize = 256;
@@ -113,7 +113,7 @@ impl Handshakes {
             let freed = self.0.freed.notified();
             tokio::pin!(freed);
             freed.as_mut().enable();
-            let decision = self.0.lock().decide(ip);
+            let decision = self.0.slots.lock().decide(ip);
             match decision {
                 Decision::Admit(number, host) => {
                     return Some(Slot { shared: Arc::clone(&self.0), number, host });
@@ -142,14 +142,8 @@ impl Slot {
 
 impl Drop for Slot {
     fn drop(&mut self) {
-        self.shared.lock().give_back(self.number, self.host.as_ref().map(|host| host.ip));
+        self.shared.slots.lock().give_back(self.number, self.host.as_ref().map(|host| host.ip));
         self.shared.freed.notify_waiters();
-    }
-}
-
-impl Shared {
-    fn lock(&self) -> MutexGuard<'_, Slots> {
-        self.slots.lock()
     }
 }
 
@@ -234,8 +228,8 @@ mod tests {
         slots.remove(0);
         slots.push(take(&handshakes, "192.0.2.1").await.expect("a slot is free again"));
         drop(slots);
-        assert!(handshakes.0.lock().hosts.is_empty(), "hosts are forgotten");
-        assert_eq!(handshakes.0.lock().taken, 0);
+        assert!(handshakes.0.slots.lock().hosts.is_empty(), "hosts are forgotten");
+        assert_eq!(handshakes.0.slots.lock().taken, 0);
     }
 
     #[tokio::test]
@@ -251,7 +245,7 @@ mod tests {
             others.push(
                 take(&handshakes, &format!("198.51.100.{n}")).await.expect("a slot is freed"),
             );
-            assert_eq!(handshakes.0.lock().taken, MAX_HANDSHAKES);
+            assert_eq!(handshakes.0.slots.lock().taken, MAX_HANDSHAKES);
         }
         timeout(Duration::from_secs(1), hostile[0].taken_away()).await.expect("the oldest");
         let lost = hostile.iter_mut().map(is_lost).take_while(|lost| *lost).count();
@@ -261,8 +255,8 @@ mod tests {
         assert!(take(&handshakes, "192.0.2.1").await.is_none());
         assert!(!others.iter_mut().any(is_lost));
         drop((hostile, others));
-        assert_eq!(handshakes.0.lock().taken, 0);
-        assert!(handshakes.0.lock().hosts.is_empty());
+        assert_eq!(handshakes.0.slots.lock().taken, 0);
+        assert!(handshakes.0.slots.lock().hosts.is_empty());
     }
 
     #[tokio::test]

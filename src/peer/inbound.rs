@@ -15,7 +15,7 @@ use tokio::sync::{Notify, SetOnce};
 
 use crate::lane::Lane;
 use crate::stats::ReceivedStats;
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 use crate::wire::context::Values;
 use crate::wire::control::{Instance, Resume};
 use crate::wire::frame::FrameError;
@@ -100,7 +100,7 @@ impl Inbound {
 
     /// Begins a new epoch, so that the readers of earlier connections can pass nothing on.
     pub(crate) fn fence(&self) -> u64 {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         state.epoch += 1;
         for lane in state.lanes.values() {
             lane.fence(state.epoch);
@@ -110,13 +110,13 @@ impl Inbound {
 
     /// The present connection's epoch.
     pub(crate) fn epoch(&self) -> u64 {
-        self.lock().epoch
+        self.state.lock().epoch
     }
 
     /// Notes which instance of the peer sends now, and returns the last one. If it is a new one, its sequence numbers restart.
     /// Handlers still finish what the old one sent, and get the new tells afterwards.
     pub(crate) fn adopt(&self, instance: Instance) -> Option<Instance> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let old = state.instance.replace(instance);
         if let Some(old) = old.filter(|old| *old != instance) {
             state.context = None;
@@ -137,23 +137,23 @@ impl Inbound {
     }
 
     pub(crate) fn context(&self) -> Option<Arc<Values>> {
-        self.lock().context.clone()
+        self.state.lock().context.clone()
     }
 
     pub(crate) fn set_context(&self, values: Values) {
-        self.lock().context = Some(values.into());
+        self.state.lock().context = Some(values.into());
     }
 
     /// Where the peer is to resume each lane.
     pub(crate) fn resume(&self) -> Option<Resume> {
-        let state = self.lock();
+        let state = self.state.lock();
         let next = |(lane, inbound): (&Lane, &Arc<InboundLane>)| Some((lane.id(), inbound.next()?));
         Some(Resume { of: state.instance?, next: state.lanes.iter().filter_map(next).collect() })
     }
 
     /// The lane, for a reader of the connection with `epoch`; `None` if there is a newer connection.
     pub(crate) fn lane(&self, epoch: u64, lane: Lane) -> Option<Arc<InboundLane>> {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.epoch != epoch {
             return None;
         }
@@ -163,7 +163,7 @@ impl Inbound {
 
     /// The lane's handler, if it is busy and has not finished all tells before `until`.
     pub(crate) fn busy_before(&self, lane: Lane, until: u64) -> Option<Arc<Activity>> {
-        let lane = Arc::clone(self.lock().lanes.get(&lane)?);
+        let lane = Arc::clone(self.state.lock().lanes.get(&lane)?);
         lane.busy_before(until)
     }
 
@@ -171,12 +171,12 @@ impl Inbound {
     pub(crate) fn handled(&self) -> Vec<Handled> {
         // If a handler adds to it after this, it wakes the writer again.
         self.unacknowledged.swap(0, Ordering::AcqRel);
-        self.lock().lanes.values().flat_map(|lane| lane.handled()).collect()
+        self.state.lock().lanes.values().flat_map(|lane| lane.handled()).collect()
     }
 
     /// The runs of a lane's tells for which no handler ran, as far as they end after `said`.
     pub(crate) fn unhandled(&self, lane: Lane, said: u64) -> Vec<Unhandled> {
-        self.lock().lanes.get(&lane).map(|lane| lane.unhandled(said)).unwrap_or_default()
+        self.state.lock().lanes.get(&lane).map(|lane| lane.unhandled(said)).unwrap_or_default()
     }
 
     /// Has everything that was handled acknowledged now, however little it is.
@@ -197,12 +197,12 @@ impl Inbound {
 
     /// Whether no handler is busy with tells from this peer.
     pub(crate) fn is_settled(&self) -> bool {
-        self.lock().lanes.values().all(|lane| lane.is_free())
+        self.state.lock().lanes.values().all(|lane| lane.is_free())
     }
 
     /// Waits until no handler is busy with tells from this peer. Cancel-safe.
     pub(crate) async fn settled(&self) {
-        let lanes: Vec<_> = self.lock().lanes.values().cloned().collect();
+        let lanes: Vec<_> = self.state.lock().lanes.values().cloned().collect();
         for lane in lanes {
             lane.free().await;
         }
@@ -224,7 +224,7 @@ impl Inbound {
 
     pub(crate) fn stats(&self) -> Vec<(Lane, ReceivedStats)> {
         let stats = |(lane, inbound): (&Lane, &Arc<InboundLane>)| (*lane, inbound.stats());
-        self.lock().lanes.iter().map(stats).collect()
+        self.state.lock().lanes.iter().map(stats).collect()
     }
 
     /// Counts handled bytes, and wakes the task that writes acknowledgements.
@@ -236,10 +236,6 @@ impl Inbound {
         if before < self.urgent && before + bytes >= self.urgent {
             self.ack_now.notify_one();
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, InboundState> {
-        self.state.lock()
     }
 }
 

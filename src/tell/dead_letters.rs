@@ -14,7 +14,7 @@ use crate::error::CallError;
 use crate::event::LostReason;
 use crate::peer::outbound::Loss;
 use crate::request::table::Slot;
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 use crate::tasks::start_thread;
 use crate::wire::frame::{RemoteTellRef, TellDecoder, next_frame};
 use crate::wire::typed::unpack_tell;
@@ -88,7 +88,10 @@ impl DeadLetters {
     /// Queues the lost tells of the peer `to` for the hook, if there is one.
     pub(crate) fn push(self: &Arc<Self>, to: &Address, losses: impl Iterator<Item = Loss>) {
         if self.hook.get().is_some() {
-            self.lock().losses.extend(losses.map(|loss| (to.clone(), loss, Span::current())));
+            self.waiting
+                .lock()
+                .losses
+                .extend(losses.map(|loss| (to.clone(), loss, Span::current())));
             self.attend();
         }
     }
@@ -96,7 +99,7 @@ impl DeadLetters {
     /// Starts the thread if it is needed. Called regularly, because the system may have refused the thread
     /// before.
     pub(crate) fn attend(self: &Arc<Self>) {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         if waiting.losses.is_empty() || std::mem::replace(&mut waiting.attended, true) {
             return;
         }
@@ -107,7 +110,7 @@ impl DeadLetters {
         let letters = Arc::clone(self);
         let started = start_thread("cluster-quic-letters", move || letters.give_back());
         let refused = started.is_err();
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         let before = std::mem::replace(&mut waiting.refused, refused);
         if let Err(error) = started {
             waiting.attended = false;
@@ -129,7 +132,7 @@ impl DeadLetters {
     }
 
     fn next(&self) -> Option<(Address, Loss, Span)> {
-        let mut waiting = self.lock();
+        let mut waiting = self.waiting.lock();
         let next = waiting.losses.pop_front();
         waiting.attended = next.is_some();
         next
@@ -149,12 +152,8 @@ impl DeadLetters {
     }
 
     fn are_given_back(&self) -> bool {
-        let waiting = self.lock();
+        let waiting = self.waiting.lock();
         waiting.losses.is_empty() && !waiting.attended
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Waiting> {
-        self.waiting.lock()
     }
 }
 

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::Exposed;
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 
 const MIN_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -23,7 +23,7 @@ pub(super) struct Sweeper(Arc<Mutex<Vec<Arc<Exposed>>>>);
 
 impl Sweeper {
     pub(super) fn add(&self, exposed: Arc<Exposed>) {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         all.push(exposed);
         if all.len() == 1 {
             tokio::spawn(self.clone().run());
@@ -38,7 +38,7 @@ impl Sweeper {
 
     /// Returns how many actors are left.
     fn sweep(&self) -> u32 {
-        let mut all = self.lock();
+        let mut all = self.0.lock();
         all.retain(|exposed| {
             let ended = exposed.actor.has_ended();
             if ended {
@@ -47,9 +47,5 @@ impl Sweeper {
             !ended && !exposed.sentry.is_terminated()
         });
         all.len().try_into().unwrap_or(u32::MAX)
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<Arc<Exposed>>> {
-        self.0.lock()
     }
 }

@@ -11,7 +11,7 @@ use tokio::task::coop;
 use super::{InProcessLink, Wire};
 use crate::error::AssociationError;
 use crate::link::{BidiError, Ends, Link, ReceiveHalf, SendHalf, StreamMonitor, Traffic, Waiting};
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 use crate::wire::frame::PIECE;
 
 /// An unread piece counts as at least so many bytes of the window, because each is an allocation.
@@ -48,13 +48,9 @@ struct State {
 }
 
 impl Pipe {
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     /// Changes the state, and wakes both sides.
     fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let changed = change(&mut state);
         let waiting = [state.writer.take(), state.reader.take()];
         drop(state);
@@ -117,7 +113,7 @@ impl SendHalf for InProcessSendHalf {
     fn set_traffic(&mut self, _: Traffic) {}
 
     fn poll_capacity(&mut self, cx: &mut Context<'_>) -> Poll<Result<usize, BidiError>> {
-        let mut state = self.out.lock();
+        let mut state = self.out.state.lock();
         let used = state.len.max(state.unread.len() * MIN_CHARGE);
         if let capacity @ 1.. = (self.end.link.0.window + 2 * PIECE).saturating_sub(used) {
             return Poll::Ready(Ok(capacity));
@@ -155,7 +151,7 @@ impl SendHalf for InProcessSendHalf {
     }
 
     fn poll_done(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BidiError>> {
-        let mut state = self.out.lock();
+        let mut state = self.out.state.lock();
         if let Some(End::Finished) = self.out.end.get() {
             return Poll::Ready(Ok(()));
         }
@@ -170,9 +166,9 @@ impl SendHalf for InProcessSendHalf {
     fn reset(&mut self, code: u64) {
         if self.end.link.reason().is_some() {
             // The peer can still read what has arrived. Copies keep no capacity and no permit of this node.
-            let mut state = self.out.lock();
+            let mut state = self.out.state.lock();
             state.unread.iter_mut().for_each(|piece| *piece = Bytes::copy_from_slice(piece));
-        } else if !self.out.lock().finished {
+        } else if !self.out.state.lock().finished {
             self.out.reset(code);
             let _ = self.out.end.set(End::Reset(code));
         }
@@ -198,7 +194,7 @@ impl ReceiveHalf for InProcessReceiveHalf {
     ) -> Poll<Result<(), BidiError>> {
         // Other tasks get their turn, although there may be bytes at every call.
         let unit = ready!(coop::poll_proceed(cx));
-        let mut state = self.arriving.lock();
+        let mut state = self.arriving.state.lock();
         let before = buf.remaining_mut();
         while buf.remaining_mut() > 0
             && let Some(next) = state.unread.front_mut()
@@ -231,7 +227,7 @@ impl ReceiveHalf for InProcessReceiveHalf {
 
     fn stop(&mut self, code: u64) {
         let read = {
-            let state = self.arriving.lock();
+            let state = self.arriving.state.lock();
             state.finished && state.unread.is_empty()
         };
         if self.end.link.reason().is_none() && !read {
@@ -297,6 +293,6 @@ impl StreamMonitor for Monitor {
     }
 
     fn unread(&self) -> usize {
-        self.arriving.lock().len
+        self.arriving.state.lock().len
     }
 }

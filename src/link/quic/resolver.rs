@@ -12,7 +12,7 @@ use tokio::time::{Instant, timeout};
 use crate::address::Address;
 use crate::config::seeded::Hosts;
 use crate::error::AssociationError;
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 use crate::tasks::on_thread;
 
 /// How many host names are looked up at the same time. A resolver that hangs blocks a thread for up to half a minute.
@@ -90,7 +90,7 @@ impl Resolver {
         look_up: impl FnOnce() -> io::Result<Vec<SocketAddr>> + Send + 'static,
     ) -> Result<Vec<SocketAddr>, String> {
         let one = {
-            let mut look_ups = self.lock();
+            let mut look_ups = self.look_ups.lock();
             look_ups.retain(|_, one| {
                 let lasts = |found: &Result<_, _>| if found.is_ok() { LATE } else { LATE_FAILURE };
                 one.get().is_none_or(|(at, found)| at.elapsed() < lasts(found))
@@ -98,7 +98,7 @@ impl Resolver {
             Arc::clone(look_ups.entry(name.clone()).or_insert_with(|| self.begin(look_up)))
         };
         let (_, found) = one.wait().await;
-        let mut look_ups = self.lock();
+        let mut look_ups = self.look_ups.lock();
         if look_ups.get(&name).is_some_and(|known| Arc::ptr_eq(known, &one)) {
             look_ups.remove(&name);
         }
@@ -127,10 +127,6 @@ impl Resolver {
         });
         one
     }
-
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, Arc<LookUp>>> {
-        self.look_ups.lock()
-    }
 }
 
 #[cfg(test)]
@@ -158,7 +154,7 @@ mod tests {
         assert_eq!(next.await.unwrap(), addresses(1));
         let again = resolver.addresses("a:1".into(), || Ok(addresses(2)));
         assert_eq!(again.await.unwrap(), addresses(2), "looked up again");
-        assert!(resolver.lock().is_empty());
+        assert!(resolver.look_ups.lock().is_empty());
     }
 
     #[tokio::test]

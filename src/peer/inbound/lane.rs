@@ -10,7 +10,7 @@ use super::Fault;
 use super::activity::Activity;
 use crate::lane::Lane;
 use crate::stats::{Lost, ReceivedStats};
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 use crate::wire::call::Refusal;
 use crate::wire::frame::{FrameError, Run};
 
@@ -103,27 +103,27 @@ impl InboundLane {
 
     /// From now on only readers of `epoch` can take frames.
     pub(super) fn fence(&self, epoch: u64) {
-        self.lock().epoch = epoch;
+        self.state.lock().epoch = epoch;
     }
 
     /// Goes on with the tells of another instance, and returns the position of the last one.
     pub(super) fn switch_to(&self, to: Position) -> Position {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let next = std::mem::replace(&mut state.next, to.next);
         Position { next, progress: std::mem::replace(&mut state.progress, to.progress) }
     }
 
     pub(super) fn next(&self) -> Option<u64> {
-        self.lock().next
+        self.state.lock().next
     }
 
     pub(super) fn stats(&self) -> ReceivedStats {
-        self.lock().stats
+        self.state.lock().stats
     }
 
     /// The acknowledgements to send, in order; none before the first frame. Only the last one is returned again.
     pub(super) fn handled(&self) -> Vec<Handled> {
-        let state = self.lock();
+        let state = self.state.lock();
         if state.next.is_none() {
             return Vec::new();
         }
@@ -137,7 +137,7 @@ impl InboundLane {
 
     /// The runs of unhandled tells that end after `said`.
     pub(super) fn unhandled(&self, said: u64) -> Vec<Unhandled> {
-        let state = self.lock();
+        let state = self.state.lock();
         let mut failed = state.progress.failed.lock();
         let runs = &mut failed.unhandled;
         let new = runs.range(runs.partition_point(|one| one.run.1 <= said)..).cloned().collect();
@@ -147,7 +147,7 @@ impl InboundLane {
     }
 
     pub(super) fn busy_before(&self, until: u64) -> Option<Arc<Activity>> {
-        let state = self.lock();
+        let state = self.state.lock();
         let behind = state.progress.next.load(Ordering::Acquire) < until;
         (behind && state.stats.waiting_frames > 0).then(|| Arc::clone(&self.activity))
     }
@@ -176,7 +176,7 @@ impl InboundLane {
         mut run: Run,
     ) -> Result<Option<Taken>, FrameError> {
         let Ok(turn) = Arc::clone(&self.turn).acquire_owned().await else { return Ok(None) };
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.epoch != epoch {
             return Ok(None);
         }
@@ -207,10 +207,6 @@ impl InboundLane {
             done: <_>::default(),
             _turn: turn,
         }))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, LaneState> {
-        self.state.lock()
     }
 }
 
@@ -320,7 +316,7 @@ impl Taken {
 
     /// Brings the lane's statistics up to date.
     pub(crate) fn publish(&mut self) {
-        let mut state = self.lane.lock();
+        let mut state = self.lane.state.lock();
         state.stats.add(&std::mem::take(&mut self.done));
         let Lost { frames, bytes } = self.left;
         (state.stats.waiting_frames, state.stats.waiting_bytes) = (frames, bytes);

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::{CHUNK, Next, Refused, Wake};
 use crate::stats::GossipStats;
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 use crate::wire::frame::{self, RemoteTellRef};
 
 /// A bounded queue for each topic. If one is full, its oldest gossip is dropped. Sent gossip is not kept.
@@ -66,7 +66,7 @@ impl GossipQueue {
     }
 
     fn push_frame(&self, name: Option<&'static str>, bytes: Bytes) -> Result<Wake, Refused> {
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         let q = &mut *queue;
         if q.closed {
             return Err(Refused::Closed);
@@ -92,19 +92,19 @@ impl GossipQueue {
 
     /// Attaches a writer. Returns its epoch, which [`take`](Self::take) needs.
     pub(crate) fn attach(&self) -> u64 {
-        let mut q = self.lock();
+        let mut q = self.queue.lock();
         q.epoch += 1;
         q.writer = Some(q.epoch);
         q.epoch
     }
 
     pub(crate) fn detach(&self) {
-        self.lock().writer = None;
+        self.queue.lock().writer = None;
     }
 
     /// Takes all gossip that waits, up to one chunk. Topics take turns, and are dropped unless the peer `knows_topics`.
     pub(crate) fn take(&self, epoch: u64, knows_topics: bool) -> Next {
-        let mut q = self.lock();
+        let mut q = self.queue.lock();
         if q.writer != Some(epoch) {
             return Next::Detached;
         }
@@ -125,13 +125,13 @@ impl GossipQueue {
     }
 
     pub(crate) fn needs_writer(&self) -> bool {
-        let q = self.lock();
+        let q = self.queue.lock();
         q.writer.is_none() && !q.topics.is_empty()
     }
 
     /// Drops gossip that has waited for `age`, unless there is a writer to send it.
     pub(crate) fn expire(&self, now: Instant, age: Duration) {
-        let mut q = self.lock();
+        let mut q = self.queue.lock();
         if q.writer.is_none() {
             q.drop_while(|_, accepted| now.duration_since(accepted) >= age);
         }
@@ -139,30 +139,26 @@ impl GossipQueue {
 
     /// Accepts no more gossip. What waits is still sent.
     pub(crate) fn close(&self) {
-        self.lock().closed = true;
+        self.queue.lock().closed = true;
         self.ready.notify_one();
     }
 
     pub(crate) fn is_closed(&self) -> bool {
-        self.lock().closed
+        self.queue.lock().closed
     }
 
     /// Accepts no more gossip, and drops what waits.
     pub(crate) fn abandon(&self) {
-        let mut q = self.lock();
+        let mut q = self.queue.lock();
         q.closed = true;
         q.drop_while(|_, _| true);
     }
 
     pub(crate) fn stats(&self) -> GossipStats {
-        let q = self.lock();
+        let q = self.queue.lock();
         let queued = q.topics.iter().map(|topic| topic.frames.len() as u64).sum();
         let queued_bytes = q.topics.iter().map(|topic| topic.held as u64).sum();
         GossipStats { queued, queued_bytes, ..q.stats }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock()
     }
 }
 

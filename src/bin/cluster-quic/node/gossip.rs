@@ -12,7 +12,7 @@ use tokio::sync::mpsc::{Receiver, UnboundedSender};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::probes::{Asker, Probes, is_announcement};
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 
 /// The time between two probes. Each goes to the next member, so that a large cluster costs no more than a small
 /// one.
@@ -54,7 +54,7 @@ impl GossipTransport for Gossiping {
         let Ok(to) = Address::try_from(target) else {
             return GossipTransport::send(&self.transport, target, pdu);
         };
-        let mut peers = self.peers();
+        let mut peers = self.peers.lock();
         if peers.silent {
             return;
         }
@@ -79,10 +79,6 @@ impl Gossiping {
         Arc::new(Self { transport, peers: Mutex::default(), heard: Notify::new() })
     }
 
-    fn peers(&self) -> MutexGuard<'_, Peers> {
-        self.peers.lock()
-    }
-
     fn probes<'a>(&self, peers: &'a mut Peers, peer: &Address, now: Instant) -> &'a mut Probes {
         let probes = peers.probes.entry(peer.clone()).or_default();
         let stats = self.transport.peer_stats(peer);
@@ -94,7 +90,7 @@ impl Gossiping {
 
     /// Sends a probe to a peer, if it is connected.
     fn probe(&self, to: &Address) {
-        let (mut peers, now) = (self.peers(), Instant::now());
+        let (mut peers, now) = (self.peers.lock(), Instant::now());
         let probes = self.probes(&mut peers, to, now);
         self.probe_with(probes, to, now);
     }
@@ -121,7 +117,7 @@ impl Gossiping {
         while let Some(Gossip { from, message, .. }) = inbox.recv().await {
             let now = Instant::now();
             let answer = {
-                let mut peers = self.peers();
+                let mut peers = self.peers.lock();
                 if peers.silent {
                     if !calls_up(&message, self.transport.address()) {
                         peers.knowing.insert(from);
@@ -162,7 +158,7 @@ impl Gossiping {
         for turn in 0_usize.. {
             tick.tick().await;
             let members = members();
-            self.peers().probes.retain(|peer, _| members.contains(peer));
+            self.peers.lock().probes.retain(|peer, _| members.contains(peer));
             if !members.is_empty() {
                 self.probe(&members[turn % members.len()]);
             }
@@ -177,11 +173,11 @@ impl Gossiping {
         goodbye: &GossipPdu,
         limit: Duration,
     ) {
-        self.peers().silence();
+        self.peers.lock().silence();
         let begin = Instant::now();
         while begin.elapsed() < limit {
             let waiting =
-                members.iter().filter(|to| self.is_connected(to) && !self.peers().knows(to));
+                members.iter().filter(|to| self.is_connected(to) && !self.peers.lock().knows(to));
             let waiting: Vec<_> = waiting.collect();
             if waiting.is_empty() {
                 return;
@@ -205,7 +201,7 @@ impl Gossiping {
 
     /// How long the oldest unanswered probe has waited.
     pub(crate) fn waiting(&self) -> Option<Duration> {
-        let oldest = self.peers().probes.values().filter_map(Probes::oldest).min();
+        let oldest = self.peers.lock().probes.values().filter_map(Probes::oldest).min();
         oldest.map(|at| at.elapsed())
     }
 }

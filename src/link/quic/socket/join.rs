@@ -7,7 +7,7 @@ use std::task::{Poll, ready};
 
 use quinn::udp::RecvMeta;
 
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 use crate::wire::parts::{Joiner, Part, Token, join_in_place};
 
 /// The large packets of all connections of an endpoint.
@@ -30,7 +30,7 @@ pub(in crate::link::quic) struct Offer {
 
 impl Drop for Offer {
     fn drop(&mut self) {
-        self.join.state().joiners.remove(&self.token);
+        self.join.0.lock().joiners.remove(&self.token);
     }
 }
 
@@ -39,7 +39,7 @@ impl Join {
         let mut secret = [0; 8];
         aws_lc_rs::rand::fill(&mut secret).ok()?;
         let token = Token(u64::from_be_bytes(secret));
-        self.state().joiners.insert(token, Joiner::default());
+        self.0.lock().joiners.insert(token, Joiner::default());
         Some(Offer { token, join: Arc::clone(self) })
     }
 
@@ -50,11 +50,11 @@ impl Join {
         metas: &mut [RecvMeta],
         receive: impl FnOnce(&mut [IoSliceMut<'_>], &mut [RecvMeta]) -> Poll<io::Result<usize>>,
     ) -> Poll<io::Result<usize>> {
-        if let taken @ 1.. = self.state().take(buffers, metas) {
+        if let taken @ 1.. = self.0.lock().take(buffers, metas) {
             return Poll::Ready(Ok(taken));
         }
         let count = ready!(receive(buffers, metas))?;
-        let mut state = self.state();
+        let mut state = self.0.lock();
         for (meta, buffer) in metas[..count].iter_mut().zip(&mut *buffers) {
             let is_offered = |token| state.joiners.contains_key(&token);
             (meta.len, meta.stride) =
@@ -72,10 +72,6 @@ impl Join {
             metas[0].len = 0;
         }
         Poll::Ready(Ok(taken.max(1)))
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock()
     }
 }
 
@@ -169,6 +165,6 @@ mod tests {
         let packets = receive(&join, &real.chunks(stride).map(mixed).collect::<Vec<_>>());
         assert_eq!((packets.len(), packets.last().unwrap().as_slice()), (3 * 29 + 1, &packet[..]));
         drop(offer);
-        assert!(join.state().joiners.is_empty());
+        assert!(join.0.lock().joiners.is_empty());
     }
 }

@@ -33,7 +33,7 @@ use offload::Offload;
 use unanswered::{SILENCE, Unanswered};
 
 use super::poller::Poller;
-use crate::sync::{Mutex, RwLock, RwLockReadGuard};
+use crate::sync::{Mutex, RwLock};
 
 /// One UDP port, for one quinn endpoint.
 #[derive(Debug)]
@@ -110,7 +110,7 @@ impl Socket {
 
     async fn writable(self: Arc<Self>) -> io::Result<()> {
         let replaced = self.replaced.notified();
-        let socket = Arc::clone(self.group().sender());
+        let socket = Arc::clone(self.group.read().sender());
         tokio::select! {
             ready = socket.writable() => ready?,
             () = replaced => {}
@@ -119,10 +119,6 @@ impl Socket {
         }
         self.full.store(false, Ordering::Relaxed);
         Ok(())
-    }
-
-    fn group(&self) -> RwLockReadGuard<'_, Group> {
-        self.group.read()
     }
 }
 
@@ -134,7 +130,7 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
-        let sent = self.send(self.group().sender(), transmit);
+        let sent = self.send(self.group.read().sender(), transmit);
         match sent {
             Err(error) if error.kind() == ErrorKind::WouldBlock => self.send_when_full(transmit),
             sent => sent,
@@ -147,7 +143,7 @@ impl AsyncUdpSocket for Socket {
         buffers: &mut [IoSliceMut<'_>],
         metas: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let group = self.group();
+        let group = self.group.read();
         for socket in group.receivers() {
             while socket.poll_recv_ready(cx)?.is_ready() {
                 let mut count = 0;
@@ -172,7 +168,7 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.group().sender().local_addr()
+        self.group.read().sender().local_addr()
     }
 
     fn max_transmit_segments(&self) -> usize {
