@@ -3,10 +3,9 @@
 //! cargo feature.
 
 use std::collections::VecDeque;
-use std::pin::pin;
-use std::task::{Context, Poll, Waker};
 
 use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt;
 
 use crate::address::{Address, Incarnation};
 use crate::cbor;
@@ -196,10 +195,7 @@ impl LaneReader for Arrived {
 
 /// Runs a future that never has to wait.
 fn at_once<T>(future: impl Future<Output = T>) -> T {
-    match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
-        Poll::Ready(value) => value,
-        Poll::Pending => panic!("the reader waits although the whole stream has arrived"),
-    }
+    future.now_or_never().expect("the reader waits although the whole stream has arrived")
 }
 
 /// A hostile member: it connects to a node as a member does, and then writes any bytes.

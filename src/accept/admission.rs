@@ -111,8 +111,6 @@ impl Handshakes {
         let ip = origin.map(host);
         loop {
             let freed = self.0.freed.notified();
-            tokio::pin!(freed);
-            freed.as_mut().enable();
             let decision = self.0.slots.lock().decide(ip);
             match decision {
                 Decision::Admit(number, host) => {

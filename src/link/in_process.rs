@@ -217,8 +217,6 @@ impl Backend for InProcessBackend {
     async fn dial(&self, peer: &Address, _: &Route) -> Result<InProcessLink, AssociationError> {
         loop {
             let changed = self.network.0.changed.notified();
-            tokio::pin!(changed);
-            changed.as_mut().enable();
             if let Some(([ours, theirs], queue)) = self.connect(peer)
                 && queue.send(theirs).await.is_ok()
             {

@@ -311,8 +311,6 @@ impl PeerCore {
     ) -> Result<T, PeerError> {
         loop {
             let changed = self.changed.notified();
-            tokio::pin!(changed);
-            changed.as_mut().enable();
             if self.gossip.is_closed() {
                 return Err(PeerError::ShuttingDown);
             }

@@ -365,13 +365,8 @@ impl State {
         let mut inbox = inbox.lock();
         for n in 0..=u64::from(passage.twice) {
             self.sent += 1;
-            inbox.push(Packet {
-                at: self.begin + passage.at + Duration::from_millis(n),
-                number: self.sent,
-                from,
-                contents: contents.clone(),
-                ecn: transmit.ecn,
-            });
+            let packet = Packet { from, contents: contents.clone(), ecn: transmit.ecn };
+            inbox.push(self.begin + passage.at + Duration::from_millis(n), self.sent, packet);
         }
     }
 }

@@ -1,7 +1,6 @@
 //! A socket of a simulated network.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
+use std::collections::BTreeMap;
 use std::fmt;
 use std::io::{self, IoSliceMut};
 use std::net::SocketAddr;
@@ -17,33 +16,11 @@ use super::network::Network;
 use super::pipe::Stalls;
 use crate::sync::Mutex;
 
-/// A datagram on its way; ordered by its arrival, then by when it was sent.
+/// A datagram on its way.
 pub(super) struct Packet {
-    pub(super) at: Instant,
-    pub(super) number: u64,
     pub(super) from: SocketAddr,
     pub(super) contents: Vec<u8>,
     pub(super) ecn: Option<quinn::udp::EcnCodepoint>,
-}
-
-impl PartialEq for Packet {
-    fn eq(&self, other: &Self) -> bool {
-        (self.at, self.number) == (other.at, other.number)
-    }
-}
-
-impl Eq for Packet {}
-
-impl PartialOrd for Packet {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Ord for Packet {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        (self.at, self.number).cmp(&(other.at, other.number))
-    }
 }
 
 /// Why a socket does not send.
@@ -69,7 +46,8 @@ impl SendFault {
 
 #[derive(Default)]
 pub(super) struct Inbox {
-    packets: BinaryHeap<Reverse<Packet>>,
+    /// By their arrival, then by the order in which they were sent.
+    packets: BTreeMap<(Instant, u64), Packet>,
     waker: Option<Waker>,
     timer: Option<Pin<Box<Sleep>>>,
     pub(super) fault: Option<SendFault>,
@@ -87,11 +65,11 @@ pub(super) struct Inbox {
 }
 
 impl Inbox {
-    pub(super) fn push(&mut self, packet: Packet) {
+    pub(super) fn push(&mut self, at: Instant, number: u64, packet: Packet) {
         if self.gone {
             return;
         }
-        self.packets.push(Reverse(packet));
+        self.packets.insert((at, number), packet);
         if let Some(waker) = self.waker.take() {
             waker.wake();
         }
@@ -193,12 +171,9 @@ impl AsyncUdpSocket for Socket {
             let (now, stalled) = (Instant::now(), inbox.stalled_until());
             let mut received = 0;
             for (buffer, meta) in buffers.iter_mut().zip(metas.iter_mut()) {
-                if stalled.is_some()
-                    || inbox.packets.peek().is_none_or(|Reverse(packet)| packet.at > now)
-                {
-                    break;
-                }
-                let Some(Reverse(packet)) = inbox.packets.pop() else { break };
+                let due = inbox.packets.first_entry().filter(|first| first.key().0 <= now);
+                let Some(due) = due.filter(|_| stalled.is_none()) else { break };
+                let packet = due.remove();
                 let len = packet.contents.len().min(buffer.len());
                 buffer[..len].copy_from_slice(&packet.contents[..len]);
                 *meta = RecvMeta {
@@ -214,7 +189,7 @@ impl AsyncUdpSocket for Socket {
                 return Poll::Ready(Ok(received));
             }
             inbox.waker = Some(cx.waker().clone());
-            let Some(at) = inbox.packets.peek().map(|Reverse(packet)| packet.at) else {
+            let Some(&(at, _)) = inbox.packets.keys().next() else {
                 return Poll::Pending;
             };
             let at = stalled.map_or(at, |until| until.max(at));

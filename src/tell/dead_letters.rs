@@ -141,8 +141,7 @@ impl DeadLetters {
     /// Waits until the hook has got all lost tells. Cancel-safe.
     pub(crate) async fn given_back(self: &Arc<Self>) {
         loop {
-            let mut given_back = std::pin::pin!(self.given_back.notified());
-            given_back.as_mut().enable();
+            let given_back = self.given_back.notified();
             self.attend();
             if self.are_given_back() {
                 return;

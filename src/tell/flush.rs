@@ -72,8 +72,6 @@ impl Peer {
             for (lane, &until) in self.0.lanes.iter().zip(&until) {
                 loop {
                     let progress = lane.progress.notified();
-                    tokio::pin!(progress);
-                    progress.as_mut().enable();
                     if lane.positions().0 >= until {
                         break;
                     }
