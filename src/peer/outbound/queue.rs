@@ -30,7 +30,7 @@ const FEW_CHUNKS: usize = 8;
 /// How many marks a lane keeps for the time after which tells expire.
 const MARKS: u32 = 64;
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Queue {
     /// All chunks from `acked` on, in order. The newest frames are still in `tail` and `staged`.
     pub(super) chunks: VecDeque<Chunk>,
@@ -87,8 +87,9 @@ pub(super) struct Totals {
     pub(super) resent: u64,
 }
 
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(super) enum Writer {
+    #[default]
     None,
     Waiting,
     Busy,
@@ -96,34 +97,7 @@ pub(super) enum Writer {
 
 impl Queue {
     pub(super) fn new() -> Self {
-        Self {
-            chunks: VecDeque::new(),
-            tail: BytesMut::new(),
-            tail_frames: 0,
-            staged: BytesMut::new(),
-            staged_frames: 0,
-            block: FIRST_BLOCK,
-            overtaken: VecDeque::new(),
-            cursor: 0,
-            taken: 0,
-            acked: 0,
-            sent: 0,
-            next: 0,
-            held: 0,
-            granted: 0,
-            marks: VecDeque::new(),
-            writer: Writer::None,
-            away_since: None,
-            epoch: 0,
-            closed: false,
-            quarantined: false,
-            failed: Lost::default(),
-            failed_noted: Lost::default(),
-            receipts: Receipts::default(),
-            returned: Default::default(),
-            totals: Totals::default(),
-            pairs: Pairs::default(),
-        }
+        Self { block: FIRST_BLOCK, ..Self::default() }
     }
 
     /// Notes that everything accepted so far was accepted before `now`. Keeps enough marks to tell which tells

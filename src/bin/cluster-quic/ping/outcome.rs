@@ -11,7 +11,7 @@ use crate::certificate::{Description, day};
 use crate::failure::{Failure, verdict};
 use crate::report::{Line, field, json, tame};
 
-#[derive(Serialize)]
+#[derive(Default, Serialize)]
 pub(super) struct Outcome {
     ok: bool,
     address: String,
@@ -97,21 +97,7 @@ impl Probes {
 
 impl Outcome {
     pub(super) fn new(address: &Address, as_json: bool) -> Self {
-        Self {
-            ok: false,
-            address: address.to_string(),
-            steps: Vec::new(),
-            resolved: Vec::new(),
-            answered: None,
-            versions: Vec::new(),
-            certificate: None,
-            node: None,
-            rtt_ms: None,
-            connection: None,
-            as_json,
-            interrupted: false,
-            unread: false,
-        }
+        Self { address: address.to_string(), as_json, ..Self::default() }
     }
 
     fn printed(&mut self, result: io::Result<()>) -> io::Result<()> {

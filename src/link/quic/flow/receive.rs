@@ -55,6 +55,7 @@ pub(in crate::link::quic) struct Inbound {
     end: SetOnce<Result<(), BidiError>>,
 }
 
+#[derive(Default)]
 struct State {
     /// `None` after the end.
     stream: Option<RecvStream>,
@@ -74,21 +75,13 @@ struct State {
 
 impl Receiver {
     pub(in crate::link::quic) fn new(task: &Arc<FlowTask>, stream: RecvStream) -> Self {
+        let (id, shrinks) = (stream.id().into(), stream.id().dir() == Dir::Bi);
         let inbound = Arc::new(Inbound {
             flow: Arc::clone(&task.flow),
-            id: stream.id().into(),
+            id,
             queued: AtomicBool::new(false),
             watched: AtomicBool::new(false),
-            state: Mutex::new(State {
-                shrinks: stream.id().dir() == Dir::Bi,
-                stream: Some(stream),
-                buffer: Buffer::default(),
-                reassembly: None,
-                consumed: 0,
-                credited: 0,
-                reader: None,
-                extra: None,
-            }),
+            state: Mutex::new(State { stream: Some(stream), shrinks, ..State::default() }),
             end: SetOnce::new(),
         });
         inbound.fill(&mut inbound.state.lock(), READ_AHEAD);
