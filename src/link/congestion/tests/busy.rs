@@ -12,7 +12,7 @@ use super::{Hears, ms};
 use crate::simulation::unstable::{Jitter, Pipe, Stalls};
 
 /// An end whose process runs in this part of its time slices.
-fn stalling(mut end: End, slice_ms: u64, runs: f64, seed: u64) -> End {
+pub(super) fn stalling(mut end: End, slice_ms: u64, runs: f64, seed: u64) -> End {
     end.stalls = Some(Stalls { slice: ms(slice_ms), runs, seed });
     end
 }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::controllers::{LossBased, Windowed};
-use super::links::{end, link, model, ours, quiet, share};
-use super::model::{End, Model};
+use super::links::{download, end, link, model, ours, quiet, share};
+use super::model::Model;
 use super::ms;
 use super::shared::newcomer;
 use crate::simulation::unstable::{Jitter, Pipe};
@@ -63,11 +63,10 @@ fn share_lasts_for_minutes() {
 fn full_rate_returns_despite_jitter_or_a_longer_route() {
     let steps = Jitter::Steps(ms(20), ms(200));
     for (jitter, delay) in [(Jitter::Uniform(ms(8)), 5), (steps, 5), (Jitter::None, 25)] {
-        let download = vec![(Duration::from_secs(1), Duration::from_secs(6))];
         let model = model(Pipe { jitter, ..link(40.0, 10, 500_000) })
             .change(5, move |pipe| pipe.delay = ms(delay))
             .connect(ours(0), quiet());
-        let model = model.connect(End::new(Box::new(LossBased::new()), download), quiet()).run(16);
+        let model = model.connect(download(1, 6), quiet()).run(16);
         let share = share(&model, 0, 40.0, 10, 16);
         assert!(share > 0.85, "{jitter:?}, {delay} ms: {share}");
     }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::controllers::Ours;
+use super::controllers::{LossBased, Ours};
 use super::model::{Control, End, Model};
 use super::ms;
 use crate::simulation::unstable::{Jitter, Pipe};
@@ -31,6 +31,12 @@ pub(super) fn ours(from: u64) -> End {
 
 pub(super) fn quiet() -> End {
     end(Ours::new(), None)
+}
+
+/// A flow under Cubic between two seconds.
+pub(super) fn download(from: u64, to: u64) -> End {
+    let tells = (Duration::from_secs(from), Duration::from_secs(to));
+    End::new(Box::new(LossBased::new()), vec![tells])
 }
 
 pub(super) fn model(pipe: Pipe) -> Model {

@@ -31,6 +31,7 @@ const GOSSIPS: Duration = Duration::from_millis(20);
 const MAX_ACK_DELAY: Duration = Duration::from_millis(5);
 
 /// A packet on its way.
+#[derive(Default)]
 struct Packet {
     sent: Duration,
     number: u64,
@@ -198,17 +199,8 @@ impl Model {
                 }
                 let acks = std::mem::take(&mut end.unacked);
                 (end.must_ack, end.since) = (false, None);
-                let packet = Packet {
-                    sent: now,
-                    number: 0,
-                    size: ACK,
-                    eliciting: false,
-                    content: None,
-                    gossip: Vec::new(),
-                    acks,
-                    timestamp: None,
-                    took: std::mem::take(&mut end.took),
-                };
+                let took = std::mem::take(&mut end.took);
+                let packet = Packet { sent: now, size: ACK, acks, took, ..Packet::default() };
                 self.transmit(now, n, packet);
                 continue;
             }

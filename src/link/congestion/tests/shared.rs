@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use super::busy::stalling;
 use super::controllers::{LossBased, Ours};
-use super::links::{end, hundred, link, model, ours, quiet, share, tenth};
+use super::links::{download, end, hundred, link, model, ours, quiet, share, tenth};
 use super::model::{End, Model};
 use super::ms;
-use crate::simulation::unstable::{Jitter, Pipe, Stalls};
+use crate::simulation::unstable::{Jitter, Pipe};
 
 /// An end that connects and tells at this second. Its controller has never seen the empty link.
 pub(super) fn newcomer(from: u64) -> End {
@@ -44,8 +45,7 @@ fn two_flows_share_fairly() {
 
 #[test]
 fn a_flow_that_fills_the_buffer_does_not_push_it_aside() {
-    let tells = vec![(Duration::from_secs(2), Duration::from_secs(20))];
-    let competitor = End::new(Box::new(LossBased::new()), tells);
+    let competitor = download(2, 20);
     let model = model(hundred()).connect(ours(0), quiet()).connect(competitor, quiet()).run(30);
     assert!(share(&model, 0, 100.0, 4, 20) > 0.2, "{}", share(&model, 0, 100.0, 4, 20));
     // Once it is gone, so is the queue.
@@ -86,8 +86,7 @@ fn a_flow_that_fills_a_buffer_of_a_second_does_not_take_the_link() {
 fn a_flow_that_fills_the_buffer_and_this_one_get_at_least_a_third_each() {
     for (megabits, rtt, buffer) in [(20.0, 10, 500_000), (40.0, 20, 100_000), (20.0, 40, 250_000)] {
         for (first, second) in [(0, 3), (3, 0)] {
-            let tells = vec![(Duration::from_secs(second), Duration::from_secs(40))];
-            let competitor = End::new(Box::new(LossBased::new()), tells);
+            let competitor = download(second, 40);
             let model = model(link(megabits, rtt, buffer));
             let model = model.connect(ours(first), quiet()).connect(competitor, quiet()).run(50);
             let [own, competitor] = [0, 2].map(|end| share(&model, end, megabits, 10, 40));
@@ -108,10 +107,9 @@ fn two_flows_do_not_keep_the_buffer_full_after_a_download_has_ended() {
     for (megabits, rtt, buffer) in
         [(50.0, 20, 600_000), (20.0, 40, 500_000), (200.0, 10, 1_250_000)]
     {
-        let download = vec![(Duration::from_secs(3), Duration::from_secs(30))];
         let model =
             model(link(megabits, rtt, buffer)).connect(ours(0), quiet()).connect(ours(0), quiet());
-        let model = model.connect(End::new(Box::new(LossBased::new()), download), quiet()).run(50);
+        let model = model.connect(download(3, 30), quiet()).run(50);
         for end in [0, 2] {
             let (part, delay) =
                 (share(&model, end, megabits, 35, 50), model.ends[end].delay(0.5, 35, 50));
@@ -126,8 +124,7 @@ fn two_flows_do_not_keep_the_buffer_full_after_a_download_has_ended() {
 fn a_competitor_that_was_there_first_leaves_a_part_of_the_link() {
     let pipe = link(100.0, 20, 250_000);
     let competitor = end(LossBased::new(), Some(0));
-    let model =
-        Model::new([pipe.clone(), pipe], 7).connect(ours(3), quiet()).connect(competitor, quiet());
+    let model = model(pipe).connect(ours(3), quiet()).connect(competitor, quiet());
     let share = model.run(20).ends[0].rate(8, 20) / 12.5e6;
     assert!(share > 0.33, "{share}");
 }
@@ -150,11 +147,8 @@ fn crowd(flows: u64, gap: Duration, pipe: Pipe, runs: f64, seed: u64) -> Model {
     (0..flows).fold(Model::new([pipe.clone(), pipe], seed), |model, n| {
         let begins = ms(40) + gap * n as u32;
         let sender = End::new(Box::new(Ours::new()), vec![(begins, Duration::MAX)]);
-        let [sender, receiver] = [(sender, 0), (quiet(), 50)].map(|(mut end, offset)| {
-            end.stalls = Some(Stalls { slice: ms(3), runs, seed: 100 * seed + offset + n });
-            end
-        });
-        model.connect(sender, receiver)
+        let seed = 100 * seed + n;
+        model.connect(stalling(sender, 3, runs, seed), stalling(quiet(), 3, runs, seed + 50))
     })
 }
 
@@ -191,11 +185,9 @@ fn incast([senders, receiver]: [f64; 2], seed: u64) -> Model {
     let (delay, jitter) = (Duration::from_micros(50), Duration::from_micros(100));
     let pipe = Pipe { delay, jitter: Jitter::Uniform(jitter), ..link(200.0, 0, 2_500_000) };
     (0..15).fold(Model::new([pipe.clone(), pipe], seed), |model, n| {
-        let mut from = End::new(Box::new(Ours::new()), vec![(ms(40 + 5 * n), Duration::MAX)]);
-        from.stalls = Some(Stalls { slice: ms(3), runs: senders, seed: 100 * seed + n + 1 });
-        let mut to = quiet();
-        to.stalls = Some(Stalls { slice: ms(3), runs: receiver, seed: 100 * seed });
-        model.connect(from, to)
+        let from = End::new(Box::new(Ours::new()), vec![(ms(40 + 5 * n), Duration::MAX)]);
+        let from = stalling(from, 3, senders, 100 * seed + n + 1);
+        model.connect(from, stalling(quiet(), 3, receiver, 100 * seed))
     })
 }
 
@@ -224,9 +216,8 @@ fn stalls_do_not_keep_a_flow_in_its_startup() {
 #[test]
 fn a_connection_that_begins_on_a_full_link_gets_a_third_and_later_empties_the_queue() {
     for (megabits, rtt, buffer) in [(20.0, 10, 500_000), (30.0, 20, 375_000), (10.0, 40, 600_000)] {
-        let competitor = End::new(Box::new(LossBased::new()), vec![(ms(0), ms(40_000))]);
         let model = model(link(megabits, rtt, buffer)).connect(newcomer(3), quiet());
-        let model = model.connect(competitor, quiet()).run(50);
+        let model = model.connect(download(0, 40), quiet()).run(50);
         let shares = [0, 2].map(|end| share(&model, end, megabits, 15, 40));
         assert!(shares.iter().all(|share| *share > 0.33), "{megabits} Mbit/s: {shares:.2?}");
         let after = model.ends[0].delay(0.99, 45, 50);
@@ -258,9 +249,8 @@ fn eight_flows_empty_the_buffer_after_a_download_has_ended() {
         [(10.0, 20, 1_000_000), (16.0, 6, 1_000_000), (12.0, 50, 600_000)]
     {
         let add = |model: Model, n: u64| model.connect(newcomer(n % 4), quiet());
-        let download = End::new(Box::new(LossBased::new()), vec![(ms(2_000), ms(20_000))]);
         let model = (0..8).fold(model(link(megabits, rtt, buffer)), add);
-        let delay = model.connect(download, quiet()).run(45).ends[0].delay(0.95, 30, 45);
+        let delay = model.connect(download(2, 20), quiet()).run(45).ends[0].delay(0.95, 30, 45);
         assert!(delay < ms(100), "{megabits} Mbit/s: {delay:?}");
     }
 }

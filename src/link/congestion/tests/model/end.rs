@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use kit::percentile;
 
+use super::super::controllers::Ours;
 use super::{MAX_ACK_DELAY, MTU, Mark};
 use crate::simulation::unstable::Stalls;
 
@@ -26,7 +27,14 @@ pub(in crate::link::congestion) trait Control {
     }
 }
 
+impl Default for Box<dyn Control> {
+    fn default() -> Self {
+        Box::new(Ours::new())
+    }
+}
+
 /// One end of a connection, which tells from time to time.
+#[derive(Default)]
 pub(in crate::link::congestion) struct End {
     /// When the connection begins.
     pub(in crate::link::congestion) connects: Duration,
@@ -119,33 +127,10 @@ impl End {
         Self {
             control,
             tells,
-            connects: Duration::ZERO,
-            stalls: None,
-            way: 0,
-            next: 0,
-            in_flight: 0,
-            outstanding: VecDeque::new(),
-            largest: None,
-            srtt: None,
             latest: Duration::from_millis(50),
             deviation: Duration::from_millis(25),
             pacer: Pacer { tokens: 1e9, ..Pacer::default() },
-            limited: false,
-            probes: 0,
-            expired: 0,
-            heard: Duration::ZERO,
-            gossip: VecDeque::new(),
-            again: VecDeque::new(),
-            content: 0,
-            arrived: Vec::new(),
-            unacked: Vec::new(),
-            since: None,
-            newest: 0,
-            must_ack: false,
-            took: Vec::new(),
-            goodput: Vec::new(),
-            ways: Vec::new(),
-            delays: Vec::new(),
+            ..Self::default()
         }
     }
 
