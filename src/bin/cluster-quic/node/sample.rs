@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use atomr_cluster::{DaemonSnapshot, MemberStatus};
 use cluster_quic::cli_support::escape;
-use cluster_quic::{Address, Lane, LaneStats, PeerState, PeerStats, ReceivedStats};
+use cluster_quic::{Lane, LaneStats, PeerState, PeerStats, ReceivedStats};
 
 use super::counter::Counted;
 
@@ -158,7 +158,7 @@ impl From<&PeerStats> for PeerSample {
             mtu: link.mtu,
         };
         Self {
-            address: short_of(&peer.address),
+            address: crate::words::short(&peer.address),
             link,
             incarnation: peer.incarnation.map(|incarnation| incarnation.to_string()),
             figures: peer.link.map(figures),
@@ -166,10 +166,6 @@ impl From<&PeerStats> for PeerSample {
             lanes: lanes(&peer.lanes, &peer.received),
         }
     }
-}
-
-fn short_of(address: &Address) -> String {
-    crate::words::short(address)
 }
 
 /// Returns the lanes by number. A peer may use more lanes for sending than this node does, or fewer.
