@@ -175,6 +175,7 @@ impl Delays {
             round_trip,
             jitter: self.lasting_jitter(),
             wired: self.wired,
+            is_bunched: passed > TOLERANCE && sample.arrived_after(last) < 1e-5,
         };
         let ends_train = self.competition.prober.ends_train(sample);
         self.competition.on_sample([last, sample], seen, rate);

@@ -1,6 +1,6 @@
 //! Says for how long a queue has stood at the bottleneck. Each moment without it takes back several moments with it.
 
-use super::thresholds::{JITTER_TOLERANCE, TOLERANCE};
+use super::thresholds::{FLAT, JITTER_TOLERANCE, TOLERANCE};
 
 /// The most time that counts.
 pub(super) const MAX_STOOD: f64 = 1.5;
@@ -26,6 +26,9 @@ const AFTER_OVERFLOW: f64 = 0.7;
 /// The least delay is that of the empty link once packets have had it for so long. Until then, jitter beyond a packet time may be
 /// another flow's bursts.
 const CONFIRMED: f64 = 0.5;
+
+/// Small delays count as a queue once the peer has not stalled for so long.
+const PUNCTUAL: f64 = 0.1;
 
 /// A queue is short below this part of the round trip.
 const SHORT_PART: f64 = 0.15;
@@ -56,6 +59,8 @@ pub(super) struct Observation {
     pub(super) jitter: f64,
     /// Whether a round trip was too short to hide a queue.
     pub(super) wired: bool,
+    /// Whether the peer has read it together with the last one, and so had stalled.
+    pub(super) is_bunched: bool,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -73,6 +78,8 @@ pub(super) struct Standing {
     overflowing: f64,
     /// For how long the queue was empty since the least delay has last fallen.
     empty_for: f64,
+    /// For how long the peer has not stalled.
+    punctual_for: f64,
 }
 
 impl Standing {
@@ -88,7 +95,7 @@ impl Standing {
 
     /// A wait of up to `packet_time` is for single packets, and no queue.
     pub(super) fn add(&mut self, seen: Observation, packet_time: f64, role: Role) {
-        let Observation { above, passed, round_trip, jitter, wired } = seen;
+        let Observation { above, passed, round_trip, jitter, wired, is_bunched } = seen;
         if above < -LEAST_FALL {
             self.hidden += HIDDEN_PER_FALL * -above;
         } else if above < TOLERANCE {
@@ -105,7 +112,10 @@ impl Standing {
             _ if self.knows_empty_link() => (visible, JITTER_TOLERANCE * jitter),
             _ => (visible, (JITTER_TOLERANCE * jitter).min(packet_time)),
         };
-        self.is_empty = queue < TOLERANCE + packet_time + noise;
+        // BBR's queue on a LAN is often below the tolerance, but hardly ever gone. The same is true of a crowd's if their peer stalls.
+        self.punctual_for = if is_bunched { 0.0 } else { self.punctual_for + passed };
+        let least = if wired && self.punctual_for > PUNCTUAL { FLAT } else { TOLERANCE };
+        self.is_empty = queue < least + packet_time + noise;
         self.is_falling = queue < self.mean - MEAN_SWING;
         self.mean += (queue - self.mean) * (passed / MEAN_MEMORY).min(1.0);
         let is_long = role == Role::Competing && self.mean > LONG_QUEUE;

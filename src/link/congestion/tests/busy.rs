@@ -75,23 +75,17 @@ fn the_queue_empties_after_a_shaper_has_cut_the_rate_of_a_stalling_receiver() {
     }
 }
 
-/// BBR's queue as a real kernel has it on a very busy host. It does not depend on this flow's rate.
-#[test]
-fn a_swinging_queue_does_not_starve_the_flow() {
+/// The flow's rate in Mbit/s on a LAN of 100 Mbit/s, behind a queue that does not depend on that rate. `others` gives its length in each
+/// tick of 0.1 ms.
+fn rate_behind(others: fn(u32) -> Duration) -> f64 {
     let start = Instant::now();
     let (mut control, mut in_flight) = (LowDelay::new(start, MTU as u16), VecDeque::new());
     let (mut link_free, mut last_arrival, mut delivered) = (start, start, 0);
     for tick in 0..120_000 {
         let now = start + tick * Duration::from_micros(100);
-        let others = match tick {
-            ..20_000 => 0,
-            20_000..35_000 => 8,
-            _ if tick % 4000 < 2000 => 3,
-            _ => 27,
-        };
         while control.allowance(now).is_ok() && in_flight.len() as u64 * MTU < control.window() {
             link_free = link_free.max(now) + Duration::from_micros(MTU * 8 / 100);
-            last_arrival = last_arrival.max(link_free + ms(others));
+            last_arrival = last_arrival.max(link_free + others(tick));
             in_flight.push_back((
                 last_arrival,
                 control.sent(now, MTU),
@@ -109,7 +103,30 @@ fn a_swinging_queue_does_not_starve_the_flow() {
             delivered += MTU * u64::from(tick >= 80_000);
         }
     }
-    let megabits = delivered as f64 * 8e-6 / 4.0;
+    delivered as f64 * 8e-6 / 4.0
+}
+
+/// BBR's queue as a real kernel has it on a very busy host.
+#[test]
+fn a_swinging_queue_does_not_starve_the_flow() {
+    let megabits = rate_behind(|tick| match tick {
+        ..20_000 => ms(0),
+        20_000..35_000 => ms(8),
+        _ if tick % 4000 < 2000 => ms(3),
+        _ => ms(27),
+    });
+    assert!(megabits >= 25.0, "{megabits}");
+}
+
+/// BBR's queue as a real kernel has it on a fast link.
+#[test]
+fn a_queue_that_often_falls_below_the_tolerance_does_not_starve_the_flow() {
+    let megabits = rate_behind(|tick| match (tick / 50).pow(2) % 101 {
+        _ if tick < 20_000 => ms(0),
+        ..3 => ms(0),
+        3..25 => Duration::from_micros(1200),
+        n => Duration::from_micros(2000 + 25 * u64::from(n)),
+    });
     assert!(megabits >= 25.0, "{megabits}");
 }
 
