@@ -15,7 +15,6 @@ mod over_tcp;
 mod path;
 #[cfg(feature = "qlog")]
 mod qlog;
-mod reserve;
 mod reset;
 mod resolver;
 mod settings;

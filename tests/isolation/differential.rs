@@ -171,11 +171,11 @@ fn backlogged_dialler_migrates() {
 /// The fillers of a fall overflow such a queue.
 #[test]
 fn large_packets_end_behind_a_short_queue() {
-    let lan = Pipe { rate: Some(RATE), queue: 100_000, ..Pipe::default() };
+    let lan = Pipe { rate: Some(RATE), queue: 500_000, ..Pipe::default() };
     let episode = |seed| {
         let mut random = Random::new(seed);
         let change =
-            Change::Rate(RATE / random.pick(&[10.0, 16.0]), random.between(16_000, 100_000));
+            Change::Rate(RATE / random.pick(&[10.0, 16.0, 32.0]), random.between(8_000, 100_000));
         Episode { change, directions: 0..2, after: random.millis(700, 1000), lasts: 6 * SECOND }
     };
     let ends = |seed| {

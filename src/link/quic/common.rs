@@ -56,12 +56,9 @@ impl Common {
 
     /// The path of a new connection.
     pub(super) fn path(&self, port: Port, carrier: Carrier) -> Arc<Path> {
-        let policy = |max_plain| Policy::new(max_plain, self.config.large_packets_from);
-        let policy = match carrier {
-            Carrier::Udp => policy(self.config.max_udp_payload),
-            Carrier::Tcp => policy(PLAIN_PACKET).without_fragments(),
-        };
-        Path::new(port, policy)
+        let is_tcp = carrier == Carrier::Tcp;
+        let max_plain = if is_tcp { PLAIN_PACKET } else { self.config.max_udp_payload };
+        Path::new(port, Policy::new(max_plain, self.config.large_packets_from, is_tcp))
     }
 
     /// Completes the settings of one connection: its path, and a qlog file if the node writes them.

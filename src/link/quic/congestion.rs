@@ -8,9 +8,9 @@ use quinn::Connection;
 use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicConfig};
 use quinn_proto::RttEstimator;
 
+use super::large::{Gate, MIN_MTU, Sent};
 use super::path::{Egress, Path, Port};
-use super::reserve::Reserve;
-use super::socket::QUINN_BATCH;
+use super::socket::{QUINN_BATCH, Split};
 use super::{large, tasks};
 use crate::config::{Config, Congestion};
 use crate::link::congestion::{Ack, LowDelay};
@@ -49,7 +49,8 @@ impl Factory {
 
 impl ControllerFactory for Factory {
     fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
-        let plain = || Path::new(Port::Listening, large::Policy::new(u16::MAX, f64::INFINITY));
+        let plain =
+            || Path::new(Port::Listening, large::Policy::new(u16::MAX, f64::INFINITY, false));
         let path = self.path.clone().unwrap_or_else(plain);
         let inner = match self.cubic.clone() {
             Some(cubic) => cubic.build(now, current_mtu),
@@ -64,13 +65,7 @@ impl ControllerFactory for Factory {
                 })
             }
         };
-        Box::new(Observed {
-            inner,
-            path,
-            size: large::Size::plain(current_mtu),
-            held: false,
-            acked: None,
-        })
+        Observed::boxed(inner, path, large::Size::plain(current_mtu))
     }
 }
 
@@ -187,25 +182,50 @@ struct Observed {
     path: Arc<Path>,
     size: large::Size,
     /// As in [`Egress`], but a new path begins without it.
-    held: bool,
-    /// The bytes that the present acknowledgement is for, and when the newest of them were sent.
-    acked: Option<(u64, Instant)>,
+    gate: Gate,
+    /// As in [`Sent`].
+    unvalidated: Option<u32>,
+    /// Bytes of discarded packets that quinn takes to be in flight, and when the first were made. `inner` never learns of them.
+    discarded: u64,
+    discarded_since: Option<Instant>,
+    /// The present acknowledgement.
+    acked: Option<large::Ack>,
 }
 
 impl Observed {
+    fn boxed(inner: Box<dyn Controller>, path: Arc<Path>, size: large::Size) -> Box<Self> {
+        let (gate, discarded, discarded_since, acked) = Default::default();
+        Box::new(Self {
+            inner,
+            path,
+            size,
+            gate,
+            unvalidated: Some(0),
+            discarded,
+            discarded_since,
+            acked,
+        })
+    }
+
     fn set_egress(&mut self, egress: Egress) {
-        self.held = egress.held;
+        self.gate = egress.gate;
         tasks::set_egress(egress);
     }
 }
 
 impl Controller for Observed {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
-        // The last packet may not have fitted the window after all.
-        tasks::take_bypass();
-        tasks::reserve(|reserve| reserve.on_sent(now, bytes, &self.path));
-        self.set_egress(self.path.on_sent(now, self.size));
-        self.inner.on_sent(now, bytes, last_packet_number);
+        let (is_limited, is_response) = tasks::take_send();
+        let sent = Sent { size: self.size, bytes, unvalidated: self.unvalidated, is_response };
+        self.unvalidated = self.unvalidated.map(|sends| sends.saturating_add(1));
+        let egress = self.path.on_sent(now, sent, is_limited);
+        let is_discarded = egress.once.is_some_and(Split::discards);
+        self.set_egress(egress);
+        if !is_discarded {
+            return self.inner.on_sent(now, bytes, last_packet_number);
+        }
+        self.discarded_since = self.discarded_since.filter(|_| self.discarded > 0).or(Some(now));
+        self.discarded += bytes;
     }
 
     fn on_ack(
@@ -216,8 +236,15 @@ impl Controller for Observed {
         app_limited: bool,
         rtt: &RttEstimator,
     ) {
-        let (sum, newest) = self.acked.unwrap_or((0, sent));
-        self.acked = Some((sum + bytes, newest.max(sent)));
+        let ack = self.acked.get_or_insert(large::Ack {
+            bytes: 0,
+            newest: sent,
+            newest_long: None,
+            backlogged: !app_limited,
+            has_discards: self.discarded > 0,
+        });
+        (ack.bytes, ack.newest) = (ack.bytes + bytes, ack.newest.max(sent));
+        ack.newest_long = ack.newest_long.max((bytes > u64::from(MIN_MTU)).then_some(sent));
         self.path.on_packet_acked(bytes);
         self.inner.on_ack(now, sent, bytes, app_limited, rtt);
     }
@@ -229,17 +256,24 @@ impl Controller for Observed {
         app_limited: bool,
         largest: Option<u64>,
     ) {
-        tasks::reserve(Reserve::on_ack);
-        let ack = |(bytes, newest)| large::Ack { bytes, newest, backlogged: !app_limited };
-        let egress = self.path.on_ack(now, self.acked.take().map(ack), in_flight);
+        self.unvalidated.take_if(|_| self.acked.is_some());
+        if self.unvalidated.is_some() {
+            self.path.on_unvalidated_ack();
+        }
+        self.discarded = self.discarded.min(in_flight);
+        let egress = self.path.on_ack(now, self.acked.take(), in_flight);
         self.set_egress(egress);
-        self.inner.on_end_acks(now, in_flight, app_limited, largest);
+        self.inner.on_end_acks(now, in_flight - self.discarded, app_limited, largest);
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, persistent: bool, lost: u64) {
+        let own = if Some(sent) >= self.discarded_since { lost.min(self.discarded) } else { 0 };
+        self.discarded -= own;
         // An ECN mark has no lost bytes. This node asks for none, so the path is broken.
-        if let lost @ 1.. = self.path.on_loss(sent, lost) {
-            self.inner.on_congestion_event(now, sent, persistent, lost);
+        if lost > own {
+            let (dropped, egress) = self.path.on_loss(now, sent, lost - own);
+            self.set_egress(egress);
+            self.inner.on_congestion_event(now, sent, persistent, dropped);
         }
     }
 
@@ -254,12 +288,15 @@ impl Controller for Observed {
         if tasks::turn_began().is_none() {
             return self.inner.window();
         }
-        tasks::reserve(Reserve::on_window_read);
         if tasks::take_bypass() {
             return UNLIMITED;
         }
-        if !self.path.on_send_request() && !tasks::is_overdue() {
-            return if self.held { 1 } else { self.inner.window() };
+        self.path.on_send_request();
+        match self.gate {
+            Gate::Drain => tasks::note_drain(),
+            _ if self.path.take_exempt() => {}
+            Gate::Closed => return 1,
+            _ => return self.inner.window().saturating_add(self.discarded),
         }
         tasks::bypass_pacer();
         UNLIMITED
@@ -274,13 +311,7 @@ impl Controller for Observed {
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
-        Box::new(Self {
-            inner: self.inner.clone_box(),
-            path: Arc::clone(&self.path),
-            size: self.size,
-            held: false,
-            acked: None,
-        })
+        Self::boxed(self.inner.clone_box(), Arc::clone(&self.path), self.size)
     }
 
     fn into_any(self: Box<Self>) -> Box<dyn Any> {
@@ -308,7 +339,7 @@ mod tests {
             control
                 .acked(now, Ack { bytes: 100_000, newest, in_flight: 0, app_limited: acks == 1 });
         }
-        let path = Path::new(Port::Listening, large::Policy::new(MTU, f64::INFINITY));
+        let path = Path::new(Port::Listening, large::Policy::new(MTU, f64::INFINITY, false));
         let mut adapter = Adapter { control, path, mtu: MTU.into(), in_flight: 0, acked: None };
         let mut send = move |gossip| {
             adapter.path.on_gossip(gossip);

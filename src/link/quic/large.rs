@@ -3,28 +3,25 @@
 //! quinn's packets are as long as its path MTU, which only its own search changes. It searches again at once after a *black hole*: four
 //! separate losses of full packets, with no full packet acknowledged since. So a connection changes its size in two steps:
 //!
-//! 1. The socket discards full packets. The [task](run) sends [*fillers*](Fillers): DATAGRAM frames that fill a packet, and some that
-//!    nearly do and get through. quinn finds a black hole within two round trips, or else after four probe timeouts.
+//! 1. The socket discards full packets. The [task](run) sends *fillers*: DATAGRAM frames that fill a packet, and between them shorter
+//!    ones that get through. quinn finds a black hole within two round trips.
 //! 2. quinn searches upwards from 1200 bytes. The socket sends its probes in parts, or leaves them to the path.
 //!
-//! quinn declares a loss after 1 ms at the earliest, and tokio's timer adds up to two. So in step 1 of a rise the task *pings* the peer
-//! once per round trip, and an acknowledgement ends the wait. A node that slept would also lose its core on a busy host. Stream data
-//! waits meanwhile, or this node's acknowledgements would be discarded with it. They leave with the pings. A fall does not ping, because
-//! its path may be slow.
+//! quinn declares a loss after 1 ms at the earliest, and tokio's timer adds up to two. So in step 1 the task *pings* the peer with more
+//! fillers once per round trip, and an acknowledgement ends the wait. A node that slept would also lose its core on a busy host.
 //!
-//! Step 1 also discards the acknowledgements in full packets, so it pauses while none come back. The [policy] decides when.
+//! Stream data must stay out of the shorter packets. In a rise it waits, and those are nearly full. A fall's path may be too slow for
+//! that, so there the backlog [drains](Gate::Drain) first, and they are tiny.
 
+mod judge;
 mod policy;
 
-use std::iter::repeat_n;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use bytes::Bytes;
 use quinn::Connection;
-use tokio::time::interval;
 
-pub(super) use policy::{Ack, Fillers, Policy, Size};
+pub(super) use policy::{Ack, Change, Gate, MIN_MTU, Policy, Sent, Size};
 
 use super::flow::Flow;
 use super::path::Path;
@@ -35,12 +32,12 @@ use crate::wire::parts::MAX_PACKET;
 /// Two more than quinn needs, because a packet between two of them may be lost.
 const LOSSES: usize = 6;
 
-/// Between [spaced](Fillers::Spaced) fillers. It must exceed the resolution of tokio's timer.
-const SPACING: Duration = Duration::from_millis(2);
-
 /// A DATAGRAM frame that is this much shorter than the longest leaves no room for stream data. With an ACK frame its packet is still
 /// not full.
 const NEARLY_FULL: usize = 16;
+
+/// A DATAGRAM frame that does not fit beside a full one, and is no timestamp.
+const TINY: usize = 24;
 
 /// The room that those frames need in quinn's buffers for datagrams.
 pub(super) const RECEIVE_BUFFER: usize = MAX_PACKET as usize + 1024;
@@ -63,29 +60,17 @@ pub(super) async fn run(
         path.resize.notified().await;
         let Some(full) = connection.max_datagram_size() else { continue };
         let nearly_full = full.saturating_sub(NEARLY_FULL);
-        let fillers = path.begin_change(connection.rtt());
-        if fillers == Some(Fillers::Alternating) {
-            send_fillers(&connection, &path, &[full, nearly_full].repeat(LOSSES));
-        } else if fillers == Some(Fillers::Spaced) {
-            let mut ticks = interval(SPACING);
-            for len in repeat_n(full, LOSSES).chain([nearly_full]) {
-                ticks.tick().await;
-                send_fillers(&connection, &path, &[len]);
-            }
-        } else if path.packet_size(|policy| policy.is_pinging()) {
-            // One more loss, in case the path has dropped fillers. The peer acknowledges every second packet at once.
-            send_fillers(&connection, &path, &[full, nearly_full, nearly_full]);
-        } else if path.packet_size(Policy::take_extra_loss) {
-            send_fillers(&connection, &path, &[full, nearly_full]);
+        let lengths = match path.packet_size(Policy::take_change) {
+            None => continue,
+            Some(Change::Rise { has_fillers: false }) => [full, nearly_full].repeat(LOSSES),
+            // One more loss. The peer acknowledges every second packet at once.
+            Some(Change::Rise { has_fillers: true }) => vec![full, nearly_full, nearly_full],
+            Some(Change::Fall) => [full, TINY].repeat(LOSSES),
+        };
+        for &len in &lengths {
+            // They leave in one burst, whatever the congestion window. Other frames may need a packet first.
+            path.exempt(lengths.len() + 1);
+            let _ = connection.send_datagram(Bytes::from_static(&FILLER[..len]));
         }
-    }
-}
-
-/// Sends them in one burst, whatever the congestion window.
-fn send_fillers(connection: &Connection, path: &Path, lengths: &[usize]) {
-    for &len in lengths {
-        // Other frames may need a packet first.
-        path.exempt(lengths.len() + 1);
-        let _ = connection.send_datagram(Bytes::from_static(&FILLER[..len]));
     }
 }

@@ -16,7 +16,7 @@ use super::flow::{FlowTask, Receiver, Sender};
 use super::lane::{Parent, QuicReader, QuicWriter, READ_BATCH};
 use super::large;
 use super::over_tcp::{carrier_of, ended};
-use super::path::{PROBE_PACKETS, Path};
+use super::path::Path;
 use super::settings::streams;
 use super::socket::tcp::Tunnel;
 use super::timestamps::{Exchange, PROBE};
@@ -309,7 +309,8 @@ impl Link for QuicLink {
         let (stats, echo) = (self.connection.stats(), self.path.echo());
         let (lost_packets, lost_bytes) = (stats.path.lost_packets, stats.path.lost_bytes);
         let sizes = Sizes { lost_packets, lost_bytes, ..echo.sizes };
-        Echo { heard: stats.udp_rx.datagrams, handshakes, sizes, ..echo }
+        let uses_own_port = echo.uses_own_port && self.carrier == Carrier::Udp;
+        Echo { heard: stats.udp_rx.datagrams, handshakes, uses_own_port, sizes, ..echo }
     }
 
     fn probe(&self, probe: Probe) {
@@ -321,8 +322,7 @@ impl Link for QuicLink {
         } else {
             self.path.end_trial();
         }
-        self.path.packet_size(large::Policy::on_probe);
-        self.path.exempt(PROBE_PACKETS);
+        self.path.on_probe();
         // Fails if the peer takes no datagrams. Then QUIC's own probes remain.
         let _ = self.connection.send_datagram(PROBE);
     }

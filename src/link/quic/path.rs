@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 use quinn::Side;
 use tokio::sync::Notify;
 
-use super::large::{Ack, Fillers, Policy, Size};
+use super::large::{Ack, Gate, Policy, Sent, Size};
 use super::socket::{Closable, Split};
 use super::timestamps::Timestamps;
 use crate::link::{Echo, Sizes};
@@ -33,7 +33,7 @@ const AVOIDED: usize = 2;
 
 /// As many as QUIC's own probes have, so that the peer acknowledges them at once. A delayed acknowledgement may find the
 /// anti-amplification limit of a new port used up.
-pub(super) const PROBE_PACKETS: usize = 2;
+const PROBE_PACKETS: usize = 2;
 
 /// Where packets leave from.
 #[derive(Debug, Clone, Default)]
@@ -57,8 +57,11 @@ impl Port {
 pub(super) struct Egress {
     pub(super) port: Port,
     pub(super) split: Split,
-    /// Whether only [exempt](Path::exempt) packets may leave.
-    pub(super) held: bool,
+    /// In its place for the very next send.
+    pub(super) once: Option<Split>,
+    pub(super) gate: Gate,
+    /// `Some` while the backlog drains.
+    pub(super) draining: Option<Arc<Path>>,
 }
 
 /// Shared by a link and its congestion controllers. quinn makes a new controller when the peer migrates.
@@ -68,7 +71,7 @@ pub(super) struct Path {
     /// Wakes the task that changes the size of packets.
     pub(super) resize: Notify,
     state: Mutex<State>,
-    /// Packets that were discarded for such a change, and the most that was reported of the other lost ones.
+    /// Packets that this node has discarded, and the most that was reported of the other lost ones.
     discarded: AtomicU64,
     lost: AtomicU64,
     acked: [AtomicU32; Sizes::CLASSES],
@@ -98,9 +101,11 @@ struct State {
 }
 
 impl State {
-    fn egress(&self) -> Egress {
+    fn egress(&self, path: &Arc<Path>) -> Egress {
         let port = self.trials.back().filter(|_| self.trying).map_or(&self.port, |(_, port)| port);
-        Egress { port: port.clone(), split: self.size.split(), held: self.size.is_pinging() }
+        let (split, gate) = (self.size.split(), self.size.gate());
+        let draining = (gate == Gate::Drain).then(|| Arc::clone(path));
+        Egress { port: port.clone(), split, once: None, gate, draining }
     }
 
     /// Ends all trials. The `newest` acknowledged packet says which port works.
@@ -151,11 +156,12 @@ impl Path {
 
     /// The counters that the path knows.
     pub(super) fn echo(&self) -> Echo {
-        let State { acks, latest_rtt, migrations, .. } = *self.state();
+        let State { acks, latest_rtt, migrations, ref port, .. } = *self.state();
+        let uses_own_port = port.spare().is_none();
         let sizes =
             Sizes { acked: self.acked.each_ref().map(|n| n.load(Relaxed)), ..Sizes::default() };
         let outstanding = self.outstanding.load(Relaxed);
-        Echo { outstanding, acks, latest_rtt, migrations, sizes, ..Echo::default() }
+        Echo { outstanding, acks, latest_rtt, migrations, uses_own_port, sizes, ..Echo::default() }
     }
 
     /// Only the connection's task calls this, so it needs no atomic addition.
@@ -169,8 +175,31 @@ impl Path {
         self.exempt.fetch_max(packets, Relaxed);
     }
 
-    pub(super) fn has_exempt(&self) -> bool {
-        self.closing.load(Relaxed) || self.exempt.load(Relaxed) > 0
+    /// The failure detector is about to send a probe.
+    pub(super) fn on_probe(&self) {
+        if self.outstanding.load(Relaxed) {
+            self.state().size.on_probe();
+        }
+        self.exempt(PROBE_PACKETS);
+    }
+
+    /// quinn has no more data to discard, so the next packets are small. Returns how they leave.
+    pub(super) fn on_drained(self: &Arc<Self>) -> Egress {
+        let mut state = self.state();
+        self.ping(&mut state.size);
+        state.egress(self)
+    }
+
+    fn ping(&self, policy: &mut Policy) {
+        if policy.take_ping() {
+            self.exempt(PROBE_PACKETS);
+            if policy.wants_fillers() { self.resize.notify_one() } else { self.timestamps.want() }
+        }
+    }
+
+    /// Until a new path is validated, quinn does not say which packets an acknowledgement is for.
+    pub(super) fn on_unvalidated_ack(&self) {
+        self.state().acks += 1;
     }
 
     /// Call this before the write, which wakes the connection's task. If that sends in between, the gossip merely waits its turn.
@@ -215,17 +244,25 @@ impl Path {
         self.closing.store(true, Relaxed);
     }
 
-    /// quinn has an ack-eliciting packet to send. Returns whether it ignores the congestion window.
-    pub(super) fn on_send_request(&self) -> bool {
+    /// quinn has an ack-eliciting packet to send.
+    pub(super) fn on_send_request(&self) {
         self.outstanding.store(true, Relaxed);
+    }
+
+    /// Whether the next such packet ignores the congestion window.
+    pub(super) fn take_exempt(&self) -> bool {
         self.closing.load(Relaxed)
             || self.exempt.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
     }
 
-    /// Returns how the packets leave that quinn has just made.
-    pub(super) fn on_sent(&self, now: Instant, size: Size) -> Egress {
+    /// Returns how the packets leave that quinn has just made. `is_limited`: whether they are subject to the congestion window.
+    pub(super) fn on_sent(self: &Arc<Self>, now: Instant, sent: Sent, is_limited: bool) -> Egress {
         let state = &mut *self.state();
-        state.size.on_sent(now, size);
+        let may_leave = || !is_limited || sent.is_response || self.take_exempt();
+        let once = state.size.on_sent(now, sent, may_leave);
+        if once.is_some_and(Split::discards) {
+            self.discarded.fetch_add(sent.bytes.div_ceil(sent.size.mtu.into()), Relaxed);
+        }
         if let Some(port) = state.next.take() {
             if state.trials.len() == MAX_TRIALS
                 && let Some((_, oldest)) = state.trials.pop_front()
@@ -238,11 +275,16 @@ impl Path {
         if let Some((sent, _)) = state.trials.back_mut().filter(|_| state.trying) {
             *sent = *sent.start()..=now;
         }
-        state.egress()
+        Egress { once, ..state.egress(self) }
     }
 
     /// Returns how further packets leave. `ack` is `None` if this ACK is for no ack-eliciting packet.
-    pub(super) fn on_ack(&self, now: Instant, ack: Option<Ack>, in_flight: u64) -> Egress {
+    pub(super) fn on_ack(
+        self: &Arc<Self>,
+        now: Instant,
+        ack: Option<Ack>,
+        in_flight: u64,
+    ) -> Egress {
         self.outstanding.store(in_flight > 0, Relaxed);
         let state = &mut *self.state();
         if let Some(ack @ Ack { newest, .. }) = ack {
@@ -250,32 +292,33 @@ impl Path {
                 // Lost probes fill the window until a later packet is acknowledged.
                 self.exempt(PROBE_PACKETS);
             }
-            if state.size.on_ack(now, ack) {
-                self.resize.notify_one();
+            state.size.on_ack(now, ack);
+            if state.size.gate() != Gate::Drain {
+                self.ping(&mut state.size);
             }
             state.acks += 1;
             state.latest_rtt = Some(now.saturating_duration_since(newest));
             state.settle_port(now, newest);
         }
-        state.egress()
+        state.egress(self)
     }
 
     /// Returns how further packets leave.
-    pub(super) fn on_mtu(&self, size: &mut Size, mtu: u16) -> Egress {
+    pub(super) fn on_mtu(self: &Arc<Self>, size: &mut Size, mtu: u16) -> Egress {
         let mut state = self.state();
-        if state.size.on_mtu(size, mtu) {
-            // Discarded packets fill the window until a later one is acknowledged.
-            self.exempt(1);
-        }
-        state.egress()
+        state.size.on_mtu(size, mtu);
+        state.egress(self)
     }
 
-    /// Packets are lost, the last of which left at `sent`. Returns the bytes that the path has dropped.
-    pub(super) fn on_loss(&self, sent: Instant, bytes: u64) -> u64 {
-        self.state().size.on_loss(sent, bytes).unwrap_or_else(|packets| {
-            self.discarded.fetch_add(packets, Relaxed);
-            0
-        })
+    /// The path has lost packets, the last of which left at `sent`. Returns the bytes of the datagrams that it has dropped, and how further packets leave.
+    pub(super) fn on_loss(
+        self: &Arc<Self>,
+        now: Instant,
+        sent: Instant,
+        bytes: u64,
+    ) -> (u64, Egress) {
+        let mut state = self.state();
+        (state.size.on_loss(now, sent, bytes), state.egress(self))
     }
 
     /// quinn's count of `lost` packets, without those that this node has discarded.
@@ -287,10 +330,6 @@ impl Path {
     /// The peer offers to join large packets.
     pub(super) fn on_offer(&self, token: Token, side: Side) {
         self.state().size.on_offer(token, side);
-    }
-
-    pub(super) fn begin_change(&self, rtt: Duration) -> Option<Fillers> {
-        self.state().size.begin_change(rtt)
     }
 
     /// `action` captures nothing, so that it cannot call the connection under this lock.

@@ -71,8 +71,6 @@ fn request_buffer(wanted: usize, set: impl Fn(usize) -> std::io::Result<()>) -> 
 }
 
 pub(super) fn transport_config(config: &Config) -> TransportConfig {
-    let mut mtu = MtuDiscoveryConfig::default();
-    mtu.upper_bound(config.max_udp_payload);
     let mut acks = AckFrequencyConfig::default();
     // If the last packets of a message are lost, this node notices it only after the peer's acknowledgement
     // delay. quinn's default of 25 ms is too long for gossip in a local network.
@@ -107,17 +105,22 @@ pub(super) fn transport_config(config: &Config) -> TransportConfig {
         // packet, which may have come a keep-alive earlier.
         .max_idle_timeout(IdleTimeout::try_from(config.idle_timeout + config.keep_alive).ok())
         .keep_alive_interval(Some(config.keep_alive))
-        .mtu_discovery_config(Some(mtu))
+        .mtu_discovery_config(mtu_discovery(config.max_udp_payload))
         .congestion_controller_factory(Factory::new(config, None));
     transport
 }
 
+/// It searches again at once after a black hole, because a connection causes those [on purpose](large).
+fn mtu_discovery(limit: u16) -> Option<MtuDiscoveryConfig> {
+    let mut mtu = MtuDiscoveryConfig::default();
+    mtu.upper_bound(limit).black_hole_cooldown(Duration::ZERO);
+    Some(mtu)
+}
+
 /// Only for a connection that runs on the node's own sockets, which hold its plain packets to `max_udp_payload`.
 pub(super) fn allow_large_packets(transport: &mut TransportConfig) {
-    let mut mtu = MtuDiscoveryConfig::default();
-    mtu.upper_bound(MAX_PACKET).black_hole_cooldown(Duration::ZERO);
     transport
-        .mtu_discovery_config(Some(mtu))
+        .mtu_discovery_config(mtu_discovery(MAX_PACKET))
         .datagram_receive_buffer_size(Some(large::RECEIVE_BUFFER))
         .datagram_send_buffer_size(large::SEND_BUFFER);
 }

@@ -2,6 +2,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::io;
+use std::mem::take;
 use std::net::UdpSocket;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +17,6 @@ use tokio::time::{Sleep, sleep_until};
 
 use super::arrivals::{self, Arrivals};
 use super::path::{Egress, Port};
-use super::reserve::Reserve;
 use super::socket::{Batch, Closable, Outlet, Split};
 
 /// quinn's runtime for one endpoint: tokio's, with another order.
@@ -46,17 +46,16 @@ impl Runtime for Tasks {
 
     fn spawn(&self, task: Task) {
         if self.has_first.swap(true, Ordering::Relaxed) {
+            let (listening, (timer, arrivals, outlet, turn)) =
+                (self.listening.clone(), Default::default());
             tokio::spawn(ConnectionTask {
                 task,
                 waited: false,
-                timer: None,
-                arrivals: None,
-                ack_pending: false,
-                outlet: Outlet::default(),
-                listening: self.listening.clone(),
-                egress: Egress::default(),
-                number: 0,
-                reserve: Reserve::default(),
+                timer,
+                arrivals,
+                outlet,
+                listening,
+                turn,
             });
         } else {
             tokio::spawn(arrivals::deliver(EndpointTask { task, behind_since: None }));
@@ -76,84 +75,86 @@ type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 tokio::task_local! {
     /// quinn calls a connection's congestion controller from the connection's task, but gives it no way to wake that task.
-    static TURN: Turn;
+    static TURN: RefCell<Turn>;
 }
 
 /// One run of a connection's task.
+#[derive(Default)]
 struct Turn {
-    began: Instant,
+    began: Option<Instant>,
     /// Whether quinn has read the controller's window, and has sent nothing since.
-    requested: Cell<bool>,
+    requested: bool,
+    /// The same while the backlog drains.
+    drain_requested: bool,
     /// When the task has to run again, because the pacer holds a packet back.
-    again: Cell<Option<Instant>>,
+    again: Option<Instant>,
     /// Whether the pacer has refused the latest request.
-    refused: Cell<bool>,
+    refused: bool,
     /// Whether quinn's next read of the window is for its own pacer, which is to be bypassed.
-    bypass: Cell<bool>,
-    ack_pending: Cell<bool>,
-    batch: RefCell<Batch>,
-    egress: RefCell<Egress>,
+    bypass: bool,
+    has_discarded: bool,
+    /// These outlast the run.
+    ack_pending: bool,
+    batch: Batch,
+    egress: Egress,
     /// Of the next large packet.
-    number: RefCell<u16>,
-    reserve: RefCell<Reserve>,
+    number: u16,
+}
+
+impl Turn {
+    fn take_split(&mut self) -> Split {
+        let split = self.egress.once.take().unwrap_or(self.egress.split);
+        self.has_discarded |= split.discards();
+        split
+    }
+}
+
+/// Outside a connection's task this returns the default.
+fn in_turn<T: Default>(action: impl FnOnce(&mut Turn) -> T) -> T {
+    TURN.try_with(|turn| action(&mut turn.borrow_mut())).unwrap_or_default()
 }
 
 /// Sends on `socket`. In a connection's task the packets may wait for more until the end of the run.
 pub(super) fn send(socket: &dyn AsyncUdpSocket, transmit: &Transmit<'_>) -> io::Result<()> {
-    let batched = TURN.try_with(|Turn { batch, egress, number, reserve, .. }| {
-        egress.borrow().split.send(
-            socket,
-            &mut batch.borrow_mut(),
-            &mut number.borrow_mut(),
-            reserve.borrow().is_overdue(egress.borrow().split.lossy),
-            transmit,
-        )
-    });
-    batched.unwrap_or_else(|_| socket.try_send(transmit))
+    in_turn(|turn| {
+        Some(turn.take_split().send(socket, &mut turn.batch, &mut turn.number, transmit))
+    })
+    .unwrap_or_else(|| socket.try_send(transmit))
 }
 
 /// The port that the running task sends from.
 pub(super) fn port() -> Port {
-    TURN.try_with(|turn| turn.egress.borrow().port.clone()).unwrap_or_default()
+    in_turn(|turn| turn.egress.port.clone())
 }
 
-/// What becomes of the running task's packets.
-pub(super) fn split() -> Split {
-    TURN.try_with(|turn| turn.egress.borrow().split).unwrap_or_default()
+/// What becomes of the packets that quinn has just made.
+pub(super) fn take_split() -> Split {
+    in_turn(Turn::take_split)
 }
 
-/// Runs `action` on the running connection's reserve of loss probes.
-pub(super) fn reserve<T: Default>(action: impl FnOnce(&mut Reserve) -> T) -> T {
-    TURN.try_with(|turn| action(&mut turn.reserve.borrow_mut())).unwrap_or_default()
-}
-
-/// Whether the running connection may exceed its window for an overdue acknowledgement. A packet that the path may drop for its length
-/// would take that from a loss probe.
-pub(super) fn is_overdue() -> bool {
-    let is_overdue = |Turn { egress, reserve, .. }: &Turn| {
-        let Split { fits_any_path, lossy, .. } = egress.borrow().split;
-        fits_any_path && reserve.borrow().is_overdue(lossy)
-    };
-    TURN.try_with(is_overdue).unwrap_or(false)
+/// How many packets quinn may make for one send.
+pub(super) fn batch() -> usize {
+    in_turn(|turn| turn.egress.split).batch
 }
 
 /// Holds for the running connection until further notice.
 pub(super) fn set_egress(egress: Egress) {
-    let _ = TURN.try_with(|turn| turn.egress.replace(egress));
+    in_turn(|turn| turn.egress = egress);
 }
 
 /// When the present run of a connection's task began. `None` in other tasks.
 pub(super) fn turn_began() -> Option<Instant> {
-    TURN.try_with(|turn| turn.began).ok()
+    in_turn(|turn| turn.began)
 }
 
 /// quinn reads the window for a packet. If it is `refused` or then sends none, the task runs `again` at that time.
 pub(super) fn note_request(again: Option<Instant>, refused: bool) {
-    let _ = TURN.try_with(|turn| {
-        turn.requested.set(true);
-        turn.again.set(again);
-        turn.refused.set(refused);
-    });
+    in_turn(|turn| (turn.requested, turn.again, turn.refused) = (true, again, refused));
+}
+
+/// quinn reads the window for a packet while the backlog drains.
+pub(super) fn note_drain() {
+    in_turn(|turn| turn.drain_requested = true);
 }
 
 /// The packet that quinn asks for may leave at once.
@@ -161,30 +162,35 @@ pub(super) fn note_request(again: Option<Instant>, refused: bool) {
 /// If a packet fits the window, quinn reads the window again and paces by it and by its average RTT. A pause of the peer inflates that
 /// average for dozens of acknowledgements, in which the connection would crawl and even its probes would wait.
 pub(super) fn bypass_pacer() {
-    let _ = TURN.try_with(|turn| turn.bypass.set(true));
+    in_turn(|turn| turn.bypass = true);
 }
 
 /// Whether [`bypass_pacer`] was called since the last time.
 pub(super) fn take_bypass() -> bool {
-    TURN.try_with(|turn| turn.bypass.take()).unwrap_or(false)
+    in_turn(|turn| take(&mut turn.bypass))
 }
 
 /// Whether packets have arrived since the running connection last sent any.
 pub(super) fn is_ack_pending() -> bool {
-    TURN.try_with(|turn| turn.ack_pending.get()).unwrap_or(false)
+    in_turn(|turn| turn.ack_pending)
 }
 
-/// quinn has sent packets. Returns whether it had read the window.
+/// quinn has made packets. Returns whether it had [asked for them](note_drain), and whether packets had arrived since its last.
+pub(super) fn take_send() -> (bool, bool) {
+    in_turn(|turn| {
+        // The last packet may not have fitted the window after all.
+        turn.bypass = false;
+        (take(&mut turn.drain_requested), take(&mut turn.ack_pending))
+    })
+}
+
+/// quinn has sent packets. Returns whether it had read the controller's window.
 pub(super) fn take_request() -> bool {
-    let take = |turn: &Turn| {
+    in_turn(|turn| {
         // A refused packet still waits. quinn asks for it again at once, but does not promise to.
-        if !turn.refused.get() {
-            turn.again.set(None);
-        }
-        turn.ack_pending.set(false);
-        turn.requested.take()
-    };
-    TURN.try_with(take).unwrap_or(false)
+        turn.again.take_if(|_| !turn.refused);
+        take(&mut turn.requested)
+    })
 }
 
 /// The endpoint's task runs once more for each such time that it has waited with datagrams left to read.
@@ -242,12 +248,10 @@ struct ConnectionTask {
     timer: Option<Pin<Box<Sleep>>>,
     /// `None` before the first run.
     arrivals: Option<Arc<Arrivals>>,
-    ack_pending: bool,
     outlet: Outlet,
     listening: Weak<Closable>,
-    egress: Egress,
-    number: u16,
-    reserve: Reserve,
+    /// The last run.
+    turn: Turn,
 }
 
 impl ConnectionTask {
@@ -271,37 +275,35 @@ impl Future for ConnectionTask {
             return Poll::Pending;
         }
         let arrivals = Arc::clone(self.arrivals.get_or_insert_with(|| Arrivals::new(cx.waker())));
-        let (began, arrived) = (TokioRuntime.now(), arrivals.take());
-        self.reserve.begin_run(began, arrived);
         let turn = Turn {
-            began,
-            requested: false.into(),
-            again: None.into(),
-            refused: false.into(),
-            bypass: false.into(),
-            ack_pending: (arrived || self.ack_pending).into(),
-            batch: std::mem::take(&mut self.outlet.batch).into(),
-            egress: std::mem::take(&mut self.egress).into(),
-            number: self.number.into(),
-            reserve: std::mem::take(&mut self.reserve).into(),
+            began: Some(TokioRuntime.now()),
+            ack_pending: arrivals.take() || self.turn.ack_pending,
+            batch: take(&mut self.outlet.batch),
+            egress: take(&mut self.turn.egress),
+            number: self.turn.number,
+            ..Turn::default()
         };
-        let polled = TURN.sync_scope(turn, || {
+        let (polled, mut turn) = TURN.sync_scope(turn.into(), || {
             let polled = self.task.as_mut().poll(&mut Context::from_waker(&Waker::from(arrivals)));
-            self.ack_pending = is_ack_pending();
-            (self.outlet.batch, self.egress, self.number) =
-                TURN.with(|turn| (turn.batch.take(), turn.egress.take(), turn.number.take()));
-            self.reserve = reserve(std::mem::take);
-            match self.reserve.held_until().or(TURN.with(|turn| turn.again.get())) {
-                Some(at) => self.wake_at(at.into(), cx),
-                None => self.timer = None,
-            }
-            polled
+            (polled, in_turn(take))
         });
-        let Self { outlet, listening, egress, .. } = &mut *self;
-        outlet.flush(cx, || match &egress.port {
+        match turn.again {
+            Some(at) => self.wake_at(at.into(), cx),
+            None => self.timer = None,
+        }
+        match &turn.egress.draining {
+            // Only a run that discards nothing shows that the backlog has drained.
+            Some(_) if turn.has_discarded => cx.waker().wake_by_ref(),
+            Some(path) => turn.egress = path.on_drained(),
+            None => {}
+        }
+        let Self { outlet, listening, .. } = &mut *self;
+        outlet.batch = take(&mut turn.batch);
+        outlet.flush(cx, || match &turn.egress.port {
             Port::Listening => listening.upgrade(),
             Port::Spare(socket) => Some(Arc::clone(socket)),
         });
+        self.turn = turn;
         polled
     }
 }

@@ -1,93 +1,56 @@
-//! Decides when a connection sends large packets. Pure: time comes in as an argument.
+//! Decides which of a connection's packets leave, and in what form. Pure: time comes in as an argument.
 //!
 //! ```text
 //!  plain ── fast and clean ──▶ rising ── the MTU changes ──▶ large ── slow or lossy ──▶ falling ── the MTU falls ──▶ plain
 //! ```
 //!
-//! If the path's MTU shrinks under bulk in both directions, all acknowledgements are lost with the full packets that carry them, so quinn
-//! finds no black hole. Therefore a backlogged connection that hears nothing *fragments*: its plain packets leave in parts that any path
-//! carries. If packets then turn out to be lost, it falls, so that quinn searches for the MTU again.
+//! While stream data waits, quinn fills every packet with it, also one that carries an ACK. If the path drops full packets in both
+//! directions, neither node learns of its losses. So a connection that gets no acknowledgements [*drains*](Gate::Drain) its backlog, and
+//! so does one that falls.
 
-use std::ops::RangeInclusive;
-use std::time::{Duration, Instant};
+use std::mem::{replace, take};
+use std::time::Instant;
 
 use quinn::Side;
 
+use super::judge::Judge;
 use crate::link::quic::socket::{Parts, Split};
 use crate::stats::LargePackets;
 use crate::wire::parts::Token;
 
-/// The path is judged whenever packets have been in flight for so long.
-const PERIOD: Duration = Duration::from_millis(100);
-/// The acceptor's period before a rise, so that peers seldom rise together and hold up each other's acknowledgements.
-const ACCEPTOR_PERIOD: Duration = Duration::from_millis(120);
-/// Large packets are also judged so long after a loss, and fragments so long after they began, because few may be sent.
-const AFTER_TROUBLE: Duration = Duration::from_millis(300);
-/// One acknowledgement counts for at most this time, because a process may have been paused.
-const MAX_WEIGHT: Duration = Duration::from_millis(40);
-
-/// A change takes some twenty round trips with small packets, so only a LAN's are short enough.
-const MAX_RTT: Duration = Duration::from_millis(5);
-
-/// Large packets begin if less than the first part of the bytes is lost, and end above the second. Each lost datagram loses eleven.
-const CLEAN: f64 = 0.0005;
-const LOSSY: f64 = 0.01;
-
-/// The wait before the next attempt. It doubles, unless the last one has lasted for the longest wait.
-const WAITS: RangeInclusive<Duration> = Duration::from_secs(1)..=Duration::from_secs(32);
-
-/// The connection has stalled if no acknowledgement has come for so long, or for half an RTT. A change then pauses, because both nodes
-/// may be discarding each other's.
-const STALL: Duration = Duration::from_millis(60);
-
-/// A rise pings for at most so many round trips. Even on loopback they outlast quinn's least loss delay of 1 ms.
+/// The most round trips for which a connection pings. Even on loopback they outlast quinn's least loss delay of 1 ms.
 const MAX_PINGS: u32 = 128;
-/// A fall adds a loss for so many acknowledgements, each of which shows room in the path's queue. A full queue drops the first burst.
-const EXTRA_LOSSES: u32 = 6;
 
-/// From this RTT on, large fillers are [spaced](Fillers::Spaced), because several would overflow the path's queue.
-const SLOW_RTT: Duration = Duration::from_millis(40);
+/// At a loss of 20 %, so many copies of its parts let 90 % of large packets arrive instead of 5 %.
+const COPIES: usize = 3;
 
 /// A packet with the longest DATAGRAM frame lacks at most so many bytes.
 const FULL: u16 = 9;
-/// quinn's least MTU. Only the loss of longer packets shows a black hole.
-const MIN_MTU: u16 = 1200;
+/// quinn's least MTU. Every path carries such packets, and only the loss of longer ones shows a black hole.
+pub(in crate::link::quic) const MIN_MTU: u16 = 1200;
 
 #[derive(Debug, Clone)]
 pub(in crate::link::quic) struct Policy {
     /// The longest plain packet.
     max_plain: u16,
-    /// Large packets begin at this rate in bytes per second, and end at half of it.
-    min_rate: f64,
-    token: Option<Token>,
-    side: Side,
+    /// Whether the carrier retransmits by itself, so that a silence says nothing of packet sizes.
+    is_reliable: bool,
+    /// The peer's offer to join parts, and this node's side.
+    offer: Option<(Token, Side)>,
     size: Size,
-    /// Whether the failure detector has probed since the last acknowledgement.
-    silent: bool,
-    /// See [`STALL`].
-    stalls_at: Option<Instant>,
-    /// Whether data was waiting at the last acknowledgement.
-    backlogged: bool,
-    can_fragment: bool,
-    is_fragmenting: bool,
-    /// From a stall with a backlog until a period without a loss.
-    lossy: bool,
-    change: Change,
+    judge: Judge,
+    change: Option<Change>,
     pings: Pings,
-    /// What is left of [`EXTRA_LOSSES`].
-    extra_losses: u32,
-    /// When the packets of the last change were sent, and their length.
-    discarded: Option<(RangeInclusive<Instant>, u16)>,
-    period: Period,
-    /// When the last change was decided, and how long after a fall the next has to wait.
-    decided: Option<Instant>,
-    wait: Duration,
+    silence: Silence,
+    doubt: Option<Doubt>,
+    /// As in [`Ack`], of all acknowledgements.
+    newest_long: Option<Instant>,
 }
 
 /// It belongs to one of quinn's paths.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(in crate::link::quic) struct Size {
-    mtu: u16,
+    pub(in crate::link::quic) mtu: u16,
     /// `Some` from the end of the rise to the end of the fall.
     parts: Option<Parts>,
 }
@@ -99,55 +62,64 @@ impl Size {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Change {
-    None,
-    /// A fall already discards full packets, which would take the fillers' room in the path's queue.
-    Wanted,
-    /// Full packets are discarded.
-    Running,
-    /// Since this time. The change begins again when a later packet is acknowledged.
-    Paused(Instant),
+pub(in crate::link::quic) enum Change {
+    /// `has_fillers`: whether enough are on their way, as far as this node knows.
+    Rise {
+        has_fillers: bool,
+    },
+    Fall,
 }
 
-/// How a change makes quinn count separate losses.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::link::quic) enum Fillers {
-    /// A filler that gets through follows each full one.
-    Alternating,
-    /// The full ones leave at intervals, so that quinn's timer declares them lost one by one. Only the last filler has to get through.
-    /// The intervals must fit into a quarter of the RTT.
-    Spaced,
+/// What takes the place of the congestion window.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(in crate::link::quic) enum Gate {
+    #[default]
+    Window,
+    /// Only [exempt](crate::link::quic::path::Path::exempt) packets leave.
+    Closed,
+    /// quinn makes packets of all its data, and the socket discards all but a few small ones. Then ACKs leave in packets of their own.
+    /// quinn repeats the data once it has declared it lost.
+    Drain,
 }
 
-/// Those of one rise.
-#[derive(Debug, Clone, Default)]
+/// Small packets whose acknowledgements make quinn declare discarded ones lost. They ignore the congestion window, so each waits for a
+/// round trip.
+#[derive(Debug, Clone, Copy, Default)]
 struct Pings {
     count: u32,
     last: Option<Instant>,
+    is_due: bool,
 }
 
-impl Pings {
-    /// Returns whether the next is due. They ignore the congestion window, so each waits for a round trip.
-    fn on_ack(&mut self, now: Instant, newest: Instant) -> bool {
-        let due = Some(newest) >= self.last;
-        if due {
-            *self = Self { count: self.count + 1, last: Some(now) };
-        }
-        due
-    }
+/// The time since the last acknowledgement.
+#[derive(Debug, Clone, Copy, Default)]
+struct Silence {
+    /// Those of the failure detector.
+    probes: u32,
+    /// Whether packets have arrived since the first probe.
+    is_heard: bool,
+    /// Whether the backlog drains once, for the last probe, and whether it does all the time, for the ACKs that the peer is owed.
+    drains_once: bool,
+    drains: bool,
 }
 
-#[derive(Debug, Clone, Default)]
-struct Period {
-    last_ack: Option<Instant>,
-    time: Duration,
-    /// The part of `time` in which the path limited the sender.
-    backlogged: Duration,
-    acked: u64,
-    lost: u64,
-    /// When the first lost large packet was sent, or the first fragments were acknowledged.
-    first_trouble: Option<Instant>,
-    near: bool,
+/// Long packets have not got through, or the dialler has migrated. If that happens again before any does, the MTU has probably shrunk.
+#[derive(Debug, Clone, Copy)]
+struct Doubt {
+    at: Instant,
+    /// Whether an acknowledgement has come since.
+    is_over: bool,
+}
+
+/// What quinn has made for one send.
+#[derive(Debug, Clone, Copy)]
+pub(in crate::link::quic) struct Sent {
+    pub(in crate::link::quic) size: Size,
+    pub(in crate::link::quic) bytes: u64,
+    /// How many sends of a new path came before. `None` once the path has had an acknowledgement, and so is validated.
+    pub(in crate::link::quic) unvalidated: Option<u32>,
+    /// Whether packets have arrived since the last send.
+    pub(in crate::link::quic) is_response: bool,
 }
 
 /// One acknowledgement: the bytes that it is for, and when the newest were sent.
@@ -155,110 +127,57 @@ struct Period {
 pub(in crate::link::quic) struct Ack {
     pub(in crate::link::quic) bytes: u64,
     pub(in crate::link::quic) newest: Instant,
+    /// The same for the packets that are longer than [`MIN_MTU`].
+    pub(in crate::link::quic) newest_long: Option<Instant>,
     pub(in crate::link::quic) backlogged: bool,
+    /// Whether quinn has yet to declare discarded packets lost.
+    pub(in crate::link::quic) has_discards: bool,
 }
 
 impl Policy {
-    pub(in crate::link::quic) fn new(max_plain: u16, min_rate: f64) -> Self {
+    pub(in crate::link::quic) fn new(max_plain: u16, min_rate: f64, is_reliable: bool) -> Self {
+        let (size, judge) = (Size::plain(MIN_MTU), Judge::new(min_rate));
+        let (offer, change, pings, silence, doubt, newest_long) = Default::default();
         Self {
             max_plain,
-            min_rate,
-            token: None,
-            side: Side::Client,
-            size: Size::plain(MIN_MTU),
-            silent: false,
-            stalls_at: None,
-            backlogged: false,
-            can_fragment: true,
-            is_fragmenting: false,
-            lossy: false,
-            change: Change::None,
-            pings: Pings::default(),
-            extra_losses: 0,
-            discarded: None,
-            period: Period::default(),
-            decided: None,
-            wait: Duration::ZERO,
+            is_reliable,
+            offer,
+            size,
+            judge,
+            change,
+            pings,
+            silence,
+            doubt,
+            newest_long,
         }
-    }
-
-    /// For a path whose MTU cannot shrink.
-    pub(in crate::link::quic) fn without_fragments(self) -> Self {
-        Self { can_fragment: false, ..self }
     }
 
     pub(in crate::link::quic) fn on_offer(&mut self, token: Token, side: Side) {
-        (self.token, self.side) = (Some(token), side);
+        self.offer = Some((token, side));
     }
 
+    /// How packets leave as a rule.
     pub(in crate::link::quic) fn split(&self) -> Split {
-        let (mtu, parts) = (self.size.mtu, self.parts());
-        let limit = match self.size.parts {
-            _ if self.is_discarding() => mtu - FULL - 1,
-            Some(_) => u16::MAX,
-            None => self.max_plain,
-        };
-        let fits_any_path = parts.is_some() || mtu <= MIN_MTU;
-        let (silent, lossy) = (self.silent, self.lossy && fits_any_path);
-        // quinn would pad a nearly full packet to the length of the one before it.
-        let changing = self.change != Change::None;
-        let batch = if changing { 1 } else { Split::batch_of(mtu, parts) };
-        // quinn's probes of the MTU must find out what the path itself carries.
-        let max_split = if self.is_fragmenting { mtu } else { u16::MAX };
-        Split { limit, parts, max_split, fits_any_path, silent, lossy, changing, batch }
+        let Size { mtu, parts } = self.size;
+        let limit = if parts.is_some() { u16::MAX } else { self.max_plain };
+        // Only a whole send can be discarded. quinn would also pad a nearly full packet to the length of the one before it.
+        let is_alone = self.change.is_some() || self.gate() == Gate::Drain;
+        let batch = if is_alone { 1 } else { Split::batch_of(mtu, parts) };
+        Split { limit, parts, copies: 1, batch }
     }
 
-    fn parts(&self) -> Option<Parts> {
-        let token = self.token.filter(|_| self.is_fragmenting);
-        token.map(|token| Parts { token, datagram: MIN_MTU }).or(self.size.parts)
-    }
-
-    fn can_change(&self) -> bool {
-        self.token.is_some() && self.size.mtu > MIN_MTU + 4 * FULL
-    }
-
-    fn is_discarding(&self) -> bool {
+    pub(in crate::link::quic) fn gate(&self) -> Gate {
         match self.change {
-            Change::Wanted => self.parts().is_some(),
-            change => change == Change::Running,
+            _ if self.silence.drains_once || self.silence.drains => Gate::Drain,
+            Some(Change::Fall) => Gate::Drain,
+            Some(Change::Rise { .. }) if self.pings.count < MAX_PINGS => Gate::Closed,
+            _ => Gate::Window,
         }
-    }
-
-    fn check_stall(&mut self, now: Instant) {
-        let is_stalled = Some(now) > self.stalls_at;
-        self.lossy |= is_stalled && self.backlogged && self.token.is_some();
-        if is_stalled && self.is_discarding() {
-            self.change = Change::Paused(now);
-        }
-    }
-
-    /// Whether a rise sends pings instead of stream data.
-    pub(in crate::link::quic) fn is_pinging(&self) -> bool {
-        self.is_discarding() && self.parts().is_none() && self.pings.count < MAX_PINGS
-    }
-
-    fn wants_extra_loss(&self) -> bool {
-        self.is_discarding() && self.extra_losses > 0
-    }
-
-    pub(in crate::link::quic) fn take_extra_loss(&mut self) -> bool {
-        let wanted = self.wants_extra_loss();
-        self.extra_losses -= u32::from(wanted);
-        wanted
-    }
-
-    pub(in crate::link::quic) fn is_silent(&self) -> bool {
-        self.silent
-    }
-
-    /// The failure detector sends a probe.
-    pub(in crate::link::quic) fn on_probe(&mut self) {
-        self.silent = true;
     }
 
     /// What is in use, and the longest datagram.
     pub(in crate::link::quic) fn status(&self) -> (LargePackets, u16) {
-        match (self.token, self.size.parts) {
+        match (self.offer, self.size.parts) {
             (_, Some(parts)) if self.size.mtu > parts.datagram => {
                 (LargePackets::InUse, parts.datagram)
             }
@@ -267,137 +186,152 @@ impl Policy {
         }
     }
 
-    /// quinn does not say when it begins a path, or returns to the last one. So each send names its `size`.
-    pub(in crate::link::quic) fn on_sent(&mut self, now: Instant, size: Size) {
-        if std::mem::replace(&mut self.size, size) != size {
-            (self.change, self.period) = (Change::None, Period::default());
-            self.is_fragmenting = false;
-        }
-        self.check_stall(now);
-        // A busy host often stalls briefly.
-        let is_unheard = self.backlogged && self.stalls_at.is_some_and(|at| now > at + STALL);
-        let is_plain = self.parts().is_none() && self.change == Change::None;
-        if is_unheard && is_plain && self.can_fragment && self.can_change() {
-            (self.is_fragmenting, self.period) = (true, Period::default());
-        }
-        if self.is_discarding() {
-            let first = self.discarded.take().map_or(now, |(sent, _)| *sent.start());
-            self.discarded = Some((first..=now, self.size.mtu));
-        }
+    pub(in crate::link::quic) fn is_silent(&self) -> bool {
+        self.silence.probes > 0
     }
 
-    /// Returns whether a change is to begin, or needs more fillers.
-    pub(in crate::link::quic) fn on_ack(&mut self, now: Instant, ack: Ack) -> bool {
-        self.check_stall(now);
-        (self.backlogged, self.silent) = (ack.backlogged, false);
-        let rtt = now.duration_since(ack.newest);
-        self.stalls_at = Some(now + STALL.max(rtt / 2));
-        if matches!(self.change, Change::Paused(since) if ack.newest >= since) {
-            // A full packet may have got through, which resets quinn's count.
-            (self.change, self.discarded) = (Change::Wanted, None);
-            return true;
+    /// The failure detector probes, because packets are unacknowledged.
+    pub(in crate::link::quic) fn on_probe(&mut self) {
+        let silence = &mut self.silence;
+        silence.probes += 1;
+        silence.drains = silence.is_heard && !self.is_reliable;
+        // Ever more rarely, because a long pause inflates the RTT, and so delays the repeat of what was discarded just before its end.
+        silence.drains_once = silence.probes.is_power_of_two() && !self.is_reliable;
+    }
+
+    /// No backlog is in the way of small packets. Returns whether any are due.
+    pub(in crate::link::quic) fn take_ping(&mut self) -> bool {
+        self.silence.drains_once = false;
+        take(&mut self.pings.is_due)
+    }
+
+    /// Whether those are the fillers of a change. A fall without them takes a round trip for each loss.
+    pub(in crate::link::quic) fn wants_fillers(&self) -> bool {
+        self.change.is_some() && self.offer.is_some() && !self.is_silent()
+    }
+
+    /// The fillers for this change are about to be sent.
+    pub(in crate::link::quic) fn take_change(&mut self) -> Option<Change> {
+        let change = self.change;
+        if let Some(Change::Rise { has_fillers }) = &mut self.change {
+            *has_fillers = true;
         }
-        if self.is_pinging() {
-            return self.pings.on_ack(now, ack.newest);
+        change
+    }
+
+    /// Returns how these packets leave, unless they follow the [rule](Self::split). While the backlog drains, a small one is discarded
+    /// too, unless it `may_leave`.
+    pub(in crate::link::quic) fn on_sent(
+        &mut self,
+        now: Instant,
+        Sent { size, bytes, unvalidated, is_response }: Sent,
+        may_leave: impl FnOnce() -> bool,
+    ) -> Option<Split> {
+        // quinn does not say when it begins a path, or returns to the last one.
+        if replace(&mut self.size, size) != size {
+            self.change = None;
+            self.judge.restart();
         }
-        if self.token.is_none() || self.change != Change::None {
-            return self.wants_extra_loss();
+        self.silence.is_heard |= is_response && self.is_silent();
+        // quinn may send little before the peer has validated the path (RFC 9000, section 8), and each packet asks for that.
+        let validates = unvalidated.is_some() && is_response;
+        let (is_long, drains) = (bytes > u64::from(MIN_MTU), self.gate() == Gate::Drain);
+        if is_long && (validates || (drains && self.is_silent())) {
+            self.doubt(now, now);
         }
-        let period = &mut self.period;
-        let since = period.last_ack.replace(now).map_or(ack.newest, |last| last.max(ack.newest));
-        let weight = now.duration_since(since).min(MAX_WEIGHT);
-        period.time += weight;
-        period.backlogged += weight * u32::from(ack.backlogged);
-        period.acked += ack.bytes;
-        period.near |= rtt <= MAX_RTT;
-        period.first_trouble = period.first_trouble.or(self.is_fragmenting.then_some(now));
-        let since_trouble = period.first_trouble.map(|sent| now.duration_since(sent));
-        let length = match (self.side, self.size.parts) {
-            (Side::Server, None) => ACCEPTOR_PERIOD,
-            _ => PERIOD,
-        };
-        if period.time < length && since_trouble < Some(AFTER_TROUBLE) {
-            return false;
-        }
-        let next = Period { last_ack: Some(now), ..Period::default() };
-        let Period { time, backlogged, acked, lost, near, .. } = std::mem::replace(period, next);
-        let (rate, loss) = (acked as f64 / time.as_secs_f64(), lost as f64 / acked as f64);
-        self.lossy &= lost > 0;
-        let lasted = self.decided.map_or(Duration::MAX, |at| now.duration_since(at));
-        let wanted = match self.size.parts {
-            _ if self.is_fragmenting => {
-                self.is_fragmenting = lost > 0;
-                self.is_fragmenting
+        if validates {
+            // quinn does not report the losses of the old path.
+            if is_long && size.parts.is_some() {
+                self.begin(Change::Fall);
             }
-            None => near && rate >= self.min_rate && loss < CLEAN && lasted >= self.wait,
-            Some(_) => loss > LOSSY || (rate < self.min_rate / 2.0 && 2 * backlogged >= time),
+            let copies = if unvalidated == Some(0) { COPIES } else { 1 };
+            return Some(Split { parts: self.parts(MIN_MTU), copies, ..self.split() });
+        }
+        let discards = match self.change {
+            _ if drains => is_long || !may_leave(),
+            change => change.is_some() && bytes >= u64::from(size.mtu - FULL),
         };
-        if !wanted || !self.can_change() {
-            return false;
-        }
-        self.decide(now);
-        (self.change, self.discarded, self.pings) = (Change::Wanted, None, Pings::default());
-        true
+        // The probe itself was in one of these packets.
+        self.pings.is_due |= discards && self.silence.drains_once;
+        discards.then(|| Split { limit: 0, ..self.split() })
     }
 
-    fn decide(&mut self, now: Instant) {
-        let lasted = now.duration_since(self.decided.replace(now).unwrap_or(now));
-        if self.size.parts.is_some() {
-            let doubled = if lasted < *WAITS.end() { 2 * self.wait } else { Duration::ZERO };
-            self.wait = doubled.clamp(*WAITS.start(), *WAITS.end());
+    pub(in crate::link::quic) fn on_ack(&mut self, now: Instant, ack: Ack) {
+        if take(&mut self.silence).probes > 0 {
+            self.pings = Pings::default();
+        }
+        self.newest_long = self.newest_long.max(ack.newest_long);
+        self.doubt.take_if(|doubt| {
+            doubt.is_over = true;
+            ack.newest_long > Some(doubt.at)
+        });
+        let Pings { count, last, .. } = self.pings;
+        if (self.change.is_some() || ack.has_discards) && Some(ack.newest) >= last {
+            self.pings = Pings { count: count + 1, last: Some(now), is_due: count < MAX_PINGS };
+        }
+        let is_large = self.size.parts.is_some();
+        if let (None, Some((_, side))) = (self.change, self.offer)
+            && self.judge.on_ack(now, ack, side, is_large)
+        {
+            self.begin(if is_large { Change::Fall } else { Change::Rise { has_fillers: false } });
         }
     }
 
-    /// Returns `None` if no change is wanted any more. From then on full packets are discarded. `rtt` is the smoothed one.
-    pub(in crate::link::quic) fn begin_change(&mut self, rtt: Duration) -> Option<Fillers> {
-        if self.change != Change::Wanted {
-            return None;
+    /// The path has lost packets, the last of which left at `sent`. Returns the bytes of the datagrams that it has dropped.
+    pub(in crate::link::quic) fn on_loss(
+        &mut self,
+        now: Instant,
+        sent: Instant,
+        bytes: u64,
+    ) -> u64 {
+        if Some(sent) > self.newest_long && bytes >= 2 * u64::from(self.size.mtu) {
+            self.doubt(now, sent);
         }
-        let (fillers, extra_losses) = match self.parts() {
-            None => (Fillers::Alternating, 0),
-            Some(_) if self.size.parts.is_some() && rtt >= SLOW_RTT => (Fillers::Spaced, 0),
-            Some(_) => (Fillers::Alternating, EXTRA_LOSSES),
-        };
-        (self.change, self.extra_losses) = (Change::Running, extra_losses);
-        Some(fillers)
-    }
-
-    /// Packets are lost, the last of which left at `sent`. Returns the bytes that the path has dropped, or else as an error how many
-    /// packets this node has discarded.
-    pub(in crate::link::quic) fn on_loss(&mut self, sent: Instant, bytes: u64) -> Result<u64, u64> {
-        if let Some((_, len)) = self.discarded.as_ref().filter(|(times, _)| times.contains(&sent)) {
-            return Err(bytes.div_ceil((*len).into()));
+        if self.judge.on_loss(bytes) && self.size.parts.is_some() {
+            self.begin(Change::Fall);
+        } else if self.change.is_some() {
+            self.begin(Change::Rise { has_fillers: false });
         }
-        self.period.lost += bytes;
-        self.period.first_trouble = self.period.first_trouble.or(self.size.parts.and(Some(sent)));
         let parts = self.size.parts.map_or(1, |parts| self.size.mtu.div_ceil(parts.datagram));
-        Ok(bytes.div_ceil(parts.into()))
+        bytes.div_ceil(parts.into())
     }
 
-    /// quinn has found a larger MTU for the path that had `size`, or a black hole. Returns whether that has ended a change.
-    pub(in crate::link::quic) fn on_mtu(&mut self, size: &mut Size, mtu: u16) -> bool {
-        let Size { mtu: before, parts } = *size;
-        let running = self.is_discarding() || matches!(self.change, Change::Paused(_));
-        let parts = match parts {
-            _ if mtu >= before => parts,
-            None if running && !self.is_fragmenting => {
-                self.token.map(|token| Parts { token, datagram: before })
+    /// quinn has found a larger MTU for the path that had `size`, or a black hole.
+    pub(in crate::link::quic) fn on_mtu(&mut self, size: &mut Size, mtu: u16) {
+        if mtu < size.mtu {
+            let change = self.change.take();
+            if change.is_none() && size.parts.is_some() {
+                // The black hole is a real one: the datagrams are too long by now.
+                self.judge.on_change(true);
             }
-            _ => None,
-        };
-        if mtu < before {
-            // Otherwise the black hole is a real one: the datagrams are too long by now.
-            if let (Change::None, Some(_), Some(at)) =
-                (self.change, size.parts, self.period.last_ack)
-            {
-                self.decide(at);
-            }
-            (self.change, self.is_fragmenting) = (Change::None, false);
+            size.parts =
+                self.parts(size.mtu).filter(|_| matches!(change, Some(Change::Rise { .. })));
         }
-        *size = Size { mtu, parts };
-        (self.size, self.period) =
-            (*size, Period { last_ack: self.period.last_ack, ..Period::default() });
-        running && mtu < before
+        size.mtu = mtu;
+        self.size = *size;
+        self.judge.restart();
+    }
+
+    /// `sent`: when the packets left that give reason for it.
+    fn doubt(&mut self, now: Instant, sent: Instant) {
+        let last = self.doubt.replace(Doubt { at: now, is_over: false });
+        if last.is_some_and(|last| last.is_over && sent >= last.at) {
+            self.begin(Change::Fall);
+        }
+    }
+
+    /// A rise that is running begins anew, but a fall goes on.
+    fn begin(&mut self, change: Change) {
+        if self.size.mtu > MIN_MTU + 4 * FULL && self.change != Some(Change::Fall) {
+            if self.change.replace(change).is_none() {
+                self.judge.on_change(self.size.parts.is_some());
+            }
+            self.pings = Pings { is_due: true, ..Pings::default() };
+        }
+    }
+
+    fn parts(&self, datagram: u16) -> Option<Parts> {
+        self.offer.map(|(token, _)| Parts { token, datagram })
     }
 }
 

@@ -17,7 +17,6 @@ use super::closable::Closable;
 use super::join::Join;
 use super::route_errors::RouteErrors;
 use crate::link::quic::path::Port;
-use crate::link::quic::reserve::Reserve;
 use crate::link::quic::tasks;
 use crate::link::quic::timestamps::LastRead;
 use crate::sync::{Mutex, MutexGuard};
@@ -186,9 +185,6 @@ impl AsyncUdpSocket for Ports {
                 }
                 Ok(())
             }
-            Ok(()) if tasks::reserve(Reserve::on_departure) => {
-                Err(io::ErrorKind::WouldBlock.into())
-            }
             sent => sent,
         }
     }
@@ -217,11 +213,8 @@ impl AsyncUdpSocket for Ports {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        if tasks::reserve(|reserve| reserve.is_stalled()) || tasks::is_overdue() {
-            return 1;
-        }
         // The pacer and the range of `max_udp_payload` need this limit, which quinn has but does not promise.
-        self.sending(Closable::max_transmit_segments).min(tasks::split().batch)
+        self.sending(Closable::max_transmit_segments).min(tasks::batch())
     }
 
     fn max_receive_segments(&self) -> usize {
@@ -245,10 +238,6 @@ type SocketPoller = Pin<Box<dyn UdpPoller>>;
 
 impl UdpPoller for Poller {
     fn poll_writable(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        // The connection's task has a timer for that.
-        if tasks::reserve(|reserve| reserve.held_until()).is_some() {
-            return Poll::Pending;
-        }
         let Port::Spare(socket) = tasks::port() else {
             return self.listening.as_mut().poll_writable(cx);
         };

@@ -213,7 +213,7 @@ impl AsyncUdpSocket for Socket {
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
         let datagrams = transmit.contents.chunks(transmit.segment_size.unwrap_or(usize::MAX));
         // Discarding packets is the only way to change quinn's packet size.
-        let limit = usize::from(tasks::split().limit);
+        let limit = usize::from(tasks::take_split().limit);
         let datagrams = datagrams.filter(|one| one.len() <= limit);
         let lengths: Vec<_> =
             datagrams.clone().map(|one| (one.len() as u16).to_be_bytes()).collect();
@@ -246,7 +246,7 @@ impl AsyncUdpSocket for Socket {
     }
 
     fn max_transmit_segments(&self) -> usize {
-        tasks::split().batch
+        tasks::batch()
     }
 
     fn may_fragment(&self) -> bool {

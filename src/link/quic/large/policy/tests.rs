@@ -1,15 +1,22 @@
 //! The policy, beside a flow with a given rate and loss.
 
+use std::time::Duration;
+
 use super::*;
 
 const MS: Duration = Duration::from_millis(1);
 const FAST: u64 = 100_000;
 
+fn ack(bytes: u64, newest: Instant) -> Ack {
+    let newest_long = (bytes > 1200).then_some(newest);
+    Ack { bytes, newest, newest_long, backlogged: true, has_discards: false }
+}
+
 struct Flow(Policy, Instant);
 
 impl Flow {
     fn new() -> Self {
-        let mut policy = Policy::new(6500, 60e6);
+        let mut policy = Policy::new(6500, 60e6, false);
         policy.on_mtu(&mut Size::plain(1200), 1471);
         policy.on_offer(Token(1), Side::Client);
         Self(policy, Instant::now())
@@ -25,71 +32,67 @@ impl Flow {
         let took = (1..60_000).find(|_| {
             *now += MS;
             if lost > 0 {
-                policy.on_loss(*now, lost).unwrap();
+                policy.on_loss(*now, *now - 2 * rtt * MS, lost);
             }
-            policy.on_ack(*now, Ack { bytes, newest: *now - rtt * MS, backlogged })
+            policy.on_ack(*now, Ack { backlogged, ..ack(bytes, *now - rtt * MS) });
+            policy.take_ping()
         })?;
-        assert!(policy.begin_change(rtt * MS).is_some());
         Some(took)
     }
 
     fn finish(&mut self) {
         let size = &mut self.0.size.clone();
-        assert!(self.0.on_mtu(size, 1200));
+        self.0.on_mtu(size, 1200);
         self.0.on_mtu(size, if size.parts.is_some() { 15_194 } else { 1471 });
     }
 
-    /// How often fillers follow so many acknowledgements, four in each round trip.
-    fn fillers(&mut self, acks: u32) -> u32 {
-        let Self(policy, now) = self;
-        let ack = |_| {
-            *now += MS / 4;
-            let due = policy.on_ack(*now, Ack { bytes: 1, newest: *now - MS, backlogged: true });
-            policy.take_extra_loss();
-            u32::from(due)
-        };
-        (0..acks).map(ack).sum()
+    /// Returns whether a ping is due.
+    fn ack(&mut self, bytes: u64, has_discards: bool) -> bool {
+        self.1 += MS / 4;
+        self.0.on_ack(self.1, Ack { has_discards, ..ack(bytes, self.1 - MS) });
+        self.0.take_ping()
+    }
+
+    /// Returns whether the packet leaves.
+    fn send(&mut self, bytes: u64, is_new: bool, is_response: bool) -> bool {
+        let sent = Sent { size: self.0.size, bytes, unvalidated: is_new.then_some(0), is_response };
+        !self.0.on_sent(self.1, sent, || is_response).is_some_and(Split::discards)
     }
 }
 
 #[test]
-fn the_fillers_of_a_change_are_bounded() {
+fn pings_wait_for_a_round_trip_and_are_bounded() {
     let mut flow = Flow::new();
-    for (lost, fillers) in [(0, [10, MAX_PINGS - 10]), (FAST, [EXTRA_LOSSES, 0])].repeat(2) {
+    for lost in [0, FAST].repeat(2) {
         flow.begin(FAST, lost, 1, true).unwrap();
-        assert_eq!([flow.fillers(40), flow.fillers(4000)], fillers);
-        assert!(!flow.0.is_pinging(), "stream data must not wait for ever");
+        let pings = [40, 4000].map(|acks| (0..acks).filter(|_| flow.ack(1, true)).count() as u32);
+        // A loss begins a fall, so the acknowledgement after it has had the first ping.
+        assert_eq!(pings, [10, MAX_PINGS - 10 - u32::from(lost > 0)]);
+        assert_ne!(flow.0.gate(), Gate::Closed, "stream data must not wait for ever");
         flow.finish();
     }
 }
 
 #[test]
-fn a_change_without_acknowledgements_pauses() {
-    for (rtt, stall, fillers) in
-        [(1, STALL, Fillers::Alternating), (400, 200 * MS, Fillers::Spaced)]
-    {
-        let mut flow = Flow::new();
-        flow.carry(FAST, 0, 1, true);
-        flow.begin(FAST, FAST, rtt, true).unwrap();
-        let Flow(mut policy, begun) = flow;
-        let mut discards = |at| {
-            policy.on_sent(at, policy.size);
-            policy.split().limit < 15_194
-        };
-        let paused = begun + stall + MS;
-        assert_eq!([begun + stall, paused].map(&mut discards), [true, false]);
-        let mut ack =
-            |newest| policy.on_ack(paused + rtt * MS, Ack { bytes: 1, newest, backlogged: true });
-        assert_eq!([begun, paused].map(&mut ack), [false, true]);
-        assert_eq!(policy.begin_change(rtt * MS), Some(fillers));
-    }
+fn a_silent_connection_drains_ever_more_rarely_unless_it_hears_the_peer() {
+    let mut flow = Flow::new();
+    let mut probe = |is_response| {
+        flow.0.on_probe();
+        let drains = !flow.send(1471, false, is_response);
+        flow.0.take_ping();
+        [drains, flow.0.gate() == Gate::Drain].map(u8::from)
+    };
+    assert_eq!([false; 5].map(&mut probe), [[1, 0], [1, 0], [0, 0], [1, 0], [0, 0]]);
+    assert_eq!([true, false].map(probe), [[0, 0], [1, 1]]);
+    assert_eq!([true, false].map(|is_response| flow.send(50, false, is_response)), [true, false]);
+    assert!(flow.send(1471, true, true), "this packet validates a new path");
 }
 
 #[test]
-fn the_acceptor_rises_later_and_falls_as_soon() {
+fn the_acceptor_rises_later() {
     let mut flow = Flow::new();
     flow.0.on_offer(Token(1), Side::Server);
-    assert_eq!([0, FAST].map(|lost| flow.carry(FAST, lost, 1, true)), [Some(120), Some(100)]);
+    assert_eq!([0, FAST].map(|lost| flow.carry(FAST, lost, 1, true)), [Some(120), Some(2)]);
 }
 
 #[test]
@@ -103,7 +106,7 @@ fn only_a_fast_clean_near_path_rises() {
 #[test]
 fn a_slow_or_lossy_path_falls_but_not_a_quiet_sender() {
     for (bytes, lost, backlogged, falls) in
-        [(1250, 0, true, Some(100)), (FAST, FAST / 50, true, Some(100)), (1250, 0, false, None)]
+        [(1250, 0, true, Some(100)), (FAST, FAST / 50, true, Some(51)), (1250, 0, false, None)]
     {
         let mut flow = Flow::new();
         flow.carry(FAST, 0, 1, true);
@@ -116,10 +119,8 @@ fn a_slow_or_lossy_path_falls_but_not_a_quiet_sender() {
 fn a_loss_among_few_packets_falls() {
     let mut flow = Flow::new();
     flow.carry(FAST, 0, 1, true);
-    let Flow(mut policy, sent) = flow;
-    policy.on_loss(sent, 15_000).unwrap();
-    let newest = sent + AFTER_TROUBLE;
-    assert!(policy.on_ack(newest + MS, Ack { bytes: 15_000, newest, backlogged: false }));
+    assert_eq!(flow.carry(1250, 0, 1, false), None);
+    assert_eq!(flow.carry(1250, 15_000, 1, false), Some(1));
 }
 
 #[test]
@@ -138,28 +139,21 @@ fn a_real_black_hole_ends_large_packets() {
     let mut flow = Flow::new();
     flow.carry(FAST, 0, 1, true);
     flow.0.on_mtu(&mut flow.0.size.clone(), 1200);
-    assert_eq!(flow.0.split(), Split { limit: 6500, fits_any_path: true, ..Split::default() });
+    assert_eq!(flow.0.split(), Split { limit: 6500, ..Split::default() });
     flow.0.on_mtu(&mut Size::plain(1200), 1400);
     assert!(flow.carry(FAST, 0, 1, true) >= Some(1000));
 }
 
 #[test]
-fn fragments_end_with_a_fall_only_if_packets_were_lost() {
-    for (lost, falls) in [(0, false), (1471, true)] {
+fn a_second_silence_falls_unless_full_packets_were_acknowledged() {
+    for (acked, change) in [(1200, Some(Change::Fall)), (1471, None)] {
         let mut flow = Flow::new();
-        assert_eq!(flow.begin(1000, 0, 1, true), None);
-        let Flow(policy, now) = &mut flow;
-        *now += 3 * STALL;
-        policy.on_sent(*now, policy.size);
-        let Split { parts, max_split, limit, .. } = policy.split();
-        assert_eq!((parts.unwrap().datagram, max_split, limit), (1200, 1471, 6500));
-        policy.on_loss(*now, lost).unwrap();
-        // Two acknowledgements are enough.
-        let mut ack = || {
-            *now += AFTER_TROUBLE;
-            policy.on_ack(*now, Ack { bytes: 1000, newest: *now - MS, backlogged: true })
-        };
-        assert_eq!((ack(), ack()), (false, falls));
-        assert_eq!(policy.split().parts.is_some(), falls);
+        for _ in 0..2 {
+            flow.0.on_probe();
+            assert!(!flow.send(1471, false, false));
+            flow.1 += 10 * MS;
+            flow.ack(acked, false);
+        }
+        assert_eq!(flow.0.change, change);
     }
 }
