@@ -111,6 +111,20 @@ fn reaches_udp_although_the_flow_between_the_listening_ports_is_dropped() {
     assert_eq!((carrier(&a, &b), a.peer(b.ip).stats().associations), (Some(Carrier::Udp), 3));
 }
 
+/// A trial of UDP must collect its acknowledgements within that time.
+#[test]
+fn returns_to_udp_with_a_short_dial_timeout() {
+    let Some(lan) = Lan::or_skip() else { return };
+    let hosts = [1, 2].map(|n| lan.host(n));
+    let config = |n| config(ipv4(n)).tcp(Tcp::Fallback).dial_timeout(SECOND * 2 / 5);
+    let [a, b] = [1, 2].map(|n| Node::with_config(&hosts[usize::from(n) - 1], ipv4(n), config(n)));
+    for (rules, expected) in [(&[NO_UDP][..], Carrier::Tcp), (&[], Carrier::Udp)] {
+        hosts[1].set_firewall(rules);
+        call_until(&a, &b, 50 * SECOND, || carrier(&a, &b) == Some(expected));
+        assert_eq!(carrier(&a, &b), Some(expected));
+    }
+}
+
 #[test]
 fn settles_on_tcp_if_each_udp_flow_ends_after_its_first_packets() {
     let Some(lan) = Lan::or_skip() else { return };

@@ -207,9 +207,11 @@ fn shrinking_mtu_breaks_no_stream() {
         (pipe, episode)
     };
     let survives = |seed| {
-        let (pipe, episode) = path(seed);
-        let harm = simulate(async || run(seed, &pipe, vec![episode], true).await);
-        assert!(!harm.broken && !harm.replaced, "{harm:?}");
+        for may_split in [true, false] {
+            let (pipe, episode) = path(seed);
+            let harm = simulate(async || run(seed, &pipe, vec![episode], may_split).await);
+            assert!(!harm.broken && !harm.replaced, "may split: {may_split}, {harm:?}");
+        }
     };
     over_seeds("shrinking_mtu_breaks_no_stream", 16, survives, |seed| format!("{:?}", path(seed)));
 }
