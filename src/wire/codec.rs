@@ -14,7 +14,7 @@ use bytes::{BufMut, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use self::budget::Budget;
-use self::guard::Guarded;
+use self::guard::guarded;
 use crate::text::escape;
 use crate::wire::FrameError;
 use crate::wire::MAX_FRAME;
@@ -60,7 +60,7 @@ pub(crate) fn encode<T: Serialize + ?Sized>(
 /// types of control messages are not recursive, and each of their elements takes at least a byte.
 pub(crate) fn decode<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, FrameError> {
     let budget = Budget::new(bytes.len(), DECODE_LIMIT);
-    let (value, used) = bincode::serde::seed_decode_from_slice(Guarded::by(&budget), bytes, DECODE)
+    let (value, used) = bincode::serde::seed_decode_from_slice(guarded(&budget), bytes, DECODE)
         .map_err(|e| budget.refusal().unwrap_or_else(|| undecodable(e)))?;
     match bytes.len() - used {
         0 => Ok(value),

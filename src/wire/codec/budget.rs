@@ -20,15 +20,7 @@ pub(super) struct Budget {
     elements: Cell<usize>,
     /// Bytes of memory for these elements.
     memory: Cell<usize>,
-    refused: Cell<Option<Refusal>>,
-}
-
-/// The limit that was exceeded.
-#[derive(Clone, Copy)]
-pub(super) enum Refusal {
-    Depth,
-    Elements,
-    Memory,
+    refused: Cell<Option<FrameError>>,
 }
 
 impl Budget {
@@ -47,44 +39,30 @@ impl Budget {
 
     /// Why this budget refused the value; `None` if it did not.
     pub(super) fn refusal(&self) -> Option<FrameError> {
-        self.refused.get().map(|refusal| match refusal {
-            Refusal::Depth => FrameError::TooDeep { max: MAX_DEPTH },
-            Refusal::Elements => FrameError::TooManyElements,
-            Refusal::Memory => FrameError::TooMuchMemory,
-        })
+        self.refused.take()
     }
 
     /// Takes `count` elements off the budget. Refuses them if their number is unknown.
     #[inline]
     pub(super) fn take_elements<E: Error>(&self, count: Option<usize>) -> Result<(), E> {
-        self.take(&self.elements, count, Refusal::Elements)
+        take(&self.elements, count).ok_or_else(|| self.refuse(FrameError::TooManyElements))
     }
 
     /// Takes the memory for `count` values of `size` bytes each off the budget.
     #[inline]
     pub(super) fn take_memory<E: Error>(&self, count: usize, size: usize) -> Result<(), E> {
-        self.take(&self.memory, count.checked_mul(size), Refusal::Memory)
-    }
-
-    #[inline]
-    fn take<E: Error>(
-        &self,
-        from: &Cell<usize>,
-        amount: Option<usize>,
-        refusal: Refusal,
-    ) -> Result<(), E> {
-        match amount.and_then(|amount| from.get().checked_sub(amount)) {
-            Some(left) => {
-                from.set(left);
-                Ok(())
-            }
-            None => Err(self.refuse(refusal)),
-        }
+        let bytes = count.checked_mul(size);
+        take(&self.memory, bytes).ok_or_else(|| self.refuse(FrameError::TooMuchMemory))
     }
 
     #[cold]
-    pub(super) fn refuse<E: Error>(&self, refusal: Refusal) -> E {
+    pub(super) fn refuse<E: Error>(&self, refusal: FrameError) -> E {
         self.refused.set(Some(refusal));
         E::custom("refused")
     }
+}
+
+#[inline]
+fn take(from: &Cell<usize>, amount: Option<usize>) -> Option<()> {
+    from.get().checked_sub(amount?).map(|left| from.set(left))
 }

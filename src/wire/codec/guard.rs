@@ -19,26 +19,14 @@ use serde::de::{
     VariantAccess, Visitor,
 };
 
-use super::budget::{Budget, MAX_DEPTH, Refusal};
+use super::budget::{Budget, MAX_DEPTH};
+use crate::wire::FrameError;
 
 /// Decodes a `T` within a budget.
-pub(super) struct Guarded<'b, T> {
-    budget: &'b Budget,
-    value: PhantomData<T>,
-}
-
-impl<'b, T> Guarded<'b, T> {
-    pub(super) fn by(budget: &'b Budget) -> Self {
-        Self { budget, value: PhantomData }
-    }
-}
-
-impl<'de, T: Deserialize<'de>> DeserializeSeed<'de> for Guarded<'_, T> {
-    type Value = T;
-
-    fn deserialize<D: Deserializer<'de>>(self, inner: D) -> Result<T, D::Error> {
-        T::deserialize(Guard { inner, budget: self.budget, depth: 0, room: size_of::<T>() })
-    }
+pub(super) fn guarded<'de, T: Deserialize<'de>>(
+    budget: &Budget,
+) -> impl DeserializeSeed<'de, Value = T> {
+    Guard { inner: PhantomData::<T>, budget, depth: 0, room: size_of::<T>() }
 }
 
 /// Wraps one of serde's parts: a deserializer, a visitor, a seed or an access. It works `depth` levels below
@@ -72,7 +60,7 @@ impl<'b, I> Guard<'b, I> {
     #[inline]
     fn enter<T, V, E: Error>(self, visitor: V) -> Result<(I, Guard<'b, V>), E> {
         if self.depth == MAX_DEPTH {
-            return Err(self.budget.refuse(Refusal::Depth));
+            return Err(self.budget.refuse(FrameError::TooDeep { max: MAX_DEPTH }));
         }
         let mut visitor = self.part::<T, V, E>(visitor)?;
         visitor.depth += 1;
@@ -82,10 +70,10 @@ impl<'b, I> Guard<'b, I> {
 
 /// Types without inner values need no guard.
 macro_rules! leaves {
-    ($($method:ident)*) => {$(
+    ($($method:ident$(($arg:ident: $type:ty))?)*) => {$(
         #[inline]
-        fn $method<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, D::Error> {
-            self.inner.$method(visitor)
+        fn $method<V: Visitor<'de>>(self, $($arg: $type,)? visitor: V) -> Result<V::Value, D::Error> {
+            self.inner.$method($($arg,)? visitor)
         }
     )*};
 }
@@ -110,6 +98,7 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Guard<'_, D> {
         deserialize_u8 deserialize_u16 deserialize_u32 deserialize_u64 deserialize_u128
         deserialize_f32 deserialize_f64 deserialize_char deserialize_str deserialize_string
         deserialize_bytes deserialize_byte_buf deserialize_unit
+        deserialize_unit_struct(name: &'static str)
     }
 
     nests! {
@@ -119,15 +108,6 @@ impl<'de, D: Deserializer<'de>> Deserializer<'de> for Guard<'_, D> {
         deserialize_tuple_struct(name: &'static str, len: usize)
         deserialize_struct(name: &'static str, fields: &'static [&'static str])
         deserialize_enum(name: &'static str, variants: &'static [&'static str])
-    }
-
-    #[inline]
-    fn deserialize_unit_struct<V: Visitor<'de>>(
-        self,
-        name: &'static str,
-        visitor: V,
-    ) -> Result<V::Value, D::Error> {
-        self.inner.deserialize_unit_struct(name, visitor)
     }
 
     #[inline]
