@@ -11,6 +11,25 @@ use crate::peer::inbound::Grant;
 use crate::peer::limits::Held;
 use crate::wire::frame::CHUNK;
 
+struct Keeping<B, T> {
+    bytes: B,
+    _kept: T,
+}
+
+impl<B: AsRef<[u8]>, T> AsRef<[u8]> for Keeping<B, T> {
+    fn as_ref(&self) -> &[u8] {
+        self.bytes.as_ref()
+    }
+}
+
+/// Bytes for the transport, which keep `kept` until it has dropped them.
+pub(crate) fn keeping(
+    bytes: impl AsRef<[u8]> + Send + 'static,
+    kept: impl Send + 'static,
+) -> Bytes {
+    Bytes::from_owner(Keeping { bytes, _kept: kept })
+}
+
 pub(crate) async fn write_all(
     out: &mut (impl SendHalf + ?Sized),
     mut bytes: Bytes,

@@ -13,6 +13,7 @@ use tokio::task::coop;
 use crate::error::StreamError;
 use crate::link::{BidiError, Ends, ReceiveHalf, SendHalf, StreamMonitor, Waiting};
 use crate::peer::active_link::{Guard, RawStream};
+use crate::rpc::messages::keeping;
 use crate::wire::bidi::{NO_HANDLER, OWN_CODES, REFUSED, SHUTTING_DOWN, TOO_MANY};
 use crate::wire::frame::CHUNK;
 
@@ -92,18 +93,6 @@ impl fmt::Debug for StreamWriter {
     }
 }
 
-/// A piece that the transport holds.
-struct Piece<B> {
-    bytes: B,
-    _guard: Guard,
-}
-
-impl<B: AsRef<[u8]>> AsRef<[u8]> for Piece<B> {
-    fn as_ref(&self) -> &[u8] {
-        self.bytes.as_ref()
-    }
-}
-
 impl StreamWriter {
     /// Resets this direction of the stream, and discards the bytes that the other side has not received yet. The other side's
     /// reads then fail with [`StreamError::Reset`], which holds `reason`. Has no effect once `shutdown` has begun.
@@ -161,7 +150,7 @@ impl StreamWriter {
             Direction::Ended(end) => return Poll::Ready(end.clone().map(|()| 0)),
         };
         let len = ready!(half.poll_capacity(cx))?.min(len).min(CHUNK);
-        let mut piece = Bytes::from_owner(Piece { bytes: take(len), _guard: Arc::clone(guard) });
+        let mut piece = keeping(take(len), Arc::clone(guard));
         ready!(half.poll_write(cx, &mut piece))?;
         Poll::Ready(Ok(len - piece.len()))
     }

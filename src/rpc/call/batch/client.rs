@@ -8,13 +8,12 @@ use bytes::BytesMut;
 use tokio::io::ReadBuf;
 use tokio::time::{Instant, sleep_until};
 
-use super::joined;
 use crate::error::{AssociationError, CallError};
 use crate::link::{BidiError, ReceiveHalf, SendHalf};
 use crate::peer::PeerCore;
 use crate::peer::batches::{Batch, Terms};
 use crate::rpc::call::response::{explain, receive_response};
-use crate::rpc::messages::{read_exact, receive, write_all};
+use crate::rpc::messages::{keeping, read_exact, receive, write_all};
 use crate::tasks::{after_ready_tasks, until};
 use crate::wire::batch::{BatchId, HEAD, Index, OPENING, put_opening, read_response_head};
 use crate::wire::bidi::Kind;
@@ -95,7 +94,7 @@ async fn send(batch: &Batch, out: &mut dyn SendHalf) -> Result<(), BidiError> {
     put_opening(&mut copies, Kind::Batch, batch.id, requests.len() as u8);
     requests.iter().for_each(|request| copies.extend_from_slice(&request.message.buf));
     if !batch.is_over() {
-        write_all(out, joined(copies, requests)).await?;
+        write_all(out, keeping(copies, requests)).await?;
     }
     while !batch.is_over() {
         // The peer stops this direction after its last response, which may still be on its way.

@@ -11,12 +11,11 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tracing::Instrument;
 
-use super::joined;
 use crate::link::{BidiError, Link, ReceiveHalf, SendHalf};
 use crate::node::memory::Charge;
 use crate::peer::limits::Held;
 use crate::rpc::call::server::{Callee, Server, Source, overloaded, send_response};
-use crate::rpc::messages::{read_exact, receive, write_all};
+use crate::rpc::messages::{keeping, read_exact, receive, write_all};
 use crate::tasks::{after_ready_tasks, until};
 use crate::wire::batch::{BatchId, HEAD, Index, MAX_CALLS, MAX_MESSAGE, Requests, put_opening};
 use crate::wire::bidi::{Kind, Tier};
@@ -174,7 +173,7 @@ async fn send_responses(
             copies.put_u8(*index);
             copies.extend_from_slice(&response.message.buf);
         }
-        write_all(out, joined(copies, responses)).await?;
+        write_all(out, keeping(copies, responses)).await?;
     }
     Ok(())
 }
