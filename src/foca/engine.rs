@@ -10,13 +10,14 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 use serde_bytes::ByteBuf;
 use tokio::sync::{broadcast, mpsc, watch};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use super::outlet::{Due, Outlet};
 use super::packet::Packet;
 use super::{Change, Command, INBOX, NodeId, View};
 use crate::address::{Address, Incarnation};
 use crate::sink::Gossip;
+use crate::tasks::wait_until;
 use crate::text::escape;
 use crate::transport::ClusterTransport;
 use crate::transport::seeds::Seeds;
@@ -233,12 +234,5 @@ impl Engine {
             // This fails if there is no subscriber, which is fine.
             let _ = self.changes.send(change);
         }
-    }
-}
-
-async fn wait_until(due: Option<Instant>) {
-    match due {
-        Some(due) => sleep_until(due).await,
-        None => std::future::pending().await,
     }
 }

@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use rand_xoshiro::rand_core::Rng;
 use tokio::task::unconstrained;
-use tokio::time::{Instant, sleep_until};
+use tokio::time::Instant;
 
 use super::balancer::{Balancer, InFlight, Outcome};
 use super::call::{Answer, Declaration, GroupCall, Terms};
@@ -18,7 +18,7 @@ use super::{Group, Member};
 use crate::error::CallError;
 use crate::rpc::call::{Attempts, FailFast};
 use crate::status::{Code, Status};
-use crate::tasks::{after, has_passed};
+use crate::tasks::{after, has_passed, wait_until};
 use crate::typed::{MethodError, Repeat};
 
 /// A call tries so many members between two pauses, so a wrong name does not reach each member of a large group.
@@ -276,12 +276,5 @@ async fn all_unreachable(terms: &Terms, in_flight: &[(Member, Instant)]) {
             Ok(peer) => drop(peer.0.unreachable(true).await),
             Err(_) => pending().await,
         }
-    }
-}
-
-async fn wait_until(moment: Option<Instant>) {
-    match moment {
-        Some(moment) => sleep_until(moment).await,
-        None => pending().await,
     }
 }
