@@ -28,7 +28,7 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::address::{Address, AddressError, SCHEME};
 use crate::error::{PeerError, SendError};
 use crate::peer::Peer;
-use crate::sink::{RemoteMessageSink, TellSink};
+use crate::sink::TellSink;
 use crate::stats::{PeerState, PeerStats};
 use crate::tasks::Pulse;
 use crate::text::escape;
@@ -111,15 +111,10 @@ fn not_sent(transport: &ClusterTransport, target: &AtomrAddress, error: &dyn fmt
 /// An `atomr_cluster::RemoteMessageSink` is not told which node sent a tell.
 impl From<Arc<dyn atomr_cluster::RemoteMessageSink>> for TellSink {
     fn from(sink: Arc<dyn atomr_cluster::RemoteMessageSink>) -> Self {
-        Self::new::<dyn atomr_cluster::RemoteMessageSink>(Arc::new(AtomrSink(sink)))
-    }
-}
-
-struct AtomrSink(Arc<dyn atomr_cluster::RemoteMessageSink>);
-
-impl RemoteMessageSink for AtomrSink {
-    fn deliver(&self, _from: &Address, tell: RemoteTellRef<'_>) {
-        self.0.deliver(tell.target_path, tell.manifest, tell.payload, tell.sender_path);
+        let deliver = move |_: &Address, tell: RemoteTellRef<'_>| {
+            sink.deliver(tell.target_path, tell.manifest, tell.payload, tell.sender_path);
+        };
+        Self::new::<dyn atomr_cluster::RemoteMessageSink>(Arc::new(deliver))
     }
 }
 
@@ -329,7 +324,8 @@ async fn watch(
         for member in members {
             let Some(peer) = lost_member(&transport, &member) else { continue };
             let handle = || transport.peer(&peer.address).ok();
-            let lost = lost.entry(member.clone()).or_insert_with(|| Lost::now(handle()));
+            let new = || Lost { _peer: handle(), since: Instant::now(), down: None };
+            let lost = lost.entry(member.clone()).or_insert_with(new);
             if lost.since.elapsed() < after {
                 continue;
             }
@@ -360,12 +356,6 @@ struct Lost {
     _peer: Option<Peer>,
     /// When the member was first seen to be down, or last downed here.
     down: Option<Instant>,
-}
-
-impl Lost {
-    fn now(peer: Option<Peer>) -> Self {
-        Self { since: Instant::now(), _peer: peer, down: None }
-    }
 }
 
 fn lost_member(transport: &ClusterTransport, member: &AtomrAddress) -> Option<PeerStats> {

@@ -20,7 +20,7 @@ use crate::address::{Address, AddressError};
 use crate::error::PeerError;
 use crate::node::Node;
 use crate::sink::{RemoteMessageSink, TellSink};
-use crate::sync::RwLock;
+use crate::sync::{Mutex, RwLock};
 use crate::text::escape;
 use crate::transport::{ClusterTransport, WeakTransport};
 
@@ -113,7 +113,7 @@ struct Inner {
     /// By path, as in `/user/greeter`.
     exposed: RwLock<HashMap<String, Arc<Exposed>>>,
     sweeper: Sweeper,
-    watches: Watches,
+    watches: Mutex<Watches>,
 }
 
 /// An actor that other nodes can reach.
@@ -134,7 +134,7 @@ impl RemoteActors {
             node: Arc::clone(node.node()),
             exposed: RwLock::default(),
             sweeper: Sweeper::default(),
-            watches: Watches::default(),
+            watches: Mutex::default(),
         });
         system.set_remote_provider(Arc::clone(&inner) as Arc<dyn RemoteProvider>);
         Self { system: system.clone(), inner }
@@ -146,7 +146,7 @@ impl RemoteActors {
     pub fn expose_actor<M: DeserializeOwned + Send + 'static>(&self, actor: ActorRef<M>) {
         let path = actor.path().to_string_without_address();
         // The sentry removes the actor from this map, so it must find it there.
-        let mut exposed = self.inner.exposed_mut();
+        let mut exposed = self.inner.exposed.write();
         match Sentry::start(&self.system, &self.inner, &actor) {
             Ok(sentry) => {
                 let entry = Arc::new(Exposed { actor: Box::new(actor), sentry });
@@ -262,13 +262,9 @@ impl Inner {
         self.exposed.read().get(path).cloned()
     }
 
-    fn exposed_mut(&self) -> impl std::ops::DerefMut<Target = HashMap<String, Arc<Exposed>>> + '_ {
-        self.exposed.write()
-    }
-
     /// Ends the exposure of the actor at `path`. Another actor may have taken the path already, with another sentry.
     fn withdraw(&self, path: &str, sentry: &ActorPath) {
-        let mut exposed = self.exposed_mut();
+        let mut exposed = self.exposed.write();
         if exposed.get(path).is_some_and(|exposed| exposed.sentry.path() == sentry) {
             exposed.remove(path);
         }

@@ -13,15 +13,11 @@ use crate::atomr::lost_peer;
 use crate::error::AssociationError;
 use crate::event::Event;
 use crate::stats::PeerState;
-use crate::sync::{Mutex, MutexGuard};
 use crate::tasks::Pulse;
 use crate::transport::{ClusterTransport, Events};
 
 #[derive(Default)]
-pub(super) struct Watches(Mutex<Watched>);
-
-#[derive(Default)]
-struct Watched {
+pub(super) struct Watches {
     nodes: HashMap<Address, WatchedNode>,
     /// Whether the task runs that looks after the nodes.
     looked_after: bool,
@@ -68,10 +64,6 @@ impl Watch {
 }
 
 impl Inner {
-    fn watched(&self) -> MutexGuard<'_, Watched> {
-        self.watches.0.lock()
-    }
-
     pub(super) fn watch<M: Send + 'static>(
         self: &Arc<Self>,
         watcher: &ActorRef<M>,
@@ -88,7 +80,7 @@ impl Inner {
             target,
             process: self.transport.upgrade().and_then(|node| connected(&node, &address)),
         };
-        let mut watched = self.watched();
+        let mut watched = self.watches.lock();
         if !watched.looked_after
             && let Some(transport) = self.transport.upgrade()
         {
@@ -122,7 +114,7 @@ impl Inner {
     }
 
     fn remove(&self, node: &Address, paths: &(String, String)) -> Option<Watch> {
-        let mut watched = self.watched();
+        let mut watched = self.watches.lock();
         let of_node = watched.nodes.get_mut(node)?;
         let watch = of_node.watches.remove(paths);
         if of_node.watches.is_empty() {
@@ -133,7 +125,7 @@ impl Inner {
 
     /// Processes of `node` have ended, and their actors with them: those whose watches fulfil `ended`.
     fn processes_have_ended(&self, node: &Address, ended: impl Fn(&Watch) -> bool) {
-        let mut watched = self.watched();
+        let mut watched = self.watches.lock();
         let Some(of_node) = watched.nodes.get_mut(node) else { return };
         let ended: Vec<_> = of_node.watches.extract_if(|_, watch| ended(watch)).collect();
         if of_node.watches.is_empty() {
@@ -149,7 +141,7 @@ impl Inner {
     fn check(&self, patience: Duration, gap: Duration) {
         let Some(transport) = self.transport.upgrade() else { return };
         let mut dead = Vec::new();
-        let mut watched = self.watched();
+        let mut watched = self.watches.lock();
         for (address, node) in &mut watched.nodes {
             node.watches.retain(|(_, watcher), watch| {
                 let stopped = (watch.watcher_has_stopped)();
@@ -212,7 +204,7 @@ async fn look_after(actors: Weak<Inner>, mut events: Events, patience: Duration)
                 actors.processes_have_ended(&peer, has_ended);
             }
             Some(Event::PeerUp { peer, incarnation, .. }) => {
-                if let Some(node) = actors.watched().nodes.get_mut(&peer) {
+                if let Some(node) = actors.watches.lock().nodes.get_mut(&peer) {
                     node.is_connected_with(incarnation);
                 }
             }

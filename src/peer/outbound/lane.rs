@@ -95,7 +95,7 @@ impl TellLane {
     ) -> Result<Pushed, Refused> {
         let frame_len = frame::check_len(len).map_err(Refused::Frame)?;
         let len = len + PREFIX;
-        let mut queue = self.lock();
+        let mut queue = self.queue.lock();
         let mut encoded = None;
         if len >= SMALL {
             // A mutex is not fair. If a loop of large tells copied under it, all others would block their worker threads until the
@@ -108,7 +108,7 @@ impl TellLane {
             let mut buf = BytesMut::with_capacity(len);
             frame::encode_tell(tell, frame_len, &mut buf);
             encoded = Some(buf.freeze());
-            queue = self.lock();
+            queue = self.queue.lock();
         }
         let q = &mut *queue;
         let missing = self.check_limits(q, len, ahead)?;
@@ -239,7 +239,7 @@ impl TellLane {
     /// expects next, or else at the first unacknowledged frame. If the peer names a
     /// frame that was never sent, the writer begins with the first unsent one.
     pub(crate) fn attach(&self, resume: Option<u64>) -> Attached {
-        let mut q = self.lock();
+        let mut q = self.queue.lock();
         // The peer has received the frames before `resume`, so they are not sent again. They stay in the queue
         // until they are acknowledged.
         let from = resume.unwrap_or(q.acked).min(q.sent).max(q.acked);
@@ -257,7 +257,7 @@ impl TellLane {
     /// Detaches the writer, because its connection has ended. `away_since`: since when the peer counts as away. Tells expire
     /// by it.
     pub(crate) fn detach(&self, away_since: Instant) {
-        let mut q = self.lock();
+        let mut q = self.queue.lock();
         q.writer = Writer::None;
         q.overtaken.clear();
         q.away_since = Some(away_since);
@@ -266,7 +266,7 @@ impl TellLane {
 
     /// Takes the next chunk, for the writer that attached with `epoch`.
     pub(crate) fn take(&self, epoch: u64) -> Next {
-        let mut q = self.lock();
+        let mut q = self.queue.lock();
         if q.epoch != epoch {
             return Next::Detached;
         }
@@ -288,20 +288,20 @@ impl TellLane {
 
     /// Whether tells are pending and the lane has no writer.
     pub(crate) fn needs_writer(&self) -> bool {
-        let q = self.lock();
+        let q = self.queue.lock();
         q.writer == Writer::None && q.next > q.acked
     }
 
     /// Notes how many tells the peer's handler has failed on, in total. They count as lost when they are
     /// acknowledged.
     pub(crate) fn failed(&self, all: Lost) {
-        self.lock().failed = all;
+        self.queue.lock().failed = all;
     }
 
     /// Notes that the peer has handled all frames before `next`. Returns how many of them its handler failed
     /// on.
     pub(crate) fn ack(&self, next: u64) -> Result<Lost, String> {
-        let mut q = self.lock();
+        let mut q = self.queue.lock();
         if next > q.sent {
             return Err(format!("acknowledgement of frame {next}, but only {} were sent", q.sent));
         }
@@ -317,18 +317,18 @@ impl TellLane {
 
     /// Notes for which tells no handler ran. They are kept when they are acknowledged.
     pub(crate) fn unhandled(&self, (first, end): (u64, u64), cause: Cause) {
-        let q = &mut *self.lock();
+        let q = &mut *self.queue.lock();
         q.receipts.unhandled((first, end.min(q.sent)), &cause);
         q.returned.add((first, end), cause, q.acked..q.sent);
     }
 
     pub(crate) fn take_returned(&self) -> Vec<Loss> {
-        self.lock().returned.take()
+        self.queue.lock().returned.take()
     }
 
     /// Begins anew for another instance of the peer, with this `incarnation`. Returns what is lost by that.
     pub(crate) fn restart(&self, incarnation: Incarnation) -> Option<Loss> {
-        let mut q = self.lock();
+        let mut q = self.queue.lock();
         let loss = q.restart(incarnation);
         self.freed(q);
         loss
@@ -336,7 +336,7 @@ impl TellLane {
 
     /// Gives up all tells, and accepts no more until [`admit`](Self::admit).
     pub(crate) fn quarantine(&self) -> Option<Loss> {
-        let mut q = self.lock();
+        let mut q = self.queue.lock();
         q.quarantined = true;
         let next = q.next;
         self.lose(next, LostReason::Quarantined, q)
@@ -344,17 +344,17 @@ impl TellLane {
 
     /// Accepts no more tells until [`admit`](Self::admit). Keeps those that it has.
     pub(crate) fn refuse(&self) {
-        self.lock().quarantined = true;
+        self.queue.lock().quarantined = true;
         self.progress.notify_waiters();
     }
 
     pub(crate) fn admit(&self) {
-        self.lock().quarantined = false;
+        self.queue.lock().quarantined = false;
     }
 
     /// Gives up tells that were accepted at least `age` ago, if there has been no writer for as long.
     pub(crate) fn expire(&self, now: Instant, age: Duration) -> Option<Loss> {
-        let q = self.lock();
+        let q = self.queue.lock();
         let away = q.away_since.is_none_or(|at| now.saturating_duration_since(at) >= age);
         if q.writer != Writer::None || !away {
             return None;
@@ -365,13 +365,13 @@ impl TellLane {
 
     /// Gives up all tells, however young. The lane must have no writer.
     pub(crate) fn expire_all(&self) -> Option<Loss> {
-        let q = self.lock();
+        let q = self.queue.lock();
         self.lose(q.next, LostReason::Expired, q)
     }
 
     /// This node stood still for `gap` until `now`. The peer had no chance to connect, so tells expire that much later.
     pub(crate) fn stood_still(&self, now: Instant, gap: Duration) {
-        let mut q = self.lock();
+        let mut q = self.queue.lock();
         q.away_since = q.away_since.map(|at| now.min(at + gap));
         q.marks.iter_mut().for_each(|(at, _)| *at += gap);
     }
@@ -379,18 +379,18 @@ impl TellLane {
     /// Notes the time, so that [`expire`](Self::expire) knows how old tells are. The driver calls this
     /// regularly.
     pub(crate) fn mark(&self, now: Instant, age: Duration) {
-        self.lock().mark(now, age);
+        self.queue.lock().mark(now, age);
     }
 
     /// Accepts no more tells.
     pub(crate) fn close(&self) {
-        self.lock().closed = true;
+        self.queue.lock().closed = true;
         self.progress.notify_waiters();
     }
 
     /// Gives up all tells, at the end of a shutdown.
     pub(crate) fn abandon(&self) -> Option<Loss> {
-        let mut q = self.lock();
+        let mut q = self.queue.lock();
         q.closed = true;
         let next = q.next;
         self.lose(next, LostReason::ShutDown, q)
@@ -399,23 +399,23 @@ impl TellLane {
     /// The first unacknowledged sequence number, the next one to be given out, and how many frames were lost so
     /// far.
     pub(crate) fn positions(&self) -> (u64, u64, u64) {
-        let q = self.lock();
+        let q = self.queue.lock();
         (q.acked, q.next, q.totals.lost.iter().map(|lost| lost.frames).sum())
     }
 
     /// Whether every accepted tell was acknowledged or reported lost.
     pub(crate) fn is_settled(&self) -> bool {
-        let q = self.lock();
+        let q = self.queue.lock();
         q.acked == q.next
     }
 
     pub(crate) fn stats(&self) -> LaneStats {
-        self.lock().stats()
+        self.queue.lock().stats()
     }
 
     /// The lane's figures over all incarnations of the peer, and for each of them, read at the same moment.
     pub(crate) fn ledger(&self) -> (LaneStats, PairStats) {
-        let q = self.lock();
+        let q = self.queue.lock();
         let all = q.stats();
         (all, q.pairs.with_current(&all))
     }
@@ -445,22 +445,18 @@ impl TellLane {
     /// Locks the lane until the result is dropped.
     #[cfg(test)]
     pub(crate) fn hold(&self) -> impl Drop + '_ {
-        self.lock()
+        self.queue.lock()
     }
 
     #[cfg(test)]
     pub(crate) fn marks(&self) -> usize {
-        self.lock().marks.len()
+        self.queue.lock().marks.len()
     }
 
     #[cfg(test)]
     pub(crate) fn assert_taken_is_counted(&self) {
-        let q = self.lock();
+        let q = self.queue.lock();
         let before: usize = q.chunks.range(..q.cursor).map(|chunk| chunk.bytes.len()).sum();
         assert_eq!(q.taken, before);
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Queue> {
-        self.queue.lock()
     }
 }

@@ -72,16 +72,16 @@ impl Exchange {
         };
         let shared = Arc::new(Shared { watchdog: Arc::clone(watchdog), state: Mutex::new(state) });
         let call = call(Progress(Arc::clone(&shared)));
-        shared.state().stage = Stage::Waiting(call);
+        shared.state.lock().stage = Stage::Waiting(call);
         Self(shared)
     }
 
     pub(super) fn limit(&self) -> Option<Limit> {
-        self.0.state().limit
+        self.0.state.lock().limit
     }
 
     pub(super) fn poll(&self, cx: &Context<'_>) -> Poll<CallResult> {
-        let mut state = self.0.state();
+        let mut state = self.0.state.lock();
         state.owner.clone_from(cx.waker());
         let mut state = self.0.advance(state);
         match mem::replace(&mut state.stage, Stage::Closed) {
@@ -97,7 +97,7 @@ impl Exchange {
 
 impl Drop for Exchange {
     fn drop(&mut self) {
-        let mut state = self.0.state();
+        let mut state = self.0.state.lock();
         let (_call, helper) = (mem::replace(&mut state.stage, Stage::Closed), state.helper.take());
         drop(state);
         helper.into_iter().for_each(Waker::wake);
@@ -106,15 +106,15 @@ impl Drop for Exchange {
 
 impl Progress {
     pub(crate) fn is_sent(&self) -> bool {
-        self.0.state().phase == Phase::Sent
+        self.0.state.lock().phase == Phase::Sent
     }
 
     pub(crate) fn on_limit(&self, limit: Limit) {
-        self.0.state().limit = Some(limit);
+        self.0.state.lock().limit = Some(limit);
     }
 
     pub(crate) fn on_sent(&self) {
-        self.0.state().phase = Phase::Sent;
+        self.0.state.lock().phase = Phase::Sent;
     }
 }
 
@@ -125,10 +125,6 @@ impl State {
 }
 
 impl Shared {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
-    }
-
     /// Polls the call if it was woken, unless the other task is doing that.
     fn advance<'a>(self: &'a Arc<Self>, mut state: MutexGuard<'a, State>) -> MutexGuard<'a, State> {
         let mut call = match mem::replace(&mut state.stage, Stage::Polling) {
@@ -146,10 +142,10 @@ impl Shared {
             Poll::Ready(result) => Stage::Done(result),
             Poll::Pending => Stage::Waiting(call),
         };
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if !state.is_running() {
             drop((state, stage));
-            return self.state();
+            return self.state.lock();
         }
         state.stage = stage;
         // The helper may have been woken meanwhile, and have found nothing to poll.
@@ -157,7 +153,7 @@ impl Shared {
             let owner = state.owner.clone();
             drop(state);
             [helper, owner].into_iter().for_each(Waker::wake);
-            return self.state();
+            return self.state.lock();
         }
         state
     }
@@ -165,7 +161,7 @@ impl Shared {
 
 impl Watched for Shared {
     fn help_unless_polled(self: Arc<Self>, polls: u64) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if state.polls == polls && state.helper.is_none() && state.is_running() {
             state.helper = Some(Waker::noop().clone());
             drop(state);
@@ -177,7 +173,7 @@ impl Watched for Shared {
 
 impl Wake for Shared {
     fn wake(self: Arc<Self>) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         if mem::replace(&mut state.woken, true) || !state.is_running() {
             return;
         }
@@ -198,7 +194,7 @@ struct Helper(Arc<Shared>);
 
 impl Helper {
     fn poll(&self, cx: &Context<'_>) -> Poll<()> {
-        let mut state = self.0.state();
+        let mut state = self.0.state.lock();
         state.helper = Some(cx.waker().clone());
         if self.0.advance(state).is_running() { Poll::Pending } else { Poll::Ready(()) }
     }
@@ -207,7 +203,7 @@ impl Helper {
 impl Drop for Helper {
     /// Ends a call that outlives the node's runtime, because it may hold timers of that runtime.
     fn drop(&mut self) {
-        let mut state = self.0.state();
+        let mut state = self.0.state.lock();
         let error = match state.stage {
             Stage::Waiting(_) if state.phase == Phase::Queued => Some(CallError::ShuttingDown),
             Stage::Waiting(_) | Stage::Polling => {
