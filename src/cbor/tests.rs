@@ -161,8 +161,7 @@ fn depth_and_memory_are_limited() {
 #[test]
 fn a_payload_is_at_least_an_eighth_of_what_it_inflates_to() {
     let zeros = serde_bytes::ByteBuf::from(vec![0; MAX_FRAME]);
-    let mut buf = BytesMut::new();
-    encode(&zeros, &mut buf).unwrap();
+    let buf = encoded(Arrays::Packed, &zeros);
     assert_eq!(buf.len(), MAX_FRAME / 8 + 1);
     assert!(decode(&buf) == Ok(zeros));
     let bomb = &buf[..MAX_FRAME / 16];
@@ -175,8 +174,7 @@ fn a_million_small_structs_fit() {
     let rows: Vec<_> = (0..1_000_000)
         .map(|n| Row { identifier: n, revision: n % 7, owner: String::new() })
         .collect();
-    let mut buf = BytesMut::new();
-    encode(&rows, &mut buf).unwrap();
+    let buf = encoded(Arrays::Packed, &rows);
     assert!(buf.len() < MAX_PLAIN);
     assert!(decode::<Vec<Row>>(&buf).unwrap() == rows);
 }

@@ -323,17 +323,10 @@ pub(crate) fn encode_prefixed(
 ) -> Result<(), FrameError> {
     let start = buf.len();
     buf.extend_from_slice(&[0; PREFIX]);
-    let result = body(buf).and_then(|()| check_len(buf.len() - start - PREFIX));
-    match result {
-        Ok(len) => {
-            buf[start..start + PREFIX].copy_from_slice(&len.to_be_bytes());
-            Ok(())
-        }
-        Err(e) => {
-            buf.truncate(start);
-            Err(e)
-        }
-    }
+    let checked = body(buf).and_then(|()| check_len(buf.len() - start - PREFIX));
+    let len = checked.inspect_err(|_| buf.truncate(start))?;
+    buf[start..start + PREFIX].copy_from_slice(&len.to_be_bytes());
+    Ok(())
 }
 
 /// Checks a frame's length, and returns it in the type of the length prefix.
@@ -386,12 +379,7 @@ mod tests {
 
     #[test]
     fn debug_output_leaves_the_payload_out() {
-        let tell = RemoteTell {
-            target_path: "/user/a".into(),
-            manifest: "text".into(),
-            payload: vec![42; 5_000_000],
-            sender_path: None,
-        };
+        let tell = RemoteTell::new("/user/a", "text", vec![42; 5_000_000]);
         let told = "{ target_path: \"/user/a\", manifest: \"text\", payload: 5000000 bytes, \
                     sender_path: None }";
         assert_eq!(format!("{:?}", tell.borrowed()), format!("RemoteTellRef {told}"));

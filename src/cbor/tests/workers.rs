@@ -3,11 +3,11 @@
 use std::sync::mpsc;
 use std::time::Duration;
 
-use bytes::BytesMut;
-use serde::Serialize;
 use serde_bytes::ByteBuf;
 
-use super::super::{decode, encode};
+use super::encoded;
+use crate::cbor::Arrays::Packed;
+use crate::cbor::decode;
 use crate::tasks::LONG_WORK;
 
 /// Whether another worker runs a task that was spawned just before `work`, while the first worker stays busy.
@@ -22,21 +22,15 @@ fn is_taken_over(work: impl FnOnce() + Send + 'static) -> bool {
     runtime.block_on(busy).unwrap()
 }
 
-fn encoded(value: &impl Serialize) -> BytesMut {
-    let mut buf = BytesMut::new();
-    encode(value, &mut buf).unwrap();
-    buf
-}
-
 #[test]
 fn another_worker_takes_over_during_a_large_encoding() {
-    assert!(is_taken_over(|| drop(encoded(&vec![7_u8; LONG_WORK]))));
-    assert!(is_taken_over(|| drop(encoded(&vec!["seven"; LONG_WORK]))));
-    assert!(is_taken_over(|| drop(encoded(&ByteBuf::from(vec![7; LONG_WORK])))));
+    assert!(is_taken_over(|| drop(encoded(Packed, &vec![7_u8; LONG_WORK]))));
+    assert!(is_taken_over(|| drop(encoded(Packed, &vec!["seven"; LONG_WORK]))));
+    assert!(is_taken_over(|| drop(encoded(Packed, &ByteBuf::from(vec![7; LONG_WORK])))));
 }
 
 #[test]
 fn another_worker_takes_over_during_a_large_decoding() {
-    let payload = encoded(&vec![7_u8; LONG_WORK]);
+    let payload = encoded(Packed, &vec![7_u8; LONG_WORK]);
     assert!(is_taken_over(move || drop(decode::<Vec<u8>>(&payload).unwrap())));
 }

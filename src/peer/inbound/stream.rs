@@ -193,19 +193,17 @@ impl<R: LaneReader> ControlReader<R> {
 
     /// Reads the next message; returns `None` at the end of the lane.
     pub(crate) async fn next(&mut self) -> Result<Option<Control>, AssociationError> {
-        let mut piece = self.pieces.pop_front();
-        while piece.is_none() {
+        while self.pieces.is_empty() {
             let Some(run) = self.intake.run().await? else { return Ok(None) };
             self.pieces = run.pieces;
-            piece = self.pieces.pop_front();
         }
-        let mut piece = piece.unwrap_or_default();
+        let piece = &mut self.pieces[0];
         let mut rest = &piece[..];
         let message = next_frame(&mut rest).map(decode_control);
         let used = piece.len() - rest.len();
         piece.advance(used);
-        if !piece.is_empty() {
-            self.pieces.push_front(piece);
+        if piece.is_empty() {
+            self.pieces.pop_front();
         }
         let incomplete = || AssociationError::Protocol("an incomplete control message".into());
         message.ok_or_else(incomplete)?.map(Some)
