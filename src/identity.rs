@@ -205,8 +205,7 @@ impl Identity {
 
     /// SHA-256 of the node's certificate (DER) as 64 lower-case hex digits, without colons.
     pub fn fingerprint(&self) -> String {
-        let bytes = self.inner.certificate.fingerprint.iter();
-        bytes.map(|byte| format!("{byte:02x}")).collect()
+        hex(&self.inner.certificate.fingerprint)
     }
 
     /// The node's own certificate.
@@ -356,6 +355,10 @@ pub fn system_time(date: ASN1Time) -> SystemTime {
 pub(crate) fn iso_utc(at: SystemTime) -> String {
     let at = time::OffsetDateTime::from(at);
     format!("{} {:02}:{:02} UTC", at.date(), at.hour(), at.minute())
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 // Never change this, because that would change the derived secrets of every node.

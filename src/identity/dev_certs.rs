@@ -11,13 +11,13 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use aws_lc_rs::{digest, rand};
+use aws_lc_rs::rand;
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
     Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SerialNumber,
 };
 
-use crate::identity::{Identity, iso_utc, redact};
+use crate::identity::{Identity, hex, iso_utc, redact, sha256};
 use ca_files::CaFiles;
 pub use error::DevCertError;
 use error::not_generated;
@@ -154,7 +154,7 @@ impl DevCa {
             return Ok(ca);
         }
         let ca = Self::new("cluster-quic")?;
-        match ca.save(dir.as_ref()) {
+        match ca.save_to(dir.as_ref()) {
             Ok(()) => Ok(ca),
             // Another process may have been faster.
             Err(error) => files.load()?.ok_or(error),
@@ -177,7 +177,27 @@ impl DevCa {
     ///
     /// If the folder belongs to another CA, or cannot be written.
     pub fn save_to(&self, dir: impl AsRef<Path>) -> Result<(), DevCertError> {
-        self.save(dir.as_ref())
+        let dir = dir.as_ref();
+        if redact::path(dir) != dir {
+            // A key must not become the name of a folder.
+            return Err(file_error(dir, "created")(io::ErrorKind::InvalidInput.into()));
+        }
+        fs::create_dir_all(dir).map_err(file_error(dir, "created"))?;
+        let files = CaFiles::within(dir);
+        if let Some(present) = files.load()? {
+            return if same_key(&present.issuer, &self.issuer) {
+                Ok(())
+            } else {
+                Err(DevCertError::DifferentCa { path: files.certificate })
+            };
+        }
+        // Place the key first. If two processes make a CA in this folder at the same time, only one of them can
+        // create the key file, and the other one gets an error.
+        let key = self.issuer.key().serialize_pem();
+        let key = write(&files.key, &key, Access::Owner)?;
+        let certificate = write(&files.certificate, &self.certificate, Access::Everyone)?;
+        key.place(Existing::Keep)?;
+        certificate.place(Existing::Keep)
     }
 
     /// The CA's certificate as PEM text: the CA bundle of every node of the cluster.
@@ -295,7 +315,7 @@ impl DevCa {
     ) -> Result<DevFiles, DevCertError> {
         check_node_name(node)?;
         let issued = self.issue(names)?;
-        self.save(dir)?;
+        self.save_to(dir)?;
         let files = DevFiles {
             ca: CaFiles::within(dir).certificate,
             certificate: dir.join(format!("{node}.pem")),
@@ -314,30 +334,6 @@ impl DevCa {
         key.place(existing)?;
         certificate.place(existing)?;
         Ok(files)
-    }
-
-    /// Writes the CA to `dir` unless it is there already.
-    fn save(&self, dir: &Path) -> Result<(), DevCertError> {
-        if redact::path(dir) != dir {
-            // A key must not become the name of a folder.
-            return Err(file_error(dir, "created")(io::ErrorKind::InvalidInput.into()));
-        }
-        fs::create_dir_all(dir).map_err(file_error(dir, "created"))?;
-        let files = CaFiles::within(dir);
-        if let Some(present) = files.load()? {
-            return if same_key(&present.issuer, &self.issuer) {
-                Ok(())
-            } else {
-                Err(DevCertError::DifferentCa { path: files.certificate })
-            };
-        }
-        // Place the key first. If two processes make a CA in this folder at the same time, only one of them can
-        // create the key file, and the other one gets an error.
-        let key = self.issuer.key().serialize_pem();
-        let key = write(&files.key, &key, Access::Owner)?;
-        let certificate = write(&files.certificate, &self.certificate, Access::Everyone)?;
-        key.place(Existing::Keep)?;
-        certificate.place(Existing::Keep)
     }
 }
 
@@ -384,10 +380,7 @@ fn params(
 
 /// A short text that differs from key to key.
 fn key_tag(key: &KeyPair) -> String {
-    digest::digest(&digest::SHA256, &key.subject_public_key_info()).as_ref()[..6]
-        .iter()
-        .map(|byte| format!("{byte:02x}"))
-        .collect()
+    hex(&sha256(&key.subject_public_key_info())[..6])
 }
 
 fn same_key(a: &Issuer<'_, KeyPair>, b: &Issuer<'_, KeyPair>) -> bool {

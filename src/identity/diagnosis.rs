@@ -9,6 +9,7 @@ use x509_parser::objects::{oid_registry, oid2sn};
 use x509_parser::public_key::PublicKey;
 use x509_parser::x509::X509Version;
 
+use super::name::uris;
 use super::{iso_utc, system_time};
 use crate::text::escape;
 
@@ -40,6 +41,7 @@ pub(super) fn of_chain(
             Some(format!("{who} {}", fault(one)?))
         })
     };
+    let has_uri = || uris(&chain[0]).next().is_some();
     let found = match error {
         Error::InvalidCertificate(error) => match error {
             CertificateError::UnknownIssuer | CertificateError::BadSignature => return weak_issuer,
@@ -56,7 +58,7 @@ pub(super) fn of_chain(
                 weak_issuer.or_else(|| blame(&of_signature))
             }
             _ if error.to_string().contains("UnsupportedCriticalExtension") => blame(&of_extensions),
-            _ if error.to_string().contains("NameConstraintViolation") && has_uri(&chain[0]) => {
+            _ if error.to_string().contains("NameConstraintViolation") && has_uri() => {
                 let ca = chain.iter().chain(cas).filter(issues).find(|ca| constrains_uris(ca));
                 ca.map(|ca| format!("the CA {} {URI_CONSTRAINT}", name(ca)))
             }
@@ -123,19 +125,10 @@ pub(super) fn of_key(certificate: &X509Certificate<'_>) -> Option<String> {
     Some(format!("it is {kind}, which is not supported. {KEYS}"))
 }
 
-fn has_uri(certificate: &X509Certificate<'_>) -> bool {
-    let names = certificate.subject_alternative_name().ok().flatten();
-    names.is_some_and(|names| names.value.general_names.iter().any(is_uri))
-}
-
 pub(super) fn constrains_uris(ca: &X509Certificate<'_>) -> bool {
     let Ok(Some(constraints)) = ca.name_constraints() else { return false };
     let subtrees = [&constraints.value.permitted_subtrees, &constraints.value.excluded_subtrees];
-    subtrees.into_iter().flatten().flatten().any(|subtree| is_uri(&subtree.base))
-}
-
-fn is_uri(name: &GeneralName<'_>) -> bool {
-    matches!(name, GeneralName::URI(_))
+    subtrees.into_iter().flatten().flatten().any(|tree| matches!(tree.base, GeneralName::URI(_)))
 }
 
 pub(super) fn is_version_1(certificate: &X509Certificate<'_>) -> bool {

@@ -6,6 +6,7 @@ use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 
+use super::hex;
 use crate::sync::Mutex;
 
 /// Receives the TLS secrets of a node's connections, for
@@ -58,7 +59,6 @@ impl fmt::Debug for KeyLog {
 #[doc(hidden)]
 impl rustls::KeyLog for KeyLog {
     fn log(&self, label: &str, client_random: &[u8], secret: &[u8]) {
-        let hex = |bytes: &[u8]| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         (self.0)(&format!("{label} {} {}", hex(client_random), hex(secret)));
     }
 }

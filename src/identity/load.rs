@@ -12,11 +12,11 @@ use x509_parser::prelude::FromDer;
 
 use super::error::IdentityError;
 use super::faults::{Faults, Part};
-use super::name::{SHORT_WILDCARD, is_short_wildcard, names};
+use super::name::{SHORT_WILDCARD, is_short_wildcard, names, uris};
 use super::pem::{self, Blocks};
 use super::trust::{Certificate, Trust};
 use super::verifier::ShownBy;
-use super::{PeerIdentity, crypto_provider, diagnosis, redact, system_time};
+use super::{crypto_provider, diagnosis, redact, system_time};
 use crate::text::escape;
 
 /// PEM text and where it came from.
@@ -116,9 +116,9 @@ impl Pem {
     /// The certificates of a CA bundle. There is at least one, and each is a CA's.
     pub(super) fn roots(&self) -> Result<RootCertStore, IdentityError> {
         let mut roots = RootCertStore::empty();
-        for (index, certificate) in self.certificates()?.into_iter().enumerate() {
-            let position = index + 1;
-            self.check_ca(&certificate, position)?;
+        let certificates = self.certificates()?.into_iter().zip(self.parsed()?);
+        for (position, (certificate, parsed)) in (1..).zip(certificates) {
+            self.check_ca(&parsed, position)?;
             roots.add(certificate).map_err(|error| IdentityError::MalformedCertificate {
                 place: self.place.clone(),
                 position,
@@ -128,12 +128,7 @@ impl Pem {
         Ok(roots)
     }
 
-    fn check_ca(
-        &self,
-        certificate: &CertificateDer<'_>,
-        position: usize,
-    ) -> Result<(), IdentityError> {
-        let parsed = parse(certificate, &self.place, position)?;
+    fn check_ca(&self, parsed: &X509Certificate<'_>, position: usize) -> Result<(), IdentityError> {
         let malformed = |error| malformed_certificate(&self.place, position, &error);
         let basic_constraints = parsed.basic_constraints().map_err(malformed)?;
         let key_usage = parsed.key_usage().map_err(malformed)?;
@@ -217,7 +212,6 @@ pub(super) fn describe(
 
 /// Checks that peers will accept the node's own certificate, as far as the node can know that.
 pub(super) fn check_leaf(
-    certificate: &CertificateDer<'_>,
     parsed: &X509Certificate<'_>,
     place: &str,
     now: SystemTime,
@@ -225,7 +219,7 @@ pub(super) fn check_leaf(
 ) {
     if faults.note(Part::Chain, check_kind(parsed, place.into())).is_some() {
         faults.note(Part::Dates, check_dates(parsed, place.into(), now));
-        faults.note(Part::Names, check_names(certificate, parsed, place.into()));
+        faults.note(Part::Names, check_names(parsed, place.into()));
         faults.note(Part::Usages, check_usages(parsed, place.into()));
     }
 }
@@ -260,14 +254,10 @@ fn check_dates(
     Ok(())
 }
 
-fn check_names(
-    certificate: &CertificateDer<'_>,
-    parsed: &X509Certificate<'_>,
-    place: String,
-) -> Result<(), IdentityError> {
+fn check_names(parsed: &X509Certificate<'_>, place: String) -> Result<(), IdentityError> {
     match names(parsed) {
         Err(error) => Err(malformed_certificate(&place, 1, &error)),
-        Ok(_) if !PeerIdentity::read(certificate.clone().into_owned()).uris().is_empty() => Ok(()),
+        Ok(_) if uris(parsed).next().is_some() => Ok(()),
         Ok(names) if names.is_empty() => Err(IdentityError::NoNames { place }),
         Ok(names) if names.iter().all(|name| is_short_wildcard(name)) => {
             let reason = format!("{} covers no host: {SHORT_WILDCARD}", names[0]);
@@ -278,26 +268,18 @@ fn check_names(
 }
 
 fn check_usages(parsed: &X509Certificate<'_>, place: String) -> Result<(), IdentityError> {
-    match parsed.extended_key_usage() {
-        Err(error) => Err(malformed_certificate(&place, 1, &error)),
-        // Without the extension every usage is allowed.
-        Ok(None) => Ok(()),
-        Ok(Some(usage)) => {
-            // anyExtendedKeyUsage is not enough, because peers look for these two.
-            let mut missing = Vec::new();
-            if !usage.value.server_auth {
-                missing.push("serverAuth");
-            }
-            if !usage.value.client_auth {
-                missing.push("clientAuth");
-            }
-            if missing.is_empty() {
-                Ok(())
-            } else {
-                Err(IdentityError::MissingUsage { place, missing: missing.join(" and ") })
-            }
-        }
-    }
+    let usage =
+        parsed.extended_key_usage().map_err(|error| malformed_certificate(&place, 1, &error))?;
+    // Without the extension every usage is allowed.
+    let Some(usage) = usage else { return Ok(()) };
+    // anyExtendedKeyUsage is not enough, because peers look for these two.
+    let missing = match (usage.value.server_auth, usage.value.client_auth) {
+        (true, true) => return Ok(()),
+        (false, true) => "serverAuth",
+        (true, false) => "clientAuth",
+        (false, false) => "serverAuth and clientAuth",
+    };
+    Err(IdentityError::MissingUsage { place, missing: missing.into() })
 }
 
 pub(super) fn parse_all<'a>(

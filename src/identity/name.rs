@@ -114,6 +114,15 @@ pub(super) fn names(certificate: &X509Certificate<'_>) -> Result<Vec<String>, X5
         .collect())
 }
 
+/// The URIs among the subject alternative names; none if those are malformed.
+pub(super) fn uris<'a>(certificate: &'a X509Certificate<'_>) -> impl Iterator<Item = &'a str> {
+    let names = certificate.subject_alternative_name().ok().flatten();
+    names.into_iter().flat_map(|names| &names.value.general_names).filter_map(|name| match name {
+        GeneralName::URI(uri) => Some(*uri),
+        _ => None,
+    })
+}
+
 fn ip_address(bytes: &[u8]) -> Option<IpAddr> {
     if let Ok(v4) = <[u8; 4]>::try_from(bytes) {
         return Some(v4.into());

@@ -6,11 +6,10 @@ use std::sync::Arc;
 
 use rustls::pki_types::CertificateDer;
 use x509_parser::certificate::X509Certificate;
-use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::FromDer;
 
 use super::allow_list::AllowList;
-use super::name::covered_names;
+use super::name::{covered_names, uris};
 use super::spiffe::trust_domain;
 use super::verify_peer_name;
 use crate::text::escape_truncated;
@@ -27,14 +26,7 @@ pub struct PeerIdentity {
 impl PeerIdentity {
     pub(crate) fn read(certificate: CertificateDer<'static>) -> Self {
         let parsed = X509Certificate::from_der(&certificate).ok().map(|(_, parsed)| parsed);
-        let alternative =
-            parsed.as_ref().and_then(|parsed| parsed.subject_alternative_name().ok()?);
-        let uri = |name: &GeneralName<'_>| match name {
-            GeneralName::URI(uri) => Some((*uri).to_owned()),
-            _ => None,
-        };
-        let uris: Vec<_> =
-            alternative.iter().flat_map(|a| &a.value.general_names).filter_map(uri).collect();
+        let uris: Vec<_> = parsed.iter().flat_map(uris).map(str::to_owned).collect();
         // The X.509-SVID specification, sections 2, 4.3 and 5.2.
         let is_leaf = |parsed: &X509Certificate<'_>| {
             let usage = parsed.key_usage().ok().flatten().map(|usage| *usage.value);

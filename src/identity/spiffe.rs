@@ -7,10 +7,10 @@ use std::sync::Arc;
 use rustls::pki_types::CertificateDer;
 use rustls::{CertificateError, Error, OtherError, RootCertStore};
 use x509_parser::certificate::X509Certificate;
-use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::FromDer;
 
 use super::issuers::Linked;
+use super::name::uris;
 
 /// The trust domain, if `id` is the SPIFFE ID of a workload (the SPIFFE ID specification, section 2).
 pub(super) fn trust_domain(id: &str) -> Option<&str> {
@@ -26,12 +26,10 @@ pub(super) fn trust_domain(id: &str) -> Option<&str> {
 /// The trust domains in a certificate's URIs, whether or not those are valid IDs.
 fn domains_of(der: &CertificateDer<'_>) -> Vec<String> {
     let Ok((_, parsed)) = X509Certificate::from_der(der) else { return Vec::new() };
-    let domain = |name: &GeneralName<'_>| {
-        let GeneralName::URI(uri) = name else { return None };
+    let domain = |uri: &str| {
         Some(uri.to_ascii_lowercase().strip_prefix("spiffe://")?.split('/').next()?.to_owned())
     };
-    let names = parsed.subject_alternative_name().ok().flatten();
-    names.iter().flat_map(|names| &names.value.general_names).filter_map(domain).collect()
+    uris(&parsed).filter_map(domain).collect()
 }
 
 /// Its name is in the text of the TLS error, and so reaches both sides.

@@ -29,7 +29,7 @@ fn collect(
         if let Some((key, key_file)) = key.as_ref().zip(key_file) {
             faults.note(Part::Key, check_key(leaf, chain, key, [file.place(), key_file.place()]));
         }
-        load::check_leaf(&chain[0], leaf, file.place(), now, faults);
+        load::check_leaf(leaf, file.place(), now, faults);
     }
     let loaded = bundle::load(bundle_file?, chain.as_deref().unwrap_or_default(), now);
     let (trust, findings) = faults.note(Part::Bundle, loaded)?;

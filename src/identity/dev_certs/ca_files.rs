@@ -36,21 +36,15 @@ impl CaFiles {
     }
 
     fn load_now(&self) -> Result<Option<DevCa>, DevCertError> {
+        let incomplete = |present: &Path, missing: &Path| DevCertError::IncompleteCa {
+            present: present.to_owned(),
+            missing: missing.to_owned(),
+        };
         let (certificate, key) = match (read(&self.certificate)?, read(&self.key)?) {
             (Some(certificate), Some(key)) => (certificate, key),
             (None, None) => return Ok(None),
-            (Some(_), None) => {
-                return Err(DevCertError::IncompleteCa {
-                    present: self.certificate.clone(),
-                    missing: self.key.clone(),
-                });
-            }
-            (None, Some(_)) => {
-                return Err(DevCertError::IncompleteCa {
-                    present: self.key.clone(),
-                    missing: self.certificate.clone(),
-                });
-            }
+            (Some(_), None) => return Err(incomplete(&self.certificate, &self.key)),
+            (None, Some(_)) => return Err(incomplete(&self.key, &self.certificate)),
         };
         let unusable = |path: &Path, problem: &dyn fmt::Display| DevCertError::UnusableCa {
             path: path.to_owned(),
