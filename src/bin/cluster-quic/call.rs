@@ -250,18 +250,9 @@ impl Visit {
             let addresses = self.carrier.resolve(&to, limit).await;
             let addresses = addresses
                 .map_err(|text| Failure::Code(NOT_HANDLED, format!("not_connected: {text}")))?;
-            let config = visitor::config(
-                &visitor::unique_system(),
-                &identity,
-                &settings,
-                &addresses,
-                "call",
-            )
-            .cluster(cluster.as_deref().unwrap_or(to.system()));
-            let node = ClusterTransport::bind(
-                self.carrier.apply(config).build().map_err(Failure::usage)?,
-                &identity,
-            );
+            let config = self.carrier.visitor(&identity, &settings, &addresses, "call");
+            let config = config.cluster(cluster.as_deref().unwrap_or(to.system()));
+            let node = ClusterTransport::bind(config.build().map_err(Failure::usage)?, &identity);
             let node = node.map_err(Failure::wrong)?;
             let result = match connect(&node, &to, limit).await {
                 Ok(()) => send(node.with_context(&context), to, limit).await,

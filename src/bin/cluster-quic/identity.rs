@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use cluster_quic::{DevCa, Identity, Settings, cli_support};
+use cluster_quic::{DevCa, Identity, IdentityFiles, Settings, cli_support};
 
 use crate::failure::Failure;
 
@@ -42,23 +42,10 @@ pub(crate) struct IdentityArgs {
     config: Option<PathBuf>,
 }
 
-/// The paths of an identity's three files.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Files {
-    pub(crate) cert: PathBuf,
-    pub(crate) key: PathBuf,
-    pub(crate) ca: PathBuf,
-}
-
-impl Files {
-    /// The files for `name` in a folder that `certs` wrote.
-    pub(crate) fn within(dir: &Path, name: &str) -> Self {
-        Self {
-            cert: dir.join(format!("{name}.pem")),
-            key: dir.join(format!("{name}-key.pem")),
-            ca: dir.join("ca.pem"),
-        }
-    }
+/// The files for `name` in a folder that `certs` wrote.
+pub(crate) fn files_within(dir: &Path, name: &str) -> IdentityFiles {
+    let (cert, key) = (format!("{name}.pem"), format!("{name}-key.pem"));
+    IdentityFiles::new(dir.join(cert), dir.join(key), dir.join("ca.pem"))
 }
 
 impl IdentityArgs {
@@ -96,8 +83,7 @@ impl IdentityArgs {
     /// # Errors
     /// Usage, if the options do not name exactly one identity. Otherwise what is wrong with its files.
     pub(crate) fn load(&self) -> Result<Identity, Failure> {
-        let Files { cert, key, ca } = self.files()?;
-        Identity::from_pem_files(cert, key, ca).map_err(Failure::wrong)
+        self.files()?.load().map_err(Failure::wrong)
     }
 
     /// Like [`load`](Self::load). If the folder holds just a development CA, that issues a certificate in memory.
@@ -116,21 +102,20 @@ impl IdentityArgs {
     ///
     /// # Errors
     /// Usage, if the folder holds no certificate, or if it holds several and `--as` does not choose one.
-    pub(crate) fn files(&self) -> Result<Files, Failure> {
+    pub(crate) fn files(&self) -> Result<IdentityFiles, Failure> {
         if let (Some(cert), Some(key), Some(ca)) = (&self.cert, &self.key, &self.ca) {
-            return Ok(Files { cert: cert.clone(), key: key.clone(), ca: ca.clone() });
+            return Ok(IdentityFiles::new(cert, key, ca));
         }
         if let (None, None, Some(files)) = (&self.certs, &self.name, self.settings()?.identity) {
-            let [cert, key, ca] = files.paths().map(Path::to_owned);
-            return Ok(Files { cert, key, ca });
+            return Ok(files);
         }
         let dir = self.certs.as_deref().unwrap_or(Path::new(CERTS));
         if let Some(name) = &self.name {
-            return Ok(Files::within(dir, name));
+            return Ok(files_within(dir, name));
         }
         let names = names_in(dir)?;
         match &names[..] {
-            [name] => Ok(Files::within(dir, name)),
+            [name] => Ok(files_within(dir, name)),
             [] => Err(Failure::usage(format!(
                 "no certificate in {}: create one with `cluster-quic certs issue`, or name the files \
                  with --cert, --key and --ca",

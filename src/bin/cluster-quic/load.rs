@@ -16,8 +16,8 @@ use std::time::Duration;
 use atomr_cluster::GossipPdu;
 use clap::Args;
 use cluster_quic::{
-    Address, BindError, ClusterTransport, Event, Events, Identity, MAX_FRAME, Peer,
-    RemoteMessageSink, RemoteTellRef, gossip_inbox,
+    Address, BindError, ClusterTransport, Event, Events, Identity, MAX_FRAME, Peer, RemoteTellRef,
+    gossip_inbox,
 };
 use tokio::time::timeout;
 
@@ -115,13 +115,6 @@ fn size(text: &str) -> Result<u64, String> {
     bytes.ok_or_else(|| format!("a tell's payload is limited to {MAX_SIZE} bytes"))
 }
 
-/// A sink that ignores all tells.
-struct Ignore;
-
-impl RemoteMessageSink for Ignore {
-    fn deliver(&self, _from: &Address, _tell: RemoteTellRef<'_>) {}
-}
-
 pub(crate) fn run(mut args: LoadArgs) -> Result<(), Failure> {
     crate::block_on(async {
         let (settings, identity) = (args.identity.settings()?, args.identity.load()?);
@@ -150,7 +143,8 @@ async fn load(args: &LoadArgs) -> Result<(), Failure> {
     };
     let node = args.node(&identity, &addresses)?;
     let (inbox, received) = gossip_inbox::<GossipPdu>(1024);
-    node.start(inbox, Arc::new(Ignore)).map_err(Failure::wrong)?;
+    let ignore = |_: &Address, _: RemoteTellRef<'_>| {};
+    node.start(inbox, Arc::new(ignore)).map_err(Failure::wrong)?;
     let peer = node.peer(args.target.address()).map_err(Failure::wrong)?;
     let mut events = node.events();
     if let Err(reason) = reach(args, &peer, &mut events, &mut stop).await {
@@ -249,13 +243,7 @@ impl LoadArgs {
     fn node(&self, identity: &Identity, to: &[SocketAddr]) -> Result<ClusterTransport, Failure> {
         let config = self
             .carrier
-            .apply(visitor::config(
-                &visitor::unique_system(),
-                identity,
-                &self.identity.settings()?,
-                to,
-                "load",
-            ))
+            .visitor(identity, &self.identity.settings()?, to, "load")
             .cluster(self.cluster.as_deref().unwrap_or(self.target.address().system()))
             .dial_timeout(self.patience.min(Duration::from_secs(5)))
             .retention(self.patience.max(Duration::from_millis(100)))
@@ -311,9 +299,7 @@ mod tests {
         let node = ClusterTransport::in_process(config.unwrap(), &network, "a").unwrap();
         node.start(gossip_inbox::<String>(1).0, RecordingSink::new()).unwrap();
         let nobody = "akka.quic://sys@nobody:1".parse().unwrap();
-        let [target_path, manifest] = ["/user/a", "text"].map(str::to_owned);
-        let tell = RemoteTell { target_path, manifest, payload: vec![1], sender_path: None };
-        node.tell(&nobody, tell).unwrap();
+        node.tell(&nobody, RemoteTell::new("/user/a", "text", [1])).unwrap();
         let (signals, receiver) = tokio::sync::mpsc::unbounded_channel();
         signals.send("SIGINT").unwrap();
         let begin = tokio::time::Instant::now();

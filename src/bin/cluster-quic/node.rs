@@ -24,13 +24,12 @@ use std::collections::HashMap;
 use std::io;
 use std::time::{Duration, Instant, SystemTime};
 
-use cluster_quic::{Address, Config, Event, IdentityFiles, Seeds};
+use cluster_quic::{Address, Config, Event, Seeds};
 use tokio::sync::Notify;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::failure::Failure;
-use crate::identity::Files;
 use crate::stop::Stop;
 use crate::words::{self, Level};
 pub(crate) use args::NodeArgs;
@@ -56,8 +55,7 @@ pub(crate) fn run(mut args: NodeArgs) -> Result<(), Failure> {
 
 async fn watch(args: &NodeArgs, config: Config) -> Result<(), Failure> {
     args.check_seeds().await?;
-    let Files { cert, key, ca } = args.identity.files()?;
-    let files = IdentityFiles::new(cert, key, ca);
+    let files = args.identity.files()?;
     let mut stop = Stop::new();
     let (node, mut events, mut delays) =
         ClusterNode::start(config, files, args.down_after.0).await?;

@@ -106,10 +106,10 @@ impl Ping {
     async fn run(&self) -> Result<(), Failure> {
         let files = self.identity.files()?;
         let identity = self.identity.load()?;
-        let ours = crate::certs::first_certificate(&files.cert);
-        let ours = ours.ok_or_else(|| {
-            Failure::wrong(format!("{} contains no certificate", files.cert.display()))
-        })?;
+        let [cert, ..] = files.paths();
+        let ours = crate::certs::first_certificate(cert);
+        let ours = ours
+            .ok_or_else(|| Failure::wrong(format!("{} contains no certificate", cert.display())))?;
         identity.warnings().iter().for_each(|warning| crate::say(warning));
         let ours = Description::of(&ours, SystemTime::now()).map_err(Failure::wrong)?;
         let mut outcome = Outcome::new(self.target.address(), self.json);
@@ -233,13 +233,7 @@ impl Ping {
         let system = self.target.address().system();
         let config = self
             .carrier
-            .apply(visitor::config(
-                &visitor::unique_system(),
-                identity,
-                &self.identity.settings()?,
-                addresses,
-                "ping",
-            ))
+            .visitor(identity, &self.identity.settings()?, addresses, "ping")
             .cluster(self.cluster.as_deref().unwrap_or(system))
             .dial_timeout(self.timeout)
             .build()

@@ -43,38 +43,44 @@ impl CarrierArgs {
         cli_support::dial_at(config, &self.via)
     }
 
-    /// Where to dial the node that advertises `address`.
+    /// The [`config`] of a temporary node with a system of its own, which uses this carrier.
+    pub(crate) fn visitor(
+        &self,
+        identity: &Identity,
+        settings: &Settings,
+        to: &[SocketAddr],
+        label: &str,
+    ) -> ConfigBuilder {
+        self.apply(config(&unique_system(), identity, settings, to, label))
+    }
+
+    /// Where to dial the node that advertises `address`. The result is never empty.
     ///
     /// # Errors
-    /// As [`resolve`].
+    /// A text that says why the host was not found.
     pub(crate) async fn resolve(
         &self,
         address: &Address,
         limit: Duration,
     ) -> Result<Vec<SocketAddr>, String> {
-        if self.via.is_empty() { resolve(address, limit).await } else { Ok(self.via.clone()) }
-    }
-}
-
-/// Looks up the host of an address. The result is never empty.
-///
-/// # Errors
-/// A text that says why the host was not found.
-async fn resolve(address: &Address, limit: Duration) -> Result<Vec<SocketAddr>, String> {
-    let host = address.host();
-    match timeout(limit, lookup_host((host, address.port()))).await {
-        Err(_) => Err(format!("resolving {host} timed out after {limit:?}")),
-        Ok(Err(error)) => Err(format!("cannot resolve {host}: {}", tame(&error.to_string()))),
-        Ok(Ok(found)) => {
-            let (zoneless, found): (Vec<_>, Vec<_>) = found.partition(lacks_zone);
-            match (found.is_empty(), zoneless.first()) {
-                (false, _) => Ok(found),
-                (true, None) => Err(format!("{host} has no address")),
-                (true, Some(to)) => Err(format!(
-                    "{ip} is link-local, so it needs the interface as its zone, such as [{ip}%eth0]:{}",
-                    to.port(),
-                    ip = to.ip()
-                )),
+        if !self.via.is_empty() {
+            return Ok(self.via.clone());
+        }
+        let host = address.host();
+        match timeout(limit, lookup_host((host, address.port()))).await {
+            Err(_) => Err(format!("resolving {host} timed out after {limit:?}")),
+            Ok(Err(error)) => Err(format!("cannot resolve {host}: {}", tame(&error.to_string()))),
+            Ok(Ok(found)) => {
+                let (zoneless, found): (Vec<_>, Vec<_>) = found.partition(lacks_zone);
+                match (found.is_empty(), zoneless.first()) {
+                    (false, _) => Ok(found),
+                    (true, None) => Err(format!("{host} has no address")),
+                    (true, Some(to)) => Err(format!(
+                        "{ip} is link-local, so it needs the interface as its zone, such as [{ip}%eth0]:{}",
+                        to.port(),
+                        ip = to.ip()
+                    )),
+                }
             }
         }
     }
@@ -86,7 +92,7 @@ fn lacks_zone(to: &SocketAddr) -> bool {
 
 /// The configuration of a temporary node that visits a node at one of `to`. It takes from `settings` only whom to trust.
 /// `label` stands for the wildcard in a name of its certificate.
-pub(crate) fn config(
+fn config(
     system: &str,
     identity: &Identity,
     settings: &Settings,
@@ -204,7 +210,7 @@ pub(crate) fn any(to: &[SocketAddr]) -> IpAddr {
 }
 
 /// A system name that no other node has. The visited node would take two nodes with the same address for one that has restarted.
-pub(crate) fn unique_system() -> String {
+fn unique_system() -> String {
     // Its keys come from the operating system's random number generator.
     format!(
         "{}{:016x}",

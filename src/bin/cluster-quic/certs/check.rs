@@ -4,13 +4,12 @@ use std::io::{self, Write};
 use std::time::{Duration, SystemTime};
 
 use cluster_quic::cli_support::{self, Issuer, Part, Report};
-use cluster_quic::{Identity, Naming, Settings};
+use cluster_quic::{Identity, IdentityFiles, Naming, Settings};
 use serde::Serialize;
 
 use super::contents::{Contents, Kind};
 use crate::certificate::Description;
 use crate::failure::{Failure, verdict};
-use crate::identity::Files;
 use crate::report::{Line, json};
 
 /// How long before a certificate expires the command recommends to renew it.
@@ -25,13 +24,13 @@ struct Output<'a> {
 }
 
 pub(super) fn run(
-    files: &Files,
+    files: &IdentityFiles,
     settings: &Settings,
     names: &[String],
     as_json: bool,
 ) -> Result<(), Failure> {
     let now = SystemTime::now();
-    let mut read = [&files.cert, &files.key, &files.ca].map(|path| Contents::read(path));
+    let mut read = files.paths().map(Contents::read);
     let mut lines = Vec::from_iter(put_in_order(&mut read, now));
     let report = Report::of(read.each_ref().map(|file| &*file.path), now);
     let leaf = read[0].certificates.first().and_then(|der| Description::of(der, now).ok());

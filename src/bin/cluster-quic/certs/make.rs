@@ -8,7 +8,7 @@ use cluster_quic::{DevCa, DevCertError, Identity};
 
 use crate::certificate::day;
 use crate::failure::Failure;
-use crate::identity::Files;
+use crate::identity::files_within;
 
 pub(super) fn init(dir: &Path, name: &str, force: bool) -> Result<(), Failure> {
     let (certificate, key) = (dir.join("ca.pem"), dir.join("ca-key.pem"));
@@ -83,7 +83,8 @@ pub(super) fn issue(
     let out = &mut io::stdout().lock();
     writeln!(out, "A certificate for {}", files.names.join(", "))?;
     writeln!(out, "valid until {}:", day(files.not_after))?;
-    let Files { cert, key, ca } = Files::within(dir, &name);
+    let written = files_within(dir, &name);
+    let [cert, key, ca] = written.paths();
     writeln!(out, "  --cert {}", cert.display())?;
     writeln!(out, "  --key  {} (readable only by you)", key.display())?;
     writeln!(out, "  --ca   {}", ca.display())?;

@@ -1,7 +1,7 @@
 //! Fetches a node's certificate when no association is possible. It starts a TLS handshake and breaks it off as
 //! soon as the certificate arrives, so the node is never trusted and no data is exchanged.
 
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,21 +10,20 @@ use quinn::{ClientConfig, Endpoint};
 use rustls::DigitallySignedStruct;
 use rustls::SignatureScheme;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::default_provider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::time::timeout;
 
 use crate::sync::Mutex;
+use crate::visitor::any;
 
 /// The library's protocol name. Without it the node would break the handshake off first.
 const ALPN: &[u8] = b"cluster-quic/1";
 
 /// Returns the certificate (DER) that the server at `to` shows for `host`, if it shows one.
 pub(super) async fn certificate(to: SocketAddr, host: &str, limit: Duration) -> Option<Vec<u8>> {
-    let provider = Arc::new(default_provider());
-    let seen = Arc::new(Look { seen: Mutex::default(), provider: Arc::clone(&provider) });
-    let mut tls = rustls::ClientConfig::builder_with_provider(provider)
+    let seen = Arc::new(Look { seen: Mutex::default() });
+    let mut tls = rustls::ClientConfig::builder_with_provider(Arc::new(default_provider()))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .ok()?
         .dangerous()
@@ -32,9 +31,7 @@ pub(super) async fn certificate(to: SocketAddr, host: &str, limit: Duration) -> 
         .with_no_client_auth();
     tls.alpn_protocols = vec![ALPN.to_vec()];
     let config = ClientConfig::new(Arc::new(QuicClientConfig::try_from(tls).ok()?));
-    let any =
-        if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let endpoint = Endpoint::client(SocketAddr::new(any, 0)).ok()?;
+    let endpoint = Endpoint::client(SocketAddr::new(any(&[to]), 0)).ok()?;
     // This always fails, because the verifier refuses the certificate.
     let _ = timeout(limit, endpoint.connect_with(config, to, host).ok()?).await;
     let _ = timeout(Duration::from_millis(200), endpoint.wait_idle()).await;
@@ -45,7 +42,6 @@ pub(super) async fn certificate(to: SocketAddr, host: &str, limit: Duration) -> 
 #[derive(Debug)]
 struct Look {
     seen: Mutex<Option<Vec<u8>>>,
-    provider: Arc<CryptoProvider>,
 }
 
 impl ServerCertVerifier for Look {
@@ -80,6 +76,6 @@ impl ServerCertVerifier for Look {
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
+        default_provider().signature_verification_algorithms.supported_schemes()
     }
 }

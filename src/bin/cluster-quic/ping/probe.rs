@@ -5,12 +5,14 @@
 //! log.
 
 use std::io;
-use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use aws_lc_rs::rand;
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout_at};
+
+use crate::visitor::any;
 
 /// One of the versions that are reserved for this purpose (RFC 9000, section 15).
 const NO_VERSION: [u8; 4] = [0x5a, 0x6a, 0x7a, 0x8a];
@@ -52,9 +54,7 @@ fn judged(answer: io::Result<Answer>) -> Answer {
 }
 
 async fn asked(to: SocketAddr, limit: Duration, again: Duration) -> io::Result<Answer> {
-    let any =
-        if to.is_ipv4() { Ipv4Addr::UNSPECIFIED.into() } else { Ipv6Addr::UNSPECIFIED.into() };
-    let socket = UdpSocket::bind(SocketAddr::new(any, 0)).await?;
+    let socket = UdpSocket::bind(SocketAddr::new(any(&[to]), 0)).await?;
     // Only a connected socket reports ICMP errors.
     socket.connect(to).await?;
     let mut questions = Vec::new();
