@@ -2,28 +2,20 @@
 
 use std::time::SystemTime;
 
-use cluster_quic::{Address, AssociationError, CertificateOf, Event, LostReason};
+use cluster_quic::{AssociationError, CertificateOf, Event, LostReason};
+use serde::Serialize;
 
 use crate::certificate::{day, valid_until};
 use crate::figures::{bytes, span, thousands};
 use crate::report::tame;
 
 /// Whether an event is good or bad news.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
 pub(crate) enum Level {
     Good,
     Plain,
     Bad,
-}
-
-impl Level {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Good => "good",
-            Self::Plain => "plain",
-            Self::Bad => "bad",
-        }
-    }
 }
 
 /// Describes an event in one line. Returns `None` for events that do not matter to the operator.
@@ -142,7 +134,7 @@ pub(crate) fn lost_because(reason: LostReason) -> &'static str {
 }
 
 /// Returns an address without its scheme, which is the same for all nodes.
-pub(crate) fn short(address: &Address) -> String {
+pub(crate) fn short(address: &impl ToString) -> String {
     let full = address.to_string();
     full.split_once("://").map_or(full.clone(), |(_, rest)| rest.to_owned())
 }
@@ -172,7 +164,7 @@ mod tests {
     #[test]
     fn events_that_an_operator_has_to_act_on_are_described() {
         let now = SystemTime::UNIX_EPOCH + Duration::from_secs(1_800_000_000);
-        let peer: Address = "akka.quic://sys@host:1".parse().unwrap();
+        let peer: cluster_quic::Address = "akka.quic://sys@host:1".parse().unwrap();
         let (lane, minute) = (cluster_quic::Lane::Tell(3), Duration::from_secs(60));
         let day = 24 * 60 * minute;
         let stuck =

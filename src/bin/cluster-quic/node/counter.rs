@@ -1,9 +1,9 @@
 //! The node's sink. It counts tells, and does nothing else with them.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use cluster_quic::{Address, RemoteMessageSink, RemoteTellRef};
+use serde::Serialize;
 
 /// The path that the command `load` sends to, or to paths below it such as `/user/load/3`.
 pub(crate) const LOAD: &str = "/user/load";
@@ -22,17 +22,13 @@ struct Count {
 }
 
 /// How many tells, and the bytes of their payloads.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub(crate) struct Counted {
     pub(crate) tells: u64,
     pub(crate) bytes: u64,
 }
 
 impl Counter {
-    pub(crate) fn new() -> Arc<Self> {
-        Arc::default()
-    }
-
     /// Returns the counts for the targets of `load`, and for all others.
     pub(crate) fn read(&self) -> (Counted, Counted) {
         (self.load.read(), self.others.read())
@@ -61,7 +57,7 @@ mod tests {
 
     #[test]
     fn tells_of_load_are_counted_separately() {
-        let counter = Counter::new();
+        let counter = Counter::default();
         let from = "akka.quic://sys@host:1".parse().unwrap();
         for target_path in ["/user/load", "/user/load/7", "/user/loader", "/user/x", "/user/loa"] {
             let payload = b"abc";

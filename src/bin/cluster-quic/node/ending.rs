@@ -49,10 +49,7 @@ pub(super) fn print(report: &ShutdownReport, model: &Model, as_json: bool) -> io
                 "seconds": report.took.as_secs_f64(),
                 "acknowledged": report.acknowledged,
                 "lost": lost,
-                "received": {
-                    "load": { "tells": model.load.tells, "bytes": model.load.bytes },
-                    "others": { "tells": model.others.tells, "bytes": model.others.bytes },
-                },
+                "received": { "load": model.load, "others": model.others },
             }
         });
         writeln!(out, "{line}")?;
@@ -95,6 +92,7 @@ pub(super) fn verdict(report: &ShutdownReport) -> Result<(), Failure> {
 mod tests {
     use super::*;
     use cluster_quic::{Config, Event, InProcessNetwork, RecordingSink, RemoteTell, gossip_inbox};
+    use futures_util::FutureExt;
     use tokio::sync::Notify;
 
     const LONG: Duration = Duration::from_secs(3600);
@@ -113,9 +111,7 @@ mod tests {
         let nobody: Address = "akka.quic://sys@nobody:1".parse().unwrap();
         let mut events = a.events();
         for to in [&nobody, b.address()] {
-            let [target_path, manifest] = ["/user/a", "text"].map(str::to_owned);
-            a.tell(to, RemoteTell { target_path, manifest, payload: vec![1], sender_path: None })
-                .unwrap();
+            a.tell(to, RemoteTell::new("/user/a", "text", [1])).unwrap();
         }
         let hurry = Notify::new();
         let lost = async {
@@ -140,17 +136,8 @@ mod tests {
         let a = node(&network, "a");
         let hurry = Notify::new();
         let mut ending = Box::pin(end(&a, std::future::pending(), LONG, hurry.notified()));
-        assert!(at_once(&mut ending).await.is_none(), "it should still be leaving");
+        assert!(ending.as_mut().now_or_never().is_none(), "it should still be leaving");
         hurry.notify_one();
         assert!(verdict(&ending.await).is_ok());
-    }
-
-    /// Returns the future's result if it is ready at once.
-    async fn at_once<T>(future: impl Future<Output = T>) -> Option<T> {
-        tokio::select! {
-            biased;
-            result = future => Some(result),
-            () = std::future::ready(()) => None,
-        }
     }
 }

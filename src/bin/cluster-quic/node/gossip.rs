@@ -39,16 +39,6 @@ struct Peers {
     knowing: HashSet<Address>,
 }
 
-impl Peers {
-    fn silence(&mut self) {
-        self.silent = true;
-    }
-
-    fn knows(&self, peer: &Address) -> bool {
-        self.knowing.contains(peer)
-    }
-}
-
 impl GossipTransport for Gossiping {
     fn send(&self, target: &AtomrAddress, pdu: GossipPdu) {
         let Ok(to) = Address::try_from(target) else {
@@ -173,11 +163,12 @@ impl Gossiping {
         goodbye: &GossipPdu,
         limit: Duration,
     ) {
-        self.peers.lock().silence();
+        self.peers.lock().silent = true;
         let begin = Instant::now();
         while begin.elapsed() < limit {
-            let waiting =
-                members.iter().filter(|to| self.is_connected(to) && !self.peers.lock().knows(to));
+            let waiting = members
+                .iter()
+                .filter(|to| self.is_connected(to) && !self.peers.lock().knowing.contains(to));
             let waiting: Vec<_> = waiting.collect();
             if waiting.is_empty() {
                 return;

@@ -70,7 +70,7 @@ impl ClusterNode {
         let (inbox, received) = gossip_inbox(INBOX);
         let (delays_in, delays) = unbounded_channel();
         tokio::spawn(Arc::clone(&gossip).receive(received, daemon.gossip_inbox(), delays_in));
-        let counter = Counter::new();
+        let counter = Arc::new(Counter::default());
         daemon.join(Member::new(own.clone(), vec![]));
         // Start the transport only when this node is Up. Otherwise other members could learn that it is Joining,
         // and spread that later: atomr's merge keeps the entry that arrives last.

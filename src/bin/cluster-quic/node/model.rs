@@ -101,7 +101,7 @@ impl Model {
                     Status::Down => Level::Bad,
                     _ => Level::Plain,
                 };
-                self.journal.add(clock, level, format!("{name} is {}", status.name()));
+                self.journal.add(clock, level, format!("{name} is {status:?}"));
             }
         }
         for node in self.nodes.iter().filter(|node| node.status.is_some()) {

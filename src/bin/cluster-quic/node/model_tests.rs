@@ -1,10 +1,13 @@
-use super::super::sample::LinkFigures;
+use cluster_quic::LinkStats;
+
 use super::*;
 
 const SECOND: Duration = Duration::from_secs(1);
 
 pub(super) fn peer(address: &str, lanes: Vec<LaneSample>) -> PeerSample {
-    let figures = LinkFigures { rtt: Duration::from_micros(310), cwnd: 120_000, mtu: 1452 };
+    let mut figures = LinkStats::default();
+    figures.rtt = Duration::from_micros(310);
+    (figures.congestion_window, figures.mtu) = (120_000, 1452);
     PeerSample {
         address: address.into(),
         link: Link::Connected,

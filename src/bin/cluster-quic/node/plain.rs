@@ -33,8 +33,7 @@ impl Plain {
         for entry in model.journal.since(&mut self.seen) {
             let at = timestamp(entry.at);
             if self.json {
-                let (level, text) = (entry.level.name(), &entry.text);
-                writeln!(out, "{}", json!({"at": at, "event": text, "level": level}))?;
+                writeln!(out, "{}", json!({"at": at, "event": entry.text, "level": entry.level}))?;
             } else {
                 let mark = if entry.level == crate::words::Level::Bad { "!" } else { " " };
                 writeln!(out, "{at} {mark} {}", entry.text)?;
@@ -93,10 +92,7 @@ fn status_json(model: &Model) -> Value {
             "queued_bytes": all.queued_bytes,
             "in_flight_bytes": all.in_flight_bytes,
             "lost": all.lost,
-            "received": {
-                "load": { "tells": model.load.tells, "bytes": model.load.bytes },
-                "others": { "tells": model.others.tells, "bytes": model.others.bytes },
-            },
+            "received": { "load": model.load, "others": model.others },
             "gossip_round_trip_ms": model.gossip.percentiles().map(|of| json!({
                 "number": of.number, "p50": ms(of.p50), "p99": ms(of.p99), "max": ms(of.max),
             })),

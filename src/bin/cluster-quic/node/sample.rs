@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use atomr_cluster::{DaemonSnapshot, MemberStatus};
 use cluster_quic::cli_support::escape;
-use cluster_quic::{Lane, LaneStats, PeerState, PeerStats, ReceivedStats};
+use cluster_quic::{Lane, LaneStats, LinkStats, PeerState, PeerStats, ReceivedStats};
 
 use super::counter::Counted;
+use crate::words::short;
 
 /// A node's statistics at one moment.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -21,7 +22,7 @@ pub(crate) struct Sample {
     pub(crate) gossip_waits: Option<Duration>,
 }
 
-/// A member's status, with fewer values than atomr's own.
+/// A member's status, with fewer values than atomr's own. Users see the names of the variants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Status {
     Joining,
@@ -29,18 +30,6 @@ pub(crate) enum Status {
     Leaving,
     Exiting,
     Down,
-}
-
-impl Status {
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Joining => "Joining",
-            Self::Up => "Up",
-            Self::Leaving => "Leaving",
-            Self::Exiting => "Exiting",
-            Self::Down => "Down",
-        }
-    }
 }
 
 impl From<MemberStatus> for Status {
@@ -61,7 +50,7 @@ pub(crate) struct PeerSample {
     pub(crate) address: String,
     pub(crate) link: Link,
     pub(crate) incarnation: Option<String>,
-    pub(crate) figures: Option<LinkFigures>,
+    pub(crate) figures: Option<LinkStats>,
     /// The bytes of tells sent that the peer has not acknowledged yet.
     pub(crate) in_flight_bytes: u64,
     pub(crate) lanes: Vec<LaneSample>,
@@ -75,14 +64,6 @@ pub(crate) enum Link {
     Connecting(Duration),
     Idle,
     Quarantined,
-}
-
-/// The figures of a connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct LinkFigures {
-    pub(crate) rtt: Duration,
-    pub(crate) cwnd: u64,
-    pub(crate) mtu: u16,
 }
 
 /// One lane in both directions. All counters begin when the peer became known.
@@ -125,19 +106,15 @@ impl LaneSample {
 impl Sample {
     /// Combines the statistics of the transport and the daemon.
     pub(crate) fn new(peers: &[PeerStats], daemon: &DaemonSnapshot) -> Self {
-        let short = |address: String| match address.split_once("://") {
-            Some((_, rest)) => rest.to_owned(),
-            None => address,
-        };
         let mut members: Vec<_> = daemon.state.members.iter().collect();
         members.sort_by_key(|member| member.address.to_string());
         let members =
-            members.iter().map(|m| (short(escape(&m.address.to_string())), m.status.into()));
+            members.iter().map(|m| (short(&escape(&m.address.to_string())), m.status.into()));
         let mut peers: Vec<_> = peers.iter().map(PeerSample::from).collect();
         peers.sort_by(|a, b| a.address.cmp(&b.address));
         Self {
             members: members.collect(),
-            leader: daemon.leader.as_ref().map(|leader| short(escape(&leader.to_string()))),
+            leader: daemon.leader.as_ref().map(|leader| short(&escape(&leader.to_string()))),
             peers,
             ..Self::default()
         }
@@ -152,16 +129,11 @@ impl From<&PeerStats> for PeerSample {
             PeerState::Connecting => Link::Connecting(peer.unreachable_for.unwrap_or_default()),
             _ => Link::Idle,
         };
-        let figures = |link: cluster_quic::LinkStats| LinkFigures {
-            rtt: link.rtt,
-            cwnd: link.congestion_window,
-            mtu: link.mtu,
-        };
         Self {
-            address: crate::words::short(&peer.address),
+            address: short(&peer.address),
             link,
             incarnation: peer.incarnation.map(|incarnation| incarnation.to_string()),
-            figures: peer.link.map(figures),
+            figures: peer.link,
             in_flight_bytes: peer.tells().in_flight_bytes,
             lanes: lanes(&peer.lanes, &peer.received),
         }

@@ -78,23 +78,15 @@ impl Drop for Screen {
     }
 }
 
-fn read(sender: &UnboundedSender<Input>) {
+fn read(sender: &UnboundedSender<Input>) -> io::Result<()> {
     while !sender.is_closed() {
-        let input = match event::poll(LOOK) {
-            Ok(false) => continue,
-            Ok(true) => event::read(),
-            Err(_) => return,
-        };
-        let input = match input {
-            Ok(input) => meaning(&input),
-            Err(_) => return,
-        };
-        if let Some(input) = input
-            && sender.send(input).is_err()
+        if event::poll(LOOK)?
+            && let Some(input) = meaning(&event::read()?)
         {
-            return;
+            let _ = sender.send(input);
         }
     }
+    Ok(())
 }
 
 fn meaning(event: &Event) -> Option<Input> {

@@ -168,7 +168,7 @@ fn node_row<'a>(
     palette: Palette,
 ) -> Row<'a> {
     let status = match node.status {
-        Some(status) => Cell::new(status.name()).style(match status {
+        Some(status) => Cell::new(format!("{status:?}")).style(match status {
             Status::Up => palette.good(),
             Status::Down => palette.bad(),
             _ => palette.waiting(),
@@ -197,7 +197,12 @@ fn node_row<'a>(
     }
     let figures = peer.and_then(|peer| Some((peer, peer.figures?)));
     let texts = figures.map_or_else(Default::default, |(peer, link)| {
-        [delay(link.rtt), bytes(peer.in_flight_bytes), bytes(link.cwnd), link.mtu.to_string()]
+        [
+            delay(link.rtt),
+            bytes(peer.in_flight_bytes),
+            bytes(link.congestion_window),
+            link.mtu.to_string(),
+        ]
     });
     cells.extend(texts.map(right));
     Row::new(cells)
@@ -235,16 +240,7 @@ fn draw_lanes(
         figures += &format!("   not for /user/load: {}", thousands(model.others.tells));
     }
     let inner = part(frame, area, "Tells", Line::from(figures));
-    let widths = [
-        Constraint::Length(6),
-        Constraint::Fill(1),
-        Constraint::Fill(1),
-        Constraint::Fill(1),
-        Constraint::Fill(1),
-        Constraint::Fill(1),
-        Constraint::Fill(1),
-        Constraint::Fill(1),
-    ];
+    let widths = [Constraint::Length(6)].into_iter().chain([Constraint::Fill(1); 7]);
     let heads = [
         ("  lane", false),
         ("queued", true),

@@ -1,9 +1,10 @@
 use std::time::{Duration, Instant, SystemTime};
 
+use cluster_quic::LinkStats;
 use ratatui::Terminal;
 use ratatui::backend::TestBackend;
 
-use super::super::sample::{LaneSample, LinkFigures, PeerSample, Sample};
+use super::super::sample::{LaneSample, PeerSample, Sample};
 use super::*;
 use crate::node::counter::Counted;
 
@@ -13,7 +14,9 @@ fn busy(members: usize) -> Model {
     let address = "akka.quic://demo@127.0.0.1:4400".to_owned();
     let mut model =
         Model::new(address, "demo@127.0.0.1:4400".into(), "#1795688336833891".into(), begin);
-    let figures = LinkFigures { rtt: Duration::from_micros(310), cwnd: 120_000, mtu: 1452 };
+    let mut figures = LinkStats::default();
+    figures.rtt = Duration::from_micros(310);
+    (figures.congestion_window, figures.mtu) = (120_000, 1452);
     let peer = |address: &str, lanes: Vec<LaneSample>| PeerSample {
         address: address.into(),
         link: Link::Connected,
