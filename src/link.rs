@@ -172,8 +172,9 @@ pub(crate) struct Echo {
     pub(crate) outstanding: bool,
     /// Acknowledgements of new ack-eliciting packets.
     pub(crate) acks: u64,
-    /// Packets received from the peer.
+    /// Packets received from the peer, and sent to it.
     pub(crate) heard: u64,
+    pub(crate) sent: u64,
     /// The latest RTT sample, with the peer's delays.
     pub(crate) latest_rtt: Option<Duration>,
     /// For a link that this node has dialled: handshakes that the peer may have made with this node.

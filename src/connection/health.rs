@@ -183,8 +183,11 @@ impl Health {
     pub(super) fn compare(&mut self, other: Echo) -> bool {
         let Some(silence) = &mut self.silence else { return false };
         let responded = silence.other.replace(other.acks).is_some_and(|n| n != other.acks);
-        silence.outlived = (silence.outlived + if responded { 1.0 } else { -0.5 }).max(0.0);
-        silence.has_working_port |= responded && other.uses_own_port && self.last.uses_own_port;
+        // A new connection repeats its probes quickly, so it gets responses even on a path that loses most packets.
+        let Echo { heard, sent, sizes, .. } = other;
+        let works = responded && 3 * heard >= sent && 3 * sizes.lost_packets <= sent;
+        silence.outlived = (silence.outlived + if works { 1.0 } else { -0.5 }).max(0.0);
+        silence.has_working_port |= works && other.uses_own_port && self.last.uses_own_port;
         responded
     }
 
@@ -407,6 +410,9 @@ mod tests {
         let mut connection = Connection::with_rtt(MS);
         connection.next_verdict();
         assert!((0..50).all(|_| !connection.health.compare(Echo::default())));
+        for acks in (0..50).rev() {
+            connection.health.compare(Echo { acks, heard: 10, sent: 100, ..Echo::default() });
+        }
         for acks in 1..=u64::from(OUTLIVED_AS_DIALLER) {
             assert!(!connection.health.is_outlived());
             connection.health.compare(Echo { acks, ..Echo::default() });

@@ -310,7 +310,8 @@ impl Link for QuicLink {
         let (lost_packets, lost_bytes) = (stats.path.lost_packets, stats.path.lost_bytes);
         let sizes = Sizes { lost_packets, lost_bytes, ..echo.sizes };
         let uses_own_port = echo.uses_own_port && self.carrier == Carrier::Udp;
-        Echo { heard: stats.udp_rx.datagrams, handshakes, uses_own_port, sizes, ..echo }
+        let (heard, sent) = (stats.udp_rx.datagrams, stats.udp_tx.datagrams);
+        Echo { heard, sent, handshakes, uses_own_port, sizes, ..echo }
     }
 
     fn probe(&self, probe: Probe) {
