@@ -146,7 +146,8 @@ pub struct LinkStats {
     /// Packets that were sent over this connection and declared lost. [`PeerStats::lost_packets`] counts those of all
     /// connections.
     pub lost_packets: u64,
-    /// Packets sent over this connection. [`PeerStats::sent_packets`] counts those of all connections.
+    /// Packets sent over this connection. [`PeerStats::sent_packets`] counts those of all connections. Both include the packets that
+    /// the node discards and repeats while acknowledgements are missing.
     pub sent_packets: u64,
     /// Whether the node's socket sends many packets in one system call (GSO). Without that, bulk traffic takes several times as
     /// much CPU time.

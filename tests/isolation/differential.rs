@@ -168,7 +168,12 @@ fn backlogged_dialler_migrates() {
     assert_harmless("backlogged_dialler_migrates", Change::Filter, 1..2, false);
 }
 
-/// The fillers of a fall overflow such a queue.
+#[test]
+fn shrinking_mtu_on_a_lan_needs_no_splitting() {
+    assert_harmless("shrinking_mtu_on_a_lan_needs_no_splitting", Change::Mtu(1300), 0..2, false);
+}
+
+/// A single large packet may overflow such a queue.
 #[test]
 fn large_packets_end_behind_a_short_queue() {
     let lan = Pipe { rate: Some(RATE), queue: 500_000, ..Pipe::default() };
@@ -207,11 +212,9 @@ fn shrinking_mtu_breaks_no_stream() {
         (pipe, episode)
     };
     let survives = |seed| {
-        for may_split in [true, false] {
-            let (pipe, episode) = path(seed);
-            let harm = simulate(async || run(seed, &pipe, vec![episode], may_split).await);
-            assert!(!harm.broken && !harm.replaced, "may split: {may_split}, {harm:?}");
-        }
+        let (pipe, episode) = path(seed);
+        let harm = simulate(async || run(seed, &pipe, vec![episode], true).await);
+        assert!(!harm.broken && !harm.replaced, "{harm:?}");
     };
     over_seeds("shrinking_mtu_breaks_no_stream", 16, survives, |seed| format!("{:?}", path(seed)));
 }

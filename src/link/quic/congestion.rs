@@ -185,6 +185,8 @@ struct Observed {
     gate: Gate,
     /// As in [`Sent`].
     unvalidated: Option<u32>,
+    /// At least the bytes that are really in flight.
+    in_flight: u64,
     /// Bytes of discarded packets that quinn takes to be in flight, and when the first were made. `inner` never learns of them.
     discarded: u64,
     discarded_since: Option<Instant>,
@@ -194,13 +196,14 @@ struct Observed {
 
 impl Observed {
     fn boxed(inner: Box<dyn Controller>, path: Arc<Path>, size: large::Size) -> Box<Self> {
-        let (gate, discarded, discarded_since, acked) = Default::default();
+        let (gate, in_flight, discarded, discarded_since, acked) = Default::default();
         Box::new(Self {
             inner,
             path,
             size,
             gate,
             unvalidated: Some(0),
+            in_flight,
             discarded,
             discarded_since,
             acked,
@@ -218,10 +221,13 @@ impl Controller for Observed {
         let (is_limited, is_response) = tasks::take_send();
         let sent = Sent { size: self.size, bytes, unvalidated: self.unvalidated, is_response };
         self.unvalidated = self.unvalidated.map(|sends| sends.saturating_add(1));
+        let is_limited =
+            is_limited && self.in_flight + bytes > self.inner.metrics().congestion_window;
         let egress = self.path.on_sent(now, sent, is_limited);
         let is_discarded = egress.once.is_some_and(Split::discards);
         self.set_egress(egress);
         if !is_discarded {
+            self.in_flight += bytes;
             return self.inner.on_sent(now, bytes, last_packet_number);
         }
         self.discarded_since = self.discarded_since.filter(|_| self.discarded > 0).or(Some(now));
@@ -261,9 +267,10 @@ impl Controller for Observed {
             self.path.on_unvalidated_ack();
         }
         self.discarded = self.discarded.min(in_flight);
+        self.in_flight = in_flight - self.discarded;
         let egress = self.path.on_ack(now, self.acked.take(), in_flight);
         self.set_egress(egress);
-        self.inner.on_end_acks(now, in_flight - self.discarded, app_limited, largest);
+        self.inner.on_end_acks(now, self.in_flight, app_limited, largest);
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, persistent: bool, lost: u64) {
@@ -271,6 +278,7 @@ impl Controller for Observed {
         self.discarded -= own;
         // An ECN mark has no lost bytes. This node asks for none, so the path is broken.
         if lost > own {
+            self.in_flight = self.in_flight.saturating_sub(lost - own);
             let (dropped, egress) = self.path.on_loss(now, sent, lost - own);
             self.set_egress(egress);
             self.inner.on_congestion_event(now, sent, persistent, dropped);

@@ -255,7 +255,7 @@ impl Path {
             || self.exempt.fetch_update(Relaxed, Relaxed, |left| left.checked_sub(1)).is_ok()
     }
 
-    /// Returns how the packets leave that quinn has just made. `is_limited`: whether they are subject to the congestion window.
+    /// Returns how the packets leave that quinn has just made. `is_limited`: whether they exceed the congestion window.
     pub(super) fn on_sent(self: &Arc<Self>, now: Instant, sent: Sent, is_limited: bool) -> Egress {
         let state = &mut *self.state();
         let may_leave = || !is_limited || sent.is_response || self.take_exempt();

@@ -9,7 +9,7 @@
 //! so does one that falls.
 
 use std::mem::{replace, take};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use quinn::Side;
 
@@ -20,6 +20,9 @@ use crate::wire::parts::Token;
 
 /// The most round trips for which a connection pings. Even on loopback they outlast quinn's least loss delay of 1 ms.
 const MAX_PINGS: u32 = 128;
+
+/// A [`Doubt`] lapses after this time.
+const DOUBT: Duration = Duration::from_secs(3);
 
 /// At a loss of 20 %, so many copies of its parts let 90 % of large packets arrive instead of 5 %.
 const COPIES: usize = 3;
@@ -107,8 +110,8 @@ struct Silence {
 #[derive(Debug, Clone, Copy)]
 struct Doubt {
     at: Instant,
-    /// Whether an acknowledgement has come since.
-    is_over: bool,
+    /// When the first acknowledgement after it came.
+    ended: Option<Instant>,
 }
 
 /// What quinn has made for one send.
@@ -262,9 +265,11 @@ impl Policy {
         }
         self.newest_long = self.newest_long.max(ack.newest_long);
         self.doubt.take_if(|doubt| {
-            doubt.is_over = true;
+            doubt.ended.get_or_insert(now);
             ack.newest_long > Some(doubt.at)
         });
+        // Without fillers, only data can make quinn find a black hole.
+        self.change.take_if(|_| self.offer.is_none() && !ack.has_discards);
         let Pings { count, last, .. } = self.pings;
         if (self.change.is_some() || ack.has_discards) && Some(ack.newest) >= last {
             self.pings = Pings { count: count + 1, last: Some(now), is_due: count < MAX_PINGS };
@@ -314,10 +319,12 @@ impl Policy {
 
     /// `sent`: when the packets left that give reason for it.
     fn doubt(&mut self, now: Instant, sent: Instant) {
-        let last = self.doubt.replace(Doubt { at: now, is_over: false });
-        if last.is_some_and(|last| last.is_over && sent >= last.at) {
-            self.begin(Change::Fall);
+        match self.doubt.and_then(|last| last.ended) {
+            Some(ended) if sent < ended => return,
+            Some(ended) if sent < ended + DOUBT => self.begin(Change::Fall),
+            _ => {}
         }
+        self.doubt = Some(Doubt { at: now, ended: None });
     }
 
     /// A rise that is running begins anew, but a fall goes on.

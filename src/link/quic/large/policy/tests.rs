@@ -157,3 +157,27 @@ fn a_second_silence_falls_unless_full_packets_were_acknowledged() {
         assert_eq!(flow.0.change, change);
     }
 }
+
+#[test]
+fn one_outage_is_no_reason_to_fall() {
+    let mut flow = Flow::new();
+    flow.0.on_probe();
+    flow.send(1471, false, false);
+    let last_probe = flow.1 + 100 * MS;
+    flow.1 = last_probe + 10 * MS;
+    flow.ack(50, true);
+    flow.0.on_loss(flow.1, last_probe, 20_000);
+    assert_eq!(flow.0.change, None);
+}
+
+#[test]
+fn a_fall_without_fillers_ends_with_the_backlog() {
+    let mut flow = Flow::new();
+    flow.0.offer = None;
+    flow.0.begin(Change::Fall);
+    let gates = [true, false].map(|has_discards| {
+        flow.ack(50, has_discards);
+        flow.0.gate()
+    });
+    assert_eq!(gates, [Gate::Drain, Gate::Window]);
+}
