@@ -327,7 +327,7 @@ impl Policy {
         self.doubt = Some(Doubt { at: now, ended: None });
     }
 
-    /// A rise that is running begins anew, but a fall goes on.
+    /// Starts a change. It restarts or replaces a rise in progress, but never interrupts a fall.
     fn begin(&mut self, change: Change) {
         if self.size.mtu > MIN_MTU + 4 * FULL && self.change != Some(Change::Fall) {
             if self.change.replace(change).is_none() {
