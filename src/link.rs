@@ -181,8 +181,6 @@ pub(crate) struct Echo {
     pub(crate) handshakes: u32,
     /// How often the link has moved to another local port.
     pub(crate) migrations: u32,
-    /// Whether its packets leave from the UDP port that this node listens on.
-    pub(crate) uses_own_port: bool,
     pub(crate) sizes: Sizes,
 }
 

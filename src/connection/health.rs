@@ -22,10 +22,6 @@ pub(super) const INTERVAL: Duration = Duration::from_millis(125);
 
 const MAX_PROBE_GAP: Duration = Duration::from_millis(500);
 
-/// After a long round trip, the silence is likely to be a queue, so no other port is tried for up to this time. A needless trial does
-/// harm: the peer follows to the port, and may send little until it has validated that.
-const MAX_QUEUE: Duration = Duration::from_secs(1);
-
 /// A probe and its acknowledgement wait so often for a task of this node to run.
 const SCHEDULING_ROUNDS: u32 = 5;
 
@@ -87,8 +83,6 @@ struct Silence {
     /// of one back, because a few responses among many losses are chance.
     other: Option<u64>,
     outlived: f32,
-    /// Whether that connection has had responses on the same port as this one.
-    has_working_port: bool,
 }
 
 /// A run of losses in which no packet of the lost ones' size was acknowledged.
@@ -162,10 +156,7 @@ impl Health {
                     return None;
                 }
                 (silence.probes, silence.probed) = (silence.probes + 1, silence.length);
-                let queue = MAX_QUEUE.min(2 * echo.latest_rtt.unwrap_or_default());
-                let migrates = silence.length >= queue && !silence.has_working_port;
-                let is_other = migrates && silence.probes % 2 == 0;
-                Some(if is_other { Probe::OtherPort } else { Probe::SamePort })
+                Some(if silence.probes % 2 == 0 { Probe::OtherPort } else { Probe::SamePort })
             }
             silence => {
                 // The acceptor cannot migrate. If it runs into a silence, the dialler sees only its new handshake.
@@ -187,7 +178,6 @@ impl Health {
         let Echo { heard, sent, sizes, .. } = other;
         let works = responded && 3 * heard >= sent && 3 * sizes.lost_packets <= sent;
         silence.outlived = (silence.outlived + if works { 1.0 } else { -0.5 }).max(0.0);
-        silence.has_working_port |= works && other.uses_own_port && self.last.uses_own_port;
         responded
     }
 
@@ -307,19 +297,6 @@ mod tests {
         connection.echo.outstanding = true;
         let (same, other) = (Some(Probe::SamePort), Some(Probe::OtherPort));
         assert_eq!([(); 5].map(|()| connection.check()), [None, same, other, same, other]);
-    }
-
-    #[test]
-    fn no_other_port_is_tried_behind_a_queue_or_if_this_one_works() {
-        let mut connection = Connection::with_rtt(MS);
-        connection.ack(300 * MS);
-        (connection.echo.outstanding, connection.echo.uses_own_port) = (true, true);
-        let mut first_trial = || (0..20).position(|_| connection.check() == Some(Probe::OtherPort));
-        assert_eq!(first_trial(), Some(6));
-        for acks in 0..2 {
-            connection.health.compare(Echo { acks, ..connection.echo });
-        }
-        assert!((0..20).all(|_| connection.check() != Some(Probe::OtherPort)));
     }
 
     #[test]

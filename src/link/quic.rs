@@ -370,7 +370,7 @@ impl Incoming for QuicIncoming {
     }
 
     fn origin(&self) -> Option<IpAddr> {
-        Some(self.incoming.remote_address().ip())
+        Some(self.incoming.remote_address().ip().to_canonical())
     }
 
     fn defer(self) {
@@ -385,7 +385,8 @@ impl Incoming for QuicIncoming {
         let transport = unadmitted(&common.config, windows);
         let mut server = ServerConfig::clone(&server);
         let carrier = carrier_of(tunnel.as_deref());
-        let (path, remote) = (common.path(Port::Listening, carrier), incoming.remote_address());
+        let (path, remote) =
+            (common.path(Port::Listening, carrier), canonical(incoming.remote_address()));
         server.transport_config(common.for_connection(transport, &path, "server", remote, carrier));
         let connecting = incoming.accept_with(server.into()).map_err(|e| handshake_error(&e))?;
         let connection = tokio::select! {

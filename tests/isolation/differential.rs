@@ -132,9 +132,9 @@ fn large_packets_do_no_harm() {
     );
     let mut failed = 0;
     for (seed, [with, without]) in (kit::seeds::only().unwrap_or(0)..).zip(&runs) {
-        // The manual allows a brief alarm after a sudden slowdown. It also does so above 10 % loss.
+        // The manual allows a brief alarm after a sudden slowdown. It also does so above 20 % loss.
         let is_mild =
-            |episode: &Episode| matches!(episode.change, Change::Mtu(_) | Change::Loss(..=0.1));
+            |episode: &Episode| matches!(episode.change, Change::Mtu(_) | Change::Loss(..=0.2));
         let has_false_alarm = with.alarms > without.alarms && episodes(seed).iter().all(is_mild);
         if with.broken || without.broken || with.replaced || without.replaced || has_false_alarm {
             println!("seed {seed}: {:?}\n  with {with:?}\n  without {without:?}", episodes(seed));
@@ -161,6 +161,11 @@ fn assert_harmless(test: &str, change: Change, directions: Range<usize>, large_p
 #[test]
 fn sudden_loss_raises_no_alarm() {
     assert_harmless("sudden_loss_raises_no_alarm", Change::Loss(0.1), 0..2, true);
+}
+
+#[test]
+fn sudden_heavy_loss_raises_no_alarm() {
+    assert_harmless("sudden_heavy_loss_raises_no_alarm", Change::Loss(0.2), 0..2, true);
 }
 
 #[test]
@@ -192,6 +197,23 @@ fn large_packets_end_behind_a_short_queue() {
     });
 }
 
+/// The dialler takes the queue for a silence, and tries other ports. The acceptor follows, and its first packets there are lost.
+#[test]
+fn port_trials_behind_a_full_queue_break_nothing() {
+    let lan = Pipe { rate: Some(RATE), queue: 500_000, ..Pipe::default() };
+    let episode = |seed| {
+        let (change, after) = (Change::Rate(62_500.0, 40_000), Random::new(seed).millis(700, 1000));
+        Episode { change, directions: 0..2, after, lasts: 6 * SECOND }
+    };
+    let survives = |seed| {
+        let harm = simulate(async || run(seed, &lan, vec![episode(seed)], true).await);
+        assert!(!harm.kept_large_packets && !harm.broken && !harm.replaced, "{harm:?}");
+    };
+    over_seeds("port_trials_behind_a_full_queue_break_nothing", 50, survives, |seed| {
+        format!("{:?}", episode(seed))
+    });
+}
+
 #[test]
 fn shrinking_mtu_breaks_no_stream() {
     let path = |seed| {
@@ -212,11 +234,13 @@ fn shrinking_mtu_breaks_no_stream() {
         (pipe, episode)
     };
     let survives = |seed| {
-        let (pipe, episode) = path(seed);
-        let harm = simulate(async || run(seed, &pipe, vec![episode], true).await);
-        assert!(!harm.broken && !harm.replaced, "{harm:?}");
+        for large_packets in [true, false] {
+            let (pipe, episode) = path(seed);
+            let harm = simulate(async || run(seed, &pipe, vec![episode], large_packets).await);
+            assert!(!harm.broken && !harm.replaced, "large packets {large_packets}: {harm:?}");
+        }
     };
-    over_seeds("shrinking_mtu_breaks_no_stream", 16, survives, |seed| format!("{:?}", path(seed)));
+    over_seeds("shrinking_mtu_breaks_no_stream", 20, survives, |seed| format!("{:?}", path(seed)));
 }
 
 #[tokio::test(start_paused = true)]

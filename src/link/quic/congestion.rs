@@ -184,7 +184,7 @@ struct Observed {
     /// As in [`Egress`], but a new path begins without it.
     gate: Gate,
     /// As in [`Sent`].
-    unvalidated: Option<u32>,
+    is_validated: bool,
     /// At least the bytes that are really in flight.
     in_flight: u64,
     /// Bytes of discarded packets that quinn takes to be in flight, and when the first were made. `inner` never learns of them.
@@ -202,7 +202,7 @@ impl Observed {
             path,
             size,
             gate,
-            unvalidated: Some(0),
+            is_validated: false,
             in_flight,
             discarded,
             discarded_since,
@@ -219,8 +219,7 @@ impl Observed {
 impl Controller for Observed {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
         let (is_limited, is_response) = tasks::take_send();
-        let sent = Sent { size: self.size, bytes, unvalidated: self.unvalidated, is_response };
-        self.unvalidated = self.unvalidated.map(|sends| sends.saturating_add(1));
+        let sent = Sent { size: self.size, bytes, is_validated: self.is_validated, is_response };
         let is_limited =
             is_limited && self.in_flight + bytes > self.inner.metrics().congestion_window;
         let egress = self.path.on_sent(now, sent, is_limited);
@@ -262,8 +261,8 @@ impl Controller for Observed {
         app_limited: bool,
         largest: Option<u64>,
     ) {
-        self.unvalidated.take_if(|_| self.acked.is_some());
-        if self.unvalidated.is_some() {
+        self.is_validated |= self.acked.is_some();
+        if !self.is_validated {
             self.path.on_unvalidated_ack();
         }
         self.discarded = self.discarded.min(in_flight);

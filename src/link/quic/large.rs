@@ -11,7 +11,7 @@
 //! fillers once per round trip, and an acknowledgement ends the wait. A node that slept would also lose its core on a busy host.
 //!
 //! Stream data must stay out of the shorter packets. In a rise it waits, and those are nearly full. A fall's path may be too slow for
-//! that, so there the backlog [drains](Gate::Drain) first, and they are tiny.
+//! that, so there the backlog [drains](Gate::Drain) first, and they are short.
 
 mod judge;
 mod policy;
@@ -36,8 +36,9 @@ const LOSSES: usize = 6;
 /// not full.
 const NEARLY_FULL: usize = 16;
 
-/// A DATAGRAM frame that does not fit beside a full one, and is no timestamp.
-const TINY: usize = 24;
+/// A DATAGRAM frame whose packet every path carries. Six of them also let an acceptor that is validating a port ask again: it may send
+/// only three times what it has received there, and quinn has spent that on an MTU probe.
+const SHORT: usize = 1000;
 
 /// The room that those frames need in quinn's buffers for datagrams.
 pub(super) const RECEIVE_BUFFER: usize = MAX_PACKET as usize + 1024;
@@ -65,7 +66,7 @@ pub(super) async fn run(
             Some(Change::Rise { has_fillers: false }) => [full, nearly_full].repeat(LOSSES),
             // One more loss. The peer acknowledges every second packet at once.
             Some(Change::Rise { has_fillers: true }) => vec![full, nearly_full, nearly_full],
-            Some(Change::Fall) => [full, TINY].repeat(LOSSES),
+            Some(Change::Fall) => [full, SHORT].repeat(LOSSES),
         };
         for &len in &lengths {
             // They leave in one burst, whatever the congestion window. Other frames may need a packet first.

@@ -309,9 +309,8 @@ impl Link for QuicLink {
         let (stats, echo) = (self.connection.stats(), self.path.echo());
         let (lost_packets, lost_bytes) = (stats.path.lost_packets, stats.path.lost_bytes);
         let sizes = Sizes { lost_packets, lost_bytes, ..echo.sizes };
-        let uses_own_port = echo.uses_own_port && self.carrier == Carrier::Udp;
         let (heard, sent) = (stats.udp_rx.datagrams, stats.udp_tx.datagrams);
-        Echo { heard, sent, handshakes, uses_own_port, sizes, ..echo }
+        Echo { heard, sent, handshakes, sizes, ..echo }
     }
 
     fn probe(&self, probe: Probe) {

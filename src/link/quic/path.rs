@@ -156,12 +156,11 @@ impl Path {
 
     /// The counters that the path knows.
     pub(super) fn echo(&self) -> Echo {
-        let State { acks, latest_rtt, migrations, ref port, .. } = *self.state();
-        let uses_own_port = port.spare().is_none();
+        let State { acks, latest_rtt, migrations, .. } = *self.state();
         let sizes =
             Sizes { acked: self.acked.each_ref().map(|n| n.load(Relaxed)), ..Sizes::default() };
         let outstanding = self.outstanding.load(Relaxed);
-        Echo { outstanding, acks, latest_rtt, migrations, uses_own_port, sizes, ..Echo::default() }
+        Echo { outstanding, acks, latest_rtt, migrations, sizes, ..Echo::default() }
     }
 
     /// Only the connection's task calls this, so it needs no atomic addition.
@@ -262,6 +261,9 @@ impl Path {
         let once = state.size.on_sent(now, sent, may_leave);
         if once.is_some_and(Split::discards) {
             self.discarded.fetch_add(sent.bytes.div_ceil(sent.size.mtu.into()), Relaxed);
+        }
+        if state.size.is_silent() && state.size.gate() != Gate::Drain {
+            self.ping(&mut state.size);
         }
         if let Some(port) = state.next.take() {
             if state.trials.len() == MAX_TRIALS

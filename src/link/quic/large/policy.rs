@@ -24,9 +24,6 @@ const MAX_PINGS: u32 = 128;
 /// A [`Doubt`] lapses after this time.
 const DOUBT: Duration = Duration::from_secs(3);
 
-/// At a loss of 20 %, so many copies of its parts let 90 % of large packets arrive instead of 5 %.
-const COPIES: usize = 3;
-
 /// A packet with the longest DATAGRAM frame lacks at most so many bytes.
 const FULL: u16 = 9;
 /// quinn's least MTU. Every path carries such packets, and only the loss of longer ones shows a black hole.
@@ -106,7 +103,7 @@ struct Silence {
     drains: bool,
 }
 
-/// Long packets have not got through, or the dialler has migrated. If that happens again before any does, the MTU has probably shrunk.
+/// Long packets have not got through. If that happens again before any does, the MTU has probably shrunk.
 #[derive(Debug, Clone, Copy)]
 struct Doubt {
     at: Instant,
@@ -119,8 +116,8 @@ struct Doubt {
 pub(in crate::link::quic) struct Sent {
     pub(in crate::link::quic) size: Size,
     pub(in crate::link::quic) bytes: u64,
-    /// How many sends of a new path came before. `None` once the path has had an acknowledgement, and so is validated.
-    pub(in crate::link::quic) unvalidated: Option<u32>,
+    /// Whether the path has had an acknowledgement.
+    pub(in crate::link::quic) is_validated: bool,
     /// Whether packets have arrived since the last send.
     pub(in crate::link::quic) is_response: bool,
 }
@@ -166,7 +163,7 @@ impl Policy {
         // Only a whole send can be discarded. quinn would also pad a nearly full packet to the length of the one before it.
         let is_alone = self.change.is_some() || self.gate() == Gate::Drain;
         let batch = if is_alone { 1 } else { Split::batch_of(mtu, parts) };
-        Split { limit, parts, copies: 1, batch }
+        Split { limit, parts, batch }
     }
 
     pub(in crate::link::quic) fn gate(&self) -> Gate {
@@ -227,7 +224,7 @@ impl Policy {
     pub(in crate::link::quic) fn on_sent(
         &mut self,
         now: Instant,
-        Sent { size, bytes, unvalidated, is_response }: Sent,
+        Sent { size, bytes, is_validated, is_response }: Sent,
         may_leave: impl FnOnce() -> bool,
     ) -> Option<Split> {
         // quinn does not say when it begins a path, or returns to the last one.
@@ -237,18 +234,14 @@ impl Policy {
         }
         self.silence.is_heard |= is_response && self.is_silent();
         // quinn may send little before the peer has validated the path (RFC 9000, section 8), and each packet asks for that.
-        let validates = unvalidated.is_some() && is_response;
-        let (is_long, drains) = (bytes > u64::from(MIN_MTU), self.gate() == Gate::Drain);
-        if is_long && (validates || (drains && self.is_silent())) {
-            self.doubt(now, now);
+        if !is_validated && is_response {
+            return None;
         }
-        if validates {
-            // quinn does not report the losses of the old path.
-            if is_long && size.parts.is_some() {
-                self.begin(Change::Fall);
-            }
-            let copies = if unvalidated == Some(0) { COPIES } else { 1 };
-            return Some(Split { parts: self.parts(MIN_MTU), copies, ..self.split() });
+        let (is_long, drains) = (bytes > u64::from(MIN_MTU), self.gate() == Gate::Drain);
+        // A peer that is heard probably hears too, and only the probes were lost. A short response shows that no backlog is in the way.
+        self.pings.is_due |= is_response && !is_long && self.is_silent();
+        if is_long && drains && self.is_silent() {
+            self.doubt(now, now);
         }
         let discards = match self.change {
             _ if drains => is_long || !may_leave(),

@@ -16,6 +16,7 @@ use super::MAX_BYTES;
 use super::closable::Closable;
 use super::join::Join;
 use super::route_errors::RouteErrors;
+use crate::link::quic::link::canonical;
 use crate::link::quic::path::Port;
 use crate::link::quic::tasks;
 use crate::link::quic::timestamps::LastRead;
@@ -39,6 +40,7 @@ pub(in crate::link::quic) struct Ports {
     pub(in crate::link::quic) last_read: Arc<LastRead>,
     /// The longest packet that quinn receives.
     max_packet: usize,
+    is_ipv4: bool,
     open: Option<OpenSpare>,
     spares: Mutex<Spares>,
 }
@@ -61,8 +63,9 @@ impl Ports {
         max_packet: usize,
     ) -> io::Result<Arc<Self>> {
         let listening = Closable::new(listening)?;
+        let is_ipv4 = listening.local_addr()?.is_ipv4();
         let (routes, join, last_read, spares) = Default::default();
-        Ok(Arc::new(Self { listening, routes, join, last_read, max_packet, open, spares }))
+        Ok(Arc::new(Self { listening, routes, join, last_read, max_packet, is_ipv4, open, spares }))
     }
 
     pub(in crate::link::quic) fn has_offload(&self) -> bool {
@@ -172,8 +175,10 @@ impl AsyncUdpSocket for Ports {
     }
 
     fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        let to = transmit.destination;
+        let destination = if self.is_ipv4 { canonical(to) } else { to };
         // No ECN, as with Linux's TCP by default: some paths drop or mark all packets that ask for it.
-        let transmit = &Transmit { ecn: None, ..transmit.clone() };
+        let transmit = &Transmit { ecn: None, destination, ..transmit.clone() };
         self.routes.on_sent(transmit.destination, transmit.contents);
         match self.sending(|socket| tasks::send(socket, transmit)) {
             // That is a lost packet. On an error quinn would end the connection's task but not the connection.
@@ -200,8 +205,9 @@ impl AsyncUdpSocket for Ports {
         let received = self.join.poll_recv(buffers, metas, read);
         tasks::note_read(received.is_ready());
         if let Poll::Ready(Ok(count)) = received {
-            for (buffer, meta) in buffers.iter().zip(&metas[..count]) {
+            for (buffer, meta) in buffers.iter().zip(&mut metas[..count]) {
                 self.routes.on_received(meta.addr, &buffer[..meta.len]);
+                meta.addr = as_ipv6(meta.addr);
             }
             self.last_read.set(Instant::now().into_std());
         }
@@ -209,7 +215,7 @@ impl AsyncUdpSocket for Ports {
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.listening.local_addr()
+        self.listening.local_addr().map(as_ipv6)
     }
 
     fn max_transmit_segments(&self) -> usize {
@@ -224,6 +230,15 @@ impl AsyncUdpSocket for Ports {
 
     fn may_fragment(&self) -> bool {
         self.listening.may_fragment()
+    }
+}
+
+/// quinn sees all addresses in this form, so that it starts a new path with small packets whenever the dialler tries another port. For
+/// IPv4 it would keep the MTU. It may send just one packet until the port is validated, and the path may no longer carry a full one.
+fn as_ipv6(address: SocketAddr) -> SocketAddr {
+    match address {
+        SocketAddr::V4(v4) => (v4.ip().to_ipv6_mapped(), v4.port()).into(),
+        SocketAddr::V6(_) => address,
     }
 }
 

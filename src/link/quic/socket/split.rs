@@ -1,7 +1,6 @@
 //! Sends a connection's large packets in parts, and discards those that it must not send.
 
 use std::io;
-use std::iter::repeat_n;
 
 use quinn::AsyncUdpSocket;
 use quinn::udp::Transmit;
@@ -15,8 +14,6 @@ pub(in crate::link::quic) struct Split {
     /// Longer packets are discarded, as by a path that does not carry them.
     pub(in crate::link::quic) limit: u16,
     pub(in crate::link::quic) parts: Option<Parts>,
-    /// How often each part is sent.
-    pub(in crate::link::quic) copies: usize,
     /// How many packets quinn may make for one send.
     pub(in crate::link::quic) batch: usize,
 }
@@ -30,7 +27,7 @@ pub(in crate::link::quic) struct Parts {
 
 impl Default for Split {
     fn default() -> Self {
-        Self { limit: u16::MAX, parts: None, copies: 1, batch: QUINN_BATCH }
+        Self { limit: u16::MAX, parts: None, batch: QUINN_BATCH }
     }
 }
 
@@ -65,11 +62,10 @@ impl Split {
         batch.flush(socket)?;
         let (datagrams, stride) = parts::split(all, size, datagram.into(), token, number);
         let per_call = socket.max_transmit_segments().clamp(1, MAX_BYTES / stride);
-        let mut sends =
-            repeat_n(datagrams.chunks(per_call * stride), self.copies).flatten().map(|contents| {
-                let segment_size = Some(stride).filter(|_| contents.len() > stride);
-                socket.try_send(&Transmit { contents, segment_size, ..transmit.clone() })
-            });
+        let mut sends = datagrams.chunks(per_call * stride).map(|contents| {
+            let segment_size = Some(stride).filter(|_| contents.len() > stride);
+            socket.try_send(&Transmit { contents, segment_size, ..transmit.clone() })
+        });
         sends.next().transpose()?;
         // An error would make quinn repeat the first packets. The others count as lost instead.
         let _ = sends.try_for_each(|sent| sent);

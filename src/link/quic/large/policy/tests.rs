@@ -55,7 +55,7 @@ impl Flow {
 
     /// Returns whether the packet leaves.
     fn send(&mut self, bytes: u64, is_new: bool, is_response: bool) -> bool {
-        let sent = Sent { size: self.0.size, bytes, unvalidated: is_new.then_some(0), is_response };
+        let sent = Sent { size: self.0.size, bytes, is_validated: !is_new, is_response };
         !self.0.on_sent(self.1, sent, || is_response).is_some_and(Split::discards)
     }
 }
@@ -86,6 +86,21 @@ fn a_silent_connection_drains_ever_more_rarely_unless_it_hears_the_peer() {
     assert_eq!([true, false].map(probe), [[0, 0], [1, 1]]);
     assert_eq!([true, false].map(|is_response| flow.send(50, false, is_response)), [true, false]);
     assert!(flow.send(1471, true, true), "this packet validates a new path");
+}
+
+#[test]
+fn a_silent_connection_pings_after_each_short_response() {
+    let mut flow = Flow::new();
+    let pings = |flow: &mut Flow, bytes, is_response| {
+        flow.send(bytes, false, is_response);
+        flow.0.take_ping()
+    };
+    assert!(!pings(&mut flow, 50, true), "acknowledgements are not missing");
+    flow.0.on_probe();
+    flow.0.take_ping();
+    let sends = [(50, true), (50, false), (1471, true), (50, true)];
+    let pinged = sends.map(|(bytes, is_response)| pings(&mut flow, bytes, is_response));
+    assert_eq!(pinged, [true, false, false, true]);
 }
 
 #[test]
