@@ -48,7 +48,15 @@ impl Case {
                 competitors.push(Some(Competitor { congestion_control, starts_first, same_host }));
             }
         }
-        let links = [(20, 500), (100, 500), (500, 2500), (1000, 500), (1000, 2500)];
+        let links = [
+            (20, 500),
+            (20, 2500),
+            (100, 500),
+            (100, 2500),
+            (500, 2500),
+            (1000, 500),
+            (1000, 2500),
+        ];
         let machines = links.into_iter().flat_map(|link| [0, 2, 6].map(|n| (link, n)));
         let cases = |((mbit, buffer_kb), loops)| {
             competitors.iter().map(move |&tcp| Self { mbit, buffer_kb, loops, tcp })
