@@ -184,6 +184,13 @@ pub(crate) struct Echo {
     pub(crate) sizes: Sizes,
 }
 
+impl Echo {
+    /// A new connection repeats its probes quickly, so it gets responses even on a path that loses most packets.
+    pub(crate) fn is_lossy(&self) -> bool {
+        3 * self.heard < self.sent || 3 * self.sizes.lost_packets > self.sent
+    }
+}
+
 /// Which sizes of packets the path delivers.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Sizes {

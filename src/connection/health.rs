@@ -174,9 +174,7 @@ impl Health {
     pub(super) fn compare(&mut self, other: Echo) -> bool {
         let Some(silence) = &mut self.silence else { return false };
         let responded = silence.other.replace(other.acks).is_some_and(|n| n != other.acks);
-        // A new connection repeats its probes quickly, so it gets responses even on a path that loses most packets.
-        let Echo { heard, sent, sizes, .. } = other;
-        let works = responded && 3 * heard >= sent && 3 * sizes.lost_packets <= sent;
+        let works = responded && !other.is_lossy();
         silence.outlived = (silence.outlived + if works { 1.0 } else { -0.5 }).max(0.0);
         responded
     }

@@ -162,13 +162,14 @@ impl<B: Backend> Driver<B> {
         else {
             return;
         };
-        let responded = session.health.compare(held.link.echo());
+        let echo = held.link.echo();
+        let responded = session.health.compare(echo);
         held.link.probe(Probe::SamePort);
         // The peer waits only `dial_timeout` for the hello.
         let is_late = held.since.elapsed() >= self.node.config.dial_timeout / 2;
         // An overloaded peer responds now and then on either link. That is no reason to prefer the new one.
         (held.checks, held.responses) = (held.checks + 1, held.responses + u32::from(responded));
-        let is_better = is_late && 2 * held.responses >= held.checks;
+        let is_better = is_late && !echo.is_lossy() && 2 * held.responses >= held.checks;
         let is_lost = session.health.is_outlived() || (responded && is_better);
         if (responded && held.changed) || (is_lost && held.since.elapsed() >= held.backoff) {
             self.release_redial();
