@@ -22,6 +22,11 @@ pub(super) const INTERVAL: Duration = Duration::from_millis(125);
 
 const MAX_PROBE_GAP: Duration = Duration::from_millis(500);
 
+/// Soon after a long round trip, a silence is likely to be a queue or a bursty link, so probes wait for up to this time. Needless ones do
+/// harm: the backlog is discarded, and the peer follows to another port, where it may send little until it has validated that.
+const MAX_QUEUE: Duration = Duration::from_secs(1);
+const PEAK_MEMORY: Duration = Duration::from_secs(3);
+
 /// A probe and its acknowledgement wait so often for a task of this node to run.
 const SCHEDULING_ROUNDS: u32 = 5;
 
@@ -83,6 +88,8 @@ struct Silence {
     /// of one back, because a few responses among many losses are chance.
     other: Option<u64>,
     outlived: f32,
+    /// Whether a new connection may soon replace this one.
+    is_contested: bool,
 }
 
 /// A run of losses in which no packet of the lost ones' size was acknowledged.
@@ -147,20 +154,26 @@ impl Health {
         if let Some(sample) = echo.latest_rtt.filter(|_| acked) {
             self.rtt.update(now, sample);
         }
+        // The acceptor cannot migrate. If it runs into a silence, the dialler sees only its new handshake.
+        let knocked = !acked && echo.handshakes != last.handshakes;
         match &mut self.silence {
             Some(silence) if !acked => {
                 silence.length += INTERVAL;
                 silence.lag = passed.saturating_sub(INTERVAL).clamp(silence.lag, INTERVAL);
                 silence.heard = if heard { Some(silence.length) } else { silence.heard };
-                if silence.length < 2 * self.rtt.prevailing || !silence.is_due(self.idle_timeout) {
+                silence.is_contested |= knocked || silence.outlived > 0.0;
+                // A queue would hold up a new connection too, and would deliver packets of all sizes.
+                let peak = self.rtt.peak.filter(|_| self.losses.is_none()).map(|(_, peak)| peak);
+                let queue =
+                    MAX_QUEUE.min(2 * peak.unwrap_or_default()).max(2 * self.rtt.prevailing);
+                let may_be_queue = silence.length < queue && !silence.is_contested;
+                if may_be_queue || !silence.is_due(self.idle_timeout) {
                     return None;
                 }
                 (silence.probes, silence.probed) = (silence.probes + 1, silence.length);
                 Some(if silence.probes % 2 == 0 { Probe::OtherPort } else { Probe::SamePort })
             }
             silence => {
-                // The acceptor cannot migrate. If it runs into a silence, the dialler sees only its new handshake.
-                let knocked = !acked && echo.handshakes != last.handshakes;
                 let quiet = self.alive.is_none_or(|at| now.saturating_duration_since(at) >= QUIET);
                 let suspect = !echo.outstanding && (knocked || (awaited && quiet));
                 *silence = (echo.outstanding || suspect).then(Silence::default);
@@ -220,10 +233,14 @@ impl Health {
 struct Rtt {
     prevailing: Duration,
     last: Option<(Instant, Duration)>,
+    /// The longest recent sample, which may be a pause.
+    peak: Option<(Instant, Duration)>,
 }
 
 impl Rtt {
     fn update(&mut self, now: Instant, sample: Duration) {
+        let higher = self.peak.filter(|&(at, peak)| peak > sample && now < at + PEAK_MEMORY);
+        self.peak = higher.or(Some((now, sample)));
         let confirmed = match self.last {
             Some((taken, _)) if now.saturating_duration_since(taken) < sample => return,
             Some((_, last)) => last.min(sample),
@@ -295,6 +312,25 @@ mod tests {
         connection.echo.outstanding = true;
         let (same, other) = (Some(Probe::SamePort), Some(Probe::OtherPort));
         assert_eq!([(); 5].map(|()| connection.check()), [None, same, other, same, other]);
+    }
+
+    #[test]
+    fn probes_wait_after_a_long_round_trip() {
+        for (later, is_outlived, first) in [(0, false, 5), (3000, false, 1), (0, true, 2)] {
+            let mut connection = Connection::with_rtt(MS);
+            connection.ack(300 * MS);
+            connection.now += later * MS;
+            connection.ack(MS);
+            connection.echo.outstanding = true;
+            let probes = |acks: u64| {
+                let probe = connection.check();
+                connection
+                    .health
+                    .compare(Echo { acks: acks * u64::from(is_outlived), ..Echo::default() });
+                probe.is_some()
+            };
+            assert_eq!((0..20).position(probes), Some(first));
+        }
     }
 
     #[test]

@@ -7,11 +7,12 @@ use std::time::Duration;
 
 use cluster_quic::simulation::unstable::{Network, Pipe, PipeId};
 use cluster_quic::{
-    AssociationError, ByteStream, CallError, ClusterTransport, Config, CustomSocket, Peer,
-    RemoteTell,
+    AssociationError, ByteStream, CallError, ClusterTransport, Config, Congestion, CustomSocket,
+    LinkStats, Peer, RemoteTell,
 };
 use kit::until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::cluster::{Node, Nowhere, ProbedCluster, keep_full, narrow, targets};
@@ -29,9 +30,13 @@ struct Pair {
 
 impl Pair {
     async fn new(pipe: &Pipe) -> Self {
+        Self::with(pipe, Congestion::LowDelay).await
+    }
+
+    async fn with(pipe: &Pipe, congestion: Congestion) -> Self {
         let world = ProbedCluster::new();
         let nodes = [(); 2].map(|()| {
-            let node = world.node(|config| config, Arc::new(Nowhere));
+            let node = world.node(|config| config.congestion(congestion), Arc::new(Nowhere));
             node.transport.on_call("echo", |_, n: u8| async move { n }).unwrap();
             node.transport.on_call("hang", |_, (): ()| pending::<()>()).unwrap();
             let echo = |stream: ByteStream| async {
@@ -354,4 +359,65 @@ async fn heavy_loss_replaces_nothing() {
         sleep(3 * SECOND).await;
     }
     assert_eq!(pair.connections(), [1, 1]);
+}
+
+/// The queue still delivers to the dialler when the acceptor runs into the silence. So the dialler must not wait for two RTTs.
+#[tokio::test(start_paused = true)]
+async fn connection_behind_a_long_queue_migrates() {
+    let pipe = Pipe { rate: Some(500_000.0), queue: 1_000_000, ..narrow() };
+    let pair = Pair::with(&pipe, Congestion::Cubic).await;
+    let _load = keep_full(&pair.peers[1], &targets(&pair.peers[1]), 1000);
+    let _probes = keep_calling(&pair.peers[0]);
+    sleep(4 * SECOND).await;
+    assert!(link(&pair.peers[0]).rtt > SECOND);
+    pair.drop_flows(&pair.flows(&[0, 1]), true);
+    sleep(10 * SECOND).await;
+    assert_eq!(pair.connections(), [1, 1]);
+}
+
+/// A link that delivers in bursts, as Wi-Fi does, has many silences. None of them is a fault.
+#[tokio::test(start_paused = true)]
+async fn bursts_cause_few_discards() {
+    let bursts = Some([SECOND / 50, SECOND * 2 / 5]);
+    let pair = Pair::new(&Pipe { bursts, ..narrow() }).await;
+    let _load = keep_full(&pair.peers[1], &targets(&pair.peers[1]), 1000);
+    let _probes = keep_calling(&pair.peers[0]);
+    sleep(30 * SECOND).await;
+    let made = link(&pair.peers[1]).sent_packets;
+    let left = pair.network().counts(pair.pipes[1]).packets;
+    assert!(left > 5000 && made < left * 5 / 4, "{left} of {made} packets have left");
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_another_ip_address_restarts_the_acceptors_controller() {
+    for (host, restarts) in [(1, false), (2, true)] {
+        let pair = Pair::new(&Pipe { delay: SECOND / 10, ..narrow() }).await;
+        let _load = keep_full(&pair.peers[1], &targets(&pair.peers[1]), 1000);
+        let _probes = keep_calling(&pair.peers[0]);
+        sleep(8 * SECOND).await;
+        let before = link(&pair.peers[1]).congestion_window;
+        let moved = ([127, 0, 0, host], 20_000).into();
+        pair.network().rebind(pair.address(0), moved, true);
+        let mut least = before;
+        for _ in 0..200 {
+            sleep(SECOND / 200).await;
+            least = least.min(link(&pair.peers[1]).congestion_window);
+        }
+        assert_eq!(pair.peers[1].connection().unwrap().remote, Some(moved));
+        assert_eq!(least < before / 4, restarts, "the window went from {before} to {least}");
+    }
+}
+
+fn link(peer: &Peer) -> LinkStats {
+    peer.stats().link.unwrap()
+}
+
+/// Keeps packets of this node in flight until it is dropped.
+fn keep_calling(peer: &Peer) -> JoinSet<()> {
+    let peer = peer.clone();
+    JoinSet::from_iter([async move {
+        loop {
+            let _ = timeout(SECOND / 10, peer.call::<()>("hang", &())).await;
+        }
+    }])
 }

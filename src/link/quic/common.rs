@@ -77,7 +77,7 @@ impl Common {
         if self.config.uses_large_packets() {
             allow_large_packets(&mut transport);
         }
-        transport.congestion_controller_factory(Factory::new(&self.config, Some(Arc::clone(path))));
+        transport.congestion_controller_factory(Factory::new(&self.config, Arc::clone(path)));
         #[cfg(feature = "qlog")]
         transport
             .qlog_stream(self.qlog.as_ref().and_then(|qlog| qlog.stream(role, &peer.to_string())));

@@ -1,6 +1,8 @@
 //! The low-delay controller as quinn wants it, and a wrapper around any controller that keeps the connection's [`Path`] informed.
 
 use std::any::Any;
+use std::mem::replace;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -9,11 +11,12 @@ use quinn::congestion::{Controller, ControllerFactory, ControllerMetrics, CubicC
 use quinn_proto::RttEstimator;
 
 use super::large::{Gate, MIN_MTU, Sent};
-use super::path::{Egress, Path, Port};
+use super::path::{Egress, Path};
 use super::socket::{QUINN_BATCH, Split};
 use super::{large, tasks};
 use crate::config::{Config, Congestion};
 use crate::link::congestion::{Ack, LowDelay};
+use crate::sync::Mutex;
 
 /// quinn sends up to so many packets before it tells the controller of them.
 pub(super) const BATCH: u64 = QUINN_BATCH as u64;
@@ -25,47 +28,59 @@ const ACK_HEADROOM: u64 = 2;
 /// When to look again if the pacer permits a packet and quinn sends none.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Makes the controllers of a connection.
+/// A connection's controller. quinn asks for a new one for each path, and gets a new view of this one.
 pub(super) struct Factory {
     /// `None` for the low-delay controller.
     cubic: Option<Arc<CubicConfig>>,
-    /// `None` in settings that several connections share.
-    path: Option<Arc<Path>>,
+    path: Arc<Path>,
+    control: Mutex<Option<Control>>,
+}
+
+struct Control {
+    inner: Box<dyn Controller>,
+    mtu: u16,
+    /// The peer's address. Only another one starts the controller afresh, not another port (RFC 9000, section 9.4).
+    host: Option<IpAddr>,
 }
 
 impl Factory {
-    pub(super) fn new(config: &Config, path: Option<Arc<Path>>) -> Arc<Self> {
-        let cubic = match config.congestion {
-            Congestion::LowDelay => None,
-            Congestion::Cubic => {
-                let mut cubic = CubicConfig::default();
-                cubic.initial_window((10 * u64::from(config.max_udp_payload)).max(14_720));
-                Some(Arc::new(cubic))
+    pub(super) fn new(config: &Config, path: Arc<Path>) -> Arc<Self> {
+        let cubic = (config.congestion == Congestion::Cubic).then(|| {
+            let mut cubic = CubicConfig::default();
+            cubic.initial_window((10 * u64::from(config.max_udp_payload)).max(14_720));
+            Arc::new(cubic)
+        });
+        Arc::new(Self { cubic, path, control: Mutex::default() })
+    }
+
+    fn start(&self, mtu: u16) -> Control {
+        let (now, path) = (tokio::time::Instant::now().into_std(), Arc::clone(&self.path));
+        let inner = match self.cubic.clone() {
+            Some(cubic) => cubic.build(now, mtu),
+            None => {
+                path.timestamps.restart();
+                let control = LowDelay::new(now, mtu);
+                Box::new(Adapter { control, path, mtu: mtu.into(), in_flight: 0, acked: None })
             }
         };
-        Arc::new(Self { cubic, path })
+        Control { inner, mtu, host: tasks::host() }
     }
 }
 
 impl ControllerFactory for Factory {
-    fn build(self: Arc<Self>, now: Instant, current_mtu: u16) -> Box<dyn Controller> {
-        let plain =
-            || Path::new(Port::Listening, large::Policy::new(u16::MAX, f64::INFINITY, false));
-        let path = self.path.clone().unwrap_or_else(plain);
-        let inner = match self.cubic.clone() {
-            Some(cubic) => cubic.build(now, current_mtu),
-            None => {
-                path.timestamps.restart();
-                Box::new(Adapter {
-                    control: LowDelay::new(now, current_mtu),
-                    path: Arc::clone(&path),
-                    mtu: current_mtu.into(),
-                    in_flight: 0,
-                    acked: None,
-                })
-            }
-        };
-        Observed::boxed(inner, path, large::Size::plain(current_mtu))
+    fn build(self: Arc<Self>, _: Instant, mtu: u16) -> Box<dyn Controller> {
+        let (gate, is_validated, in_flight, discarded, discarded_since, acked) = Default::default();
+        Box::new(Observed {
+            path: Arc::clone(&self.path),
+            factory: self,
+            size: large::Size::plain(mtu),
+            gate,
+            is_validated,
+            in_flight,
+            discarded,
+            discarded_since,
+            acked,
+        })
     }
 }
 
@@ -177,8 +192,9 @@ pub(super) fn lift_window(connection: &Connection) {
 }
 
 /// quinn shows what it sends and what is acknowledged only to its congestion controller.
+#[derive(Clone)]
 struct Observed {
-    inner: Box<dyn Controller>,
+    factory: Arc<Factory>,
     path: Arc<Path>,
     size: large::Size,
     /// As in [`Egress`], but a new path begins without it.
@@ -187,7 +203,7 @@ struct Observed {
     is_validated: bool,
     /// At least the bytes that are really in flight.
     in_flight: u64,
-    /// Bytes of discarded packets that quinn takes to be in flight, and when the first were made. `inner` never learns of them.
+    /// Bytes of discarded packets that quinn takes to be in flight, and when the first were made. The controller never learns of them.
     discarded: u64,
     discarded_since: Option<Instant>,
     /// The present acknowledgement.
@@ -195,19 +211,14 @@ struct Observed {
 }
 
 impl Observed {
-    fn boxed(inner: Box<dyn Controller>, path: Arc<Path>, size: large::Size) -> Box<Self> {
-        let (gate, in_flight, discarded, discarded_since, acked) = Default::default();
-        Box::new(Self {
-            inner,
-            path,
-            size,
-            gate,
-            is_validated: false,
-            in_flight,
-            discarded,
-            discarded_since,
-            acked,
-        })
+    fn inner<T>(&self, action: impl FnOnce(&mut dyn Controller) -> T) -> T {
+        let (mut control, mtu) = (self.factory.control.lock(), self.size.mtu);
+        let control = control.get_or_insert_with(|| self.factory.start(mtu));
+        // quinn does not say when it returns to the last path.
+        if replace(&mut control.mtu, mtu) != mtu {
+            control.inner.on_mtu_update(mtu);
+        }
+        action(control.inner.as_mut())
     }
 
     fn set_egress(&mut self, egress: Egress) {
@@ -220,14 +231,13 @@ impl Controller for Observed {
     fn on_sent(&mut self, now: Instant, bytes: u64, last_packet_number: u64) {
         let (is_limited, is_response) = tasks::take_send();
         let sent = Sent { size: self.size, bytes, is_validated: self.is_validated, is_response };
-        let is_limited =
-            is_limited && self.in_flight + bytes > self.inner.metrics().congestion_window;
+        let is_limited = is_limited && self.in_flight + bytes > self.metrics().congestion_window;
         let egress = self.path.on_sent(now, sent, is_limited);
         let is_discarded = egress.once.is_some_and(Split::discards);
         self.set_egress(egress);
         if !is_discarded {
             self.in_flight += bytes;
-            return self.inner.on_sent(now, bytes, last_packet_number);
+            return self.inner(|inner| inner.on_sent(now, bytes, last_packet_number));
         }
         self.discarded_since = self.discarded_since.filter(|_| self.discarded > 0).or(Some(now));
         self.discarded += bytes;
@@ -251,7 +261,7 @@ impl Controller for Observed {
         (ack.bytes, ack.newest) = (ack.bytes + bytes, ack.newest.max(sent));
         ack.newest_long = ack.newest_long.max((bytes > u64::from(MIN_MTU)).then_some(sent));
         self.path.on_packet_acked(bytes);
-        self.inner.on_ack(now, sent, bytes, app_limited, rtt);
+        self.inner(|inner| inner.on_ack(now, sent, bytes, app_limited, rtt));
     }
 
     fn on_end_acks(
@@ -261,7 +271,13 @@ impl Controller for Observed {
         app_limited: bool,
         largest: Option<u64>,
     ) {
-        self.is_validated |= self.acked.is_some();
+        if self.acked.is_some() && !replace(&mut self.is_validated, true) {
+            let host = tasks::host();
+            let has_moved = |control: &mut Control| {
+                replace(&mut control.host, host).is_some_and(|last| Some(last) != host)
+            };
+            self.factory.control.lock().take_if(has_moved);
+        }
         if !self.is_validated {
             self.path.on_unvalidated_ack();
         }
@@ -269,7 +285,7 @@ impl Controller for Observed {
         self.in_flight = in_flight - self.discarded;
         let egress = self.path.on_ack(now, self.acked.take(), in_flight);
         self.set_egress(egress);
-        self.inner.on_end_acks(now, self.in_flight, app_limited, largest);
+        self.inner(|inner| inner.on_end_acks(now, self.in_flight, app_limited, largest));
     }
 
     fn on_congestion_event(&mut self, now: Instant, sent: Instant, persistent: bool, lost: u64) {
@@ -280,20 +296,19 @@ impl Controller for Observed {
             self.in_flight = self.in_flight.saturating_sub(lost - own);
             let (dropped, egress) = self.path.on_loss(now, sent, lost - own);
             self.set_egress(egress);
-            self.inner.on_congestion_event(now, sent, persistent, dropped);
+            self.inner(|inner| inner.on_congestion_event(now, sent, persistent, dropped));
         }
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {
         let egress = self.path.on_mtu(&mut self.size, new_mtu);
         self.set_egress(egress);
-        self.inner.on_mtu_update(new_mtu);
     }
 
     fn window(&self) -> u64 {
         // Outside the connection's task, somebody only reads the statistics.
         if tasks::turn_began().is_none() {
-            return self.inner.window();
+            return self.inner(|inner| inner.window());
         }
         if tasks::take_bypass() {
             return UNLIMITED;
@@ -303,22 +318,22 @@ impl Controller for Observed {
             Gate::Drain => tasks::note_drain(),
             _ if self.path.take_exempt() => {}
             Gate::Closed => return 1,
-            _ => return self.inner.window().saturating_add(self.discarded),
+            _ => return self.inner(|inner| inner.window()).saturating_add(self.discarded),
         }
         tasks::bypass_pacer();
         UNLIMITED
     }
 
     fn metrics(&self) -> ControllerMetrics {
-        self.inner.metrics()
+        self.inner(|inner| inner.metrics())
     }
 
     fn initial_window(&self) -> u64 {
-        self.inner.initial_window()
+        self.inner(|inner| inner.initial_window())
     }
 
     fn clone_box(&self) -> Box<dyn Controller> {
-        Self::boxed(self.inner.clone_box(), Arc::clone(&self.path), self.size)
+        Box::new(self.clone())
     }
 
     fn into_any(self: Box<Self>) -> Box<dyn Any> {
@@ -332,6 +347,7 @@ mod tests {
     use tokio::sync::oneshot;
 
     use super::*;
+    use crate::link::quic::path::Port;
 
     const MTU: u16 = 1452;
 

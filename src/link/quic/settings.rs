@@ -10,7 +10,6 @@ use quinn::{
 };
 use quinn_proto::RandomConnectionIdGenerator;
 
-use super::congestion::Factory;
 use super::large;
 use super::reset::ResetKey;
 use crate::config::Config;
@@ -105,8 +104,7 @@ pub(super) fn transport_config(config: &Config) -> TransportConfig {
         // packet, which may have come a keep-alive earlier.
         .max_idle_timeout(IdleTimeout::try_from(config.idle_timeout + config.keep_alive).ok())
         .keep_alive_interval(Some(config.keep_alive))
-        .mtu_discovery_config(mtu_discovery(config.max_udp_payload))
-        .congestion_controller_factory(Factory::new(config, None));
+        .mtu_discovery_config(mtu_discovery(config.max_udp_payload));
     transport
 }
 

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::io;
 use std::mem::take;
-use std::net::UdpSocket;
+use std::net::{IpAddr, UdpSocket};
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -97,6 +97,7 @@ struct Turn {
     ack_pending: bool,
     batch: Batch,
     egress: Egress,
+    host: Option<IpAddr>,
     /// Of the next large packet.
     number: u16,
 }
@@ -117,9 +118,15 @@ fn in_turn<T: Default>(action: impl FnOnce(&mut Turn) -> T) -> T {
 /// Sends on `socket`. In a connection's task the packets may wait for more until the end of the run.
 pub(super) fn send(socket: &dyn AsyncUdpSocket, transmit: &Transmit<'_>) -> io::Result<()> {
     in_turn(|turn| {
+        turn.host = Some(transmit.destination.ip());
         Some(turn.take_split().send(socket, &mut turn.batch, &mut turn.number, transmit))
     })
     .unwrap_or_else(|| socket.try_send(transmit))
+}
+
+/// Where the running task has last sent to.
+pub(super) fn host() -> Option<IpAddr> {
+    in_turn(|turn| turn.host)
 }
 
 /// The port that the running task sends from.
@@ -280,6 +287,7 @@ impl Future for ConnectionTask {
             ack_pending: arrivals.take() || self.turn.ack_pending,
             batch: take(&mut self.outlet.batch),
             egress: take(&mut self.turn.egress),
+            host: self.turn.host,
             number: self.turn.number,
             ..Turn::default()
         };

@@ -215,8 +215,9 @@ async fn a_paced_packet_still_leaves_if_the_window_is_not_read_again_after_a_sen
     let (polled, mut polls) = tokio::sync::mpsc::unbounded_channel();
     tasks.spawn(Box::pin(std::future::poll_fn(move |_| {
         let now = TokioRuntime.now();
+        let path = path::Path::new(path::Port::Listening, large::Policy::new(1452, 1e9, false));
         let mut controller =
-            congestion::Factory::new(&Config::builder("sys").build().unwrap(), None)
+            congestion::Factory::new(&Config::builder("sys").build().unwrap(), path)
                 .build(now, MTU as u16);
         while controller.window() > MTU {
             controller.on_sent(now, MTU, 0);
