@@ -163,11 +163,10 @@ impl Health {
                 silence.heard = if heard { Some(silence.length) } else { silence.heard };
                 silence.is_contested |= knocked || silence.outlived > 0.0;
                 // A queue would hold up a new connection too, and would deliver packets of all sizes.
-                let peak = self.rtt.peak.filter(|_| self.losses.is_none()).map(|(_, peak)| peak);
-                let queue =
-                    MAX_QUEUE.min(2 * peak.unwrap_or_default()).max(2 * self.rtt.prevailing);
-                let may_be_queue = silence.length < queue && !silence.is_contested;
-                if may_be_queue || !silence.is_due(self.idle_timeout) {
+                let peak = self.rtt.peak.filter(|_| self.losses.is_none());
+                let queue = peak.map_or(Duration::ZERO, |(_, peak)| MAX_QUEUE.min(2 * peak));
+                let is_early = silence.length < queue.max(2 * self.rtt.prevailing);
+                if (is_early && !silence.is_contested) || !silence.is_due(self.idle_timeout) {
                     return None;
                 }
                 (silence.probes, silence.probed) = (silence.probes + 1, silence.length);

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::bbr;
 use super::pipe::{Counts, Pipe, PipeId, Running, Stalls};
 use super::socket::{Packet, SendFault, SharedInbox, Socket};
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 use crate::tasks::after;
 
 #[derive(Clone)]
@@ -96,53 +96,49 @@ impl Network {
 
     pub(super) fn with_pipe_per_pair(seed: u64, pipe: Pipe) -> Self {
         let network = Self::new(seed, pipe);
-        network.state().pipe_per_pair = true;
+        network.0.lock().pipe_per_pair = true;
         network
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock()
     }
 
     /// Adds a pipe.
     pub fn pipe(&self, pipe: Pipe) -> PipeId {
-        self.state().add(pipe)
+        self.0.lock().add(pipe)
     }
 
     /// The pipe that is routed from one socket to another. Without one, they get a copy of the first pipe.
     pub fn pipe_between(&self, from: SocketAddr, to: SocketAddr) -> PipeId {
-        self.state().pipe_between((from, to))
+        self.0.lock().pipe_between((from, to))
     }
 
     /// Drops the packets from one node to another, whichever ports they use, or no longer.
     pub fn partition(&self, from: SocketAddr, to: SocketAddr, drop: bool) {
-        let partitions = &mut self.state().partitions;
+        let partitions = &mut self.0.lock().partitions;
         _ = if drop { partitions.insert((from, to)) } else { partitions.remove(&(from, to)) };
     }
 
     /// Leads packets from one socket to another through a pipe.
     pub fn route(&self, from: SocketAddr, to: SocketAddr, pipe: PipeId) {
-        self.state().routes.insert((from, to), pipe);
+        self.0.lock().routes.insert((from, to), pipe);
     }
 
     /// Changes a pipe; packets in it keep their times.
     pub fn change(&self, pipe: PipeId, change: impl FnOnce(&mut Pipe)) {
-        change(&mut self.state().pipes[pipe.0].pipe);
+        change(&mut self.0.lock().pipes[pipe.0].pipe);
     }
 
     pub fn counts(&self, pipe: PipeId) -> Counts {
-        self.state().pipes[pipe.0].counts
+        self.0.lock().pipes[pipe.0].counts
     }
 
     /// A socket at an address; a second one there takes the first one's place.
     pub fn socket(&self, address: SocketAddr) -> Arc<Socket> {
         let inbox = SharedInbox::default();
-        self.state().inboxes.insert(address, Arc::clone(&inbox));
+        self.0.lock().inboxes.insert(address, Arc::clone(&inbox));
         Arc::new(Socket { network: self.clone(), address, inbox })
     }
 
     pub(super) fn is_bound(&self, address: SocketAddr) -> bool {
-        self.state().inboxes.get(&address).is_some_and(|inbox| !inbox.lock().gone)
+        self.0.lock().inboxes.get(&address).is_some_and(|inbox| !inbox.lock().gone)
     }
 
     /// Opens spare sockets for the node that now has the socket at `owner`, for `bind_socket_with_spares`.
@@ -150,9 +146,9 @@ impl Network {
         &self,
         owner: SocketAddr,
     ) -> impl Fn() -> io::Result<Arc<dyn AsyncUdpSocket>> + Send + Sync + use<> {
-        let (network, inbox) = (self.clone(), Arc::clone(&self.state().inboxes[&owner]));
+        let (network, inbox) = (self.clone(), Arc::clone(&self.0.lock().inboxes[&owner]));
         move || {
-            let mut state = network.state();
+            let mut state = network.0.lock();
             let address = state.spare_address(owner.ip()).ok_or(io::ErrorKind::AddrInUse)?;
             state.owners.insert(address, (owner, Arc::clone(&inbox)));
             drop(state);
@@ -164,21 +160,21 @@ impl Network {
 
     /// From now on sockets take many packets in one send, as on Linux.
     pub fn enable_offload(&self) {
-        self.state().offload = true;
+        self.0.lock().offload = true;
     }
 
     pub(super) fn has_offload(&self) -> bool {
-        self.state().offload
+        self.0.lock().offload
     }
 
     /// How many spare sockets are open.
     pub fn open_spares(&self) -> usize {
-        self.state().owners.len()
+        self.0.lock().owners.len()
     }
 
     /// Forgets a spare socket that was dropped.
     pub(super) fn release(&self, address: SocketAddr) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if state.owners.remove(&address).is_some() {
             state.inboxes.remove(&address);
         }
@@ -186,39 +182,39 @@ impl Network {
 
     /// The source and destination of the latest packet from the node at `from` to the node at `to`.
     pub fn flow(&self, from: SocketAddr, to: SocketAddr) -> (SocketAddr, SocketAddr) {
-        self.state().flows[&(from, to)]
+        self.0.lock().flows[&(from, to)]
     }
 
     /// Drops the packets with this source and destination, or no longer. Other ports of the nodes still work.
     pub fn drop_flow(&self, flow: (SocketAddr, SocketAddr), drop: bool) {
-        let dropped = &mut self.state().dropped;
+        let dropped = &mut self.0.lock().dropped;
         _ = if drop { dropped.insert(flow) } else { dropped.remove(&flow) };
     }
 
     /// Takes the socket at an address off the network: it neither sends nor receives any more.
     pub fn unplug(&self, address: SocketAddr) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.inboxes_of(address).for_each(|inbox| inbox.lock().abandon());
         state.inboxes.remove(&address);
     }
 
     /// From now on the packets of the socket at an address are counted as [`late`](Self::late).
     pub fn close(&self, address: SocketAddr) {
-        if let Some(inbox) = self.state().inboxes.get(&address) {
+        if let Some(inbox) = self.0.lock().inboxes.get(&address) {
             inbox.lock().closed = true;
         }
     }
 
     /// How many packets closed sockets have sent.
     pub fn late(&self) -> u64 {
-        self.state().late
+        self.0.lock().late
     }
 
     /// From now on the packets of the socket at `address` come from `public`, and packets to `public`
     /// reach it, as behind an address translation that has forgotten what it had. Packets to the
     /// socket's own address still reach it if `forwarded`.
     pub fn rebind(&self, address: SocketAddr, public: SocketAddr, forwarded: bool) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if let Some(before) = state.seen_as.insert(address, public) {
             state.leads_to.insert(before, None);
         }
@@ -228,7 +224,7 @@ impl Network {
 
     /// Undoes [`rebind`](Self::rebind): the public address is as good as unknown from now on.
     pub fn restore(&self, address: SocketAddr) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         if let Some(public) = state.seen_as.remove(&address) {
             state.leads_to.insert(public, None);
         }
@@ -237,13 +233,13 @@ impl Network {
 
     /// The node at `address` neither sends nor receives while its process stalls.
     pub fn stall(&self, address: SocketAddr, stalls: Stalls) {
-        let state = self.state();
+        let state = self.0.lock();
         state.inboxes[&address].lock().stalls = Some((stalls, state.begin));
     }
 
     /// The node at `address` neither sends nor receives for this long. What arrives waits in its socket.
     pub fn pause(&self, address: SocketAddr, length: Duration) {
-        for inbox in self.state().inboxes_of(address) {
+        for inbox in self.0.lock().inboxes_of(address) {
             let paused_until = &mut inbox.lock().paused_until;
             *paused_until = (*paused_until).max(Some(after(length)));
         }
@@ -254,7 +250,7 @@ impl Network {
         let mut flow = bbr::Bbr::default();
         loop {
             tokio::time::sleep(Duration::from_millis(1)).await;
-            let mut state = self.state();
+            let mut state = self.0.lock();
             let (now, running) = (state.begin.elapsed(), &mut state.pipes[pipe.0]);
             flow.step(now, || Some(running.pass(now, bbr::PACKET)?.at + running.pipe.delay));
             arrived.store(flow.delivered * bbr::PACKET as u64, Ordering::Relaxed);
@@ -263,27 +259,27 @@ impl Network {
 
     /// Sends of the socket at `address` fail from now on, or no longer.
     pub fn fail_sends(&self, address: SocketAddr, fault: Option<SendFault>) {
-        if let Some(inbox) = self.state().inboxes.get(&address) {
+        if let Some(inbox) = self.0.lock().inboxes.get(&address) {
             inbox.lock().set_fault(fault);
         }
     }
 
     /// Sends of the socket at `address` that have failed.
     pub fn failed_sends(&self, address: SocketAddr) -> u64 {
-        self.state().inboxes.get(&address).map_or(0, |inbox| inbox.lock().failed)
+        self.0.lock().inboxes.get(&address).map_or(0, |inbox| inbox.lock().failed)
     }
 
     /// Keeps a trace of all packets from now on.
     pub fn record(&self) {
-        self.state().trace = Some(Vec::new());
+        self.0.lock().trace = Some(Vec::new());
     }
 
     pub fn trace(&self) -> Vec<Traced> {
-        self.state().trace.clone().unwrap_or_default()
+        self.0.lock().trace.clone().unwrap_or_default()
     }
 
     pub(super) fn send(&self, socket: &Socket, transmit: &Transmit<'_>) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         // One that was unplugged, or whose place was taken.
         let (owner, inbox) = state
             .owners

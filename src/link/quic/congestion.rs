@@ -71,8 +71,7 @@ impl ControllerFactory for Factory {
     fn build(self: Arc<Self>, _: Instant, mtu: u16) -> Box<dyn Controller> {
         let (gate, is_validated, in_flight, discarded, discarded_since, acked) = Default::default();
         Box::new(Observed {
-            path: Arc::clone(&self.path),
-            factory: self,
+            shared: self,
             size: large::Size::plain(mtu),
             gate,
             is_validated,
@@ -187,15 +186,14 @@ const UNLIMITED: u64 = 1 << 40;
 /// Lets the connection send whatever it has. Call this before it is closed.
 pub(super) fn lift_window(connection: &Connection) {
     if let Ok(observed) = connection.congestion_state().into_any().downcast::<Observed>() {
-        observed.path.on_close();
+        observed.shared.path.on_close();
     }
 }
 
 /// quinn shows what it sends and what is acknowledged only to its congestion controller.
 #[derive(Clone)]
 struct Observed {
-    factory: Arc<Factory>,
-    path: Arc<Path>,
+    shared: Arc<Factory>,
     size: large::Size,
     /// As in [`Egress`], but a new path begins without it.
     gate: Gate,
@@ -212,8 +210,8 @@ struct Observed {
 
 impl Observed {
     fn inner<T>(&self, action: impl FnOnce(&mut dyn Controller) -> T) -> T {
-        let (mut control, mtu) = (self.factory.control.lock(), self.size.mtu);
-        let control = control.get_or_insert_with(|| self.factory.start(mtu));
+        let (mut control, mtu) = (self.shared.control.lock(), self.size.mtu);
+        let control = control.get_or_insert_with(|| self.shared.start(mtu));
         // quinn does not say when it returns to the last path.
         if replace(&mut control.mtu, mtu) != mtu {
             control.inner.on_mtu_update(mtu);
@@ -232,7 +230,7 @@ impl Controller for Observed {
         let (is_limited, is_response) = tasks::take_send();
         let sent = Sent { size: self.size, bytes, is_validated: self.is_validated, is_response };
         let is_limited = is_limited && self.in_flight + bytes > self.metrics().congestion_window;
-        let egress = self.path.on_sent(now, sent, is_limited);
+        let egress = self.shared.path.on_sent(now, sent, is_limited);
         let is_discarded = egress.once.is_some_and(Split::discards);
         self.set_egress(egress);
         if !is_discarded {
@@ -260,7 +258,7 @@ impl Controller for Observed {
         });
         (ack.bytes, ack.newest) = (ack.bytes + bytes, ack.newest.max(sent));
         ack.newest_long = ack.newest_long.max((bytes > u64::from(MIN_MTU)).then_some(sent));
-        self.path.on_packet_acked(bytes);
+        self.shared.path.on_packet_acked(bytes);
         self.inner(|inner| inner.on_ack(now, sent, bytes, app_limited, rtt));
     }
 
@@ -276,14 +274,14 @@ impl Controller for Observed {
             let has_moved = |control: &mut Control| {
                 replace(&mut control.host, host).is_some_and(|last| Some(last) != host)
             };
-            self.factory.control.lock().take_if(has_moved);
+            self.shared.control.lock().take_if(has_moved);
         }
         if !self.is_validated {
-            self.path.on_unvalidated_ack();
+            self.shared.path.on_unvalidated_ack();
         }
         self.discarded = self.discarded.min(in_flight);
         self.in_flight = in_flight - self.discarded;
-        let egress = self.path.on_ack(now, self.acked.take(), in_flight);
+        let egress = self.shared.path.on_ack(now, self.acked.take(), in_flight);
         self.set_egress(egress);
         self.inner(|inner| inner.on_end_acks(now, self.in_flight, app_limited, largest));
     }
@@ -294,14 +292,14 @@ impl Controller for Observed {
         // An ECN mark has no lost bytes. This node asks for none, so the path is broken.
         if lost > own {
             self.in_flight = self.in_flight.saturating_sub(lost - own);
-            let (dropped, egress) = self.path.on_loss(now, sent, lost - own);
+            let (dropped, egress) = self.shared.path.on_loss(now, sent, lost - own);
             self.set_egress(egress);
             self.inner(|inner| inner.on_congestion_event(now, sent, persistent, dropped));
         }
     }
 
     fn on_mtu_update(&mut self, new_mtu: u16) {
-        let egress = self.path.on_mtu(&mut self.size, new_mtu);
+        let egress = self.shared.path.on_mtu(&mut self.size, new_mtu);
         self.set_egress(egress);
     }
 
@@ -313,10 +311,10 @@ impl Controller for Observed {
         if tasks::take_bypass() {
             return UNLIMITED;
         }
-        self.path.on_send_request();
+        self.shared.path.on_send_request();
         match self.gate {
             Gate::Drain => tasks::note_drain(),
-            _ if self.path.take_exempt() => {}
+            _ if self.shared.path.take_exempt() => {}
             Gate::Closed => return 1,
             _ => return self.inner(|inner| inner.window()).saturating_add(self.discarded),
         }

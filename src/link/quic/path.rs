@@ -22,7 +22,7 @@ use super::large::{Ack, Gate, Policy, Sent, Size};
 use super::socket::{Closable, Split};
 use super::timestamps::Timestamps;
 use crate::link::{Echo, Sizes};
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 use crate::wire::parts::Token;
 
 /// How many trials of other ports may wait for an acknowledgement: those of two seconds.
@@ -65,7 +65,7 @@ pub(super) struct Egress {
 }
 
 /// Shared by a link and its congestion controllers. quinn makes a new controller when the peer migrates.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct Path {
     pub(super) timestamps: Arc<Timestamps>,
     /// Wakes the task that changes the size of packets.
@@ -83,7 +83,7 @@ pub(super) struct Path {
     gossip_waiting: AtomicU64,
 }
 
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct State {
     size: Policy,
     acks: u64,
@@ -129,34 +129,13 @@ impl State {
 
 impl Path {
     pub(super) fn new(port: Port, size: Policy) -> Arc<Self> {
-        let (acks, latest_rtt, next, trials, trying, draining) = Default::default();
-        Arc::new(Self {
-            timestamps: Arc::new(Timestamps::new(tokio::time::Instant::now().into_std())),
-            resize: Notify::new(),
-            state: Mutex::new(State {
-                size,
-                acks,
-                latest_rtt,
-                migrations: 0,
-                port,
-                next,
-                trials,
-                trying,
-                draining,
-            }),
-            discarded: AtomicU64::new(0),
-            lost: AtomicU64::new(0),
-            acked: Default::default(),
-            outstanding: AtomicBool::new(false),
-            exempt: AtomicUsize::new(0),
-            closing: AtomicBool::new(false),
-            gossip_waiting: AtomicU64::new(0),
-        })
+        let state = Mutex::new(State { size, port, ..State::default() });
+        Arc::new(Self { state, ..Self::default() })
     }
 
     /// The counters that the path knows.
     pub(super) fn echo(&self) -> Echo {
-        let State { acks, latest_rtt, migrations, .. } = *self.state();
+        let State { acks, latest_rtt, migrations, .. } = *self.state.lock();
         let sizes =
             Sizes { acked: self.acked.each_ref().map(|n| n.load(Relaxed)), ..Sizes::default() };
         let outstanding = self.outstanding.load(Relaxed);
@@ -177,14 +156,14 @@ impl Path {
     /// The failure detector is about to send a probe.
     pub(super) fn on_probe(&self) {
         if self.outstanding.load(Relaxed) {
-            self.state().size.on_probe();
+            self.state.lock().size.on_probe();
         }
         self.exempt(PROBE_PACKETS);
     }
 
     /// quinn has no more data to discard, so the next packets are small. Returns how they leave.
     pub(super) fn on_drained(self: &Arc<Self>) -> Egress {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         self.ping(&mut state.size);
         state.egress(self)
     }
@@ -198,7 +177,7 @@ impl Path {
 
     /// Until a new path is validated, quinn does not say which packets an acknowledgement is for.
     pub(super) fn on_unvalidated_ack(&self) {
-        self.state().acks += 1;
+        self.state.lock().acks += 1;
     }
 
     /// Call this before the write, which wakes the connection's task. If that sends in between, the gossip merely waits its turn.
@@ -222,19 +201,19 @@ impl Path {
         &self,
         spare: impl FnOnce(&[Arc<Closable>]) -> Option<Arc<Closable>>,
     ) {
-        let state = self.state();
+        let state = self.state.lock();
         let tried = || [&state.port].into_iter().chain(state.trials.iter().rev().map(|t| &t.1));
         let listening_failed = tried().any(|port| matches!(port, Port::Listening));
         let avoid: Vec<_> = tried().filter_map(Port::spare).take(AVOIDED).cloned().collect();
         drop(state);
         let port =
             if listening_failed { spare(&avoid).map(Port::Spare) } else { Some(Port::Listening) };
-        self.state().next = port;
+        self.state.lock().next = port;
     }
 
     /// Returns to the connection's own port. A trial that has not sent anything yet still takes place.
     pub(super) fn end_trial(&self) {
-        self.state().trying = false;
+        self.state.lock().trying = false;
     }
 
     /// Lifts the congestion window for good. While it is full, quinn does not tell the peer that the connection is closed
@@ -256,7 +235,7 @@ impl Path {
 
     /// Returns how the packets leave that quinn has just made. `is_limited`: whether they exceed the congestion window.
     pub(super) fn on_sent(self: &Arc<Self>, now: Instant, sent: Sent, is_limited: bool) -> Egress {
-        let state = &mut *self.state();
+        let state = &mut *self.state.lock();
         let may_leave = || !is_limited || sent.is_response || self.take_exempt();
         let once = state.size.on_sent(now, sent, may_leave);
         if once.is_some_and(Split::discards) {
@@ -288,7 +267,7 @@ impl Path {
         in_flight: u64,
     ) -> Egress {
         self.outstanding.store(in_flight > 0, Relaxed);
-        let state = &mut *self.state();
+        let state = &mut *self.state.lock();
         if let Some(ack @ Ack { newest, .. }) = ack {
             if state.size.is_silent() {
                 // Lost probes fill the window until a later packet is acknowledged.
@@ -307,7 +286,7 @@ impl Path {
 
     /// Returns how further packets leave.
     pub(super) fn on_mtu(self: &Arc<Self>, size: &mut Size, mtu: u16) -> Egress {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.size.on_mtu(size, mtu);
         state.egress(self)
     }
@@ -319,7 +298,7 @@ impl Path {
         sent: Instant,
         bytes: u64,
     ) -> (u64, Egress) {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         (state.size.on_loss(now, sent, bytes), state.egress(self))
     }
 
@@ -331,15 +310,11 @@ impl Path {
 
     /// The peer offers to join large packets.
     pub(super) fn on_offer(&self, token: Token, side: Side) {
-        self.state().size.on_offer(token, side);
+        self.state.lock().size.on_offer(token, side);
     }
 
     /// `action` captures nothing, so that it cannot call the connection under this lock.
     pub(super) fn packet_size<T>(&self, action: fn(&mut Policy) -> T) -> T {
-        action(&mut self.state().size)
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
+        action(&mut self.state.lock().size)
     }
 }

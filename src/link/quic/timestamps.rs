@@ -14,7 +14,7 @@ use tokio::sync::Notify;
 use tokio::task::{AbortHandle, coop};
 
 use crate::link::congestion::{Mark, Measured};
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 
 /// How many timestamps may wait for their answers: those of five seconds. The oldest are forgotten.
 const UNANSWERED: usize = 1024;
@@ -50,14 +50,17 @@ struct Asked {
     sent: Option<Mark>,
 }
 
-impl Timestamps {
-    pub(super) fn new(now: Instant) -> Self {
-        Self { begin: now, wanted: Notify::new(), state: Mutex::default() }
+impl Default for Timestamps {
+    fn default() -> Self {
+        let begin = tokio::time::Instant::now().into_std();
+        Self { begin, wanted: Notify::new(), state: Mutex::default() }
     }
+}
 
+impl Timestamps {
     /// Starts over for a new controller. The first timestamp shows the path's delay before the connection has loaded it.
     pub(super) fn restart(&self) {
-        *self.lock() = State::default();
+        *self.state.lock() = State::default();
         self.want();
     }
 
@@ -67,18 +70,14 @@ impl Timestamps {
 
     /// quinn has sent something. What was written before went with it.
     pub(super) fn note_sent(&self, sent: Mark) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let waiting = state.asked.iter_mut().rev().take_while(|asked| asked.sent.is_none());
         waiting.for_each(|asked| asked.sent = Some(sent));
     }
 
     /// The oldest answer that the controller has not seen.
     pub(super) fn take(&self) -> Option<Measured> {
-        self.lock().measured.pop_front()
-    }
-
-    fn lock(&self) -> MutexGuard<'_, State> {
-        self.state.lock()
+        self.state.lock().measured.pop_front()
     }
 
     fn clock(&self, now: Instant) -> u64 {
@@ -87,7 +86,7 @@ impl Timestamps {
 
     fn write(&self, now: Instant) -> u64 {
         let written = self.clock(now);
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         if state.asked.len() == UNANSWERED {
             state.asked.pop_front();
         }
@@ -97,7 +96,7 @@ impl Timestamps {
 
     /// The timestamp `written` has arrived when the peer's clock was at `theirs`.
     fn answered(&self, now: Instant, written: u64, theirs: u64) {
-        let mut state = self.lock();
+        let mut state = self.state.lock();
         let Some(n) = state.asked.iter().position(|asked| asked.written == written) else { return };
         // Earlier timestamps without an answer are forgotten too: they are lost, or their answers are.
         let sent = state.asked.drain(..=n).next_back().and_then(|asked| asked.sent);
@@ -185,9 +184,8 @@ mod tests {
 
     #[test]
     fn the_time_counts_from_when_a_timestamp_was_sent() {
-        let begin = Instant::now();
-        let at = |ms| begin + Duration::from_millis(ms);
-        let timestamps = Timestamps::new(begin);
+        let timestamps = Timestamps::default();
+        let at = |ms| timestamps.begin + Duration::from_millis(ms);
         let first = timestamps.write(at(1));
         timestamps.note_sent(Mark { at: at(4), bytes: 0 });
         let second = timestamps.write(at(6));
@@ -202,8 +200,7 @@ mod tests {
 
     #[test]
     fn answers_that_take_four_seconds_count() {
-        let begin = Instant::now();
-        let timestamps = Timestamps::new(begin);
+        let timestamps @ Timestamps { begin, .. } = Timestamps::default();
         for n in 0..800 {
             timestamps.write(begin + Duration::from_millis(5 * n));
             timestamps.note_sent(Mark { at: begin + Duration::from_millis(5 * n), bytes: 0 });

@@ -29,7 +29,7 @@ const FULL: u16 = 9;
 /// quinn's least MTU. Every path carries such packets, and only the loss of longer ones shows a black hole.
 pub(in crate::link::quic) const MIN_MTU: u16 = 1200;
 
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(in crate::link::quic) struct Policy {
     /// The longest plain packet.
     max_plain: u16,
@@ -48,7 +48,7 @@ pub(in crate::link::quic) struct Policy {
 }
 
 /// It belongs to one of quinn's paths.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(in crate::link::quic) struct Size {
     pub(in crate::link::quic) mtu: u16,
     /// `Some` from the end of the rise to the end of the fall.
@@ -137,19 +137,7 @@ pub(in crate::link::quic) struct Ack {
 impl Policy {
     pub(in crate::link::quic) fn new(max_plain: u16, min_rate: f64, is_reliable: bool) -> Self {
         let (size, judge) = (Size::plain(MIN_MTU), Judge::new(min_rate));
-        let (offer, change, pings, silence, doubt, newest_long) = Default::default();
-        Self {
-            max_plain,
-            is_reliable,
-            offer,
-            size,
-            judge,
-            change,
-            pings,
-            silence,
-            doubt,
-            newest_long,
-        }
+        Self { max_plain, is_reliable, size, judge, ..Self::default() }
     }
 
     pub(in crate::link::quic) fn on_offer(&mut self, token: Token, side: Side) {

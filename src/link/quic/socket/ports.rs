@@ -20,7 +20,7 @@ use crate::link::quic::link::canonical;
 use crate::link::quic::path::Port;
 use crate::link::quic::tasks;
 use crate::link::quic::timestamps::LastRead;
-use crate::sync::{Mutex, MutexGuard};
+use crate::sync::Mutex;
 
 /// Connections share a spare port for so long. The next attempt to reach a peer then tries a new flow.
 const FRESH: Duration = Duration::from_secs(2);
@@ -74,7 +74,7 @@ impl Ports {
 
     /// A spare port that is not in `avoid`, if the node can have one.
     pub(in crate::link::quic) fn spare(&self, avoid: &[Arc<Closable>]) -> Option<Arc<Closable>> {
-        let mut spares = self.spares();
+        let mut spares = self.spares.lock();
         let open = self.open.as_ref().filter(|_| !spares.closed)?;
         spares.sockets.retain(|(socket, _)| socket.strong_count() > 0);
         let full = spares.sockets.len() >= MAX_SPARES;
@@ -111,7 +111,7 @@ impl Ports {
 
     fn close(&self) {
         self.listening.close();
-        let mut spares = self.spares();
+        let mut spares = self.spares.lock();
         spares.closed = true;
         spares.sockets.iter().filter_map(|(socket, _)| socket.upgrade()).for_each(|s| s.close());
     }
@@ -130,7 +130,7 @@ impl Ports {
         buffers: &mut [IoSliceMut<'_>],
         metas: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
-        let mut spares = self.spares();
+        let mut spares = self.spares.lock();
         let ports = spares.sockets.len() + 1;
         spares.first = (spares.first + 1) % ports;
         for n in (spares.first..ports).chain(0..spares.first) {
@@ -150,10 +150,6 @@ impl Ports {
         }
         spares.receiver = Some(cx.waker().clone());
         Poll::Pending
-    }
-
-    fn spares(&self) -> MutexGuard<'_, Spares> {
-        self.spares.lock()
     }
 }
 
@@ -233,7 +229,7 @@ impl AsyncUdpSocket for Ports {
     }
 }
 
-/// quinn sees all addresses in this form, so that it starts a new path with small packets whenever the dialler tries another port. For
+/// quinn sees all addresses in this form, so that it starts with small packets whenever the dialler tries another port. For
 /// IPv4 it would keep the MTU. It may send just one packet until the port is validated, and the path may no longer carry a full one.
 fn as_ipv6(address: SocketAddr) -> SocketAddr {
     match address {
