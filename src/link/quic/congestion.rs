@@ -270,11 +270,8 @@ impl Controller for Observed {
         largest: Option<u64>,
     ) {
         if self.acked.is_some() && !replace(&mut self.is_validated, true) {
-            let host = tasks::host();
-            let has_moved = |control: &mut Control| {
-                replace(&mut control.host, host).is_some_and(|last| Some(last) != host)
-            };
-            self.shared.control.lock().take_if(has_moved);
+            let (host, mut control) = (tasks::host(), self.shared.control.lock());
+            control.take_if(|c| replace(&mut c.host, host).is_some_and(|last| Some(last) != host));
         }
         if !self.is_validated {
             self.shared.path.on_unvalidated_ack();

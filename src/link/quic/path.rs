@@ -136,8 +136,8 @@ impl Path {
     /// The counters that the path knows.
     pub(super) fn echo(&self) -> Echo {
         let State { acks, latest_rtt, migrations, .. } = *self.state.lock();
-        let sizes =
-            Sizes { acked: self.acked.each_ref().map(|n| n.load(Relaxed)), ..Sizes::default() };
+        let acked = self.acked.each_ref().map(|n| n.load(Relaxed));
+        let sizes = Sizes { acked, ..Sizes::default() };
         let outstanding = self.outstanding.load(Relaxed);
         Echo { outstanding, acks, latest_rtt, migrations, sizes, ..Echo::default() }
     }

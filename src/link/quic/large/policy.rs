@@ -94,8 +94,9 @@ struct Pings {
 /// The time since the last acknowledgement.
 #[derive(Debug, Clone, Copy, Default)]
 struct Silence {
-    /// Those of the failure detector.
+    /// Those of the failure detector, and the pings between them. A few for each probe, because the peer may respond without an ACK.
     probes: u32,
+    pings: u32,
     /// Whether packets have arrived since the first probe.
     is_heard: bool,
     /// Whether the backlog drains once, for the last probe, and whether it does all the time, for the ACKs that the peer is owed.
@@ -227,7 +228,9 @@ impl Policy {
         }
         let (is_long, drains) = (bytes > u64::from(MIN_MTU), self.gate() == Gate::Drain);
         // A peer that is heard probably hears too, and only the probes were lost. A short response shows that no backlog is in the way.
-        self.pings.is_due |= is_response && !is_long && self.is_silent();
+        if is_response && !is_long && self.silence.pings < 8 * self.silence.probes {
+            (self.silence.pings, self.pings.is_due) = (self.silence.pings + 1, true);
+        }
         if is_long && drains && self.is_silent() {
             self.doubt(now, now);
         }

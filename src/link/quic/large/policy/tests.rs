@@ -98,9 +98,8 @@ fn a_silent_connection_pings_after_each_short_response() {
     assert!(!pings(&mut flow, 50, true), "acknowledgements are not missing");
     flow.0.on_probe();
     flow.0.take_ping();
-    let sends = [(50, true), (50, false), (1471, true), (50, true)];
-    let pinged = sends.map(|(bytes, is_response)| pings(&mut flow, bytes, is_response));
-    assert_eq!(pinged, [true, false, false, true]);
+    assert!(!pings(&mut flow, 50, false) && !pings(&mut flow, 1471, true));
+    assert_eq!((0..100).filter(|_| pings(&mut flow, 50, true)).count(), 8);
 }
 
 #[test]
