@@ -22,10 +22,10 @@ pub(super) const INTERVAL: Duration = Duration::from_millis(125);
 
 const MAX_PROBE_GAP: Duration = Duration::from_millis(500);
 
-/// Soon after a long round trip, a silence is likely to be a queue or a bursty link, so probes wait for up to this time. Needless ones do
-/// harm: the backlog is discarded, and the peer follows to another port, where it may send little until it has validated that.
-const MAX_QUEUE: Duration = Duration::from_secs(1);
+/// For so long after a long round trip, a silence is likely to be a queue or a bursty link, so probes wait. Needless ones do harm: the
+/// backlog is discarded, and the peer follows to another port, where it may send little until it has validated that.
 const PEAK_MEMORY: Duration = Duration::from_secs(3);
+const MAX_QUEUE: Duration = Duration::from_secs(1);
 
 /// A probe and its acknowledgement wait so often for a task of this node to run.
 const SCHEDULING_ROUNDS: u32 = 5;
@@ -60,7 +60,7 @@ pub(super) enum Verdict {
 }
 
 /// One for each connection.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub(super) struct Health {
     idle_timeout: Duration,
     dialled: bool,
@@ -128,16 +128,7 @@ impl Silence {
 impl Health {
     /// `dialled`: whether this node has dialled the connection.
     pub(super) fn new(idle_timeout: Duration, dialled: bool) -> Self {
-        Self {
-            idle_timeout,
-            dialled,
-            last: Echo::default(),
-            checked: None,
-            rtt: Rtt::default(),
-            silence: None,
-            losses: None,
-            alive: None,
-        }
+        Self { idle_timeout, dialled, ..Self::default() }
     }
 
     /// Takes the connection's present counters, and returns the probe to send. Call it every [`INTERVAL`] while
@@ -163,8 +154,9 @@ impl Health {
                 silence.heard = if heard { Some(silence.length) } else { silence.heard };
                 silence.is_contested |= knocked || silence.outlived > 0.0;
                 // A queue would hold up a new connection too, and would deliver packets of all sizes.
-                let peak = self.rtt.peak.filter(|_| self.losses.is_none());
-                let queue = peak.map_or(Duration::ZERO, |(_, peak)| MAX_QUEUE.min(2 * peak));
+                let peak = self.rtt.peak.filter(|&(at, _)| now < at + PEAK_MEMORY + silence.length);
+                let peak = peak.filter(|_| self.losses.is_none()).map(|(_, peak)| 2 * peak);
+                let queue = MAX_QUEUE.min(self.idle_timeout / 4).min(peak.unwrap_or_default());
                 let is_early = silence.length < queue.max(2 * self.rtt.prevailing);
                 if (is_early && !silence.is_contested) || !silence.is_due(self.idle_timeout) {
                     return None;
@@ -175,7 +167,8 @@ impl Health {
             silence => {
                 let quiet = self.alive.is_none_or(|at| now.saturating_duration_since(at) >= QUIET);
                 let suspect = !echo.outstanding && (knocked || (awaited && quiet));
-                *silence = (echo.outstanding || suspect).then(Silence::default);
+                let begun = Silence { is_contested: knocked, ..Silence::default() };
+                *silence = (echo.outstanding || suspect).then_some(begun);
                 suspect.then_some(Probe::SamePort)
             }
         }
@@ -314,21 +307,16 @@ mod tests {
     }
 
     #[test]
-    fn probes_wait_after_a_long_round_trip() {
-        for (later, is_outlived, first) in [(0, false, 5), (3000, false, 1), (0, true, 2)] {
+    fn probes_wait_after_a_long_round_trip_unless_the_peer_dials() {
+        let [same, other] = [Probe::SamePort, Probe::OtherPort].map(Some);
+        let (waiting, usual) = ([None, None, None, None, same], [same, other, same, other, same]);
+        for (later, handshakes, probes) in [(0, 0, waiting), (3000, 0, usual), (0, 1, usual)] {
             let mut connection = Connection::with_rtt(MS);
-            connection.ack(300 * MS);
+            [300 * MS, MS].into_iter().for_each(|rtt| connection.ack(rtt));
             connection.now += later * MS;
-            connection.ack(MS);
-            connection.echo.outstanding = true;
-            let probes = |acks: u64| {
-                let probe = connection.check();
-                connection
-                    .health
-                    .compare(Echo { acks: acks * u64::from(is_outlived), ..Echo::default() });
-                probe.is_some()
-            };
-            assert_eq!((0..20).position(probes), Some(first));
+            (connection.echo.outstanding, connection.echo.handshakes) = (true, handshakes);
+            connection.check();
+            assert_eq!([(); 5].map(|()| connection.check()), probes);
         }
     }
 

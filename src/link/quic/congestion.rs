@@ -269,10 +269,11 @@ impl Controller for Observed {
         app_limited: bool,
         largest: Option<u64>,
     ) {
-        if self.acked.is_some() && !replace(&mut self.is_validated, true) {
+        if !self.is_validated {
             let (host, mut control) = (tasks::host(), self.shared.control.lock());
             control.take_if(|c| replace(&mut c.host, host).is_some_and(|last| Some(last) != host));
         }
+        self.is_validated |= self.acked.is_some();
         if !self.is_validated {
             self.shared.path.on_unvalidated_ack();
         }
