@@ -64,7 +64,7 @@ pub(super) struct Egress {
     pub(super) draining: Option<Arc<Path>>,
 }
 
-/// Shared by a link and its congestion controllers. quinn makes a new controller when the peer migrates.
+/// Shared by a link and its congestion controller. It outlasts the peer's migrations.
 #[derive(Debug, Default)]
 pub(super) struct Path {
     pub(super) timestamps: Arc<Timestamps>,
