@@ -209,9 +209,11 @@ impl Sizes {
     }
 }
 
-/// Where a probe leaves from.
+/// How a probe leaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Probe {
+    /// From the same port. Unlike the others, it discards no backlog.
+    Plain,
     SamePort,
     /// If the peer responds, the link migrates to that port. Only a dialler can; an acceptor uses its port.
     OtherPort,

@@ -22,8 +22,8 @@ pub(super) const INTERVAL: Duration = Duration::from_millis(125);
 
 const MAX_PROBE_GAP: Duration = Duration::from_millis(500);
 
-/// For so long after a long round trip, a silence is likely to be a queue or a bursty link, so probes wait. Needless ones do harm: the
-/// backlog is discarded, and the peer follows to another port, where it may send little until it has validated that.
+/// For so long after a long round trip, a silence is likely to be a queue or a bursty link, so the first probes are plain. The others
+/// cost throughput: the backlog is discarded, and the peer follows to another port, where it may send little until it has validated that.
 const PEAK_MEMORY: Duration = Duration::from_secs(3);
 const MAX_QUEUE: Duration = Duration::from_secs(1);
 
@@ -79,6 +79,7 @@ struct Silence {
     length: Duration,
     /// The most that a check was late, up to an [`INTERVAL`].
     lag: Duration,
+    /// Without the plain ones.
     probes: u32,
     /// The length at the latest probe.
     probed: Duration,
@@ -143,7 +144,10 @@ impl Health {
         }
         self.losses = Losses::update(self.losses.take(), now, last.sizes, echo.sizes);
         if let Some(sample) = echo.latest_rtt.filter(|_| acked) {
-            self.rtt.update(now, sample);
+            // The newest packet of a burst has a short RTT, but the silence before the burst shows the delay.
+            let waited = self.silence.as_ref().filter(|s| s.probes == 0 && !s.length.is_zero());
+            let wait = waited.map_or(sample, |silence| sample.max(silence.length + INTERVAL));
+            self.rtt.update(now, sample, wait);
         }
         // The acceptor cannot migrate. If it runs into a silence, the dialler sees only its new handshake.
         let knocked = !acked && echo.handshakes != last.handshakes;
@@ -157,8 +161,9 @@ impl Health {
                 let peak = self.rtt.peak.filter(|&(at, _)| now < at + PEAK_MEMORY + silence.length);
                 let peak = peak.filter(|_| self.losses.is_none()).map(|(_, peak)| 2 * peak);
                 let queue = MAX_QUEUE.min(self.idle_timeout / 4).min(peak.unwrap_or_default());
-                let is_early = silence.length < queue.max(2 * self.rtt.prevailing);
-                if (is_early && !silence.is_contested) || !silence.is_due(self.idle_timeout) {
+                if silence.length < queue.max(2 * self.rtt.prevailing) && !silence.is_contested {
+                    return (silence.length >= 2 * self.rtt.prevailing).then_some(Probe::Plain);
+                } else if !silence.is_due(self.idle_timeout) {
                     return None;
                 }
                 (silence.probes, silence.probed) = (silence.probes + 1, silence.length);
@@ -225,14 +230,14 @@ impl Health {
 struct Rtt {
     prevailing: Duration,
     last: Option<(Instant, Duration)>,
-    /// The longest recent sample, which may be a pause.
+    /// The longest recent wait for an acknowledgement, which may be a pause.
     peak: Option<(Instant, Duration)>,
 }
 
 impl Rtt {
-    fn update(&mut self, now: Instant, sample: Duration) {
-        let higher = self.peak.filter(|&(at, peak)| peak > sample && now < at + PEAK_MEMORY);
-        self.peak = higher.or(Some((now, sample)));
+    fn update(&mut self, now: Instant, sample: Duration, wait: Duration) {
+        let higher = self.peak.filter(|&(at, peak)| peak > wait && now < at + PEAK_MEMORY);
+        self.peak = higher.or(Some((now, wait)));
         let confirmed = match self.last {
             Some((taken, _)) if now.saturating_duration_since(taken) < sample => return,
             Some((_, last)) => last.min(sample),
@@ -307,10 +312,10 @@ mod tests {
     }
 
     #[test]
-    fn probes_wait_after_a_long_round_trip_unless_the_peer_dials() {
-        let [same, other] = [Probe::SamePort, Probe::OtherPort].map(Some);
-        let (waiting, usual) = ([None, None, None, None, same], [same, other, same, other, same]);
-        for (later, handshakes, probes) in [(0, 0, waiting), (3000, 0, usual), (0, 1, usual)] {
+    fn probes_are_plain_after_a_long_round_trip_unless_the_peer_dials() {
+        let [plain, same, other] = [Probe::Plain, Probe::SamePort, Probe::OtherPort].map(Some);
+        let (mild, usual) = ([plain, plain, plain, plain, same], [same, other, same, other, same]);
+        for (later, handshakes, probes) in [(0, 0, mild), (3000, 0, usual), (0, 1, usual)] {
             let mut connection = Connection::with_rtt(MS);
             [300 * MS, MS].into_iter().for_each(|rtt| connection.ack(rtt));
             connection.now += later * MS;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use cluster_quic::simulation::unstable::{Network, Pipe, PipeId};
 use cluster_quic::{
     AssociationError, ByteStream, CallError, ClusterTransport, Config, Congestion, CustomSocket,
-    LinkStats, Peer, RemoteTell,
+    Event, LinkStats, Peer, RemoteTell,
 };
 use kit::until;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -30,11 +30,10 @@ struct Pair {
 
 impl Pair {
     async fn new(pipe: &Pipe) -> Self {
-        Self::with(pipe, Congestion::LowDelay).await
+        Self::with(ProbedCluster::new(), pipe, Congestion::LowDelay).await
     }
 
-    async fn with(pipe: &Pipe, congestion: Congestion) -> Self {
-        let world = ProbedCluster::new();
+    async fn with(world: ProbedCluster, pipe: &Pipe, congestion: Congestion) -> Self {
         let nodes = [(); 2].map(|()| {
             let node = world.node(|config| config.congestion(congestion), Arc::new(Nowhere));
             node.transport.on_call("echo", |_, n: u8| async move { n }).unwrap();
@@ -72,6 +71,12 @@ impl Pair {
 
     fn partition(&self, cut: bool) {
         self.pipes.iter().for_each(|pipe| self.network().change(*pipe, |pipe| pipe.cut = cut));
+    }
+
+    async fn cut_for(&self, length: Duration) {
+        self.partition(true);
+        sleep(length).await;
+        self.partition(false);
     }
 
     fn connections(&self) -> [u64; 2] {
@@ -365,7 +370,7 @@ async fn heavy_loss_replaces_nothing() {
 #[tokio::test(start_paused = true)]
 async fn connection_behind_a_long_queue_migrates() {
     let pipe = Pipe { rate: Some(500_000.0), queue: 1_000_000, ..narrow() };
-    let pair = Pair::with(&pipe, Congestion::Cubic).await;
+    let pair = Pair::with(ProbedCluster::new(), &pipe, Congestion::Cubic).await;
     let _load = keep_full(&pair.peers[1], &targets(&pair.peers[1]), 1000);
     let _probes = keep_calling(&pair.peers[0]);
     sleep(4 * SECOND).await;
@@ -378,14 +383,46 @@ async fn connection_behind_a_long_queue_migrates() {
 /// A link that delivers in bursts, as Wi-Fi does, has many silences. None of them is a fault.
 #[tokio::test(start_paused = true)]
 async fn bursts_cause_few_discards() {
-    let bursts = Some([SECOND / 50, SECOND * 2 / 5]);
-    let pair = Pair::new(&Pipe { bursts, ..narrow() }).await;
-    let _load = keep_full(&pair.peers[1], &targets(&pair.peers[1]), 1000);
-    let _probes = keep_calling(&pair.peers[0]);
-    sleep(30 * SECOND).await;
-    let made = link(&pair.peers[1]).sent_packets;
-    let left = pair.network().counts(pair.pipes[1]).packets;
-    assert!(left > 5000 && made < left * 5 / 4, "{left} of {made} packets have left");
+    let pipe = Pipe { bursts: Some([SECOND / 50, SECOND * 2 / 5]), ..narrow() };
+    for seed in 1..=10 {
+        let pair = Pair::with(ProbedCluster::with_seed(seed), &pipe, Congestion::LowDelay).await;
+        let _load = keep_full(&pair.peers[1], &targets(&pair.peers[1]), 1000);
+        let _probes = keep_calling(&pair.peers[0]);
+        sleep(30 * SECOND).await;
+        let made = link(&pair.peers[1]).sent_packets;
+        let left = pair.network().counts(pair.pipes[1]).packets;
+        assert!(
+            left > 5000 && made < left * 5 / 4,
+            "seed {seed}: {left} of {made} packets have left"
+        );
+    }
+}
+
+/// A pause inflates the RTT, and so the timeout of QUIC's own probes.
+#[tokio::test(start_paused = true)]
+async fn a_brief_outage_right_after_a_pause_raises_no_alarm() {
+    for (caller, tenths, later) in (0..2)
+        .flat_map(|caller| [3, 6, 10, 30].map(|tenths| (caller, tenths)))
+        .flat_map(|(caller, tenths)| [10, 130, 500].map(|later| (caller, tenths, later)))
+    {
+        let pair = Pair::new(&lan()).await;
+        let mut stream = pair.stream(caller).await;
+        sleep(SECOND / 10).await;
+        pair.network().pause(pair.address(1 - caller), tenths * SECOND / 10);
+        // The paused node's socket overflows, so that it acknowledges only old packets.
+        let overflow = async {
+            sleep(SECOND / 20).await;
+            pair.cut_for((tenths - 1) * SECOND / 10).await;
+        };
+        tokio::join!(echo(&mut stream), overflow);
+        sleep(Duration::from_millis(later)).await;
+        let mut events = pair.nodes[caller].transport.events();
+        let ((), took) = tokio::join!(pair.cut_for(SECOND / 5), echo(&mut stream));
+        assert!(took < SECOND * 2 / 5, "{took:?}: caller {caller}, {tenths} tenths, {later} ms");
+        while let Ok(Some(event)) = timeout(SECOND, events.recv()).await {
+            assert!(!matches!(event, Event::PeerUnreachable { .. }), "{event:?}");
+        }
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -322,7 +322,7 @@ impl Link for QuicLink {
         } else {
             self.path.end_trial();
         }
-        self.path.on_probe();
+        self.path.on_probe(probe);
         // Fails if the peer takes no datagrams. Then QUIC's own probes remain.
         let _ = self.connection.send_datagram(PROBE);
     }

@@ -21,7 +21,7 @@ use tokio::sync::Notify;
 use super::large::{Ack, Gate, Policy, Sent, Size};
 use super::socket::{Closable, Split};
 use super::timestamps::Timestamps;
-use crate::link::{Echo, Sizes};
+use crate::link::{Echo, Probe, Sizes};
 use crate::sync::Mutex;
 use crate::wire::parts::Token;
 
@@ -154,8 +154,8 @@ impl Path {
     }
 
     /// The failure detector is about to send a probe.
-    pub(super) fn on_probe(&self) {
-        if self.outstanding.load(Relaxed) {
+    pub(super) fn on_probe(&self, probe: Probe) {
+        if probe != Probe::Plain && self.outstanding.load(Relaxed) {
             self.state.lock().size.on_probe();
         }
         self.exempt(PROBE_PACKETS);
