@@ -212,7 +212,7 @@ impl Sizes {
 /// How a probe leaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Probe {
-    /// From the same port. Unlike the others, it discards no backlog.
+    /// From the same port. Unlike the others, it discards the backlog only if full packets seem not to get through.
     Plain,
     SamePort,
     /// If the peer responds, the link migrates to that port. Only a dialler can; an acceptor uses its port.

@@ -240,6 +240,8 @@ fn shrinking_mtu_breaks_no_stream() {
             assert!(!harm.broken && !harm.replaced, "large packets {large_packets}: {harm:?}");
         }
     };
+    // Here the peer waits for an ACK, while the probes are still plain ones in full packets.
+    survives(273);
     over_seeds("shrinking_mtu_breaks_no_stream", 20, survives, |seed| format!("{:?}", path(seed)));
 }
 

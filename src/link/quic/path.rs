@@ -155,8 +155,9 @@ impl Path {
 
     /// The failure detector is about to send a probe.
     pub(super) fn on_probe(&self, probe: Probe) {
-        if probe != Probe::Plain && self.outstanding.load(Relaxed) {
-            self.state.lock().size.on_probe();
+        let size = &mut self.state.lock().size;
+        if (probe != Probe::Plain || size.has_doubt()) && self.outstanding.load(Relaxed) {
+            size.on_probe();
         }
         self.exempt(PROBE_PACKETS);
     }

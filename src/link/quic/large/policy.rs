@@ -179,6 +179,10 @@ impl Policy {
         self.silence.probes > 0
     }
 
+    pub(in crate::link::quic) fn has_doubt(&self) -> bool {
+        self.doubt.is_some() && self.size.mtu > MIN_MTU
+    }
+
     /// The failure detector probes, because packets are unacknowledged.
     pub(in crate::link::quic) fn on_probe(&mut self) {
         let silence = &mut self.silence;
