@@ -141,6 +141,41 @@ fn settles_on_tcp_if_each_udp_flow_ends_after_its_first_packets() {
     assert_eq!(a.peer(b.ip).stats().associations, associations);
 }
 
+/// The dialler tries other ports during a pause. If packets are lost too, that looks like a dropped flow.
+#[test]
+fn repeated_pauses_break_no_stream() {
+    std::thread::scope(|threads| {
+        for (pause, gap, loss) in [(1400, 600, 0), (1200, 300, 0), (1200, 300, 2)] {
+            threads.spawn(move || {
+                let Some(lan) = Lan::or_skip() else { return };
+                let (hosts, [a, mut b]) = pair(&lan);
+                lan.limit_downlink(2, 10, 100);
+                hosts[1].set_firewall(&[&format!(
+                    "meta l4proto udp numgen random mod 100 < {loss} drop"
+                )]);
+                a.probe(Probe::Call, &mut b);
+                let peer = a.peer(b.ip);
+                let stream = a.runtime.block_on(peer.open_stream("echo")).unwrap();
+                let (mut reader, mut writer) = stream.into_split();
+                a.runtime.spawn(async move { copy(&mut reader, &mut sink()).await });
+                let bulk = a
+                    .runtime
+                    .spawn(async move { while writer.write_all(&[7; 16_384]).await.is_ok() {} });
+                for _ in 0..8 {
+                    sleep(Duration::from_millis(gap));
+                    // The node has one thread.
+                    let block = b.runtime.spawn(async move { sleep(Duration::from_millis(pause)) });
+                    b.runtime.block_on(block).unwrap();
+                }
+                sleep(SECOND);
+                let case = format!("{pause} ms every {gap} ms, {loss} % loss");
+                assert!(!bulk.is_finished(), "{case}");
+                assert!(loss > 0 || peer.stats().associations == 1, "{case}");
+            });
+        }
+    });
+}
+
 #[test]
 fn falls_back_if_a_live_path_begins_to_drop_large_packets() {
     let Some(lan) = Lan::or_skip() else { return };
