@@ -111,18 +111,7 @@ impl Timestamps {
 ///
 /// On a busy node each one then waits for the tasks of all connections. The peer would take that for a queue that never empties,
 /// and so for a competing flow's.
-#[derive(Debug, Default)]
-pub(super) struct LastRead(Mutex<Option<Instant>>);
-
-impl LastRead {
-    pub(super) fn set(&self, now: Instant) {
-        *self.0.lock() = Some(now);
-    }
-
-    fn get(&self) -> Option<Instant> {
-        *self.0.lock()
-    }
-}
+pub(super) type LastRead = Mutex<Option<Instant>>;
 
 /// The task of one connection. It ends with the connection, or when this is dropped.
 pub(super) struct Exchange(AbortHandle);
@@ -162,7 +151,7 @@ async fn exchange(connection: Connection, timestamps: Arc<Timestamps>, last_read
             received = connection.read_datagram() => {
                 let Ok(datagram) = received else { return };
                 if let Ok(theirs) = <[u8; 8]>::try_from(&datagram[..]) {
-                    let arrived = last_read.get().unwrap_or_else(now);
+                    let arrived = last_read.lock().unwrap_or_else(now);
                     let answer = [theirs, timestamps.clock(arrived).to_be_bytes()].concat();
                     if connection.datagram_send_buffer_space() + MAX_QUEUED > empty {
                         let _ = connection.send_datagram(answer.into());

@@ -21,7 +21,7 @@ use crate::wire::parts::Token;
 /// The most round trips for which a connection pings. Even on loopback they outlast quinn's least loss delay of 1 ms.
 const MAX_PINGS: u32 = 128;
 
-/// A [`Doubt`] lapses after this time.
+/// Losses within this time after the end of a [`Doubt`] confirm it.
 const DOUBT: Duration = Duration::from_secs(3);
 
 /// A packet with the longest DATAGRAM frame lacks at most so many bytes.

@@ -205,7 +205,7 @@ impl AsyncUdpSocket for Ports {
                 self.routes.on_received(meta.addr, &buffer[..meta.len]);
                 meta.addr = as_ipv6(meta.addr);
             }
-            self.last_read.set(Instant::now().into_std());
+            *self.last_read.lock() = Some(Instant::now().into_std());
         }
         received
     }
