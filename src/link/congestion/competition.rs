@@ -53,7 +53,7 @@ pub(super) struct Competition {
     standing: Standing,
     present: bool,
     /// The mean rate of late, and the highest ever.
-    rate: f64,
+    pub(super) rate: f64,
     best_rate: f64,
     /// Recent bytes.
     sent: f64,
@@ -63,6 +63,11 @@ pub(super) struct Competition {
 impl Competition {
     pub(super) fn is_present(&self) -> bool {
         self.present
+    }
+
+    /// Whether a queue has stood for longer than it does for a flow that is alone.
+    pub(super) fn is_suspected(&self) -> bool {
+        self.standing.stood > MAX_STOOD_ALONE
     }
 
     /// Whether the flow competes, and is fast enough to probe.
@@ -102,10 +107,6 @@ impl Competition {
         self.prober.begin(next, rate, spacing, queue)
     }
 
-    pub(super) fn mean_rate(&self) -> f64 {
-        self.rate
-    }
-
     /// The part of the competing flows' queue that is below the least delay.
     pub(super) fn hidden_queue(&self) -> f64 {
         if self.present { self.standing.hidden } else { 0.0 }
@@ -143,6 +144,8 @@ impl Competition {
         let assumed = if seen.wired && rate >= MIN_RATE { f64::INFINITY } else { self.best_rate };
         let large_rate = LARGE_SHARE * self.capacity().unwrap_or(assumed);
         let packet_time = (PACKET / rate.max(large_rate)).min(LONGEST_PACKET_TIME);
+        // A flow that is alone has no competing flow's queue to find.
+        let seen = Observation { near: seen.near && !self.is_alone(), ..seen };
         self.standing.add(seen, packet_time, self.role());
         self.prober.on_sample(last, sample, rate);
 

@@ -48,6 +48,9 @@ const ROUTE_AGE: f64 = 1.0;
 /// On a wired path, a queue that lasts so long is no jitter.
 const LASTING_QUEUE: f64 = 0.15;
 
+/// After a shorter round trip a path counts as near for good: a LAN, perhaps with a queue, or a link within a region.
+const NEAR: f64 = 0.008;
+
 /// A loss shows an overflow only behind a queue of this length.
 const SHORT_QUEUE: f64 = 0.008;
 
@@ -142,6 +145,7 @@ pub(super) struct Delays {
     queued_for: f64,
     /// Whether a round trip was shorter than the tolerance. Unlike a radio link, such a path has no delay that lasts.
     pub(super) wired: bool,
+    near: bool,
     round_trip: f64,
     /// Whether the buffer has overflowed since the last decrease.
     overflowed: bool,
@@ -169,12 +173,14 @@ impl Delays {
         self.last = Some((measured, sample));
 
         self.wired |= round_trip < TOLERANCE;
+        self.near |= round_trip < NEAR;
         let seen = Observation {
             above: delay - self.least,
             passed,
             round_trip,
             jitter: self.lasting_jitter(),
             wired: self.wired,
+            near: self.near,
             is_bunched: passed > TOLERANCE && sample.arrived_after(last) < 1e-5,
         };
         let ends_train = self.competition.prober.ends_train(sample);
@@ -194,7 +200,8 @@ impl Delays {
         // The route may have changed. Otherwise the next short round trip will tell.
         self.wired &= self.queued_for < ROUND_TRIP_MEMORY;
         // The base shows a queue only after a decrease. A flow whose jitter spares it those would take the link from the others.
-        if self.wired && (self.base - self.least > FLAT || self.is_lasting()) {
+        let fades = self.wired || self.near && self.competition.is_suspected();
+        if fades && self.base - self.least > FLAT || self.wired && self.is_lasting() {
             self.jitter.fade(passed);
         }
         let remembered = self.round_trip * (-passed / ROUND_TRIP_MEMORY).exp();
@@ -220,7 +227,7 @@ impl Delays {
         }
         let is_flat = highest - lowest < FLAT && highest < self.least + HELD_QUEUE.end;
         let first = self.recent.front().map_or(sent, |first| first.sent);
-        let usual = self.competition.mean_rate() * sent.seconds_since(first);
+        let usual = self.competition.rate * sent.seconds_since(first);
         let is_steady = is_flat && sent.bytes_since(first) >= HELD_RATE * usual;
         self.held = self.capped && is_steady && !self.competition.is_present();
         sample
@@ -324,12 +331,12 @@ impl Delays {
         }
         let queue = self.others_queue();
         let others = (OTHERS_TOLERANCE * queue).max(self.competition.tolerance(queue));
-        TOLERANCE + JITTER_TOLERANCE * self.jitter.size() + others
+        TOLERANCE + JITTER_TOLERANCE * self.jitter.size + others
     }
 
     /// How many times faster the rate has to grow than on an even link, because decreases come more often.
     pub(super) fn roughness(&self) -> f64 {
-        1.0 + JITTER_TOLERANCE * self.jitter.size() / TOLERANCE
+        1.0 + JITTER_TOLERANCE * self.jitter.size / TOLERANCE
     }
 
     /// The longest round trip of late, without the delay above the base. `None` before the first measurement.
@@ -345,12 +352,12 @@ impl Delays {
 
     /// The jitter that may delay every packet for a while. On a wired path some arrive at once, unless there is a queue.
     fn lasting_jitter(&self) -> f64 {
-        if self.wired { 0.0 } else { self.jitter.size() }
+        if self.wired { 0.0 } else { self.jitter.size }
     }
 
     fn patience(&self) -> f64 {
         if !self.competition.is_present() {
-            return PATIENCE + JITTER_PATIENCE * self.jitter.size();
+            return PATIENCE + JITTER_PATIENCE * self.jitter.size;
         }
         CONTESTED_PATIENCE
     }
@@ -362,7 +369,7 @@ impl Delays {
 
     /// The part of a delay that jitter does not explain.
     fn queue(&self, delay: f64) -> f64 {
-        (self.whole_queue(delay) - self.jitter.size()).max(0.0)
+        (self.whole_queue(delay) - self.jitter.size).max(0.0)
     }
 
     fn whole_queue(&self, delay: f64) -> f64 {

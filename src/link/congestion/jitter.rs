@@ -22,7 +22,7 @@ pub(super) struct Jitter {
     /// For how long the packets of the present bunch were held up.
     bunch: f64,
     /// The longest recent bunch.
-    size: f64,
+    pub(super) size: f64,
 }
 
 impl Jitter {
@@ -42,9 +42,5 @@ impl Jitter {
     /// Tolerating those would lengthen the queue, which makes longer bunches.
     pub(super) fn fade(&mut self, passed: f64) {
         self.size *= (-passed / QUEUE_MEMORY).exp();
-    }
-
-    pub(super) fn size(&self) -> f64 {
-        self.size
     }
 }

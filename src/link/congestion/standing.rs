@@ -59,6 +59,8 @@ pub(super) struct Observation {
     pub(super) jitter: f64,
     /// Whether a round trip was too short to hide a queue.
     pub(super) wired: bool,
+    /// Whether one was short enough to be a LAN's with a competing flow's queue in it.
+    pub(super) near: bool,
     /// Whether the peer has read it together with the last one, and so had stalled.
     pub(super) is_bunched: bool,
 }
@@ -95,7 +97,7 @@ impl Standing {
 
     /// A wait of up to `packet_time` is for single packets, and no queue.
     pub(super) fn add(&mut self, seen: Observation, packet_time: f64, role: Role) {
-        let Observation { above, passed, round_trip, jitter, wired, is_bunched } = seen;
+        let Observation { above, passed, round_trip, jitter, wired, near, is_bunched } = seen;
         if above < -LEAST_FALL {
             self.hidden += HIDDEN_PER_FALL * -above;
         } else if above < TOLERANCE {
@@ -112,10 +114,12 @@ impl Standing {
             _ if self.knows_empty_link() => (visible, JITTER_TOLERANCE * jitter),
             _ => (visible, (JITTER_TOLERANCE * jitter).min(packet_time)),
         };
-        // BBR's queue on a LAN is often below the tolerance, but hardly ever gone. The same is true of a crowd's if their peer stalls.
         self.punctual_for = if is_bunched { 0.0 } else { self.punctual_for + passed };
-        let least = if wired && self.punctual_for > PUNCTUAL { FLAT } else { TOLERANCE };
-        self.is_empty = queue < least + packet_time + noise;
+        // BBR's queue on a LAN is often below the tolerance, but hardly ever gone. The same is true of a crowd's if their peer stalls.
+        // A flow that has started behind BBR's queue cannot wait for a punctual peer, because its least delay hides a part of that queue.
+        let strict =
+            if wired { self.punctual_for > PUNCTUAL } else { near && !self.knows_empty_link() };
+        self.is_empty = queue < if strict { FLAT } else { TOLERANCE } + packet_time + noise;
         self.is_falling = queue < self.mean - MEAN_SWING;
         self.mean += (queue - self.mean) * (passed / MEAN_MEMORY).min(1.0);
         let is_long = role == Role::Competing && self.mean > LONG_QUEUE;

@@ -71,13 +71,13 @@ fn the_queue_empties_after_a_shaper_has_cut_the_rate_of_a_stalling_receiver() {
         let model = model.connect(sender, stalling(quiet(), 20, 0.5, seed)).run(32);
         let (delay, share) = (model.ends[0].delay(0.5, 20, 24), share(&model, 0, 1.0, 22, 32));
         println!("seed {seed}: {delay:?}, {share:.2}");
-        assert!(delay <= ms(250) && share > 0.5, "seed {seed}: {delay:?}, {share}");
+        assert!(delay <= ms(200) && share > 0.5, "seed {seed}: {delay:?}, {share}");
     }
 }
 
 /// The flow's rate in Mbit/s on a LAN of 100 Mbit/s, behind a queue that does not depend on that rate. `others` gives its length in each
 /// tick of 0.1 ms.
-fn rate_behind(others: fn(u32) -> Duration) -> f64 {
+fn rate_behind(others: impl Fn(u32) -> Duration) -> f64 {
     let start = Instant::now();
     let (mut control, mut in_flight) = (LowDelay::new(start, MTU as u16), VecDeque::new());
     let (mut link_free, mut last_arrival, mut delivered) = (start, start, 0);
@@ -118,16 +118,17 @@ fn a_swinging_queue_does_not_starve_the_flow() {
     assert!(megabits >= 25.0, "{megabits}");
 }
 
-/// BBR's queue as a real kernel has it on a fast link.
+/// BBR's queue as a real kernel has it on a fast link. The flow starts before BBR, or behind 2 ms of that queue.
 #[test]
 fn a_queue_that_often_falls_below_the_tolerance_does_not_starve_the_flow() {
-    let megabits = rate_behind(|tick| match (tick / 50).pow(2) % 101 {
-        _ if tick < 20_000 => ms(0),
+    let queue = |tick: u32| match (tick / 50).pow(2) % 101 {
         ..3 => ms(0),
         3..25 => Duration::from_micros(1200),
         n => Duration::from_micros(2000 + 25 * u64::from(n)),
-    });
-    assert!(megabits >= 25.0, "{megabits}");
+    };
+    let first = rate_behind(|tick| if tick < 20_000 { ms(0) } else { queue(tick) });
+    let second = rate_behind(|tick| ms(2) + queue(tick));
+    assert!(first >= 25.0 && second >= 75.0, "{first} and {second} Mbit/s");
 }
 
 #[test]
