@@ -34,6 +34,9 @@ const LARGE_SHARE: f64 = 0.25;
 const PACKET: f64 = 1452.0;
 const LONGEST_PACKET_TIME: f64 = 0.012;
 
+/// On a slower link, BBR's queue is a few packets and often goes unnoticed. There the tolerance for jitter keeps the flow's share.
+const FAST: f64 = 5_000_000.0;
+
 /// BBR's queue swings by so much on a busy host. A flow that yielded to each swing would starve.
 const SWING: f64 = 0.03;
 
@@ -65,9 +68,10 @@ impl Competition {
         self.present
     }
 
-    /// Whether a queue has stood for longer than it does for a flow that is alone.
+    /// Whether a queue has stood for longer than it does for a flow that is alone. Not for the smaller flow on a [slow](FAST) link.
     pub(super) fn is_suspected(&self) -> bool {
-        self.standing.stood > MAX_STOOD_ALONE
+        let is_exempt = |capacity: f64| capacity < FAST && self.rate < capacity / 2.0;
+        self.standing.stood > MAX_STOOD_ALONE && !self.capacity().is_some_and(is_exempt)
     }
 
     /// Whether the flow competes, and is fast enough to probe.
@@ -77,7 +81,7 @@ impl Competition {
 
     /// Whether probes have shown that no other flow uses much of the link.
     fn is_alone(&self) -> bool {
-        self.prober.bottleneck().is_some_and(|link| match (self.present, link.has_queue) {
+        self.prober.bottleneck.is_some_and(|link| match (self.present, link.has_queue) {
             (true, true) => false,
             (false, false) => self.rate > link.capacity / 2.0,
             _ => self.rate > ALONE_SHARE * link.capacity,
@@ -86,7 +90,7 @@ impl Competition {
 
     /// Whether they have shown that the delay is no queue.
     pub(super) fn has_idle_link(&self) -> bool {
-        self.has_share(LARGE_SHARE) && self.prober.bottleneck().is_some_and(|link| !link.has_queue)
+        self.has_share(LARGE_SHARE) && self.prober.bottleneck.is_some_and(|link| !link.has_queue)
     }
 
     /// Whether to send at half the rate now.
@@ -119,7 +123,7 @@ impl Competition {
 
     /// The rate above which this flow would take too much from a competing one.
     pub(super) fn max_rate(&self) -> f64 {
-        match self.prober.bottleneck().filter(|_| self.present) {
+        match self.prober.bottleneck.filter(|_| self.present) {
             Some(link) if link.has_queue => FAIR_SHARE * link.capacity,
             Some(link) => link.capacity,
             None => f64::INFINITY,
@@ -187,6 +191,6 @@ impl Competition {
     }
 
     fn capacity(&self) -> Option<f64> {
-        self.prober.bottleneck().map(|link| link.capacity)
+        self.prober.bottleneck.map(|link| link.capacity)
     }
 }

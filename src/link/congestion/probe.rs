@@ -66,7 +66,7 @@ pub(super) struct Prober {
     failures: usize,
     /// The newest is the first.
     responses: VecDeque<Response>,
-    bottleneck: Option<Bottleneck>,
+    pub(super) bottleneck: Option<Bottleneck>,
 }
 
 /// A train has a timestamp at each end, in a packet that leaves alone. That is a later send than the one that makes it due.
@@ -108,10 +108,6 @@ struct Response {
 }
 
 impl Prober {
-    pub(super) fn bottleneck(&self) -> Option<Bottleneck> {
-        self.bottleneck
-    }
-
     /// Begins a probe if one is due. Returns until when to halve the `rate`. `queue` is that of a competing flow.
     pub(super) fn begin(
         &mut self,

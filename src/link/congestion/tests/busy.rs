@@ -228,7 +228,7 @@ fn trains_without_a_rise_show_no_endless_capacity() {
     let (start, mut prober) = (Instant::now(), Prober::default());
     let mut last = Sample { sent: Mark { at: start, bytes: 0 }, delay: 0.0 };
     let mut next = last.sent;
-    while prober.bottleneck().is_none() {
+    while prober.bottleneck.is_none() {
         let interval = if prober.allowance(next).is_some() { 1 } else { 1000 };
         next = Mark { at: next.at + Duration::from_micros(interval), bytes: next.bytes + 1000 };
         assert!(next.at < start + ms(1000), "no estimate");
@@ -238,7 +238,7 @@ fn trains_without_a_rise_show_no_endless_capacity() {
         }
         prober.begin(next, RATE, Spacing::Frequent, 0.0);
     }
-    let capacity = prober.bottleneck().unwrap().capacity;
+    let capacity = prober.bottleneck.unwrap().capacity;
     assert!((10.0 * RATE..30.0 * RATE).contains(&capacity), "{capacity}");
 }
 
