@@ -4,7 +4,7 @@ use super::thresholds::{FLAT, JITTER_TOLERANCE, TOLERANCE};
 
 /// The most time that counts.
 pub(super) const MAX_STOOD: f64 = 1.5;
-/// One late packet counts for at most this time, because a quiet flow seldom measures.
+/// One packet counts for at most this time, because a quiet flow seldom measures.
 const MAX_WEIGHT: f64 = 0.2;
 
 /// What an empty moment takes back in each [`Role`].
@@ -143,7 +143,7 @@ impl Standing {
         if wired {
             self.empty_for = f64::INFINITY;
         } else if self.is_empty {
-            self.empty_for += passed;
+            self.empty_for += if strict { passed.min(MAX_WEIGHT) } else { passed };
         }
     }
 

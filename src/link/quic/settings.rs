@@ -82,7 +82,7 @@ pub(super) fn transport_config(config: &Config) -> TransportConfig {
         // For timestamps, which have 16 bytes at most.
         .datagram_receive_buffer_size(Some(DATAGRAMS))
         .datagram_send_buffer_size(DATAGRAMS)
-        .stream_receive_window(var(config.stream_window))
+        .stream_receive_window(VarInt::try_from(config.stream_window).unwrap_or(VarInt::MAX))
         // No limit for all lanes together: one stalled lane would use it up and block the others. The limit per
         // stream is enough to bound the memory.
         .receive_window(VarInt::MAX)
@@ -126,10 +126,6 @@ pub(super) fn allow_large_packets(transport: &mut TransportConfig) {
 /// The tell lanes, control, gossip and the flow stream.
 pub(super) fn streams(tell_lanes: u8) -> u32 {
     u32::from(tell_lanes) + 3
-}
-
-fn var(value: u64) -> VarInt {
-    VarInt::try_from(value).unwrap_or(VarInt::MAX)
 }
 
 /// The key for stateless resets is derived from the node's private key, so a restarted process has the same one. It

@@ -80,6 +80,10 @@ fn the_queue_empties_after_a_shaper_has_cut_the_rate_of_a_stalling_receiver() {
 fn rate_behind(others: impl Fn(u32) -> Duration) -> f64 {
     let start = Instant::now();
     let (mut control, mut in_flight) = (LowDelay::new(start, MTU as u16), VecDeque::new());
+    // The connection has been quiet since its first timestamp.
+    let (sent, back) = (control.sent(start, 0), start + others(0));
+    control.on_echo(back, Measured { sent, micros: others(0).as_micros() as i64, back });
+    let start = start + ms(4000);
     let (mut link_free, mut last_arrival, mut delivered) = (start, start, 0);
     for tick in 0..120_000 {
         let now = start + tick * Duration::from_micros(100);
