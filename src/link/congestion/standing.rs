@@ -116,9 +116,9 @@ impl Standing {
         };
         self.punctual_for = if is_bunched { 0.0 } else { self.punctual_for + passed };
         // BBR's queue on a LAN is often below the tolerance, but hardly ever gone. The same is true of a crowd's if their peer stalls.
-        // A flow that has started behind BBR's queue cannot wait for a punctual peer, because its least delay hides a part of that queue.
-        let strict =
-            if wired { self.punctual_for > PUNCTUAL } else { near && !self.knows_empty_link() };
+        // On a fast link, a flow that has started behind BBR's queue cannot wait for a punctual peer: its least delay hides a part of it.
+        let may_hide = near && !self.knows_empty_link() && packet_time < FLAT;
+        let strict = if wired { self.punctual_for > PUNCTUAL } else { may_hide };
         self.is_empty = queue < if strict { FLAT } else { TOLERANCE } + packet_time + noise;
         self.is_falling = queue < self.mean - MEAN_SWING;
         self.mean += (queue - self.mean) * (passed / MEAN_MEMORY).min(1.0);
@@ -143,7 +143,7 @@ impl Standing {
         if wired {
             self.empty_for = f64::INFINITY;
         } else if self.is_empty {
-            self.empty_for += if strict { passed.min(MAX_WEIGHT) } else { passed };
+            self.empty_for += if near { passed.min(MAX_WEIGHT) } else { passed };
         }
     }
 
