@@ -111,9 +111,9 @@ impl Competition {
         self.prober.begin(next, rate, spacing, queue)
     }
 
-    /// The part of the competing flows' queue that is below the least delay.
-    pub(super) fn hidden_queue(&self) -> f64 {
-        if self.present { self.standing.hidden } else { 0.0 }
+    /// The `visible` queue, and the part of the competing flows' queue that is below the least delay.
+    pub(super) fn whole_queue(&self, visible: f64) -> f64 {
+        if self.present { visible + self.standing.hidden } else { visible }
     }
 
     /// By how much this `queue` of competing flows may grow before this flow decreases.

@@ -249,7 +249,7 @@ impl Delays {
 
     /// The queue that remains at `delay`, if a decrease has taken most of it away from its `peak`. Then it follows this flow's rate.
     pub(super) fn own_remainder(&self, peak: f64, delay: f64) -> Option<f64> {
-        let [peak, left] = [peak, delay].map(|delay| self.whole_queue(delay));
+        let [peak, left] = [peak, delay].map(|at| self.competition.whole_queue(at - self.least));
         (left < peak / 2.0).then_some(left.max(0.0))
     }
 
@@ -369,10 +369,6 @@ impl Delays {
 
     /// The part of a delay that jitter does not explain.
     fn queue(&self, delay: f64) -> f64 {
-        (self.whole_queue(delay) - self.jitter.size).max(0.0)
-    }
-
-    fn whole_queue(&self, delay: f64) -> f64 {
-        delay - self.least + self.competition.hidden_queue()
+        (self.competition.whole_queue(delay - self.least) - self.jitter.size).max(0.0)
     }
 }
