@@ -186,8 +186,10 @@ pub(crate) struct Echo {
 
 impl Echo {
     /// A new connection repeats its probes quickly, so it gets responses even on a path that loses most packets.
+    /// Each probe has a response of its own, but many data packets share one.
     pub(crate) fn is_lossy(&self) -> bool {
-        3 * self.heard < self.sent || 3 * self.sizes.lost_packets > self.sent
+        let data = self.sizes.acked[1..].iter().copied().map(u64::from).sum();
+        3 * self.heard.max(data) < self.sent || 3 * self.sizes.lost_packets > self.sent
     }
 }
 

@@ -243,6 +243,26 @@ async fn calls_on_a_lost_connection_fail_soon() {
     }
 }
 
+/// A sender of full packets receives few, which must not make its new connection look lossy.
+#[tokio::test(start_paused = true)]
+async fn calls_on_a_lost_connection_fail_soon_while_its_successor_carries_a_backlog() {
+    for (caller, sender) in [(0, 0), (0, 1), (1, 0), (1, 1)] {
+        for (rate, queue) in [(2e6, 20_000), (2e7, 20_000), (2e7, 2_000_000)] {
+            let bursts = Some([SECOND / 200, SECOND / 100]);
+            let pair = Pair::new(&Pipe { rate: Some(rate), queue, bursts, ..lan() }).await;
+            let call = tokio::spawn(pair.peers[caller].call::<()>("hang", &()));
+            sleep(SECOND / 10).await;
+            pair.network().rebind(pair.address(1), ([127, 0, 0, 2], 20_000).into(), true);
+            let (peer, begin) = (&pair.peers[sender], Instant::now());
+            let _load = keep_full(peer, &targets(peer)[..1], 60_000);
+            let result = call.await.unwrap();
+            let case = format!("caller {caller}, sender {sender}, {rate} B/s, queue {queue}");
+            assert!(matches!(result, Err(CallError::ConnectionLost(_))), "{case}: {result:?}");
+            assert!(begin.elapsed() < 3 * SECOND, "{case}: {:?}", begin.elapsed());
+        }
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_replaced_connection_migrates_too() {
     for opener in [0, 1] {
