@@ -55,7 +55,7 @@ impl<B: Backend> Driver<B> {
             (Arc::clone(&self.hub), Arc::clone(&self.peer), self.inbox.clone());
         let attempt = self.association.attempt();
         let silent = self.is_silent();
-        self.reachability.redial = silent.then(|| Redial::new(link));
+        self.reachability.redial = silent.then_some(Redial { id: link, held: None });
         // A dialler's connection tries other ports by itself.
         let spare_first = silent && matches!(self.association.active(), Some(LinkId::Incoming(_)));
         let (last, only) = (peer.status().last_found, self.carrier.next.take());

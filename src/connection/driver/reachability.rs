@@ -38,12 +38,12 @@ pub(super) struct Reachability<L> {
 }
 
 pub(super) struct Redial<L> {
-    id: LinkId,
+    pub(super) id: LinkId,
     /// Set once its handshake is done.
-    held: Option<Held<L>>,
+    pub(super) held: Option<Held<L>>,
 }
 
-struct Held<L> {
+pub(super) struct Held<L> {
     link: L,
     proceed: oneshot::Sender<()>,
     /// Whether the peer has shown another certificate or IP address than on the silent link.
@@ -59,12 +59,6 @@ struct Held<L> {
 impl<L> Default for Reachability<L> {
     fn default() -> Self {
         Self { unanswered: Duration::ZERO, check_at: None, reported: false, redial: None }
-    }
-}
-
-impl<L> Redial<L> {
-    pub(super) fn new(id: LinkId) -> Self {
-        Self { id, held: None }
     }
 }
 

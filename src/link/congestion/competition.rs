@@ -10,7 +10,7 @@
 use std::time::Instant;
 
 use super::delay::{Mark, Sample};
-use super::probe::{MIN_RATE, Prober, Spacing};
+use super::probe::{MIN_RATE, Prober};
 use super::standing::{MAX_STOOD, Observation, Role, Standing};
 
 /// After so many seconds each of these begins. Competing takes full effect at [`MAX_STOOD`].
@@ -106,9 +106,8 @@ impl Competition {
         }
         let is_settled =
             self.is_alone() && (self.has_share(ALONE_SHARE) || self.standing.knows_empty_link());
-        let spacing = if is_settled { Spacing::Rare } else { Spacing::Frequent };
         let queue = if self.present { self.standing.mean } else { 0.0 };
-        self.prober.begin(next, rate, spacing, queue)
+        self.prober.begin(next, rate, is_settled, queue)
     }
 
     /// The `visible` queue, and the part of the competing flows' queue that is below the least delay.

@@ -50,12 +50,6 @@ pub(super) struct Bottleneck {
     pub(super) has_queue: bool,
 }
 
-#[derive(Debug, Clone, Copy)]
-pub(super) enum Spacing {
-    Frequent,
-    Rare,
-}
-
 #[derive(Debug, Clone, Default)]
 pub(super) struct Prober {
     phase: Phase,
@@ -113,16 +107,16 @@ impl Prober {
         &mut self,
         next: Mark,
         rate: f64,
-        spacing: Spacing,
+        may_be_rare: bool,
         queue: f64,
     ) -> Option<Instant> {
         let short = (rate * TRAIN_TIME).max(MIN_TRAIN);
         // The long trains of many slow flows would keep a queue of their own.
         let is_fast = short > 2.0 * MIN_TRAIN;
         let len = if is_fast { rate * queue.clamp(TRAIN_TIME, LONG_TRAIN_TIME) } else { short };
-        let distance = match (self.responses.len(), spacing) {
+        let distance = match (self.responses.len(), may_be_rare) {
             (..MIN_PROBES, _) if self.failures < MIN_PROBES => 3.0 * len,
-            (SETTLED_PROBES.., Spacing::Rare) => 500.0 * short,
+            (SETTLED_PROBES.., true) => 500.0 * short,
             _ => (16.0 * short).max(8.0 * len),
         };
         let is_due = (next.bytes - self.last_train) as f64 >= distance;

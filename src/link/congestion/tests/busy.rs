@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use super::super::delay::{Delays, Sample};
-use super::super::probe::{Prober, Spacing};
+use super::super::probe::Prober;
 use super::super::{Ack, Growth, LowDelay, Mark, Measured};
 use super::links::{link, model, ours, quiet, share};
 use super::model::{End, MTU, Model};
@@ -240,7 +240,7 @@ fn trains_without_a_rise_show_no_endless_capacity() {
             let sample = Sample { sent: next, delay: 0.0 };
             prober.on_sample(std::mem::replace(&mut last, sample), sample, RATE);
         }
-        prober.begin(next, RATE, Spacing::Frequent, 0.0);
+        prober.begin(next, RATE, false, 0.0);
     }
     let capacity = prober.bottleneck.unwrap().capacity;
     assert!((10.0 * RATE..30.0 * RATE).contains(&capacity), "{capacity}");
