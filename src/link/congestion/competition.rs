@@ -34,9 +34,6 @@ const LARGE_SHARE: f64 = 0.25;
 const PACKET: f64 = 1452.0;
 const LONGEST_PACKET_TIME: f64 = 0.012;
 
-/// On a slower link, BBR's queue is a few packets and often goes unnoticed. There the tolerance for jitter keeps the flow's share.
-const FAST: f64 = 5_000_000.0;
-
 /// BBR's queue swings by so much on a busy host. A flow that yielded to each swing would starve.
 const SWING: f64 = 0.03;
 
@@ -68,10 +65,9 @@ impl Competition {
         self.present
     }
 
-    /// Whether a queue has stood for longer than it does for a flow that is alone. Not for the smaller flow on a [slow](FAST) link.
+    /// Whether a queue has stood for longer than it does for a flow that is alone.
     pub(super) fn is_suspected(&self) -> bool {
-        let is_exempt = |capacity: f64| capacity < FAST && self.rate < capacity / 2.0;
-        self.standing.stood > MAX_STOOD_ALONE && !self.capacity().is_some_and(is_exempt)
+        self.standing.stood > MAX_STOOD_ALONE
     }
 
     /// Whether the flow competes, and is fast enough to probe.

@@ -12,6 +12,7 @@ use std::ops::Range;
 use std::time::Instant;
 
 use super::competition::Competition;
+use super::growth::SLOW;
 use super::jitter::Jitter;
 use super::standing::Observation;
 use super::thresholds::{FLAT, JITTER_TOLERANCE, TOLERANCE};
@@ -356,10 +357,13 @@ impl Delays {
     }
 
     fn patience(&self) -> f64 {
-        if !self.competition.is_present() {
-            return PATIENCE + JITTER_PATIENCE * self.jitter.size;
+        if self.competition.is_present() {
+            return CONTESTED_PATIENCE;
         }
-        CONTESTED_PATIENCE
+        // On a slow link BBR's queue is a few packets, and goes unnoticed. A slow flow that decreased at each swing of it would stay slow.
+        let may_starve = self.near && !self.wired && self.competition.rate < SLOW;
+        let swing = if may_starve { self.others_queue().min(SHORT_QUEUE) } else { 0.0 };
+        PATIENCE + JITTER_PATIENCE * (self.jitter.size + swing)
     }
 
     /// The queue that remains after this flow's decrease. Other flows cause it.

@@ -16,7 +16,7 @@ const LONGEST_STEP: f64 = 0.35;
 /// of several flows converge.
 const FIRST_STEP: f64 = 24_000.0;
 /// Below this rate the first step is smaller, because the steps of many slow flows add up to a long queue.
-const SLOW: f64 = 1_000_000.0;
+pub(super) const SLOW: f64 = 1_000_000.0;
 
 /// Jitter enlarges a step to at most this part of the rate.
 const LARGEST_STEP: f64 = 0.15;

@@ -50,6 +50,18 @@ fn swinging_window_does_not_starve_the_flow() {
     }
 }
 
+/// As beside BBR on a slow link. The queue is too short to be taken for a competing flow's.
+#[test]
+fn swings_of_a_few_packets_do_not_slow_a_newcomer() {
+    for cycle in 30..38 {
+        let competitor = Windowed::new(move |millis| 1500 * (4 + 7 * (millis % cycle) / cycle));
+        let delay = Duration::from_micros(10 * cycle - 250);
+        let model = model(Pipe { delay, ..link(10.0, 0, 2_500_000) }).connect(newcomer(1), quiet());
+        let share = share(&model.connect(end(competitor, Some(0)), quiet()).run(7), 0, 10.0, 3, 7);
+        assert!(share > 0.4, "{cycle} ms: {share}");
+    }
+}
+
 /// The allowance for clock drift adds up to this queue within two minutes.
 #[test]
 fn share_lasts_for_minutes() {
