@@ -283,7 +283,7 @@ impl LowDelay {
         if sent < self.lowered {
             return;
         }
-        if self.delays.competition.is_present() && now < self.lowered + CONTESTED_LOSS_INTERVAL {
+        if self.delays.competition.is_present && now < self.lowered + CONTESTED_LOSS_INTERVAL {
             self.losses = Losses::default();
             return;
         }
@@ -345,7 +345,7 @@ impl LowDelay {
         let rate = self.rate_at(measured.sent.at);
         let pacing_rate = self.pacer.rate();
         let sample = self.delays.add(measured, rate);
-        let is_contested = self.delays.competition.is_present();
+        let is_contested = self.delays.competition.is_present;
         if self.delays.competition.yields() {
             // Half of a rate that the window cap does not allow would be no less.
             let allowed = self.cap.bytes() / self.smoothed_rtt.unwrap_or_default();

@@ -51,7 +51,7 @@ const MEMORY: f64 = 0.4;
 pub(super) struct Competition {
     pub(super) prober: Prober,
     standing: Standing,
-    present: bool,
+    pub(super) is_present: bool,
     /// The mean rate of late, and the highest ever.
     pub(super) rate: f64,
     best_rate: f64,
@@ -61,10 +61,6 @@ pub(super) struct Competition {
 }
 
 impl Competition {
-    pub(super) fn is_present(&self) -> bool {
-        self.present
-    }
-
     /// Whether a queue has stood for longer than it does for a flow that is alone.
     pub(super) fn is_suspected(&self) -> bool {
         self.standing.stood > MAX_STOOD_ALONE
@@ -72,12 +68,12 @@ impl Competition {
 
     /// Whether the flow competes, and is fast enough to probe.
     pub(super) fn is_probed(&self) -> bool {
-        self.present && self.rate >= MIN_RATE
+        self.is_present && self.rate >= MIN_RATE
     }
 
     /// Whether probes have shown that no other flow uses much of the link.
     fn is_alone(&self) -> bool {
-        self.prober.bottleneck.is_some_and(|link| match (self.present, link.has_queue) {
+        self.prober.bottleneck.is_some_and(|link| match (self.is_present, link.has_queue) {
             (true, true) => false,
             (false, false) => self.rate > link.capacity / 2.0,
             _ => self.rate > ALONE_SHARE * link.capacity,
@@ -102,13 +98,13 @@ impl Competition {
         }
         let is_settled =
             self.is_alone() && (self.has_share(ALONE_SHARE) || self.standing.knows_empty_link());
-        let queue = if self.present { self.standing.mean } else { 0.0 };
+        let queue = if self.is_present { self.standing.mean } else { 0.0 };
         self.prober.begin(next, rate, is_settled, queue)
     }
 
     /// The `visible` queue, and the part of the competing flows' queue that is below the least delay.
     pub(super) fn whole_queue(&self, visible: f64) -> f64 {
-        if self.present { visible + self.standing.hidden } else { visible }
+        if self.is_present { visible + self.standing.hidden } else { visible }
     }
 
     /// By how much this `queue` of competing flows may grow before this flow decreases.
@@ -118,7 +114,7 @@ impl Competition {
 
     /// The rate above which this flow would take too much from a competing one.
     pub(super) fn max_rate(&self) -> f64 {
-        match self.prober.bottleneck.filter(|_| self.present) {
+        match self.prober.bottleneck.filter(|_| self.is_present) {
             Some(link) if link.has_queue => FAIR_SHARE * link.capacity,
             Some(link) => link.capacity,
             None => f64::INFINITY,
@@ -157,8 +153,8 @@ impl Competition {
         if self.is_alone() && self.standing.mean < MAX_JITTER {
             self.standing.stood = self.standing.stood.min(MAX_STOOD_ALONE);
         }
-        let needed = if self.present { YIELD_AFTER } else { COMPETE_AFTER };
-        self.present = self.standing.stood >= needed;
+        let needed = if self.is_present { YIELD_AFTER } else { COMPETE_AFTER };
+        self.is_present = self.standing.stood >= needed;
     }
 
     pub(super) fn on_loss(&mut self, bytes: u64) {
@@ -172,7 +168,7 @@ impl Competition {
     }
 
     fn role(&self) -> Role {
-        match self.present {
+        match self.is_present {
             true => Role::Competing,
             false if self.has_share(LARGE_SHARE) && self.standing.yielding_misleads() => {
                 Role::Holding

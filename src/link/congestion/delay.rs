@@ -164,7 +164,7 @@ impl Delays {
         let (earlier, last) = self.last.unwrap_or((measured, Sample { sent, delay: 0.0 }));
         let passed = sent.seconds_since(last.sent);
         let round_trip = back.duration_since(sent.at).as_secs_f64();
-        if !self.competition.is_present() {
+        if !self.competition.is_present {
             self.least += passed * DRIFT;
         }
         // Whatever the peer's clock says, no packet arrives before the last one, or waits longer than its round trip.
@@ -230,7 +230,7 @@ impl Delays {
         let first = self.recent.front().map_or(sent, |first| first.sent);
         let usual = self.competition.rate * sent.seconds_since(first);
         let is_steady = is_flat && sent.bytes_since(first) >= HELD_RATE * usual;
-        self.held = self.capped && is_steady && !self.competition.is_present();
+        self.held = self.capped && is_steady && !self.competition.is_present;
         sample
     }
 
@@ -280,7 +280,7 @@ impl Delays {
         let (lowest, _) = self.recent_range();
         let lasts = last.arrived_after(first) >= self.patience();
         let sudden = !held && lowest - self.before > TOLERANCE;
-        let contested = self.competition.is_present();
+        let contested = self.competition.is_present;
         let others = self.queue(if contested { lowest } else { base });
         let jitter = if contested { 0.0 } else { self.lasting_jitter() };
         let target = if self.wired && !contested { base - others } else { base };
@@ -315,7 +315,7 @@ impl Delays {
         let is_long = |sample: &&Sample| sample.delay > self.base + TOLERANCE;
         let first = self.recent.iter().rev().take_while(is_long).last();
         self.wired
-            && !self.competition.is_present()
+            && !self.competition.is_present
             && first.is_some_and(|&first| last.arrived_after(first) >= PATIENCE)
     }
 
@@ -357,7 +357,7 @@ impl Delays {
     }
 
     fn patience(&self) -> f64 {
-        if self.competition.is_present() {
+        if self.competition.is_present {
             return CONTESTED_PATIENCE;
         }
         // On a slow link BBR's queue is a few packets, and goes unnoticed. A slow flow that decreased at each swing of it would stay slow.

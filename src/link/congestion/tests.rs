@@ -66,7 +66,7 @@ fn beside_a_competing_flow_loss_lowers_the_rate_at_most_five_times_a_second() {
     let mut hears = Hears::new();
     hears.acks(200, 10, ms(2), false);
     hears.acks(2000, 10, ms(10), false);
-    assert!(hears.control.delays.competition.is_present());
+    assert!(hears.control.delays.competition.is_present);
     let lowers = [1, 20, 100, 100].map(|millis| {
         let before = hears.acks(millis, 10, ms(10), false);
         hears.control.lost(hears.now, hears.now, 500 * MTU, false);

@@ -154,7 +154,7 @@ fn one_late_packet_of_a_quiet_flow_is_no_competition() {
     let mut late_after = |seconds| {
         sent.at += Duration::from_secs_f64(seconds);
         delays.add(Measured { sent, micros: 3000, back: sent.at + ms(4) }, 1e9);
-        delays.competition.is_present()
+        delays.competition.is_present
     };
     assert!(!late_after(4.0));
     assert!((0..11).any(|_| late_after(0.1)), "a queue that stands");
