@@ -186,10 +186,9 @@ pub(crate) struct Echo {
 
 impl Echo {
     /// A new connection repeats its probes quickly, so it gets responses even on a path that loses most packets.
-    /// Each probe has a response of its own, but many data packets share one.
-    pub(crate) fn is_lossy(&self) -> bool {
-        let data = self.sizes.acked[1..].iter().copied().map(u64::from).sum();
-        3 * self.heard.max(data) < self.sent || 3 * self.sizes.lost_packets > self.sent
+    /// `is_idle`: the link carries only probes. Each of those has a response of its own, but many data packets share one.
+    pub(crate) fn is_lossy(&self, is_idle: bool) -> bool {
+        (is_idle && 3 * self.heard < self.sent) || 3 * self.sizes.lost_packets > self.sent
     }
 }
 
@@ -214,7 +213,9 @@ impl Sizes {
 /// How a probe leaves.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Probe {
-    /// From the same port. Unlike the others, it discards the backlog only if full packets seem not to get through.
+    /// On a link that is not silent. It discards nothing, and does not end the trial of a port.
+    Ping,
+    /// From the same port. Unlike the next two, it discards the backlog only if full packets seem not to get through.
     Plain,
     SamePort,
     /// If the peer responds, the link migrates to that port. Only a dialler can; an acceptor uses its port.

@@ -44,6 +44,7 @@ const QUIET: Duration = Duration::from_millis(250);
 /// The path's MTU is too small if so many checks in a run of [`Losses`] have found new ones. A pause of this length ends a run.
 const LOSSY_CHECKS: u32 = 8;
 const LOSSES_FORGOTTEN: Duration = Duration::from_secs(2);
+const MIN_MTU: u64 = 1200;
 
 /// A peer whose packets arrived within this time is still heard.
 const HEARD: Duration = Duration::from_secs(3);
@@ -105,9 +106,12 @@ struct Losses {
 impl Losses {
     fn update(losses: Option<Self>, now: Instant, last: Sizes, sizes: Sizes) -> Option<Self> {
         let mut losses = losses.filter(|losses| now < losses.latest + LOSSES_FORGOTTEN);
-        if sizes.lost_packets > last.lost_packets {
+        if let Some(packets @ 1..) = sizes.lost_packets.checked_sub(last.lost_packets) {
             let losses = losses.get_or_insert(Self { before: last, checks: 0, latest: now });
-            (losses.checks, losses.latest) = (losses.checks + 1, now);
+            // Only the loss of short packets completes a run. The node discards longer ones itself, to make QUIC lower its MTU.
+            let len = (sizes.lost_bytes - last.lost_bytes) / packets;
+            losses.checks += u32::from(len <= MIN_MTU || losses.checks + 1 < LOSSY_CHECKS);
+            losses.latest = now;
         }
         losses.filter(|Self { before, .. }| {
             let bytes = sizes.lost_bytes - before.lost_bytes;
@@ -180,11 +184,12 @@ impl Health {
     }
 
     /// Takes the counters of a newer connection to the peer, after a check that found this one silent. Returns whether the
-    /// peer has responded on it since the last time.
-    pub(super) fn compare(&mut self, other: Echo) -> bool {
+    /// peer has responded on it since the last time, to a packet that left during the silence. Older ones are ahead in a shared queue.
+    pub(super) fn compare(&mut self, other: Echo, is_idle: bool) -> bool {
         let Some(silence) = &mut self.silence else { return false };
         let responded = silence.other.replace(other.acks).is_some_and(|n| n != other.acks);
-        let works = responded && !other.is_lossy();
+        let responded = responded && other.latest_rtt.is_none_or(|rtt| rtt <= silence.length);
+        let works = responded && !other.is_lossy(is_idle);
         silence.outlived = (silence.outlived + if works { 1.0 } else { -0.5 }).max(0.0);
         responded
     }
@@ -412,13 +417,13 @@ mod tests {
     fn outlived_only_by_a_responsive_connection() {
         let mut connection = Connection::with_rtt(MS);
         connection.next_verdict();
-        assert!((0..50).all(|_| !connection.health.compare(Echo::default())));
+        assert!((0..50).all(|_| !connection.health.compare(Echo::default(), true)));
         for acks in (0..50).rev() {
-            connection.health.compare(Echo { acks, heard: 10, sent: 100, ..Echo::default() });
+            connection.health.compare(Echo { acks, heard: 10, sent: 100, ..Echo::default() }, true);
         }
         for acks in 1..=u64::from(OUTLIVED_AS_DIALLER) {
             assert!(!connection.health.is_outlived());
-            connection.health.compare(Echo { acks, ..Echo::default() });
+            connection.health.compare(Echo { acks, ..Echo::default() }, true);
         }
         assert!(connection.health.is_outlived());
         connection.ack(MS);

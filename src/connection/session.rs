@@ -350,7 +350,7 @@ impl<L: Link> Shared<L> {
                 Verdict::Silent(_) => {
                     let active = self.peer.status().link.clone();
                     if let Some(active) = active {
-                        health.compare(active.probe());
+                        health.compare(active.probe(), false);
                     }
                 }
                 Verdict::Dead(reason) => return reason,

@@ -20,7 +20,7 @@ pub(crate) trait DynLink: Send + Sync {
 
     fn info(&self) -> ConnectionInfo;
 
-    /// Sends a plain probe, which does not discard a healthy link's backlog, and returns the link's counters.
+    /// Sends a probe, and returns the link's counters.
     fn probe(&self) -> Echo;
 
     /// See [`Link::reauthorize`].
@@ -135,7 +135,7 @@ impl<L: Link> DynLink for ActiveLink<L> {
     }
 
     fn probe(&self) -> Echo {
-        self.link.probe(Probe::Plain);
+        self.link.probe(Probe::Ping);
         self.link.echo()
     }
 

@@ -15,7 +15,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::cluster::{Node, Nowhere, ProbedCluster, keep_full, narrow, targets};
+use crate::cluster::{Node, Nowhere, ProbedCluster, keep_full, narrow, targets, tell};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -260,6 +260,42 @@ async fn calls_on_a_lost_connection_fail_soon_while_its_successor_carries_a_back
             assert!(matches!(result, Err(CallError::ConnectionLost(_))), "{case}: {result:?}");
             assert!(begin.elapsed() < 3 * SECOND, "{case}: {:?}", begin.elapsed());
         }
+    }
+}
+
+/// Many small packets share an acknowledgement too.
+#[tokio::test(start_paused = true)]
+async fn calls_on_a_lost_connection_fail_soon_while_its_successor_carries_tiny_tells() {
+    let pair = Pair::new(&Pipe { bursts: Some([SECOND / 50, SECOND / 25]), ..lan() }).await;
+    let call = tokio::spawn(pair.peers[0].call::<()>("hang", &()));
+    sleep(SECOND / 10).await;
+    pair.network().rebind(pair.address(1), ([127, 0, 0, 2], 20_000).into(), true);
+    let begin = Instant::now();
+    until("a new connection", || pair.connections() == [2, 2]).await;
+    while !call.is_finished() {
+        pair.peers[0].tell(tell("/a", &[])).unwrap();
+        sleep(SECOND / 1000).await;
+    }
+    assert!(matches!(call.await.unwrap(), Err(CallError::ConnectionLost(_))));
+    assert!(begin.elapsed() < 3 * SECOND, "{:?}", begin.elapsed());
+}
+
+/// The old connection is silent, because its probes wait in a queue behind packets whose acknowledgements keep arriving.
+/// It then tries shorter packets, and must not take the long ones that it discards for a sign of a small MTU.
+#[tokio::test(start_paused = true)]
+async fn a_replaced_connection_outlasts_the_queue_of_its_successor() {
+    for rate in [60e3, 100e3, 140e3, 180e3] {
+        let pipe = Pipe { rate: Some(2e6), queue: 400_000, ..lan() };
+        let pair = Pair::with(ProbedCluster::new(), &pipe, Congestion::Cubic).await;
+        let mut stream = pair.stream(0).await;
+        pair.nodes[0].transport.renew(&pair.world.ca.identity(&["127.0.0.1"]).unwrap()).unwrap();
+        until("a new connection", || pair.connections() == [2, 2]).await;
+        let _load = keep_full(&pair.peers[0], &targets(&pair.peers[0])[..1], 60_000);
+        sleep(5 * SECOND).await;
+        pair.network().change(pair.pipes[0], |pipe| pipe.rate = Some(rate));
+        sleep(8 * SECOND).await;
+        pair.network().change(pair.pipes[0], |pipe| pipe.rate = Some(2e6));
+        echo(&mut stream).await;
     }
 }
 

@@ -132,7 +132,7 @@ impl<B: Backend> Driver<B> {
                     )
                 };
                 let changed = host(&link) != host(session.link());
-                session.health.compare(link.echo());
+                session.health.compare(link.echo(), true);
                 link.probe(Probe::SamePort);
                 let (since, checks, responses) = (Instant::now(), 0, 0);
                 // TCP doubles the time between its retransmissions, so the next may be as far away as the silence is old. The peer
@@ -157,13 +157,13 @@ impl<B: Backend> Driver<B> {
             return;
         };
         let echo = held.link.echo();
-        let responded = session.health.compare(echo);
+        let responded = session.health.compare(echo, true);
         held.link.probe(Probe::SamePort);
         // The peer waits only `dial_timeout` for the hello.
         let is_late = held.since.elapsed() >= self.node.config.dial_timeout / 2;
         // An overloaded peer responds now and then on either link. That is no reason to prefer the new one.
         (held.checks, held.responses) = (held.checks + 1, held.responses + u32::from(responded));
-        let is_better = is_late && !echo.is_lossy() && 2 * held.responses >= held.checks;
+        let is_better = is_late && !echo.is_lossy(true) && 2 * held.responses >= held.checks;
         let is_lost = session.health.is_outlived() || (responded && is_better);
         if (responded && held.changed) || (is_lost && held.since.elapsed() >= held.backoff) {
             self.release_redial();

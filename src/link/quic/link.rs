@@ -319,7 +319,7 @@ impl Link for QuicLink {
             && self.carrier == Carrier::Udp
         {
             self.path.try_other_port(|avoid| self.common.ports.upgrade()?.spare(avoid));
-        } else {
+        } else if probe != Probe::Ping {
             self.path.end_trial();
         }
         self.path.on_probe(probe);

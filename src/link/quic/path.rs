@@ -156,7 +156,8 @@ impl Path {
     /// The failure detector is about to send a probe.
     pub(super) fn on_probe(&self, probe: Probe) {
         let size = &mut self.state.lock().size;
-        if (probe != Probe::Plain || size.has_doubt()) && self.outstanding.load(Relaxed) {
+        let discards = if probe == Probe::Plain { size.has_doubt() } else { probe != Probe::Ping };
+        if discards && self.outstanding.load(Relaxed) {
             size.on_probe();
         }
         self.exempt(PROBE_PACKETS);
