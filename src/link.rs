@@ -197,8 +197,10 @@ impl Echo {
 pub(crate) struct Sizes {
     /// Acknowledged packets by their [class](Self::class).
     pub(crate) acked: [u32; Self::CLASSES],
+    /// The lost ones include those that this node has discarded. Only the path has dropped the others.
     pub(crate) lost_packets: u64,
     pub(crate) lost_bytes: u64,
+    pub(crate) dropped_bytes: u64,
 }
 
 impl Sizes {

@@ -41,10 +41,10 @@ const OUTLIVED_AS_ACCEPTOR: u8 = 8;
 /// A connection that somebody waits on is probed when it has been quiet for so long, and not only by keep-alives.
 const QUIET: Duration = Duration::from_millis(250);
 
-/// The path's MTU is too small if so many checks in a run of [`Losses`] have found new ones. A pause of this length ends a run.
+/// The path's MTU is too small if it has dropped so many bytes in each of so many checks in a run of [`Losses`]. A pause ends a run.
+const MORE_THAN_PROBES: u64 = 512;
 const LOSSY_CHECKS: u32 = 8;
 const LOSSES_FORGOTTEN: Duration = Duration::from_secs(2);
-const MIN_MTU: u64 = 1200;
 
 /// A peer whose packets arrived within this time is still heard.
 const HEARD: Duration = Duration::from_secs(3);
@@ -98,7 +98,7 @@ struct Silence {
 #[derive(Debug, Clone)]
 struct Losses {
     before: Sizes,
-    /// How many checks have found new ones, and when the last did.
+    /// How many checks count, and when the last one found new losses.
     checks: u32,
     latest: Instant,
 }
@@ -106,12 +106,10 @@ struct Losses {
 impl Losses {
     fn update(losses: Option<Self>, now: Instant, last: Sizes, sizes: Sizes) -> Option<Self> {
         let mut losses = losses.filter(|losses| now < losses.latest + LOSSES_FORGOTTEN);
-        if let Some(packets @ 1..) = sizes.lost_packets.checked_sub(last.lost_packets) {
+        if sizes.lost_packets > last.lost_packets {
             let losses = losses.get_or_insert(Self { before: last, checks: 0, latest: now });
-            // Only the loss of short packets completes a run. The node discards longer ones itself, to make QUIC lower its MTU.
-            let len = (sizes.lost_bytes - last.lost_bytes) / packets;
-            losses.checks += u32::from(len <= MIN_MTU || losses.checks + 1 < LOSSY_CHECKS);
-            losses.latest = now;
+            let counts = sizes.dropped_bytes >= last.dropped_bytes + MORE_THAN_PROBES;
+            (losses.checks, losses.latest) = (losses.checks + u32::from(counts), now);
         }
         losses.filter(|Self { before, .. }| {
             let bytes = sizes.lost_bytes - before.lost_bytes;
@@ -187,8 +185,8 @@ impl Health {
     /// peer has responded on it since the last time, to a packet that left during the silence. Older ones are ahead in a shared queue.
     pub(super) fn compare(&mut self, other: Echo, is_idle: bool) -> bool {
         let Some(silence) = &mut self.silence else { return false };
-        let responded = silence.other.replace(other.acks).is_some_and(|n| n != other.acks);
-        let responded = responded && other.latest_rtt.is_none_or(|rtt| rtt <= silence.length);
+        let responded = silence.other.replace(other.acks).is_some_and(|n| n != other.acks)
+            && other.latest_rtt.is_none_or(|rtt| rtt <= silence.length);
         let works = responded && !other.is_lossy(is_idle);
         silence.outlived = (silence.outlived + if works { 1.0 } else { -0.5 }).max(0.0);
         responded

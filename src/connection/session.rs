@@ -348,10 +348,8 @@ impl<L: Link> Shared<L> {
                     return AssociationError::Silent(silence);
                 }
                 Verdict::Silent(_) => {
-                    let active = self.peer.status().link.clone();
-                    if let Some(active) = active {
-                        health.compare(active.probe(), false);
-                    }
+                    let Some(active) = self.peer.status().link.clone() else { continue };
+                    health.compare(active.probe(), false);
                 }
                 Verdict::Dead(reason) => return reason,
             }

@@ -299,6 +299,29 @@ async fn a_replaced_connection_outlasts_the_queue_of_its_successor() {
     }
 }
 
+/// Probes are lost while the node discards its long packets, so no long one is acknowledged for a while.
+#[tokio::test(start_paused = true)]
+async fn random_loss_behind_a_long_queue_is_not_taken_for_a_small_mtu() {
+    for (delay, loss) in [1, 5, 20, 75].into_iter().flat_map(|ms| [(ms, 0.2), (ms, 0.3)]) {
+        let pipe = Pipe { delay: Duration::from_millis(delay), queue: 400_000, ..lan() };
+        let pair = Pair::with(ProbedCluster::new(), &pipe, Congestion::Cubic).await;
+        let _load = pair.peers.each_ref().map(|peer| keep_full(peer, &targets(peer)[..1], 1000));
+        sleep(3 * SECOND).await;
+        pair.network().change(pair.pipes[1], |pipe| pipe.loss = loss);
+        let [a, b] = pair.nodes.each_ref().map(|node| async {
+            let mut events = node.transport.events();
+            while !matches!(
+                events.recv().await,
+                Some(Event::PeerUnreachable { reason: AssociationError::SmallMtu, .. })
+            ) {}
+        });
+        let blamed = async {
+            tokio::select! { () = a => {}, () = b => {} }
+        };
+        assert!(timeout(30 * SECOND, blamed).await.is_err(), "{delay} ms, loss {loss}");
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn a_replaced_connection_migrates_too() {
     for opener in [0, 1] {

@@ -87,6 +87,7 @@ pub(super) struct Path {
 struct State {
     size: Policy,
     acks: u64,
+    dropped_bytes: u64,
     latest_rtt: Option<Duration>,
     migrations: u32,
     port: Port,
@@ -135,9 +136,9 @@ impl Path {
 
     /// The counters that the path knows.
     pub(super) fn echo(&self) -> Echo {
-        let State { acks, latest_rtt, migrations, .. } = *self.state.lock();
+        let State { acks, dropped_bytes, latest_rtt, migrations, .. } = *self.state.lock();
         let acked = self.acked.each_ref().map(|n| n.load(Relaxed));
-        let sizes = Sizes { acked, ..Sizes::default() };
+        let sizes = Sizes { acked, dropped_bytes, ..Sizes::default() };
         let outstanding = self.outstanding.load(Relaxed);
         Echo { outstanding, acks, latest_rtt, migrations, sizes, ..Echo::default() }
     }
@@ -301,6 +302,7 @@ impl Path {
         bytes: u64,
     ) -> (u64, Egress) {
         let mut state = self.state.lock();
+        state.dropped_bytes += bytes;
         (state.size.on_loss(now, sent, bytes), state.egress(self))
     }
 
