@@ -29,7 +29,7 @@ const HELD_QUEUE: Range<f64> = 0.001..0.0025;
 /// A flow below this part of its mean rate waits for a CPU that is slow for a moment. It would take seconds to regain its rate.
 const HELD_RATE: f64 = 0.9;
 
-/// Jitter adds this many times its size to the patience.
+/// Jitter adds this many times its size to the patience. For a slow flow, so does a short queue of other flows.
 const JITTER_PATIENCE: f64 = 5.0;
 
 /// This part of the queue of other flows is added to the tolerance, because they cause rises of their own.
@@ -52,7 +52,7 @@ const LASTING_QUEUE: f64 = 0.15;
 /// After a shorter round trip a path counts as near for good: a LAN, perhaps with a queue, or a link within a region.
 const NEAR: f64 = 0.008;
 
-/// A loss shows an overflow only behind a queue of this length.
+/// A loss shows an overflow only behind a queue of this length. No more of a queue adds to the patience.
 const SHORT_QUEUE: f64 = 0.008;
 
 /// A long round trip is forgotten within about this time.

@@ -15,7 +15,7 @@ const LONGEST_STEP: f64 = 0.35;
 /// The first step after a decrease. A decrease takes more from a faster flow, but a step does not give it as much more. So the rates
 /// of several flows converge.
 const FIRST_STEP: f64 = 24_000.0;
-/// Below this rate the first step is smaller, because the steps of many slow flows add up to a long queue.
+/// Below this rate a flow is slow. Its first step is smaller, because the steps of many slow flows add up to a long queue.
 pub(super) const SLOW: f64 = 1_000_000.0;
 
 /// Jitter enlarges a step to at most this part of the rate.
