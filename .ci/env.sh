@@ -30,7 +30,7 @@ conda_tool() {
 without_c() {
     local version
     version=$(sed -n '/^name = "aws-lc-sys"/{n;s/^version = "\(.*\)"/\1/p}' Cargo.lock)
-    printf '[target.%s.aws_lc_%s]\nrustc-cfg = ["universal"]\ninclude = "none"\n' "$1" "${version//./_}"
+    printf '[target.%s.aws_lc_%s]\nrustc-cfg = ["universal", "aws_lc_has_native_private_seed"]\ninclude = "none"\n' "$1" "${version//./_}"
     printf '[target.%s.zstd]\nrustc-cfg = []\n' "$1"
 }
 

@@ -67,6 +67,7 @@ async fn an_unusable_provider_is_refused_at_the_start() {
 
 /// No other test of this program may install a default provider.
 #[cfg(feature = "ring")]
+#[allow(deprecated, reason = "applications still do this")]
 #[tokio::test(start_paused = true)]
 async fn the_manual_cures_the_panic_of_an_application_with_ring() {
     let page = include_str!("../../docs/troubleshooting.md");
