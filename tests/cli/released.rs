@@ -29,7 +29,15 @@ const FLAGS: &[(&str, &str)] = &[
          --cluster --json -h --help --certs --as --cert --key --ca",
     ),
     ("completions", "-h --help"),
+    ("list", VISIT),
+    ("list", "--json"),
+    ("call", VISIT),
+    ("tell", VISIT),
+    ("subscribe", VISIT),
+    ("subscribe", "-n --count"),
 ];
+
+const VISIT: &str = "-H --context -t --timeout --cluster -h --help --certs --as --cert --key --ca";
 
 const CERTIFICATE: &str =
     "subject issuer names not_before not_after days_left key sha256 usages ca";

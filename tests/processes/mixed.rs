@@ -17,6 +17,7 @@ const LIMIT: Duration = Duration::from_secs(60);
 const V0_1_0: &str = "mixed_ae4daab";
 const V0_1_1: &str = "mixed_e46622f";
 const V0_1_2: &str = "mixed_4826404";
+const V0_1_3: &str = "mixed_a7cbd2a9";
 const NEW: &str = "mixed_node";
 
 /// A process that runs one of the programs in `mixed/`.
@@ -86,10 +87,12 @@ impl Drop for Node {
 }
 
 fn in_each_mix(scenario: impl Fn(&Node, &Node)) {
-    for old in [V0_1_0, V0_1_1, V0_1_2] {
+    for old in [V0_1_0, V0_1_1, V0_1_2, V0_1_3] {
         in_each_mix_with(old, "udp", &scenario);
     }
-    in_each_mix_with(V0_1_2, "tcp", &scenario);
+    for old in [V0_1_2, V0_1_3] {
+        in_each_mix_with(old, "tcp", &scenario);
+    }
 }
 
 /// Runs `scenario(sender, receiver)` on four new pairs: each version sends, and each dials.
@@ -198,7 +201,7 @@ fn tells_survive_certificate_renewals() {
 #[test]
 #[ignore = "run by .ci/mixed-versions"]
 fn typed_declarations_work() {
-    for old in [V0_1_1, V0_1_2] {
+    for old in [V0_1_1, V0_1_2, V0_1_3] {
         in_each_mix_with(old, "udp", |sender, receiver| {
             sender.run("typed 50");
             receiver.until("typed?", |counts| counts == "50 50");
@@ -209,8 +212,8 @@ fn typed_declarations_work() {
 #[test]
 #[ignore = "run by .ci/mixed-versions"]
 fn context_and_typed_streams_work_over_both_carriers() {
-    for carrier in ["udp", "tcp"] {
-        in_each_mix_with(V0_1_2, carrier, |sender, _| {
+    for (old, carrier) in [(V0_1_2, "udp"), (V0_1_2, "tcp"), (V0_1_3, "udp"), (V0_1_3, "tcp")] {
+        in_each_mix_with(old, carrier, |sender, _| {
             sender.run("context");
             sender.run("typed-streams 40");
             assert_eq!(sender.ask("carrier?").to_lowercase(), carrier);
@@ -221,7 +224,17 @@ fn context_and_typed_streams_work_over_both_carriers() {
 #[test]
 #[ignore = "run by .ci/mixed-versions"]
 fn large_packets_come_into_use() {
-    in_each_mix_with(V0_1_2, "large-packets", |sender, _| sender.run("large-packets"));
+    for old in [V0_1_2, V0_1_3] {
+        in_each_mix_with(old, "large-packets", |sender, _| sender.run("large-packets"));
+    }
+}
+
+#[test]
+#[ignore = "run by .ci/mixed-versions"]
+fn batches_groups_and_the_context_of_a_node_work() {
+    in_each_mix_with(V0_1_3, "udp", |sender, _| {
+        ["batches", "group", "node-context"].into_iter().for_each(|command| sender.run(command));
+    });
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -260,14 +273,15 @@ async fn released_nodes_are_members_of_a_group() {
     let identity = DevCa::load_or_create(&*certs).unwrap().identity(&["127.0.0.1"]).unwrap();
     let node = ClusterTransport::bind(Config::builder("demo").build().unwrap(), &identity).unwrap();
     // The first has no declarations.
-    let members = [V0_1_0, V0_1_1, V0_1_2].map(|program| Node::start(program, &certs, "demo"));
+    let members =
+        [V0_1_0, V0_1_1, V0_1_2, V0_1_3].map(|program| Node::start(program, &certs, "demo"));
     let addresses = members.each_ref().map(|(_, address)| address.parse().unwrap());
     for address in &addresses {
         node.peer(address).unwrap().connect().await.unwrap();
     }
     let (group, request) = (cluster_quic::group::Group::new(&node, &addresses), vec![7; 100]);
     let partial = group.all(LEN, &request).within(LIMIT).await.unwrap_err();
-    assert_eq!((partial.responses.len(), &partial.missing[0].0), (2, &addresses[0]));
+    assert_eq!((partial.responses.len(), &partial.missing[0].0), (3, &addresses[0]));
     for _ in 0..100 {
         assert_eq!(group.any(LEN, &request).within(LIMIT).await, Ok(100));
     }
@@ -310,7 +324,7 @@ async fn a_released_node_loses_no_context_in_silence() {
 async fn a_released_node_is_found_as_a_seed() {
     let certs = Folder::new();
     let identity = DevCa::load_or_create(&*certs).unwrap().identity(&["127.0.0.1"]).unwrap();
-    for old in [V0_1_0, V0_1_1, V0_1_2] {
+    for old in [V0_1_0, V0_1_1, V0_1_2, V0_1_3] {
         let (_old, address) = Node::start(old, &certs, "demo");
         let node =
             ClusterTransport::bind(Config::builder("demo").build().unwrap(), &identity).unwrap();

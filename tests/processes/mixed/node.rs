@@ -1,10 +1,12 @@
-//! A node that compiles against ae4daab, e46622f, 4826404 and the present code. It prints its address, and then one line for each
+//! A node that compiles against each release since ae4daab, and the present code. It prints its address, and then one line for each
 //! command on its input. It exits if anything arrives damaged, twice or out of order.
 
 // `.ci/mixed-versions` defines the feature `untyped` for a release without typed declarations, and `no-services` for one that has
-// them, but no context, typed streams, large packets or TCP.
+// them, but no context, typed streams, large packets or TCP. `no-groups` is for one that lacks only what `groups.rs` uses.
 #![allow(unexpected_cfgs)]
 
+#[cfg(not(any(feature = "untyped", feature = "no-services", feature = "no-groups")))]
+mod groups;
 #[cfg(not(any(feature = "untyped", feature = "no-services")))]
 mod services;
 #[cfg(not(feature = "untyped"))]
@@ -57,6 +59,8 @@ async fn main() {
     typed::serve(&node);
     #[cfg(not(any(feature = "untyped", feature = "no-services")))]
     services::serve(&node);
+    #[cfg(not(any(feature = "untyped", feature = "no-services", feature = "no-groups")))]
+    groups::serve(&node);
     println!("{}", node.address());
 
     let mut lines = std::io::stdin().lines().map(Result::unwrap);
@@ -88,6 +92,8 @@ async fn main() {
             "context" | "typed-streams" | "large-packets" => {
                 services::run(command, &node, &peer, count).await
             }
+            #[cfg(not(any(feature = "untyped", feature = "no-services", feature = "no-groups")))]
+            "batches" | "group" | "node-context" => groups::run(command, &node, &peer).await,
             "shutdown" => assert!(node.shutdown(DEADLINE).await.is_clean()),
             _ => panic!("unknown command {command}"),
         }
