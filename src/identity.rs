@@ -55,7 +55,6 @@ pub use name::NameMismatch;
 pub(crate) use name::{bare_host, verify_peer_name};
 pub use peer::{Naming, PeerIdentity};
 use provider::crypto_provider;
-pub(crate) use provider::initial_suite;
 use trust::Trust;
 pub(crate) use trust::{Certificate, sha256};
 pub(crate) use verifier::ShownBy;

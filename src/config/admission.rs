@@ -25,7 +25,7 @@ impl ConfigBuilder {
     /// Uses this provider of rustls 0.23 for all connections, for example for FIPS or to restrict the cipher suites. By default
     /// the node uses aws-lc, whichever provider the process has installed.
     ///
-    /// The node then offers and accepts only the provider's TLS 1.3 cipher suites and key exchanges, and accepts only its
+    /// The node then negotiates only the provider's TLS 1.3 cipher suites and key exchanges, and accepts only its
     /// signature algorithms.
     /// [Binding](crate::ClusterTransport::bind) fails if the provider has no cipher suite for QUIC, or cannot use the node's
     /// key or verify its chain.

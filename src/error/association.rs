@@ -123,6 +123,10 @@ pub enum AssociationError {
          Dial the peer directly, or bind the proxy to the dialled address"
     )]
     OtherSource(SocketAddr),
+    /// The [crypto providers](crate::ConfigBuilder::crypto_provider) of the two nodes have no cipher suite, key exchange or
+    /// signature algorithm in common. Holds the TLS library's reason.
+    #[error("no TLS algorithm in common, so check `crypto_provider` on both nodes: {0}")]
+    NoCommonAlgorithm(String),
 }
 
 impl AssociationError {
@@ -157,6 +161,7 @@ impl AssociationError {
             Self::TcpConnect(_) => "tcp_connect",
             Self::SmallMtu => "small_mtu",
             Self::OtherSource(_) => "other_source",
+            Self::NoCommonAlgorithm(_) => "no_common_algorithm",
         }
     }
 
@@ -174,12 +179,20 @@ impl AssociationError {
     }
 
     /// The kinds of all [misconfigurations](Self::is_misconfiguration).
-    pub(crate) const MISCONFIGURED: [&str; 7] =
-        ["certificate", "version", "cluster", "claim", "stale", "outdated", "quarantined"];
+    pub(crate) const MISCONFIGURED: [&str; 8] = [
+        "certificate",
+        "version",
+        "cluster",
+        "claim",
+        "stale",
+        "outdated",
+        "quarantined",
+        "no_common_algorithm",
+    ];
 
     /// The kinds for which incoming connections are refused.
     #[cfg(feature = "metrics")]
-    pub(crate) const REFUSALS: [&str; 13] = [
+    pub(crate) const REFUSALS: [&str; 14] = [
         "certificate",
         "version",
         "cluster",
@@ -193,6 +206,7 @@ impl AssociationError {
         "timed_out",
         "reset",
         "connection",
+        "no_common_algorithm",
     ];
 }
 
@@ -230,6 +244,7 @@ mod tests {
             E::Superseded,
             E::ShuttingDown,
             E::Connection(text()),
+            E::NoCommonAlgorithm(text()),
         ];
         let kinds: Vec<_> = all.iter().map(E::kind).collect();
         let listed = E::MISCONFIGURED.iter().chain(&E::REFUSALS);

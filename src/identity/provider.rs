@@ -2,32 +2,13 @@
 
 use std::sync::Arc;
 
+use rustls::SupportedCipherSuite;
 use rustls::crypto::CryptoProvider;
 use rustls::crypto::aws_lc_rs::{cipher_suite, default_provider};
-use rustls::quic::Suite;
-use rustls::{CipherSuite, SupportedCipherSuite};
-
-use super::IdentityError;
 
 /// It is independent of rustls' process-wide provider, which the application may have set to another one, or not at all.
 pub(super) fn crypto_provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider { cipher_suites: cipher_suites(), ..default_provider() })
-}
-
-/// The suite for QUIC's Initial packets. That is always AES-128-GCM, with keys that anybody can derive (RFC 9001, section 5.2).
-///
-/// # Errors
-/// If `provider` has no suite for QUIC at all.
-pub(crate) fn initial_suite(provider: &CryptoProvider) -> Result<Suite, IdentityError> {
-    let for_quic = |suite: &SupportedCipherSuite| suite.tls13()?.quic_suite();
-    let mut suites = provider.cipher_suites.iter().filter_map(for_quic).peekable();
-    let has_any = suites.peek().is_some();
-    let mut suites = suites.chain(for_quic(&cipher_suite::TLS13_AES_128_GCM_SHA256));
-    let initial =
-        suites.find(|one| one.suite.common.suite == CipherSuite::TLS13_AES_128_GCM_SHA256);
-    initial.filter(|_| has_any).ok_or_else(|| IdentityError::Configuration {
-        detail: "the crypto provider has no TLS 1.3 cipher suite that supports QUIC".into(),
-    })
 }
 
 /// The cipher suites in order of preference. The dialler's order decides.

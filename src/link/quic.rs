@@ -21,6 +21,7 @@ mod settings;
 mod socket;
 mod tasks;
 mod timestamps;
+mod tls;
 mod windows;
 
 use std::net::{IpAddr, SocketAddr};
@@ -52,7 +53,7 @@ use over_tcp::{OverTcp, TcpIncoming, carrier_of};
 use path::Port;
 use resolver::Resolver;
 pub use settings::open_socket;
-use settings::{bind_socket, client_crypto, endpoint_config, server_crypto, transport_config};
+use settings::{bind_socket, endpoint_config, transport_config};
 #[cfg(feature = "custom-socket")]
 pub(crate) use socket::SpareSocket;
 use socket::tcp::{Listener, Tunnel};
@@ -277,13 +278,14 @@ pub fn parts(
     seed: Option<[u8; 32]>,
 ) -> Result<Parts, BindError> {
     let transport = Arc::new(transport_config(config));
-    let mut server = ServerConfig::with_crypto(server_crypto(config, identity)?);
+    let tls = tls::Configs::new(config, identity)?;
+    let mut server = ServerConfig::with_crypto(tls.server);
     server
         .transport_config(Arc::new(unadmitted(config, Windows::Narrow)))
         .max_incoming(MAX_INCOMING)
         .incoming_buffer_size(INCOMING_BUFFER)
         .incoming_buffer_size_total(INCOMING_BUFFERS / 2);
-    let mut client = ClientConfig::new(client_crypto(config, identity)?);
+    let mut client = ClientConfig::new(tls.client);
     client.transport_config(transport);
     let mut settings = endpoint_config(config, identity, port);
     settings.rng_seed(seed);

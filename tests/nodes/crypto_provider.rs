@@ -1,7 +1,7 @@
 //! Nodes with the application's own provider of rustls.
 
 use cluster_quic::simulation::unstable::Pipe;
-use cluster_quic::{ClusterTransport, Config, Event};
+use cluster_quic::{ClusterTransport, Config, Event, KeyLog};
 use kit::pki::Ca;
 use kit::{HOST, Testbed, event};
 use rustls::SupportedCipherSuite;
@@ -26,7 +26,13 @@ async fn connect(providers: [&CryptoProvider; 2]) -> [bool; 2] {
         nodes[dialler].to(&nodes[1 - dialler]).tell(tell(0)).unwrap();
         let outcome = |event: &Event| match event {
             Event::PeerUp { .. } => Some(true),
-            Event::DialFailed { .. } => Some(false),
+            Event::DialFailed { error, .. } => {
+                assert!(
+                    error.is_misconfiguration() && error.kind() == "no_common_algorithm",
+                    "{error}"
+                );
+                Some(false)
+            }
             _ => None,
         };
         connected[dialler] = event(&mut events, outcome).await;
@@ -35,13 +41,39 @@ async fn connect(providers: [&CryptoProvider; 2]) -> [bool; 2] {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_offers_nothing_but_what_its_provider_has() {
+async fn a_node_negotiates_nothing_but_what_its_provider_has() {
     let [aes_128, aes_256] =
         [cipher_suite::TLS13_AES_128_GCM_SHA256, cipher_suite::TLS13_AES_256_GCM_SHA384]
             .map(with_suite);
     assert_eq!(connect([&aes_256, &default_provider()]).await, [true; 2]);
     assert_eq!(connect([&aes_256, &aes_128]).await, [false; 2]);
+    assert_eq!(connect([&aes_256, &aes_256]).await, [true; 2]);
+    let chacha = with_suite(cipher_suite::TLS13_CHACHA20_POLY1305_SHA256);
+    assert_eq!(connect([&aes_256, &chacha]).await, [false; 2]);
+}
 
+/// Only the suite with AES-256 has secrets of 384 bits.
+#[tokio::test(start_paused = true)]
+async fn a_peer_that_prefers_aes_128_gets_aes_256() {
+    let (ca, bed) = (Ca::new("ca"), Testbed::new(Pipe::default()));
+    let usual = with_suite(cipher_suite::TLS13_AES_256_GCM_SHA384);
+    // This one takes a HelloRetryRequest.
+    let retrying = CryptoProvider { kx_groups: vec![kx_group::SECP384R1], ..usual.clone() };
+    for (provider, dialler) in [(&usual, 0), (&usual, 1), (&retrying, 0), (&retrying, 1)] {
+        let (logged, mut lines) = tokio::sync::mpsc::unbounded_channel();
+        let log = KeyLog::new(move |line| drop(logged.send(line.to_owned())));
+        let nodes = [
+            bed.node(&ca.identity(&[HOST]), |config| config.crypto_provider(provider.clone())),
+            bed.node(&ca.identity(&[HOST]), |config| config.key_log(log)),
+        ];
+        nodes[dialler].connect(&nodes[1 - dialler]).await;
+        let hex_digits = lines.recv().await.unwrap().rsplit(' ').next().unwrap().len();
+        assert_eq!(4 * hex_digits, 384);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn nodes_need_a_key_exchange_in_common() {
     let [p384, x25519] = [kx_group::SECP384R1, kx_group::X25519]
         .map(|group| CryptoProvider { kx_groups: vec![group], ..default_provider() });
     assert_eq!(connect([&p384, &default_provider()]).await, [true; 2]);

@@ -13,6 +13,9 @@ use crate::text::escape;
 /// The error code for the TLS alert `no_application_protocol` (RFC 7301): the peer speaks another wire version.
 const NO_APPLICATION_PROTOCOL: u64 = 0x178;
 
+/// The error code for the TLS alert `handshake_failure`: the two sides cannot agree on their algorithms.
+const HANDSHAKE_FAILURE: u64 = 0x128;
+
 /// QUIC's error code for a connection that the other side's application closed during the handshake.
 const APPLICATION_ERROR: u64 = 0x0c;
 
@@ -81,6 +84,12 @@ pub(super) fn connection_error(error: &ConnectionError) -> AssociationError {
             if u64::from(e.error_code) == NO_APPLICATION_PROTOCOL =>
         {
             alpn()
+        }
+        ConnectionError::TransportError(e) if u64::from(e.code) == HANDSHAKE_FAILURE => {
+            AssociationError::NoCommonAlgorithm(escape(&e.reason))
+        }
+        ConnectionError::ConnectionClosed(e) if u64::from(e.error_code) == HANDSHAKE_FAILURE => {
+            AssociationError::NoCommonAlgorithm(escape(&String::from_utf8_lossy(&e.reason)))
         }
         ConnectionError::LocallyClosed => {
             AssociationError::Connection("closed by this node".into())

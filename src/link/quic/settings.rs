@@ -4,7 +4,6 @@ use std::net::{SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
-use quinn::crypto::rustls::{NoInitialCipherSuite, QuicClientConfig, QuicServerConfig};
 use quinn::{
     AckFrequencyConfig, EndpointConfig, IdleTimeout, MtuDiscoveryConfig, TransportConfig, VarInt,
 };
@@ -13,9 +12,7 @@ use quinn_proto::RandomConnectionIdGenerator;
 use super::large;
 use super::reset::ResetKey;
 use crate::config::Config;
-use crate::error::BindError;
-use crate::identity::{Identity, IdentityError, initial_suite};
-use crate::wire::control::ALPN;
+use crate::identity::Identity;
 use crate::wire::parts::MAX_PACKET;
 
 /// Bytes of datagrams that quinn holds in each direction. If there are more, it drops the oldest.
@@ -141,38 +138,6 @@ pub(super) fn endpoint_config(config: &Config, identity: &Identity, port: u16) -
     // Cannot fail, because the configuration has checked the range.
     let _ = endpoint.max_udp_payload_size(config.max_udp_payload.max(1472));
     endpoint
-}
-
-pub(super) fn server_crypto(
-    config: &Config,
-    identity: &Identity,
-) -> Result<Arc<QuicServerConfig>, BindError> {
-    let mut tls =
-        identity.server_config(ALPN, &config.wall_clock, config.crypto_provider.as_ref())?;
-    if let Some(log) = &config.key_log {
-        tls.key_log = log.for_rustls();
-    }
-    let initial = initial_suite(tls.crypto_provider())?;
-    let crypto = QuicServerConfig::with_initial(Arc::new(tls), initial);
-    crypto.map(Arc::new).map_err(|e| no_cipher(&e))
-}
-
-pub(super) fn client_crypto(
-    config: &Config,
-    identity: &Identity,
-) -> Result<Arc<QuicClientConfig>, BindError> {
-    let mut tls =
-        identity.client_config(ALPN, &config.wall_clock, config.crypto_provider.as_ref())?;
-    if let Some(log) = &config.key_log {
-        tls.key_log = log.for_rustls();
-    }
-    let initial = initial_suite(tls.crypto_provider())?;
-    let crypto = QuicClientConfig::with_initial(Arc::new(tls), initial);
-    crypto.map(Arc::new).map_err(|e| no_cipher(&e))
-}
-
-fn no_cipher(error: &NoInitialCipherSuite) -> BindError {
-    BindError::Identity(IdentityError::Configuration { detail: error.to_string() })
 }
 
 #[cfg(test)]

@@ -57,6 +57,7 @@ pub(super) fn explain(error: &E, known: &Known<'_>) -> Line {
              other than cluster-quic listens there",
             env!("CARGO_PKG_VERSION")
         )),
+        E::NoCommonAlgorithm(_) => Line::wrong(TLS, said).hint("the CLI has only the default algorithms of aws-lc"),
         E::Cluster(_) => cluster(&said, known),
         E::Claim(_) => claim(&said),
         E::Refused(text) if text.contains("max_peers") => Line::wrong(GREETING, said)
