@@ -3,11 +3,13 @@
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::time::Instant;
 
 use crate::error::ContextTooLarge;
+use crate::sync::Mutex;
 use crate::tasks::after;
 use crate::wire::context as wire;
 use crate::wire::context::Values;
@@ -123,6 +125,16 @@ impl CallContext {
         Self { values: (!values.is_empty()).then(|| Arc::new(values)), of_sender, deadline }
     }
 
+    /// Replaces the values that the request itself carries.
+    pub(crate) fn set_own(&mut self, values: Values) {
+        self.values = (!values.is_empty()).then(|| Arc::new(values));
+    }
+
+    /// Takes the latest values of the node that has sent the request.
+    pub(crate) fn refresh(&mut self, sender: &NodeContext) {
+        self.of_sender = sender.values();
+    }
+
     /// What a request carries that is sent with this context.
     pub(crate) fn outgoing(self) -> Self {
         Self { of_sender: None, ..self }
@@ -149,6 +161,36 @@ impl CallContext {
     pub(crate) fn values(&self) -> &Values {
         static NONE: Values = Values::new();
         self.values.as_deref().unwrap_or(&NONE)
+    }
+}
+
+/// The values that a node has [set](crate::ClusterTransport::set_context) for all of its requests.
+#[derive(Default)]
+pub(crate) struct NodeContext {
+    values: Mutex<Option<Arc<Values>>>,
+    version: AtomicU64,
+}
+
+impl NodeContext {
+    pub(crate) fn set(&self, values: Values) {
+        *self.values.lock() = Some(values.into());
+        self.version.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// How often the values were set. [Values](Self::values) that are read afterwards are at least as new.
+    #[inline]
+    pub(crate) fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn values(&self) -> Option<Arc<Values>> {
+        self.values.lock().clone()
+    }
+}
+
+impl fmt::Debug for NodeContext {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "NodeContext(version {})", self.version())
     }
 }
 

@@ -12,6 +12,7 @@ use tokio::sync::{SetOnce, broadcast, watch};
 
 use crate::address::{Address, Incarnation};
 use crate::config::Config;
+use crate::context::NodeContext;
 use crate::error::AssociationError;
 use crate::event::Event;
 use crate::identity::Side;
@@ -19,7 +20,6 @@ use crate::node::buffers::{Buffers, MAX_KEPT};
 use crate::node::log_limit::LogLimit;
 use crate::node::memory::NodeMemory;
 use crate::sync::{Mutex, RwLock};
-use crate::wire::context::Values;
 
 pub(crate) mod buffers;
 mod identities;
@@ -72,9 +72,8 @@ pub(crate) struct Node {
     pub(crate) log_of_routes: Mutex<LogLimit>,
     pub(crate) identities: Identities,
     pub(crate) subscriptions: Subscriptions,
-    /// The values that peers add to every request of this node, and how often they were set.
-    pub(crate) context: Mutex<Arc<Values>>,
-    pub(crate) context_version: AtomicU64,
+    /// The values that peers add to every request of this node.
+    pub(crate) context: Arc<NodeContext>,
     /// If this is a hidden node: the one whose messages to itself it carries.
     pub(crate) parent: Option<Arc<Node>>,
     started: tokio::time::Instant,
@@ -92,8 +91,7 @@ impl Node {
         Self {
             identities: Identities::default(),
             subscriptions: Subscriptions::default(),
-            context: Mutex::default(),
-            context_version: AtomicU64::new(0),
+            context: Arc::default(),
             parent: None,
             incarnation: config.incarnation.unwrap_or_else(incarnation_now),
             memory: config.memory.as_ref().map(NodeMemory::new),

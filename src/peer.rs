@@ -24,6 +24,7 @@ use status::Status;
 pub(crate) mod active_link;
 pub(crate) mod batches;
 pub(crate) mod channel;
+mod context;
 pub(crate) mod inbound;
 pub(crate) mod limits;
 pub(crate) mod outbound;
@@ -119,12 +120,13 @@ impl Peer {
         self
     }
 
+    pub(crate) fn context_mut(&mut self) -> &mut CallContext {
+        &mut self.3
+    }
+
     /// Gives it the context of a request that has come from this peer.
     pub(crate) fn with_request(self, values: Values, deadline: Option<Instant>) -> Self {
-        let of_sender = match &self.0.node.parent {
-            Some(own) => Some(Arc::clone(&own.context.lock())),
-            None => self.0.inbound.context(),
-        };
+        let of_sender = self.0.sender_context().values();
         self.with_received(CallContext::received(values, of_sender, deadline))
     }
 

@@ -121,9 +121,8 @@ impl<L: Link> Session<L> {
             users: watch::Sender::default(),
             starts: Default::default(),
         };
-        // Requests do not wait for a peer that never gets the context.
-        let confirmed = if channel.extensions.node_context { 0 } else { u64::MAX };
-        peer.confirmed_context.store(confirmed, Ordering::Release);
+        peer.reset_sent_context(channel.extensions);
+        peer.send_context_for_pending_tells();
         let (handlers, (heard_out, signs, seen_context)) =
             (Arc::clone(handlers), Default::default());
         let shared =

@@ -14,6 +14,7 @@ use crate::lane::Lane;
 use crate::link::{LaneWriter, Link};
 use crate::tasks::after_ready_tasks;
 use crate::wire::control::{Extensions, Instance, Resume, stream_header};
+use crate::wire::frame::{next_frame, topic_message};
 use crate::wire::typed::unpack_frames;
 
 /// How long a writer waits for more tells if its lane holds many small segments, so that the next one is larger.
@@ -81,7 +82,9 @@ impl<L: Link> Channel<L> {
         loop {
             match take() {
                 Next::Chunk { bytes, crowded } => {
-                    self.peer.context_confirmed().await;
+                    if has_request(lane, &bytes) {
+                        self.peer.context_confirmed().await;
+                    }
                     writer
                         .write(if self.extensions.packed { bytes } else { unpack_frames(bytes) })
                         .await?;
@@ -100,4 +103,10 @@ impl<L: Link> Channel<L> {
             }
         }
     }
+}
+
+/// Whether `chunk` has a message whose handler gets a context. Raw gossip has none, and membership protocols answer anybody with it.
+fn has_request(lane: Lane, mut chunk: &[u8]) -> bool {
+    let mut frames = std::iter::from_fn(|| next_frame(&mut chunk));
+    lane != Lane::Gossip || frames.any(|frame| topic_message(frame).is_some())
 }

@@ -13,10 +13,10 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use tokio::sync::{Notify, SetOnce};
 
+use crate::context::NodeContext;
 use crate::lane::Lane;
 use crate::stats::ReceivedStats;
 use crate::sync::Mutex;
-use crate::wire::context::Values;
 use crate::wire::control::{Instance, Resume};
 use crate::wire::frame::FrameError;
 use activity::Activity;
@@ -68,7 +68,7 @@ struct InboundState {
     epoch: u64,
     instance: Option<Instance>,
     /// The values that this instance has set for all of its requests.
-    context: Option<Arc<Values>>,
+    context: Arc<NodeContext>,
     lanes: BTreeMap<Lane, Arc<InboundLane>>,
     /// Where former processes had got to, the latest first. One that was only cut off resends tells when it returns.
     former: VecDeque<(Instance, BTreeMap<Lane, Position>)>,
@@ -119,7 +119,7 @@ impl Inbound {
         let mut state = self.state.lock();
         let old = state.instance.replace(instance);
         if let Some(old) = old.filter(|old| *old != instance) {
-            state.context = None;
+            state.context = Arc::default();
             let at = state.former.iter().position(|(former, _)| *former == instance);
             let mut kept = at
                 .and_then(|at| state.former.remove(at))
@@ -136,12 +136,8 @@ impl Inbound {
         old
     }
 
-    pub(crate) fn context(&self) -> Option<Arc<Values>> {
-        self.state.lock().context.clone()
-    }
-
-    pub(crate) fn set_context(&self, values: Values) {
-        self.state.lock().context = Some(values.into());
+    pub(crate) fn context(&self) -> Arc<NodeContext> {
+        Arc::clone(&self.state.lock().context)
     }
 
     /// Where the peer is to resume each lane.

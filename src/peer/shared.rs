@@ -2,7 +2,7 @@
 
 use std::any::Any;
 use std::net::{IpAddr, SocketAddr};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::active_link::DynLink;
 use super::batches::Batches;
+use super::context::SentContext;
 use super::inbound::{Fault, Inbound};
 use super::limits::Limits;
 use super::outbound::{Budget, GossipQueue, PeerBudget, Refused, TellLane};
@@ -51,8 +52,7 @@ pub(crate) struct PeerCore {
     pub(crate) probes: Mutex<Vec<Probe>>,
     /// The node's state of higher layers; see [`attached`](Self::attached).
     pub(crate) attached: Vec<Weak<dyn Any + Send + Sync>>,
-    /// The latest version of this node's context that the peer has confirmed on the present connection.
-    pub(crate) confirmed_context: AtomicU64,
+    pub(super) sent_context: SentContext,
     pub(crate) lanes: Box<[TellLane]>,
     /// The lost tells of the peer's earlier records that no flush had reported.
     pub(crate) inherited_losses: u64,
@@ -103,7 +103,7 @@ impl PeerCore {
             instance: Instance { incarnation: node.incarnation, session },
             probes: Mutex::default(),
             attached: Vec::new(),
-            confirmed_context: AtomicU64::new(0),
+            sent_context: SentContext::default(),
             lanes: (0..config.tell_lanes).map(lane).collect(),
             inherited_losses: 0,
             reported_losses: AtomicU64::new(0),
@@ -240,23 +240,6 @@ impl PeerCore {
         self.attached.iter().find_map(|state| state.upgrade()?.downcast().ok())
     }
 
-    /// Returns a check of whether the peer has this node's present context, or a later one.
-    fn knows_context(&self) -> impl Fn() -> bool {
-        let version = self.node.context_version.load(Ordering::Acquire);
-        move || self.confirmed_context.load(Ordering::Acquire) >= version
-    }
-
-    /// Waits until the peer has this node's context. A request that left earlier could overtake it.
-    pub(crate) async fn context_confirmed(&self) {
-        let knows_context = self.knows_context();
-        while !knows_context() {
-            let changed = self.changed.notified();
-            if !knows_context() {
-                changed.await;
-            }
-        }
-    }
-
     /// Whether the peer is connected, and runs a release that takes no context.
     pub(crate) fn lacks_contexts(&self) -> bool {
         self.status().link.as_ref().is_some_and(|link| !link.extensions().services)
@@ -280,9 +263,10 @@ impl PeerCore {
         &self,
         tried: Option<&Weak<dyn DynLink>>,
     ) -> Result<Arc<dyn DynLink>, PeerError> {
-        let knows_context = self.knows_context();
+        let version = self.node.context.version();
         let other = |link: &Arc<dyn DynLink>| {
-            tried.is_none_or(|tried| !tried.ptr_eq(&Arc::downgrade(link))) && knows_context()
+            tried.is_none_or(|tried| !tried.ptr_eq(&Arc::downgrade(link)))
+                && self.require_context(version)
         };
         let present = self.status().link.clone().filter(other);
         match present {
@@ -297,7 +281,7 @@ impl PeerCore {
     /// Whether [`link`](Self::link) would return this one at once.
     pub(crate) fn is_ready(&self, link: &Arc<dyn DynLink>) -> bool {
         let is_present = self.status().link.as_ref().is_some_and(|own| Arc::ptr_eq(own, link));
-        is_present && self.knows_context()() && !self.gossip.is_closed()
+        is_present && self.require_context(self.node.context.version()) && !self.gossip.is_closed()
     }
 
     pub(crate) fn is_link_awaited(&self) -> bool {

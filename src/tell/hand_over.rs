@@ -9,6 +9,7 @@ use tokio::task::yield_now;
 use tokio::time::Instant;
 
 use super::received::Received;
+use crate::context::NodeContext;
 use crate::error::CallError;
 use crate::peer::Peer;
 use crate::peer::inbound::Taken;
@@ -32,6 +33,9 @@ pub(super) const MAX_REASON: usize = 200;
 /// goes on.
 pub(crate) struct HandOver {
     from: Peer,
+    /// The context of the process that has sent the tells, and the version of it that `from` has.
+    context: Arc<NodeContext>,
+    context_version: u64,
     taken: Taken,
     /// Where the next frame begins in the first piece.
     at: usize,
@@ -61,6 +65,8 @@ impl HandOver {
     pub(super) fn new(from: Peer, taken: Taken, pass: Pass) -> Self {
         let (begun, scope, failures) = (Instant::now(), Scope::Raw, Vec::new());
         Self {
+            context: from.0.sender_context(),
+            context_version: 0,
             from,
             taken,
             at: 0,
@@ -166,12 +172,23 @@ impl HandOver {
         self.at -= std::mem::take(&mut self.len);
     }
 
+    /// The sender of the next tell, with its latest context.
     #[inline(always)]
-    pub(super) fn sender(&self) -> Peer {
-        match &self.scope {
-            Scope::One(from) => from.clone(),
-            _ => self.from.clone().for_handler(),
+    pub(super) fn sender(&mut self) -> Peer {
+        if let Scope::One(from) = &self.scope {
+            return from.clone();
         }
+        let version = self.context.version();
+        if version != self.context_version {
+            self.context_version = version;
+            self.from.context_mut().refresh(&self.context);
+        }
+        self.from.clone().for_handler()
+    }
+
+    /// Where the sender's latest context is. `None` if an interceptor has decided on the tell's context.
+    pub(super) fn sender_context(&self) -> Option<Arc<NodeContext>> {
+        (!matches!(self.scope, Scope::One(_))).then(|| Arc::clone(&self.context))
     }
 
     /// Notes that the handler has finished with the last tell, and with which error, if any.

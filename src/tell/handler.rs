@@ -193,7 +193,8 @@ impl Handler {
             Box::pin(async move {
                 while let Some(tell) = tells.next() {
                     let (done, finished) = oneshot::channel();
-                    let _ = channel.send(Unread { tell, pass: tells.pass.clone(), done });
+                    let (pass, context) = (tells.pass.clone(), tells.sender_context());
+                    let _ = channel.send(Unread { tell, pass, context, done });
                     match finished.await {
                         Ok(Fate::Handled) => tells.handled(None),
                         Ok(Fate::PassExpired) => return tells.put_back(),

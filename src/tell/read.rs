@@ -20,7 +20,6 @@ use crate::peer::PeerCore;
 use crate::peer::channel::Channel;
 use crate::peer::inbound::stream::Intake;
 use crate::tasks::TURN;
-use crate::wire::context::Values;
 
 /// How long received tells wait for the user to set a handler before the node logs a warning.
 const NO_HANDLER: Duration = Duration::from_secs(3);
@@ -71,7 +70,7 @@ pub(crate) async fn read<L: Link>(
             return Err(channel.link.closed().await);
         };
         next += frames;
-        let from = channel.sender().with_request(Values::new(), None);
+        let from = channel.sender();
         worked +=
             hand_over(&channel.peer, routes, HandOver::new(from, taken, routes.pipeline.pass()))
                 .await;

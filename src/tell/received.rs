@@ -9,6 +9,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::coop;
 
 use super::deadlock::Detector;
+use crate::context::NodeContext;
 use crate::error::SendError;
 use crate::node::Node;
 use crate::peer::Peer;
@@ -51,6 +52,8 @@ impl Drop for Handled {
 pub(crate) struct Unread {
     pub(super) tell: Received,
     pub(super) pass: Pass,
+    /// The sender's context, which may change while the tell waits.
+    pub(super) context: Option<Arc<NodeContext>>,
     pub(super) done: oneshot::Sender<Fate>,
 }
 
@@ -68,7 +71,7 @@ impl Received {
             let (values, payload) = split_context(tell.payload);
             tell.payload = payload;
             if with_values && !values.is_empty() {
-                from = from.with_request(values, None);
+                from.context_mut().set_own(values);
             }
         }
         let span = |part: &[u8]| Span::of(part, &frame);
@@ -202,7 +205,7 @@ impl Tells {
     /// Waits for the next tell; returns `None` when the node has ended. Cancel-safe.
     pub async fn recv(&mut self) -> Option<Received> {
         loop {
-            let Unread { mut tell, pass, done } = tokio::select! {
+            let Unread { mut tell, pass, context, done } = tokio::select! {
                 biased;
                 // What is still in the channel then was reported lost to its sender.
                 _ = self.node.ended.wait() => {
@@ -213,6 +216,7 @@ impl Tells {
             };
             if pass.is_valid() {
                 tell.from.0.attached::<Detector>().inspect(|detector| detector.note_reader());
+                context.inspect(|context| tell.from.context_mut().refresh(context));
                 tell.handled = Some(Handled(Some(done)));
                 return Some(tell);
             }

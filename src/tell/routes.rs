@@ -149,7 +149,8 @@ impl Routes {
         let Some(frame) = tells.next_frame() else { return };
         let Ok(tell) = TellDecoder::default().decode(&frame) else { return };
         let values = if is_topic(&tell) { split_context(tell.payload).0 } else { Values::new() };
-        let from = tells.sender().with_request(values, None);
+        let mut from = tells.sender();
+        from.context_mut().set_own(values);
         // The pass and the interceptor at the latest lookup.
         let present = || (self.pipeline.pass(), self.pipeline.incoming.get());
         let seen = Mutex::new(present());

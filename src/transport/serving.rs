@@ -1,8 +1,5 @@
 //! What concerns all requests of a node: when it begins to serve, their context, and interceptors.
 
-use std::sync::Arc;
-use std::sync::atomic::Ordering;
-
 use super::{ClusterTransport, WeakTransport};
 use crate::context::CallContext;
 use crate::error::{ContextTooLarge, HandlerExists, HandlerId};
@@ -45,8 +42,12 @@ impl ClusterTransport {
     /// The receiver's interceptors and handlers find these values in the request's context. A value that the request itself
     /// carries under the same name takes precedence. If a handler passes its context on, these values are left out.
     ///
-    /// The node sends the values to every peer once per connection, and requests wait one RTT for that. A peer on version 0.1.2
-    /// or earlier does not get them.
+    /// **Every peer that gets a request learns the values,** and could send them as its own. A peer that only sends requests to
+    /// this node, or exchanges raw gossip with it, does not. To decide who may call a handler, prefer the peer's
+    /// [identity](crate::Peer::identity).
+    ///
+    /// The values travel before the first request of a connection, and again after a change. That request waits one RTT for
+    /// them. A peer on version 0.1.2 or earlier does not get them.
     ///
     /// The receiver uses the latest values that it has received, even for tells that were queued earlier. So
     /// [`flush`](Self::flush) before you withdraw a token.
@@ -59,9 +60,8 @@ impl ClusterTransport {
         if size > MAX_NODE_CONTEXT {
             return Err(ContextTooLarge { size, max: MAX_NODE_CONTEXT });
         }
-        *node.context.lock() = Arc::new(context.values().clone());
-        node.context_version.fetch_add(1, Ordering::AcqRel);
-        self.0.registry.all().iter().for_each(|peer| peer.inbound.ack_soon());
+        node.context.set(context.values().clone());
+        self.0.registry.all().iter().for_each(|peer| peer.send_context_for_pending_tells());
         Ok(())
     }
 

@@ -18,6 +18,7 @@ mod interceptors;
 mod limits;
 mod losses;
 mod nesting;
+mod node_context;
 mod runtime;
 mod services;
 mod shared_bytes;
@@ -198,6 +199,8 @@ on_every_backend! {
         interceptors::refused_message_has_its_reason
         interceptors::node_context_is_never_overtaken
         interceptors::node_context_ends_with_its_process_and_is_not_passed_on
+        node_context::queued_messages_see_a_rotated_token
+        node_context::a_tell_in_a_channel_sees_a_rotated_token
         interceptors::raw_tells_pass_a_topic_above_them
         services::context_reaches_every_handler
         services::nested_call_inherits_context_only_if_asked

@@ -61,6 +61,11 @@ impl Testbed {
         self.simulation.network().counts(pipe).packets
     }
 
+    /// How many bytes a pipe has carried.
+    pub fn bytes(&self, pipe: PipeId) -> u64 {
+        self.simulation.network().counts(pipe).bytes
+    }
+
     pub fn cut(&self, pipes: [PipeId; 2]) {
         for pipe in pipes {
             self.simulation.network().change(pipe, |pipe| pipe.cut = true);

@@ -17,6 +17,7 @@ mod key_log;
 mod log_lines;
 mod metrics;
 mod node;
+mod node_context;
 mod openssl;
 mod own_mistakes;
 mod path_mtu;

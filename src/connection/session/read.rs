@@ -55,14 +55,11 @@ pub(super) async fn read_control<L: Link>(
             _ if shared.replaced.initialized() => {}
             Control::Context { version, values } => {
                 let malformed = || AssociationError::Protocol("a malformed context".into());
-                shared.peer.inbound.set_context(decode_values(&values).ok_or_else(malformed)?);
+                shared.peer.inbound.context().set(decode_values(&values).ok_or_else(malformed)?);
                 shared.seen_context.store(version, Ordering::Release);
                 shared.peer.inbound.ack_soon();
             }
-            Control::ContextSeen { version } => {
-                shared.peer.confirmed_context.fetch_max(version, Ordering::AcqRel);
-                shared.peer.changed.notify_waiters();
-            }
+            Control::ContextSeen { version } => shared.peer.on_context_seen(version),
             message => {
                 if matches!(message, Control::Ack { .. }) {
                     shared.signs.fetch_add(1, Ordering::Relaxed);

@@ -63,12 +63,15 @@ pub(super) async fn write_control<L: Link>(
         wrote |= !news.is_empty();
         let probes = std::mem::take(&mut *shared.peer.probes.lock());
         news.extend(probes.into_iter().filter(|_| shared.extensions.probes).map(Control::Probe));
-        let version = shared.peer.node.context_version.load(Ordering::Acquire);
-        if shared.extensions.node_context && std::mem::replace(&mut announced, version) != version {
-            news.push(Control::Context {
-                version,
-                values: encode_values(&shared.peer.node.context.lock()),
-            });
+        let is_current = !shared.replaced.initialized();
+        if is_current
+            && shared.extensions.node_context
+            && shared.peer.required_context() > announced
+        {
+            let context = &shared.peer.node.context;
+            announced = context.version();
+            let values = encode_values(&context.values().unwrap_or_default());
+            news.push(Control::Context { version: announced, values });
         }
         let version = shared.seen_context.load(Ordering::Acquire);
         if std::mem::replace(&mut confirmed, version) != version {

@@ -1,0 +1,75 @@
+//! Decides when a peer gets this node's context. It may hold a token, so only a request makes it travel.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::PeerCore;
+use crate::context::NodeContext;
+use crate::wire::control::Extensions;
+
+/// Versions of this node's context, on the present connection.
+#[derive(Default)]
+pub(super) struct SentContext {
+    /// The latest that a request needs.
+    required: AtomicU64,
+    /// The latest that the peer has confirmed.
+    confirmed: AtomicU64,
+}
+
+impl PeerCore {
+    /// The context of the process that sends this peer's requests now.
+    pub(crate) fn sender_context(&self) -> Arc<NodeContext> {
+        match &self.node.parent {
+            Some(own) => Arc::clone(&own.context),
+            None => self.inbound.context(),
+        }
+    }
+
+    /// Starts over for a new connection.
+    pub(crate) fn reset_sent_context(&self, extensions: Extensions) {
+        self.sent_context.required.store(0, Ordering::Release);
+        // Requests do not wait for a peer that never gets the context.
+        let confirmed = if extensions.node_context { 0 } else { u64::MAX };
+        self.sent_context.confirmed.store(confirmed, Ordering::Release);
+        self.changed.notify_waiters();
+    }
+
+    /// Returns whether the peer has this `version` or a later one. If not, has the control lane send it.
+    pub(super) fn require_context(&self, version: u64) -> bool {
+        let SentContext { required, confirmed } = &self.sent_context;
+        let is_confirmed = confirmed.load(Ordering::Acquire) >= version;
+        if !is_confirmed && required.fetch_max(version, Ordering::AcqRel) < version {
+            self.inbound.ack_soon();
+        }
+        is_confirmed
+    }
+
+    /// Sends the context if tells are unacknowledged, because they may wait for their handler at the peer.
+    pub(crate) fn send_context_for_pending_tells(&self) {
+        let version = self.node.context.version();
+        if version > 0 && !self.is_settled() {
+            self.require_context(version);
+        }
+    }
+
+    /// Sends the context, and waits until the peer has it. A request that left earlier could overtake it.
+    pub(crate) async fn context_confirmed(&self) {
+        let version = self.node.context.version();
+        while !self.require_context(version) {
+            let changed = self.changed.notified();
+            if !self.require_context(version) {
+                changed.await;
+            }
+        }
+    }
+
+    /// The version that the control lane has to send.
+    pub(crate) fn required_context(&self) -> u64 {
+        self.sent_context.required.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn on_context_seen(&self, version: u64) {
+        self.sent_context.confirmed.fetch_max(version, Ordering::AcqRel);
+        self.changed.notify_waiters();
+    }
+}
