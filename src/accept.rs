@@ -13,6 +13,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 use self::admission::{Backlog, Handshakes, Queued, Slot};
 use self::discovery::Discovery;
 use crate::address::Address;
+use crate::connection::caught;
 use crate::connection::driver::Driver;
 use crate::connection::hello;
 use crate::connection::hub::Hub;
@@ -24,7 +25,6 @@ use crate::link::{Backend, Incoming, Link};
 use crate::node::{Node, Phase};
 use crate::peer::{Origin, PeerCore};
 use crate::registry::Registry;
-use crate::tasks::caught;
 
 /// The error of a connection that has sent no hello yet when another host gets its slot.
 const TAKEN_AWAY: &str =

@@ -122,7 +122,7 @@ impl Group {
         Ok(Self::watch(node, members, Clone::clone))
     }
 
-    /// A group that follows a `watch` channel. `members` picks the addresses out of its value, once after each change. The group
+    /// A group that follows a `watch` channel. `members` picks the addresses out of its value after each change. The group
     /// keeps its last members when the sender is dropped.
     pub fn watch<T, I>(
         node: &ClusterTransport,
@@ -133,14 +133,19 @@ impl Group {
         T: Send + Sync + 'static,
         I: IntoIterator<Item = Address>,
     {
-        let state = Mutex::new((source, None));
+        let state = Mutex::new((source, None::<View>));
         Self::with_view(node, move || {
-            let (source, latest) = &mut *state.lock();
+            // A copy, so that `members` runs without our lock. If a race stores an older view, the next call notices that.
+            let (mut source, latest) = state.lock().clone();
             let value = source.borrow_and_update();
-            if value.has_changed() {
-                *latest = None;
+            if let Some(latest) = latest.filter(|_| !value.has_changed()) {
+                return latest;
             }
-            Arc::clone(latest.get_or_insert_with(|| view(members(&value))))
+            let addresses = members(&value);
+            drop(value);
+            let latest = view(addresses);
+            *state.lock() = (source, Some(Arc::clone(&latest)));
+            latest
         })
     }
 

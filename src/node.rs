@@ -229,7 +229,9 @@ impl Node {
     pub(crate) fn may_log(&self, now: Instant) -> bool {
         let mut log = self.log.lock();
         let granted = log.line(now);
-        if let Some(left_out) = log.left_out(now) {
+        let left_out = log.left_out(now);
+        drop(log);
+        if let Some(left_out) = left_out {
             tracing::warn!(left_out, "log lines about peers were suppressed by rate limiting");
         }
         granted

@@ -13,6 +13,9 @@
 //! has received it. The receiver does not copy a field that makes up most of its message. That field then points into the
 //! buffer in which the message arrived.
 //!
+//! The sender releases the field in a task of your runtime, and holds no lock meanwhile. So an [owner](Bytes::from_owner) may
+//! return its memory to a pool behind a mutex.
+//!
 //! Other fields are copied once on each node, and so are all fields of topics, feeds and streams. In every format the encoding
 //! is the same as that of `serde_bytes`, so you can add the attribute on one node at a time.
 

@@ -13,7 +13,6 @@ use tokio::sync::oneshot;
 use tokio::task::{coop, yield_now};
 use tokio::time::{Instant, sleep_until};
 
-use crate::error::AssociationError;
 use crate::sync::Mutex;
 
 /// Starts a thread for work that may block. tokio's `spawn_blocking` does not suit: it panics if the system
@@ -49,6 +48,24 @@ pub(crate) async fn on_thread<T: Send + 'static>(
     let (done, result) = oneshot::channel();
     start_thread(name, move || drop(done.send(work())))?;
     result.await.map_err(|_| io::Error::other("the thread panicked"))
+}
+
+/// Runs the application's `work` soon, for a caller that may hold a lock of ours or of quinn. The work may take a lock of the
+/// application, whose holder may be waiting for ours.
+pub(crate) fn run_unlocked(runtime: &Handle, work: impl FnOnce() + Send + 'static) {
+    struct Unstarted<F: FnOnce() + Send + 'static>(Option<F>);
+
+    impl<F: FnOnce() + Send + 'static> Drop for Unstarted<F> {
+        /// A runtime that has shut down drops a new task in place.
+        fn drop(&mut self) {
+            if let Some(work) = self.0.take() {
+                let _ = start_thread("cluster-quic-release", work);
+            }
+        }
+    }
+
+    let mut unstarted = Unstarted(Some(work));
+    runtime.spawn(async move { unstarted.0.take().map(|work| work()) });
 }
 
 /// Lets the tasks run that are ready now. tokio's `yield_now` may go on before them, in a runtime with several threads.
@@ -157,15 +174,6 @@ pub(crate) async fn catch_panic<F: Future>(start: impl FnOnce() -> F) -> Option<
     .await
 }
 
-/// Runs `task`, and turns a panic into an error.
-pub(crate) async fn caught<T, F>(task: impl FnOnce() -> F) -> Result<T, AssociationError>
-where
-    F: Future<Output = Result<T, AssociationError>>,
-{
-    let panicked = || Err(AssociationError::Connection("a task of this node panicked".into()));
-    catch_panic(task).await.unwrap_or_else(panicked)
-}
-
 /// Returns the moment `time` from now, or one in 30 years if an `Instant` cannot hold it.
 pub(crate) fn after(time: Duration) -> Instant {
     const FAR: Duration = Duration::from_secs(30 * 365 * 86_400);
@@ -270,7 +278,7 @@ pub(crate) mod tests {
         assert_eq!(on_thread("a", || 1).await.unwrap_err().kind(), io::ErrorKind::WouldBlock);
         assert_eq!(on_thread("b", || 1).await.unwrap(), 1);
         assert!(on_thread("c", || panic!("on purpose")).await.is_err());
-        assert_eq!(caught(|| async { Ok(1) }).await, Ok(1));
-        assert!(caught::<(), _>(|| async { panic!("on purpose") }).await.is_err());
+        assert_eq!(catch_panic(|| async { 1 }).await, Some(1));
+        assert!(catch_panic(|| async { panic!("on purpose") }).await.is_none());
     }
 }

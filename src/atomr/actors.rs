@@ -7,6 +7,7 @@
 use std::any::{Any, type_name};
 use std::collections::HashMap;
 use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use atomr_core::actor::{
@@ -145,13 +146,17 @@ impl RemoteActors {
     /// An actor that expects replies must be exposed before it sends its request. It can expose itself in `pre_start`.
     pub fn expose_actor<M: DeserializeOwned + Send + 'static>(&self, actor: ActorRef<M>) {
         let path = actor.path().to_string_without_address();
-        // The sentry removes the actor from this map, so it must find it there.
-        let mut exposed = self.inner.exposed.write();
-        match Sentry::start(&self.system, &self.inner, &actor) {
+        let has_stopped = Arc::<AtomicBool>::default();
+        // Without a lock, because atomr calls the application's observer.
+        match Sentry::start(&self.system, &self.inner, &actor, Arc::clone(&has_stopped)) {
             Ok(sentry) => {
                 let entry = Arc::new(Exposed { actor: Box::new(actor), sentry });
                 self.inner.sweeper.add(Arc::clone(&entry));
-                exposed.insert(path, entry);
+                let mut exposed = self.inner.exposed.write();
+                // The sentry removes the actor from this map when it stops.
+                let _replaced =
+                    (!has_stopped.load(Ordering::Acquire)).then(|| exposed.insert(path, entry));
+                drop(exposed);
             }
             Err(error) => tracing::error!(%path, %error, "cannot expose this actor to other nodes"),
         }

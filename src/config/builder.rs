@@ -231,6 +231,8 @@ impl ConfigBuilder {
 
     /// The clock against which the validity dates of certificates are checked. Default: the system clock. Set it in tests that
     /// need a certificate to expire. All other timing uses the runtime's clock.
+    ///
+    /// rustls reads the clock in the middle of a handshake, so the function must neither wait nor use the node.
     pub fn wall_clock(
         mut self,
         now: impl Fn() -> std::time::SystemTime + Send + Sync + 'static,

@@ -20,6 +20,7 @@ use super::health::{Health, INTERVAL, Verdict};
 use super::hello::Candidate;
 use super::input::DriverInput;
 use crate::config::OnExpiry;
+use crate::connection::caught;
 use crate::error::AssociationError;
 use crate::handlers::Handlers;
 use crate::identity::has_expired;
@@ -29,7 +30,6 @@ use crate::peer::PeerCore;
 use crate::peer::channel::Channel;
 use crate::peer::limits::Limits;
 use crate::peer::outbound::Attached;
-use crate::tasks::caught;
 use crate::wire::control::{Control, Extensions, GoodbyeReason, Greeting};
 use crate::{gossip, tell};
 

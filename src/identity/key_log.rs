@@ -6,8 +6,11 @@ use std::io::Write;
 use std::path::Path;
 use std::sync::Arc;
 
+use tokio::runtime::Handle;
+
 use super::hex;
 use crate::sync::Mutex;
+use crate::tasks::run_unlocked;
 
 /// Receives the TLS secrets of a node's connections, for
 /// [`ConfigBuilder::key_log`](crate::ConfigBuilder::key_log).
@@ -18,10 +21,18 @@ use crate::sync::Mutex;
 pub struct KeyLog(Arc<dyn Fn(&str) + Send + Sync>);
 
 impl KeyLog {
-    /// Calls `line` with each line of the key log, in NSS's format and without a line feed. `line` is called
-    /// during handshakes, so it must not block for long.
+    /// Calls `line` with each line of the key log, in NSS's format and without a line feed. `line` runs in a
+    /// task of the node's runtime, so it must not block for long.
     pub fn new(line: impl Fn(&str) + Send + Sync + 'static) -> Self {
-        Self(Arc::new(line))
+        let line = Arc::new(line);
+        // rustls logs under quinn's lock.
+        Self(Arc::new(move |text| match Handle::try_current() {
+            Ok(runtime) => {
+                let (line, text) = (Arc::clone(&line), text.to_owned());
+                run_unlocked(&runtime, move || line(&text));
+            }
+            Err(_) => line(text),
+        }))
     }
 
     /// Appends the secrets to a file. If the file does not exist, it is created so that only its owner can read
@@ -36,9 +47,9 @@ impl KeyLog {
         std::os::unix::fs::OpenOptionsExt::mode(&mut options, 0o600);
         let file = Mutex::new(options.open(path)?);
         Ok(Self::new(move |line| {
-            let mut file = file.lock();
             // Write a line with one call, so that processes that share the file do not mix their lines.
-            if let Err(error) = file.write_all(format!("{line}\n").as_bytes()) {
+            let written = file.lock().write_all(format!("{line}\n").as_bytes());
+            if let Err(error) = written {
                 tracing::warn!(%error, "the key log cannot be written");
             }
         }))

@@ -1,14 +1,18 @@
 //! Writes and reads whole messages on bidirectional streams.
 
 use std::future::poll_fn;
+use std::mem;
 
 use bytes::{BufMut, Bytes, BytesMut};
 use tokio::io::ReadBuf;
+use tokio::runtime::Handle;
 
 use crate::link::{BidiError, ReceiveHalf, SendHalf};
+use crate::node::Node;
 use crate::node::buffers::Buffers;
 use crate::peer::inbound::Grant;
 use crate::peer::limits::Held;
+use crate::tasks::run_unlocked;
 use crate::wire::frame::CHUNK;
 
 struct Keeping<B, T> {
@@ -40,11 +44,35 @@ pub(crate) async fn write_all(
     Ok(())
 }
 
+/// The application's bytes, whose owner may run any code when it is dropped. Both backends drop sent bytes under their locks.
+struct Lent {
+    bytes: Bytes,
+    application: Handle,
+}
+
+impl AsRef<[u8]> for Lent {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for Lent {
+    fn drop(&mut self) {
+        let bytes = mem::take(&mut self.bytes);
+        run_unlocked(&self.application, move || drop(bytes));
+    }
+}
+
 pub(crate) async fn write_message(
     out: &mut (impl SendHalf + ?Sized),
-    message: Held,
+    mut held: Held,
+    node: &Node,
 ) -> Result<(), BidiError> {
-    for part in message.into_parts() {
+    if let Some(shared) = held.message.shared_mut() {
+        let (bytes, application) = (mem::take(shared), node.application.clone());
+        *shared = Bytes::from_owner(Lent { bytes, application });
+    }
+    for part in held.into_parts() {
         write_all(out, part).await?;
     }
     Ok(())

@@ -88,10 +88,8 @@ impl DeadLetters {
     /// Queues the lost tells of the peer `to` for the hook, if there is one.
     pub(crate) fn push(self: &Arc<Self>, to: &Address, losses: impl Iterator<Item = Loss>) {
         if self.hook.get().is_some() {
-            self.waiting
-                .lock()
-                .losses
-                .extend(losses.map(|loss| (to.clone(), loss, Span::current())));
+            let losses: Vec<_> = losses.map(|loss| (to.clone(), loss, Span::current())).collect();
+            self.waiting.lock().losses.extend(losses);
             self.attend();
         }
     }
@@ -114,6 +112,7 @@ impl DeadLetters {
         let before = std::mem::replace(&mut waiting.refused, refused);
         if let Err(error) = started {
             waiting.attended = false;
+            drop(waiting);
             if !before {
                 warn!(%error, "cannot spawn a thread for the dead letter hook; retrying");
             }

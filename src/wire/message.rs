@@ -58,6 +58,10 @@ impl Message {
         self.buf.len() + self.shared.as_ref().map_or(0, |shared| shared.bytes.len())
     }
 
+    pub(crate) fn shared_mut(&mut self) -> Option<&mut Bytes> {
+        Some(&mut self.shared.as_mut()?.bytes)
+    }
+
     /// Copies the shared part into the buffer.
     pub(crate) fn flatten(&mut self) {
         if let Some(shared) = self.shared.take() {

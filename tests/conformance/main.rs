@@ -115,6 +115,7 @@ on_every_backend! {
         batches::a_cancellation_or_deadline_ends_only_its_own_handler
         batches::calls_made_together_are_not_repeated_after_a_lost_connection
         batches::unexpectedly_large_responses_arrive_although_nobody_polls_some
+        shared_bytes::an_owner_is_dropped_under_no_lock
         shared_bytes::shared_fields_arrive_whole_at_any_length
         shared_bytes::a_shared_request_is_held_until_it_is_sent_and_no_longer
         batches::calls_that_are_dropped_in_their_first_poll_start_no_handler

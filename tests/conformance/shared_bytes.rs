@@ -1,12 +1,14 @@
 //! Large `Bytes` in calls are sent without a copy.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_quic::{CallContext, CallError, Method, MethodError};
+use cluster_quic::{CallContext, CallError, Method, MethodError, WeakTransport};
 use kit::until;
 use serde::{Deserialize, Serialize};
 use serde_bytes::ByteBuf;
+use tokio::sync::mpsc;
 
 use crate::harness::Net;
 
@@ -83,4 +85,49 @@ pub(crate) async fn a_shared_request_is_held_until_it_is_sent_and_no_longer(net:
     until("the calls let go", || Arc::strong_count(&owner) == 1).await;
     let too_large = peer.call_shared("raw", vec![0; 16 << 20].into()).await;
     assert!(matches!(too_large, Err(CallError::TooLarge { .. })));
+}
+
+/// Like a pooled buffer, it waits for another thread when it is dropped, and that thread uses the node.
+struct Pooled {
+    bytes: Vec<u8>,
+    node: WeakTransport,
+    /// Gets whether the other thread has finished.
+    released: mpsc::UnboundedSender<bool>,
+}
+
+impl AsRef<[u8]> for Pooled {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for Pooled {
+    fn drop(&mut self) {
+        let (node, (done, finished)) = (self.node.clone(), std::sync::mpsc::channel());
+        std::thread::spawn(move || done.send(node.upgrade().map(|node| node.peers().len())));
+        let _ = self.released.send(finished.recv_timeout(Duration::from_secs(5)).is_ok());
+    }
+}
+
+pub(crate) async fn an_owner_is_dropped_under_no_lock(net: impl Net) {
+    let [a, b] = ["a", "b"].map(|name| net.node(name, |config| config));
+    let (released, mut outcomes) = mpsc::unbounded_channel();
+    let [at_a, at_b] = [&a, &b].map(|node| {
+        let (node, released) = (node.downgrade(), released.clone());
+        move || {
+            Bytes::from_owner(Pooled {
+                bytes: vec![7; 100_000],
+                node: node.clone(),
+                released: released.clone(),
+            })
+        }
+    });
+    SHARED.serve_with(&b, at_b.clone(), async |pooled, _, _| Ok(message(pooled(), 0))).unwrap();
+    b.on_call_bytes("raw", move |_, _| std::future::ready(Ok::<_, String>(at_b()))).unwrap();
+    let typed = SHARED.call(&a, b.address(), &message(at_a(), 0));
+    typed.await.unwrap();
+    a.peer(b.address()).unwrap().call_shared("raw", at_a()).await.unwrap();
+    for _ in 0..4 {
+        assert_eq!(outcomes.recv().await, Some(true));
+    }
 }

@@ -222,10 +222,10 @@ fn imports(file: &str, code: &str) -> Vec<Vec<String>> {
 #[test]
 fn no_module_imports_a_higher_layer() {
     let layers = [
-        "address identity lane sync text",
+        "address identity lane sync tasks text",
         "wire",
         "error sink",
-        "config context event tasks",
+        "config context event",
         "cbor node stats",
         "link",
         "peer",

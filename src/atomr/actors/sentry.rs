@@ -1,7 +1,7 @@
 //! [`Sentry`]: runs beside each exposed actor, and tells its watchers on other nodes when it stops.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -24,6 +24,8 @@ const SILENT: Duration = Duration::from_secs(600);
 pub(super) struct Sentry<M: Send + 'static> {
     actor: ActorRef<M>,
     exposed_by: Weak<Inner>,
+    /// Set before it withdraws the actor.
+    has_stopped: Arc<AtomicBool>,
     /// Each watcher's node and its path there, and when it last said that it watches.
     watchers: HashMap<(Address, String), Instant>,
 }
@@ -40,6 +42,7 @@ impl<M: Send + 'static> Sentry<M> {
         system: &ActorSystem,
         exposed_by: &Arc<Inner>,
         actor: &ActorRef<M>,
+        has_stopped: Arc<AtomicBool>,
     ) -> Result<ActorRef<Watcher>, ActorSystemError> {
         // Names must be unique within an actor system, which may have several nodes.
         static STARTED: AtomicU64 = AtomicU64::new(0);
@@ -48,6 +51,7 @@ impl<M: Send + 'static> Sentry<M> {
         let new = move || Self {
             actor: actor.clone(),
             exposed_by: exposed_by.clone(),
+            has_stopped: Arc::clone(&has_stopped),
             watchers: HashMap::new(),
         };
         system.actor_of(Props::create(new), &name)
@@ -91,6 +95,7 @@ impl<M: Send + 'static> Actor for Sentry<M> {
     async fn post_stop(&mut self, ctx: &mut Context<Self>) {
         let Some(exposed_by) = self.exposed_by.upgrade() else { return };
         let path = self.actor.path().to_string_without_address();
+        self.has_stopped.store(true, Ordering::Release);
         exposed_by.withdraw(&path, ctx.path());
         for ((node, watcher), _) in self.watchers.drain() {
             exposed_by.remote(&node, &watcher).notify(TERMINATED, Some(&path));

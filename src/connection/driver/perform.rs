@@ -11,6 +11,7 @@ use super::Driver;
 use super::reachability::Redial;
 use crate::address::Incarnation;
 use crate::connection::association::{Input, LinkId, Output};
+use crate::connection::caught;
 use crate::connection::hello;
 use crate::connection::input::DriverInput;
 use crate::connection::session::Session;
@@ -21,7 +22,6 @@ use crate::link::{Backend, Link, Route};
 use crate::peer::active_link::ActiveLink;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::outbound::TellLane;
-use crate::tasks::caught;
 use crate::wire::control::Instance;
 
 /// How long this node tries to deliver its last acknowledgements to a peer that has said goodbye.

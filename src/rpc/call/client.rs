@@ -212,7 +212,7 @@ impl Attempt {
         permit: &Permit,
     ) -> Reply {
         let exchange = async {
-            write_message(&mut *out, request).await?;
+            write_message(&mut *out, request, &peer.node).await?;
             out.finish();
             receive_response(&mut *arriving, peer, self.tier).await
         };

@@ -87,7 +87,7 @@ impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
         };
         // A malformed request gets an empty response, like one whose deadline has passed.
         let (response, deadline) = response.unwrap_or_default();
-        send_response(&mut out, response, deadline).await;
+        send_response(&mut out, response, deadline, &peer.node).await;
     }
 
     /// Returns the response, and its deadline if it is a handler's.
@@ -173,9 +173,10 @@ pub(super) async fn send_response(
     out: &mut impl SendHalf,
     response: Held,
     deadline: Option<Instant>,
+    node: &Node,
 ) {
     // A caller that neither reads nor cancels must not keep the response's capacity.
-    if until(deadline, pin!(write_message(out, response)))
+    if until(deadline, pin!(write_message(out, response, node)))
         .await
         .is_none_or(|written| written.is_ok())
     {

@@ -150,7 +150,7 @@ async fn serve_call(
             let mut opening = BytesMut::new();
             put_opening(&mut opening, Kind::Moved, id, index);
             if write_all(&mut out, opening.freeze()).await.is_ok() {
-                send_response(&mut out, response, deadline).await;
+                send_response(&mut out, response, deadline, &callee.channel().peer.node).await;
             }
         }
     });
