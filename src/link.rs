@@ -149,6 +149,12 @@ pub(crate) trait Link: Clone + Send + Sync + 'static {
 
     fn stats(&self) -> LinkStats;
 
+    /// Whether large messages queue for the link. Streams then take turns by the packet, so small calls are quicker on a stream
+    /// each than in a batch.
+    fn is_backlogged(&self) -> bool {
+        false
+    }
+
     /// What the backend knows of the connection. The fields that the hello fills stay at their defaults.
     fn info(&self) -> ConnectionInfo;
 

@@ -15,6 +15,8 @@ pub(crate) enum Traffic {
     Lane(Lane),
     ReservedCall,
     Call,
+    /// Several small calls.
+    Batch,
     ByteStream,
 }
 

@@ -18,6 +18,9 @@ use crate::wire::control::{Extensions, Greeting, TIERS};
 pub(crate) trait DynLink: Send + Sync {
     fn stats(&self) -> LinkStats;
 
+    /// See [`Link::is_backlogged`].
+    fn is_backlogged(&self) -> bool;
+
     fn info(&self) -> ConnectionInfo;
 
     /// Sends a probe, and returns the link's counters.
@@ -132,6 +135,10 @@ impl<L: Link> ActiveLink<L> {
 impl<L: Link> DynLink for ActiveLink<L> {
     fn stats(&self) -> LinkStats {
         self.link.stats()
+    }
+
+    fn is_backlogged(&self) -> bool {
+        self.link.is_backlogged()
     }
 
     fn probe(&self) -> Echo {

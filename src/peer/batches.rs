@@ -113,7 +113,8 @@ impl Batches {
     /// How many bytes a batch on `link` may have now.
     pub(crate) fn size(&self, link: &dyn DynLink) -> usize {
         let path = link.stats();
-        self.0.lock().sizer.size(&path)
+        let size = self.0.lock().sizer.size(&path);
+        if size > 0 && link.is_backlogged() { 0 } else { size }
     }
 
     /// Begins a batch with one call, and with `room` for further bytes.

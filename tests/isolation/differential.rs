@@ -4,6 +4,8 @@
 //! CLUSTER_QUIC_SEEDS=100 cargo test --all-features --test isolation differential -- --nocapture
 //! ```
 
+mod batches;
+
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;

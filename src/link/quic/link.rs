@@ -290,6 +290,12 @@ impl Link for QuicLink {
         }
     }
 
+    fn is_backlogged(&self) -> bool {
+        // Half a congestion window delays nothing by more than half an RTT.
+        let bulk = self.streams.flow.bulk_bytes();
+        bulk > 0 && bulk > self.connection.stats().path.cwnd / 2
+    }
+
     fn info(&self) -> ConnectionInfo {
         let alpn = alpn(&self.connection);
         // The wire version, without its extensions.

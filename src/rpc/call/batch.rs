@@ -2,6 +2,9 @@
 //!
 //! Each batch has a new stream, so a lost packet delays no call of another batch. A large response moves to a stream of its own.
 //!
+//! Beside a backlog, a batch would get only one turn of the link for all of its calls. So the caller begins none then, and the callee
+//! moves small responses too.
+//!
 //! Both ends write copies of messages, which keep their originals until the transport has dropped them. Those hold the permits of
 //! their calls.
 

@@ -261,6 +261,7 @@ impl Attempt {
         let (mut out, arriving) = link.open_call().await.map_err(CallError::ConnectionLost)?;
         let call = self.take_request(extensions, permit).ok_or(CallError::Expired)?;
         if let Some(room) = room {
+            out.set_traffic(Traffic::Batch);
             let (batch, ticket) = batches.begin(link, room, call);
             peer.node.runtime.spawn(Client { batch, out, arriving }.run());
             return Ok(Started::InBatch(ticket));

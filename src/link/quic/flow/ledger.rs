@@ -82,8 +82,7 @@ impl Account {
 
     /// The stream's class, if it has a backlog that counts towards the class's share.
     fn backlogged(&self) -> Option<Class> {
-        let Policy::Share(class) = self.policy else { return None };
-        (self.unacked() > 0 && self.priority != Priority::Sparse).then_some(class)
+        self.policy.class().filter(|_| self.unacked() > 0 && self.priority != Priority::Sparse)
     }
 
     fn capacity(&self, window: u64, send_buffer: u64, strict: bool) -> u64 {
@@ -113,6 +112,16 @@ impl Ledger {
     /// Whether no stream has a backlog.
     pub(super) fn is_idle(&self) -> bool {
         self.unacked <= SPARSE
+    }
+
+    /// The unacknowledged bytes of the streams that take turns, and are neither sparse nor batches.
+    pub(super) fn bulk_bytes(&self) -> u64 {
+        if self.is_idle() {
+            return 0;
+        }
+        let sharing =
+            self.streams.values().filter(|account| matches!(account.policy, Policy::Share(_)));
+        sharing.map(Account::unacked).filter(|unacked| *unacked > SPARSE).sum()
     }
 
     /// Opens the account of a stream that has written up to `offset`.
@@ -195,7 +204,7 @@ impl Ledger {
     pub(super) fn book(&mut self, id: u64, policy: Policy, len: u64) -> Option<Booking> {
         let account = self.streams.get_mut(&id)?;
         let competes = self.unacked - account.unacked() > SPARSE;
-        let contended = competes && self.shares.is_none() && matches!(policy, Policy::Share(_));
+        let contended = competes && self.shares.is_none() && policy.class().is_some();
         if contended {
             self.shares = Some(Shares::default());
         }
@@ -211,6 +220,8 @@ impl Ledger {
             // Tiny calls may be queued, which have no account.
             (Policy::Share(_), None) if self.unacked <= SPARSE => Priority::Sparse,
             (Policy::Share(_), None) => Priority::Shared,
+            (Policy::Batch, Some(shares)) => shares.on_batch(len),
+            (Policy::Batch, None) => Priority::Sparse,
         };
         let base = self.base_window.min(self.send_buffer);
         let tight = account.tuner.on_write(base, account.written, account.outstanding());
@@ -235,7 +246,7 @@ impl Ledger {
             let acked = piece.end.min(account.written).saturating_sub(account.acked);
             account.acked += acked;
             self.unacked -= acked;
-            if let (Policy::Share(class), Some(shares)) = (account.policy, &mut self.shares) {
+            if let (Some(class), Some(shares)) = (account.policy.class(), &mut self.shares) {
                 shares.on_ack(class, acked);
             }
         }

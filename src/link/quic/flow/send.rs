@@ -130,7 +130,10 @@ impl Sender {
 impl SendHalf for Sender {
     fn set_traffic(&mut self, traffic: Traffic) {
         self.policy = traffic.into();
-        self.open_account();
+        // A batch may be tiny, as a call may.
+        if traffic != Traffic::Batch {
+            self.open_account();
+        }
     }
 
     fn poll_capacity(&mut self, cx: &mut Context<'_>) -> Poll<Result<usize, BidiError>> {

@@ -34,6 +34,18 @@ pub(super) enum Class {
 pub(super) enum Policy {
     Strict(Priority),
     Share(Class),
+    /// Small calls, each of which would be sparse on a stream of its own.
+    Batch,
+}
+
+impl Policy {
+    pub(super) fn class(self) -> Option<Class> {
+        match self {
+            Self::Strict(_) => None,
+            Self::Share(class) => Some(class),
+            Self::Batch => Some(Class::Calls),
+        }
+    }
 }
 
 impl From<Traffic> for Policy {
@@ -44,6 +56,7 @@ impl From<Traffic> for Policy {
             Traffic::ReservedCall => Self::Strict(Priority::Reserved),
             Traffic::Lane(Lane::Tell(_)) => Self::Share(Class::Tells),
             Traffic::Call => Self::Share(Class::Calls),
+            Traffic::Batch => Self::Batch,
             Traffic::ByteStream => Self::Share(Class::ByteStreams),
         }
     }
@@ -61,6 +74,9 @@ pub(super) const SPARSE: u64 = 4 * 1024;
 /// The sparse streams of a class go first for this fraction of the link, so that a flood of them starves nothing.
 const SPARSE_SHARE: u64 = 8;
 const SPARSE_BURST: u64 = 4 * SPARSE;
+
+/// The same burst for batches, in bytes. No batch begins beside a backlog, so it is for those that a new backlog catches.
+const BATCH_BURST: u64 = 64 * 1024;
 
 /// What a class has in quinn, apart from its sparse streams.
 #[derive(Debug, Clone, Copy, Default)]
@@ -81,6 +97,8 @@ struct Account {
     outnumbered: bool,
     /// How much of [`SPARSE_BURST`] is used up.
     sparse: u64,
+    /// How much of [`BATCH_BURST`] is used up.
+    batched: u64,
 }
 
 impl Shares {
@@ -92,6 +110,16 @@ impl Shares {
             return Priority::Sparse;
         }
         self.priority(class)
+    }
+
+    /// The priority for a write of `len` bytes to a batch.
+    pub(super) fn on_batch(&mut self, len: u64) -> Priority {
+        let account = &mut self.0[Class::Calls as usize];
+        if account.batched + len <= BATCH_BURST {
+            account.batched += len;
+            return Priority::Sparse;
+        }
+        self.priority(Class::Calls)
     }
 
     pub(super) fn on_ack(&mut self, class: Class, bytes: u64) {
@@ -106,6 +134,7 @@ impl Shares {
         let debt = (cwnd + 2 * BURST) as i64;
         for (account, backlog) in self.0.iter_mut().zip(backlogs) {
             account.sparse = account.sparse.saturating_sub(sent / SPARSE_SHARE);
+            account.batched = account.batched.saturating_sub(sent / SPARSE_SHARE);
             account.outnumbered = backlog.streams < most;
             let deficit = account.deficit + (sent / SHARE) as i64;
             account.deficit = deficit.clamp(-debt, (backlog.bytes + BURST) as i64);

@@ -106,6 +106,11 @@ impl Flow {
         }
     }
 
+    /// See [`Ledger::bulk_bytes`].
+    pub(in crate::link::quic) fn bulk_bytes(&self) -> u64 {
+        self.ledger().bulk_bytes()
+    }
+
     pub(super) fn submit(&self, job: Job) {
         // The task ends only with the last stream, or with the runtime.
         let _ = self.jobs.send(job);

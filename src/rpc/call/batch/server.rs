@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tracing::Instrument;
 
-use crate::link::{BidiError, Link, ReceiveHalf, SendHalf};
+use crate::link::{BidiError, Link, ReceiveHalf, SendHalf, Traffic};
 use crate::node::memory::Charge;
 use crate::peer::limits::Held;
 use crate::rpc::call::server::{Callee, Server, Source, overloaded, send_response};
@@ -20,6 +20,9 @@ use crate::tasks::{after_ready_tasks, until};
 use crate::wire::batch::{BatchId, HEAD, Index, MAX_CALLS, MAX_MESSAGE, Requests, put_opening};
 use crate::wire::bidi::{Kind, Tier};
 use crate::wire::frame::PREFIX;
+
+/// So many bytes of responses stay in their batch even beside a backlog, because they take only one turn of the link.
+const ONE_PACKET_BYTES: usize = 1200;
 
 /// A request that has arrived.
 struct Arrived {
@@ -31,8 +34,12 @@ struct Arrived {
     charge: Option<Charge>,
 }
 
-/// A response that stays in its batch.
-type Response = (Index, Held, Option<Charge>);
+struct Response {
+    index: Index,
+    held: Held,
+    deadline: Option<Instant>,
+    _charge: Option<Charge>,
+}
 
 /// The calls of a batch, by index. Dropping it cancels them.
 #[derive(Default)]
@@ -89,7 +96,10 @@ pub(crate) async fn serve<C: Callee>(
         let charge = channel.peer.memory.as_ref().map(|memory| memory.admit(tier, len as u64));
         let message = receive(&mut arriving, len).await.ok()?.freeze();
         match charge {
-            Some(None) => drop(responses.send((index, overloaded(callee.pipeline()), None))),
+            Some(None) => {
+                let held = overloaded(callee.pipeline());
+                drop(responses.send(Response { index, held, deadline: None, _charge: None }));
+            }
             charge => calls.push(Arrived { index, tier, message, at, charge: charge.flatten() }),
         }
         index += 1;
@@ -120,7 +130,7 @@ pub(crate) async fn serve<C: Callee>(
     };
     tokio::select! {
         biased;
-        sent = send_responses(finished, &mut out) => sent.ok()?,
+        sent = send_responses(&callee, id, finished, &mut out) => sent.ok()?,
         () = calling => return None,
     }
     out.finish();
@@ -135,22 +145,29 @@ async fn serve_call(
 ) {
     let Arrived { index, tier, message, at, charge } = call;
     let server = Server { callee: &callee, tier };
-    let Some((response, deadline)) = server.respond(Source::Read(message), at, false).await else {
+    let Some((held, deadline)) = server.respond(Source::Read(message), at, false).await else {
         return;
     };
-    if response.message.len() <= PREFIX + MAX_MESSAGE {
-        return drop(responses.send((index, response, charge)));
+    let response = Response { index, held, deadline, _charge: charge };
+    if response.held.message.len() <= PREFIX + MAX_MESSAGE {
+        drop(responses.send(response));
+    } else {
+        move_response(callee, id, response);
     }
-    let held = (callee.channel().users.subscribe(), charge);
-    // The batch may end before this does.
+}
+
+/// Sends a response on a stream of its own. The batch may end before that does.
+fn move_response(callee: impl Callee, id: BatchId, response: Response) {
+    let user = callee.channel().users.subscribe();
     let runtime = callee.channel().peer.node.runtime.clone();
     runtime.spawn(async move {
-        let (_held, opened) = (held, pin!(callee.channel().link.open_bidi()));
-        if let Some(Ok((mut out, _))) = until(deadline, opened).await {
+        let Response { index, held, deadline, _charge } = response;
+        let (_user, channel) = (user, callee.channel());
+        if let Some(Ok((mut out, _))) = until(deadline, pin!(channel.link.open_bidi())).await {
             let mut opening = BytesMut::new();
             put_opening(&mut opening, Kind::Moved, id, index);
             if write_all(&mut out, opening.freeze()).await.is_ok() {
-                send_response(&mut out, response, deadline, &callee.channel().peer.node).await;
+                send_response(&mut out, held, deadline, &channel.peer.node).await;
             }
         }
     });
@@ -158,21 +175,33 @@ async fn serve_call(
 
 /// Ends when all calls have.
 async fn send_responses(
+    callee: &impl Callee,
+    id: BatchId,
     mut finished: mpsc::UnboundedReceiver<Response>,
     out: &mut impl SendHalf,
 ) -> Result<(), BidiError> {
+    out.set_traffic(Traffic::Batch);
+    let len = |responses: &[Response]| -> usize {
+        responses.iter().map(|response| 1 + response.held.message.len()).sum()
+    };
+    let mut written = 0;
     while let Some(first) = finished.recv().await {
         let mut responses = vec![first];
         if finished.sender_strong_count() > 0 {
             after_ready_tasks().await;
         }
         responses.extend(std::iter::from_fn(|| finished.try_recv().ok()));
-        let len = responses.iter().map(|(_, response, _)| 1 + response.message.len());
-        let mut copies = BytesMut::with_capacity(len.sum());
-        for (index, response, _) in &responses {
-            copies.put_u8(*index);
-            copies.extend_from_slice(&response.message.buf);
+        if written + len(&responses) > ONE_PACKET_BYTES && callee.channel().link.is_backlogged() {
+            // A rejection has neither a deadline nor a permit, so nothing would bound its task.
+            let moving = responses.extract_if(.., |response| response.deadline.is_some());
+            moving.for_each(|response| move_response(callee.clone(), id, response));
         }
+        let mut copies = BytesMut::with_capacity(len(&responses));
+        for Response { index, held, .. } in &responses {
+            copies.put_u8(*index);
+            copies.extend_from_slice(&held.message.buf);
+        }
+        written += copies.len();
         write_all(out, keeping(copies, responses)).await?;
     }
     Ok(())
