@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::task::coop;
 use tokio::time::Instant;
 
 use crate::address::{Address, Incarnation};
@@ -16,7 +15,7 @@ use crate::identity::PeerIdentity;
 use crate::lane::Lane;
 use crate::peer::outbound::TellLane;
 use crate::stats::{ConnectionInfo, PeerState, PeerStats};
-use crate::tasks::after;
+use crate::tasks::{after, consume_budget};
 use crate::wire::context::Values;
 use inbound::activity::MadeIn;
 use status::Status;
@@ -180,7 +179,7 @@ impl Peer {
     /// [`PeerError::ShuttingDown`].
     #[doc(alias = "dial")]
     pub async fn connect(&self) -> Result<(), PeerError> {
-        coop::consume_budget().await;
+        consume_budget().await;
         let connected = |status: &Status| status.state == Some(PeerState::Connected);
         self.0.connected(|status| connected(status).then_some(())).await
     }

@@ -1,10 +1,11 @@
 //! Starts threads and runs tasks so that a refused thread or a panic becomes an error. Also computes
 //! deadlines, and notices when the process stood still.
 
+use std::cell::Cell;
 use std::future::poll_fn;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::{Pin, pin};
-use std::task::{Context, Poll, Waker, ready};
+use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 use std::{io, thread};
 
@@ -103,17 +104,56 @@ pub(crate) fn use_budget(units: usize) {
     }
 }
 
+/// How many futures in a row may wait for the next turn in tokio's way, before their task is made to yield.
+const MAX_DEFERRED_FUTURES: u32 = 64;
+
+/// The units of budget by which the turn after that is shortened. tokio polls the sockets only after 61 such turns.
+const CROWDED_TURN_UNITS: usize = 96;
+
+thread_local! {
+    /// How many futures in a row have found no budget.
+    static DEFERRED_FUTURES: Cell<u32> = const { Cell::new(0) };
+}
+
+/// Ready if the running task has budget.
+///
+/// tokio defers the wake-up of a future that finds none. `join_all` and `FuturesUnordered` do not notice that, and poll all their
+/// other futures in each turn, which takes quadratic time. They do yield when futures wake themselves.
+#[inline]
+pub(crate) fn poll_budget(cx: &mut Context<'_>) -> Poll<()> {
+    let deferred = DEFERRED_FUTURES.replace(0);
+    let is_crowded = deferred >= MAX_DEFERRED_FUTURES;
+    if coop::has_budget_remaining() {
+        if is_crowded {
+            use_budget(CROWDED_TURN_UNITS);
+        }
+        return Poll::Ready(());
+    }
+    DEFERRED_FUTURES.set(deferred.saturating_add(1));
+    if is_crowded {
+        cx.waker().wake_by_ref();
+        return Poll::Pending;
+    }
+    pin!(yield_now()).poll(cx)
+}
+
+/// Like tokio's function of this name, for an operation of which one task may join thousands.
+pub(crate) async fn consume_budget() {
+    poll_fn(poll_budget).await;
+    use_budget(1);
+}
+
 /// Waits until the running task has budget. Returns how many units the caller may then use up for encoding.
 ///
-/// That is few if other futures of the task want it too, or each round would complete one and poll all the others.
+/// That is few if other futures of the task want it too, or each round would complete one and poll many others.
 #[inline]
 pub(crate) fn wait_for_budget() -> impl Future<Output = usize> {
     let mut rounds = 0_u8;
     // The body of an `async fn` would not inline into the caller's crate.
     poll_fn(move |cx| {
-        while !coop::has_budget_remaining() {
+        if poll_budget(cx).is_pending() {
             rounds = rounds.saturating_add(1);
-            ready!(pin!(yield_now()).poll(cx));
+            return Poll::Pending;
         }
         Poll::Ready(if rounds > 1 { 4 } else { usize::MAX })
     })
@@ -229,8 +269,6 @@ impl Pulse {
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use std::cell::Cell;
-
     use super::*;
     use crate::{BindError, ClusterTransport, Config, DevCa, Runtime};
 

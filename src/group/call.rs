@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use serde::Serialize;
@@ -16,7 +16,7 @@ use crate::error::CallError;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::request::nesting;
 use crate::rpc::call::{Attempts, FailFast};
-use crate::tasks::{BoxFuture, after};
+use crate::tasks::{BoxFuture, after, poll_budget};
 use crate::typed::{
     Duplex, Feed, ItemReceiver, ItemSender, Method, MethodError, Repeat, Subscription, Upload,
     Uploading,
@@ -81,6 +81,7 @@ impl<T> Future for GroupCall<'_, T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
+        ready!(poll_budget(cx));
         if let Some((mut group, run)) = self.plan.take() {
             let context = &mut group.transport.context;
             if let Some(limit) = self.within {

@@ -19,7 +19,6 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::task::coop;
 use tokio::time::Instant;
 
 use self::client::Options;
@@ -198,7 +197,8 @@ impl<A> Future for Call<A> {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         // A loop of calls that fail at once must let other tasks run.
-        let budget = ready!(coop::poll_proceed(cx));
+        ready!(tasks::poll_budget(cx));
+        tasks::use_budget(1);
         let this = &mut *self;
         let running = match &mut this.running {
             Some(running) => running,
@@ -207,7 +207,6 @@ impl<A> Future for Call<A> {
                 this.running.insert(running)
             }
         };
-        budget.made_progress();
         let (peer, of_name, decode) = (&this.peer, &this.of_name, this.decode);
         let result = match running {
             Running::Exchange(exchange) => ready!(exchange.poll(cx)),

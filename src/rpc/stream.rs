@@ -11,7 +11,6 @@ use std::task::{Context, Poll};
 use std::{fmt, io};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::task::coop;
 use tokio::time::{Instant, timeout_at};
 
 use super::messages::write_all;
@@ -23,7 +22,7 @@ use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::request::intercept::Failure;
 use crate::request::table::RequestKind;
 use crate::request::{Outgoing, nesting};
-use crate::tasks::{after, has_passed};
+use crate::tasks::{after, consume_budget, has_passed};
 use crate::wire::bidi::{self, MAX_NAME, Tier};
 use crate::wire::control::Extensions;
 pub use halves::{StreamReader, StreamWriter};
@@ -112,7 +111,7 @@ impl Peer {
     /// # Errors
     /// [`StreamError`] says why there is no stream.
     pub async fn open_stream(&self, name: &str) -> Result<ByteStream, StreamError> {
-        coop::consume_budget().await;
+        consume_budget().await;
         let (kind, context, deadline) =
             (RequestKind::ByteStream, CallContext::new(), after(DEFAULT_TIMEOUT));
         let request = Outgoing {
@@ -254,7 +253,7 @@ impl ByteStream {
     pub fn closed(&self) -> impl Future<Output = ()> + Send + use<> {
         let ends = self.reader.ends();
         async {
-            coop::consume_budget().await;
+            consume_budget().await;
             ends.await;
         }
     }

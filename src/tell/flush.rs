@@ -5,12 +5,11 @@ use std::pin::{Pin, pin};
 use std::sync::atomic::Ordering;
 use std::task::Poll;
 
-use tokio::task::coop;
-
 use super::deadlock::{self, Goal};
 use crate::error::{Cycle, FlushError, SendError};
 use crate::peer::outbound::{LostTell, Receipt};
 use crate::peer::{Peer, PeerCore};
+use crate::tasks::consume_budget;
 use crate::wire::frame::RemoteTellRef;
 
 /// Why a tell was not confirmed.
@@ -67,7 +66,7 @@ impl Peer {
     /// Waits until every tell accepted so far is acknowledged or lost. Leaves the losses for a flush to report.
     pub(crate) async fn settled(&self) -> Result<(), Cycle> {
         let until: Vec<_> = self.0.lanes.iter().map(|lane| lane.positions().1).collect();
-        coop::consume_budget().await;
+        consume_budget().await;
         let acknowledged = pin!(async {
             for (lane, &until) in self.0.lanes.iter().zip(&until) {
                 loop {

@@ -10,7 +10,6 @@ use std::time::Duration;
 use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::task::coop;
 
 use super::{MethodError, declaration};
 use crate::address::Address;
@@ -21,6 +20,7 @@ use crate::peer::permits::{Pool, Sizes};
 use crate::request::table::{Entry, RequestKind};
 use crate::rpc::call::handler::CallHandler;
 use crate::rpc::call::{Attempts, Call};
+use crate::tasks::{poll_budget, use_budget};
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::wire::call::{Response, response};
 
@@ -312,7 +312,8 @@ impl<R, E> Future for MethodCall<R, E> {
                 MethodError::new(method, error, limit, Some(peer.0.node.public()), Some(peer))
             }),
             Err((error, to)) => {
-                ready!(coop::poll_proceed(cx)).made_progress();
+                ready!(poll_budget(cx));
+                use_budget(1);
                 Err(MethodError::new(method, error.clone(), None, None, Some(to)))
             }
         }?;

@@ -28,7 +28,7 @@ use crate::rpc::frame::{Frame, Kind};
 use crate::rpc::typed_stream;
 use crate::rpc::typed_stream::frames::FrameWriter;
 use crate::sync::Mutex;
-use crate::tasks::{BoxFuture, after};
+use crate::tasks::{BoxFuture, after, poll_budget, use_budget};
 use crate::transport::WeakTransport;
 use crate::wire::bidi::Tier;
 
@@ -142,6 +142,7 @@ impl<O, E> Future for Opening<O, E> {
     type Output = Result<O, MethodError<E>>;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        ready!(poll_budget(cx));
         if let Some(plan) = self.plan.take() {
             self.running = Some(Mutex::new(Box::pin(plan.run())));
         }
@@ -160,7 +161,7 @@ impl<O, E> fmt::Debug for Opening<O, E> {
 
 impl Plan {
     async fn run(self) -> Result<Opened, Ending> {
-        tokio::task::consume_budget().await;
+        use_budget(1);
         let peer = self.node.peer_or_self(&self.to).map_err(CallError::from)?;
         let context = self.within.into_iter().fold(self.node.context.clone(), CallContext::within);
         let by = self.by.or(context.deadline()).unwrap_or_else(|| after(DEFAULT_TIMEOUT));

@@ -21,7 +21,7 @@ use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::outbound::LostTell;
 use crate::peer::{Peer, PeerCore};
 use crate::request::intercept::Outcome;
-use crate::tasks::{SERDE_UNIT, after, use_budget, wait_for_budget};
+use crate::tasks::{SERDE_UNIT, after, consume_budget, use_budget, wait_for_budget};
 use crate::tell::dead_letters::DeadLetter;
 use crate::tell::flush::Unconfirmed;
 use crate::tell::handler::Handler;
@@ -169,7 +169,7 @@ impl<T> Topic<T> {
     where
         T: Serialize,
     {
-        tokio::task::consume_budget().await;
+        consume_budget().await;
         let node = node.into();
         let mut payload = buffer();
         let encoded = encode(self.name, &node, message, &mut payload.0);

@@ -6,8 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use cluster_quic::group::Group;
 use cluster_quic::{
-    Address, CallContext, ClusterTransport, Config, ConfigBuilder, Feed, InProcessNetwork,
+    Address, CallContext, ClusterTransport, Config, ConfigBuilder, Feed, InProcessNetwork, Method,
     RemoteTell, RemoteTellRef, Runtime, Topic, Upload,
 };
 use futures_util::future::join_all;
@@ -245,4 +246,43 @@ async fn a_handler_may_keep_a_large_buffer_while_it_yields() {
     for context in [CallContext::new(), CallContext::new().with("name", "value").unwrap()] {
         assert!(TOPIC.broadcast(a.with_context(&context), [b.address()], &7).await.is_empty());
     }
+}
+
+/// Joins many operations in one task. Each must be polled a few times, and only a few hundred between two turns of other tasks.
+async fn assert_joins_in_linear_time<F: Future>(name: &str, operation: impl Fn() -> F) {
+    const OPERATIONS: usize = 10_000;
+    let polls = &AtomicUsize::new(0);
+    let mut all = join_all((0..OPERATIONS).map(|_| {
+        let mut operation = Box::pin(operation());
+        poll_fn(move |cx| {
+            polls.fetch_add(1, Ordering::Relaxed);
+            operation.as_mut().poll(cx)
+        })
+    }));
+    let mut longest_turn = 0;
+    poll_fn(|cx| {
+        let (before, polled) = (polls.load(Ordering::Relaxed), all.poll_unpin(cx));
+        longest_turn = longest_turn.max(polls.load(Ordering::Relaxed) - before);
+        polled
+    })
+    .await;
+    let each = polls.load(Ordering::Relaxed) / OPERATIONS;
+    println!("{name}: {each} polls each, and {longest_turn} in the longest turn");
+    assert!(each < 20 && longest_turn < 500, "{name}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn thousands_of_requests_are_joined_in_linear_time() {
+    const ECHO: Method<u8, u8> = Method::new("echo");
+    const TOPIC: Topic<u8> = Topic::new("topic");
+    let [a, b] = in_process(|config| config);
+    ECHO.serve(&b, async |_, n| Ok(n)).and(TOPIC.serve(&b, async |_, _| {})).unwrap();
+    let (to, group) = (b.address(), Group::new(&a, [b.address()]));
+    assert_joins_in_linear_time("call", || ECHO.call(&a, to, &7).map(Result::unwrap)).await;
+    assert_joins_in_linear_time("any", || group.any(ECHO, &7).map(Result::unwrap)).await;
+    assert_joins_in_linear_time("all", || group.all(ECHO, &7).map(Result::unwrap)).await;
+    assert_joins_in_linear_time("tell", || TOPIC.tell_when_ready(&a, to, &7).map(Result::unwrap))
+        .await;
+    a.shutdown(Duration::from_secs(5)).await;
+    assert_joins_in_linear_time("refused", || ECHO.call(&a, to, &7).map(Result::unwrap_err)).await;
 }
