@@ -53,6 +53,12 @@ pub(crate) fn encode_sharing<T: Serialize + ?Sized>(value: &T, buf: &mut BytesMu
     encode_parts(Arrays::Packed, value, buf, Some(&mut shared)).map(|_| shared)
 }
 
+/// Whether `S` is this module's serializer.
+#[cfg(feature = "prost")]
+pub(crate) fn is_encoder<S: serde::Serializer>() -> bool {
+    std::any::type_name::<S::Error>() == std::any::type_name::<Error>()
+}
+
 /// How sequences of `u8` are written.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Arrays {
@@ -81,7 +87,7 @@ fn encode_parts<T: Serialize + ?Sized>(
     buf.extend_from_slice(&MAGIC);
     let mut encoder = ser::Encoder::new(buf, arrays, shared.is_some());
     let encoded = value.serialize(&mut encoder);
-    let (copied, left_out) = (encoder.copied, encoder.left_out.take());
+    let (copied, refused, left_out) = (encoder.copied, encoder.refused, encoder.left_out.take());
     if encoder.has_packed {
         buf[start..][..MAGIC.len()].copy_from_slice(&PACKED_MAGIC);
     }
@@ -94,7 +100,7 @@ fn encode_parts<T: Serialize + ?Sized>(
             _ => part.copy_into(buf),
         }
     }
-    let len = buf.len() - start;
+    let len = (buf.len() - start).saturating_add(refused);
     if len > MAX_ENCODED {
         return Err(FrameError::TooLarge { len, max: MAX_PLAIN });
     }

@@ -30,7 +30,8 @@ use prost::Message;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::shared_bytes;
+use crate::wire::typed::MAX_ENCODED;
+use crate::{cbor, shared_bytes};
 
 /// A message that travels in prost's own encoding, as one byte string. So Protobuf's rules decide which changes to it are safe.
 ///
@@ -40,6 +41,11 @@ pub struct Proto<T>(pub T);
 
 impl<T: Message> Serialize for Proto<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let len = self.0.encoded_len();
+        if len > MAX_ENCODED && cbor::is_encoder::<S>() {
+            // The encoder refuses so many bytes before it takes the first, and reports their number.
+            return serializer.collect_seq(std::iter::repeat_n(0_u8, len));
+        }
         shared_bytes::serialize(&self.0.encode_to_vec().into(), serializer)
     }
 }

@@ -1,5 +1,10 @@
 //! Makes text from a peer safe for logs, errors and terminals.
 
+use std::fmt::{self, Display, Write};
+
+/// The text of an application's error is cut to so many bytes.
+pub(crate) const MAX_ERROR_BYTES: usize = 4096;
+
 /// Replaces each character that could break a line, drive a terminal or reorder text with its Rust escape, such as
 /// `\n` or `\u{1b}`.
 ///
@@ -22,6 +27,37 @@ pub fn escape_truncated(text: &str, mut limit: usize) -> String {
         }
     }
     escaped
+}
+
+/// The beginning of `text`, with at most `max_bytes`.
+pub(crate) fn truncate(text: &str, max_bytes: usize) -> &str {
+    (0..=max_bytes.min(text.len())).rev().find_map(|end| text.get(..end)).unwrap_or_default()
+}
+
+/// Formats at most `max_bytes` of `value`. Also returns the length of the whole text.
+pub(crate) fn format_truncated(value: impl Display, max_bytes: usize) -> (String, usize) {
+    struct Truncating {
+        text: String,
+        len: usize,
+        max_bytes: usize,
+    }
+
+    impl Write for Truncating {
+        fn write_str(&mut self, part: &str) -> fmt::Result {
+            self.text.push_str(truncate(part, self.max_bytes.saturating_sub(self.len)));
+            self.len = self.len.saturating_add(part.len());
+            Ok(())
+        }
+    }
+
+    let mut out = Truncating { text: String::new(), len: 0, max_bytes };
+    write!(out, "{value}").expect("a Display implementation returned an error");
+    (out.text, out.len)
+}
+
+/// The text of an application's error, for a peer or the log.
+pub(crate) fn error_text(error: impl Display) -> String {
+    format_truncated(error, MAX_ERROR_BYTES).0
 }
 
 /// Whether [`escape`] replaces the character.

@@ -1,5 +1,7 @@
 //! Maps serde's data model to CBOR. Fields and variants go by their names.
 
+use std::fmt::Display;
+
 use bytes::{Bytes, BytesMut};
 use cbor4ii::core::enc::{self, Encode, Write};
 use cbor4ii::core::{major, marker, types};
@@ -9,6 +11,7 @@ use super::packed::{MIN_PACKED, fill, is_byte};
 use super::{Arrays, Error, NULL, SOME, UNDEFINED};
 use crate::shared_bytes::share;
 use crate::tasks::{LONG_WORK, before_serde};
+use crate::text::format_truncated;
 use crate::wire::frame::CHUNK;
 use crate::wire::typed::{MAX_ENCODED, PACKED_ARRAY};
 
@@ -21,6 +24,8 @@ pub(super) struct Encoder<'a> {
     pub(super) has_packed: bool,
     /// The bytes of byte strings and packed arrays.
     pub(super) copied: usize,
+    /// The bytes that were not written, because they would have exceeded the limit.
+    pub(super) refused: usize,
     may_share: bool,
     /// A byte string whose content is not in `buf`, and its place there.
     pub(super) left_out: Option<(usize, Bytes)>,
@@ -56,6 +61,7 @@ impl<'a> Encoder<'a> {
             arrays,
             has_packed: false,
             copied: 0,
+            refused: 0,
             may_share,
             left_out: None,
         }
@@ -67,8 +73,18 @@ impl<'a> Encoder<'a> {
         if std::mem::replace(&mut self.next_check, self.limit) < self.limit {
             before_serde(LONG_WORK);
         }
+        self.check_limit(bytes.len())?;
         self.buf.extend_from_slice(bytes);
-        if self.buf.len() > self.limit { Err(Error::new("it is too large")) } else { Ok(()) }
+        Ok(())
+    }
+
+    /// Fails if `more` bytes would exceed the limit, before they take any memory.
+    fn check_limit(&mut self, more: usize) -> Result<(), Error> {
+        if self.buf.len().saturating_add(more) <= self.limit {
+            return Ok(());
+        }
+        self.refused = more;
+        Err(Error::new("it is too large"))
     }
 
     /// Writes an item's head. cbor4ii's takes several calls, which do not inline.
@@ -131,7 +147,8 @@ impl<'a> Encoder<'a> {
         self.buf.extend_from_slice(&PACKED_ARRAY);
         self.head(major::BYTES, len as u64)?;
         let start = self.buf.len();
-        self.buf.resize(start.saturating_add(len).min(self.limit + 1), 0);
+        self.check_limit(len)?;
+        self.buf.resize(start + len, 0);
         if !fill(&mut self.buf[start..], items) {
             return Err(Error::new("a sequence has another length than it has announced"));
         }
@@ -195,6 +212,12 @@ impl<'e, 'a> ser::Serializer for &'e mut Encoder<'a> {
     #[inline]
     fn serialize_str(self, value: &str) -> Result<(), Error> {
         self.text(value)
+    }
+
+    fn collect_str<T: Display + ?Sized>(self, value: &T) -> Result<(), Error> {
+        let (text, len) = format_truncated(value, MAX_ENCODED);
+        self.check_limit(len)?;
+        self.text(&text)
     }
 
     fn serialize_char(self, value: char) -> Result<(), Error> {

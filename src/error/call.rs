@@ -36,7 +36,9 @@ pub enum CallError {
     TooMany,
     /// The request is too large. A request may have up to [`MAX_FRAME`](crate::MAX_FRAME) bytes. A typed payload must be 16 KiB
     /// smaller, to leave space for its header.
-    #[error("a request of {len} bytes exceeds the limit of {max}")]
+    #[error(
+        "a request of {len} bytes exceeds the limit of {max}: use `open_stream` for larger data"
+    )]
     #[non_exhaustive]
     TooLarge {
         /// The request's length in bytes. If encoding stopped at the limit, this is only a lower bound.

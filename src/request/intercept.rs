@@ -15,6 +15,7 @@ use crate::context::CallContext;
 use crate::error::{CallError, ContextTooLarge, HandlerId};
 use crate::peer::Peer;
 use crate::tasks::{BoxFuture, catch_panic, until};
+use crate::text::error_text;
 
 /// While so many hooks run on after their requests, new requests wait. No permit limits those hooks any more.
 const MAX_LINGERING: usize = 16_384;
@@ -35,7 +36,7 @@ impl Outcome for () {
 
 impl<E: fmt::Display> Outcome for Result<(), E> {
     fn error(self) -> Option<String> {
-        self.err().map(|error| error.to_string())
+        self.err().map(error_text)
     }
 }
 

@@ -36,7 +36,7 @@ use crate::tasks;
 use crate::wire::bidi::Tier;
 use crate::wire::message::{Appended, Message};
 use crate::wire::typed::is_error;
-use crate::wire::{call, codec};
+use crate::wire::{MAX_FRAME, call, codec};
 
 /// The future of one raw call, returned by [`Peer::call`]. Its typed counterpart is [`MethodCall`](crate::MethodCall).
 ///
@@ -317,11 +317,7 @@ impl Peer {
     /// # Errors
     /// The errors of [`call`](Self::call).
     pub fn call_bytes(&self, name: &str, request: impl AsRef<[u8]>) -> Call<Bytes> {
-        let put = |buf: &mut BytesMut| {
-            buf.extend_from_slice(request.as_ref());
-            Ok(None)
-        };
-        self.calling(name, put, Ok)
+        self.calling(name, |buf| call::put_copied(request.as_ref(), buf), Ok)
     }
 
     /// Like [`call_bytes`](Self::call_bytes), but sends a request of more than 64 KiB without copying it. The node keeps a
@@ -349,7 +345,7 @@ impl Peer {
             request,
             options: Options { within: None, fail_fast: FailFast::Never, typed: false },
             context: CallContext::new(),
-            of_name: self.0.limits().calls_of(name),
+            of_name: self.0.limits().calls_of(if name.len() > MAX_FRAME { "" } else { name }),
             // A handler may spawn a call and return. Such a chain holds no permits, and may be of any length.
             tier: nesting::enter().unwrap_or(Tier::OUTERMOST),
             hooks: nesting::hooks(),

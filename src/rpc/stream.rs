@@ -112,6 +112,10 @@ impl Peer {
     /// [`StreamError`] says why there is no stream.
     pub async fn open_stream(&self, name: &str) -> Result<ByteStream, StreamError> {
         consume_budget().await;
+        // Before an interceptor gets a copy of it.
+        if name.len() > MAX_NAME {
+            return Err(StreamError::NameTooLong(name.len()));
+        }
         let (kind, context, deadline) =
             (RequestKind::ByteStream, CallContext::new(), after(DEFAULT_TIMEOUT));
         let request = Outgoing {

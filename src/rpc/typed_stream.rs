@@ -21,6 +21,7 @@ use crate::request::Pipeline;
 use crate::request::intercept::Failure;
 use crate::request::table::{Entry, RequestKind, Table};
 use crate::tasks::BoxFuture;
+use crate::text::{MAX_ERROR_BYTES, truncate};
 use crate::wire::bidi::Tier;
 
 /// The name of the byte stream is this, and the name of the declaration.
@@ -87,7 +88,7 @@ pub(crate) async fn serve(
             Err(CallError::Cancelled | CallError::ConnectionLost(_)) => return,
             Err(error) => {
                 let (kind, text) = Kind::of_error(&error);
-                Frame::encode(kind, text.as_bytes())
+                Frame::encode(kind, truncate(text, MAX_ERROR_BYTES).as_bytes())
             }
         };
         // This fails if the handler has sent an error itself, or the caller has left.

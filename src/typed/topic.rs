@@ -58,8 +58,11 @@ pub struct Topic<T> {
 declaration!(Topic<T> is TellsAt);
 
 impl<T> Topic<T> {
-    /// Queues a message for the node at `to`, which may be this node itself. Never blocks or waits. If there is no connection
-    /// yet, the node connects.
+    /// Queues a message for the node at `to`, which may be this node itself. Never waits for the network or the peer. If there is
+    /// no connection yet, the node connects.
+    ///
+    /// The message is encoded on the calling thread. If it has more than 16 MiB, it is also compressed there, which takes about
+    /// 10 ms for each MiB, even if the result is then refused as too large. Send such data with [`Peer::open_stream`].
     ///
     /// `node` is the sending node: a `&ClusterTransport`, a `&WeakTransport`, or the handle that
     /// [`with_context`](ClusterTransport::with_context) returns. You can pass a `&Peer` as `to`.

@@ -10,7 +10,7 @@ use crate::wire::FrameError;
 use crate::wire::bidi::{Kind, Tier};
 use crate::wire::codec::{self, Fields, put_bytes};
 use crate::wire::context::{MAX_CONTEXT, VALUES, Values, decode_values, encode_values};
-use crate::wire::frame::{CHUNK, PREFIX};
+use crate::wire::frame::{CHUNK, PREFIX, check_len};
 use crate::wire::message::{Appended, Message, SharedPart};
 use crate::wire::typed::{is_error, unpack};
 
@@ -88,6 +88,7 @@ pub(crate) fn request(
     Message::new(|buf| {
         buf.put_u8(Kind::Call(Tier::OUTERMOST).to_byte());
         buf.put_u64(0);
+        check_len(buf.len() - PREFIX + name.len())?;
         put_bytes(buf, name.as_bytes());
         let listed = [(TRACE_PARENT, &trace.parent), (TRACE_STATE, &trace.state)];
         let fits = |text: &String| (1..MAX_TRACE).contains(&text.len());
@@ -209,6 +210,13 @@ impl Response {
             Self::Raw(message) | Self::Typed(message) => message,
         }
     }
+}
+
+/// Appends a payload of raw bytes to a message's buffer, unless the message would be too large.
+pub(crate) fn put_copied(payload: &[u8], buf: &mut BytesMut) -> Appended {
+    check_len(buf.len() - PREFIX + payload.len())?;
+    buf.put_slice(payload);
+    Ok(None)
 }
 
 /// Appends a payload of raw bytes, or shares it if it is large.

@@ -7,6 +7,7 @@ mod crls;
 mod crypto_provider;
 mod cycles;
 mod deprecated;
+mod error_texts;
 mod escaping;
 mod example;
 mod expiry;

@@ -10,6 +10,7 @@ mod leaks;
 mod ledger;
 mod message;
 mod mixed;
+mod oversized;
 mod process;
 mod setup;
 mod spoofed;

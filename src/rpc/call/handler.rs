@@ -4,14 +4,15 @@ use std::any::Any;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use crate::error::CallError;
 use crate::peer::Peer;
 use crate::tasks::{BoxFuture, before_serde};
-use crate::wire::call::{Response, put_shared, response};
+use crate::text::error_text;
+use crate::wire::call::{Response, put_copied, put_shared, response};
 use crate::wire::codec;
 use crate::wire::frame::CHUNK;
 
@@ -44,7 +45,7 @@ impl CallHandler {
         E: Display,
     {
         Self::new(decode, handler, |result: Result<A, E>| {
-            let value = result.map_err(text)?;
+            let value = result.map_err(error_text)?;
             encode(&value)
         })
     }
@@ -58,7 +59,7 @@ impl CallHandler {
     {
         let handler = move |from, request| {
             let responding = handler(from, request);
-            async move { responding.await.map_err(text) }
+            async move { responding.await.map_err(error_text) }
         };
         Self::with_shared_bytes(handler)
     }
@@ -77,14 +78,10 @@ impl CallHandler {
             {
                 return response(|buf| Ok(put_shared(payload, buf)))
                     .map(Response::Raw)
-                    .map_err(text);
+                    .map_err(error_text);
             }
             let bytes = result.bytes()?;
-            let put = |buf: &mut BytesMut| {
-                buf.extend_from_slice(bytes);
-                Ok(None)
-            };
-            response(put).map(Response::Raw).map_err(text)
+            response(|buf| put_copied(bytes, buf)).map(Response::Raw).map_err(error_text)
         })
     }
 
@@ -129,14 +126,10 @@ fn take<A: AsRef<[u8]> + Default + Send + 'static>(result: &mut dyn Any) -> Opti
 }
 
 fn encode(value: &impl Serialize) -> Result<Response, String> {
-    response(|buf| codec::encode(value, buf).map(|()| None)).map(Response::Raw).map_err(text)
+    response(|buf| codec::encode(value, buf).map(|()| None)).map(Response::Raw).map_err(error_text)
 }
 
 fn decode<Q: DeserializeOwned>(request: Bytes) -> Result<Q, String> {
     before_serde(request.len());
-    codec::decode(&request).map_err(text)
-}
-
-fn text(error: impl Display) -> String {
-    error.to_string()
+    codec::decode(&request).map_err(error_text)
 }

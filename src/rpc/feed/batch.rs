@@ -6,6 +6,7 @@ use tokio::sync::mpsc::{Permit, Sender};
 
 use crate::cbor::{self, Arrays};
 use crate::rpc::frame::{HEADER, Header, Kind};
+use crate::text::{MAX_ERROR_BYTES, truncate};
 
 /// It is sent when it is dropped, so that a panic of the handler's stream loses no earlier item.
 pub(crate) struct Batch<'a> {
@@ -47,7 +48,7 @@ impl<'a> Batch<'a> {
 
     pub(crate) fn push_text(&mut self, kind: Kind, text: &str) {
         self.begin();
-        self.buf.extend_from_slice(text.as_bytes());
+        self.buf.extend_from_slice(truncate(text, MAX_ERROR_BYTES).as_bytes());
         self.end(kind);
     }
 

@@ -46,8 +46,9 @@ pub struct GossipTopic<T> {
 declaration!(GossipTopic<T> is GossipTopic);
 
 impl<T> GossipTopic<T> {
-    /// Queues a message for the node at `to`, which may be this node itself. Never blocks or waits. If the topic's queue for
-    /// that peer is full, its oldest messages are dropped.
+    /// Queues a message for the node at `to`, which may be this node itself. Never waits for the network or the peer. If the
+    /// topic's queue for that peer is full, its oldest messages are dropped. Encoding costs the calling thread as much as in
+    /// [`Topic::tell`](crate::Topic::tell).
     ///
     /// Gossip is not acknowledged, and a message that is in flight at a disconnect is lost. So send the latest state
     /// periodically.

@@ -6,6 +6,9 @@ use serde::ser::{self, Serialize, Serializer};
 
 use crate::sync::Mutex;
 
+use crate::text::format_truncated;
+use crate::wire::MAX_FRAME;
+
 type Name = &'static str;
 
 /// Wraps a value, a serializer, or the serializer of a compound with the name of its type. It changes no byte.
@@ -69,6 +72,11 @@ impl<S: Serializer> Serializer for Watched<S> {
         serialize_u8(v: u8) serialize_u16(v: u16) serialize_u32(v: u32) serialize_u64(v: u64) serialize_u128(v: u128)
         serialize_f32(v: f32) serialize_f64(v: f64) serialize_none() serialize_unit() serialize_unit_struct(name: Name)
         serialize_unit_variant(name: Name, index: u32, variant: Name)
+    }
+
+    fn collect_str<T: std::fmt::Display + ?Sized>(self, value: &T) -> Result<S::Ok, S::Error> {
+        // A text that is cut here is still too large for a frame, so it is refused.
+        self.0.serialize_str(&format_truncated(value, MAX_FRAME + size_of::<char>()).0)
     }
 
     wrappers! {
