@@ -105,6 +105,7 @@ mod handlers;
 mod identity;
 mod lane;
 mod link;
+mod logging;
 pub mod manual;
 #[cfg(feature = "metrics")]
 pub mod metrics;

@@ -8,8 +8,8 @@
 macro_rules! say {
     ($driver:ident.$limit:ident, $level:ident, $($line:tt)+) => {
         match $driver.peer.may_log(&$driver.peer.$limit) {
-            true => tracing::$level!($($line)+),
-            false => tracing::debug!($($line)+),
+            true => tracing::$level!(peer = $driver.peer.unless_in_span(), $($line)+),
+            false => tracing::debug!(peer = $driver.peer.unless_in_span(), $($line)+),
         }
     };
 }
@@ -43,6 +43,7 @@ use crate::error::AssociationError;
 use crate::event::Event;
 use crate::lane::Lane;
 use crate::link::{Backend, Link};
+use crate::logging::unfiltered_span;
 use crate::node::{Node, Phase};
 use crate::peer::PeerCore;
 use crate::peer::outbound::{Loss, TellLane};
@@ -150,8 +151,7 @@ impl<B: Backend> Driver<B> {
     }
 
     pub(crate) async fn run(mut self, phase: watch::Receiver<Phase>) {
-        // At ERROR level, so that no log filter removes it and every line names the peer.
-        let span = tracing::error_span!("peer", peer = %self.peer.address);
+        let span = unfiltered_span!("peer", peer = %self.peer.address);
         let own = span.clone();
         let driven = caught(|| async {
             self.drive().await;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
+use tracing::field::{DisplayValue, display};
 
 use super::active_link::DynLink;
 use super::batches::Batches;
@@ -19,6 +20,7 @@ use super::status::Status;
 use crate::address::{Address, Incarnation};
 use crate::error::{AssociationError, PeerError, SendError};
 use crate::event::Event;
+use crate::logging::has_subscriber;
 use crate::node::Node;
 use crate::node::log_limit::LogLimit;
 use crate::node::memory::PeerMemory;
@@ -153,6 +155,11 @@ impl PeerCore {
         self.status.lock()
     }
 
+    /// The address for a log line, if no span names the peer.
+    pub(crate) fn unless_in_span(&self) -> Option<DisplayValue<&Address>> {
+        (!has_subscriber()).then(|| display(self.public_address()))
+    }
+
     /// Whether one more line may be logged that counts for `limit`, which is one of this peer's.
     pub(crate) fn may_log(&self, limit: &Mutex<LogLimit>) -> bool {
         is_news(limit) && self.node.may_log(Instant::now().into_std())
@@ -165,6 +172,7 @@ impl PeerCore {
             let left_out = limit.lock().left_out(now);
             if let Some(left_out) = left_out {
                 tracing::warn!(
+                    peer = self.unless_in_span(),
                     left_out,
                     "log lines about this peer were suppressed by rate limiting"
                 );
@@ -184,7 +192,7 @@ impl PeerCore {
             Fault::Handler { lane, error, sink_panicked } => {
                 let error = escape(&error);
                 if log {
-                    tracing::warn!(%lane, %error, "the handler failed on a tell");
+                    tracing::warn!(peer = self.unless_in_span(), %lane, %error, "the handler failed on a tell");
                 }
                 self.node.emit(Event::HandlerFailed { peer, lane, error });
                 if sink_panicked {
@@ -195,12 +203,12 @@ impl PeerCore {
             Fault::Stream { name, error } => {
                 let error = escape(&error);
                 if log {
-                    tracing::warn!(?name, %error, "the handler of a byte stream failed");
+                    tracing::warn!(peer = self.unless_in_span(), ?name, %error, "the handler of a byte stream failed");
                 }
             }
             Fault::Frame { lane, error } => {
                 if log {
-                    tracing::warn!(%lane, %error, "a message from the peer cannot be decoded");
+                    tracing::warn!(peer = self.unless_in_span(), %lane, %error, "a message from the peer cannot be decoded");
                 }
                 self.node.emit(Event::FrameRefused { peer, lane, error });
             }

@@ -8,6 +8,7 @@ mod flood;
 mod killed;
 mod leaks;
 mod ledger;
+mod log_facade;
 mod message;
 mod mixed;
 mod oversized;

@@ -156,7 +156,7 @@ impl<B: Backend> Driver<B> {
             return;
         }
         self.end_replaced(0, &AssociationError::Quarantined);
-        warn!(%incarnation, "peer quarantined");
+        warn!(peer = self.peer.unless_in_span(), %incarnation, "peer quarantined");
         self.peer.status().quarantined = Some(incarnation);
         self.peer.changed.notify_waiters();
         let peer = self.peer.address.clone();
@@ -312,7 +312,7 @@ impl<B: Backend> Driver<B> {
             let is_news = lacks_route && !self.peer.status().warned.contains(error.kind());
             if is_news && self.peer.may_log(&self.node.log_of_routes) {
                 self.peer.status().warned.insert(error.kind());
-                return warn!(%error, ?retry_in, "dial failed; other peers may lack a route too");
+                return warn!(peer = self.peer.unless_in_span(), %error, ?retry_in, "dial failed; other peers may lack a route too");
             }
             return debug!(%error, ?retry_in, "redial of the silent peer failed");
         }
@@ -338,12 +338,14 @@ impl<B: Backend> Driver<B> {
         } else if lacks_route {
             self.peer.status().warned.insert(error.kind());
             match self.peer.may_log(&self.node.log_of_routes) {
-                true => warn!(%error, ?retry_in, "dial failed; other peers may lack a route too"),
+                true => {
+                    warn!(peer = self.peer.unless_in_span(), %error, ?retry_in, "dial failed; other peers may lack a route too")
+                }
                 false => debug!(%error, ?retry_in, "dial failed"),
             }
         } else if self.peer.may_log(&self.peer.log) {
             self.peer.status().warned.insert(error.kind());
-            warn!(%error, ?retry_in, "dial failed");
+            warn!(peer = self.peer.unless_in_span(), %error, ?retry_in, "dial failed");
         } else {
             debug!(%error, ?retry_in, "dial failed");
         }

@@ -5,17 +5,18 @@
 //! They are at ERROR level, so that no log filter removes them and every line names the peer. If an association
 //! fails, its span gets `error.type` and `otel.status_code`, which are OpenTelemetry's names.
 
+use tracing::Span;
 use tracing::field::{Empty, display};
-use tracing::{Span, error_span};
 
 use crate::address::Incarnation;
 use crate::connection::association::LinkId;
 use crate::error::AssociationError;
 use crate::lane::Lane;
+use crate::logging::unfiltered_span;
 
 /// The association's span, as a child of the current one.
 pub(super) fn association(incarnation: Incarnation, id: LinkId, remote: &str) -> Span {
-    error_span!(
+    unfiltered_span!(
         "association",
         %incarnation,
         dialled = matches!(id, LinkId::Dialled(_)),
@@ -36,7 +37,7 @@ pub(super) fn receive(association: &Span, lane: Option<Lane>) -> Span {
 }
 
 fn lane(association: &Span, lane: Option<Lane>, direction: &str) -> Span {
-    error_span!(
+    unfiltered_span!(
         parent: association,
         "lane",
         lane = lane.map(display),

@@ -8,13 +8,14 @@ use std::task::Poll;
 
 use bytes::{Buf, Bytes};
 use tokio::time::Instant;
-use tracing::{Instrument, Span, error_span};
+use tracing::{Instrument, Span};
 
 use super::handler::CallHandler;
 use super::trace;
 use crate::config::memory_plan::SMALL_MESSAGE;
 use crate::error::CallError;
 use crate::link::{Link, ReceiveHalf, SendHalf, Traffic};
+use crate::logging::unfiltered_span;
 use crate::node::Node;
 use crate::node::memory::{Class, PeerMemory};
 use crate::peer::channel::Channel;
@@ -145,7 +146,7 @@ impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
         };
         // A peer must not choose the name of a span.
         let span = match entry {
-            Some(_) => error_span!(parent: &channel.span, "call", name = &*name),
+            Some(_) => unfiltered_span!(parent: &channel.span, "call", name = &*name),
             None => Span::none(),
         };
         let lookup = || entry.take().or_else(|| callee.handler(&name));
