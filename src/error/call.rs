@@ -55,7 +55,7 @@ pub enum CallError {
     /// The response or a stream's item could not be decoded, usually because this node expects another type.
     #[error("the response cannot be decoded: {0}")]
     Decode(String),
-    /// This node or the peer is shutting down, and accepts no new calls.
+    /// This node or the peer is shutting down, and accepts no new calls. A [`MethodError`](crate::MethodError) says which.
     #[error("this node or the peer is shutting down")]
     ShuttingDown,
     /// The peer's version does not support calls, or does not support a [context](crate::CallContext).

@@ -38,7 +38,7 @@ pub enum MethodError<E = String> {
     #[error("{0}")]
     Application(E),
     /// The call itself failed, for example because its deadline passed or the connection was lost.
-    #[error("`{method}`: {}", .limit.map_or_else(|| error.to_string(), |limit| limit.to_string()))]
+    #[error("`{method}`: {}", cause(.error, *.limit, *.shutting_down))]
     #[non_exhaustive]
     Call {
         /// The name of the declaration.
@@ -53,6 +53,16 @@ pub enum MethodError<E = String> {
         /// Which node is shutting down, if that is the cause. If both are, it is this node.
         shutting_down: Option<Side>,
     },
+}
+
+/// The text of `error`, as precise as the other fields can make it.
+fn cause(error: &CallError, limit: Option<Limit>, shutting_down: Option<Side>) -> String {
+    match (error, limit, shutting_down) {
+        (_, Some(limit), _) => limit.to_string(),
+        (CallError::ShuttingDown, _, Some(Side::Us)) => "this node is shutting down".into(),
+        (CallError::ShuttingDown, _, Some(Side::Peer)) => "the peer is shutting down".into(),
+        _ => error.to_string(),
+    }
 }
 
 /// Lets a handler with the default error type, `String`, use `?` on a nested call.

@@ -12,7 +12,7 @@ use clap::Args;
 use cluster_quic::AssociationError::{GreetingTimeout, NoAnswer};
 use cluster_quic::cli_support::{LIST, Served, escape, escape_truncated};
 use cluster_quic::{
-    Address, CallContext, CallError, ClusterTransport, Feed, Method, MethodError, Topic,
+    Address, CallContext, CallError, ClusterTransport, Feed, Method, MethodError, Side, Topic,
     WeakTransport,
 };
 use tokio::task::spawn_blocking;
@@ -306,6 +306,11 @@ fn failed(error: MethodError<Json>) -> Failure {
             let _ = writeln!(io::stderr(), "{error}");
             Failure::Code(APPLICATION_ERROR, String::new())
         }
+        MethodError::Call {
+            error: CallError::ShuttingDown,
+            shutting_down: Some(Side::Peer),
+            ..
+        } => Failure::Code(NOT_HANDLED, "shutting_down: the peer is shutting down".into()),
         MethodError::Call { error, .. } => unsuccessful(&error),
         error => Failure::wrong(error),
     }
