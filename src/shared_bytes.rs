@@ -72,7 +72,8 @@ pub fn serialize<S: Serializer>(bytes: &Bytes, serializer: S) -> Result<S::Ok, S
 /// # Errors
 /// Those of `deserializer`.
 pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Bytes, D::Error> {
-    deserializer.deserialize_bytes(BytesVisitor)
+    // Formats that read from a stream lend only short strings. Ours lends any, whichever is asked for.
+    deserializer.deserialize_byte_buf(BytesVisitor)
 }
 
 struct BytesVisitor;
@@ -86,6 +87,10 @@ impl<'de> Visitor<'de> for BytesVisitor {
 
     fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Bytes, E> {
         Ok(share(bytes).unwrap_or_else(|| Bytes::copy_from_slice(bytes)))
+    }
+
+    fn visit_byte_buf<E>(self, bytes: Vec<u8>) -> Result<Bytes, E> {
+        Ok(bytes.into())
     }
 
     fn visit_str<E: serde::de::Error>(self, text: &str) -> Result<Bytes, E> {

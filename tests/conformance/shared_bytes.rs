@@ -131,3 +131,12 @@ pub(crate) async fn an_owner_is_dropped_under_no_lock(net: impl Net) {
         assert_eq!(outcomes.recv().await, Some(true));
     }
 }
+
+#[test]
+fn ciborium_reads_a_field_of_any_length() {
+    for len in [0, 4096, 4097, 100_000] {
+        let (sent, mut encoded) = (message(Bytes::from_owner(content(len)), len), Vec::new());
+        ciborium::into_writer(&sent, &mut encoded).unwrap();
+        assert!(ciborium::from_reader::<Shared, _>(&encoded[..]).unwrap() == sent, "{len}");
+    }
+}
