@@ -88,6 +88,31 @@ fn values_arrive_exactly_or_are_refused() {
 }
 
 #[test]
+fn any_float_can_be_sent() {
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct Mixed {
+        singles: Vec<f32>,
+        double: f64,
+    }
+    let served = Served::new();
+    Method::<f64, f64>::new("double").serve(&served.node, async |_, n| Ok(n)).unwrap();
+    Method::<f32, f32>::new("single").serve(&served.node, async |_, n| Ok(n)).unwrap();
+    Method::<Mixed, Mixed>::new("mixed").serve(&served.node, async |_, n| Ok(n)).unwrap();
+    let echo = |args: &[&str]| served.run("call", args).expect(0).out.trim_end().to_owned();
+    assert_eq!(echo(&["double", "-t30s", "-1e-7"]), "-1e-7");
+    assert_eq!(echo(&["double", "-2.5E+3"]), "-2500.0");
+
+    served.run("call", &["single", "0.1"]).expect(4).says(&["--f32"]);
+    assert_eq!(echo(&["single", "--f32", "0.1"]), "0.1");
+    let mixed = r#"{"singles":[0.1,-1e-7],"double":0.1}"#;
+    assert_eq!(echo(&["mixed", mixed, "--f32=singles"]), mixed);
+    served.run("call", &["mixed", mixed, "--f32=singles,typo"]).expect(2).says(&["`typo`"]);
+    for inexact in ["0.123456789012", "1e39", "1e-50"] {
+        served.run("call", &["single", "--f32", inexact]).expect(2).says(&["32-bit"]);
+    }
+}
+
+#[test]
 fn a_response_of_12_mb_is_printed() {
     let served = Served::new();
     let large = async |_, ()| Ok((vec![7; 12_000_000], Vec::new()));

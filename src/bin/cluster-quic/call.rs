@@ -4,6 +4,7 @@
 mod json;
 mod payload;
 
+use std::ffi::OsString;
 use std::fmt::Display;
 use std::io::{self, Read, Write};
 use std::time::Duration;
@@ -46,6 +47,10 @@ pub(crate) struct Request {
     /// The request or message; - reads it from standard input
     #[arg(value_name = "JSON", default_value = "null", allow_negative_numbers = true)]
     payload: String,
+
+    /// Send decimal numbers as 32-bit floats: all, or those within these fields
+    #[arg(long, value_name = "FIELD", num_args = 0..=1, require_equals = true, value_delimiter = ',')]
+    f32: Option<Vec<String>>,
 }
 
 /// The node to ask, and how.
@@ -124,6 +129,18 @@ struct Prepared {
     name: &'static str,
     payload: Payload,
     timeout: Duration,
+}
+
+/// clap takes a negative number with a signed exponent, such as `-1e-7`, for flags. A space in front prevents that, and JSON ignores it.
+pub(crate) fn protect_number(arg: OsString) -> OsString {
+    let has_signed_exponent =
+        |text: &str| text.contains(['-', '+']) && text.starts_with(|c: char| c.is_ascii_digit());
+    match arg.to_str().and_then(|text| text.strip_prefix('-')) {
+        Some(rest) if has_signed_exponent(rest) && rest.parse::<f64>().is_ok() => {
+            format!(" -{rest}").into()
+        }
+        _ => arg,
+    }
 }
 
 pub(crate) fn list(List { visit, json }: List) -> Result<(), Failure> {
@@ -226,7 +243,11 @@ impl Request {
             "-" => _ = io::stdin().read_to_end(&mut bytes).map_err(Failure::usage)?,
             text => bytes.extend(text.bytes()),
         }
-        Payload::parse(&bytes).map_err(Failure::usage)
+        let mut payload = Payload::parse(&bytes).map_err(Failure::usage)?;
+        if let Some(fields) = &self.f32 {
+            payload.narrow(fields).map_err(Failure::usage)?;
+        }
+        Ok(payload)
     }
 }
 
@@ -324,5 +345,8 @@ fn unsuccessful(error: &CallError) -> Failure {
 fn describe(error: &CallError) -> String {
     let (prefix, text) =
         (format!("{}: ", error.kind()), escape_truncated(&error.to_string(), 1200));
-    format!("{prefix}{}", text.strip_prefix(&prefix).unwrap_or(&text))
+    let is_rounded =
+        matches!(error, CallError::QuestionRefused(cause) if cause.contains("would be rounded"));
+    let hint = if is_rounded { ". If it is for an f32, add --f32 or --f32=FIELD" } else { "" };
+    format!("{prefix}{}{hint}", text.strip_prefix(&prefix).unwrap_or(&text))
 }

@@ -96,7 +96,7 @@ fn main() -> ExitCode {
         say(&format!("argument {position} is PEM or key text: pass the path of a file instead"));
         return ExitCode::from(2);
     }
-    let result = match Cli::parse().command {
+    let result = match Cli::parse_from(std::env::args_os().map(call::protect_number)).command {
         Command::Certs(certs) => certs::run(&certs),
         Command::Ping(ping) => ping::run(ping),
         Command::List(args) => call::list(args),

@@ -18,6 +18,7 @@ pub(super) enum Payload {
     Scalar(Value),
     Unsigned(u128),
     Signed(i128),
+    Single(f32),
     Array(Vec<Self>),
     Object(BTreeMap<String, Self>),
 }
@@ -34,12 +35,56 @@ pub(super) enum Error {
     Duplicate(String),
     #[error("the payload is nested more than {MAX_DEPTH} deep")]
     TooDeep,
+    #[error("the number {} has more digits than a 32-bit float keeps: name the f32 fields with --f32=FIELD,FIELD", escape_truncated(.0, 60))]
+    InexactSingle(String),
+    #[error("--f32 names `{}`, but the payload has no such key", escape_truncated(.0, 60))]
+    NoField(String),
 }
 
 impl Payload {
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, Error> {
         let text = decode(bytes).ok_or(Error::Encoding)?;
         Self::of(serde_json::from_str(text.trim_start_matches('\u{feff}'))?, MAX_DEPTH)
+    }
+
+    /// Turns the decimal numbers within these `fields` into `f32`s, or all of them if there is no field.
+    pub(super) fn narrow(&mut self, fields: &[String]) -> Result<(), Error> {
+        if fields.is_empty() {
+            self.narrow_within(None)?;
+        }
+        for field in fields {
+            if !self.narrow_within(Some(field))? {
+                return Err(Error::NoField(field.clone()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether it has found `field`.
+    fn narrow_within(&mut self, field: Option<&str>) -> Result<bool, Error> {
+        let mut is_found = field.is_none();
+        match self {
+            Self::Scalar(number) if is_found && number.is_f64() => {
+                let text = number.to_string();
+                let same = |single: &f32| {
+                    Some(f64::from(*single)) == number.as_f64() || has_digits(*single, &text)
+                };
+                let single = text.parse().ok().filter(same);
+                *self = Self::Single(single.ok_or(Error::InexactSingle(text))?);
+            }
+            Self::Array(elements) => {
+                for element in elements {
+                    is_found |= element.narrow_within(field)?;
+                }
+            }
+            Self::Object(entries) => {
+                for (key, value) in entries {
+                    is_found |= value.narrow_within(field.filter(|field| field != key))?;
+                }
+            }
+            _ => {}
+        }
+        Ok(is_found)
     }
 
     fn of(json: &RawValue, levels: usize) -> Result<Self, Error> {
@@ -80,16 +125,20 @@ impl Payload {
 
 /// The nearest float, if that has all the digits of `text`.
 fn exact_float(text: &str) -> Option<f64> {
+    text.parse().ok().filter(|float: &f64| has_digits(*float, text))
+}
+
+/// Whether `float` is finite, and can be written with the digits of `text`.
+fn has_digits(float: impl fmt::LowerExp, text: &str) -> bool {
     let digits = |text: &str| {
         let mantissa = text.split(['e', 'E']).next().unwrap_or_default();
         mantissa.replace(['-', '.'], "").trim_matches('0').to_owned()
     };
-    let (float, written) =
-        (text.parse::<f64>().ok().filter(|float| float.is_finite())?, digits(text));
+    let written = digits(text);
     // No float has so many digits, and `format!` limits the precision.
     let precision = written.len().saturating_sub(1).min(1000);
     let forms = [format!("{float:e}"), format!("{float:.precision$e}")];
-    forms.iter().any(|form| digits(form) == written).then_some(float)
+    forms.iter().any(|form| digits(form) == written)
 }
 
 /// Windows PowerShell and some editors save text as UTF-16.
