@@ -2,7 +2,7 @@
 //!
 //! # Further pages
 //!
-//! These are in `docs/`, in the package and the repository. The README lists them all.
+//! These are in `docs/`, in the package and the repository. `docs/README.md` lists them all.
 //!
 //! | topic | file |
 //! |---|---|
