@@ -6,6 +6,14 @@
 //!                      the queue of other flows
 //!  least            ┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄┄   the empty link
 //! ```
+//!
+//! The base is taken anew after each decrease, so that a longer route or another flow's queue does not cause repeated
+//! decreases.
+//!
+//! A short queue of other flows grows and shrinks by a few packets. A slow connection that lowered its rate at each swing
+//! would stay slow. So a connection below 8 Mbit/s waits up to 40 ms longer before it lowers its rate behind such a queue.
+//! This applies only if the path's lowest RTT is below 8 ms. If that RTT is below 1.5 ms (a LAN), the queue must also have
+//! lasted for 3 s.
 
 use std::collections::VecDeque;
 use std::ops::Range;

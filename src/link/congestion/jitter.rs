@@ -2,6 +2,12 @@
 //!
 //! A queue lets packets out at the link's rate, which is about the rate at which they are sent. Wi-Fi, a mobile network or a
 //! busy virtual machine does something else: nothing arrives for a moment, and then a bunch of packets at once.
+//!
+//! The longer the bunches, the more delay the controller tolerates, and the longer it waits before it lowers the rate.
+//!
+//! A standing queue of several flows causes bunches too, which look like jitter. While such a queue exists on a path that
+//! has had an RTT below 8 ms, bunches do not raise the tolerated delay. On longer paths they still do, because such paths
+//! often include a radio link, whose jitter can look like a queue.
 
 /// Packets arrive in a bunch if they arrive so many times faster than they were sent.
 const BUNCHED: f64 = 1.3;

@@ -1,4 +1,13 @@
 //! Says for how long a queue has stood at the bottleneck. Each moment without it takes back several moments with it.
+//!
+//! As a rule, a delay counts as a queue if it is 1.5 ms above the lowest delay that the controller has measured. BBR's queue
+//! on a fast link is often shorter than that, so the threshold is 0.5 ms in two cases:
+//!
+//! * The path is a LAN, and the peer's process is not stalling. A stalling peer causes such small delays by itself.
+//! * The connection may have started behind a queue, so that even its lowest delay includes queueing. The controller cannot
+//!   tell at first, so it assumes such a start for every connection above about 23 Mbit/s whose lowest RTT is below 8 ms.
+//!   The assumption ends once the delay has been near its lowest for 0.5 s in total, which is usual on an empty link but
+//!   rare behind a BBR flow. It also ends if a packet train shows that the connection is alone.
 
 use super::thresholds::{FLAT, JITTER_TOLERANCE, TOLERANCE};
 
