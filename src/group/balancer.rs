@@ -1,4 +1,12 @@
 //! What a group has learnt from the calls of one declaration, and which member it chooses by that.
+//!
+//! The group draws two reachable members at random, and calls the better one:
+//!
+//! * If one of the two members returns far more errors than the other, the group avoids it, even if it responds faster.
+//!   Errors that all members return equally often, such as a missing key, do not affect the choice.
+//! * Otherwise the group multiplies each member's recent latency by its number of calls in flight, and calls the member with
+//!   the lower product. To open a stream, it ignores latency and compares only the numbers of open streams.
+//! * A member that is passed over again and again still gets an occasional call, so the group notices when it has recovered.
 
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! Decides whether a call to any member may make another attempt, and when.
+//!
+//! In one round of attempts, the call tries up to eight members, each of them once. If no member has accepted the request
+//! and at least one was unreachable or shutting down, the call pauses for up to 250 ms and starts another round.
 
 use std::time::Duration;
 

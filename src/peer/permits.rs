@@ -5,6 +5,8 @@
 //!
 //! Work that holds a permit must never wait for a permit of the same pool. So every [`Tier`] but the first has a reserve
 //! that no other can take: the innermost calls can always finish, and then those that wait for them.
+//!
+//! There are as many spare permits for calls as `max_calls`, and one name may borrow at most 1/32 of them (8 by default).
 
 mod queue;
 

@@ -7,6 +7,13 @@
 //! Callers that wait for each response, such as a pool of workers, come back at once when they are shed, and look like an overload.
 //! So the shedding pauses now and then. If the queue does not grow meanwhile, it is served in order again.
 //!
+//! The estimate of how long calls take can be too high. So if no waiting call seems to have enough time, the queue lets one
+//! call through to test the estimate. A call qualifies for this test if at least a quarter of its time limit is left. It
+//! also qualifies if the time left is at least twice the duration of the quickest recent call, plus 50 ms.
+//!
+//! An overloaded queue sheds an overtaken call once that call has waited as long as recent calls took. The overload also
+//! ends when the queue has been empty for that long.
+//!
 //! Time is an argument.
 
 use std::collections::BTreeMap;
