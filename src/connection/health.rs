@@ -11,6 +11,15 @@
 //!
 //! Silence is counted in checks, not read from a clock. So a stall of this node, in which acknowledgements wait in its
 //! socket, counts as one [`INTERVAL`]. Checks that come late also raise the limit, because this node is then overloaded.
+//!
+//! The dialling node cannot tell a paused peer from a dropped flow, so it also probes from a spare port during a pause. When
+//! the peer resumes, the connection may therefore move to the spare port. The peer treats that port as a new path: it
+//! repeats MTU discovery, but keeps its congestion controller's state.
+//!
+//! After an unusually slow round trip, which a pause can cause, the node is more patient for 3 s. Further silences can
+//! extend that period. During the period the node probes as usual, but waits up to a second before it tries a spare port. It
+//! also waits up to a second before it discards packets, unless full-size packets have just been lost. If a flow is dropped
+//! during the period, the peer may be reported unreachable until the repair.
 
 use std::time::{Duration, Instant};
 

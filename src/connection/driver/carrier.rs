@@ -2,6 +2,17 @@
 //!
 //! A change replaces the connection, as a new certificate does. The node that has fallen back first tries UDP on the side, so that
 //! a failure costs the association nothing.
+//!
+//! With `tcp = fallback`, an open UDP connection moves to TCP in three cases:
+//!
+//! * The peer is unreachable over UDP, and has been responding over TCP for about a second. A peer that has only paused
+//!   responds over neither, so its connection stays on UDP.
+//! * The connection has had to move to a spare port three times within 10 s, and lost packets each time. A peer that pauses
+//!   often can also trigger this case, if packets are lost during the pauses.
+//! * The path drops even packets of QUIC's minimum size, 1 200 bytes.
+//!
+//! A trial of UDP succeeds if its handshake completes, and the peer then acknowledges enough packets within three quarters
+//! of `dial_timeout`.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -3,6 +3,17 @@
 //! A silent connection usually recovers: the peer was paused, or the dialler migrates. But the peer may have another address
 //! or process by now, and only a dial finds that out. Such a dial holds back its hello, which would replace the connection,
 //! until the silent one has proved to be lost.
+//!
+//! The new connection replaces the silent one only in these cases:
+//!
+//! 1. The peer responds from another IP address, or with another certificate.
+//! 2. The peer keeps responding on the new connection, but not on the old one, for about a second.
+//! 3. Half of `dial_timeout` has passed, the old connection is still silent, and the peer has responded to at least half of
+//!    the probes on the new one.
+//!
+//! Cases 2 and 3 do not apply if the new connection has lost over a third of its packets, because such loss may also explain
+//! the old connection's silence. If the silent connection runs over TCP, the node waits for the kernel's next retransmission
+//! (at most nine tenths of `dial_timeout`) before it applies case 2 or 3.
 
 use std::time::Duration;
 

@@ -1,4 +1,6 @@
 //! Connects to a peer over the first of its addresses, and of this node's ports, that works.
+//!
+//! A dial that has no response after 2.5 s, or after 1 s with `tcp = fallback`, also tries a spare port.
 
 use std::collections::VecDeque;
 use std::future::pending;

@@ -12,6 +12,9 @@
 //!
 //! Stream data must stay out of the shorter packets. In a rise it waits, and those are nearly full. A fall's path may be too slow for
 //! that, so there the backlog [drains](Gate::Drain) first, and they are short.
+//!
+//! Each change to or from large packets holds up the connection, including gossip, for about two RTTs (at least 1 ms). It
+//! takes longer if packets are lost meanwhile, or if a queue has just inflated the RTT.
 
 mod judge;
 mod policy;

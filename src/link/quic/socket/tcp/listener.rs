@@ -1,4 +1,7 @@
 //! Accepts TCP connections, and limits those without a finished handshake in number, time and memory.
+//!
+//! The TCP listener closes a connection that sends a wrong preface or packet length, or that has not completed the TLS
+//! handshake within `dial_timeout`.
 
 use std::collections::VecDeque;
 use std::io;
