@@ -1,4 +1,22 @@
 //! Divides `total_memory` into a fixed part, a guaranteed minimum for each peer, and pools that all peers share.
+//!
+//! A total of 1 GiB is divided like this:
+//!
+//! * 49 MiB for the node and its handshakes.
+//! * 559 MiB for the peers' minimums, which cover windows of 16 KiB, messages up to 4 KiB and the `gossip_budget`.
+//! * 60 MiB in a pool for the growth of windows.
+//! * 90 MiB in a pool for tells, gossip, requests and responses over 4 KiB.
+//! * 144 MiB in reserves, for which messages wait while that pool is exhausted. Each kind of message has its own reserve of
+//!   one frame of the largest size, so that no kind can block another.
+//! * 60 MiB in a pool for incoming calls and byte streams.
+//! * 62 MiB for the send queues, which take twice `node_budget`.
+//!
+//! The plan does not cover these peers:
+//!
+//! * **Peers with more `tell_lanes` than this node:** 40 KiB for each additional lane.
+//! * **Peers on 0.1.0:** the byte streams of such a peer, and QUIC's buffers for each stream of its connection. Those
+//!   buffers take up to 2.5 times the stream's flow control window. With such a peer, the windows stay at 16 KiB unless you
+//!   set `stream_window`.
 
 use super::{Config, MIN_BUDGET};
 use crate::error::ConfigError;

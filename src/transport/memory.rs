@@ -1,4 +1,35 @@
 //! Computes how much memory a node of a given configuration can use at most.
+//!
+//! # Outside the limit
+//!
+//! `docs/memory.md` lists the uncounted memory that an application controls. Neither `memory_limit` nor `total_memory`
+//! counts these buffers of the transport either:
+//!
+//! * A response that is already encoded may have to wait until the node has capacity to send it. Meanwhile, the node pauses
+//!   the handlers of other calls with the same method or raw call name. So for each name, at most one encoded response per
+//!   worker thread is waiting.
+//! * A node that serves a gossip topic keeps reading gossip even if its inbox for raw gossip (`on_gossip`) is full. It
+//!   buffers the raw gossip meanwhile: up to `gossip_budget` from each peer, or one message if that is larger.
+//! * Each thread that sends messages of topics keeps a buffer of up to 160 KiB for encoding them.
+//! * A typed message for a peer on 0.1.1 is converted to that release's encoding, in a copy of up to twice its size.
+//! * An interceptor may keep running after its request has ended, and its memory is not counted. Once 16 384 interceptors
+//!   have outlived their requests, new requests wait.
+//! * A node that serves feeds holds up to 18 encoded batches of items for each subscribing peer. A batch has at most 60 kB
+//!   plus one item.
+//! * Up to three replaced connections per peer stay open until their calls and byte streams end. Each keeps its QUIC buffers
+//!   and one partly received gossip message.
+//! * Packets are received in batches of up to 64 KiB, and one unread packet keeps its whole batch in memory. So a stalled
+//!   lane can hold ten times its window. The unread packets of a waiting handshake keep their batches in memory too.
+//! * quinn keeps a receive state for each stream that a peer may open, and reuses that state for later streams. With default
+//!   settings, a busy peer may open about 1 400 streams. Each state has an index of buffered packets, with 56 bytes per
+//!   packet. When a stream ends, its index stays allocated, at the size that the stream's longest burst of packets needed.
+//!
+//! A hostile peer can exceed the limit in two more ways:
+//!
+//! * A peer can leave gaps in its streams, so that QUIC must buffer the data behind them. That takes up to 8/7 of the sum of
+//!   all windows granted to the peer, in addition to the limit.
+//! * A peer can acknowledge large tells before it has received them. Each lane may then hold two more tells, of up to 16 MiB
+//!   each.
 
 use crate::accept::admission::MAX_HANDSHAKES;
 use crate::config::Config;

@@ -2,6 +2,10 @@
 //!
 //! Every lane owns its first [`CHUNK`] bytes. For more, it reserves grants of [`CHUNK`] bytes, first from its
 //! peer's budget and then from the node's. Each budget serves waiting senders in the order in which they came.
+//!
+//! One peer's backlog of tells stops growing once it is twice as large as the unused part of `node_budget`. With
+//! `total_memory`, `node_budget` is much smaller, so the rule is stricter: a backlog stops growing once it is half as large
+//! as the unused part.
 
 use std::sync::Arc;
 
