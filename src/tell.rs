@@ -1,4 +1,10 @@
 //! Tells, from the sender's call to the receiver's handler. Their queues and positions are state of the [peer](crate::peer).
+//!
+//! Where the CPU time goes:
+//!
+//! * **Small tells** spend their time in hashing, locking, encoding and dispatch (`cargo bench --bench micro`).
+//! * **Tells of 1 KiB and more** spend their time in encryption, the kernel and copies. Each of the three takes a tenth to a
+//!   third of a `perf` profile.
 
 pub(crate) mod acks;
 pub(crate) mod dead_letters;

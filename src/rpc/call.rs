@@ -1,4 +1,11 @@
 //! [`Call`]: an RPC to a peer.
+//!
+//! Where the CPU time goes:
+//!
+//! * **Concurrent small calls** have a flat profile. The kernel, quinn, tokio and the allocator each take a tenth to a
+//!   sixth.
+//! * **Back-to-back calls** spend a third of their CPU time in the kernel. The rest is spread over quinn, tokio and this
+//!   library.
 
 pub(crate) mod batch;
 mod client;

@@ -1,4 +1,8 @@
 //! [`Topic`]: typed tells, and the encoding that [`GossipTopic`] shares.
+//!
+//! Small typed messages each carry their field names, which the receiver must match. The profile is flat: serde, copies, the
+//! allocator and encryption lead it. A topic's reference counts and its read of the clock cost less than a tenth of the
+//! rate.
 
 mod gossip;
 
