@@ -1,4 +1,9 @@
 //! [`Seeds`]: finds the nodes behind a few names, for a membership protocol.
+//!
+//! * If a seed is alive but is not in the node's list of members, or if it has restarted, the node sends it a join request
+//!   every second. Those requests also merge the two sides after a partition.
+//! * The node resolves a seed's name every second until it leads to a member, and then every 5 s. During a DNS outage it
+//!   keeps the last records.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;

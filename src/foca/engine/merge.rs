@@ -2,6 +2,13 @@
 //!
 //! In foca `Down` is final, whoever says it. But each side of a partition has declared the other side down, and still gossips that
 //! after the heal. So when gossip contradicts this node's view, the node asks the member itself.
+//!
+//! The adapter adds these rules to SWIM:
+//!
+//! * If gossip says that a reachable member is down, the node asks that member directly, and waits one probe period before
+//!   it believes the gossip. Likewise, if the node has declared a member down and gossip says that the member is alive, the
+//!   node asks the member directly.
+//! * A node tells a suspected member of the suspicion directly.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
