@@ -11,10 +11,10 @@
 //! Alone on a link, the flow empties the queue each time. Beside a flow that keeps a queue ([`competition`]), it measures the link's
 //! capacity, and takes almost half of that.
 //!
-//! Like Vegas, it treats rising delay as congestion. Like LEDBAT, it measures one-way delay, so a queue on the return path
-//! does not slow it. Vegas and LEDBAT yield to loss-based flows, but this controller detects such flows and competes with
-//! them, as Copa does. Like BBR, it paces, uses the delivery rate and tolerates random loss, but it probes until delay rises
-//! instead of cycling through fixed gains.
+//! Like Vegas, the controller treats rising delay as congestion. Like LEDBAT, it measures one-way delay, so a queue on the
+//! return path does not slow it. Vegas and LEDBAT yield to loss-based flows, but this controller detects such flows and
+//! competes with them, as Copa does. Like BBR, it paces, uses the delivery rate and tolerates random loss, but it probes
+//! until delay rises instead of cycling through fixed gains.
 //!
 //! To tolerate reordering, loss detection uses only a time threshold of 1.25 RTT.
 //!

@@ -10,8 +10,6 @@
 //!
 //! If no other call is in flight, a call is sent at once, on a stream of its own. Raft's calls and calls that take more than
 //! 25 ms also get a stream each. So do all calls on a path that is slow or has lost packets lately.
-//!
-//! The receiver starts incoming calls 16 at a time, so that it can handle gossip in between.
 
 pub(crate) mod client;
 pub(crate) mod server;
