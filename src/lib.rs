@@ -79,77 +79,62 @@
     doc = "\nUsers of `atomr-cluster` find the drop-in for its `TcpClusterTransport` in [`atomr`]."
 )]
 
-mod accept;
-mod address;
-#[cfg(feature = "atomr")]
-pub mod atomr;
-#[doc(hidden)]
-pub mod bench_support;
-mod cbor;
-#[cfg(feature = "chitchat")]
-pub mod chitchat;
-#[doc(hidden)]
-pub mod cli_support;
+mod adapters;
+mod backend;
 mod config;
 mod connection;
-mod context;
 mod error;
-mod event;
-#[cfg(feature = "foca")]
-pub mod foca;
-#[doc(hidden)]
-pub mod fuzz_support;
-mod gossip;
-pub mod group;
-mod handlers;
 mod identity;
-mod lane;
-mod link;
-mod logging;
+mod internal;
 pub mod manual;
-#[cfg(feature = "metrics")]
-pub mod metrics;
-mod node;
-#[cfg(feature = "openraft")]
-pub mod openraft;
-#[cfg(feature = "openraft-0_10")]
-pub mod openraft_0_10;
+mod messaging;
+mod node_state;
+mod payload;
 mod peer;
-#[cfg(feature = "prost")]
-pub mod protobuf;
-#[cfg(any(feature = "openraft", feature = "openraft-0_10"))]
-mod raft;
-mod registry;
-mod request;
-mod rpc;
-mod settings;
-pub mod shared_bytes;
 #[cfg(feature = "simulation")]
 pub mod simulation;
-mod sink;
-mod stats;
-pub mod status;
-mod sync;
-mod tasks;
-mod tell;
-mod text;
+mod telemetry;
 mod transport;
 mod typed;
+mod util;
 mod wire;
 
-pub use address::{Address, Incarnation};
+#[cfg(feature = "atomr")]
+pub use adapters::atomr;
+#[cfg(feature = "chitchat")]
+pub use adapters::chitchat;
+#[cfg(feature = "foca")]
+pub use adapters::foca;
+#[cfg(feature = "metrics")]
+pub use adapters::metrics;
+#[cfg(feature = "openraft")]
+pub use adapters::openraft;
+#[cfg(feature = "openraft-0_10")]
+pub use adapters::openraft_0_10;
+pub use backend::in_process::InProcessNetwork;
 pub use config::{Config, ConfigBuilder};
-pub use context::CallContext;
-pub use event::Event;
 pub use identity::Identity;
 pub use identity::dev_certs::DevCa;
 #[doc(hidden)]
 pub use identity::dev_certs::DevCertOptions;
-pub use link::in_process::InProcessNetwork;
+#[doc(hidden)]
+pub use internal::bench_support;
+#[doc(hidden)]
+pub use internal::cli_support;
+#[doc(hidden)]
+pub use internal::fuzz_support;
+pub use messaging::rpc::stream::ByteStream;
+pub use payload::context::CallContext;
+#[cfg(feature = "prost")]
+pub use payload::protobuf;
+pub use payload::shared_bytes;
 pub use peer::Peer;
-pub use rpc::stream::ByteStream;
+pub use telemetry::event::Event;
 pub use transport::ClusterTransport;
+pub use typed::group;
+pub use typed::status;
 pub use typed::{Duplex, Feed, GossipTopic, Method, MethodError, Topic, Upload};
+pub use wire::address::{Address, Incarnation};
 // Released programs import every name from the root. `doc(hidden)` would take those paths out of the public API.
 #[doc(no_inline)]
 pub use {certs::*, errors::*, handles::*, observability::*, options::*, raw::*};
@@ -157,8 +142,9 @@ pub use {certs::*, errors::*, handles::*, observability::*, options::*, raw::*};
 /// Certificate files, their renewal, and what a peer's certificate says. Start at [`Identity`] or [`DevCa`].
 pub mod certs {
     pub use crate::identity::dev_certs::{DevCertificate, DevFiles};
+    pub use crate::identity::files::IdentityFiles;
     pub use crate::identity::{KeyLog, Naming, PeerIdentity};
-    pub use crate::transport::renewal::{IdentityFiles, IdentityWatch};
+    pub use crate::transport::renewal::IdentityWatch;
 }
 
 /// Error types, and the details that they carry.
@@ -189,7 +175,6 @@ pub mod certs {
 /// * [`Event::TellsLost`] counts tells that were accepted for sending and then lost.
 ///   [`on_dead_letter`](ClusterTransport::on_dead_letter) returns those tells to you, unless their handler ran and failed.
 pub mod errors {
-    pub use crate::address::AddressError;
     #[allow(deprecated)]
     pub use crate::error::AlreadyStarted;
     pub use crate::error::{
@@ -200,17 +185,18 @@ pub mod errors {
     pub use crate::identity::{
         CertificateFailure, CertificateProblem, IdentityError, NameMismatch, Side,
     };
-    pub use crate::lane::UnknownLane;
-    pub use crate::request::intercept::Failure;
+    pub use crate::peer::pipeline::intercept::Failure;
+    pub use crate::wire::address::AddressError;
     pub use crate::wire::frame::FrameError;
+    pub use crate::wire::lane::UnknownLane;
 }
 
 /// The types that operations return and hooks receive: calls in flight, subscriptions, stream halves, seeds and weak handles.
 pub mod handles {
     pub use crate::error::HandlerId;
-    pub use crate::request::intercept::Intercepted;
-    pub use crate::request::table::RequestKind;
-    pub use crate::rpc::stream::{StreamReader, StreamWriter};
+    pub use crate::messaging::rpc::stream::{StreamReader, StreamWriter};
+    pub use crate::peer::pipeline::intercept::Intercepted;
+    pub use crate::peer::pipeline::table::RequestKind;
     pub use crate::transport::WeakTransport;
     pub use crate::transport::seeds::Seeds;
     #[cfg(feature = "tower")]
@@ -224,23 +210,23 @@ pub mod handles {
 ///
 /// Start at [`ClusterTransport::events`] or [`ClusterTransport::peers`].
 pub mod observability {
-    pub use crate::event::{Carrier, CertificateOf, LostReason};
-    pub use crate::lane::Lane;
-    pub use crate::stats::{
+    pub use crate::messaging::tell::dead_letters::DeadLetter;
+    pub use crate::telemetry::event::{Carrier, CertificateOf, LostReason};
+    pub use crate::telemetry::stats::{
         CallStats, ConnectionInfo, GossipStats, LaneStats, LargePackets, LinkStats, Lost,
         PairStats, PeerState, PeerStats, ReceivedStats, ShutdownReport,
     };
-    pub use crate::tell::dead_letters::DeadLetter;
     pub use crate::transport::Events;
+    pub use crate::wire::lane::Lane;
 }
 
 /// Values for a [`ConfigBuilder`], and [`Settings`] from a file or the environment.
 pub mod options {
-    pub use crate::config::{Congestion, OnExpiry, Runtime, Tcp};
-    pub use crate::lane::MAX_TELL_LANES;
     #[cfg(feature = "custom-socket")]
-    pub use crate::link::quic::CustomSocket;
-    pub use crate::settings::Settings;
+    pub use crate::backend::quic::CustomSocket;
+    pub use crate::config::settings::Settings;
+    pub use crate::config::{Congestion, OnExpiry, Runtime, Tcp};
+    pub use crate::wire::lane::MAX_TELL_LANES;
 }
 
 /// The raw API, whose messages are plain bytes or bincode. Prefer the typed declarations, such as [`Method`] and [`Topic`],
@@ -262,12 +248,12 @@ pub mod options {
 /// | the handler never awaits, and needs the highest rate | [`on_tell_sink`](ClusterTransport::on_tell_sink) |
 /// | you are porting from `atomr-cluster` | [`start`](ClusterTransport::start) |
 pub mod raw {
-    pub use crate::address::SCHEME;
-    pub use crate::request::intercept::Outcome;
-    pub use crate::rpc::call::Call;
-    pub use crate::sink::{
+    pub use crate::messaging::rpc::call::Call;
+    pub use crate::messaging::sink::{
         Gossip, GossipInbox, RecordingSink, RemoteMessageSink, TellSink, gossip_inbox,
     };
-    pub use crate::tell::received::{Received, Tells};
+    pub use crate::messaging::tell::received::{Received, Tells};
+    pub use crate::peer::pipeline::intercept::Outcome;
+    pub use crate::wire::address::SCHEME;
     pub use crate::wire::frame::{ClusterFrame, MAX_FRAME, RemoteTell, RemoteTellRef, Tell};
 }

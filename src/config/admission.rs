@@ -6,10 +6,10 @@ use std::sync::Arc;
 use rustls::crypto::CryptoProvider;
 
 use super::{Config, ConfigBuilder};
-use crate::address::Address;
 use crate::error::{BindError, ConfigError};
 use crate::identity::allow_list::AllowList;
 use crate::identity::{Identity, Naming, PeerIdentity};
+use crate::wire::address::Address;
 
 /// The warning for a settings file whose `allow` is null.
 pub(crate) const BLANK_ALLOW_LIST: &str = "`allow` is empty, so every peer with a trusted \

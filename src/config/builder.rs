@@ -6,9 +6,9 @@ use std::time::Duration;
 use super::admission::BLANK_ALLOW_LIST;
 use super::memory_plan::MemoryPlan;
 use super::{Config, Congestion, KEEP_ALIVE, NOT_SET, OnExpiry, Runtime, Tcp};
-use crate::address::Incarnation;
 use crate::error::ConfigError;
 use crate::identity::wall_clock::WallClock;
+use crate::wire::address::Incarnation;
 
 /// Makes a [`Config`]. Every setting has a default that suits a local network.
 #[derive(Debug, Clone)]

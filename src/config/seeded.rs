@@ -9,8 +9,8 @@ use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 
 use super::Config;
-use crate::address::Incarnation;
-use crate::sync::Mutex;
+use crate::util::sync::Mutex;
+use crate::wire::address::Incarnation;
 
 /// Counts incarnations up from a number that a seed decides. A node seeds its own random numbers with its incarnation.
 #[derive(Debug)]

@@ -23,8 +23,8 @@
 
 use std::time::{Duration, Instant};
 
+use crate::backend::{Echo, Probe, Sizes};
 use crate::error::AssociationError;
-use crate::link::{Echo, Probe, Sizes};
 
 /// The time between two checks while packets are in flight.
 pub(super) const INTERVAL: Duration = Duration::from_millis(125);

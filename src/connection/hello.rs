@@ -3,22 +3,22 @@
 use bytes::BytesMut;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::address::{Address, GUESSING_SYSTEM};
+use crate::backend::{Backend, Incoming, LaneWriter, Link, Route};
 use crate::config::Config;
 use crate::error::AssociationError;
-use crate::lane::{Lane, MAX_TELL_LANES};
-use crate::link::{Backend, Incoming, LaneWriter, Link, Route};
-use crate::node::Node;
+use crate::node_state::Node;
 use crate::peer::PeerCore;
 use crate::peer::inbound::stream::ControlReader;
 use crate::peer::limits::max_streams_for;
-use crate::text::escape_truncated;
+use crate::util::text::escape_truncated;
+use crate::wire::address::{Address, GUESSING_SYSTEM};
 use crate::wire::bidi::Concurrency;
 use crate::wire::control::{
     BATCHES, Control, Greeting, Instance, LATER_EXTENSIONS, Resume, TIERS, extensions,
     stream_header,
 };
 use crate::wire::first_release;
+use crate::wire::lane::{Lane, MAX_TELL_LANES};
 
 /// A link whose peer has sent its hello. Its hello is checked, and its certificate covers its address.
 pub(crate) struct Candidate<L: Link> {

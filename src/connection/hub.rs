@@ -6,13 +6,13 @@ use dashmap::DashMap;
 use tokio::sync::mpsc;
 
 use super::input::DriverInput;
-use crate::address::Address;
-use crate::handlers::Handlers;
-use crate::link::Backend;
-use crate::node::Node;
+use crate::backend::Backend;
+use crate::connection::registry::Registry;
+use crate::connection::registry::quarantine_list::QuarantineList;
+use crate::messaging::handlers::Handlers;
+use crate::node_state::Node;
 use crate::peer::PeerCore;
-use crate::registry::Registry;
-use crate::registry::quarantine_list::QuarantineList;
+use crate::wire::address::Address;
 
 pub(crate) struct Hub<B: Backend> {
     pub(crate) node: Arc<Node>,

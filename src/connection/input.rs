@@ -4,8 +4,8 @@ use tokio::sync::oneshot;
 
 use super::association::LinkId;
 use super::hello::Candidate;
+use crate::backend::Link;
 use crate::error::AssociationError;
-use crate::link::Link;
 
 /// A message to a peer's driver. It is sent in a box, because each driver's inbox reserves memory for 32 messages.
 pub(crate) enum DriverInput<L: Link> {

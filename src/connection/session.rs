@@ -19,19 +19,19 @@ use super::association::LinkId;
 use super::health::{Health, INTERVAL, Verdict};
 use super::hello::Candidate;
 use super::input::DriverInput;
+use crate::backend::Link;
 use crate::config::OnExpiry;
 use crate::connection::caught;
 use crate::error::AssociationError;
-use crate::handlers::Handlers;
 use crate::identity::has_expired;
-use crate::lane::Lane;
-use crate::link::Link;
+use crate::messaging::handlers::Handlers;
+use crate::messaging::{gossip, tell};
 use crate::peer::PeerCore;
 use crate::peer::channel::Channel;
 use crate::peer::limits::Limits;
 use crate::peer::outbound::Attached;
 use crate::wire::control::{Control, Extensions, GoodbyeReason, Greeting};
-use crate::{gossip, tell};
+use crate::wire::lane::Lane;
 
 /// If a node has had nothing to acknowledge for so long, it repeats its last acknowledgements. So the peer knows that the
 /// node is alive, even if its sink blocks.

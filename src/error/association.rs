@@ -3,8 +3,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use crate::address::Incarnation;
 use crate::identity::CertificateFailure;
+use crate::wire::address::Incarnation;
 
 /// Why a connection to a peer could not be established, or why it ended. An *association* is a connection that has completed
 /// the hello exchange.

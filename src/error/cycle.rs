@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::address::Address;
+use crate::wire::address::Address;
 
 /// A deadlock between tell handlers. On each of these nodes a handler waits for a handler on the next node, and the last one
 /// waits for the first.

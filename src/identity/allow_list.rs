@@ -4,8 +4,8 @@ use std::net::IpAddr;
 
 use super::spiffe::trust_domain;
 use super::{Naming, PeerIdentity, redact};
-use crate::address::Address;
-use crate::text::escape;
+use crate::util::text::escape;
+use crate::wire::address::Address;
 
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AllowList(Vec<String>);

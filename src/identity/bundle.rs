@@ -10,7 +10,7 @@ use super::load::Pem;
 use super::revocation::Revocations;
 use super::trust::{Bundle, Trust};
 use super::{IdentityError, PeerIdentity, diagnosis, iso_utc, system_time};
-use crate::text::escape;
+use crate::util::text::escape;
 
 /// Further lists without effect are not reported.
 const MAX_WARNINGS: usize = 8;

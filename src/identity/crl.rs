@@ -12,8 +12,8 @@ use x509_parser::revocation_list::CertificateRevocationList;
 
 use super::distinguished_name::DistinguishedName;
 use super::issuers::{Linked, Signature, serial, verify};
-use crate::sync::Mutex;
-use crate::text::escape_truncated;
+use crate::util::sync::Mutex;
+use crate::util::text::escape_truncated;
 
 pub(super) struct Crl {
     pub(super) der: CertificateRevocationListDer<'static>,

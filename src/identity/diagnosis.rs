@@ -11,7 +11,7 @@ use x509_parser::x509::X509Version;
 
 use super::name::uris;
 use super::{iso_utc, system_time};
-use crate::text::escape;
+use crate::util::text::escape;
 
 const KEYS: &str = "Use ECDSA P-256, P-384 or P-521, Ed25519, or RSA of 2048 to 8192 bits";
 

@@ -9,8 +9,8 @@ use std::sync::Arc;
 use tokio::runtime::Handle;
 
 use super::hex;
-use crate::sync::Mutex;
-use crate::tasks::run_unlocked;
+use crate::util::sync::Mutex;
+use crate::util::tasks::run_unlocked;
 
 /// Receives the TLS secrets of a node's connections, for
 /// [`ConfigBuilder::key_log`](crate::ConfigBuilder::key_log).

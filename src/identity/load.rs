@@ -17,7 +17,7 @@ use super::pem::{self, Blocks};
 use super::trust::{Certificate, Trust};
 use super::verifier::ShownBy;
 use super::{crypto_provider, diagnosis, redact, system_time};
-use crate::text::escape;
+use crate::util::text::escape;
 
 /// PEM text and where it came from.
 pub(crate) struct Pem {

@@ -11,7 +11,7 @@ use x509_parser::error::X509Error;
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::FromDer;
 
-use crate::text::escape;
+use crate::util::text::escape;
 
 pub(super) const SHORT_WILDCARD: &str =
     "a wildcard needs two labels after it, as in *.nodes.internal";

@@ -12,7 +12,7 @@ use super::allow_list::AllowList;
 use super::name::{covered_names, uris};
 use super::spiffe::trust_domain;
 use super::verify_peer_name;
-use crate::text::escape_truncated;
+use crate::util::text::escape_truncated;
 
 /// The names in a peer's verified certificate; see [`Peer::identity`](crate::Peer::identity).
 #[derive(Clone, PartialEq, Eq)]

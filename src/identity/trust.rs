@@ -19,8 +19,8 @@ use super::crl::Crl;
 use super::failure::{CertificateFailure, refused_by_us};
 use super::verifier::{AcceptorVerifier, DiallerVerifier, Restrictions, ShownBy};
 use super::{Identity, IdentityError, crypto_provider, system_time};
-use crate::address::ANY_HOST;
 use crate::identity::wall_clock::WallClock;
+use crate::wire::address::ANY_HOST;
 
 /// The dates of a certificate chain, and the fingerprint of its first certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -14,7 +14,7 @@ use super::crypto_provider;
 use super::issuers::Linked;
 use super::revocation::Revocations;
 use super::spiffe::TrustDomains;
-use crate::address::ANY_HOST;
+use crate::wire::address::ANY_HOST;
 
 /// Which side of a handshake showed a certificate.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -7,11 +7,11 @@ use tokio::sync::watch;
 
 use super::limits::streams_from_peer;
 use super::permits::{Permit, Pool, Sizes};
+use crate::backend::{Echo, Link, Probe, ReceiveHalf, SendHalf, StreamMonitor, Traffic};
 use crate::config::Config;
 use crate::error::AssociationError;
-use crate::link::{Echo, Link, Probe, ReceiveHalf, SendHalf, StreamMonitor, Traffic};
-use crate::stats::{ConnectionInfo, LinkStats};
-use crate::tasks::BoxFuture;
+use crate::telemetry::stats::{ConnectionInfo, LinkStats};
+use crate::util::tasks::BoxFuture;
 use crate::wire::bidi::{Concurrency, Tier};
 use crate::wire::control::{Extensions, Greeting, TIERS};
 

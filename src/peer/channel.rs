@@ -9,12 +9,12 @@ use tracing::Span;
 
 use super::outbound::Next;
 use super::{Peer, PeerCore};
+use crate::backend::{LaneWriter, Link};
 use crate::error::AssociationError;
-use crate::lane::Lane;
-use crate::link::{LaneWriter, Link};
-use crate::tasks::after_ready_tasks;
+use crate::util::tasks::after_ready_tasks;
 use crate::wire::control::{Extensions, Instance, Resume, stream_header};
 use crate::wire::frame::{next_frame, topic_message};
+use crate::wire::lane::Lane;
 use crate::wire::typed::unpack_frames;
 
 /// How long a writer waits for more tells if its lane holds many small segments, so that the next one is larger.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use super::PeerCore;
-use crate::context::NodeContext;
+use crate::payload::context::NodeContext;
 use crate::wire::control::Extensions;
 
 /// Versions of this node's context, on the present connection.

@@ -13,12 +13,12 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use tokio::sync::{Notify, SetOnce};
 
-use crate::context::NodeContext;
-use crate::lane::Lane;
-use crate::stats::ReceivedStats;
-use crate::sync::Mutex;
+use crate::payload::context::NodeContext;
+use crate::telemetry::stats::ReceivedStats;
+use crate::util::sync::Mutex;
 use crate::wire::control::{Instance, Resume};
 use crate::wire::frame::FrameError;
+use crate::wire::lane::Lane;
 use activity::Activity;
 use lane::{InboundLane, Position};
 

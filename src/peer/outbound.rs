@@ -15,7 +15,7 @@
 use bytes::Bytes;
 
 use crate::error::{BudgetScope, CallError};
-use crate::event::LostReason;
+use crate::telemetry::event::LostReason;
 use crate::wire::frame::FrameError;
 
 mod budget;
@@ -32,7 +32,7 @@ mod tests;
 mod sync {
     pub(super) use tokio::sync::{AcquireError, Notify, Semaphore, SemaphorePermit};
 
-    pub(super) use crate::sync::{Mutex, MutexGuard};
+    pub(super) use crate::util::sync::{Mutex, MutexGuard};
 }
 
 use crate::wire::frame::CHUNK;

@@ -22,7 +22,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use self::queue::{Miss, Queue, Wait};
-use crate::sync::{Mutex, MutexGuard};
+use crate::util::sync::{Mutex, MutexGuard};
 use crate::wire::bidi::{MAX_DEPTH, Tier};
 
 /// How many of Raft's calls may be in flight. The application's calls may wait for Raft, so Raft must not wait for

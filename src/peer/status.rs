@@ -8,10 +8,10 @@ use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 
 use super::active_link::DynLink;
-use crate::address::Incarnation;
 use crate::error::AssociationError;
 use crate::identity::PeerIdentity;
-use crate::stats::{Lost, PeerState};
+use crate::telemetry::stats::{Lost, PeerState};
+use crate::wire::address::Incarnation;
 
 #[derive(Default)]
 pub(crate) struct Status {

@@ -7,8 +7,8 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
-use crate::sync::Mutex;
-use crate::tasks::after_ready_tasks;
+use crate::util::sync::Mutex;
+use crate::util::tasks::after_ready_tasks;
 
 /// How long an owner may take to poll a call that was sent, and is woken.
 const POLL_GRACE: Duration = Duration::from_millis(2);

@@ -20,8 +20,8 @@ use tokio::time::Instant;
 use super::bbr;
 use super::pipe::{Counts, Pipe, PipeId, Running, Stalls};
 use super::socket::{Packet, SendFault, SharedInbox, Socket};
-use crate::sync::Mutex;
-use crate::tasks::after;
+use crate::util::sync::Mutex;
+use crate::util::tasks::after;
 
 #[derive(Clone)]
 pub struct Network(Arc<Mutex<State>>);

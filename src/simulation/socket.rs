@@ -14,7 +14,7 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 use super::network::Network;
 use super::pipe::Stalls;
-use crate::sync::Mutex;
+use crate::util::sync::Mutex;
 
 /// A datagram on its way.
 pub(super) struct Packet {

@@ -8,12 +8,12 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{ClusterTransport, Inner, OwnRuntime};
 use crate::config::Runtime;
-use crate::event::LostReason;
-use crate::node::Node;
+use crate::node_state::Node;
 use crate::peer::Peer;
 use crate::peer::limits::Limits;
-use crate::stats::{Lost, ShutdownReport};
-use crate::tasks::{after, on_thread, start_thread};
+use crate::telemetry::event::LostReason;
+use crate::telemetry::stats::{Lost, ShutdownReport};
+use crate::util::tasks::{after, on_thread, start_thread};
 
 /// If a step of the shutdown takes longer than this, the log says what it waits for.
 const MOMENT: Duration = Duration::from_millis(500);

@@ -2,7 +2,7 @@
 
 use tokio::sync::broadcast;
 
-use crate::event::Event;
+use crate::telemetry::event::Event;
 
 /// A subscription to a node's events; made by [`ClusterTransport::events`](crate::ClusterTransport::events).
 #[derive(Debug)]

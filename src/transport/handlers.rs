@@ -11,16 +11,16 @@ use tokio::sync::mpsc;
 use super::ClusterTransport;
 use crate::config::Runtime;
 use crate::error::{HandlerExists, HandlerId};
+use crate::messaging::rpc::call::handler::CallHandler;
+use crate::messaging::rpc::stream::ByteStream;
+use crate::messaging::rpc::stream::handler::StreamHandler;
+use crate::messaging::sink::{GossipInbox, TellSink};
+use crate::messaging::tell::handler::Handler;
+use crate::messaging::tell::received::{Received, Tells};
+use crate::messaging::tell::threads::Threads;
 use crate::peer::Peer;
-use crate::request::intercept::Outcome;
-use crate::request::table::RequestKind;
-use crate::rpc::call::handler::CallHandler;
-use crate::rpc::stream::ByteStream;
-use crate::rpc::stream::handler::StreamHandler;
-use crate::sink::{GossipInbox, TellSink};
-use crate::tell::handler::Handler;
-use crate::tell::received::{Received, Tells};
-use crate::tell::threads::Threads;
+use crate::peer::pipeline::intercept::Outcome;
+use crate::peer::pipeline::table::RequestKind;
 
 impl ClusterTransport {
     /// Sets the default handler for raw tells. `handler` is an `async fn`, or a closure that returns a future.

@@ -6,14 +6,14 @@
 use std::sync::Arc;
 
 use super::{Inner, WeakTransport};
-use crate::address::Address;
+use crate::backend::in_process::{InProcessBackend, InProcessNetwork};
 use crate::connection::hub::Hub;
 use crate::error::{HandlerId, PeerError};
-use crate::link::in_process::{InProcessBackend, InProcessNetwork};
-use crate::node::Node;
+use crate::messaging::tell::dead_letters::DeadLetter;
+use crate::node_state::Node;
 use crate::peer::{Peer, PeerCore};
-use crate::stats::{CallStats, PeerStats};
-use crate::tell::dead_letters::DeadLetter;
+use crate::telemetry::stats::{CallStats, PeerStats};
+use crate::wire::address::Address;
 
 pub(super) struct Loopback {
     /// The sender's handle for the receiver, and the receiver's for the sender.

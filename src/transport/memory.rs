@@ -31,15 +31,15 @@
 //! * A peer can acknowledge large tells before it has received them. Each lane may then hold two more tells, of up to 16 MiB
 //!   each.
 
-use crate::accept::admission::MAX_HANDSHAKES;
+use crate::backend::quic::lane::READ_BATCH;
+use crate::backend::quic::{INCOMING_BUFFERS, UNADMITTED_WINDOW};
 use crate::config::Config;
-use crate::lane::{MAX_STREAMS, MAX_TELL_LANES};
-use crate::link::quic::lane::READ_BATCH;
-use crate::link::quic::{INCOMING_BUFFERS, UNADMITTED_WINDOW};
-use crate::node::buffers::MAX_KEPT;
+use crate::connection::accept::admission::MAX_HANDSHAKES;
+use crate::node_state::buffers::MAX_KEPT;
 use crate::peer::limits::{BUDGETS, bidi_streams};
 use crate::peer::permits::Sizes;
 use crate::wire::frame::{CHUNK, MAX_FRAME};
+use crate::wire::lane::{MAX_STREAMS, MAX_TELL_LANES};
 
 const KIB: u64 = 1024;
 

@@ -5,9 +5,9 @@ use std::sync::atomic::{Ordering, fence};
 use std::sync::{Arc, Weak};
 
 use super::{Inner, WeakTransport};
-use crate::address::Address;
 use crate::error::PeerError;
 use crate::peer::PeerCore;
+use crate::wire::address::Address;
 
 #[derive(Default)]
 struct Recent {

@@ -3,7 +3,6 @@
 //! This is the part that users call. Each peer's driver replaces the standing connections, and ends those that
 //! the new CA bundle does not allow (`driver/certificates.rs`).
 
-mod files;
 mod own;
 mod reload;
 #[cfg(test)]
@@ -15,8 +14,8 @@ use std::time::{Duration, SystemTime};
 
 use crate::error::BindError;
 use crate::identity::Identity;
+use crate::identity::files::IdentityFiles;
 use crate::transport::ClusterTransport;
-pub use files::IdentityFiles;
 pub(crate) use own::warn_of_own;
 use reload::{Reload, Unchanged};
 pub use watch::IdentityWatch;

@@ -8,8 +8,8 @@ use tokio::time::{Instant, sleep};
 use super::ClusterTransport;
 use crate::config::{Config, Runtime};
 use crate::error::BindError;
-use crate::node::Node;
-use crate::tasks::check_threads;
+use crate::node_state::Node;
+use crate::util::tasks::check_threads;
 
 /// The transport's own runtime, if it has one. It ends in the background, because tokio panics if a runtime is
 /// dropped within another.

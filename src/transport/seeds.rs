@@ -14,11 +14,11 @@ use tokio::task::{JoinSet, coop};
 use tokio::time::{Instant, sleep_until};
 
 use super::ClusterTransport;
-use crate::accept::discovery::{Discovery, Found, Pending};
-use crate::address::{Address, AddressError, Incarnation};
+use crate::connection::accept::discovery::{Discovery, Found, Pending};
+use crate::connection::registry::Registry;
 use crate::error::AssociationError;
-use crate::event::Event;
-use crate::registry::Registry;
+use crate::telemetry::event::Event;
+use crate::wire::address::{Address, AddressError, Incarnation};
 
 /// How often an absent seed is tried, and a name is resolved that leads to no member.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -159,7 +159,7 @@ impl Seeds {
     pub(crate) fn look_for(&mut self, member: Address, limit: Option<Duration>) {
         self.lost.retain(|(other, _)| *other != member);
         self.lost.truncate(MAX_LOST - 1);
-        self.lost.push_front((member, limit.map(crate::tasks::after)));
+        self.lost.push_front((member, limit.map(crate::util::tasks::after)));
         self.update_records();
     }
 

@@ -1,9 +1,9 @@
 //! What concerns all requests of a node: when it begins to serve, their context, and interceptors.
 
 use super::{ClusterTransport, WeakTransport};
-use crate::context::CallContext;
 use crate::error::{ContextTooLarge, HandlerExists, HandlerId};
-use crate::request::intercept::{Intercepted, Interceptor, Outcome};
+use crate::payload::context::CallContext;
+use crate::peer::pipeline::intercept::{Intercepted, Interceptor, Outcome};
 use crate::wire::context::{MAX_NODE_CONTEXT, size};
 
 impl ClusterTransport {

@@ -7,16 +7,16 @@ use tokio::runtime::Handle;
 use super::renewal::warn_of_own;
 use super::runtime::{OwnRuntime, end_with_runtime, runtime, watch_runtime};
 use super::{ClusterTransport, IN_PROCESS_PORT, Inner};
-use crate::address::Address;
+use crate::backend::in_process::{InProcessBackend, InProcessNetwork};
+use crate::backend::quic::QuicBackend;
 use crate::config::{Config, Runtime};
 use crate::connection::hub::Hub;
 use crate::error::{BindError, ConfigError};
-use crate::handlers::Handlers;
 use crate::identity::Identity;
-use crate::link::in_process::{InProcessBackend, InProcessNetwork};
-use crate::link::quic::QuicBackend;
-use crate::node::{Identities, Node};
+use crate::messaging::handlers::Handlers;
+use crate::node_state::{Identities, Node};
 use crate::peer::inbound::activity::MadeIn;
+use crate::wire::address::Address;
 
 impl ClusterTransport {
     /// Starts a node that speaks QUIC on the configured UDP socket, with `identity`'s certificate.
@@ -60,7 +60,7 @@ impl ClusterTransport {
     pub fn bind_socket(
         config: Config,
         identity: &Identity,
-        socket: crate::link::quic::CustomSocket,
+        socket: crate::backend::quic::CustomSocket,
     ) -> Result<Self, BindError> {
         Self::over_quic(config, identity, |config, identity| {
             QuicBackend::bind_socket(config, identity, socket, None)
@@ -79,8 +79,8 @@ impl ClusterTransport {
     pub fn bind_socket_with_spares(
         config: Config,
         identity: &Identity,
-        socket: crate::link::quic::CustomSocket,
-        open_spare: impl Fn() -> crate::link::quic::SpareSocket + Send + Sync + 'static,
+        socket: crate::backend::quic::CustomSocket,
+        open_spare: impl Fn() -> crate::backend::quic::SpareSocket + Send + Sync + 'static,
     ) -> Result<Self, BindError> {
         Self::over_quic(config, identity, |config, identity| {
             QuicBackend::bind_socket(config, identity, socket, Some(Box::new(open_spare)))
@@ -148,7 +148,11 @@ impl ClusterTransport {
         Ok(Self::assemble(Node::new(address, config, runtime), Arc::new(backend), own))
     }
 
-    fn assemble<B: crate::link::Backend>(mut node: Node, backend: Arc<B>, own: OwnRuntime) -> Self {
+    fn assemble<B: crate::backend::Backend>(
+        mut node: Node,
+        backend: Arc<B>,
+        own: OwnRuntime,
+    ) -> Self {
         if node.config.runtime == Runtime::Isolated {
             node.application = Handle::current();
         }

@@ -4,7 +4,7 @@ use std::fmt;
 use std::sync::Weak;
 
 use super::{ClusterTransport, Inner};
-use crate::context::CallContext;
+use crate::payload::context::CallContext;
 use crate::peer::inbound::activity::MadeIn;
 
 /// A handle that does not keep its node alive; made by [`ClusterTransport::downgrade`].

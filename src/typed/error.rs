@@ -3,11 +3,11 @@
 use std::any::Any;
 use std::fmt;
 
-use crate::address::Address;
 use crate::error::{AssociationError, CallError, Limit};
 use crate::identity::Side;
-use crate::node::Node;
-use crate::status::{Code, Status};
+use crate::node_state::Node;
+use crate::typed::status::{Code, Status};
+use crate::wire::address::Address;
 
 /// The error of a [`Method`](crate::Method) call or of a typed stream: either the application's own error `E`, or a failure of
 /// the call itself.

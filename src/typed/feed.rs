@@ -12,17 +12,17 @@ use serde::de::DeserializeOwned;
 
 use super::opening::Shape;
 use super::{ItemReceiver, MethodError, Opening, declaration};
-use crate::address::Address;
-use crate::cbor;
 use crate::error::{CallError, HandlerExists};
+use crate::messaging::rpc::feed::outlet::Out;
+use crate::messaging::rpc::feed::server::Handling;
+use crate::messaging::rpc::frame;
+use crate::payload::cbor;
 use crate::peer::Peer;
-use crate::request::nesting;
-use crate::request::table::RequestKind;
-use crate::rpc::feed::outlet::Out;
-use crate::rpc::feed::server::Handling;
-use crate::rpc::frame;
+use crate::peer::pipeline::nesting;
+use crate::peer::pipeline::table::RequestKind;
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::wire::FrameError;
+use crate::wire::address::Address;
 use crate::wire::bidi::Tier;
 
 /// Declares a server-streaming RPC. The handler gets a request of the type `Q`, and returns a `Stream` of items `T` or the

@@ -12,16 +12,16 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{MethodError, declaration};
-use crate::address::Address;
-use crate::cbor;
 use crate::error::{CallError, HandlerExists};
+use crate::messaging::rpc::call::handler::CallHandler;
+use crate::messaging::rpc::call::{Attempts, Call};
+use crate::payload::cbor;
 use crate::peer::Peer;
 use crate::peer::permits::{Pool, Sizes};
-use crate::request::table::{Entry, RequestKind};
-use crate::rpc::call::handler::CallHandler;
-use crate::rpc::call::{Attempts, Call};
-use crate::tasks::{poll_budget, use_budget};
+use crate::peer::pipeline::table::{Entry, RequestKind};
 use crate::transport::{ClusterTransport, WeakTransport};
+use crate::util::tasks::{poll_budget, use_budget};
+use crate::wire::address::Address;
 use crate::wire::call::{Response, response};
 
 /// Declares a unary RPC with the request type `Q`, the response type `R` and the application's error type `E`.

@@ -14,16 +14,16 @@ use tokio::task::coop;
 
 use super::MethodError;
 use super::watch::Watch;
-use crate::address::Address;
-use crate::cbor;
 use crate::error::{CallError, Limit};
-use crate::node::Node;
-use crate::request::intercept::Failure;
-use crate::request::stats::Measured;
-use crate::rpc::feed::client;
-use crate::rpc::frame::{Frame, Kind};
-use crate::rpc::typed_stream::frames::FrameReader;
-use crate::tasks::SerdeTurn;
+use crate::messaging::rpc::feed::client;
+use crate::messaging::rpc::frame::{Frame, Kind};
+use crate::messaging::rpc::typed_stream::frames::FrameReader;
+use crate::node_state::Node;
+use crate::payload::cbor;
+use crate::peer::pipeline::intercept::Failure;
+use crate::peer::pipeline::stats::Measured;
+use crate::util::tasks::SerdeTurn;
+use crate::wire::address::Address;
 
 /// A copy in bulk is at least so many times faster than serde.
 const BULK_SPEEDUP: usize = 8;

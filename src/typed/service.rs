@@ -10,12 +10,12 @@ use tokio::sync::futures::OwnedNotified;
 use tower_service::Service;
 
 use super::{Method, MethodCall, MethodError};
-use crate::address::Address;
 use crate::error::HandlerExists;
 use crate::peer::Peer;
-use crate::request::nesting;
-use crate::sync::Mutex;
+use crate::peer::pipeline::nesting;
 use crate::transport::{ClusterTransport, WeakTransport};
+use crate::util::sync::Mutex;
+use crate::wire::address::Address;
 
 impl<Q, R, E> Method<Q, R, E> {
     /// Returns a tower `Service` that calls this method on the node at `to`.

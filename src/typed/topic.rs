@@ -17,20 +17,20 @@ use tokio::time::timeout_at;
 
 pub use self::gossip::GossipTopic;
 use super::declaration;
-use crate::address::Address;
-use crate::cbor::{self, Arrays};
 use crate::error::{AssociationError, CallError, HandlerExists, SendError};
-use crate::event::LostReason;
+use crate::messaging::tell::dead_letters::DeadLetter;
+use crate::messaging::tell::flush::Unconfirmed;
+use crate::messaging::tell::handler::Handler;
+use crate::payload::cbor::{self, Arrays};
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::outbound::LostTell;
+use crate::peer::pipeline::intercept::Outcome;
 use crate::peer::{Peer, PeerCore};
-use crate::request::intercept::Outcome;
-use crate::tasks::{SERDE_UNIT, after, consume_budget, use_budget, wait_for_budget};
-use crate::tell::dead_letters::DeadLetter;
-use crate::tell::flush::Unconfirmed;
-use crate::tell::handler::Handler;
+use crate::telemetry::event::LostReason;
 use crate::transport::{ClusterTransport, WeakTransport, no_peer};
+use crate::util::tasks::{SERDE_UNIT, after, consume_budget, use_budget, wait_for_budget};
 use crate::wire::FrameError;
+use crate::wire::address::Address;
 use crate::wire::frame::RemoteTellRef;
 use crate::wire::typed::{MANIFEST, is_topic, split_context, with_context};
 

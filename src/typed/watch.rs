@@ -9,8 +9,8 @@ use tokio::time::Instant;
 
 use crate::error::CallError;
 use crate::peer::Peer;
-use crate::sync::Mutex;
-use crate::tasks::{BoxFuture, has_passed, until};
+use crate::util::sync::Mutex;
+use crate::util::tasks::{BoxFuture, has_passed, until};
 
 #[derive(Default)]
 pub(super) struct Watch {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use crate::text::escape_truncated;
+use crate::util::text::escape_truncated;
 use crate::wire::FrameError;
 use crate::wire::bidi::{Kind, Tier};
 use crate::wire::codec::{self, Fields, put_bytes};

@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use self::budget::Budget;
 use self::guard::guarded;
-use crate::text::escape;
+use crate::util::text::escape;
 use crate::wire::FrameError;
 use crate::wire::MAX_FRAME;
 

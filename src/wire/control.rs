@@ -7,10 +7,10 @@ use bytes::{Bytes, BytesMut};
 use serde::{Deserialize, Serialize};
 
 use super::bidi::{Concurrency, Tier};
-use crate::address::{Address, Incarnation};
-use crate::lane::{Lane, UnknownLane};
+use crate::wire::address::{Address, Incarnation};
 use crate::wire::codec;
 use crate::wire::frame::{FrameError, encode_prefixed};
+use crate::wire::lane::{Lane, UnknownLane};
 
 /// The names of all wire versions that this node speaks, for the TLS handshake. The highest comes first, because
 /// the acceptor takes the first of its names that the dialler offers too.

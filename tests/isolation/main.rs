@@ -7,9 +7,9 @@
 //! | place | test | change | how the test failed |
 //! |---|---|---|---|
 //! | our queue: one per lane | [`backlog`]`::gossip_takes_as_long_beside_any_number_of_tells` | gossip's writer waits until the tells are acknowledged | 35 ms instead of 11 ms beside one tell |
-//! | its lock | src/peer.rs `gossip_waits_for_no_tell_lane_s_lock` | `send_gossip`, or gossip's writer, looks at the tell lanes first | no gossip in 10 s while they are locked |
+//! | its lock | src/peer/mod.rs `gossip_waits_for_no_tell_lane_s_lock` | `send_gossip`, or gossip's writer, looks at the tell lanes first | no gossip in 10 s while they are locked |
 //! | a worker that waits for it | src/peer/outbound/tests.rs `a_large_tell_is_a_chunk_of_its_own_in_its_place` | large tells are copied under the lock | an assertion; p99 of 29 ms instead of 3 in benches/peers |
-//! | a worker that runs serde | src/typed/cbor/tests/workers.rs | `before_serde` does nothing | the woken task does not run in 10 s |
+//! | a worker that runs serde | src/payload/cbor/tests/workers.rs | `before_serde` does nothing | the woken task does not run in 10 s |
 //! | its budget | [`backlog`]`::a_node_s_budget_is_no_matter_of_gossip_s`; conformance `a_full_lane_hands_the_tell_back` | gossip takes from the node's budget | gossip is refused |
 //! | quinn's send window, which all lanes would share | [`window`]`::as_many_lanes_as_there_may_be_leave_room_for_gossip` | it has no limit: 1 MiB | 33 ms, at most 178 ms, instead of 14 and 16 ms |
 //! | the same, with a peer's larger windows | [`window`]`::a_peer_s_larger_windows_leave_room_for_gossip` | the same | 58 ms, at most 447 ms, instead of 14 and 16 ms |
@@ -24,7 +24,7 @@
 //! | held back in a crowd | [`backlog`]`::a_writer_whose_lane_is_full_of_small_segments_waits_for_more` | the writer's wait | 10 001 segments of 80 bytes in flight, instead of below 100 |
 //! | the network's queue | [`backlog`]`::gossip_takes_as_long_beside_any_number_of_tells` | the default controller: Cubic | 726 ms, at most 810 ms, instead of 14 and 31 ms |
 //! | the network's queue, both ways | `both::tells_in_both_directions_delay_gossip_in_neither` | the other direction never counts as busy | fails; in the controller's model the two get 0.58 to 0.60 of a 10 Mbit/s link instead of 0.75 |
-//! | the receiver's socket | src/link/quic/settings.rs `the_socket_holds_a_burst` | the receive buffer's size | 212 992 bytes; of a burst of 1497 packets 92 were held |
+//! | the receiver's socket | src/backend/quic/settings.rs `the_socket_holds_a_burst` | the receive buffer's size | 212 992 bytes; of a burst of 1497 packets 92 were held |
 //! | the accept loop: a peer's streams | hostile `a_half_open_stream_stalls_nobody` | `accept_streams` reads each header before it takes the next stream | stalled by the half-open stream |
 //! | a node's connections | [`peers`]`::handshakes_that_stand_still_delay_nobody_s` | the hub greets one connection after the other | connected after 5 s instead of within 100 ms |
 //! | delivery off the workers | [`receiver`]`::sinks_that_block_in_every_lane_delay_no_gossip` | the sink is called by the lane's reader, on the worker | the second lane's sink is not even called |

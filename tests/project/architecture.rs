@@ -47,7 +47,8 @@ fn only_the_codec_knows_bincode() {
 
 #[test]
 fn only_the_quic_backend_and_its_certificates_know_quinn() {
-    let modules = ["link/quic.rs", "link/quic/", "identity/failure/reading.rs", "simulation/"];
+    let modules =
+        ["backend/quic.rs", "backend/quic/", "identity/failure/reading.rs", "simulation/"];
     let naming = naming("quinn");
     assert!(
         naming.iter().all(|file| modules.iter().any(|module| file.starts_with(module))),
@@ -64,56 +65,56 @@ fn the_library_converts_the_dates_of_certificates_in_one_place() {
 #[test]
 fn only_the_adapter_knows_atomr() {
     let naming = naming("atomr_");
-    assert!(naming.iter().all(|file| file.starts_with("atomr")), "{naming:?}");
+    assert!(naming.iter().all(|file| file.starts_with("adapters/atomr")), "{naming:?}");
 }
 
 #[test]
 fn only_its_adapter_knows_foca() {
     let naming = naming("foca::");
-    assert!(naming.iter().all(|file| file.starts_with("foca")), "{naming:?}");
+    assert!(naming.iter().all(|file| file.starts_with("adapters/foca")), "{naming:?}");
 }
 
 #[test]
 fn only_its_adapter_knows_chitchat() {
-    assert_eq!(naming("chitchat::"), ["chitchat.rs"]);
+    assert_eq!(naming("chitchat::"), ["adapters/chitchat.rs"]);
 }
 
 #[test]
 fn only_its_adapter_knows_openraft() {
     let naming = [naming("openraft::"), naming("openraft_0_10::")].concat();
-    assert!(naming.iter().all(|file| file.starts_with("openraft")), "{naming:?}");
+    assert!(naming.iter().all(|file| file.starts_with("adapters/openraft")), "{naming:?}");
 }
 
 #[test]
 fn tasks_are_spawned_where_a_peer_is_driven() {
     let modules = [
-        "atomr",
-        "foca.rs",
-        "group.rs",
-        "group/all.rs",
-        "link/quic/dial.rs",
-        "link/quic/flow/",
-        "link/quic/link.rs",
-        "link/quic/over_tcp.rs",
-        "link/quic/resolver.rs",
-        "link/quic/socket/tcp",
-        "link/quic/tasks.rs",
-        "link/quic/timestamps.rs",
-        "openraft/entries.rs",
-        "rpc/stream/opening.rs",
-        "rpc/call/",
-        "tell/deadlock.rs",
+        "adapters/atomr",
+        "adapters/foca.rs",
+        "typed/group.rs",
+        "typed/group/all.rs",
+        "backend/quic/dial.rs",
+        "backend/quic/flow/",
+        "backend/quic/link.rs",
+        "backend/quic/over_tcp.rs",
+        "backend/quic/resolver.rs",
+        "backend/quic/socket/tcp",
+        "backend/quic/tasks.rs",
+        "backend/quic/timestamps.rs",
+        "adapters/openraft/entries.rs",
+        "messaging/rpc/stream/opening.rs",
+        "messaging/rpc/call/",
+        "peer/deadlock.rs",
         "connection/driver",
-        "request/intercept.rs",
-        "tell/threads.rs",
-        "accept.rs",
+        "peer/pipeline/intercept.rs",
+        "messaging/tell/threads.rs",
+        "connection/accept.rs",
         "connection/session",
-        "rpc/stream/server.rs",
+        "messaging/rpc/stream/server.rs",
         "peer/watchdog.rs",
-        "tell/read.rs",
-        "tasks.rs",
+        "messaging/tell/read.rs",
+        "util/tasks.rs",
         "transport",
-        "rpc/feed/",
+        "messaging/rpc/feed/",
     ];
     let naming = naming("spawn(");
     assert!(naming.iter().all(|file| modules.iter().any(|r| file.starts_with(r))), "{naming:?}");
@@ -122,21 +123,27 @@ fn tasks_are_spawned_where_a_peer_is_driven() {
 /// The others, of tokio's and of the standard library's, panic when the system refuses a thread.
 #[test]
 fn threads_are_started_where_a_refusal_is_an_error() {
-    assert_eq!(naming("thread::Builder"), ["tasks.rs"]);
+    assert_eq!(naming("thread::Builder"), ["util/tasks.rs"]);
     assert_eq!(naming("thread::spawn("), [""; 0]);
     assert_eq!(naming("spawn_blocking("), [""; 0]);
 }
 
 #[test]
 fn only_the_locks_handle_poisoning() {
-    assert_eq!(naming("PoisonError"), ["sync.rs"]);
+    assert_eq!(naming("PoisonError"), ["util/sync.rs"]);
 }
 
 /// Otherwise tokio picks a ready branch at random, and a seed does not repeat a simulation.
 #[test]
 fn selects_are_biased() {
     // Real sockets, and engines with random numbers of their own.
-    let exempt = ["link/quic/socket/", "atomr", "chitchat", "openraft", "raft"];
+    let exempt = [
+        "backend/quic/socket/",
+        "adapters/atomr",
+        "adapters/chitchat",
+        "adapters/openraft",
+        "adapters/raft",
+    ];
     for (file, code) in CODE.iter().filter(|(file, _)| !exempt.iter().any(|e| file.starts_with(e)))
     {
         let mut bodies = code.split("select! {").skip(1);
@@ -147,30 +154,30 @@ fn selects_are_biased() {
 #[test]
 fn the_pure_modules_know_no_clock_and_no_runtime() {
     let pure = [
-        "address.rs",
-        "group/balancer.rs",
-        "group/rendezvous.rs",
-        "group/retry.rs",
-        "lane.rs",
-        "link/congestion.rs",
-        "link/congestion/cap.rs",
-        "link/congestion/competition.rs",
-        "link/congestion/growth.rs",
-        "link/congestion/standstill.rs",
-        "link/quic/large/judge.rs",
-        "link/quic/large/policy.rs",
+        "wire/address.rs",
+        "typed/group/balancer.rs",
+        "typed/group/rendezvous.rs",
+        "typed/group/retry.rs",
+        "wire/lane.rs",
+        "backend/congestion.rs",
+        "backend/congestion/cap.rs",
+        "backend/congestion/competition.rs",
+        "backend/congestion/growth.rs",
+        "backend/congestion/standstill.rs",
+        "backend/quic/large/judge.rs",
+        "backend/quic/large/policy.rs",
         "connection/association/succession.rs",
-        "link/congestion/decrease.rs",
-        "link/congestion/delay.rs",
-        "link/congestion/jitter.rs",
-        "link/congestion/losses.rs",
-        "link/congestion/pacer.rs",
-        "link/congestion/probe.rs",
-        "link/congestion/standing.rs",
-        "link/quic/flow/ledger.rs",
-        "link/quic/flow/shares.rs",
-        "link/quic/flow/tuner.rs",
-        "node/log_limit.rs",
+        "backend/congestion/decrease.rs",
+        "backend/congestion/delay.rs",
+        "backend/congestion/jitter.rs",
+        "backend/congestion/losses.rs",
+        "backend/congestion/pacer.rs",
+        "backend/congestion/probe.rs",
+        "backend/congestion/standing.rs",
+        "backend/quic/flow/ledger.rs",
+        "backend/quic/flow/shares.rs",
+        "backend/quic/flow/tuner.rs",
+        "node_state/log_limit.rs",
         "connection/association.rs",
         "connection/association/beginning.rs",
         "connection/association/ending.rs",
@@ -181,7 +188,7 @@ fn the_pure_modules_know_no_clock_and_no_runtime() {
         "peer/outbound/queue.rs",
         "simulation/bbr.rs",
         "simulation/pipe.rs",
-        "stats/pairs.rs",
+        "telemetry/stats/pairs.rs",
         "transport/renewal/watcher.rs",
         "wire/call.rs",
         "wire/codec.rs",
@@ -201,9 +208,13 @@ fn the_pure_modules_know_no_clock_and_no_runtime() {
     }
 }
 
+fn module_path(file: &str) -> Vec<&str> {
+    file.trim_end_matches(".rs").split('/').filter(|part| *part != "mod").collect()
+}
+
 /// The paths in a file's imports, with each list in braces spread out, as from the crate's root.
 fn imports(file: &str, code: &str) -> Vec<Vec<String>> {
-    let module: Vec<_> = file.trim_end_matches(".rs").split('/').collect();
+    let module: Vec<_> = module_path(file);
     let mut found = Vec::new();
     for import in code.split("use ").skip(1).filter_map(|rest| rest.split(';').next()) {
         let (prefix, list) = import.split_once('{').unwrap_or(("", import));
@@ -222,20 +233,24 @@ fn imports(file: &str, code: &str) -> Vec<Vec<String>> {
 #[test]
 fn no_module_imports_a_higher_layer() {
     let layers = [
-        "address identity lane sync tasks text",
+        "util",
         "wire",
-        "error sink",
-        "config context event",
-        "cbor node stats",
-        "link",
+        "identity",
+        "error",
+        "config",
+        "payload",
+        "telemetry",
+        "node_state",
+        "backend",
         "peer",
-        "request",
-        "gossip rpc tell",
-        "handlers registry",
+        "messaging",
         "connection",
-        "accept",
-        "bench_support cli_support raft settings transport",
-        "atomr chitchat foca fuzz_support group metrics openraft openraft_0_10 protobuf simulation status typed",
+        "transport",
+        "typed",
+        "adapters",
+        "simulation",
+        "internal",
+        "manual",
     ];
     let layer = |module: &str| layers.iter().position(|on| on.split(' ').any(|m| m == module));
     for (file, code) in CODE.iter() {
@@ -250,10 +265,10 @@ fn no_module_imports_a_higher_layer() {
 /// A module's children are parts of it, so only modules side by side can form a circle.
 #[test]
 fn request_layer_has_no_import_circle() {
-    let folders = ["accept", "connection", "gossip", "peer", "registry", "request", "rpc", "tell"];
+    let folders = ["connection", "messaging", "peer"];
     let mut edges = Vec::new();
     for (file, code) in CODE.iter() {
-        let own: Vec<_> = file.trim_end_matches(".rs").split('/').collect();
+        let own: Vec<_> = module_path(file);
         for path in imports(file, code).into_iter().filter(|_| folders.contains(&own[0])) {
             let parting = own.iter().zip(&path).position(|(a, b)| a != b);
             edges.extend(parting.map(|n| (own[..=n].join("/"), path[..=n].join("/"))));

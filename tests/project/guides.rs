@@ -189,7 +189,7 @@ fn the_events_that_observability_explains_are_all_there_are() {
     let (table, _) = table.split_once("\n\n**").expect("its end");
     let rows = table.lines().filter_map(|line| line.strip_prefix("| `")?.split_once('`'));
     let rows: Vec<_> = rows.map(|(event, _)| event).collect();
-    let source = read("src/event.rs");
+    let source = read("src/telemetry/event.rs");
     let (_, events) = source.split_once("pub enum Event {\n").expect("the events");
     let (events, _) = events.split_once("\n}\n").expect("their end");
     // Fields stand further in.
@@ -211,7 +211,7 @@ fn the_wire_page_has_every_code_that_connections_are_closed_with() {
     let (table, _) = table.split_once("\n\n").expect("its end");
     let rows = table.lines().filter_map(|line| line.strip_prefix("| ")?.split_once(" |"));
     let rows: Vec<u32> = rows.filter_map(|(code, _)| code.parse().ok()).collect();
-    let source = read("src/link.rs");
+    let source = read("src/backend/mod.rs");
     let (_, code) = source.split_once("fn to_wire(").expect("what is written");
     let (written, read) = code.split_once("fn from_wire(").expect("what is read");
     // `(13, text)` and `13 => error`.

@@ -18,7 +18,7 @@ mod report;
 mod stop;
 // The library keeps its locks private.
 #[allow(dead_code)]
-#[path = "../../sync.rs"]
+#[path = "../../util/sync.rs"]
 mod sync;
 mod target;
 mod visitor;

@@ -3,8 +3,8 @@
 use std::time::Instant;
 
 use super::{Association, LinkId, Lived, Output, Parked, State};
-use crate::address::Incarnation;
 use crate::error::AssociationError;
+use crate::wire::address::Incarnation;
 use crate::wire::control::Instance;
 
 impl Association {

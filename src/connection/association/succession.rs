@@ -8,8 +8,8 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use super::{Association, Output, State};
-use crate::address::Incarnation;
 use crate::error::AssociationError;
+use crate::wire::address::Incarnation;
 use crate::wire::control::Instance;
 
 /// How many retired incarnations are remembered.

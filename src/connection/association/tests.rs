@@ -3,7 +3,7 @@
 mod model;
 
 use super::*;
-use crate::address::Incarnation;
+use crate::wire::address::Incarnation;
 
 fn timing() -> Timing {
     Timing {

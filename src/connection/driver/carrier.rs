@@ -21,12 +21,12 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::Driver;
+use crate::backend::{Backend, Link, Probe, Route};
 use crate::config::Tcp;
 use crate::connection::association::{Input, LinkId};
 use crate::connection::hello::{self, CloseOnDrop};
 use crate::error::AssociationError;
-use crate::event::{Carrier, Event};
-use crate::link::{Backend, Link, Probe, Route};
+use crate::telemetry::event::{Carrier, Event};
 
 /// The time until the first trial of UDP. Each trial doubles it, up to the maximum.
 const TRIAL_INTERVAL: Duration = Duration::from_secs(15);

@@ -4,13 +4,13 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::Driver;
+use crate::backend::{Backend, Link};
 use crate::config::OnExpiry;
 use crate::connection::association::{Input, LinkId};
 use crate::connection::session::Session;
 use crate::error::AssociationError;
-use crate::event::{CertificateOf, Event};
 use crate::identity::{CertificateFailure, Side, Warnings, has_expired, iso_utc};
-use crate::link::{Backend, Link};
+use crate::telemetry::event::{CertificateOf, Event};
 
 #[derive(Default)]
 pub(super) struct Certificates {

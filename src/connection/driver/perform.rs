@@ -9,20 +9,20 @@ use tracing::{Instrument, debug, warn};
 
 use super::Driver;
 use super::reachability::Redial;
-use crate::address::Incarnation;
+use crate::backend::{Backend, Link, Route};
 use crate::connection::association::{Input, LinkId, Output};
 use crate::connection::caught;
 use crate::connection::hello;
 use crate::connection::input::DriverInput;
 use crate::connection::session::Session;
 use crate::error::AssociationError;
-use crate::event::Event;
-use crate::lane::Lane;
-use crate::link::{Backend, Link, Route};
 use crate::peer::active_link::ActiveLink;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::outbound::TellLane;
+use crate::telemetry::event::Event;
+use crate::wire::address::Incarnation;
 use crate::wire::control::Instance;
+use crate::wire::lane::Lane;
 
 /// How long this node tries to deliver its last acknowledgements to a peer that has said goodbye.
 const FINAL_ACK_TIMEOUT: Duration = Duration::from_secs(1);

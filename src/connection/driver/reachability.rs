@@ -21,12 +21,12 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{Driver, TICK};
+use crate::backend::{Backend, Link, Probe};
 use crate::config::Tcp;
 use crate::connection::association::{Input, LinkId};
 use crate::connection::health::{INTERVAL, Verdict};
 use crate::error::AssociationError;
-use crate::event::{Carrier, Event};
-use crate::link::{Backend, Link, Probe};
+use crate::telemetry::event::{Carrier, Event};
 
 /// Requests that fail fast give a handshake so long. That is enough for a geostationary satellite, and one lost packet.
 const HANDSHAKE: Duration = Duration::from_secs(1);

@@ -90,7 +90,7 @@ impl Watch {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::link::Echo;
+    use crate::backend::Echo;
 
     const SECOND: Duration = Duration::from_secs(1);
     const AFTER: Duration = Duration::from_secs(10);

@@ -5,11 +5,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use tokio::runtime::Handle;
 
 use super::*;
-use crate::address::Address;
+use crate::backend::in_process::{InProcessBackend, InProcessLink, InProcessNetwork};
 use crate::config::Config;
+use crate::connection::registry::Registry;
 use crate::error::AssociationError;
-use crate::link::in_process::{InProcessBackend, InProcessLink, InProcessNetwork};
-use crate::registry::Registry;
+use crate::wire::address::Address;
 
 /// Panics on the first dial.
 struct Fragile {
@@ -24,7 +24,7 @@ impl Backend for Fragile {
     async fn dial(
         &self,
         peer: &Address,
-        route: &crate::link::Route,
+        route: &crate::backend::Route,
     ) -> Result<InProcessLink, AssociationError> {
         assert!(self.panicked.swap(true, Ordering::Relaxed), "on purpose");
         self.backend.dial(peer, route).await
@@ -45,7 +45,7 @@ fn node(network: &InProcessNetwork, host: &str, panicked: bool) -> Arc<Registry>
     let backend = InProcessBackend::register(network, &address, config.stream_window).unwrap();
     let node = Arc::new(Node::new(address, config, Handle::current()));
     let backend = Fragile { backend, panicked: AtomicBool::new(panicked) };
-    Hub::start(&node, &crate::handlers::Handlers::new(), Arc::new(backend), None).0
+    Hub::start(&node, &crate::messaging::handlers::Handlers::new(), Arc::new(backend), None).0
 }
 
 #[tokio::test(start_paused = true)]

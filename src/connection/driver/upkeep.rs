@@ -8,17 +8,17 @@ use tracing::debug;
 
 use super::stuck::{Change, Position};
 use super::{Activity, Driver, TICK};
+use crate::backend::{Backend, Link};
 use crate::connection::association::Input;
+use crate::connection::registry::quarantine_list::QuarantineList;
 use crate::connection::session::{Session, UNRESPONSIVE};
 use crate::error::AssociationError;
-use crate::event::{Event, LostReason};
-use crate::lane::Lane;
-use crate::link::{Backend, Link};
 use crate::peer::PeerCore;
 use crate::peer::outbound::TellLane;
 use crate::peer::status::Eviction;
-use crate::registry::quarantine_list::QuarantineList;
-use crate::stats::{Lost, PeerState};
+use crate::telemetry::event::{Event, LostReason};
+use crate::telemetry::stats::{Lost, PeerState};
+use crate::wire::lane::Lane;
 
 /// A peer still counts as unreachable for so long after the last try, because applications pause between calls.
 const UNWANTED: Duration = Duration::from_secs(5);

@@ -13,18 +13,18 @@ use tokio::time::sleep;
 use tracing::{Instrument, Span};
 
 use super::{Shared, bidi, spans, work};
+use crate::backend::Link;
 use crate::config::Runtime;
 use crate::error::AssociationError;
-use crate::gossip;
-use crate::lane::Lane;
-use crate::link::Link;
+use crate::messaging::gossip;
+use crate::messaging::tell::{self, acks};
 use crate::peer::channel::Starts;
 use crate::peer::inbound::stream::{ControlReader, Intake};
 use crate::peer::limits::bidi_streams;
-use crate::sync::Mutex;
-use crate::tell::{self, acks};
+use crate::util::sync::Mutex;
 use crate::wire::context::decode_values;
 use crate::wire::control::{Control, GoodbyeReason};
+use crate::wire::lane::Lane;
 
 /// How often a node without handlers for calls and byte streams looks for some, once the peer has tried to use them.
 const HANDLERS_CHECKED: Duration = Duration::from_secs(1);

@@ -8,11 +8,11 @@
 use tracing::Span;
 use tracing::field::{Empty, display};
 
-use crate::address::Incarnation;
 use crate::connection::association::LinkId;
 use crate::error::AssociationError;
-use crate::lane::Lane;
-use crate::logging::unfiltered_span;
+use crate::util::logging::unfiltered_span;
+use crate::wire::address::Incarnation;
+use crate::wire::lane::Lane;
 
 /// The association's span, as a child of the current one.
 pub(super) fn association(incarnation: Incarnation, id: LinkId, remote: &str) -> Span {

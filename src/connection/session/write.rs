@@ -7,10 +7,10 @@ use tokio::sync::oneshot;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::{ControlStart, SIGN_OF_LIFE, Shared};
+use crate::backend::{LaneWriter, Link};
 use crate::connection::hello;
 use crate::error::AssociationError;
-use crate::link::{LaneWriter, Link};
-use crate::tell::acks::Said;
+use crate::messaging::tell::acks::Said;
 use crate::wire::context::encode_values;
 use crate::wire::control::{Control, GoodbyeReason};
 

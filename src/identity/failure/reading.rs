@@ -7,7 +7,7 @@ use quinn::ConnectionError;
 use super::{CertificateFailure, CertificateProblem, Side};
 use crate::identity::spiffe::ForeignTrustDomain;
 use crate::identity::{diagnosis, iso_utc};
-use crate::text::escape_truncated;
+use crate::util::text::escape_truncated;
 
 /// Returns the failure if a connection was lost because of a certificate, and `None` if there was another
 /// reason.

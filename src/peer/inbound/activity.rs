@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::sync::Mutex;
+use crate::util::sync::Mutex;
 
 tokio::task_local! {
     /// The lane whose handler runs in this task, or on this thread.

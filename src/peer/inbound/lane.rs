@@ -8,11 +8,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Fault;
 use super::activity::Activity;
-use crate::lane::Lane;
-use crate::stats::{Lost, ReceivedStats};
-use crate::sync::Mutex;
+use crate::telemetry::stats::{Lost, ReceivedStats};
+use crate::util::sync::Mutex;
 use crate::wire::call::Refusal;
 use crate::wire::frame::{FrameError, Run};
+use crate::wire::lane::Lane;
 
 #[derive(Debug)]
 pub(crate) struct InboundLane {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::config::memory_plan::SMALL_MESSAGE;
-use crate::node::memory::{Class, Lease, PeerMemory};
+use crate::node_state::memory::{Class, Lease, PeerMemory};
 
 /// The capacity that all lanes from one peer share for large frames. A frame gets its capacity when it begins to
 /// arrive, and gives it back when the handler has finished with it. Without this limit every lane could hold a

@@ -6,16 +6,16 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Buf, Bytes, BytesMut};
 
+use crate::backend::LaneReader;
 use crate::config::memory_plan::SMALL_MESSAGE;
 use crate::error::AssociationError;
-use crate::lane::{Lane, UnknownLane};
-use crate::link::LaneReader;
-use crate::node::buffers::Buffers;
-use crate::node::memory::Charge;
+use crate::node_state::buffers::Buffers;
+use crate::node_state::memory::Charge;
 use crate::peer::inbound::{Grant, LargeFrames};
 use crate::wire::control::{Control, MAX_CONTROL, STREAM_HEADER, parse_stream_header};
 use crate::wire::first_release;
 use crate::wire::frame::{CHUNK, FrameDecoder, MAX_FRAME, PREFIX, Run, next_frame};
+use crate::wire::lane::{Lane, UnknownLane};
 
 /// How many bytes one read may borrow from the node's memory.
 const BATCH: usize = 192 * 1024;

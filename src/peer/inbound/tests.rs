@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use tokio::time::timeout;
 
 use super::*;
-use crate::address::Incarnation;
+use crate::wire::address::Incarnation;
 use crate::wire::frame::{self, FrameDecoder, RemoteTellRef, Run, TellDecoder};
 
 const LANE: Lane = Lane::Tell(0);

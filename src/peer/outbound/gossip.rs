@@ -9,8 +9,8 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::{CHUNK, Next, Refused, Wake};
-use crate::stats::GossipStats;
-use crate::sync::Mutex;
+use crate::telemetry::stats::GossipStats;
+use crate::util::sync::Mutex;
 use crate::wire::frame::{self, RemoteTellRef};
 
 /// A bounded queue for each topic. If one is full, its oldest gossip is dropped. Sent gossip is not kept.

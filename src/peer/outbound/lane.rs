@@ -13,10 +13,10 @@ use super::sync::{AcquireError, Mutex, MutexGuard, Notify, Semaphore};
 use super::{
     AHEAD, Attached, CHUNK, CROWD, Cause, Loss, Next, Pushed, Receipt, Refused, SMALL, UNIT, Wake,
 };
-use crate::address::Incarnation;
 use crate::error::BudgetScope;
-use crate::event::LostReason;
-use crate::stats::{LaneStats, Lost, PairStats};
+use crate::telemetry::event::LostReason;
+use crate::telemetry::stats::{LaneStats, Lost, PairStats};
+use crate::wire::address::Incarnation;
 use crate::wire::frame::{self, PREFIX, RemoteTellRef};
 
 /// Never happens, because nobody closes these semaphores.

@@ -8,9 +8,9 @@ use bytes::{Bytes, BytesMut};
 use super::chunk::Chunk;
 use super::receipts::Receipts;
 use super::{CHUNK, Loss, SMALL};
-use crate::address::Incarnation;
-use crate::event::LostReason;
-use crate::stats::{LaneStats, Lost, Pairs};
+use crate::telemetry::event::LostReason;
+use crate::telemetry::stats::{LaneStats, Lost, Pairs};
+use crate::wire::address::Incarnation;
 use crate::wire::frame::{self, RemoteTellRef};
 
 /// The size of an idle lane's first buffer. Each further one is twice as large, up to [`CHUNK`].

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock};
 
 use super::Cause;
-use crate::event::LostReason;
+use crate::telemetry::event::LostReason;
 
 /// Set when its tell is acknowledged or lost.
 pub(crate) type Receipt = Arc<OnceLock<Result<(), LostTell>>>;

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use super::chunk::Chunk;
 use super::{Cause, Loss};
-use crate::event::LostReason;
+use crate::telemetry::event::LostReason;
 
 /// Beyond so many runs, a peer's reasons are not kept unless they repeat.
 const MAX_CAUSES: usize = 2048;

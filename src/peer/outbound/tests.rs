@@ -214,7 +214,7 @@ fn failed_tells_that_were_given_up_before_are_not_counted_for_others() {
         3
     );
     let writer = lane.attach(Some(3));
-    lane.failed(crate::stats::Lost { frames: 2, bytes: 200 });
+    lane.failed(crate::telemetry::stats::Lost { frames: 2, bytes: 200 });
     assert_eq!(lane.ack(3).unwrap().frames, 0);
     for n in 3..9 {
         push(&lane, n, 64).unwrap();
@@ -222,7 +222,7 @@ fn failed_tells_that_were_given_up_before_are_not_counted_for_others() {
     assert_eq!(drain(&lane, writer.epoch).len(), 6);
     assert_eq!(lane.ack(6).unwrap().frames, 0, "these were handled");
     // The handler is through with all three, and with one more, before the next acknowledgement.
-    lane.failed(crate::stats::Lost { frames: 5, bytes: 500 });
+    lane.failed(crate::telemetry::stats::Lost { frames: 5, bytes: 500 });
     assert_eq!(lane.ack(7).unwrap().frames, 1, "it could have failed on this one");
     assert_eq!(lane.ack(9).unwrap().frames, 0, "these were handled");
     assert!(lane.stats().is_balanced());
@@ -423,12 +423,12 @@ fn lost_tells_come_back_one_by_one() {
     let letters = Arc::new(Mutex::new(Vec::new()));
     let keep = Arc::clone(&letters);
     let to = "akka.quic://s@h:1".parse().unwrap();
-    let hook: crate::tell::dead_letters::Hook = Box::new(move |letter| {
+    let hook: crate::messaging::tell::dead_letters::Hook = Box::new(move |letter| {
         let number = u64::from_le_bytes(*letter.tell.payload.first_chunk().unwrap());
         keep.lock().unwrap().push((number, letter.sent));
         assert_ne!(number, 4, "a panic costs its own letter alone");
     });
-    assert_eq!(crate::tell::dead_letters::give_back(&to, &loss, &hook), 1);
+    assert_eq!(crate::messaging::tell::dead_letters::give_back(&to, &loss, &hook), 1);
     let expected: Vec<_> = (2..10).map(|n| (n, n < 6)).collect();
     assert_eq!(*letters.lock().unwrap(), expected);
     assert_eq!(push(&lane, 10, 8), Err(Refused::Quarantined));

@@ -6,10 +6,10 @@ use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::warn;
 
-use crate::event::{CertificateOf, Event};
 use crate::identity::Warnings;
 use crate::identity::iso_utc;
-use crate::node::Node;
+use crate::node_state::Node;
+use crate::telemetry::event::{CertificateOf, Event};
 
 /// How often the date is checked. A timer until that date would not do, because the system's clock may be set.
 const EVERY: Duration = Duration::from_secs(1);

@@ -2,11 +2,11 @@
 
 use std::time::SystemTime;
 
-use super::files::{Contents, IdentityFiles};
 use crate::error::BindError;
-use crate::event::Event;
+use crate::identity::files::{Contents, IdentityFiles};
 use crate::identity::{Identity, IdentityError, iso_utc};
-use crate::node::Node;
+use crate::node_state::Node;
+use crate::telemetry::event::Event;
 
 /// What to do with an identity that equals the one in use.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

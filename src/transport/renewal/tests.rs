@@ -2,11 +2,11 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use super::files::{Contents, IdentityFiles};
 use super::reload::Reload;
 use super::watcher::{Step, Watcher};
 use crate::identity::Warnings;
 use crate::identity::dev_certs::DevCa;
+use crate::identity::files::{Contents, IdentityFiles};
 use crate::identity::{Certificate, IdentityError};
 
 const SECOND: Duration = Duration::from_secs(1);

@@ -9,15 +9,15 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
-use super::files::{Contents, IdentityFiles};
 use super::reload::{Reload, Unchanged};
 use super::watcher::{Step, Watcher};
 use crate::error::BindError;
-use crate::event::Event;
 use crate::identity::IdentityError;
-use crate::node::Node;
-use crate::sync::Mutex;
-use crate::tasks::on_thread;
+use crate::identity::files::{Contents, IdentityFiles};
+use crate::node_state::Node;
+use crate::telemetry::event::Event;
+use crate::util::sync::Mutex;
+use crate::util::tasks::on_thread;
 
 /// The shortest period. Anything shorter would be a busy loop.
 const MIN_PERIOD: Duration = Duration::from_millis(10);

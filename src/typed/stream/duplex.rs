@@ -7,12 +7,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Cancel, ItemSender, last};
-use crate::address::Address;
 use crate::error::{CallError, HandlerExists};
 use crate::peer::Peer;
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::typed::opening::Opened;
 use crate::typed::{ItemReceiver, Opening, declaration};
+use crate::wire::address::Address;
 
 /// Declares a bidirectional streaming RPC. After a request of the type `Q`, the caller sends items `T` and the handler sends
 /// items `R`. Either side may end its items with the application's error `E`.

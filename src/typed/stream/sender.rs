@@ -9,12 +9,12 @@ use serde::Serialize;
 use tokio::sync::oneshot;
 
 use crate::error::CallError;
-use crate::rpc::frame::{Frame, Kind};
-use crate::rpc::typed_stream::frames::FrameWriter;
-use crate::tasks::SerdeTurn;
+use crate::messaging::rpc::frame::{Frame, Kind};
+use crate::messaging::rpc::typed_stream::frames::FrameWriter;
 use crate::typed::MethodError;
 use crate::typed::receiver::Errors;
 use crate::typed::watch::Watch;
+use crate::util::tasks::SerdeTurn;
 
 pub(in crate::typed) struct Outflow {
     pub(in crate::typed) writer: FrameWriter,

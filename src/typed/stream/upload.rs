@@ -10,15 +10,15 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{Cancel, Outflow, encode_error, last};
-use crate::address::Address;
-use crate::cbor;
 use crate::error::{CallError, HandlerExists};
+use crate::messaging::rpc::frame::{Frame, Kind};
+use crate::payload::cbor;
 use crate::peer::Peer;
-use crate::rpc::frame::{Frame, Kind};
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::typed::opening::Opened;
 use crate::typed::receiver::{Ending, Errors, Inflow};
 use crate::typed::{ItemReceiver, MethodError, Opening, declaration};
+use crate::wire::address::Address;
 
 /// Declares a client-streaming RPC. The caller sends a request of the type `Q`, followed by any number of items `T`. The
 /// handler responds with one `R`, or with the application's error `E`.

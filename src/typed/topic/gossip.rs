@@ -6,13 +6,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{buffer, encode, frame, peer};
-use crate::address::Address;
-use crate::cbor;
 use crate::error::{HandlerExists, SendError};
+use crate::payload::cbor;
 use crate::peer::Peer;
-use crate::request::table::RequestKind;
+use crate::peer::pipeline::table::RequestKind;
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::typed::declaration;
+use crate::wire::address::Address;
 
 /// Declares a kind of *gossip*: a best-effort message of the type `T`, such as a heartbeat, that never waits behind tells.
 ///

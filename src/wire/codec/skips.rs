@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use serde::ser::{self, Serialize, Serializer};
 
-use crate::sync::Mutex;
+use crate::util::sync::Mutex;
 
-use crate::text::format_truncated;
+use crate::util::text::format_truncated;
 use crate::wire::MAX_FRAME;
 
 type Name = &'static str;

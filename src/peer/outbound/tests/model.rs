@@ -7,8 +7,8 @@ use proptest::prelude::*;
 
 use super::super::*;
 use super::{budget, numbers, push};
-use crate::address::Incarnation;
-use crate::stats::LaneStats;
+use crate::telemetry::stats::LaneStats;
+use crate::wire::address::Incarnation;
 
 #[derive(Debug, Clone)]
 enum Op {

@@ -1,0 +1,328 @@
+//! Publishes a node's statistics through the [`metrics`](https://docs.rs/metrics) facade, for Prometheus or any
+//! other exporter (feature `metrics`).
+//!
+//! A [`Reporter`] reads the statistics when you call it, for example on each scrape or every few seconds. The only extra work
+//! between reports is counting requests by their `method` label. That label is the name of a declaration that this node calls
+//! or of a handler that it serves, or else `other`.
+//!
+//! ```no_run
+//! # async fn example(node: cluster_quic::ClusterTransport) {
+//! use std::time::Duration;
+//! use cluster_quic::metrics::{Options, Reporter};
+//!
+//! // Install the exporter first. Then either, on each scrape: `reporter.report()`; or:
+//! let reporter = Reporter::new(&node, Options::new());
+//! tokio::spawn(reporter.publish_every(Duration::from_secs(5)));
+//! # }
+//! ```
+//!
+//! `docs/observability.md`, in the package and the repository, has the table of all metrics. The labels are `peer`
+//! (an address), `lane` (for example `tell 3`), and `reason` or `state` (one of a few fixed words). Nodes without
+//! a valid certificate cannot create labels. A member can use many addresses in turn, so the number of `peer`
+//! labels is [limited](Options::max_peers).
+//!
+//! # Peers that go away
+//!
+//! A node forgets a peer that was neither connected nor needed for `retention`. The next report sets the peer's gauges to 0 and
+//! publishes its counters for the last time. Later reports do not update its metrics. So an exporter that drops idle metrics
+//! (`PrometheusBuilder::idle_timeout`) forgets the peer, and any other exporter keeps showing the last values. If the peer
+//! comes back, its counters continue from those values.
+
+mod samples;
+mod table;
+mod totals;
+
+use std::cell::LazyCell;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ::metrics::{Key, Label, Level, Metadata, with_recorder};
+
+use crate::peer::pipeline::stats::Side;
+use crate::telemetry::stats::PeerState;
+use crate::transport::{ClusterTransport, WeakTransport};
+use crate::util::sync::Mutex;
+use crate::util::tasks::on_thread;
+use samples::Series;
+use table::Kind;
+use totals::{Seen, Shown, Totals, Whose};
+
+static METADATA: Metadata<'static> =
+    Metadata::new("cluster_quic", Level::INFO, Some(module_path!()));
+
+/// Which labels a [`Reporter`] uses.
+#[derive(Debug, Clone)]
+pub struct Options {
+    peers: Option<usize>,
+    by_lane: bool,
+    labels: Vec<Label>,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl Options {
+    /// The default: a label for each peer, up to 256 of them, and for each lane.
+    pub fn new() -> Self {
+        Self { peers: Some(256), by_lane: true, labels: Vec::new() }
+    }
+
+    /// Reports all peers together, without a `peer` label. Counters and most gauges are summed. RTTs, and the times for which a
+    /// peer was unreachable or a lane was stuck, show the maximum. MTUs and the time until a certificate expires show the
+    /// minimum.
+    #[must_use]
+    pub fn all_peers_together(mut self) -> Self {
+        self.peers = None;
+        self
+    }
+
+    /// Reports all lanes of a peer together, without a `lane` label. With the default number of lanes, this reduces the number
+    /// of time series to about a third.
+    #[must_use]
+    pub fn all_lanes_together(mut self) -> Self {
+        self.by_lane = false;
+        self
+    }
+
+    /// How many peers get a label of their own. All further peers share the label `other`. Default 256.
+    ///
+    /// When all labels are taken, a peer that is connected in three consecutive reports takes the slot of a departed peer. A
+    /// metrics store keeps old labels for a long time, so these reassignments are rate-limited: after the first `peers` of
+    /// them, there is at most one per minute.
+    #[must_use]
+    pub fn max_peers(mut self, peers: usize) -> Self {
+        self.peers = Some(peers);
+        self
+    }
+
+    /// Adds a label to all metrics. If several nodes run in one process, give each a different label.
+    #[must_use]
+    pub fn label(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
+        self.labels.push(Label::new(name.into(), value.into()));
+        self
+    }
+}
+
+/// Reports one node's statistics. Use one per node, because two would write the same metrics.
+///
+/// It does not keep the node alive.
+#[derive(Debug)]
+pub struct Reporter {
+    node: WeakTransport,
+    by_lane: bool,
+    labels: Vec<Label>,
+    totals: Totals,
+    described: bool,
+}
+
+impl Reporter {
+    /// Makes a reporter. It reports nothing until you call [`report`](Self::report) or
+    /// [`publish_every`](Self::publish_every).
+    pub fn new(node: &ClusterTransport, options: Options) -> Self {
+        let Options { peers, by_lane, labels } = options;
+        let totals = Totals::new(peers);
+        Self { node: node.downgrade(), by_lane, labels, totals, described: false }
+    }
+
+    /// Writes the current statistics to the installed recorder. The first report also registers the metrics' descriptions.
+    /// Returns `false` when the node is gone; that last report sets all gauges to 0, and you can stop reporting.
+    ///
+    /// Like [`peers`](ClusterTransport::peers), this briefly locks each lane of each peer, one after another.
+    pub fn report(&mut self) -> bool {
+        if !std::mem::replace(&mut self.described, true) {
+            describe();
+        }
+        let node = self.node.upgrade();
+        let (seen, own) = node.as_ref().map(|node| self.read(node)).unwrap_or_default();
+        let shown = self.totals.update(seen, own);
+        self.record(shown);
+        node.iter().for_each(|node| self.record_methods(node));
+        node.is_some()
+    }
+
+    /// Reports at once and then every `period`, until the node is gone. Cancel-safe: reporting stops when you drop the future.
+    pub async fn publish_every(self, period: Duration) {
+        let reporter = Arc::new(Mutex::new(self));
+        // tokio's interval panics if the period is 0.
+        let mut ticks = tokio::time::interval(period.max(Duration::from_millis(1)));
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            ticks.tick().await;
+            let reporter = Arc::clone(&reporter);
+            let report = move || reporter.lock().report();
+            // A report takes some milliseconds with a few dozen peers. That would hold up a worker of the runtime.
+            match on_thread("cluster-quic-metrics", report).await {
+                Ok(true) => {}
+                Ok(false) => return,
+                Err(error) => {
+                    tracing::warn!(%error, "cannot report metrics; retrying at the next interval")
+                }
+            }
+        }
+    }
+
+    fn read(&self, node: &ClusterTransport) -> (Vec<Seen>, samples::Samples) {
+        // The node's messages to itself count, but it adds nothing to the number of peers.
+        let (itself, peers): (Vec<_>, Vec<_>) =
+            node.peers().into_iter().partition(|peer| peer.address == *node.address());
+        let refused = node.refused_connections_by_kind();
+        let now = node.node().config.wall_clock.now();
+        let (held, expires) = (node.held_bytes(), node.identity_expires());
+        let own = samples::of_node(&peers, &refused, held, expires, now);
+        let seen = peers.into_iter().chain(itself).map(|stats| Seen {
+            only_passed: samples::came_and_went(&stats),
+            samples: samples::of_peer(&stats, stats.address == *node.address(), self.by_lane, now),
+            is_connected: stats.state == PeerState::Connected,
+            session: stats.session,
+            address: stats.address,
+        });
+        (seen.collect(), own)
+    }
+
+    fn record(&self, shown: Shown) {
+        let Shown { counters, gauges } = shown;
+        with_recorder(|recorder| {
+            for ((whose, series), value) in counters {
+                recorder.register_counter(&self.key(&whose, &series), &METADATA).absolute(value);
+            }
+            for ((whose, series), value) in gauges {
+                recorder.register_gauge(&self.key(&whose, &series), &METADATA).set(value);
+            }
+        });
+    }
+
+    fn record_methods(&self, node: &ClusterTransport) {
+        for (side, word) in
+            [(Side::Client, "client"), (Side::Server, "server"), (Side::Receiver, "receiver")]
+        {
+            for (method, counts) in node.handlers().pipeline.stats.report(side) {
+                let key = |metric: &table::Metric, reason: Option<&'static str>| {
+                    let mut labels = self.labels.clone();
+                    labels.extend([Label::new("method", method.clone()), Label::new("side", word)]);
+                    labels.extend(
+                        metric
+                            .labels
+                            .word()
+                            .zip(reason)
+                            .map(|(name, reason)| Label::new(name, reason)),
+                    );
+                    Key::from_parts(metric.name, labels)
+                };
+                with_recorder(|recorder| {
+                    let counter = |key| recorder.register_counter(&key, &METADATA);
+                    counter(key(&table::METHOD_CALLS, None)).absolute(counts.calls);
+                    for (reason, count) in counts.errors {
+                        counter(key(&table::METHOD_ERRORS, Some(reason))).absolute(count);
+                    }
+                    let key = key(&table::METHOD_DURATION, None);
+                    let durations = LazyCell::new(|| recorder.register_histogram(&key, &METADATA));
+                    for (calls, seconds) in counts.latencies.into_values() {
+                        durations.record_many(seconds / calls as f64, calls);
+                    }
+                });
+            }
+        }
+    }
+
+    fn key(&self, whose: &Whose, series: &Series) -> Key {
+        let mut labels = self.labels.clone();
+        match whose {
+            Whose::All => {}
+            Whose::Peer(address) => labels.push(Label::new("peer", address.clone())),
+            Whose::Other => labels.push(Label::from_static_parts("peer", "other")),
+        }
+        if let Some(lane) = series.lane {
+            labels.push(Label::new("lane", lane.to_string()));
+        }
+        if let (Some(name), Some(word)) = (series.metric.labels.word(), series.word) {
+            labels.push(Label::from_static_parts(name, word));
+        }
+        Key::from_parts(series.metric.name, labels)
+    }
+}
+
+fn describe() {
+    with_recorder(|recorder| {
+        for metric in table::ALL {
+            let (name, unit) = (metric.name.into(), Some(metric.unit));
+            match metric.kind {
+                Kind::Counter => recorder.describe_counter(name, unit, metric.help.into()),
+                Kind::Histogram => recorder.describe_histogram(name, unit, metric.help.into()),
+                _ => recorder.describe_gauge(name, unit, metric.help.into()),
+            }
+        }
+    });
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use ::metrics::Unit;
+    use table::Labels;
+
+    /// The documentation's row for a metric.
+    fn row(metric: &table::Metric) -> String {
+        let kind = match metric.kind {
+            Kind::Counter => "counter",
+            Kind::Gauge => "gauge",
+            Kind::Largest => "gauge, largest",
+            Kind::Smallest => "gauge, smallest",
+            Kind::Histogram => "histogram",
+        };
+        let unit = match metric.unit {
+            Unit::Bytes => "bytes",
+            Unit::Seconds => "seconds",
+            _ => "",
+        };
+        let labels = match metric.labels {
+            Labels::Node => String::new(),
+            Labels::NodeBy(word) => word.into(),
+            Labels::Peer => "peer".into(),
+            Labels::PeerBy(word) => format!("peer, {word}"),
+            Labels::Lane => "peer, lane".into(),
+            Labels::Method => "method, side".into(),
+            Labels::MethodBy(word) => format!("method, side, {word}"),
+        };
+        format!("| `{}` | {kind} | {unit} | {labels} | {} |", metric.name, metric.help)
+    }
+
+    #[test]
+    fn the_documentation_has_the_same_table() {
+        let text = include_str!("../../docs/observability.md");
+        // The metrics' rows have five cells, those of the alarms three.
+        let is_row =
+            |line: &&str| line.starts_with("| `cluster_quic_") && line.matches('|').count() == 6;
+        let theirs: Vec<_> = text.lines().filter(is_row).collect();
+        let ours: Vec<_> = table::ALL.iter().map(|metric| row(metric)).collect();
+        assert_eq!(theirs, ours, "the table should be\n{}", ours.join("\n"));
+    }
+
+    #[test]
+    fn released_metrics_keep_their_names_kinds_and_labels() {
+        let line = |m: &&table::Metric| format!("{} {:?} {:?}", m.name, m.kind, m.labels);
+        let present: Vec<_> = table::ALL.iter().map(line).collect();
+        for released in include_str!("metrics/released.txt").lines() {
+            assert!(present.iter().any(|line| line == released), "{released} is gone");
+        }
+    }
+
+    #[test]
+    fn names_follow_prometheus_conventions() {
+        for metric in table::ALL {
+            let name = metric.name;
+            let counter = metric.kind == Kind::Counter;
+            assert_eq!(name.ends_with("_total"), counter, "{name}");
+            let base = name.trim_end_matches("_total");
+            assert_eq!(base.ends_with("_bytes"), metric.unit == Unit::Bytes, "{name}");
+            assert_eq!(base.ends_with("_seconds"), metric.unit == Unit::Seconds, "{name}");
+            assert!(name.bytes().all(|b| b.is_ascii_lowercase() || b == b'_'), "{name}");
+        }
+        let mut names: Vec<_> = table::ALL.iter().map(|metric| metric.name).collect();
+        names.sort_unstable();
+        names.dedup();
+        assert_eq!(names.len(), table::ALL.len());
+    }
+}

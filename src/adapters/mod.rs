@@ -1,0 +1,16 @@
+//! Connects other libraries to a node. Each adapter is behind its feature.
+
+#[cfg(feature = "atomr")]
+pub mod atomr;
+#[cfg(feature = "chitchat")]
+pub mod chitchat;
+#[cfg(feature = "foca")]
+pub mod foca;
+#[cfg(feature = "metrics")]
+pub mod metrics;
+#[cfg(feature = "openraft")]
+pub mod openraft;
+#[cfg(feature = "openraft-0_10")]
+pub mod openraft_0_10;
+#[cfg(any(feature = "openraft", feature = "openraft-0_10"))]
+pub(crate) mod raft;

@@ -1,0 +1,346 @@
+//! The accounts of a connection's sending streams: their credit, what quinn holds of them, and their priority.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker};
+
+use super::budget::WindowBudget;
+use super::shares::{Backlog, Class, Policy, Priority, SPARSE, Shares};
+use super::tuner::Tuner;
+use crate::backend::BidiError;
+use crate::error::AssociationError;
+use crate::wire::flow::Message;
+use crate::wire::frame::PIECE;
+
+/// A smaller piece is charged this many bytes, because it keeps a larger block allocated.
+const MIN_CHARGE: u64 = 1024;
+
+/// How many pieces of one stream quinn may hold, because it scans them for every packet.
+const MAX_PIECES: u32 = 8192;
+
+/// A window is tuned for at least this congestion window, because on a short path it also has to cover scheduling delays.
+const MIN_CWND: u64 = 64 * 1024;
+
+/// A stream whose priority can change between its writes.
+pub(super) trait Reprioritize: Send + Sync {
+    /// Applies [`Ledger::priority`].
+    fn reprioritize(&self);
+}
+
+pub(super) struct Ledger {
+    streams: BTreeMap<u64, Account>,
+    /// How many unread bytes the peer accepts in each stream.
+    base_window: u64,
+    /// How many bytes quinn may hold of one stream, because a peer may claim a window of any size. The stream's extra
+    /// window and a piece at each end come on top.
+    send_buffer: u64,
+    /// Whether those pieces must fit into the send buffer too.
+    strict: bool,
+    /// The unacknowledged bytes of all streams.
+    unacked: u64,
+    /// `None` while no streams compete.
+    shares: Option<Shares>,
+    closed: Option<AssociationError>,
+}
+
+struct Account {
+    stream: Weak<dyn Reprioritize>,
+    policy: Policy,
+    priority: Priority,
+    /// Offsets up to which quinn has the stream, the peer's QUIC stack has it, and the peer's application has read it.
+    written: u64,
+    acked: u64,
+    consumed: u64,
+    /// The charges of the pieces that quinn holds.
+    charged: u64,
+    pieces: u32,
+    tuner: Tuner,
+    finished: bool,
+    verdict: Option<Result<(), u64>>,
+    writer: Option<Waker>,
+}
+
+/// A write that the ledger has booked.
+pub(super) struct Booking {
+    pub(super) range: Range<u64>,
+    pub(super) priority: Priority,
+    /// Whether streams compete from this write on, so that [`Ledger::schedule`] has to run.
+    pub(super) contended: bool,
+    /// Whether the stream uses most of its window, so that [`Ledger::grow`] has to run.
+    pub(super) tight: bool,
+}
+
+impl Account {
+    fn unacked(&self) -> u64 {
+        self.written - self.acked
+    }
+
+    fn outstanding(&self) -> u64 {
+        self.written.saturating_sub(self.consumed)
+    }
+
+    /// The stream's class, if it has a backlog that counts towards the class's share.
+    fn backlogged(&self) -> Option<Class> {
+        self.policy.class().filter(|_| self.unacked() > 0 && self.priority != Priority::Sparse)
+    }
+
+    fn capacity(&self, window: u64, send_buffer: u64, strict: bool) -> u64 {
+        let extra = self.tuner.extra();
+        if self.charged > send_buffer + extra + PIECE as u64 || self.pieces >= MAX_PIECES {
+            return 0;
+        }
+        let credit = window.saturating_add(extra).saturating_sub(self.outstanding());
+        let space =
+            if strict { (send_buffer + extra).saturating_sub(self.unacked()) } else { credit };
+        credit.min(space).min(PIECE as u64)
+    }
+
+    fn wake(&mut self) {
+        if let Some(writer) = self.writer.take() {
+            writer.wake();
+        }
+    }
+}
+
+impl Ledger {
+    pub(super) fn new(base_window: u64, send_buffer: u64, strict: bool) -> Self {
+        let streams = BTreeMap::new();
+        Self { streams, base_window, send_buffer, strict, unacked: 0, shares: None, closed: None }
+    }
+
+    /// Whether no stream has a backlog.
+    pub(super) fn is_idle(&self) -> bool {
+        self.unacked <= SPARSE
+    }
+
+    /// The unacknowledged bytes of the streams that take turns, and are neither sparse nor batches.
+    pub(super) fn bulk_bytes(&self) -> u64 {
+        if self.is_idle() {
+            return 0;
+        }
+        let sharing =
+            self.streams.values().filter(|account| matches!(account.policy, Policy::Share(_)));
+        sharing.map(Account::unacked).filter(|unacked| *unacked > SPARSE).sum()
+    }
+
+    /// Opens the account of a stream that has written up to `offset`.
+    pub(super) fn insert(&mut self, id: u64, stream: Weak<dyn Reprioritize>, offset: u64) {
+        let account = Account {
+            stream,
+            policy: Policy::Share(Class::Calls),
+            priority: Priority::Shared,
+            written: offset,
+            acked: offset,
+            consumed: 0,
+            charged: 0,
+            pieces: 0,
+            tuner: Tuner::default(),
+            finished: false,
+            verdict: None,
+            writer: None,
+        };
+        self.streams.insert(id, account);
+    }
+
+    /// The stream writes no more.
+    pub(super) fn finish(&mut self, id: u64) {
+        self.update(id, |account| account.finished = true);
+    }
+
+    /// Wakes the stream's writer.
+    pub(super) fn wake(&mut self, id: u64) {
+        self.update(id, |_| {});
+    }
+
+    pub(super) fn remove(&mut self, id: u64) {
+        if let Some(account) = self.streams.remove(&id) {
+            self.unacked -= account.unacked();
+        }
+    }
+
+    /// Waits until the stream may write, and returns how many bytes.
+    pub(super) fn poll_capacity(
+        &mut self,
+        id: u64,
+        cx: &Context<'_>,
+    ) -> Poll<Result<usize, BidiError>> {
+        let (window, send_buffer, strict) = (self.base_window, self.send_buffer, self.strict);
+        self.poll(id, cx, |account| match account.capacity(window, send_buffer, strict) {
+            0 => None,
+            bytes => Some(Ok(bytes as usize)),
+        })
+    }
+
+    /// Waits until the peer has accepted or refused a byte stream.
+    pub(super) fn poll_verdict(
+        &mut self,
+        id: u64,
+        cx: &Context<'_>,
+    ) -> Poll<Result<(), BidiError>> {
+        self.poll(id, cx, |account| Some(account.verdict?.map_err(BidiError::Reset)))
+    }
+
+    fn poll<T>(
+        &mut self,
+        id: u64,
+        cx: &Context<'_>,
+        ready: impl FnOnce(&mut Account) -> Option<Result<T, BidiError>>,
+    ) -> Poll<Result<T, BidiError>> {
+        let Some(account) = self.streams.get_mut(&id) else {
+            return Poll::Ready(Err(BidiError::Reset(0)));
+        };
+        match (ready(account), &self.closed) {
+            (Some(result), _) => Poll::Ready(result),
+            (None, Some(reason)) => Poll::Ready(Err(BidiError::Link(reason.clone()))),
+            (None, None) => {
+                account.writer = Some(cx.waker().clone());
+                Poll::Pending
+            }
+        }
+    }
+
+    /// Books a piece of `len` bytes before quinn gets it. [`release`](Self::release) must follow.
+    pub(super) fn book(&mut self, id: u64, policy: Policy, len: u64) -> Option<Booking> {
+        let account = self.streams.get_mut(&id)?;
+        let competes = self.unacked - account.unacked() > SPARSE;
+        let contended = competes && self.shares.is_none() && policy.class().is_some();
+        if contended {
+            self.shares = Some(Shares::default());
+        }
+        let range = account.written..account.written + len;
+        self.unacked += len;
+        account.written += len;
+        account.charged += len.max(MIN_CHARGE);
+        account.pieces += 1;
+        account.policy = policy;
+        account.priority = match (policy, &mut self.shares) {
+            (Policy::Strict(priority), _) => priority,
+            (Policy::Share(class), Some(shares)) => shares.on_write(class, len, account.unacked()),
+            // Tiny calls may be queued, which have no account.
+            (Policy::Share(_), None) if self.unacked <= SPARSE => Priority::Sparse,
+            (Policy::Share(_), None) => Priority::Shared,
+            (Policy::Batch, Some(shares)) => shares.on_batch(len),
+            (Policy::Batch, None) => Priority::Sparse,
+        };
+        let base = self.base_window.min(self.send_buffer);
+        let tight = account.tuner.on_write(base, account.written, account.outstanding());
+        Some(Booking { range, priority: account.priority, contended, tight })
+    }
+
+    /// quinn has not taken the last `len` bytes of the latest piece.
+    pub(super) fn unbook(&mut self, id: u64, len: u64) {
+        let Some(account) = self.streams.get_mut(&id) else { return };
+        self.unacked -= account.unacked();
+        account.written -= len;
+        account.acked = account.acked.min(account.written);
+        self.unacked += account.unacked();
+    }
+
+    /// quinn has dropped a piece. It does so in order, when the peer has acknowledged all of it.
+    pub(super) fn release(&mut self, id: u64, piece: &Range<u64>) {
+        let Some(account) = self.streams.get_mut(&id) else { return };
+        account.pieces -= 1;
+        account.charged -= (piece.end - piece.start).max(MIN_CHARGE);
+        if piece.start < account.written {
+            let acked = piece.end.min(account.written).saturating_sub(account.acked);
+            account.acked += acked;
+            self.unacked -= acked;
+            if let (Some(class), Some(shares)) = (account.policy.class(), &mut self.shares) {
+                shares.on_ack(class, acked);
+            }
+        }
+        if account.capacity(self.base_window, self.send_buffer, self.strict) > 0 {
+            account.wake();
+        }
+    }
+
+    /// Applies a message from the peer. One about a stream that has ended is ignored.
+    pub(super) fn receive(&mut self, message: Message) {
+        match message {
+            Message::BaseWindow { bytes } => {
+                self.base_window = self.base_window.max(bytes);
+                self.streams.values_mut().for_each(Account::wake);
+            }
+            Message::Consumed { stream, offset } => {
+                self.update(stream, |account| account.consumed = offset);
+            }
+            Message::Grant { stream, extra } => {
+                self.update(stream, |account| account.tuner.on_grant(extra));
+            }
+            // They concern no sending stream.
+            Message::Request { .. } | Message::LargePackets { .. } => {}
+            Message::Verdict { stream, verdict } => {
+                self.update(stream, |account| account.verdict = Some(verdict));
+            }
+        }
+    }
+
+    /// Returns a request if the stream needs a larger window. `cwnd` is the congestion window.
+    pub(super) fn grow(&mut self, id: u64, cwnd: u64, budget: &WindowBudget) -> Option<Message> {
+        let account = self.streams.get_mut(&id).filter(|account| !account.finished)?;
+        // The stream's part is that of its unacknowledged bytes, but at least what the others leave.
+        let part = cwnd.saturating_mul(account.unacked()) / self.unacked.max(1);
+        let part = part.max(cwnd.saturating_sub(self.unacked - account.unacked())).max(MIN_CWND);
+        let extra = account.tuner.grow(self.base_window.min(self.send_buffer), part, budget)?;
+        Some(Message::Request { stream: id, extra })
+    }
+
+    /// Appends requests that return unused windows. Returns whether any stream still has an extra window.
+    pub(super) fn shrink(&mut self, requests: &mut Vec<Message>) -> bool {
+        let base = self.base_window.min(self.send_buffer);
+        for (&stream, account) in &mut self.streams {
+            if account.finished && account.unacked() == 0 {
+                // The peer returns no credit after the end, so the window would never look unused.
+                account.tuner = Tuner::default();
+            }
+            let extra = account.tuner.shrink(base, account.outstanding());
+            requests.extend(extra.map(|extra| Message::Request { stream, extra }));
+        }
+        self.closed.is_none() && self.streams.values().any(|account| account.tuner.has_grown())
+    }
+
+    fn update(&mut self, id: u64, change: impl FnOnce(&mut Account)) {
+        if let Some(account) = self.streams.get_mut(&id) {
+            change(account);
+            account.wake();
+        }
+    }
+
+    pub(super) fn close(&mut self, reason: AssociationError) {
+        self.closed.get_or_insert(reason);
+        self.streams.values_mut().for_each(Account::wake);
+    }
+
+    pub(super) fn priority(&self, id: u64) -> Option<Priority> {
+        Some(self.streams.get(&id)?.priority)
+    }
+
+    /// Accounts for `sent` more bytes on the link, and appends the streams whose priority changes. Returns whether streams
+    /// still compete.
+    pub(super) fn schedule(
+        &mut self,
+        sent: u64,
+        cwnd: u64,
+        changed: &mut Vec<Arc<dyn Reprioritize>>,
+    ) -> bool {
+        let mut backlogs = [Backlog::default(); 3];
+        for account in self.streams.values() {
+            if let Some(class) = account.backlogged() {
+                backlogs[class as usize].streams += 1;
+                backlogs[class as usize].bytes += account.unacked();
+            }
+        }
+        self.shares.take_if(|_| self.unacked <= SPARSE);
+        let Some(shares) = &mut self.shares else { return false };
+        shares.advance(sent, cwnd, backlogs);
+        for account in self.streams.values_mut() {
+            let Some(class) = account.backlogged() else { continue };
+            let priority = shares.priority(class);
+            if std::mem::replace(&mut account.priority, priority) != priority {
+                changed.extend(account.stream.upgrade());
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,353 @@
+//! The receiving side of a stream: drains it from quinn, and returns credit for what the application reads.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, Wake, Waker, ready};
+use std::time::Duration;
+
+use bytes::{BufMut, Bytes};
+use quinn::{Dir, ReadError, RecvStream, VarInt};
+use tokio::sync::SetOnce;
+use tokio::time::timeout;
+
+use super::budget::Reservation;
+use super::buffer::Buffer;
+use super::reassembly::Reassembly;
+use super::state::{Flow, Job};
+use super::task::FlowTask;
+use crate::backend::{BidiError, ReceiveHalf};
+use crate::error::AssociationError;
+use crate::util::sync::Mutex;
+use crate::wire::flow::{INITIAL_WINDOW, MAX_EXTRA};
+
+/// How many chunks are taken from quinn under one lock.
+const BATCH: usize = 8;
+
+/// How far a stream without credits is read ahead, so that the end of a short one is noticed.
+const READ_AHEAD: usize = 1024;
+
+/// How often a stream without credits is checked for a reset, once its end is awaited.
+const RESET_CHECK: Duration = Duration::from_millis(250);
+
+/// Credit is returned in steps of this fraction of the window.
+const CREDIT_STEPS: u64 = 8;
+
+/// A stream whose window exceeds this gets a [`Reassembly`]. Ordered reads cost less CPU time.
+const MAX_ORDERED_WINDOW: u64 = 1024 * 1024;
+
+/// Reads a stream. Dropping it before the end tells the peer to stop.
+pub(crate) struct Receiver {
+    inbound: Arc<Inbound>,
+    _task: Arc<FlowTask>,
+}
+
+/// What a stream's reader shares with the flow task. It is also the waker that quinn holds for the stream.
+pub(in crate::backend::quic) struct Inbound {
+    flow: Arc<Flow>,
+    id: u64,
+    /// Whether the flow task is going to drain the stream.
+    queued: AtomicBool,
+    /// Whether the flow task checks the stream for a reset.
+    watched: AtomicBool,
+    state: Mutex<State>,
+    /// Set when nothing more will arrive.
+    end: SetOnce<Result<(), BidiError>>,
+}
+
+#[derive(Default)]
+struct State {
+    /// `None` after the end.
+    stream: Option<RecvStream>,
+    buffer: Buffer,
+    /// Stays until the end, because quinn cannot return to ordered reads.
+    reassembly: Option<Reassembly>,
+    /// Whether the first bytes are to be read unordered, which alone makes quinn shrink the stream's index of chunks. It passes
+    /// that on from one bidirectional stream to another, so hundreds of them would each grow to the longest burst ever.
+    shrinks: bool,
+    /// How many bytes the application has read, and how many of them the peer knows of.
+    consumed: u64,
+    credited: u64,
+    reader: Option<Waker>,
+    /// The window beyond the base. `None` until the stream is registered for requests.
+    extra: Option<Reservation>,
+}
+
+impl Receiver {
+    pub(in crate::backend::quic) fn new(task: &Arc<FlowTask>, stream: RecvStream) -> Self {
+        let (id, shrinks) = (stream.id().into(), stream.id().dir() == Dir::Bi);
+        let inbound = Arc::new(Inbound {
+            flow: Arc::clone(&task.flow),
+            id,
+            queued: AtomicBool::new(false),
+            watched: AtomicBool::new(false),
+            state: Mutex::new(State { stream: Some(stream), shrinks, ..State::default() }),
+            end: SetOnce::new(),
+        });
+        inbound.fill(&mut inbound.state.lock(), READ_AHEAD);
+        Self { inbound, _task: Arc::clone(task) }
+    }
+
+    pub(in crate::backend::quic) fn shared(&self) -> Arc<Inbound> {
+        Arc::clone(&self.inbound)
+    }
+
+    /// Waits for bytes, and passes up to `max` of them to `take`. Returns `false` at the end of the stream.
+    pub(in crate::backend::quic) fn poll_chunks(
+        &mut self,
+        cx: &Context<'_>,
+        max: usize,
+        mut take: impl FnMut(Bytes),
+    ) -> Poll<Result<bool, BidiError>> {
+        let inbound = &self.inbound;
+        let mut state = inbound.state.lock();
+        if !inbound.flow.negotiated {
+            inbound.fill(&mut state, max + READ_AHEAD);
+        }
+        if state.buffer.len() == 0 {
+            if let Some(end) = inbound.end.get() {
+                return Poll::Ready(end.clone().map(|()| false));
+            }
+            state.reader = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
+        let mut left = max;
+        while left > 0
+            && let Some(chunk) = state.buffer.pop(left)
+        {
+            left -= chunk.len();
+            take(chunk);
+        }
+        state.consumed += (max - left) as u64;
+        let due = state.consumed - state.credited >= inbound.window(&state) / CREDIT_STEPS;
+        if due && state.stream.is_some() {
+            state.credited = state.consumed;
+            inbound.flow.credit(inbound.id, state.consumed);
+        }
+        Poll::Ready(Ok(true))
+    }
+}
+
+impl ReceiveHalf for Receiver {
+    fn poll_read(
+        &mut self,
+        cx: &mut Context<'_>,
+        buf: &mut dyn BufMut,
+    ) -> Poll<Result<(), BidiError>> {
+        if buf.remaining_mut() == 0 {
+            return Poll::Ready(Ok(()));
+        }
+        self.poll_chunks(cx, buf.remaining_mut(), |chunk| buf.put_slice(&chunk)).map_ok(drop)
+    }
+
+    fn stop(&mut self, code: u64) {
+        let mut state = self.inbound.state.lock();
+        state.buffer = Buffer::default();
+        state.reassembly = None;
+        if state.extra.take().is_some() {
+            self.inbound.flow.submit(Job::Unregister(self.inbound.id));
+        }
+        if state.credited > 0 {
+            self.inbound.flow.credits.lock().remove(&self.inbound.id);
+        }
+        if let Some(mut stream) = state.stream.take() {
+            let _ = stream.stop(VarInt::try_from(code).unwrap_or(VarInt::MAX));
+            let _ = self.inbound.end.set(Ok(()));
+        }
+    }
+}
+
+impl Drop for Receiver {
+    fn drop(&mut self) {
+        self.stop(0);
+    }
+}
+
+impl Inbound {
+    /// Set when nothing more will arrive. An error if the peer has reset the stream, or the connection has ended.
+    pub(in crate::backend::quic) fn end(&self) -> &SetOnce<Result<(), BidiError>> {
+        &self.end
+    }
+
+    /// Waits for the [end](Self::end), and also notices a reset behind bytes that are unread in quinn.
+    pub(in crate::backend::quic) async fn ended(self: &Arc<Self>) -> Result<(), BidiError> {
+        if !self.flow.negotiated && !self.watched.swap(true, Ordering::Relaxed) {
+            let this = Arc::clone(self);
+            self.flow.spawn(async move {
+                while !this.end.initialized() {
+                    this.wake_by_ref();
+                    let _ = timeout(RESET_CHECK, this.end.wait()).await;
+                }
+            });
+        }
+        self.end.wait().await.clone()
+    }
+
+    pub(in crate::backend::quic) fn unread(&self) -> usize {
+        self.state.lock().buffer.len()
+    }
+
+    fn window(&self, state: &State) -> u64 {
+        self.flow.base_window.load(Ordering::Relaxed)
+            + state.extra.as_ref().map_or(0, Reservation::bytes)
+    }
+
+    /// Lets the peer's requests reach the stream, once it is long enough to make any.
+    fn register(self: &Arc<Self>, state: &mut State) {
+        let long = state.consumed + state.buffer.len() as u64 >= INITIAL_WINDOW / 4;
+        if long && state.extra.is_none() && self.flow.negotiated {
+            state.extra = Some(self.flow.budget.reservation());
+            self.flow.submit(Job::Register(self.id, Arc::downgrade(self)));
+        }
+    }
+
+    /// Takes what quinn has: everything, or without credits until `wanted` bytes are buffered. If quinn has no more, it
+    /// wakes `self` when it has.
+    fn fill(self: &Arc<Self>, state: &mut State, wanted: usize) {
+        let window = self.window(state);
+        let Some(stream) = &mut state.stream else { return };
+        let waker = Waker::from(Arc::clone(self));
+        let cx = &mut Context::from_waker(&waker);
+        let read = if !self.flow.negotiated {
+            read_up_to(cx, stream, &mut state.buffer, wanted)
+        } else if state.shrinks && state.reassembly.is_none() {
+            // With nothing buffered, quinn would change the order and keep the index.
+            let peeked = pin!(stream.read_chunk(0, true)).poll(cx);
+            match peeked {
+                Poll::Ready(Ok(Some(_))) => {
+                    state.reassembly = Some(Reassembly::default());
+                    return self.fill(state, wanted);
+                }
+                read => read.map_ok(|_| End::Finished),
+            }
+        } else if window > MAX_ORDERED_WINDOW || state.reassembly.is_some() {
+            let reassembly = state.reassembly.get_or_insert_default();
+            read_unordered(cx, stream, reassembly, &mut state.buffer, state.consumed, window)
+        } else {
+            read_all(cx, stream, &mut state.buffer, window)
+        };
+        let Poll::Ready(read) = read else { return self.register(state) };
+        let end = match read {
+            Ok(End::Finished) => Ok(()),
+            Ok(End::Overrun) => {
+                let reason = AssociationError::Protocol(
+                    "the peer exceeded a stream's flow control window".into(),
+                );
+                self.flow.submit(Job::Close(Box::new(reason.clone())));
+                Err(BidiError::Link(reason))
+            }
+            Err(ReadError::ConnectionLost(e)) => Err(BidiError::Link(self.flow.closing.error(&e))),
+            Err(ReadError::Reset(code)) => Err(BidiError::Reset(code.into())),
+            Err(_) => Err(BidiError::Reset(0)),
+        };
+        match end {
+            Ok(()) => {}
+            Err(BidiError::Reset(_)) => state.buffer = Buffer::default(),
+            // quinn would keep what lies behind a gap until the connection's last stream is dropped.
+            Err(BidiError::Link(_)) => drop(stream.stop(VarInt::from_u32(0))),
+        }
+        if let Some(extra) = &mut state.extra {
+            extra.resize(extra.bytes().min(state.buffer.len() as u64));
+        }
+        state.stream = None;
+        state.reassembly = None;
+        let _ = self.end.set(end);
+    }
+
+    /// Moves the extra window towards `wanted`, and returns it.
+    pub(super) fn resize(&self, wanted: u64) -> u64 {
+        let state = &mut *self.state.lock();
+        let (window, unread) = (self.window(state), state.buffer.len() as u64);
+        let Some(extra) = &mut state.extra else { return 0 };
+        if wanted < extra.bytes() {
+            let needed = state.reassembly.as_ref().map_or(0, |r| r.needed_window(state.consumed));
+            extra.resize(wanted.max(unread.max(needed).saturating_sub(window - extra.bytes())));
+            // The credit that was not due yet may be most of the smaller window.
+            state.credited = state.consumed;
+            self.flow.credit(self.id, state.consumed);
+        } else if unread <= INITIAL_WINDOW.max(window / 2) && state.stream.is_some() {
+            // Only for a reader that keeps up. For a slow one, a larger window would only hold a longer backlog.
+            // The smallest window arrives in one burst, before any reader can run.
+            extra.resize(wanted.min(MAX_EXTRA));
+        }
+        extra.bytes()
+    }
+
+    pub(super) fn drain(self: Arc<Self>) {
+        self.queued.store(false, Ordering::SeqCst);
+        let mut state = self.state.lock();
+        // What is left from the last time is a backlog.
+        state.buffer.compact();
+        self.fill(&mut state, READ_AHEAD);
+        let has_news = state.buffer.len() > 0 || state.stream.is_none();
+        let reader = state.reader.take_if(|_| has_news);
+        drop(state);
+        if let Some(reader) = reader {
+            reader.wake();
+        }
+    }
+}
+
+enum End {
+    Finished,
+    /// The peer has sent more than its credit.
+    Overrun,
+}
+
+fn read_all(
+    cx: &mut Context<'_>,
+    stream: &mut RecvStream,
+    buffer: &mut Buffer,
+    window: u64,
+) -> Poll<Result<End, ReadError>> {
+    let mut batch = [const { Bytes::new() }; BATCH];
+    while buffer.len() as u64 <= window {
+        let read = ready!(pin!(stream.read_chunks(&mut batch)).poll(cx))?;
+        let Some(chunks) = read else { return Poll::Ready(Ok(End::Finished)) };
+        batch[..chunks].iter_mut().for_each(|chunk| buffer.push(std::mem::take(chunk)));
+    }
+    Poll::Ready(Ok(End::Overrun))
+}
+
+/// The last ordered read must have been pending. Otherwise quinn may still hold duplicates of what it has returned.
+fn read_unordered(
+    cx: &mut Context<'_>,
+    stream: &mut RecvStream,
+    reassembly: &mut Reassembly,
+    buffer: &mut Buffer,
+    consumed: u64,
+    window: u64,
+) -> Poll<Result<End, ReadError>> {
+    while reassembly.needed_window(consumed).max(buffer.len() as u64) <= window {
+        let read = ready!(pin!(stream.read_chunk(usize::MAX, false)).poll(cx))?;
+        let Some(chunk) = read else { return Poll::Ready(Ok(End::Finished)) };
+        reassembly.insert(chunk.offset, chunk.bytes, consumed, buffer);
+    }
+    Poll::Ready(Ok(End::Overrun))
+}
+
+fn read_up_to(
+    cx: &mut Context<'_>,
+    stream: &mut RecvStream,
+    buffer: &mut Buffer,
+    wanted: usize,
+) -> Poll<Result<End, ReadError>> {
+    loop {
+        // A read of no bytes still finds a reset. `received_reset` would leave a waker in quinn that nothing removes.
+        let max = wanted.saturating_sub(buffer.len());
+        match ready!(pin!(stream.read_chunk(max, true)).poll(cx))? {
+            Some(_) if max == 0 => return Poll::Pending,
+            Some(chunk) => buffer.push(chunk.bytes),
+            None => return Poll::Ready(Ok(End::Finished)),
+        }
+    }
+}
+
+impl Wake for Inbound {
+    /// quinn calls this under its connection's lock, so the stream cannot be read here.
+    fn wake(self: Arc<Self>) {
+        if !self.queued.swap(true, Ordering::SeqCst) {
+            self.flow.submit(Job::Drain(Arc::clone(&self)));
+        }
+    }
+}

@@ -1,0 +1,372 @@
+//! The sending side of a stream: writes within its credit, at the priority that the ledger assigns.
+
+use std::future::poll_fn;
+use std::ops::Range;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
+
+use bytes::{Buf, Bytes};
+use quinn::{SendStream, StoppedError, VarInt, WriteError};
+use tokio::sync::SetOnce;
+
+use super::ledger::Reprioritize;
+use super::receive::Inbound;
+use super::shares::{Policy, Priority};
+use super::state::{Flow, Job};
+use super::stop::StopWatcher;
+use super::task::FlowTask;
+use crate::backend::{BidiError, SendHalf, Traffic, Waiting};
+use crate::error::AssociationError;
+use crate::util::sync::Mutex;
+use crate::wire::flow::Message;
+use crate::wire::frame::CHUNK;
+
+/// A message up to this length gets no account while the link is idle, because that would cost a tenth of its CPU time.
+const TINY: usize = 256;
+
+/// Writes a stream. Dropping it resets the stream, unless it is finished and its end was awaited.
+pub(crate) struct Sender {
+    outbound: Arc<Outbound>,
+    policy: Policy,
+    /// How many bytes were written without an account in the ledger; `None` once there is one.
+    unbooked: Option<usize>,
+    stopped: Option<Waiting<Result<Option<VarInt>, StoppedError>>>,
+    _task: Arc<FlowTask>,
+}
+
+/// What a stream's writer shares with the flow task.
+pub(in crate::backend::quic) struct Outbound {
+    flow: Arc<Flow>,
+    id: u64,
+    /// `None` after the end.
+    stream: Mutex<Option<Open>>,
+    /// Set when nothing more can be sent.
+    end: SetOnce<Result<(), BidiError>>,
+}
+
+struct Open {
+    stream: SendStream,
+    priority: Priority,
+    finished: bool,
+    /// Whether quinn has a record of the stream, which a reset would [leak](super::stop).
+    recorded: bool,
+    /// The writer that quinn has blocked last.
+    writer: Option<Waker>,
+    /// The other direction, until a [`StopWatcher`] takes it.
+    reverse: Option<Arc<Inbound>>,
+}
+
+impl Open {
+    /// If the stream is queued in quinn, this takes effect after its next packet.
+    fn set(&mut self, priority: Priority) {
+        if std::mem::replace(&mut self.priority, priority) != priority {
+            let _ = self.stream.set_priority(priority as i32);
+        }
+    }
+}
+
+/// A piece of a stream that quinn holds until it is acknowledged.
+struct Piece {
+    bytes: Bytes,
+    flow: Arc<Flow>,
+    id: u64,
+    range: Range<u64>,
+}
+
+impl AsRef<[u8]> for Piece {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}
+
+impl Drop for Piece {
+    fn drop(&mut self) {
+        self.flow.ledger().release(self.id, &self.range);
+    }
+}
+
+impl Sender {
+    /// `reverse` is the other direction of a bidirectional stream.
+    pub(in crate::backend::quic) fn new(
+        task: &Arc<FlowTask>,
+        stream: SendStream,
+        reverse: Option<Arc<Inbound>>,
+    ) -> Self {
+        let outbound = Arc::new(Outbound {
+            flow: Arc::clone(&task.flow),
+            id: stream.id().into(),
+            stream: Mutex::new(Some(Open {
+                stream,
+                priority: Priority::Shared,
+                finished: false,
+                recorded: false,
+                writer: None,
+                reverse,
+            })),
+            end: SetOnce::new(),
+        });
+        Self {
+            outbound,
+            policy: Traffic::Call.into(),
+            unbooked: Some(0),
+            stopped: None,
+            _task: Arc::clone(task),
+        }
+    }
+
+    pub(in crate::backend::quic) fn shared(&self) -> Arc<Outbound> {
+        Arc::clone(&self.outbound)
+    }
+
+    fn open_account(&mut self) {
+        if let Some(offset) = self.unbooked.take() {
+            let stream = Arc::downgrade(&self.outbound);
+            self.outbound.flow.ledger().insert(self.outbound.id, stream, offset as u64);
+        }
+    }
+}
+
+impl SendHalf for Sender {
+    fn set_traffic(&mut self, traffic: Traffic) {
+        self.policy = traffic.into();
+        // A batch may be tiny, as a call may.
+        if traffic != Traffic::Batch {
+            self.open_account();
+        }
+    }
+
+    fn poll_capacity(&mut self, cx: &mut Context<'_>) -> Poll<Result<usize, BidiError>> {
+        self.open_account();
+        let capacity = self.outbound.flow.ledger().poll_capacity(self.outbound.id, cx);
+        if capacity.is_ready() {
+            return capacity;
+        }
+        // A peer that has stopped the stream returns no credit.
+        if self.stopped.is_some() || self.outbound.is_lane() {
+            ready!(self.poll_done(cx))?;
+        } else {
+            self.outbound.watch();
+            let Some(end) = self.outbound.end.get() else { return Poll::Pending };
+            end.clone()?;
+        }
+        Poll::Ready(Err(BidiError::Reset(0)))
+    }
+
+    fn poll_write(
+        &mut self,
+        cx: &mut Context<'_>,
+        bytes: &mut Bytes,
+    ) -> Poll<Result<(), BidiError>> {
+        if let Some(offset) = self.unbooked.map(|offset| offset + bytes.len())
+            && offset <= TINY
+            && self.outbound.flow.ledger().is_idle()
+        {
+            let written = self.outbound.write(&mut self.outbound.stream.lock(), cx, bytes);
+            self.unbooked = Some(offset - bytes.len());
+            return written;
+        }
+        let capacity = ready!(self.poll_capacity(cx))?;
+        let len = if bytes.len() > capacity { capacity.min(CHUNK) } else { bytes.len() };
+        let (flow, id) = (&self.outbound.flow, self.outbound.id);
+        let mut stream = self.outbound.stream.lock();
+        let booking = flow.ledger().book(id, self.policy, len as u64).ok_or(BidiError::Reset(0))?;
+        if booking.contended {
+            flow.submit(Job::Schedule);
+        }
+        if booking.tight && flow.negotiated {
+            flow.submit(Job::Tune(id));
+        }
+        if let Some(out) = &mut *stream {
+            out.set(booking.priority);
+        }
+        let piece =
+            Piece { bytes: bytes.slice(..len), flow: Arc::clone(flow), id, range: booking.range };
+        let mut piece = Bytes::from_owner(piece);
+        let written = self.outbound.write(&mut stream, cx, &mut piece);
+        if !piece.is_empty() {
+            flow.ledger().unbook(id, piece.len() as u64);
+        }
+        bytes.advance(len - piece.len());
+        written
+    }
+
+    fn finish(&mut self) {
+        if let Some(out) = &mut *self.outbound.stream.lock() {
+            out.finished = true;
+            let _ = out.stream.finish();
+        }
+        if self.unbooked.is_none() {
+            self.outbound.flow.ledger().finish(self.outbound.id);
+        }
+    }
+
+    fn poll_done(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BidiError>> {
+        if self.stopped.is_none() {
+            self.stopped = self.outbound.stream.lock().as_mut().map(|out| {
+                out.recorded = true;
+                Box::pin(out.stream.stopped()) as _
+            });
+        }
+        if let Some(stopped) = &mut self.stopped {
+            self.outbound.on_stopped(ready!(Pin::new(stopped).poll(cx)));
+            self.stopped = None;
+        }
+        Poll::Ready(self.outbound.outcome())
+    }
+
+    fn reset(&mut self, code: u64) {
+        self.outbound.close(Ok(()), code);
+    }
+}
+
+impl Drop for Sender {
+    fn drop(&mut self) {
+        // quinn would finish the stream, and the peer would take a truncated message for a whole one.
+        self.reset(0);
+        if self.unbooked.is_none() {
+            self.outbound.flow.ledger().remove(self.outbound.id);
+        }
+    }
+}
+
+impl Outbound {
+    /// Waits until nothing more can be sent. An error if the peer has stopped the stream, or the connection has ended.
+    pub(in crate::backend::quic) async fn end(self: &Arc<Self>) -> Result<(), BidiError> {
+        self.watch();
+        self.end.wait().await.clone()
+    }
+
+    pub(super) async fn ended(&self) {
+        self.end.wait().await;
+    }
+
+    pub(in crate::backend::quic) fn send_verdict(&self, verdict: Result<(), u64>) {
+        self.flow.send(Message::Verdict { stream: self.id, verdict });
+    }
+
+    pub(in crate::backend::quic) async fn verdict(&self) -> Result<(), BidiError> {
+        poll_fn(|cx| self.flow.ledger().poll_verdict(self.id, cx)).await
+    }
+
+    fn write(
+        &self,
+        stream: &mut Option<Open>,
+        cx: &mut Context<'_>,
+        bytes: &mut Bytes,
+    ) -> Poll<Result<(), BidiError>> {
+        let Some(out) = stream else {
+            return Poll::Ready(self.outcome().and(Err(BidiError::Reset(0))));
+        };
+        // quinn remembers the waker, so the future may be dropped.
+        let written = pin!(out.stream.write_chunks(std::slice::from_mut(bytes))).poll(cx);
+        out.writer = written.is_pending().then(|| cx.waker().clone());
+        let error = match ready!(written) {
+            Ok(_) => return Poll::Ready(Ok(())),
+            Err(WriteError::ConnectionLost(e)) => BidiError::Link(self.flow.closing.error(&e)),
+            Err(WriteError::Stopped(code)) => BidiError::Reset(code.into()),
+            Err(_) => BidiError::Reset(0),
+        };
+        let _ = self.end.set(Err(error.clone()));
+        Poll::Ready(Err(error))
+    }
+
+    /// Lanes are few, so their records in quinn do not matter. Bit 1 of an id marks them.
+    fn is_lane(&self) -> bool {
+        self.id & 2 != 0
+    }
+
+    /// Starts the stream's watcher, unless it has one.
+    fn watch(self: &Arc<Self>) {
+        let reverse = self.stream.lock().as_mut().and_then(|out| out.reverse.take());
+        if let Some(reverse) = reverse {
+            self.flow.submit(Job::Watch(StopWatcher { outbound: Arc::clone(self), reverse }));
+        }
+    }
+
+    /// Ends the stream if it is acknowledged to its end, or was stopped. Returns `false` if quinn does not tell now.
+    ///
+    /// Probing an open stream sends an empty frame, so that needs a STOP_SENDING on the connection as a `suspicion`.
+    pub(super) fn probe(&self, suspicion: bool) -> bool {
+        let over = match &mut *self.stream.lock() {
+            // quinn forgets an acknowledged stream, and refuses a second `finish` unless the stream was stopped.
+            Some(out) if out.finished => {
+                Poll::Ready(out.stream.priority().is_err() || out.stream.finish().is_ok())
+            }
+            Some(out) if suspicion => {
+                // quinn keeps one waker for each stream.
+                let cx = &mut Context::from_waker(out.writer.as_ref().unwrap_or(Waker::noop()));
+                Pin::new(&mut out.stream).poll_write(cx, &[]).map(|written| written.is_err())
+            }
+            _ => Poll::Ready(false),
+        };
+        if over == Poll::Ready(true) {
+            self.settle();
+        }
+        over.is_ready()
+    }
+
+    /// Takes the end that quinn knows already, which leaves no record.
+    pub(super) fn settle(&self) {
+        let Some(stopped) = self.stream.lock().as_ref().map(|out| out.stream.stopped()) else {
+            return;
+        };
+        if let Poll::Ready(stopped) = pin!(stopped).poll(&mut Context::from_waker(Waker::noop())) {
+            self.on_stopped(stopped);
+        }
+    }
+
+    /// Ends the stream if it is still open when its watcher ends, which happens with the runtime.
+    pub(super) fn abandon(&self) {
+        if !self.end.initialized() {
+            self.close(Err(BidiError::Link(AssociationError::ShuttingDown)), 0);
+        }
+    }
+
+    fn on_stopped(&self, stopped: Result<Option<VarInt>, StoppedError>) {
+        let end = match stopped {
+            Ok(None) => {
+                // The peer has everything, so there is nothing to reset.
+                let _ = self.end.set(Ok(()));
+                return drop(self.stream.lock().take());
+            }
+            Ok(Some(code)) => Err(BidiError::Reset(code.into())),
+            Err(StoppedError::ConnectionLost(e)) => {
+                Err(BidiError::Link(self.flow.closing.error(&e)))
+            }
+            Err(_) => Err(BidiError::Reset(0)),
+        };
+        self.close(end, 0);
+    }
+
+    /// Frees the stream in quinn. The reset has no effect if the peer has received everything.
+    fn close(&self, end: Result<(), BidiError>, code: u64) {
+        let mut stream = self.stream.lock();
+        let Some(mut out) = stream.take() else { return };
+        let failed = end.is_err();
+        let _ = self.end.set(end);
+        // What is left of a finished stream is within its credit, so it is soon acknowledged, and quinn drops its record.
+        if failed || !(out.finished && out.recorded) {
+            let _ = out.stream.reset(VarInt::try_from(code).unwrap_or(VarInt::MAX));
+        }
+        if failed {
+            // Its writer may wait for credit, or in quinn.
+            self.flow.ledger().wake(self.id);
+            out.writer.into_iter().for_each(Waker::wake);
+        }
+    }
+
+    fn outcome(&self) -> Result<(), BidiError> {
+        self.end.get().cloned().unwrap_or(Ok(()))
+    }
+}
+
+impl Reprioritize for Outbound {
+    fn reprioritize(&self) {
+        let mut stream = self.stream.lock();
+        let priority = self.flow.ledger().priority(self.id);
+        if let (Some(out), Some(priority)) = (&mut *stream, priority) {
+            out.set(priority);
+        }
+    }
+}

@@ -1,0 +1,283 @@
+//! The flow task of a connection: drains its streams, reads and writes the flow streams, and runs the scheduler.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use quinn::{Connection, RecvStream, SendStream, VarInt};
+use tokio::sync::{SetOnce, mpsc};
+use tokio::task::{AbortHandle, JoinSet, coop};
+use tokio::time::{Instant, Sleep, sleep};
+
+use super::budget::WindowBudget;
+use super::grants::Grants;
+use super::ledger::Ledger;
+use super::shares::Priority;
+use super::state::{Flow, Job};
+use crate::backend::quic::close::Closing;
+use crate::config::Config;
+use crate::error::AssociationError;
+use crate::util::sync::Mutex;
+use crate::wire::flow::{INITIAL_WINDOW, LEN, Message};
+
+/// How often priorities are revised while streams compete.
+const SCHEDULE_INTERVAL: Duration = Duration::from_millis(5);
+
+/// A window shrinks when most of it was unused for so long.
+const SHRINK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// A peer that leaves so many bytes of messages other than credits unread, beyond its QUIC window, loses the connection.
+const MAX_OUTBOX: usize = 64 * 1024;
+
+/// Keeps the task running. The link and each of its streams hold it.
+pub(in crate::backend::quic) struct FlowTask {
+    pub(in crate::backend::quic) flow: Arc<Flow>,
+    task: AbortHandle,
+}
+
+impl FlowTask {
+    /// Must be called within a tokio runtime, before any stream is opened.
+    pub(in crate::backend::quic) fn start(
+        connection: &Connection,
+        config: &Config,
+        budget: &WindowBudget,
+        negotiated: bool,
+    ) -> Arc<Self> {
+        let (jobs, queue) = mpsc::unbounded_channel();
+        let peer_window = if negotiated { INITIAL_WINDOW } else { u64::MAX };
+        let flow = Arc::new(Flow {
+            negotiated,
+            closing: Closing::default(),
+            peer_token: SetOnce::new(),
+            base_window: INITIAL_WINDOW.into(),
+            budget: if config.memory.is_some() { budget.for_connection() } else { budget.clone() },
+            streams: 0.into(),
+            ledger: Mutex::new(Ledger::new(
+                peer_window,
+                config.stream_window,
+                config.memory.is_some(),
+            )),
+            credits: Mutex::default(),
+            jobs,
+        });
+        let mut task = Task {
+            flow: Arc::clone(&flow),
+            connection: connection.clone(),
+            queue,
+            out: None,
+            batch: Vec::new(),
+            outbox: Vec::new(),
+            children: JoinSet::new(),
+            timer: None,
+            sent: 0,
+            shrink: None,
+            grants: Grants::default(),
+            connection_window: 0,
+            start: Instant::now(),
+        };
+        if negotiated {
+            task.open();
+        }
+        let task = tokio::spawn(poll_fn(move |cx| task.poll(cx))).abort_handle();
+        Arc::new(Self { flow, task })
+    }
+}
+
+impl Drop for FlowTask {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+struct Task {
+    flow: Arc<Flow>,
+    connection: Connection,
+    queue: mpsc::UnboundedReceiver<Job>,
+    /// Our flow stream, and the messages that quinn has not taken yet.
+    out: Option<SendStream>,
+    batch: Vec<u8>,
+    /// The next batch, without its credits.
+    outbox: Vec<u8>,
+    /// The reader of the peer's flow stream, and spawned jobs.
+    children: JoinSet<()>,
+    /// The scheduler's next run, and the bytes that the connection had sent at its last.
+    timer: Option<Pin<Box<Sleep>>>,
+    sent: u64,
+    /// Runs while a sending stream has an extra window.
+    shrink: Option<Pin<Box<Sleep>>>,
+    grants: Grants,
+    connection_window: u64,
+    start: Instant,
+}
+
+impl Task {
+    fn open(&mut self) {
+        match pin!(self.connection.open_uni()).poll(&mut Context::from_waker(Waker::noop())) {
+            Poll::Ready(Ok(out)) => {
+                let _ = out.set_priority(Priority::FlowStream as i32);
+                self.out = Some(out);
+            }
+            _ => self.breach("the peer's stream limit does not allow a flow stream"),
+        }
+    }
+
+    /// Never ends, because streams are still read after the connection has ended.
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        // First, because a flood of jobs uses up the budget that tokio's timer needs too.
+        self.poll_timer(cx);
+        self.poll_shrink(cx);
+        while let Poll::Ready(Some(job)) = self.queue.poll_recv(cx) {
+            match job {
+                Job::Drain(stream) => stream.drain(),
+                Job::Send(message) => message.encode(&mut self.outbox),
+                Job::Credit => {}
+                Job::Listen(stream) => {
+                    let (flow, connection) = (Arc::clone(&self.flow), self.connection.clone());
+                    self.children.spawn(listen(flow, connection, stream));
+                }
+                Job::Spawn(task) => self.spawn(task),
+                Job::Watch(watcher) => self.spawn(watcher.run(self.connection.clone(), self.start)),
+                Job::Schedule => {
+                    self.sent = self.connection.stats().udp_tx.bytes;
+                    self.timer = Some(Box::pin(sleep(SCHEDULE_INTERVAL)));
+                    self.poll_timer(cx);
+                }
+                Job::Tune(id) => self.tune(id, cx),
+                Job::Register(id, stream) => {
+                    let grant = self.grants.insert(id, stream);
+                    self.send(grant);
+                }
+                Job::Unregister(id) => self.grants.remove(id),
+                Job::Request(id, extra) => {
+                    let grant = self.grants.request(id, extra);
+                    self.send(grant);
+                }
+                Job::Close(reason) => self.flow.closing.close(&self.connection, &reason),
+            }
+        }
+        self.update_connection_window();
+        self.flush(cx);
+        Poll::Pending
+    }
+
+    fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) {
+        while self.children.try_join_next().is_some() {}
+        self.children.spawn(task);
+    }
+
+    fn send(&mut self, messages: impl IntoIterator<Item = Message>) {
+        messages.into_iter().for_each(|message| message.encode(&mut self.outbox));
+    }
+
+    fn tune(&mut self, id: u64, cx: &mut Context<'_>) {
+        let cwnd = self.connection.stats().path.cwnd;
+        let request = self.flow.ledger().grow(id, cwnd, &self.flow.budget);
+        self.send(request);
+        if request.is_some() && self.shrink.is_none() {
+            self.shrink = Some(Box::pin(sleep(SHRINK_INTERVAL)));
+            self.poll_shrink(cx);
+        }
+    }
+
+    fn poll_shrink(&mut self, cx: &mut Context<'_>) {
+        while self.shrink.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready()) {
+            let mut requests = Vec::new();
+            let again = self.flow.ledger().shrink(&mut requests);
+            self.send(requests);
+            self.shrink = again.then(|| Box::pin(sleep(SHRINK_INTERVAL)));
+        }
+    }
+
+    fn update_connection_window(&mut self) {
+        let Flow { streams, base_window, negotiated, .. } = &*self.flow;
+        let base = streams.load(Ordering::Relaxed) * base_window.load(Ordering::Relaxed);
+        let window = self.grants.connection_window(base);
+        // It only grows. quinn adds each increase to the peer's credit, but takes a decrease only out of later reads.
+        if base > 0 && window > self.connection_window {
+            self.connection_window = window;
+            // Without a flow stream, QUIC's stream windows bound the memory.
+            let window = VarInt::try_from(window).ok().filter(|_| *negotiated);
+            self.connection.set_receive_window(window.unwrap_or(VarInt::MAX));
+        }
+    }
+
+    fn poll_timer(&mut self, cx: &mut Context<'_>) {
+        while self.timer.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready()) {
+            let stats = self.connection.stats();
+            let sent = stats.udp_tx.bytes - std::mem::replace(&mut self.sent, stats.udp_tx.bytes);
+            let mut changed = Vec::new();
+            let contended = self.flow.ledger().schedule(sent, stats.path.cwnd, &mut changed);
+            changed.iter().for_each(|stream| stream.reprioritize());
+            let again = contended && self.connection.close_reason().is_none();
+            // A peer that has gone silent must not cost 200 wake-ups a second.
+            let interval = if sent == 0 { 10 * SCHEDULE_INTERVAL } else { SCHEDULE_INTERVAL };
+            self.timer = again.then(|| Box::pin(sleep(interval)));
+        }
+    }
+
+    fn flush(&mut self, cx: &mut Context<'_>) {
+        while let Some(out) = &mut self.out {
+            if self.batch.is_empty() {
+                self.batch.append(&mut self.outbox);
+                let credits = std::mem::take(&mut *self.flow.credits.lock());
+                for (stream, offset) in credits {
+                    Message::Consumed { stream, offset }.encode(&mut self.batch);
+                }
+            }
+            if self.batch.is_empty() {
+                return;
+            }
+            match Pin::new(out).poll_write(cx, &self.batch) {
+                Poll::Ready(Ok(written)) => drop(self.batch.drain(..written)),
+                Poll::Pending if self.outbox.len() <= MAX_OUTBOX => return,
+                _ => {
+                    self.batch.clear();
+                    self.outbox.clear();
+                    self.breach("the peer does not read the flow stream");
+                }
+            }
+        }
+    }
+
+    fn breach(&self, what: &str) {
+        self.flow.closing.close(&self.connection, &AssociationError::Protocol(what.into()));
+    }
+}
+
+impl Drop for Task {
+    fn drop(&mut self) {
+        // As quinn does with its last handle, but before the peer sees the flow streams end.
+        self.flow.closing.close(&self.connection, &AssociationError::ShuttingDown);
+        // If the runtime is being dropped, streams may be in use on another. The close has queued each that waits for data.
+        self.queue.close();
+        while let Ok(job) = self.queue.try_recv() {
+            if let Job::Drain(stream) = job {
+                stream.drain();
+            }
+        }
+        if let Some(error) = self.connection.close_reason() {
+            self.flow.ledger().close(self.flow.closing.error(&error));
+        }
+    }
+}
+
+async fn listen(flow: Arc<Flow>, connection: Connection, mut stream: RecvStream) {
+    let mut message = [0; LEN];
+    while stream.read_exact(&mut message).await.is_ok() {
+        match Message::decode(&message) {
+            Some(Message::Request { stream, extra }) => flow.submit(Job::Request(stream, extra)),
+            Some(Message::LargePackets { token }) => drop(flow.peer_token.set(token)),
+            Some(message) => flow.ledger().receive(message),
+            None => {}
+        }
+        coop::consume_budget().await;
+    }
+    // This has no effect if the connection has ended.
+    flow.closing
+        .close(&connection, &AssociationError::Protocol("the peer closed its flow stream".into()));
+    let reason = flow.closing.error(&connection.closed().await);
+    flow.ledger().close(reason);
+}

@@ -1,0 +1,346 @@
+//! Makes a [`Link`] of a QUIC connection.
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::time::{Duration, SystemTime};
+
+use quinn::crypto::rustls::HandshakeData;
+use quinn::{Connection, ConnectionError, RecvStream, SendStream, VarInt};
+use rustls::pki_types::CertificateDer;
+use tokio::time::timeout;
+
+use super::bidi::QuicMonitor;
+use super::common::Common;
+use super::flow::{FlowTask, Receiver, Sender};
+use super::lane::{Parent, QuicReader, QuicWriter, READ_BATCH};
+use super::large;
+use super::over_tcp::{carrier_of, ended};
+use super::path::Path;
+use super::settings::streams;
+use super::socket::tcp::Tunnel;
+use super::timestamps::{Exchange, PROBE};
+use crate::backend::{Echo, Link, Probe, SendHalf, Sizes, StreamMonitor, Traffic};
+use crate::config::memory_plan::SMALL_MESSAGE;
+use crate::error::AssociationError;
+use crate::identity::{
+    Certificate, CertificateFailure, CertificateProblem, Naming, PeerIdentity, ShownBy, Side,
+    verify_peer_name,
+};
+use crate::telemetry::event::Carrier;
+use crate::telemetry::stats::{ConnectionInfo, LinkStats};
+use crate::wire::address::Address;
+use crate::wire::flow;
+use crate::wire::lane::{Lane, MAX_TELL_LANES};
+
+#[cfg(test)]
+mod tests;
+
+/// How long a peer without a flow stream takes to refuse a byte stream, beyond two RTTs.
+const REFUSAL_DELAY: Duration = Duration::from_millis(5);
+
+#[derive(Clone)]
+pub(crate) struct QuicLink {
+    pub(super) connection: Connection,
+    common: Arc<Common>,
+    /// The number of the identity with which the link was made.
+    made: u64,
+    /// Whether the peer dialled or accepted.
+    peer: ShownBy,
+    /// When the handshake was completed.
+    since: SystemTime,
+    _timestamps: Arc<Exchange>,
+    streams: Arc<FlowTask>,
+    /// `None` until it is authorized.
+    identity: Option<Arc<PeerIdentity>>,
+    /// The policy's count of changes when it last admitted the peer.
+    admitted_by: Arc<AtomicU64>,
+    path: Arc<Path>,
+    carrier: Carrier,
+    /// The peer's index in [`Common::handshakes`].
+    bucket: u8,
+}
+
+impl QuicLink {
+    pub(super) fn new(
+        connection: Connection,
+        (path, tunnel): (Arc<Path>, Option<Arc<Tunnel>>),
+        common: Arc<Common>,
+        made: u64,
+        peer: ShownBy,
+    ) -> Self {
+        let ports = common.ports.upgrade().filter(|_| tunnel.is_none());
+        let last_read = ports.map(|ports| Arc::clone(&ports.last_read)).unwrap_or_default();
+        // The peer's controller may need them even if ours does not.
+        let timestamps =
+            Exchange::start(connection.clone(), Arc::clone(&path.timestamps), last_read);
+        let since = common.config.wall_clock.now();
+        let negotiated = alpn(&connection) == flow::ALPN;
+        let streams =
+            FlowTask::start(&connection, &common.config, &common.window_budget, negotiated);
+        let carrier = carrier_of(tunnel.as_deref());
+        if let Some(tunnel) = tunnel {
+            let (connection, closing) = (connection.clone(), streams.flow.closing.clone());
+            streams
+                .flow
+                .spawn(async move { closing.close(&connection, &ended(Some(&tunnel)).await) });
+        }
+        Self {
+            connection,
+            carrier,
+            common,
+            made,
+            peer,
+            since,
+            _timestamps: timestamps,
+            streams,
+            identity: None,
+            admitted_by: Arc::new(AtomicU64::new(u64::MAX)),
+            path,
+            bucket: 0,
+        }
+    }
+
+    /// Reads who the peer is, and closes the link unless the node's policy admits that peer.
+    pub(super) fn authorize(mut self) -> Result<Self, AssociationError> {
+        let certificate = self.chain().into_iter().next();
+        self.bucket = certificate.as_ref().and_then(|der| der.last().copied()).unwrap_or(0);
+        self.identity = certificate.map(PeerIdentity::read).map(Arc::new);
+        self.apply_policy()?;
+        if self.peer == ShownBy::Dialler {
+            self.handshakes().fetch_add(1, Ordering::Relaxed);
+        }
+        Ok(self)
+    }
+
+    /// Asks the node's policy, unless that has admitted the peer since its last change.
+    fn apply_policy(&self) -> Result<(), AssociationError> {
+        let (policy, changes) = self.common.present.policy();
+        if self.admitted_by.load(Ordering::Relaxed) == changes {
+            return Ok(());
+        }
+        let own = self.common.present.identity();
+        let peer =
+            self.identity.as_ref().ok_or_else(|| "the peer presented no certificate".to_owned());
+        if let Err(detail) = peer.and_then(|peer| policy.admit(own.as_peer(), peer)) {
+            let problem = CertificateProblem::NotAllowed;
+            let error = CertificateFailure { by: Side::Us, problem, detail: Some(detail) }.into();
+            self.close(&error);
+            return Err(error);
+        }
+        self.admitted_by.store(changes, Ordering::Relaxed);
+        Ok(())
+    }
+
+    fn handshakes(&self) -> &AtomicU32 {
+        &self.common.handshakes[usize::from(self.bucket)]
+    }
+
+    fn error(&self, error: &ConnectionError) -> AssociationError {
+        self.streams.flow.closing.error(error)
+    }
+
+    /// Makes the connection's window hold all lanes, and `bidi` streams that each side opens.
+    fn expect_bidi(&self, bidi: u32) {
+        self.streams.flow.expect_streams(streams(MAX_TELL_LANES) + 2 * bidi);
+    }
+
+    fn parent(&self) -> Parent {
+        Parent { connection: self.connection.clone(), closing: self.streams.flow.closing.clone() }
+    }
+
+    fn halves(&self, (send, receive): (SendStream, RecvStream)) -> (Sender, Receiver) {
+        let receive = Receiver::new(&self.streams, receive);
+        (Sender::new(&self.streams, send, Some(receive.shared())), receive)
+    }
+
+    /// The certificate chain that the peer showed, with the peer's own certificate first. Empty if it showed
+    /// none.
+    fn chain(&self) -> Vec<CertificateDer<'static>> {
+        let identity = self.connection.peer_identity();
+        let chain = identity.and_then(|any| any.downcast::<Vec<CertificateDer<'static>>>().ok());
+        chain.map_or_else(Vec::new, |chain| *chain)
+    }
+}
+
+impl Link for QuicLink {
+    type Writer = QuicWriter;
+    type Reader = QuicReader;
+    type SendHalf = Sender;
+    type ReceiveHalf = Receiver;
+
+    async fn open_lane(&self, lane: Lane) -> Result<QuicWriter, AssociationError> {
+        let few = "the peer permits fewer streams than this node has lanes";
+        // After a shorter silence the connection goes on.
+        let limit = self.common.config.idle_timeout;
+        let stream = timeout(limit, self.connection.open_uni()).await;
+        let stream = stream.map_err(|_| AssociationError::Protocol(few.into()))?;
+        let stream = stream.map_err(|e| self.error(&e))?;
+        let mut stream = Sender::new(&self.streams, stream, None);
+        stream.set_traffic(Traffic::Lane(lane));
+        let gossip_path = (lane == Lane::Gossip).then(|| Arc::clone(&self.path));
+        Ok(QuicWriter { parent: self.parent(), stream, gossip_path })
+    }
+
+    async fn accept_lane(&self) -> Result<QuicReader, AssociationError> {
+        loop {
+            let stream = self.connection.accept_uni().await.map_err(|e| self.error(&e))?;
+            if let Some(stream) = self.streams.flow.intercept(stream) {
+                let stream = Receiver::new(&self.streams, stream);
+                let batch = match self.common.config.memory {
+                    Some(_) => SMALL_MESSAGE,
+                    None => READ_BATCH * usize::from(self.common.config.max_udp_payload),
+                };
+                return Ok(QuicReader { parent: self.parent(), stream, batch, begun: false });
+            }
+        }
+    }
+
+    async fn open_bidi(&self) -> Result<(Sender, Receiver), AssociationError> {
+        // The responses count too. The reserves of permits are less than the limits themselves, and 64.
+        self.expect_bidi(2 * (self.common.config.max_calls + self.common.config.max_streams) + 64);
+        let streams = self.connection.open_bi().await.map_err(|e| self.error(&e))?;
+        Ok(self.halves(streams))
+    }
+
+    async fn accept_bidi(&self) -> Result<(Sender, Receiver), AssociationError> {
+        let streams = self.connection.accept_bi().await.map_err(|e| self.error(&e))?;
+        Ok(self.halves(streams))
+    }
+
+    fn monitor(&self, send: &Sender, receive: &Receiver) -> Arc<dyn StreamMonitor> {
+        let refusal_lag =
+            (!self.has_flow_stream()).then(|| 2 * self.connection.rtt() + REFUSAL_DELAY);
+        Arc::new(QuicMonitor { outbound: send.shared(), inbound: receive.shared(), refusal_lag })
+    }
+
+    fn has_flow_stream(&self) -> bool {
+        self.streams.flow.negotiated
+    }
+
+    fn permit_bidi(&self, streams: u32) {
+        // quinn keeps back up to an eighth of the permits that have become free.
+        let streams = streams + streams / 7;
+        self.expect_bidi(streams);
+        self.connection.set_max_concurrent_bi_streams(VarInt::from_u32(streams));
+    }
+
+    fn close(&self, reason: &AssociationError) {
+        self.streams.flow.closing.close(&self.connection, reason);
+    }
+
+    async fn closed(&self) -> AssociationError {
+        self.error(&self.connection.closed().await)
+    }
+
+    fn may_claim(&self, address: &Address) -> Result<(), AssociationError> {
+        if self.common.config.policy.naming != Naming::Host {
+            return Ok(());
+        }
+        verify_peer_name(&self.chain(), address.host())
+            .map_err(|e| AssociationError::Claim(e.to_string()))
+    }
+
+    fn admit(&self, lanes: u8) {
+        self.streams.flow.open_windows(self.common.config.stream_window);
+        if self.has_flow_stream() && self.common.config.uses_large_packets() {
+            let (path, flow) = (Arc::clone(&self.path), Arc::clone(&self.streams.flow));
+            let task = large::run(self.connection.clone(), path, flow, self.common.ports.clone());
+            self.streams.flow.spawn(task);
+        }
+        // One for the first call. quinn allocates memory for each permitted stream, and most peers make no calls.
+        self.permit_bidi(1);
+        if lanes > self.common.config.tell_lanes {
+            self.connection.set_max_concurrent_uni_streams(VarInt::from_u32(streams(lanes)));
+        }
+    }
+
+    fn is_current(&self) -> bool {
+        self.made == self.common.present.number()
+    }
+
+    fn certificate(&self) -> Option<Certificate> {
+        self.common.present.identity().read(&self.chain(), self.peer)
+    }
+
+    fn identity(&self) -> Option<Arc<PeerIdentity>> {
+        self.identity.clone()
+    }
+
+    fn reauthorize(&self) {
+        let _ = self.apply_policy();
+    }
+
+    fn is_trusted(&self) -> Result<(), CertificateFailure> {
+        self.common.present.identity().vouches_for(&self.chain(), self.peer, self.since)
+    }
+
+    fn stats(&self) -> LinkStats {
+        let path = self.connection.stats().path;
+        let (large_packets, mtu) = self.path.packet_size(|policy| policy.status());
+        LinkStats {
+            rtt: path.rtt,
+            congestion_window: path.cwnd,
+            mtu: mtu.min(path.current_mtu),
+            large_packets,
+            lost_packets: self.path.lost_packets(path.lost_packets),
+            sent_packets: path.sent_packets,
+            carrier: self.carrier,
+            segmentation_offload: self.common.ports.upgrade().is_some_and(|p| p.has_offload()),
+        }
+    }
+
+    fn is_backlogged(&self) -> bool {
+        // Half a congestion window delays nothing by more than half an RTT.
+        let bulk = self.streams.flow.bulk_bytes();
+        bulk > 0 && bulk > self.connection.stats().path.cwnd / 2
+    }
+
+    fn info(&self) -> ConnectionInfo {
+        let alpn = alpn(&self.connection);
+        // The wire version, without its extensions.
+        let protocol = alpn.split(|byte| *byte == b'+').next();
+        let chain = self.chain();
+        ConnectionInfo {
+            remote: Some(canonical(self.connection.remote_address())),
+            certificates: chain.iter().map(|certificate| certificate.to_vec()).collect(),
+            protocol: String::from_utf8_lossy(protocol.unwrap_or_default()).into_owned(),
+            ..ConnectionInfo::default()
+        }
+    }
+
+    fn echo(&self) -> Echo {
+        let dialled = self.peer == ShownBy::Acceptor;
+        let handshakes = if dialled { self.handshakes().load(Ordering::Relaxed) } else { 0 };
+        let (stats, echo) = (self.connection.stats(), self.path.echo());
+        let (lost_packets, lost_bytes) = (stats.path.lost_packets, stats.path.lost_bytes);
+        let sizes = Sizes { lost_packets, lost_bytes, ..echo.sizes };
+        let (heard, sent) = (stats.udp_rx.datagrams, stats.udp_tx.datagrams);
+        Echo { heard, sent, handshakes, sizes, ..echo }
+    }
+
+    fn probe(&self, probe: Probe) {
+        if probe == Probe::OtherPort
+            && self.peer == ShownBy::Acceptor
+            && self.carrier == Carrier::Udp
+        {
+            self.path.try_other_port(|avoid| self.common.ports.upgrade()?.spare(avoid));
+        } else if probe != Probe::Ping {
+            self.path.end_trial();
+        }
+        self.path.on_probe(probe);
+        // Fails if the peer takes no datagrams. Then QUIC's own probes remain.
+        let _ = self.connection.send_datagram(PROBE);
+    }
+}
+
+fn alpn(connection: &Connection) -> Vec<u8> {
+    let data = connection.handshake_data();
+    data.and_then(|any| any.downcast::<HandshakeData>().ok()?.protocol).unwrap_or_default()
+}
+
+/// An IPv4 address as such. A socket for both families shows it as an IPv6 address.
+pub(super) fn canonical(mut address: SocketAddr) -> SocketAddr {
+    address.set_ip(address.ip().to_canonical());
+    address
+}

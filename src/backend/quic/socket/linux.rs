@@ -1,0 +1,185 @@
+//! A UDP port on Linux whose send buffer cannot be blocked by dead hosts.
+//!
+//! A packet for a dead host on the local subnet waits 3 s for ARP or neighbour discovery, and Linux charges it to the
+//! sending socket for that time. A few such hosts fill the send buffer, and then nothing leaves for any peer. The packets
+//! cannot be taken back. Nor can they be withheld, because a new peer is as silent as a dead one until it gets a packet.
+//!
+//! So when such packets have filled a socket, the node binds another one to the same port, and sends from that. Peers and
+//! firewalls see no change. The kernel limits what waits for each host (`unres_qlen_bytes`), and frees it by itself.
+//!
+//! A socket that is full because the link is busy is not replaced: that backpressure keeps the interface's queue short.
+
+mod group;
+mod offload;
+mod unanswered;
+
+use std::io::{self, ErrorKind, IoSliceMut};
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Once};
+use std::task::{Context, Poll, Waker};
+use std::time::Instant;
+
+use quinn::udp::{RecvMeta, Transmit, UdpSocketState};
+use quinn::{AsyncUdpSocket, UdpPoller};
+use socket2::SockRef;
+use tokio::io::Interest;
+use tokio::net::UdpSocket;
+use tokio::sync::Notify;
+
+use group::Group;
+use offload::Offload;
+use unanswered::{SILENCE, Unanswered};
+
+use super::poller::Poller;
+use crate::util::sync::{Mutex, RwLock};
+
+/// One UDP port, for one quinn endpoint.
+#[derive(Debug)]
+pub(super) struct Socket {
+    /// Locked before the mutexes below.
+    group: RwLock<Group>,
+    udp: UdpSocketState,
+    offload: Offload,
+    unanswered: Mutex<Unanswered>,
+    /// Whether senders have to wait. A stale value costs one more attempt.
+    full: AtomicBool,
+    /// Wakes the senders that wait for a socket which has been replaced.
+    replaced: Notify,
+    /// The receiving task, which has to poll each new socket.
+    receiver: Mutex<Waker>,
+    warning: Once,
+}
+
+impl Socket {
+    /// Takes over a bound socket. Must be called within a tokio runtime.
+    pub(super) fn new(socket: std::net::UdpSocket) -> io::Result<Self> {
+        let udp = UdpSocketState::new((&socket).into())?;
+        Ok(Self {
+            offload: Offload::new(udp.max_gso_segments()),
+            udp,
+            unanswered: Mutex::new(Unanswered::new(SockRef::from(&socket).send_buffer_size()?)),
+            group: RwLock::new(Group::new(socket)?),
+            full: AtomicBool::new(false),
+            replaced: Notify::new(),
+            receiver: Mutex::new(Waker::noop().clone()),
+            warning: Once::new(),
+        })
+    }
+
+    /// Sends without asking tokio, which takes a new socket for full until its next poll.
+    fn send(&self, socket: &UdpSocket, transmit: &Transmit<'_>) -> io::Result<()> {
+        self.offload.send(transmit, |transmit| self.udp.try_send(socket.into(), transmit))?;
+        self.unanswered.lock().sent(transmit.destination.ip(), transmit.contents.len());
+        Ok(())
+    }
+
+    #[cold]
+    fn send_when_full(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        let mut group = self.group.write();
+        let blocked = self.unanswered.lock().may_block(Instant::now());
+        if blocked {
+            self.replace(&mut group);
+        }
+        let socket = group.sender();
+        let send = || self.send(socket, transmit);
+        // Only an attempt through tokio clears the readiness that `writable` waits for.
+        let sent = send().or_else(|_| socket.try_io(Interest::WRITABLE, send));
+        let full = sent.as_ref().is_err_and(|error| error.kind() == ErrorKind::WouldBlock);
+        self.full.store(full, Ordering::Relaxed);
+        sent
+    }
+
+    fn replace(&self, group: &mut Group) {
+        match group.replace_sender() {
+            Ok(()) => {
+                tracing::debug!("replaced a UDP socket whose send buffer was full of packets for unreachable hosts");
+                self.unanswered.lock().clear(Instant::now());
+                self.receiver.lock().wake_by_ref();
+                self.replaced.notify_waiters();
+            }
+            Err(error) => self.warning.call_once(|| {
+                tracing::warn!(
+                    %error,
+                    "cannot open another UDP socket on the node's port, so dead peers may delay the others"
+                );
+            }),
+        }
+    }
+
+    async fn writable(self: Arc<Self>) -> io::Result<()> {
+        let replaced = self.replaced.notified();
+        let socket = Arc::clone(self.group.read().sender());
+        tokio::select! {
+            ready = socket.writable() => ready?,
+            () = replaced => {}
+            // By then a host may count as silent, or a replacement that failed may work.
+            () = tokio::time::sleep(SILENCE) => {}
+        }
+        self.full.store(false, Ordering::Relaxed);
+        Ok(())
+    }
+}
+
+impl AsyncUdpSocket for Socket {
+    fn create_io_poller(self: Arc<Self>) -> Pin<Box<dyn UdpPoller>> {
+        Poller::boxed(move || {
+            self.full.load(Ordering::Relaxed).then(|| Arc::clone(&self).writable())
+        })
+    }
+
+    fn try_send(&self, transmit: &Transmit<'_>) -> io::Result<()> {
+        let sent = self.send(self.group.read().sender(), transmit);
+        match sent {
+            Err(error) if error.kind() == ErrorKind::WouldBlock => self.send_when_full(transmit),
+            sent => sent,
+        }
+    }
+
+    fn poll_recv(
+        &self,
+        cx: &mut Context<'_>,
+        buffers: &mut [IoSliceMut<'_>],
+        metas: &mut [RecvMeta],
+    ) -> Poll<io::Result<usize>> {
+        let group = self.group.read();
+        for socket in group.receivers() {
+            while socket.poll_recv_ready(cx)?.is_ready() {
+                let mut count = 0;
+                // An error concerns one packet. Passed on, it would end the endpoint.
+                let _ = socket.try_io(Interest::READABLE, || {
+                    count = self.udp.recv(socket.into(), buffers, metas)?;
+                    // A short read has emptied the socket. Saying so saves the system call that would find it out.
+                    if count < buffers.len() { Err(ErrorKind::WouldBlock.into()) } else { Ok(()) }
+                });
+                if count == 0 {
+                    continue;
+                }
+                let (now, mut unanswered) = (Instant::now(), self.unanswered.lock());
+                for from_one in metas[..count].chunk_by(|a, b| a.addr == b.addr) {
+                    unanswered.heard(from_one[0].addr.ip(), now);
+                }
+                return Poll::Ready(Ok(count));
+            }
+        }
+        self.receiver.lock().clone_from(cx.waker());
+        Poll::Pending
+    }
+
+    fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.group.read().sender().local_addr()
+    }
+
+    fn max_transmit_segments(&self) -> usize {
+        self.offload.max_segments()
+    }
+
+    fn max_receive_segments(&self) -> usize {
+        self.udp.gro_segments()
+    }
+
+    fn may_fragment(&self) -> bool {
+        self.udp.may_fragment()
+    }
+}

@@ -1,0 +1,50 @@
+//! What the CLI shares with the library. Not a public API.
+
+pub use crate::config::values::{duration, listen, lookalike, size};
+use crate::config::{Config, ConfigBuilder, Tcp};
+use crate::error::BindError;
+use crate::identity::Identity;
+pub use crate::identity::faults::Part;
+pub use crate::identity::pem::{Blocks, may_hold_key, read_file};
+pub use crate::identity::report::{Issuer, Report};
+pub use crate::identity::system_time;
+pub use crate::messaging::handlers::Served;
+pub use crate::util::text::{escape, escape_truncated, needs_escape};
+pub use crate::wire::address::{GUESSING_SYSTEM, VISITOR_PREFIX};
+pub use crate::wire::call::LIST;
+
+/// Checks what [`bind`](crate::ClusterTransport::bind) checks, without opening a socket.
+///
+/// # Errors
+/// Those of `bind` that concern the advertised address and the certificate.
+pub fn check_binding(config: &Config, identity: &Identity) -> Result<(), BindError> {
+    let mut bound = config.bind;
+    bound.set_port(bound.port().max(1));
+    config.check_identity(identity, &config.address(bound)?)
+}
+
+/// The warnings about `config` for a node with this identity.
+pub fn warnings(config: &Config, identity: &Identity) -> Vec<String> {
+    config.warnings_with(identity)
+}
+
+/// Checks that a certificate in DER covers a host.
+///
+/// # Errors
+/// The names that it covers instead.
+pub fn covers(certificate: &[u8], host: &str) -> Result<(), crate::NameMismatch> {
+    crate::identity::verify_peer_name(&[certificate.into()], host)
+}
+
+/// Reads the setting `tcp`.
+///
+/// # Errors
+/// The words that it takes.
+pub fn tcp(text: &str) -> Result<Tcp, String> {
+    crate::config::settings::tcp(text)
+}
+
+/// Makes every dial go to `addresses`, whatever the peer's own is.
+pub fn dial_at(config: ConfigBuilder, addresses: &[std::net::SocketAddr]) -> ConfigBuilder {
+    config.dial_at(addresses)
+}

@@ -1,0 +1,72 @@
+//! Queues gossip, and writes its lane.
+
+use std::sync::atomic::Ordering;
+
+use serde::Serialize;
+
+use crate::backend::Link;
+use crate::error::{AssociationError, SendError};
+use crate::peer::Peer;
+use crate::peer::channel::Channel;
+use crate::peer::outbound::{Refused, Wake};
+use crate::peer::shared::refusal;
+use crate::wire::frame::RemoteTellRef;
+use crate::wire::lane::Lane;
+
+impl Peer {
+    /// Queues a raw gossip message. Never blocks or waits. If the gossip queue is full, its oldest messages are dropped.
+    ///
+    /// Prefer a [`GossipTopic`](crate::GossipTopic). Raw gossip is encoded with bincode, which has
+    /// [several limitations](Self::call). And all raw gossip of a node has one message type, so you cannot use it alongside a
+    /// membership adapter.
+    ///
+    /// While the peer is unreachable, a message stays queued for up to [`retention`](crate::ConfigBuilder::retention), and may
+    /// reach the peer after a restart. So put a timestamp into messages that can become stale.
+    ///
+    /// # Errors
+    /// [`Encode`](SendError::Encode), [`TooLarge`](SendError::TooLarge) or [`ShuttingDown`](SendError::ShuttingDown).
+    /// [`Membership`](SendError::Membership) if this node's membership adapter exchanges gossip with the peer.
+    pub fn send_gossip<G: Serialize + ?Sized>(&self, gossip: &G) -> Result<(), SendError<()>> {
+        if self.0.has_adapter.load(Ordering::Relaxed) {
+            return Err(SendError::Membership(()));
+        }
+        self.gossip_pushed(self.0.gossip.push(gossip))
+    }
+
+    /// Queues a packet of a membership adapter.
+    #[cfg(any(feature = "foca", feature = "chitchat"))]
+    pub(crate) fn send_membership(&self, packet: &[u8]) -> Result<(), SendError<()>> {
+        self.note_adapter();
+        self.gossip_pushed(self.0.gossip.push(serde_bytes::Bytes::new(packet)))
+    }
+
+    /// Notes that the peer runs a membership adapter.
+    #[cfg(any(feature = "foca", feature = "chitchat"))]
+    pub(crate) fn note_adapter(&self) {
+        self.0.has_adapter.store(true, Ordering::Relaxed);
+    }
+
+    /// Queues a message of a gossip topic.
+    pub(crate) fn send_topic(
+        &self,
+        topic: &'static str,
+        message: &RemoteTellRef<'_>,
+    ) -> Result<(), SendError<()>> {
+        self.gossip_pushed(self.0.gossip.push_topic(topic, message))
+    }
+
+    fn gossip_pushed(&self, pushed: Result<Wake, Refused>) -> Result<(), SendError<()>> {
+        if pushed.map_err(|refused| refusal(refused, ()))? == Wake::Driver {
+            self.0.wake.notify_one();
+        }
+        Ok(())
+    }
+}
+
+pub(crate) async fn write<L: Link>(
+    channel: &Channel<L>,
+    epoch: u64,
+) -> Result<(), AssociationError> {
+    let (gossip, topics) = (&channel.peer.gossip, channel.extensions.topics);
+    channel.write_lane(Lane::Gossip, 0, &gossip.ready, || gossip.take(epoch, topics)).await
+}

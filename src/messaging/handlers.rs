@@ -1,0 +1,90 @@
+//! [`Handlers`]: all that the application has set to receive with.
+
+use std::future::ready;
+use std::sync::{Arc, Weak};
+
+use serde::{Deserialize, Serialize};
+
+use crate::messaging::gossip::GossipHandlers;
+use crate::messaging::rpc::call::handler::CallHandler;
+use crate::messaging::rpc::feed::server::FeedHandler;
+use crate::messaging::rpc::stream::handler::StreamHandler;
+use crate::messaging::rpc::typed_stream::TypedStreamHandler;
+use crate::messaging::tell::routes::Routes;
+use crate::payload::cbor;
+use crate::peer::pipeline::Pipeline;
+use crate::peer::pipeline::table::{Entry, RequestKind, Table};
+use crate::wire::call::{LIST, Response, response};
+
+pub(crate) struct Handlers {
+    pub(crate) pipeline: Arc<Pipeline>,
+    pub(crate) tells: Arc<Routes>,
+    pub(crate) gossip: GossipHandlers,
+    pub(crate) calls: Table<CallHandler>,
+    /// Apart from `calls`, because a node without those grants its peers fewer streams.
+    list: Arc<Entry<CallHandler>>,
+    pub(crate) streams: Table<StreamHandler>,
+    pub(crate) typed_streams: Table<TypedStreamHandler>,
+    pub(crate) feeds: Arc<Table<FeedHandler>>,
+}
+
+/// One handler in the response to [`LIST`].
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Served {
+    /// `call`, `feed`, `typed_stream`, `byte_stream`, `tell` or `gossip`.
+    pub kind: String,
+    /// `None` for the handler of all other tells.
+    pub name: Option<String>,
+}
+
+impl Handlers {
+    pub(crate) fn new() -> Arc<Self> {
+        let pipeline = Arc::<Pipeline>::default();
+        let (gossip, calls, streams, typed_streams, feeds) = Default::default();
+        let tells = Routes::new(&pipeline);
+        Arc::new_cyclic(|handlers: &Weak<Self>| {
+            let handlers = handlers.clone();
+            let handler = CallHandler::new(
+                Ok,
+                move |_, _| ready(handlers.upgrade().map(|all| all.served()).unwrap_or_default()),
+                |served| {
+                    let encoded = response(|buf| cbor::encode_sharing(&Ok::<_, ()>(served), buf));
+                    encoded.map(Response::Typed).map_err(|error| error.to_string())
+                },
+            );
+            let list = Arc::new(Entry::new(RequestKind::Call, Some(LIST), handler));
+            Self { pipeline, tells, gossip, calls, list, streams, typed_streams, feeds }
+        })
+    }
+
+    /// The application's handler of this name, or else the node's own.
+    pub(crate) fn call(&self, name: &str) -> Option<Arc<Entry<CallHandler>>> {
+        self.calls.get(name).or_else(|| (name == LIST).then(|| Arc::clone(&self.list)))
+    }
+
+    fn served(&self) -> Vec<Served> {
+        let by_kind = [
+            ("call", self.calls.registrations()),
+            ("feed", self.feeds.registrations()),
+            ("typed_stream", self.typed_streams.registrations()),
+            ("byte_stream", self.streams.registrations()),
+            ("tell", self.tells.registrations()),
+            ("gossip", self.gossip.topics.registrations()),
+        ];
+        let all = by_kind.iter().flat_map(|(kind, all)| all.iter().map(move |one| (*kind, one)));
+        all.map(|(kind, one)| Served { kind: kind.into(), name: one.name().map(Into::into) })
+            .collect()
+    }
+
+    /// Drops the inbox for gossip, because the node has ended.
+    pub(crate) fn end(&self) {
+        self.gossip.inbox.remove();
+    }
+
+    /// Whether the peer may open more than one bidirectional stream.
+    pub(crate) fn accept_bidi(&self) -> bool {
+        let none =
+            self.calls.is_empty() && self.streams.is_empty() && self.typed_streams.is_empty();
+        !(none && self.feeds.is_empty() && self.pipeline.serving.initialized())
+    }
+}

@@ -1,0 +1,363 @@
+//! [`Call`]: an RPC to a peer.
+//!
+//! Where the CPU time goes:
+//!
+//! * **Concurrent small calls** have a flat profile. The kernel, quinn, tokio and the allocator each take a tenth to a
+//!   sixth.
+//! * **Back-to-back calls** spend a third of their CPU time in the kernel. The rest is spread over quinn, tokio and this
+//!   library.
+
+pub(crate) mod batch;
+mod client;
+mod exchange;
+pub(crate) mod handler;
+mod join;
+mod response;
+pub(crate) mod server;
+pub(crate) mod trace;
+
+use std::fmt;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::time::Instant;
+
+use self::client::Options;
+use self::exchange::Exchange;
+use crate::error::{CallError, Limit};
+use crate::payload::context::CallContext;
+use crate::peer::Peer;
+use crate::peer::batches::Ticket;
+use crate::peer::limits::{CallsOfName, DEFAULT_TIMEOUT};
+use crate::peer::pipeline::intercept::Failure;
+use crate::peer::pipeline::stats::Measured;
+use crate::peer::pipeline::table::RequestKind;
+use crate::peer::pipeline::{Outgoing, nesting};
+use crate::util::tasks;
+use crate::wire::bidi::Tier;
+use crate::wire::message::{Appended, Message};
+use crate::wire::typed::is_error;
+use crate::wire::{MAX_FRAME, call, codec};
+
+/// The future of one raw call, returned by [`Peer::call`]. Its typed counterpart is [`MethodCall`](crate::MethodCall).
+///
+/// The call starts when the future is first polled, for example by `.await`, `tokio::spawn` or `join_all`. From then on it runs
+/// until it completes or its deadline passes, even if you stop polling it, so it holds up no other call. The future keeps the
+/// response until you poll it again. Dropping the future cancels the call.
+#[must_use = "await it to make the call"]
+pub struct Call<A> {
+    peer: Peer,
+    request: Result<Message, CallError>,
+    options: Options,
+    context: CallContext,
+    of_name: Arc<CallsOfName>,
+    /// These two as seen from the task that made the call.
+    tier: Tier,
+    hooks: u8,
+    decode: fn(Bytes) -> Result<A, CallError>,
+    /// Set when the call begins.
+    running: Option<Running>,
+}
+
+/// For how long an unreachable peer fails a request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FailFast {
+    Never,
+    /// While another node could still take the request.
+    UntilSent,
+    Always,
+}
+
+/// What the attempts of a call to a group have in common.
+#[derive(Clone, Copy)]
+pub(crate) struct Attempts {
+    pub(crate) deadline: Instant,
+    pub(crate) fail_fast: FailFast,
+    /// These two as seen from the task that made the call.
+    pub(crate) tier: Tier,
+    pub(crate) hooks: u8,
+}
+
+enum Running {
+    Exchange(Exchange),
+    /// It has taken the [shortcut](join) into a batch. The limit is set if it fails with `TooMany`.
+    Joined(Ticket, Measured, Option<Limit>),
+}
+
+impl<A> fmt::Debug for Call<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Call({})", self.peer.address())
+    }
+}
+
+impl<A> Call<A> {
+    /// Sets the call's deadline to `limit` after its first poll, in place of the default of 10 s. The deadline includes all
+    /// waiting. If the call's [context](Self::with_context) has an earlier deadline, that one applies.
+    pub fn within(mut self, limit: Duration) -> Self {
+        self.options.within = Some(limit);
+        self
+    }
+
+    /// Sends the values of `context` with the call. If `context` has a deadline, it replaces the default of 10 s.
+    pub fn with_context(mut self, context: &CallContext) -> Self {
+        self.context.clone_from(context);
+        self
+    }
+
+    /// Makes the call fail with [`CallError::Unreachable`] as soon as the peer is not [reachable](Peer::is_reachable). By
+    /// default a call waits for the peer until its deadline. Use this when another node can take the request.
+    ///
+    /// If there is no connection yet, the call waits 1 s for the handshake, or 3 s if [`tcp`](crate::ConfigBuilder::tcp) is
+    /// enabled. After each such failure the node keeps dialling the peer for [`retention`](crate::ConfigBuilder::retention), so
+    /// later calls succeed once the peer is back.
+    pub fn fail_fast(mut self) -> Self {
+        self.options.fail_fast = FailFast::Always;
+        self
+    }
+
+    pub(crate) fn of_group(
+        mut self,
+        Attempts { deadline, fail_fast, tier, hooks }: Attempts,
+    ) -> Self {
+        self.context = std::mem::take(&mut self.context).until(deadline);
+        (self.options.fail_fast, self.tier, self.hooks) = (fail_fast, tier, hooks);
+        self
+    }
+
+    pub(crate) fn peer(&self) -> &Peer {
+        &self.peer
+    }
+
+    /// Says that the payload is a typed one, which is unpacked for an older peer.
+    pub(crate) fn typed(mut self) -> Self {
+        self.options.typed = true;
+        self
+    }
+
+    /// The limit that the call has reached, if it has failed with `TooMany`.
+    pub(crate) fn limit(&self) -> Option<Limit> {
+        match self.running.as_ref()? {
+            Running::Exchange(exchange) => exchange.limit(),
+            Running::Joined(.., limit) => *limit,
+        }
+    }
+
+    /// Does not wait for the application's calls, on either node.
+    #[cfg(any(feature = "openraft", feature = "openraft-0_10"))]
+    pub(crate) fn reserved(mut self) -> Self {
+        self.tier = Tier::Reserved;
+        self
+    }
+
+    fn begin(&mut self) -> Running {
+        let (options, hooks) = (self.options, self.hooks);
+        let tier = match (self.tier, nesting::enter()) {
+            (Tier::Reserved, _) | (_, Some(Tier::OUTERMOST)) => Some(self.tier),
+            (_, nested) => nested,
+        };
+        // Nothing reads what is left behind.
+        let mut request = std::mem::replace(&mut self.request, Err(CallError::Expired));
+        let context = match (std::mem::take(&mut self.context), options.within) {
+            (context, None) if context.deadline().is_some() => context,
+            (context, within) => context.within(within.unwrap_or(DEFAULT_TIMEOUT)),
+        };
+        let (kind, declared, peer, of_name) =
+            (RequestKind::Call, options.typed, &self.peer, &self.of_name);
+        let outgoing = Outgoing { kind, name: &of_name.name, declared, peer, context, tier, hooks };
+        if let Some(batch) = peer.0.batches.newest()
+            && let Ok(request) = &mut request
+            && let Some((ticket, measured)) = outgoing.try_send(|context, tier| {
+                join::try_join(&peer.0, &batch, request, context, of_name, tier, options)
+            })
+        {
+            return Running::Joined(ticket, measured, None);
+        }
+        let (context, peer, of_name) = (outgoing.context, peer.clone(), Arc::clone(of_name));
+        Running::Exchange(Exchange::new(&self.peer.0.limits().watchdog, |progress| {
+            Box::pin(async move {
+                let outgoing = Outgoing {
+                    kind,
+                    name: &of_name.name,
+                    declared,
+                    peer: &peer,
+                    context,
+                    tier,
+                    hooks,
+                };
+                let run = |context, tier| {
+                    client::run(&peer.0, request, context, &of_name, tier, options, progress)
+                };
+                outgoing.send(run, outcome(declared)).await
+            })
+        }))
+    }
+}
+
+impl<A> Future for Call<A> {
+    type Output = Result<A, CallError>;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        // A loop of calls that fail at once must let other tasks run.
+        ready!(tasks::poll_budget(cx));
+        tasks::use_budget(1);
+        let this = &mut *self;
+        let running = match &mut this.running {
+            Some(running) => running,
+            None => {
+                let running = this.begin();
+                this.running.insert(running)
+            }
+        };
+        let (peer, of_name, decode) = (&this.peer, &this.of_name, this.decode);
+        let result = match running {
+            Running::Exchange(exchange) => ready!(exchange.poll(cx)),
+            Running::Joined(ticket, measured, limit) => {
+                let result = ready!(Pin::new(ticket).poll(cx)).and_then(|response| {
+                    client::conclude(response, of_name).map_err(|(error, reached)| {
+                        *limit = matches!(error, CallError::TooMany).then_some(reached);
+                        error
+                    })
+                });
+                measured.end_if_failed(&result, outcome(this.options.typed));
+                result.map(|response| (response, std::mem::take(measured)))
+            }
+        };
+        // The released variant has no field for the name.
+        if matches!(result, Err(CallError::NoHandler))
+            && !of_name.reported.swap(true, Ordering::Relaxed)
+            && peer.0.node.may_log(Instant::now().into_std())
+        {
+            tracing::warn!(peer = %peer.address(), name = ?of_name.name, "the peer has no handler for this call");
+        }
+        let (response, mut measured) = result?;
+        let decoded = decode(response);
+        measured.end(decoded.as_ref().map(drop).map_err(Failure::from));
+        Poll::Ready(decoded)
+    }
+}
+
+/// Tells the application's errors from its other responses.
+fn outcome(typed: bool) -> fn(&Bytes) -> Result<(), Failure> {
+    match typed {
+        true => |response| if is_error(response) { Err(Failure::APPLICATION) } else { Ok(()) },
+        false => |_| Ok(()),
+    }
+}
+
+impl Peer {
+    /// Makes a raw call: sends `request` to the handler that the peer has set for `name` with
+    /// [`on_call`](crate::ClusterTransport::on_call), and waits for the response. Prefer a [`Method`](crate::Method), which
+    /// checks the types and lets them change.
+    ///
+    /// The deadline is 10 s, unless you set another with [`within`](Call::within). The request is never sent twice, so the
+    /// handler runs at most once. Queueing, load shedding and cancellation work as described at
+    /// [`Method::call`](crate::Method::call).
+    ///
+    /// The request is encoded at once, and the [`Call`] holds that copy until it is sent.
+    ///
+    /// ```no_run
+    /// # use std::time::Duration;
+    /// # async fn example(peer: cluster_quic::Peer) -> Result<(), cluster_quic::CallError> {
+    /// let value: Option<String> = peer.call("kv/get", "some key").await?;
+    /// let soon: Option<String> = peer.call("kv/get", "key").within(Duration::from_secs(1)).await?;
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// Dropping a call cancels its handler on the other node. So if you call several nodes and need only the first response,
+    /// detach the other calls to let them finish:
+    ///
+    /// ```no_run
+    /// # async fn put(replicas: &[cluster_quic::Peer], value: &str) -> Result<(), &'static str> {
+    /// let mut puts = tokio::task::JoinSet::new();
+    /// for peer in replicas {
+    ///     puts.spawn(peer.call::<()>("kv/put", value));
+    /// }
+    /// while let Some(put) = puts.join_next().await {
+    ///     if let Ok(Ok(())) = put {
+    ///         puts.detach_all();
+    ///         return Ok(());
+    ///     }
+    /// }
+    /// Err("no replica has answered")
+    /// # }
+    /// ```
+    ///
+    /// # bincode
+    /// The request and the response are encoded with bincode, which sends neither field names nor types. That has these
+    /// consequences:
+    ///
+    /// * Both nodes must use exactly the same types. Otherwise a value can change without an error: `21_i32` arrives as
+    ///   `42_u32`.
+    /// * Values can also change without an error in an enum with `#[serde(skip)]` on a variant, and in a struct with
+    ///   `skip_serializing_if`. The latter logs a warning.
+    /// * `#[serde(flatten)]`, tagged and untagged enums and `serde_json::Value` fail with an error. So does a field that you
+    ///   add later, even if it has a default.
+    /// * A decoded value may take up to 32 MiB, and may be nested up to 128 levels deep.
+    ///
+    /// # Errors
+    /// [`CallError`] says what happened, and whether the peer may have handled the call.
+    pub fn call<A: DeserializeOwned>(
+        &self,
+        name: &str,
+        request: &(impl Serialize + ?Sized),
+    ) -> Call<A> {
+        let decode = |response: Bytes| {
+            tasks::before_serde(response.len());
+            codec::decode(&response).map_err(|error| CallError::Decode(error.to_string()))
+        };
+        self.calling(name, |buf| codec::encode(request, buf).map(|()| None), decode)
+    }
+
+    /// Like [`call`](Self::call), but the request and the response are bytes. The peer sets its handler with
+    /// [`on_call_bytes`](crate::ClusterTransport::on_call_bytes). Prefer a [`Method`](crate::Method), unless you bring your own
+    /// encoding.
+    ///
+    /// This method copies the request. [`call_shared`](Self::call_shared) avoids that copy for large requests.
+    ///
+    /// # Errors
+    /// The errors of [`call`](Self::call).
+    pub fn call_bytes(&self, name: &str, request: impl AsRef<[u8]>) -> Call<Bytes> {
+        self.calling(name, |buf| call::put_copied(request.as_ref(), buf), Ok)
+    }
+
+    /// Like [`call_bytes`](Self::call_bytes), but sends a request of more than 64 KiB without copying it. The node keeps a
+    /// reference to the request until the peer has received it.
+    ///
+    /// A [`Method`](crate::Method) avoids the copy with [`shared_bytes`](crate::shared_bytes).
+    ///
+    /// # Errors
+    /// The errors of [`call`](Self::call).
+    #[doc(alias = "zero_copy")]
+    pub fn call_shared(&self, name: &str, request: Bytes) -> Call<Bytes> {
+        self.calling(name, |buf| Ok(call::put_shared(request, buf)), Ok)
+    }
+
+    pub(crate) fn calling<A>(
+        &self,
+        name: &str,
+        payload: impl FnOnce(&mut BytesMut) -> Appended,
+        decode: fn(Bytes) -> Result<A, CallError>,
+    ) -> Call<A> {
+        let request =
+            call::request(name, &trace::current(), payload).map_err(CallError::unsendable);
+        Call {
+            peer: self.clone(),
+            request,
+            options: Options { within: None, fail_fast: FailFast::Never, typed: false },
+            context: CallContext::new(),
+            of_name: self.0.limits().calls_of(if name.len() > MAX_FRAME { "" } else { name }),
+            // A handler may spawn a call and return. Such a chain holds no permits, and may be of any length.
+            tier: nesting::enter().unwrap_or(Tier::OUTERMOST),
+            hooks: nesting::hooks(),
+            decode,
+            running: None,
+        }
+    }
+}

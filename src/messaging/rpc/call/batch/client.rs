@@ -1,0 +1,127 @@
+//! The calling side of a batch: sends the requests, hands out the responses, and passes cancellations on.
+
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use tokio::io::ReadBuf;
+use tokio::time::{Instant, sleep_until};
+
+use crate::backend::{BidiError, ReceiveHalf, SendHalf};
+use crate::error::{AssociationError, CallError};
+use crate::messaging::rpc::call::response::{explain, receive_response};
+use crate::messaging::rpc::messages::{keeping, read_exact, receive, write_all};
+use crate::peer::PeerCore;
+use crate::peer::batches::{Batch, Terms};
+use crate::util::tasks::{after_ready_tasks, until};
+use crate::wire::batch::{BatchId, HEAD, Index, OPENING, put_opening, read_response_head};
+use crate::wire::bidi::Kind;
+
+/// The task of a batch. If its runtime drops it, the calls fail.
+pub(crate) struct Client {
+    pub(crate) batch: Arc<Batch>,
+    pub(crate) out: Box<dyn SendHalf>,
+    pub(crate) arriving: Box<dyn ReceiveHalf>,
+}
+
+impl Client {
+    /// Ends when no call waits any more. Dropping the stream then cancels whatever the peer still runs.
+    pub(crate) async fn run(mut self) {
+        after_ready_tasks().await;
+        let Self { batch, out, arriving } = &mut self;
+        let exchange = async {
+            let ended = tokio::select! {
+                biased;
+                sent = send(batch, &mut **out) => sent,
+                received = receive_responses(batch, &mut **arriving) => received,
+            };
+            if let Err(error) = ended {
+                batch.fail(&explain(error, &*batch.link).await);
+            }
+        };
+        let deadlines = async {
+            while let Some(next) = batch.expire(Instant::now()) {
+                sleep_until(next).await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = exchange => {}
+            () = deadlines => {}
+        }
+    }
+}
+
+/// Receives a moved response for its call, unless that has ended.
+pub(crate) fn on_moved(
+    peer: &Arc<PeerCore>,
+    id: BatchId,
+    index: Index,
+    mut arriving: impl ReceiveHalf,
+) -> Option<()> {
+    let batch = peer.batches.get(id)?;
+    let (mut call, link, core) = (batch.take(index)?, Arc::clone(&batch.link), Arc::clone(peer));
+    batch.changed.notify_one();
+    // Not a task of the connection, because what has arrived can be read after its end.
+    peer.node.runtime.spawn(async move {
+        let Terms { tier, deadline, .. } = call.terms;
+        let receiving = pin!(async {
+            match receive_response(&mut arriving, &core, tier).await {
+                Ok(response) => Ok(response),
+                Err(error) => Err(CallError::ConnectionLost(explain(error, &*link).await)),
+            }
+        });
+        tokio::select! {
+            biased;
+            () = call.owner.closed() => {}
+            reply = until(Some(deadline), receiving) => call.end(reply.unwrap_or(Err(CallError::DeadlinePassed))),
+        }
+    });
+    Some(())
+}
+
+impl Drop for Client {
+    fn drop(&mut self) {
+        self.batch.fail(&AssociationError::ShuttingDown);
+    }
+}
+
+async fn send(batch: &Batch, out: &mut dyn SendHalf) -> Result<(), BidiError> {
+    let requests = batch.seal(Instant::now());
+    let len: usize = requests.iter().map(|request| request.message.len()).sum();
+    let mut copies = BytesMut::with_capacity(HEAD + OPENING + len);
+    put_opening(&mut copies, Kind::Batch, batch.id, requests.len() as u8);
+    requests.iter().for_each(|request| copies.extend_from_slice(&request.message.buf));
+    if !batch.is_over() {
+        write_all(out, keeping(copies, requests)).await?;
+    }
+    while !batch.is_over() {
+        // The peer stops this direction after its last response, which may still be on its way.
+        let _ = write_all(out, batch.take_cancelled().into()).await;
+        batch.changed.notified().await;
+    }
+    Ok(())
+}
+
+async fn receive_responses(batch: &Batch, arriving: &mut dyn ReceiveHalf) -> Result<(), BidiError> {
+    loop {
+        let mut head = [0; HEAD];
+        let mut begun = ReadBuf::new(&mut head);
+        poll_fn(|cx| arriving.poll_read(cx, &mut begun)).await?;
+        let begun = begun.filled().len();
+        if begun == 0 {
+            // The other responses have moved, or are past their deadlines.
+            return Err(BidiError::Link(batch.link.closed().await));
+        }
+        read_exact(arriving, &mut head[begun..]).await?;
+        let (index, len) = read_response_head(head).ok_or(BidiError::Reset(0))?;
+        let response = receive(arriving, len).await?.freeze();
+        if let Some(call) = batch.take(index) {
+            call.end(Ok(response));
+        }
+        if batch.is_over() {
+            return Ok(());
+        }
+    }
+}

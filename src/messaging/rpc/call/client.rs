@@ -1,0 +1,340 @@
+//! The calling side of a call: waits for a permit and a connection, sends the request, and reads the response.
+
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::FailFast;
+use super::batch::client::Client;
+use super::exchange::Progress;
+use super::response::{explain, receive_response};
+use crate::backend::{BidiError, Traffic};
+use crate::error::{AssociationError, CallError, Limit};
+use crate::messaging::rpc::messages::write_message;
+use crate::payload::context::CallContext;
+use crate::peer::PeerCore;
+use crate::peer::active_link::{CallStream, DynLink, admit};
+use crate::peer::batches::{Reply, Terms, Ticket};
+use crate::peer::limits::{CallLimits, CallsOfName, DEFAULT_TIMEOUT, Held};
+use crate::peer::permits::Permit;
+use crate::util::tasks::{after, until};
+use crate::wire::batch::MAX_MESSAGE;
+use crate::wire::bidi::{Kind, Tier};
+use crate::wire::call::{
+    MAX_CONCURRENCY, is_success, read_response, set_time_left, unpack_request, with_values,
+};
+use crate::wire::control::Extensions;
+use crate::wire::frame::CHUNK;
+use crate::wire::message::Message;
+
+/// Slower calls are not batched. `max_calls` holds them to a rate at which their streams cost little. And on an overloaded callee
+/// their responses would wait for the batch's task, behind all handlers that are ready to run.
+const SLOW_CALL: Duration = Duration::from_millis(25);
+
+#[derive(Clone, Copy)]
+pub(super) struct Options {
+    pub(super) within: Option<Duration>,
+    pub(super) fail_fast: FailFast,
+    /// Whether the payload is a typed one.
+    pub(super) typed: bool,
+}
+
+/// A call that is being made.
+struct Attempt {
+    /// `None` once it is being sent, because no call is sent twice.
+    request: Option<Held>,
+    typed: bool,
+    /// Whether it carries the values of a context.
+    has_values: bool,
+    tier: Tier,
+    deadline: Instant,
+    /// The error if the deadline passes now.
+    on_timeout: CallError,
+    /// The limit behind a `TooMany` now.
+    limit: Limit,
+    progress: Progress,
+}
+
+/// How a request travels.
+enum Started {
+    Alone(Held, CallStream),
+    InBatch(Ticket),
+}
+
+/// Notes whether a call was slow, however it ends.
+struct Timed<'a>(&'a CallsOfName, Instant);
+
+impl Drop for Timed<'_> {
+    fn drop(&mut self) {
+        self.0.is_slow.store(self.1.elapsed() > SLOW_CALL, Ordering::Relaxed);
+    }
+}
+
+pub(super) async fn run(
+    peer: &PeerCore,
+    request: Result<Message, CallError>,
+    context: CallContext,
+    of_name: &CallsOfName,
+    tier: Tier,
+    Options { fail_fast, typed, .. }: Options,
+    progress: Progress,
+) -> Result<Bytes, CallError> {
+    let mut request = request?;
+    let (deadline, has_values) =
+        (context.deadline().unwrap_or_else(|| after(DEFAULT_TIMEOUT)), context.has_values());
+    if has_values {
+        request = with_values(request, context.values()).map_err(CallError::unsendable)?;
+    }
+    let (on_timeout, limit) = (CallError::TooMany, Limit::MaxCalls);
+    let mut call =
+        Attempt { request: None, typed, has_values, tier, deadline, on_timeout, limit, progress };
+    let watched = (fail_fast != FailFast::Never).then_some(peer);
+    let until_sent = (fail_fast == FailFast::UntilSent).then(|| call.progress.clone());
+    let result = until(
+        Some(deadline),
+        pin!(async {
+            if peer.gossip.is_closed() {
+                return Err(CallError::ShuttingDown);
+            }
+            let unreachable = |reason| CallError::Unreachable { reason, sent: false };
+            if let Some(reason) = watched.and_then(PeerCore::why_unreachable) {
+                return Err(unreachable(reason));
+            }
+            let limits = &peer.limits().outgoing;
+            let admitted =
+                unless_unreachable(pin!(call.admit(limits, of_name, request)), watched, None).await;
+            let permit = admitted.map_err(unreachable)??;
+            let mut tried = None;
+            loop {
+                call.on_timeout = CallError::NotConnected(None);
+                let link = unless_unreachable(pin!(peer.link(tried.as_ref())), watched, None).await;
+                let link = link.map_err(unreachable)?.map_err(|_| CallError::ShuttingDown)?;
+                let result = unless_unreachable(
+                    pin!(call.send(peer, &link, of_name, &permit)),
+                    watched,
+                    Some(&|| until_sent.as_ref().is_some_and(Progress::is_sent)),
+                )
+                .await;
+                let sent = call.request.is_none();
+                let result = result.map_err(|reason| CallError::Unreachable { reason, sent })?;
+                // If the connection ended before the request was sent, wait for the next one.
+                if sent || !matches!(result, Err(CallError::ConnectionLost(_))) {
+                    return result;
+                }
+                tried = Some(Arc::downgrade(&link));
+            }
+        }),
+    )
+    .await;
+    result.unwrap_or(Err(call.on_timeout)).map_err(|error| {
+        let status = peer.status();
+        match error {
+            // The calls in flight wait for a connection themselves.
+            CallError::TooMany if status.link.is_none() && !call.progress.is_sent() => {
+                CallError::NotConnected(status.why_not_connected())
+            }
+            CallError::TooMany => {
+                call.progress.on_limit(call.limit);
+                CallError::TooMany
+            }
+            CallError::NotConnected(_) => CallError::NotConnected(status.why_not_connected()),
+            error => error,
+        }
+    })
+}
+
+impl Attempt {
+    /// Waits for a permit, and for capacity if the request is large. Fails if the call is shed.
+    async fn admit(
+        &mut self,
+        limits: &CallLimits,
+        of_name: &CallsOfName,
+        request: Message,
+    ) -> Result<Permit, CallError> {
+        limits.count.fetch_add(1, Ordering::Relaxed);
+        let large_since = (request.len() > CHUNK).then(Instant::now);
+        let permit = limits.permits.admit(self.tier, of_name.id, self.deadline).await;
+        let permit = permit.ok_or(CallError::TooMany)?;
+        if permit.is_spare() {
+            self.tier = Tier::Spare;
+        }
+        self.limit = Limit::LargeRequests;
+        self.request = Some(limits.budgets(self.tier).hold(request, &permit).await);
+        match large_since {
+            Some(since) if !permit.fits(since, self.deadline) => Err(CallError::TooMany),
+            _ => Ok(permit),
+        }
+    }
+
+    /// Sends the request over `link`, and waits for the response.
+    async fn send(
+        &mut self,
+        peer: &PeerCore,
+        link: &Arc<dyn DynLink>,
+        of_name: &CallsOfName,
+        permit: &Permit,
+    ) -> Result<Bytes, CallError> {
+        let (extensions, limits) = (link.extensions(), &peer.limits().outgoing);
+        if !extensions.bidi || (self.has_values && !extensions.services) {
+            return Err(CallError::Unsupported);
+        }
+        if let Some(request) = self.request.as_mut().filter(|_| self.typed && !extensions.packed) {
+            unpack_request(&mut request.message).map_err(CallError::unsendable)?;
+        }
+        (self.on_timeout, self.limit) = (CallError::TooMany, Limit::MaxCalls);
+        let admitted = admit(&**link, link.call_limit(&limits.permits), self.tier).await;
+        let _permit = admitted.map_err(CallError::ConnectionLost)?;
+        let started = self.start(peer, link, of_name, permit).await?;
+        let _timed = Timed(of_name, Instant::now());
+        let response = match started {
+            Started::Alone(request, stream) => {
+                Box::pin(self.exchange(request, stream, peer, &**link, permit)).await?
+            }
+            Started::InBatch(ticket) => ticket.await?,
+        };
+        conclude(response, of_name).map_err(|(error, limit)| {
+            self.limit = limit;
+            error
+        })
+    }
+
+    /// Makes the call on a stream of its own.
+    async fn exchange(
+        &self,
+        request: Held,
+        (mut out, mut arriving): CallStream,
+        peer: &PeerCore,
+        link: &dyn DynLink,
+        permit: &Permit,
+    ) -> Reply {
+        let exchange = async {
+            write_message(&mut *out, request, &peer.node).await?;
+            out.finish();
+            receive_response(&mut *arriving, peer, self.tier).await
+        };
+        let error = match exchange.await {
+            Ok(response) => {
+                permit.finish(is_success(&response, self.typed));
+                return Ok(response);
+            }
+            Err(error) => error,
+        };
+        let is_reset = matches!(error, BidiError::Reset(_));
+        match explain(error, link).await {
+            // The deadline's timer does not fire while the caller's runtime is blocked.
+            AssociationError::Protocol(_) if is_reset && Instant::now() >= self.deadline => {
+                Err(CallError::DeadlinePassed)
+            }
+            reason => Err(CallError::ConnectionLost(reason)),
+        }
+    }
+
+    /// Joins a batch, begins one, or opens a stream for this call alone.
+    async fn start(
+        &mut self,
+        peer: &PeerCore,
+        link: &Arc<dyn DynLink>,
+        of_name: &CallsOfName,
+        permit: &Permit,
+    ) -> Result<Started, CallError> {
+        let (extensions, batches, outgoing) =
+            (link.extensions(), &peer.batches, &peer.limits().outgoing);
+        let cost =
+            self.request.as_ref().and_then(|request| cost(&request.message, of_name, self.tier));
+        let mut room = None;
+        if let Some(cost) = cost.filter(|_| extensions.batches && peer.node.config.call_batches) {
+            let open = batches.newest().filter(|batch| Arc::ptr_eq(&batch.link, link));
+            if let Some(ticket) =
+                open.and_then(|batch| batch.join(cost, || self.take_request(extensions, permit)))
+            {
+                return Ok(Started::InBatch(ticket));
+            }
+            // A call that has no company does not wait for any.
+            if outgoing.permits.in_use() > 1 {
+                room = batches.size(&**link).checked_sub(cost).filter(|room| *room >= cost);
+            }
+        }
+        let (mut out, arriving) = link.open_call().await.map_err(CallError::ConnectionLost)?;
+        let call = self.take_request(extensions, permit).ok_or(CallError::Expired)?;
+        if let Some(room) = room {
+            out.set_traffic(Traffic::Batch);
+            let (batch, ticket) = batches.begin(link, room, call);
+            peer.node.runtime.spawn(Client { batch, out, arriving }.run());
+            return Ok(Started::InBatch(ticket));
+        }
+        if self.tier == Tier::Reserved {
+            out.set_traffic(Traffic::ReservedCall);
+        }
+        Ok(Started::Alone(call.0, (out, arriving)))
+    }
+
+    /// Completes the request, which counts as sent from now on. `None` if the deadline has passed.
+    fn take_request(&mut self, extensions: Extensions, permit: &Permit) -> Option<(Held, Terms)> {
+        let (now, Self { tier, typed, deadline, .. }) = (Instant::now(), &*self);
+        let terms =
+            Terms { permit: Arc::clone(permit), tier: *tier, typed: *typed, deadline: *deadline };
+        // A timeout polls its future before its timer.
+        let mut request = self.request.take_if(|_| now < terms.deadline)?;
+        self.progress.on_sent();
+        stamp(&mut request.message, extensions.tier(terms.tier), permit, now, terms.deadline);
+        self.on_timeout = CallError::DeadlinePassed;
+        Some((request, terms))
+    }
+}
+
+/// How many bytes of a batch a call takes; `None` if it needs a stream of its own.
+pub(super) fn cost(request: &Message, of_name: &CallsOfName, tier: Tier) -> Option<usize> {
+    let cost = request.len().max(of_name.response_len.load(Ordering::Relaxed));
+    let is_quick = !of_name.is_slow.load(Ordering::Relaxed);
+    (cost <= MAX_MESSAGE && tier != Tier::Reserved && is_quick).then_some(cost)
+}
+
+/// Completes a request that is sent `now`.
+pub(super) fn stamp(
+    request: &mut Message,
+    tier: Tier,
+    permit: &Permit,
+    now: Instant,
+    deadline: Instant,
+) {
+    permit.start(now);
+    Kind::Call(tier).write_into(&mut request.buf);
+    set_time_left(&mut request.buf, deadline.saturating_duration_since(now));
+}
+
+/// Returns the payload of a response, or else the error and the limit that a `TooMany` stands for.
+pub(super) fn conclude(
+    response: Bytes,
+    of_name: &CallsOfName,
+) -> Result<Bytes, (CallError, Limit)> {
+    of_name.response_len.store(response.len(), Ordering::Relaxed);
+    read_response(response).map_err(|(refusal, text)| {
+        let limit =
+            if text == MAX_CONCURRENCY { Limit::MaxConcurrency } else { Limit::TotalMemory };
+        (CallError::refused(refusal, text), limit)
+    })
+}
+
+/// Runs `work`, unless the `watched` peer becomes unreachable first. Work that uses a connection passes `on_link`, which says whether
+/// it goes on all the same.
+async fn unless_unreachable<T>(
+    mut work: Pin<&mut impl Future<Output = T>>,
+    watched: Option<&PeerCore>,
+    on_link: Option<&(dyn Fn() -> bool + Sync)>,
+) -> Result<T, AssociationError> {
+    let Some(peer) = watched else { return Ok(work.await) };
+    // Boxed, to keep the future of other calls small.
+    Box::pin(async {
+        let reason = tokio::select! {
+            biased;
+            done = work.as_mut() => return Ok(done),
+            reason = peer.unreachable(on_link.is_some()) => reason,
+        };
+        if on_link.is_some_and(|goes_on| goes_on()) { Ok(work.await) } else { Err(reason) }
+    })
+    .await
+}

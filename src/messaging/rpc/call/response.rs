@@ -1,0 +1,38 @@
+//! Receives a response that has a stream of its own, whether its call came alone or in a batch.
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use tokio::time::timeout;
+
+use crate::backend::{BidiError, ReceiveHalf};
+use crate::error::AssociationError;
+use crate::messaging::rpc::messages::{read_exact, receive_message};
+use crate::peer::PeerCore;
+use crate::peer::active_link::DynLink;
+use crate::wire::bidi::{Tier, announced};
+use crate::wire::frame::PREFIX;
+
+/// How long a peer that resets calls may take to close the connection as well. It does both when it ends.
+const CLOSE_GRACE: Duration = Duration::from_secs(1);
+
+pub(super) async fn receive_response(
+    arriving: &mut dyn ReceiveHalf,
+    peer: &PeerCore,
+    tier: Tier,
+) -> Result<Bytes, BidiError> {
+    let mut prefix = [0; PREFIX];
+    read_exact(arriving, &mut prefix[..]).await?;
+    let len = announced(prefix).ok_or(BidiError::Reset(0))?;
+    let capacity = peer.limits().outgoing.budgets(tier).received.grant(len).await;
+    receive_message(arriving, len, capacity.as_ref(), &peer.node.buffers).await
+}
+
+/// Why a stream has ended before its response.
+pub(super) async fn explain(error: BidiError, link: &dyn DynLink) -> AssociationError {
+    if let BidiError::Link(reason) = error {
+        return reason;
+    }
+    let closed = Box::pin(timeout(CLOSE_GRACE, link.closed())).await;
+    closed.unwrap_or_else(|_| AssociationError::Protocol("the peer reset a call".into()))
+}

@@ -1,0 +1,77 @@
+//! Frames of one subscription that go to the byte stream together.
+
+use bytes::{Bytes, BytesMut};
+use serde::Serialize;
+use tokio::sync::mpsc::{Permit, Sender};
+
+use crate::messaging::rpc::frame::{HEADER, Header, Kind};
+use crate::payload::cbor::{self, Arrays};
+use crate::util::text::{MAX_ERROR_BYTES, truncate};
+
+/// It is sent when it is dropped, so that a panic of the handler's stream loses no earlier item.
+pub(crate) struct Batch<'a> {
+    slot: Option<Permit<'a, Bytes>>,
+    id: u64,
+    buf: BytesMut,
+    /// The length of the whole frames in `buf`.
+    len: usize,
+}
+
+impl<'a> Batch<'a> {
+    /// Waits for a slot in the queue first, so that the number of encoded copies is bounded. `None` if the stream has ended.
+    pub(crate) async fn new(queue: &'a Sender<Bytes>, id: u64, capacity: usize) -> Option<Self> {
+        let slot = Some(queue.reserve().await.ok()?);
+        Some(Self { slot, id, buf: BytesMut::with_capacity(capacity), len: 0 })
+    }
+
+    #[inline]
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    /// If `value` cannot be encoded, pushes [`Kind::Failed`] instead and returns `None`.
+    pub(crate) fn push_value(
+        &mut self,
+        kind: Kind,
+        value: &impl Serialize,
+        arrays: Arrays,
+    ) -> Option<Header> {
+        self.begin();
+        match cbor::encode_with(arrays, value, &mut self.buf) {
+            Ok(_) => Some(self.end(kind)),
+            Err(error) => {
+                self.push_text(Kind::Failed, &format!("cannot encode the response: {error}"));
+                None
+            }
+        }
+    }
+
+    pub(crate) fn push_text(&mut self, kind: Kind, text: &str) {
+        self.begin();
+        self.buf.extend_from_slice(truncate(text, MAX_ERROR_BYTES).as_bytes());
+        self.end(kind);
+    }
+
+    #[inline]
+    fn begin(&mut self) {
+        self.buf.truncate(self.len);
+        self.buf.extend_from_slice(&[0; HEADER]);
+    }
+
+    #[inline]
+    fn end(&mut self, kind: Kind) -> Header {
+        let header = Header { kind, id: self.id, len: self.buf.len() - self.len - HEADER };
+        self.buf[self.len..][..HEADER].copy_from_slice(&header.encode());
+        self.len = self.buf.len();
+        header
+    }
+}
+
+impl Drop for Batch<'_> {
+    fn drop(&mut self) {
+        self.buf.truncate(self.len);
+        if let Some(slot) = self.slot.take() {
+            slot.send(std::mem::take(&mut self.buf).freeze());
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Sends the items of one subscription, until its stream or the node ends.
+
+use std::future::{pending, poll_fn};
+use std::pin::{Pin, pin};
+use std::sync::{Arc, Weak};
+use std::task::Poll;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_core::Stream;
+use serde::Serialize;
+use tokio::sync::{mpsc, watch};
+use tokio::task::{coop, yield_now};
+use tokio::time::{Instant, timeout_at};
+
+use super::batch::Batch;
+use crate::error::CallError;
+use crate::messaging::rpc::frame::{HEADER, Kind, SHUTTING_DOWN};
+use crate::node_state::{Node, OpenSubscription};
+use crate::payload::cbor::Arrays;
+use crate::peer::pipeline::intercept::Failure;
+use crate::util::tasks::{TURN, after_ready_tasks};
+use crate::wire::frame::PIECE;
+
+/// How long a shutdown waits for more credit. Items with credit have no time limit, or a busy host would lose them.
+const GRACE: Duration = Duration::from_millis(250);
+/// How much credit the last items may take, because an endless stream may always be ready.
+const GRACE_CREDIT: u64 = 1 << 20;
+/// A batch ends after a [`TURN`], because the handler's stream may compute each item. After so many items, the clock is read only
+/// once in as many.
+const ITEMS_PER_CLOCK: u32 = 16;
+/// So many bytes fit one system call. A few more would need a second one.
+const MAX_BATCH: usize = 60_000;
+
+/// The sending side of one subscription.
+#[derive(Clone)]
+pub(crate) struct Out {
+    pub(crate) node: Arc<Node>,
+    pub(crate) id: u64,
+    pub(crate) frames: mpsc::Sender<Bytes>,
+    /// Overtakes `frames`, so that a new subscriber does not wait for the items of others.
+    pub(crate) accepted: mpsc::Sender<u64>,
+    /// The byte stream holds one reference, and each of its subscriptions of a finite feed another.
+    pub(crate) finite: Weak<()>,
+    /// All credit so far.
+    pub(crate) granted: watch::Receiver<u64>,
+    pub(crate) used: u64,
+    pub(crate) arrays: Arrays,
+    /// The length of the last batch. The next one is likely to be the same.
+    pub(crate) batch_len: usize,
+    /// When the task last let the runtime poll for IO.
+    pub(crate) turn_began: Instant,
+    pub(crate) outcome: Result<(), Failure>,
+}
+
+/// The shutdown has ended a subscription before its stream did.
+struct Interrupted;
+
+impl Out {
+    /// Sends what `handler` returns. `split` tells an item from an error that ends them.
+    pub(crate) async fn serve<S: Stream, T: Serialize, E: Serialize>(
+        mut self,
+        handler: impl Future<Output = Result<S, E>>,
+        split: impl Fn(S::Item) -> Result<T, E> + Copy,
+        finite: bool,
+    ) -> Result<(), Failure> {
+        let open = OpenSubscription::new(&self.node, finite);
+        let _finite = self.finite.upgrade().filter(|_| finite);
+        let shutting_down = self.node.shutting_down();
+        let mut stop = pin!(async { if finite { pending().await } else { shutting_down.await } });
+        let served = async {
+            let items = tokio::select! {
+                biased;
+                items = handler => items,
+                () = &mut stop => return Err(Interrupted),
+            };
+            match items {
+                Ok(items) => self.forward(pin!(items), split, stop).await?,
+                Err(error) => {
+                    self.outcome = Err(Failure::APPLICATION);
+                    if let Some(mut batch) = Batch::new(&self.frames, self.id, 0).await {
+                        self.node.as_origin(|| batch.push_value(Kind::Error, &error, self.arrays));
+                    }
+                }
+            }
+            Ok(())
+        };
+        if served.await.is_err() {
+            open.interrupt();
+            // Otherwise the byte stream ends now, which every release takes for a lost connection.
+            if self.finite.strong_count() > 1 {
+                self.send_text(Kind::Failed, SHUTTING_DOWN).await;
+            }
+            return Err(Failure::from(&CallError::ShuttingDown));
+        }
+        self.outcome
+    }
+
+    async fn forward<S: Stream, T: Serialize, E: Serialize>(
+        &mut self,
+        mut items: Pin<&mut S>,
+        split: impl Fn(S::Item) -> Result<T, E> + Copy,
+        mut stop: Pin<&mut impl Future<Output = ()>>,
+    ) -> Result<(), Interrupted> {
+        let _ = self.accepted.send(self.id).await;
+        loop {
+            let next = async {
+                self.credit().await;
+                poll_fn(|cx| items.as_mut().poll_next(cx)).await
+            };
+            // Sending is outside of this, so that no item is dropped.
+            let next = tokio::select! {
+                biased;
+                () = &mut stop => break,
+                next = next => next,
+            };
+            if !self.send_batch(next, items.as_mut(), split, u64::MAX).await {
+                return Ok(());
+            }
+        }
+        let (deadline, limit) = (Instant::now() + GRACE, self.used + GRACE_CREDIT);
+        loop {
+            if self.used >= limit {
+                return Err(Interrupted);
+            }
+            timeout_at(deadline, self.credit()).await.map_err(|_| Interrupted)?;
+            let ready = poll_fn(|cx| match items.as_mut().poll_next(cx) {
+                // Without a budget, even a full channel is pending.
+                Poll::Pending if coop::has_budget_remaining() => Poll::Ready(Err(Interrupted)),
+                Poll::Pending => {
+                    cx.waker().wake_by_ref();
+                    Poll::Pending
+                }
+                Poll::Ready(next) => Poll::Ready(Ok(next)),
+            });
+            let next = ready.await?;
+            if !self.send_batch(next, items.as_mut(), split, limit).await {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Waits for credit.
+    async fn credit(&mut self) {
+        let used = self.used;
+        if self.granted.wait_for(|granted| *granted > used).await.is_err() {
+            // The subscription is cancelled, and its task is being aborted.
+            pending().await
+        }
+    }
+
+    /// Sends `next`, and the items that are ready while the used credit is below `limit`. Returns whether the subscription
+    /// goes on.
+    async fn send_batch<S: Stream, T: Serialize, E: Serialize>(
+        &mut self,
+        mut next: Option<S::Item>,
+        mut items: Pin<&mut S>,
+        split: impl Fn(S::Item) -> Result<T, E>,
+        limit: u64,
+    ) -> bool {
+        let Some(mut batch) = Batch::new(&self.frames, self.id, self.batch_len).await else {
+            return false;
+        };
+        let (begun, limit) = (Instant::now(), limit.min(*self.granted.borrow()));
+        // Subscriptions take turns while the queue is full, so a quiet one waits for a batch of each.
+        let sharing = if self.frames.capacity() == 0 { self.frames.strong_count() / 2 } else { 1 };
+        let room = MAX_BATCH / sharing.max(1);
+        for count in 1.. {
+            let header = match next.map(&split) {
+                Some(Ok(item)) => batch.push_value(Kind::Item, &item, self.arrays),
+                Some(Err(error)) => {
+                    self.node.as_origin(|| batch.push_value(Kind::Error, &error, self.arrays));
+                    self.outcome = Err(Failure::APPLICATION);
+                    return false;
+                }
+                None => {
+                    batch.push_text(Kind::End, "");
+                    return false;
+                }
+            };
+            let Some(header) = header else {
+                self.outcome = Err(Failure::FAILED);
+                return false;
+            };
+            self.used += header.cost();
+            self.batch_len = batch.len().min(PIECE);
+            let is_due = count < ITEMS_PER_CLOCK || count % ITEMS_PER_CLOCK == 0;
+            let is_late = is_due && begun.elapsed() > TURN;
+            if self.used >= limit || batch.len() + HEADER + header.len > room || is_late {
+                break;
+            }
+            match poll_fn(|cx| Poll::Ready(items.as_mut().poll_next(cx))).await {
+                Poll::Ready(ready) => next = ready,
+                // The stream may only have yielded, and be ready at the next poll.
+                Poll::Pending => break,
+            }
+        }
+        drop(batch);
+        // Gossip may need this thread. But a yield lets the connection run dry, so each batch would end in a short system call.
+        if self.turn_began.elapsed() > TURN {
+            yield_now().await;
+            self.turn_began = Instant::now();
+        } else {
+            after_ready_tasks().await;
+        }
+        true
+    }
+
+    pub(crate) async fn send_text(&self, kind: Kind, text: &str) {
+        if let Some(mut batch) = Batch::new(&self.frames, self.id, 0).await {
+            batch.push_text(kind, text);
+        }
+    }
+}

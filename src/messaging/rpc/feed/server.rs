@@ -1,0 +1,182 @@
+//! Serves the subscriptions of one peer.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::io;
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
+use tokio::io::{AsyncWriteExt, BufReader, BufWriter};
+use tokio::sync::{mpsc, watch};
+use tokio::task::JoinSet;
+
+use super::outlet::Out;
+use crate::error::CallError;
+use crate::messaging::rpc::frame::{
+    Frame, Kind, MAX_REQUEST, MAX_SUBSCRIPTIONS, Run, WINDOW, breach,
+};
+use crate::messaging::rpc::stream::{ByteStream, StreamReader};
+use crate::payload::cbor::Arrays;
+use crate::peer::Peer;
+use crate::peer::pipeline::Pipeline;
+use crate::peer::pipeline::intercept::Failure;
+use crate::peer::pipeline::table::{Entry, RequestKind, Table};
+use crate::util::tasks::BoxFuture;
+use crate::wire::codec::Fields;
+use crate::wire::context::MAX_ENCODED;
+use crate::wire::control::Extensions;
+use crate::wire::frame::PIECE;
+
+/// How many batches of frames may wait for the stream, for all subscriptions together.
+const QUEUE: usize = 16;
+/// A smaller batch is copied, because its buffer may be much larger.
+const LARGE_BATCH: usize = PIECE / 2;
+
+pub(crate) type FeedHandler = Box<dyn Fn(Peer, Bytes, Out) -> Handling + Send + Sync>;
+/// Returns how the items have ended, or else the error that is still to be sent.
+pub(crate) type Handling = BoxFuture<'static, Result<Result<(), Failure>, CallError>>;
+
+pub(crate) async fn serve(
+    stream: ByteStream,
+    pipeline: Arc<Pipeline>,
+    feeds: Arc<Table<FeedHandler>>,
+) {
+    let (from, extensions) = (stream.peer().clone(), stream.extensions);
+    let node = from.0.node.public();
+    let (reader, writer) = stream.into_split();
+    let (mut reader, mut writer) = (BufReader::new(reader), BufWriter::new(writer));
+    let (frames, mut queue) = mpsc::channel::<Bytes>(QUEUE);
+    let (accepted, mut accepts) = mpsc::channel(QUEUE);
+    let weak_frames = frames.downgrade();
+    let reading = async {
+        // From the shutdown on, the queue ends with the last subscription.
+        let open = async {
+            node.shutting_down().await;
+            drop(frames);
+            pending().await
+        };
+        tokio::select! {
+            biased;
+            read = dispatch(&mut reader, &from, (pipeline, feeds), weak_frames, accepted, extensions) => read,
+            never = open => never,
+        }
+    };
+    let writing = async {
+        let accept = |id| Frame { kind: Kind::Accepted, id, body: Bytes::new() };
+        loop {
+            let batch = tokio::select! {
+                biased;
+                Some(id) = accepts.recv() => {
+                    accept(id).write(&mut writer).await?;
+                    None
+                }
+                batch = queue.recv() => match batch {
+                    Some(batch) => Some(batch),
+                    None => break,
+                },
+            };
+            // The batch's own subscription may have been accepted after `accepts` was polled.
+            while let Ok(id) = accepts.try_recv() {
+                accept(id).write(&mut writer).await?;
+            }
+            let has_accepted = batch.is_none();
+            match batch.unwrap_or_default() {
+                large if large.len() >= LARGE_BATCH => {
+                    writer.flush().await?;
+                    writer.get_mut().write_owned(large).await?;
+                }
+                small => writer.write_all(&small).await?,
+            }
+            if has_accepted || queue.is_empty() {
+                writer.flush().await?;
+            }
+        }
+        writer.shutdown().await
+    };
+    if let Err(error) = tokio::try_join!(reading, writing) {
+        tracing::debug!(%error, "subscriptions have ended");
+    }
+}
+
+async fn dispatch(
+    reader: &mut BufReader<StreamReader>,
+    from: &Peer,
+    handlers: (Arc<Pipeline>, Arc<Table<FeedHandler>>),
+    frames: mpsc::WeakSender<Bytes>,
+    accepted: mpsc::Sender<u64>,
+    extensions: Extensions,
+) -> io::Result<()> {
+    let node = from.0.node.public();
+    let (mut tasks, mut open) = (JoinSet::new(), BTreeMap::new());
+    let finite = Arc::new(());
+    let mut run = Run::default();
+    loop {
+        let Some(Frame { kind, id, mut body }) = run.next() else {
+            let Some(next) = Run::read(reader, MAX_REQUEST + MAX_ENCODED + 3).await? else {
+                return Ok(());
+            };
+            run = next;
+            continue;
+        };
+        while tasks.try_join_next().is_some() {}
+        match kind {
+            Kind::Subscribe | Kind::SubscribeWithContext
+                if open.len() < MAX_SUBSCRIPTIONS && !open.contains_key(&id) =>
+            {
+                let mut fields = Fields::of(&body);
+                let malformed = |_| breach("a malformed request");
+                let context = if kind == Kind::Subscribe {
+                    &[]
+                } else {
+                    fields.bytes().map_err(malformed)?
+                };
+                let name = fields.text("").map_err(malformed)?;
+                // The end of the byte stream is on its way to the subscriber.
+                let Some(frames) = frames.upgrade() else { continue };
+                let (credit, granted) = watch::channel(WINDOW);
+                let out = Out {
+                    node: Arc::clone(node),
+                    id,
+                    frames,
+                    accepted: accepted.clone(),
+                    finite: Arc::downgrade(&finite),
+                    granted,
+                    used: 0,
+                    arrays: if extensions.packed { Arrays::Packed } else { Arrays::Plain },
+                    batch_len: 0,
+                    turn_began: tokio::time::Instant::now(),
+                    outcome: Ok(()),
+                };
+                let (from, name) = (from.clone().with_opening(context), name.to_owned());
+                let (request, (pipeline, feeds)) =
+                    (body.slice_ref(fields.rest()), handlers.clone());
+                let task = tasks.spawn(async move {
+                    let run = |entry: Arc<Entry<FeedHandler>>, from| {
+                        (entry.handler)(from, request, out.clone())
+                    };
+                    let (subject, lookup) = ((RequestKind::Feed, &*name), || feeds.get(&name));
+                    let served = match out.node.is_running() {
+                        true => pipeline.serve(subject, from, lookup, run, |ended| *ended).await,
+                        false => Err(pipeline.reject(CallError::ShuttingDown)),
+                    };
+                    match served.as_ref().map_err(Kind::of_error) {
+                        Err((Kind::Refused, text)) if !extensions.services => {
+                            out.send_text(Kind::Failed, text).await
+                        }
+                        Err((kind, text)) => out.send_text(kind, text).await,
+                        Ok(_) => {}
+                    }
+                });
+                open.insert(id, (task, credit));
+            }
+            Kind::Credit => {
+                let more = body.try_get_u64().map_err(|_| breach("malformed credit"))?;
+                if let Some((_, credit)) = open.get(&id) {
+                    credit.send_modify(|granted| *granted = granted.saturating_add(more));
+                }
+            }
+            Kind::Cancel => open.remove(&id).into_iter().for_each(|(task, _)| task.abort()),
+            _ => return Err(breach("an unexpected frame")),
+        }
+    }
+}

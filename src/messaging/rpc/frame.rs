@@ -1,0 +1,266 @@
+//! The frames on the byte stream of subscriptions, and on those of typed streams.
+
+use std::io;
+
+use bytes::{Buf, Bytes, BytesMut};
+use serde::Serialize;
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+use crate::error::{AssociationError, CallError};
+use crate::payload::cbor::{self, Arrays};
+use crate::util::text::escape_truncated;
+use crate::wire::FrameError;
+use crate::wire::codec::put_bytes;
+use crate::wire::frame::PIECE;
+
+/// The credit with which a subscription begins, in bytes.
+pub(crate) const WINDOW: u64 = 64 * 1024;
+/// The longest frame from a subscriber.
+pub(crate) const MAX_REQUEST: usize = 64 * 1024;
+pub(crate) const MAX_SUBSCRIPTIONS: usize = 4096;
+/// The reason with which a server that shuts down refuses or ends a subscription, while it drains others.
+pub(crate) const SHUTTING_DOWN: &str = "the node is shutting down";
+/// The reason with which a server ends a stream at its deadline.
+pub(crate) const DEADLINE_PASSED: &str = "the deadline has passed";
+/// The reason with which a subscriber ends a subscription whose context the server would lose.
+pub(crate) const UNSUPPORTED: &str = "the peer takes no context";
+/// Small frames are read in runs of up to this size. Larger ones bypass the buffer.
+pub(crate) const READ_BUFFER: usize = 16 * 1024;
+pub(crate) const HEADER: usize = 13;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Subscribe = 0,
+    Credit = 1,
+    Cancel = 2,
+    Accepted = 3,
+    Item = 4,
+    End = 5,
+    Error = 6,
+    NoHandler = 7,
+    Undecodable = 8,
+    Failed = 9,
+    /// Only for a peer with the extension.
+    SubscribeWithContext = 10,
+    Refused = 11,
+}
+
+impl Kind {
+    /// The kind and the body of the frame that ends a subscription with `error`.
+    pub(crate) fn of_error(error: &CallError) -> (Self, &str) {
+        match error {
+            CallError::NoHandler => (Self::NoHandler, ""),
+            CallError::ShuttingDown => (Self::NoHandler, SHUTTING_DOWN),
+            CallError::DeadlinePassed | CallError::Expired => (Self::Failed, DEADLINE_PASSED),
+            CallError::Refused(text) => (Self::Refused, text),
+            CallError::QuestionRefused(text) => (Self::Undecodable, text),
+            error => (Self::Failed, error.refusal().1),
+        }
+    }
+}
+
+pub(crate) struct Frame {
+    pub(crate) kind: Kind,
+    pub(crate) id: u64,
+    pub(crate) body: Bytes,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct Header {
+    pub(crate) kind: Kind,
+    pub(crate) id: u64,
+    /// Of the body.
+    pub(crate) len: usize,
+}
+
+impl Header {
+    /// The credit that the frame takes. An empty item takes memory too.
+    #[inline]
+    pub(crate) fn cost(self) -> u64 {
+        if self.kind == Kind::Item { self.len as u64 + 64 } else { 0 }
+    }
+
+    #[inline]
+    pub(crate) fn encode(self) -> [u8; HEADER] {
+        let mut header = [self.kind as u8; HEADER];
+        header[1..9].copy_from_slice(&self.id.to_be_bytes());
+        // A payload is shorter than 16 MiB.
+        header[9..].copy_from_slice(&(self.len as u32).to_be_bytes());
+        header
+    }
+
+    /// `None` if it is incomplete or of no known kind.
+    #[inline]
+    fn decode(bytes: &[u8]) -> Option<Self> {
+        use Kind::*;
+        const KINDS: [Kind; 12] = [
+            Subscribe,
+            Credit,
+            Cancel,
+            Accepted,
+            Item,
+            End,
+            Error,
+            NoHandler,
+            Undecodable,
+            Failed,
+            SubscribeWithContext,
+            Refused,
+        ];
+        let mut header = &bytes.first_chunk::<HEADER>()?[..];
+        let kind = *KINDS.get(usize::from(header.get_u8()))?;
+        Some(Self { kind, id: header.get_u64(), len: header.get_u32() as usize })
+    }
+}
+
+/// The headers of the whole frames with which `bytes` begin.
+fn headers(mut bytes: &[u8]) -> impl Iterator<Item = Header> {
+    std::iter::from_fn(move || {
+        let header = Header::decode(bytes)?;
+        bytes = bytes[HEADER..].get(header.len..)?;
+        Some(header)
+    })
+}
+
+/// Whole frames of one subscription, in memory of their own. So an unread subscription pins no items of others.
+#[derive(Default)]
+pub(crate) struct Run {
+    pub(crate) id: u64,
+    frames: Bytes,
+    /// Where the next frame begins.
+    at: usize,
+}
+
+impl Run {
+    /// Reads a frame, and those of its subscription that follow in the buffer. Returns `None` at the end of the stream.
+    pub(crate) async fn read(
+        from: &mut (impl AsyncBufRead + Unpin),
+        limit: usize,
+    ) -> io::Result<Option<Self>> {
+        let buffered = from.fill_buf().await?;
+        if buffered.is_empty() {
+            return Ok(None);
+        }
+        let first = headers(buffered).next().filter(|first| first.len <= limit);
+        if let Some(Header { id, .. }) = first {
+            let run = headers(buffered).take_while(|next| next.id == id && next.len <= limit);
+            let frames =
+                Bytes::copy_from_slice(&buffered[..run.map(|next| HEADER + next.len).sum()]);
+            from.consume(frames.len());
+            return Ok(Some(Self { id, frames, at: 0 }));
+        }
+        let mut header = [0; HEADER];
+        from.read_exact(&mut header).await?;
+        let Some(Header { id, len, .. }) = Header::decode(&header).filter(|h| h.len <= limit)
+        else {
+            return Err(breach("unknown or oversized frame"));
+        };
+        // It grows with what arrives, and not with what is announced.
+        let mut frame = Vec::with_capacity(HEADER + len.min(PIECE));
+        frame.extend_from_slice(&header);
+        let mut body = from.take(len as u64);
+        while body.limit() > 0 {
+            if frame.len() == frame.capacity() {
+                frame.reserve_exact(frame.len().min(body.limit() as usize));
+            }
+            if body.read_buf(&mut frame).await? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+        Ok(Some(Self { id, frames: frame.into(), at: 0 }))
+    }
+
+    /// One frame that this node makes up itself.
+    pub(crate) fn of(kind: Kind, text: &str) -> Self {
+        Self { id: 0, frames: Frame::encode(kind, text.as_bytes()), at: 0 }
+    }
+
+    pub(crate) fn headers(&self) -> impl Iterator<Item = Header> {
+        headers(&self.frames[self.at..])
+    }
+
+    /// Takes the next frame if it is an item, and not the last frame. Borrowing it costs much less than a [`Frame`].
+    #[inline]
+    pub(crate) fn inner_item(&mut self) -> Option<&[u8]> {
+        let rest = &self.frames[self.at..];
+        let Header { kind, len, .. } = Header::decode(rest)?;
+        (kind == Kind::Item && HEADER + len < rest.len()).then(|| {
+            self.at += HEADER + len;
+            &rest[HEADER..][..len]
+        })
+    }
+}
+
+impl Iterator for Run {
+    type Item = Frame;
+
+    #[inline]
+    fn next(&mut self) -> Option<Frame> {
+        self.frames.advance(std::mem::take(&mut self.at));
+        let Header { kind, id, len } = Header::decode(&self.frames)?;
+        self.frames.advance(HEADER);
+        // The last frame takes the memory with it.
+        let body = match self.frames.len() == len {
+            true => std::mem::take(&mut self.frames),
+            false => self.frames.split_to(len),
+        };
+        Some(Frame { kind, id, body })
+    }
+}
+
+impl Frame {
+    /// A whole frame of a typed stream, whose id is always 0.
+    pub(crate) fn encode(kind: Kind, body: &[u8]) -> Bytes {
+        [&Header { kind, id: 0, len: body.len() }.encode()[..], body].concat().into()
+    }
+
+    pub(crate) fn encode_value(kind: Kind, value: &impl Serialize) -> Result<Bytes, CallError> {
+        let mut frame = BytesMut::zeroed(HEADER);
+        cbor::encode(value, &mut frame).map_err(CallError::unsendable)?;
+        let header = Header { kind, id: 0, len: frame.len() - HEADER };
+        frame[..HEADER].copy_from_slice(&header.encode());
+        Ok(frame.freeze())
+    }
+
+    #[inline]
+    pub(crate) fn header(&self) -> Header {
+        Header { kind: self.kind, id: self.id, len: self.body.len() }
+    }
+
+    /// The error for a frame that ends a subscription.
+    pub(crate) fn error(&self) -> CallError {
+        let text = || escape_truncated(&String::from_utf8_lossy(&self.body), 1024);
+        let is_shutdown = self.body == SHUTTING_DOWN;
+        match self.kind {
+            Kind::NoHandler if is_shutdown => CallError::ShuttingDown,
+            Kind::Failed if is_shutdown => CallError::ConnectionLost(AssociationError::Goodbye),
+            Kind::Failed if self.body == DEADLINE_PASSED => CallError::DeadlinePassed,
+            Kind::NoHandler if self.body == UNSUPPORTED => CallError::Unsupported,
+            Kind::NoHandler => CallError::NoHandler,
+            Kind::Refused => CallError::Refused(text()),
+            Kind::Undecodable => CallError::QuestionRefused(text()),
+            _ => CallError::Failed(text()),
+        }
+    }
+
+    pub(crate) async fn write(&self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+        to.write_all(&self.header().encode()).await?;
+        to.write_all(&self.body).await
+    }
+}
+
+pub(crate) fn breach(text: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, text)
+}
+
+/// The body of [`Kind::Subscribe`].
+pub(crate) fn request(feed: &str, request: &impl Serialize) -> Result<Bytes, FrameError> {
+    let mut body = BytesMut::new();
+    put_bytes(&mut body, feed.as_bytes());
+    // Its limit is the same for every peer.
+    cbor::encode_with(Arrays::Plain, request, &mut body)?;
+    match body.len() {
+        len if len > MAX_REQUEST => Err(FrameError::TooLarge { len, max: MAX_REQUEST }),
+        _ => Ok(body.freeze()),
+    }
+}

@@ -1,0 +1,207 @@
+//! The reading and the writing half of a byte stream.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::{fmt, io};
+
+use bytes::{Buf, Bytes};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::task::coop;
+
+use crate::backend::{BidiError, Ends, ReceiveHalf, SendHalf, StreamMonitor, Waiting};
+use crate::error::StreamError;
+use crate::messaging::rpc::messages::keeping;
+use crate::peer::active_link::{Guard, RawStream};
+use crate::wire::bidi::{NO_HANDLER, OWN_CODES, REFUSED, SHUTTING_DOWN, TOO_MANY};
+use crate::wire::frame::CHUNK;
+
+/// One direction of a stream. After its end it holds nothing of the connection, however long the application keeps it.
+enum Direction<H: ?Sized> {
+    Open { half: Box<H>, guard: Guard },
+    Ended(Result<(), BidiError>),
+}
+
+pub(super) fn split(raw: RawStream) -> (StreamReader, StreamWriter) {
+    let RawStream { send, receive, monitor, guard, .. } = raw;
+    let direction = Direction::Open { half: receive, guard: Arc::clone(&guard) };
+    let reader = StreamReader { direction, monitor: Arc::clone(&monitor) };
+    let direction = Direction::Open { half: send, guard };
+    (reader, StreamWriter { direction, monitor, verdict: None, finished: false })
+}
+
+/// The read half of a [`ByteStream`](crate::ByteStream). Dropping it before the end of the stream tells the other side to stop
+/// sending.
+pub struct StreamReader {
+    direction: Direction<dyn ReceiveHalf>,
+    monitor: Arc<dyn StreamMonitor>,
+}
+
+impl fmt::Debug for StreamReader {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("StreamReader")
+    }
+}
+
+impl StreamReader {
+    /// Stops reading. The other side's writes then fail with [`StreamError::Reset`], which holds `reason`.
+    pub fn stop(mut self, reason: u32) {
+        if let Direction::Open { half, .. } = &mut self.direction {
+            half.stop(OWN_CODES + u64::from(reason));
+        }
+    }
+
+    pub(crate) fn ends(&self) -> Waiting<Ends> {
+        Arc::clone(&self.monitor).ends()
+    }
+}
+
+impl AsyncRead for StreamReader {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let budget = ready!(coop::poll_proceed(cx));
+        let (before, full) = (buf.filled().len(), buf.remaining() == 0);
+        let read = match &mut self.direction {
+            Direction::Open { half, .. } => ready!(half.poll_read(cx, buf)),
+            Direction::Ended(end) => end.clone(),
+        };
+        if read.is_err() || (buf.filled().len() == before && !full) {
+            self.direction = Direction::Ended(read.clone());
+        }
+        budget.made_progress();
+        Poll::Ready(read.map_err(failed))
+    }
+}
+
+/// The write half of a [`ByteStream`](crate::ByteStream). Dropping it before `shutdown` resets the stream. If you cancel a
+/// `shutdown` that has begun, the other side may still receive every byte.
+pub struct StreamWriter {
+    direction: Direction<dyn SendHalf>,
+    monitor: Arc<dyn StreamMonitor>,
+    /// If this side has opened the stream: whether a handler has accepted it.
+    verdict: Option<Waiting<Result<(), BidiError>>>,
+    finished: bool,
+}
+
+impl fmt::Debug for StreamWriter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("StreamWriter")
+    }
+}
+
+impl StreamWriter {
+    /// Resets this direction of the stream, and discards the bytes that the other side has not received yet. The other side's
+    /// reads then fail with [`StreamError::Reset`], which holds `reason`. Has no effect once `shutdown` has begun.
+    pub fn reset(mut self, reason: u32) {
+        if let Direction::Open { half, .. } = &mut self.direction {
+            half.reset(OWN_CODES + u64::from(reason));
+        }
+    }
+
+    /// Makes `shutdown` wait until a handler has accepted the stream.
+    pub(super) fn await_verdict(&mut self) {
+        self.verdict = Some(Arc::clone(&self.monitor).verdict());
+    }
+
+    /// As `write_all`, without a copy. The transport holds the memory of `bytes` until the last of them is delivered.
+    pub(crate) async fn write_owned(&mut self, mut bytes: Bytes) -> io::Result<()> {
+        while !bytes.is_empty() {
+            let write = poll_fn(|cx| self.poll_piece(cx, bytes.len(), |len| bytes.slice(..len)));
+            match write.await? {
+                0 => return Err(io::ErrorKind::WriteZero.into()),
+                written => bytes.advance(written),
+            }
+        }
+        Ok(())
+    }
+
+    /// Writes up to `len` bytes. `take` returns as many of them as there is capacity for.
+    fn poll_piece<B: AsRef<[u8]> + Send + 'static>(
+        &mut self,
+        cx: &mut Context<'_>,
+        len: usize,
+        take: impl FnOnce(usize) -> B,
+    ) -> Poll<io::Result<usize>> {
+        let budget = ready!(coop::poll_proceed(cx));
+        let written = match (self.finished, len) {
+            (true, _) => Err(io::ErrorKind::BrokenPipe.into()),
+            (false, 0) => Ok(0),
+            (false, _) => ready!(self.poll_send(cx, len, take)).map_err(|error| {
+                self.direction = Direction::Ended(Err(error.clone()));
+                failed(error)
+            }),
+        };
+        budget.made_progress();
+        Poll::Ready(written)
+    }
+
+    fn poll_send<B: AsRef<[u8]> + Send + 'static>(
+        &mut self,
+        cx: &mut Context<'_>,
+        len: usize,
+        take: impl FnOnce(usize) -> B,
+    ) -> Poll<Result<usize, BidiError>> {
+        let (half, guard) = match &mut self.direction {
+            Direction::Open { half, guard } => (half, guard),
+            Direction::Ended(end) => return Poll::Ready(end.clone().map(|()| 0)),
+        };
+        let len = ready!(half.poll_capacity(cx))?.min(len).min(CHUNK);
+        let mut piece = keeping(take(len), Arc::clone(guard));
+        ready!(half.poll_write(cx, &mut piece))?;
+        Poll::Ready(Ok(len - piece.len()))
+    }
+
+    fn poll_finish(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), BidiError>> {
+        let first = !std::mem::replace(&mut self.finished, true);
+        let half = match &mut self.direction {
+            Direction::Open { half, .. } => half,
+            Direction::Ended(end) => return Poll::Ready(end.clone()),
+        };
+        if first {
+            half.finish();
+        }
+        ready!(half.poll_done(cx))?;
+        self.verdict.as_mut().map_or(Poll::Ready(Ok(())), |verdict| verdict.as_mut().poll(cx))
+    }
+}
+
+impl AsyncWrite for StreamWriter {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        self.poll_piece(cx, buf.len(), |len| Box::<[u8]>::from(&buf[..len]))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let budget = ready!(coop::poll_proceed(cx));
+        let end = ready!(self.poll_finish(cx));
+        self.direction = Direction::Ended(end.clone());
+        budget.made_progress();
+        Poll::Ready(end.map_err(failed))
+    }
+}
+
+fn failed(error: BidiError) -> io::Error {
+    let error = match error {
+        BidiError::Link(reason) => StreamError::ConnectionLost(reason),
+        BidiError::Reset(NO_HANDLER) => StreamError::NoHandler,
+        BidiError::Reset(SHUTTING_DOWN) => StreamError::ShuttingDown,
+        BidiError::Reset(TOO_MANY) => StreamError::TooMany,
+        BidiError::Reset(REFUSED) => StreamError::Refused("by the peer's interceptor".into()),
+        BidiError::Reset(code) => code
+            .checked_sub(OWN_CODES)
+            .and_then(|own| u32::try_from(own).ok())
+            .map_or(StreamError::Dropped, StreamError::Reset),
+    };
+    error.into()
+}

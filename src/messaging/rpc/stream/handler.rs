@@ -1,0 +1,81 @@
+//! The user's handlers for byte streams, and the verdict on a stream.
+
+use std::sync::Arc;
+
+use super::ByteStream;
+use crate::error::CallError;
+use crate::peer::Peer;
+use crate::peer::active_link::RawStream;
+use crate::peer::inbound::Fault;
+use crate::peer::pipeline::Pipeline;
+use crate::peer::pipeline::intercept::Outcome;
+use crate::peer::pipeline::table::{Entry, RequestKind, Table};
+use crate::util::tasks::BoxFuture;
+use crate::wire::bidi::{NO_HANDLER, REFUSED, SHUTTING_DOWN, TOO_MANY};
+
+/// Its future returns the error's text if the handler fails.
+pub(crate) struct StreamHandler(
+    Box<dyn Fn(ByteStream) -> BoxFuture<'static, Option<String>> + Send + Sync>,
+);
+
+impl StreamHandler {
+    pub(crate) fn new<F, R>(handler: F) -> Self
+    where
+        F: Fn(ByteStream) -> R + Send + Sync + 'static,
+        R: Future<Output: Outcome> + Send + 'static,
+    {
+        Self(Box::new(move |stream| {
+            let handling = handler(stream);
+            Box::pin(async { handling.await.error() })
+        }))
+    }
+}
+
+/// A stream from the peer that waits for its verdict.
+pub(crate) struct Unaccepted {
+    pub(super) raw: RawStream,
+    pub(super) name: Box<str>,
+    pub(super) from: Peer,
+}
+
+impl Unaccepted {
+    pub(crate) fn accept(self) -> ByteStream {
+        self.raw.monitor.send_verdict(Ok(()));
+        ByteStream::new(self.raw, self.name, self.from.for_handler())
+    }
+
+    pub(super) fn refuse(mut self, error: &CallError) {
+        let code = match error {
+            CallError::NoHandler => NO_HANDLER,
+            CallError::ShuttingDown => SHUTTING_DOWN,
+            CallError::Refused(_) => REFUSED,
+            _ => TOO_MANY,
+        };
+        self.raw.monitor.send_verdict(Err(code));
+        self.raw.send.reset(code);
+        self.raw.receive.stop(code);
+    }
+
+    /// Passes the stream to one of the application's `handlers`.
+    pub(crate) async fn serve(self, pipeline: &Pipeline, handlers: &Table<StreamHandler>) {
+        let (name, peer, mut waiting) = (self.name.to_string(), self.from.clone(), Some(self));
+        let run = |entry: Arc<Entry<StreamHandler>>, from| {
+            let handling =
+                waiting.take().map(|stream| (entry.handler.0)(Self { from, ..stream }.accept()));
+            async {
+                async { handling?.await }
+                    .await
+                    .map_or(Ok(()), |error| Err(CallError::Failed(error)))
+            }
+        };
+        let (from, lookup) =
+            (peer.clone().for_handler(), || handlers.get_for_path(&name, |_| true));
+        let served =
+            pipeline.serve((RequestKind::ByteStream, &name), from, lookup, run, |()| Ok(()));
+        match (served.await, waiting) {
+            (Err(error), Some(stream)) => stream.refuse(&error),
+            (Err(CallError::Failed(error)), None) => peer.0.report(Fault::Stream { name, error }),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,261 @@
+//! Serves a byte stream from the peer: queues it, runs its handler, and takes the handler's permit back when the peer has
+//! left the stream.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tracing::Instrument;
+
+use super::handler::Unaccepted;
+use crate::backend::{BidiError, Ends, Link, SendHalf, StreamMonitor, Traffic};
+use crate::error::CallError;
+use crate::messaging::rpc::messages::receive;
+use crate::peer::PeerCore;
+use crate::peer::active_link::RawStream;
+use crate::peer::channel::Channel;
+use crate::peer::inbound::Fault;
+use crate::peer::limits::{DEFAULT_TIMEOUT, StreamLimits};
+use crate::peer::permits::Permit;
+use crate::peer::pipeline::nesting;
+use crate::wire::bidi::{MAX_OPENING, Tier, read_opening};
+
+/// A peer that finishes its direction and drops the stream has either completed an upload, or left a subscription. For so
+/// long the handler counts as busy with an upload, and keeps its permit.
+const BUSY: Duration = Duration::from_secs(3);
+
+/// It also keeps its permit while more than so many bytes are unread.
+const UNREAD: usize = 512;
+
+/// After so much longer it counts as idle, and may be cancelled if there are too many such handlers.
+const IDLE: Duration = Duration::from_secs(60);
+
+/// How long a shutdown waits for the handler of a stream that the peer has reset.
+const CLEAN_UP: Duration = Duration::from_secs(1);
+
+/// A stream from the peer whose first message was read.
+pub(crate) struct Arrived<L> {
+    stream: Unaccepted,
+    incoming: Incoming<L>,
+    /// Closes when the application has dropped the stream.
+    dropped: mpsc::Receiver<()>,
+    overloaded: bool,
+}
+
+impl<L: Link> Arrived<L> {
+    /// The first message has `len` more bytes. `None` if it is malformed.
+    pub(crate) async fn read(
+        channel: &Channel<L>,
+        mut out: L::SendHalf,
+        mut arriving: L::ReceiveHalf,
+        len: usize,
+        tier: Tier,
+    ) -> Option<Self> {
+        out.set_traffic(Traffic::ByteStream);
+        let fields = receive(&mut arriving, (len <= MAX_OPENING).then_some(len)?).await.ok()?;
+        let (name, extensions) = read_opening(&fields)?;
+        let Channel { peer, link, .. } = channel;
+        let (monitor, (open, dropped)) = (link.monitor(&out, &arriving), mpsc::channel(1));
+        // A window each way, and slack. A peer without verdicts would not notice a refusal.
+        let memory = peer.memory.as_ref().filter(|_| link.has_flow_stream());
+        let charge =
+            memory.map(|memory| memory.admit(tier, peer.node.config.stream_window * 5 / 2));
+        let overloaded = matches!(charge, Some(None));
+        let raw = RawStream {
+            send: Box::new(out),
+            receive: Box::new(arriving),
+            monitor: Arc::clone(&monitor),
+            guard: Arc::new((open, charge, channel.users.subscribe())),
+            extensions: channel.extensions,
+        };
+        let stream =
+            Unaccepted { raw, name: name.into(), from: channel.sender().with_opening(extensions) };
+        let incoming = Incoming {
+            peer: Arc::clone(peer),
+            link: link.clone(),
+            monitor,
+            name: name.into(),
+            tier,
+        };
+        Some(Self { stream, incoming, dropped, overloaded })
+    }
+
+    pub(crate) fn name(&self) -> &str {
+        &self.stream.name
+    }
+
+    pub(crate) fn refuse(self, error: &CallError) {
+        self.stream.refuse(error);
+    }
+
+    /// Runs `handle` when there is a permit for it. That has a task of its own, because a handler may still read what has
+    /// arrived after the connection has ended.
+    pub(crate) fn spawn<F: Future<Output = ()> + Send>(
+        self,
+        handle: impl FnOnce(Unaccepted) -> F + Send + 'static,
+    ) {
+        let Self { stream, incoming, mut dropped, overloaded } = self;
+        if overloaded {
+            return stream.refuse(&CallError::TooMany);
+        }
+        let unfinished = incoming.limits().unfinished.subscribe();
+        let task = async move {
+            let run = async {
+                let Some(permit) = incoming.admit().await else {
+                    return stream.refuse(&CallError::TooMany);
+                };
+                let handling = async {
+                    nesting::serve(incoming.tier, None, handle(stream)).await;
+                    // The handler may have passed the stream on.
+                    dropped.recv().await;
+                };
+                tokio::select! {
+                    biased;
+                    () = handling => {}
+                    () = incoming.supervise(permit, unfinished) => {}
+                }
+            };
+            tokio::select! {
+                biased;
+                () = incoming.peer.inbound.over() => {}
+                () = run => {}
+            }
+        };
+        tokio::spawn(task.in_current_span());
+    }
+}
+
+struct Incoming<L> {
+    peer: Arc<PeerCore>,
+    link: L,
+    monitor: Arc<dyn StreamMonitor>,
+    name: String,
+    tier: Tier,
+}
+
+impl<L: Link> Incoming<L> {
+    fn limits(&self) -> &StreamLimits {
+        &self.peer.limits().streams
+    }
+
+    fn report(&self, error: String) {
+        self.peer.report(Fault::Stream { name: self.name.clone(), error });
+    }
+
+    /// Waits for a handler's permit. `None` if the stream is to be refused.
+    async fn admit(&self) -> Option<Permit> {
+        let limits = self.limits();
+        if let Some(permit) = limits.accepted.try_acquire(self.tier) {
+            return Some(permit);
+        }
+        let _queued = limits.queue.subscribe();
+        limits.contended.notify_waiters();
+        let stalled = async {
+            let mut granted = None;
+            while granted.replace(limits.accepted.granted()) != granted {
+                sleep(DEFAULT_TIMEOUT).await;
+            }
+        };
+        let cancelled = async { Arc::clone(&self.monitor).ends().await.receiving };
+        // A peer without verdicts takes the stream for delivered, and would not notice a refusal.
+        let notices = self.link.has_flow_stream();
+        tokio::select! {
+            biased;
+            permit = limits.accepted.acquire(self.tier) => Some(permit),
+            () = stalled, if notices => None,
+            Err(_) = cancelled => None,
+            _ = self.link.closed() => {
+                if notices {
+                    return None;
+                }
+                let Some(_waiting) = limits.detached.try_acquire(Tier::OUTERMOST) else {
+                    self.report("stream dropped: too many are waiting for a handler".into());
+                    return None;
+                };
+                Some(limits.accepted.acquire(self.tier).await)
+            }
+        }
+    }
+
+    /// Holds the handler's permit for as long as its stream needs it. Returns when the handler is to be cancelled.
+    async fn supervise(&self, permit: Permit, unfinished: watch::Receiver<()>) {
+        let (limits, begun) = (self.limits(), Instant::now());
+        self.needed_elsewhere().await;
+        let Ends { sending, receiving } = Arc::clone(&self.monitor).ends().await;
+        let complete = receiving.is_ok();
+        let _unfinished = complete.then_some(unfinished);
+        let mut _permit = permit;
+        if let (Err(BidiError::Reset(_)), Ok(())) | (_, Err(BidiError::Reset(_))) =
+            (sending, receiving)
+        {
+            if complete {
+                sleep_until(begun + BUSY).await;
+                if self.monitor.unread() > UNREAD {
+                    self.read_out().await;
+                    sleep(BUSY).await;
+                }
+            }
+            _permit = self.detach().await;
+            return self.evicted(complete).await;
+        }
+        // The next connection needs the permit. Handlers of ended connections have a limit of their own, because a peer may
+        // connect again and again.
+        self.link.closed().await;
+        match limits.disconnected.try_acquire(Tier::OUTERMOST) {
+            Some(other) => _permit = other,
+            None if complete => {}
+            None => {
+                return self.report("handler cancelled: its connection ended".into());
+            }
+        }
+        pending().await
+    }
+
+    /// Waits until another stream, the next connection or a shutdown wants the handler's permit.
+    async fn needed_elsewhere(&self) {
+        let contended = self.limits().contended.notified();
+        if self.limits().queue.is_closed() {
+            tokio::select! {
+                biased;
+                () = contended => {}
+                () = self.peer.node.shutting_down() => {}
+                _ = self.link.closed() => {}
+            }
+        }
+    }
+
+    async fn read_out(&self) {
+        while self.monitor.unread() > UNREAD {
+            sleep(BUSY / 10).await;
+        }
+    }
+
+    async fn detach(&self) -> Permit {
+        let limits = self.limits();
+        loop {
+            if let Some(permit) = limits.detached.try_acquire(Tier::OUTERMOST) {
+                return permit;
+            }
+            limits.evict.notify_one();
+            if let Ok(permit) = timeout(BUSY, limits.detached.acquire(Tier::OUTERMOST)).await {
+                return permit;
+            }
+        }
+    }
+
+    async fn evicted(&self, complete: bool) {
+        if complete {
+            sleep(IDLE).await;
+        }
+        tokio::select! {
+            biased;
+            () = self.limits().evict.notified() => {
+                self.report("handler cancelled: too many are still running after the peer closed \
+                    their streams; await `ByteStream::closed`".into());
+            }
+            () = self.peer.node.shutting_down(), if !complete => sleep(CLEAN_UP).await,
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Uploads and duplex streams, without their types. Each has a byte stream of its own, with the frames of a feed.
+
+pub(crate) mod frames;
+
+use std::future::poll_fn;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep};
+
+use self::frames::{FrameReader, FrameWriter};
+use super::frame::{Frame, Kind};
+use super::stream::ByteStream;
+use crate::backend::{BidiError, Ends};
+use crate::error::CallError;
+use crate::payload::context::CallContext;
+use crate::peer::Peer;
+use crate::peer::limits::DEFAULT_TIMEOUT;
+use crate::peer::pipeline::Pipeline;
+use crate::peer::pipeline::intercept::Failure;
+use crate::peer::pipeline::table::{Entry, RequestKind, Table};
+use crate::util::tasks::BoxFuture;
+use crate::util::text::{MAX_ERROR_BYTES, truncate};
+use crate::wire::bidi::Tier;
+
+/// The name of the byte stream is this, and the name of the declaration.
+const PREFIX: &str = "cluster-quic/streams/";
+
+/// The name of the declaration, if this is the name of a typed stream's byte stream.
+pub(crate) fn name_of(stream: &str) -> Option<&str> {
+    stream.strip_prefix(PREFIX)
+}
+
+pub(crate) async fn open(
+    peer: &Peer,
+    name: &str,
+    context: CallContext,
+    tier: Tier,
+    by: Instant,
+) -> Result<(FrameReader, FrameWriter), CallError> {
+    Ok(frames::split(peer.open_with(&format!("{PREFIX}{name}"), context, tier, by).await?))
+}
+
+pub(crate) struct TypedStreamHandler {
+    pub(crate) cancel: Cancel,
+    /// Gets the caller, the encoded request and the stream.
+    pub(crate) handle: Box<dyn Fn(Peer, Bytes, FrameReader, FrameWriter) -> Handling + Send + Sync>,
+}
+
+pub(crate) type Handling = BoxFuture<'static, Result<Last, CallError>>;
+
+/// The frame that ends a handler's items, which may be empty, and whether that is the application's error.
+pub(crate) struct Last(pub(crate) Bytes, pub(crate) Result<(), Failure>);
+
+/// When a handler is cancelled whose caller has sent everything and no longer listens.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Cancel {
+    AtOnce,
+    AfterReading,
+}
+
+pub(crate) async fn serve(
+    stream: ByteStream,
+    cancel: Cancel,
+    pipeline: &Pipeline,
+    handlers: &Table<TypedStreamHandler>,
+) {
+    let (from, name) =
+        (stream.peer().clone(), name_of(stream.name()).unwrap_or_default().to_owned());
+    let _drained = from.0.node.public().subscriptions.hold();
+    let (ends, (open, reading)) = (stream.reader.ends(), oneshot::channel());
+    let (mut reader, writer) = frames::split(stream);
+    reader.open = Some(open);
+    let handle =
+        async |entry: Arc<Entry<TypedStreamHandler>>, from| match poll_fn(|cx| reader.poll(cx))
+            .await
+        {
+            Ok(Some(Frame { kind: Kind::Subscribe, body, .. })) => {
+                (entry.handler.handle)(from, body, reader, writer.clone()).await
+            }
+            _ => Err(CallError::Cancelled),
+        };
+    let served = async {
+        let (request, lookup) = ((RequestKind::TypedStream, &*name), || handlers.get(&name));
+        let last = match pipeline.serve(request, from, lookup, handle, |last| last.1).await {
+            Ok(Last(frame, _)) => frame,
+            Err(CallError::Cancelled | CallError::ConnectionLost(_)) => return,
+            Err(error) => {
+                let (kind, text) = Kind::of_error(&error);
+                Frame::encode(kind, truncate(text, MAX_ERROR_BYTES).as_bytes())
+            }
+        };
+        // This fails if the handler has sent an error itself, or the caller has left.
+        let _ = writer.finish(last).await;
+    };
+    let cancelled = async {
+        match ends.await {
+            Ends { sending: Ok(()), .. } => {}
+            Ends { sending: Err(BidiError::Reset(_)), receiving: Ok(()) }
+                if cancel == Cancel::AfterReading =>
+            {
+                let _ = reading.await;
+            }
+            _ => return,
+        }
+        // The handler has all that it will get, and may still have to store it.
+        sleep(DEFAULT_TIMEOUT).await;
+    };
+    tokio::select! {
+        biased;
+        () = served => {}
+        () = cancelled => {}
+    }
+}

@@ -1,0 +1,111 @@
+//! Both ends of the control messages about tells: acknowledgements, failures, returned tells and deadlock probes.
+
+use std::collections::BTreeMap;
+
+use super::hand_over::MAX_REASON;
+use crate::error::CallError;
+use crate::peer::PeerCore;
+use crate::peer::deadlock::Detector;
+use crate::peer::inbound::{Handled, Inbound, Unhandled};
+use crate::telemetry::stats::Lost;
+use crate::util::text::escape_truncated;
+use crate::wire::call::Refusal;
+use crate::wire::control::{Control, Extensions, MAX_RUNS};
+use crate::wire::lane::Lane;
+
+/// What one connection has told the peer of each lane.
+pub(crate) struct Said {
+    handled: BTreeMap<Lane, Handled>,
+    /// The end of the last run of unhandled tells.
+    unhandled: BTreeMap<Lane, u64>,
+    extensions: Extensions,
+}
+
+impl Said {
+    pub(crate) fn new(extensions: Extensions) -> Self {
+        Self { handled: BTreeMap::new(), unhandled: BTreeMap::new(), extensions }
+    }
+
+    /// Says what was handled since the last time. As a `sign` of life, repeats the last acknowledgements.
+    pub(crate) fn acknowledge(&mut self, inbound: &Inbound, sign: bool) -> Vec<Control> {
+        let mut news = Vec::new();
+        for now in inbound.handled() {
+            let Handled { lane, next, failed: Lost { frames: tells, bytes } } = now;
+            let last = self.handled.insert(lane, now);
+            if last == Some(now) && !sign {
+                continue;
+            }
+            if tells > last.map_or(0, |last| last.failed.frames) {
+                let end = self.unhandled.entry(lane).or_default();
+                let runs = inbound.unhandled(lane, *end);
+                *end = runs.last().map_or(*end, |last| last.run.1);
+                if self.extensions.reasons {
+                    news.extend(runs.into_iter().map(|Unhandled { run, refusal, reason }| {
+                        Control::Returned {
+                            lane,
+                            run,
+                            refusal: refusal as u8,
+                            reason: reason.to_string(),
+                        }
+                    }));
+                } else if self.extensions.services {
+                    let runs =
+                        runs.chunks(MAX_RUNS).map(|runs| runs.iter().map(|one| one.run).collect());
+                    news.extend(runs.map(|runs| Control::Unhandled { lane, runs }));
+                }
+                // Before the acknowledgement, so that the sender does not take the failed tells for handled.
+                news.push(Control::Failed { lane, tells, bytes });
+            }
+            news.push(Control::Ack { lane, next });
+        }
+        if sign && news.is_empty() {
+            // No tell has arrived completely, so there is nothing to repeat. This acknowledges nothing.
+            news.push(Control::Ack { lane: Lane::Tell(0), next: 0 });
+        }
+        news
+    }
+}
+
+/// Acts on a message about the tells to `peer`, or says how it breaks the protocol. Ignores any other message.
+pub(crate) fn receive(peer: &PeerCore, message: Control) -> Result<(), String> {
+    let find = |lane| {
+        let found = if let Lane::Tell(n) = lane {
+            peer.lanes.get(usize::from(n)).zip(Some(n))
+        } else {
+            None
+        };
+        found.ok_or_else(|| format!("acknowledgement for the unused {lane} lane"))
+    };
+    match message {
+        Control::Ack { lane, next } => {
+            let (lane, n) = find(lane)?;
+            let (failed, returned) = (lane.ack(next)?, lane.take_returned());
+            if failed.frames > 0 {
+                peer.status().note_failed_tells(n, failed);
+            }
+            if !returned.is_empty() {
+                peer.status().returned.extend(returned);
+                peer.wake.notify_one();
+            }
+        }
+        Control::Failed { lane, tells, bytes } => {
+            find(lane)?.0.failed(Lost { frames: tells, bytes })
+        }
+        Control::Unhandled { lane, runs } => {
+            let (lane, _) = find(lane)?;
+            runs.into_iter().for_each(|run| lane.unhandled(run, None));
+        }
+        Control::Returned { lane, run, refusal, reason } => {
+            let cause = CallError::refused(
+                Refusal::from_byte(refusal),
+                escape_truncated(&reason, MAX_REASON),
+            );
+            find(lane)?.0.unhandled(run, Some(cause.into()));
+        }
+        Control::Probe(probe) => {
+            _ = peer.attached::<Detector>().map(|own| own.receive(peer, &probe))
+        }
+        _ => {}
+    }
+    Ok(())
+}

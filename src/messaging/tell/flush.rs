@@ -1,0 +1,138 @@
+//! Waits for acknowledgements, unless that would deadlock.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::atomic::Ordering;
+use std::task::Poll;
+
+use crate::error::{Cycle, FlushError, SendError};
+use crate::peer::deadlock::{self, Goal};
+use crate::peer::outbound::{LostTell, Receipt};
+use crate::peer::{Peer, PeerCore};
+use crate::util::tasks::consume_budget;
+use crate::wire::frame::RemoteTellRef;
+
+/// Why a tell was not confirmed.
+pub(crate) enum Unconfirmed {
+    Lost(LostTell),
+    Cycle(Cycle),
+}
+
+impl Peer {
+    /// Waits until the peer has handled and acknowledged every tell that was queued for it so far, typed or raw. Cancel-safe.
+    ///
+    /// Like `fsync`, a flush also reports earlier failures. It fails if any tell to this peer was lost and no flush has
+    /// reported that yet, however long ago the loss was. All handles of the node share this record. Concurrent flushes each
+    /// report the loss, and a cancelled flush leaves it to the next one. The record outlives a forgotten peer, for the last 65
+    /// 536 peers that were forgotten with unreported losses.
+    ///
+    /// While the peer is disconnected, a flush waits until the tells expire after `retention`. If the peer is connected and its
+    /// handler is stuck, the wait has no time limit. Add a timeout if that matters.
+    ///
+    /// # In a tell handler
+    /// A tell is acknowledged when its handler returns, so handlers that flush to each other would deadlock. The nodes detect
+    /// such a cycle, and end one of its waits with an error. After [`FlushError::Cycle`], the tells stay queued and are still
+    /// delivered.
+    ///
+    /// | the wait | detected after |
+    /// |---|---|
+    /// | `flush` in a handler or sink | one trip around the cycle |
+    /// | `flush` in the task that reads [`Tells`](crate::Tells), or through a handle made or cloned in a handler that is still running | 5 s without progress |
+    /// | `tell_when_ready` in any of these | 5 s without progress; it queues the tell if the budgets allow, or returns [`SendError::Cycle`] |
+    ///
+    /// Once a cycle was detected, another cycle over the same backlog is reported at once. The detection in the second row is a
+    /// heuristic: if every handler in the cycle stalls for 5 s, a flushing task gets the error even if no handler awaits that
+    /// task.
+    ///
+    /// The nodes do not detect a cycle that passes through a call, through a node on version 0.1.0, or through a task whose
+    /// handle did not come from the handler.
+    ///
+    /// # Errors
+    /// [`FlushError::Lost`] if tells were lost that no earlier flush has reported. [`FlushError::Cycle`] if handlers are
+    /// waiting for each other.
+    pub async fn flush(&self) -> Result<(), FlushError> {
+        let core = &*self.0;
+        let reported = core.reported_losses.load(Ordering::Acquire);
+        self.settled().await.map_err(|cycle| FlushError::Cycle { cycle })?;
+        // No `await` follows, so a cancelled flush has reported nothing.
+        let lost = core.losses();
+        core.reported_losses.fetch_max(lost, Ordering::AcqRel);
+        match lost - reported {
+            0 => Ok(()),
+            frames => Err(FlushError::Lost { frames }),
+        }
+    }
+
+    /// Waits until every tell accepted so far is acknowledged or lost. Leaves the losses for a flush to report.
+    pub(crate) async fn settled(&self) -> Result<(), Cycle> {
+        let until: Vec<_> = self.0.lanes.iter().map(|lane| lane.positions().1).collect();
+        consume_budget().await;
+        let acknowledged = pin!(async {
+            for (lane, &until) in self.0.lanes.iter().zip(&until) {
+                loop {
+                    let progress = lane.progress.notified();
+                    if lane.positions().0 >= until {
+                        break;
+                    }
+                    progress.await;
+                }
+            }
+        });
+        self.unless_cycle(acknowledged, || Goal::Flush(until.clone())).await
+    }
+
+    /// Sends a tell. The future waits until it is acknowledged or lost, and leaves a loss for a flush to report too.
+    pub(crate) fn send_confirmed(
+        &self,
+        tell: &RemoteTellRef<'_>,
+    ) -> Result<impl Future<Output = Result<(), Unconfirmed>> + use<>, SendError<()>> {
+        let (peer, receipt) = (self.clone(), Receipt::default());
+        let lane = usize::from(self.0.lane_number(tell.target_path));
+        self.0.pushed(self.0.lanes[lane].push_with_receipt(tell, &receipt), ())?;
+        let mut until = vec![0; self.0.lanes.len()];
+        until[lane] = self.0.lanes[lane].positions().1;
+        Ok(async move {
+            let settled = pin!(async {
+                loop {
+                    let progress = peer.0.lanes[lane].progress.notified();
+                    match receipt.get() {
+                        Some(result) => return result.clone(),
+                        None => progress.await,
+                    }
+                }
+            });
+            let result = peer.unless_cycle(settled, || Goal::Flush(until.clone())).await;
+            result.map_err(Unconfirmed::Cycle)?.map_err(Unconfirmed::Lost)
+        })
+    }
+
+    /// Awaits `wait`, unless it is part of a deadlock. Allocates nothing if `wait` is ready at once.
+    pub(super) fn unless_cycle<F: Future>(
+        &self,
+        mut wait: Pin<&mut F>,
+        goal: impl Fn() -> Goal,
+    ) -> impl Future<Output = Result<F::Output, Cycle>> {
+        let mut cycle = None;
+        poll_fn(move |context| {
+            if let Poll::Ready(output) = wait.as_mut().poll(context) {
+                return Poll::Ready(Ok(output));
+            }
+            let detect = || Box::pin(deadlock::cycle(&self.0, &self.1, goal()));
+            cycle.get_or_insert_with(detect).as_mut().poll(context).map(Err)
+        })
+    }
+}
+
+impl PeerCore {
+    fn losses(&self) -> u64 {
+        self.inherited_losses + self.lanes.iter().map(|lane| lane.positions().2).sum::<u64>()
+    }
+
+    /// How many tells a later flush must report if this record is forgotten now. Pending ones are lost with it.
+    pub(crate) fn unreported(&self) -> u64 {
+        let reported = self.reported_losses.load(Ordering::Acquire);
+        let lanes = self.lanes.iter().map(|lane| lane.positions());
+        let lost: u64 = lanes.map(|(acked, next, lost)| lost + next - acked).sum();
+        self.inherited_losses + lost - reported
+    }
+}

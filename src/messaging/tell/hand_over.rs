@@ -1,0 +1,295 @@
+//! Passes received tells to a handler, and notes what became of them.
+
+use std::ops::Range;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+
+use bytes::{Buf, Bytes};
+use tokio::task::yield_now;
+use tokio::time::Instant;
+
+use super::received::Received;
+use crate::error::CallError;
+use crate::messaging::sink::RemoteMessageSink;
+use crate::payload::context::NodeContext;
+use crate::peer::Peer;
+use crate::peer::inbound::Taken;
+use crate::peer::inbound::activity::Activity;
+use crate::peer::pipeline::intercept::Failure;
+use crate::peer::pipeline::{PANICKED, Pass};
+use crate::util::tasks::TURN;
+use crate::util::text::escape_truncated;
+use crate::wire::call::Refusal;
+use crate::wire::frame::{PREFIX, RemoteTellRef, TellDecoder, next_frame};
+use crate::wire::typed::{is_topic_frame, plain_message};
+
+/// How many tells a sink gets before the node looks at the clock, because that takes a part of the time of a small tell.
+pub(super) const FEW: usize = 16;
+
+/// How many characters of the reason for a returned tell are sent.
+pub(super) const MAX_REASON: usize = 200;
+
+/// Tells that were received together and go to their handlers one after another. When this is dropped, the lane
+/// goes on.
+pub(crate) struct HandOver {
+    from: Peer,
+    /// The context of the process that has sent the tells, and the version of it that `from` has.
+    context: Arc<NodeContext>,
+    context_version: u64,
+    taken: Taken,
+    /// Where the next frame begins in the first piece.
+    at: usize,
+    /// The length of the frame that a handler has now, or 0.
+    len: usize,
+    /// When the handler's turn began.
+    begun: Instant,
+    is_compact: bool,
+    /// Which tells the present handler gets, for as long as `pass` is valid.
+    scope: Scope,
+    pub(super) pass: Pass,
+    /// How many tells it has finished, and how those failed that did.
+    pub(super) passed: u64,
+    pub(super) failures: Vec<Failure>,
+}
+
+/// Which tells a handler gets after its first one.
+pub(super) enum Scope {
+    /// None. It gets this sender, with the context as the interceptor has left it.
+    One(Peer),
+    /// All up to the next message of a topic.
+    Raw,
+    While(Box<dyn Fn(&RemoteTellRef<'_>) -> bool + Send + Sync>),
+}
+
+impl HandOver {
+    pub(super) fn new(from: Peer, taken: Taken, pass: Pass) -> Self {
+        let (begun, scope, failures) = (Instant::now(), Scope::Raw, Vec::new());
+        Self {
+            context: from.0.sender_context(),
+            context_version: 0,
+            from,
+            taken,
+            at: 0,
+            len: 0,
+            begun,
+            is_compact: false,
+            scope,
+            pass,
+            passed: 0,
+            failures,
+        }
+    }
+
+    pub(super) fn activity(&self) -> Arc<Activity> {
+        self.taken.activity()
+    }
+
+    /// The next tells go to another handler.
+    pub(super) fn begin(&mut self, scope: Scope, pass: Pass) {
+        (self.scope, self.pass, self.passed) = (scope, pass, 0);
+        self.failures.clear();
+    }
+
+    /// Copies small tells, for a handler that may keep them for long. Otherwise they would keep the memory of
+    /// all packets that came with them.
+    pub(super) fn compact(&mut self) {
+        if !std::mem::replace(&mut self.is_compact, true) {
+            if let Some(piece) = self.taken.run.pieces.front_mut() {
+                piece.advance(std::mem::take(&mut self.at));
+            }
+            self.taken.run.compact();
+        }
+    }
+
+    /// Where the next frame is in the first piece. `None` after the last one, or when the node has ended.
+    #[inline]
+    fn locate(&mut self) -> Option<Range<usize>> {
+        let pieces = &mut self.taken.run.pieces;
+        while pieces.front()?.len() == self.at {
+            pieces.pop_front();
+            self.at = 0;
+        }
+        let len = next_frame(&mut &pieces[0][self.at..])?.len();
+        (!self.from.0.inbound.is_over()).then_some(self.at + PREFIX..self.at + PREFIX + len)
+    }
+
+    /// Whether the present handler gets `frame`, which is the next one.
+    #[inline]
+    fn is_in_scope(&self, frame: &[u8]) -> bool {
+        self.pass.is_valid()
+            && match &self.scope {
+                _ if self.passed == 0 => true,
+                Scope::One(_) => false,
+                Scope::Raw => !is_topic_frame(frame),
+                Scope::While(same) => {
+                    TellDecoder::default().decode(frame).is_ok_and(|tell| same(&tell))
+                }
+            }
+    }
+
+    /// Shows the next tell, and leaves it. Reports the frames before it that cannot be decoded.
+    pub(super) fn peek<T>(&mut self, show: impl FnOnce(&RemoteTellRef<'_>) -> T) -> Option<T> {
+        loop {
+            let frame = self.locate()?;
+            match TellDecoder::default().decode(&self.taken.run.pieces[0][frame.clone()]) {
+                Ok(tell) => return Some(show(&tell)),
+                Err(error) => self.from.0.report(self.taken.refused(frame.end - self.at, error)),
+            }
+            self.at = frame.end;
+        }
+    }
+
+    /// The next frame, which stays the next one.
+    pub(super) fn next_frame(&mut self) -> Option<Bytes> {
+        let frame = self.locate()?;
+        Some(self.taken.run.pieces[0].slice(frame))
+    }
+
+    /// The next tell for the present handler. Call [`handled`](Self::handled) after it.
+    pub(super) fn next(&mut self) -> Option<Received> {
+        let frame = self.next_frame().filter(|frame| self.is_in_scope(frame))?;
+        let (len, with_values) = (PREFIX + frame.len(), !matches!(self.scope, Scope::One(_)));
+        let tell = Received::new(self.sender(), frame, with_values)?;
+        (self.len, self.at) = (len, self.at + len);
+        Some(tell)
+    }
+
+    /// The payload of the next tell, if that is a [plain message](plain_message) of `topic`. Otherwise the tell is left for
+    /// [`next`](Self::next), whose result costs several times as much.
+    #[inline]
+    pub(super) fn next_of_topic(&mut self, topic: &str) -> Option<&[u8]> {
+        let frame = self.locate()?;
+        let is_due =
+            self.pass.is_valid() && (self.passed == 0 || !matches!(self.scope, Scope::One(_)));
+        let message = plain_message(&self.taken.run.pieces[0][frame.clone()]);
+        let (_, payload) = message.filter(|(path, _)| is_due && *path == topic.as_bytes())?;
+        (self.len, self.at) = (frame.end - self.at, frame.end);
+        Some(payload)
+    }
+
+    /// Undoes [`next`](Self::next). The tells must have been compacted before that.
+    pub(super) fn put_back(&mut self) {
+        self.at -= std::mem::take(&mut self.len);
+    }
+
+    /// The sender of the next tell, with its latest context.
+    #[inline(always)]
+    pub(super) fn sender(&mut self) -> Peer {
+        if let Scope::One(from) = &self.scope {
+            return from.clone();
+        }
+        let version = self.context.version();
+        if version != self.context_version {
+            self.context_version = version;
+            self.from.context_mut().refresh(&self.context);
+        }
+        self.from.clone().for_handler()
+    }
+
+    /// Where the sender's latest context is. `None` if an interceptor has decided on the tell's context.
+    pub(super) fn sender_context(&self) -> Option<Arc<NodeContext>> {
+        (!matches!(self.scope, Scope::One(_))).then(|| Arc::clone(&self.context))
+    }
+
+    /// Notes that the handler has finished with the last tell, and with which error, if any.
+    #[inline]
+    pub(super) fn handled(&mut self, error: Option<String>) {
+        let len = std::mem::take(&mut self.len);
+        match error {
+            None => self.taken.handled(len),
+            Some(error) => {
+                self.failures.push(Failure::FAILED);
+                self.from.0.report(self.taken.failed(len, error));
+            }
+        }
+        self.passed += 1;
+        self.taken.publish();
+    }
+
+    /// Notes that the handler has panicked or was cancelled, if it had a tell then.
+    pub(super) fn interrupted(&mut self, error: String) {
+        if self.len > 0 {
+            self.handled(Some(error));
+        }
+    }
+
+    /// Notes that the tell to `path` has failed, which a handler has now, or else is the next one. If no handler has run, its
+    /// sender gets it back with the reason.
+    pub(super) fn stopped(&mut self, path: &str, error: CallError) {
+        let path = escape_truncated(path, 200);
+        let (refusal, reason) = error.refusal();
+        let text = match refusal {
+            Refusal::Failed => return self.interrupted(format!("`{path}`: {reason}")),
+            Refusal::NoHandler => format!("`{path}` has no handler"),
+            Refusal::Undecodable => format!("`{path}`: {reason}"),
+            _ => format!("`{path}` was refused: {reason}"),
+        };
+        if self.len == 0 {
+            let Some(frame) = self.locate() else { return };
+            (self.len, self.at) = (frame.end - self.at, frame.end);
+        }
+        self.taken.return_next(refusal, &reason.chars().take(MAX_REASON).collect::<String>());
+        self.handled(Some(text));
+        self.failures.pop();
+        self.failures.push(Failure::from(&error));
+    }
+
+    /// Passes the next few tells to a sink, which borrows them. Returns whether there may be more for it.
+    pub(super) fn pass_few(&mut self, sink: &dyn RemoteMessageSink) -> bool {
+        if self.locate().is_none() {
+            return false;
+        }
+        let piece = self.taken.run.pieces[0].clone();
+        let mut decoder = TellDecoder::default();
+        let more = catch_unwind(AssertUnwindSafe(|| {
+            for _ in 0..FEW {
+                let Some(frame) = next_frame(&mut &piece[self.at..]) else { return true };
+                if self.from.0.inbound.is_over() || !self.is_in_scope(frame) {
+                    return false;
+                }
+                let Ok(tell) = decoder.decode(frame) else { return false };
+                self.len = PREFIX + frame.len();
+                self.at += self.len;
+                match sink.try_deliver(self.from.address(), tell) {
+                    Ok(()) => {
+                        self.taken.handled(std::mem::take(&mut self.len));
+                        self.passed += 1;
+                    }
+                    Err(error) => self.handled(Some(error)),
+                }
+            }
+            true
+        }));
+        if more.is_err() {
+            // Only this tell fails. The next call goes on after it.
+            self.from
+                .0
+                .report(self.taken.sink_panicked(std::mem::take(&mut self.len), PANICKED.into()));
+            self.failures.push(Failure::FAILED);
+            self.passed += 1;
+        }
+        self.taken.publish();
+        more.unwrap_or(true)
+    }
+
+    /// Lets other tasks run if the handler has had its turn. Not within an interceptor, which would take that for the handler's time.
+    pub(super) async fn pause(&mut self) {
+        if self.begun.elapsed() > TURN && !matches!(self.scope, Scope::One(_)) {
+            self.compact();
+            yield_now().await;
+            self.begun = Instant::now();
+        }
+    }
+}
+
+impl Drop for HandOver {
+    fn drop(&mut self) {
+        // Tells that a fault has left behind must not be acknowledged with the next ones. After the node's end nothing is.
+        if !self.from.0.inbound.is_over()
+            && let Some(fault) = self.taken.fail_rest()
+        {
+            self.from.0.report(fault);
+        }
+        self.from.0.inbound.note_delivered(self.taken.run.len);
+    }
+}

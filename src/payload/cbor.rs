@@ -1,0 +1,162 @@
+//! The payloads of the typed layer: self-described CBOR (RFC 8949), compressed if that makes it fit into a message.
+//!
+//! cbor4ii writes the rarer items. Its own serde mapping is not used, because it turns JSON's `null` into `[]` and
+//! `Some(None)` into `None`, and does not limit memory.
+
+mod de;
+mod memory;
+mod packed;
+mod ser;
+#[cfg(test)]
+mod tests;
+
+use std::fmt;
+
+use bytes::{Bytes, BytesMut};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::payload::shared_bytes::lend;
+use crate::util::tasks::before_serde;
+use crate::util::text::escape_truncated;
+use crate::wire::FrameError;
+use crate::wire::message::{Appended, SharedPart};
+use crate::wire::typed::{MAGIC, MAX_ENCODED, MAX_PLAIN, PACKED_MAGIC, fit, inflate};
+
+const NULL: u8 = 0xf6;
+const UNDEFINED: u8 = 0xf7;
+/// Tag 122 marks a `Some` whose content would be taken for `None`.
+const SOME: [u8; 2] = [0xd8, 122];
+
+/// A decoded value may take so many times its payload's length, within these bounds.
+const MEMORY_PER_BYTE: usize = 128;
+const MIN_MEMORY: usize = 32 << 20;
+const MAX_MEMORY: usize = 256 << 20;
+const TOO_LARGE: usize = MAX_ENCODED + 1;
+const MAX_DEPTH: usize = 128;
+
+/// The capacity to begin with. Growing a buffer step by step takes longer than encoding a small struct.
+pub(crate) const SMALL: usize = 192;
+
+/// Appends the payload for `value`, with packed arrays. Calls, tells and gossip unpack them for an older peer.
+pub(crate) fn encode<T: Serialize + ?Sized>(
+    value: &T,
+    buf: &mut BytesMut,
+) -> Result<(), FrameError> {
+    buf.reserve(SMALL);
+    encode_with(Arrays::Packed, value, buf).map(drop)
+}
+
+/// The same for a call, whose message can leave out one [shared](crate::shared_bytes) field.
+pub(crate) fn encode_sharing<T: Serialize + ?Sized>(value: &T, buf: &mut BytesMut) -> Appended {
+    let mut shared = None;
+    encode_parts(Arrays::Packed, value, buf, Some(&mut shared)).map(|_| shared)
+}
+
+/// Whether `S` is this module's serializer.
+#[cfg(feature = "prost")]
+pub(crate) fn is_encoder<S: serde::Serializer>() -> bool {
+    std::any::type_name::<S::Error>() == std::any::type_name::<Error>()
+}
+
+/// How sequences of `u8` are written.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Arrays {
+    Packed,
+    Plain,
+}
+
+/// Returns a measure of the work: the bytes that were not copied in bulk.
+#[inline]
+pub(crate) fn encode_with<T: Serialize + ?Sized>(
+    arrays: Arrays,
+    value: &T,
+    buf: &mut BytesMut,
+) -> Result<usize, FrameError> {
+    encode_parts(arrays, value, buf, None)
+}
+
+#[inline]
+fn encode_parts<T: Serialize + ?Sized>(
+    arrays: Arrays,
+    value: &T,
+    buf: &mut BytesMut,
+    shared: Option<&mut Option<SharedPart>>,
+) -> Result<usize, FrameError> {
+    let start = buf.len();
+    buf.extend_from_slice(&MAGIC);
+    let mut encoder = ser::Encoder::new(buf, arrays, shared.is_some());
+    let encoded = value.serialize(&mut encoder);
+    let (copied, refused, left_out) = (encoder.copied, encoder.refused, encoder.left_out.take());
+    if encoder.has_packed {
+        buf[start..][..MAGIC.len()].copy_from_slice(&PACKED_MAGIC);
+    }
+    if let (Some(shared), Some((at, bytes))) = (shared, left_out) {
+        let part = SharedPart { bytes, tail: buf.len() - at };
+        match buf.len() - start + part.bytes.len() {
+            ..=MAX_PLAIN => *shared = Some(part),
+            len @ TOO_LARGE.. => return Err(FrameError::TooLarge { len, max: MAX_PLAIN }),
+            // It has to be compressed.
+            _ => part.copy_into(buf),
+        }
+    }
+    let len = (buf.len() - start).saturating_add(refused);
+    if len > MAX_ENCODED {
+        return Err(FrameError::TooLarge { len, max: MAX_PLAIN });
+    }
+    encoded.map_err(|error| FrameError::Encode((*error.0).into()))?;
+    fit(buf, start).map(|()| len.saturating_sub(copied))
+}
+
+/// Returns the value, or the cause in words.
+#[inline]
+pub(crate) fn decode<T: DeserializeOwned>(payload: &[u8]) -> Result<T, String> {
+    decode_counting(payload, &mut 0)
+}
+
+/// The same for a call, whose [shared](crate::shared_bytes) fields may refer to `payload`.
+pub(crate) fn decode_sharing<T: DeserializeOwned>(payload: &Bytes) -> Result<T, String> {
+    lend(payload, || decode(payload))
+}
+
+/// Also sets `copied` to the bytes that were copied in bulk.
+#[inline]
+pub(crate) fn decode_counting<T: DeserializeOwned>(
+    payload: &[u8],
+    copied: &mut usize,
+) -> Result<T, String> {
+    before_serde(payload.len());
+    let inflated = inflate(payload).map_err(|error| format!("it cannot be inflated: {error}"))?;
+    let Some((&(MAGIC | PACKED_MAGIC), item)) = inflated.split_first_chunk() else {
+        return Err("it is no typed payload: both nodes must use the declaration".into());
+    };
+    let memory = payload.len().saturating_mul(MEMORY_PER_BYTE).clamp(MIN_MEMORY, MAX_MEMORY);
+    let mut decoder = de::Decoder::new(item);
+    let value = decoder.whole(memory);
+    *copied = decoder.copied;
+    value.map_err(|error| escape_truncated(&error.0, 500))
+}
+
+/// One word, so that results stay in registers.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+struct Error(Box<Box<str>>);
+
+impl Error {
+    #[cold]
+    fn new(text: impl fmt::Display) -> Self {
+        Self(Box::new(text.to_string().into()))
+    }
+}
+
+impl serde::ser::Error for Error {
+    fn custom<T: fmt::Display>(text: T) -> Self {
+        Self::new(text)
+    }
+}
+
+impl serde::de::Error for Error {
+    fn custom<T: fmt::Display>(text: T) -> Self {
+        Self::new(text)
+    }
+}

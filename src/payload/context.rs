@@ -1,0 +1,204 @@
+//! [`CallContext`]: what a caller attaches to its requests.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::error::ContextTooLarge;
+use crate::util::sync::Mutex;
+use crate::util::tasks::after;
+use crate::wire::context as wire;
+use crate::wire::context::Values;
+
+/// Metadata that travels with a request: named values, such as a request id or a token, and a deadline.
+///
+/// A caller attaches a context with [`with_context`](crate::ClusterTransport::with_context), and a handler reads it with
+/// [`Peer::context`](crate::Peer::context).
+///
+/// ```
+/// use std::time::Duration;
+/// use cluster_quic::{CallContext, ClusterTransport, Config, InProcessNetwork, Method};
+///
+/// const FRONT: Method<(), String> = Method::new("shop/front");
+/// const BACK: Method<(), String> = Method::new("shop/back");
+///
+/// # #[tokio::main(flavor = "current_thread")]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let (network, config) = (InProcessNetwork::new(), || Config::builder("demo").build());
+/// # let a = ClusterTransport::in_process(config()?, &network, "a")?;
+/// # let b = ClusterTransport::in_process(config()?, &network, "b")?;
+/// BACK.serve(&a, |from, ()| async move { Ok(from.context().get("request").unwrap_or("none").into()) })?;
+/// // The nested call gets the values, and what is left of the 60 s.
+/// FRONT.serve_with(&b, b.downgrade(), |node, from, ()| async move {
+///     Ok(BACK.call(node.with_context(from.context()), &from, &()).await?)
+/// })?;
+///
+/// let context = CallContext::new().with("request", "17")?.within(Duration::from_secs(60));
+/// assert_eq!(FRONT.call(a.with_context(&context), b.address(), &()).await?, "17");
+/// # Ok(())
+/// # }
+/// ```
+///
+/// The messages of topics carry the values, but no deadline. `Debug` shows only the names, because the values may be secret.
+///
+/// A node on version 0.1.1 or earlier does not support values. Calls and streams with values then fail with `Unsupported`. A
+/// tell either fails with that error too, or is reported lost.
+#[derive(Clone, Default)]
+#[doc(alias("metadata", "headers", "baggage", "deadline"))]
+pub struct CallContext {
+    /// `None` if there are none, so that a clone costs nothing.
+    values: Option<Arc<Values>>,
+    /// Those of the node that has sent the request. They are not passed on, and `values` come before them.
+    of_sender: Option<Arc<Values>>,
+    deadline: Option<Instant>,
+}
+
+impl CallContext {
+    /// The limit in bytes on all names and values together. Each pair counts as 8 bytes more than its name and value.
+    pub const MAX_SIZE: usize = wire::MAX_CONTEXT;
+
+    /// Creates a context without values and without a deadline.
+    pub const fn new() -> Self {
+        Self { values: None, of_sender: None, deadline: None }
+    }
+
+    /// Sets a value, and replaces an earlier one of that name.
+    ///
+    /// # Errors
+    /// [`ContextTooLarge`]: the context would exceed [`MAX_SIZE`](Self::MAX_SIZE).
+    pub fn with(
+        mut self,
+        name: impl Into<String>,
+        value: impl Into<String>,
+    ) -> Result<Self, ContextTooLarge> {
+        Arc::make_mut(self.values.get_or_insert_default()).insert(name.into(), value.into());
+        match wire::size(self.values()) {
+            ..=Self::MAX_SIZE => Ok(self),
+            size => Err(ContextTooLarge { size, max: Self::MAX_SIZE }),
+        }
+    }
+
+    /// Removes a value, such as a token that the next node must not get.
+    #[must_use]
+    pub fn without(mut self, name: &str) -> Self {
+        for values in [&mut self.values, &mut self.of_sender] {
+            values.take_if(|values| {
+                Arc::make_mut(values).remove(name);
+                values.is_empty()
+            });
+        }
+        self
+    }
+
+    /// Sets the deadline to `limit` from now, unless the context already has an earlier one. A context's deadline replaces a
+    /// call's default of 10 s.
+    #[must_use]
+    pub fn within(self, limit: Duration) -> Self {
+        self.until(after(limit))
+    }
+
+    /// The value for `name`, if there is one.
+    pub fn get(&self, name: &str) -> Option<&str> {
+        self.values().get(name).or_else(|| self.of_sender.as_ref()?.get(name)).map(String::as_str)
+    }
+
+    /// All names and values, sorted by name.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+        let all = self.of_sender.as_deref().into_iter().flatten().chain(self.values());
+        BTreeMap::from_iter(all.map(|(name, value)| (&**name, &**value))).into_iter()
+    }
+
+    /// The time left until the deadline, if there is one. The context that a method's handler gets always has a deadline.
+    pub fn remaining(&self) -> Option<Duration> {
+        self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()))
+    }
+
+    pub(crate) fn received(
+        values: Values,
+        of_sender: Option<Arc<Values>>,
+        deadline: Option<Instant>,
+    ) -> Self {
+        Self { values: (!values.is_empty()).then(|| Arc::new(values)), of_sender, deadline }
+    }
+
+    /// Replaces the values that the request itself carries.
+    pub(crate) fn set_own(&mut self, values: Values) {
+        self.values = (!values.is_empty()).then(|| Arc::new(values));
+    }
+
+    /// Takes the latest values of the node that has sent the request.
+    pub(crate) fn refresh(&mut self, sender: &NodeContext) {
+        self.of_sender = sender.values();
+    }
+
+    /// What a request carries that is sent with this context.
+    pub(crate) fn outgoing(self) -> Self {
+        Self { of_sender: None, ..self }
+    }
+
+    /// The extensions for a peer. `None` if it would lose values, because it does not read `contexts`.
+    pub(crate) fn encode(&self, contexts: bool) -> Option<bytes::BytesMut> {
+        let time_left = self.remaining().filter(|_| contexts);
+        (contexts || !self.has_values()).then(|| wire::encode(self.values(), time_left))
+    }
+
+    pub(crate) fn until(self, deadline: Instant) -> Self {
+        Self { deadline: Some(self.deadline.map_or(deadline, |own| own.min(deadline))), ..self }
+    }
+
+    pub(crate) fn deadline(&self) -> Option<Instant> {
+        self.deadline
+    }
+
+    pub(crate) fn has_values(&self) -> bool {
+        self.values.is_some()
+    }
+
+    pub(crate) fn values(&self) -> &Values {
+        static NONE: Values = Values::new();
+        self.values.as_deref().unwrap_or(&NONE)
+    }
+}
+
+/// The values that a node has [set](crate::ClusterTransport::set_context) for all of its requests.
+#[derive(Default)]
+pub(crate) struct NodeContext {
+    values: Mutex<Option<Arc<Values>>>,
+    version: AtomicU64,
+}
+
+impl NodeContext {
+    pub(crate) fn set(&self, values: Values) {
+        *self.values.lock() = Some(values.into());
+        self.version.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// How often the values were set. [Values](Self::values) that are read afterwards are at least as new.
+    #[inline]
+    pub(crate) fn version(&self) -> u64 {
+        self.version.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn values(&self) -> Option<Arc<Values>> {
+        self.values.lock().clone()
+    }
+}
+
+impl fmt::Debug for NodeContext {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "NodeContext(version {})", self.version())
+    }
+}
+
+impl fmt::Debug for CallContext {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("CallContext")
+            .field("names", &Vec::from_iter(self.iter().map(|(name, _)| name)))
+            .field("remaining", &self.remaining())
+            .finish()
+    }
+}

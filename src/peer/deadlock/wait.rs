@@ -1,0 +1,143 @@
+//! [`Wait`]: an edge of the wait-for graph, from inbound lanes of this node to outbound lanes to a peer.
+
+use std::sync::Arc;
+use std::thread::{self, ThreadId};
+use std::time::Duration;
+
+use tokio::task;
+use tokio::time::Instant;
+
+use crate::peer::PeerCore;
+use crate::peer::inbound::activity::{Activity, MadeIn, TellId};
+use crate::peer::outbound::TellLane;
+use crate::wire::control::Probe;
+use crate::wire::lane::Lane;
+
+/// So many probes may wait for a peer's control lane. Further ones are dropped, and their waits repeat them.
+const MAX_QUEUED: usize = 256;
+
+pub(super) struct Wait {
+    peer: Arc<PeerCore>,
+    pub(super) holder: Holder,
+    goal: Goal,
+    /// The last value of [`Goal::progress`], and when it was first seen.
+    progress: (u64, Instant),
+}
+
+impl Wait {
+    pub(super) fn new(peer: Arc<PeerCore>, holder: Holder, goal: Goal) -> Self {
+        Self { progress: (goal.progress(&peer.lanes), Instant::now()), peer, holder, goal }
+    }
+
+    pub(super) fn is_certain(&self) -> bool {
+        matches!((&self.holder, &self.goal), (Holder::Handler(_), Goal::Flush(_)))
+    }
+
+    pub(super) fn stalled_for(&mut self) -> Duration {
+        let progress = self.goal.progress(&self.peer.lanes);
+        if progress != self.progress.0 {
+            self.progress = (progress, Instant::now());
+        }
+        self.progress.1.elapsed()
+    }
+
+    /// Sends `probe` one hop further, to the peer that this waits for.
+    pub(super) fn send(&self, mut probe: Probe) {
+        let Some(hops) = probe.hops.checked_add(1) else { return };
+        probe.hops = hops;
+        probe.path.push(self.peer.node.public().address.clone());
+        probe.path.truncate(Probe::MAX_PATH);
+        let awaited = self.goal.awaited(&self.peer.lanes);
+        probe.lanes = awaited.map(|(n, _, until)| (Lane::Tell(n), until)).collect();
+        let mut probes = self.peer.probes.lock();
+        if probes.len() < MAX_QUEUED {
+            probes.push(probe);
+        }
+        drop(probes);
+        self.peer.inbound.ack_soon();
+    }
+}
+
+/// What a caller waits for.
+pub(crate) enum Goal {
+    /// In each lane, the acknowledgement of all tells before this sequence number.
+    Flush(Vec<u64>),
+    /// Capacity in this lane.
+    Capacity(u8),
+}
+
+impl Goal {
+    /// The lanes that the goal still depends on, each with the sequence number before which its tells matter.
+    fn awaited<'a>(&self, lanes: &'a [TellLane]) -> impl Iterator<Item = (u8, &'a TellLane, u64)> {
+        (0..).zip(lanes).filter_map(move |(n, lane)| {
+            let (acked, next, _) = lane.positions();
+            let until = match self {
+                Self::Flush(until) => until[usize::from(n)],
+                // An empty lane waits for a budget that other lanes have used up.
+                Self::Capacity(own) if *own == n || lanes[usize::from(*own)].is_settled() => next,
+                Self::Capacity(_) => 0,
+            };
+            (acked < until).then_some((n, lane, until))
+        })
+    }
+
+    /// A number that changes while the goal may still be reached in spite of a stalled handler.
+    fn progress(&self, lanes: &[TellLane]) -> u64 {
+        let sent_and_acked = |(_, lane, _): (_, &TellLane, _)| {
+            let stats = lane.stats();
+            stats.accepted_frames - stats.queued_frames + stats.acknowledged_frames
+        };
+        match self {
+            Self::Flush(_) => 0,
+            Self::Capacity(_) => self.awaited(lanes).map(sent_and_acked).sum(),
+        }
+    }
+}
+
+/// How the waiting code relates to this node's inbound lanes.
+pub(super) enum Holder {
+    /// It is this tell's handler.
+    Handler(TellId),
+    /// It got its handle from this tell's handler, which may await it.
+    Spawned(TellId),
+    /// It reads the tell channel, so every lane may wait for it.
+    Reader(Caller),
+}
+
+impl Holder {
+    /// `None` if the caller has nothing to do with a handler.
+    pub(super) fn of_caller(handle: &MadeIn, reader: Option<Caller>) -> Option<Self> {
+        TellId::current()
+            .map(Self::Handler)
+            .or_else(|| reader.filter(|reader| *reader == Caller::current()).map(Self::Reader))
+            .or_else(|| handle.0.clone().filter(TellId::is_unfinished).map(Self::Spawned))
+    }
+
+    /// Whether it may still hold up any lane.
+    pub(super) fn is_active(&self, reader: Option<Caller>) -> bool {
+        match self {
+            Self::Handler(tell) | Self::Spawned(tell) => tell.is_unfinished(),
+            Self::Reader(caller) => reader == Some(*caller),
+        }
+    }
+
+    pub(super) fn holds(&self, lane: &Arc<Activity>, reader: Option<Caller>) -> bool {
+        match self {
+            Self::Handler(tell) | Self::Spawned(tell) => tell.occupies(lane),
+            Self::Reader(_) => self.is_active(reader),
+        }
+    }
+}
+
+/// A task, or a thread in `block_on`.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Caller {
+    Task(task::Id),
+    Thread(ThreadId),
+}
+
+impl Caller {
+    pub(super) fn current() -> Self {
+        task::try_id().map_or_else(|| Self::Thread(thread::current().id()), Self::Task)
+    }
+}

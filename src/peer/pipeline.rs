@@ -1,0 +1,267 @@
+//! The steps around every request: the deferred start, the handler's lookup, the metrics, the deadline, the handler's own
+//! limit and the interceptor.
+//!
+//! [`Pipeline::serve`] takes an incoming request through them, and [`Outgoing::send`] an outgoing one. Each kind of request only
+//! supplies its table of handlers, and turns the resulting [`CallError`] into its own wire format.
+
+pub(crate) mod intercept;
+pub(crate) mod nesting;
+pub(crate) mod stats;
+pub(crate) mod table;
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::SetOnce;
+use tokio::time::{Instant, timeout_at};
+
+use self::intercept::{Failure, Interceptor, Subject};
+use self::stats::{Measured, MethodStats, Side};
+use self::table::{Entry, RequestKind, Slot};
+use crate::error::CallError;
+use crate::node_state::Node;
+use crate::payload::context::CallContext;
+use crate::peer::Peer;
+use crate::peer::limits::DEFAULT_TIMEOUT;
+use crate::peer::permits::{NameId, Permit, Pool};
+use crate::util::tasks::{after, catch_panic, has_passed, until};
+use crate::wire::bidi::{MAX_DEPTH, Tier};
+
+pub(crate) const PANICKED: &str = "the handler panicked";
+
+/// A request that waits for its handler's limit is shed at most so long before its deadline, and two round trips.
+const REFUSAL_MARGIN: Duration = Duration::from_millis(100);
+
+/// What all requests of a node share.
+#[derive(Default)]
+pub(crate) struct Pipeline {
+    /// Set when tells, calls and streams may go to their handlers.
+    pub(crate) serving: SetOnce<()>,
+    pub(crate) incoming: Slot<Interceptor>,
+    pub(crate) outgoing: Slot<Interceptor>,
+    pub(crate) stats: MethodStats,
+    changes: Arc<AtomicU64>,
+}
+
+/// Lets tells share one lookup. It expires when the incoming interceptor or a handler of tells changes.
+#[derive(Clone)]
+pub(crate) struct Pass {
+    changes: Arc<AtomicU64>,
+    issued: u64,
+}
+
+impl Pass {
+    #[inline]
+    pub(crate) fn is_valid(&self) -> bool {
+        self.changes.load(Ordering::Acquire) == self.issued
+    }
+}
+
+impl Pipeline {
+    /// Get this before the lookup that it is for.
+    pub(crate) fn pass(&self) -> Pass {
+        Pass { changes: Arc::clone(&self.changes), issued: self.changes.load(Ordering::Acquire) }
+    }
+
+    /// Call this after the change.
+    pub(crate) fn expire_passes(&self) {
+        self.changes.fetch_add(1, Ordering::AcqRel);
+    }
+
+    /// Waits for a deferred start. Fails if the node shuts down first.
+    pub(crate) async fn started(&self, node: &Node) -> Result<(), CallError> {
+        if self.serving.initialized() {
+            return Ok(());
+        }
+        // Boxed, to keep the future of every call small.
+        Box::pin(async {
+            tokio::select! {
+                biased;
+                _ = self.serving.wait() => Ok(()),
+                () = node.shutting_down() => Err(CallError::ShuttingDown),
+            }
+        })
+        .await
+    }
+
+    /// Counts a request that is turned away before its handler is looked up.
+    pub(crate) fn reject(&self, error: CallError) -> CallError {
+        self.stats.begin(Side::Server, None).end(Err(Failure::from(&error)));
+        error
+    }
+
+    /// Serves the request `name` with the handler that `lookup` finds. `from` has the request's context.
+    ///
+    /// `run` calls the handler, and may panic. `outcome` tells the application's errors from its other results.
+    pub(crate) async fn serve<H, T, F: Future<Output = Result<T, CallError>>>(
+        &self,
+        (kind, name): (RequestKind, &str),
+        from: Peer,
+        mut lookup: impl FnMut() -> Option<Arc<Entry<H>>>,
+        run: impl FnOnce(Arc<Entry<H>>, Peer) -> F,
+        outcome: fn(&T) -> Result<(), Failure>,
+    ) -> Result<T, CallError> {
+        let deadline = from.context().deadline();
+        if kind != RequestKind::Gossip && !self.serving.initialized() {
+            let started = until(deadline, pin!(self.started(&from.0.node))).await;
+            started.unwrap_or(Err(CallError::Expired)).map_err(|error| self.reject(error))?;
+        }
+        let entry = lookup();
+        let label = entry.as_ref().and_then(|entry| entry.registration.name());
+        let mut measured = self.stats.begin(Side::serving(kind), label);
+        let start = |entry, from| async {
+            if has_passed(deadline) {
+                return Err(CallError::Expired);
+            }
+            let result = catch_panic(|| run(entry, from)).await;
+            result.unwrap_or_else(|| Err(CallError::Failed(PANICKED.into())))
+        };
+        let served = pin!(async {
+            let (mut entry, mut permit) = (entry.ok_or(CallError::NoHandler)?, None);
+            if let Some(permits) = &entry.permits {
+                permit = Some(Box::pin(admit(permits, &from)).await?);
+                entry = lookup().ok_or(CallError::NoHandler)?;
+            }
+            let result = match self.incoming.is_set() {
+                false => start(entry, from).await,
+                true => Box::pin(self.intercept(name, from, entry, lookup, start, outcome)).await,
+            };
+            permit.inspect(|permit| permit.finish(Failure::of(&result, outcome).is_ok()));
+            result
+        });
+        let result = until(deadline, served).await.unwrap_or(Err(CallError::DeadlinePassed));
+        measured.end(Failure::of(&result, outcome));
+        result
+    }
+
+    /// Starts a handler when the interceptor proceeds. If either is replaced while the interceptor waits, that is repeated. So
+    /// the handler that starts is one that the present interceptor has agreed to.
+    async fn intercept<H, T, F: Future<Output = Result<T, CallError>>>(
+        &self,
+        name: &str,
+        from: Peer,
+        mut entry: Arc<Entry<H>>,
+        mut lookup: impl FnMut() -> Option<Arc<Entry<H>>>,
+        start: impl FnOnce(Arc<Entry<H>>, Peer) -> F,
+        outcome: fn(&T) -> Result<(), Failure>,
+    ) -> Result<T, CallError> {
+        let mut start = Some(start);
+        while let Some(hook) = self.incoming.get() {
+            let registration = Some(entry.registration.clone());
+            let subject =
+                Subject { kind: entry.registration.kind, name, peer: &from, registration };
+            let (cancellable, mut stale, unstarted) = (entry.cancellable, false, &mut start);
+            let work = async |context| {
+                let agreed = std::mem::replace(&mut entry, lookup().ok_or(CallError::NoHandler)?);
+                let replaced = self.incoming.get().is_some_and(|now| !Arc::ptr_eq(&now, &hook));
+                stale = replaced || !Arc::ptr_eq(&agreed, &entry);
+                let start = { unstarted }.take_if(|_| !stale).ok_or(CallError::Cancelled)?;
+                start(agreed, from.clone().with_received(context)).await
+            };
+            let context = from.context().clone();
+            let result = hook.around(subject, context, None, cancellable, work, outcome).await;
+            if !stale {
+                return result;
+            }
+        }
+        start.ok_or(CallError::Cancelled)?(entry, from).await
+    }
+}
+
+/// Waits for a permit of a handler's own limit. Gives up early enough for the caller to learn that no handler has run.
+async fn admit(permits: &Pool, from: &Peer) -> Result<Permit, CallError> {
+    let permit = match permits.try_admit(Tier::OUTERMOST, NameId::MIN) {
+        Some(permit) => permit,
+        None => {
+            let deadline = from.context().deadline().unwrap_or_else(|| after(DEFAULT_TIMEOUT));
+            let (link, left) = (from.0.status().link.clone(), deadline - Instant::now());
+            let rtt = link.map_or(Duration::ZERO, |link| link.stats().rtt);
+            let by = deadline - (2 * rtt + (left / 8).min(REFUSAL_MARGIN)).min(left);
+            tokio::select! {
+                biased;
+                admitted = timeout_at(by, permits.admit(Tier::OUTERMOST, NameId::MIN, by)) => {
+                    admitted.ok().flatten().ok_or(CallError::TooMany)?
+                }
+                () = from.0.node.shutting_down() => return Err(CallError::ShuttingDown),
+            }
+        }
+    };
+    permit.start(Instant::now());
+    Ok(permit)
+}
+
+/// A call, or the opening of a stream or subscription, that this node makes.
+pub(crate) struct Outgoing<'a> {
+    pub(crate) kind: RequestKind,
+    pub(crate) name: &'a str,
+    /// Whether `name` is that of a declaration, and so may be a label of the metrics.
+    pub(crate) declared: bool,
+    pub(crate) peer: &'a Peer,
+    pub(crate) context: CallContext,
+    /// `None` if it is nested too deep.
+    pub(crate) tier: Option<Tier>,
+    /// In how many outgoing interceptors it was made.
+    pub(crate) hooks: u8,
+}
+
+/// The last steps before a request is sent.
+fn check(peer: &Peer, context: &CallContext, tier: Tier) -> Result<(), CallError> {
+    // A node that drains refuses new requests from itself too, unless a handler makes them.
+    let own = peer.0.node.parent.as_ref();
+    if tier == Tier::OUTERMOST && own.is_some_and(|own| !own.is_running()) {
+        return Err(CallError::ShuttingDown);
+    }
+    if has_passed(context.deadline()) { Err(CallError::Expired) } else { Ok(()) }
+}
+
+impl Outgoing<'_> {
+    /// Lets `work` take the request at once, if no step would delay or refuse it. After `None`, use [`send`](Self::send).
+    pub(crate) fn try_send<T>(
+        &self,
+        work: impl FnOnce(&CallContext, Tier) -> Option<T>,
+    ) -> Option<(T, Measured)> {
+        let pipeline =
+            self.peer.0.attached::<Pipeline>().filter(|steps| !steps.outgoing.is_set())?;
+        let tier = self.tier.filter(|_| self.hooks.max(nesting::hooks()) < MAX_DEPTH)?;
+        check(self.peer, &self.context, tier).ok()?;
+        let sent = work(&self.context, tier)?;
+        Some((sent, pipeline.stats.begin(Side::Client, self.declared.then_some(self.name))))
+    }
+
+    /// Runs `work`, which must keep the deadline itself, because its error says how far it got. The request stays in the
+    /// metrics until the caller ends the [`Measured`].
+    pub(crate) async fn send<T, F: Future<Output = Result<T, CallError>>>(
+        self,
+        work: impl FnOnce(CallContext, Tier) -> F,
+        outcome: fn(&T) -> Result<(), Failure>,
+    ) -> Result<(T, Measured), CallError> {
+        let Self { kind, name, declared, peer, context, tier, hooks } = self;
+        let begin = |pipeline: Arc<Pipeline>| {
+            (pipeline.stats.begin(Side::Client, declared.then_some(name)), pipeline.outgoing.get())
+        };
+        let (mut measured, hook) = peer.0.attached().map(begin).unwrap_or_default();
+        let (context, hooks) = (context.outgoing(), hooks.max(nesting::hooks()));
+        let start = |context: CallContext, tier| async move {
+            check(peer, &context, tier)?;
+            work(context, tier).await
+        };
+        let result = match (tier.filter(|_| hooks < MAX_DEPTH), hook) {
+            (None, _) => Err(CallError::TooDeep),
+            (Some(tier), None) => start(context, tier).await,
+            // Boxed, to keep the future of other requests small.
+            (Some(tier), Some(hook)) => {
+                Box::pin(async {
+                    let subject = Subject { kind, name, peer, registration: None };
+                    let by = context.deadline().unwrap_or_else(|| after(DEFAULT_TIMEOUT));
+                    let work = |context| start(context, tier);
+                    hook.around(subject, context, Some((by, hooks)), true, work, outcome).await
+                })
+                .await
+            }
+        };
+        measured.end_if_failed(&result, outcome);
+        result.map(|value| (value, measured))
+    }
+}

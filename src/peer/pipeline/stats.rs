@@ -1,0 +1,130 @@
+//! Counts the requests of each name, for the metrics. Without that feature it does nothing.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio::time::Instant;
+
+use super::intercept::Failure;
+use super::table::RequestKind;
+use crate::error::CallError;
+use crate::util::sync::{Mutex, RwLock};
+
+/// Stands for names that this node has not declared, so that no peer can create labels.
+const OTHER: &str = "other";
+/// On each side. An application may make up names without end too.
+const MAX_NAMES: usize = 1024;
+/// The buckets of latencies are 9 % wide.
+const BUCKETS_PER_DOUBLING: f64 = 8.0;
+
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Side {
+    Client,
+    Server,
+    /// Of tells and gossip. They have no durations, because reading the clock takes a part of the time of a small one.
+    Receiver,
+}
+
+impl Side {
+    pub(super) fn serving(kind: RequestKind) -> Self {
+        if matches!(kind, RequestKind::Tell | RequestKind::Gossip) {
+            Self::Receiver
+        } else {
+            Self::Server
+        }
+    }
+}
+
+#[derive(Default)]
+pub(crate) struct MethodStats([RwLock<foldhash::HashMap<String, Shared>>; 3]);
+
+type Shared = Arc<Mutex<Counts>>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Counts {
+    /// How many calls have begun.
+    pub(crate) calls: u64,
+    pub(crate) errors: BTreeMap<&'static str, u64>,
+    /// For each bucket, the number of calls since the last report and the sum of their seconds.
+    pub(crate) latencies: BTreeMap<i16, (usize, f64)>,
+}
+
+impl MethodStats {
+    /// Counts so many `requests` of one name. `declared` is `None` if this node has not declared it.
+    fn add(&self, side: Side, declared: Option<&str>, requests: u64) -> Option<Shared> {
+        if !cfg!(feature = "metrics") {
+            return None;
+        }
+        let (table, name) = (&self.0[side as usize], declared.unwrap_or(OTHER));
+        let known = table.read().get(name).cloned();
+        let counts = known.unwrap_or_else(|| {
+            let mut table = table.write();
+            let name = if table.len() < MAX_NAMES { name } else { OTHER };
+            Arc::clone(table.entry(name.into()).or_default())
+        });
+        counts.lock().calls += requests;
+        Some(counts)
+    }
+
+    pub(super) fn begin(&self, side: Side, declared: Option<&str>) -> Measured {
+        let begun = || (!matches!(side, Side::Receiver)).then(Instant::now);
+        Measured(self.add(side, declared, 1).map(|counts| (counts, begun())))
+    }
+
+    /// Counts tells that have ended, of which some have failed.
+    pub(crate) fn count(&self, declared: Option<&str>, tells: u64, failures: &[Failure]) {
+        let Some(counts) = self.add(Side::Receiver, declared, tells) else { return };
+        failures
+            .iter()
+            .for_each(|failure| *counts.lock().errors.entry(failure.kind()).or_default() += 1);
+    }
+
+    /// Returns all counts, and takes the latencies.
+    #[cfg(feature = "metrics")]
+    pub(crate) fn report(&self, side: Side) -> Vec<(String, Counts)> {
+        let table = self.0[side as usize].read();
+        let report = |(name, counts): (&String, &Shared)| {
+            let Counts { calls, errors, latencies } = &mut *counts.lock();
+            let (errors, latencies) = (errors.clone(), std::mem::take(latencies));
+            (name.clone(), Counts { calls: *calls, errors, latencies })
+        };
+        table.iter().map(report).collect()
+    }
+}
+
+/// A call in flight. Dropped before its [`end`](Self::end), it counts as cancelled.
+#[derive(Default)]
+pub(crate) struct Measured(Option<(Shared, Option<Instant>)>);
+
+impl Measured {
+    /// A response that has arrived may still fail to be decoded, so this leaves a success open.
+    pub(crate) fn end_if_failed<T>(
+        &mut self,
+        result: &Result<T, CallError>,
+        outcome: fn(&T) -> Result<(), Failure>,
+    ) {
+        if let failed @ Err(_) = Failure::of(result, outcome) {
+            self.end(failed);
+        }
+    }
+
+    /// Only the first end counts.
+    pub(crate) fn end(&mut self, outcome: Result<(), Failure>) {
+        let Some((counts, begun)) = self.0.take() else { return };
+        let mut counts = counts.lock();
+        if let Some(seconds) = begun.map(|begun| begun.elapsed().as_secs_f64()) {
+            let bucket = (seconds.max(1e-6).log2() * BUCKETS_PER_DOUBLING).floor() as i16;
+            let (calls, sum) = counts.latencies.entry(bucket).or_default();
+            (*calls, *sum) = (*calls + 1, *sum + seconds);
+        }
+        if let Err(failure) = outcome {
+            *counts.errors.entry(failure.kind()).or_default() += 1;
+        }
+    }
+}
+
+impl Drop for Measured {
+    fn drop(&mut self) {
+        self.end(Err(Failure::CANCELLED));
+    }
+}

@@ -1,0 +1,280 @@
+//! A call to any member: makes the attempts that the [`Balancer`] chooses and the [`Retries`] allow.
+
+use std::any::Any;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, StreamExt};
+use rand_xoshiro::rand_core::Rng;
+use tokio::task::unconstrained;
+use tokio::time::Instant;
+
+use super::balancer::{Balancer, InFlight, Outcome};
+use super::call::{Answer, Declaration, GroupCall, Terms};
+use super::retry::{Cause, Retries};
+use super::{Group, Member};
+use crate::error::CallError;
+use crate::messaging::rpc::call::{Attempts, FailFast};
+use crate::typed::status::{Code, Status};
+use crate::typed::{MethodError, Repeat};
+use crate::util::tasks::{after, has_passed, wait_until};
+
+/// A call tries so many members between two pauses, so a wrong name does not reach each member of a large group.
+const MAX_TRIED: usize = 8;
+
+/// Twice the time after which a dial without a response makes a member unreachable.
+const SHORT_DEADLINE: Duration = Duration::from_secs(2);
+
+impl Group {
+    /// Sends the request to one reachable member: the better of two random ones, by their error rates, their latency, and their
+    /// calls and streams in flight.
+    ///
+    /// | the member | the request goes to another member |
+    /// |---|---|
+    /// | is unreachable before it is sent, is shutting down, or has no such handler | yes |
+    /// | sheds it with `TooMany` | within the budget |
+    /// | crashes or becomes unreachable after it was sent | if the method is [idempotent](crate::Method::idempotent), twice at most |
+    /// | returns a [`Status`] with the code `Unavailable` | if the method is idempotent, within the budget |
+    /// | is slower than 95 % of the recent calls | if the method is [hedged](crate::Method::hedged), within the budget |
+    /// | refuses it in an interceptor, or returns any other error | no |
+    ///
+    /// So a request that is not idempotent is handled at most once. The *budget* is a fifth of the declaration's responses, and five
+    /// more a second, so retries cannot multiply an overload. If only an absent member could take the request, the call waits for it
+    /// until its deadline.
+    ///
+    /// # Errors
+    /// [`CallError::NoMembers`] if the group is empty, or else the last attempt's error. It
+    /// [`is_unhandled`](MethodError::is_unhandled) only if no attempt was handled.
+    #[doc(alias("retry", "failover"))]
+    pub fn any<'a, D: Declaration>(
+        &self,
+        declaration: D,
+        request: &'a D::Request,
+    ) -> GroupCall<'a, Result<D::Response, MethodError<D::Error>>> {
+        GroupCall::new(self, declaration.describe().0, move |terms| {
+            run(terms, declaration, request)
+        })
+    }
+}
+
+async fn run<D: Declaration>(terms: Terms, declaration: D, request: &D::Request) -> Answer<D> {
+    let repeat = declaration.describe().1;
+    let mut call = AnyCall {
+        terms: &terms,
+        is_stream: repeat.is_none(),
+        retries: Retries::new(repeat.is_some_and(|repeat| repeat != Repeat::Never)),
+        in_flight: Vec::new(),
+        tried: Vec::new(),
+        error: None,
+    };
+    let mut attempts = FuturesUnordered::new();
+    // When to try all members again, after none was left.
+    let mut resume_at = None;
+    let mut hedge_at = (repeat == Some(Repeat::Hedged)).then(|| {
+        let time_left = terms.attempts.deadline.saturating_duration_since(Instant::now());
+        after(terms.balancer(|balancer| balancer.hedge_delay(time_left)))
+    });
+    let (mut is_due, mut has_choice) = (true, true);
+    loop {
+        let may_start = call.retries.may_start(attempts.len());
+        if std::mem::take(&mut is_due) && may_start {
+            match call.choose() {
+                Some((member, load)) => {
+                    let attempt = declaration.attempt(&terms, &member.address, request, Some(load));
+                    attempts.push(attempt.map(move |answer| (member.id, answer)));
+                    has_choice = true;
+                    continue;
+                }
+                None => {
+                    resume_at = call.pause();
+                    has_choice = resume_at.is_some();
+                }
+            }
+        }
+        if attempts.is_empty() && (resume_at.is_none() || !may_start) {
+            return Err(call.error.take().unwrap_or_else(|| terms.error(CallError::Expired, None)));
+        }
+        let may_add = may_start && has_choice && resume_at.is_none();
+        tokio::select! {
+            biased;
+            Some((member, answer)) = attempts.next() => {
+                if let Some(answer) = call.on_answer(member, answer) {
+                    return answer;
+                }
+                is_due = attempts.is_empty() && resume_at.is_none();
+            }
+            () = wait_until(resume_at) => {
+                call.tried = call.in_flight.iter().map(|(member, _)| member.id).collect();
+                (resume_at, is_due) = (None, true);
+            }
+            // The attempts in flight go on, because their members may only be paused.
+            () = all_unreachable(&terms, &call.in_flight), if may_add => is_due = true,
+            () = wait_until(hedge_at), if may_add => (hedge_at, is_due) = (None, terms.withdraw()),
+        }
+    }
+}
+
+struct AnyCall<'a, E> {
+    terms: &'a Terms,
+    is_stream: bool,
+    retries: Retries,
+    /// With the start of each attempt, the oldest first.
+    in_flight: Vec<(Member, Instant)>,
+    /// Since the last pause.
+    tried: Vec<u64>,
+    /// What the call returns if it ends now.
+    error: Option<MethodError<E>>,
+}
+
+impl<E: 'static> AnyCall<'_, E> {
+    /// Begins an attempt, unless no member is left.
+    fn choose(&mut self) -> Option<(Member, InFlight)> {
+        let Terms { group, attempts: Attempts { deadline, .. }, .. } = self.terms;
+        let (view, mut random) = ((group.view)(), group.node.random());
+        if view.is_empty() && self.error.is_none() {
+            self.error = Some(self.terms.error(CallError::NoMembers, None));
+            self.retries.on_failure(Cause::Final, || false);
+        }
+        if self.tried.len() >= MAX_TRIED || has_passed(Some(*deadline)) {
+            return None;
+        }
+        let mut left: Vec<_> = view.iter().filter(|m| !self.tried.contains(&m.id)).collect();
+        let shuffled = std::iter::from_fn(|| {
+            let n = random.next_u64().checked_rem(left.len() as u64)?;
+            Some(left.swap_remove(n as usize))
+        });
+        let mut absent = None;
+        let mut reachable = shuffled.filter(|member| {
+            let Some(error) = self.terms.why_unreachable(member) else { return true };
+            absent = Some((error, Arc::clone(&member.address)));
+            false
+        });
+        let (first, second) = (reachable.next(), reachable.next());
+        absent.iter().for_each(|_| self.retries.on_absent());
+        let Some(first) = first else {
+            let error = absent.map(|(error, member)| self.terms.error(error, Some(&member)));
+            self.error = self.error.take().or(error);
+            return None;
+        };
+        let (first, second) = self.terms.prefer_connected(first, second);
+        let (is_second, load) = self.terms.balancer(|balancer| {
+            balancer.begin(first.id, second.map(|member| member.id), self.is_stream)
+        });
+        let member = second.filter(|_| is_second).unwrap_or(first).clone();
+        self.tried.push(member.id);
+        self.in_flight.push((member.clone(), Instant::now()));
+        Some((member, load))
+    }
+
+    /// No member is left. Returns when to try them all again.
+    fn pause(&mut self) -> Option<Instant> {
+        let Terms { group, attempts: Attempts { deadline, fail_fast, .. }, .. } = self.terms;
+        let waits = *fail_fast != FailFast::Always && group.node.is_running();
+        let pause = self
+            .retries
+            .pause(self.in_flight.len())
+            .filter(|_| waits && !has_passed(Some(*deadline)))?;
+        Some(after(pause).min(*deadline))
+    }
+
+    /// Ends an attempt. Returns its answer if that ends the call.
+    fn on_answer<R>(
+        &mut self,
+        member: u64,
+        answer: Result<R, MethodError<E>>,
+    ) -> Option<Result<R, MethodError<E>>> {
+        let position = self.in_flight.iter().position(|(other, _)| other.id == member)?;
+        self.end(position, answer.as_ref().err().map_or(Outcome::Succeeded, outcome));
+        let (cause, error) = match answer {
+            Err(error)
+                if error.may_succeed_elsewhere()
+                    || !matches!(error, MethodError::Application(_)) =>
+            {
+                (Cause::of(&error), error)
+            }
+            response => {
+                (0..position).for_each(|_| self.end(0, Outcome::Overtaken));
+                return Some(response);
+            }
+        };
+        self.retries.on_failure(cause, || self.terms.withdraw());
+        // A later error must not hide that an earlier attempt may have been handled.
+        if !error.is_unhandled() || self.error.as_ref().is_none_or(MethodError::is_unhandled) {
+            self.error = Some(error);
+        }
+        None
+    }
+}
+
+impl<E> AnyCall<'_, E> {
+    fn end(&mut self, position: usize, outcome: Outcome) {
+        let (member, began) = self.in_flight.remove(position);
+        self.terms.balancer(|balancer| balancer.end(member.id, outcome, began.elapsed()));
+    }
+}
+
+impl<E> Drop for AnyCall<'_, E> {
+    fn drop(&mut self) {
+        (0..self.in_flight.len()).for_each(|_| self.end(0, Outcome::Cancelled));
+    }
+}
+
+/// What an error says about the member.
+fn outcome<E: 'static>(error: &MethodError<E>) -> Outcome {
+    let MethodError::Application(error) = error else { return Outcome::Failed };
+    match <dyn Any>::downcast_ref::<Status>(error).map(|status| status.code) {
+        Some(Code::Unavailable | Code::Internal | Code::ResourceExhausted) => Outcome::Failed,
+        _ => Outcome::Erred,
+    }
+}
+
+impl Terms {
+    /// With too little time to find out that a member is dead, drops one of the two if only the other is connected, and dials it for
+    /// later calls.
+    fn prefer_connected<'a>(
+        &self,
+        first: &'a Member,
+        second: Option<&'a Member>,
+    ) -> (&'a Member, Option<&'a Member>) {
+        let is_connected = |member: &Member| {
+            let peer = self.group.transport.peer_or_self(&member.address);
+            peer.is_ok_and(|peer| unconstrained(peer.connect()).now_or_never().is_some())
+        };
+        match second.filter(|_| self.attempts.deadline < after(SHORT_DEADLINE)) {
+            Some(other) => match [first, other].map(is_connected) {
+                [true, false] => (first, None),
+                [false, true] => (other, None),
+                _ => (first, second),
+            },
+            None => (first, second),
+        }
+    }
+
+    fn balancer<T>(&self, work: impl FnOnce(&mut Balancer) -> T) -> T {
+        work(self.group.balancers.lock().entry(self.name).or_default())
+    }
+
+    fn withdraw(&self) -> bool {
+        self.balancer(|balancer| balancer.budget.withdraw(self.group.node.uptime()))
+    }
+
+    fn why_unreachable(&self, member: &Member) -> Option<CallError> {
+        match self.group.transport.peer_or_self(&member.address) {
+            Ok(peer) => {
+                Some(CallError::Unreachable { reason: peer.0.why_unreachable()?, sent: false })
+            }
+            Err(error) => Some(error.into()),
+        }
+    }
+}
+
+async fn all_unreachable(terms: &Terms, in_flight: &[(Member, Instant)]) {
+    for (member, _) in in_flight {
+        match terms.group.transport.peer_or_self(&member.address) {
+            Ok(peer) => drop(peer.0.unreachable(true).await),
+            Err(_) => pending().await,
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! [`GroupCall`], and the declarations that it can send.
+
+use std::fmt;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use tokio::task::coop::cooperative;
+
+use super::Group;
+use super::balancer::InFlight;
+use crate::error::CallError;
+use crate::messaging::rpc::call::{Attempts, FailFast};
+use crate::peer::limits::DEFAULT_TIMEOUT;
+use crate::peer::pipeline::nesting;
+use crate::typed::{
+    Duplex, Feed, ItemReceiver, ItemSender, Method, MethodError, Repeat, Subscription, Upload,
+    Uploading,
+};
+use crate::util::tasks::{BoxFuture, after, poll_budget};
+use crate::wire::address::Address;
+use crate::wire::bidi::Tier;
+
+/// A request to a [`Group`]. Dropping it cancels the request at all members. Unlike a call to one address, it borrows its request,
+/// and makes progress only while you poll it. So a handler that makes several should join them rather than spawn them, which also
+/// keeps them [nested](crate::Method::serve).
+///
+/// A member that is known to be [unreachable](crate::Peer::is_reachable) gets no request. A request that was sent waits for its
+/// response until the deadline, as a call to one node does.
+#[must_use = "await it to make the call"]
+pub struct GroupCall<'a, T> {
+    name: &'static str,
+    plan: Option<(Group, Run<'a, T>)>,
+    within: Option<Duration>,
+    fail_fast: FailFast,
+    /// These two as seen from the task that made the call.
+    tier: Tier,
+    hooks: u8,
+    running: Option<BoxFuture<'a, T>>,
+}
+
+type Run<'a, T> = Box<dyn FnOnce(Terms) -> BoxFuture<'a, T> + Send + 'a>;
+
+impl<'a, T> GroupCall<'a, T> {
+    pub(super) fn new<F: Future<Output = T> + Send + 'a>(
+        group: &Group,
+        name: &'static str,
+        run: impl FnOnce(Terms) -> F + Send + 'a,
+    ) -> Self {
+        // A loop of calls that fail at once must let other tasks run.
+        let run: Run<'a, T> = Box::new(|terms| Box::pin(cooperative(run(terms))));
+        let plan = Some((group.clone(), run));
+        let (tier, hooks) = (nesting::enter().unwrap_or(Tier::OUTERMOST), nesting::hooks());
+        Self {
+            name,
+            plan,
+            within: None,
+            fail_fast: FailFast::UntilSent,
+            tier,
+            hooks,
+            running: None,
+        }
+    }
+
+    /// Sets one deadline for all attempts. Default 10 s, or what is left of the group's [context](Group::with_context). For a
+    /// stream or subscription it lasts to the last item, as with [`Opening::within`](crate::Opening::within).
+    #[doc(alias("timeout", "deadline"))]
+    pub fn within(self, limit: Duration) -> Self {
+        Self { within: Some(limit), ..self }
+    }
+
+    /// Never waits for an unreachable member, even if it has the request already.
+    pub fn fail_fast(self) -> Self {
+        Self { fail_fast: FailFast::Always, ..self }
+    }
+}
+
+impl<T> Future for GroupCall<'_, T> {
+    type Output = T;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
+        ready!(poll_budget(cx));
+        if let Some((mut group, run)) = self.plan.take() {
+            let context = &mut group.transport.context;
+            if let Some(limit) = self.within {
+                *context = std::mem::take(context).within(limit);
+            }
+            let deadline = context.deadline().unwrap_or_else(|| after(DEFAULT_TIMEOUT));
+            let Self { name, fail_fast, tier, hooks, .. } = *self;
+            let terms =
+                Terms { group, name, attempts: Attempts { deadline, fail_fast, tier, hooks } };
+            self.running = Some(run(terms));
+        }
+        self.running.as_mut().expect("there is a plan until it runs").as_mut().poll(cx)
+    }
+}
+
+impl<T> fmt::Debug for GroupCall<'_, T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "GroupCall({})", self.name)
+    }
+}
+
+/// What all attempts of a call share. Users cannot name it, which seals [`Declaration`].
+#[allow(unreachable_pub)]
+pub struct Terms {
+    pub(super) group: Group,
+    pub(super) name: &'static str,
+    pub(super) attempts: Attempts,
+}
+
+impl Terms {
+    /// The error of a call that has made no attempt.
+    pub(super) fn error<E>(&self, error: CallError, member: Option<&Address>) -> MethodError<E> {
+        MethodError::new(self.name, error, None, Some(&self.group.node), member)
+    }
+}
+
+/// A declaration whose requests have a response: a [`Method`], a [`Feed`], an [`Upload`] or a [`Duplex`]. For the last three, the
+/// response is the open stream, which counts as load until its items end. The group does not reopen a stream that breaks.
+pub trait Declaration: Copy + Send + Sync + 'static {
+    /// The request's type.
+    type Request: Sync;
+    /// What the declaration's own `call`, `subscribe` or `open` returns.
+    type Response: Send + 'static;
+    /// The application's error.
+    type Error: Send + 'static;
+
+    /// Its name, and unless it opens a stream, when it may be repeated.
+    #[doc(hidden)]
+    fn describe(self) -> (&'static str, Option<Repeat>);
+
+    #[doc(hidden)]
+    fn attempt(
+        self,
+        terms: &Terms,
+        to: &Address,
+        request: &Self::Request,
+        load: Option<InFlight>,
+    ) -> Attempt<Self>;
+}
+
+pub(super) type Attempt<D> = BoxFuture<'static, Answer<D>>;
+pub(super) type Answer<D> =
+    Result<<D as Declaration>::Response, MethodError<<D as Declaration>::Error>>;
+
+macro_rules! declaration {
+    ($name:ident<Q, $($type:ident $(: $bound:path)?),*> by $send:ident gives $response:ty, $repeat:expr) => {
+        impl<Q, $($type,)* E> Declaration for $name<Q, $($type,)* E>
+        where
+            Q: Serialize + Sync + 'static,
+            $($type: $($bound +)? Send + 'static,)*
+            E: DeserializeOwned + Send + 'static,
+        {
+            type Request = Q;
+            type Response = $response;
+            type Error = E;
+
+            fn describe(self) -> (&'static str, Option<Repeat>) {
+                (self.name(), $repeat(self))
+            }
+
+            fn attempt(self, terms: &Terms, to: &Address, request: &Q, load: Option<InFlight>) -> Attempt<Self> {
+                let attempt = self.$send(&terms.group.transport, to, request);
+                Box::pin(attempt.of_group(terms.attempts, load))
+            }
+        }
+    };
+}
+
+declaration!(Method<Q, R: DeserializeOwned> by call gives R, |method: Self| Some(method.repeat()));
+declaration!(Feed<Q, T> by subscribe gives Subscription<T, E>, |_| None);
+declaration!(Upload<Q, T, R> by open gives Uploading<T, R, E>, |_| None);
+declaration!(Duplex<Q, T, R> by open gives (ItemSender<T, E>, ItemReceiver<R, E>), |_| None);

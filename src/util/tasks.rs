@@ -1,0 +1,322 @@
+//! Starts threads and runs tasks so that a refused thread or a panic becomes an error. Also computes
+//! deadlines, and notices when the process stood still.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::pin::{Pin, pin};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+use std::{io, thread};
+
+use tokio::runtime::Handle;
+use tokio::sync::oneshot;
+use tokio::task::{coop, yield_now};
+use tokio::time::{Instant, sleep_until};
+
+use crate::util::sync::Mutex;
+
+/// Starts a thread for work that may block. tokio's `spawn_blocking` does not suit: it panics if the system
+/// refuses a thread, and user code may occupy all of tokio's blocking threads.
+pub(crate) fn start_thread(name: &str, work: impl FnOnce() + Send + 'static) -> io::Result<()> {
+    #[cfg(test)]
+    tests::refuse()?;
+    thread::Builder::new().name(name.into()).spawn(work).map(drop)
+}
+
+/// Returns an error if the system refuses so many new threads at a time. The threads have ended when this returns.
+pub(crate) fn check_threads(number: usize) -> io::Result<()> {
+    let gate = Mutex::new(());
+    thread::scope(|scope| {
+        let closed = gate.lock();
+        let start = |_| {
+            #[cfg(test)]
+            tests::refuse()?;
+            thread::Builder::new().spawn_scoped(scope, || drop(gate.lock()))
+        };
+        let started: io::Result<Vec<_>> = (0..number).map(start).collect();
+        drop(closed);
+        started?.into_iter().for_each(|thread| drop(thread.join()));
+        Ok(())
+    })
+}
+
+/// Runs `work` on a thread of its own, and returns its result. Cancel-safe: the thread goes on by itself.
+pub(crate) async fn on_thread<T: Send + 'static>(
+    name: &str,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> io::Result<T> {
+    let (done, result) = oneshot::channel();
+    start_thread(name, move || drop(done.send(work())))?;
+    result.await.map_err(|_| io::Error::other("the thread panicked"))
+}
+
+/// Runs the application's `work` soon, for a caller that may hold a lock of ours or of quinn. The work may take a lock of the
+/// application, whose holder may be waiting for ours.
+pub(crate) fn run_unlocked(runtime: &Handle, work: impl FnOnce() + Send + 'static) {
+    struct Unstarted<F: FnOnce() + Send + 'static>(Option<F>);
+
+    impl<F: FnOnce() + Send + 'static> Drop for Unstarted<F> {
+        /// A runtime that has shut down drops a new task in place.
+        fn drop(&mut self) {
+            if let Some(work) = self.0.take() {
+                let _ = start_thread("cluster-quic-release", work);
+            }
+        }
+    }
+
+    let mut unstarted = Unstarted(Some(work));
+    runtime.spawn(async move { unstarted.0.take().map(|work| work()) });
+}
+
+/// Lets the tasks run that are ready now. tokio's `yield_now` may go on before them, in a runtime with several threads.
+pub(crate) async fn after_ready_tasks() {
+    let mut waited = false;
+    poll_fn(|cx| {
+        if std::mem::replace(&mut waited, true) {
+            return Poll::Ready(());
+        }
+        // tokio puts a task that wakes itself at the end of its queue.
+        cx.waker().wake_by_ref();
+        Poll::Pending
+    })
+    .await;
+}
+
+/// Waits until `moment`, or for ever if there is none.
+pub(crate) async fn wait_until(moment: Option<Instant>) {
+    match moment {
+        Some(moment) => sleep_until(moment).await,
+        None => std::future::pending().await,
+    }
+}
+
+/// How long a loop over messages may keep its thread. tokio interrupts no task, and gossip may wait for two turns on each node.
+pub(crate) const TURN: Duration = Duration::from_micros(250);
+
+/// Uses up `units` of the running task's tokio budget, of about 128, so that it yields sooner. Never waits.
+#[inline]
+pub(crate) fn use_budget(units: usize) {
+    let mut context = Context::from_waker(Waker::noop());
+    for _ in 0..units {
+        let Poll::Ready(unit) = coop::poll_proceed(&mut context) else { return };
+        unit.made_progress();
+    }
+}
+
+/// How many futures in a row may wait for the next turn in tokio's way, before their task is made to yield.
+const MAX_DEFERRED_FUTURES: u32 = 64;
+
+/// The units of budget by which the turn after that is shortened. tokio polls the sockets only after 61 such turns.
+const CROWDED_TURN_UNITS: usize = 96;
+
+thread_local! {
+    /// How many futures in a row have found no budget.
+    static DEFERRED_FUTURES: Cell<u32> = const { Cell::new(0) };
+}
+
+/// Ready if the running task has budget.
+///
+/// tokio defers the wake-up of a future that finds none. `join_all` and `FuturesUnordered` do not notice that, and poll all their
+/// other futures in each turn, which takes quadratic time. They do yield when futures wake themselves.
+#[inline]
+pub(crate) fn poll_budget(cx: &mut Context<'_>) -> Poll<()> {
+    let deferred = DEFERRED_FUTURES.replace(0);
+    let is_crowded = deferred >= MAX_DEFERRED_FUTURES;
+    if coop::has_budget_remaining() {
+        if is_crowded {
+            use_budget(CROWDED_TURN_UNITS);
+        }
+        return Poll::Ready(());
+    }
+    DEFERRED_FUTURES.set(deferred.saturating_add(1));
+    if is_crowded {
+        cx.waker().wake_by_ref();
+        return Poll::Pending;
+    }
+    pin!(yield_now()).poll(cx)
+}
+
+/// Like tokio's function of this name, for an operation of which one task may join thousands.
+pub(crate) async fn consume_budget() {
+    poll_fn(poll_budget).await;
+    use_budget(1);
+}
+
+/// Waits until the running task has budget. Returns how many units the caller may then use up for encoding.
+///
+/// That is few if other futures of the task want it too, or each round would complete one and poll many others.
+#[inline]
+pub(crate) fn wait_for_budget() -> impl Future<Output = usize> {
+    let mut rounds = 0_u8;
+    // The body of an `async fn` would not inline into the caller's crate.
+    poll_fn(move |cx| {
+        if poll_budget(cx).is_pending() {
+            rounds = rounds.saturating_add(1);
+            return Poll::Pending;
+        }
+        Poll::Ready(if rounds > 1 { 4 } else { usize::MAX })
+    })
+}
+
+/// serde takes about a [`TURN`] for so many bytes.
+const SERDE_TURN: usize = 16 * 1024;
+/// So many of them use up one unit of the budget.
+pub(crate) const SERDE_UNIT: usize = SERDE_TURN / 128;
+
+/// The bytes that one stream has encoded or decoded in its turn. If it used the task's budget instead, other streams that the
+/// task polls would starve.
+#[derive(Default)]
+pub(crate) struct SerdeTurn(usize);
+
+impl SerdeTurn {
+    #[inline]
+    pub(crate) fn add(&mut self, bytes: usize) {
+        self.0 += bytes;
+    }
+
+    /// Yields once if the turn is over.
+    #[inline]
+    pub(crate) fn poll_proceed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if self.0 < SERDE_TURN {
+            return Poll::Ready(());
+        }
+        self.0 = 0;
+        pin!(yield_now()).poll(cx)
+    }
+}
+
+/// From so many bytes on, serde may take a millisecond.
+pub(crate) const LONG_WORK: usize = 256 * 1024;
+
+/// The caller is about to encode or decode so many `bytes`. If that takes long, lets another worker take over.
+///
+/// tokio keeps the task that was woken last in a slot from which no other worker steals, and that is often a connection's task.
+/// And idle workers do not watch the sockets until one of them is woken. The second new task moves both out of the way.
+#[inline]
+pub(crate) fn before_serde(bytes: usize) {
+    if bytes >= LONG_WORK
+        && let Ok(runtime) = Handle::try_current()
+    {
+        (0..2).for_each(|_| drop(runtime.spawn(async {})));
+    }
+}
+
+pub(crate) type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
+
+/// Runs the future that `start` makes. Returns `None` if either panics.
+pub(crate) async fn catch_panic<F: Future>(start: impl FnOnce() -> F) -> Option<F::Output> {
+    let mut work = pin!(catch_unwind(AssertUnwindSafe(start)).ok()?);
+    poll_fn(|cx| {
+        let polled = catch_unwind(AssertUnwindSafe(|| work.as_mut().poll(cx)));
+        polled.map_or(Poll::Ready(None), |polled| polled.map(Some))
+    })
+    .await
+}
+
+/// Returns the moment `time` from now, or one in 30 years if an `Instant` cannot hold it.
+pub(crate) fn after(time: Duration) -> Instant {
+    const FAR: Duration = Duration::from_secs(30 * 365 * 86_400);
+    let now = Instant::now();
+    now.checked_add(time).unwrap_or(now + FAR)
+}
+
+pub(crate) fn has_passed(deadline: Option<Instant>) -> bool {
+    deadline.is_some_and(|deadline| Instant::now() >= deadline)
+}
+
+/// Runs `work`, but not beyond the deadline if there is one. Work that is done at once needs no timer.
+///
+/// It takes a reference, because an `async fn` holds a future that it is given twice.
+pub(crate) async fn until<F: Future>(
+    deadline: Option<Instant>,
+    mut work: Pin<&mut F>,
+) -> Option<F::Output> {
+    let mut timer = pin!(None);
+    poll_fn(|cx| {
+        if let Poll::Ready(done) = work.as_mut().poll(cx) {
+            return Poll::Ready(Some(done));
+        }
+        if timer.is_none() {
+            // The work may use up the task's budget each time.
+            timer.set(deadline.map(|deadline| coop::unconstrained(sleep_until(deadline))));
+        }
+        timer.as_mut().as_pin_mut().map_or(Poll::Pending, |timer| timer.poll(cx).map(|()| None))
+    })
+    .await
+}
+
+/// Notices that this process stood still, because it was stopped or its machine was. What peers did not do meanwhile says
+/// nothing about them.
+#[derive(Debug)]
+pub(crate) struct Pulse(Instant);
+
+/// A shorter delay is one that a busy machine causes.
+const STANDSTILL: Duration = Duration::from_secs(1);
+
+impl Pulse {
+    pub(crate) fn new() -> Self {
+        Self(Instant::now())
+    }
+
+    /// Call this every `period`. Returns how long the process stood still since the last call.
+    pub(crate) fn beat(&mut self, period: Duration) -> Duration {
+        let now = Instant::now();
+        let late = now.duration_since(std::mem::replace(&mut self.0, now)).saturating_sub(period);
+        if late > STANDSTILL { late } else { Duration::ZERO }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::{BindError, ClusterTransport, Config, DevCa, Runtime};
+
+    thread_local! {
+        /// How many more times the current thread is refused a new thread.
+        pub(crate) static REFUSED: Cell<u32> = const { Cell::new(0) };
+    }
+
+    pub(super) fn refuse() -> io::Result<()> {
+        match REFUSED.get().checked_sub(1) {
+            Some(left) => {
+                REFUSED.set(left);
+                Err(io::ErrorKind::WouldBlock.into())
+            }
+            None => Ok(()),
+        }
+    }
+
+    #[test]
+    fn a_runtime_whose_thread_is_refused_is_not_started() {
+        let config = Config::builder("sys").runtime(Runtime::Dedicated { threads: 2 });
+        let identity = DevCa::new("refused").unwrap().identity(&["127.0.0.1"]).unwrap();
+        let bind = || ClusterTransport::bind(config.clone().build().unwrap(), &identity);
+        REFUSED.set(1);
+        assert!(matches!(bind(), Err(BindError::Runtime(_))));
+        assert!(bind().is_ok());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_pulse_notices_when_the_process_stood_still() {
+        let (mut pulse, second) = (Pulse::new(), Duration::from_secs(1));
+        let mut after = async |time| {
+            tokio::time::advance(time).await;
+            pulse.beat(second)
+        };
+        assert_eq!(after(second).await, Duration::ZERO);
+        assert_eq!(after(second * 2).await, Duration::ZERO, "a busy machine");
+        assert_eq!(after(second * 60).await, second * 59);
+        assert_eq!(after(second).await, Duration::ZERO);
+    }
+
+    #[tokio::test]
+    async fn a_refused_thread_and_a_panic_are_reported() {
+        REFUSED.set(1);
+        assert_eq!(on_thread("a", || 1).await.unwrap_err().kind(), io::ErrorKind::WouldBlock);
+        assert_eq!(on_thread("b", || 1).await.unwrap(), 1);
+        assert!(on_thread("c", || panic!("on purpose")).await.is_err());
+        assert_eq!(catch_panic(|| async { 1 }).await, Some(1));
+        assert!(catch_panic(|| async { panic!("on purpose") }).await.is_none());
+    }
+}
