@@ -156,9 +156,16 @@ impl Registry {
         }
         let peer = entry.or_insert_with(|| {
             let session = self.sessions.fetch_add(1, Ordering::Relaxed);
-            let mut peer =
-                PeerCore::new(address.clone(), session, origin, &self.node, &self.budget);
-            peer.attached = vec![self.pipeline.clone(), Arc::downgrade(&self.detector) as _];
+            let (pipeline, detector) = (self.pipeline.clone(), Arc::downgrade(&self.detector));
+            let mut peer = PeerCore::new(
+                address.clone(),
+                session,
+                origin,
+                &self.node,
+                &self.budget,
+                pipeline,
+                detector,
+            );
             peer.inherited_losses = self.unreported.take(address);
             let peer = Arc::new(peer);
             if let Some(life) = self.quarantined.take(address) {

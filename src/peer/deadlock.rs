@@ -110,7 +110,7 @@ impl Drop for Registered<'_> {
 
 /// Resolves if the caller's wait for `goal` is part of a cycle. Cancel-safe.
 pub(crate) async fn cycle(peer: &Arc<PeerCore>, handle: &MadeIn, goal: Goal) -> Cycle {
-    if let Some(detector) = peer.attached::<Detector>()
+    if let Some(detector) = peer.detector.upgrade()
         && let Some(holder) = Holder::of_caller(handle, detector.reader())
     {
         let (found, cycle) = oneshot::channel();

@@ -222,8 +222,7 @@ impl Outgoing<'_> {
         &self,
         work: impl FnOnce(&CallContext, Tier) -> Option<T>,
     ) -> Option<(T, Measured)> {
-        let pipeline =
-            self.peer.0.attached::<Pipeline>().filter(|steps| !steps.outgoing.is_set())?;
+        let pipeline = self.peer.0.pipeline.upgrade().filter(|steps| !steps.outgoing.is_set())?;
         let tier = self.tier.filter(|_| self.hooks.max(nesting::hooks()) < MAX_DEPTH)?;
         check(self.peer, &self.context, tier).ok()?;
         let sent = work(&self.context, tier)?;
@@ -241,7 +240,7 @@ impl Outgoing<'_> {
         let begin = |pipeline: Arc<Pipeline>| {
             (pipeline.stats.begin(Side::Client, declared.then_some(name)), pipeline.outgoing.get())
         };
-        let (mut measured, hook) = peer.0.attached().map(begin).unwrap_or_default();
+        let (mut measured, hook) = peer.0.pipeline.upgrade().map(begin).unwrap_or_default();
         let (context, hooks) = (context.outgoing(), hooks.max(nesting::hooks()));
         let start = |context: CallContext, tier| async move {
             check(peer, &context, tier)?;

@@ -1,6 +1,5 @@
 //! [`PeerCore`]: what the handles, the driver and the tasks of one peer share.
 
-use std::any::Any;
 use std::net::{IpAddr, SocketAddr};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
@@ -13,9 +12,11 @@ use tracing::field::{DisplayValue, display};
 use super::active_link::DynLink;
 use super::batches::Batches;
 use super::context::SentContext;
+use super::deadlock::Detector;
 use super::inbound::{Fault, Inbound};
 use super::limits::Limits;
 use super::outbound::{Budget, GossipQueue, PeerBudget, Refused, TellLane};
+use super::pipeline::Pipeline;
 use super::status::Status;
 use crate::error::{AssociationError, PeerError, SendError};
 use crate::node_state::Node;
@@ -52,8 +53,9 @@ pub(crate) struct PeerCore {
     pub(crate) instance: Instance,
     /// Deadlock probes that wait for the control lane.
     pub(crate) probes: Mutex<Vec<Probe>>,
-    /// The node's state of higher layers; see [`attached`](Self::attached).
-    pub(crate) attached: Vec<Weak<dyn Any + Send + Sync>>,
+    /// These two belong to the node. They are weak, because an interceptor and a wait may hold a peer.
+    pub(crate) pipeline: Weak<Pipeline>,
+    pub(crate) detector: Weak<Detector>,
     pub(super) sent_context: SentContext,
     pub(crate) lanes: Box<[TellLane]>,
     /// The lost tells of the peer's earlier records that no flush had reported.
@@ -94,6 +96,8 @@ impl PeerCore {
         origin: Option<Origin>,
         node: &Arc<Node>,
         budget: &Arc<Budget>,
+        pipeline: Weak<Pipeline>,
+        detector: Weak<Detector>,
     ) -> Self {
         let config = &node.config;
         let shared = Arc::new(PeerBudget::new(config.peer_budget, budget));
@@ -104,7 +108,8 @@ impl PeerCore {
             origin,
             instance: Instance { incarnation: node.incarnation, session },
             probes: Mutex::default(),
-            attached: Vec::new(),
+            pipeline,
+            detector,
             sent_context: SentContext::default(),
             lanes: (0..config.tell_lanes).map(lane).collect(),
             inherited_losses: 0,
@@ -241,11 +246,6 @@ impl PeerCore {
         self.gossip.close();
         self.lanes.iter().for_each(TellLane::close);
         self.changed.notify_waiters();
-    }
-
-    /// The node's request pipeline or deadlock detector, while the node lives. Both refer to peers, so they are found by type.
-    pub(crate) fn attached<T: Any + Send + Sync>(&self) -> Option<Arc<T>> {
-        self.attached.iter().find_map(|state| state.upgrade()?.downcast().ok())
     }
 
     /// Whether the peer is connected, and runs a release that takes no context.

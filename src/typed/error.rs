@@ -6,7 +6,7 @@ use std::fmt;
 use crate::error::{AssociationError, CallError, Limit};
 use crate::identity::Side;
 use crate::node_state::Node;
-use crate::typed::status::{Code, Status};
+use crate::typed::status::{Code, Status, code_of};
 use crate::wire::address::Address;
 
 /// The error of a [`Method`](crate::Method) call or of a typed stream: either the application's own error `E`, or a failure of
@@ -69,6 +69,20 @@ fn cause(error: &CallError, limit: Option<Limit>, shutting_down: Option<Side>) -
 impl<E: fmt::Display> From<MethodError<E>> for String {
     fn from(error: MethodError<E>) -> Self {
         error.to_string()
+    }
+}
+
+/// An application's error of another type gets the code `Unknown`.
+impl<E: fmt::Display + 'static> From<MethodError<E>> for Status {
+    fn from(failure: MethodError<E>) -> Self {
+        match failure {
+            MethodError::Application(error) => castaway::cast!(error, Status)
+                .unwrap_or_else(|error| Self::new(Code::Unknown, error.to_string())),
+            MethodError::Call { ref error, ref peer, .. } => {
+                let peer = peer.as_ref().map(|peer| format!(" (peer {peer})"));
+                Self::new(code_of(error), format!("{failure}{}", peer.unwrap_or_default()))
+            }
+        }
     }
 }
 

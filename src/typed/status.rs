@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize, Serializer};
 
 use crate::error::CallError;
 use crate::node_state::Node;
-use crate::typed::MethodError;
 use crate::util::text::escape;
 use crate::wire::address::Address;
 
@@ -113,21 +112,7 @@ impl From<CallError> for Status {
     }
 }
 
-/// An application's error of another type gets the code `Unknown`.
-impl<E: fmt::Display + 'static> From<MethodError<E>> for Status {
-    fn from(failure: MethodError<E>) -> Self {
-        match failure {
-            MethodError::Application(error) => castaway::cast!(error, Status)
-                .unwrap_or_else(|error| Self::new(Code::Unknown, error.to_string())),
-            MethodError::Call { ref error, ref peer, .. } => {
-                let peer = peer.as_ref().map(|peer| format!(" (peer {peer})"));
-                Self::new(code_of(error), format!("{failure}{}", peer.unwrap_or_default()))
-            }
-        }
-    }
-}
-
-fn code_of(error: &CallError) -> Code {
+pub(super) fn code_of(error: &CallError) -> Code {
     use CallError as E;
     match error {
         E::NoHandler | E::Unsupported => Code::Unimplemented,

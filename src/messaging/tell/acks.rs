@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use super::hand_over::MAX_REASON;
 use crate::error::CallError;
 use crate::peer::PeerCore;
-use crate::peer::deadlock::Detector;
 use crate::peer::inbound::{Handled, Inbound, Unhandled};
 use crate::telemetry::stats::Lost;
 use crate::util::text::escape_truncated;
@@ -102,9 +101,7 @@ pub(crate) fn receive(peer: &PeerCore, message: Control) -> Result<(), String> {
             );
             find(lane)?.0.unhandled(run, Some(cause.into()));
         }
-        Control::Probe(probe) => {
-            _ = peer.attached::<Detector>().map(|own| own.receive(peer, &probe))
-        }
+        Control::Probe(probe) => _ = peer.detector.upgrade().map(|own| own.receive(peer, &probe)),
         _ => {}
     }
     Ok(())

@@ -12,7 +12,6 @@ use crate::error::SendError;
 use crate::node_state::Node;
 use crate::payload::context::NodeContext;
 use crate::peer::Peer;
-use crate::peer::deadlock::Detector;
 use crate::peer::pipeline::Pass;
 use crate::util::tasks::before_serde;
 use crate::wire::codec;
@@ -215,7 +214,7 @@ impl Tells {
                 unread = self.channel.recv() => unread?,
             };
             if pass.is_valid() {
-                tell.from.0.attached::<Detector>().inspect(|detector| detector.note_reader());
+                tell.from.0.detector.upgrade().inspect(|detector| detector.note_reader());
                 context.inspect(|context| tell.from.context_mut().refresh(context));
                 tell.handled = Some(Handled(Some(done)));
                 return Some(tell);
