@@ -3,6 +3,7 @@
 use super::{AssociationError, BudgetScope, Cycle, PeerError, StreamError};
 use crate::wire::FrameError;
 use crate::wire::call::Refusal;
+use crate::wire::items::Abort;
 
 /// Why a call has no response.
 ///
@@ -186,6 +187,32 @@ impl CallError {
             Self::Refused(text) => (Refusal::Refused, text),
             Self::Failed(text) => (Refusal::Failed, text),
             _ => (Refusal::Failed, ""),
+        }
+    }
+
+    /// The error with which a peer has ended a subscription or typed stream.
+    pub(crate) fn aborted(abort: Abort) -> Self {
+        match abort {
+            Abort::NoHandler => Self::NoHandler,
+            Abort::ShuttingDown => Self::ShuttingDown,
+            Abort::Interrupted => Self::ConnectionLost(AssociationError::Goodbye),
+            Abort::DeadlinePassed => Self::DeadlinePassed,
+            Abort::Unsupported => Self::Unsupported,
+            Abort::Refused(text) => Self::Refused(text),
+            Abort::Undecodable(text) => Self::QuestionRefused(text),
+            Abort::Failed(text) => Self::Failed(text),
+        }
+    }
+
+    /// How a server ends a subscription or typed stream with this error.
+    pub(crate) fn into_abort(self) -> Abort {
+        match self {
+            Self::NoHandler => Abort::NoHandler,
+            Self::ShuttingDown => Abort::ShuttingDown,
+            Self::DeadlinePassed | Self::Expired => Abort::DeadlinePassed,
+            Self::Refused(text) => Abort::Refused(text),
+            Self::QuestionRefused(text) => Abort::Undecodable(text),
+            error => Abort::Failed(error.refusal().1.into()),
         }
     }
 

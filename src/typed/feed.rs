@@ -10,12 +10,12 @@ use futures_core::Stream;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use super::frames;
 use super::opening::Shape;
 use super::{ItemReceiver, MethodError, Opening, declaration};
 use crate::error::{CallError, HandlerExists};
 use crate::messaging::rpc::feed::outlet::Out;
 use crate::messaging::rpc::feed::server::Handling;
-use crate::messaging::rpc::frame;
 use crate::payload::cbor;
 use crate::peer::Peer;
 use crate::peer::pipeline::nesting;
@@ -131,7 +131,7 @@ impl<Q, T, E> Feed<Q, T, E> {
         Q: Serialize,
         E: DeserializeOwned,
     {
-        let request = frame::request(self.name, request).map_err(|error| match error {
+        let request = frames::request(self.name, request).map_err(|error| match error {
             FrameError::TooLarge { len, .. } => {
                 CallError::Encode(format!("{len} bytes exceed a feed's request limit of 64 KiB"))
             }

@@ -4,6 +4,7 @@
 
 mod error;
 pub(crate) mod feed;
+mod frames;
 pub mod group;
 mod method;
 mod opening;

@@ -18,7 +18,6 @@ use super::watch::Watch;
 use crate::error::CallError;
 use crate::messaging::rpc::call::{Attempts, FailFast};
 use crate::messaging::rpc::feed::client;
-use crate::messaging::rpc::frame::{Frame, Kind};
 use crate::messaging::rpc::typed_stream;
 use crate::messaging::rpc::typed_stream::frames::FrameWriter;
 use crate::payload::context::CallContext;
@@ -31,6 +30,7 @@ use crate::util::sync::Mutex;
 use crate::util::tasks::{BoxFuture, after, poll_budget, use_budget};
 use crate::wire::address::Address;
 use crate::wire::bidi::Tier;
+use crate::wire::items::{Frame, Kind};
 
 /// The future that opens a subscription to a [`Feed`](crate::Feed), an [`Upload`](crate::Upload) or a [`Duplex`](crate::Duplex)
 /// stream.

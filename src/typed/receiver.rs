@@ -16,7 +16,6 @@ use super::MethodError;
 use super::watch::Watch;
 use crate::error::{CallError, Limit};
 use crate::messaging::rpc::feed::client;
-use crate::messaging::rpc::frame::{Frame, Kind};
 use crate::messaging::rpc::typed_stream::frames::FrameReader;
 use crate::node_state::Node;
 use crate::payload::cbor;
@@ -24,6 +23,7 @@ use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::stats::Measured;
 use crate::util::tasks::SerdeTurn;
 use crate::wire::address::Address;
+use crate::wire::items::{Abort, Frame, Kind};
 
 /// A copy in bulk is at least so many times faster than serde.
 const BULK_SPEEDUP: usize = 8;
@@ -48,7 +48,7 @@ impl From<Frame> for Ending {
     fn from(frame: Frame) -> Self {
         match frame.kind {
             Kind::Error => Self::Application(frame.body),
-            _ => Self::Call(frame.error()),
+            _ => Self::Call(CallError::aborted(Abort::parse(&frame))),
         }
     }
 }
@@ -138,7 +138,7 @@ impl Inflow {
         Self { open: Some((source, watch)), measured, load: None, node }
     }
 
-    /// The next item, if it is [borrowed](super::frame::Run::inner_item) and needs no [`poll`](Self::poll).
+    /// The next item, if it is [borrowed](crate::wire::items::Run::inner_item) and needs no [`poll`](Self::poll).
     #[inline]
     fn buffered_item(&mut self) -> Option<&[u8]> {
         match self.open.as_mut().filter(|(_, watch)| !watch.is_expired())? {

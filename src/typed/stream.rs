@@ -15,7 +15,6 @@ use super::opening::{Opened, Opening, Shape};
 use super::receiver::{Errors, Inflow, Source};
 use super::watch::Watch;
 use crate::error::{CallError, HandlerExists};
-use crate::messaging::rpc::frame::{Frame, Kind};
 use crate::messaging::rpc::typed_stream::frames::FrameWriter;
 use crate::messaging::rpc::typed_stream::{Cancel, Handling, Last, TypedStreamHandler};
 use crate::node_state::Node;
@@ -24,7 +23,9 @@ use crate::peer::Peer;
 use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::table::RequestKind;
 use crate::transport::{ClusterTransport, WeakTransport};
+use crate::typed::frames::encode_value;
 use crate::wire::address::Address;
+use crate::wire::items::{Frame, Kind};
 pub use duplex::Duplex;
 pub use sender::ItemSender;
 pub(super) use sender::Outflow;
@@ -78,7 +79,7 @@ where
 }
 
 fn encode_error(node: &Node, error: &impl Serialize) -> Result<Bytes, CallError> {
-    node.as_origin(|| Frame::encode_value(Kind::Error, error))
+    node.as_origin(|| encode_value(Kind::Error, error))
 }
 
 /// Encodes what a handler has returned.
@@ -88,7 +89,7 @@ fn last<R: Serialize>(
 ) -> Result<Last, CallError> {
     let (frame, outcome) = match result {
         Ok(None) => (Ok(Bytes::new()), Ok(())),
-        Ok(Some(response)) => (Frame::encode_value(Kind::Item, &response), Ok(())),
+        Ok(Some(response)) => (encode_value(Kind::Item, &response), Ok(())),
         Err(error) => (encode_error(node, &error), Err(Failure::APPLICATION)),
     };
     let unencodable = |error| CallError::Failed(format!("cannot encode the response: {error}"));

@@ -10,7 +10,6 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
 use self::frames::{FrameReader, FrameWriter};
-use super::frame::{Frame, Kind};
 use super::stream::ByteStream;
 use crate::backend::{BidiError, Ends};
 use crate::error::CallError;
@@ -21,8 +20,8 @@ use crate::peer::pipeline::Pipeline;
 use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::table::{Entry, RequestKind, Table};
 use crate::util::tasks::BoxFuture;
-use crate::util::text::{MAX_ERROR_BYTES, truncate};
 use crate::wire::bidi::Tier;
+use crate::wire::items::{Frame, Kind};
 
 /// The name of the byte stream is this, and the name of the declaration.
 const PREFIX: &str = "cluster-quic/streams/";
@@ -86,10 +85,7 @@ pub(crate) async fn serve(
         let last = match pipeline.serve(request, from, lookup, handle, |last| last.1).await {
             Ok(Last(frame, _)) => frame,
             Err(CallError::Cancelled | CallError::ConnectionLost(_)) => return,
-            Err(error) => {
-                let (kind, text) = Kind::of_error(&error);
-                Frame::encode(kind, truncate(text, MAX_ERROR_BYTES).as_bytes())
-            }
+            Err(error) => error.into_abort().to_frame(),
         };
         // This fails if the handler has sent an error itself, or the caller has left.
         let _ = writer.finish(last).await;

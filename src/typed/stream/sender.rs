@@ -9,12 +9,13 @@ use serde::Serialize;
 use tokio::sync::oneshot;
 
 use crate::error::CallError;
-use crate::messaging::rpc::frame::{Frame, Kind};
 use crate::messaging::rpc::typed_stream::frames::FrameWriter;
 use crate::typed::MethodError;
+use crate::typed::frames::encode_value;
 use crate::typed::receiver::Errors;
 use crate::typed::watch::Watch;
 use crate::util::tasks::SerdeTurn;
+use crate::wire::items::Kind;
 
 pub(in crate::typed) struct Outflow {
     pub(in crate::typed) writer: FrameWriter,
@@ -144,7 +145,7 @@ impl<T, E> ItemSender<T, E> {
     where
         T: Serialize,
     {
-        let frame = Frame::encode_value(Kind::Item, item);
+        let frame = encode_value(Kind::Item, item);
         async {
             self.set_end(End::Interrupted, Some(End::Broken));
             let sent = async { self.outflow.send(frame?).await }.await;

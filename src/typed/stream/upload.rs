@@ -11,14 +11,15 @@ use serde::de::DeserializeOwned;
 
 use super::{Cancel, Outflow, encode_error, last};
 use crate::error::{CallError, HandlerExists};
-use crate::messaging::rpc::frame::{Frame, Kind};
 use crate::payload::cbor;
 use crate::peer::Peer;
 use crate::transport::{ClusterTransport, WeakTransport};
+use crate::typed::frames::encode_value;
 use crate::typed::opening::Opened;
 use crate::typed::receiver::{Ending, Errors, Inflow};
 use crate::typed::{ItemReceiver, MethodError, Opening, declaration};
 use crate::wire::address::Address;
+use crate::wire::items::Kind;
 
 /// Declares a client-streaming RPC. The caller sends a request of the type `Q`, followed by any number of items `T`. The
 /// handler responds with one `R`, or with the application's error `E`.
@@ -201,7 +202,7 @@ impl<T, R, E> Uploading<T, R, E> {
     where
         T: Serialize,
     {
-        let frame = Frame::encode_value(Kind::Item, item);
+        let frame = encode_value(Kind::Item, item);
         async {
             let ending = match async { self.outflow.send(frame?).await }.await {
                 Ok(()) => return Ok(()),

@@ -4,9 +4,8 @@ use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use tokio::sync::mpsc::{Permit, Sender};
 
-use crate::messaging::rpc::frame::{HEADER, Header, Kind};
 use crate::payload::cbor::{self, Arrays};
-use crate::util::text::{MAX_ERROR_BYTES, truncate};
+use crate::wire::items::{Abort, HEADER, Header, Kind};
 
 /// It is sent when it is dropped, so that a panic of the handler's stream loses no earlier item.
 pub(crate) struct Batch<'a> {
@@ -40,15 +39,21 @@ impl<'a> Batch<'a> {
         match cbor::encode_with(arrays, value, &mut self.buf) {
             Ok(_) => Some(self.end(kind)),
             Err(error) => {
-                self.push_text(Kind::Failed, &format!("cannot encode the response: {error}"));
+                self.push_abort(&Abort::Failed(format!("cannot encode the response: {error}")));
                 None
             }
         }
     }
 
-    pub(crate) fn push_text(&mut self, kind: Kind, text: &str) {
+    pub(crate) fn push_abort(&mut self, abort: &Abort) {
+        let (kind, text) = abort.encode();
         self.begin();
-        self.buf.extend_from_slice(truncate(text, MAX_ERROR_BYTES).as_bytes());
+        self.buf.extend_from_slice(text.as_bytes());
+        self.end(kind);
+    }
+
+    pub(crate) fn push_empty(&mut self, kind: Kind) {
+        self.begin();
         self.end(kind);
     }
 

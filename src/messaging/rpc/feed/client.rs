@@ -14,9 +14,6 @@ use tokio::time::Instant;
 use super::STREAM;
 use super::window::{Budget, Window};
 use crate::error::{AssociationError, CallError, StreamError};
-use crate::messaging::rpc::frame::{
-    Frame, Header, Kind, MAX_SUBSCRIPTIONS, READ_BUFFER, Run, UNSUPPORTED, WINDOW, breach,
-};
 use crate::node_state::OpenSubscription;
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
@@ -27,6 +24,9 @@ use crate::wire::MAX_FRAME;
 use crate::wire::address::Address;
 use crate::wire::bidi::Tier;
 use crate::wire::codec::put_bytes;
+use crate::wire::items::{
+    Abort, Frame, Header, Kind, MAX_SUBSCRIPTIONS, READ_BUFFER, Run, WINDOW, breach,
+};
 
 /// The subscriptions of a node to all peers.
 #[derive(Default)]
@@ -243,7 +243,7 @@ impl Ending {
         let entry =
             table.open.get_mut(&id).filter(|entry| !has_passed(entry.context.deadline()))?;
         let Some(context) = std::mem::take(&mut entry.context).encode(services) else {
-            let _ = entry.runs.send(Run::of(Kind::NoHandler, UNSUPPORTED));
+            let _ = entry.runs.send(Run::of(&Abort::Unsupported));
             return None;
         };
         if context.is_empty() {

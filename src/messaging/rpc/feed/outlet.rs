@@ -15,12 +15,12 @@ use tokio::time::{Instant, timeout_at};
 
 use super::batch::Batch;
 use crate::error::CallError;
-use crate::messaging::rpc::frame::{HEADER, Kind, SHUTTING_DOWN};
 use crate::node_state::{Node, OpenSubscription};
 use crate::payload::cbor::Arrays;
 use crate::peer::pipeline::intercept::Failure;
 use crate::util::tasks::{TURN, after_ready_tasks};
 use crate::wire::frame::PIECE;
+use crate::wire::items::{Abort, HEADER, Kind};
 
 /// How long a shutdown waits for more credit. Items with credit have no time limit, or a busy host would lose them.
 const GRACE: Duration = Duration::from_millis(250);
@@ -89,7 +89,7 @@ impl Out {
             open.interrupt();
             // Otherwise the byte stream ends now, which every release takes for a lost connection.
             if self.finite.strong_count() > 1 {
-                self.send_text(Kind::Failed, SHUTTING_DOWN).await;
+                self.send_abort(&Abort::Interrupted).await;
             }
             return Err(Failure::from(&CallError::ShuttingDown));
         }
@@ -174,7 +174,7 @@ impl Out {
                     return false;
                 }
                 None => {
-                    batch.push_text(Kind::End, "");
+                    batch.push_empty(Kind::End);
                     return false;
                 }
             };
@@ -206,9 +206,9 @@ impl Out {
         true
     }
 
-    pub(crate) async fn send_text(&self, kind: Kind, text: &str) {
+    pub(crate) async fn send_abort(&self, abort: &Abort) {
         if let Some(mut batch) = Batch::new(&self.frames, self.id, 0).await {
-            batch.push_text(kind, text);
+            batch.push_abort(abort);
         }
     }
 }

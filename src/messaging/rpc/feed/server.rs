@@ -12,9 +12,6 @@ use tokio::task::JoinSet;
 
 use super::outlet::Out;
 use crate::error::CallError;
-use crate::messaging::rpc::frame::{
-    Frame, Kind, MAX_REQUEST, MAX_SUBSCRIPTIONS, Run, WINDOW, breach,
-};
 use crate::messaging::rpc::stream::{ByteStream, StreamReader};
 use crate::payload::cbor::Arrays;
 use crate::peer::Peer;
@@ -26,6 +23,7 @@ use crate::wire::codec::Fields;
 use crate::wire::context::MAX_ENCODED;
 use crate::wire::control::Extensions;
 use crate::wire::frame::PIECE;
+use crate::wire::items::{Abort, Frame, Kind, MAX_REQUEST, MAX_SUBSCRIPTIONS, Run, WINDOW, breach};
 
 /// How many batches of frames may wait for the stream, for all subscriptions together.
 const QUEUE: usize = 16;
@@ -159,11 +157,11 @@ async fn dispatch(
                         true => pipeline.serve(subject, from, lookup, run, |ended| *ended).await,
                         false => Err(pipeline.reject(CallError::ShuttingDown)),
                     };
-                    match served.as_ref().map_err(Kind::of_error) {
-                        Err((Kind::Refused, text)) if !extensions.services => {
-                            out.send_text(Kind::Failed, text).await
+                    match served.map_err(CallError::into_abort) {
+                        Err(Abort::Refused(text)) if !extensions.services => {
+                            out.send_abort(&Abort::Failed(text)).await
                         }
-                        Err((kind, text)) => out.send_text(kind, text).await,
+                        Err(abort) => out.send_abort(&abort).await,
                         Ok(_) => {}
                     }
                 });

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::messaging::rpc::frame::WINDOW;
+use crate::wire::items::WINDOW;
 
 const MAX_WINDOW: u64 = 1 << 20;
 /// By how much the windows of a node may grow together.

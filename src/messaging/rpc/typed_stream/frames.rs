@@ -12,12 +12,12 @@ use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::task::JoinSet;
 
 use crate::error::{AssociationError, CallError, StreamError};
-use crate::messaging::rpc::frame::{Frame, READ_BUFFER, Run};
 use crate::messaging::rpc::stream::{ByteStream, StreamReader, StreamWriter};
 use crate::node_state::Node;
 use crate::util::sync::Mutex;
 use crate::util::tasks::BoxFuture;
 use crate::wire::MAX_FRAME;
+use crate::wire::items::{Frame, READ_BUFFER, Run};
 
 pub(crate) struct FrameReader {
     pub(crate) run: Run,

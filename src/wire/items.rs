@@ -2,15 +2,10 @@
 
 use std::io;
 
-use bytes::{Buf, Bytes, BytesMut};
-use serde::Serialize;
+use bytes::{Buf, Bytes};
 use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-use crate::error::{AssociationError, CallError};
-use crate::payload::cbor::{self, Arrays};
-use crate::util::text::escape_truncated;
-use crate::wire::FrameError;
-use crate::wire::codec::put_bytes;
+use crate::util::text::{MAX_ERROR_BYTES, escape_truncated, truncate};
 use crate::wire::frame::PIECE;
 
 /// The credit with which a subscription begins, in bytes.
@@ -18,12 +13,6 @@ pub(crate) const WINDOW: u64 = 64 * 1024;
 /// The longest frame from a subscriber.
 pub(crate) const MAX_REQUEST: usize = 64 * 1024;
 pub(crate) const MAX_SUBSCRIPTIONS: usize = 4096;
-/// The reason with which a server that shuts down refuses or ends a subscription, while it drains others.
-pub(crate) const SHUTTING_DOWN: &str = "the node is shutting down";
-/// The reason with which a server ends a stream at its deadline.
-pub(crate) const DEADLINE_PASSED: &str = "the deadline has passed";
-/// The reason with which a subscriber ends a subscription whose context the server would lose.
-pub(crate) const UNSUPPORTED: &str = "the peer takes no context";
 /// Small frames are read in runs of up to this size. Larger ones bypass the buffer.
 pub(crate) const READ_BUFFER: usize = 16 * 1024;
 pub(crate) const HEADER: usize = 13;
@@ -45,17 +34,59 @@ pub(crate) enum Kind {
     Refused = 11,
 }
 
-impl Kind {
-    /// The kind and the body of the frame that ends a subscription with `error`.
-    pub(crate) fn of_error(error: &CallError) -> (Self, &str) {
-        match error {
-            CallError::NoHandler => (Self::NoHandler, ""),
-            CallError::ShuttingDown => (Self::NoHandler, SHUTTING_DOWN),
-            CallError::DeadlinePassed | CallError::Expired => (Self::Failed, DEADLINE_PASSED),
-            CallError::Refused(text) => (Self::Refused, text),
-            CallError::QuestionRefused(text) => (Self::Undecodable, text),
-            error => (Self::Failed, error.refusal().1),
-        }
+/// Why a subscription or typed stream has ended early, unless that is the application's own error.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum Abort {
+    NoHandler,
+    /// The server is shutting down, and has run no handler.
+    ShuttingDown,
+    /// The server is shutting down, and has ended a running handler.
+    Interrupted,
+    DeadlinePassed,
+    /// The server would lose the request's context. The subscriber makes this frame up itself.
+    Unsupported,
+    Refused(String),
+    Undecodable(String),
+    Failed(String),
+}
+
+impl Abort {
+    /// The kind and the body of its frame. The sentences are codes that released nodes compare, so they never change.
+    pub(crate) fn encode(&self) -> (Kind, &str) {
+        const SHUTTING_DOWN: &str = "the node is shutting down";
+        let (kind, text) = match self {
+            Self::NoHandler => (Kind::NoHandler, ""),
+            Self::ShuttingDown => (Kind::NoHandler, SHUTTING_DOWN),
+            Self::Interrupted => (Kind::Failed, SHUTTING_DOWN),
+            Self::DeadlinePassed => (Kind::Failed, "the deadline has passed"),
+            Self::Unsupported => (Kind::NoHandler, "the peer takes no context"),
+            Self::Refused(text) => (Kind::Refused, text.as_str()),
+            Self::Undecodable(text) => (Kind::Undecodable, text.as_str()),
+            Self::Failed(text) => (Kind::Failed, text.as_str()),
+        };
+        (kind, truncate(text, MAX_ERROR_BYTES))
+    }
+
+    /// Its whole frame in a typed stream.
+    pub(crate) fn to_frame(&self) -> Bytes {
+        let (kind, text) = self.encode();
+        Frame::encode(kind, text.as_bytes())
+    }
+
+    pub(crate) fn parse(frame: &Frame) -> Self {
+        let text = String::from_utf8_lossy(&frame.body);
+        let mut coded =
+            [Self::ShuttingDown, Self::Interrupted, Self::DeadlinePassed, Self::Unsupported]
+                .into_iter();
+        let escaped = || escape_truncated(&text, 1024);
+        coded.find(|abort| abort.encode() == (frame.kind, &*text)).unwrap_or_else(|| {
+            match frame.kind {
+                Kind::NoHandler => Self::NoHandler,
+                Kind::Refused => Self::Refused(escaped()),
+                Kind::Undecodable => Self::Undecodable(escaped()),
+                _ => Self::Failed(escaped()),
+            }
+        })
     }
 }
 
@@ -171,8 +202,8 @@ impl Run {
     }
 
     /// One frame that this node makes up itself.
-    pub(crate) fn of(kind: Kind, text: &str) -> Self {
-        Self { id: 0, frames: Frame::encode(kind, text.as_bytes()), at: 0 }
+    pub(crate) fn of(abort: &Abort) -> Self {
+        Self { id: 0, frames: abort.to_frame(), at: 0 }
     }
 
     pub(crate) fn headers(&self) -> impl Iterator<Item = Header> {
@@ -214,33 +245,9 @@ impl Frame {
         [&Header { kind, id: 0, len: body.len() }.encode()[..], body].concat().into()
     }
 
-    pub(crate) fn encode_value(kind: Kind, value: &impl Serialize) -> Result<Bytes, CallError> {
-        let mut frame = BytesMut::zeroed(HEADER);
-        cbor::encode(value, &mut frame).map_err(CallError::unsendable)?;
-        let header = Header { kind, id: 0, len: frame.len() - HEADER };
-        frame[..HEADER].copy_from_slice(&header.encode());
-        Ok(frame.freeze())
-    }
-
     #[inline]
     pub(crate) fn header(&self) -> Header {
         Header { kind: self.kind, id: self.id, len: self.body.len() }
-    }
-
-    /// The error for a frame that ends a subscription.
-    pub(crate) fn error(&self) -> CallError {
-        let text = || escape_truncated(&String::from_utf8_lossy(&self.body), 1024);
-        let is_shutdown = self.body == SHUTTING_DOWN;
-        match self.kind {
-            Kind::NoHandler if is_shutdown => CallError::ShuttingDown,
-            Kind::Failed if is_shutdown => CallError::ConnectionLost(AssociationError::Goodbye),
-            Kind::Failed if self.body == DEADLINE_PASSED => CallError::DeadlinePassed,
-            Kind::NoHandler if self.body == UNSUPPORTED => CallError::Unsupported,
-            Kind::NoHandler => CallError::NoHandler,
-            Kind::Refused => CallError::Refused(text()),
-            Kind::Undecodable => CallError::QuestionRefused(text()),
-            _ => CallError::Failed(text()),
-        }
     }
 
     pub(crate) async fn write(&self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
@@ -253,14 +260,25 @@ pub(crate) fn breach(text: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
-/// The body of [`Kind::Subscribe`].
-pub(crate) fn request(feed: &str, request: &impl Serialize) -> Result<Bytes, FrameError> {
-    let mut body = BytesMut::new();
-    put_bytes(&mut body, feed.as_bytes());
-    // Its limit is the same for every peer.
-    cbor::encode_with(Arrays::Plain, request, &mut body)?;
-    match body.len() {
-        len if len > MAX_REQUEST => Err(FrameError::TooLarge { len, max: MAX_REQUEST }),
-        _ => Ok(body.freeze()),
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_abort_keeps_its_released_bytes() {
+        for (abort, kind, body) in [
+            (Abort::NoHandler, 7, ""),
+            (Abort::ShuttingDown, 7, "the node is shutting down"),
+            (Abort::Interrupted, 9, "the node is shutting down"),
+            (Abort::DeadlinePassed, 9, "the deadline has passed"),
+            (Abort::Unsupported, 7, "the peer takes no context"),
+            (Abort::Undecodable("why".into()), 8, "why"),
+            (Abort::Failed("why".into()), 9, "why"),
+            (Abort::Refused("the deadline has passed".into()), 11, "the deadline has passed"),
+        ] {
+            let frame = Run::of(&abort).next().unwrap();
+            assert_eq!((frame.kind as u8, &frame.body[..]), (kind, body.as_bytes()));
+            assert_eq!(Abort::parse(&frame), abort);
+        }
     }
 }

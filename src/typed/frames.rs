@@ -1,0 +1,31 @@
+//! Puts typed values into the frames of subscriptions and streams.
+
+use bytes::{Bytes, BytesMut};
+use serde::Serialize;
+
+use crate::error::CallError;
+use crate::payload::cbor::{self, Arrays};
+use crate::wire::FrameError;
+use crate::wire::codec::put_bytes;
+use crate::wire::items::{HEADER, Header, Kind, MAX_REQUEST};
+
+/// A whole frame of a typed stream.
+pub(super) fn encode_value(kind: Kind, value: &impl Serialize) -> Result<Bytes, CallError> {
+    let mut frame = BytesMut::zeroed(HEADER);
+    cbor::encode(value, &mut frame).map_err(CallError::unsendable)?;
+    let header = Header { kind, id: 0, len: frame.len() - HEADER };
+    frame[..HEADER].copy_from_slice(&header.encode());
+    Ok(frame.freeze())
+}
+
+/// The body of [`Kind::Subscribe`].
+pub(super) fn request(feed: &str, request: &impl Serialize) -> Result<Bytes, FrameError> {
+    let mut body = BytesMut::new();
+    put_bytes(&mut body, feed.as_bytes());
+    // Its limit is the same for every peer.
+    cbor::encode_with(Arrays::Plain, request, &mut body)?;
+    match body.len() {
+        len if len > MAX_REQUEST => Err(FrameError::TooLarge { len, max: MAX_REQUEST }),
+        _ => Ok(body.freeze()),
+    }
+}
