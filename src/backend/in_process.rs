@@ -11,7 +11,7 @@ use std::sync::{Arc, Weak};
 use tokio::sync::{Notify, Semaphore, SetOnce, mpsc};
 use tokio::task::coop::cooperative;
 
-use crate::backend::{Backend, Incoming, Link, Route, StreamMonitor, from_wire, to_wire};
+use crate::backend::{Backend, BackendLink, Incoming, Route, StreamMonitor, from_wire, to_wire};
 use crate::config::seeded::Incarnations;
 use crate::config::{Config, Runtime};
 use crate::error::{AssociationError, BindError};
@@ -334,7 +334,7 @@ impl Drop for End {
     }
 }
 
-impl Link for InProcessLink {
+impl BackendLink for InProcessLink {
     type Writer = InProcessWriter;
     type Reader = InProcessReader;
     type SendHalf = InProcessSendHalf;

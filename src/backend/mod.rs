@@ -1,6 +1,6 @@
 //! The traits that a transport backend implements: QUIC, or channels within one process.
 //!
-//! A [`Backend`] dials and accepts links. A [`Link`] is one connection; it opens and accepts lanes. A lane
+//! A [`Backend`] dials and accepts links. A [`BackendLink`] is one connection; it opens and accepts lanes. A lane
 //! carries bytes in one direction, in order.
 //!
 //! Queues, limits and acknowledgements lie above these traits, so they are the same for every backend.
@@ -26,7 +26,7 @@ pub(crate) use bidi::{BidiError, Ends, ReceiveHalf, SendHalf, StreamMonitor, Tra
 
 /// Connects a node with other nodes.
 pub(crate) trait Backend: Send + Sync + 'static {
-    type Link: Link;
+    type Link: BackendLink;
     type Incoming: Incoming<Link = Self::Link>;
 
     /// Connects to `peer`. If the backend has certificates, each side checks the other's. Dropping the future
@@ -64,13 +64,13 @@ pub(crate) struct Route {
     pub(crate) spare_first: bool,
     /// The carrier of a dial that must not fall back.
     pub(crate) only: Option<Carrier>,
-    /// Whether the certificate may be for another host than the dialled one. The caller checks [`Link::may_claim`].
+    /// Whether the certificate may be for another host than the dialled one. The caller checks [`BackendLink::may_claim`].
     pub(crate) any_name: bool,
 }
 
 /// A connection that another node is opening. The handshake is not complete yet.
 pub(crate) trait Incoming: Send + 'static {
-    type Link: Link;
+    type Link: BackendLink;
 
     /// The other side's address, for log messages. Nothing has proved it yet.
     fn remote(&self) -> String;
@@ -86,7 +86,7 @@ pub(crate) trait Incoming: Send + 'static {
 }
 
 /// A connection between two nodes. Clones refer to the same connection.
-pub(crate) trait Link: Clone + Send + Sync + 'static {
+pub(crate) trait BackendLink: Clone + Send + Sync + 'static {
     type Writer: LaneWriter;
     type Reader: LaneReader;
     type SendHalf: SendHalf;
@@ -167,7 +167,8 @@ pub(crate) trait Link: Clone + Send + Sync + 'static {
 }
 
 /// Both directions of a bidirectional stream, or why there is none.
-type Opened<L> = Result<(<L as Link>::SendHalf, <L as Link>::ReceiveHalf), AssociationError>;
+type Opened<L> =
+    Result<(<L as BackendLink>::SendHalf, <L as BackendLink>::ReceiveHalf), AssociationError>;
 
 /// Counters that show whether packets pass in both directions. Compare each one with its own earlier value
 /// only, because they count different things. All are zero in a backend whose links always break in both

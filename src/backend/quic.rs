@@ -35,7 +35,7 @@ use quinn::{
 use tokio::sync::{Semaphore, oneshot};
 use tokio::time::timeout;
 
-use crate::backend::{Backend, Incoming, Link, Route};
+use crate::backend::{Backend, BackendLink, Incoming, Route};
 use crate::config::{Config, Tcp};
 use crate::error::{AssociationError, BindError};
 use crate::identity::{Identity, ShownBy};

@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use self::admission::{Backlog, Handshakes, Queued, Slot};
 use self::discovery::Discovery;
-use crate::backend::{Backend, Incoming, Link};
+use crate::backend::{Backend, BackendLink, Incoming};
 use crate::connection::caught;
 use crate::connection::driver::Driver;
 use crate::connection::hello;
@@ -21,7 +21,7 @@ use crate::connection::input::DriverInput;
 use crate::connection::registry::Registry;
 use crate::error::{AssociationError, PeerError};
 use crate::messaging::handlers::Handlers;
-use crate::node_state::{Node, Phase};
+use crate::node_state::{NodeState, Phase};
 use crate::peer::{Origin, PeerCore};
 use crate::telemetry::event::Event;
 use crate::wire::address::Address;
@@ -39,7 +39,7 @@ const DRIVER_INBOX: usize = 64;
 impl<B: Backend> Hub<B> {
     /// Starts the node's tasks on its runtime; returns the register of its peers, and the way to find seeds.
     pub(crate) fn start(
-        node: &Arc<Node>,
+        node: &Arc<NodeState>,
         handlers: &Arc<Handlers>,
         backend: Arc<B>,
         parent: Option<&Registry>,
@@ -207,7 +207,7 @@ mod tests {
         let address = Address::new("sys", host, 1).unwrap();
         let config = Config::builder("sys").build().unwrap();
         let backend = InProcessBackend::register(network, &address, 1 << 18).unwrap();
-        let node = Arc::new(Node::new(address, config, Handle::current()));
+        let node = Arc::new(NodeState::new(address, config, Handle::current()));
         // Starts no drivers, because the test acts as the driver.
         let registry = Registry::new(&node, &Arc::default(), None, |_| {});
         let (handlers, backend) = (Handlers::new(), Arc::new(backend));

@@ -1,6 +1,6 @@
 //! Decides which connection to a peer is used, and when to dial.
 //!
-//! This is a state machine without any I/O: [`Association::handle`] takes the time and an input, and returns outputs. The driver
+//! This is a state machine without any I/O: [`AssociationMachine::handle`] takes the time and an input, and returns outputs. The driver
 //! reports what happens as inputs, and carries out the outputs. There is no socket and no clock in here, so
 //! `association/tests.rs` can try dials, hellos and losses in any order.
 //!
@@ -71,7 +71,7 @@ pub(crate) enum Input {
     Awaited,
     /// The peer is back, or this node ends soon and needs it. So it does not wait for the end of a backoff. The next waits are short again.
     Hurry,
-    /// The time of [`Association::wake_at`] has come. `pending`: whether something waits to be sent or
+    /// The time of [`AssociationMachine::wake_at`] has come. `pending`: whether something waits to be sent or
     /// acknowledged.
     Timer { pending: bool },
     /// The peer accepted our dial. `attempt`: the number of its own last dial, which it has cancelled with all
@@ -161,7 +161,7 @@ struct Parked {
 }
 
 #[derive(Debug)]
-pub(crate) struct Association {
+pub(crate) struct AssociationMachine {
     /// Whether our dial is kept if both nodes have sent their hellos: this node has the lesser address.
     preferred: bool,
     timing: Timing,
@@ -188,7 +188,7 @@ pub(crate) struct Association {
     jitter: SplitMix64,
 }
 
-impl Association {
+impl AssociationMachine {
     /// `preferred`: whether this node's address is less than the peer's. `seed`: makes the waits random.
     pub(crate) fn new(preferred: bool, timing: Timing, seed: u64) -> Self {
         Self {

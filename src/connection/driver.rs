@@ -1,6 +1,6 @@
 //! The driver: one task per known peer, which connects to the peer and looks after the connection.
 //!
-//! The [`Association`] decides which connection to use. It is a pure function, so the driver tells it what
+//! The [`AssociationMachine`] decides which connection to use. It is a pure function, so the driver tells it what
 //! happened and what time it is, and carries out its decisions.
 
 /// Logs a line about the peer at the given level, or at DEBUG if there have been too many lines. `limit` names the field of
@@ -33,15 +33,15 @@ use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tracing::Instrument;
 
-use super::association::{Association, Input, LinkId, Timing};
+use super::association::{AssociationMachine, Input, LinkId, Timing};
 use super::hello::Candidate;
 use super::hub::Hub;
 use super::input::DriverInput;
-use super::session::Session;
-use crate::backend::{Backend, Link};
+use super::link_tasks::LinkTasks;
+use crate::backend::{Backend, BackendLink};
 use crate::connection::caught;
 use crate::error::AssociationError;
-use crate::node_state::{Node, Phase};
+use crate::node_state::{NodeState, Phase};
 use crate::peer::PeerCore;
 use crate::peer::outbound::{Loss, TellLane};
 use crate::telemetry::event::Event;
@@ -59,16 +59,16 @@ const TICK: Duration = Duration::from_millis(250);
 
 pub(crate) struct Driver<B: Backend> {
     hub: Arc<Hub<B>>,
-    node: Arc<Node>,
+    node: Arc<NodeState>,
     peer: Arc<PeerCore>,
-    association: Association,
+    association: AssociationMachine,
     /// Tasks that report to this driver get a clone.
     inbox: mpsc::Sender<Box<DriverInput<B::Link>>>,
     inputs: mpsc::Receiver<Box<DriverInput<B::Link>>>,
     dials: BTreeMap<LinkId, AbortHandle>,
     /// Links whose peer has sent its hello. The association has not activated or closed them yet.
     candidates: BTreeMap<LinkId, Box<Candidate<B::Link>>>,
-    session: Option<Session<B::Link>>,
+    active: Option<LinkTasks<B::Link>>,
     /// Whether `PeerUp` was emitted, and no `PeerDown` since.
     up: bool,
     /// When the last `PeerDown` was emitted, if no `PeerUp` has followed.
@@ -121,7 +121,7 @@ impl<B: Backend> Driver<B> {
         let stuck = StuckLanes::new(node.config.lane_stuck_after, node.config.tell_lanes);
         let seed = node.incarnation.0 ^ (u64::from(peer.address.port()) << 48);
         let refused = peer.status().quarantined;
-        let association = Association::new(node.address < peer.address, timing, seed);
+        let association = AssociationMachine::new(node.address < peer.address, timing, seed);
         Self {
             association: association.refusing(refused),
             hub,
@@ -131,7 +131,7 @@ impl<B: Backend> Driver<B> {
             inputs,
             dials: BTreeMap::new(),
             candidates: BTreeMap::new(),
-            session: None,
+            active: None,
             up: false,
             down_since: None,
             accepted: 0,
@@ -281,7 +281,7 @@ impl<B: Backend> Driver<B> {
         for output in self.association.handle(Instant::now().into_std(), input) {
             self.perform(output);
         }
-        if self.session.is_none() {
+        if self.active.is_none() {
             self.release_redial();
         }
     }

@@ -3,10 +3,10 @@
 use bytes::BytesMut;
 use tokio::time::{Instant, timeout, timeout_at};
 
-use crate::backend::{Backend, Incoming, LaneWriter, Link, Route};
+use crate::backend::{Backend, BackendLink, Incoming, LaneWriter, Route};
 use crate::config::Config;
 use crate::error::AssociationError;
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::peer::PeerCore;
 use crate::peer::inbound::stream::ControlReader;
 use crate::peer::limits::max_streams_for;
@@ -21,7 +21,7 @@ use crate::wire::first_release;
 use crate::wire::lane::{Lane, MAX_TELL_LANES};
 
 /// A link whose peer has sent its hello. Its hello is checked, and its certificate covers its address.
-pub(crate) struct Candidate<L: Link> {
+pub(crate) struct Candidate<L: BackendLink> {
     pub(crate) link: L,
     /// The other end, for the log.
     pub(crate) remote: String,
@@ -32,7 +32,7 @@ pub(crate) struct Candidate<L: Link> {
 }
 
 /// This node's hello to `to`, with nothing of an association in it.
-pub(crate) fn plain(node: &Node, to: Address) -> Greeting {
+pub(crate) fn plain(node: &NodeState, to: Address) -> Greeting {
     Greeting {
         cluster: node.config.cluster.clone(),
         address: node.address.clone(),
@@ -48,9 +48,9 @@ pub(crate) fn plain(node: &Node, to: Address) -> Greeting {
 
 /// This node's hello to a peer.
 pub(crate) fn of_this_node(
-    node: &Node,
+    node: &NodeState,
     peer: &PeerCore,
-    link: &impl Link,
+    link: &impl BackendLink,
     attempt: u64,
 ) -> Greeting {
     let mut hello = plain(node, peer.address.clone());
@@ -71,7 +71,7 @@ pub(crate) fn of_this_node(
 }
 
 /// Opens our control lane and sends `first` on it.
-pub(crate) async fn open_control<L: Link>(
+pub(crate) async fn open_control<L: BackendLink>(
     link: &L,
     first: &Control,
 ) -> Result<L::Writer, AssociationError> {
@@ -83,7 +83,7 @@ pub(crate) async fn open_control<L: Link>(
 }
 
 /// Accepts the peer's control lane, and reads its first message.
-async fn accept_control<L: Link>(
+async fn accept_control<L: BackendLink>(
     link: &L,
 ) -> Result<(Control, ControlReader<L::Reader>), AssociationError> {
     let mut reader = ControlReader::open(link.accept_lane().await?).await?;
@@ -95,7 +95,7 @@ async fn accept_control<L: Link>(
 ///
 /// A name may have outdated records, which lead to other nodes. So after a refusal the other records are tried.
 pub(crate) async fn dial<B: Backend, F: Future<Output = Result<(), AssociationError>>>(
-    node: &Node,
+    node: &NodeState,
     backend: &B,
     peer: &PeerCore,
     attempt: u64,
@@ -134,7 +134,7 @@ pub(crate) async fn dial<B: Backend, F: Future<Output = Result<(), AssociationEr
 }
 
 pub(crate) async fn connect<B: Backend>(
-    node: &Node,
+    node: &NodeState,
     backend: &B,
     to: &Address,
     route: &Route,
@@ -147,8 +147,8 @@ pub(crate) async fn connect<B: Backend>(
     })
 }
 
-async fn introduce<L: Link>(
-    node: &Node,
+async fn introduce<L: BackendLink>(
+    node: &NodeState,
     link: &L,
     peer: &PeerCore,
     attempt: u64,
@@ -167,8 +167,8 @@ async fn introduce<L: Link>(
 }
 
 /// Sends `hello`, and returns the peer's `Accepted` with both control lanes. The caller checks the peer's address.
-pub(crate) async fn exchange<L: Link>(
-    node: &Node,
+pub(crate) async fn exchange<L: BackendLink>(
+    node: &NodeState,
     link: &L,
     hello: Greeting,
 ) -> Result<(Greeting, ControlReader<L::Reader>, L::Writer), AssociationError> {
@@ -194,7 +194,7 @@ pub(crate) async fn exchange<L: Link>(
 /// Completes the handshake of an incoming connection, and reads and checks its `Hello`. The association decides
 /// later whether to accept it. The hello may be for [`Address::any`].
 pub(crate) async fn receive<I: Incoming>(
-    node: &Node,
+    node: &NodeState,
     incoming: I,
 ) -> Result<Candidate<I::Link>, AssociationError> {
     let limit = node.config.dial_timeout;
@@ -236,7 +236,7 @@ pub(crate) async fn receive<I: Incoming>(
 }
 
 /// Names the cause if the peer has refused our hello because it is too old.
-fn explain(node: &Node, error: AssociationError) -> AssociationError {
+fn explain(node: &NodeState, error: AssociationError) -> AssociationError {
     match error {
         AssociationError::Version(reason) | AssociationError::Protocol(reason)
             if first_release::is_refusal(&reason, &node.config.cluster) =>
@@ -247,7 +247,7 @@ fn explain(node: &Node, error: AssociationError) -> AssociationError {
     }
 }
 
-fn check(node: &Node, hello: &Greeting, to: &Address) -> Result<(), AssociationError> {
+fn check(node: &NodeState, hello: &Greeting, to: &Address) -> Result<(), AssociationError> {
     let ours = &node.config.cluster;
     if hello.cluster.trim() != ours.trim() {
         let [theirs, ours] = [&hello.cluster, ours].map(|name| escape_truncated(name, 60));
@@ -270,9 +270,9 @@ fn check(node: &Node, hello: &Greeting, to: &Address) -> Result<(), AssociationE
 
 /// Closes the link when its hello exchange is dropped. The peer must hear of it, because it may have put its own connection on
 /// hold until this dial is decided.
-pub(crate) struct CloseOnDrop<L: Link>(Option<L>);
+pub(crate) struct CloseOnDrop<L: BackendLink>(Option<L>);
 
-impl<L: Link> CloseOnDrop<L> {
+impl<L: BackendLink> CloseOnDrop<L> {
     pub(crate) fn new(link: &L) -> Self {
         Self(Some(link.clone()))
     }
@@ -282,7 +282,7 @@ impl<L: Link> CloseOnDrop<L> {
     }
 }
 
-impl<L: Link> Drop for CloseOnDrop<L> {
+impl<L: BackendLink> Drop for CloseOnDrop<L> {
     fn drop(&mut self) {
         if let Some(link) = &self.0 {
             // Most often it is closed already, with a better reason.

@@ -10,12 +10,12 @@ use crate::backend::Backend;
 use crate::connection::registry::Registry;
 use crate::connection::registry::quarantine_list::QuarantineList;
 use crate::messaging::handlers::Handlers;
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::peer::PeerCore;
 use crate::wire::address::Address;
 
 pub(crate) struct Hub<B: Backend> {
-    pub(crate) node: Arc<Node>,
+    pub(crate) node: Arc<NodeState>,
     pub(crate) registry: Arc<Registry>,
     pub(crate) handlers: Arc<Handlers>,
     pub(crate) backend: Arc<B>,

@@ -4,11 +4,11 @@ use tokio::sync::oneshot;
 
 use super::association::LinkId;
 use super::hello::Candidate;
-use crate::backend::Link;
+use crate::backend::BackendLink;
 use crate::error::AssociationError;
 
 /// A message to a peer's driver. It is sent in a box, because each driver's inbox reserves memory for 32 messages.
-pub(crate) enum DriverInput<L: Link> {
+pub(crate) enum DriverInput<L: BackendLink> {
     /// The peer has dialled this node and sent its hello.
     Incoming(Box<Candidate<L>>),
     /// The peer's transport has answered our dial. The dial goes on when `proceed` is sent.

@@ -7,8 +7,8 @@ pub(crate) mod health;
 pub(crate) mod hello;
 pub(crate) mod hub;
 pub(crate) mod input;
+pub(crate) mod link_tasks;
 pub(crate) mod registry;
-pub(crate) mod session;
 
 use crate::error::AssociationError;
 use crate::util::tasks::catch_panic;

@@ -13,7 +13,7 @@ use self::unreported::Unreported;
 use crate::config::Runtime;
 use crate::error::{AssociationError, PeerError};
 use crate::messaging::tell::dead_letters::DeadLetters;
-use crate::node_state::{Node, Phase};
+use crate::node_state::{NodeState, Phase};
 use crate::peer::deadlock::Detector;
 use crate::peer::outbound::Budget;
 use crate::peer::pipeline::Pipeline;
@@ -25,7 +25,7 @@ use crate::wire::address::Address;
 type StartDriver = Box<dyn Fn(Arc<PeerCore>) + Send + Sync>;
 
 pub(crate) struct Registry {
-    pub(crate) node: Arc<Node>,
+    pub(crate) node: Arc<NodeState>,
     /// Limits the memory for tells to all peers together.
     pub(crate) budget: Arc<Budget>,
     pub(crate) dead_letters: Arc<DeadLetters>,
@@ -46,7 +46,7 @@ pub(crate) struct Registry {
 impl Registry {
     /// A hidden node has a `parent`, whose handlers it runs. They share the deadlock detector and the budget.
     pub(crate) fn new(
-        node: &Arc<Node>,
+        node: &Arc<NodeState>,
         pipeline: &Arc<Pipeline>,
         parent: Option<&Self>,
         start_driver: impl Fn(Arc<PeerCore>) + Send + Sync + 'static,

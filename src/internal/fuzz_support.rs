@@ -9,7 +9,7 @@ use futures_util::FutureExt;
 
 use crate::backend::in_process::lane::InProcessWriter;
 use crate::backend::in_process::{InProcessBackend, InProcessLink, InProcessNetwork};
-use crate::backend::{Backend, LaneReader, LaneWriter, Link};
+use crate::backend::{Backend, BackendLink, LaneReader, LaneWriter};
 use crate::error::{AssociationError, BindError};
 use crate::messaging::rpc::messages::{read_exact, write_all};
 use crate::payload::cbor;

@@ -1,4 +1,4 @@
-//! [`Node`]: what all tasks of a node share, whatever its backend.
+//! [`NodeState`]: what all tasks of a node share, whatever its backend.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -45,7 +45,7 @@ pub(crate) enum Phase {
     },
 }
 
-pub(crate) struct Node {
+pub(crate) struct NodeState {
     pub(crate) address: Address,
     pub(crate) incarnation: Incarnation,
     pub(crate) config: Config,
@@ -75,7 +75,7 @@ pub(crate) struct Node {
     /// The values that peers add to every request of this node.
     pub(crate) context: Arc<NodeContext>,
     /// If this is a hidden node: the one whose messages to itself it carries.
-    pub(crate) parent: Option<Arc<Node>>,
+    pub(crate) parent: Option<Arc<NodeState>>,
     started: tokio::time::Instant,
     /// How many random number generators it has made.
     generators: AtomicU64,
@@ -86,7 +86,7 @@ tokio::task_local! {
     static ORIGIN: Address;
 }
 
-impl Node {
+impl NodeState {
     pub(crate) fn new(address: Address, config: Config, runtime: Handle) -> Self {
         Self {
             identities: Identities::default(),

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::watch;
 
-use super::{Node, Phase};
+use super::{NodeState, Phase};
 
 #[derive(Default)]
 pub(crate) struct Subscriptions {
@@ -34,13 +34,13 @@ impl Subscriptions {
 
 /// Held while a subscription is open.
 pub(crate) struct OpenSubscription {
-    node: Arc<Node>,
+    node: Arc<NodeState>,
     interrupted: bool,
     _finite: Option<watch::Receiver<()>>,
 }
 
 impl OpenSubscription {
-    pub(crate) fn new(node: &Arc<Node>, finite: bool) -> Self {
+    pub(crate) fn new(node: &Arc<NodeState>, finite: bool) -> Self {
         node.subscriptions.unfinished.fetch_add(1, Ordering::Relaxed);
         let _finite = finite.then(|| node.subscriptions.finite.subscribe());
         Self { node: Arc::clone(node), interrupted: false, _finite }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use super::active_link::DynLink;
+use super::caller_link::DynCallerLink;
 use super::limits::Held;
 use super::permits::Permit;
 use crate::error::{AssociationError, CallError};
@@ -48,7 +48,7 @@ struct Sizer {
 
 pub(crate) struct Batch {
     pub(crate) id: BatchId,
-    pub(crate) link: Arc<dyn DynLink>,
+    pub(crate) link: Arc<dyn DynCallerLink>,
     calls: Mutex<Calls>,
     /// Notified when a call is cancelled, or its response has moved.
     pub(crate) changed: Notify,
@@ -111,7 +111,7 @@ impl Batches {
     }
 
     /// How many bytes a batch on `link` may have now.
-    pub(crate) fn size(&self, link: &dyn DynLink) -> usize {
+    pub(crate) fn size(&self, link: &dyn DynCallerLink) -> usize {
         let path = link.stats();
         let size = self.0.lock().sizer.size(&path);
         if size > 0 && link.is_backlogged() { 0 } else { size }
@@ -120,7 +120,7 @@ impl Batches {
     /// Begins a batch with one call, and with `room` for further bytes.
     pub(crate) fn begin(
         &self,
-        link: &Arc<dyn DynLink>,
+        link: &Arc<dyn DynCallerLink>,
         room: usize,
         call: (Held, Terms),
     ) -> (Arc<Batch>, Ticket) {

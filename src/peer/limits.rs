@@ -13,7 +13,7 @@ use tokio::time::sleep;
 use super::watchdog::Watchdog;
 use crate::backend::StreamMonitor;
 use crate::config::Config;
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::node_state::memory::{Class, Lease, PeerMemory};
 use crate::node_state::overdrafts::Overdrafts;
 use crate::peer::inbound::{Grant, LargeFrames};
@@ -135,7 +135,7 @@ pub(crate) fn bidi_streams(config: &Config) -> u32 {
 }
 
 impl Limits {
-    pub(crate) fn new(node: &Node, memory: Option<&Arc<PeerMemory>>) -> Self {
+    pub(crate) fn new(node: &NodeState, memory: Option<&Arc<PeerMemory>>) -> Self {
         let config = &node.config;
         let streams = StreamLimits {
             opened: Pool::new(Sizes::of_streams(config.max_streams)),

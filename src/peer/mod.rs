@@ -20,13 +20,13 @@ use crate::wire::lane::Lane;
 use inbound::activity::MadeIn;
 use status::Status;
 
-pub(crate) mod active_link;
 pub(crate) mod batches;
-pub(crate) mod channel;
+pub(crate) mod caller_link;
 mod context;
 pub(crate) mod deadlock;
 pub(crate) mod inbound;
 pub(crate) mod limits;
+pub(crate) mod negotiated_link;
 pub(crate) mod outbound;
 pub(crate) mod permits;
 pub(crate) mod pipeline;

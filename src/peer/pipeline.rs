@@ -21,7 +21,7 @@ use self::intercept::{Failure, Interceptor, Subject};
 use self::stats::{Measured, MethodStats, Side};
 use self::table::{Entry, RequestKind, Slot};
 use crate::error::CallError;
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
 use crate::peer::limits::DEFAULT_TIMEOUT;
@@ -71,7 +71,7 @@ impl Pipeline {
     }
 
     /// Waits for a deferred start. Fails if the node shuts down first.
-    pub(crate) async fn started(&self, node: &Node) -> Result<(), CallError> {
+    pub(crate) async fn started(&self, node: &NodeState) -> Result<(), CallError> {
         if self.serving.initialized() {
             return Ok(());
         }

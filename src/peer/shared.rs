@@ -9,8 +9,8 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 use tracing::field::{DisplayValue, display};
 
-use super::active_link::DynLink;
 use super::batches::Batches;
+use super::caller_link::DynCallerLink;
 use super::context::SentContext;
 use super::deadlock::Detector;
 use super::inbound::{Fault, Inbound};
@@ -19,7 +19,7 @@ use super::outbound::{Budget, GossipQueue, PeerBudget, Refused, TellLane};
 use super::pipeline::Pipeline;
 use super::status::Status;
 use crate::error::{AssociationError, PeerError, SendError};
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::node_state::log_limit::LogLimit;
 use crate::node_state::memory::PeerMemory;
 use crate::telemetry::event::Event;
@@ -45,7 +45,7 @@ pub(crate) struct Origin {
 }
 
 pub(crate) struct PeerCore {
-    pub(crate) node: Arc<Node>,
+    pub(crate) node: Arc<NodeState>,
     pub(crate) address: Address,
     /// The origin of the connection by which the peer made itself known; `None` if a call on this node did.
     pub(crate) origin: Option<Origin>,
@@ -94,7 +94,7 @@ impl PeerCore {
         address: Address,
         session: u64,
         origin: Option<Origin>,
-        node: &Arc<Node>,
+        node: &Arc<NodeState>,
         budget: &Arc<Budget>,
         pipeline: Weak<Pipeline>,
         detector: Weak<Detector>,
@@ -269,10 +269,10 @@ impl PeerCore {
     /// Waits for a connection other than the one that was tried already, and for the peer to have this node's context.
     pub(crate) async fn link(
         &self,
-        tried: Option<&Weak<dyn DynLink>>,
-    ) -> Result<Arc<dyn DynLink>, PeerError> {
+        tried: Option<&Weak<dyn DynCallerLink>>,
+    ) -> Result<Arc<dyn DynCallerLink>, PeerError> {
         let version = self.node.context.version();
-        let other = |link: &Arc<dyn DynLink>| {
+        let other = |link: &Arc<dyn DynCallerLink>| {
             tried.is_none_or(|tried| !tried.ptr_eq(&Arc::downgrade(link)))
                 && self.require_context(version)
         };
@@ -287,7 +287,7 @@ impl PeerCore {
     }
 
     /// Whether [`link`](Self::link) would return this one at once.
-    pub(crate) fn is_ready(&self, link: &Arc<dyn DynLink>) -> bool {
+    pub(crate) fn is_ready(&self, link: &Arc<dyn DynCallerLink>) -> bool {
         let is_present = self.status().link.as_ref().is_some_and(|own| Arc::ptr_eq(own, link));
         is_present && self.require_context(self.node.context.version()) && !self.gossip.is_closed()
     }

@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 
 use tokio::time::Instant;
 
-use super::active_link::DynLink;
+use super::caller_link::DynCallerLink;
 use crate::error::AssociationError;
 use crate::identity::PeerIdentity;
 use crate::telemetry::stats::{Lost, PeerState};
@@ -39,7 +39,7 @@ pub(crate) struct Status {
     /// Of the latest connection.
     pub(crate) identity: Option<Arc<PeerIdentity>>,
     /// The present connection.
-    pub(crate) link: Option<Arc<dyn DynLink>>,
+    pub(crate) link: Option<Arc<dyn DynCallerLink>>,
     /// Packets sent and lost over earlier connections.
     packets: (u64, u64),
     /// How many associations have ended, by the kind of the reason.

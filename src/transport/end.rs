@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{ClusterTransport, Inner, OwnRuntime};
 use crate::config::Runtime;
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::peer::Peer;
 use crate::peer::limits::Limits;
 use crate::telemetry::event::LostReason;
@@ -172,7 +172,7 @@ async fn explained(peers: &[Peer], settled: impl Future<Output = ()>) {
 }
 
 /// Ends a node that refuses new calls: as soon as all is acknowledged, or at the deadline.
-async fn end(node: Arc<Node>, peers: Vec<Peer>, open: Open, deadline: Instant) {
+async fn end(node: Arc<NodeState>, peers: Vec<Peer>, open: Open, deadline: Instant) {
     // If a peer is away, its tells take up all of this time. What handlers have sent to others gets a rest of it, and
     // handlers of tells that are busy at the end get another.
     let rest = (deadline.saturating_duration_since(Instant::now()) / 10).min(LINGER);

@@ -10,7 +10,7 @@ use crate::backend::in_process::{InProcessBackend, InProcessNetwork};
 use crate::connection::hub::Hub;
 use crate::error::{HandlerId, PeerError};
 use crate::messaging::tell::dead_letters::DeadLetter;
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::peer::{Peer, PeerCore};
 use crate::telemetry::stats::{CallStats, PeerStats};
 use crate::wire::address::Address;
@@ -34,7 +34,7 @@ impl Loopback {
             let config = inner.node.config.clone().in_process();
             let backend =
                 InProcessBackend::register(&network, address, config.stream_window).ok()?;
-            let mut node = Node::new(address.clone(), config, inner.node.runtime.clone());
+            let mut node = NodeState::new(address.clone(), config, inner.node.runtime.clone());
             node.parent = Some(Arc::clone(&inner.node));
             node.buffers = Arc::clone(&inner.node.buffers);
             node.application = inner.node.application.clone();

@@ -27,7 +27,7 @@ use crate::error::{FlushError, HandlerExists, HandlerId, PeerError, SendError};
 use crate::messaging::handlers::Handlers;
 use crate::messaging::rpc::feed::client::Clients;
 use crate::messaging::tell::dead_letters::DeadLetter;
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
 use crate::peer::inbound::activity::MadeIn;
@@ -69,7 +69,7 @@ pub use weak::WeakTransport;
 pub struct ClusterTransport(Arc<Inner>, MadeIn);
 
 struct Inner {
-    node: Arc<Node>,
+    node: Arc<NodeState>,
     registry: Arc<Registry>,
     discovery: std::sync::Weak<dyn Discovery>,
     handlers: Arc<Handlers>,
@@ -95,7 +95,7 @@ impl ClusterTransport {
         self.0.registry.has_room_for(address)
     }
 
-    pub(crate) fn node(&self) -> &Arc<Node> {
+    pub(crate) fn node(&self) -> &Arc<NodeState> {
         &self.0.node
     }
 

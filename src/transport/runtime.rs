@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 use super::ClusterTransport;
 use crate::config::{Config, Runtime};
 use crate::error::BindError;
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::util::tasks::check_threads;
 
 /// The transport's own runtime, if it has one. It ends in the background, because tokio panics if a runtime is
@@ -50,8 +50,8 @@ pub(super) fn runtime(config: &Config) -> Result<(Handle, OwnRuntime), BindError
 }
 
 /// Ends the node if the runtime of this task ends first, because no handler can run any more.
-pub(super) fn end_with_runtime(node: Arc<Node>) -> impl Future<Output = ()> {
-    struct CloseOnDrop(Arc<Node>);
+pub(super) fn end_with_runtime(node: Arc<NodeState>) -> impl Future<Output = ()> {
+    struct CloseOnDrop(Arc<NodeState>);
 
     impl Drop for CloseOnDrop {
         fn drop(&mut self) {
@@ -68,7 +68,7 @@ pub(super) fn end_with_runtime(node: Arc<Node>) -> impl Future<Output = ()> {
 
 /// Reports that the runtime did not run the node's tasks for so long that peers may have given the node up. They
 /// would only see that it was silent.
-pub(super) async fn watch_runtime(node: Arc<Node>) {
+pub(super) async fn watch_runtime(node: Arc<NodeState>) {
     let step = node.config.idle_timeout / 4;
     loop {
         let begun = Instant::now();

@@ -14,7 +14,7 @@ use crate::connection::hub::Hub;
 use crate::error::{BindError, ConfigError};
 use crate::identity::Identity;
 use crate::messaging::handlers::Handlers;
-use crate::node_state::{Identities, Node};
+use crate::node_state::{Identities, NodeState};
 use crate::peer::inbound::activity::MadeIn;
 use crate::wire::address::Address;
 
@@ -101,7 +101,7 @@ impl ClusterTransport {
         let renew = move |identity: &Identity| {
             weak.upgrade().map_or(Ok(()), |backend| backend.renew(identity))
         };
-        let mut node = Node::new(address, config, runtime);
+        let mut node = NodeState::new(address, config, runtime);
         node.identities = Identities(Some((present, Box::new(renew))));
         Ok(Self::assemble(node, backend, own))
     }
@@ -145,11 +145,11 @@ impl ClusterTransport {
         let port = config.advertise_port.unwrap_or(IN_PROCESS_PORT);
         let address = Address::new(&config.system, host, port).map_err(ConfigError::Address)?;
         let backend = InProcessBackend::register(network, &address, config.stream_window)?;
-        Ok(Self::assemble(Node::new(address, config, runtime), Arc::new(backend), own))
+        Ok(Self::assemble(NodeState::new(address, config, runtime), Arc::new(backend), own))
     }
 
     fn assemble<B: crate::backend::Backend>(
-        mut node: Node,
+        mut node: NodeState,
         backend: Arc<B>,
         own: OwnRuntime,
     ) -> Self {

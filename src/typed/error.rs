@@ -5,7 +5,7 @@ use std::fmt;
 
 use crate::error::{AssociationError, CallError, Limit};
 use crate::identity::Side;
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::typed::status::{Code, Status, code_of};
 use crate::wire::address::Address;
 
@@ -92,11 +92,11 @@ impl<E> MethodError<E> {
         method: &'static str,
         error: CallError,
         limit: Option<Limit>,
-        node: Option<&Node>,
+        node: Option<&NodeState>,
         peer: Option<&Address>,
     ) -> Self {
         let shutting_down = match &error {
-            CallError::ShuttingDown if node.is_some_and(Node::is_running) => Some(Side::Peer),
+            CallError::ShuttingDown if node.is_some_and(NodeState::is_running) => Some(Side::Peer),
             CallError::ShuttingDown => Some(Side::Us),
             CallError::ConnectionLost(reason)
             | CallError::NotConnected(Some(reason))

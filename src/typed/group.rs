@@ -39,7 +39,7 @@ use tokio::sync::watch;
 pub use self::all::{Incomplete, Responses};
 use self::balancer::Balancer;
 pub use self::call::{Declaration, GroupCall};
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::payload::context::CallContext;
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::util::sync::Mutex;
@@ -61,7 +61,7 @@ use crate::wire::address::{Address, AddressError};
 #[doc(alias("load_balancer", "cluster", "pool"))]
 pub struct Group {
     transport: WeakTransport,
-    node: Arc<Node>,
+    node: Arc<NodeState>,
     view: Arc<dyn Fn() -> View + Send + Sync>,
     /// By the declaration's name, because latencies and failures differ between them.
     balancers: Arc<Mutex<BTreeMap<&'static str, Balancer>>>,

@@ -17,7 +17,7 @@ use super::watch::Watch;
 use crate::error::{CallError, Limit};
 use crate::messaging::rpc::feed::client;
 use crate::messaging::rpc::typed_stream::frames::FrameReader;
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::payload::cbor;
 use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::stats::Measured;
@@ -73,7 +73,7 @@ pub(super) struct Errors<E> {
     pub(super) name: &'static str,
     decode: fn(&[u8]) -> Result<E, String>,
     /// `None` if it had ended.
-    node: Option<Arc<Node>>,
+    node: Option<Arc<NodeState>>,
     peer: Address,
 }
 
@@ -84,7 +84,7 @@ impl<E> Clone for Errors<E> {
 }
 
 impl<E> Errors<E> {
-    pub(super) fn new(name: &'static str, node: Option<Arc<Node>>, peer: &Address) -> Self
+    pub(super) fn new(name: &'static str, node: Option<Arc<NodeState>>, peer: &Address) -> Self
     where
         E: DeserializeOwned,
     {
@@ -129,11 +129,11 @@ pub(super) struct Inflow {
     pub(super) measured: Measured,
     /// Lets a group count the stream as its member's load.
     pub(super) load: Option<Arc<()>>,
-    node: Arc<Node>,
+    node: Arc<NodeState>,
 }
 
 impl Inflow {
-    pub(super) fn new(source: Source, watch: Watch, node: &Arc<Node>) -> Self {
+    pub(super) fn new(source: Source, watch: Watch, node: &Arc<NodeState>) -> Self {
         let (measured, node) = (Measured::default(), Arc::clone(node));
         Self { open: Some((source, watch)), measured, load: None, node }
     }

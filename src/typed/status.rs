@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize, Serializer};
 
 use crate::error::CallError;
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::util::text::escape;
 use crate::wire::address::Address;
 
@@ -47,7 +47,7 @@ pub struct Status {
 }
 
 fn or_this_node<S: Serializer>(node: &Option<Box<Address>>, to: S) -> Result<S::Ok, S::Error> {
-    node.as_deref().cloned().or_else(Node::origin).serialize(to)
+    node.as_deref().cloned().or_else(NodeState::origin).serialize(to)
 }
 
 /// The codes of gRPC, with its numbers. They travel by name, and one that this release does not know arrives as `Unknown`.

@@ -17,7 +17,7 @@ use super::watch::Watch;
 use crate::error::{CallError, HandlerExists};
 use crate::messaging::rpc::typed_stream::frames::FrameWriter;
 use crate::messaging::rpc::typed_stream::{Cancel, Handling, Last, TypedStreamHandler};
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::payload::cbor;
 use crate::peer::Peer;
 use crate::peer::pipeline::intercept::Failure;
@@ -78,13 +78,13 @@ where
     )
 }
 
-fn encode_error(node: &Node, error: &impl Serialize) -> Result<Bytes, CallError> {
+fn encode_error(node: &NodeState, error: &impl Serialize) -> Result<Bytes, CallError> {
     node.as_origin(|| encode_value(Kind::Error, error))
 }
 
 /// Encodes what a handler has returned.
 fn last<R: Serialize>(
-    node: &Node,
+    node: &NodeState,
     result: Result<Option<R>, impl Serialize>,
 ) -> Result<Last, CallError> {
     let (frame, outcome) = match result {

@@ -108,7 +108,7 @@ fn tasks_are_spawned_where_a_peer_is_driven() {
         "peer/pipeline/intercept.rs",
         "messaging/tell/threads.rs",
         "connection/accept.rs",
-        "connection/session",
+        "connection/link_tasks",
         "messaging/rpc/stream/server.rs",
         "peer/watchdog.rs",
         "messaging/tell/read.rs",

@@ -19,7 +19,7 @@ use serde::de::DeserializeOwned;
 
 use crate::error::PeerError;
 use crate::messaging::sink::{RemoteMessageSink, TellSink};
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::util::sync::{Mutex, RwLock};
 use crate::util::text::escape;
@@ -110,7 +110,7 @@ struct Inner {
     /// The same address, as atomr wants it.
     local_address: AtomrAddress,
     transport: WeakTransport,
-    node: Arc<Node>,
+    node: Arc<NodeState>,
     /// By path, as in `/user/greeter`.
     exposed: RwLock<HashMap<String, Arc<Exposed>>>,
     sweeper: Sweeper,

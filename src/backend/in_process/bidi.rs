@@ -10,7 +10,7 @@ use tokio::task::coop;
 
 use super::{InProcessLink, Wire};
 use crate::backend::{
-    BidiError, Ends, Link, ReceiveHalf, SendHalf, StreamMonitor, Traffic, Waiting,
+    BackendLink, BidiError, Ends, ReceiveHalf, SendHalf, StreamMonitor, Traffic, Waiting,
 };
 use crate::error::AssociationError;
 use crate::util::sync::Mutex;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::InProcessLink;
-use crate::backend::{LaneReader, LaneWriter, Link};
+use crate::backend::{BackendLink, LaneReader, LaneWriter};
 use crate::error::AssociationError;
 
 /// How many chunks one read returns at most.

@@ -19,7 +19,7 @@ use super::link::{QuicLink, canonical};
 use super::over_tcp::ended;
 use super::path::Port;
 use super::windows::Windows;
-use crate::backend::{Link, Route};
+use crate::backend::{BackendLink, Route};
 use crate::config::Tcp;
 use crate::error::AssociationError;
 use crate::identity::{Naming, ShownBy, bare_host};

@@ -1,4 +1,4 @@
-//! Makes a [`Link`] of a QUIC connection.
+//! Makes a [`BackendLink`] of a QUIC connection.
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -20,7 +20,7 @@ use super::path::Path;
 use super::settings::streams;
 use super::socket::tcp::Tunnel;
 use super::timestamps::{Exchange, PROBE};
-use crate::backend::{Echo, Link, Probe, SendHalf, Sizes, StreamMonitor, Traffic};
+use crate::backend::{BackendLink, Echo, Probe, SendHalf, Sizes, StreamMonitor, Traffic};
 use crate::config::memory_plan::SMALL_MESSAGE;
 use crate::error::AssociationError;
 use crate::identity::{
@@ -163,7 +163,7 @@ impl QuicLink {
     }
 }
 
-impl Link for QuicLink {
+impl BackendLink for QuicLink {
     type Writer = QuicWriter;
     type Reader = QuicReader;
     type SendHalf = Sender;

@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use tokio::time::timeout;
 
-use crate::backend::{Backend, Link, Route};
+use crate::backend::{Backend, BackendLink, Route};
 use crate::connection::hello::{self, CloseOnDrop};
 use crate::connection::hub::Hub;
 use crate::error::AssociationError;
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::util::tasks::BoxFuture;
 use crate::wire::address::{Address, Incarnation};
 use crate::wire::control::Control;
@@ -63,7 +63,7 @@ fn named_in_refusal(error: &AssociationError) -> Option<Address> {
 }
 
 /// Tells the node at `to` this node's address, and waits until it closes the link.
-pub(super) async fn respond(node: &Node, link: &impl Link, to: Address) {
+pub(super) async fn respond(node: &NodeState, link: &impl BackendLink, to: Address) {
     let _open = CloseOnDrop::new(link);
     let response = async {
         let _lane = hello::open_control(link, &Control::Accepted(hello::plain(node, to))).await;

@@ -2,11 +2,11 @@
 
 use std::time::Instant;
 
-use super::{Association, LinkId, Lived, Output, Parked, SUPERSEDED, State};
+use super::{AssociationMachine, LinkId, Lived, Output, Parked, SUPERSEDED, State};
 use crate::error::AssociationError;
 use crate::wire::control::Instance;
 
-impl Association {
+impl AssociationMachine {
     pub(super) fn dial(&mut self, out: &mut Vec<Output>) {
         (self.attempt, self.awaited_until) = (self.attempt + 1, None);
         let link = LinkId::Dialled(self.attempt);

@@ -2,12 +2,12 @@
 
 use std::time::Instant;
 
-use super::{Association, LinkId, Lived, Output, Parked, State};
+use super::{AssociationMachine, LinkId, Lived, Output, Parked, State};
 use crate::error::AssociationError;
 use crate::wire::address::Incarnation;
 use crate::wire::control::Instance;
 
-impl Association {
+impl AssociationMachine {
     pub(super) fn lost(
         &mut self,
         now: Instant,

@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 use std::time::Instant;
 
-use super::{Association, Output, State};
+use super::{AssociationMachine, Output, State};
 use crate::error::AssociationError;
 use crate::wire::address::Incarnation;
 use crate::wire::control::Instance;
@@ -33,7 +33,7 @@ impl Succession {
     }
 }
 
-impl Association {
+impl AssociationMachine {
     /// Keeps this process out even when its successor is gone.
     pub(crate) fn keep_out(&mut self, incarnation: Incarnation) {
         self.succession.retire(incarnation);

@@ -25,20 +25,24 @@ fn incoming(n: u64, life: u64) -> Input {
 }
 
 /// An association whose active link the peer has dialled.
-fn connected(preferred: bool, now: Instant) -> (Association, LinkId) {
-    let mut association = Association::new(preferred, timing(), 7);
+fn connected(preferred: bool, now: Instant) -> (AssociationMachine, LinkId) {
+    let mut association = AssociationMachine::new(preferred, timing(), 7);
     association.handle(now, incoming(1, 1));
     (association, LinkId::Incoming(1))
 }
 
-fn dial(association: &mut Association, now: Instant) -> LinkId {
+fn dial(association: &mut AssociationMachine, now: Instant) -> LinkId {
     match association.handle(now, Input::Wanted)[..] {
         [Output::Dial { link }] => link,
         ref other => panic!("{other:?}"),
     }
 }
 
-fn failing(association: &mut Association, now: Instant, error: AssociationError) -> Duration {
+fn failing(
+    association: &mut AssociationMachine,
+    now: Instant,
+    error: AssociationError,
+) -> Duration {
     let link = LinkId::Dialled(association.attempt());
     match association.handle(now, Input::DialFailed { link, error })[..] {
         [Output::ReportDialFailed { retry_in, .. }] => retry_in,
@@ -48,7 +52,7 @@ fn failing(association: &mut Association, now: Instant, error: AssociationError)
 
 #[test]
 fn waits_double_up_to_the_limit_with_jitter() {
-    let mut association = Association::new(true, timing(), 7);
+    let mut association = AssociationMachine::new(true, timing(), 7);
     let mut now = Instant::now();
     dial(&mut association, now);
     let mut full = Duration::from_millis(100);
@@ -66,7 +70,7 @@ fn waits_double_up_to_the_limit_with_jitter() {
 #[test]
 fn after_a_hurry_the_waits_are_short_again() {
     for dialling in [false, true] {
-        let mut association = Association::new(true, timing(), 7);
+        let mut association = AssociationMachine::new(true, timing(), 7);
         let mut now = Instant::now();
         dial(&mut association, now);
         for _ in 0..8 {
@@ -86,7 +90,7 @@ fn after_a_hurry_the_waits_are_short_again() {
 
 #[test]
 fn a_misconfigured_peer_is_dialled_rarely() {
-    let mut association = Association::new(true, timing(), 7);
+    let mut association = AssociationMachine::new(true, timing(), 7);
     let now = Instant::now();
     dial(&mut association, now);
     let wait = failing(&mut association, now, AssociationError::Cluster("other".into()));
@@ -95,7 +99,7 @@ fn a_misconfigured_peer_is_dialled_rarely() {
 
 /// The peer dials for the `n`-th time, and the link ends after so many seconds. Returns the wait before this node dials.
 fn wait_after(
-    association: &mut Association,
+    association: &mut AssociationMachine,
     now: &mut Instant,
     (n, seconds): (u64, u64),
     reason: AssociationError,
@@ -109,7 +113,7 @@ fn wait_after(
 
 #[test]
 fn links_that_end_because_they_were_idle_delay_no_dial() {
-    let mut association = Association::new(false, timing(), 7);
+    let mut association = AssociationMachine::new(false, timing(), 7);
     let mut now = Instant::now();
     for n in 1..=6 {
         let wait = wait_after(&mut association, &mut now, (n, 2), AssociationError::Idle);
@@ -119,7 +123,7 @@ fn links_that_end_because_they_were_idle_delay_no_dial() {
 
 #[test]
 fn short_lived_links_lengthen_the_wait_and_a_stable_one_resets_it() {
-    let mut association = Association::new(false, timing(), 7);
+    let mut association = AssociationMachine::new(false, timing(), 7);
     let mut now = Instant::now();
     let mut wait = |life| wait_after(&mut association, &mut now, life, AssociationError::TimedOut);
     let waits: Vec<_> = (1..=6).map(|n| wait((n, 1))).collect();
@@ -158,7 +162,7 @@ fn a_peer_that_said_goodbye_is_not_dialled() {
 
 #[test]
 fn an_older_incarnation_is_refused_and_the_link_to_the_newer_one_stays() {
-    let mut association = Association::new(false, timing(), 7);
+    let mut association = AssociationMachine::new(false, timing(), 7);
     let now = Instant::now();
     let (new, old) = (LinkId::Incoming(1), LinkId::Incoming(2));
     association.handle(now, incoming(1, 5));
@@ -176,7 +180,7 @@ fn an_older_incarnation_is_refused_and_the_link_to_the_newer_one_stays() {
 
 #[test]
 fn a_parked_connection_is_taken_when_the_preferred_dial_fails() {
-    let mut association = Association::new(true, timing(), 7);
+    let mut association = AssociationMachine::new(true, timing(), 7);
     let now = Instant::now();
     let ours = dial(&mut association, now);
     association.handle(now, Input::HandshakeDone { link: ours });
@@ -190,7 +194,7 @@ fn a_parked_connection_is_taken_when_the_preferred_dial_fails() {
 /// The peer may be behind a firewall or NAT, so that it can dial but not be dialled.
 #[test]
 fn a_peer_that_has_not_answered_the_preferred_dial_need_not_wait_for_it() {
-    let mut association = Association::new(true, timing(), 7);
+    let mut association = AssociationMachine::new(true, timing(), 7);
     let now = Instant::now();
     let ours = dial(&mut association, now);
     let link = LinkId::Incoming(1);
@@ -202,7 +206,7 @@ fn a_peer_that_has_not_answered_the_preferred_dial_need_not_wait_for_it() {
 #[test]
 fn shutdown_closes_all_links_and_refuses_new_ones() {
     let now = Instant::now();
-    let mut association = Association::new(true, timing(), 7);
+    let mut association = AssociationMachine::new(true, timing(), 7);
     let link = dial(&mut association, now);
     association.handle(now, Input::HandshakeDone { link });
     association.handle(now, incoming(1, 1));
@@ -214,7 +218,7 @@ fn shutdown_closes_all_links_and_refuses_new_ones() {
 #[test]
 fn a_quarantined_incarnation_is_refused_and_the_next_one_is_not() {
     let now = Instant::now();
-    let mut association = Association::new(false, timing(), 7);
+    let mut association = AssociationMachine::new(false, timing(), 7);
     association.handle(now, incoming(1, 5));
     let quarantine = Input::Quarantine { incarnation: Incarnation(5) };
     let outputs = association.handle(now, quarantine.clone());
@@ -259,8 +263,9 @@ fn a_quarantined_incarnation_is_refused_and_the_next_one_is_not() {
 fn a_failed_renewal_keeps_the_old_link_and_is_tried_again() {
     let now = Instant::now();
     let (mut association, old) = connected(true, now);
-    let renew =
-        |association: &mut Association, at| association.handle(at, Input::Renew { fresh: false });
+    let renew = |association: &mut AssociationMachine, at| {
+        association.handle(at, Input::Renew { fresh: false })
+    };
     let [Output::Dial { link }] = renew(&mut association, now)[..] else { panic!("no dial") };
     assert_eq!(association.active(), Some(old), "the old link stays in use");
     assert_eq!(renew(&mut association, now), [], "one dial at a time");
@@ -287,7 +292,7 @@ fn a_failed_renewal_keeps_the_old_link_and_is_tried_again() {
 /// This node was started again with the same incarnation, so the peer takes its dials for late ones.
 #[test]
 fn dials_that_are_superseded_over_and_over_become_rarer_and_are_reported() {
-    let mut association = Association::new(true, timing(), 7);
+    let mut association = AssociationMachine::new(true, timing(), 7);
     let mut now = Instant::now();
     dial(&mut association, now);
     let mut waits = Vec::new();

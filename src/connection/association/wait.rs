@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use rand_xoshiro::rand_core::Rng;
 
-use super::{Association, State};
+use super::{AssociationMachine, State};
 
 /// The longest backoff while a call waits, unless `backoff_min` is longer.
 const AWAITED: Duration = Duration::from_secs(1);
 
-impl Association {
+impl AssociationMachine {
     pub(super) fn back_off(&mut self, now: Instant) -> Duration {
         let full = self.doubled(self.failures);
         let wait = self.back_off_for(now, full);

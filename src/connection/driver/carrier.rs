@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use super::Driver;
-use crate::backend::{Backend, Link, Probe, Route};
+use crate::backend::{Backend, BackendLink, Probe, Route};
 use crate::config::Tcp;
 use crate::connection::association::{Input, LinkId};
 use crate::connection::hello::{self, CloseOnDrop};
@@ -99,9 +99,9 @@ impl<B: Backend> Driver<B> {
 
     /// At each tick.
     pub(super) fn check_carrier(&mut self, now: Instant) {
-        let session = self.session.as_ref().filter(|_| self.node.is_running());
+        let active = self.active.as_ref().filter(|_| self.node.is_running());
         let (watch, is_fallback) = (&mut self.carrier, self.node.config.tcp == Tcp::Fallback);
-        let Some(link) = session.map(|session| session.link()).filter(|_| is_fallback) else {
+        let Some(link) = active.map(|active| active.link()).filter(|_| is_fallback) else {
             return (watch.next_trial, watch.trial) = (None, None);
         };
         // A connection to a paused peer may migrate too, but loses no packets.

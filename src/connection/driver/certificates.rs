@@ -4,10 +4,10 @@ use tokio::time::Instant;
 use tracing::debug;
 
 use super::Driver;
-use crate::backend::{Backend, Link};
+use crate::backend::{Backend, BackendLink};
 use crate::config::OnExpiry;
 use crate::connection::association::{Input, LinkId};
-use crate::connection::session::Session;
+use crate::connection::link_tasks::LinkTasks;
 use crate::error::AssociationError;
 use crate::identity::{CertificateFailure, Side, Warnings, has_expired, iso_utc};
 use crate::telemetry::event::{CertificateOf, Event};
@@ -40,20 +40,20 @@ impl<B: Backend> Driver<B> {
     /// trust the peer's certificate, the peer has `dial_timeout` to show a better one over a new connection.
     pub(super) fn look_after_certificates(&mut self, now: Instant) {
         self.look_after_expiry();
-        let Some(session) = &self.session else { return };
+        let Some(active) = &self.active else { return };
         // The policy may have changed between the link's handshake and its activation.
-        session.link().reauthorize();
-        if session.link().is_current() {
+        active.link().reauthorize();
+        if active.link().is_current() {
             self.certificates.distrust = None;
             return;
         }
         // Read the identity's number first. If the identity changes during the check, the next tick checks again.
-        let judged = (session.id(), self.node.identities.number());
+        let judged = (active.id(), self.node.identities.number());
         let fresh = self.certificates.judged.replace(judged) != Some(judged);
         if fresh {
             // So that the first dial that fails is reported.
             self.peer.status().last_error = None;
-            let failure = session.link().is_trusted().err();
+            let failure = active.link().is_trusted().err();
             let dials = self.association.attempt();
             self.certificates.distrust =
                 failure.map(|failure| Distrust { failure, since: now, dials });
@@ -82,15 +82,15 @@ impl<B: Backend> Driver<B> {
         let Some(Distrust { failure, .. }) = self.certificates.distrust.take() else { return };
         let judged = self.certificates.judged.map(|(link, _)| link);
         // A new link may be active by now. It gets a check of its own.
-        let (Some(session), Some(judged)) = (&self.session, judged) else { return };
-        if session.id() == judged {
+        let (Some(active), Some(judged)) = (&self.active, judged) else { return };
+        if active.id() == judged {
             self.feed(Input::Lost { link: judged, reason: failure.into() });
         }
     }
 
     /// Warns before the peer's certificate expires. Afterwards ends the connection, if `on_expiry` says so.
     fn look_after_expiry(&mut self) {
-        let Some(link) = self.session.as_ref().map(Session::id) else { return };
+        let Some(link) = self.active.as_ref().map(LinkTasks::id) else { return };
         let (now, config) = (self.node.config.wall_clock.now(), &self.node.config);
         if let Some(at) = self.certificates.warnings.due(now, config.expiry_warning) {
             let (until, expired) = (iso_utc(at), at <= now);

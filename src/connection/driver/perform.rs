@@ -9,14 +9,14 @@ use tracing::{Instrument, debug, warn};
 
 use super::Driver;
 use super::reachability::Redial;
-use crate::backend::{Backend, Link, Route};
+use crate::backend::{Backend, BackendLink, Route};
 use crate::connection::association::{Input, LinkId, Output};
 use crate::connection::caught;
 use crate::connection::hello;
 use crate::connection::input::DriverInput;
-use crate::connection::session::Session;
+use crate::connection::link_tasks::LinkTasks;
 use crate::error::AssociationError;
-use crate::peer::active_link::ActiveLink;
+use crate::peer::caller_link::CallerLink;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::outbound::TellLane;
 use crate::telemetry::event::Event;
@@ -99,14 +99,14 @@ impl<B: Backend> Driver<B> {
         let inputs = self.inbox.clone();
         let handlers = &self.hub.handlers;
         let remote = candidate.remote.clone();
-        let mut session = Session::start(handlers, &peer, link, *candidate, accept, inputs);
-        let (user, caller) = (session.user(), session.caller());
+        let mut active = LinkTasks::start(handlers, &peer, link, *candidate, accept, inputs);
+        let (user, caller) = (active.user(), active.caller());
         for (n, lane) in (0..).zip(peer.lanes.iter()).filter(|(_, lane)| lane.needs_writer()) {
             let resume = hello.resume.as_ref();
             let resume = resume.and_then(|resume| resume.next_of(peer.instance, Lane::Tell(n)));
-            session.write_tells(n, lane.attach(resume));
+            active.write_tells(n, lane.attach(resume));
         }
-        self.session = Some(session);
+        self.active = Some(active);
         self.reachability.redial = None;
         self.note_certificate(&handle);
         let mut status = peer.status();
@@ -121,7 +121,7 @@ impl<B: Backend> Driver<B> {
             LinkId::Incoming(_) => (remote.ip(), peer.address.port()).into(),
         });
         status.end_link();
-        status.link = Some(Arc::new(ActiveLink::new(
+        status.link = Some(Arc::new(CallerLink::new(
             handle.clone(),
             &self.node.config,
             &hello,
@@ -162,7 +162,7 @@ impl<B: Backend> Driver<B> {
         let peer = self.peer.address.clone();
         self.node.emit(Event::PeerQuarantined { peer, incarnation });
         self.drop_tells(TellLane::quarantine);
-        if self.up && self.session.is_none() {
+        if self.up && self.active.is_none() {
             // The peer had closed the link as replaced by another one, which would be refused now.
             self.say_down(AssociationError::Quarantined);
         }
@@ -190,13 +190,13 @@ impl<B: Backend> Driver<B> {
 
     /// Starts a writer for each lane that has something to send and no writer.
     pub(super) fn attach_writers(&mut self) {
-        let Some(session) = &mut self.session else { return };
+        let Some(active) = &mut self.active else { return };
         for (n, lane) in (0..).zip(self.peer.lanes.iter()).filter(|(_, lane)| lane.needs_writer()) {
             // No position to resume from: `activate` has attached all lanes that had unacknowledged tells.
-            session.write_tells(n, lane.attach(None));
+            active.write_tells(n, lane.attach(None));
         }
         if self.peer.gossip.needs_writer() {
-            session.write_gossip(self.peer.gossip.attach());
+            active.write_gossip(self.peer.gossip.attach());
         }
     }
 
@@ -208,17 +208,17 @@ impl<B: Backend> Driver<B> {
         self.peer.gossip.detach();
         self.peer.inbound.fence();
         self.peer.status().end_link();
-        if let Some(session) = self.session.take() {
-            self.end_session(link, session, &reason);
+        if let Some(active) = self.active.take() {
+            self.end_active(link, active, &reason);
         }
         self.report_end(reason);
         // Now and not at the next tick, because tells do not expire while a lane has a writer.
         self.expire(now);
     }
 
-    fn end_session(&mut self, link: LinkId, session: Session<B::Link>, reason: &AssociationError) {
-        debug_assert_eq!(session.id(), link);
-        session.note_end(reason);
+    fn end_active(&mut self, link: LinkId, active: LinkTasks<B::Link>, reason: &AssociationError) {
+        debug_assert_eq!(active.id(), link);
+        active.note_end(reason);
         if *reason != AssociationError::Superseded {
             // After a goodbye nobody waits for a response, so these connections end like any other that was replaced.
             let left = matches!(reason, AssociationError::Goodbye | AssociationError::Idle);
@@ -233,17 +233,17 @@ impl<B: Backend> Driver<B> {
                 self.end_replaced(MAX_REPLACED - 1, reason);
                 let (sender, end) = oneshot::channel();
                 self.replaced.push_back(sender);
-                tokio::spawn(session.retire(dialled, end).in_current_span());
+                tokio::spawn(active.retire(dialled, end).in_current_span());
                 return;
             }
             AssociationError::Idle => {
                 debug!("idle connection closed");
-                tokio::spawn(session.say_goodbye(AssociationError::Idle, limit).in_current_span())
+                tokio::spawn(active.say_goodbye(AssociationError::Idle, limit).in_current_span())
             }
             AssociationError::Goodbye => {
-                tokio::spawn(session.say_goodbye(AssociationError::Goodbye, FINAL_ACK_TIMEOUT))
+                tokio::spawn(active.say_goodbye(AssociationError::Goodbye, FINAL_ACK_TIMEOUT))
             }
-            _ => return session.link().close(reason),
+            _ => return active.link().close(reason),
         };
         if let Some(earlier) = self.leaving.replace(leaving) {
             // Without this, a peer that connects and leaves again and again could pile up connections.
@@ -316,14 +316,14 @@ impl<B: Backend> Driver<B> {
             }
             return debug!(%error, ?retry_in, "redial of the silent peer failed");
         }
-        if self.up && self.session.is_none() {
+        if self.up && self.active.is_none() {
             // The peer had closed the link as replaced by another one, which has not come.
             self.say_down(error.clone());
         }
         let mut status = self.peer.status();
         *status.failed_dials.entry(error.kind()).or_default() += 1;
         let known = status.last_error.replace(error.clone());
-        if known.as_ref() == Some(&error) && self.session.is_some() {
+        if known.as_ref() == Some(&error) && self.active.is_some() {
             // The peer may be behind a NAT, so that only itself can replace the connection. One report is enough.
             return;
         }
@@ -351,7 +351,7 @@ impl<B: Backend> Driver<B> {
         }
         let peer = self.peer.address.clone();
         self.node.emit(Event::DialFailed { peer, error: error.clone(), retry_in });
-        if self.session.is_none() && self.association.quarantined().is_none() {
+        if self.active.is_none() && self.association.quarantined().is_none() {
             self.set_unreachable(error);
         }
     }

@@ -21,7 +21,7 @@ use tokio::sync::oneshot;
 use tokio::time::Instant;
 
 use super::{Driver, TICK};
-use crate::backend::{Backend, Link, Probe};
+use crate::backend::{Backend, BackendLink, Probe};
 use crate::config::Tcp;
 use crate::connection::association::{Input, LinkId};
 use crate::connection::health::{INTERVAL, Verdict};
@@ -77,9 +77,9 @@ impl<B: Backend> Driver<B> {
     /// Checks the path of the active link, and acts on the verdict.
     pub(super) fn check_path(&mut self) {
         self.reachability.check_at = None;
-        let Some(session) = &mut self.session else { return };
-        let (verdict, link) = (session.check_path(), session.id());
-        self.reachability.check_at = session.health.is_busy().then(|| Instant::now() + INTERVAL);
+        let Some(active) = &mut self.active else { return };
+        let (verdict, link) = (active.check_path(), active.id());
+        self.reachability.check_at = active.health.is_busy().then(|| Instant::now() + INTERVAL);
         match verdict {
             Verdict::Healthy if self.is_silent() || self.has_small_mtu() => {
                 self.set_reachable();
@@ -122,7 +122,7 @@ impl<B: Backend> Driver<B> {
     /// Whether there is an active link over which the peer acknowledges nothing.
     pub(super) fn is_silent(&self) -> bool {
         let silent = matches!(self.peer.status().unreachable, Some(AssociationError::Silent(_)));
-        silent && self.session.is_some()
+        silent && self.active.is_some()
     }
 
     fn has_small_mtu(&self) -> bool {
@@ -131,10 +131,10 @@ impl<B: Backend> Driver<B> {
 
     /// The handshake of dial `id` is done. It sends its hello when `proceed` is sent.
     pub(super) fn on_handshake(&mut self, id: LinkId, link: B::Link, proceed: oneshot::Sender<()>) {
-        match (&mut self.reachability.redial, &mut self.session) {
-            (Some(redial), Some(session)) if redial.id == id => {
+        match (&mut self.reachability.redial, &mut self.active) {
+            (Some(redial), Some(active)) if redial.id == id => {
                 // A TCP connection may have the address of a proxy.
-                let is_direct = session.link().stats().carrier == Carrier::Udp;
+                let is_direct = active.link().stats().carrier == Carrier::Udp;
                 let host = |link: &B::Link| {
                     let certificate = link.certificate().map(|one| one.fingerprint);
                     (
@@ -142,13 +142,13 @@ impl<B: Backend> Driver<B> {
                         certificate,
                     )
                 };
-                let changed = host(&link) != host(session.link());
-                session.health.compare(link.echo(), true);
+                let changed = host(&link) != host(active.link());
+                active.health.compare(link.echo(), true);
                 link.probe(Probe::SamePort);
                 let (since, checks, responses) = (Instant::now(), 0, 0);
                 // TCP doubles the time between its retransmissions, so the next may be as far away as the silence is old. The peer
                 // waits only `dial_timeout` for the hello.
-                let backoff = match session.health.verdict() {
+                let backoff = match active.health.verdict() {
                     Verdict::Silent(silence) if !is_direct => silence + TCP_SLACK,
                     _ => Duration::ZERO,
                 };
@@ -162,20 +162,20 @@ impl<B: Backend> Driver<B> {
 
     /// Lets a held dial replace the silent link, if that is lost.
     fn judge_redial(&mut self) {
-        let (Some(Redial { held: Some(held), .. }), Some(session)) =
-            (&mut self.reachability.redial, &mut self.session)
+        let (Some(Redial { held: Some(held), .. }), Some(active)) =
+            (&mut self.reachability.redial, &mut self.active)
         else {
             return;
         };
         let echo = held.link.echo();
-        let responded = session.health.compare(echo, true);
+        let responded = active.health.compare(echo, true);
         held.link.probe(Probe::SamePort);
         // The peer waits only `dial_timeout` for the hello.
         let is_late = held.since.elapsed() >= self.node.config.dial_timeout / 2;
         // An overloaded peer responds now and then on either link. That is no reason to prefer the new one.
         (held.checks, held.responses) = (held.checks + 1, held.responses + u32::from(responded));
         let is_better = is_late && !echo.is_lossy(true) && 2 * held.responses >= held.checks;
-        let is_lost = session.health.is_outlived() || (responded && is_better);
+        let is_lost = active.health.is_outlived() || (responded && is_better);
         if (responded && held.changed) || (is_lost && held.since.elapsed() >= held.backoff) {
             self.release_redial();
         }
@@ -237,7 +237,7 @@ impl<B: Backend> Driver<B> {
         drop(status);
         self.peer.changed.notify_waiters();
         if reason != E::Goodbye && !std::mem::replace(&mut self.reachability.reported, true) {
-            if self.session.is_some() {
+            if self.active.is_some() {
                 // Otherwise `PeerDown` or `DialFailed` has its line.
                 say!(self.log, info, %reason, "peer unreachable");
             }

@@ -8,10 +8,10 @@ use tracing::debug;
 
 use super::stuck::{Change, Position};
 use super::{Activity, Driver, TICK};
-use crate::backend::{Backend, Link};
+use crate::backend::{Backend, BackendLink};
 use crate::connection::association::Input;
+use crate::connection::link_tasks::{LinkTasks, UNRESPONSIVE};
 use crate::connection::registry::quarantine_list::QuarantineList;
-use crate::connection::session::{Session, UNRESPONSIVE};
 use crate::error::AssociationError;
 use crate::peer::PeerCore;
 use crate::peer::outbound::TellLane;
@@ -85,7 +85,7 @@ impl<B: Backend> Driver<B> {
 
     /// Reports lanes that are stuck now, or are not any more.
     pub(super) fn note_stuck(&mut self, now: Instant) {
-        let path = self.session.as_ref().map(|session| &session.health);
+        let path = self.active.as_ref().map(|active| &active.health);
         let position = |lane: &TellLane| {
             let (acked, next, _) = lane.positions();
             Position { acked, pending: next - acked }
@@ -124,8 +124,8 @@ impl<B: Backend> Driver<B> {
     /// Returns how long tells have waited on the present connection without a sign of life.
     pub(super) fn note_silence(&mut self, now: std::time::Instant) -> Duration {
         let waiting = !self.peer.is_settled();
-        match &self.session {
-            Some(session) => self.silence.note(now, waiting, session.signs()),
+        match &self.active {
+            Some(active) => self.silence.note(now, waiting, active.signs()),
             None => {
                 self.silence.no_link(waiting);
                 Duration::ZERO
@@ -264,7 +264,7 @@ impl<B: Backend> Driver<B> {
         self.peer.close();
         self.peer.inbound.fence();
         // The handlers' acknowledgements may need another port. They finish even if the path is lost.
-        let path = self.session.as_ref().map(Session::path_lost);
+        let path = self.active.as_ref().map(LinkTasks::path_lost);
         let watched = async {
             if let Some(path) = path {
                 path.await;
@@ -282,12 +282,12 @@ impl<B: Backend> Driver<B> {
         if let Some(leaving) = self.leaving.take() {
             let _ = timeout_at(deadline, leaving).await;
         }
-        if let Some(session) = self.session.take() {
+        if let Some(active) = self.active.take() {
             // A goodbye that leaves at the deadline still has to get there, and its acknowledgement back.
-            let round_trips = (session.link().stats().rtt * 3).min(MAX_GOODBYE_GRACE);
+            let round_trips = (active.link().stats().rtt * 3).min(MAX_GOODBYE_GRACE);
             let limit = deadline.saturating_duration_since(Instant::now());
             let limit = limit.max(GOODBYE_GRACE).max(round_trips);
-            session.say_goodbye(AssociationError::ShuttingDown, limit).await;
+            active.say_goodbye(AssociationError::ShuttingDown, limit).await;
             let mut status = self.peer.status();
             status.end_link();
             *status.ended.entry(AssociationError::ShuttingDown.kind()).or_default() += 1;

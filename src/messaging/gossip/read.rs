@@ -10,12 +10,12 @@ use tokio::sync::mpsc;
 use tokio::task::{coop, unconstrained, yield_now};
 
 use super::{GossipHandlers, TopicHandler};
-use crate::backend::Link;
+use crate::backend::BackendLink;
 use crate::error::{AssociationError, CallError};
 use crate::node_state::memory::Class;
-use crate::peer::channel::Channel;
 use crate::peer::inbound::stream::Intake;
 use crate::peer::inbound::{Fault, LargeFrames};
+use crate::peer::negotiated_link::NegotiatedLink;
 use crate::peer::pipeline::Pipeline;
 use crate::peer::pipeline::table::{Entry, RequestKind};
 use crate::peer::{Peer, PeerCore};
@@ -62,13 +62,13 @@ impl Backlog {
 
 /// Without topics, a missing or full inbox causes backpressure. With them, its frames wait in a backlog of `gossip_budget`
 /// bytes, in which newer ones displace the oldest, so that the topics go on.
-pub(crate) async fn read<L: Link>(
-    channel: &Channel<L>,
+pub(crate) async fn read<L: BackendLink>(
+    negotiated: &NegotiatedLink<L>,
     pipeline: &Pipeline,
     handlers: &GossipHandlers,
     mut intake: Intake<L::Reader>,
 ) -> Result<(), AssociationError> {
-    let (peer, inbound) = (&*channel.peer, &channel.peer.inbound);
+    let (peer, inbound) = (&*negotiated.peer, &negotiated.peer.inbound);
     tokio::select! {
         biased;
         _ = handlers.has_inbox.wait() => {}
@@ -83,13 +83,13 @@ pub(crate) async fn read<L: Link>(
     // Closes with the lane.
     let (pushed, mut waiting) = mpsc::channel(1);
     let reading = async {
-        let (pushed, from) = (pushed, channel.sender().for_handler());
+        let (pushed, from) = (pushed, negotiated.sender().for_handler());
         while let Some(run) = intake.run().await? {
             for piece in &run.pieces {
                 let mut rest = &piece[..];
                 while let Some(frame) = next_frame(&mut rest) {
                     if let Some(message) =
-                        channel.extensions.topics.then(|| topic_message(frame)).flatten()
+                        negotiated.extensions.topics.then(|| topic_message(frame)).flatten()
                     {
                         report(peer, take_topic(pipeline, handlers, &from, &message));
                     } else if !deliver_unless_topics(peer, handlers, frame).await {

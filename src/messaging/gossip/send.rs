@@ -4,10 +4,10 @@ use std::sync::atomic::Ordering;
 
 use serde::Serialize;
 
-use crate::backend::Link;
+use crate::backend::BackendLink;
 use crate::error::{AssociationError, SendError};
 use crate::peer::Peer;
-use crate::peer::channel::Channel;
+use crate::peer::negotiated_link::NegotiatedLink;
 use crate::peer::outbound::{Refused, Wake};
 use crate::peer::shared::refusal;
 use crate::wire::frame::RemoteTellRef;
@@ -63,10 +63,10 @@ impl Peer {
     }
 }
 
-pub(crate) async fn write<L: Link>(
-    channel: &Channel<L>,
+pub(crate) async fn write<L: BackendLink>(
+    negotiated: &NegotiatedLink<L>,
     epoch: u64,
 ) -> Result<(), AssociationError> {
-    let (gossip, topics) = (&channel.peer.gossip, channel.extensions.topics);
-    channel.write_lane(Lane::Gossip, 0, &gossip.ready, || gossip.take(epoch, topics)).await
+    let (gossip, topics) = (&negotiated.peer.gossip, negotiated.extensions.topics);
+    negotiated.write_lane(Lane::Gossip, 0, &gossip.ready, || gossip.take(epoch, topics)).await
 }

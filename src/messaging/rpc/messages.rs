@@ -8,7 +8,7 @@ use tokio::io::ReadBuf;
 use tokio::runtime::Handle;
 
 use crate::backend::{BidiError, ReceiveHalf, SendHalf};
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::node_state::buffers::Buffers;
 use crate::peer::inbound::Grant;
 use crate::peer::limits::Held;
@@ -66,7 +66,7 @@ impl Drop for Lent {
 pub(crate) async fn write_message(
     out: &mut (impl SendHalf + ?Sized),
     mut held: Held,
-    node: &Node,
+    node: &NodeState,
 ) -> Result<(), BidiError> {
     if let Some(shared) = held.message.shared_mut() {
         let (bytes, application) = (mem::take(shared), node.application.clone());

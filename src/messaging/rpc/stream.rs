@@ -17,7 +17,7 @@ use super::messages::write_all;
 use crate::error::{CallError, StreamError};
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
-use crate::peer::active_link::RawStream;
+use crate::peer::caller_link::RawStream;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::table::RequestKind;

@@ -11,13 +11,13 @@ use tracing::Instrument;
 
 use super::hand_over::HandOver;
 use super::routes::Routes;
-use crate::backend::Link;
+use crate::backend::BackendLink;
 use crate::error::AssociationError;
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::node_state::memory::Class;
 use crate::peer::PeerCore;
-use crate::peer::channel::Channel;
 use crate::peer::inbound::stream::Intake;
+use crate::peer::negotiated_link::NegotiatedLink;
 use crate::util::tasks::TURN;
 use crate::wire::lane::Lane;
 
@@ -28,8 +28,8 @@ const NO_HANDLER: Duration = Duration::from_secs(3);
 /// happen on a busy machine.
 const BLOCKS: Duration = Duration::from_secs(1);
 
-pub(crate) async fn read<L: Link>(
-    channel: &Channel<L>,
+pub(crate) async fn read<L: BackendLink>(
+    negotiated: &NegotiatedLink<L>,
     routes: &Arc<Routes>,
     mut intake: Intake<L::Reader>,
     id: Lane,
@@ -37,42 +37,43 @@ pub(crate) async fn read<L: Link>(
 ) -> Result<(), AssociationError> {
     // Until the user has set a handler, nothing is read, so tells wait at the sender.
     routes.pipeline.serving.wait().await;
-    wait_for_handler(routes, &channel.peer.node).await;
-    let inbound = &channel.peer.inbound;
-    let Some(lane) = inbound.lane(channel.inbound_epoch, id) else {
+    wait_for_handler(routes, &negotiated.peer.node).await;
+    let inbound = &negotiated.peer.inbound;
+    let Some(lane) = inbound.lane(negotiated.inbound_epoch, id) else {
         // A newer connection has taken over. Stopping this stream before the link closes would break the protocol.
-        return Err(channel.link.closed().await);
+        return Err(negotiated.link.closed().await);
     };
-    let resume = channel.resume.as_ref().and_then(|resume| resume.next_of(channel.instance, id));
+    let resume =
+        negotiated.resume.as_ref().and_then(|resume| resume.next_of(negotiated.instance, id));
     if let Some(next) = resume.filter(|next| first < *next) {
         let text = format!("the {id} lane begins at {first}, but this node asked for {next}");
         return Err(AssociationError::Protocol(text));
     }
-    intake.ask(inbound.large().within(channel.peer.memory.as_ref(), Class::Tell));
+    intake.ask(inbound.large().within(negotiated.peer.memory.as_ref(), Class::Tell));
     let (mut next, mut worked) = (first, Duration::ZERO);
     loop {
         // Read nothing while the handler is busy. The connection's windows limit how much can wait there.
         lane.free().await;
         let run = tokio::select! {
             biased;
-            _ = channel.replaced.wait() => {
+            _ = negotiated.replaced.wait() => {
                 // The new connection needs the capacity of a large tell. The stream itself stays open, because the peer may
                 // not have moved over yet.
                 let _reader = intake.into_reader();
-                return Err(channel.link.closed().await);
+                return Err(negotiated.link.closed().await);
             }
             run = intake.run() => run?,
         };
         let Some(run) = run else { return Ok(()) };
         let frames = run.frames;
-        let taken = lane.take(channel.inbound_epoch, next, run).await;
+        let taken = lane.take(negotiated.inbound_epoch, next, run).await;
         let Some(taken) = taken.map_err(|e| AssociationError::Protocol(e.to_string()))? else {
-            return Err(channel.link.closed().await);
+            return Err(negotiated.link.closed().await);
         };
         next += frames;
-        let from = channel.sender();
+        let from = negotiated.sender();
         worked +=
-            hand_over(&channel.peer, routes, HandOver::new(from, taken, routes.pipeline.pass()))
+            hand_over(&negotiated.peer, routes, HandOver::new(from, taken, routes.pipeline.pass()))
                 .await;
         // Let other tasks run now and then, even if this lane always has something to read.
         if worked > TURN {
@@ -84,7 +85,7 @@ pub(crate) async fn read<L: Link>(
 }
 
 /// Waits until the user has set any handler for tells.
-async fn wait_for_handler(routes: &Routes, node: &Node) {
+async fn wait_for_handler(routes: &Routes, node: &NodeState) {
     if timeout(NO_HANDLER, routes.any_set()).await.is_err() && node.may_log(Instant::now()) {
         tracing::warn!(
             "received tells, but no handler is registered: call `on_tell`, `tell_channel` or `start`"

@@ -9,7 +9,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::coop;
 
 use crate::error::SendError;
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::payload::context::NodeContext;
 use crate::peer::Peer;
 use crate::peer::pipeline::Pass;
@@ -188,11 +188,11 @@ impl fmt::Debug for Received {
 /// A channel of the tells that arrive; made by [`ClusterTransport::tell_channel`](crate::ClusterTransport::tell_channel).
 pub struct Tells {
     channel: mpsc::UnboundedReceiver<Unread>,
-    node: Arc<Node>,
+    node: Arc<NodeState>,
 }
 
 impl Tells {
-    pub(crate) fn new(channel: mpsc::UnboundedReceiver<Unread>, node: Arc<Node>) -> Self {
+    pub(crate) fn new(channel: mpsc::UnboundedReceiver<Unread>, node: Arc<NodeState>) -> Self {
         Self { channel, node }
     }
 

@@ -2,10 +2,10 @@
 
 use std::pin::pin;
 
-use crate::backend::Link;
+use crate::backend::BackendLink;
 use crate::error::{AssociationError, SendError};
-use crate::peer::channel::Channel;
 use crate::peer::deadlock::Goal;
+use crate::peer::negotiated_link::NegotiatedLink;
 use crate::peer::outbound::{Attached, Pushed, Refused, TellLane, Wake};
 use crate::peer::shared::refusal;
 use crate::peer::{Peer, PeerCore};
@@ -154,17 +154,17 @@ impl PeerCore {
 }
 
 /// Writes the tells of lane `n` to a connection.
-pub(crate) async fn write<L: Link>(
-    channel: &Channel<L>,
+pub(crate) async fn write<L: BackendLink>(
+    negotiated: &NegotiatedLink<L>,
     n: u8,
     attached: Attached,
 ) -> Result<(), AssociationError> {
-    let lane = &channel.peer.lanes[usize::from(n)];
+    let lane = &negotiated.peer.lanes[usize::from(n)];
     let take = || lane.take(attached.epoch);
     tokio::select! {
         biased;
         // The new connection sends again what is not acknowledged. A write that waits here would keep a copy of it.
-        _ = channel.replaced.wait() => Ok(()),
-        written = channel.write_lane(Lane::Tell(n), attached.first, &lane.ready, take) => written,
+        _ = negotiated.replaced.wait() => Ok(()),
+        written = negotiated.write_lane(Lane::Tell(n), attached.first, &lane.ready, take) => written,
     }
 }

@@ -14,7 +14,7 @@ use super::threads::Threads;
 use crate::config::Config;
 use crate::connection::registry::Registry;
 use crate::messaging::sink::{RemoteMessageSink, TellSink};
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::peer::Peer;
 use crate::peer::pipeline::Pipeline;
 use crate::util::tasks::{BoxFuture, TURN};
@@ -29,10 +29,10 @@ const LANE: Lane = Lane::Tell(0);
 const LIMIT: Duration = Duration::from_secs(20);
 
 /// A node that has received five tells from a peer. Their payloads are the numbers 0 to 4.
-fn received() -> (Arc<Node>, Peer, Run) {
+fn received() -> (Arc<NodeState>, Peer, Run) {
     let address = |host| Address::new("sys", host, 1).unwrap();
     let config = Config::builder("sys").build().unwrap();
-    let node = Arc::new(Node::new(address("a"), config, Handle::current()));
+    let node = Arc::new(NodeState::new(address("a"), config, Handle::current()));
     let registry = Registry::new(&node, &Arc::default(), None, |_| {});
     let peer = Peer::new(registry.peer(&address("b")).unwrap());
     peer.0.inbound.adopt(Instance { incarnation: Incarnation(1), session: 0 });

@@ -8,14 +8,14 @@ use tracing::warn;
 
 use crate::identity::Warnings;
 use crate::identity::iso_utc;
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::telemetry::event::{CertificateOf, Event};
 
 /// How often the date is checked. A timer until that date would not do, because the system's clock may be set.
 const EVERY: Duration = Duration::from_secs(1);
 
 /// Runs until the node closes.
-pub(crate) async fn warn_of_own(node: Arc<Node>) {
+pub(crate) async fn warn_of_own(node: Arc<NodeState>) {
     let _running = node.phase.subscribe();
     let watch = async {
         let mut warnings = Warnings::default();

@@ -5,7 +5,7 @@ use std::time::SystemTime;
 use crate::error::BindError;
 use crate::identity::files::{Contents, IdentityFiles};
 use crate::identity::{Identity, IdentityError, iso_utc};
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::telemetry::event::Event;
 
 /// What to do with an identity that equals the one in use.
@@ -18,7 +18,7 @@ pub(super) enum Unchanged {
     Ignore,
 }
 
-impl Node {
+impl NodeState {
     /// Uses `identity` for new connections from now on. Returns the first warning that it has reported. An error changes nothing.
     fn renew(
         &self,
@@ -82,7 +82,7 @@ impl Reload {
     /// Returns the first warning that was reported. After an error the readable CRLs still apply.
     pub(super) fn apply(
         self,
-        node: &Node,
+        node: &NodeState,
         unchanged: Unchanged,
     ) -> Result<Option<String>, BindError> {
         let renew = |identity: &Identity, unchanged| {

@@ -14,7 +14,7 @@ use super::watcher::{Step, Watcher};
 use crate::error::BindError;
 use crate::identity::IdentityError;
 use crate::identity::files::{Contents, IdentityFiles};
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::telemetry::event::Event;
 use crate::util::sync::Mutex;
 use crate::util::tasks::on_thread;
@@ -37,7 +37,7 @@ pub struct IdentityWatch {
 type LastError = Mutex<Option<Arc<BindError>>>;
 
 impl IdentityWatch {
-    pub(super) fn start(node: &Arc<Node>, files: IdentityFiles, period: Duration) -> Self {
+    pub(super) fn start(node: &Arc<NodeState>, files: IdentityFiles, period: Duration) -> Self {
         let last_error = Arc::<LastError>::default();
         let (watched, error) = (Arc::clone(node), Arc::clone(&last_error));
         let task = node.runtime.spawn(async move {
@@ -88,7 +88,7 @@ impl fmt::Debug for IdentityWatch {
     }
 }
 
-async fn watch(node: &Node, files: IdentityFiles, period: Duration, last_error: &LastError) {
+async fn watch(node: &NodeState, files: IdentityFiles, period: Duration, last_error: &LastError) {
     let mut watcher = Watcher::new(period);
     // The first warning about the files in use, unless the node was started with those.
     let mut standing = None;
@@ -142,7 +142,7 @@ async fn watch(node: &Node, files: IdentityFiles, period: Duration, last_error: 
     }
 }
 
-fn report(node: &Node, watcher: &mut Watcher, error: &BindError) {
+fn report(node: &NodeState, watcher: &mut Watcher, error: &BindError) {
     let now = Instant::now().into_std();
     if !watcher.reject(now) {
         return debug!(%error, "the identity files are invalid");
@@ -150,7 +150,7 @@ fn report(node: &Node, watcher: &mut Watcher, error: &BindError) {
     say(node, error);
 }
 
-fn say(node: &Node, error: &BindError) {
+fn say(node: &NodeState, error: &BindError) {
     if node.may_log(Instant::now().into_std()) {
         warn!(%error, "the identity files are invalid; keeping the current certificate");
     }
@@ -166,7 +166,7 @@ async fn read(files: IdentityFiles) -> Option<([u8; 32], Contents)> {
     .await
 }
 
-async fn parse(node: &Node, files: IdentityFiles, contents: Contents) -> Option<Reload> {
+async fn parse(node: &NodeState, files: IdentityFiles, contents: Contents) -> Option<Reload> {
     let (present, now) = (node.identities.present(), node.config.wall_clock.now());
     off_runtime(move || Reload::parse(&files, contents, present, now)).await
 }

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::{STOP, TERMINATED, UNWATCH, WATCH};
 use crate::error::{PeerError, SendError};
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::peer::Peer;
 use crate::transport::{WeakTransport, no_peer};
 use crate::util::text::escape;
@@ -41,7 +41,7 @@ pub(super) struct RemoteActor {
     /// places among the known peers.
     pub(super) peer: OnceLock<Peer>,
     pub(super) transport: WeakTransport,
-    pub(super) node: Arc<Node>,
+    pub(super) node: Arc<NodeState>,
 }
 
 impl fmt::Debug for RemoteActor {

@@ -58,7 +58,7 @@ enum Step {
 
 struct Model {
     now: Instant,
-    nodes: [Association; 2],
+    nodes: [AssociationMachine; 2],
     instances: [Instance; 2],
     /// All connections, the oldest first.
     wires: Vec<Wire>,
@@ -75,8 +75,8 @@ impl Model {
         Self {
             now: Instant::now(),
             nodes: [
-                Association::new(true, timing(), seed),
-                Association::new(false, timing(), !seed),
+                AssociationMachine::new(true, timing(), seed),
+                AssociationMachine::new(false, timing(), !seed),
             ],
             instances: [instance(10_000); 2],
             wires: Vec::new(),
@@ -251,7 +251,7 @@ impl Model {
         let step = if behind { -99 } else { 101 };
         self.instances[side] =
             instance(self.instances[side].incarnation.0.saturating_add_signed(step));
-        self.nodes[side] = Association::new(side == LOW, timing(), self.wires.len() as u64);
+        self.nodes[side] = AssociationMachine::new(side == LOW, timing(), self.wires.len() as u64);
     }
 
     /// Delivers all messages and fires all timers until both nodes use the same connection.

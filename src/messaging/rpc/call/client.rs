@@ -17,8 +17,8 @@ use crate::error::{AssociationError, CallError, Limit};
 use crate::messaging::rpc::messages::write_message;
 use crate::payload::context::CallContext;
 use crate::peer::PeerCore;
-use crate::peer::active_link::{CallStream, DynLink, admit};
 use crate::peer::batches::{Reply, Terms, Ticket};
+use crate::peer::caller_link::{CallStream, DynCallerLink, admit};
 use crate::peer::limits::{CallLimits, CallsOfName, DEFAULT_TIMEOUT, Held};
 use crate::peer::permits::Permit;
 use crate::util::tasks::{after, until};
@@ -174,7 +174,7 @@ impl Attempt {
     async fn send(
         &mut self,
         peer: &PeerCore,
-        link: &Arc<dyn DynLink>,
+        link: &Arc<dyn DynCallerLink>,
         of_name: &CallsOfName,
         permit: &Permit,
     ) -> Result<Bytes, CallError> {
@@ -208,7 +208,7 @@ impl Attempt {
         request: Held,
         (mut out, mut arriving): CallStream,
         peer: &PeerCore,
-        link: &dyn DynLink,
+        link: &dyn DynCallerLink,
         permit: &Permit,
     ) -> Reply {
         let exchange = async {
@@ -237,7 +237,7 @@ impl Attempt {
     async fn start(
         &mut self,
         peer: &PeerCore,
-        link: &Arc<dyn DynLink>,
+        link: &Arc<dyn DynCallerLink>,
         of_name: &CallsOfName,
         permit: &Permit,
     ) -> Result<Started, CallError> {

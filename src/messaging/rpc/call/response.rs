@@ -9,7 +9,7 @@ use crate::backend::{BidiError, ReceiveHalf};
 use crate::error::AssociationError;
 use crate::messaging::rpc::messages::{read_exact, receive_message};
 use crate::peer::PeerCore;
-use crate::peer::active_link::DynLink;
+use crate::peer::caller_link::DynCallerLink;
 use crate::wire::bidi::{Tier, announced};
 use crate::wire::frame::PREFIX;
 
@@ -29,7 +29,7 @@ pub(super) async fn receive_response(
 }
 
 /// Why a stream has ended before its response.
-pub(super) async fn explain(error: BidiError, link: &dyn DynLink) -> AssociationError {
+pub(super) async fn explain(error: BidiError, link: &dyn DynCallerLink) -> AssociationError {
     if let BidiError::Link(reason) = error {
         return reason;
     }

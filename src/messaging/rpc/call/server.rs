@@ -12,14 +12,14 @@ use tracing::{Instrument, Span};
 
 use super::handler::CallHandler;
 use super::trace;
-use crate::backend::{Link, ReceiveHalf, SendHalf, Traffic};
+use crate::backend::{BackendLink, ReceiveHalf, SendHalf, Traffic};
 use crate::config::memory_plan::SMALL_MESSAGE;
 use crate::error::CallError;
 use crate::messaging::rpc::messages::{receive, receive_message, write_message};
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::node_state::memory::{Class, PeerMemory};
-use crate::peer::channel::Channel;
 use crate::peer::limits::{Budgets, Held};
+use crate::peer::negotiated_link::NegotiatedLink;
 use crate::peer::permits::Permit;
 use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::table::{Entry, RequestKind};
@@ -37,9 +37,9 @@ const MAX_LIST_REQUEST: usize = SMALL_MESSAGE + MAX_CONTEXT;
 
 /// The connection and the handlers with which calls are served.
 pub(crate) trait Callee: Clone + Send + Sync + 'static {
-    type Link: Link;
+    type Link: BackendLink;
 
-    fn channel(&self) -> &Channel<Self::Link>;
+    fn negotiated(&self) -> &NegotiatedLink<Self::Link>;
     fn pipeline(&self) -> &Pipeline;
     /// Whether the application has set a handler for any call.
     fn has_handlers(&self) -> bool;
@@ -61,7 +61,7 @@ pub(super) enum Source<R> {
 
 impl<R: ReceiveHalf> Source<R> {
     /// Whether it is a call of [`LIST`]. Reads the request if that is short enough to be one.
-    async fn asks_for_list(&mut self, node: &Node) -> Option<bool> {
+    async fn asks_for_list(&mut self, node: &NodeState) -> Option<bool> {
         if let Self::Stream(arriving, len @ ..=MAX_LIST_REQUEST) = self {
             *self = Self::Read(receive_message(arriving, *len, None, &node.buffers).await.ok()?);
         }
@@ -70,10 +70,10 @@ impl<R: ReceiveHalf> Source<R> {
     }
 }
 
-impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
+impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
     /// The request has `len` bytes. If the caller cancels, or its deadline passes, drops the handler's future.
     pub(crate) async fn serve(&self, mut out: L::SendHalf, arriving: L::ReceiveHalf, len: usize) {
-        let peer = &self.callee.channel().peer;
+        let peer = &self.callee.negotiated().peer;
         if self.tier == Tier::Reserved {
             out.set_traffic(Traffic::ReservedCall);
         }
@@ -99,8 +99,8 @@ impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
         overloaded: bool,
     ) -> Option<(Held, Option<Instant>)> {
         let Self { callee, tier } = *self;
-        let (channel, pipeline) = (callee.channel(), callee.pipeline());
-        let peer = &channel.peer;
+        let (negotiated, pipeline) = (callee.negotiated(), callee.pipeline());
+        let peer = &negotiated.peer;
         let is_open = pipeline.started(&peer.node).await.is_ok() && peer.node.is_running();
         let may_serve = callee.has_handlers() || Box::pin(source.asks_for_list(&peer.node)).await?;
         let rejected = match (is_open, may_serve) {
@@ -136,7 +136,7 @@ impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
         let (name, start) = (known.unwrap_or_else(|| name.into()), message.len() - payload.len());
         message.advance(start);
         let deadline = arrived.checked_add(time_left).unwrap_or_else(|| after(time_left));
-        let from = channel.sender().with_request(values, Some(deadline)).for_handler();
+        let from = negotiated.sender().with_request(values, Some(deadline)).for_handler();
         let throttle = &Throttle { budgets, memory: peer.memory.as_deref(), name: &name, tier };
         let run = |entry: Arc<Entry<CallHandler>>, from| {
             throttle.run(entry.handler.respond(from, message))
@@ -146,7 +146,7 @@ impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
         };
         // A peer must not choose the name of a span.
         let span = match entry {
-            Some(_) => unfiltered_span!(parent: &channel.span, "call", name = &*name),
+            Some(_) => unfiltered_span!(parent: &negotiated.span, "call", name = &*name),
             None => Span::none(),
         };
         let lookup = || entry.take().or_else(|| callee.handler(&name));
@@ -158,7 +158,7 @@ impl<L: Link, C: Callee<Link = L>> Server<'_, C> {
         };
         let is_typed = matches!(response, Ok(Response::Typed(_)));
         let response = match response {
-            Ok(response) => response.into_message(channel.extensions.packed),
+            Ok(response) => response.into_message(negotiated.extensions.packed),
             Err(CallError::DeadlinePassed | CallError::Expired) => return None,
             Err(CallError::TooMany) => refuse(Refusal::Overloaded, MAX_CONCURRENCY),
             Err(error) => encode_error(&error),
@@ -174,7 +174,7 @@ pub(super) async fn send_response(
     out: &mut impl SendHalf,
     response: Held,
     deadline: Option<Instant>,
-    node: &Node,
+    node: &NodeState,
 ) {
     // A caller that neither reads nor cancels must not keep the response's capacity.
     if until(deadline, pin!(write_message(out, response, node)))

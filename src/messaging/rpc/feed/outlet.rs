@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::batch::Batch;
 use crate::error::CallError;
-use crate::node_state::{Node, OpenSubscription};
+use crate::node_state::{NodeState, OpenSubscription};
 use crate::payload::cbor::Arrays;
 use crate::peer::pipeline::intercept::Failure;
 use crate::util::tasks::{TURN, after_ready_tasks};
@@ -35,7 +35,7 @@ const MAX_BATCH: usize = 60_000;
 /// The sending side of one subscription.
 #[derive(Clone)]
 pub(crate) struct Out {
-    pub(crate) node: Arc<Node>,
+    pub(crate) node: Arc<NodeState>,
     pub(crate) id: u64,
     pub(crate) frames: mpsc::Sender<Bytes>,
     /// Overtakes `frames`, so that a new subscriber does not wait for the items of others.

@@ -13,7 +13,7 @@ use tokio::task::coop;
 use crate::backend::{BidiError, Ends, ReceiveHalf, SendHalf, StreamMonitor, Waiting};
 use crate::error::StreamError;
 use crate::messaging::rpc::messages::keeping;
-use crate::peer::active_link::{Guard, RawStream};
+use crate::peer::caller_link::{Guard, RawStream};
 use crate::wire::bidi::{NO_HANDLER, OWN_CODES, REFUSED, SHUTTING_DOWN, TOO_MANY};
 use crate::wire::frame::CHUNK;
 

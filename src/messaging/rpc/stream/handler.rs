@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::ByteStream;
 use crate::error::CallError;
 use crate::peer::Peer;
-use crate::peer::active_link::RawStream;
+use crate::peer::caller_link::RawStream;
 use crate::peer::inbound::Fault;
 use crate::peer::pipeline::Pipeline;
 use crate::peer::pipeline::intercept::Outcome;

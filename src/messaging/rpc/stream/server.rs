@@ -10,14 +10,14 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::Instrument;
 
 use super::handler::Unaccepted;
-use crate::backend::{BidiError, Ends, Link, SendHalf, StreamMonitor, Traffic};
+use crate::backend::{BackendLink, BidiError, Ends, SendHalf, StreamMonitor, Traffic};
 use crate::error::CallError;
 use crate::messaging::rpc::messages::receive;
 use crate::peer::PeerCore;
-use crate::peer::active_link::RawStream;
-use crate::peer::channel::Channel;
+use crate::peer::caller_link::RawStream;
 use crate::peer::inbound::Fault;
 use crate::peer::limits::{DEFAULT_TIMEOUT, StreamLimits};
+use crate::peer::negotiated_link::NegotiatedLink;
 use crate::peer::permits::Permit;
 use crate::peer::pipeline::nesting;
 use crate::wire::bidi::{MAX_OPENING, Tier, read_opening};
@@ -44,10 +44,10 @@ pub(crate) struct Arrived<L> {
     overloaded: bool,
 }
 
-impl<L: Link> Arrived<L> {
+impl<L: BackendLink> Arrived<L> {
     /// The first message has `len` more bytes. `None` if it is malformed.
     pub(crate) async fn read(
-        channel: &Channel<L>,
+        negotiated: &NegotiatedLink<L>,
         mut out: L::SendHalf,
         mut arriving: L::ReceiveHalf,
         len: usize,
@@ -56,7 +56,7 @@ impl<L: Link> Arrived<L> {
         out.set_traffic(Traffic::ByteStream);
         let fields = receive(&mut arriving, (len <= MAX_OPENING).then_some(len)?).await.ok()?;
         let (name, extensions) = read_opening(&fields)?;
-        let Channel { peer, link, .. } = channel;
+        let NegotiatedLink { peer, link, .. } = negotiated;
         let (monitor, (open, dropped)) = (link.monitor(&out, &arriving), mpsc::channel(1));
         // A window each way, and slack. A peer without verdicts would not notice a refusal.
         let memory = peer.memory.as_ref().filter(|_| link.has_flow_stream());
@@ -67,11 +67,14 @@ impl<L: Link> Arrived<L> {
             send: Box::new(out),
             receive: Box::new(arriving),
             monitor: Arc::clone(&monitor),
-            guard: Arc::new((open, charge, channel.users.subscribe())),
-            extensions: channel.extensions,
+            guard: Arc::new((open, charge, negotiated.users.subscribe())),
+            extensions: negotiated.extensions,
         };
-        let stream =
-            Unaccepted { raw, name: name.into(), from: channel.sender().with_opening(extensions) };
+        let stream = Unaccepted {
+            raw,
+            name: name.into(),
+            from: negotiated.sender().with_opening(extensions),
+        };
         let incoming = Incoming {
             peer: Arc::clone(peer),
             link: link.clone(),
@@ -135,7 +138,7 @@ struct Incoming<L> {
     tier: Tier,
 }
 
-impl<L: Link> Incoming<L> {
+impl<L: BackendLink> Incoming<L> {
     fn limits(&self) -> &StreamLimits {
         &self.peer.limits().streams
     }

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 
 use crate::error::{AssociationError, CallError, StreamError};
 use crate::messaging::rpc::stream::{ByteStream, StreamReader, StreamWriter};
-use crate::node_state::Node;
+use crate::node_state::NodeState;
 use crate::util::sync::Mutex;
 use crate::util::tasks::BoxFuture;
 use crate::wire::MAX_FRAME;
@@ -61,11 +61,11 @@ pub(crate) struct FrameWriter {
     writer: Arc<tokio::sync::Mutex<Option<StreamWriter>>>,
     /// Has the task that writes the rest of the last frame, if flow control has held that back.
     background: Arc<Mutex<JoinSet<()>>>,
-    pub(crate) node: Arc<Node>,
+    pub(crate) node: Arc<NodeState>,
 }
 
 impl FrameWriter {
-    pub(crate) fn new(writer: Option<StreamWriter>, node: Arc<Node>) -> Self {
+    pub(crate) fn new(writer: Option<StreamWriter>, node: Arc<NodeState>) -> Self {
         Self { writer: Arc::new(writer.into()), background: Arc::default(), node }
     }
 

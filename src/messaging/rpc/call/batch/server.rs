@@ -11,7 +11,7 @@ use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tracing::Instrument;
 
-use crate::backend::{BidiError, Link, ReceiveHalf, SendHalf, Traffic};
+use crate::backend::{BackendLink, BidiError, ReceiveHalf, SendHalf, Traffic};
 use crate::messaging::rpc::call::server::{Callee, Server, Source, overloaded, send_response};
 use crate::messaging::rpc::messages::{keeping, read_exact, receive, write_all};
 use crate::node_state::memory::Charge;
@@ -82,10 +82,10 @@ impl Drop for Calls {
 pub(crate) async fn serve<C: Callee>(
     callee: C,
     (id, count): (BatchId, u8),
-    mut out: <C::Link as Link>::SendHalf,
-    mut arriving: <C::Link as Link>::ReceiveHalf,
+    mut out: <C::Link as BackendLink>::SendHalf,
+    mut arriving: <C::Link as BackendLink>::ReceiveHalf,
 ) -> Option<()> {
-    let (channel, mut requests) = (callee.channel(), Requests::new(count)?);
+    let (negotiated, mut requests) = (callee.negotiated(), Requests::new(count)?);
     let (responses, finished) = mpsc::unbounded_channel();
     let (mut calls, mut index) = (Vec::with_capacity(count.into()), 0);
     let at = Instant::now();
@@ -93,7 +93,7 @@ pub(crate) async fn serve<C: Callee>(
         let mut head = [0; HEAD];
         read_exact(&mut arriving, &mut head[..]).await.ok()?;
         let (tier, len) = requests.read_head(head)?;
-        let charge = channel.peer.memory.as_ref().map(|memory| memory.admit(tier, len as u64));
+        let charge = negotiated.peer.memory.as_ref().map(|memory| memory.admit(tier, len as u64));
         let message = receive(&mut arriving, len).await.ok()?.freeze();
         match charge {
             Some(None) => {
@@ -106,7 +106,7 @@ pub(crate) async fn serve<C: Callee>(
     }
     let calling = async {
         let mut running = Calls::default();
-        let (mut turn, mut has_waited) = (channel.starts.lock().await, true);
+        let (mut turn, mut has_waited) = (negotiated.starts.lock().await, true);
         for call in calls {
             // Under overload the wait for a turn is long, and callers give up meanwhile.
             if has_waited
@@ -120,8 +120,8 @@ pub(crate) async fn serve<C: Callee>(
             if !running.cancelled[index] {
                 let task = serve_call(callee.clone(), id, call, responses.clone());
                 // tokio moves a task's future a dozen times.
-                let task = Box::pin(task.instrument(channel.span.clone()));
-                running.tasks[index] = Some(channel.peer.node.application.spawn(task));
+                let task = Box::pin(task.instrument(negotiated.span.clone()));
+                running.tasks[index] = Some(negotiated.peer.node.application.spawn(task));
             }
             has_waited = turn.count().await;
         }
@@ -158,16 +158,16 @@ async fn serve_call(
 
 /// Sends a response on a stream of its own. The batch may end before that does.
 fn move_response(callee: impl Callee, id: BatchId, response: Response) {
-    let user = callee.channel().users.subscribe();
-    let runtime = callee.channel().peer.node.runtime.clone();
+    let user = callee.negotiated().users.subscribe();
+    let runtime = callee.negotiated().peer.node.runtime.clone();
     runtime.spawn(async move {
         let Response { index, held, deadline, _charge } = response;
-        let (_user, channel) = (user, callee.channel());
-        if let Some(Ok((mut out, _))) = until(deadline, pin!(channel.link.open_bidi())).await {
+        let (_user, negotiated) = (user, callee.negotiated());
+        if let Some(Ok((mut out, _))) = until(deadline, pin!(negotiated.link.open_bidi())).await {
             let mut opening = BytesMut::new();
             put_opening(&mut opening, Kind::Moved, id, index);
             if write_all(&mut out, opening.freeze()).await.is_ok() {
-                send_response(&mut out, held, deadline, &channel.peer.node).await;
+                send_response(&mut out, held, deadline, &negotiated.peer.node).await;
             }
         }
     });
@@ -191,7 +191,8 @@ async fn send_responses(
             after_ready_tasks().await;
         }
         responses.extend(std::iter::from_fn(|| finished.try_recv().ok()));
-        if written + len(&responses) > ONE_PACKET_BYTES && callee.channel().link.is_backlogged() {
+        if written + len(&responses) > ONE_PACKET_BYTES && callee.negotiated().link.is_backlogged()
+        {
             // A rejection has neither a deadline nor a permit, so nothing would bound its task.
             let moving = responses.extract_if(.., |response| response.deadline.is_some());
             moving.for_each(|response| move_response(callee.clone(), id, response));

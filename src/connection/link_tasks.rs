@@ -19,7 +19,7 @@ use super::association::LinkId;
 use super::health::{Health, INTERVAL, Verdict};
 use super::hello::Candidate;
 use super::input::DriverInput;
-use crate::backend::Link;
+use crate::backend::BackendLink;
 use crate::config::OnExpiry;
 use crate::connection::caught;
 use crate::error::AssociationError;
@@ -27,8 +27,8 @@ use crate::identity::has_expired;
 use crate::messaging::handlers::Handlers;
 use crate::messaging::{gossip, tell};
 use crate::peer::PeerCore;
-use crate::peer::channel::Channel;
 use crate::peer::limits::Limits;
+use crate::peer::negotiated_link::NegotiatedLink;
 use crate::peer::outbound::Attached;
 use crate::wire::control::{Control, Extensions, GoodbyeReason, Greeting};
 use crate::wire::lane::Lane;
@@ -48,7 +48,7 @@ pub(crate) const UNRESPONSIVE: Duration = Duration::from_secs(30);
 const LAST_CALLS: Duration = Duration::from_millis(500);
 
 /// The tasks of an active link. Dropping this ends them, and closes the link.
-pub(crate) struct Session<L: Link> {
+pub(crate) struct LinkTasks<L: BackendLink> {
     shared: Arc<Shared<L>>,
     goodbye: oneshot::Sender<GoodbyeReason>,
     control: JoinHandle<()>,
@@ -67,8 +67,8 @@ enum ControlStart<W> {
     Answer(Box<Control>),
 }
 
-struct Shared<L: Link> {
-    channel: Channel<L>,
+struct Shared<L: BackendLink> {
+    negotiated: NegotiatedLink<L>,
     handlers: Arc<Handlers>,
     id: LinkId,
     /// Set when the peer's control lane has ended, so that no more acknowledgements come.
@@ -80,15 +80,15 @@ struct Shared<L: Link> {
     inputs: mpsc::Sender<Box<DriverInput<L>>>,
 }
 
-impl<L: Link> std::ops::Deref for Shared<L> {
-    type Target = Channel<L>;
+impl<L: BackendLink> std::ops::Deref for Shared<L> {
+    type Target = NegotiatedLink<L>;
 
-    fn deref(&self) -> &Channel<L> {
-        &self.channel
+    fn deref(&self) -> &NegotiatedLink<L> {
+        &self.negotiated
     }
 }
 
-impl<L: Link> Session<L> {
+impl<L: BackendLink> LinkTasks<L> {
     /// Starts the control lane and the readers. `accept` makes the answer to the peer's `Hello`, if the peer
     /// dialled.
     pub(crate) fn start(
@@ -108,7 +108,7 @@ impl<L: Link> Session<L> {
                 (ControlStart::Answer(Box::new(Control::Accepted(answer))), resume)
             }
         };
-        let channel = Channel {
+        let negotiated = NegotiatedLink {
             peer: Arc::clone(peer),
             span: spans::association(hello.instance.incarnation, id, &remote),
             extensions: Extensions::of(&hello, link.has_flow_stream()),
@@ -121,12 +121,12 @@ impl<L: Link> Session<L> {
             users: watch::Sender::default(),
             starts: Default::default(),
         };
-        peer.reset_sent_context(channel.extensions);
+        peer.reset_sent_context(negotiated.extensions);
         peer.send_context_for_pending_tells();
         let (handlers, (heard_out, signs, seen_context)) =
             (Arc::clone(handlers), Default::default());
         let shared =
-            Arc::new(Shared { channel, handlers, id, heard_out, signs, seen_context, inputs });
+            Arc::new(Shared { negotiated, handlers, id, heard_out, signs, seen_context, inputs });
         let (goodbye, said) = oneshot::channel();
         let mut tasks = JoinSet::new();
         let lane = spans::send(&shared.span, Lane::Control);
@@ -317,7 +317,7 @@ impl<L: Link> Session<L> {
     }
 }
 
-impl<L: Link> Drop for Session<L> {
+impl<L: BackendLink> Drop for LinkTasks<L> {
     fn drop(&mut self) {
         self.control.abort();
         if let Some(gossip) = &self.gossip {
@@ -328,7 +328,7 @@ impl<L: Link> Drop for Session<L> {
     }
 }
 
-impl<L: Link> Shared<L> {
+impl<L: BackendLink> Shared<L> {
     fn check_path(&self, health: &mut Health, awaited: bool) -> Verdict {
         if let Some(probe) = health.check(Instant::now().into_std(), self.link.echo(), awaited) {
             self.link.probe(probe);
@@ -390,8 +390,8 @@ impl<L: Link> Shared<L> {
     }
 }
 
-/// Wraps a task of the session. If it fails or panics, the driver is told.
-fn work<L: Link, T, F>(
+/// Wraps a task of the link. If it fails or panics, the driver is told.
+fn work<L: BackendLink, T, F>(
     shared: &Arc<Shared<L>>,
     span: Span,
     task: T,

@@ -7,7 +7,7 @@ use tokio::sync::oneshot;
 use tokio::time::{MissedTickBehavior, interval, sleep};
 
 use super::{ControlStart, SIGN_OF_LIFE, Shared};
-use crate::backend::{LaneWriter, Link};
+use crate::backend::{BackendLink, LaneWriter};
 use crate::connection::hello;
 use crate::error::AssociationError;
 use crate::messaging::tell::acks::Said;
@@ -15,7 +15,7 @@ use crate::wire::context::encode_values;
 use crate::wire::control::{Control, GoodbyeReason};
 
 /// Writes acknowledgements until it is told to say goodbye. Repeats the last ones as a sign of life.
-pub(super) async fn write_control<L: Link>(
+pub(super) async fn write_control<L: BackendLink>(
     shared: &Shared<L>,
     opening: ControlStart<L::Writer>,
     mut goodbye: oneshot::Receiver<GoodbyeReason>,
@@ -81,7 +81,7 @@ pub(super) async fn write_control<L: Link>(
             writer.write(encode(news)?).await?;
         }
     };
-    // An error: the session has ended without a goodbye.
+    // An error: the link has ended without a goodbye.
     let Ok(reason) = reason else { return Ok(()) };
     let last = said.acknowledge(inbound, false).into_iter().chain([Control::Goodbye { reason }]);
     writer.write(encode(last)?).await?;

@@ -1,4 +1,4 @@
-//! The reading side of a session: the control lane, and the lanes that the peer opens.
+//! The reading side of a link: the control lane, and the lanes that the peer opens.
 
 use std::collections::HashSet;
 use std::future::poll_fn;
@@ -13,14 +13,14 @@ use tokio::time::sleep;
 use tracing::{Instrument, Span};
 
 use super::{Shared, bidi, spans, work};
-use crate::backend::Link;
+use crate::backend::BackendLink;
 use crate::config::Runtime;
 use crate::error::AssociationError;
 use crate::messaging::gossip;
 use crate::messaging::tell::{self, acks};
-use crate::peer::channel::Starts;
 use crate::peer::inbound::stream::{ControlReader, Intake};
 use crate::peer::limits::bidi_streams;
+use crate::peer::negotiated_link::Starts;
 use crate::util::sync::Mutex;
 use crate::wire::context::decode_values;
 use crate::wire::control::{Control, GoodbyeReason};
@@ -32,7 +32,7 @@ const HANDLERS_CHECKED: Duration = Duration::from_secs(1);
 /// The peer may open so many calls and byte streams until it has a quarter of them open. Only then it gets all that the limits need.
 const FIRST_PERMITTED: u32 = 512;
 
-pub(super) async fn read_control<L: Link>(
+pub(super) async fn read_control<L: BackendLink>(
     shared: &Shared<L>,
     mut reader: ControlReader<L::Reader>,
 ) -> Result<(), AssociationError> {
@@ -73,7 +73,7 @@ pub(super) async fn read_control<L: Link>(
 
 /// Accepts the lanes and bidirectional streams that the peer opens, and starts a task for each. A lane's reader also waits for
 /// the lane's header, so a lane that never sends one does not hold up the others.
-pub(super) async fn accept_streams<L: Link>(
+pub(super) async fn accept_streams<L: BackendLink>(
     shared: Arc<Shared<L>>,
 ) -> Result<(), AssociationError> {
     let open = Arc::new(Mutex::new(HashSet::new()));
@@ -127,7 +127,7 @@ pub(super) async fn accept_streams<L: Link>(
 }
 
 /// The task of one call or byte stream. If a handler panics while it is dropped, that ends this stream alone.
-fn serve_bidi<L: Link>(
+fn serve_bidi<L: BackendLink>(
     shared: &Arc<Shared<L>>,
     (out, arriving): (L::SendHalf, L::ReceiveHalf),
 ) -> impl Future<Output = ()> + use<L> {
@@ -141,7 +141,7 @@ fn serve_bidi<L: Link>(
     Box::pin(serve.instrument(span))
 }
 
-async fn read_lane<L: Link>(
+async fn read_lane<L: BackendLink>(
     shared: &Arc<Shared<L>>,
     mut intake: Intake<L::Reader>,
     open: &Mutex<HashSet<Lane>>,

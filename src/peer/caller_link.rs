@@ -7,7 +7,7 @@ use tokio::sync::watch;
 
 use super::limits::streams_from_peer;
 use super::permits::{Permit, Pool, Sizes};
-use crate::backend::{Echo, Link, Probe, ReceiveHalf, SendHalf, StreamMonitor, Traffic};
+use crate::backend::{BackendLink, Echo, Probe, ReceiveHalf, SendHalf, StreamMonitor, Traffic};
 use crate::config::Config;
 use crate::error::AssociationError;
 use crate::telemetry::stats::{ConnectionInfo, LinkStats};
@@ -15,10 +15,10 @@ use crate::util::tasks::BoxFuture;
 use crate::wire::bidi::{Concurrency, Tier};
 use crate::wire::control::{Extensions, Greeting, TIERS};
 
-pub(crate) trait DynLink: Send + Sync {
+pub(crate) trait DynCallerLink: Send + Sync {
     fn stats(&self) -> LinkStats;
 
-    /// See [`Link::is_backlogged`].
+    /// See [`BackendLink::is_backlogged`].
     fn is_backlogged(&self) -> bool;
 
     fn info(&self) -> ConnectionInfo;
@@ -26,7 +26,7 @@ pub(crate) trait DynLink: Send + Sync {
     /// Sends a probe, and returns the link's counters.
     fn probe(&self) -> Echo;
 
-    /// See [`Link::reauthorize`].
+    /// See [`BackendLink::reauthorize`].
     fn reauthorize(&self);
 
     fn extensions(&self) -> Extensions;
@@ -51,7 +51,7 @@ pub(crate) type CallStream = (Box<dyn SendHalf>, Box<dyn ReceiveHalf>);
 
 /// Waits for a permit of one of the peer's limits, unless `link` ends first.
 pub(crate) async fn admit(
-    link: &dyn DynLink,
+    link: &dyn DynCallerLink,
     limit: Option<&Pool>,
     tier: Tier,
 ) -> Result<Option<Permit>, AssociationError> {
@@ -81,7 +81,7 @@ pub(crate) struct RawStream {
 pub(crate) type Guard = Arc<dyn Any + Send + Sync>;
 
 /// The active link, and what the peer's hello says about it.
-pub(crate) struct ActiveLink<L: Link> {
+pub(crate) struct CallerLink<L: BackendLink> {
     link: L,
     lanes: u8,
     window: u64,
@@ -99,7 +99,7 @@ pub(crate) struct ActiveLink<L: Link> {
     _caller: watch::Receiver<()>,
 }
 
-impl<L: Link> ActiveLink<L> {
+impl<L: BackendLink> CallerLink<L> {
     pub(crate) fn new(
         link: L,
         config: &Config,
@@ -132,7 +132,7 @@ impl<L: Link> ActiveLink<L> {
     }
 }
 
-impl<L: Link> DynLink for ActiveLink<L> {
+impl<L: BackendLink> DynCallerLink for CallerLink<L> {
     fn stats(&self) -> LinkStats {
         self.link.stats()
     }

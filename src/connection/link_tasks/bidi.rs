@@ -6,7 +6,7 @@ use tokio::task::JoinSet;
 use tracing::Instrument;
 
 use super::Shared;
-use crate::backend::Link;
+use crate::backend::BackendLink;
 use crate::config::Runtime;
 use crate::error::CallError;
 use crate::messaging::handlers::Handlers;
@@ -16,8 +16,8 @@ use crate::messaging::rpc::call::server::{Callee, Server};
 use crate::messaging::rpc::messages::read_exact;
 use crate::messaging::rpc::stream::server::Arrived;
 use crate::messaging::rpc::{feed, typed_stream};
-use crate::node_state::Node;
-use crate::peer::channel::Channel;
+use crate::node_state::NodeState;
+use crate::peer::negotiated_link::NegotiatedLink;
 use crate::peer::pipeline::Pipeline;
 use crate::peer::pipeline::table::Entry;
 use crate::wire::batch::{OPENING, read_opening};
@@ -25,7 +25,7 @@ use crate::wire::bidi::{Kind, announced};
 use crate::wire::frame::PREFIX;
 
 /// Reads what a stream is for, and serves it. Errors concern this stream alone: dropping it tells the peer.
-pub(super) async fn serve<L: Link>(
+pub(super) async fn serve<L: BackendLink>(
     shared: &Arc<Shared<L>>,
     out: L::SendHalf,
     mut arriving: L::ReceiveHalf,
@@ -63,7 +63,7 @@ pub(super) async fn serve<L: Link>(
 }
 
 /// Serves a call or a byte stream, whose first message has `len` more bytes.
-async fn serve_request<L: Link>(
+async fn serve_request<L: BackendLink>(
     shared: &Arc<Shared<L>>,
     kind: Kind,
     len: usize,
@@ -83,11 +83,11 @@ async fn serve_request<L: Link>(
     }
 }
 
-impl<L: Link> Callee for Arc<Shared<L>> {
+impl<L: BackendLink> Callee for Arc<Shared<L>> {
     type Link = L;
 
-    fn channel(&self) -> &Channel<L> {
-        &self.channel
+    fn negotiated(&self) -> &NegotiatedLink<L> {
+        &self.negotiated
     }
 
     fn pipeline(&self) -> &Pipeline {
@@ -103,7 +103,11 @@ impl<L: Link> Callee for Arc<Shared<L>> {
     }
 }
 
-async fn serve_stream<L: Link>(handlers: Arc<Handlers>, node: &Node, stream: Arrived<L>) {
+async fn serve_stream<L: BackendLink>(
+    handlers: Arc<Handlers>,
+    node: &NodeState,
+    stream: Arrived<L>,
+) {
     let pipeline = Arc::clone(&handlers.pipeline);
     let may_have_feeds = !handlers.feeds.is_empty() || !pipeline.serving.initialized();
     let is_feeds = may_have_feeds && stream.name() == feed::STREAM;

@@ -1,4 +1,4 @@
-//! [`Channel`]: one connection to a peer, as its lanes, calls and byte streams see it.
+//! [`NegotiatedLink`]: one connection to a peer, as its lanes, calls and byte streams see it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use tracing::Span;
 
 use super::outbound::Next;
 use super::{Peer, PeerCore};
-use crate::backend::{LaneWriter, Link};
+use crate::backend::{BackendLink, LaneWriter};
 use crate::error::AssociationError;
 use crate::util::tasks::after_ready_tasks;
 use crate::wire::control::{Extensions, Instance, Resume, stream_header};
@@ -24,7 +24,7 @@ const COALESCE: Duration = Duration::from_millis(1);
 /// tasks wait behind every call that was started. The other calls wait in the connection, where they delay nothing.
 const STARTED_TOGETHER: u64 = 16;
 
-pub(crate) struct Channel<L> {
+pub(crate) struct NegotiatedLink<L> {
     pub(crate) peer: Arc<PeerCore>,
     pub(crate) link: L,
     /// The association's tracing span. The spans of its lanes and calls are children of it.
@@ -61,7 +61,7 @@ impl Starts {
     }
 }
 
-impl<L: Link> Channel<L> {
+impl<L: BackendLink> NegotiatedLink<L> {
     /// The peer, with this link's identity.
     pub(crate) fn sender(&self) -> Peer {
         Peer(Arc::clone(&self.peer), Default::default(), self.link.identity(), Default::default())
