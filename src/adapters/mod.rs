@@ -1,4 +1,8 @@
 //! Connects other libraries to a node. Each adapter is behind its feature.
+//!
+//! * `foca` and `chitchat` are membership protocols.
+//! * `openraft` and `openraft_0_10` are networks for Raft, which share `raft`.
+//! * `atomr` carries that actor system, and `metrics` publishes statistics.
 
 #[cfg(feature = "atomr")]
 pub mod atomr;

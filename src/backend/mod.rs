@@ -4,6 +4,10 @@
 //! carries bytes in one direction, in order.
 //!
 //! Queues, limits and acknowledgements lie above these traits, so they are the same for every backend.
+//!
+//! * `bidi` has the traits for bidirectional streams.
+//! * `quic` and `in_process` are the two backends.
+//! * `congestion` is the congestion controller, without any IO.
 
 mod bidi;
 mod congestion;

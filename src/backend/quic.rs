@@ -1,5 +1,11 @@
 //! The QUIC backend. A node dials and accepts on one UDP port, and if it is set to, over TCP. Each link is a QUIC connection, and each lane
 //! is a unidirectional stream.
+//!
+//! * `settings` and `tls` configure quinn, `dial` races a peer's addresses, and `link` wraps a connection.
+//! * `flow` has flow control and stream priorities, and `tasks` steers quinn's driver.
+//! * `congestion` and `timestamps` feed the congestion controller.
+//! * `path` probes and migrates, and `large` changes the size of packets.
+//! * `socket` is all that lies under quinn: spare ports, splitting and joining packets, and TCP, for which `over_tcp` makes endpoints.
 
 mod arrivals;
 mod bidi;

@@ -1,4 +1,9 @@
 //! All settings of a node, with their defaults and ranges.
+//!
+//! * `builder`, `admission`, `recording` and `deprecated` have the methods of the builder, and `choices` has their
+//!   enums.
+//! * `settings` is the configuration as a serde type, whose durations and sizes `values` parses.
+//! * `memory_plan` divides `total_memory`, and `seeded` makes a simulated run repeatable.
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};

@@ -1,4 +1,9 @@
 //! The connection to a peer: who dials, the hello exchange, failure detection, and the tasks of an active link.
+//!
+//! * `accept` takes incoming connections, and `registry` holds the known peers.
+//! * `driver` is the task of one peer. It gets an `input` from other tasks, and shares the `hub` with other drivers.
+//! * The driver runs two pure state machines: `association` picks the connection, and `health` is the failure detector.
+//! * `hello` is the application handshake, after which `link_tasks` reads and writes the connection.
 
 pub(crate) mod accept;
 pub(crate) mod association;

@@ -1,5 +1,7 @@
 //! Errors: one type for each operation. The text of an error contains its cause, so `source()` does not repeat it.
 //! For that, fields are spelled `r#source`: thiserror would return a plain `source`.
+//!
+//! `association`, `call`, `stream`, `handler` and `cycle` each hold the error of that name. The others are here.
 
 mod association;
 mod call;

@@ -2,6 +2,15 @@
 //!
 //! Every connection uses mutual TLS 1.3: each side shows a certificate, and checks the other's against its own
 //! CA bundle. No setting turns that off.
+//!
+//! * Loading: `files` and `pem` read, `load`, `bundle` and `crl` parse, and `validate` checks. `replace` changes what
+//!   an identity trusts.
+//! * Verifying a peer: `verifier` adds `revocation` and `spiffe` to rustls, and `trust` checks open connections again.
+//!   `peer` and `allow_list` decide who may join.
+//! * Reading certificates: `name`, `distinguished_name` and `issuers`, and for their dates `expiry` and `wall_clock`.
+//! * Explaining faults: `error`, `faults` and `report` for our own files, and `failure` and `diagnosis` for a
+//!   handshake. `redact` keeps keys out of the texts.
+//! * `dev_certs` is the development CA, `provider` is the default cryptography, and `key_log` records TLS secrets.
 
 pub(crate) mod allow_list;
 mod bundle;

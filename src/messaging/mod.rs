@@ -1,4 +1,8 @@
 //! Each kind of traffic, with its sending and its receiving end.
+//!
+//! * `rpc` has calls, byte streams, subscriptions and typed streams.
+//! * `tell` and `gossip` have the traffic of the lanes, and `sink` has the raw receivers for both.
+//! * `handlers` holds all handlers of a node.
 
 pub(crate) mod gossip;
 pub(crate) mod handlers;

@@ -1,4 +1,9 @@
 //! [`NodeState`]: what all tasks of a node share, whatever its backend.
+//!
+//! * `identities` holds the present certificate and admission policy.
+//! * `memory` has the pools of `total_memory`, `overdrafts` the responses that wait for them, and `buffers` the buffers
+//!   of large messages.
+//! * `subscriptions` counts feeds for the shutdown, and `log_limit` limits the rate of log lines.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;

@@ -1,4 +1,7 @@
 //! What a typed request carries.
+//!
+//! * `cbor` encodes the payload. Within it, `shared_bytes` saves copies, and `protobuf` embeds the messages of prost.
+//! * `context` has the named values and the deadline.
 
 pub(crate) mod cbor;
 pub(crate) mod context;

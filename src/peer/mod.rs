@@ -1,4 +1,12 @@
 //! [`Peer`]: the handle for one peer, which users hold.
+//!
+//! * `shared` ties the state of one peer together, and `status` says whether it is connected.
+//! * `outbound` queues tells and gossip, and `inbound` has the positions of received tells.
+//! * `limits`, `permits`, `batches` and `watchdog` keep track of calls and byte streams.
+//! * `negotiated_link` is the connection for lanes and servers, and `caller_link` is the same for callers.
+//! * `context` decides when the peer gets this node's context.
+//! * `pipeline` has the steps of every request, and `deadlock` finds tell handlers that wait for each other. All peers
+//!   of a node share these two.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};

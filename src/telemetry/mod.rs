@@ -1,4 +1,6 @@
 //! What a node reports of itself.
+//!
+//! `event` has what happens, and `stats` has what is counted.
 
 pub(crate) mod event;
 pub(crate) mod stats;

@@ -1,4 +1,11 @@
 //! [`ClusterTransport`]: a node's handle, which gives access to its peers.
+//!
+//! * `start` and `end` start and stop the node, on its `runtime`.
+//! * `handlers` and `serving` set handlers, interceptors and the context, and `events` subscribes to events.
+//! * `renewal` rotates certificates, `admission` changes who may join, and `seeds` finds other nodes.
+//! * `weak` is the handle for handlers, `recent` caches the lookup of a peer, and `loopback` carries requests to the
+//!   node itself.
+//! * `memory` sums up the memory bounds.
 
 mod admission;
 mod end;

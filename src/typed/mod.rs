@@ -1,6 +1,11 @@
 //! Typed services: one declaration serves sender and handler, and payloads describe themselves.
 //!
 //! It adds types and their encoding to the calls, subscriptions, streams, tells and gossip of the layers below.
+//!
+//! * `method`, `feed`, `stream` and `topic` are the declarations, and `service` makes a tower service of a method.
+//! * Feeds and streams share `opening`, `receiver`, `frames` and `watch`.
+//! * `group` sends a request to any member, all members, a quorum or the owners of a key.
+//! * `error` is the error of every declaration, and `status` is a ready-made error for handlers.
 
 mod error;
 pub(crate) mod feed;

@@ -1,4 +1,12 @@
 //! The wire format: what the bytes between two nodes mean. `docs/wire.md` is its specification.
+//!
+//! * `address` and `lane` name a node and its lanes.
+//! * `control` has the hello and the other control messages, and `frame` has tells and gossip.
+//! * `bidi` opens a bidirectional stream, which then carries a `call`, a `batch` or `items`. Each request or response
+//!   is a `message`.
+//! * `codec` is bincode, `typed` is the envelope of a typed payload, and `context` has the values of a request.
+//! * `flow` is the flow stream, `parts` are the datagrams of a large packet, and `tcp` frames packets for TCP.
+//! * `first_release` recognizes nodes from before wire version 1.
 
 pub(crate) mod address;
 pub(crate) mod batch;

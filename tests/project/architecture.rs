@@ -1,5 +1,6 @@
 //! A test of the architecture itself: which file may name what.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
@@ -229,35 +230,38 @@ fn imports(file: &str, code: &str) -> Vec<Vec<String>> {
     found
 }
 
-/// The layers from the bottom up. A module uses its own layer and those below.
+/// The entries of `src/` as the diagram in docs/architecture.md has them, from the bottom up.
+fn layers() -> Vec<&'static str> {
+    let (_, diagram) = include_str!("../../docs/architecture.md").split_once("```text\n").unwrap();
+    let (diagram, _) = diagram.split_once("```").unwrap();
+    diagram.lines().rev().map(|line| line.split([' ', '/']).next().unwrap()).collect()
+}
+
+#[test]
+fn the_diagram_has_every_module_at_the_top() {
+    let entries = Path::new(env!("CARGO_MANIFEST_DIR")).join("src").read_dir().unwrap();
+    let names = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap());
+    assert_eq!(BTreeSet::from_iter(names), layers().into_iter().map(String::from).collect());
+}
+
 #[test]
 fn no_module_imports_a_higher_layer() {
-    let layers = [
-        "util",
-        "wire",
-        "identity",
-        "error",
-        "config",
-        "payload",
-        "telemetry",
-        "node_state",
-        "backend",
-        "peer",
-        "messaging",
-        "connection",
-        "transport",
-        "typed",
-        "adapters",
-        "simulation",
-        "internal",
-        "manual",
-    ];
-    let layer = |module: &str| layers.iter().position(|on| on.split(' ').any(|m| m == module));
+    let layers = layers();
+    // Any other name at the root is a re-export, which could hide a higher layer.
+    let layer = |module: &str| {
+        layers
+            .iter()
+            .position(|entry| entry.trim_end_matches(".rs") == module)
+            .unwrap_or(usize::MAX)
+    };
     for (file, code) in CODE.iter() {
-        let Some(own) = layer(file.split(['/', '.']).next().unwrap()) else { continue };
-        let inline = code.split("crate::").skip(1).filter_map(|rest| rest.split("::").next());
+        let own = layer(module_path(file)[0]);
+        let inline = code
+            .split("crate::")
+            .skip(1)
+            .filter_map(|rest| rest.split(|c: char| c != '_' && !c.is_alphanumeric()).next());
         for other in imports(file, code).iter().map(|path| &*path[0]).chain(inline) {
-            assert!(layer(other) <= Some(own), "{file} uses {other}");
+            assert!(layer(other) <= own, "{file} uses {other}");
         }
     }
 }

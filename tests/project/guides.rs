@@ -120,7 +120,7 @@ fn quoted(page: &str) -> impl Iterator<Item = &str> {
 }
 
 #[test]
-fn the_architecture_names_every_module_and_no_file_that_is_not_there() {
+fn the_architecture_names_no_file_that_is_not_there() {
     let page = read("docs/architecture.md");
     let (_, prose) = page.split_once("```text").unwrap();
     let (_, prose) = prose.split_once("```").unwrap();
@@ -130,9 +130,6 @@ fn the_architecture_names_every_module_and_no_file_that_is_not_there() {
     for name in &named {
         let there = files.contains(*name) || root().join(name).exists();
         assert!(there, "{name} is not there");
-    }
-    for module in files.iter().filter(|file| !file.contains('/')) {
-        assert!(named.contains(&**module), "{module} is not named");
     }
 }
 
