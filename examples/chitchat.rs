@@ -2,7 +2,7 @@
 //! others notice it in time.
 //!
 //! ```sh
-//! cargo run --release --example chitchat
+//! cargo run --release --features chitchat --example chitchat
 //! ```
 
 use std::time::{Duration, Instant};

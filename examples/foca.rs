@@ -2,7 +2,7 @@
 //! busy, and the others notice it in time.
 //!
 //! ```sh
-//! cargo run --release --example foca
+//! cargo run --release --features foca --example foca
 //! ```
 
 use std::time::{Duration, Instant};

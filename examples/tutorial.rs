@@ -1,4 +1,4 @@
-//! The chat that `docs/tutorial.md` builds: `cargo run --example tutorial 5001`.
+//! The chat that `docs/tutorial.md` builds: `cargo run --features foca --example tutorial 5001`.
 
 use std::error::Error;
 use std::time::Duration;

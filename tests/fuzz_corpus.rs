@@ -23,7 +23,7 @@ fn replay(target: &str, run: fn(&[u8])) {
         before(info);
     }));
     PANICS.store(0, Ordering::Relaxed);
-    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("fuzz/corpus").join(target);
+    let corpus = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fuzz/corpus").join(target);
     let mut inputs: Vec<_> =
         std::fs::read_dir(&corpus).unwrap().map(|entry| entry.unwrap().path()).collect();
     inputs.sort();

@@ -24,4 +24,4 @@ jobs:
       - run: git config --global core.autocrlf false
       - uses: actions/checkout@v4
       - run: rustup toolchain install stable --profile minimal --no-self-update
-      - run: cargo +stable test --locked --no-fail-fast --lib --test conformance --test nodes --test simulation --test wire
+      - run: cargo +stable test --locked --no-fail-fast --features full --lib --test conformance --test nodes --test simulation --test wire

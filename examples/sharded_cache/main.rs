@@ -2,7 +2,7 @@
 //! is in `service.rs`; this file starts the processes and is their client.
 //!
 //! ```sh
-//! cargo run --example sharded_cache
+//! cargo run --features foca --example sharded_cache
 //! ```
 
 mod service;

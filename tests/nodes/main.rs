@@ -6,6 +6,7 @@ mod certificates;
 mod crls;
 mod crypto_provider;
 mod cycles;
+#[cfg(feature = "full")]
 mod deprecated;
 mod error_texts;
 mod escaping;
@@ -13,9 +14,11 @@ mod example;
 mod expiry;
 mod identity;
 mod in_process;
+#[cfg(feature = "full")]
 mod isolated;
 mod key_log;
 mod log_lines;
+#[cfg(feature = "full")]
 mod metrics;
 mod node;
 mod node_context;

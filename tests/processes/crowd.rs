@@ -1,6 +1,6 @@
 //! 256 nodes join one at once, and leave, over and over: what they took comes back.
 //!
-//! `CLUSTER_QUIC_ROUNDS=500 cargo test --test processes crowd -- --nocapture` does so for an hour.
+//! `CLUSTER_QUIC_ROUNDS=500 cargo test --all-features --test processes crowd -- --nocapture` does so for an hour.
 
 use std::time::Instant;
 

@@ -2,6 +2,7 @@
 
 mod any;
 mod gathering;
+#[cfg(feature = "full")]
 mod members;
 mod targets;
 

@@ -36,6 +36,7 @@ mod life;
 mod mixed;
 mod overload;
 mod published;
+#[cfg(feature = "full")]
 mod repeat;
 mod requests;
 mod rows;
@@ -43,6 +44,7 @@ mod runner;
 mod schedule;
 mod sink;
 mod status;
+#[cfg(feature = "full")]
 mod turmoil;
 mod visitors;
 

@@ -2,8 +2,8 @@
 //! checks run in two worlds: processes in network namespaces, and a simulated network with a paused clock.
 //!
 //! ```text
-//! CLUSTER_QUIC_SEED=7 CLUSTER_QUIC_MINUTES=30 cargo test --test soak on_hosts -- --nocapture
-//! CLUSTER_QUIC_SEED=7 CLUSTER_QUIC_MINUTES=120 cargo test --test soak simulated -- --nocapture
+//! CLUSTER_QUIC_SEED=7 CLUSTER_QUIC_MINUTES=30 cargo test --all-features --test soak on_hosts -- --nocapture
+//! CLUSTER_QUIC_SEED=7 CLUSTER_QUIC_MINUTES=120 cargo test --all-features --test soak simulated -- --nocapture
 //! ```
 //!
 //! The last member has no batches of calls. With `CLUSTER_QUIC_NO_BATCHES=1`, none has.
