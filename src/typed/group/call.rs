@@ -7,7 +7,6 @@ use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::task::coop::cooperative;
 
 use super::Group;
 use super::balancer::InFlight;
@@ -19,7 +18,7 @@ use crate::typed::{
     Duplex, Feed, ItemReceiver, ItemSender, Method, MethodError, Repeat, Subscription, Upload,
     Uploading,
 };
-use crate::util::tasks::{BoxFuture, after, poll_budget};
+use crate::util::tasks::{BoxFuture, after, poll_budget, use_budget};
 use crate::wire::address::Address;
 use crate::wire::bidi::Tier;
 
@@ -49,8 +48,7 @@ impl<'a, T> GroupCall<'a, T> {
         name: &'static str,
         run: impl FnOnce(Terms) -> F + Send + 'a,
     ) -> Self {
-        // A loop of calls that fail at once must let other tasks run.
-        let run: Run<'a, T> = Box::new(|terms| Box::pin(cooperative(run(terms))));
+        let run: Run<'a, T> = Box::new(|terms| Box::pin(run(terms)));
         let plan = Some((group.clone(), run));
         let (tier, hooks) = (nesting::enter().unwrap_or(Tier::OUTERMOST), nesting::hooks());
         Self {
@@ -81,7 +79,9 @@ impl<T> Future for GroupCall<'_, T> {
     type Output = T;
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
+        // A loop of calls that fail at once must let other tasks run.
         ready!(poll_budget(cx));
+        use_budget(1);
         if let Some((mut group, run)) = self.plan.take() {
             let context = &mut group.transport.context;
             if let Some(limit) = self.within {
