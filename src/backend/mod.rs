@@ -153,7 +153,7 @@ pub(crate) trait BackendLink: Clone + Send + Sync + 'static {
 
     fn stats(&self) -> LinkStats;
 
-    /// Whether large messages queue for the link. Streams then take turns by the packet, so small calls are quicker on a stream
+    /// Whether messages queue for the link. Streams then take turns by the packet, so small calls are quicker on a stream
     /// each than in a batch.
     fn is_backlogged(&self) -> bool {
         false

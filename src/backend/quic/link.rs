@@ -291,9 +291,7 @@ impl BackendLink for QuicLink {
     }
 
     fn is_backlogged(&self) -> bool {
-        // Half a congestion window delays nothing by more than half an RTT.
-        let bulk = self.streams.flow.bulk_bytes();
-        bulk > 0 && bulk > self.connection.stats().path.cwnd / 2
+        self.streams.flow.is_backlogged(|| self.connection.stats().path.cwnd)
     }
 
     fn info(&self) -> ConnectionInfo {

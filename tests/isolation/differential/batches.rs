@@ -12,14 +12,13 @@ use kit::seeds::{over_seeds, simulate};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-const LARGE_BYTES: usize = 60_000;
-
 #[derive(Debug, Clone, Copy)]
 struct Workload {
     megabits_per_second: u64,
     /// Whether the requests carry the bytes, or else the responses.
     is_upload: bool,
     large_callers: usize,
+    large_bytes: usize,
     /// Whether the large calls begin together with each burst, or else never pause.
     is_sudden: bool,
     burst_calls: usize,
@@ -30,6 +29,7 @@ const USUAL: Workload = Workload {
     megabits_per_second: 100,
     is_upload: true,
     large_callers: 200,
+    large_bytes: 60_000,
     is_sudden: false,
     burst_calls: 8,
     small_bytes: 1000,
@@ -41,10 +41,13 @@ fn workload(seed: u64) -> Workload {
         0 => USUAL,
         1 => Workload { is_upload: false, ..USUAL },
         2 => Workload { is_sudden: true, large_callers: 50, ..USUAL },
+        // These are small enough for batches themselves.
+        3 => Workload { large_bytes: 4000, ..USUAL },
         _ => Workload {
             megabits_per_second: random.pick(&[50, 100, 300, 1000]),
             is_upload: random.pick(&[true, false]),
             large_callers: random.pick(&[1, 8, 50, 200]),
+            large_bytes: random.pick(&[2000, 4000, 10_000, 60_000, 60_000]),
             is_sudden: random.below(4) == 0,
             burst_calls: random.pick(&[4, 8, 32, 50]),
             small_bytes: random.pick(&[64, 300, 1000, 3000]),
@@ -88,7 +91,7 @@ async fn run(seed: u64, has_batches: bool) -> (Duration, u64) {
     for peer in vec![peer.clone(); steady] {
         callers.spawn(async move {
             loop {
-                timed(peer.clone(), "large", LARGE_BYTES, load.is_upload).await;
+                timed(peer.clone(), "large", load.large_bytes, load.is_upload).await;
             }
         });
     }
@@ -96,7 +99,7 @@ async fn run(seed: u64, has_batches: bool) -> (Duration, u64) {
         // The link carries 250 kB meanwhile.
         sleep(Duration::from_secs_f64(250_000.0 / rate as f64)).await;
         let small = burst("small", load.burst_calls, load.small_bytes);
-        times.extend(tokio::join!(small, burst("large", sudden, LARGE_BYTES)).0);
+        times.extend(tokio::join!(small, burst("large", sudden, load.large_bytes)).0);
     }
     times.sort_unstable();
     (times[times.len() * 9 / 10], batches_sent(&peer))

@@ -114,14 +114,14 @@ impl Ledger {
         self.unacked <= SPARSE
     }
 
-    /// The unacknowledged bytes of the streams that take turns, and are neither sparse nor batches.
-    pub(super) fn bulk_bytes(&self) -> u64 {
-        if self.is_idle() {
-            return 0;
-        }
+    /// Whether messages queue for a link with this congestion window.
+    pub(super) fn is_backlogged(&self, cwnd: u64) -> bool {
         let sharing =
             self.streams.values().filter(|account| matches!(account.policy, Policy::Share(_)));
-        sharing.map(Account::unacked).filter(|unacked| *unacked > SPARSE).sum()
+        let large: u64 = sharing.map(Account::unacked).filter(|unacked| *unacked > SPARSE).sum();
+        // Half a window of large messages delays nothing by more than half an RTT. Small ones may fill the window, because that is
+        // when batches pay. Beyond it the link is the limit, and not the CPU.
+        large > cwnd / 2 || self.unacked > 2 * cwnd
     }
 
     /// Opens the account of a stream that has written up to `offset`.

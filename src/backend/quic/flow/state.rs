@@ -106,9 +106,10 @@ impl Flow {
         }
     }
 
-    /// See [`Ledger::bulk_bytes`].
-    pub(in crate::backend::quic) fn bulk_bytes(&self) -> u64 {
-        self.ledger().bulk_bytes()
+    /// See [`Ledger::is_backlogged`]. `cwnd` may take quinn's lock.
+    pub(in crate::backend::quic) fn is_backlogged(&self, cwnd: impl FnOnce() -> u64) -> bool {
+        let is_idle = self.ledger().is_idle();
+        (!is_idle).then(cwnd).is_some_and(|cwnd| self.ledger().is_backlogged(cwnd))
     }
 
     pub(super) fn submit(&self, job: Job) {
