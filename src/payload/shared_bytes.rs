@@ -14,7 +14,8 @@
 //! buffer in which the message arrived.
 //!
 //! The sender releases the field in a task of your runtime, and holds no lock meanwhile. So an [owner](Bytes::from_owner) may
-//! return its memory to a pool behind a mutex.
+//! return its memory to a pool behind a mutex. That task may run shortly after the call has returned, so do not block a
+//! single-threaded runtime while you wait for the pool.
 //!
 //! Other fields are copied once on each node, and so are all fields of topics, feeds and streams. In every format the encoding
 //! is the same as that of `serde_bytes`, so you can add the attribute on one node at a time.

@@ -26,7 +26,6 @@ use std::fmt;
 use std::sync::{Arc, OnceLock};
 
 use serde::Serialize;
-use tokio::task::coop;
 
 use crate::connection::accept::discovery::Discovery;
 use crate::connection::registry::Registry;
@@ -40,6 +39,7 @@ use crate::peer::Peer;
 use crate::peer::inbound::activity::MadeIn;
 use crate::telemetry::stats::PeerStats;
 use crate::transport::runtime::OwnRuntime;
+use crate::util::tasks::consume_budget;
 use crate::wire::address::{Address, Incarnation};
 use crate::wire::frame::Tell;
 pub use events::Events;
@@ -198,7 +198,7 @@ impl ClusterTransport {
         match self.peer(to) {
             Ok(peer) => peer.tell_when_ready(tell).await,
             Err(error) => {
-                coop::consume_budget().await;
+                consume_budget().await;
                 Err(no_peer(error, tell))
             }
         }
@@ -237,7 +237,7 @@ impl ClusterTransport {
         match if is_typed { self.downgrade().peer_or_self(to) } else { self.peer(to) } {
             Ok(peer) => peer.flush().await,
             Err(error) => {
-                coop::consume_budget().await;
+                consume_budget().await;
                 Err(error.into())
             }
         }

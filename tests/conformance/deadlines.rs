@@ -89,7 +89,10 @@ async fn too_large_names_the_true_limit() {
     let mut bytes = ByteBuf::from(&block.repeat(168)[..LIMIT - 8]);
     assert_eq!(PUT.call(&a, b.address(), &bytes).await, Ok(()));
     bytes.push(0);
-    let expected = format!("{} bytes exceeds the limit of {LIMIT}", LIMIT + 1);
+    let expected = format!(
+        "{} bytes exceeds the limit of {LIMIT}: use `open_stream` for larger data",
+        LIMIT + 1
+    );
     let call = cause(PUT.call(&a, b.address(), &bytes).await).to_string();
     let tell: SendError<()> = Topic::new("put").tell(&a, b.address(), &bytes).unwrap_err();
     assert!(call.ends_with(&expected) && tell.to_string().ends_with(&expected), "{call}, {tell}");
