@@ -35,15 +35,15 @@ settings! {
     runtime: Runtime,
     /// How many tell lanes there are to each peer, 1 to 16. Default 8.
     ///
-    /// The target path of a tell determines its lane. A large tell delays the small ones behind it in the same lane, and
-    /// threads that send to the same lane contend for it. More lanes make both less likely, but each lane in use costs memory
-    /// for each peer. `cargo bench --bench throughput -- lanes` measures throughput and latency for different numbers of lanes.
+    /// Each topic, target path or actor with unacknowledged tells has a lane of its own, as long as there are enough lanes.
+    /// Further targets share lanes, and then wait for each other's handlers. Each lane in use costs memory for each peer. With one
+    /// lane, all tells to a peer arrive in the order in which they were sent.
     tell_lanes: u8,
     /// How many bytes of tells one lane to one peer may hold, queued and in flight together. Default 32 MiB. Beyond that,
     /// `tell` fails and `tell_when_ready` waits.
     lane_budget: usize,
-    /// How many bytes all tell lanes to one peer may hold together. Default 128 MiB. It must be large enough for a frame of the
-    /// maximum size.
+    /// How many bytes all tell lanes to one peer may hold together. Default 256 MiB, so that full lanes take nothing from the
+    /// others. It must be large enough for a frame of the maximum size.
     ///
     /// Lanes reserve this budget in steps of 64 KiB. The first 64 KiB of each lane do not count against it, so they are always
     /// available to that lane.

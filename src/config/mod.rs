@@ -141,7 +141,7 @@ impl Config {
             defers_serving: false,
             tell_lanes: 8,
             lane_budget: 32 * 1024 * 1024,
-            peer_budget: 128 * 1024 * 1024,
+            peer_budget: 256 * 1024 * 1024,
             node_budget: 1024 * 1024 * 1024,
             gossip_budget: 256 * 1024,
             large_budget: 32 * 1024 * 1024,

@@ -15,7 +15,7 @@ use crate::config::ConfigBuilder;
 use crate::peer::Peer;
 use crate::peer::outbound::{Budget, Next, PeerBudget, TellLane};
 use crate::wire::frame::{self, FrameDecoder, RemoteTellRef, TellDecoder, next_frame};
-use crate::wire::lane::Lane;
+use crate::wire::lane::TargetHash;
 
 /// Appends the tell's frame to `buf`.
 pub fn encode(tell: &RemoteTellRef<'_>, buf: &mut BytesMut) {
@@ -37,9 +37,17 @@ pub fn batches_sent(peer: &Peer) -> u64 {
     peer.0.batches.count()
 }
 
-/// The lane of a target path.
+/// The lane that a target path takes while that lane is idle.
 pub fn lane_of(target_path: &str, lanes: u8) -> u8 {
-    Lane::of_target(target_path, lanes)
+    TargetHash::of(target_path.as_bytes()).preferred_lane(lanes)
+}
+
+/// The lane that a tell to this target would take now.
+pub fn present_lane(peer: &Peer, target_path: &str) -> u8 {
+    peer.0
+        .lanes
+        .route(&RemoteTellRef { target_path, manifest: "", payload: &[], sender_path: None })
+        .lane
 }
 
 /// The receiving side of a stream: splits chunks into frames, and decodes them.

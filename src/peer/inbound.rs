@@ -20,9 +20,11 @@ use crate::wire::control::{Instance, Resume};
 use crate::wire::frame::FrameError;
 use crate::wire::lane::Lane;
 use activity::Activity;
+use former::FormerTells;
 use lane::{InboundLane, Position};
 
 pub(crate) mod activity;
+mod former;
 mod lane;
 mod large;
 pub(crate) mod stream;
@@ -134,6 +136,10 @@ impl Inbound {
             }
         }
         old
+    }
+
+    pub(crate) fn former_tells(&self) -> FormerTells {
+        FormerTells(self.state.lock().lanes.values().cloned().collect())
     }
 
     pub(crate) fn context(&self) -> Arc<NodeContext> {

@@ -16,12 +16,15 @@ use bytes::Bytes;
 
 use crate::error::{BudgetScope, CallError};
 use crate::telemetry::event::LostReason;
-use crate::wire::frame::FrameError;
+use crate::wire::frame::{FrameError, RemoteTellRef};
 
 mod budget;
 mod chunk;
 mod gossip;
 mod lane;
+mod lanes;
+mod pace;
+mod placements;
 mod queue;
 mod receipts;
 mod returned;
@@ -39,6 +42,8 @@ use crate::wire::frame::CHUNK;
 pub(crate) use budget::{Budget, PeerBudget};
 pub(crate) use gossip::GossipQueue;
 pub(crate) use lane::TellLane;
+pub(crate) use lanes::TellLanes;
+use pace::Load;
 pub(crate) use receipts::{LostTell, Receipt};
 
 /// How many bytes `tell_when_ready` may run ahead of its lane's writer. With more, tells would no longer be in
@@ -63,6 +68,27 @@ pub(crate) enum Refused {
     Closed,
     Quarantined,
     Frame(FrameError),
+    /// The tell has to take another lane. [`TellLanes`] tries again then.
+    Moved,
+}
+
+/// A tell that is offered to a lane.
+pub(crate) trait Claim {
+    fn tell(&self) -> &RemoteTellRef<'_>;
+
+    /// Called under the lane's lock, just before the tell gets this sequence `number`. Returns whether the lane is still the right one.
+    fn claim(&self, number: u64, is_empty: bool) -> bool;
+}
+
+/// For a lane that stands alone.
+impl Claim for RemoteTellRef<'_> {
+    fn tell(&self) -> &RemoteTellRef<'_> {
+        self
+    }
+
+    fn claim(&self, _: u64, _: bool) -> bool {
+        true
+    }
 }
 
 /// The result of a successful push.

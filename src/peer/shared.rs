@@ -15,7 +15,7 @@ use super::context::SentContext;
 use super::deadlock::Detector;
 use super::inbound::{Fault, Inbound};
 use super::limits::Limits;
-use super::outbound::{Budget, GossipQueue, PeerBudget, Refused, TellLane};
+use super::outbound::{Budget, GossipQueue, PeerBudget, Refused, TellLane, TellLanes};
 use super::pipeline::Pipeline;
 use super::status::Status;
 use crate::error::{AssociationError, PeerError, SendError};
@@ -57,7 +57,7 @@ pub(crate) struct PeerCore {
     pub(crate) pipeline: Weak<Pipeline>,
     pub(crate) detector: Weak<Detector>,
     pub(super) sent_context: SentContext,
-    pub(crate) lanes: Box<[TellLane]>,
+    pub(crate) lanes: TellLanes,
     /// The lost tells of the peer's earlier records that no flush had reported.
     pub(crate) inherited_losses: u64,
     /// How many of these and of the lanes' lost tells a flush has reported.
@@ -365,6 +365,7 @@ fn is_news(limit: &Mutex<LogLimit>) -> bool {
 pub(crate) fn refusal<T>(refused: Refused, message: T) -> SendError<T> {
     match refused {
         Refused::Full(scope) => SendError::Full { message, scope },
+        Refused::Moved => unreachable!("the lanes try again, and a waiting sender is pinned"),
         Refused::Closed => SendError::ShuttingDown(message),
         Refused::Quarantined => SendError::Quarantined(message),
         Refused::Frame(FrameError::TooLarge { len, max }) => {

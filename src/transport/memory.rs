@@ -187,10 +187,9 @@ mod tests {
         let limit = |peers| config.memory_limit(peers);
         assert_eq!(limit(0) / MIB, 400);
         assert_eq!(config.for_peer() / MIB, 104);
-        // The capacity of eight lanes counts twice. With up to eight peers, each can also use its whole peer
-        // budget, twice. With more peers the node's budget is the limit.
+        // The capacity of eight lanes counts twice. With more than four peers the node's budget is the limit.
         let peer = config.for_peer() + MIB;
-        assert_eq!(limit(8) - limit(0), 8 * (peer + 256 * MIB));
+        assert_eq!(limit(3) - limit(0), 3 * (config.for_peer() + 512 * MIB));
         assert_eq!(limit(50) - limit(0), 50 * peer + 2048 * MIB);
     }
 

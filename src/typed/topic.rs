@@ -212,9 +212,9 @@ impl<T> Topic<T> {
 
     /// Sets this topic's handler on `node`. The handler gets the sender and the message, and returns `()` or a `Result`.
     ///
-    /// The sender gets its acknowledgement when the handler has finished. The tells in one lane are handled one after another,
-    /// and several topics may share a lane. So a slow handler delays all of that sender's tells in its lane. Tells in other
-    /// lanes, and from other senders, are handled concurrently.
+    /// The sender gets its acknowledgement when the handler has finished. One sender's messages for this topic are handled one
+    /// after another. Those of other senders, and those for other topics, are handled concurrently. Topics wait for each other only
+    /// if more of them are busy than there are [`tell_lanes`](crate::ConfigBuilder::tell_lanes).
     ///
     /// # Failures
     /// In each of these cases the sender gets [`Event::TellsLost`](crate::Event::TellsLost), and its next flush fails:

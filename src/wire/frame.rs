@@ -339,6 +339,12 @@ pub(crate) fn check_len(len: usize) -> Result<u32, FrameError> {
     }
 }
 
+/// The target path of a tell's frame without its prefix.
+#[inline]
+pub(crate) fn target_of(frame: &[u8]) -> Option<&[u8]> {
+    codec::Fields::of(frame.get(1..)?).bytes().ok()
+}
+
 /// The length of the first frame in `bytes`, with its length prefix. `None` if the prefix is incomplete.
 #[inline]
 fn frame_len(bytes: &[u8]) -> Result<Option<usize>, FrameError> {

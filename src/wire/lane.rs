@@ -28,42 +28,47 @@ pub enum Lane {
     Control,
     /// Membership gossip.
     Gossip,
-    /// Tells. A tell's target path determines the number of its lane.
+    /// Tells. A target keeps its lane while it has unacknowledged tells.
     Tell(u8),
 }
 
-impl Lane {
-    /// Chooses one of `lanes` tell lanes by a hash of the target path. So tells to one target stay in order,
-    /// and a large tell delays only its own lane.
+/// Stands for the target path of a tell.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct TargetHash(pub(crate) u64);
+
+impl TargetHash {
     #[inline]
-    pub(crate) fn of_target(target_path: &str, lanes: u8) -> u8 {
-        if lanes == 1 {
-            return 0;
-        }
-        // Only the sender computes this hash. It is our own, so that a target keeps its lane when a library is
+    pub(crate) fn of(target_path: &[u8]) -> Self {
+        // This hash is not on the wire. It is our own, so that a target prefers the same lane when a library is
         // updated: multiply and fold over 8-byte words, as in wyhash.
         const K: u64 = 0x9e37_79b9_7f4a_7c15;
         let fold = |h: u64, word: u64| {
             let wide = u128::from(h ^ word) * u128::from(K | 1);
             (wide as u64) ^ ((wide >> 64) as u64)
         };
-        let (words, rest) = target_path.as_bytes().as_chunks::<8>();
+        let (words, rest) = target_path.as_chunks::<8>();
         let mut hash = K ^ target_path.len() as u64;
         for word in words {
             hash = fold(hash, u64::from_le_bytes(*word));
         }
         // The last 1 to 7 bytes, filled up with zeros. In a longer text read its last 8 bytes, and shift out
         // those that are hashed already.
-        let last = match target_path.as_bytes().last_chunk::<8>() {
+        let last = match target_path.last_chunk::<8>() {
             Some(_) if rest.is_empty() => 0,
             Some(last) => u64::from_le_bytes(*last) >> (64 - 8 * rest.len()),
             None => rest.iter().rev().fold(0, |word, byte| word << 8 | u64::from(*byte)),
         };
-        hash = fold(fold(hash, last), K);
-        // Maps the hash to 0..lanes without a division (Lemire 2019).
-        ((u128::from(hash) * u128::from(lanes)) >> 64) as u8
+        Self(fold(fold(hash, last), K))
     }
 
+    /// Which of so many tell `lanes` the target takes while that one is idle.
+    pub(crate) fn preferred_lane(self, lanes: u8) -> u8 {
+        // Maps the hash to 0..lanes without a division (Lemire 2019).
+        ((u128::from(self.0) * u128::from(lanes)) >> 64) as u8
+    }
+}
+
+impl Lane {
     /// The lane's number in the stream header.
     pub(crate) fn id(self) -> u8 {
         match self {
@@ -120,6 +125,10 @@ impl fmt::Display for Lane {
 mod tests {
     use super::*;
 
+    fn preferred_lane(path: &str, lanes: u8) -> u8 {
+        TargetHash::of(path.as_bytes()).preferred_lane(lanes)
+    }
+
     #[test]
     fn every_id_names_one_lane() {
         for id in 0..=u8::MAX {
@@ -138,11 +147,11 @@ mod tests {
     }
 
     #[test]
-    fn a_target_keeps_its_lane() {
+    fn a_target_always_prefers_the_same_lane() {
         // These numbers must never change, so that figures per lane stay comparable between versions.
-        assert_eq!(Lane::of_target("akka.quic://s@h:1/user/a", 16), 13);
-        assert_eq!(Lane::of_target("akka.quic://s@h:1/user/b", 16), 14);
-        assert_eq!(Lane::of_target("", 16), 13);
+        assert_eq!(preferred_lane("akka.quic://s@h:1/user/a", 16), 13);
+        assert_eq!(preferred_lane("akka.quic://s@h:1/user/b", 16), 14);
+        assert_eq!(preferred_lane("", 16), 13);
         for (path, lane) in [
             ("/user/target-00", 10),
             ("/", 2),
@@ -153,7 +162,7 @@ mod tests {
             ("/users/bc", 2),
             ("/user/éü/0123", 14),
         ] {
-            assert_eq!(Lane::of_target(path, 16), lane, "{path}");
+            assert_eq!(preferred_lane(path, 16), lane, "{path}");
         }
     }
 
@@ -162,7 +171,7 @@ mod tests {
         for lanes in 1..=MAX_TELL_LANES {
             let mut count = vec![0_u32; usize::from(lanes)];
             for i in 0..16_000 {
-                count[usize::from(Lane::of_target(&format!("/user/actor-{i}"), lanes))] += 1;
+                count[usize::from(preferred_lane(&format!("/user/actor-{i}"), lanes))] += 1;
             }
             let fair = 16_000 / u32::from(lanes);
             assert!(count.iter().all(|&n| n > fair * 8 / 10 && n < fair * 12 / 10), "{count:?}");

@@ -40,7 +40,7 @@ async fn gossip_takes_as_long_beside_any_number_of_tells() {
     let (delays, left) = beside(tells(100_000)).await;
     assert!(left > 1 << 20, "{left} bytes");
     delays.within(20, 120);
-    // Fill all lanes: 128 MiB.
+    // Fill all lanes: 256 MiB.
     let (delays, left) = beside(|peer| fill(peer, &targets(peer), 16 * 1024)).await;
     assert!(left > 120 << 20, "{left} bytes");
     delays.within(20, 120);

@@ -17,6 +17,7 @@ mod in_process;
 #[cfg(feature = "full")]
 mod isolated;
 mod key_log;
+mod lanes;
 mod log_lines;
 #[cfg(feature = "full")]
 mod metrics;

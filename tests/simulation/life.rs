@@ -49,8 +49,12 @@ pub(crate) struct Life {
     pub(crate) last: Option<Vec<Option<PeerStats>>>,
 }
 
-/// A call of `tell_when_ready` that has returned: the receiving node, the tell, and whether it was accepted.
-type Returned = (usize, Record, bool);
+/// A call of `tell_when_ready` that has returned: the receiving node, the tell, and its lane if it was accepted.
+type Returned = (usize, Record, Option<u8>);
+
+fn lane(peer: &Peer, target: u64) -> u8 {
+    bench_support::present_lane(peer, &target_path(target))
+}
 
 /// How many bytes each lane may always hold, however much other lanes hold.
 const OWN: u64 = 64 << 10;
@@ -100,13 +104,8 @@ impl Sent {
         self.settled + self.places.len() as u64 - 1
     }
 
-    fn lane(&self, target: u64) -> u8 {
-        bench_support::lane_of(&target_path(target), self.lanes.len() as u8)
-    }
-
     /// Records that the lane has accepted a tell.
-    fn taken(&mut self, Record { target, number, .. }: Record) {
-        let lane = self.lane(target);
+    fn taken(&mut self, Record { number, .. }: Record, lane: u8) {
         let place = &mut self.lanes[usize::from(lane)];
         self.places[(number - self.settled) as usize] = Some((lane, *place));
         *place += 1;
@@ -203,10 +202,10 @@ impl Life {
             let record =
                 Record { from: self.number as u64, incarnation: self.incarnation, target, number };
             match peer.tell(tell(record, size)) {
-                Ok(()) => sent.taken(record),
+                Ok(()) => sent.taken(record, lane(peer, target)),
                 Err(SendError::Full { .. }) => {
                     sent.refused += 1;
-                    let (lane, figures) = &peer.stats().lanes[usize::from(sent.lane(target))];
+                    let (lane, figures) = &peer.stats().lanes[usize::from(lane(peer, target))];
                     let held = figures.queued_bytes + figures.in_flight_bytes;
                     let who = format!("{} -> {to}, {lane}", self.number);
                     let may_refuse = held + size as u64 + HEADER > OWN;
@@ -236,8 +235,8 @@ impl Life {
         self.waiting += 1;
         tokio::spawn(async move {
             let taken = match timeout(limit, peer.tell_when_ready(tell(record, size))).await {
-                Ok(Ok(())) => true,
-                Err(_) | Ok(Err(SendError::ShuttingDown(_) | SendError::Quarantined(_))) => false,
+                Ok(Ok(())) => Some(lane(&peer, target)),
+                Err(_) | Ok(Err(SendError::ShuttingDown(_) | SendError::Quarantined(_))) => None,
                 Ok(Err(other)) => panic!("{other}"),
             };
             returned.lock().unwrap().push((to, record, taken));
@@ -250,8 +249,8 @@ impl Life {
     fn note_returned(&mut self) {
         for (to, record, taken) in self.returned.lock().unwrap().drain(..) {
             self.waiting -= 1;
-            if taken {
-                self.sent[to].taken(record);
+            if let Some(lane) = taken {
+                self.sent[to].taken(record, lane);
             }
         }
     }

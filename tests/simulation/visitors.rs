@@ -5,14 +5,13 @@
 
 use std::time::Duration;
 
-use cluster_quic::bench_support::lane_of;
 use cluster_quic::{Address, ClusterTransport};
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::cluster::CheckedCluster;
 use crate::heard::Talk;
 use crate::schedule::PROMPT;
-use crate::sink::{Record, TARGETS, target_path, tell};
+use crate::sink::{Record, tell};
 
 /// How much longer than `retention` a node may know a dead peer that nobody sends to. First the node has to notice
 /// the death (`keep_alive` and `idle_timeout`, 2.5 s). It remembers the peer for `backoff_max` more (0.5 s), and
@@ -75,10 +74,9 @@ impl CheckedCluster {
         let mut promises = std::mem::take(&mut self.promises);
         self.send_to_visitors(host, |node, visitor| {
             let Ok(peer) = node.peer(visitor) else { return };
-            let lanes = peer.stats().lanes.len() as u8;
-            let lane = |target| lane_of(&target_path(target), lanes);
+            let lanes = peer.stats().lanes.len() as u64;
             for size in [1 << 20, 32 << 10] {
-                for target in (1..TARGETS).filter(|target| lane(*target) != lane(0)) {
+                for target in 1..lanes {
                     let tell = tell(target, size);
                     while peer.tell(&tell).is_ok() {}
                 }

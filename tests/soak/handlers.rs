@@ -17,6 +17,7 @@ use crate::journal::Entry;
 use crate::member::Context;
 use crate::operation::Kind;
 use crate::payload::Request;
+use crate::slow_topic;
 use crate::workload::calls;
 
 pub(crate) const TELL: &str = "/user/tell";
@@ -59,6 +60,9 @@ pub(crate) fn serve(node: &ClusterTransport, context: &Arc<Context>) {
     }
     let cx = own();
     node.on_dead_letter(move |letter| {
+        if letter.tell.target_path == slow_topic::SLOW.name() {
+            return;
+        }
         let typed =
             [TOPIC, BROADCAST].iter().find_map(|topic| topic.decode_dead_letter(&letter)?.ok());
         let request = Request::decode(typed.as_ref().map_or(letter.tell.payload, |bytes| bytes));
@@ -120,6 +124,7 @@ pub(crate) fn serve(node: &ClusterTransport, context: &Arc<Context>) {
     });
     typed_upload.and(duplex).unwrap();
     crate::surge::serve(node);
+    slow_topic::serve(node, own());
     set_token(node, context.id());
     if intercepts(context.life.member) {
         intercept(node, context);

@@ -24,6 +24,7 @@ mod report;
 mod runner;
 mod schedule;
 mod simulated;
+mod slow_topic;
 mod surge;
 mod workload;
 #[allow(dead_code, reason = "shared with other programs")]

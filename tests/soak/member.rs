@@ -19,6 +19,7 @@ use tokio::time::{sleep, timeout};
 use crate::journal::{Entry, EventKind, Journal, Life, Usage, View};
 use crate::operation::{Cause, Failure, Kind, Operation, Outcome};
 use crate::schedule::Fault;
+use crate::slow_topic;
 use crate::{HEAP, MEMBERS, handlers, surge, workload};
 
 const DRAIN: Duration = Duration::from_secs(5);
@@ -149,10 +150,12 @@ impl Member {
         self.observers.shutdown().await;
         self.swim.leave().await;
         let context = &self.context;
+        let has_backlog = <[usize; 2]>::from(slow_topic::PAIR).contains(&context.life.member);
+        let backlog = if has_backlog { slow_topic::BACKLOG } else { 0.0 };
         let operation = Operation {
             also: (0..MEMBERS).map(|other| (other, other)).collect(),
             limit: Some(DRAIN.as_secs_f64()),
-            takes: workload::calls::LONGEST_HANDLER.as_secs_f64(),
+            takes: workload::calls::LONGEST_HANDLER.as_secs_f64().max(backlog),
             ..context.operation(Kind::Shutdown, context.life.member)
         };
         let peers: Vec<_> = context.addresses.iter().map(|to| self.node.peer(to).ok()).collect();

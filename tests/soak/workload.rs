@@ -17,6 +17,7 @@ use tokio::time::sleep;
 use crate::MEMBERS;
 use crate::journal::Seconds;
 use crate::member::Context;
+use crate::slow_topic;
 
 /// All members begin nothing new for a while, which shows the usage without messages in flight.
 const LULL: Seconds = 2.0;
@@ -56,6 +57,9 @@ pub(crate) fn start(cx: &Arc<Context>, members: Group, replicas: Group) -> JoinS
             tasks.spawn(streams::echo(worker(), to));
             tasks.spawn(tells::await_gossip(worker(), to));
         }
+    }
+    if cx.life.member == slow_topic::PAIR.0 {
+        tasks.spawn(slow_topic::send(Arc::clone(cx)));
     }
     tasks.spawn(tells::broadcast(worker()));
     tasks.spawn(tells::gossip(worker()));

@@ -101,8 +101,9 @@ impl<B: Backend> Driver<B> {
         match change {
             Change::Stuck { lane, stuck_for, pending } => {
                 self.peer.status().stuck.entry(lane).or_default().begin(now - stuck_for);
+                let target_path = self.peer.lanes[usize::from(lane)].oldest_target();
                 let lane = Lane::Tell(lane);
-                say!(self.log_of_tells, warn, %lane, ?stuck_for, pending, "lane stuck although the peer is alive");
+                say!(self.log_of_tells, warn, %lane, target_path, ?stuck_for, pending, "lane stuck although the peer is alive");
                 self.node.emit(Event::LaneStuck { peer, lane, stuck_for, pending });
             }
             Change::Over { lane, stuck_for } => {

@@ -87,8 +87,12 @@ impl Peer {
         tell: &RemoteTellRef<'_>,
     ) -> Result<impl Future<Output = Result<(), Unconfirmed>> + use<>, SendError<()>> {
         let (peer, receipt) = (self.clone(), Receipt::default());
-        let lane = usize::from(self.0.lane_number(tell.target_path));
-        self.0.pushed(self.0.lanes[lane].push_with_receipt(tell, &receipt), ())?;
+        let mut lane = 0;
+        let pushed = self.0.lanes.push(tell, |chosen, routed| {
+            lane = usize::from(routed.lane);
+            chosen.push_with_receipt(routed, &receipt)
+        });
+        self.0.pushed(pushed, ())?;
         let mut until = vec![0; self.0.lanes.len()];
         until[lane] = self.0.lanes[lane].positions().1;
         Ok(async move {

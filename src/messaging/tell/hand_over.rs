@@ -94,6 +94,8 @@ impl HandOver {
     /// all packets that came with them.
     pub(super) fn compact(&mut self) {
         if !std::mem::replace(&mut self.is_compact, true) {
+            // First, because the tell that a handler has now is still part of the run.
+            self.taken.note_targets();
             if let Some(piece) = self.taken.run.pieces.front_mut() {
                 piece.advance(std::mem::take(&mut self.at));
             }

@@ -51,9 +51,17 @@ pub(crate) async fn read<L: BackendLink>(
     }
     intake.ask(inbound.large().within(negotiated.peer.memory.as_ref(), Class::Tell));
     let (mut next, mut worked) = (first, Duration::ZERO);
+    let mut former = inbound.former_tells();
     loop {
         // Read nothing while the handler is busy. The connection's windows limit how much can wait there.
         lane.free().await;
+        let next_run = async {
+            let run = intake.run().await;
+            if let Ok(Some(run)) = &run {
+                former.wait_before(run).await;
+            }
+            run
+        };
         let run = tokio::select! {
             biased;
             _ = negotiated.replaced.wait() => {
@@ -62,7 +70,7 @@ pub(crate) async fn read<L: BackendLink>(
                 let _reader = intake.into_reader();
                 return Err(negotiated.link.closed().await);
             }
-            run = intake.run() => run?,
+            run = next_run => run?,
         };
         let Some(run) = run else { return Ok(()) };
         let frames = run.frames;

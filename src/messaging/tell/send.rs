@@ -1,4 +1,4 @@
-//! Sends tells: picks the lane, waits for capacity, and writes the lane.
+//! Sends tells: queues them, waits for capacity, and writes the lane.
 
 use std::pin::pin;
 
@@ -6,7 +6,7 @@ use crate::backend::BackendLink;
 use crate::error::{AssociationError, SendError};
 use crate::peer::deadlock::Goal;
 use crate::peer::negotiated_link::NegotiatedLink;
-use crate::peer::outbound::{Attached, Pushed, Refused, TellLane, Wake};
+use crate::peer::outbound::{Attached, Pushed, Refused, Wake};
 use crate::peer::shared::refusal;
 use crate::peer::{Peer, PeerCore};
 use crate::util::tasks::{use_budget, wait_for_budget};
@@ -40,22 +40,24 @@ impl Peer {
     /// [`Quarantined`](SendError::Quarantined), or [`ShuttingDown`](SendError::ShuttingDown).
     pub fn tell<T: Tell>(&self, tell: T) -> Result<(), SendError<T>> {
         let parts = tell.as_tell();
-        let lane = self.0.lane_of(parts.target_path);
-        let pushed = lane.push(&parts, parts.encoded_len());
+        let pushed =
+            self.0.lanes.push(&parts, |lane, routed| lane.push(routed, parts.encoded_len()));
         self.0.pushed(pushed, tell)
     }
 
     /// Like [`tell`](Self::tell), but does not hand the tell back.
     pub(crate) fn send(&self, tell: &RemoteTellRef<'_>) -> Result<(), SendError<()>> {
-        let pushed = self.0.lane_of(tell.target_path).push(tell, tell.encoded_len());
+        let pushed = self.0.lanes.push(tell, |lane, routed| lane.push(routed, tell.encoded_len()));
         self.0.pushed(pushed, ())
     }
 
     /// Sends a tell even if the budgets are used up, for a caller that can neither wait nor take it back.
     #[cfg(feature = "atomr")]
     pub(crate) fn send_over_budget(&self, tell: &RemoteTellRef<'_>) -> Result<(), SendError<()>> {
-        let lane = self.0.lane_of(tell.target_path);
-        let pushed = lane.push_over_budget(tell, tell.encoded_len());
+        let pushed = self
+            .0
+            .lanes
+            .push(tell, |lane, routed| lane.push_over_budget(routed, tell.encoded_len()));
         self.0.pushed(pushed, ())
     }
 
@@ -89,18 +91,22 @@ impl Peer {
     /// The slow path, after [`PeerCore::tell_if_ready`].
     pub(crate) async fn wait_and_tell<T: Tell>(&self, tell: T) -> Result<(), SendError<T>> {
         let parts = tell.as_tell();
-        let (number, len) = (self.0.lane_number(parts.target_path), parts.encoded_len());
-        let lane = &self.0.lanes[usize::from(number)];
-        let goal = || Goal::Capacity(number);
-        let waited = self.unless_cycle(pin!(lane.push_when_ready(&parts, len)), goal).await;
+        let (pinned, len) = (self.0.lanes.pin(&parts), parts.encoded_len());
+        let (routed, lane) = (&pinned.routed, pinned.routed.tell_lane());
+        let goal = || Goal::Capacity(routed.lane);
+        let waited = self.unless_cycle(pin!(lane.push_when_ready(routed, len)), goal).await;
         let pushed = match waited {
             Ok(pushed) => pushed,
             // Most waits are for the limit on unsent bytes, with budget to spare.
-            Err(cycle) => match lane.push(&parts, len) {
-                Err(Refused::Full(_)) => return Err(SendError::Cycle { message: tell, cycle }),
+            Err(cycle) => match lane.push(routed, len) {
+                Err(Refused::Full(_)) => {
+                    drop(pinned);
+                    return Err(SendError::Cycle { message: tell, cycle });
+                }
                 pushed => pushed,
             },
         };
+        drop(pinned);
         // The tell is sent, so a wait here would not be cancel-safe.
         use_budget(pushed.as_ref().map_or(1, |pushed| pushed.units));
         self.0.pushed(pushed, tell)
@@ -114,8 +120,9 @@ impl PeerCore {
     /// encoding a small tell.
     #[inline]
     pub(crate) fn tell_if_ready(&self, tell: &RemoteTellRef<'_>) -> bool {
-        let lane = self.lane_of(tell.target_path);
-        let Ok(Pushed { wake, units }) = lane.push_if_ready(tell, tell.encoded_len()) else {
+        let pushed =
+            self.lanes.push(tell, |lane, routed| lane.push_if_ready(routed, tell.encoded_len()));
+        let Ok(Pushed { wake, units }) = pushed else {
             return false;
         };
         if wake == Wake::Driver {
@@ -139,17 +146,6 @@ impl PeerCore {
             Err(refused) => return Err(refusal(refused, tell)),
         }
         Ok(())
-    }
-
-    #[inline]
-    pub(super) fn lane_of(&self, target_path: &str) -> &TellLane {
-        &self.lanes[usize::from(self.lane_number(target_path))]
-    }
-
-    #[inline]
-    pub(super) fn lane_number(&self, target_path: &str) -> u8 {
-        // There are 1 to 16 lanes, so the cast is safe.
-        Lane::of_target(target_path, self.lanes.len() as u8)
     }
 }
 

@@ -12,7 +12,7 @@ use crate::telemetry::stats::{Lost, ReceivedStats};
 use crate::util::sync::Mutex;
 use crate::wire::call::Refusal;
 use crate::wire::frame::{FrameError, Run};
-use crate::wire::lane::Lane;
+use crate::wire::lane::{Lane, TargetHash};
 
 #[derive(Debug)]
 pub(crate) struct InboundLane {
@@ -32,6 +32,16 @@ struct LaneState {
     /// How far the present instance's tells have been handled.
     progress: Arc<Progress>,
     stats: ReceivedStats,
+    in_handler: Option<InHandler>,
+}
+
+/// The tells that are [`Taken`].
+#[derive(Debug, Default)]
+struct InHandler {
+    /// Whether another instance of the peer has connected since. That one may send the same targets in other lanes.
+    is_former: bool,
+    /// `None` until the handler has to wait.
+    targets: Option<Vec<TargetHash>>,
 }
 
 /// A lane's state for an instance that is not the present one.
@@ -91,8 +101,13 @@ pub(crate) struct Handled {
 
 impl InboundLane {
     pub(super) fn new(lane: Lane, epoch: u64) -> Self {
-        let state =
-            LaneState { epoch, next: None, progress: Arc::default(), stats: <_>::default() };
+        let state = LaneState {
+            epoch,
+            next: None,
+            progress: Arc::default(),
+            stats: <_>::default(),
+            in_handler: None,
+        };
         Self {
             lane,
             state: Mutex::new(state),
@@ -109,6 +124,7 @@ impl InboundLane {
     /// Goes on with the tells of another instance, and returns the position of the last one.
     pub(super) fn switch_to(&self, to: Position) -> Position {
         let mut state = self.state.lock();
+        state.in_handler.iter_mut().for_each(|tells| tells.is_former = true);
         let next = std::mem::replace(&mut state.next, to.next);
         Position { next, progress: std::mem::replace(&mut state.progress, to.progress) }
     }
@@ -152,6 +168,13 @@ impl InboundLane {
         (behind && state.stats.waiting_frames > 0).then(|| Arc::clone(&self.activity))
     }
 
+    /// Whether the handler has tells of a former instance, of which one may be to a target that `matters`.
+    pub(super) fn has_former_tells(&self, matters: impl Fn(&TargetHash) -> bool) -> bool {
+        let state = self.state.lock();
+        let former = state.in_handler.as_ref().filter(|tells| tells.is_former);
+        former.is_some_and(|tells| tells.targets.as_ref().is_none_or(|all| all.iter().any(matters)))
+    }
+
     pub(super) fn is_free(&self) -> bool {
         self.turn.available_permits() > 0
     }
@@ -193,6 +216,7 @@ impl InboundLane {
             first = next;
         }
         state.next = Some(first + run.frames);
+        state.in_handler = Some(InHandler::default());
         state.stats.waiting_frames = run.frames;
         state.stats.waiting_bytes = run.len as u64;
         let progress = Arc::clone(&state.progress);
@@ -228,6 +252,12 @@ pub(crate) struct Taken {
 impl Taken {
     pub(crate) fn activity(&self) -> Arc<Activity> {
         Arc::clone(&self.lane.activity)
+    }
+
+    /// The handler may keep the run for long.
+    pub(crate) fn note_targets(&self) {
+        let targets = self.run.targets().collect();
+        self.lane.state.lock().in_handler.get_or_insert_default().targets = Some(targets);
     }
 
     /// Notes that the handler has finished with the next frame, which has so many `bytes`. Frames are noted one by one, so
@@ -327,5 +357,6 @@ impl Drop for Taken {
     fn drop(&mut self) {
         self.left = Lost::default();
         self.publish();
+        self.lane.state.lock().in_handler = None;
     }
 }

@@ -2,6 +2,7 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::BytesMut;
@@ -11,13 +12,15 @@ use super::budget::{PeerBudget, Reservation};
 use super::queue::{Queue, Writer};
 use super::sync::{AcquireError, Mutex, MutexGuard, Notify, Semaphore};
 use super::{
-    AHEAD, Attached, CHUNK, CROWD, Cause, Loss, Next, Pushed, Receipt, Refused, SMALL, UNIT, Wake,
+    AHEAD, Attached, CHUNK, CROWD, Cause, Claim, Load, Loss, Next, Pushed, Receipt, Refused, SMALL,
+    UNIT, Wake,
 };
 use crate::error::BudgetScope;
 use crate::telemetry::event::LostReason;
 use crate::telemetry::stats::{LaneStats, Lost, PairStats};
+use crate::util::text::escape_truncated;
 use crate::wire::address::Incarnation;
-use crate::wire::frame::{self, PREFIX, RemoteTellRef};
+use crate::wire::frame::{self, PREFIX};
 
 /// Never happens, because nobody closes these semaphores.
 impl From<AcquireError> for Refused {
@@ -37,6 +40,8 @@ pub(crate) struct TellLane {
     pub(crate) progress: Notify,
     /// Has one permit, which the first waiting sender holds. The others wait for it.
     turn: Semaphore,
+    /// A copy of [`Pace::handled`](super::pace::Pace::handled), which is read without the lock.
+    handled: AtomicU64,
     shared: Arc<PeerBudget>,
     budget: usize,
     exemption: usize,
@@ -49,6 +54,7 @@ impl TellLane {
             ready: Notify::new(),
             progress: Notify::new(),
             turn: Semaphore::new(1),
+            handled: AtomicU64::new(0),
             exemption: shared.exemption(),
             shared,
             budget,
@@ -59,24 +65,24 @@ impl TellLane {
     ///
     /// An empty lane accepts a frame that is larger than the lane's whole budget. So the limit on frames does
     /// not depend on the budget.
-    pub(crate) fn push(&self, tell: &RemoteTellRef<'_>, len: usize) -> Result<Pushed, Refused> {
+    pub(crate) fn push(&self, tell: &impl Claim, len: usize) -> Result<Pushed, Refused> {
         self.try_push(tell, len, Some(usize::MAX), None, None)
     }
 
     /// Like [`push`](Self::push), and sets `receipt` when the tell is acknowledged or lost.
     pub(crate) fn push_with_receipt(
         &self,
-        tell: &RemoteTellRef<'_>,
+        tell: &impl Claim,
         receipt: &Receipt,
     ) -> Result<Pushed, Refused> {
-        self.try_push(tell, tell.encoded_len(), Some(usize::MAX), None, Some(receipt))
+        self.try_push(tell, tell.tell().encoded_len(), Some(usize::MAX), None, Some(receipt))
     }
 
     /// Queues a tell even if all budgets are used up, for a caller that can neither wait nor take it back.
     #[cfg(feature = "atomr")]
     pub(crate) fn push_over_budget(
         &self,
-        tell: &RemoteTellRef<'_>,
+        tell: &impl Claim,
         len: usize,
     ) -> Result<Pushed, Refused> {
         self.try_push(tell, len, None, None, None)
@@ -87,7 +93,7 @@ impl TellLane {
     /// reserve what it needs.
     fn try_push(
         &self,
-        tell: &RemoteTellRef<'_>,
+        tell: &impl Claim,
         len: usize,
         ahead: Option<usize>,
         reservation: Option<Reservation<'_>>,
@@ -106,7 +112,7 @@ impl TellLane {
             }
             drop(queue);
             let mut buf = BytesMut::with_capacity(len);
-            frame::encode_tell(tell, frame_len, &mut buf);
+            frame::encode_tell(tell.tell(), frame_len, &mut buf);
             encoded = Some(buf.freeze());
             queue = self.queue.lock();
         }
@@ -119,12 +125,20 @@ impl TellLane {
             };
             q.granted += reserved.map_or(0, Reservation::keep);
         }
+        let is_empty = q.held == 0;
+        if !tell.claim(q.next, is_empty) {
+            self.freed(queue);
+            return Err(Refused::Moved);
+        }
+        if is_empty {
+            q.pace.update(q.acked, q.next + 1);
+        }
         if let Some(receipt) = receipt {
             q.receipts.add(q.next, receipt);
         }
         match encoded {
             Some(frame) => q.append_large(frame),
-            None => q.append(tell, frame_len, len),
+            None => q.append(tell.tell(), frame_len, len),
         }
         q.held += len;
         let before = q.totals.accepted_bytes;
@@ -193,11 +207,7 @@ impl TellLane {
 
     /// Like [`push_when_ready`](Self::push_when_ready), but is [full](Refused::Full) where that would wait.
     #[inline]
-    pub(crate) fn push_if_ready(
-        &self,
-        tell: &RemoteTellRef<'_>,
-        len: usize,
-    ) -> Result<Pushed, Refused> {
+    pub(crate) fn push_if_ready(&self, tell: &impl Claim, len: usize) -> Result<Pushed, Refused> {
         if self.turn.available_permits() == 0 {
             return Err(Refused::Full(BudgetScope::Lane));
         }
@@ -207,7 +217,7 @@ impl TellLane {
     /// Like [`push`](Self::push), but waits while there is no capacity, or while earlier senders wait.
     pub(crate) async fn push_when_ready(
         &self,
-        tell: &RemoteTellRef<'_>,
+        tell: &impl Claim,
         len: usize,
     ) -> Result<Pushed, Refused> {
         // Without budget it would not join the queue, and be polled again for each tell before it.
@@ -279,6 +289,7 @@ impl TellLane {
             return Next::Nothing;
         };
         q.sent = q.sent.max(end);
+        q.pace.written = q.sent;
         // Wakes waiting senders once for many chunks, because each wake-up may switch tasks.
         if unsent > AHEAD / 2 && q.unsent() <= AHEAD / 2 {
             self.progress.notify_waiters();
@@ -409,6 +420,29 @@ impl TellLane {
         q.acked == q.next
     }
 
+    #[inline]
+    pub(super) fn handled(&self) -> u64 {
+        self.handled.load(Ordering::Acquire)
+    }
+
+    pub(super) fn load(&self) -> Load {
+        let q = self.queue.lock();
+        q.pace.load(q.held, self.turn.available_permits() == 0)
+    }
+
+    /// Runs `work` under the lane's lock, and tells it whether the lane is empty.
+    pub(super) fn locked<T>(&self, work: impl FnOnce(bool) -> T) -> T {
+        let q = self.queue.lock();
+        work(q.held == 0)
+    }
+
+    /// The target of the oldest pending tell, for the log.
+    pub(crate) fn oldest_target(&self) -> Option<String> {
+        let frames = self.queue.lock().oldest_frames()?;
+        let target = frame::target_of(frame::next_frame(&mut &frames[..])?)?;
+        Some(escape_truncated(&String::from_utf8_lossy(target), 200))
+    }
+
     pub(crate) fn stats(&self) -> LaneStats {
         self.queue.lock().stats()
     }
@@ -434,6 +468,9 @@ impl TellLane {
 
     /// Gives back the grants that the lane no longer needs, and wakes the senders that wait for the lane.
     fn freed(&self, mut queue: MutexGuard<'_, Queue>) {
+        let Queue { acked, next, pace, .. } = &mut *queue;
+        pace.update(*acked, *next);
+        self.handled.fetch_max(pace.handled(*acked), Ordering::AcqRel);
         let needed = queue.held.saturating_sub(self.exemption).next_multiple_of(CHUNK);
         let surplus = queue.granted.saturating_sub(needed);
         queue.granted -= surplus;

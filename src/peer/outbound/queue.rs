@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 
 use super::chunk::Chunk;
+use super::pace::Pace;
 use super::receipts::Receipts;
 use super::{CHUNK, Loss, SMALL};
 use crate::telemetry::event::LostReason;
@@ -70,6 +71,7 @@ pub(super) struct Queue {
     pub(super) failed: Lost,
     /// How many of them are counted as lost already.
     failed_noted: Lost,
+    pub(super) pace: Pace,
     pub(super) receipts: Receipts,
     pub(super) returned: super::returned::Returned,
     pub(super) totals: Totals,
@@ -142,6 +144,12 @@ impl Queue {
         Some((end, together.freeze()))
     }
 
+    /// The frames from the oldest pending tell on, or some of them.
+    pub(super) fn oldest_frames(&mut self) -> Option<Bytes> {
+        self.seal();
+        Some(self.chunks.front()?.bytes.clone())
+    }
+
     /// How many bytes the writer has not taken yet.
     pub(super) fn unsent(&self) -> usize {
         self.held - self.taken
@@ -208,6 +216,7 @@ impl Queue {
     /// one are lost; the others go to the new one. For the first instance nothing is lost.
     pub(super) fn restart(&mut self, incarnation: Incarnation) -> Option<Loss> {
         let loss = self.lose(self.sent, LostReason::PeerRestarted);
+        self.pace.confirmed = self.pace.written;
         (self.failed, self.failed_noted) = Default::default();
         let mut pairs = std::mem::take(&mut self.pairs);
         pairs.begin(incarnation, || self.stats());
@@ -297,6 +306,7 @@ impl Queue {
     /// Notes that all frames before `next` are acknowledged. Returns how many of them are newly so, and their
     /// bytes.
     pub(super) fn acknowledge(&mut self, next: u64) -> (u64, u64) {
+        self.pace.confirmed = self.pace.confirmed.max(next);
         let mut overtaken = std::mem::take(&mut self.overtaken);
         let mut returned = std::mem::take(&mut self.returned);
         let has_writer = self.writer != Writer::None;

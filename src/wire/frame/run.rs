@@ -7,7 +7,8 @@ use std::sync::Arc;
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::FrameError;
-use super::{PREFIX, frame_len, whole_frames};
+use super::{PREFIX, frame_len, next_frame, target_of, whole_frames};
+use crate::wire::lane::TargetHash;
 
 /// Whole frames of one lane, in order.
 #[derive(Debug, Clone, Default)]
@@ -40,6 +41,19 @@ impl Run {
             }
         }
         self.pieces.extend((!together.is_empty()).then(|| together.freeze()));
+    }
+
+    /// The targets of its tells. Consecutive tells to one target count once.
+    pub(crate) fn targets(&self) -> impl Iterator<Item = TargetHash> {
+        let frames = self.pieces.iter().flat_map(|piece| {
+            let mut rest = &piece[..];
+            std::iter::from_fn(move || next_frame(&mut rest))
+        });
+        let mut last = None;
+        frames
+            .filter_map(target_of)
+            .filter(move |path| last.replace(*path) != Some(*path))
+            .map(TargetHash::of)
     }
 
     /// Removes the first frames, `max` of them at most. Returns how many were removed.

@@ -15,6 +15,7 @@ use crate::handlers::{
 use crate::journal::Entry;
 use crate::operation::{Cause, Failure, Kind, Operation, Outcome};
 use crate::payload::{Request, size};
+use crate::slow_topic;
 
 const GOSSIP_PERIOD: Duration = Duration::from_millis(500);
 
@@ -36,7 +37,9 @@ pub(super) async fn tell_and_flush(mut worker: Worker, to: usize) {
             worker.rest(0, 300).await;
         }
         let kind = if failure { Kind::FlushOfFailure } else { Kind::Flush };
-        let operation = Operation { since, ..cx.operation(kind, to) };
+        let takes =
+            if (cx.life.member, to) == slow_topic::PAIR { slow_topic::BACKLOG } else { 0.0 };
+        let operation = Operation { since, takes, ..cx.operation(kind, to) };
         let began = operation.began;
         let flush = async {
             match cx.node.upgrade().unwrap().flush(&cx.addresses[to]).await {

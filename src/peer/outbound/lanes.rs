@@ -1,0 +1,147 @@
+//! The tell lanes to one peer, and which of them a tell takes.
+//!
+//! A target [stays](super::placements) in its lane while it has unhandled tells. Otherwise it gets an idle lane, so that it waits behind
+//! no other target. If no lane is idle, it gets the one with the least [`Load`].
+
+use std::ops::Deref;
+use std::sync::OnceLock;
+
+use super::placements::{Entry, Intent, Placements};
+use super::{Claim, Load, Pushed, Refused, TellLane};
+use crate::wire::frame::RemoteTellRef;
+use crate::wire::lane::TargetHash;
+
+pub(crate) struct TellLanes {
+    lanes: Box<[TellLane]>,
+    /// Made for the first tell, because many peers get none.
+    placements: OnceLock<Box<Placements>>,
+}
+
+/// A tell, and the lane that was chosen for it. The lane refuses it with [`Refused::Moved`] if another thread has outdated the choice.
+pub(crate) struct Routed<'a> {
+    all: &'a TellLanes,
+    tell: &'a RemoteTellRef<'a>,
+    target: TargetHash,
+    pub(crate) lane: u8,
+    /// Whether no lane was idle, so that a target which is free to move may join other targets.
+    may_share: bool,
+}
+
+/// Keeps a target in its lane while a sender waits there, so that later senders queue behind that one.
+pub(crate) struct Pinned<'a> {
+    pub(crate) routed: Routed<'a>,
+    entry: &'a Entry,
+}
+
+impl FromIterator<TellLane> for TellLanes {
+    fn from_iter<I: IntoIterator<Item = TellLane>>(lanes: I) -> Self {
+        Self { lanes: lanes.into_iter().collect(), placements: OnceLock::new() }
+    }
+}
+
+impl Deref for TellLanes {
+    type Target = [TellLane];
+
+    fn deref(&self) -> &[TellLane] {
+        &self.lanes
+    }
+}
+
+impl TellLanes {
+    /// Chooses a lane, and lets `push` add the tell to it.
+    #[inline]
+    pub(crate) fn push(
+        &self,
+        tell: &RemoteTellRef<'_>,
+        mut push: impl FnMut(&TellLane, &Routed<'_>) -> Result<Pushed, Refused>,
+    ) -> Result<Pushed, Refused> {
+        loop {
+            let routed = self.route(tell);
+            match push(routed.tell_lane(), &routed) {
+                Err(Refused::Moved) => {}
+                pushed => return pushed,
+            }
+        }
+    }
+
+    /// Chooses a lane for a sender that may have to wait.
+    pub(crate) fn pin<'a>(&'a self, tell: &'a RemoteTellRef<'a>) -> Pinned<'a> {
+        loop {
+            let routed = self.route(tell);
+            if let Some(entry) =
+                routed.tell_lane().locked(|is_empty| routed.bind(is_empty, Intent::Wait))
+            {
+                return Pinned { routed, entry };
+            }
+        }
+    }
+
+    #[inline]
+    pub(crate) fn route<'a>(&'a self, tell: &'a RemoteTellRef<'a>) -> Routed<'a> {
+        let target = TargetHash::of(tell.target_path.as_bytes());
+        let (lane, may_share) = match self.placements().lane_of(target, self) {
+            Some(lane) => (lane, false),
+            None => {
+                let (lane, load) = self.least_loaded(target);
+                (lane, load != Load::IDLE)
+            }
+        };
+        Routed { all: self, tell, target, lane, may_share }
+    }
+
+    /// Begins at the lane that the target's hash prefers. So a target that meets no other always has the same lane.
+    fn least_loaded(&self, target: TargetHash) -> (u8, Load) {
+        let count = self.len() as u8;
+        let first = target.preferred_lane(count);
+        let mut least = (first, self[usize::from(first)].load());
+        for lane in (first + 1..count).chain(0..first) {
+            if least.1 == Load::IDLE {
+                break;
+            }
+            let other = (lane, self[usize::from(lane)].load());
+            least = std::cmp::min_by_key(least, other, |(_, load)| *load);
+        }
+        least
+    }
+
+    #[inline]
+    fn placements(&self) -> &Placements {
+        self.placements.get_or_init(Placements::new)
+    }
+}
+
+impl<'a> Routed<'a> {
+    #[inline]
+    pub(crate) fn tell_lane(&self) -> &'a TellLane {
+        &self.all.lanes[usize::from(self.lane)]
+    }
+
+    #[inline]
+    fn bind(&self, is_empty: bool, intent: Intent) -> Option<&'a Entry> {
+        self.all.placements().claim(
+            self.target,
+            self.all,
+            self.lane,
+            is_empty || self.may_share,
+            intent,
+        )
+    }
+}
+
+impl Claim for Routed<'_> {
+    #[inline]
+    fn tell(&self) -> &RemoteTellRef<'_> {
+        self.tell
+    }
+
+    #[inline]
+    fn claim(&self, number: u64, is_empty: bool) -> bool {
+        self.bind(is_empty, Intent::Add(number)).is_some()
+    }
+}
+
+impl Drop for Pinned<'_> {
+    fn drop(&mut self) {
+        self.routed.tell_lane().locked(|_| self.entry.end_wait());
+    }
+}
