@@ -6,7 +6,6 @@
 mod case;
 mod compete;
 mod control;
-#[path = "../../peers/src/grpc_service.rs"]
 mod grpc_service;
 mod meter;
 mod network;

@@ -243,8 +243,4 @@ impl Node for Limited {
     async fn tell(&self, _: Request<Streaming<Tell>>) -> Result<Response<Done>, Status> {
         Err(Status::unimplemented("this group has only calls"))
     }
-
-    async fn gossip(&self, tells: Request<Streaming<Tell>>) -> Result<Response<Done>, Status> {
-        self.tell(tells).await
-    }
 }

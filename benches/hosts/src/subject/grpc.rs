@@ -1,4 +1,4 @@
-//! tonic, tuned as in `benches/peers`. Tells and the chunks of a byte stream are messages of a client-streaming call.
+//! tonic, [tuned](crate::grpc_service) for throughput. Tells and the chunks of a byte stream are messages of a client-streaming call.
 
 use std::net::SocketAddr;
 
@@ -112,10 +112,6 @@ impl Node for Service {
     async fn call(&self, request: Request<Tell>) -> Result<Response<Tell>, Status> {
         let response = response(&request.get_ref().payload);
         Ok(Response::new(untargeted(Bytes::copy_from_slice(&response))))
-    }
-
-    async fn gossip(&self, _: Request<Streaming<Tell>>) -> Result<Response<Done>, Status> {
-        Err(Status::unimplemented("only benches/peers measures gossip over gRPC"))
     }
 }
 

@@ -16,7 +16,7 @@ use crate::meter;
 
 #[allow(unreachable_pub, reason = "as tonic generates it")]
 mod generated {
-    include!(concat!(env!("OUT_DIR"), "/peers.Typed.rs"));
+    include!(concat!(env!("OUT_DIR"), "/bench.Typed.rs"));
 }
 
 /// Has one kind of data. The other fields take no bytes.

@@ -1,4 +1,4 @@
-//! The gRPC service, its messages and its tuning. `benches/hosts` includes this file too.
+//! The gRPC service, its messages and its tuning.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -10,7 +10,7 @@ use tonic_prost::{ProstDecoder, ProstEncoder};
 
 #[allow(unreachable_pub, reason = "as tonic generates it")]
 mod generated {
-    include!(concat!(env!("OUT_DIR"), "/peers.Node.rs"));
+    include!(concat!(env!("OUT_DIR"), "/bench.Node.rs"));
 }
 
 pub(crate) use generated::node_client::NodeClient;
