@@ -53,13 +53,13 @@ impl Actor for Counter {
 }
 
 /// A node with an actor system.
-struct Node {
+struct ActorNode {
     transport: ClusterTransport,
     system: ActorSystem,
     remote: RemoteActors,
 }
 
-impl Node {
+impl ActorNode {
     async fn new(transport: ClusterTransport) -> Self {
         let system = ActorSystem::create("sys", Default::default()).await.unwrap();
         let remote = RemoteActors::new(&system, &transport);
@@ -108,7 +108,8 @@ async fn event(events: &mut cluster_quic::Events, is: impl Fn(&Event) -> bool) -
 #[tokio::test(start_paused = true)]
 async fn two_actors_answer_each_other() {
     let network = InProcessNetwork::new();
-    let (a, b) = (Node::in_process(&network, "a").await, Node::in_process(&network, "b").await);
+    let (a, b) =
+        (ActorNode::in_process(&network, "a").await, ActorNode::in_process(&network, "b").await);
     let (on_a, mut got_a) = a.counter("one", None).await;
     let (_, mut got_b) = b.counter("two", None).await;
     a.select(&b, "two").tell_from(1, (&on_a).into());
@@ -128,7 +129,8 @@ async fn two_actors_answer_each_other() {
 #[tokio::test(start_paused = true)]
 async fn a_sender_learns_that_nobody_takes_its_message() {
     let network = InProcessNetwork::new();
-    let (a, b) = (Node::in_process(&network, "a").await, Node::in_process(&network, "b").await);
+    let (a, b) =
+        (ActorNode::in_process(&network, "a").await, ActorNode::in_process(&network, "b").await);
     let (_, mut got) = b.counter("numbers", None).await;
     let (mut events_a, mut events_b) = (a.transport.events(), b.transport.events());
     let path = format!("{}/user/numbers", b.transport.address());
@@ -150,7 +152,8 @@ async fn a_sender_learns_that_nobody_takes_its_message() {
 #[tokio::test(start_paused = true)]
 async fn a_watcher_hears_when_an_actor_stops() {
     let network = InProcessNetwork::new();
-    let (a, b) = (Node::in_process(&network, "a").await, Node::in_process(&network, "b").await);
+    let (a, b) =
+        (ActorNode::in_process(&network, "a").await, ActorNode::in_process(&network, "b").await);
     let (target, _got) = b.counter("target", None).await;
     let (_, mut got) = a.counter("watcher", Some(a.select(&b, "target"))).await;
     a.transport.flush(b.transport.address()).await.unwrap();
@@ -177,10 +180,10 @@ async fn a_watcher_hears_when_an_actor_stops() {
 #[tokio::test(start_paused = true)]
 async fn a_watcher_hears_when_a_node_is_killed_shut_down_or_replaced() {
     let network = InProcessNetwork::new();
-    let a = Node::in_process(&network, "a").await;
+    let a = ActorNode::in_process(&network, "a").await;
     for (n, end) in ["killed", "shut down", "replaced"].into_iter().enumerate() {
         let host = format!("b{n}");
-        let b = Node::in_process(&network, &host).await;
+        let b = ActorNode::in_process(&network, &host).await;
         let (_, _got) = b.counter("target", None).await;
         let (_, mut got) = a.counter(&host, Some(a.select(&b, "target"))).await;
         a.transport.flush(b.transport.address()).await.unwrap();
@@ -194,7 +197,7 @@ async fn a_watcher_hears_when_a_node_is_killed_shut_down_or_replaced() {
             "shut down" => drop(b.transport.shutdown(Duration::from_secs(1)).await),
             _ => {
                 network.kill(b.transport.address());
-                let b = Node::in_process(&network, &host).await;
+                let b = ActorNode::in_process(&network, &host).await;
                 successor = Some((b.counter("target", None).await, b));
             }
         }
@@ -207,10 +210,11 @@ async fn a_watcher_hears_when_a_node_is_killed_shut_down_or_replaced() {
 #[tokio::test(start_paused = true)]
 async fn who_watches_an_actor_of_the_next_process_does_not_take_it_for_dead() {
     let network = InProcessNetwork::new();
-    let (a, b) = (Node::in_process(&network, "a").await, Node::in_process(&network, "b").await);
+    let (a, b) =
+        (ActorNode::in_process(&network, "a").await, ActorNode::in_process(&network, "b").await);
     a.transport.peer(b.transport.address()).unwrap().connect().await.unwrap();
     b.transport.shutdown(Duration::from_secs(1)).await;
-    let b = Node::in_process(&network, "b").await;
+    let b = ActorNode::in_process(&network, "b").await;
     let (target, _got) = b.counter("target", None).await;
     let mut events = a.transport.events();
     let (_, mut got) = a.counter("watcher", Some(a.select(&b, "target"))).await;
@@ -229,7 +233,7 @@ async fn a_watcher_hears_when_a_node_dies_over_quic() {
         let ms = Duration::from_millis;
         let config = Config::builder("sys").idle_timeout(ms(400)).keep_alive(ms(100));
         let transport = ClusterTransport::bind(config.build().unwrap(), &identity).unwrap();
-        Node::new(transport).await
+        ActorNode::new(transport).await
     };
     let a = start().await;
     a.transport.on_tell_sink(&a.remote).unwrap();
@@ -254,7 +258,8 @@ async fn a_cluster_and_its_actors_share_a_connection() {
     let network = InProcessNetwork::new();
     let member = async |host, seed: Option<&Address>| {
         let config = Config::builder("sys").build().unwrap();
-        let node = Node::new(ClusterTransport::in_process(config, &network, host).unwrap()).await;
+        let node =
+            ActorNode::new(ClusterTransport::in_process(config, &network, host).unwrap()).await;
         let (_, got) = node.counter("actor", None).await;
         let address = Address::from(node.transport.address());
         let transport = Arc::new(node.transport.clone());
@@ -308,7 +313,7 @@ async fn a_million_messages_arrive_in_order_and_once_over_broken_connections() {
         let config = Config::builder("sys").backoff_min(ms(10)).backoff_max(ms(50));
         ClusterTransport::bind(config.build().unwrap(), &identity).unwrap()
     };
-    let (a, b) = (Node::new(bind()).await, Node::new(bind()).await);
+    let (a, b) = (ActorNode::new(bind()).await, ActorNode::new(bind()).await);
     let (progress, mut arrived) = watch::channel(0);
     let new = move || Order(progress.clone());
     b.remote.expose_actor(b.system.actor_of(Props::create(new), "order").unwrap());
@@ -349,7 +354,7 @@ impl Actor for SlowToStop {
 
 #[tokio::test(start_paused = true)]
 async fn actors_that_stop_slowly_leave_no_exposure_and_no_task() {
-    let node = Node::in_process(&InProcessNetwork::new(), "a").await;
+    let node = ActorNode::in_process(&InProcessNetwork::new(), "a").await;
     let tasks = || tokio::runtime::Handle::current().metrics().num_alive_tasks();
     // One task of a new node ends at once.
     tokio::time::sleep(Duration::from_secs(1)).await;

@@ -22,7 +22,7 @@ use crate::{LIMIT, until};
 const GOSSIP: Duration = Duration::from_millis(30);
 
 /// An atomr node as its users build one.
-struct Node {
+struct DaemonNode {
     transport: ClusterTransport,
     daemon: Arc<ClusterDaemonHandle>,
     sink: Arc<RecordingSink>,
@@ -39,7 +39,7 @@ fn patient() -> ConfigBuilder {
     config().idle_timeout(LIMIT).dial_timeout(LIMIT)
 }
 
-impl Node {
+impl DaemonNode {
     async fn start(config: Config, identity: &Identity, seed: Option<&AtomrAddress>) -> Self {
         let transport = ClusterTransport::bind(config, identity).unwrap();
         let address = AtomrAddress::from(transport.address());
@@ -73,8 +73,8 @@ impl Node {
 }
 
 /// Waits until every one of `nodes` sees exactly `members` Up.
-async fn converge(nodes: &[&Node], members: &[AtomrAddress]) {
-    let same = |node: &&Node| {
+async fn converge(nodes: &[&DaemonNode], members: &[AtomrAddress]) {
+    let same = |node: &&DaemonNode| {
         let up = node.up();
         up.len() == members.len() && members.iter().all(|member| up.contains(member))
     };
@@ -87,7 +87,7 @@ async fn three_daemons_see_each_other_up_and_one_joins_late() {
     let ca = DevCa::new("atomr").unwrap();
     let identity = ca.identity(&["127.0.0.1"]).unwrap();
     let node = async |seed: Option<&AtomrAddress>| {
-        Node::start(config().build().unwrap(), &identity, seed).await
+        DaemonNode::start(config().build().unwrap(), &identity, seed).await
     };
     let a = node(None).await;
     let b = node(Some(&a.address())).await;
@@ -120,7 +120,8 @@ async fn host_names_work_where_numeric_ipv6_cannot() {
     let ca = DevCa::new("atomr").unwrap();
     let identity = ca.identity(&["localhost"]).unwrap();
     let node = async |seed: Option<&AtomrAddress>| {
-        Node::start(config().advertise_host("localhost").build().unwrap(), &identity, seed).await
+        DaemonNode::start(config().advertise_host("localhost").build().unwrap(), &identity, seed)
+            .await
     };
     let a = node(None).await;
     let b = node(Some(&a.address())).await;
@@ -132,14 +133,14 @@ async fn a_stopped_member_that_is_downed_on_the_others_is_gone() {
     let ca = DevCa::new("atomr").unwrap();
     let identity = ca.identity(&["127.0.0.1"]).unwrap();
     let node = async |seed: Option<&AtomrAddress>| {
-        Node::start(config().build().unwrap(), &identity, seed).await
+        DaemonNode::start(config().build().unwrap(), &identity, seed).await
     };
     let a = node(None).await;
     let b = node(Some(&a.address())).await;
     let c = node(Some(&a.address())).await;
     let all = [a.address(), b.address(), c.address()];
     converge(&[&a, &b, &c], &all).await;
-    let Node { transport, daemon, .. } = c;
+    let DaemonNode { transport, daemon, .. } = c;
     Arc::into_inner(daemon).unwrap().shutdown().await;
     assert!(transport.shutdown(Duration::from_secs(2)).await.is_clean());
     // Both in the same gossip interval: atomr's merge brings back what one of them still has Up, and so does gossip that is
@@ -160,7 +161,7 @@ async fn a_killed_member_is_downed_after_the_configured_time() {
     let dir = Folder::new();
     let identity = identity(&dir);
     let node = async |seed: Option<&AtomrAddress>| {
-        Node::start(config().build().unwrap(), &identity, seed).await
+        DaemonNode::start(config().build().unwrap(), &identity, seed).await
     };
     let a = node(None).await;
     let b = node(Some(&a.address())).await;
@@ -203,7 +204,7 @@ async fn a_killed_member_is_downed_after_the_configured_time() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_process_s_return_is_noticed_by_its_reset() {
     let dir = Folder::new();
-    let a = Node::start(patient().build().unwrap(), &identity(&dir), None).await;
+    let a = DaemonNode::start(patient().build().unwrap(), &identity(&dir), None).await;
     let mut events = a.transport.events();
     let mut first = Process::start(CHILD, &dir, None, free_port());
     let address = first.address.clone();
@@ -249,7 +250,7 @@ fn child_process() {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let _entered = runtime.enter();
     let config = patient().bind(([127, 0, 0, 1], told.port).into()).build().unwrap();
-    let node = runtime.block_on(Node::start(config, &identity(&told.dir), seed.as_ref()));
+    let node = runtime.block_on(DaemonNode::start(config, &identity(&told.dir), seed.as_ref()));
     serve(node.transport.address());
 }
 

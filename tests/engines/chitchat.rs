@@ -21,7 +21,7 @@ use crate::until;
 const PHI: f64 = 40.0;
 const INTERVAL: Duration = Duration::from_millis(500);
 
-struct Node {
+struct ChitchatNode {
     transport: ClusterTransport,
     chitchat: ChitchatHandle,
     sink: Arc<SlowSink>,
@@ -36,7 +36,7 @@ struct Live {
     lost: BTreeSet<SocketAddr>,
 }
 
-impl Node {
+impl ChitchatNode {
     async fn start(identity: &Identity, seeds: &[String]) -> Self {
         Self::on(backlog::bind(identity), seeds).await
     }
@@ -104,10 +104,11 @@ fn socket(address: &Address) -> SocketAddr {
 }
 
 /// Waits until exactly `all` live, as each of `nodes` sees it, and each knows the others' state.
-async fn agree(what: &str, nodes: &[Node], all: &[SocketAddr]) -> Duration {
+async fn agree(what: &str, nodes: &[ChitchatNode], all: &[SocketAddr]) -> Duration {
     let all: BTreeSet<_> = all.iter().copied().collect();
     // Whether a node counts itself does not matter.
-    let view = |node: &Node| -> BTreeSet<_> { &node.live() | &BTreeSet::from([node.address]) };
+    let view =
+        |node: &ChitchatNode| -> BTreeSet<_> { &node.live() | &BTreeSet::from([node.address]) };
     let agreed = || nodes.iter().all(|node| view(node) == all);
     let took = until(what, agreed, || nodes.iter().map(view).collect::<Vec<_>>()).await;
     for node in nodes {
@@ -124,10 +125,10 @@ async fn five_find_each_other_and_only_the_killed_one_is_dead_beside_a_backlog()
     let _turn = backlog::TURN.lock().await;
     let dir = Folder::new();
     let identity = identity(&dir);
-    let mut nodes = vec![Node::start(&identity, &[]).await];
+    let mut nodes = vec![ChitchatNode::start(&identity, &[]).await];
     let seeds = [nodes[0].address.to_string()];
     for _ in 0..3 {
-        nodes.push(Node::start(&identity, &seeds).await);
+        nodes.push(ChitchatNode::start(&identity, &seeds).await);
     }
     let mut killed =
         Process::start("chitchat::child_process", &dir, Some(nodes[0].transport.address()), 0);
@@ -156,7 +157,7 @@ async fn five_find_each_other_and_only_the_killed_one_is_dead_beside_a_backlog()
     assert!(handled(&sinks) > handled_before, "and moving");
 
     // Beside the backlog, too.
-    let late = Node::start(&identity, &seeds).await;
+    let late = ChitchatNode::start(&identity, &seeds).await;
     all.push(late.address);
     nodes.push(late);
     let joined = agree("a sixth joins", &nodes, &all).await;
@@ -176,7 +177,7 @@ fn child_process() {
     let Some(told) = told() else { return };
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let seeds: Vec<_> = told.seed.iter().map(|seed| socket(seed).to_string()).collect();
-    let node = runtime.block_on(Node::start(&identity(&told.dir), &seeds));
+    let node = runtime.block_on(ChitchatNode::start(&identity(&told.dir), &seeds));
     serve(node.transport.address());
 }
 
@@ -205,7 +206,8 @@ async fn what_cannot_work_says_why() {
 #[tokio::test]
 async fn the_engine_ends_with_the_transport_and_does_not_hold_it() {
     for shut_down in [false, true] {
-        let Node { transport, chitchat, .. } = Node::on(in_process("10.0.0.1"), &[]).await;
+        let ChitchatNode { transport, chitchat, .. } =
+            ChitchatNode::on(in_process("10.0.0.1"), &[]).await;
         let ended = chitchat.termination_watcher();
         let kept = shut_down.then(|| transport.clone());
         if shut_down {

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use cluster_quic::foca::{Change, Swim, lan};
-use cluster_quic::{ClusterTransport, ConfigBuilder, Incarnation, Received, RemoteTell};
-use kit::until;
-use tokio::sync::mpsc;
+use cluster_quic::{ClusterTransport, ConfigBuilder, Incarnation, RemoteTell};
+use kit::{Node, until};
 use tokio::time::{sleep, timeout};
 
 use crate::cluster::{Cluster, config, simulate};
@@ -15,47 +14,33 @@ const LIMIT: Duration = Duration::from_secs(30);
 const NEWER: u64 = 1_800_000_000_000_000;
 const OLDER: u64 = NEWER - 3_000_000;
 
-struct Node {
-    transport: ClusterTransport,
-    tells: mpsc::UnboundedReceiver<u8>,
+fn start(cluster: &Cluster, number: u8, config: ConfigBuilder) -> Node {
+    let node = Node::start(cluster.start(number, config));
+    let incarnation = node.incarnation().0;
+    node.on_call("who", move |_, (): ()| async move { incarnation }).unwrap();
+    node
 }
 
-impl Node {
-    fn start(cluster: &Cluster, number: u8, config: ConfigBuilder) -> Self {
-        let transport = cluster.start(number, config);
-        let (handled, tells) = mpsc::unbounded_channel();
-        let handler = move |tell: Received| std::future::ready(_ = handled.send(tell.payload()[0]));
-        transport.on_tell(handler).unwrap();
-        let incarnation = transport.incarnation().0;
-        transport.on_call("who", move |_, (): ()| async move { incarnation }).unwrap();
-        Self { transport, tells }
-    }
+/// A second process with the address of node 1. It can dial, but dials to that address reach the other process.
+fn double(cluster: &Cluster, config: ConfigBuilder) -> Node {
+    start(cluster, 9, config.advertise_port(cluster.address(1).port()))
+}
 
-    /// A second process with the address of node 1. It can dial, but dials to that address reach the other process.
-    fn double(cluster: &Cluster, config: ConfigBuilder) -> Self {
-        Self::start(cluster, 9, config.advertise_port(cluster.address(1).port()))
-    }
+fn tell(from: &Node, to: &Node, n: u8) {
+    from.to(to).tell(RemoteTell::new("/", "", [n])).unwrap();
+}
 
-    fn peer(&self, other: &Self) -> cluster_quic::Peer {
-        self.transport.peer(other.transport.address()).unwrap()
-    }
+async fn deliver(from: &Node, to: &Node, n: u8) {
+    tell(from, to, n);
+    timeout(LIMIT, from.to(to).flush()).await.expect("in time").unwrap();
+}
 
-    fn tell(&self, to: &Self, n: u8) {
-        self.peer(to).tell(RemoteTell::new("/", "", [n])).unwrap();
-    }
+fn handled(node: &Node) -> Vec<u8> {
+    node.sink.records().iter().map(|(_, tell)| tell.payload[0]).collect()
+}
 
-    async fn deliver(&self, to: &Self, n: u8) {
-        self.tell(to, n);
-        timeout(LIMIT, self.peer(to).flush()).await.expect("in time").unwrap();
-    }
-
-    fn handled(&mut self) -> Vec<u8> {
-        std::iter::from_fn(|| self.tells.try_recv().ok()).collect()
-    }
-
-    fn knows(&self, other: &Self) -> u64 {
-        self.peer(other).stats().incarnation.unwrap().0
-    }
+fn known_incarnation(node: &Node, of: &Node) -> u64 {
+    node.to(of).stats().incarnation.unwrap().0
 }
 
 fn is_one_cluster(nodes: &[(ClusterTransport, Swim)]) -> bool {
@@ -126,18 +111,18 @@ fn tells_and_calls_resume_whichever_side_sends() {
     for (quic, restarted_sends) in [(false, false), (false, true), (true, false), (true, true)] {
         simulate(async {
             let cluster = Cluster::new(quic);
-            let mut a = Node::start(&cluster, 0, config(1));
-            let newer = Node::start(&cluster, 1, config(NEWER));
-            newer.deliver(&a, 0).await;
-            a.deliver(&newer, 0).await;
+            let a = start(&cluster, 0, config(1));
+            let newer = start(&cluster, 1, config(NEWER));
+            deliver(&newer, &a, 0).await;
+            deliver(&a, &newer, 0).await;
             cluster.kill(1);
             sleep(15 * SECOND).await;
-            let mut b = Node::start(&cluster, 1, config(OLDER));
+            let b = start(&cluster, 1, config(OLDER));
             let (from, to) = if restarted_sends { (&b, &a) } else { (&a, &b) };
-            from.deliver(to, 1).await;
-            to.deliver(from, 1).await;
-            assert_eq!(a.peer(&b).call::<u64>("who", &()).await.unwrap(), OLDER);
-            assert_eq!((a.handled(), b.handled()), (vec![0, 1], vec![1]));
+            deliver(from, to, 1).await;
+            deliver(to, from, 1).await;
+            assert_eq!(a.to(&b).call::<u64>("who", &()).await.unwrap(), OLDER);
+            assert_eq!((handled(&a), handled(&b)), (vec![0, 1], vec![1]));
         });
     }
 }
@@ -145,12 +130,12 @@ fn tells_and_calls_resume_whichever_side_sends() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_cannot_be_dialled_comes_back() {
     let cluster = Cluster::new(true);
-    let mut a = Node::start(&cluster, 0, config(1));
-    let newer = Node::start(&cluster, 1, config(NEWER));
-    newer.deliver(&a, 0).await;
+    let a = start(&cluster, 0, config(1));
+    let newer = start(&cluster, 1, config(NEWER));
+    deliver(&newer, &a, 0).await;
     cluster.kill(1);
-    Node::double(&cluster, config(OLDER)).deliver(&a, 1).await;
-    assert_eq!(a.handled(), [0, 1]);
+    deliver(&double(&cluster, config(OLDER)), &a, 1).await;
+    assert_eq!(handled(&a), [0, 1]);
 }
 
 #[test]
@@ -158,16 +143,16 @@ fn an_old_process_does_not_displace_a_live_one() {
     for idle_release in [None, Some(2 * SECOND)] {
         simulate(async {
             let cluster = Cluster::new(true);
-            let mut a = Node::start(&cluster, 0, config(1).idle_release(idle_release));
-            let newer = Node::start(&cluster, 1, config(NEWER));
-            newer.deliver(&a, 0).await;
-            let old = Node::double(&cluster, config(OLDER));
+            let a = start(&cluster, 0, config(1).idle_release(idle_release));
+            let newer = start(&cluster, 1, config(NEWER));
+            deliver(&newer, &a, 0).await;
+            let old = double(&cluster, config(OLDER));
             for _ in 0..4 {
-                old.tell(&a, 1);
+                tell(&old, &a, 1);
                 sleep(10 * SECOND).await;
-                a.peer(&newer).disconnect();
+                a.to(&newer).disconnect();
             }
-            assert_eq!((a.knows(&newer), a.handled()), (NEWER, vec![0]));
+            assert_eq!((known_incarnation(&a, &newer), handled(&a)), (NEWER, vec![0]));
         });
     }
 }
@@ -188,21 +173,21 @@ async fn an_old_process_does_not_displace_a_live_member() {
 #[tokio::test(start_paused = true)]
 async fn a_newer_process_that_returns_has_no_tell_handled_twice() {
     let cluster = Cluster::new(true);
-    let mut a = Node::start(&cluster, 0, config(1));
-    let mut newer = Node::start(&cluster, 1, config(NEWER));
-    newer.deliver(&a, 0).await;
-    a.deliver(&newer, 0).await;
+    let a = start(&cluster, 0, config(1));
+    let newer = start(&cluster, 1, config(NEWER));
+    deliver(&newer, &a, 0).await;
+    deliver(&a, &newer, 0).await;
     cluster.set_cut_one_way(0, 1, true);
-    newer.tell(&a, 1);
+    tell(&newer, &a, 1);
     sleep(SECOND / 10).await;
     cluster.set_cut(0, 1, true);
-    let mut old = Node::double(&cluster, config(OLDER));
-    old.deliver(&a, 2).await;
-    a.deliver(&old, 1).await;
+    let old = double(&cluster, config(OLDER));
+    deliver(&old, &a, 2).await;
+    deliver(&a, &old, 1).await;
     cluster.set_cut(0, 1, false);
-    newer.deliver(&a, 3).await;
-    a.deliver(&newer, 2).await;
-    assert_eq!([a.handled(), old.handled(), newer.handled()], [&[0, 1, 2, 3][..], &[1], &[0, 2]]);
+    deliver(&newer, &a, 3).await;
+    deliver(&a, &newer, 2).await;
+    assert_eq!([handled(&a), handled(&old), handled(&newer)], [&[0, 1, 2, 3][..], &[1], &[0, 2]]);
 }
 
 /// It may hold tells that were handled already, or have been declared dead.
@@ -211,23 +196,23 @@ fn a_replaced_or_quarantined_process_stays_out() {
     for (met, quarantined_before) in [(true, false), (false, true), (false, false)] {
         simulate(async {
             let cluster = Cluster::new(true);
-            let mut a = Node::start(&cluster, 0, config(1));
-            let old = Node::double(&cluster, config(OLDER));
-            let peer = a.peer(&old);
+            let a = start(&cluster, 0, config(1));
+            let old = double(&cluster, config(OLDER));
+            let peer = a.to(&old);
             if met {
-                old.peer(&a).connect().await.unwrap();
+                old.to(&a).connect().await.unwrap();
             } else if quarantined_before {
                 peer.quarantine(Incarnation(OLDER));
             }
-            let newer = Node::start(&cluster, 1, config(NEWER));
-            newer.deliver(&a, 0).await;
+            let newer = start(&cluster, 1, config(NEWER));
+            deliver(&newer, &a, 0).await;
             if !met && !quarantined_before {
                 peer.quarantine(Incarnation(OLDER));
             }
             newer.transport.shutdown(SECOND).await;
-            old.tell(&a, 1);
+            tell(&old, &a, 1);
             sleep(50 * SECOND).await;
-            assert_eq!((a.knows(&old), a.handled()), (NEWER, vec![0]));
+            assert_eq!((known_incarnation(&a, &old), handled(&a)), (NEWER, vec![0]));
         });
     }
 }

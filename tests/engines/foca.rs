@@ -24,7 +24,7 @@ fn patient() -> foca::Config {
     foca::Config { suspect_to_down_after: Duration::from_secs(8), ..lan(5) }
 }
 
-struct Node {
+struct SwimNode {
     transport: ClusterTransport,
     swim: Swim,
     sink: Arc<SlowSink>,
@@ -33,7 +33,7 @@ struct Node {
     seen: Vec<Change>,
 }
 
-impl Node {
+impl SwimNode {
     fn start(identity: &Identity, seeds: &[Address]) -> Self {
         Self::on(backlog::bind(identity), seeds, patient())
     }
@@ -74,8 +74,8 @@ impl Node {
 }
 
 /// Waits until each of `nodes` has exactly the others of `all` as members.
-async fn agree(what: &str, nodes: &[&Node], all: &[Address]) -> Duration {
-    let others = |node: &Node| -> BTreeSet<_> {
+async fn agree(what: &str, nodes: &[&SwimNode], all: &[Address]) -> Duration {
+    let others = |node: &SwimNode| -> BTreeSet<_> {
         all.iter().filter(|address| **address != node.address()).cloned().collect()
     };
     let agreed = || nodes.iter().all(|node| node.members() == others(node));
@@ -88,13 +88,13 @@ async fn five_find_each_other_and_only_the_killed_one_is_down_beside_a_backlog()
     let _turn = backlog::TURN.lock().await;
     let dir = Folder::new();
     let identity = identity(&dir);
-    let mut nodes = vec![Node::start(&identity, &[])];
+    let mut nodes = vec![SwimNode::start(&identity, &[])];
     let seeds = [nodes[0].address()];
     for _ in 0..3 {
-        nodes.push(Node::start(&identity, &seeds));
+        nodes.push(SwimNode::start(&identity, &seeds));
     }
     let mut killed = Process::start("foca::child_process", &dir, Some(&seeds[0]), 0);
-    let mut all: Vec<_> = nodes.iter().map(Node::address).collect();
+    let mut all: Vec<_> = nodes.iter().map(SwimNode::address).collect();
     all.push(killed.address.clone());
     let found = agree("five find each other", &nodes.iter().collect::<Vec<_>>(), &all).await;
 
@@ -114,7 +114,7 @@ async fn five_find_each_other_and_only_the_killed_one_is_down_beside_a_backlog()
     }
 
     // Beside the backlog, too.
-    let late = Node::start(&identity, &seeds);
+    let late = SwimNode::start(&identity, &seeds);
     all.push(late.address());
     nodes.push(late);
     let joined = agree("a sixth joins", &nodes.iter().collect::<Vec<_>>(), &all).await;
@@ -139,7 +139,7 @@ fn child_process() {
     backlog::log();
     let runtime = tokio::runtime::Runtime::new().unwrap();
     let _entered = runtime.enter();
-    let node = Node::start(&identity(&told.dir), &Vec::from_iter(told.seed));
+    let node = SwimNode::start(&identity(&told.dir), &Vec::from_iter(told.seed));
     serve(&node.address());
 }
 
@@ -154,9 +154,10 @@ async fn a_killed_node_is_down_after_four_to_ten_seconds() {
     for round in 0..50 {
         let network = InProcessNetwork::new();
         let seeds = [Address::new("engines", "node-0", 1).unwrap()];
-        let node = |n| Node::on(in_process(&network, &format!("node-{n}"), round), &seeds, lan(5));
+        let node =
+            |n| SwimNode::on(in_process(&network, &format!("node-{n}"), round), &seeds, lan(5));
         let mut nodes: Vec<_> = (0..5).map(node).collect();
-        let mut all: Vec<_> = nodes.iter().map(Node::address).collect();
+        let mut all: Vec<_> = nodes.iter().map(SwimNode::address).collect();
         agree("five find each other", &nodes.iter().collect::<Vec<_>>(), &all).await;
         // At any moment of a probe period.
         tokio::time::sleep(Duration::from_millis(20 * round)).await;
@@ -176,7 +177,7 @@ async fn a_killed_node_is_down_after_four_to_ten_seconds() {
 async fn a_node_that_was_cut_off_comes_back_renewed() {
     let network = InProcessNetwork::new();
     let seeds = ["a", "b"].map(|host| Address::new("engines", host, 1).unwrap());
-    let node = |host| Node::on(in_process(&network, host, 1), &seeds, lan(3));
+    let node = |host| SwimNode::on(in_process(&network, host, 1), &seeds, lan(3));
     let [mut a, b, mut c] = ["a", "b", "c"].map(node);
     let all = [a.address(), b.address(), c.address()];
     agree("they find each other", &[&a, &b, &c], &all).await;
@@ -201,7 +202,7 @@ async fn a_node_that_was_cut_off_comes_back_renewed() {
 async fn node_is_never_replaced_in_its_own_view() {
     let network = InProcessNetwork::with_seed(1);
     let seeds = ["a", "b"].map(|host| Address::new("engines", host, 1).unwrap());
-    let node = |host| Node::on(in_process(&network, host, 1), &seeds, lan(3));
+    let node = |host| SwimNode::on(in_process(&network, host, 1), &seeds, lan(3));
     let [a, b, mut c] = ["a", "b", "c"].map(node);
     let all = [a.address(), b.address(), c.address()];
     for _ in 0..4 {
@@ -221,9 +222,9 @@ async fn node_is_never_replaced_in_its_own_view() {
 async fn a_node_that_was_cut_off_for_a_moment_stays() {
     let network = InProcessNetwork::new();
     let seeds = [Address::new("engines", "a", 1).unwrap()];
-    let node = |host| Node::on(in_process(&network, host, 1), &seeds, lan(3));
+    let node = |host| SwimNode::on(in_process(&network, host, 1), &seeds, lan(3));
     let mut nodes = ["a", "b", "c"].map(node);
-    let all: Vec<_> = nodes.iter().map(Node::address).collect();
+    let all: Vec<_> = nodes.iter().map(SwimNode::address).collect();
     agree("they find each other", &nodes.iter().collect::<Vec<_>>(), &all).await;
     // Longer than two probe periods, and shorter than a suspicion.
     network.cut(&all[0], &all[2]);
@@ -242,12 +243,12 @@ async fn a_node_that_was_cut_off_for_a_moment_stays() {
 async fn a_node_started_anew_replaces_its_old_life() {
     let network = InProcessNetwork::new();
     let seeds = [Address::new("engines", "a", 1).unwrap()];
-    let mut a = Node::on(in_process(&network, "a", 1), &seeds, lan(2));
-    let old = Node::on(in_process(&network, "b", 1), &seeds, lan(2));
+    let mut a = SwimNode::on(in_process(&network, "a", 1), &seeds, lan(2));
+    let old = SwimNode::on(in_process(&network, "b", 1), &seeds, lan(2));
     let all = [a.address(), old.address()];
     agree("they find each other", &[&a, &old], &all).await;
     network.kill(&all[1]);
-    let new = Node::on(in_process(&network, "b", 2), &seeds, lan(2));
+    let new = SwimNode::on(in_process(&network, "b", 2), &seeds, lan(2));
     let life = |n| NodeId { address: all[1].clone(), incarnation: Incarnation(n), renewal: 0 };
     until("the new life", || a.swim.members() == [life(2)], || a.swim.members()).await;
     agree("they find each other", &[&a, &new], &all).await;
@@ -280,7 +281,7 @@ async fn packets_to_one_peer_displace_each_other_only_beyond_the_budget() {
 #[tokio::test(start_paused = true)]
 async fn a_member_cannot_speak_in_another_s_name() {
     let network = InProcessNetwork::new();
-    let a = Node::on(in_process(&network, "a", 1), &[], lan(2));
+    let a = SwimNode::on(in_process(&network, "a", 1), &[], lan(2));
     let mallory = in_process(&network, "mallory", 1);
     let id = |address: Address| NodeId { address, incarnation: Incarnation(1), renewal: 0 };
     let announce = |source: Address| {
@@ -305,8 +306,8 @@ async fn a_member_cannot_speak_in_another_s_name() {
 #[tokio::test]
 async fn the_engine_ends_with_the_transport_and_does_not_hold_it() {
     let network = InProcessNetwork::new();
-    let Node { transport, mut changes, swim, .. } =
-        Node::on(in_process(&network, "a", 1), &[], lan(1));
+    let SwimNode { transport, mut changes, swim, .. } =
+        SwimNode::on(in_process(&network, "a", 1), &[], lan(1));
     assert!(Swim::start(&transport, lan(1)).is_err(), "started already");
     drop(transport);
     assert_eq!(timeout(crate::LIMIT, changes.recv()).await.expect("an end"), None);
@@ -318,8 +319,8 @@ async fn the_engine_ends_with_the_transport_and_does_not_hold_it() {
 #[tokio::test(start_paused = true)]
 async fn a_node_that_shuts_down_takes_nobody_for_dead() {
     let network = InProcessNetwork::new();
-    let mut a = Node::on(in_process(&network, "a", 1), &[], lan(2));
-    let _b = Node::on(in_process(&network, "b", 1), &[a.transport.address().clone()], lan(2));
+    let mut a = SwimNode::on(in_process(&network, "a", 1), &[], lan(2));
+    let _b = SwimNode::on(in_process(&network, "b", 1), &[a.transport.address().clone()], lan(2));
     assert!(matches!(a.changes.recv().await, Some(Change::Up(_))));
     // The drain takes long, because a tell waits for a node that does not exist.
     let tell = RemoteTell::new("/user/a", "", [1]);
@@ -336,8 +337,8 @@ async fn own_gossip_needs_a_topic_beside_swim() {
         let config = Config::builder("test").build().unwrap();
         ClusterTransport::in_process(config, &network, host).unwrap()
     };
-    let a = Node::on(node("a"), &[], lan(2));
-    let b = Node::on(node("b"), &[a.address()], lan(2));
+    let a = SwimNode::on(node("a"), &[], lan(2));
+    let b = SwimNode::on(node("b"), &[a.address()], lan(2));
     let (sender, mut loads) = tokio::sync::mpsc::unbounded_channel();
     LOAD.serve(&a.transport, move |_, load| sender.send(load).unwrap()).unwrap();
     assert!(b.swim.joined().await);
@@ -346,7 +347,8 @@ async fn own_gossip_needs_a_topic_beside_swim() {
     assert_eq!(loads.recv().await, Some(7));
 
     // Also to members that this node has only heard of.
-    let more = ["c", "d", "e", "f", "g"].map(|host| Node::on(node(host), &[a.address()], lan(7)));
+    let more =
+        ["c", "d", "e", "f", "g"].map(|host| SwimNode::on(node(host), &[a.address()], lan(7)));
     let last = &more[4];
     assert!(last.swim.joined().await);
     for member in last.members() {

@@ -32,7 +32,7 @@ enum Transport {
 }
 
 /// A node on a runtime of its own, so that it can end as a process does.
-struct Node {
+struct UpgradeNode {
     runtime: Runtime,
     transport: Transport,
     daemon: Arc<ClusterDaemonHandle>,
@@ -43,7 +43,7 @@ struct Node {
     _events: SubscriptionHandle,
 }
 
-impl Node {
+impl UpgradeNode {
     fn old(port: u16, seed: Option<&Address>, watch: &Watch) -> Arc<Self> {
         let runtime = runtime();
         let bind = SocketAddr::from(([127, 0, 0, 1], port));
@@ -278,7 +278,7 @@ impl Watch {
     }
 
     /// Before it ends.
-    fn remove(&self, node: &Node) {
+    fn remove(&self, node: &UpgradeNode) {
         self.nodes.lock().unwrap().retain(|watched| *watched.address() != node.address);
     }
 
@@ -291,7 +291,7 @@ impl Watch {
 }
 
 /// Waits until each of `nodes` sees exactly them Up, and tells go through between any two.
-fn agree(what: &str, nodes: &[Arc<Node>]) -> Duration {
+fn agree(what: &str, nodes: &[Arc<UpgradeNode>]) -> Duration {
     let begin = Instant::now();
     let all: BTreeSet<_> = nodes.iter().map(|node| node.address.to_string()).collect();
     until(what, || nodes.iter().all(|node| node.up() == all).then_some(()));
@@ -305,7 +305,9 @@ fn agree(what: &str, nodes: &[Arc<Node>]) -> Duration {
     took
 }
 
-fn pairs(nodes: &[Arc<Node>]) -> impl Iterator<Item = (&Arc<Node>, &Arc<Node>)> {
+fn pairs(
+    nodes: &[Arc<UpgradeNode>],
+) -> impl Iterator<Item = (&Arc<UpgradeNode>, &Arc<UpgradeNode>)> {
     let all = nodes.iter().flat_map(move |from| nodes.iter().map(move |to| (from, to)));
     all.filter(|(from, to)| from.address != to.address)
 }
@@ -318,7 +320,7 @@ fn three_tcp_nodes_become_quic_nodes_one_after_the_other() {
     let mut seed = None;
     let mut all = Vec::new();
     for (_, port) in &ports {
-        let node = Node::old(*port, seed.as_ref(), &watch);
+        let node = UpgradeNode::old(*port, seed.as_ref(), &watch);
         seed.get_or_insert(node.address.clone());
         all.push(node);
     }
@@ -333,7 +335,7 @@ fn three_tcp_nodes_become_quic_nodes_one_after_the_other() {
         node.end();
         drop(udp);
         let seed = all[0].address.clone();
-        let node = Node::both(port, &identity, &seed, &watch);
+        let node = UpgradeNode::both(port, &identity, &seed, &watch);
         assert_eq!(node.address, Address::remote("akka.quic", SYSTEM, "127.0.0.1", port));
         all.push(node.clone());
         let took = agree(&format!("step {}", n + 1), &all);
@@ -358,9 +360,9 @@ fn three_tcp_nodes_become_quic_nodes_one_after_the_other() {
         assert!(sent.is_err(), "refused, and not lost in silence");
     }
     // Gossip goes on, and so do tells.
-    let rounds = |node: &Arc<Node>| node.daemon.snapshot().version.versions;
+    let rounds = |node: &Arc<UpgradeNode>| node.daemon.snapshot().version.versions;
     let before: Vec<_> = all.iter().map(rounds).collect();
-    let onward = |(node, before): (&Arc<Node>, &std::collections::BTreeMap<String, u64>)| {
+    let onward = |(node, before): (&Arc<UpgradeNode>, &std::collections::BTreeMap<String, u64>)| {
         let now = rounds(node);
         all.iter().all(|other| now[&other.address.to_string()] > before[&other.address.to_string()])
     };
@@ -372,7 +374,7 @@ fn three_tcp_nodes_become_quic_nodes_one_after_the_other() {
         assert_eq!(healthy, None, "at {}", node.address);
     }
     watch.end();
-    all.into_iter().for_each(Node::end);
+    all.into_iter().for_each(UpgradeNode::end);
 }
 
 #[test]
@@ -381,23 +383,23 @@ fn an_upgraded_node_can_go_back() {
     let ports: Vec<_> = (0..3).map(|_| port()).collect();
     let [a, b, c] = [0, 1, 2].map(|n: usize| ports[n].1);
     let watch = Watch::start();
-    let first = Node::old(a, None, &watch);
+    let first = UpgradeNode::old(a, None, &watch);
     drop(ports);
-    let second = Node::both(b, &identity, &first.address, &watch);
-    let third = Node::both(c, &identity, &first.address, &watch);
+    let second = UpgradeNode::both(b, &identity, &first.address, &watch);
+    let third = UpgradeNode::both(c, &identity, &first.address, &watch);
     agree("one old, two upgraded", &[first.clone(), second.clone(), third.clone()]);
     watch.all_joined();
     let gone = third.address.clone();
     watch.remove(&third);
     third.end();
-    let third = Node::old(c, Some(&first.address), &watch);
+    let third = UpgradeNode::old(c, Some(&first.address), &watch);
     let Transport::Both(both) = &second.transport else { panic!("it speaks both") };
     let entered = second.runtime.enter();
     both.retire(&second.daemon, gone);
     drop(entered);
     agree("two old, one upgraded", &[first.clone(), second.clone(), third.clone()]);
     watch.end();
-    [first, second, third].into_iter().for_each(Node::end);
+    [first, second, third].into_iter().for_each(UpgradeNode::end);
 }
 
 #[test]

@@ -9,7 +9,7 @@ use kit::hosts::{Host, Lan, ipv4, ipv6};
 use kit::percentile;
 use kit::process::raise_file_limit;
 
-use crate::node::{Node, PORT, Probe, bind, config, tell};
+use crate::node::{EchoNode, PORT, Probe, bind, config, tell};
 
 const DEAD: u16 = 500;
 const PROBES: [Probe; 4] = [Probe::Gossip, Probe::Call, Probe::Tell, Probe::Stream];
@@ -66,7 +66,7 @@ pub(crate) fn resolve_for_ever(host: &Host) {
 
 struct DeadPeers {
     /// Has the dead peers.
-    node: Node,
+    node: EchoNode,
     host: Host,
     lan: Lan,
     ip: fn(u16) -> IpAddr,
@@ -79,7 +79,7 @@ impl DeadPeers {
         let lan = Lan::or_skip()?;
         let host = firewalled(&lan, 1);
         resolve_for_ever(&host);
-        let node = Node::with_config(&host, ip(1), change(config(ip(1))));
+        let node = EchoNode::with_config(&host, ip(1), change(config(ip(1))));
         Some(Self { node, host, lan, ip, _alone })
     }
 
@@ -87,8 +87,8 @@ impl DeadPeers {
         (1000..1000 + DEAD).map(self.ip)
     }
 
-    fn start(&self, n: u16) -> Node {
-        Node::start(&firewalled(&self.lan, n), (self.ip)(n))
+    fn start(&self, n: u16) -> EchoNode {
+        EchoNode::start(&firewalled(&self.lan, n), (self.ip)(n))
     }
 
     fn connect_and_switch_off(&self) {

@@ -17,7 +17,7 @@ use kit::Random;
 use kit::hosts::{Lan, ipv4};
 use tokio::io::{AsyncWriteExt, copy, sink};
 
-use crate::node::{Node, PORT, config};
+use crate::node::{EchoNode, PORT, config};
 
 /// A run mostly waits, so several seeds run at once. The rate is low enough for that.
 const AT_ONCE: usize = 12;
@@ -99,7 +99,7 @@ fn run(seed: u64, tcp: Tcp) -> Harm {
         // Otherwise the firewall would see a batch of packets as one.
         let host = &hosts[usize::from(n) - 1];
         host.run("ip link set eth0 gso_max_segs 1");
-        let node = Node::with_config(host, ipv4(n), config(ipv4(n)).tcp(tcp));
+        let node = EchoNode::with_config(host, ipv4(n), config(ipv4(n)).tcp(tcp));
         let read = async |mut stream| copy(&mut stream, &mut sink()).await.map(drop);
         node.transport.on_stream("bulk", read).unwrap();
         node

@@ -7,7 +7,7 @@ use cluster_quic::{Address, AssociationError, ClusterTransport, Congestion, Even
 use kit::hosts::{Host, Lan, ipv4};
 use kit::{Log, until};
 
-use crate::node::{Node, PORT, Probe, bind, config, identity, tell};
+use crate::node::{EchoNode, PORT, Probe, bind, config, identity, tell};
 
 async fn dial_error(node: &ClusterTransport, peer: &Peer) -> AssociationError {
     let mut events = node.events();
@@ -20,7 +20,7 @@ async fn dial_error(node: &ClusterTransport, peer: &Peer) -> AssociationError {
     }
 }
 
-fn no_route(node: &Node, peer: &Peer) -> String {
+fn no_route(node: &EchoNode, peer: &Peer) -> String {
     match node.runtime.block_on(dial_error(&node.transport, peer)) {
         AssociationError::NoRoute(reason) => reason,
         other => panic!("{other}"),
@@ -31,8 +31,9 @@ fn no_route(node: &Node, peer: &Peer) -> String {
 fn a_blackhole_route_leaves_the_offload_on() {
     let Some(lan) = Lan::or_skip() else { return };
     let host = lan.host(1);
-    let (node, mut healthy) = (Node::start(&host, ipv4(1)), Node::start(&lan.host(2), ipv4(2)));
-    let mut doomed = Node::start(&lan.host(3), ipv4(3));
+    let (node, mut healthy) =
+        (EchoNode::start(&host, ipv4(1)), EchoNode::start(&lan.host(2), ipv4(2)));
+    let mut doomed = EchoNode::start(&lan.host(3), ipv4(3));
     node.probe(Probe::Stream, &mut doomed);
     for ip in [ipv4(3), ipv4(4)] {
         host.run(&format!("ip route add blackhole {ip}"));
@@ -100,7 +101,7 @@ fn seeds_without_a_route_cause_one_warning() {
 #[test]
 fn a_route_that_vanishes_is_named_before_the_connection_ends() {
     let Some(lan) = Lan::or_skip() else { return };
-    let other = Node::start(&lan.host(2), ipv4(2));
+    let other = EchoNode::start(&lan.host(2), ipv4(2));
     assert_one_warning(&lan, Tcp::Off, async |node, host, log| {
         let peer = node.peer(other.transport.address()).unwrap();
         peer.connect().await.unwrap();
@@ -122,7 +123,7 @@ fn broken_ecn_costs_nothing() {
         let [node, mut other] = [1, 2].map(|n| {
             let host = lan.host(n);
             host.set_firewall(&[rule]);
-            Node::with_config(&host, ipv4(n), config(ipv4(n)).congestion(congestion))
+            EchoNode::with_config(&host, ipv4(n), config(ipv4(n)).congestion(congestion))
         });
         let (peer, mut widest) = (node.peer(other.ip), 0);
         for _ in 0..20 {
@@ -150,13 +151,13 @@ fn link_local_addresses_work_in_the_bound_zone() {
         let ip = IpAddr::from(*own.ip());
         let unscoped = bind(&host.runtime(), ip, config(ip)).unwrap_err().to_string();
         assert!(unscoped.contains("needs its zone"), "{unscoped}");
-        Node::with_config(&host, ip, config(ip).bind(SocketAddr::V6(own)))
+        EchoNode::with_config(&host, ip, config(ip).bind(SocketAddr::V6(own)))
     });
     a.probe(Probe::Stream, &mut b);
     assert!(a.transport.peer_at("[fe80::2%eth0]:7000").unwrap().is_connected());
 
     let any = config(ipv4(3)).bind((Ipv6Addr::UNSPECIFIED, PORT).into());
-    let node = Node::with_config(&lan.host(3), ipv4(3), any);
+    let node = EchoNode::with_config(&lan.host(3), ipv4(3), any);
     assert!(no_route(&node, &node.peer(b.ip)).contains("link-local"));
 }
 
@@ -168,7 +169,7 @@ fn a_link_local_node_that_refuses_is_not_dialled_again_at_once() {
         let own = link_local(&host, n);
         let ip = IpAddr::from(*own.ip());
         let config = config(ip).bind(own.into()).cluster(format!("cluster-{n}"));
-        Node::with_config(&host, ip, config.dial_timeout(Duration::from_secs(25)))
+        EchoNode::with_config(&host, ip, config.dial_timeout(Duration::from_secs(25)))
     });
     a.time("the refusal", async {
         assert_eq!(dial_error(&a.transport, &a.peer(b.ip)).await.kind(), "cluster");
@@ -183,8 +184,8 @@ fn relay_that_responds_from_another_address_is_followed_or_named() {
         let hosts = [1, 2, 3].map(|n| lan.host(n));
         hosts[1].add_addresses([ipv4(9)]);
         let (a, behind) =
-            (Node::start(&hosts[0], ipv4(1)), std::net::SocketAddr::new(ipv4(3), PORT));
-        let mut b = Node::with_config(&hosts[2], ipv4(9), config(ipv4(9)).bind(behind));
+            (EchoNode::start(&hosts[0], ipv4(1)), std::net::SocketAddr::new(ipv4(3), PORT));
+        let mut b = EchoNode::with_config(&hosts[2], ipv4(9), config(ipv4(9)).bind(behind));
         let relay = hosts[1].runtime();
         let [near, far] = [PORT, 0].map(|port| {
             let bind = tokio::net::UdpSocket::bind(("0.0.0.0", port));

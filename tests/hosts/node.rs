@@ -55,14 +55,14 @@ pub(crate) enum Probe {
 }
 
 /// A node with a worker thread of its own, which answers probes.
-pub(crate) struct Node {
+pub(crate) struct EchoNode {
     pub(crate) transport: ClusterTransport,
     pub(crate) ip: IpAddr,
     pub(crate) runtime: Runtime,
     gossip: mpsc::Receiver<Gossip<u8>>,
 }
 
-impl Node {
+impl EchoNode {
     pub(crate) fn start(host: &Host, ip: IpAddr) -> Self {
         Self::with_config(host, ip, config(ip))
     }

@@ -8,7 +8,7 @@ use cluster_quic::{ByteStream, CallError, Peer};
 use kit::hosts::{Host, Lan, ipv4, ipv6};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::node::{Node, PORT, config, tell};
+use crate::node::{EchoNode, PORT, config, tell};
 
 const SECOND: Duration = Duration::from_secs(1);
 
@@ -19,7 +19,7 @@ async fn echo(stream: &mut ByteStream) {
     assert_eq!(echoed, [7; 5000]);
 }
 
-fn open(node: &Node, peer: &Peer) -> ByteStream {
+fn open(node: &EchoNode, peer: &Peer) -> ByteStream {
     node.runtime.block_on(async {
         let mut stream = peer.open_stream("echo").await.unwrap();
         echo(&mut stream).await;
@@ -28,12 +28,12 @@ fn open(node: &Node, peer: &Peer) -> ByteStream {
 }
 
 /// Blocks the node's only thread.
-fn pause(node: &Node, length: Duration) {
+fn pause(node: &EchoNode, length: Duration) {
     node.runtime.block_on(node.runtime.spawn(async move { sleep(length) })).unwrap();
 }
 
 /// Drops both directions of the flow on which `client` has dialled `server`.
-fn drop_flow(hosts: &[Host; 2], client: &Node, server: &Node) {
+fn drop_flow(hosts: &[Host; 2], client: &EchoNode, server: &EchoNode) {
     let port = server.peer(client.ip).connection().unwrap().remote.unwrap().port();
     hosts[0].set_firewall(&[&format!("udp sport {PORT} udp dport {port} drop")]);
     hosts[1].set_firewall(&[&format!("udp sport {port} udp dport {PORT} drop")]);
@@ -43,7 +43,7 @@ fn drop_flow(hosts: &[Host; 2], client: &Node, server: &Node) {
 fn pauses_break_and_replace_nothing() {
     let Some(lan) = Lan::or_skip() else { return };
     let hosts: Vec<_> = (1..=5).map(|n| lan.host(n)).collect();
-    let nodes: Vec<_> = (1..).zip(&hosts).map(|(n, host)| Node::start(host, ipv4(n))).collect();
+    let nodes: Vec<_> = (1..).zip(&hosts).map(|(n, host)| EchoNode::start(host, ipv4(n))).collect();
     let (server, clients) = nodes.split_first().unwrap();
     let peers: Vec<_> = clients.iter().map(|client| client.peer(server.ip)).collect();
     // Three clients overflow the server's socket, and the last one is quiet.
@@ -74,7 +74,7 @@ fn dropped_flows_break_nothing() {
     let hosts = [lan.host(1), lan.host(2)];
     // quinn treats a new port as a new path over IPv6 only.
     for ip in [ipv4, ipv6] {
-        let [client, server] = [0, 1].map(|n| Node::start(&hosts[n], ip(n as u16 + 1)));
+        let [client, server] = [0, 1].map(|n| EchoNode::start(&hosts[n], ip(n as u16 + 1)));
         let (there, back) = (client.peer(server.ip), server.peer(client.ip));
         let mut streams = Vec::new();
         for caller in [&there, &back, &there, &back] {
@@ -96,9 +96,9 @@ fn dropped_flows_break_nothing() {
 fn calls_fail_soon_after_the_acceptor_s_ip_changes() {
     let Some(lan) = Lan::or_skip() else { return };
     let hosts = [lan.host(1), lan.host(2)];
-    let client = Node::start(&hosts[0], ipv4(1));
+    let client = EchoNode::start(&hosts[0], ipv4(1));
     let any = config(ipv4(2)).bind(([0, 0, 0, 0], PORT).into());
-    let server = Node::with_config(&hosts[1], ipv4(2), any);
+    let server = EchoNode::with_config(&hosts[1], ipv4(2), any);
     server.transport.on_call("hang", |_, (): ()| pending::<()>()).unwrap();
     let peer = client.peer(server.ip);
     let call = client.runtime.spawn(peer.call::<()>("hang", &()));

@@ -9,14 +9,14 @@ use kit::hosts::{Host, Lan, ipv4, ipv6};
 use socket2::{Domain, Socket, Type};
 
 use crate::dead_peers::resolve_for_ever;
-use crate::node::{Node, PORT, Probe, bind, config, tell};
+use crate::node::{EchoNode, PORT, Probe, bind, config, tell};
 
 fn sockets(host: &Host) -> usize {
     host.run(&format!("ss -Huan sport = :{PORT}")).lines().count()
 }
 
 /// Dials dead peers until the node has replaced its socket twice.
-fn overflow(node: &Node, host: &Host, ip: fn(u16) -> std::net::IpAddr) {
+fn overflow(node: &EchoNode, host: &Host, ip: fn(u16) -> std::net::IpAddr) {
     resolve_for_ever(host);
     (1000..1100).for_each(|n| node.peer(ip(n)).tell(tell(b"lost")).unwrap());
     node.time("the socket", async {
@@ -31,7 +31,7 @@ fn the_port_stays_exclusive_and_is_freed_at_the_end() {
     let Some(lan) = Lan::or_skip() else { return };
     for (n, ip) in (1..).zip([ipv4, ipv6]) {
         let host = lan.host(n);
-        let node = Node::start(&host, ip(n));
+        let node = EchoNode::start(&host, ip(n));
         overflow(&node, &host, ip);
         assert!(bind(&host.runtime(), node.ip, config(node.ip)).is_err());
         let address = SocketAddr::new(node.ip, PORT);
@@ -59,9 +59,9 @@ fn a_multi_homed_node_still_replies_from_the_address_that_was_dialled() {
     let (host, second) = (lan.host(1), ipv4(11));
     host.add_addresses([second]);
     let any = config(second).bind((Ipv4Addr::UNSPECIFIED, PORT).into());
-    let mut node = Node::with_config(&host, second, any);
+    let mut node = EchoNode::with_config(&host, second, any);
     overflow(&node, &host, ipv4);
-    Node::start(&lan.host(2), ipv4(2)).probe(Probe::Stream, &mut node);
+    EchoNode::start(&lan.host(2), ipv4(2)).probe(Probe::Stream, &mut node);
 }
 
 /// Cubic fills any queue, so only the socket's buffer limits this one.
@@ -71,8 +71,9 @@ fn a_slow_link_still_makes_senders_wait() {
     let host = lan.host(1);
     host.limit_uplink(20, 2000);
     let wide = |ip| config(ip).congestion(Congestion::Cubic).stream_window(4 << 20);
-    let node = Node::with_config(&host, ipv4(1), wide(ipv4(1)));
-    let receiver = Node::with_config(&lan.host(2), ipv4(2), wide(ipv4(2)).socket_buffer(4 << 20));
+    let node = EchoNode::with_config(&host, ipv4(1), wide(ipv4(1)));
+    let receiver =
+        EchoNode::with_config(&lan.host(2), ipv4(2), wide(ipv4(2)).socket_buffer(4 << 20));
     let peer = node.peer(receiver.ip);
     (0..100).for_each(|_| peer.tell(tell(&[0; 50_000])).unwrap());
     let mut queue = Vec::new();
@@ -98,11 +99,11 @@ fn a_burst_to_peers_that_just_died_does_not_block_the_socket() {
     let (host, rack) = (lan.host(1), lan.host(9));
     resolve_for_ever(&host);
     let cubic = config(ipv4(1)).congestion(Congestion::Cubic);
-    let node = Node::with_config(&host, ipv4(1), cubic);
-    let mut healthy = Node::start(&lan.host(2), ipv4(2));
+    let node = EchoNode::with_config(&host, ipv4(1), cubic);
+    let mut healthy = EchoNode::start(&lan.host(2), ipv4(2));
     node.probe(Probe::Gossip, &mut healthy);
     rack.add_addresses((10..20).map(ipv4));
-    let mut dying: Vec<_> = (10..20).map(|n| Node::start(&rack, ipv4(n))).collect();
+    let mut dying: Vec<_> = (10..20).map(|n| EchoNode::start(&rack, ipv4(n))).collect();
     for peer in &mut dying {
         node.probe(Probe::Stream, peer);
     }

@@ -15,21 +15,25 @@ use kit::hosts::{Host, Lan, ipv4};
 use tokio::io::{AsyncWriteExt, copy, sink};
 use tokio::net::{TcpListener, TcpStream};
 
-use crate::node::{Node, PORT, Probe, config};
+use crate::node::{EchoNode, PORT, Probe, config};
 
 const SECOND: Duration = Duration::from_secs(1);
 const NO_UDP: &str = "meta l4proto udp drop";
 
-fn pair(lan: &Lan) -> ([Host; 2], [Node; 2]) {
+fn pair(lan: &Lan) -> ([Host; 2], [EchoNode; 2]) {
     let hosts = [1, 2].map(|n| lan.host(n));
     let node = |n| {
-        Node::with_config(&hosts[usize::from(n) - 1], ipv4(n), config(ipv4(n)).tcp(Tcp::Fallback))
+        EchoNode::with_config(
+            &hosts[usize::from(n) - 1],
+            ipv4(n),
+            config(ipv4(n)).tcp(Tcp::Fallback),
+        )
     };
     let nodes = [1, 2].map(node);
     (hosts, nodes)
 }
 
-fn carrier(from: &Node, to: &Node) -> Option<Carrier> {
+fn carrier(from: &EchoNode, to: &EchoNode) -> Option<Carrier> {
     Some(from.peer(to.ip).stats().link?.carrier)
 }
 
@@ -85,7 +89,12 @@ fn falls_back_and_returns_without_losing_a_tell() {
 }
 
 /// Makes calls of 2 kB until `done`, and returns how long that took.
-fn call_until(from: &Node, to: &Node, limit: Duration, done: impl Fn() -> bool) -> Duration {
+fn call_until(
+    from: &EchoNode,
+    to: &EchoNode,
+    limit: Duration,
+    done: impl Fn() -> bool,
+) -> Duration {
     let _ = to.transport.on_call("len", async |_, bytes: Vec<u8>| bytes.len());
     let (peer, begin) = (from.peer(to.ip), Instant::now());
     while !done() && begin.elapsed() < limit {
@@ -117,7 +126,8 @@ fn returns_to_udp_with_a_short_dial_timeout() {
     let Some(lan) = Lan::or_skip() else { return };
     let hosts = [1, 2].map(|n| lan.host(n));
     let config = |n| config(ipv4(n)).tcp(Tcp::Fallback).dial_timeout(SECOND * 2 / 5);
-    let [a, b] = [1, 2].map(|n| Node::with_config(&hosts[usize::from(n) - 1], ipv4(n), config(n)));
+    let [a, b] =
+        [1, 2].map(|n| EchoNode::with_config(&hosts[usize::from(n) - 1], ipv4(n), config(n)));
     for (rules, expected) in [(&[NO_UDP][..], Carrier::Tcp), (&[], Carrier::Udp)] {
         hosts[1].set_firewall(rules);
         call_until(&a, &b, 50 * SECOND, || carrier(&a, &b) == Some(expected));
@@ -198,7 +208,7 @@ fn connection_over_tcp_outlasts_an_outage_of_up_to_three_seconds() {
     let Some(lan) = Lan::or_skip() else { return };
     let hosts = [1, 2].map(|n| lan.host(n));
     let [a, mut b] = [1, 2].map(|n| {
-        Node::with_config(&hosts[usize::from(n) - 1], ipv4(n), config(ipv4(n)).tcp(Tcp::Only))
+        EchoNode::with_config(&hosts[usize::from(n) - 1], ipv4(n), config(ipv4(n)).tcp(Tcp::Only))
     });
     a.probe(Probe::Call, &mut b);
     // Just after a retransmission, the next is furthest away.
@@ -218,7 +228,7 @@ fn packets_over_tcp_suit_the_rate() {
     let hosts = [1, 2].map(|n| lan.host(n));
     let [a, mut b] = [1, 2].map(|n| {
         let config = large_packets_from(config(ipv4(n)).tcp(Tcp::Only), 1e6);
-        Node::with_config(&hosts[usize::from(n) - 1], ipv4(n), config)
+        EchoNode::with_config(&hosts[usize::from(n) - 1], ipv4(n), config)
     });
     lan.limit_downlink(2, 1, 2000);
     let read = async |mut stream| copy(&mut stream, &mut sink()).await.map(drop);
@@ -251,11 +261,11 @@ fn packets_over_tcp_suit_the_rate() {
 fn passes_a_plain_tcp_proxy() {
     let Some(lan) = Lan::or_skip() else { return };
     let hosts = [1, 2, 3].map(|n| lan.host(n));
-    let a = Node::with_config(&hosts[0], ipv4(1), config(ipv4(1)).tcp(Tcp::Fallback));
+    let a = EchoNode::with_config(&hosts[0], ipv4(1), config(ipv4(1)).tcp(Tcp::Fallback));
     // Only the proxy at its advertised address reaches this one.
     let behind = SocketAddr::new(ipv4(3), PORT);
     let mut b =
-        Node::with_config(&hosts[2], ipv4(2), config(ipv4(2)).bind(behind).tcp(Tcp::Fallback));
+        EchoNode::with_config(&hosts[2], ipv4(2), config(ipv4(2)).bind(behind).tcp(Tcp::Fallback));
     hosts[2].set_firewall(&[&format!("ip saddr {} drop", ipv4(1))]);
     let proxy = hosts[1].runtime();
     let listener =

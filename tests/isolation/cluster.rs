@@ -49,7 +49,7 @@ pub(crate) struct ProbedCluster {
     identity: Identity,
 }
 
-pub(crate) struct Node {
+pub(crate) struct ProbedNode {
     pub(crate) transport: ClusterTransport,
     pub(crate) gossip: mpsc::Receiver<Gossip<Probe>>,
 }
@@ -71,19 +71,19 @@ impl ProbedCluster {
         &self,
         adapt: impl FnOnce(ConfigBuilder) -> ConfigBuilder,
         sink: impl Into<TellSink>,
-    ) -> Node {
+    ) -> ProbedNode {
         let node = self.silent(adapt);
         node.transport.on_tell_sink(sink).unwrap();
         node
     }
 
     /// Starts a node that receives gossip, but has no handler for tells yet.
-    pub(crate) fn silent(&self, adapt: impl FnOnce(ConfigBuilder) -> ConfigBuilder) -> Node {
+    pub(crate) fn silent(&self, adapt: impl FnOnce(ConfigBuilder) -> ConfigBuilder) -> ProbedNode {
         let config = adapt(Config::builder("isolation"));
         let transport = self.simulation.bind(config, &self.identity);
         let (inbox, gossip) = gossip_inbox(4096);
         transport.on_gossip(inbox).unwrap();
-        Node { transport, gossip }
+        ProbedNode { transport, gossip }
     }
 
     /// Starts a node without handlers at the address of the node that was started as the `number`th.
@@ -91,12 +91,12 @@ impl ProbedCluster {
         self.simulation.bind_at(number, Config::builder("isolation"), &self.identity)
     }
 
-    pub(crate) fn join(&self, a: &Node, b: &Node, pipe: &Pipe) -> [PipeId; 2] {
+    pub(crate) fn join(&self, a: &ProbedNode, b: &ProbedNode, pipe: &Pipe) -> [PipeId; 2] {
         self.simulation.join(&a.transport, &b.transport, pipe)
     }
 }
 
-impl Node {
+impl ProbedNode {
     pub(crate) fn address(&self) -> &Address {
         self.transport.address()
     }

@@ -7,7 +7,7 @@ use cluster_quic::{Peer, RemoteTellRef};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, interval, sleep_until};
 
-use crate::cluster::{Node, Probe, tell};
+use crate::cluster::{Probe, ProbedNode, tell};
 
 /// The size of the messages, the time between them, and their number.
 #[derive(Debug, Clone, Copy)]
@@ -30,7 +30,7 @@ pub(crate) struct Delays {
 
 impl Delays {
     /// Sends gossip to `peer`, and receives it at `node`.
-    pub(crate) async fn of(probes: Probes, peer: &Peer, node: &mut Node) -> Self {
+    pub(crate) async fn of(probes: Probes, peer: &Peer, node: &mut ProbedNode) -> Self {
         let send = |number| peer.send_gossip(&Probe::new(number, probes.size)).unwrap();
         let inbox = &mut node.gossip;
         Self::measure(probes, send, async || inbox.recv().await.map(|g| g.message.number)).await

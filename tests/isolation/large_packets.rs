@@ -11,7 +11,7 @@ use cluster_quic::{AssociationError, ConfigBuilder, LinkStats, Peer};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::{Node, Nowhere, Probe, ProbedCluster, keep_full, targets};
+use crate::cluster::{Nowhere, Probe, ProbedCluster, ProbedNode, keep_full, targets};
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -25,7 +25,7 @@ const FAST: f64 = 6e6;
 /// One node floods the other.
 struct Flood {
     world: ProbedCluster,
-    nodes: [Node; 2],
+    nodes: [ProbedNode; 2],
     peer: Peer,
     pipes: [PipeId; 2],
     _load: JoinSet<()>,

@@ -15,14 +15,14 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::cluster::{Node, Nowhere, ProbedCluster, keep_full, narrow, targets, tell};
+use crate::cluster::{Nowhere, ProbedCluster, ProbedNode, keep_full, narrow, targets, tell};
 
 const SECOND: Duration = Duration::from_secs(1);
 
 /// Node 0 has dialled node 1.
 struct Pair {
     world: ProbedCluster,
-    nodes: [Node; 2],
+    nodes: [ProbedNode; 2],
     /// Each node's handle for the other, and its pipe there.
     peers: [Peer; 2],
     pipes: [PipeId; 2],

@@ -10,7 +10,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
 use crate::cluster::{
-    NEVER, Node, Nowhere, Probe, ProbedCluster, keep_full, narrow, targets, tell,
+    NEVER, Nowhere, Probe, ProbedCluster, ProbedNode, keep_full, narrow, targets, tell,
 };
 use crate::delays::{Delays, Probes, SMALL};
 
@@ -82,7 +82,7 @@ async fn calls_go_before_the_tells_of_all_lanes() {
 }
 
 /// Two nodes at the ends of a narrow link, which calls from the first one fill until the last value is dropped.
-async fn full_of_calls() -> (Node, Node, Peer, JoinSet<()>) {
+async fn full_of_calls() -> (ProbedNode, ProbedNode, Peer, JoinSet<()>) {
     let world = ProbedCluster::new();
     let a = world.node(|c| c, Arc::new(Nowhere));
     let b = world.node(|c| c, Arc::new(Nowhere));

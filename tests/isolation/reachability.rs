@@ -9,11 +9,11 @@ use cluster_quic::{AssociationError, CallError, Event, Events, Peer};
 use kit::until;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cluster::{Node, Nowhere, ProbedCluster, keep_full, narrow, targets, tell};
+use crate::cluster::{Nowhere, ProbedCluster, ProbedNode, keep_full, narrow, targets, tell};
 
 const SECOND: Duration = Duration::from_secs(1);
 
-fn pair(world: &ProbedCluster) -> [Node; 2] {
+fn pair(world: &ProbedCluster) -> [ProbedNode; 2] {
     [(); 2].map(|()| {
         let node = world.node(|config| config, Arc::new(Nowhere));
         node.transport.on_call("echo", |_, n: u8| async move { n }).unwrap();

@@ -10,7 +10,7 @@ use kit::until;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, advance, pause, resume, sleep, sleep_until, timeout};
 
-use crate::cluster::{Node, Nowhere, Probe, ProbedCluster, fill, targets, tell};
+use crate::cluster::{Nowhere, Probe, ProbedCluster, ProbedNode, fill, targets, tell};
 use crate::gate::Gate;
 
 const WINDOW: u64 = 64 * 1024;
@@ -25,7 +25,7 @@ async fn stalled(peer: &Peer, lane: usize) {
     until("a stalled lane", || in_flight() >= WINDOW).await;
 }
 
-fn pair(world: &ProbedCluster, sink: TellSink) -> (Node, Node) {
+fn pair(world: &ProbedCluster, sink: TellSink) -> (ProbedNode, ProbedNode) {
     let a = world.node(|c| c.tell_lanes(16).lane_budget(1 << 20), Arc::new(Nowhere));
     let b = world.node(|c| c.tell_lanes(16).stream_window(WINDOW), sink);
     (a, b)

@@ -12,11 +12,11 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cluster::{NEVER, Node, Nowhere, ProbedCluster, keep_full, narrow, targets, tell};
+use crate::cluster::{NEVER, Nowhere, ProbedCluster, ProbedNode, keep_full, narrow, targets, tell};
 use crate::delays::{Delays, SMALL};
 
 /// Two nodes at the ends of a narrow link. The second one answers calls and reads streams.
-async fn pair() -> (Node, Node, Peer) {
+async fn pair() -> (ProbedNode, ProbedNode, Peer) {
     let world = ProbedCluster::new();
     let a = world.node(|c| c, Arc::new(Nowhere));
     let b = world.node(|c| c, Arc::new(Nowhere));

@@ -12,17 +12,21 @@ use tokio::io::AsyncWriteExt;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::{NEVER, Node, Probe, ProbedCluster, fill, keep_full, targets, tell};
+use crate::cluster::{NEVER, Probe, ProbedCluster, ProbedNode, fill, keep_full, targets, tell};
 
 const MIB: usize = 1 << 20;
 const SECOND: Duration = Duration::from_secs(1);
 
 /// The smallest total: pools of 3.5 MiB for messages and 2.4 MiB for calls, and reserves of 16 MiB.
-fn smallest(world: &ProbedCluster) -> Node {
+fn smallest(world: &ProbedCluster) -> ProbedNode {
     world.silent(|config| config.total_memory(256 << 20))
 }
 
-async fn clients(world: &ProbedCluster, node: &Node, count: usize) -> Vec<(Node, Peer)> {
+async fn clients(
+    world: &ProbedCluster,
+    node: &ProbedNode,
+    count: usize,
+) -> Vec<(ProbedNode, Peer)> {
     let mut clients = Vec::new();
     for _ in 0..count {
         let client = world.silent(|config| config);
@@ -33,7 +37,7 @@ async fn clients(world: &ProbedCluster, node: &Node, count: usize) -> Vec<(Node,
 }
 
 /// Counts the bytes of tells. If `stall`, the handler finishes only those to `/healthy`.
-fn count_tells(node: &Node, stall: bool) -> Arc<AtomicUsize> {
+fn count_tells(node: &ProbedNode, stall: bool) -> Arc<AtomicUsize> {
     let bytes = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&bytes);
     let handler = move |tell: Received| {

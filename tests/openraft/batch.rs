@@ -9,7 +9,7 @@ use openraft::Config;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::cluster::{Node, found, leader};
+use crate::cluster::{RaftNode, found, leader};
 use crate::noted::{Noted, Sent};
 use crate::store::{Log, State, Write};
 use crate::uplinks::Uplinks;
@@ -18,7 +18,7 @@ use crate::uplinks::Uplinks;
 #[tokio::test(start_paused = true)]
 async fn a_new_member_gets_a_long_log_from_its_beginning() {
     let world = Uplinks::new();
-    let start = async |id| Node::start(id, world.node(id, narrow())).await;
+    let start = async |id| RaftNode::start(id, world.node(id, narrow())).await;
     let nodes = [start(1).await];
     found(&nodes).await;
     leader(&nodes).await;
@@ -49,7 +49,7 @@ async fn a_large_batch_of_entries_causes_no_election() {
         let network = RaftTransport::new(&transport);
         let network = Noted { network, to: id, sent: Arc::clone(&sent) };
         let (log, state) = (Log::default(), State::default());
-        nodes.push(Node::with(id, transport, network, Config::default(), log, state).await);
+        nodes.push(RaftNode::with(id, transport, network, Config::default(), log, state).await);
     }
     found(&nodes).await;
     let leader = &nodes[leader(&nodes).await];

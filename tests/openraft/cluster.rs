@@ -14,7 +14,7 @@ use crate::store::{Log, State, TypeConfig, Write};
 /// What must happen, happens within this time, on a slow and busy machine too.
 pub(crate) const LIMIT: Duration = Duration::from_secs(60);
 
-pub(crate) struct Node {
+pub(crate) struct RaftNode {
     pub(crate) id: u64,
     pub(crate) transport: ClusterTransport,
     pub(crate) raft: Raft<TypeConfig>,
@@ -33,7 +33,7 @@ pub(crate) fn config() -> Config {
     }
 }
 
-impl Node {
+impl RaftNode {
     /// Starts a new node.
     pub(crate) async fn start(id: u64, transport: ClusterTransport) -> Self {
         let network = RaftTransport::new(&transport);
@@ -102,15 +102,15 @@ impl Node {
 }
 
 /// Makes a cluster of these nodes.
-pub(crate) async fn found(nodes: &[Node]) {
-    let members: BTreeMap<_, _> = nodes.iter().map(Node::member).collect();
+pub(crate) async fn found(nodes: &[RaftNode]) {
+    let members: BTreeMap<_, _> = nodes.iter().map(RaftNode::member).collect();
     nodes[0].raft.initialize(members).await.unwrap();
 }
 
 /// Waits until one of the nodes is the leader, and returns its place among them.
-pub(crate) async fn leader(nodes: &[Node]) -> usize {
+pub(crate) async fn leader(nodes: &[RaftNode]) -> usize {
     let wait = nodes[0].raft.wait(Some(LIMIT));
-    let leads = |node: &Node| node.raft.metrics().borrow().state == ServerState::Leader;
+    let leads = |node: &RaftNode| node.raft.metrics().borrow().state == ServerState::Leader;
     wait.metrics(|_| nodes.iter().any(leads), "a leader").await.unwrap();
     nodes.iter().position(leads).unwrap()
 }

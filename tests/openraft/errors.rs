@@ -18,7 +18,7 @@ use openraft::{
 };
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::Node;
+use crate::cluster::RaftNode;
 use crate::store::{TypeConfig, Write};
 
 type Answer<A = VoteResponse<u64>> = Result<A, RPCError<u64, BasicNode, RaftError<u64>>>;
@@ -49,8 +49,8 @@ async fn ask_node(from: &ClusterTransport, id: u64, address: &str) -> Answer {
 async fn an_address_that_was_not_known_or_has_changed_is_looked_up_again() {
     let network = InProcessNetwork::new();
     let asking = start(&network, "a");
-    let node = Node::start(2, start(&network, "b")).await;
-    let moved = Node::start(2, start(&network, "c")).await;
+    let node = RaftNode::start(2, start(&network, "b")).await;
+    let moved = RaftNode::start(2, start(&network, "c")).await;
     let known = Arc::new(Mutex::new(String::new()));
     let look_up = Arc::clone(&known);
     let mut network = RaftTransport::<TypeConfig>::with_addresses(&asking, move |_, _| {
@@ -74,7 +74,7 @@ async fn each_reason_has_its_own_error() {
     let network = InProcessNetwork::new();
     let start = |name| start(&network, name);
     let (asking, silent) = (start("a"), start("silent"));
-    let node = Node::start(2, start("b")).await;
+    let node = RaftNode::start(2, start("b")).await;
     let address = node.transport.address().to_string();
     let host_and_port = address.split_once('@').unwrap().1;
     // It has taken over the address of another one, and knows nothing of what that one has promised.

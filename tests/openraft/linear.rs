@@ -14,7 +14,7 @@ use stateright::semantics::{ConsistencyTester, LinearizabilityTester};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cluster::{LIMIT, Node, config};
+use crate::cluster::{LIMIT, RaftNode, config};
 use crate::store::{Log, State, Write};
 use crate::uplinks::Uplinks;
 
@@ -48,7 +48,7 @@ pub(crate) trait Replica: Send + Sync + 'static {
     async fn kill(&self);
 }
 
-impl Replica for Node {
+impl Replica for RaftNode {
     type Log = Log;
 
     async fn start(id: u64, transport: ClusterTransport, log: Log) -> Self {
@@ -250,7 +250,7 @@ async fn schedule<R: Replica>(seed: u64) -> History {
 
 #[tokio::test(start_paused = true)]
 async fn the_store_is_linearizable_in_random_schedules() {
-    check_random_schedules::<Node>().await;
+    check_random_schedules::<RaftNode>().await;
 }
 
 pub(crate) async fn check_random_schedules<R: Replica>() {

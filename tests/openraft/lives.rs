@@ -8,7 +8,7 @@ use cluster_quic::{ClusterTransport, Config, InProcessNetwork, Peer};
 use kit::until;
 use tokio::task::JoinSet;
 
-use crate::cluster::{LIMIT, Node, found, leader};
+use crate::cluster::{LIMIT, RaftNode, found, leader};
 
 #[tokio::test(start_paused = true)]
 async fn a_cluster_survives_its_leader_and_grows_by_a_snapshot() {
@@ -16,7 +16,7 @@ async fn a_cluster_survives_its_leader_and_grows_by_a_snapshot() {
     let start = async |id| {
         let config = Config::builder("raft").build().unwrap();
         let transport = ClusterTransport::in_process(config, &network, &format!("node-{id}"));
-        Node::start(id, transport.unwrap()).await
+        RaftNode::start(id, transport.unwrap()).await
     };
     let mut nodes = vec![start(1).await, start(2).await, start(3).await];
     found(&nodes).await;
@@ -58,7 +58,7 @@ async fn several_groups_share_the_nodes_and_their_connections() {
     for name in ["orders", "users"] {
         let mut nodes = Vec::new();
         for (id, transport) in (1..).zip(&transports) {
-            nodes.push(Node::of_group(id, transport.clone(), name).await);
+            nodes.push(RaftNode::of_group(id, transport.clone(), name).await);
         }
         let late = nodes.pop().unwrap();
         found(&nodes).await;
@@ -89,7 +89,7 @@ async fn calls_that_wait_for_raft_do_not_stop_it() {
     for id in 1..=3 {
         let config = Config::builder("raft").max_calls(2).build().unwrap();
         let transport = ClusterTransport::in_process(config, &network, &format!("node-{id}"));
-        nodes.push(Node::start(id, transport.unwrap()).await);
+        nodes.push(RaftNode::start(id, transport.unwrap()).await);
     }
     for node in &nodes {
         node.transport.on_call("wait", |_: Peer, _: Vec<String>| pending::<()>()).unwrap();

@@ -16,7 +16,7 @@ use openraft::{Config, SnapshotMeta, SnapshotPolicy};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::{LIMIT, Node, found, leader};
+use crate::cluster::{LIMIT, RaftNode, found, leader};
 use crate::noted::{Noted, Sent};
 use crate::ordered::{self, Ordered, Waiting};
 use crate::store::{Log, State, Write};
@@ -75,7 +75,7 @@ struct Outcome {
 /// `start` starts a node with a network that notes what it sends.
 async fn a_member_comes_late(
     megabytes: usize,
-    start: impl AsyncFn(u64, ClusterTransport, State, Arc<Mutex<Sent>>) -> Node,
+    start: impl AsyncFn(u64, ClusterTransport, State, Arc<Mutex<Sent>>) -> RaftNode,
 ) -> Outcome {
     let world = Uplinks::new();
     let sent = Arc::<Mutex<Sent>>::default();
@@ -85,12 +85,12 @@ async fn a_member_comes_late(
         nodes.push(start(id, world.node(id, uplink()), state, Arc::clone(&sent)).await);
     }
     let late = world.node(3, uplink());
-    let members = nodes.iter().map(Node::member).chain([Node::member_at(3, &late)]);
+    let members = nodes.iter().map(RaftNode::member).chain([RaftNode::member_at(3, &late)]);
     nodes[0].raft.initialize(members.collect::<BTreeMap<_, _>>()).await.unwrap();
     let leader = leader(&nodes).await;
     nodes[leader].write("color", "red").await;
     nodes[leader].snapshot_only().await;
-    let term = |node: &Node| node.raft.metrics().borrow().current_term;
+    let term = |node: &RaftNode| node.raft.metrics().borrow().current_term;
     let before = term(&nodes[leader]);
     *sent.lock().unwrap() = Sent::default();
 
@@ -151,7 +151,7 @@ impl Outcome {
 async fn a_large_snapshot_causes_no_election() {
     let outcome = a_member_comes_late(megabytes(), async |id, transport, state, sent| {
         let network = Noted { network: RaftTransport::new(&transport), to: id, sent };
-        Node::with(id, transport, network, config(), Log::default(), state).await
+        RaftNode::with(id, transport, network, config(), Log::default(), state).await
     });
     let outcome = outcome.await;
     println!("{outcome}");
@@ -172,7 +172,7 @@ async fn a_follower_that_was_away_gets_a_snapshot_and_keeps_its_leader() {
         let network = RaftTransport::new(&transport);
         let network = Noted { network, to: id, sent: Arc::clone(&sent) };
         let log = logs[id as usize - 1].clone();
-        Node::with(id, transport, network, config(), log, State::default()).await
+        RaftNode::with(id, transport, network, config(), log, State::default()).await
     };
     let mut nodes = vec![start(1).await, start(2).await, start(3).await];
     found(&nodes).await;
@@ -204,7 +204,7 @@ async fn a_snapshot_survives_a_broken_connection() {
     let late = std::sync::OnceLock::new();
     let outcome = a_member_comes_late(40, async |id, transport, state, sent| {
         let network = Noted { network: RaftTransport::new(&transport), to: id, sent };
-        let node = Node::with(id, transport, network, config(), Log::default(), state).await;
+        let node = RaftNode::with(id, transport, network, config(), Log::default(), state).await;
         if node.id == 3 {
             let transport = late.get_or_init(|| node.transport.clone()).clone();
             tokio::spawn(async move {
@@ -232,7 +232,7 @@ async fn over_one_ordered_stream_it_causes_elections() {
         let waiting = Waiting::default();
         let network = Ordered { transport: transport.clone(), waiting: waiting.clone() };
         let network = Noted { network, to: id, sent };
-        let node = Node::with(id, transport, network, config(), Log::default(), state).await;
+        let node = RaftNode::with(id, transport, network, config(), Log::default(), state).await;
         ordered::serve(&node.transport, node.raft.clone(), waiting);
         node
     });

@@ -8,7 +8,7 @@ use kit::{Folder, LIMIT, until};
 use crate::ledger::tell;
 use crate::message::Options;
 use crate::process::Process;
-use crate::setup::Node;
+use crate::setup::LedgerNode;
 
 const TELLS: u64 = 10_000;
 
@@ -30,7 +30,7 @@ fn lost(report: &ShutdownReport) -> u64 {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn draining_to_a_healthy_process_is_clean() {
     let folder = Folder::new();
-    let sender = Node::of(&folder, &Options::default());
+    let sender = LedgerNode::of(&folder, &Options::default());
     let mut receiver = Process::start(&folder, &Options::default()).await;
     send(&sender.transport, &receiver);
     let report = sender.transport.shutdown(LIMIT).await;
@@ -45,7 +45,7 @@ async fn draining_to_a_healthy_process_is_clean() {
 async fn draining_to_a_slow_process_ends_at_the_deadline_and_says_what_is_missing() {
     const DEADLINE: Duration = Duration::from_millis(500);
     let folder = Folder::new();
-    let sender = Node::of(&folder, &Options::default());
+    let sender = LedgerNode::of(&folder, &Options::default());
     // Four lanes: ten seconds for all of it.
     let slow = Options { pause_us: 4_000, ..Options::default() };
     let mut receiver = Process::start(&folder, &slow).await;
@@ -68,7 +68,7 @@ async fn draining_to_a_slow_process_ends_at_the_deadline_and_says_what_is_missin
 async fn draining_to_a_dead_process_says_exactly_what_it_had_not_handled() {
     const DEADLINE: Duration = Duration::from_millis(500);
     let folder = Folder::new();
-    let sender = Node::of(&folder, &Options::default());
+    let sender = LedgerNode::of(&folder, &Options::default());
     let takes = Options { takes: Some(1_000), ..Options::default() };
     let mut receiver = Process::start(&folder, &takes).await;
     send(&sender.transport, &receiver);

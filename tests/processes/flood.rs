@@ -8,7 +8,7 @@ use kit::{Folder, until};
 use crate::ledger::tell;
 use crate::message::{Command, Options};
 use crate::process::Process;
-use crate::setup::{Node, config};
+use crate::setup::{LedgerNode, config};
 
 const PEERS: u64 = 50;
 const LANES: u64 = 2;
@@ -109,7 +109,8 @@ async fn fifty_flooding_peers_stay_within_the_documented_memory() {
     if let Err(error) = &limit {
         println!("no limit is set, only measured: no memory controller to write to ({error})");
     }
-    let flooders: Vec<Node> = (0..PEERS).map(|_| Node::of(&folder, &options())).collect();
+    let flooders: Vec<LedgerNode> =
+        (0..PEERS).map(|_| LedgerNode::of(&folder, &options())).collect();
     let peers: Vec<Peer> =
         flooders.iter().map(|n| n.transport.peer(&node.address).unwrap()).collect();
     for peer in &peers {
@@ -158,7 +159,7 @@ async fn large_tells_in_all_lanes_at_once_share_their_room() {
     let before = node.report().await.peak;
     let formula = config(&Options { lane_budget: 64 << 10, ..options.clone() }).memory_limit(1);
     let (lane_budget, peer_budget) = (16 << 20, 512 << 20);
-    let flooder = Node::of(&folder, &Options { lane_budget, peer_budget, ..options });
+    let flooder = LedgerNode::of(&folder, &Options { lane_budget, peer_budget, ..options });
     let peer = flooder.transport.peer(&node.address).unwrap();
     // A lane's second one is refused, so there is one in each.
     let payload = tell(0, BYTES as usize).payload;
@@ -205,7 +206,8 @@ async fn full_queues_to_all_peers_stay_within_the_documented_memory() {
     };
     let mut node = Process::start(&folder, &options).await;
     let before = node.report().await.peak;
-    let receivers: Vec<Node> = (0..PEERS).map(|_| Node::of(&folder, &options)).collect();
+    let receivers: Vec<LedgerNode> =
+        (0..PEERS).map(|_| LedgerNode::of(&folder, &options)).collect();
     for receiver in &receivers {
         let to = receiver.transport.address().to_string();
         assert!(node.tell(Command::Flood { to }).await > 0);

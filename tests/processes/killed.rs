@@ -8,14 +8,14 @@ use kit::{Folder, free_port, identity, until};
 use crate::ledger::tell;
 use crate::message::{Command, Options};
 use crate::process::Process;
-use crate::setup::Node;
+use crate::setup::LedgerNode;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_receiver_s_return_is_noticed_by_its_reset_and_it_gets_nothing_of_the_old_one_s() {
     let folder = Folder::new();
     // A process takes seconds to start on a busy machine, and nothing else is to end the association meanwhile.
     let patient = Options { idle_timeout_ms: 60_000, ..Options::default() };
-    let mut sender = Node::of(&folder, &patient);
+    let mut sender = LedgerNode::of(&folder, &patient);
     let takes = Options { takes: Some(100), port: free_port(), ..Options::default() };
     let first = Process::start(&folder, &takes).await;
     let (to, old) = (first.address.clone(), first.incarnation);
@@ -75,7 +75,8 @@ async fn half_a_frame_of_a_killed_sender_reaches_no_sink() {
     let folder = Folder::new();
     let options = Options { idle_timeout_ms: 500, port: free_port(), ..Options::default() };
     // It has no sink yet, so it takes in a window of the frame and no more.
-    let mut receiver = Node::unstarted(&identity(&folder), &Options { port: 0, ..options.clone() });
+    let mut receiver =
+        LedgerNode::unstarted(&identity(&folder), &Options { port: 0, ..options.clone() });
     let to = receiver.transport.address().to_string();
     let mut first = Process::start(&folder, &options).await;
     let from = first.address.clone();

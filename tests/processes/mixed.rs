@@ -21,13 +21,13 @@ const V0_1_3: &str = "mixed_a7cbd2a9";
 const NEW: &str = "mixed_node";
 
 /// A process that runs one of the programs in `mixed/`.
-struct Node {
+struct ReleaseProcess {
     program: &'static str,
     child: Child,
     lines: Receiver<String>,
 }
 
-impl Node {
+impl ReleaseProcess {
     /// Also returns the node's address.
     fn start(program: &'static str, certs: &Path, system: &str) -> (Self, String) {
         Self::start_over("udp", program, certs, system)
@@ -78,7 +78,7 @@ impl Node {
     }
 }
 
-impl Drop for Node {
+impl Drop for ReleaseProcess {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
@@ -86,7 +86,7 @@ impl Drop for Node {
     }
 }
 
-fn in_each_mix(scenario: impl Fn(&Node, &Node)) {
+fn in_each_mix(scenario: impl Fn(&ReleaseProcess, &ReleaseProcess)) {
     for old in [V0_1_0, V0_1_1, V0_1_2, V0_1_3] {
         in_each_mix_with(old, "udp", &scenario);
     }
@@ -96,14 +96,18 @@ fn in_each_mix(scenario: impl Fn(&Node, &Node)) {
 }
 
 /// Runs `scenario(sender, receiver)` on four new pairs: each version sends, and each dials.
-fn in_each_mix_with(old: &'static str, carrier: &str, scenario: impl Fn(&Node, &Node)) {
+fn in_each_mix_with(
+    old: &'static str,
+    carrier: &str,
+    scenario: impl Fn(&ReleaseProcess, &ReleaseProcess),
+) {
     let certs = Folder::new();
     DevCa::load_or_create(&*certs).unwrap();
     for programs in [[old, NEW], [NEW, old]] {
         for dialler in 0..2 {
             println!("{} sends, {} dials over {carrier}", programs[0], programs[dialler]);
             let [(sender, from), (receiver, to)] =
-                programs.map(|p| Node::start_over(carrier, p, &certs, "demo"));
+                programs.map(|p| ReleaseProcess::start_over(carrier, p, &certs, "demo"));
             sender.run(&to);
             receiver.run(&from);
             [&sender, &receiver][dialler].run("dial");
@@ -244,7 +248,7 @@ async fn a_released_node_gets_every_vector_that_fits_its_encoding() {
     const BLOB: Topic<Vec<u8>> = Topic::new("typed/blob");
     let certs = Folder::new();
     let identity = DevCa::load_or_create(&*certs).unwrap().identity(&["127.0.0.1"]).unwrap();
-    let (_old, address) = Node::start(V0_1_1, &certs, "demo");
+    let (_old, address) = ReleaseProcess::start(V0_1_1, &certs, "demo");
     let node = ClusterTransport::bind(Config::builder("demo").build().unwrap(), &identity).unwrap();
     let to = address.parse().unwrap();
     let random = RandomState::new();
@@ -273,8 +277,8 @@ async fn released_nodes_are_members_of_a_group() {
     let identity = DevCa::load_or_create(&*certs).unwrap().identity(&["127.0.0.1"]).unwrap();
     let node = ClusterTransport::bind(Config::builder("demo").build().unwrap(), &identity).unwrap();
     // The first has no declarations.
-    let members =
-        [V0_1_0, V0_1_1, V0_1_2, V0_1_3].map(|program| Node::start(program, &certs, "demo"));
+    let members = [V0_1_0, V0_1_1, V0_1_2, V0_1_3]
+        .map(|program| ReleaseProcess::start(program, &certs, "demo"));
     let addresses = members.each_ref().map(|(_, address)| address.parse().unwrap());
     for address in &addresses {
         node.peer(address).unwrap().connect().await.unwrap();
@@ -297,7 +301,7 @@ async fn a_released_node_loses_no_context_in_silence() {
     const UPLOAD: Upload<(), (), ()> = Upload::new("upload");
     let certs = Folder::new();
     let identity = DevCa::load_or_create(&*certs).unwrap().identity(&["127.0.0.1"]).unwrap();
-    let (_old, address) = Node::start(V0_1_1, &certs, "demo");
+    let (_old, address) = ReleaseProcess::start(V0_1_1, &certs, "demo");
     let node = ClusterTransport::bind(Config::builder("demo").build().unwrap(), &identity).unwrap();
     let (to, deadline) = (&address.parse().unwrap(), CallContext::new().within(LIMIT));
     let valued = &node.with_context(&deadline.clone().with("id", "7").unwrap());
@@ -325,7 +329,7 @@ async fn a_released_node_is_found_as_a_seed() {
     let certs = Folder::new();
     let identity = DevCa::load_or_create(&*certs).unwrap().identity(&["127.0.0.1"]).unwrap();
     for old in [V0_1_0, V0_1_1, V0_1_2, V0_1_3] {
-        let (_old, address) = Node::start(old, &certs, "demo");
+        let (_old, address) = ReleaseProcess::start(old, &certs, "demo");
         let node =
             ClusterTransport::bind(Config::builder("demo").build().unwrap(), &identity).unwrap();
         let mut seeds = node.seeds([address.replace("127.0.0.1", "localhost")]).unwrap();
@@ -339,7 +343,7 @@ async fn a_released_node_is_found_as_a_seed() {
 async fn a_node_of_0_1_0_refuses_declarations_and_gets_no_gossip_topics() {
     let certs = Folder::new();
     let identity = DevCa::load_or_create(&*certs).unwrap().identity(&["127.0.0.1"]).unwrap();
-    let (old, address) = Node::start(V0_1_0, &certs, "demo");
+    let (old, address) = ReleaseProcess::start(V0_1_0, &certs, "demo");
     let node = ClusterTransport::bind(Config::builder("demo").build().unwrap(), &identity).unwrap();
     old.run(&node.address().to_string());
     let to = address.parse().unwrap();
@@ -360,7 +364,7 @@ async fn a_node_of_0_1_0_refuses_declarations_and_gets_no_gossip_topics() {
 async fn the_certificates_of_bc7c9ac_load_and_its_nodes_are_refused_by_name() {
     for (system, name) in [("demo", "node"), ("d", "added")] {
         let certs = Folder::new();
-        let (old, address) = Node::start("mixed_bc7c9ac", &certs, system);
+        let (old, address) = ReleaseProcess::start("mixed_bc7c9ac", &certs, system);
         DevCa::load(&*certs).unwrap().unwrap().write_to(&*certs, "added", &["127.0.0.1"]).unwrap();
         let pem = |name: &str| certs.join(format!("{name}.pem"));
         let files = IdentityFiles::new(pem(name), pem(&format!("{name}-key")), pem("ca"));

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 use crate::flood::flood;
 use crate::ledger::tell;
 use crate::message::{Command, Options, Reply, Report};
-use crate::setup::Node;
+use crate::setup::LedgerNode;
 
 /// Marks the lines that are meant for the test, beside those of the test harness.
 const MARK: &str = "@ ";
@@ -138,7 +138,7 @@ fn child_process() {
         .unwrap();
     let identity = identity(dir.as_ref());
     workers.block_on(async {
-        let node = Node::start(&identity, &options);
+        let node = LedgerNode::start(&identity, &options);
         let (address, incarnation) =
             (node.transport.address().to_string(), node.transport.incarnation().0);
         answer(&Reply::Up { address, incarnation });
@@ -147,7 +147,7 @@ fn child_process() {
         while let Ok(Some(line)) = lines.next_line().await {
             answer(
                 &obey(serde_json::from_str(&line).unwrap(), &node, &mut crowd, |node| {
-                    Node::start(&identity, node)
+                    LedgerNode::start(&identity, node)
                 })
                 .await,
             );
@@ -169,9 +169,9 @@ fn answer(reply: &Reply) {
 
 async fn obey(
     command: Command,
-    node: &Node,
-    crowd: &mut Vec<Node>,
-    start: impl Fn(&Options) -> Node,
+    node: &LedgerNode,
+    crowd: &mut Vec<LedgerNode>,
+    start: impl Fn(&Options) -> LedgerNode,
 ) -> Reply {
     match command {
         Command::Tell { to, numbers, bytes } => {
@@ -225,7 +225,7 @@ async fn obey(
     }
 }
 
-fn report(node: &Node) -> Report {
+fn report(node: &LedgerNode) -> Report {
     let peers = node.transport.peers();
     let mut peers_by_state = BTreeMap::new();
     for peer in &peers {

@@ -31,13 +31,13 @@ pub(crate) fn config(options: &Options) -> Config {
 }
 
 /// A node with its sink.
-pub(crate) struct Node {
+pub(crate) struct LedgerNode {
     pub(crate) transport: ClusterTransport,
     pub(crate) ledger: Arc<Ledger>,
     pub(crate) events: Events,
 }
 
-impl Node {
+impl LedgerNode {
     /// A node with the identity in `folder`.
     pub(crate) fn of(folder: &Folder, options: &Options) -> Self {
         Self::start(&identity(folder), options)

@@ -18,7 +18,7 @@ use rustls::Side;
 use rustls::quic::{ClientConnection, Suite, Version};
 
 use crate::message::Options;
-use crate::setup::{Node, config};
+use crate::setup::{LedgerNode, config};
 
 const SPOOFED: usize = 10_000;
 
@@ -169,7 +169,7 @@ async fn spoofed_first_packets_are_answered_with_three_times_their_bytes_at_most
         let counts: std::sync::MutexGuard<'_, HashMap<IpAddr, Count>> = counts.lock().unwrap();
         counts.iter().filter(|(ip, _)| is_spoofed(ip)).map(|(_, n)| n.packets).sum::<u64>()
     };
-    let honest = Node::of(&folder, &options);
+    let honest = LedgerNode::of(&folder, &options);
     let mut joined = None;
     for n in 0..SPOOFED {
         let [.., high, low] = n.to_be_bytes();

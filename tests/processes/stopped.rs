@@ -8,7 +8,7 @@ use rustix::process::Signal;
 use crate::ledger::tell;
 use crate::message::{Command, Options, Received};
 use crate::process::Process;
-use crate::setup::Node;
+use crate::setup::LedgerNode;
 
 fn options() -> Options {
     Options { idle_timeout_ms: 500, ..Options::default() }
@@ -23,7 +23,7 @@ fn whole(received: &Received, tells: u64) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_receiver_that_stood_still_goes_on_with_nothing_doubled() {
     let folder = Folder::new();
-    let mut sender = Node::of(&folder, &options());
+    let mut sender = LedgerNode::of(&folder, &options());
     let mut receiver = Process::start(&folder, &Options { takes: Some(500), ..options() }).await;
     let peer = sender.transport.peer(&receiver.address).unwrap();
     for n in 0..1_000 {
@@ -54,7 +54,7 @@ async fn a_receiver_that_stood_still_goes_on_with_nothing_doubled() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_sender_that_stood_still_in_mid_stream_goes_on_with_nothing_doubled() {
     let folder = Folder::new();
-    let mut receiver = Node::of(&folder, &Options { takes: Some(500), ..options() });
+    let mut receiver = LedgerNode::of(&folder, &Options { takes: Some(500), ..options() });
     let to = receiver.transport.address().to_string();
     let mut sender = Process::start(&folder, &options()).await;
     sender.tell(Command::Tell { to: to.clone(), numbers: 0..10_000, bytes: 1_000 }).await;

@@ -32,7 +32,7 @@ pub(crate) type Adapt = Arc<dyn Fn(ConfigBuilder) -> ConfigBuilder>;
 /// Nodes whose lives and tells are recorded, so that [`ledger`](crate::ledger) can check them.
 pub(crate) struct CheckedCluster {
     pub(crate) net: Net,
-    pub(crate) nodes: Vec<Node>,
+    pub(crate) nodes: Vec<NodeHistory>,
     pub(crate) visitors: Vec<Visitor>,
     /// Tasks that panic if something does not happen within [`PROMPT`](crate::schedule::PROMPT).
     pub(crate) promises: JoinSet<()>,
@@ -50,7 +50,7 @@ pub(crate) struct CheckedCluster {
 }
 
 /// A node's address, and all lives that it has had there.
-pub(crate) struct Node {
+pub(crate) struct NodeHistory {
     pub(crate) address: Address,
     pub(crate) life: Option<Life>,
     pub(crate) past: Vec<Life>,
@@ -58,7 +58,7 @@ pub(crate) struct Node {
     pub(crate) sinks: Arc<Mutex<Vec<Arc<Sink>>>>,
 }
 
-impl Node {
+impl NodeHistory {
     /// Returns all lives, the oldest first.
     pub(crate) fn lives(&self) -> impl Iterator<Item = &Life> {
         self.past.iter().chain(&self.life)
@@ -74,9 +74,9 @@ pub(crate) fn socket_address(n: usize) -> SocketAddr {
     SocketAddr::from(([127, 0, 0, 1], 1001 + n as u16))
 }
 
-fn nodes(addresses: impl Iterator<Item = Address>) -> Vec<Node> {
+fn nodes(addresses: impl Iterator<Item = Address>) -> Vec<NodeHistory> {
     addresses
-        .map(|address| Node { address, life: None, past: Vec::new(), sinks: Arc::default() })
+        .map(|address| NodeHistory { address, life: None, past: Vec::new(), sinks: Arc::default() })
         .collect()
 }
 
@@ -121,7 +121,7 @@ impl CheckedCluster {
 
     fn started(
         net: Net,
-        nodes: Vec<Node>,
+        nodes: Vec<NodeHistory>,
         pipe: Pipe,
         identity: Identity,
         adapt: impl Fn(ConfigBuilder) -> ConfigBuilder + 'static,
@@ -291,7 +291,7 @@ impl CheckedCluster {
 
     /// Returns how long gossip took to arrive, sorted. Lost gossip is left out.
     pub(crate) fn gossip_delays(&self) -> Vec<Duration> {
-        let lives = self.nodes.iter().flat_map(Node::lives);
+        let lives = self.nodes.iter().flat_map(NodeHistory::lives);
         let mut delays: Vec<_> = lives.flat_map(|life| life.ears.delays()).collect();
         delays.sort();
         delays

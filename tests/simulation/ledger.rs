@@ -16,7 +16,7 @@ use std::time::Duration;
 use cluster_quic::{Incarnation, LaneStats, LostReason, PairStats, PeerStats, RemoteTellRef};
 use kit::seeds::simulate;
 
-use crate::cluster::{CheckedCluster, Net, Node};
+use crate::cluster::{CheckedCluster, Net, NodeHistory};
 use crate::life::{Life, name};
 use crate::sink::Record;
 
@@ -24,7 +24,7 @@ pub(crate) const REASONS: [LostReason; 4] =
     [LostReason::Expired, LostReason::PeerRestarted, LostReason::ShutDown, LostReason::Quarantined];
 
 /// Returns how many tells of one life have arrived at a node, in all of that node's lives.
-fn arrived(life: &Life, receiver: &Node) -> u64 {
+fn arrived(life: &Life, receiver: &NodeHistory) -> u64 {
     let from = life.number as u64;
     receiver.lives().map(|there| there.sink.count(from, life.incarnation)).sum()
 }
@@ -239,7 +239,7 @@ impl CheckedCluster {
             }
             self.nodes[n].life = Some(life);
         }
-        for life in self.nodes.iter().flat_map(Node::lives) {
+        for life in self.nodes.iter().flat_map(NodeHistory::lives) {
             life.sink.clear();
             life.ears.clear();
             life.letters.clear();
@@ -313,7 +313,7 @@ impl CheckedCluster {
 
     /// Returns how many tells all nodes together have reported lost for this reason.
     pub(crate) fn lost(&self, reason: LostReason) -> u64 {
-        let lives = self.nodes.iter().flat_map(Node::lives);
+        let lives = self.nodes.iter().flat_map(NodeHistory::lives);
         let of = |life: &Life| {
             let others = (0..self.size()).filter(|to| *to != life.number);
             others.map(|to| life.stats(to).tells().lost(reason).frames).sum::<u64>()
@@ -323,13 +323,13 @@ impl CheckedCluster {
 
     /// Returns how many tells have arrived at all nodes together.
     pub(crate) fn delivered(&self) -> u64 {
-        self.nodes.iter().flat_map(Node::lives).map(|life| life.sink.total()).sum()
+        self.nodes.iter().flat_map(NodeHistory::lives).map(|life| life.sink.total()).sum()
     }
 
     /// Asserts that every accepted tell was acknowledged and none was lost. Returns their number.
     pub(crate) fn all_acknowledged(&self) -> u64 {
         let mut all = 0;
-        for life in self.nodes.iter().flat_map(Node::lives) {
+        for life in self.nodes.iter().flat_map(NodeHistory::lives) {
             for to in (0..self.size()).filter(|to| *to != life.number) {
                 let tells = life.stats(to).tells();
                 assert_eq!(tells.lost_in_all().frames, 0, "{} -> {to}: {tells:?}", life.number);

@@ -19,7 +19,7 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::cluster::{Node, found, leader};
+use crate::cluster::{RaftNode, found, leader};
 use crate::noted::{Noted, Sent};
 use crate::store::{Log, State};
 
@@ -51,7 +51,7 @@ pub(super) struct MixedCluster {
     world: Simulation,
     identity: Identity,
     /// The first node is the leader.
-    nodes: Vec<Node>,
+    nodes: Vec<RaftNode>,
     uplinks: [PipeId; 3],
     /// The rate of each uplink, in bytes per second.
     pub(super) rate: f64,
@@ -77,7 +77,7 @@ impl MixedCluster {
             let noted =
                 Noted { network: RaftTransport::new(&node), to: 0, sent: Arc::clone(&raft) };
             let (log, state) = (Log::default(), State::default());
-            nodes.push(Node::with(id.into(), node, noted, config.clone(), log, state).await);
+            nodes.push(RaftNode::with(id.into(), node, noted, config.clone(), log, state).await);
         }
         let cluster =
             Self { load: Mutex::default(), world, identity, nodes, uplinks, rate, arrivals, raft };

@@ -11,30 +11,30 @@ use openraft_0_10::{BasicNode, RaftNetworkV2, Vote};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 
-use super::{Data, Node, RTT, client, option, uplink};
+use super::{Data, RTT, Raft010Node, client, option, uplink};
 use crate::uplinks::Uplinks;
 
 /// Returns the leader, a follower, and the transport of a third voter that has not started.
-async fn two_of_three(world: &Uplinks) -> (Node, Node, ClusterTransport) {
+async fn two_of_three(world: &Uplinks) -> (Raft010Node, Raft010Node, ClusterTransport) {
     let transports = [1, 2, 3].map(|id| world.node(id, uplink()));
     let members: BTreeMap<u64, _> =
         (1..).zip(transports.iter().map(|node| BasicNode::new(node.address()))).collect();
     let [one, two, three] = transports;
-    let (one, two) = (Node::start(1, one).await, Node::start(2, two).await);
+    let (one, two) = (Raft010Node::start(1, one).await, Raft010Node::start(2, two).await);
     one.raft.initialize(members).await.unwrap();
     one.until("a first commit", |now| now.last_applied.is_some()).await;
     (one, two, three)
 }
 
-async fn three(world: &Uplinks) -> [Node; 3] {
+async fn three(world: &Uplinks) -> [Raft010Node; 3] {
     let (one, two, three) = two_of_three(world).await;
-    let three = Node::start(3, three).await;
+    let three = Raft010Node::start(3, three).await;
     replicate(&one, "first", &three).await;
     [one, two, three]
 }
 
 /// Writes at the leader, and checks that the follower reaches the same state.
-async fn replicate(leader: &Node, text: &str, follower: &Node) {
+async fn replicate(leader: &Raft010Node, text: &str, follower: &Raft010Node) {
     leader.until("a quorum", |now| now.last_quorum_acked.is_some()).await;
     let written = leader.raft.client_write(text.to_owned()).await.unwrap().log_id;
     follower.until("the entry", |now| now.last_applied >= Some(written)).await;
@@ -80,7 +80,7 @@ async fn a_large_snapshot_causes_no_election() {
     let world = Uplinks::new();
     let (leader, follower, late) = two_of_three(&world).await;
     // It must know that it is a voter, or it would never start an election.
-    let late = Node::start(3, late).await;
+    let late = Raft010Node::start(3, late).await;
     replicate(&leader, "first", &late).await;
     late.raft.runtime_config().elect(false);
     stop_serving(&late.transport, "", &late.raft);

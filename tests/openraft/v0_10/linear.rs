@@ -6,10 +6,10 @@ use std::time::Duration;
 use cluster_quic::{Address, ClusterTransport};
 use openraft_0_10::{BasicNode, ReadPolicy, ServerState};
 
-use super::{Node, Store};
+use super::{Raft010Node, Store};
 use crate::linear::{Replica, Value, check_random_schedules};
 
-impl Replica for Node {
+impl Replica for Raft010Node {
     type Log = Store;
 
     async fn start(id: u64, transport: ClusterTransport, log: Store) -> Self {
@@ -49,5 +49,5 @@ impl Replica for Node {
 
 #[tokio::test(start_paused = true)]
 async fn the_store_is_linearizable_in_random_schedules() {
-    check_random_schedules::<Node>().await;
+    check_random_schedules::<Raft010Node>().await;
 }

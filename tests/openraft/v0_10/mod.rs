@@ -32,13 +32,13 @@ async fn client(from: &ClusterTransport, id: u64, to: &ClusterTransport) -> Raft
     RaftTransport::<Types, Data>::new(from).new_client(id, &BasicNode::new(to.address())).await
 }
 
-struct Node {
+struct Raft010Node {
     transport: ClusterTransport,
     raft: Raft<Types, Store>,
     store: Store,
 }
 
-impl Node {
+impl Raft010Node {
     /// Uses openraft's default timeouts. Pre-votes are off, because they would hide missed heartbeats.
     async fn start(id: u64, transport: ClusterTransport) -> Self {
         let store = Store::default();

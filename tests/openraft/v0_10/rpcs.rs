@@ -12,13 +12,14 @@ use openraft_0_10::testing::log_id;
 use openraft_0_10::type_config::alias::EntryOf;
 use openraft_0_10::{BasicNode, RaftNetworkFactory, RaftNetworkV2, Snapshot, Vote};
 
-use super::{Data, Node, Types, client, option, uplink};
+use super::{Data, Raft010Node, Types, client, option, uplink};
 use crate::uplinks::Uplinks;
 
 type Client = RaftPeer<Types, Data>;
 
-async fn pair(world: &Uplinks) -> (ClusterTransport, Client, Node) {
-    let (from, to) = (world.node(1, uplink()), Node::start(2, world.node(2, uplink())).await);
+async fn pair(world: &Uplinks) -> (ClusterTransport, Client, Raft010Node) {
+    let (from, to) =
+        (world.node(1, uplink()), Raft010Node::start(2, world.node(2, uplink())).await);
     let client = client(&from, 2, &to.transport).await;
     (from, client, to)
 }
@@ -137,8 +138,8 @@ async fn versions_refuse_each_other_and_say_why() {
     use openraft::network::{RPCOption, RaftNetwork as _, RaftNetworkFactory as _};
 
     let world = Uplinks::new();
-    let old = crate::cluster::Node::start(1, world.node(1, uplink())).await;
-    let new = Node::start(2, world.node(2, uplink())).await;
+    let old = crate::cluster::RaftNode::start(1, world.node(1, uplink())).await;
+    let new = Raft010Node::start(2, world.node(2, uplink())).await;
     let mut to_old = client(&new.transport, 1, &old.transport).await;
     let reason = "another version of openraft";
     assert_unreachable(to_old.vote(vote(1), option()).await, reason);
