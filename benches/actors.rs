@@ -16,12 +16,14 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use anyhow::Result;
 use atomr_core::actor::{Actor, ActorRef, ActorSystem, Context, Props};
 use atomr_core::prelude::async_trait;
 use atomr_remote::{RemoteSettings, RemoteSystem};
 use cluster_quic::atomr::RemoteActors;
 use cluster_quic::{ClusterTransport, Config, DevCa, Identity};
-use kit::bench::report;
+use harness::report::{Report, Table, median};
+use harness::{Options, interleave};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
@@ -29,8 +31,6 @@ use tokio::time::timeout;
 const ROUNDS: usize = 7;
 const NUMBERS: u64 = 200_000;
 const SILENCE: Duration = Duration::from_secs(2);
-
-type Result<T> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 #[derive(Serialize, Deserialize)]
 enum Message {
@@ -61,7 +61,7 @@ impl Actor for Worker {
 }
 
 /// A node with one [`Worker`].
-struct Node {
+struct WorkerNode {
     /// The worker's path.
     path: String,
     select: Select,
@@ -80,7 +80,7 @@ fn worker(
     Ok((system.actor_of(Props::create(new), "worker")?, got))
 }
 
-async fn over_quic(identity: &Identity) -> Result<Node> {
+async fn over_quic(identity: &Identity) -> Result<WorkerNode> {
     let transport = ClusterTransport::bind(Config::builder("bench").build()?, identity)?;
     let system = ActorSystem::create("bench", Default::default()).await?;
     let remote = RemoteActors::new(&system, &transport);
@@ -90,10 +90,10 @@ async fn over_quic(identity: &Identity) -> Result<Node> {
     remote.expose_actor(worker);
     transport.on_tell_sink(&remote)?;
     let path = format!("{}/user/worker", transport.address());
-    Ok(Node { path, select, got, _transport: Some(transport) })
+    Ok(WorkerNode { path, select, got, _transport: Some(transport) })
 }
 
-async fn over_tcp() -> Result<Node> {
+async fn over_tcp() -> Result<WorkerNode> {
     let system = ActorSystem::create("bench", Default::default()).await?;
     let settings = RemoteSettings::default();
     let remote = RemoteSystem::start(system.clone(), "127.0.0.1:0".parse()?, settings).await?;
@@ -104,67 +104,70 @@ async fn over_tcp() -> Result<Node> {
     let (worker, got) = worker(&system, &select)?;
     remote.expose_actor(worker);
     let path = format!("{}/user/worker", remote.local_address);
-    Ok(Node { path, select, got, _transport: None })
+    Ok(WorkerNode { path, select, got, _transport: None })
 }
 
-#[derive(Default)]
-struct Figures {
-    first_responses: Vec<Duration>,
-    rates: Vec<f64>,
+struct Round {
+    first_response: Duration,
+    rate: f64,
     out_of_order: u64,
     lost: u64,
 }
 
-impl Figures {
-    async fn measure(&mut self, mut a: Node, mut b: Node) -> Result<()> {
-        let worker = (a.select)(&b.path);
-        let begun = Instant::now();
-        worker.tell(Message::Question(a.path.clone()));
-        timeout(Duration::from_secs(20), a.got.recv()).await?;
-        self.first_responses.push(begun.elapsed());
+async fn round(mut a: WorkerNode, mut b: WorkerNode) -> Result<Round> {
+    let worker = (a.select)(&b.path);
+    let begun = Instant::now();
+    worker.tell(Message::Question(a.path.clone()));
+    timeout(Duration::from_secs(20), a.got.recv()).await?;
+    let first_response = begun.elapsed();
 
-        let begun = Instant::now();
-        let sending = tokio::spawn(async move {
-            (0..NUMBERS).for_each(|number| worker.tell(Message::Number(number)));
-        });
-        let (mut arrived, mut next, mut last) = (0, 0, begun);
-        while arrived < NUMBERS
-            && let Ok(Some(message)) = timeout(SILENCE, b.got.recv()).await
-        {
-            let Message::Number(number) = message else { continue };
-            (arrived, last) = (arrived + 1, Instant::now());
-            self.out_of_order += u64::from(number < next);
-            next = next.max(number + 1);
-        }
-        sending.await?;
-        self.rates.push(arrived as f64 / (last - begun).as_secs_f64());
-        self.lost += NUMBERS - arrived;
-        Ok(())
+    let begun = Instant::now();
+    let sending = tokio::spawn(async move {
+        (0..NUMBERS).for_each(|number| worker.tell(Message::Number(number)));
+    });
+    let (mut arrived, mut next, mut out_of_order, mut last) = (0, 0, 0, begun);
+    while arrived < NUMBERS
+        && let Ok(Some(message)) = timeout(SILENCE, b.got.recv()).await
+    {
+        let Message::Number(number) = message else { continue };
+        (arrived, last) = (arrived + 1, Instant::now());
+        out_of_order += u64::from(number < next);
+        next = next.max(number + 1);
     }
-
-    fn row(self, name: &str) -> [String; 5] {
-        let first = self.first_responses.iter().map(Duration::as_secs_f64).collect();
-        let all = NUMBERS as f64 * ROUNDS as f64;
-        let percent = |messages: u64| format!("{:.1} %", messages as f64 / all * 100.0);
-        [
-            name.into(),
-            format!("{:.1} ms", report::median(first) * 1e3),
-            format!("{:.0} /s", report::median(self.rates.clone())),
-            percent(self.out_of_order),
-            percent(self.lost),
-        ]
-    }
+    sending.await?;
+    let rate = arrived as f64 / (last - begun).as_secs_f64();
+    Ok(Round { first_response, rate, out_of_order, lost: NUMBERS - arrived })
 }
 
-#[tokio::main]
-async fn main() -> Result<()> {
-    let identity = DevCa::new("bench")?.identity(&["127.0.0.1"])?;
-    let (mut quic, mut tcp) = (Figures::default(), Figures::default());
-    for _ in 0..ROUNDS {
-        quic.measure(over_quic(&identity).await?, over_quic(&identity).await?).await?;
-        tcp.measure(over_tcp().await?, over_tcp().await?).await?;
-    }
-    let table = report::Table::new(["", "first response", "rate", "out of order", "lost"]);
-    println!("{}", table.row(quic.row("this library")).row(tcp.row("atomr-remote over TCP")));
-    Ok(())
+fn row(name: &str, rounds: &[Round]) -> [String; 5] {
+    let first = rounds.iter().map(|round| round.first_response.as_secs_f64()).collect();
+    let all = NUMBERS as f64 * rounds.len() as f64;
+    let percent = |messages: u64| format!("{:.1} %", messages as f64 / all * 100.0);
+    [
+        name.into(),
+        format!("{:.1} ms", median(first) * 1e3),
+        format!("{:.0} /s", median(rounds.iter().map(|round| round.rate).collect())),
+        percent(rounds.iter().map(|round| round.out_of_order).sum()),
+        percent(rounds.iter().map(|round| round.lost).sum()),
+    ]
+}
+
+fn main() -> Result<()> {
+    const OURS: &str = "cluster-quic";
+    let options = Options::parse("usage: cargo bench --bench actors -- [OPTION]... [quic | tcp]");
+    harness::run(&options, Report::new("actors", "Typed atomr actors"), |report| {
+        let identity = DevCa::new("bench")?.identity(&["127.0.0.1"])?;
+        let runtime = tokio::runtime::Runtime::new()?;
+        let mut names = vec![OURS, "atomr-remote/tcp"];
+        names.retain(|name| options.selects(name));
+        let rounds = interleave("actors", options.rounds(ROUNDS), &names, |&name| {
+            let node =
+                async || if name == OURS { over_quic(&identity).await } else { over_tcp().await };
+            runtime.block_on(async { round(node().await?, node().await?).await })
+        })?;
+        let table = Table::new(["", "first response", "rate", "out of order", "lost"]);
+        let rows = names.iter().zip(rounds).map(|(name, rounds)| row(name, &rounds));
+        report.table("One actor sends to another", "", table.rows(rows));
+        Ok(())
+    })
 }

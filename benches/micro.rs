@@ -3,6 +3,7 @@
 //! ```text
 //! cargo bench --bench micro                 all, about a minute
 //! cargo bench --bench micro -- queue        those whose name contains it
+//! cargo bench --bench micro --features cluster-quic-benches/metrics -- report
 //! ```
 
 use std::collections::BTreeMap;
@@ -193,6 +194,7 @@ fn spans(c: &mut Criterion) {
 }
 
 /// A report about 32 peers with 8 lanes in use to and from each, into Prometheus' recorder.
+#[cfg(feature = "metrics")]
 fn report(c: &mut Criterion) {
     use cluster_quic::metrics::{Options, Reporter};
     use cluster_quic::{ClusterTransport, Config, InProcessNetwork, RecordingSink, gossip_inbox};
@@ -241,6 +243,9 @@ fn report(c: &mut Criterion) {
     }
     group.finish();
 }
+
+#[cfg(not(feature = "metrics"))]
+fn report(_: &mut Criterion) {}
 
 criterion_group! {
     name = micro;

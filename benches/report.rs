@@ -1,7 +1,7 @@
 //! What the benchmarks share to report: its pure functions.
 
-use kit::bench::report::chart::{self, decimate};
-use kit::bench::report::{
+use harness::report::chart::{self, decimate};
+use harness::report::{
     Axis, Bar, Bars, Figure, Plot, Report, Series, Table, Unit, escape, grouped, json, median,
     percentile,
 };

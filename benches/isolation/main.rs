@@ -3,8 +3,8 @@
 //! ```text
 //! cargo bench --bench isolation                  everything, about half an hour
 //! cargo bench --bench isolation -- --quick       shorter runs
-//! cargo bench --bench isolation -- 40ms cubic    cases whose name contains all of these
-//! cargo bench --bench isolation -- loopback      real sockets alone; Mbit and Gbit are the simulated links
+//! cargo bench --bench isolation -- 40ms cubic    cases whose name has all of these words
+//! cargo bench --bench isolation -- loopback      real sockets alone; or `simulated`
 //! cargo bench --bench isolation -- --sweep 300   random links, and the worst of them
 //! ```
 //!
@@ -15,41 +15,40 @@
 //! `bench/isolation.json` in cargo's target directory, and with pictures to `bench/isolation.html`.
 
 mod loopback;
-mod options;
 mod probe;
 mod simulated;
 
-use std::process::ExitCode;
+use anyhow::Result;
+use harness::Options;
+use harness::report::Report;
 
-use kit::bench::report::Report;
-use kit::bench::{Error, exit_code};
+const USAGE: &str = "\
+usage: cargo bench --bench isolation -- [OPTION]... [--trace FILE]... [WORD]...
+       cargo bench --bench isolation -- --sweep COUNT [--seed FIRST]
 
-use options::Options;
+  --trace  also a link whose capacity was measured: a time in milliseconds per 1500 bytes and line
+  --sweep  random links from so many seeds, a few seconds each; prints the worst
+  --seed   the first of these seeds; 1 by default
 
-fn main() -> ExitCode {
-    let options = Options::parse();
-    let result = run(&options).map(|reached| {
-        if !reached && !options.quick {
-            eprintln!("isolation: a target was missed");
+Words that select cases: loopback, simulated, 100Mbit, 40ms, low-delay, cubic, two, and so on.
+In quick runs the startup weighs more, so the targets of simulated links are not judged.";
+
+fn main() -> Result<()> {
+    let (mut traces, mut sweep, mut seed) = (Vec::new(), None::<u32>, 1_u32);
+    let options = Options::parse_with(USAGE, |flag| {
+        match flag.name {
+            "--trace" => traces.push(flag.value("a file", |_| true)?),
+            "--sweep" => sweep = Some(flag.value("a number", |_| true)?),
+            "--seed" => seed = flag.value("a number", |_| true)?,
+            _ => return Err(flag.unknown()),
         }
+        Ok(())
     });
-    exit_code("isolation", result)
-}
-
-/// Whether all targets were reached.
-fn run(options: &Options) -> Result<bool, Error> {
-    if let Some(count) = options.sweep {
-        let first = u64::from(options.seed.unwrap_or(1));
-        return simulated::sweep::sweep(first..first + u64::from(count)).map(|()| true);
+    if let Some(count) = sweep {
+        return simulated::sweep::sweep(u64::from(seed)..u64::from(seed) + u64::from(count));
     }
-    let mut report = Report::new("isolation", "Gossip beside tells");
-    let loopback = loopback::measure(options, &mut report)?;
-    let simulated = simulated::measure(options, &mut report)?;
-    let reached: Vec<_> = [loopback, simulated].into_iter().flatten().collect();
-    if reached.is_empty() {
-        return Err("no case has such a name".into());
-    }
-    let written = report.write()?;
-    println!("\nwritten to {}\n       and {}", written.json.display(), written.html.display());
-    Ok(reached.into_iter().all(|reached| reached))
+    harness::run(&options, Report::new("isolation", "Gossip beside tells"), |report| {
+        loopback::measure(&options, report)?;
+        simulated::measure(&options, &traces, report)
+    })
 }

@@ -4,14 +4,14 @@
 
 use std::sync::Arc;
 
-use atomr_cluster::{GossipPdu, InProcessClusterTransport, InProcessRegistry, RemoteMessageSink};
+use anyhow::{Result, ensure};
+use atomr_cluster::{InProcessClusterTransport, InProcessRegistry, RemoteMessageSink};
 use atomr_core::actor::Address;
-use kit::bench::TcpNode;
-use kit::bench::counter::{Counter, Load, Sending, target_path};
+use harness::{Load, MANIFEST, Sending, Subject, TcpNode, target_path};
 use tokio::sync::mpsc;
 
-use crate::Error;
-use crate::measure::Subject;
+use crate::counter::Counter;
+use crate::measure::Pair;
 
 struct CountingSink(Arc<Counter>);
 
@@ -35,103 +35,45 @@ fn payload(sequence: u64, len: usize) -> Vec<u8> {
     payload
 }
 
-/// Sends all of `load`, a window ahead of what has arrived. `send` gets the target's number too.
-async fn paced(counter: &Counter, load: Load, send: impl Fn(usize, String, Vec<u8>)) {
-    let paths: Vec<_> = (0..load.targets).map(target_path).collect();
-    for sent in 0..load.tells {
-        counter.keep_window(sent, window(load.payload), load.targets).await;
-        let (sequence, target) = (sent / paths.len() as u64, sent as usize % paths.len());
-        send(target, paths[target].clone(), payload(sequence, load.payload));
-    }
-}
-
-fn sink(counter: &Arc<Counter>) -> Arc<dyn RemoteMessageSink> {
-    Arc::new(CountingSink(Arc::clone(counter)))
-}
-
-/// One node that sends, and those that it sends to: target `i` is at node `i % nodes`.
-pub(crate) struct Tcp {
-    from: TcpNode,
-    to: Vec<Address>,
+/// Sends a window ahead of what has arrived.
+struct Windowed<F> {
+    /// Takes a target path and a payload.
+    send: F,
     counter: Arc<Counter>,
-    _to: Vec<(TcpNode, mpsc::UnboundedReceiver<GossipPdu>)>,
 }
 
-impl Tcp {
-    pub(crate) async fn new(peers: usize) -> Result<Self, Error> {
-        let counter = Arc::new(Counter::new());
-        let from = TcpNode::new();
-        let (mut to, mut nodes) = (Vec::new(), Vec::new());
-        for _ in 0..peers {
-            let node = TcpNode::new();
-            let (address, gossip) = node.listen(sink(&counter)).await?;
-            to.push(address);
-            nodes.push((node, gossip));
-        }
-        let tcp = Self { from, to, counter, _to: nodes };
-        // One to each: tells that are sent before there is a connection open one each, and get lost.
-        let load = Load { tells: peers as u64, targets: peers, ..Load::simple(1, 64) };
-        let begun = tcp.counter.begin(load);
-        for n in 0..peers {
-            tcp.tell(n, target_path(n), payload(0, load.payload));
-        }
-        match tcp.counter.end(load, begun).await.lost {
-            0 => Ok(tcp),
-            lost => Err(format!("TCP: {lost} of {peers} first tells did not come").into()),
-        }
-    }
-
-    fn tell(&self, target: usize, path: String, payload: Vec<u8>) {
-        self.from.tell(&self.to[target % self.to.len()], path, payload);
-    }
-}
-
-impl Subject for Tcp {
-    fn send(self: Arc<Self>, load: Load) -> Sending {
+impl<F: Fn(String, Vec<u8>) + Send + 'static> Subject for Windowed<F> {
+    fn send_tells(&mut self, load: Load) -> Sending<'_> {
         Box::pin(async move {
-            paced(&self.counter, load, |target, path, payload| self.tell(target, path, payload))
-                .await;
+            let path = target_path(0);
+            for (sent, stamp) in (0..).zip(load.stamps()) {
+                self.counter.keep_window(sent, window(load.payload), load.targets).await;
+                (self.send)(path.clone(), payload(stamp, load.payload));
+            }
             Ok(())
         })
     }
-
-    fn counter(&self) -> &Counter {
-        &self.counter
-    }
 }
 
-pub(crate) struct InProcess {
-    from: InProcessClusterTransport,
-    to: Address,
-    counter: Arc<Counter>,
-    _to: InProcessClusterTransport,
-    _gossip: mpsc::UnboundedReceiver<GossipPdu>,
+pub(crate) async fn tcp() -> Result<Pair> {
+    let (from, to, counter) = (TcpNode::new(), TcpNode::new(), Arc::new(Counter::new()));
+    let (address, gossip) = to.listen(Arc::new(CountingSink(Arc::clone(&counter)))).await?;
+    let send = move |path, payload| from.tell(&address, path, payload);
+    let pair = Pair::new(Windowed { send, counter: Arc::clone(&counter) }, counter, (to, gossip));
+    // One tell first: tells that are sent before there is a connection open one each, and get lost.
+    let first = pair.clone().round(Load { tells: 1, payload: 64, targets: 1, sender: 0 }).await?;
+    ensure!(first.lost == 0, "TCP: the first tell did not come");
+    Ok(pair)
 }
 
-impl InProcess {
-    pub(crate) fn new() -> Self {
-        let counter = Arc::new(Counter::new());
-        let registry = InProcessRegistry::new();
-        let node = |name| InProcessClusterTransport::new(Address::local(name), registry.clone());
-        let (from, to) = (node("a"), node("b"));
-        let (gossip, received) = mpsc::unbounded_channel();
-        to.start(gossip, sink(&counter));
-        Self { from, to: to.self_address().clone(), counter, _to: to, _gossip: received }
-    }
-}
-
-impl Subject for InProcess {
-    fn send(self: Arc<Self>, load: Load) -> Sending {
-        Box::pin(async move {
-            paced(&self.counter, load, |_, path, payload| {
-                self.from.send_remote(&self.to, path, "bench".into(), payload, None);
-            })
-            .await;
-            Ok(())
-        })
-    }
-
-    fn counter(&self) -> &Counter {
-        &self.counter
-    }
+pub(crate) fn in_process() -> Pair {
+    let (registry, counter) = (InProcessRegistry::new(), Arc::new(Counter::new()));
+    let node = |name| InProcessClusterTransport::new(Address::local(name), registry.clone());
+    let (from, to) = (node("a"), node("b"));
+    let (inbox, gossip) = mpsc::unbounded_channel();
+    to.start(inbox, Arc::new(CountingSink(Arc::clone(&counter))));
+    let address = to.self_address().clone();
+    let send =
+        move |path, payload| from.send_remote(&address, path, MANIFEST.into(), payload, None);
+    Pair::new(Windowed { send, counter: Arc::clone(&counter) }, counter, (to, gossip))
 }

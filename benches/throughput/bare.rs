@@ -3,47 +3,32 @@
 
 use std::sync::Arc;
 
+use anyhow::{Context, Result};
 use bytes::{Bytes, BytesMut};
 use cluster_quic::{Config, Congestion, DevCa, RemoteTellRef, bench_support};
-use kit::bench::counter::{Counter, Load, Sending, target_path};
+use harness::{Load, Sending, Subject, target_path, tell};
 use quinn::{Connection, Endpoint, RecvStream, SendStream, TokioRuntime, VarInt};
 use serde::{Deserialize, Serialize};
-use tokio::sync::Mutex;
 
-use crate::Error;
-use crate::measure::{SET_UP, Subject, within};
+use crate::counter::Counter;
+use crate::measure::{Pair, SET_UP, within};
 use crate::ours::identity;
 
 const CHUNK: usize = 64 * 1024;
-pub(crate) const PREFIX: usize = 4;
+const PREFIX: usize = 4;
 
 /// As on the wire: bincode's encoding of a `ClusterFrame`, borrowed.
 #[derive(Serialize, Deserialize)]
-pub(crate) enum Frame<'a> {
+enum Frame<'a> {
     Gossip(()),
     #[serde(borrow)]
     RemoteTell(RemoteTellRef<'a>),
 }
 
-pub(crate) struct Bare {
-    stream: Mutex<SendStream>,
-    counter: Arc<Counter>,
-    _ends: Ends,
-}
-
-pub(crate) type Ends = [(Endpoint, Connection); 2];
-
-/// A connection between two endpoints: the dialling side, then the other.
-pub(crate) async fn connect(ca: &DevCa) -> Result<Ends, Error> {
-    let (from, to) = (endpoint(ca)?, endpoint(ca)?);
-    let [dialled, accepted] = between(&from, &to).await?;
-    Ok([(from, dialled), (to, accepted)])
-}
-
 /// A connection's two sides.
-pub(crate) async fn between(from: &Endpoint, to: &Endpoint) -> Result<[Connection; 2], Error> {
+pub(crate) async fn between(from: &Endpoint, to: &Endpoint) -> Result<[Connection; 2]> {
     let dialled = from.connect(to.local_addr()?, "127.0.0.1")?;
-    let accepted = async { Ok::<_, Error>(to.accept().await.ok_or("closed")?.await?) };
+    let accepted = async { anyhow::Ok(to.accept().await.context("closed")?.await?) };
     let both = async { tokio::join!(dialled, accepted) };
     let (dialled, accepted) = within(SET_UP, "a bare connection", both).await?;
     let accepted = accepted?;
@@ -52,52 +37,39 @@ pub(crate) async fn between(from: &Endpoint, to: &Endpoint) -> Result<[Connectio
     Ok([dialled?, accepted])
 }
 
-impl Bare {
-    pub(crate) async fn new(ca: &DevCa) -> Result<Self, Error> {
-        let ends = connect(ca).await?;
-        let [(_, dialled), (_, accepted)] = &ends;
-        let counter = Arc::new(Counter::new());
-        let stream = within(SET_UP, "a bare stream", dialled.open_uni()).await??;
-        let (receiving, count) = (accepted.clone(), Arc::clone(&counter));
-        tokio::spawn(async move {
-            // Ends with the connection; an earlier end shows as tells that never come.
-            let _ = receive(&receiving, &count).await;
-        });
-        Ok(Self { stream: Mutex::new(stream), counter, _ends: ends })
-    }
-
-    async fn send_all(&self, load: Load) -> Result<(), Error> {
-        let mut stream = self.stream.lock().await;
-        let target_path = target_path(0);
-        let mut payload = vec![0x5a; load.payload];
-        let mut chunk = BytesMut::with_capacity(CHUNK);
-        let room = PREFIX + load.payload + 64;
-        for sequence in 0..load.tells {
-            if !chunk.is_empty() && chunk.len() + room > CHUNK {
-                stream.write_chunk(chunk.freeze()).await?;
-                chunk = BytesMut::with_capacity(CHUNK.max(room));
-            }
-            payload[..8].copy_from_slice(&sequence.to_le_bytes());
-            let tell = RemoteTellRef {
-                target_path: &target_path,
-                manifest: "bench",
-                payload: &payload,
-                sender_path: None,
-            };
-            encode(&Frame::RemoteTell(tell), &mut chunk)?;
-        }
-        stream.write_chunk(chunk.freeze()).await?;
-        Ok(())
-    }
+pub(crate) async fn pair(ca: &DevCa) -> Result<Pair> {
+    let (from, to) = (endpoint(ca)?, endpoint(ca)?);
+    let [dialled, accepted] = between(&from, &to).await?;
+    let counter = Arc::new(Counter::new());
+    let stream = within(SET_UP, "a bare stream", dialled.open_uni()).await??;
+    let (receiving, count) = (accepted.clone(), Arc::clone(&counter));
+    tokio::spawn(async move {
+        // Ends with the connection; an earlier end shows as tells that never come.
+        let _ = receive(&receiving, &count).await;
+    });
+    Ok(Pair::new(Bare(stream), counter, [(from, dialled), (to, accepted)]))
 }
 
-impl Subject for Bare {
-    fn send(self: Arc<Self>, load: Load) -> Sending {
-        Box::pin(async move { self.send_all(load).await })
-    }
+struct Bare(SendStream);
 
-    fn counter(&self) -> &Counter {
-        &self.counter
+impl Subject for Bare {
+    fn send_tells(&mut self, load: Load) -> Sending<'_> {
+        Box::pin(async move {
+            let target_path = target_path(0);
+            let mut payload = vec![0x5a; load.payload];
+            let mut chunk = BytesMut::with_capacity(CHUNK);
+            let room = PREFIX + load.payload + 64;
+            for sequence in load.stamps() {
+                if !chunk.is_empty() && chunk.len() + room > CHUNK {
+                    self.0.write_chunk(chunk.freeze()).await?;
+                    chunk = BytesMut::with_capacity(CHUNK.max(room));
+                }
+                payload[..8].copy_from_slice(&sequence.to_le_bytes());
+                encode(&Frame::RemoteTell(tell(&target_path, &payload)), &mut chunk)?;
+            }
+            self.0.write_chunk(chunk.freeze()).await?;
+            Ok(())
+        })
     }
 }
 
@@ -111,7 +83,7 @@ impl bincode::enc::write::Writer for Appender<'_> {
     }
 }
 
-pub(crate) fn encode(frame: &Frame<'_>, chunk: &mut BytesMut) -> Result<(), Error> {
+fn encode(frame: &Frame<'_>, chunk: &mut BytesMut) -> Result<()> {
     let start = chunk.len();
     chunk.extend_from_slice(&[0; PREFIX]);
     bincode::serde::encode_into_writer(frame, Appender(chunk), bincode::config::standard())?;
@@ -120,7 +92,7 @@ pub(crate) fn encode(frame: &Frame<'_>, chunk: &mut BytesMut) -> Result<(), Erro
     Ok(())
 }
 
-async fn receive(connection: &Connection, counter: &Counter) -> Result<(), Error> {
+async fn receive(connection: &Connection, counter: &Counter) -> Result<()> {
     let mut stream: RecvStream = connection.accept_uni().await?;
     let mut chunks: [Bytes; 32] = Default::default();
     // The beginning of a frame whose end is in a later chunk.
@@ -158,7 +130,7 @@ fn whole(bytes: &[u8]) -> usize {
     prefix.map_or(usize::MAX, |prefix| PREFIX + u32::from_be_bytes(*prefix) as usize)
 }
 
-fn count(frame: &[u8], counter: &Counter) -> Result<(), Error> {
+fn count(frame: &[u8], counter: &Counter) -> Result<()> {
     if let Frame::RemoteTell(tell) = decode(&frame[PREFIX..])? {
         counter.record(tell.target_path, tell.payload);
     }
@@ -166,14 +138,14 @@ fn count(frame: &[u8], counter: &Counter) -> Result<(), Error> {
 }
 
 /// A frame without its prefix.
-pub(crate) fn decode(frame: &[u8]) -> Result<Frame<'_>, Error> {
+fn decode(frame: &[u8]) -> Result<Frame<'_>> {
     let config = bincode::config::standard().with_limit::<{ 32 << 20 }>();
     Ok(bincode::serde::borrow_decode_from_slice(frame, config)?.0)
 }
 
 /// A node's socket, certificate and settings, whatever they are now, but for the congestion controller:
 /// Cubic, quinn's own.
-pub(crate) fn endpoint(ca: &DevCa) -> Result<Endpoint, Error> {
+pub(crate) fn endpoint(ca: &DevCa) -> Result<Endpoint> {
     let config = Config::builder("bare").congestion(Congestion::Cubic).build()?;
     let socket = bench_support::open_socket(&config)?;
     let port = socket.local_addr()?.port();

@@ -17,18 +17,18 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use anyhow::{Context, Result, bail};
 use cluster_quic::{
     Address, ClusterTransport, DevCa, Identity, Peer, RemoteMessageSink, RemoteTellRef,
     gossip_inbox,
 };
+use harness::report::{Figure, Report, Table, Target, judged, progress};
 use kit::process;
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::measure::{SET_UP, within};
-use crate::options::Options;
-use crate::report::{Figure, Report, progress};
-use crate::{Error, bare, ours};
+use crate::measure::{Runner, SET_UP, within};
+use crate::{bare, ours};
 
 /// Associations that are being made at a time.
 const AT_ONCE: usize = 16;
@@ -50,15 +50,16 @@ struct Usage {
     cpu: f64,
 }
 
-fn node(identity: &Identity) -> Result<ClusterTransport, Error> {
+fn node(identity: &Identity) -> Result<ClusterTransport> {
     let node = ClusterTransport::bind(ours::config()?, identity)?;
     node.start(gossip_inbox::<()>(1).0, Arc::new(Nobody))?;
     Ok(node)
 }
 
-pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<(), Error> {
+pub(crate) fn measure(runner: &Runner<'_>, report: &mut Report) -> Result<()> {
+    let options = runner.options;
     let wanted = if options.quick { 200 } else { 1000 };
-    if !options.names.select(&format!("idle-{wanted}")) {
+    if !options.selects(&format!("idle-{wanted}")) {
         return Ok(());
     }
     let (Some(_), Some(limit)) = (process::memory("RssAnon"), process::raise_file_limit()) else {
@@ -72,9 +73,20 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
         );
     }
     if count == 0 {
-        return Err(format!("idle: {limit} files may be open, too few").into());
+        bail!("idle: {limit} files may be open, too few");
     }
-    let (settle, watch) = match options.quick {
+    let figures = runner.run(figures(count, options.quick))?;
+    let rows = figures.iter().map(|Figure { metric, unit, value, .. }| {
+        let target = (metric == "association memory").then_some(Target::AtMost(50.0));
+        [metric.clone(), judged(*value, target), unit.clone()]
+    });
+    let table = Table::new(["", "value", "unit"]).rows(rows);
+    report.figures(figures).table(&format!("idle: {count} nodes"), "", table);
+    Ok(())
+}
+
+async fn figures(count: usize, quick: bool) -> Result<Vec<Figure>> {
+    let (settle, watch) = match quick {
         true => (Duration::from_millis(1500), Duration::from_secs(2)),
         false => (Duration::from_secs(4), Duration::from_secs(12)),
     };
@@ -100,16 +112,16 @@ pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<()
     let cut = |peer: &&Peer| peer.stats().associations != 1 || peer.stats().link.is_none();
     let cut = peers.iter().flatten().filter(cut).count();
     if cut > 0 {
-        return Err(format!("{cut} of {} idle associations did not last", 2 * count).into());
+        bail!("{cut} of {} idle associations did not last", 2 * count);
     }
     let quinn = bare_quinn(&ca, count, settle).await?;
-    summarize(count, &usages, quinn, report);
     let nodes = nodes.into_iter().chain(hubs).chain(warm).collect();
-    shut_down(nodes).await
+    shut_down(nodes).await?;
+    Ok(summarize(count, &usages, quinn))
 }
 
 /// Bytes that a connection of bare quinn uses on either side, beyond the first one of its endpoints.
-async fn bare_quinn(ca: &DevCa, count: usize, settle: Duration) -> Result<f64, Error> {
+async fn bare_quinn(ca: &DevCa, count: usize, settle: Duration) -> Result<f64> {
     let endpoints = (0..count).map(|_| bare::endpoint(ca)).collect::<Result<Vec<_>, _>>()?;
     let hubs = [bare::endpoint(ca)?, bare::endpoint(ca)?];
     let (mut used, mut connections) = (Vec::new(), Vec::new());
@@ -124,17 +136,17 @@ async fn bare_quinn(ca: &DevCa, count: usize, settle: Duration) -> Result<f64, E
 }
 
 /// After `settle`, over `watch`.
-async fn usage(settle: Duration, watch: Duration) -> Result<Usage, Error> {
+async fn usage(settle: Duration, watch: Duration) -> Result<Usage> {
     sleep(settle).await;
     let (begun, before) = (Instant::now(), process::cpu_time());
     sleep(watch).await;
     let used = process::cpu_time().unwrap_or_default().saturating_sub(before.unwrap_or_default());
-    let memory = process::memory("RssAnon").ok_or("no figures of memory")? as f64;
+    let memory = process::memory("RssAnon").context("no figures of memory")? as f64;
     Ok(Usage { memory, cpu: used.as_secs_f64() / begun.elapsed().as_secs_f64() })
 }
 
 /// One association with each.
-async fn associate(hub: &ClusterTransport, nodes: &[ClusterTransport]) -> Result<Vec<Peer>, Error> {
+async fn associate(hub: &ClusterTransport, nodes: &[ClusterTransport]) -> Result<Vec<Peer>> {
     let (mut peers, mut dials) = (Vec::new(), JoinSet::new());
     for node in nodes {
         if dials.len() >= AT_ONCE {
@@ -144,7 +156,7 @@ async fn associate(hub: &ClusterTransport, nodes: &[ClusterTransport]) -> Result
         peers.push(peer.clone());
         dials.spawn(async move {
             within(SET_UP, "an association", peer.connect()).await??;
-            Ok::<_, Error>(())
+            anyhow::Ok(())
         });
     }
     while let Some(dialled) = dials.join_next().await {
@@ -153,7 +165,7 @@ async fn associate(hub: &ClusterTransport, nodes: &[ClusterTransport]) -> Result
     Ok(peers)
 }
 
-async fn shut_down(nodes: Vec<ClusterTransport>) -> Result<(), Error> {
+async fn shut_down(nodes: Vec<ClusterTransport>) -> Result<()> {
     progress("idle: shutting down");
     let mut tasks = JoinSet::new();
     for node in nodes {
@@ -164,7 +176,7 @@ async fn shut_down(nodes: Vec<ClusterTransport>) -> Result<(), Error> {
     Ok(())
 }
 
-fn summarize(count: usize, usages: &[Usage], quinn: f64, report: &mut Report) {
+fn summarize(count: usize, usages: &[Usage], quinn: f64) -> Vec<Figure> {
     let case = format!("idle-{count}");
     let rows = [
         ("node", 1, ["node memory", "node CPU"]),
@@ -191,5 +203,5 @@ fn summarize(count: usize, usages: &[Usage], quinn: f64, report: &mut Report) {
         let (metric, unit) = ("memory of all", "kB");
         figures.push(Figure::new(case, metric, unit, all * 1e3));
     }
-    report.add_table("idle: what nodes and associations cost", figures);
+    figures
 }

@@ -4,78 +4,63 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_quic::{Config, DevCa};
-use kit::bench::beside_bulk::{self, Delays};
-use kit::bench::counter::MAX_TARGETS;
+use anyhow::Result;
+use cluster_quic::Config;
+use harness::interleave;
+use harness::report::{Figure, Report, Table, median, number, percentile};
 
-use crate::measure::{self, Case, within};
-use crate::options::Options;
-use crate::report::{Figure, Report, median, percentile, progress};
-use crate::{Error, ours};
+use crate::beside_bulk::{self, Delays};
+use crate::counter::MAX_TARGETS;
+use crate::measure::{Case, PAYLOADS, Runner, within};
+use crate::ours::{self, Handler};
 
-const PAYLOADS: [usize; 3] = [64, 1024, 64 * 1024];
 const LANES: [u8; 5] = [1, 2, 4, 8, 16];
-const CASES: [&str; 5] = ["lanes-1", "lanes-2", "lanes-4", "lanes-8", "lanes-16"];
+const METRICS: [&str; 4] = ["p50 other lane", "p99 other lane", "p50 same lane", "p99 same lane"];
 
-/// What one measurement of delays has, beside its time.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// A round of delays fails if it takes this much longer than planned.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-fn config(lanes: u8) -> Result<Config, Error> {
+fn config(lanes: u8) -> Result<Config> {
     Ok(Config::builder("bench").tell_lanes(lanes).build()?)
 }
 
-pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<(), Error> {
-    let ca = DevCa::new("throughput")?;
+pub(crate) fn measure(runner: &Runner<'_>, report: &mut Report) -> Result<()> {
     let mut cases = Vec::new();
-    for (name, lanes) in CASES.into_iter().zip(LANES) {
-        let subject = Arc::new(ours::quic(&ca, config(lanes)?).await?);
-        cases.push(Case::new(name, subject).targets(MAX_TARGETS).ours());
+    for lanes in LANES {
+        let pair =
+            runner.runtime.block_on(ours::quic(&runner.ca, &config(lanes)?, Handler::Sink))?;
+        cases.push(Case::ours(&format!("lanes-{lanes}"), pair, MAX_TARGETS));
     }
-    for payload in PAYLOADS {
-        measure::interleaved(&cases, payload, options, report).await?;
+    for payload in &PAYLOADS[..3] {
+        runner.rates("lanes", &cases, *payload, report)?;
     }
     drop(cases);
-    let rounds = options.rounds.min(3);
-    let mut delays = vec![[const { Vec::new() }; 4]; LANES.len()];
-    for round in 0..rounds {
-        for (lanes, delays) in LANES.into_iter().zip(&mut delays) {
-            progress(&format!("{lanes} lanes: delays, round {} of {rounds}", round + 1));
-            let time = options.round * 2;
-            let measured = delays_beside_bulk(&ca, lanes, time);
-            let measured = within(time * 2 + PATIENCE, "delays beside bulk", measured).await??;
-            for (all, one) in delays.iter_mut().zip(measured) {
-                all.extend(one);
-            }
+
+    let mut selected = LANES.to_vec();
+    selected.retain(|lanes| runner.options.selects(&format!("lanes-{lanes}/delays")));
+    let count = runner.options.rounds_or(3);
+    let rounds = interleave("lanes: delays", count, &selected, |lanes| delays(runner, *lanes))?;
+    let mut table = Table::new(["ms"].into_iter().chain(METRICS));
+    for (lanes, rounds) in selected.into_iter().zip(rounds) {
+        let mut row = vec![format!("lanes-{lanes}")];
+        for (n, metric) in METRICS.into_iter().enumerate() {
+            let values: Vec<_> = rounds.iter().filter_map(|round| round[n]).collect();
+            let value = (!values.is_empty()).then(|| median(values));
+            report.figures(value.map(|value| Figure::new(&row[0], metric, "ms", value)));
+            row.push(value.map_or("-".into(), number));
         }
+        table.push(row);
     }
-    progress("");
-    summarize(&delays, report);
+    report.table("lanes: small tells beside 16 MiB ones", "", table);
     Ok(())
 }
 
-fn summarize(delays: &[[Vec<f64>; 4]], report: &mut Report) {
-    let mut figures = Vec::new();
-    for (case, delays) in CASES.iter().zip(delays) {
-        let metrics = ["p50 other lane", "p99 other lane", "p50 same lane", "p99 same lane"];
-        for (metric, values) in metrics.into_iter().zip(delays) {
-            if values.is_empty() {
-                continue;
-            }
-            let value = median(values.clone());
-            figures.push(Figure::new(*case, metric, "ms", value));
-        }
-    }
-    report.add_table("lanes: small tells beside 16 MiB ones", figures);
-}
-
-/// p50 and p99 in milliseconds of small tells in another lane than the bulk's (none if there is but
-/// one), then of such in the same.
-async fn delays_beside_bulk(
-    ca: &DevCa,
-    lanes: u8,
-    time: Duration,
-) -> Result<[Option<f64>; 4], Error> {
-    let Delays { other, same } = beside_bulk::delays(ca, &config(lanes)?, time).await?;
+/// The [`METRICS`] of one round, in milliseconds. With a single lane there is no other one.
+fn delays(runner: &Runner<'_>, lanes: u8) -> Result<[Option<f64>; 4]> {
+    let (ca, config, time) = (Arc::clone(&runner.ca), config(lanes)?, runner.time * 2);
+    let Delays { other, same } = runner.run(async move {
+        within(time * 2 + TIMEOUT, "the delays", beside_bulk::delays(&ca, &config, time)).await?
+    })?;
     let at = |sorted: &[f64], part| (!sorted.is_empty()).then(|| percentile(sorted, part) * 1e3);
     Ok([at(&other, 50.0), at(&other, 99.0), at(&same, 50.0), at(&same, 99.0)])
 }

@@ -1,14 +1,15 @@
-//! `call/typed`: 64 callers of a `Method` with a small struct, beside the same through `Peer::call` and bincode.
+//! 64 callers of a `Method` with a small struct, beside the same through `Peer::call` and bincode.
 
-use std::time::Instant;
+use std::sync::Arc;
 
-use cluster_quic::{ClusterTransport, DevCa, Method, Peer};
+use anyhow::{Result, ensure};
+use cluster_quic::{ClusterTransport, Method, Peer};
+use harness::report::{Figure, Report, Table, median, median_ratio, number};
+use harness::{call_rate, interleave};
 use serde::{Deserialize, Serialize};
-use tokio::task::JoinSet;
 
-use crate::options::Options;
-use crate::report::{Figure, Report, median, progress};
-use crate::{Error, ours};
+use crate::measure::Runner;
+use crate::ours;
 
 #[derive(Clone, PartialEq, Serialize, Deserialize)]
 struct Put {
@@ -20,59 +21,51 @@ struct Put {
 
 const ECHO: Method<Put, Put> = Method::new("echo/typed");
 
-/// Calls per second.
-async fn round(
-    node: &ClusterTransport,
-    peer: &Peer,
-    typed: bool,
-    options: &Options,
-) -> Result<f64, Error> {
-    let (begun, mut callers) = (Instant::now(), JoinSet::new());
-    for version in 0..64 {
-        let (node, peer, end) = (node.clone(), peer.clone(), begun + options.round);
-        let put = Put { key: "user/1234567".into(), value: "v".repeat(40), version, ttl: Some(60) };
-        callers.spawn(async move {
-            let mut calls = 0;
-            while Instant::now() < end {
-                let echo = match typed {
-                    true => ECHO.call(&node, peer.address(), &put).await?,
-                    false => peer.call("echo/plain", &put).await?,
-                };
-                (echo == put).then_some(()).ok_or("another response")?;
-                calls += 1;
-            }
-            Ok::<u32, Error>(calls)
-        });
-    }
-    let calls = callers.join_all().await.into_iter().sum::<Result<u32, Error>>()?;
-    Ok(f64::from(calls) / begun.elapsed().as_secs_f64())
+struct Caller {
+    node: ClusterTransport,
+    peer: Peer,
+    put: Put,
 }
 
-pub(crate) async fn measure(options: &Options, report: &mut Report) -> Result<(), Error> {
-    if !options.names.select("typed") {
+impl Caller {
+    async fn call(self: Arc<Self>, typed: bool) -> Result<()> {
+        let echo = match typed {
+            true => ECHO.call(&self.node, self.peer.address(), &self.put).await?,
+            false => self.peer.call("echo/plain", &self.put).await?,
+        };
+        ensure!(echo == self.put, "a call got a wrong response");
+        Ok(())
+    }
+}
+
+pub(crate) fn measure(runner: &Runner<'_>, report: &mut Report) -> Result<()> {
+    if !runner.options.selects("calls/typed-bincode") {
         return Ok(());
     }
-    let identity = ours::identity(&DevCa::new("throughput")?)?;
-    let node = || ClusterTransport::bind(ours::config()?, &identity).map_err(Error::from);
+    let _inside = runner.runtime.enter();
+    let (config, identity) = (ours::config()?, ours::identity(&runner.ca)?);
+    let node = || ClusterTransport::bind(config.clone(), &identity);
     let (a, b) = (node()?, node()?);
     ECHO.serve(&b, |_, put| async { Ok(put) })?;
     b.on_call("echo/plain", |_, put: Put| async { put })?;
-    let (peer, mut rounds) = (a.peer(b.address())?, Vec::new());
-    for n in 0..=options.rounds {
-        progress(&format!("calls: typed, round {n} of {}", options.rounds));
-        rounds.push((
-            round(&a, &peer, true, options).await?,
-            round(&a, &peer, false, options).await?,
-        ));
-    }
-    progress("");
+    let rounds = interleave("calls", 1 + runner.rounds, &[true, false], |&typed| {
+        let (node, peer) = (a.clone(), a.peer(b.address())?);
+        let callers = (0..64).map(move |version| {
+            let put =
+                Put { key: "user/1234567".into(), value: "v".repeat(40), version, ttl: Some(60) };
+            let caller = Arc::new(Caller { node: node.clone(), peer: peer.clone(), put });
+            move |_| Arc::clone(&caller).call(typed)
+        });
+        runner.run(call_rate(callers, runner.time))
+    })?;
     // The first round warms up.
-    let of = |pick: fn(&(f64, f64)) -> f64| median(rounds[1..].iter().map(pick).collect());
-    let typed = Figure::new("call/typed", "rate", "calls/s", of(|round| round.0));
-    let plain = Figure::new("call/bincode", "rate", "calls/s", of(|round| round.1));
-    report.add_table(
-        "typed calls",
-        vec![plain, typed.against("call/bincode", of(|round| round.0 / round.1))],
-    );
+    let (typed, plain) = (&rounds[0][1..], &rounds[1][1..]);
+    let mut table = Table::new(["case", "calls/s", "÷ bincode"]);
+    for (case, rates) in [("call/bincode", plain), ("call/typed", typed)] {
+        let (rate, ratio) = (median(rates.into()), median_ratio(rates, plain, |rate| *rate));
+        report.figure(Figure::new(case, "rate", "calls/s", rate).against("call/bincode", ratio));
+        table.push([case.into(), number(rate), number(ratio)]);
+    }
+    report.table("calls: 64 callers", "", table);
     Ok(())
 }

@@ -2,7 +2,6 @@
 
 #![allow(missing_docs, clippy::new_without_default, reason = "not published")]
 
-pub mod bench;
 pub mod ed25519;
 mod events;
 mod folder;

@@ -1,5 +1,7 @@
 //! The rows of the benchmark, and their targets.
 
+use harness::report::Target;
+
 use crate::control::{Calls, Flood, Shape};
 use crate::network::{Path, Receiver};
 
@@ -43,12 +45,6 @@ impl Work {
     }
 }
 
-#[derive(Clone, Copy)]
-pub(crate) enum Target {
-    AtLeast(f64),
-    AtMost(f64),
-}
-
 /// For the CPU time per byte of bulk traffic, divided by that of TCP.
 pub(crate) const BULK_CPU: Target = Target::AtMost(1.3);
 /// For the rate with a plain `Vec<u8>`, divided by that with `serde_bytes`.
@@ -82,7 +78,6 @@ pub(crate) fn all() -> Vec<Case> {
             case(lan, "call-idle", Work::Calls(Calls::Idle), [max(1.6), None]),
             case(lan, "call-serial", Work::Calls(Calls::Serial(64)), [max(2.1), None]),
             case(lan, "call-64-callers", Work::Calls(Calls::Concurrent(64)), [None; 2]),
-            case(lan, "call-64-typed", Work::Calls(Calls::Typed(64)), [None, min(2.0)]),
             case(lan, "call-first-1MB", Work::Calls(Calls::First(1_000_000)), [max(4.0), None]),
         ]
     };

@@ -8,14 +8,13 @@ use std::thread::{self, sleep};
 use std::time::Duration;
 
 use anyhow::Result;
-use comfy_table::{Table, presets};
-use kit::bench::report::{median, percentile};
+use harness::report::{Report, Table, median, percentile};
+use harness::{Options, interleave};
 use socket2::{Domain, Socket, Type};
 
 use crate::control::{Credentials, Flood, Kind, NodeProcess, Request, Setup};
 use crate::meter::{self, Snapshot};
 use crate::network::{Network, Path};
-use crate::options::Options;
 
 const HEAD_START: Duration = Duration::from_secs(1);
 const WARM_UP: Duration = Duration::from_secs(3);
@@ -74,20 +73,18 @@ impl Case {
     }
 }
 
-fn selected(options: &Options) -> Vec<Case> {
-    let mut cases = Case::all();
-    cases.retain(|case| options.matches(&format!("compete-{}", case.name())));
-    cases
-}
-
 pub(crate) fn is_selected(options: &Options) -> bool {
     !selected(options).is_empty()
 }
 
-pub(crate) fn run(options: &Options) -> Result<()> {
-    let mut table = Table::new();
-    table.load_style(presets::ASCII_MARKDOWN);
-    table.set_header([
+fn selected(options: &Options) -> Vec<Case> {
+    let mut cases = Case::all();
+    cases.retain(|case| options.selects(&format!("compete-{}", case.name())));
+    cases
+}
+
+pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
+    let mut table = Table::new([
         "case",
         "cluster-quic, Mbit/s",
         "its worst round",
@@ -98,21 +95,19 @@ pub(crate) fn run(options: &Options) -> Result<()> {
         "a quarter each",
     ]);
     for case in selected(options) {
-        let (count, measure) = options.rounds_and_time(1, MEASURE);
-        let rounds = (0..count).map(|_| round(case, measure)).collect::<Result<Vec<_>>>()?;
+        let run = |case: &Case| round(*case, options.time_or(MEASURE));
+        let rounds = interleave(&case.name(), options.rounds(1), &[case], run)?.remove(0);
         let [ours, tcp] = [0, 1].map(|n| median(rounds.iter().map(|r| r.mbit[n]).collect()));
         let worst = [0, 1].map(|n| rounds.iter().map(|r| r.mbit[n]).fold(f64::MAX, f64::min));
         let delays: Vec<_> = rounds.into_iter().flat_map(|round| round.gossip_delays).collect();
         let [p50, p99] = [50.0, 99.0].map(|percent| percentile(&delays, percent));
         let met = worst[0].min(worst[1]) >= LEAST_SHARE * f64::from(case.mbit);
-        let verdict = case.tcp.map_or("", |_| if met { "met" } else { "**missed**" });
+        let verdict = case.tcp.map_or("", |_| if met { "met" } else { "MISSED" });
         let figures =
             [ours, worst[0], tcp, worst[1], p50, p99].map(|figure| format!("{figure:.1}"));
-        table.add_row([&[case.name()][..], &figures, &[verdict.into()]].concat());
+        table.push([&[case.name()][..], &figures, &[verdict.into()]].concat());
     }
-    if !table.is_empty() {
-        println!("\n### A byte stream beside TCP\n\n{table}");
-    }
+    report.table("A byte stream beside TCP", "", table);
     Ok(())
 }
 

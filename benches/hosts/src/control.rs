@@ -125,8 +125,6 @@ pub(crate) enum Calls {
     Serial(usize),
     /// Small requests from so many tasks.
     Concurrent(usize),
-    /// The same through a typed method.
-    Typed(usize),
     /// Requests of this size from [`AT_ONCE`] tasks.
     AtOnce(usize),
     /// Typed requests from 64 tasks.

@@ -1,4 +1,7 @@
 //! The gRPC service, its messages and its tuning.
+//!
+//! A stream of tells makes them as the connection asks for them, and always has one ready, so that tonic puts many into one
+//! buffer. The receiver's windows and frames are larger than HTTP/2's defaults of 64 KiB and 16 KiB.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};

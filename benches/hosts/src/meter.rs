@@ -61,11 +61,6 @@ pub(crate) fn spawn(task: impl Future<Output = Result<()>> + Send + 'static) {
     tokio::spawn(async { task.await.unwrap_or_else(|error| fail(format!("{error:#}"))) });
 }
 
-/// The numbers with which a sender's payloads begin: the sender in the top byte, and a sequence number.
-pub(crate) fn stamps(sender: u8) -> Range<u64> {
-    u64::from(sender) << 56..u64::MAX
-}
-
 pub(crate) fn record_tell(payload: &[u8]) {
     let stamp = payload.first_chunk().map_or(u64::MAX, |stamp| u64::from_le_bytes(*stamp));
     record_message(stamp, payload.len());

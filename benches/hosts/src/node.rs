@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use bytes::Bytes;
-use kit::bench::report::median;
+use harness::report::median;
+use harness::{Load, Subject};
 use serde_json::{Value, json};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -12,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::control::{AT_ONCE, Api, Calls, Flood, Kind, Request, Setup, Timing};
 use crate::meter;
-use crate::subject::{self, Caller, Ours, SMALL, Subject, Tcp, Tonic};
+use crate::subject::{self, Caller, Ours, SMALL, Tcp, Tonic, Transport};
 
 /// A request fails if it takes this much longer than planned.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -42,7 +43,7 @@ pub(crate) fn main() -> Result<()> {
     std::process::exit(1)
 }
 
-async fn serve<S: Subject>(
+async fn serve<S: Transport>(
     setup: Setup,
     mut requests: mpsc::UnboundedReceiver<Request>,
 ) -> Result<()> {
@@ -60,7 +61,7 @@ async fn serve<S: Subject>(
     Ok(())
 }
 
-async fn handle<S: Subject>(
+async fn handle<S: Transport>(
     node: &S,
     peers: &mut Vec<S::Connection>,
     request: Request,
@@ -76,10 +77,10 @@ async fn handle<S: Subject>(
             S::start_gossip(peers, sender);
             for peer in peers.drain(..) {
                 match load {
-                    Flood::Tells(size) => meter::spawn(S::send_tells(peer, sender, size)),
+                    Flood::Tells(size) => meter::spawn(flood(peer, sender, size)),
                     Flood::TellsAtOnce(size) => {
                         for (sender, peer) in (0..).zip(S::share(peer, AT_ONCE)) {
-                            meter::spawn(S::send_tells(peer, sender, size));
+                            meter::spawn(flood(peer, sender, size));
                         }
                     }
                     Flood::Stream => meter::spawn(S::send_stream(peer)),
@@ -97,7 +98,6 @@ async fn handle<S: Subject>(
         Request::Calls(calls, timing) => {
             let peer = peers.pop().context("not connected")?;
             json!(match calls {
-                Calls::Typed(_) => measure_calls(&node.typed_caller(peer), calls, timing).await?,
                 Calls::Method(shape) => node.typed(peer, Api::Method(timing), shape).await?,
                 _ => measure_calls(&S::caller(peer), calls, timing).await?,
             })
@@ -105,6 +105,11 @@ async fn handle<S: Subject>(
         Request::Snapshot => json!(meter::snapshot()?),
         Request::GossipDelays { senders, sent } => json!(meter::gossip_delays(senders, sent).await),
     })
+}
+
+async fn flood(mut to: impl Subject, sender: u8, size: usize) -> Result<()> {
+    to.send_tells(Load::endless(sender, size)).await?;
+    bail!("the receiver ended the flood")
 }
 
 fn spawn_endless(work: impl Future<Output = Result<f64>> + Send + 'static) {
@@ -116,7 +121,7 @@ async fn measure_calls(caller: &impl Caller, calls: Calls, timing: Timing) -> Re
         Calls::First(size) => return timed_call(caller, &vec![0x5a; size].into()).await,
         Calls::Idle => (SMALL, Some(IDLE_PAUSE), 1),
         Calls::Serial(size) => (size, None, 1),
-        Calls::Concurrent(tasks) | Calls::Typed(tasks) => (SMALL, None, tasks),
+        Calls::Concurrent(tasks) => (SMALL, None, tasks),
         Calls::AtOnce(size) => (size, None, AT_ONCE),
         Calls::Method(_) => bail!("a method takes no raw bytes"),
     };
@@ -130,7 +135,7 @@ async fn measure_calls(caller: &impl Caller, calls: Calls, timing: Timing) -> Re
     let start = Instant::now();
     let times = run(timing.measure).await?.concat();
     Ok(match calls {
-        Calls::Concurrent(_) | Calls::Typed(_) | Calls::AtOnce(_) => {
+        Calls::Concurrent(_) | Calls::AtOnce(_) => {
             times.len() as f64 / start.elapsed().as_secs_f64()
         }
         _ => median(times),

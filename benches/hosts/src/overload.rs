@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cluster_quic::{ClusterTransport, Config, Method};
-use comfy_table::{Table, presets};
-use kit::bench::report::{Axis, Plot, Series, Unit, chart, percentile};
+use harness::Options;
+use harness::report::{Axis, Plot, Report, Series, Table, Unit, chart, percentile, write_file};
 use kit::pki::{Ca, Leaf};
 use tokio::net::TcpListener;
-use tokio::runtime::{Builder, Runtime};
+use tokio::runtime::Runtime;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval, sleep};
@@ -19,7 +19,6 @@ use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity, Server,
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::grpc_service::{Done, Node, NodeClient, NodeServer, Tell};
-use crate::options::Options;
 
 const LIMIT: u32 = 32;
 const SERVICE_TIME: Duration = Duration::from_millis(100);
@@ -29,7 +28,7 @@ const WARM_UP: Duration = Duration::from_secs(3);
 const LOADS: [f64; 5] = [0.5, 1.0, 2.0, 5.0, 10.0];
 
 #[derive(Clone, Copy, PartialEq)]
-enum Subject {
+enum Variant {
     Ours,
     /// Calls wait in order, as with tower's `ConcurrencyLimit`.
     TonicQueue,
@@ -37,10 +36,10 @@ enum Subject {
     TonicShed,
 }
 
-const SUBJECTS: [(Subject, &str); 3] = [
-    (Subject::Ours, "cluster-quic"),
-    (Subject::TonicQueue, "tonic, queue"),
-    (Subject::TonicShed, "tonic, no queue"),
+const VARIANTS: [(Variant, &str); 3] = [
+    (Variant::Ours, "cluster-quic"),
+    (Variant::TonicQueue, "tonic, queue"),
+    (Variant::TonicShed, "tonic, no queue"),
 ];
 
 #[derive(Clone, Copy, PartialEq)]
@@ -61,57 +60,46 @@ struct Figures {
 }
 
 fn selected(options: &Options) -> impl Iterator<Item = usize> {
-    [1, 20].into_iter().filter(|clients| options.matches(&format!("overload-{clients}clients")))
+    [1, 20].into_iter().filter(|clients| options.selects(&format!("overload-{clients}clients")))
 }
 
-pub(crate) fn is_selected(options: &Options) -> bool {
-    selected(options).next().is_some()
-}
-
-pub(crate) fn run(options: &Options) -> Result<()> {
-    let (_, measure) = options.rounds_and_time(1, Duration::from_secs(2));
+pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
+    let measure = options.time_or(Duration::from_secs(2));
     for clients in selected(options) {
-        let mut table = Table::new();
-        table.load_style(presets::ASCII_MARKDOWN);
-        table.set_header([
+        let mut table = Table::new([
             "load",
-            "subject",
+            "variant",
             "goodput, %",
             "p50 / p99, ms",
             "of errors, ms",
             "safe errors, %",
         ]);
         let mut rows = Vec::new();
-        for (load, (subject, name)) in
-            LOADS.into_iter().flat_map(|load| SUBJECTS.map(|subject| (load, subject)))
+        for (load, (variant, name)) in
+            LOADS.into_iter().flat_map(|load| VARIANTS.map(|variant| (load, variant)))
         {
-            let figures = round(subject, clients, load, measure)?;
+            let figures = round(variant, clients, load, measure)?;
             let [answered, failed] =
                 figures.latencies.map(|[p50, p99]| format!("{:.0} / {:.0}", p50 * 1e3, p99 * 1e3));
             let [goodput, safe] =
                 [figures.goodput, figures.safe].map(|share| format!("{:.0}", share * 100.0));
-            table.add_row(
+            table.push(
                 [load.to_string(), name.into(), goodput, answered, failed, safe]
                     .map(|cell| cell.replace("NaN", "-")),
             );
-            rows.push((subject, load, figures));
+            rows.push((variant, load, figures));
         }
-        println!("\n### Overload by {clients} client(s)\n\n{table}\n");
-        let plot = |file: &str, y: Axis, value: fn(&Figures) -> f64| {
-            let series = SUBJECTS.map(|(subject, name)| {
-                let own = rows.iter().filter(|(of, ..)| *of == subject);
+        let title = format!("Overload by {clients} client(s)");
+        let Some(section) = report.table(&title, "", table) else { continue };
+        let mut plot = |file: &str, y: Axis, value: fn(&Figures) -> f64| {
+            let series = VARIANTS.map(|(variant, name)| {
+                let own = rows.iter().filter(|(of, ..)| *of == variant);
                 Series::new(name, own.map(|(_, load, figures)| (*load, value(figures))).collect())
             });
             let x = Axis::linear("offered load, as a share of the capacity", Unit::Share);
-            let path = std::env::temp_dir().join(format!("overload-{file}-{clients}.svg"));
-            println!("* Chart: {}", path.display());
-            std::fs::write(
-                path,
-                chart::points(
-                    &Plot::new(format!("Overload by {clients} client(s)"), x, y),
-                    &series,
-                ),
-            )
+            let svg = chart::points(&Plot::new(&title, x, y), &series);
+            section.chart(&svg);
+            write_file(&format!("overload-{file}-{clients}.svg"), &svg)
         };
         plot("goodput", Axis::linear("goodput", Unit::Share), |figures| figures.goodput)?;
         plot(
@@ -123,10 +111,10 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-fn round(subject: Subject, clients: usize, load: f64, measure: Duration) -> Result<Figures> {
-    let runtime = || Builder::new_multi_thread().worker_threads(1).enable_all().build();
+fn round(variant: Variant, clients: usize, load: f64, measure: Duration) -> Result<Figures> {
+    let runtime = || harness::runtime(1);
     let (serving, calling, ca) = (runtime()?, runtime()?, Ca::new("bench"));
-    if subject == Subject::Ours {
+    if variant == Variant::Ours {
         const WORK: Method<(), ()> = Method::new("work");
         let identity = ca.identity(&["127.0.0.1"]);
         let start = |runtime: &Runtime| {
@@ -153,7 +141,7 @@ fn round(subject: Subject, clients: usize, load: f64, measure: Duration) -> Resu
     let Leaf { chain, key, .. } = ca.issue(&["127.0.0.1"], |_| {});
     let (identity, root) = (Identity::from_pem(chain, key), Certificate::from_pem(ca.pem()));
     let tls = ServerTlsConfig::new().identity(identity.clone()).client_ca_root(root.clone());
-    let address = serving.block_on(serve(tls, subject == Subject::TonicQueue))?;
+    let address = serving.block_on(serve(tls, variant == Variant::TonicQueue))?;
     let tls = ClientTlsConfig::new().ca_certificate(root).identity(identity);
     let endpoint = Endpoint::from_shared(format!("https://{address}"))?.tls_config(tls)?;
     let channels = (0..clients)

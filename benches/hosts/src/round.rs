@@ -12,7 +12,7 @@ use crate::control::{
 };
 use crate::meter::{self, Snapshot};
 use crate::network::Network;
-use crate::options::Options;
+use crate::plan::Plan;
 
 /// Calls have only a `value`, and `gossip_delays` if they are concurrent.
 #[derive(Default)]
@@ -32,9 +32,9 @@ pub(crate) fn run(
     subject: Kind,
     network: &Network,
     credentials: &Credentials,
-    options: &Options,
+    plan: &Plan,
 ) -> Result<Round> {
-    let (timing, executable) = (options.timing(case), options.executable(subject)?);
+    let (timing, executable) = (plan.timing(case), plan.executable(subject)?);
     let start = |hosts: Range<usize>, role: &str| -> Result<(Vec<_>, Vec<SocketAddr>)> {
         let start_one = |host| {
             let mut node = NodeProcess::spawn_from(&executable, "node", network, host)?;

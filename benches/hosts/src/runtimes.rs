@@ -5,13 +5,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use cluster_quic::{ClusterTransport, Config, GossipTopic, Method, Runtime, Topic};
-use comfy_table::{Table, presets};
-use kit::bench::report::{median, percentile};
+use harness::report::{Report, Table, median, percentile};
+use harness::{Options, call_rate, interleave};
 use kit::pki::Ca;
-use tokio::runtime::Builder;
-use tokio::task::JoinSet;
-
-use crate::options::Options;
 
 const MODES: [Runtime; 3] =
     [Runtime::Current, Runtime::Dedicated { threads: 1 }, Runtime::Isolated];
@@ -23,41 +19,32 @@ const NOTE: Topic<u64> = Topic::new("note");
 /// Has the time at which it was sent.
 const BEAT: GossipTopic<Duration> = GossipTopic::new("beat");
 
-pub(crate) fn is_selected(options: &Options) -> bool {
-    options.matches("runtimes")
-}
-
-pub(crate) fn run(options: &Options) -> Result<()> {
-    if !is_selected(options) {
+pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
+    if !options.selects("runtimes") {
         return Ok(());
     }
-    let (count, measure) = options.rounds_and_time(3, Duration::from_secs(1));
-    let mut rounds = Vec::new();
-    for _ in 0..count {
-        rounds.push(MODES.iter().map(|mode| round(*mode, measure)).collect::<Result<Vec<_>>>()?);
-    }
-    let mut table = Table::new();
-    table.load_style(presets::ASCII_MARKDOWN);
-    table.set_header([
+    let measure = options.time_or(Duration::from_secs(1));
+    let rounds = interleave("runtimes", options.rounds(3), &MODES, |mode| round(*mode, measure))?;
+    let mut table = Table::new([
         "runtime",
         "serial call, µs",
         "64 callers, calls/s",
         "small tells, 1000/s",
         "gossip p99 while a handler computes, ms",
     ]);
-    for (n, mode) in MODES.iter().enumerate() {
-        let figure = |column: usize| median(rounds.iter().map(|round| round[n][column]).collect());
+    for (mode, rounds) in MODES.iter().zip(rounds) {
+        let figure = |column: usize| median(rounds.iter().map(|round| round[column]).collect());
         let figures = (0..4).map(|column| format!("{:.1}", figure(column)));
-        table.add_row([format!("{mode:?}")].into_iter().chain(figures));
+        table.push([format!("{mode:?}")].into_iter().chain(figures));
     }
-    println!("\n### Runtimes\n\n{table}");
+    report.table("Runtimes", "", table);
     Ok(())
 }
 
 fn round(mode: Runtime, measure: Duration) -> Result<[f64; 4]> {
     let identity = Ca::new("bench").identity(&["127.0.0.1"]);
     let start = || {
-        let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+        let runtime = harness::runtime(1)?;
         let config = Config::builder("bench").runtime(mode).build()?;
         anyhow::Ok((
             runtime.block_on(async { ClusterTransport::bind(config, &identity) })?,
@@ -77,22 +64,13 @@ fn round(mode: Runtime, measure: Duration) -> Result<[f64; 4]> {
     })?;
     let to = server.address().clone();
     let measuring = calling.spawn(async move {
-        let rate = async |callers| {
-            let (mut tasks, begin) = (JoinSet::new(), Instant::now());
-            for (client, to) in std::iter::repeat_n((client.clone(), to.clone()), callers) {
-                tasks.spawn(async move {
-                    let mut calls = 0.0;
-                    while begin.elapsed() < measure {
-                        WORK.call(&client, &to, &Duration::ZERO).await?;
-                        calls += 1.0;
-                    }
-                    anyhow::Ok(calls)
-                });
-            }
-            anyhow::Ok(
-                tasks.join_all().await.into_iter().sum::<Result<f64>>()?
-                    / begin.elapsed().as_secs_f64(),
-            )
+        let rate = |callers| {
+            let (client, to) = (client.clone(), to.clone());
+            let call = move |_| {
+                let call = WORK.call(&client, &to, &Duration::ZERO);
+                async { Ok(call.await?) }
+            };
+            call_rate(std::iter::repeat_n(call, callers), measure)
         };
         client.peer(&to)?.connect().await?;
         let (serial, concurrent) = (rate(1).await?, rate(64).await?);

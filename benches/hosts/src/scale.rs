@@ -11,12 +11,11 @@ use std::time::Duration;
 
 use anyhow::Result;
 use cluster_quic::DevCa;
-use comfy_table::{Table, presets};
-use kit::bench::report::percentile;
+use harness::Options;
+use harness::report::{Report, Table, percentile};
 
 use crate::control::{Credentials, NodeProcess};
 use crate::network::Network;
-use crate::options::Options;
 use process::{Load, Request, Sample};
 
 const SECOND: Duration = Duration::from_secs(1);
@@ -31,24 +30,21 @@ const FLOODS: [(&str, Load); 3] = [
     ("flood-stalled-mixed", Load::StalledMixed),
 ];
 
-pub(crate) fn is_selected(options: &Options) -> bool {
-    let mut names = JOINS.iter().map(|row| row.0).chain(FLOODS.map(|row| row.0));
-    names.any(|name| selects(options, name))
-}
-
 fn selects(options: &Options, name: &str) -> bool {
-    options.matches(&format!("scale-{name}"))
+    options.selects(&format!("scale-{name}"))
 }
 
-pub(crate) fn run(options: &Options) -> Result<()> {
+pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
     let joins = JOINS.into_iter().filter(|row| selects(options, row.0));
-    print(
+    add_table(
+        report,
         "Peers that dial one node at once",
         &["case", "join, s", "failed dials", "CPU s: node", "peers", "idle CPU, %", "RSS, MiB"],
         joins.map(|(name, peers, one_ip)| join(name, peers, one_ip)).collect::<Result<_>>()?,
     );
     let floods = FLOODS.into_iter().filter(|row| selects(options, row.0));
-    print(
+    add_table(
+        report,
         "1000 peers flood a node whose `total_memory` is 1 GiB",
         &["case", "peak RSS, MiB", "lost connections", "tells/s", "CPU %: node", "peers"],
         floods.map(|(name, load)| flood(name, load)).collect::<Result<_>>()?,
@@ -56,14 +52,9 @@ pub(crate) fn run(options: &Options) -> Result<()> {
     Ok(())
 }
 
-fn print(title: &str, header: &[&str], rows: Vec<Vec<String>>) {
-    if !rows.is_empty() {
-        let gossip = ["peers heard", "their gossip p50 / p99, ms", "a quiet peer's"];
-        let mut table = Table::new();
-        table.load_style(presets::ASCII_MARKDOWN);
-        table.set_header([header, &gossip].concat()).add_rows(rows);
-        println!("\n### {title}\n\n{table}");
-    }
+fn add_table(report: &mut Report, title: &str, header: &[&str], rows: Vec<Vec<String>>) {
+    let gossip = ["peers heard", "their gossip p50 / p99, ms", "a quiet peer's"];
+    report.table(title, "", Table::new([header, &gossip].concat()).rows(rows));
 }
 
 fn join(name: &str, peers: u32, one_ip: bool) -> Result<Vec<String>> {

@@ -1,4 +1,4 @@
-//! The transports that are compared, behind one trait.
+//! The transports that are compared.
 
 mod grpc;
 mod ours;
@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 
 use anyhow::{Result, anyhow};
 use bytes::Bytes;
+use harness::Subject;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_rustls::rustls::crypto::aws_lc_rs;
 
@@ -23,10 +24,10 @@ pub(crate) const SMALL: usize = 64;
 /// A byte stream is written and read in pieces of this size.
 pub(crate) const CHUNK: usize = 64 * 1024;
 const TARGET_PATH: &str = "/user/target-00";
-const MANIFEST: &str = "bench";
 
-pub(crate) trait Subject: Sized + Send + Sync + 'static {
-    type Connection: Send + 'static;
+/// A node's end of a transport. It makes the [`Subject`]s that send tells, and adds streams, calls and gossip to them.
+pub(crate) trait Transport: Sized + Send + Sync + 'static {
+    type Connection: Subject;
 
     /// Starts a node that responds to calls, and reports all else to the [`meter`].
     fn listen(setup: &Setup) -> Result<(Self, SocketAddr)>;
@@ -40,21 +41,9 @@ pub(crate) trait Subject: Sized + Send + Sync + 'static {
     }
 
     /// Sends without end, as fast as backpressure permits.
-    fn send_tells(
-        to: Self::Connection,
-        sender: u8,
-        size: usize,
-    ) -> impl Future<Output = Result<()>> + Send + 'static;
-
-    /// Sends without end, as fast as backpressure permits.
     fn send_stream(to: Self::Connection) -> impl Future<Output = Result<()>> + Send + 'static;
 
     fn caller(to: Self::Connection) -> impl Caller;
-
-    /// tonic's calls are always typed, and TCP has no types.
-    fn typed_caller(&self, to: Self::Connection) -> impl Caller {
-        Self::caller(to)
-    }
 
     /// tonic serves from the start.
     fn serve_typed(&self) -> Result<()> {

@@ -1,11 +1,10 @@
-//! Prints the results as Markdown.
+//! The tables of the cases that run between hosts.
 
 mod typed;
 
-use comfy_table::{Table, presets};
-use kit::bench::report::{grouped, median, percentile};
+use harness::report::{Report, Table, Target, judged, median, number, percentile};
 
-use crate::case::{BULK_CPU, Case, GOSSIP_P99, SLOWEST_SHARE, Target, Work};
+use crate::case::{BULK_CPU, Case, GOSSIP_P99, SLOWEST_SHARE, Work};
 use crate::control::{Calls, Flood, Kind};
 use crate::network::Path;
 use crate::round::Round;
@@ -15,44 +14,34 @@ const MBIT_PER_BYTE: f64 = 8e-6;
 
 pub(crate) struct Measured {
     pub(crate) case: Case,
-    pub(crate) rounds: Vec<(Kind, Round)>,
+    pub(crate) rounds: Vec<(Kind, Vec<Round>)>,
 }
 
-/// Prints the cases of one path.
-pub(crate) fn print(cases: &[Measured]) {
+/// Reports the cases of one path.
+pub(crate) fn add(report: &mut Report, path: &str, cases: &[Measured]) {
     let is_typed = |measured: &Measured| measured.case.work.shape().is_some();
-    for (n, cases) in cases.chunk_by(|a, b| is_typed(a) == is_typed(b)).enumerate() {
-        let table = if is_typed(&cases[0]) { typed::table(cases) } else { table(cases) };
-        println!("{}{table}", if n > 0 { "\n" } else { "" });
+    for cases in cases.chunk_by(|a, b| is_typed(a) == is_typed(b)) {
+        report.table(
+            path,
+            "",
+            if is_typed(&cases[0]) { typed::table(cases) } else { table(cases) },
+        );
     }
-    let rows: Vec<_> = cases.iter().filter_map(Measured::earlier_row).collect();
-    if !rows.is_empty() {
-        let mut table = Table::new();
-        table.load_style(presets::ASCII_MARKDOWN);
-        table.set_header(["work", "÷ the earlier release", "gossip p99, ms", "its gossip p99, ms"]);
-        println!("\n{}", table.add_rows(rows));
-    }
+    let earlier =
+        Table::new(["work", "÷ the earlier release", "gossip p99, ms", "its gossip p99, ms"]);
+    report.table(path, "", earlier.rows(cases.iter().filter_map(Measured::earlier_row)));
 }
 
 fn table(cases: &[Measured]) -> Table {
-    let mut table = Table::new();
-    table.load_style(presets::ASCII_MARKDOWN);
     if matches!(cases[0].case.path, Path::Uplink | Path::Downlink) {
-        table.set_header([
-            "nodes",
-            "gossip p50, ms",
-            "p99, ms",
-            "total Mbit/s",
-            "slowest / equal share",
-        ]);
-        table.add_rows(cases.iter().map(Measured::cluster_row));
+        Table::new(["nodes", "gossip p50, ms", "p99, ms", "total Mbit/s", "slowest / equal share"])
+            .rows(cases.iter().map(Measured::cluster_row))
     } else {
-        table.set_header(["work", "cluster-quic", "TLS over TCP", "tonic", "÷ TCP", "÷ tonic"]);
-        table.add_rows(cases.iter().map(Measured::main_row));
-        table.add_rows(cases.iter().filter_map(Measured::cpu_row));
-        table.add_rows(cases.iter().filter_map(Measured::gossip_row));
+        Table::new(["work", "cluster-quic", "TLS over TCP", "tonic", "÷ TCP", "÷ tonic"])
+            .rows(cases.iter().map(Measured::main_row))
+            .rows(cases.iter().filter_map(Measured::cpu_row))
+            .rows(cases.iter().filter_map(Measured::gossip_row))
     }
-    table
 }
 
 impl Measured {
@@ -60,7 +49,7 @@ impl Measured {
         let (unit, scale) = match self.case.work {
             Work::Flood { load: Flood::Tells(SMALL), .. } => ("million/s", 1e-6 / SMALL as f64),
             Work::Flood { .. } => ("Mbit/s", MBIT_PER_BYTE),
-            Work::Calls(Calls::Concurrent(_) | Calls::Typed(_)) => ("calls/s", 1.0),
+            Work::Calls(Calls::Concurrent(_)) => ("calls/s", 1.0),
             Work::Calls(Calls::AtOnce(size)) => ("Mbit/s", size as f64 * MBIT_PER_BYTE),
             Work::Calls(Calls::Idle | Calls::Serial(SMALL)) => ("µs", 1e6),
             Work::Calls(_) => ("ms", 1e3),
@@ -139,23 +128,6 @@ impl Measured {
     }
 
     fn rounds_of(&self, subject: Kind) -> impl Iterator<Item = &Round> {
-        self.rounds.iter().filter(move |(kind, _)| *kind == subject).map(|(_, round)| round)
-    }
-}
-
-fn judged(value: f64, target: Option<Target>) -> String {
-    let (sign, limit, met) = match target {
-        Some(Target::AtLeast(limit)) => ('≥', limit, value >= limit),
-        Some(Target::AtMost(limit)) => ('≤', limit, value <= limit),
-        None => return number(value),
-    };
-    format!("{} ({sign} {limit}: {})", number(value), if met { "met" } else { "**missed**" })
-}
-
-fn number(value: f64) -> String {
-    match value {
-        ..10.0 => format!("{value:.2}"),
-        10.0..100.0 => format!("{value:.1}"),
-        _ => grouped(value),
+        self.rounds.iter().filter(move |(kind, _)| *kind == subject).flat_map(|(_, rounds)| rounds)
     }
 }

@@ -4,19 +4,20 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::{Context, Result};
 use cluster_quic::DevCa;
-use kit::bench::report::{percentile, progress};
+use harness::Options;
+use harness::report::{percentile, progress};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 
-use super::case::Subject;
+use super::case::Variant;
 use super::pair::Pair;
 use super::places::{Place, Places};
 use super::round::first;
 use super::setting::Setting;
 use super::sink::Sink;
 use crate::probe::{Delay, Probe};
-use crate::{Error, Options};
 
 /// `tells` of `payload` bytes each.
 #[derive(Debug, Clone, Copy)]
@@ -59,7 +60,7 @@ pub(super) struct Drain {
 }
 
 pub(super) struct Drained {
-    pub(super) subject: Subject,
+    pub(super) variant: Variant,
     pub(super) drains: Vec<Drain>,
     /// Delays of gossip that was sent while the backlog lasted, in milliseconds, in order of size.
     pub(super) sorted: Vec<f64>,
@@ -71,8 +72,8 @@ impl Drained {
     }
 }
 
-pub(super) fn name(backlog: &Backlog, subject: Subject) -> String {
-    format!("loopback/backlog-{}/{}", backlog.name, subject.name())
+pub(super) fn name(backlog: &Backlog, variant: Variant) -> String {
+    format!("loopback/backlog-{}/{}", backlog.name, variant.name())
 }
 
 /// `None` if it is not wanted.
@@ -80,13 +81,14 @@ pub(super) async fn measure(
     options: &Options,
     ca: &DevCa,
     backlog: &Backlog,
-    subject: Subject,
-) -> Result<Option<Drained>, Error> {
-    let name = name(backlog, subject);
-    if !options.names.select(&name) {
+    variant: Variant,
+) -> Result<Option<Drained>> {
+    let name = name(backlog, variant);
+    if !options.selects(&name) {
         return Ok(None);
     }
     let repeats = if options.quick { (backlog.repeats / 10).max(2) } else { backlog.repeats };
+    let repeats = options.rounds_or(repeats);
     let places = Places::new(Place::Shared)?;
     let epoch = Instant::now();
     let sink = Arc::new(Sink::new(None));
@@ -100,7 +102,7 @@ pub(super) async fn measure(
         heard,
         lane_budget: Some(LANE),
     };
-    let pair = Pair::connect(subject, setting).await?;
+    let pair = Pair::connect(variant, setting).await?;
     first(&pair, epoch, &mut delays).await?;
     let mut drains = Vec::new();
     for n in 1..=repeats {
@@ -116,11 +118,11 @@ pub(super) async fn measure(
             // Behind all of it, however soon it is gone.
             let probe = Probe::now(epoch);
             queueing.gossip(&probe);
-            Ok::<_, Error>(probe.sent)
+            anyhow::Ok(probe.sent)
         });
         let (mut sent, ended) = timeout(DRAINED, gossiping)
             .await
-            .map_err(|_| format!("{name}: not drained within {DRAINED:?}"))??;
+            .with_context(|| format!("{name}: not drained within {DRAINED:?}"))??;
         sent.insert(queued.await??);
         let mut points = Vec::new();
         let all = async {
@@ -130,7 +132,7 @@ pub(super) async fn measure(
                 points.push((at as f64 / 1e9 - begun.as_secs_f64(), took * 1e3));
             }
         };
-        timeout(DRAINED, all).await.map_err(|_| format!("{name}: gossip did not come"))?;
+        timeout(DRAINED, all).await.with_context(|| format!("{name}: gossip did not come"))?;
         points.sort_by(|a, b| a.0.total_cmp(&b.0));
         drains.push(Drain { points, took: ended.saturating_sub(begun).as_secs_f64() });
     }
@@ -141,7 +143,7 @@ pub(super) async fn measure(
     });
     let mut sorted: Vec<_> = during.map(|point| point.1).collect();
     sorted.sort_by(f64::total_cmp);
-    Ok(Some(Drained { subject, drains, sorted }))
+    Ok(Some(Drained { variant, drains, sorted }))
 }
 
 /// Gossips until the sink has `done` tells, and a little longer; returns when what was sent, and when the

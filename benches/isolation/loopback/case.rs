@@ -8,13 +8,13 @@ use super::places::Place;
 
 /// Whose gossip it is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Subject {
+pub(super) enum Variant {
     LowDelay,
     Cubic,
     Tcp,
 }
 
-impl Subject {
+impl Variant {
     pub(super) const ALL: [Self; 3] = [Self::LowDelay, Self::Cubic, Self::Tcp];
 
     pub(super) fn name(self) -> &'static str {
@@ -35,7 +35,7 @@ impl Subject {
 
     /// The same in every chart.
     pub(super) fn colour(self) -> usize {
-        Self::ALL.iter().position(|subject| *subject == self).unwrap_or(0)
+        Self::ALL.iter().position(|variant| *variant == self).unwrap_or(0)
     }
 }
 
@@ -49,8 +49,6 @@ pub(super) struct Case {
     pub(super) place: Place,
     /// How long the sink blocks for each tell.
     pub(super) blocks: Option<Duration>,
-    /// Threads that do nothing but keep a core busy.
-    pub(super) spinners: usize,
     pub(super) targets: Targets,
 }
 
@@ -72,7 +70,6 @@ impl Case {
             payload: Some(payload),
             place: Place::Shared,
             blocks: None,
-            spinners: 0,
             targets: Targets::All,
         }
     }
@@ -96,7 +93,7 @@ impl Case {
 const KIB: usize = 1024;
 const BLOCKS: Duration = Duration::from_secs(2);
 
-pub(super) const CASES: [Case; 10] = [
+pub(super) const CASES: [Case; 7] = [
     Case {
         payload: None,
         targets: Targets::None,
@@ -106,17 +103,8 @@ pub(super) const CASES: [Case; 10] = [
     Case::new("64B", 64, "Tells of 64 bytes."),
     Case::new("64KiB", 64 * KIB, "Tells of 64 KiB."),
     Case::new("16MiB", MAX_FRAME - KIB, "Tells of the largest size."),
-    Case::new("two-runtimes", KIB, "Tells of 1 KiB; each node has a runtime of two workers.")
-        .at(Place::PerNode),
     Case::new("blocked-sink", KIB, "The receiver's sink blocks for 2 s with every tell of 1 KiB.")
         .blocks(BLOCKS),
-    Case::new(
-        "blocked-one-thread",
-        KIB,
-        "The same where each node has a runtime of one thread (`current_thread`).",
-    )
-    .at(Place::CurrentThread)
-    .blocks(BLOCKS),
     Case::new(
         "hogged-runtime",
         KIB,
@@ -125,13 +113,4 @@ pub(super) const CASES: [Case; 10] = [
     )
     .at(Place::Hogged)
     .judged(Targets::Delay),
-    Case {
-        spinners: 2,
-        ..Case::new(
-            "busy-threads",
-            KIB,
-            "Tells of 1 KiB, and two more threads that each want a core for themselves.",
-        )
-        .judged(Targets::None)
-    },
 ];

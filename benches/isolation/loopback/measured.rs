@@ -1,13 +1,14 @@
 //! What came out of a case's rounds.
 
+use anyhow::{Context, Result};
 use cluster_quic::DevCa;
-use kit::bench::report::{Figure, median, percentile, progress};
+use harness::report::{Figure, median, median_ratio, percentile};
+use harness::{Options, interleave};
 use tokio::runtime::Runtime;
 
-use super::case::{Case, Subject, Targets};
+use super::case::{Case, Targets, Variant};
 use super::round::{Outcome, round};
 use super::times::Times;
-use crate::{Error, Options};
 
 /// Gossip's p99 is to stay within this, in milliseconds.
 pub(super) const P99_MS: f64 = 2.0;
@@ -16,20 +17,20 @@ pub(super) const OF_TCP: f64 = 1.0 / 200.0;
 /// The tells' rate is to be at least this part of Cubic's.
 pub(super) const OF_CUBIC: f64 = 0.8;
 
-/// A subject's rounds.
+/// A variant's rounds.
 pub(super) struct Measured {
-    pub(super) subject: Subject,
+    pub(super) variant: Variant,
     /// Of all rounds, in milliseconds, in order of size.
     pub(super) sorted: Vec<f64>,
     pub(super) rounds: Vec<Outcome>,
 }
 
 impl Measured {
-    fn new(subject: Subject, rounds: Vec<Outcome>) -> Self {
+    fn new(variant: Variant, rounds: Vec<Outcome>) -> Self {
         let delays = rounds.iter().flat_map(|round| &round.delays);
         let mut sorted: Vec<_> = delays.map(|delay| delay.took * 1e3).collect();
         sorted.sort_by(f64::total_cmp);
-        Self { subject, sorted, rounds }
+        Self { variant, sorted, rounds }
     }
 
     pub(super) fn p(&self, percent: f64) -> f64 {
@@ -49,62 +50,51 @@ impl Measured {
     pub(super) fn rate(&self) -> f64 {
         self.median(|round| Some(round.tells_per_second)).unwrap_or(0.0)
     }
-
-    /// The median of the rounds' ratios.
-    fn rate_against(&self, other: &Self) -> f64 {
-        let pairs = self.rounds.iter().zip(&other.rounds);
-        median(pairs.map(|(own, other)| own.tells_per_second / other.tells_per_second).collect())
-    }
 }
 
-/// A case with all subjects that were wanted.
+/// A case with all variants that were wanted.
 pub(super) struct Compared {
     pub(super) case: Case,
-    pub(super) subjects: Vec<Measured>,
+    pub(super) variants: Vec<Measured>,
 }
 
 impl Compared {
-    /// Runs the rounds, those of the subjects interleaved; `None` if none is wanted.
+    /// Runs the rounds, those of the variants interleaved; `None` if none is wanted.
     pub(super) fn measure(
         options: &Options,
         director: &Runtime,
         ca: &DevCa,
         case: Case,
-    ) -> Result<Option<Self>, Error> {
+    ) -> Result<Option<Self>> {
         let times = Times::of(options, &case);
-        let wanted = |subject: &Subject| options.names.select(&name(&case, *subject));
-        let mut rounds: Vec<_> =
-            Subject::ALL.into_iter().filter(wanted).map(|s| (s, Vec::new())).collect();
-        for n in 1..=times.rounds {
-            for (subject, outcomes) in &mut rounds {
-                progress(&format!("{}: round {n} of {}", name(&case, *subject), times.rounds));
-                let outcome = director.block_on(round(ca, &case, *subject, times))?;
-                outcomes.push(outcome);
-            }
-        }
-        progress("");
-        let subjects: Vec<_> = rounds.into_iter().map(|(s, r)| Measured::new(s, r)).collect();
-        Ok((!subjects.is_empty()).then_some(Self { case, subjects }))
+        let wanted = |variant: &Variant| options.selects(&name(&case, *variant));
+        let selected: Vec<_> = Variant::ALL.into_iter().filter(wanted).collect();
+        let rounds = interleave(case.name, times.rounds, &selected, |&variant| {
+            director.block_on(round(ca, &case, variant, times)).context(variant.name())
+        })?;
+        let measured = |(variant, rounds)| Measured::new(variant, rounds);
+        let variants: Vec<_> = selected.into_iter().zip(rounds).map(measured).collect();
+        Ok((!variants.is_empty()).then_some(Self { case, variants }))
     }
 
-    pub(super) fn name(&self, subject: Subject) -> String {
-        name(&self.case, subject)
+    pub(super) fn name(&self, variant: Variant) -> String {
+        name(&self.case, variant)
     }
 
-    pub(super) fn of(&self, subject: Subject) -> Option<&Measured> {
-        self.subjects.iter().find(|measured| measured.subject == subject)
+    pub(super) fn of(&self, variant: Variant) -> Option<&Measured> {
+        self.variants.iter().find(|measured| measured.variant == variant)
     }
 
-    /// p99 of a subject, and how many times TCP's it is.
+    /// p99 of a variant, and how many times TCP's it is.
     pub(super) fn against_tcp(&self, measured: &Measured) -> Option<f64> {
-        let tcp = self.of(Subject::Tcp).filter(|tcp| tcp.subject != measured.subject)?;
+        let tcp = self.of(Variant::Tcp).filter(|tcp| tcp.variant != measured.variant)?;
         Some(measured.p(99.0) / tcp.p(99.0))
     }
 
     /// The rate, as a part of Cubic's; none where there are few tells.
     pub(super) fn against_cubic(&self, measured: &Measured) -> Option<f64> {
-        let cubic = self.of(Subject::Cubic).filter(|cubic| cubic.subject != measured.subject)?;
-        let ratio = measured.rate_against(cubic);
+        let cubic = self.of(Variant::Cubic).filter(|cubic| cubic.variant != measured.variant)?;
+        let ratio = median_ratio(&measured.rounds, &cubic.rounds, |round| round.tells_per_second);
         // In a short run it may be that none came.
         (self.has_rate() && ratio.is_finite()).then_some(ratio)
     }
@@ -115,21 +105,21 @@ impl Compared {
 
     pub(super) fn figures(&self) -> Vec<Figure> {
         let mut figures = Vec::new();
-        for measured in &self.subjects {
-            let name = self.name(measured.subject);
-            let against = |figure: Figure, subject, ratio: Option<f64>| match ratio {
-                Some(ratio) => figure.against(self.name(subject), ratio),
+        for measured in &self.variants {
+            let name = self.name(measured.variant);
+            let against = |figure: Figure, variant, ratio: Option<f64>| match ratio {
+                Some(ratio) => figure.against(self.name(variant), ratio),
                 None => figure,
             };
             let p99 = Figure::new(&name, "gossip p99", "ms", measured.p(99.0));
             figures.push(Figure::new(&name, "gossip p50", "ms", measured.p(50.0)));
-            figures.push(against(p99, Subject::Tcp, self.against_tcp(measured)));
+            figures.push(against(p99, Variant::Tcp, self.against_tcp(measured)));
             figures.push(Figure::new(&name, "gossip max", "ms", measured.p(100.0)));
             if self.case.payload.is_some() {
                 let missing = measured.missing() as f64;
                 figures.push(Figure::new(&name, "gossip that did not come", "probes", missing));
                 let rate = Figure::new(&name, "tells", "1/s", measured.rate());
-                figures.push(against(rate, Subject::Cubic, self.against_cubic(measured)));
+                figures.push(against(rate, Variant::Cubic, self.against_cubic(measured)));
             }
             for (metric, value) in [
                 ("cores used", measured.median(|round| round.cores)),
@@ -143,11 +133,11 @@ impl Compared {
 
     /// What the default controller missed, in words.
     pub(super) fn missed(&self) -> Vec<String> {
-        let Some(ours) = self.of(Subject::LowDelay) else { return Vec::new() };
+        let Some(ours) = self.of(Variant::LowDelay) else { return Vec::new() };
         let mut missed = Vec::new();
         let mut demand = |holds: bool, what: String| {
             if !holds {
-                missed.push(format!("{}: {what}", self.name(ours.subject)));
+                missed.push(format!("{}: {what}", self.name(ours.variant)));
             }
         };
         if self.case.targets != Targets::None {
@@ -167,6 +157,6 @@ impl Compared {
     }
 }
 
-fn name(case: &Case, subject: Subject) -> String {
-    format!("loopback/{}/{}", case.name, subject.name())
+fn name(case: &Case, variant: Variant) -> String {
+    format!("loopback/{}/{}", case.name, variant.name())
 }

@@ -3,19 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_quic::{
-    ClusterTransport, Config, Peer, RemoteTellRef, Runtime, SendError, TellSink, gossip_inbox,
-};
-use tokio::runtime::Handle;
+use anyhow::{Result, anyhow};
+use cluster_quic::{ClusterTransport, Config, Peer, Runtime, SendError, TellSink, gossip_inbox};
+use harness::tell;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::case::Subject;
+use super::case::Variant;
 use super::places::Place;
 use super::setting::Setting;
 use super::sink::{Sink, TARGETS, target_path};
 use super::tcp::Tcp;
-use crate::Error;
 use crate::probe::{self, Probe};
 
 const SET_UP: Duration = Duration::from_secs(10);
@@ -35,16 +33,16 @@ pub(super) enum Pair {
 }
 
 impl Pair {
-    pub(super) async fn connect(subject: Subject, setting: Setting<'_>) -> Result<Self, Error> {
-        match subject {
-            Subject::Tcp => Ok(Self::Tcp(Arc::new(Tcp::connect(setting).await?))),
-            _ => Self::ours(subject, setting).await,
+    pub(super) async fn connect(variant: Variant, setting: Setting<'_>) -> Result<Self> {
+        match variant {
+            Variant::Tcp => Ok(Self::Tcp(Arc::new(Tcp::connect(setting).await?))),
+            _ => Self::ours(variant, setting).await,
         }
     }
 
-    async fn ours(subject: Subject, setting: Setting<'_>) -> Result<Self, Error> {
+    async fn ours(variant: Variant, setting: Setting<'_>) -> Result<Self> {
         let Setting { ca, places, place, sink, epoch, heard, lane_budget } = setting;
-        let mut config = Config::builder("bench").congestion(subject.congestion());
+        let mut config = Config::builder("bench").congestion(variant.congestion());
         if let Some(bytes) = lane_budget {
             config = config.lane_budget(bytes);
         }
@@ -52,12 +50,12 @@ impl Pair {
             config = config.runtime(Runtime::Dedicated { threads: 2 });
         }
         let (config, identity) = (config.build()?, ca.identity(&["127.0.0.1"])?);
-        // Each is bound in the runtime that it is to be on.
-        let bind = |at: &Handle| {
-            let _entered = at.enter();
+        // A node runs on the runtime that it is bound in.
+        let bind = || {
+            let _entered = places.nodes.enter();
             ClusterTransport::bind(config.clone(), &identity)
         };
-        let nodes = [bind(&places.from)?, bind(&places.to)?];
+        let nodes = [bind()?, bind()?];
         let (inbox, gossip) = gossip_inbox::<Probe>(INBOX);
         let handler = TellSink::from(Arc::clone(&sink));
         nodes[1].start(inbox, if sink.blocks() { handler.blocking() } else { handler })?;
@@ -99,21 +97,17 @@ impl Pair {
     }
 
     /// Tells so many, at once; there must be room.
-    pub(super) fn queue(&self, tells: usize, payload: usize) -> Result<(), Error> {
+    pub(super) fn queue(&self, tells: usize, payload: usize) -> Result<()> {
         let bytes = vec![0x5a; payload];
         for n in 0..tells {
             let path = target_path(n);
             match self {
                 Self::Ours { peer, .. } => {
-                    peer.tell(tell(&path, &bytes)).map_err(|error| error.to_string())?;
+                    peer.tell(tell(&path, &bytes)).map_err(|error| anyhow!("{error}"))?;
                 }
                 Self::Tcp(tcp) => tcp.tell(path, bytes.clone()),
             }
         }
         Ok(())
     }
-}
-
-fn tell<'a>(target_path: &'a str, payload: &'a [u8]) -> RemoteTellRef<'a> {
-    RemoteTellRef { target_path, manifest: "bench", payload, sender_path: None }
 }

@@ -1,14 +1,10 @@
 //! What it looked like.
 
-use kit::bench::beside_bulk::Delays;
-use kit::bench::report::{
-    Axis, Bar, Bars, Plot, Report, Series, Table, Unit, chart, grouped, median, percentile,
-};
+use harness::report::{Axis, Bar, Bars, Plot, Report, Series, Table, Unit, chart, grouped, median};
 
 use super::backlog::{Backlog, Drained};
-use super::case::{Subject, Targets};
+use super::case::{Targets, Variant};
 use super::measured::{Compared, Measured, P99_MS};
-use super::rows::cells;
 
 /// Between the rounds, in the pictures over time, in seconds.
 const PAUSE: f64 = 0.1;
@@ -33,11 +29,12 @@ pub(super) fn overview(report: &mut Report, all: &[Compared]) {
          gossip had not come when it was waited for no longer.",
     );
     let groups = all.iter().map(|compared| {
-        let bar = |measured: &Measured| Bar::new(measured.subject.name(), measured.p(99.0));
-        (compared.case.name, compared.subjects.iter().map(bar).collect())
+        let bar = |measured: &Measured| Bar::new(measured.variant.name(), measured.p(99.0));
+        (compared.case.name, compared.variants.iter().map(bar).collect())
     });
     let bars = Bars::new("p99 of gossip's delay", delay());
     section.chart(chart::bars(&groups.fold(bars, |bars, (name, group)| bars.group(name, group))));
+    println!("\n{}", table(all));
     section.table(table(all));
 }
 
@@ -47,13 +44,36 @@ fn table(all: &[Compared]) -> Table {
         "others",
     ];
     let rows = all.iter().flat_map(|compared| {
-        compared.subjects.iter().map(move |measured| {
-            let mut cells = cells(compared, measured);
-            cells[0] = format!("{}, {}", compared.case.name, measured.subject.name());
-            cells
-        })
+        compared.variants.iter().map(move |measured| cells(compared, measured))
     });
-    rows.fold(Table::new(headers), |table, row| table.row(row))
+    Table::new(headers).rows(rows)
+}
+
+fn cells(compared: &Compared, measured: &Measured) -> [String; 10] {
+    let at_least = if measured.missing() > 0 { ">" } else { "" };
+    let [p50, p99, max] =
+        [50.0, 99.0, 100.0].map(|part| format!("{at_least}{:.2}", measured.p(part)));
+    let rate = compared.has_rate().then(|| measured.rate());
+    let payload = compared.case.payload.unwrap_or(0) as f64;
+    let text = |value: Option<f64>, decimals| match value {
+        Some(value) => format!("{value:.decimals$}"),
+        None => String::new(),
+    };
+    [
+        compared.name(measured.variant),
+        p50,
+        p99,
+        max,
+        compared.against_tcp(measured).map_or(String::new(), |ratio| match ratio {
+            0.1.. => format!("{ratio:.2}"),
+            _ => format!("1/{:.0}", 1.0 / ratio),
+        }),
+        text(rate, if payload < 1e6 { 0 } else { 1 }),
+        text(rate.map(|rate| rate * payload / 1e6), 1),
+        text(compared.against_cubic(measured), 2),
+        text(measured.median(|round| round.cores), 2),
+        text(measured.median(|round| round.others), 2),
+    ]
 }
 
 /// One of them in detail.
@@ -69,18 +89,18 @@ pub(super) fn case(report: &mut Report, compared: &Compared) {
     let heading = format!("Loopback: {}", compared.case.name);
     let section = report.section(heading, format!("{} {targets}", compared.case.what));
     let series = |measured: &Measured, points| {
-        Series::new(measured.subject.name(), points).colour(measured.subject.colour())
+        Series::new(measured.variant.name(), points).colour(measured.variant.colour())
     };
-    let over_time = compared.subjects.iter().map(|measured| series(measured, over_time(measured)));
+    let over_time = compared.variants.iter().map(|measured| series(measured, over_time(measured)));
     let plot = Plot::new(
         "Delay over time, rounds in a row",
         Axis::linear("sent at", Unit::Seconds),
         delay(),
     );
     section.chart(chart::lines(&plot, &over_time.collect::<Vec<_>>()));
-    let samples = compared.subjects.iter().map(|measured| {
-        Series::new(measured.subject.name(), measured.sorted.clone())
-            .colour(measured.subject.colour())
+    let samples = compared.variants.iter().map(|measured| {
+        Series::new(measured.variant.name(), measured.sorted.clone())
+            .colour(measured.variant.colour())
     });
     section.chart(chart::distribution("Distribution", delay(), &samples.collect::<Vec<_>>()));
     section.table(table(std::slice::from_ref(compared)));
@@ -115,13 +135,13 @@ pub(super) fn backlogs(report: &mut Report, all: &[(Backlog, Vec<Drained>)]) {
     );
     let ten = || all.iter().filter(|(backlog, _)| backlog.tells == 10);
     for (title, part) in [("Median delay", 50.0), ("p99 of the delay", 99.0)] {
-        let series = Subject::ALL.into_iter().filter_map(|subject| {
+        let series = Variant::ALL.into_iter().filter_map(|variant| {
             let points = ten().filter_map(|(backlog, drained)| {
-                let of = drained.iter().find(|drained| drained.subject == subject)?;
+                let of = drained.iter().find(|drained| drained.variant == variant)?;
                 Some((backlog.bytes(), of.p(part)))
             });
             let points: Vec<_> = points.collect();
-            let series = || Series::new(subject.name(), points.clone()).colour(subject.colour());
+            let series = || Series::new(variant.name(), points.clone()).colour(variant.colour());
             (!points.is_empty()).then(series)
         });
         let plot = Plot::new(title, Axis::log("backlog", Unit::Bytes), delay());
@@ -131,7 +151,7 @@ pub(super) fn backlogs(report: &mut Report, all: &[(Backlog, Vec<Drained>)]) {
         let series = drained.iter().filter_map(|of| {
             let drain = of.drains.last()?;
             let points = drain.points.iter().filter(|point| point.0 >= 0.0).copied().collect();
-            Some(Series::new(of.subject.name(), points).colour(of.subject.colour()))
+            Some(Series::new(of.variant.name(), points).colour(of.variant.colour()))
         });
         let ends = drained.iter().filter_map(|of| of.drains.last()?.points.last());
         let end = ends.map(|point| point.0).fold(0.0, f64::max);
@@ -145,7 +165,7 @@ pub(super) fn backlogs(report: &mut Report, all: &[(Backlog, Vec<Drained>)]) {
         for of in drained {
             let took: Vec<_> = of.drains.iter().map(|drain| drain.took * 1e3).collect();
             table = table.row([
-                format!("{}, {}", words(backlog), of.subject.name()),
+                format!("{}, {}", words(backlog), of.variant.name()),
                 format!("{:.2}", of.p(50.0)),
                 format!("{:.2}", of.p(99.0)),
                 format!("{:.2}", of.p(100.0)),
@@ -154,30 +174,11 @@ pub(super) fn backlogs(report: &mut Report, all: &[(Backlog, Vec<Drained>)]) {
             ]);
         }
     }
+    println!("\n{table}");
     section.table(table);
 }
 
 fn words(backlog: &Backlog) -> String {
     let bytes = |bytes: f64| Unit::Bytes.format(bytes);
     format!("{} × {}", grouped(backlog.tells as f64), bytes(backlog.payload as f64))
-}
-
-/// Small tells beside large ones.
-pub(super) fn bulk(report: &mut Report, delays: &Delays) {
-    let section = report.section(
-        "Loopback: small tells beside 16 MiB tells",
-        "One target receives tells of 16 MiB without end, two others a tell of 64 bytes every 2 ms. The \
-         target path decides about a tell's lane: whose lane is not the large tells' does not wait for \
-         them. Four lanes, the default.",
-    );
-    let lanes = [("another lane", &delays.other), ("the large tells' lane", &delays.same)];
-    let series = lanes.map(|(name, sorted)| Series::new(name, sorted.clone()));
-    let axis = Axis::log("small tell, one way", Unit::Milliseconds);
-    section.chart(chart::distribution("Distribution", axis, &series));
-    let table = Table::new(["", "p50 ms", "p99 ms", "max ms"]);
-    section.table(lanes.into_iter().fold(table, |table, (name, sorted)| {
-        let [p50, p99, max] =
-            [50.0, 99.0, 100.0].map(|part| format!("{:.2}", percentile(sorted, part)));
-        table.row([name.to_owned(), p50, p99, max])
-    }));
 }

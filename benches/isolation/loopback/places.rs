@@ -3,19 +3,14 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use anyhow::Result;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::oneshot;
-
-use crate::Error;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Place {
     /// A runtime of two workers has both nodes, what they are told and the gossip.
     Shared,
-    /// Each node, with its own, has a runtime of two workers, as if it were a process.
-    PerNode,
-    /// Each has a `current_thread` runtime.
-    CurrentThread,
     /// The application's runtime is hogged. What sends tells and what gossips have a thread each.
     Hogged,
 }
@@ -24,10 +19,8 @@ pub(super) enum Place {
 const HOG: Duration = Duration::from_millis(100);
 
 pub(super) struct Places {
-    /// The node that sends.
-    pub(super) from: Handle,
-    /// The node that receives.
-    pub(super) to: Handle,
+    /// Both nodes.
+    pub(super) nodes: Handle,
     /// What tells.
     pub(super) load: Handle,
     /// What sends gossip, and what receives it.
@@ -37,29 +30,17 @@ pub(super) struct Places {
 }
 
 impl Places {
-    pub(super) fn new(place: Place) -> Result<Self, Error> {
+    pub(super) fn new(place: Place) -> Result<Self> {
         let mut runtimes = Vec::new();
-        let mut several = || Running::several(&mut runtimes);
-        let (from, to) = match place {
-            Place::Shared => {
-                let shared = several()?;
-                (shared.clone(), shared)
-            }
-            Place::PerNode => (several()?, several()?),
-            Place::CurrentThread => (Running::one(&mut runtimes)?, Running::one(&mut runtimes)?),
-            Place::Hogged => {
-                let shared = several()?;
-                (shared.clone(), shared)
-            }
-        };
+        let nodes = Running::several(&mut runtimes)?;
         let (load, daemons) = match place {
             Place::Hogged => {
                 let mut one = || Running::one(&mut runtimes);
                 (one()?, [one()?, one()?])
             }
-            _ => (from.clone(), [from.clone(), to.clone()]),
+            Place::Shared => (nodes.clone(), [nodes.clone(), nodes.clone()]),
         };
-        Ok(Self { from, to, load, daemons, _runtimes: runtimes })
+        Ok(Self { nodes, load, daemons, _runtimes: runtimes })
     }
 }
 
@@ -86,14 +67,14 @@ enum Running {
 }
 
 impl Running {
-    fn several(runtimes: &mut Vec<Self>) -> Result<Handle, Error> {
-        let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
+    fn several(runtimes: &mut Vec<Self>) -> Result<Handle> {
+        let runtime = harness::runtime(2)?;
         let handle = runtime.handle().clone();
         runtimes.push(Self::Several(Some(runtime)));
         Ok(handle)
     }
 
-    fn one(runtimes: &mut Vec<Self>) -> Result<Handle, Error> {
+    fn one(runtimes: &mut Vec<Self>) -> Result<Handle> {
         let runtime = Builder::new_current_thread().enable_all().build()?;
         let handle = runtime.handle().clone();
         let (stop, stopped) = oneshot::channel();

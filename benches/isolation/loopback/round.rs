@@ -2,22 +2,21 @@
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, PoisonError};
-use std::thread;
 use std::time::Duration;
 
+use anyhow::{Context, Result, anyhow};
 use cluster_quic::DevCa;
 use kit::process::cpu_time;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::case::{Case, Subject};
+use super::case::{Case, Variant};
 use super::machine::Ticks;
 use super::pair::Pair;
 use super::places::{Place, Places, hog};
 use super::setting::Setting;
 use super::sink::Sink;
 use super::times::Times;
-use crate::Error;
 use crate::probe::{self, Delay, Probe};
 
 /// How often gossip is sent.
@@ -46,9 +45,9 @@ type Sent = Arc<Mutex<HashSet<u64>>>;
 pub(super) async fn round(
     ca: &DevCa,
     case: &Case,
-    subject: Subject,
+    variant: Variant,
     times: Times,
-) -> Result<Outcome, Error> {
+) -> Result<Outcome> {
     let places = Places::new(case.place)?;
     let epoch = Instant::now();
     let sink = Arc::new(Sink::new(case.blocks));
@@ -62,19 +61,18 @@ pub(super) async fn round(
         heard,
         lane_budget: None,
     };
-    let pair = Pair::connect(subject, setting).await?;
+    let pair = Pair::connect(variant, setting).await?;
     first(&pair, epoch, &mut delays).await?;
 
-    let _spinners: Vec<_> = (0..case.spinners).map(|_| Spinner::start()).collect();
     let mut load = None;
     if let Some(payload) = case.payload {
         let full = Arc::new(Notify::new());
         let saturate = pair.clone().saturate(Arc::clone(&sink), payload, Arc::clone(&full));
         load = Some(places.load.spawn(saturate));
-        timeout(FILLED, full.notified()).await.map_err(|_| "the tells never were too many")?;
+        timeout(FILLED, full.notified()).await.context("the tells never were too many")?;
     }
     if case.place == Place::Hogged {
-        hog(&places.from);
+        hog(&places.nodes);
     }
     let sent = Sent::default();
     let begins = Arc::new(Notify::new());
@@ -88,7 +86,7 @@ pub(super) async fn round(
     };
     let gossip = places.daemons[0].spawn(probe::gossip(send, GOSSIP, epoch));
     // A busy runtime gets to a new task when it can.
-    timeout(FIRST, begins.notified()).await.map_err(|_| "nothing gossips")?;
+    timeout(FIRST, begins.notified()).await.context("nothing gossips")?;
     let (begun, tells, cpu, machine) = (Instant::now(), sink.received(), cpu_time(), Ticks::now());
     sleep(times.round).await;
     let (took, tells) = (begun.elapsed().as_secs_f64(), sink.received() - tells);
@@ -129,28 +127,10 @@ pub(super) async fn first(
     pair: &Pair,
     epoch: Instant,
     delays: &mut mpsc::UnboundedReceiver<Delay>,
-) -> Result<(), Error> {
+) -> Result<()> {
     pair.gossip(&Probe::now(epoch));
     match timeout(FIRST, delays.recv()).await {
         Ok(Some(_)) => Ok(()),
-        _ => Err(format!("no gossip arrived within {FIRST:?}").into()),
-    }
-}
-
-/// A thread that wants a core, until it is dropped.
-struct Spinner {
-    _alive: Arc<()>,
-}
-
-impl Spinner {
-    fn start() -> Self {
-        let alive = Arc::new(());
-        let watched = Arc::downgrade(&alive);
-        thread::spawn(move || {
-            while watched.strong_count() > 0 {
-                std::hint::spin_loop();
-            }
-        });
-        Self { _alive: alive }
+        _ => Err(anyhow!("no gossip arrived within {FIRST:?}")),
     }
 }

@@ -10,7 +10,7 @@ use super::places::{Place, Places};
 use super::sink::Sink;
 use crate::probe::Delay;
 
-/// What a pair needs beside its subject.
+/// What a pair needs beside its variant.
 pub(super) struct Setting<'a> {
     pub(super) ca: &'a DevCa,
     pub(super) places: &'a Places,

@@ -6,16 +6,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Result;
 use atomr_cluster::{GossipPdu, VectorClock};
 use atomr_core::actor::Address;
-use kit::bench::TcpNode;
+use harness::TcpNode;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep};
 
 use super::setting::Setting;
 use super::sink::{Sink, TARGETS, target_path};
-use crate::Error;
 use crate::probe::{Delay, Probe};
 
 const AHEAD_BYTES: usize = 128 * 1024 * 1024;
@@ -33,13 +33,13 @@ pub(super) struct Tcp {
 }
 
 impl Tcp {
-    pub(super) async fn connect(setting: Setting<'_>) -> Result<Self, Error> {
+    pub(super) async fn connect(setting: Setting<'_>) -> Result<Self> {
         let Setting { places, sink, epoch, heard, .. } = setting;
         let (from, receiver) = (TcpNode::new(), TcpNode::new());
         let listener = receiver.clone();
-        let (to, gossip) = places.to.spawn(async move { listener.listen(sink).await }).await??;
+        let (to, gossip) = places.nodes.spawn(async move { listener.listen(sink).await }).await??;
         places.daemons[1].spawn(receive(gossip, epoch, heard.clone()));
-        Ok(Self { from, to, runtime: places.from.clone(), _to: receiver })
+        Ok(Self { from, to, runtime: places.nodes.clone(), _to: receiver })
     }
 
     pub(super) fn gossip(&self, probe: &Probe) {

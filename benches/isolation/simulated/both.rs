@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use anyhow::Result;
 use cluster_quic::{ClusterTransport, Congestion, DevCa, Peer, RemoteMessageSink, gossip_inbox};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
@@ -11,7 +12,6 @@ use tokio::time::{sleep, timeout};
 
 use super::links::Link;
 use super::run::{Bottleneck, GOSSIP, Outcome, Sink, saturate, simulate};
-use crate::Error;
 use crate::probe::{self, Probe};
 
 /// The traffic and the times of one run. The first node sends tells from the beginning.
@@ -33,7 +33,7 @@ struct End {
 }
 
 impl End {
-    fn new(world: &Bottleneck, number: u8, congestion: Congestion) -> Result<Self, Error> {
+    fn new(world: &Bottleneck, number: u8, congestion: Congestion) -> Result<Self> {
         let node = world.node(number, congestion, 4);
         let (heard, delays) = mpsc::unbounded_channel();
         let sink =
@@ -44,7 +44,7 @@ impl End {
         Ok(Self { node, sink, delays })
     }
 
-    async fn peer(&self, other: &Self) -> Result<Peer, Error> {
+    async fn peer(&self, other: &Self) -> Result<Peer> {
         let peer = self.node.peer(other.node.address())?;
         timeout(Duration::from_secs(30), peer.connect()).await??;
         Ok(peer)
@@ -64,7 +64,7 @@ impl End {
 }
 
 /// Gossip in both directions, beside tells that saturate them. Returns what each direction saw.
-pub(crate) fn both(ca: &DevCa, link: &Link, plan: Plan) -> Result<[Outcome; 2], Error> {
+pub(crate) fn both(ca: &DevCa, link: &Link, plan: Plan) -> Result<[Outcome; 2]> {
     let Plan { congestion, back_from, measured_from, time } = plan;
     simulate(async || {
         let world = Bottleneck::new(link, ca)?;

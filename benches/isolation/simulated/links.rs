@@ -3,9 +3,8 @@
 use std::path::Path;
 use std::time::Duration;
 
+use anyhow::{Context, Result};
 use cluster_quic::simulation::unstable::{Jitter, Pipe, Trace};
-
-use crate::Error;
 
 /// Bytes in a second.
 pub(crate) const MEGABIT: f64 = 125_000.0;
@@ -49,11 +48,11 @@ impl Link {
     }
 
     /// A link with the capacity that a file says, in mahimahi's format, and 20 ms each way.
-    pub(crate) fn measured(path: &Path) -> Result<Self, Error> {
+    pub(crate) fn measured(path: &Path) -> Result<Self> {
         // Cargo runs a benchmark in benches/, and paths are given from the root of the checkout.
         let root = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
         let text = std::fs::read_to_string(root.join(path))?;
-        let trace = Trace::parse(&text).ok_or("no list of milliseconds")?;
+        let trace = Trace::parse(&text).context("no list of milliseconds")?;
         let name = path.file_name().unwrap_or_default().to_string_lossy();
         Ok(Self::new(&name, 0, 40, 2_000_000).with(|link| {
             link.pipe.rate = Some(trace.capacity(Duration::from_secs(60)) / 60.0);

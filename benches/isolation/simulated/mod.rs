@@ -22,17 +22,19 @@ mod pictures;
 mod run;
 pub(crate) mod sweep;
 
+use std::path::PathBuf;
 use std::time::Duration;
 
+use anyhow::Result;
 use cluster_quic::Congestion::{self, Cubic, LowDelay};
 use cluster_quic::DevCa;
-use kit::bench::report::{Figure, Report, Table, progress};
+use harness::Options;
+use harness::report::{Figure, Report, Table, progress};
 
-use crate::{Error, Options};
 use both::Plan;
 use links::{Link, has_delay_target, links};
 use pictures::Run;
-use run::{Outcome, Subject};
+use run::{Outcome, Variant};
 
 /// Simulated time of a run: gigabits cost real time.
 fn time(options: &Options, link: &Link) -> Duration {
@@ -54,20 +56,17 @@ const SHARED: [(&str, &[Congestion]); 4] = [
     ("after-cubic", &[Cubic, LowDelay]),
 ];
 
-/// Runs the cases that are wanted; whether all reached their targets, or `None` if there are none.
-pub(crate) fn measure(options: &Options, report: &mut Report) -> Result<Option<bool>, Error> {
+/// Runs the selected cases, and prints which of them miss their targets.
+pub(crate) fn measure(options: &Options, traces: &[PathBuf], report: &mut Report) -> Result<()> {
     let ca = DevCa::new("isolation")?;
-    let (mut reached, mut any) = (true, false);
-    let measured = options.traces.iter().map(|path| Link::measured(path));
+    let measured = traces.iter().map(|path| Link::measured(path));
     let measured = measured.collect::<Result<Vec<_>, _>>()?;
     for link in links().iter().chain(&measured) {
-        let time = time(options, link);
-        let mut begin = |case: &str| {
-            let name =
-                Some(format!("{}/{case}", link.name)).filter(|name| options.names.select(name))?;
-            any = true;
-            progress(&name);
-            Some(name)
+        let time = options.time_or(time(options, link));
+        let begin = |case: &str| {
+            let name = format!("{}/{case}", link.name);
+            let selected = options.selects(&format!("simulated/{name}"));
+            selected.then_some(name).inspect(|name| progress(name))
         };
         let mut table =
             Table::new(["simulated", "p50 ms", "p99 ms", "max ms", "p99 at most", "share %"]);
@@ -76,21 +75,20 @@ pub(crate) fn measure(options: &Options, report: &mut Report) -> Result<Option<b
             if !met && !options.quick {
                 let known = if link.judged { "" } else { ", a known limit" };
                 missed.push(format!("missed{known}: {name}"));
-                reached &= !link.judged;
             }
         };
         let (mut runs, mut sentences) = (Vec::new(), Vec::new());
-        for subject in Subject::ALL {
-            let Some(name) = begin(subject.name()) else { continue };
-            let run = Run::new(subject, run::one(&ca, link, subject, time)?);
+        for variant in Variant::ALL {
+            let Some(name) = begin(variant.name()) else { continue };
+            let run = Run::new(variant, run::one(&ca, link, variant, time)?);
             let in_time = row(report, &mut table, link, &name, &run);
-            if subject == Subject::LowDelay && link.pipe.trace.is_none() {
+            if variant == Variant::LowDelay && link.pipe.trace.is_none() {
                 judge(&name, in_time && run.share >= link.least_share);
             }
             runs.push(run);
         }
         if let (Some(_), [ours, cubic, ..]) = (&link.pipe.trace, &runs[..])
-            && cubic.subject == Subject::Cubic
+            && cubic.variant == Variant::Cubic
         {
             judge(&link.name, against_cubic(&link.name, ours, cubic));
         }
@@ -115,7 +113,7 @@ pub(crate) fn measure(options: &Options, report: &mut Report) -> Result<Option<b
                 Plan { congestion: LowDelay, back_from: Some(from), measured_from: from, time };
             let ways = [("there", 1.0), ("back", link.back)];
             for ((way, part), outcome) in ways.into_iter().zip(both::both(&ca, link, plan)?) {
-                let (name, run) = (format!("{name}/{way}"), Run::new(Subject::LowDelay, outcome));
+                let (name, run) = (format!("{name}/{way}"), Run::new(Variant::LowDelay, outcome));
                 let in_time = row(report, &mut table, link, &name, &run)
                     || !has_delay_target(link.bytes_per_second() * part);
                 judge(&name, in_time && run.share >= link.least_share_both_ways());
@@ -130,9 +128,9 @@ pub(crate) fn measure(options: &Options, report: &mut Report) -> Result<Option<b
             println!("\n{table}");
         }
         sentences.iter().chain(&missed).for_each(|line| println!("{line}"));
-        pictures::section(report, link, &runs, &sentences);
+        pictures::section(report, link, &runs, table, &sentences);
     }
-    Ok(any.then_some(reached))
+    Ok(())
 }
 
 /// Reports gossip's delays and the tells' share. Returns whether the gossip was in time.
@@ -169,7 +167,7 @@ fn shared(
     let whole: f64 = outcomes.iter().map(|outcome| outcome.share).sum();
     let ours = outcomes.iter().zip(flows).filter(|(_, flow)| **flow == LowDelay);
     let least = ours.map(|(outcome, _)| outcome.share / whole).fold(1.0, f64::min);
-    let p99 = Run::new(Subject::LowDelay, outcomes.swap_remove(0)).millis(99.0);
+    let p99 = Run::new(Variant::LowDelay, outcomes.swap_remove(0)).millis(99.0);
     let (who, fair) = match flows {
         _ if flows.contains(&Cubic) => ("ours", 1.0 / 3.0),
         [_, _] => ("the slower", 0.4),

@@ -1,25 +1,25 @@
 //! What a run looked like.
 
-use kit::bench::report::{Axis, Plot, Report, Series, Table, Unit, chart, percentile};
+use harness::report::{Axis, Plot, Report, Series, Table, Unit, chart, percentile};
 
 use super::links::Link;
-use super::run::{Outcome, Subject};
+use super::run::{Outcome, Variant};
 use crate::probe::Delay;
 
 /// A run, and its delays (seconds) in order of size.
 pub(crate) struct Run {
-    pub(crate) subject: Subject,
+    pub(crate) variant: Variant,
     pub(crate) share: f64,
     pub(crate) sorted: Vec<f64>,
     delays: Vec<Delay>,
 }
 
 impl Run {
-    pub(crate) fn new(subject: Subject, outcome: Outcome) -> Self {
+    pub(crate) fn new(variant: Variant, outcome: Outcome) -> Self {
         let Outcome { delays, share } = outcome;
         let mut sorted: Vec<_> = delays.iter().map(|delay| delay.took).collect();
         sorted.sort_by(f64::total_cmp);
-        Self { subject, share, sorted, delays }
+        Self { variant, share, sorted, delays }
     }
 
     /// A percentile of gossip's delay, in milliseconds.
@@ -28,11 +28,17 @@ impl Run {
     }
 
     fn colour(&self) -> usize {
-        Subject::ALL.iter().position(|subject| *subject == self.subject).unwrap_or(0)
+        Variant::ALL.iter().position(|variant| *variant == self.variant).unwrap_or(0)
     }
 }
 
-pub(crate) fn section(report: &mut Report, link: &Link, runs: &[Run], pairs: &[String]) {
+pub(crate) fn section(
+    report: &mut Report,
+    link: &Link,
+    runs: &[Run],
+    table: Table,
+    pairs: &[String],
+) {
     if runs.is_empty() && pairs.is_empty() {
         return;
     }
@@ -56,26 +62,15 @@ pub(crate) fn section(report: &mut Report, link: &Link, runs: &[Run], pairs: &[S
     let allowed = link.allowed().as_secs_f64() * 1e3;
     let over_time = runs.iter().map(|run| {
         let points = run.delays.iter().map(|delay| (delay.sent as f64 / 1e9, delay.took * 1e3));
-        Series::new(run.subject.name(), points.collect()).colour(run.colour())
+        Series::new(run.variant.name(), points.collect()).colour(run.colour())
     });
     let samples = runs.iter().map(|run| {
         let samples = run.sorted.iter().map(|took| took * 1e3);
-        Series::new(run.subject.name(), samples.collect()).colour(run.colour())
+        Series::new(run.variant.name(), samples.collect()).colour(run.colour())
     });
     let delay = || Axis::log("gossip, one way", Unit::Milliseconds).mark(allowed, "p99 at most");
     let plot = Plot::new("Delay over time", Axis::linear("sent at", Unit::Seconds), delay());
     section.chart(chart::lines(&plot, &over_time.collect::<Vec<_>>()));
     section.chart(chart::distribution("Distribution", delay(), &samples.collect::<Vec<_>>()));
-    let mut table = Table::new(["", "p50 ms", "p99 ms", "max ms", "tells' part of the link, %"]);
-    for run in runs {
-        let [p50, p99, max] = [50.0, 99.0, 100.0].map(|p| run.millis(p));
-        table = table.row([
-            run.subject.name().to_owned(),
-            format!("{p50:.1}"),
-            format!("{p99:.1}"),
-            format!("{max:.1}"),
-            format!("{:.1}", run.share * 100.0),
-        ]);
-    }
     section.table(table);
 }

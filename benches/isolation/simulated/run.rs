@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use anyhow::{Result, bail};
 use cluster_quic::simulation::Simulation;
 use cluster_quic::simulation::unstable::{Pipe, PipeId, Stalls, socket_of};
 use cluster_quic::{
@@ -15,7 +16,6 @@ use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::links::Link;
-use crate::Error;
 use crate::probe::{self, Delay, Probe};
 
 /// How often gossip is sent.
@@ -25,7 +25,7 @@ pub(super) const TELL: usize = 16 * 1024;
 
 /// What fills the link, and how gossip shares it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Subject {
+pub(crate) enum Variant {
     LowDelay,
     Cubic,
     /// Everything on one ordered stream, as on the baseline's TCP connection: the probes are tells
@@ -34,7 +34,7 @@ pub(crate) enum Subject {
     GossipAlone,
 }
 
-impl Subject {
+impl Variant {
     pub(crate) const ALL: [Self; 4] =
         [Self::LowDelay, Self::Cubic, Self::OneStream, Self::GossipAlone];
 
@@ -90,7 +90,7 @@ pub(super) struct Bottleneck {
 }
 
 impl Bottleneck {
-    pub(super) fn new(link: &Link, ca: &DevCa) -> Result<Self, Error> {
+    pub(super) fn new(link: &Link, ca: &DevCa) -> Result<Self> {
         let simulation = Simulation::shared_with_seed(link.seed, Pipe::default()).without_spares();
         let pipes = link.pipes().map(|pipe| simulation.network().pipe(pipe));
         Ok(Self {
@@ -120,7 +120,7 @@ impl Bottleneck {
 }
 
 /// Runs in simulated time.
-pub(super) fn simulate<T>(run: impl AsyncFnOnce() -> Result<T, Error>) -> Result<T, Error> {
+pub(super) fn simulate<T>(run: impl AsyncFnOnce() -> Result<T>) -> Result<T> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().start_paused(true).build()?;
     let result = runtime.block_on(run());
@@ -142,7 +142,7 @@ impl Pair {
         numbers: [u8; 2],
         congestion: Congestion,
         lanes: u8,
-    ) -> Result<Self, Error> {
+    ) -> Result<Self> {
         let [a, b] =
             [world.node(numbers[0], congestion, lanes), world.node(numbers[1], congestion, lanes)];
         let (heard, delays) = mpsc::unbounded_channel();
@@ -200,22 +200,17 @@ async fn saturate_with_probes(peer: Peer, epoch: Instant) {
 }
 
 /// Gossip beside (or behind) tells that saturate the link, for the link's time.
-pub(crate) fn one(
-    ca: &DevCa,
-    link: &Link,
-    subject: Subject,
-    time: Duration,
-) -> Result<Outcome, Error> {
+pub(crate) fn one(ca: &DevCa, link: &Link, variant: Variant, time: Duration) -> Result<Outcome> {
     simulate(async || {
         let world = Bottleneck::new(link, ca)?;
         let (epoch, network, there) = (world.epoch, world.simulation.network(), world.pipes[0]);
-        let one_stream = subject == Subject::OneStream;
+        let one_stream = variant == Variant::OneStream;
         let lanes = if one_stream { 1 } else { 4 };
-        let mut pair = Pair::new(&world, [1, 2], subject.congestion(), lanes).await?;
+        let mut pair = Pair::new(&world, [1, 2], variant.congestion(), lanes).await?;
         let mut tasks = tokio::task::JoinSet::new();
-        match subject {
-            Subject::OneStream => drop(tasks.spawn(saturate_with_probes(pair.peer.clone(), epoch))),
-            Subject::GossipAlone => {}
+        match variant {
+            Variant::OneStream => drop(tasks.spawn(saturate_with_probes(pair.peer.clone(), epoch))),
+            Variant::GossipAlone => {}
             _ => drop(tasks.spawn(saturate(pair.peer.clone()))),
         }
         if !one_stream {
@@ -237,7 +232,7 @@ pub(crate) fn one(
             delays.push(delay);
         }
         if delays.is_empty() {
-            return Err(format!("no gossip arrived over {}", link.name).into());
+            bail!("no gossip arrived over {}", link.name);
         }
         Ok(Outcome { delays, share })
     })
@@ -250,7 +245,7 @@ pub(crate) fn shared(
     link: &Link,
     flows: &[Congestion],
     time: Duration,
-) -> Result<Vec<Outcome>, Error> {
+) -> Result<Vec<Outcome>> {
     simulate(async || {
         let world = Bottleneck::new(link, ca)?;
         let (mut pairs, mut tasks) = (Vec::new(), tokio::task::JoinSet::new());
@@ -293,7 +288,7 @@ pub(crate) fn busy(
     stalls: Stalls,
     case: Busy,
     measured: Range<Duration>,
-) -> Result<(Outcome, f64), Error> {
+) -> Result<(Outcome, f64)> {
     simulate(async || {
         let (world, of_bbr) = (Bottleneck::new(link, ca)?, Arc::new(AtomicU64::new(0)));
         let (network, there) = (world.simulation.network(), world.pipes[0]);

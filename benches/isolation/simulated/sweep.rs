@@ -7,18 +7,18 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use anyhow::Result;
 use cluster_quic::Congestion::{Cubic, LowDelay};
 use cluster_quic::DevCa;
 use cluster_quic::simulation::unstable::{Jitter, Pipe, Random, Stalls};
-use kit::bench::report::progress;
+use harness::report::progress;
 
 use super::both::{Plan, both};
 use super::links::{Link, MEGABIT, has_delay_target};
 use super::pictures::Run;
-use super::run::{Busy, Subject, busy, shared};
-use crate::Error;
+use super::run::{Busy, Variant, busy, shared};
 
-pub(crate) fn sweep(seeds: Range<u64>) -> Result<(), Error> {
+pub(crate) fn sweep(seeds: Range<u64>) -> Result<()> {
     let ca = DevCa::new("sweep")?;
     let (mut rates, mut delays, mut shares) = (Vec::new(), Vec::new(), Vec::new());
     let (mut beside_bbr, mut shaped) = (Vec::new(), Vec::new());
@@ -72,7 +72,7 @@ pub(crate) fn sweep(seeds: Range<u64>) -> Result<(), Error> {
 }
 
 /// The tells' part of the traffic beside BBR, and gossip's p50 in milliseconds after a drop of the rate. Each with a description.
-fn on_busy_hosts(ca: &DevCa, draws: &mut Draws, seed: u64) -> Result<[(f64, String); 2], Error> {
+fn on_busy_hosts(ca: &DevCa, draws: &mut Draws, seed: u64) -> Result<[(f64, String); 2]> {
     let (rate, delay) = (draws.scale(10.0, 100.0) * MEGABIT, draws.millis(0.1, 10.0));
     let queue = draws.scale(100e3, 1e6) as u64;
     let link =
@@ -87,12 +87,12 @@ fn on_busy_hosts(ca: &DevCa, draws: &mut Draws, seed: u64) -> Result<[(f64, Stri
     let ((ours, bbr), shared) =
         run(5.0, Busy::BesideBbr { bbr_first: seed.is_multiple_of(2) }, [4, 12])?;
     let ((alone, _), shaped) = run(20.0, Busy::Shaped(MEGABIT), [20, 28])?;
-    let delay = Run::new(Subject::LowDelay, alone).millis(50.0);
+    let delay = Run::new(Variant::LowDelay, alone).millis(50.0);
     Ok([(ours.share / (ours.share + bbr), shared), (delay, shaped)])
 }
 
 /// The tells' rate as a part of Cubic's, and by how many milliseconds gossip's p99 is over the link's own delay.
-fn alone(ca: &DevCa, link: &Link, busy: bool) -> Result<(f64, f64), Error> {
+fn alone(ca: &DevCa, link: &Link, busy: bool) -> Result<(f64, f64)> {
     let [measured_from, time] = [2, 8].map(Duration::from_secs);
     let plan = |congestion| Plan {
         congestion,
@@ -101,7 +101,7 @@ fn alone(ca: &DevCa, link: &Link, busy: bool) -> Result<(f64, f64), Error> {
         time,
     };
     let ([ours, _], [cubic, _]) = (both(ca, link, plan(LowDelay))?, both(ca, link, plan(Cubic))?);
-    let ours = Run::new(Subject::LowDelay, ours);
+    let ours = Run::new(Variant::LowDelay, ours);
     Ok((ours.share / cubic.share, ours.millis(99.0) - link.own_delay().as_secs_f64() * 1e3))
 }
 

@@ -84,8 +84,7 @@ struct Nodes {
 
 pub(crate) fn main() -> Result<()> {
     raise_file_limit();
-    let runtime =
-        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
+    let runtime = harness::runtime(1)?;
     let mut nodes =
         Nodes { transports: Vec::new(), peers: Vec::new(), sampled: meter::snapshot()? };
     for line in std::io::stdin().lines() {

@@ -4,13 +4,14 @@ use std::net::SocketAddr;
 
 use anyhow::{Result, bail};
 use bytes::{Bytes, BytesMut};
+use harness::{Load, MANIFEST, Sending, Subject};
 use tokio_stream::wrappers::TcpListenerStream;
 use tonic::transport::{
     Certificate, Channel, ClientTlsConfig, Endpoint, Identity, Server, ServerTlsConfig,
 };
 use tonic::{Request, Response, Status, Streaming};
 
-use super::{CHUNK, Caller, MANIFEST, Subject, TARGET_PATH, response, tcp, typed};
+use super::{CHUNK, Caller, TARGET_PATH, Transport, response, tcp, typed};
 use crate::control::{Api, Setup, Shape};
 use crate::grpc_service::{
     CONNECTION_WINDOW, Done, FRAME, Node, NodeClient, NodeServer, Ready, STREAM_WINDOW, Tell,
@@ -20,8 +21,8 @@ use crate::meter;
 
 pub(crate) struct Tonic(ClientTlsConfig);
 
-impl Subject for Tonic {
-    type Connection = Channel;
+impl Transport for Tonic {
+    type Connection = Connection;
 
     fn listen(setup: &Setup) -> Result<(Self, SocketAddr)> {
         let identity = Identity::from_pem(&setup.credentials.chain, &setup.credentials.key);
@@ -49,42 +50,49 @@ impl Subject for Tonic {
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_frame_size(FRAME);
-        Ok(endpoint.connect().await?)
+        Ok(Connection(endpoint.connect().await?))
     }
 
     fn share(to: Self::Connection, tasks: usize) -> Vec<Self::Connection> {
         vec![to; tasks]
     }
 
-    async fn send_tells(to: Self::Connection, sender: u8, size: usize) -> Result<()> {
-        let mut payloads = BytesMut::new();
-        let tells = meter::stamps(sender).map(move |stamp| Tell {
-            target_path: TARGET_PATH.into(),
-            manifest: MANIFEST.into(),
-            payload: payload(&mut payloads, stamp, size),
-        });
-        NodeClient::new(to).tell(Ready(tells)).await?;
-        bail!("the server ended the call")
-    }
-
-    async fn send_stream(to: Self::Connection) -> Result<()> {
+    async fn send_stream(Connection(to): Connection) -> Result<()> {
         NodeClient::new(to)
             .tell(Ready(std::iter::repeat(untargeted(vec![0x5a; CHUNK].into()))))
             .await?;
         bail!("the server ended the call")
     }
 
-    fn caller(to: Self::Connection) -> impl Caller {
+    fn caller(Connection(to): Connection) -> impl Caller {
         NodeClient::new(to)
     }
 
     fn typed(
         &self,
-        to: Channel,
+        Connection(to): Connection,
         api: Api,
         shape: Shape,
     ) -> impl Future<Output = Result<f64>> + 'static {
         typed::grpc::run(to, api, shape)
+    }
+}
+
+#[derive(Clone)]
+pub(crate) struct Connection(Channel);
+
+impl Subject for Connection {
+    fn send_tells(&mut self, load: Load) -> Sending<'_> {
+        Box::pin(async move {
+            let mut payloads = BytesMut::new();
+            let tells = load.stamps().map(move |stamp| Tell {
+                target_path: TARGET_PATH.into(),
+                manifest: MANIFEST.into(),
+                payload: payload(&mut payloads, stamp, load.payload),
+            });
+            NodeClient::new(self.0.clone()).tell(Ready(tells)).await?;
+            Ok(())
+        })
     }
 }
 

@@ -4,15 +4,15 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, anyhow};
+use anyhow::Result;
 use bytes::Bytes;
 use cluster_quic::{
-    Address, ByteStream, ClusterTransport, Config, Identity, Method, Peer, RemoteMessageSink,
+    Address, ByteStream, ClusterTransport, Config, Identity, Peer, RemoteMessageSink,
     RemoteTellRef, Tcp, gossip_inbox,
 };
 use serde::{Deserialize, Serialize};
 
-use super::{Caller, MANIFEST, Subject, read_stream, response, typed, write_stream};
+use super::{Caller, Transport, read_stream, response, typed, write_stream};
 use crate::control::{Api, Credentials, Setup, Shape};
 use crate::meter;
 
@@ -33,18 +33,6 @@ struct Probe {
     padding: [u8; 188],
 }
 
-/// The request and the response of a typed call.
-#[derive(Serialize, Deserialize)]
-struct Message {
-    #[serde(with = "serde_bytes")]
-    payload: Vec<u8>,
-}
-
-const TYPED: Method<Message, Message> = Method::new("typed");
-
-#[derive(Clone)]
-struct TypedCaller(ClusterTransport, Peer);
-
 struct Sink;
 
 impl RemoteMessageSink for Sink {
@@ -53,7 +41,7 @@ impl RemoteMessageSink for Sink {
     }
 }
 
-impl Subject for Ours {
+impl Transport for Ours {
     type Connection = Peer;
 
     fn listen(setup: &Setup) -> Result<(Self, SocketAddr)> {
@@ -79,9 +67,6 @@ impl Subject for Ours {
         node.on_call_bytes("call", |_: Peer, request: Bytes| async move {
             Ok::<_, String>(Bytes::copy_from_slice(&response(&request)))
         })?;
-        TYPED.serve(&node, |_, request| async move {
-            Ok(Message { payload: response(&request.payload).into() })
-        })?;
         node.on_stream("stream", |stream: ByteStream| read_stream(stream))?;
         let address = SocketAddr::new(setup.ip, node.address().port());
         Ok((Self(node), address))
@@ -97,31 +82,12 @@ impl Subject for Ours {
         vec![to; tasks]
     }
 
-    async fn send_tells(to: Peer, sender: u8, size: usize) -> Result<()> {
-        let (mut payload, path) = (vec![0x5a; size], format!("/user/target-{sender:02}"));
-        for stamp in meter::stamps(sender) {
-            payload[..8].copy_from_slice(&stamp.to_le_bytes());
-            let tell = RemoteTellRef {
-                target_path: &path,
-                manifest: MANIFEST,
-                payload: &payload,
-                sender_path: None,
-            };
-            to.tell_when_ready(tell).await.map_err(|error| anyhow!("{error}"))?;
-        }
-        Ok(())
-    }
-
     async fn send_stream(to: Peer) -> Result<()> {
         write_stream(to.open_stream("stream").await?).await
     }
 
     fn caller(to: Peer) -> impl Caller {
         to
-    }
-
-    fn typed_caller(&self, to: Peer) -> impl Caller {
-        TypedCaller(self.0.clone(), to)
     }
 
     fn serve_typed(&self) -> Result<()> {
@@ -155,12 +121,5 @@ impl Subject for Ours {
 impl Caller for Peer {
     async fn request(&self, request: Bytes) -> Result<Bytes> {
         Ok(self.call_shared("call", request).await?)
-    }
-}
-
-impl Caller for TypedCaller {
-    async fn request(&self, request: Bytes) -> Result<Bytes> {
-        let call = TYPED.call(&self.0, self.1.address(), &Message { payload: request.into() });
-        Ok(call.await?.payload.into())
     }
 }

@@ -8,19 +8,19 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use harness::{Load, MANIFEST, Sending, Subject};
 use socket2::SockRef;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 use tokio::sync::{mpsc, oneshot};
+use tokio_rustls::rustls::crypto::CryptoProvider;
 use tokio_rustls::rustls::pki_types::pem::PemObject;
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::server::WebPkiClientVerifier;
 use tokio_rustls::rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio_rustls::{TlsAcceptor, TlsConnector, client};
 
-use super::{
-    CHUNK, Caller, MANIFEST, SMALL, Subject, TARGET_PATH, read_stream, response, write_stream,
-};
+use super::{CHUNK, Caller, SMALL, TARGET_PATH, Transport, read_stream, response, write_stream};
 use crate::control::{Credentials, Setup};
 use crate::meter;
 
@@ -33,8 +33,8 @@ const IP_AND_TCP_HEADERS: u16 = 40;
 
 pub(crate) struct Tcp(TlsConnector);
 
-impl Subject for Tcp {
-    type Connection = client::TlsStream<BufReader<TcpStream>>;
+impl Transport for Tcp {
+    type Connection = Connection;
 
     fn listen(setup: &Setup) -> Result<(Self, SocketAddr)> {
         let (connector, acceptor) = mutual_tls(&setup.credentials)?;
@@ -55,32 +55,15 @@ impl Subject for Tcp {
         // The default of 64 KiB would split each batch into a large and a tiny write.
         stream.get_mut().1.set_buffer_limit(Some(4 * CHUNK));
         stream.read_u8().await?;
-        Ok(stream)
+        Ok(Connection(stream))
     }
 
-    async fn send_tells(mut to: Self::Connection, sender: u8, size: usize) -> Result<()> {
-        let mut payload = vec![0x5a; size];
-        let mut batch = vec![TELLS];
-        for stamp in meter::stamps(sender) {
-            payload[..8].copy_from_slice(&stamp.to_le_bytes());
-            batch.put_u32((ENVELOPE + size) as u32);
-            batch.put_slice(TARGET_PATH.as_bytes());
-            batch.put_slice(MANIFEST.as_bytes());
-            batch.put_slice(&payload);
-            if batch.len() >= CHUNK {
-                to.write_all(&batch).await?;
-                batch.clear();
-            }
-        }
-        Ok(())
-    }
-
-    async fn send_stream(mut to: Self::Connection) -> Result<()> {
+    async fn send_stream(Connection(mut to): Connection) -> Result<()> {
         to.write_u8(STREAM).await?;
         write_stream(to).await
     }
 
-    fn caller(to: Self::Connection) -> impl Caller {
+    fn caller(Connection(to): Connection) -> impl Caller {
         let (reader, writer) = tokio::io::split(to);
         let (pipeline, mut requests) = mpsc::unbounded_channel();
         let pipeline = Pipeline(pipeline);
@@ -104,6 +87,30 @@ impl Subject for Tcp {
             Ok(())
         });
         pipeline
+    }
+}
+
+pub(crate) struct Connection(client::TlsStream<BufReader<TcpStream>>);
+
+impl Subject for Connection {
+    fn send_tells(&mut self, load: Load) -> Sending<'_> {
+        Box::pin(async move {
+            let mut payload = vec![0x5a; load.payload];
+            let mut batch = vec![TELLS];
+            for stamp in load.stamps() {
+                payload[..8].copy_from_slice(&stamp.to_le_bytes());
+                batch.put_u32((ENVELOPE + load.payload) as u32);
+                batch.put_slice(TARGET_PATH.as_bytes());
+                batch.put_slice(MANIFEST.as_bytes());
+                batch.put_slice(&payload);
+                if batch.len() >= CHUNK {
+                    self.0.write_all(&batch).await?;
+                    batch.clear();
+                }
+            }
+            self.0.write_all(&batch).await?;
+            Ok(self.0.flush().await?)
+        })
     }
 }
 
@@ -185,10 +192,16 @@ fn mutual_tls(credentials: &Credentials) -> Result<(TlsConnector, TlsAcceptor)> 
     let key = PrivateKeyDer::from_pem_slice(credentials.key.as_bytes())?;
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(credentials.ca.as_bytes())?)?;
-    let server = ServerConfig::builder()
-        .with_client_cert_verifier(WebPkiClientVerifier::builder(roots.clone().into()).build()?)
+    let provider = CryptoProvider::get_default().context("no crypto provider")?;
+    let verifier =
+        WebPkiClientVerifier::builder_with_provider(roots.clone().into(), provider.clone());
+    let server = ServerConfig::builder_with_provider(provider.clone())
+        .with_safe_default_protocol_versions()?
+        .with_client_cert_verifier(verifier.build()?)
         .with_single_cert(chain.clone(), key.clone_key())?;
-    let client =
-        ClientConfig::builder().with_root_certificates(roots).with_client_auth_cert(chain, key)?;
+    let client = ClientConfig::builder_with_provider(provider.clone())
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_client_auth_cert(chain, key)?;
     Ok((Arc::new(client).into(), Arc::new(server).into()))
 }

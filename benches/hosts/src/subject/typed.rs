@@ -6,11 +6,9 @@ pub(super) mod grpc;
 pub(super) mod ours;
 
 use std::hash::{BuildHasher, RandomState};
-use std::time::Instant;
 
 use anyhow::{Result, ensure};
 use serde::{Deserialize, Serialize};
-use tokio::task::JoinSet;
 
 use super::SMALL;
 use crate::control::{Shape, Timing};
@@ -102,27 +100,14 @@ async fn call_rate<F: Future<Output = Result<u64>> + Send + 'static>(
     shape: Shape,
     timing: Timing,
 ) -> Result<f64> {
-    let mut rate = 0.0;
-    for duration in [timing.warm_up, timing.measure] {
-        let start = Instant::now();
-        let caller = |call: _| call_until(call, shape, start + duration);
-        let callers: JoinSet<_> = std::iter::repeat_n(call.clone(), CALLERS).map(caller).collect();
-        let calls = callers.join_all().await.into_iter().sum::<Result<u64>>()?;
-        rate = calls as f64 / start.elapsed().as_secs_f64();
-    }
-    Ok(rate)
-}
-
-async fn call_until<F: Future<Output = Result<u64>>>(
-    call: impl Fn(u64) -> F,
-    shape: Shape,
-    end: Instant,
-) -> Result<u64> {
-    let mut calls = 0;
-    while Instant::now() < end {
-        let response = call(calls);
-        ensure!(response.await? == receipt(calls, shape.size()), "a call got a wrong response");
-        calls += 1;
-    }
-    Ok(calls)
+    let checked = move |id| {
+        let response = call(id);
+        async move {
+            ensure!(response.await? == receipt(id, shape.size()), "a call got a wrong response");
+            Ok(())
+        }
+    };
+    let callers = std::iter::repeat_n(checked, CALLERS);
+    harness::call_rate(callers.clone(), timing.warm_up).await?;
+    harness::call_rate(callers, timing.measure).await
 }

@@ -2,16 +2,14 @@
 
 use std::mem::discriminant;
 
-use comfy_table::{Table, presets};
+use harness::report::{Table, judged, number};
 
-use super::{Measured, judged, number};
+use super::Measured;
 use crate::case::{PLAIN_VEC, SMALL_FEED, Work};
 use crate::control::{Calls, Flood, Kind, Shape};
 
 pub(super) fn table(cases: &[Measured]) -> Table {
-    let mut table = Table::new();
-    table.load_style(presets::ASCII_MARKDOWN);
-    table.set_header([
+    let table = Table::new([
         "thousand messages/s",
         "cluster-quic",
         "tonic",
@@ -21,8 +19,7 @@ pub(super) fn table(cases: &[Measured]) -> Table {
         "CPU µs, sender + receiver",
         "gossip p99, ms",
     ]);
-    table.add_rows(cases.iter().filter_map(|measured| row(measured, cases)));
-    table
+    table.rows(cases.iter().filter_map(|measured| row(measured, cases)))
 }
 
 fn row(measured: &Measured, all: &[Measured]) -> Option<Vec<String>> {

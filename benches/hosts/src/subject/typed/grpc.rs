@@ -52,7 +52,7 @@ impl Message {
     }
 
     fn copies(self) -> impl Iterator<Item = Self> {
-        meter::stamps(0).map(move |id| self.with_id(id))
+        harness::stamps(0).map(move |id| self.with_id(id))
     }
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn server() -> TypedServer<Service> {
     TypedServer::new(Service)
 }
 
-/// See [`Subject::typed`](crate::subject::Subject::typed).
+/// See [`Transport::typed`](crate::subject::Transport::typed).
 pub(crate) async fn run(to: Channel, api: Api, shape: Shape) -> Result<f64> {
     let (mut client, message) = (TypedClient::new(to), Message::new(shape));
     match api {

@@ -38,7 +38,7 @@ pub(crate) fn serve(node: &ClusterTransport) -> Result<()> {
     LIST.serve(node)
 }
 
-/// See [`Subject::typed`](crate::subject::Subject::typed).
+/// See [`Transport::typed`](crate::subject::Transport::typed).
 pub(crate) async fn run(
     node: ClusterTransport,
     to: Address,
@@ -55,7 +55,7 @@ pub(crate) async fn run(
 
 fn messages<D: Data>(shape: Shape) -> impl Iterator<Item = Message<D>> {
     let data = D::new(shape);
-    meter::stamps(0).map(move |id| Message { id, data: data.clone() })
+    harness::stamps(0).map(move |id| Message { id, data: data.clone() })
 }
 
 impl<D: Data + Unpin + Serialize + DeserializeOwned> Service<D> {

@@ -52,6 +52,13 @@ impl Table {
         self
     }
 
+    pub fn rows<T: Into<String>>(
+        self,
+        rows: impl IntoIterator<Item = impl IntoIterator<Item = T>>,
+    ) -> Self {
+        rows.into_iter().fold(self, Self::row)
+    }
+
     pub fn push<T: Into<String>>(&mut self, cells: impl IntoIterator<Item = T>) {
         self.rows.push(cells.into_iter().map(Into::into).collect());
     }
@@ -95,7 +102,7 @@ impl Table {
 }
 
 /// All figures, as the JSON has them.
-pub fn list(figures: &[Figure]) -> Table {
+pub(super) fn list(figures: &[Figure]) -> Table {
     let table = Table::new(["case", "metric", "value", "unit", "ratio", "against"]);
     figures.iter().fold(table, |table, figure| {
         let (against, ratio) = match &figure.against {

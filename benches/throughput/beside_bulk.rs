@@ -5,15 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use anyhow::Result;
 use cluster_quic::bench_support::lane_of;
 use cluster_quic::{
     Address, ClusterTransport, Config, DevCa, MAX_FRAME, Peer, RemoteMessageSink, RemoteTellRef,
     gossip_inbox,
 };
+use harness::target_path;
 use tokio::time::{MissedTickBehavior, interval};
-
-use super::Error;
-use super::counter::target_path;
 
 /// How often a small tell is sent.
 const PROBE: Duration = Duration::from_millis(2);
@@ -22,11 +21,11 @@ const PROBE: Duration = Duration::from_millis(2);
 const TARGETS: usize = 64;
 
 /// The one-way delays of the small tells, in seconds, in order of size.
-pub struct Delays {
+pub(crate) struct Delays {
     /// In another lane than the bulk's; none if there is but one.
-    pub other: Vec<f64>,
+    pub(crate) other: Vec<f64>,
     /// In the bulk's lane.
-    pub same: Vec<f64>,
+    pub(crate) same: Vec<f64>,
 }
 
 /// Notes how old a small tell is, by the target it is for.
@@ -45,7 +44,7 @@ impl RemoteMessageSink for DelaySink {
 }
 
 /// Measures for `time`, after a quarter of it.
-pub async fn delays(ca: &DevCa, config: &Config, time: Duration) -> Result<Delays, Error> {
+pub(crate) async fn delays(ca: &DevCa, config: &Config, time: Duration) -> Result<Delays> {
     let identity = ca.identity(&["127.0.0.1"])?;
     let bind = || ClusterTransport::bind(config.clone(), &identity);
     let (from, to) = (bind()?, bind()?);

@@ -13,22 +13,23 @@
 //!     .section("Delay over time", "What it shows. `code` is set as such.\n\nAnother paragraph.")
 //!     .chart(chart::lines(&plot, &[Series::new("quic", points)]))
 //!     .table(Table::new(["case", "p50", "p99"]).row(["quic", "0.2 ms", "1.4 ms"]));
-//! let written = report.write()?; // target/bench/isolation.json, target/bench/isolation.html
 //! ```
 
 pub mod chart;
 mod console;
-pub mod facts;
+mod facts;
 mod figure;
 mod html;
 mod output;
 mod page;
 mod statistics;
+mod target;
 
 pub use chart::{Axis, Bar, Bars, Plot, Series, Unit};
 pub use console::progress;
 pub use figure::{Figure, json};
-pub use html::{Table, escape, list};
-pub use output::Written;
+pub use html::{Table, escape};
+pub use output::write_file;
 pub use page::{Report, Section};
-pub use statistics::{grouped, median, percentile};
+pub use statistics::{grouped, median, median_ratio, number, percentile};
+pub use target::{Target, judged};

@@ -7,7 +7,7 @@ use std::process::Command;
 use time::OffsetDateTime;
 
 /// CPU, system, compiler and source.
-pub fn gather() -> Vec<(&'static str, String)> {
+pub(super) fn gather() -> Vec<(&'static str, String)> {
     let facts = [
         ("Machine", Some(machine())),
         ("System", Some(system())),
@@ -18,7 +18,7 @@ pub fn gather() -> Vec<(&'static str, String)> {
 }
 
 /// How cargo is called for it, with the arguments of this process.
-pub fn command(prefix: &str) -> String {
+pub(super) fn command(prefix: &str) -> String {
     let arguments: Vec<_> = std::env::args().skip(1).filter(|a| a != "--bench").collect();
     let quoted = arguments.iter().map(|argument| match argument.contains(char::is_whitespace) {
         true => format!("'{argument}'"),

@@ -1,19 +1,16 @@
 //! What receives the tells of every case: counts them, and checks their order.
 
-use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
+use anyhow::{Result, bail};
+use harness::Load;
+use kit::process;
 use tokio::sync::Notify;
 use tokio::time::timeout;
 
-use super::Error;
-use crate::process;
-
-pub type Sending = Pin<Box<dyn Future<Output = Result<(), Error>> + Send>>;
-
 /// The most targets of one round.
-pub const MAX_TARGETS: usize = 64;
+pub(crate) const MAX_TARGETS: usize = 64;
 
 /// How many tells can come, over all targets, without waking a sender that keeps to a window: less
 /// than the smallest window, lest it waits for ever.
@@ -23,37 +20,21 @@ const UNNOTICED: usize = 256;
 const MAX_PACE: u64 = 64;
 
 /// A round without any progress for so long is given up.
-pub const STALLED: Duration = Duration::from_secs(10);
+const STALLED: Duration = Duration::from_secs(10);
 
-/// What a round sends. Tell `i` goes to target `i % targets`, which is for sender `target % senders`.
+/// What arrived in a round.
 #[derive(Debug, Clone, Copy)]
-pub struct Load {
-    pub tells: u64,
-    pub payload: usize,
-    pub targets: usize,
-    pub senders: usize,
-}
-
-impl Load {
-    /// One sender, one target.
-    pub fn simple(tells: u64, payload: usize) -> Self {
-        Self { tells, payload, targets: 1, senders: 1 }
-    }
-}
-
-/// What arrived of it.
-#[derive(Debug, Clone, Copy)]
-pub struct Outcome {
-    pub took: Duration,
+pub(crate) struct Outcome {
+    pub(crate) took: Duration,
     /// CPU time of the whole process meanwhile, where the system tells.
-    pub cpu: Option<Duration>,
-    pub tells: u64,
-    pub bytes: u64,
-    pub inversions: u64,
-    pub lost: u64,
+    pub(crate) cpu: Option<Duration>,
+    pub(crate) tells: u64,
+    pub(crate) bytes: u64,
+    pub(crate) inversions: u64,
+    pub(crate) lost: u64,
 }
 
-pub struct Counter {
+pub(crate) struct Counter {
     epoch: Instant,
     targets: [Target; MAX_TARGETS],
     /// Targets that still miss tells.
@@ -68,7 +49,7 @@ pub struct Counter {
 
 /// When a round began.
 #[derive(Debug, Clone, Copy)]
-pub struct Begun {
+struct Begun {
     at: u64,
     cpu: Option<Duration>,
 }
@@ -86,13 +67,8 @@ struct Target {
     inversions: AtomicU64,
 }
 
-/// A target's path; its number is read off the end.
-pub fn target_path(target: usize) -> String {
-    format!("/user/target-{target:02}")
-}
-
 impl Counter {
-    pub fn new() -> Self {
+    pub(crate) fn new() -> Self {
         Self {
             epoch: Instant::now(),
             targets: std::array::from_fn(|_| Target::default()),
@@ -106,7 +82,7 @@ impl Counter {
 
     /// Takes one tell; every sink calls it.
     #[inline]
-    pub fn record(&self, target_path: &str, payload: &[u8]) {
+    pub(crate) fn record(&self, target_path: &str, payload: &[u8]) {
         let (Some(number), Some(sequence)) =
             (target_path.as_bytes().last_chunk::<2>(), payload.first_chunk::<8>())
         else {
@@ -136,13 +112,13 @@ impl Counter {
     }
 
     /// Sends `load` in a task, and counts until the last tell has come.
-    pub async fn round(
+    pub(crate) async fn round(
         &self,
         load: Load,
-        send: impl FnOnce() -> Sending,
-    ) -> Result<Outcome, Error> {
+        send: impl Future<Output = Result<()>> + Send + 'static,
+    ) -> Result<Outcome> {
         let begun = self.begin(load);
-        let mut sending = tokio::spawn(send());
+        let mut sending = tokio::spawn(send);
         let outcome = self.end(load, begun).await;
         if outcome.lost > 0 {
             // It may wait for ever.
@@ -150,7 +126,7 @@ impl Counter {
         }
         let Ok(sent) = timeout(STALLED, &mut sending).await else {
             sending.abort();
-            return Err("everything came, and sending does not end".into());
+            bail!("everything came, and sending does not end");
         };
         match sent {
             Ok(sent) => sent?,
@@ -161,7 +137,7 @@ impl Counter {
     }
 
     /// Forgets everything, and expects `load`.
-    pub fn begin(&self, load: Load) -> Begun {
+    fn begin(&self, load: Load) -> Begun {
         let targets = load.targets as u64;
         let pace = (UNNOTICED / load.targets + 1).next_power_of_two() as u64 / 2;
         self.pace.store(pace.clamp(1, MAX_PACE) - 1, Relaxed);
@@ -183,7 +159,7 @@ impl Counter {
     }
 
     /// Waits for the last tell, or until none has come for [`STALLED`].
-    pub async fn end(&self, load: Load, begun: Begun) -> Outcome {
+    async fn end(&self, load: Load, begun: Begun) -> Outcome {
         let mut seen = self.received(load.targets);
         while timeout(STALLED, self.done.notified()).await.is_err() {
             let received = self.received(load.targets);
@@ -209,7 +185,7 @@ impl Counter {
     }
 
     /// Waits until at most `window` of `sent` tells have not come yet.
-    pub async fn keep_window(&self, sent: u64, window: u64, targets: usize) {
+    pub(crate) async fn keep_window(&self, sent: u64, window: u64, targets: usize) {
         while sent.saturating_sub(self.received(targets)) > window {
             self.progress.notified().await;
         }

@@ -2,21 +2,13 @@
 
 use std::path::{Path, PathBuf};
 
-/// The files of a report.
-#[derive(Debug)]
-pub struct Written {
-    pub json: PathBuf,
-    pub html: PathBuf,
-}
-
-pub(super) fn write(name: &str, json: &str, html: &str) -> std::io::Result<Written> {
+/// Writes a file into `bench/` in cargo's target directory, and prints its path.
+pub fn write_file(name: &str, text: &str) -> std::io::Result<()> {
     let dir = target_dir().join("bench");
     std::fs::create_dir_all(&dir)?;
-    let written =
-        Written { json: dir.join(format!("{name}.json")), html: dir.join(format!("{name}.html")) };
-    std::fs::write(&written.json, json)?;
-    std::fs::write(&written.html, html)?;
-    Ok(written)
+    std::fs::write(dir.join(name), text)?;
+    println!("Wrote {}", dir.join(name).display());
+    Ok(())
 }
 
 /// Cargo's target directory: what this executable is in, down to which cargo puts its tag. The

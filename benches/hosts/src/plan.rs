@@ -1,27 +1,24 @@
-//! The command line, and how long each case runs.
+//! Which subjects run each case, and for how long.
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kit::bench::CommandLine;
+use harness::Options;
 
 use crate::case::{Case, Work};
 use crate::control::{Calls, Flood, Kind, Shape, Timing};
 use crate::network::{Path, Receiver};
 
-pub(crate) const USAGE: &str = "\
-usage: cargo run --release -p cluster-quic-hosts -- [--quick] [--rounds N] [--seconds S] [--earlier EXE] [WORD]...
+const USAGE: &str = "\
+usage: cargo run --release -p cluster-quic-hosts -- [OPTION]... [WORD]...
 
-  --quick      one round
-  --rounds N   N rounds
-  --seconds S  measure for S seconds in each round
   --earlier EXE  also run the nodes of EXE, which is this benchmark as built from an earlier release
 
-A case runs if it matches every WORD. `a,b` matches either. A part of a row's name, such as `tells`, matches too.
+The words that select cases. A part of a row's name, such as `tells`, matches too.
   subjects  ours tcp tonic earlier
   MTUs      1500 9000
   lan       tells-64B tells-1KiB tells-64KiB tells-1MiB stream
-            call-idle call-serial call-64-callers call-64-typed call-first-1MB
+            call-idle call-serial call-64-callers call-first-1MB
             8-tells-256KiB 8-tells-1MiB 8-calls-256KiB 8-calls-1MiB
   typed     topic feed method, small 1KiB 64KiB list, vec bytes
   nic       tells-1KiB tells-64KiB stream; the last also in the groups nogro and lossy
@@ -29,41 +26,28 @@ A case runs if it matches every WORD. `a,b` matches either. A part of a row's na
   carrier   stream tells-64KiB call-serial, all over TCP
   cluster   1to1 1to16 15to1
   compete   20Mbit 100Mbit 500Mbit 1000Mbit, 500kB 2500kB, 0loops 2loops 6loops, alone bbr cubic, earlier later, 1host 2hosts
-  revocation  0loops 2loops
   overload  1clients 20clients
   runtimes
   scale     join-100 join-1000 join-1000-one-ip flood-slow-tells flood-stalled-tells flood-stalled-mixed";
 
-#[derive(Default)]
-pub(crate) struct Options {
-    rounds: Option<usize>,
-    measure: Option<Duration>,
+pub(crate) struct Plan {
+    pub(crate) options: Options,
     earlier: Option<PathBuf>,
-    filters: Vec<String>,
 }
 
-impl Options {
+impl Plan {
     pub(crate) fn parse() -> Self {
-        let (mut options, mut line) = (Self::default(), CommandLine::new(USAGE));
-        while let Some(flag) = line.next_flag() {
-            match flag.as_str() {
-                "--quick" => options.rounds = Some(1),
-                "--rounds" => {
-                    options.rounds = Some(line.value(&flag, "a positive number", |n| *n > 0));
-                }
-                "--seconds" => {
-                    let valid = |seconds: &f64| (0.1..=3600.0).contains(seconds);
-                    let seconds = line.value(&flag, "a number from 0.1 to 3600", valid);
-                    options.measure = Some(Duration::from_secs_f64(seconds));
-                }
+        let mut earlier = None;
+        let options = Options::parse_with(USAGE, |flag| {
+            match flag.name {
                 "--earlier" => {
-                    options.earlier =
-                        Some(line.value(&flag, "a file", |path: &PathBuf| path.is_file()));
+                    earlier = Some(flag.value("a file", |path: &PathBuf| path.is_file())?)
                 }
-                _ => line.unknown(&flag),
+                _ => return Err(flag.unknown()),
             }
-        }
-        Self { filters: line.names.0.iter().map(|word| word.to_lowercase()).collect(), ..options }
+            Ok(())
+        });
+        Self { options, earlier }
     }
 
     /// The subjects that run this case.
@@ -84,7 +68,7 @@ impl Options {
             }
         };
         let wanted = |subject: &Kind| {
-            self.matches(&format!("{group}-{}-{}-{subject:?}", case.path.mtu(), case.name))
+            self.options.selects(&format!("{group}-{}-{}-{subject:?}", case.path.mtu(), case.name))
         };
         let is_new = matches!(
             case.work,
@@ -103,15 +87,8 @@ impl Options {
             .map_or_else(std::env::current_exe, Ok)
     }
 
-    /// Whether these hyphenated words pass the filters.
-    pub(crate) fn matches(&self, words: &str) -> bool {
-        let words = format!("-{words}-").to_lowercase();
-        let matches = |word| words.contains(&format!("-{word}-"));
-        self.filters.iter().all(|filter| filter.split(',').any(matches))
-    }
-
     pub(crate) fn rounds(&self, case: &Case) -> usize {
-        self.rounds.unwrap_or(match (case.path, case.work) {
+        self.options.rounds(match (case.path, case.work) {
             // A round is a single call.
             (_, Work::Calls(Calls::First(_))) => 9,
             _ if case.is_headline() => 5,
@@ -119,11 +96,6 @@ impl Options {
             (Path::Wan, _) => 1,
             _ => 3,
         })
-    }
-
-    /// These defaults, unless the command line has others.
-    pub(crate) fn rounds_and_time(&self, rounds: usize, measure: Duration) -> (usize, Duration) {
-        (self.rounds.unwrap_or(rounds), self.measure.unwrap_or(measure))
     }
 
     pub(crate) fn timing(&self, case: &Case) -> Timing {
@@ -136,6 +108,6 @@ impl Options {
             (Path::Uplink | Path::Downlink | Path::Shared { .. }, _) => [1000, 2000],
         };
         let [warm_up, measure] = millis.map(Duration::from_millis);
-        Timing { warm_up, measure: self.measure.unwrap_or(measure) }
+        Timing { warm_up, measure: self.options.time_or(measure) }
     }
 }

@@ -11,6 +11,11 @@ pub fn median(mut values: Vec<f64>) -> f64 {
     }
 }
 
+/// The median of the ratios of interleaved rounds. It need not be the ratio of the medians.
+pub fn median_ratio<T>(own: &[T], base: &[T], figure: impl Fn(&T) -> f64) -> f64 {
+    median(own.iter().zip(base).map(|(own, base)| figure(own) / figure(base)).collect())
+}
+
 /// The value that `percent` of `values` do not exceed, rounded up to four significant digits; NaN if there are none.
 pub fn percentile(values: &[f64], percent: f64) -> f64 {
     const SCALE: f64 = 1e9;
@@ -33,4 +38,13 @@ pub fn grouped(value: f64) -> String {
         out.push(digit);
     }
     out
+}
+
+/// A table cell, with fewer decimals for larger values.
+pub fn number(value: f64) -> String {
+    match value {
+        ..10.0 => format!("{value:.2}"),
+        10.0..100.0 => format!("{value:.1}"),
+        _ => grouped(value),
+    }
 }

@@ -8,7 +8,7 @@ use time::OffsetDateTime;
 use super::facts;
 use super::figure::{Figure, json};
 use super::html::{self, Table, escape, paragraphs};
-use super::output::{self, Written};
+use super::output::write_file;
 
 const STYLE: &str = include_str!("style.css");
 
@@ -41,11 +41,6 @@ impl Section {
 
     pub fn table(&mut self, table: Table) -> &mut Self {
         self.body.push_str(&table.html());
-        self
-    }
-
-    pub fn text(&mut self, text: impl AsRef<str>) -> &mut Self {
-        self.body.push_str(&paragraphs(text.as_ref()));
         self
     }
 }
@@ -90,8 +85,18 @@ impl Report {
         self
     }
 
-    pub fn all_figures(&self) -> &[Figure] {
-        &self.figures
+    pub(crate) fn print_facts(&self) {
+        println!("Command: {}", self.command);
+        self.facts.iter().for_each(|(name, value)| println!("{name}: {value}"));
+    }
+
+    /// Prints a table, and adds a section with it. Returns `None` instead if it has no rows.
+    pub fn table(&mut self, heading: &str, text: &str, table: Table) -> Option<&mut Section> {
+        if table.rows.is_empty() {
+            return None;
+        }
+        println!("\n{heading}\n\n{table}");
+        Some(self.section(heading, text).table(table))
     }
 
     pub fn section(&mut self, heading: impl Into<String>, text: impl AsRef<str>) -> &mut Section {
@@ -130,8 +135,11 @@ impl Report {
         out
     }
 
-    /// Writes `bench/NAME.json` and `bench/NAME.html` in cargo's target directory.
-    pub fn write(&self) -> std::io::Result<Written> {
-        output::write(&self.name, &json(&self.figures)?, &self.html())
+    /// Writes `NAME.html`, and `NAME.json` if there are figures.
+    pub(crate) fn write(&self) -> std::io::Result<()> {
+        if !self.figures.is_empty() {
+            write_file(&format!("{}.json", self.name), &json(&self.figures)?)?;
+        }
+        write_file(&format!("{}.html", self.name), &self.html())
     }
 }
