@@ -66,10 +66,15 @@ impl Simulation {
 
     /// Gives two nodes a pipe of their own in each direction. Returns the one from `a` to `b`, and the one back.
     pub fn join(&self, a: &ClusterTransport, b: &ClusterTransport, pipe: &Pipe) -> [PipeId; 2] {
-        [(a, b), (b, a)].map(|(from, to)| {
-            let id = self.network().pipe(pipe.clone());
-            self.network().route(self.socket(from.address()), self.socket(to.address()), id);
-            id
-        })
+        let pipes = [(); 2].map(|()| self.network().pipe(pipe.clone()));
+        self.route(a, b, pipes);
+        pipes
+    }
+
+    /// The same with existing pipes, which other pairs may share.
+    pub fn route(&self, a: &ClusterTransport, b: &ClusterTransport, [there, back]: [PipeId; 2]) {
+        let [a, b] = [a, b].map(|node| self.socket(node.address()));
+        self.network().route(a, b, there);
+        self.network().route(b, a, back);
     }
 }

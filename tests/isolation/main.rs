@@ -8,7 +8,7 @@
 //! |---|---|---|---|
 //! | our queue: one per lane | [`backlog`]`::gossip_takes_as_long_beside_any_number_of_tells` | gossip's writer waits until the tells are acknowledged | 35 ms instead of 11 ms beside one tell |
 //! | its lock | src/peer/mod.rs `gossip_waits_for_no_tell_lane_s_lock` | `send_gossip`, or gossip's writer, looks at the tell lanes first | no gossip in 10 s while they are locked |
-//! | a worker that waits for it | src/peer/outbound/tests.rs `a_large_tell_is_a_chunk_of_its_own_in_its_place` | large tells are copied under the lock | an assertion; p99 of 29 ms instead of 3 in benches/peers |
+//! | a worker that waits for it | src/peer/outbound/tests.rs `a_large_tell_is_a_chunk_of_its_own_in_its_place` | large tells are copied under the lock | an assertion |
 //! | a worker that runs serde | src/payload/cbor/tests/workers.rs | `before_serde` does nothing | the woken task does not run in 10 s |
 //! | its budget | [`backlog`]`::a_node_s_budget_is_no_matter_of_gossip_s`; conformance `a_full_lane_hands_the_tell_back` | gossip takes from the node's budget | gossip is refused |
 //! | quinn's send window, which all lanes would share | [`window`]`::as_many_lanes_as_there_may_be_leave_room_for_gossip` | it has no limit: 1 MiB | 33 ms, at most 178 ms, instead of 14 and 16 ms |

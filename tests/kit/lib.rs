@@ -2,6 +2,8 @@
 
 #![allow(missing_docs, clippy::new_without_default, reason = "not published")]
 
+#[cfg(feature = "simulation")]
+pub mod crowd;
 pub mod ed25519;
 mod events;
 mod folder;

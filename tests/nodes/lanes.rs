@@ -144,7 +144,7 @@ async fn a_waiting_sender_is_not_overtaken() {
 async fn threads_keep_the_order_of_each_target() {
     const TELLS_PER_THREAD: usize = 10_000;
     for targets in [6, 1000] {
-        let [a, b] = in_process(|config| config.ack_delay(Duration::ZERO));
+        let [a, b] = in_process(|config| config);
         let (peer, seen) = (a.peer(b.address()).unwrap(), Seen::at(&b));
         let targets: Arc<[_]> =
             colliding(targets).into_iter().map(|path| (path, Mutex::new(0..))).collect();

@@ -43,7 +43,7 @@ fn node(network: &InProcessNetwork, host: &str, panicked: bool) -> Arc<Registry>
     let address = Address::new("sys", host, 1).unwrap();
     let config = Config::builder("sys").build().unwrap();
     let backend = InProcessBackend::register(network, &address, config.stream_window).unwrap();
-    let node = Arc::new(Node::new(address, config, Handle::current()));
+    let node = Arc::new(NodeState::new(address, config, Handle::current()));
     let backend = Fragile { backend, panicked: AtomicBool::new(panicked) };
     Hub::start(&node, &crate::messaging::handlers::Handlers::new(), Arc::new(backend), None).0
 }
