@@ -32,7 +32,7 @@ pub fn warnings(config: &Config, identity: &Identity) -> Vec<String> {
 ///
 /// # Errors
 /// The names that it covers instead.
-pub fn covers(certificate: &[u8], host: &str) -> Result<(), crate::NameMismatch> {
+pub fn covers(certificate: &[u8], host: &str) -> Result<(), crate::identity::NameMismatch> {
     crate::identity::verify_peer_name(&[certificate.into()], host)
 }
 
