@@ -1,4 +1,4 @@
-//! Small tells while another target of the same node gets 16 MiB tells: how long they take, in the bulk's
+//! Small tells while a target of the same node gets 16 MiB tells: how long they take, in the bulk's
 //! lane and in another.
 
 use std::collections::BTreeMap;
@@ -6,7 +6,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use cluster_quic::bench_support::lane_of;
 use cluster_quic::{
     Address, ClusterTransport, Config, DevCa, MAX_FRAME, Peer, RemoteMessageSink, RemoteTellRef,
     gossip_inbox,
@@ -16,9 +15,6 @@ use tokio::time::{MissedTickBehavior, interval};
 
 /// How often a small tell is sent.
 const PROBE: Duration = Duration::from_millis(2);
-
-/// Among so many targets some share the bulk's lane, and most do not.
-const TARGETS: usize = 64;
 
 /// The one-way delays of the small tells, in seconds, in order of size.
 pub(crate) struct Delays {
@@ -55,14 +51,10 @@ pub(crate) async fn delays(ca: &DevCa, config: &Config, time: Duration) -> Resul
     }
     let peer = from.peer(to.address())?;
     let bulk = target_path(0);
-    let (mut same, mut other) = (None, None);
     peer.connect().await?;
-    let lanes = peer.stats().lanes.len() as u8;
-    for path in (1..TARGETS).map(target_path) {
-        let found =
-            if lane_of(&path, lanes) == lane_of(&bulk, lanes) { &mut same } else { &mut other };
-        found.get_or_insert(path);
-    }
+    // Only the bulk's own target stays in its lane.
+    let (same, other) =
+        (Some(bulk.clone()), (peer.stats().lanes.len() > 1).then(|| target_path(1)));
     let mut tasks = tokio::task::JoinSet::new();
     tasks.spawn(send_bulk(peer.clone(), bulk));
     tokio::time::sleep(time / 4).await;
