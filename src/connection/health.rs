@@ -55,6 +55,10 @@ const MORE_THAN_PROBES: u64 = 512;
 const LOSSY_CHECKS: u32 = 8;
 const LOSSES_FORGOTTEN: Duration = Duration::from_secs(2);
 
+/// A full buffer also has room only for small packets. So behind a queue of this length, it takes so many checks.
+const LONG_QUEUE: Duration = Duration::from_millis(20);
+const LOSSY_CHECKS_BEHIND_QUEUE: u32 = 64;
+
 /// A peer whose packets arrived within this time is still heard.
 const HEARD: Duration = Duration::from_secs(3);
 
@@ -217,6 +221,8 @@ impl Health {
         let limit = INTERVAL.max(2 * rtt) + PROBES * INTERVAL + rtt - INTERVAL / 2;
         let lag = self.silence.as_ref().map_or(Duration::ZERO, |silence| silence.lag);
         let limit = limit + SCHEDULING_ROUNDS * lag;
+        let is_queued = self.rtt.least.is_some_and(|least| rtt > least + LONG_QUEUE);
+        let lossy_checks = if is_queued { LOSSY_CHECKS_BEHIND_QUEUE } else { LOSSY_CHECKS };
         match &self.silence {
             Some(Silence { length, heard, .. }) if *length >= limit.max(self.idle_timeout) => {
                 let recent = HEARD.min(*length / 2);
@@ -226,7 +232,7 @@ impl Health {
                 })
             }
             Some(Silence { length, .. }) if *length >= limit => Verdict::Silent(*length),
-            _ if self.losses.as_ref().is_some_and(|run| run.checks >= LOSSY_CHECKS) => {
+            _ if self.losses.as_ref().is_some_and(|run| run.checks >= lossy_checks) => {
                 Verdict::SmallMtu
             }
             _ => Verdict::Healthy,
@@ -241,6 +247,7 @@ impl Health {
 #[derive(Debug, Clone, Default)]
 struct Rtt {
     prevailing: Duration,
+    least: Option<Duration>,
     last: Option<(Instant, Duration)>,
     /// The longest recent wait for an acknowledgement, which may be a pause.
     peak: Option<(Instant, Duration)>,
@@ -248,6 +255,7 @@ struct Rtt {
 
 impl Rtt {
     fn update(&mut self, now: Instant, sample: Duration, wait: Duration) {
+        self.least = Some(self.least.map_or(sample, |least| least.min(sample)));
         let higher = self.peak.filter(|&(at, peak)| peak > wait && now < at + PEAK_MEMORY);
         self.peak = higher.or(Some((now, wait)));
         let confirmed = match self.last {
@@ -312,6 +320,24 @@ mod tests {
     fn limit_follows_rtt() {
         assert_eq!(Connection::with_rtt(MS).next_verdict(), Verdict::Silent(500 * MS));
         assert_eq!(Connection::with_rtt(600 * MS).next_verdict(), Verdict::Silent(2125 * MS));
+    }
+
+    #[test]
+    fn a_full_buffer_is_not_soon_taken_for_a_small_mtu() {
+        for (rtt, checks) in [(MS, 8), (80 * MS, 64)] {
+            let mut connection = Connection::with_rtt(MS);
+            let blamed_after = (1..100).find(|_| {
+                let Echo { acks, latest_rtt, sizes, .. } = &mut connection.echo;
+                (*acks, *latest_rtt) = (*acks + 1, Some(rtt));
+                sizes.acked[0] += 1;
+                sizes.lost_packets += 1;
+                sizes.lost_bytes += 1200;
+                sizes.dropped_bytes += 1200;
+                connection.check();
+                connection.health.verdict() == Verdict::SmallMtu
+            });
+            assert_eq!(blamed_after, Some(checks));
+        }
     }
 
     #[test]

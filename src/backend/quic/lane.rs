@@ -6,21 +6,22 @@ use std::task::{Context, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quinn::Connection;
+use quinn::{Connection, ConnectionError};
 use tokio::time::timeout;
 
 use super::close::Closing;
 use super::flow::{Receiver, Sender};
 use super::path::Path;
+use super::timestamps::PROBE;
 use crate::backend::{BidiError, LaneReader, LaneWriter, SendHalf};
 use crate::error::AssociationError;
 
-/// How long a peer that stops a lane may take to close the connection as well.
-const STOPPED_GRACE: Duration = Duration::from_secs(1);
+/// How long a peer that stops or resets a lane may take to close the connection as well. The peer may first say goodbye
+/// over a path that loses packets.
+const CLOSE_GRACE: Duration = Duration::from_secs(5);
 
-/// How long a peer that resets a lane may take to close the connection as well. The peer may first say goodbye
-/// over a path that loses packets, and that takes longer.
-const RESET_GRACE: Duration = Duration::from_secs(5);
+/// How often to ask afterwards whether the peer still has the connection.
+const PROBE_INTERVAL: Duration = Duration::from_millis(250);
 
 /// One read returns at most as many bytes as so many packets hold.
 pub(crate) const READ_BATCH: usize = 32;
@@ -33,14 +34,31 @@ pub(super) struct Parent {
 
 impl Parent {
     /// A peer may stop or reset a lane only if it closes the connection too. Waits for its reason.
-    async fn explain(&self, error: BidiError, grace: Duration, breach: &str) -> AssociationError {
+    async fn explain(&self, error: BidiError, breach: &str) -> AssociationError {
         if let BidiError::Link(reason) = error {
             return reason;
         }
         // Boxed, to keep the future of every lane small.
-        match Box::pin(timeout(grace, self.connection.closed())).await {
-            Ok(error) => self.closing.error(&error),
-            Err(_) => AssociationError::Protocol(breach.into()),
+        match Box::pin(self.closed()).await {
+            Some(error) => self.closing.error(&error),
+            None => AssociationError::Protocol(breach.into()),
+        }
+    }
+
+    /// `None` if the peer goes on acknowledging packets. Its silence proves nothing, because QUIC does not retransmit a close.
+    async fn closed(&self) -> Option<ConnectionError> {
+        let (mut wait, mut acks_after_grace) = (CLOSE_GRACE, None);
+        loop {
+            if let Ok(error) = timeout(wait, self.connection.closed()).await {
+                return Some(error);
+            }
+            let acks = self.connection.stats().frame_rx.acks;
+            if *acks_after_grace.get_or_insert(acks) != acks {
+                return None;
+            }
+            // If the peer takes no datagrams, a keep-alive does the same.
+            let _ = self.connection.send_datagram(PROBE);
+            wait = PROBE_INTERVAL;
         }
     }
 }
@@ -60,7 +78,7 @@ impl LaneWriter for QuicWriter {
         while !chunk.is_empty() {
             if let Err(error) = poll_fn(|cx| self.stream.poll_write(cx, &mut chunk)).await {
                 let breach = "the peer stopped one of our lanes";
-                return Err(self.parent.explain(error, STOPPED_GRACE, breach).await);
+                return Err(self.parent.explain(error, breach).await);
             }
         }
         Ok(())
@@ -99,10 +117,7 @@ impl LaneReader for QuicReader {
                 self.begun = true;
                 Ok(more)
             }
-            Err(error) => Err(self
-                .parent
-                .explain(error, RESET_GRACE, "the peer reset one of its lanes")
-                .await),
+            Err(error) => Err(self.parent.explain(error, "the peer reset one of its lanes").await),
         }
     }
 }
