@@ -8,12 +8,13 @@
 //! cargo bench --bench isolation -- --sweep 300   random links, and the worst of them
 //! ```
 //!
-//! Two halves: [`simulated`] links, where the network is what gossip could wait for, and [`loopback`],
-//! where it is queues, locks, threads and the CPU.
+//! On [`simulated`] links, gossip could wait for the network. On [`loopback`], it could wait for queues, locks,
+//! threads and the CPU. A [`crowd`] has up to 400 connections on one link.
 //!
 //! A missed target is reported, and does not fail the run. The figures also go to
 //! `bench/isolation.json` in cargo's target directory, and with pictures to `bench/isolation.html`.
 
+mod crowd;
 mod loopback;
 mod probe;
 mod simulated;
@@ -30,7 +31,7 @@ usage: cargo bench --bench isolation -- [OPTION]... [--trace FILE]... [WORD]...
   --sweep  random links from so many seeds, a few seconds each; prints the worst
   --seed   the first of these seeds; 1 by default
 
-Words that select cases: loopback, simulated, 100Mbit, 40ms, low-delay, cubic, two, and so on.
+Words that select cases: loopback, simulated, crowd, 100Mbit, 40ms, low-delay, cubic, two, and so on.
 In quick runs the startup weighs more, so the targets of simulated links are not judged.";
 
 fn main() -> Result<()> {
@@ -49,6 +50,7 @@ fn main() -> Result<()> {
     }
     harness::run(&options, Report::new("isolation", "Gossip beside tells"), |report| {
         loopback::measure(&options, report)?;
-        simulated::measure(&options, &traces, report)
+        simulated::measure(&options, &traces, report)?;
+        crowd::measure(&options, report)
     })
 }

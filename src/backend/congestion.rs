@@ -9,7 +9,7 @@
 //! 3. The rate **stays** while the delay falls. The delay that remains is the new base for step 1.
 //!
 //! Alone on a link, the flow empties the queue each time. Beside a flow that keeps a queue ([`competition`]), it measures the link's
-//! capacity, and takes almost half of that.
+//! capacity, and takes almost half of that. Among many slow flows of this library, the rule of a [`crowd`] replaces the three steps.
 //!
 //! Like Vegas, the controller treats rising delay as congestion. Like LEDBAT, it measures one-way delay, so a queue on the
 //! return path does not slow it. Vegas and LEDBAT yield to loss-based flows, but this controller detects such flows and
@@ -21,7 +21,9 @@
 //! Pure: time comes in as an argument. Rates are bytes per second, and times in `f64` are seconds.
 
 mod cap;
+mod census;
 mod competition;
+mod crowd;
 mod decrease;
 mod delay;
 mod growth;
@@ -38,7 +40,9 @@ mod thresholds;
 use std::time::{Duration, Instant};
 
 use cap::Cap;
+pub(crate) use census::{Census, Counted, Report};
 use competition::Competition;
+use crowd::Crowd;
 use decrease::Decrease;
 use delay::Delays;
 pub(crate) use delay::{Mark, Measured};
@@ -89,6 +93,7 @@ pub(crate) struct LowDelay {
     /// The last decrease, until a packet has arrived that was sent after it.
     decrease: Option<Decrease>,
     losses: Losses,
+    crowd: Crowd,
     /// When the last decrease began, and the rate before it.
     decrease_at: Instant,
     rate_before: f64,
@@ -140,6 +145,7 @@ impl LowDelay {
             growth: Growth::Startup,
             slow_start: SlowStart::Possible,
             decrease: None,
+            crowd: Crowd::default(),
             losses: Losses::default(),
             decrease_at: now,
             rate_before: 0.0,
@@ -165,9 +171,23 @@ impl LowDelay {
         self.window_within(self.cap.bytes() + MIN_PACKETS * self.mtu)
     }
 
-    /// How far a packet with gossip may be ahead of the pacer. Only on a LAN is that worth an uneven rate.
+    /// How far a packet with gossip may be ahead of the pacer. That is worth an uneven rate only on a LAN, and in a
+    /// crowd, where packets are far apart.
     pub(crate) fn gossip_lead(&self) -> Duration {
+        if self.crowd.is_member() {
+            return Duration::from_secs_f64(self.mtu / self.pacer.rate());
+        }
         if self.delays.wired { GOSSIP_LEAD } else { Duration::ZERO }
+    }
+
+    /// What to tell the [`Census`] of both nodes with each timestamp.
+    pub(crate) fn report(&self) -> Option<Report> {
+        self.crowd.report
+    }
+
+    /// One of them has found a crowd.
+    pub(crate) fn on_crowd(&mut self) {
+        self.crowd.confirm();
     }
 
     fn window_within(&self, cap: f64) -> u64 {
@@ -238,6 +258,7 @@ impl LowDelay {
 
     pub(crate) fn acked(&mut self, now: Instant, ack: Ack) {
         self.losses.add_acked(ack.bytes as f64 / self.mtu);
+        self.crowd.on_ack(ack.bytes as f64 / self.mtu, !ack.app_limited);
         if self.standstill.delayed(now, ack.newest, self.smoothed_rtt) {
             return;
         }
@@ -275,6 +296,7 @@ impl LowDelay {
             }
         } else if (ack.in_flight + ack.bytes) as f64 >= rate * rtt / 2.0
             && self.decrease.is_none()
+            && !self.crowd.is_member()
             && ack.newest >= self.lowered
         {
             self.grow(now, ack.bytes as f64, rtt);
@@ -287,8 +309,14 @@ impl LowDelay {
             return self.lower(now, 0.0, Growth::Startup);
         }
         self.delays.on_loss(bytes, sent >= self.decrease_at);
+        let rtt = self.smoothed_rtt.unwrap_or_default();
+        let is_overcrowded = self.crowd.on_loss(bytes as f64 / self.mtu, rtt);
         if sent < self.lowered {
             return;
+        }
+        if is_overcrowded {
+            let sending = self.pacer.rate().min(self.delays.competition.rate);
+            return self.lower(now, AFTER_LOSS * sending, Growth::Steps(1.0));
         }
         if self.delays.competition.is_present && now < self.lowered + CONTESTED_LOSS_INTERVAL {
             self.losses = Losses::default();
@@ -352,10 +380,18 @@ impl LowDelay {
         let rate = self.rate_at(measured.sent.at);
         let pacing_rate = self.pacer.rate();
         let sample = self.delays.add(measured, rate);
+        let rtt = self.smoothed_rtt.unwrap_or_default();
+        let reading = self.delays.competition.reading();
+        if let Some(next) = self.crowd.on_reading(reading, pacing_rate, rtt, self.mtu) {
+            self.pacer.set_rate(now, next);
+            (self.growth, self.decrease) = (Growth::Steps(1.0), None);
+            self.delays.competition.stand_down();
+            return self.delays.interrupt(now);
+        }
         let is_contested = self.delays.competition.is_present;
         if self.delays.competition.yields() {
             // Half of a rate that the window cap does not allow would be no less.
-            let allowed = self.cap.bytes() / self.smoothed_rtt.unwrap_or_default();
+            let allowed = self.cap.bytes() / rtt;
             self.pacer.set_rate(now, pacing_rate.min(allowed));
             let next_sample = MEASURE_EVERY.max(Duration::from_secs_f64(self.mtu / rate));
             self.pacer.slow_down(now, now + 2 * next_sample);
@@ -363,7 +399,6 @@ impl LowDelay {
         if self.decrease.is_none()
             && let Some(rise) = self.delays.rise()
         {
-            let rtt = self.smoothed_rtt.unwrap_or_default();
             self.decrease = Some(Decrease::new(rise, rate, rtt, self.least_rtt));
             (self.decrease_at, self.rate_before) = (now, rate);
         }
@@ -426,8 +461,7 @@ impl LowDelay {
         if sent < self.decrease_at { self.rate_before } else { self.pacer.rate() }
     }
 
-    /// Two packets in a round trip, which is the least that TCP sends too.
     fn least_rate(&self) -> f64 {
-        2.0 * self.mtu / self.smoothed_rtt.unwrap_or_default()
+        self.mtu * self.crowd.least_packet_rate(self.smoothed_rtt.unwrap_or_default())
     }
 }

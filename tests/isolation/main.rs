@@ -43,6 +43,7 @@
 mod backlog;
 mod both;
 mod cluster;
+mod crowd;
 mod delays;
 mod differential;
 mod gate;

@@ -19,7 +19,7 @@
 mod both;
 mod links;
 mod pictures;
-mod run;
+pub(crate) mod run;
 pub(crate) mod sweep;
 
 use std::path::PathBuf;

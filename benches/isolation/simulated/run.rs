@@ -120,7 +120,7 @@ impl Bottleneck {
 }
 
 /// Runs in simulated time.
-pub(super) fn simulate<T>(run: impl AsyncFnOnce() -> Result<T>) -> Result<T> {
+pub(crate) fn simulate<T>(run: impl AsyncFnOnce() -> Result<T>) -> Result<T> {
     let mut builder = tokio::runtime::Builder::new_current_thread();
     let runtime = builder.enable_all().start_paused(true).build()?;
     let result = runtime.block_on(run());

@@ -9,11 +9,13 @@
 
 use std::time::Instant;
 
+use super::crowd::{Reading, Rivals};
 use super::delay::{Mark, Sample};
 use super::probe::{MIN_RATE, Prober};
 use super::standing::{MAX_STOOD, Observation, Role, Standing};
 
 /// After so many seconds each of these begins. Competing takes full effect at [`MAX_STOOD`].
+const REPORT_AFTER: f64 = 0.3;
 const PROBE_AFTER: f64 = 0.4;
 const YIELD_AFTER: f64 = 0.5;
 const COMPETE_AFTER: f64 = 1.0;
@@ -51,6 +53,7 @@ const MEMORY: f64 = 0.4;
 pub(super) struct Competition {
     pub(super) prober: Prober,
     standing: Standing,
+    last: Observation,
     pub(super) is_present: bool,
     /// The mean rate of late, and the highest ever.
     pub(super) rate: f64,
@@ -141,6 +144,7 @@ impl Competition {
         let packet_time = (PACKET / rate.max(large_rate)).min(LONGEST_PACKET_TIME);
         // A flow that is alone has no competing flow's queue to find.
         let seen = Observation { near: seen.near && !self.is_alone(), ..seen };
+        self.last = seen;
         self.standing.add(seen, packet_time, self.role());
         self.prober.on_sample(last, sample, rate);
 
@@ -155,6 +159,24 @@ impl Competition {
         }
         let needed = if self.is_present { YIELD_AFTER } else { COMPETE_AFTER };
         self.is_present = self.standing.stood >= needed;
+    }
+
+    /// The last sample, for the rule of a [crowd](super::crowd).
+    pub(super) fn reading(&self) -> Reading {
+        let Standing { stood, hidden, .. } = self.standing;
+        let rivals = match self.is_present {
+            _ if self.is_alone() => Rivals::None,
+            true => Rivals::Competing,
+            false if stood > REPORT_AFTER => Rivals::Suspected,
+            false => Rivals::Unknown,
+        };
+        let Observation { above, passed, .. } = self.last;
+        Reading { visible: above.max(0.0), hidden, passed, sending: self.rate, rivals }
+    }
+
+    /// The queue is a crowd's, so the flow neither probes nor competes.
+    pub(super) fn stand_down(&mut self) {
+        (self.standing.stood, self.is_present, self.prober) = Default::default();
     }
 
     pub(super) fn on_loss(&mut self, bytes: u64) {

@@ -58,7 +58,7 @@ pub(super) enum Role {
 }
 
 /// One measured packet.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Observation {
     /// Its delay above the least so far. Negative for a new low.
     pub(super) above: f64,

@@ -3,6 +3,7 @@
 mod busy;
 mod competing;
 mod controllers;
+mod crowds;
 mod links;
 mod model;
 mod shared;

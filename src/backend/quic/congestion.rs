@@ -105,7 +105,10 @@ impl Controller for Adapter {
         self.path.drain_gossip(bytes);
         self.path.timestamps.note_sent(self.control.sent(now, bytes));
         if bytes > 0 && self.control.wants_timestamp(now) {
-            self.path.timestamps.want();
+            let is_crowded = self.path.timestamps.want_with(self.control.report());
+            if is_crowded {
+                self.control.on_crowd();
+            }
         }
     }
 

@@ -70,10 +70,9 @@ impl QuicLink {
         peer: ShownBy,
     ) -> Self {
         let ports = common.ports.upgrade().filter(|_| tunnel.is_none());
-        let last_read = ports.map(|ports| Arc::clone(&ports.last_read)).unwrap_or_default();
+        let shared = ports.map(|ports| Arc::clone(&ports.timestamps)).unwrap_or_default();
         // The peer's controller may need them even if ours does not.
-        let timestamps =
-            Exchange::start(connection.clone(), Arc::clone(&path.timestamps), last_read);
+        let timestamps = Exchange::start(connection.clone(), Arc::clone(&path.timestamps), shared);
         let since = common.config.wall_clock.now();
         let negotiated = alpn(&connection) == flow::ALPN;
         let streams =

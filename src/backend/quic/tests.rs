@@ -115,8 +115,8 @@ fn an_echo_leaves_out_the_wait_for_other_tasks() {
     });
     let (begin, timestamps) = (std::time::Instant::now(), Timestamps::default());
     let _exchange = starved.block_on(async {
-        let last_read = Arc::clone(&acceptor.common.ports.upgrade().unwrap().last_read);
-        Exchange::start(theirs.clone(), Arc::new(timestamps), last_read)
+        let shared = Arc::clone(&acceptor.common.ports.upgrade().unwrap().timestamps);
+        Exchange::start(theirs.clone(), Arc::new(timestamps), shared)
     });
     ours.send_datagram(vec![0; 8].into()).unwrap();
     main.block_on(until(|| theirs.stats().frame_rx.datagram > 0));

@@ -3,9 +3,12 @@
 //! A node sends its clock's time, and the peer answers with it and with its own clock's time. The two clocks need not
 //! agree, because only changes of the difference matter. Both messages are QUIC datagrams, so a lost one is not sent
 //! again, and says nothing wrong.
+//!
+//! While a connection sees a queue, a [`Report`] goes with each timestamp to the [`Census`] of both nodes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Instant;
 
 use bytes::Bytes;
@@ -13,7 +16,7 @@ use quinn::Connection;
 use tokio::sync::Notify;
 use tokio::task::{AbortHandle, coop};
 
-use crate::backend::congestion::{Mark, Measured};
+use crate::backend::congestion::{Census, Counted, Mark, Measured, Report};
 use crate::util::sync::Mutex;
 
 /// How many timestamps may wait for their answers: those of five seconds. The oldest are forgotten.
@@ -25,6 +28,11 @@ const MAX_QUEUED: usize = 1024;
 /// A timestamp that is never written otherwise. So the peer responds, and its response is ignored.
 pub(super) const PROBE: Bytes = Bytes::from_static(&[0xff; 8]);
 
+/// The datagrams for a [`Report`], and the response if there is a crowd.
+const QUEUED: &[u8] = &[0];
+const CONGESTED: &[u8] = &[1];
+const CROWDED: &[u8] = &[2];
+
 /// Shared by a connection's congestion controller and the task that sends and receives its timestamps.
 #[derive(Debug)]
 pub(super) struct Timestamps {
@@ -32,6 +40,8 @@ pub(super) struct Timestamps {
     begin: Instant,
     /// The controller wants a new measurement.
     wanted: Notify,
+    /// A census has found a crowd, and the controller does not know yet.
+    crowded: AtomicBool,
     state: Mutex<State>,
 }
 
@@ -40,6 +50,8 @@ struct State {
     asked: VecDeque<Asked>,
     /// The answers, until the controller takes them.
     measured: VecDeque<Measured>,
+    /// Goes with the next timestamp.
+    report: Option<Report>,
 }
 
 /// A timestamp that is not answered yet. Like everything else, it waits in quinn until the controller permits the next
@@ -53,7 +65,12 @@ struct Asked {
 impl Default for Timestamps {
     fn default() -> Self {
         let begin = tokio::time::Instant::now().into_std();
-        Self { begin, wanted: Notify::new(), state: Mutex::default() }
+        Self {
+            begin,
+            wanted: Notify::new(),
+            crowded: AtomicBool::new(false),
+            state: Mutex::default(),
+        }
     }
 }
 
@@ -66,6 +83,13 @@ impl Timestamps {
 
     pub(super) fn want(&self) {
         self.wanted.notify_one();
+    }
+
+    /// Wants a timestamp with this report. Returns whether a census has found a crowd since the last call.
+    pub(super) fn want_with(&self, report: Option<Report>) -> bool {
+        self.state.lock().report = report;
+        self.want();
+        self.crowded.swap(false, Relaxed)
     }
 
     /// quinn has sent something. What was written before went with it.
@@ -107,11 +131,17 @@ impl Timestamps {
     }
 }
 
-/// When the endpoint last read from its sockets. Every timestamp had arrived by then.
-///
-/// On a busy node each one then waits for the tasks of all connections. The peer would take that for a queue that never empties,
-/// and so for a competing flow's.
-pub(super) type LastRead = Mutex<Option<Instant>>;
+/// What the connections of one endpoint share.
+#[derive(Debug, Default)]
+pub(super) struct PerEndpoint {
+    /// When the endpoint last read from its sockets. Every timestamp had arrived by then.
+    ///
+    /// On a busy node each one then waits for the tasks of all connections. The peer would take that for a queue that never empties,
+    /// and so for a competing flow's.
+    pub(super) last_read: Mutex<Option<Instant>>,
+    outgoing: Mutex<Census>,
+    incoming: Mutex<Census>,
+}
 
 /// The task of one connection. It ends with the connection, or when this is dropped.
 pub(super) struct Exchange(AbortHandle);
@@ -121,9 +151,9 @@ impl Exchange {
     pub(super) fn start(
         connection: Connection,
         timestamps: Arc<Timestamps>,
-        last_read: Arc<LastRead>,
+        shared: Arc<PerEndpoint>,
     ) -> Arc<Self> {
-        Arc::new(Self(tokio::spawn(exchange(connection, timestamps, last_read)).abort_handle()))
+        Arc::new(Self(tokio::spawn(exchange(connection, timestamps, shared)).abort_handle()))
     }
 }
 
@@ -133,10 +163,16 @@ impl Drop for Exchange {
     }
 }
 
-async fn exchange(connection: Connection, timestamps: Arc<Timestamps>, last_read: Arc<LastRead>) {
+async fn exchange(connection: Connection, timestamps: Arc<Timestamps>, shared: Arc<PerEndpoint>) {
     // tokio's, because a simulation has a clock of its own.
     let now = || tokio::time::Instant::now().into_std();
     let empty = connection.datagram_send_buffer_space();
+    let send = |datagram| {
+        if connection.datagram_send_buffer_space() + MAX_QUEUED > empty {
+            let _ = connection.send_datagram(datagram);
+        }
+    };
+    let (mut outgoing, mut incoming) = (Counted::default(), Counted::default());
     loop {
         // A peer may send datagrams without end, and other tasks must run too.
         coop::consume_budget().await;
@@ -147,18 +183,31 @@ async fn exchange(connection: Connection, timestamps: Arc<Timestamps>, last_read
                 // Fails if the peer takes no datagrams. The controller then has the round-trip times alone.
                 let written = timestamps.write(now()).to_be_bytes();
                 let _ = connection.send_datagram(Bytes::copy_from_slice(&written));
+                let Some(report) = timestamps.state.lock().report.take() else { continue };
+                if shared.outgoing.lock().report(now(), report, &mut outgoing) {
+                    timestamps.crowded.store(true, Relaxed);
+                }
+                send(Bytes::from_static(match report {
+                    Report::Queued => QUEUED,
+                    Report::Congested => CONGESTED,
+                }));
             }
             received = connection.read_datagram() => {
                 let Ok(datagram) = received else { return };
                 if let Ok(theirs) = <[u8; 8]>::try_from(&datagram[..]) {
-                    let arrived = last_read.lock().unwrap_or_else(now);
+                    let arrived = shared.last_read.lock().unwrap_or_else(now);
                     let answer = [theirs, timestamps.clock(arrived).to_be_bytes()].concat();
-                    if connection.datagram_send_buffer_space() + MAX_QUEUED > empty {
-                        let _ = connection.send_datagram(answer.into());
-                    }
+                    send(answer.into());
                 } else if let Ok(answer) = <[u8; 16]>::try_from(&datagram[..]) {
                     let both = u128::from_be_bytes(answer);
                     timestamps.answered(now(), (both >> 64) as u64, both as u64);
+                } else if datagram == CROWDED {
+                    timestamps.crowded.store(true, Relaxed);
+                } else if datagram == QUEUED || datagram == CONGESTED {
+                    let report = if datagram == QUEUED { Report::Queued } else { Report::Congested };
+                    if shared.incoming.lock().report(now(), report, &mut incoming) {
+                        send(Bytes::from_static(CROWDED));
+                    }
                 }
             }
         }

@@ -1,7 +1,10 @@
 //! The controllers as the model wants them: ours, and those of competing flows.
 
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use super::super::census::{Census, Counted};
 use super::super::{Ack, LowDelay, Mark, Measured};
 use super::model::{Control, MTU, Pacer};
 
@@ -12,6 +15,8 @@ pub(super) struct Ours {
     acked: (u64, Duration),
     /// Turns a timestamp's true delay in microseconds into the peer's answer, if there is one.
     peer: fn(i64) -> Option<i64>,
+    census: Rc<RefCell<Census>>,
+    counted: Counted,
 }
 
 impl Ours {
@@ -22,7 +27,14 @@ impl Ours {
 
     pub(super) fn with_peer(peer: fn(i64) -> Option<i64>) -> Self {
         let epoch = Instant::now();
-        Self { control: LowDelay::new(epoch, MTU as u16), epoch, acked: Default::default(), peer }
+        let (acked, census, counted) = Default::default();
+        Self { control: LowDelay::new(epoch, MTU as u16), epoch, acked, peer, census, counted }
+    }
+
+    /// Another connection of the same node.
+    pub(super) fn sibling(&self) -> Self {
+        let (epoch, census) = (self.epoch, Rc::clone(&self.census));
+        Self { control: LowDelay::new(epoch, MTU as u16), epoch, census, ..Self::new() }
     }
 }
 
@@ -54,6 +66,11 @@ impl Control for Ours {
 
     fn sent(&mut self, now: Duration, bytes: u64) -> Option<Mark> {
         let mark = self.control.sent(self.epoch + now, bytes);
+        if let Some(report) = self.control.report()
+            && self.census.borrow_mut().report(mark.at, report, &mut self.counted)
+        {
+            self.control.on_crowd();
+        }
         (mark.bytes == 0 || self.control.wants_timestamp(mark.at)).then_some(mark)
     }
 

@@ -25,7 +25,7 @@ pub(in crate::backend::congestion) const MTU: u64 = 1452;
 const ACK: u64 = 40;
 const GOSSIP: u64 = 260;
 
-/// How often each node gossips.
+/// How often each node gossips by default.
 const GOSSIPS: Duration = Duration::from_millis(20);
 
 const MAX_ACK_DELAY: Duration = Duration::from_millis(5);
@@ -66,6 +66,7 @@ pub(in crate::backend::congestion) struct Model {
     events: Vec<Option<Event>>,
     free: Vec<usize>,
     count: u64,
+    gossip_interval: Duration,
     bbr: Bbr,
     /// How many packets the BBR flow had delivered at the start of each second.
     bbr_delivered: Vec<u64>,
@@ -82,6 +83,7 @@ impl Model {
             events: Vec::new(),
             free: Vec::new(),
             count: 0,
+            gossip_interval: GOSSIPS,
             bbr: Bbr::default(),
             bbr_delivered: Vec::new(),
         }
@@ -92,6 +94,10 @@ impl Model {
         back.way = 1;
         self.ends.extend([there, back]);
         self
+    }
+
+    pub(in crate::backend::congestion) fn gossip_every(self, gossip_interval: Duration) -> Self {
+        Self { gossip_interval, ..self }
     }
 
     /// Adds a flow of the kernel's TCP through the first pipe, from this second on. It never stalls.
@@ -124,7 +130,8 @@ impl Model {
     pub(in crate::backend::congestion) fn run(mut self, seconds: u64) -> Self {
         for n in 0..self.ends.len() {
             // They do not gossip in step.
-            let begin = self.ends[n - n % 2].connects + GOSSIPS * n as u32 / self.ends.len() as u32;
+            let begin = self.ends[n - n % 2].connects
+                + self.gossip_interval * n as u32 / self.ends.len() as u32;
             self.at(begin, Event::Gossip(n));
             self.at(begin, Event::Check(n));
             for (from, _) in self.ends[n].tells.clone() {
@@ -153,7 +160,7 @@ impl Model {
                 Some(Event::Arrive(n, packet)) => self.arrive(now, n, packet),
                 Some(Event::Gossip(n)) => {
                     self.ends[n].gossip.push_back(now);
-                    self.at(now + GOSSIPS, Event::Gossip(n));
+                    self.at(now + self.gossip_interval, Event::Gossip(n));
                     match self.ends[n].stalls.and_then(|stalls| stalls.until(now)) {
                         Some(until) => self.at(until, Event::Poll(n)),
                         None => self.poll(now, n),

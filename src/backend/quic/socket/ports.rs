@@ -19,7 +19,7 @@ use super::route_errors::RouteErrors;
 use crate::backend::quic::link::canonical;
 use crate::backend::quic::path::Port;
 use crate::backend::quic::tasks;
-use crate::backend::quic::timestamps::LastRead;
+use crate::backend::quic::timestamps::PerEndpoint;
 use crate::util::sync::Mutex;
 
 /// Connections share a spare port for so long. The next attempt to reach a peer then tries a new flow.
@@ -37,7 +37,7 @@ pub(in crate::backend::quic) struct Ports {
     pub(in crate::backend::quic) listening: Arc<Closable>,
     pub(in crate::backend::quic) routes: Arc<RouteErrors>,
     pub(in crate::backend::quic) join: Arc<Join>,
-    pub(in crate::backend::quic) last_read: Arc<LastRead>,
+    pub(in crate::backend::quic) timestamps: Arc<PerEndpoint>,
     /// The longest packet that quinn receives.
     max_packet: usize,
     is_ipv4: bool,
@@ -64,8 +64,17 @@ impl Ports {
     ) -> io::Result<Arc<Self>> {
         let listening = Closable::new(listening)?;
         let is_ipv4 = listening.local_addr()?.is_ipv4();
-        let (routes, join, last_read, spares) = Default::default();
-        Ok(Arc::new(Self { listening, routes, join, last_read, max_packet, is_ipv4, open, spares }))
+        let (routes, join, timestamps, spares) = Default::default();
+        Ok(Arc::new(Self {
+            listening,
+            routes,
+            join,
+            timestamps,
+            max_packet,
+            is_ipv4,
+            open,
+            spares,
+        }))
     }
 
     pub(in crate::backend::quic) fn has_offload(&self) -> bool {
@@ -205,7 +214,7 @@ impl AsyncUdpSocket for Ports {
                 self.routes.on_received(meta.addr, &buffer[..meta.len]);
                 meta.addr = as_ipv6(meta.addr);
             }
-            *self.last_read.lock() = Some(Instant::now().into_std());
+            *self.timestamps.last_read.lock() = Some(Instant::now().into_std());
         }
         received
     }

@@ -1,0 +1,218 @@
+//! Sets the rate of a flow that is one of many slow flows of this library on a link: a *crowd*.
+//!
+//! The usual rules fail there. A flow with a packet or two in flight cannot move the queue, so it takes the others for TCP, and
+//! all compete. In a crowd, each flow instead steers the whole queue to a target, and may send less than a packet in a round
+//! trip. As in Swift (SIGCOMM 2020), a slower flow has a higher target, so the rates converge.
+//!
+//! One flow cannot tell a crowd from TCP or from jitter. So it joins only if the [census](super::census) of either node has
+//! found a crowd, or, as a last resort against congestion collapse, if it keeps losing many packets behind a queue.
+//! It leaves when it no longer has to slow down, or when the queue stays although the crowd slows down. That is TCP's queue.
+
+use super::census::Report;
+use super::growth::SLOW;
+
+/// A shorter delay is no queue. This is also the target of a fast flow.
+const MIN_QUEUE_SECS: f64 = 0.003;
+/// The target is higher by the time in which the flow sends this much, and by this many times the noise of the delay.
+const BACKLOG_BYTES: f64 = 400.0;
+const NOISE_FACTOR: f64 = 4.0;
+const NOISE_MEMORY_SAMPLES: f64 = 16.0;
+
+/// The rate changes by one step in a round trip plus this time.
+const STEP_SECS: f64 = 0.1;
+/// A step up is the geometric mean of this and the rate.
+const STEP_UP_BYTES_PER_SEC: f64 = 300.0;
+/// A step down takes this part of the rate just above the target, and approaches the other far above it.
+const MIN_STEP_DOWN_PART: f64 = 0.075;
+const MAX_STEP_DOWN_PART: f64 = 0.25;
+/// The queue must be above the target for so long, because a busy receiver delays single packets.
+const PATIENCE_SECS: f64 = 0.01;
+
+/// The failure detector would take longer gaps for silence.
+const MIN_PACKETS_PER_SEC: f64 = 6.0;
+/// A faster flow has no part in a crowd.
+const MAX_BYTES_PER_SEC: f64 = 10.0 * SLOW;
+
+/// A flow joins once it has seen a queue for so long.
+const JOIN_AFTER_SECS: f64 = 0.2;
+/// It leaves if it has not had to slow down for so long.
+const CALM_SECS: f64 = 2.0;
+/// It leaves if the queue has not drained for so long. Then it stays away for as long, so that it can begin to compete.
+const STANDING_SECS: f64 = 3.0;
+/// For so long a crowd is known after a census, and after a collapse.
+const CENSUS_VALID_SECS: f64 = 2.0;
+const COLLAPSE_VALID_SECS: f64 = 60.0;
+
+/// Loss is heavy if so many more packets are lost than this part of the acknowledged ones.
+const HEAVY_LOSS_PACKETS: f64 = 3.0;
+const HEAVY_LOSS_PART: f64 = 0.05;
+/// The same for a collapse, in loss events behind a queue. A burst, such as TCP's slow start causes, is only one or two of those.
+const COLLAPSE_EVENTS: f64 = 8.0;
+const COLLAPSE_PART: f64 = 0.08;
+
+/// One measured packet, and the flow's state.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Reading {
+    /// Its delay above the least, and an estimate of the queue that the least delay includes.
+    pub(super) visible: f64,
+    pub(super) hidden: f64,
+    /// Since the last one was sent.
+    pub(super) passed: f64,
+    /// What the flow has really sent of late, which may be less than the pacer's rate.
+    pub(super) sending: f64,
+    pub(super) rivals: Rivals,
+}
+
+/// What the flow knows of others on its link.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum Rivals {
+    /// Probes have shown that it is alone.
+    None,
+    Unknown,
+    /// A queue stands that is no jitter.
+    Suspected,
+    Competing,
+}
+
+/// One flow's view of the crowd. Times count only while the flow measures.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Crowd {
+    member: Option<Member>,
+    pub(super) report: Option<Report>,
+    is_backlogged: bool,
+    queue: f64,
+    /// The queue's last change, and the mean size of changes that the next one took back.
+    change: f64,
+    noise: f64,
+    queued_for: f64,
+    /// For how much longer a crowd is known, and the flow stays away from it.
+    known_for: f64,
+    away_for: f64,
+    /// Leaky buckets for [`HEAVY_LOSS_PACKETS`] and [`COLLAPSE_EVENTS`].
+    lost_packets: f64,
+    loss_events: f64,
+    /// For how much longer losses belong to the last event.
+    event_for: f64,
+}
+
+#[derive(Debug, Clone, Default)]
+struct Member {
+    /// For how long the queue has been above the target.
+    above_for: Option<f64>,
+    standing_for: f64,
+    calm_for: f64,
+}
+
+impl Crowd {
+    pub(super) fn is_member(&self) -> bool {
+        self.member.is_some()
+    }
+
+    /// A census has found a crowd.
+    pub(super) fn confirm(&mut self) {
+        self.known_for = self.known_for.max(CENSUS_VALID_SECS);
+    }
+
+    /// The least packets per second that loss leaves. Outside a crowd it is two in a round trip, as for TCP.
+    pub(super) fn least_packet_rate(&self, rtt: f64) -> f64 {
+        // Behind a long queue, that is a quarter of a packet: about the backlog that the target allows.
+        let queue = if self.is_member() { 8.0 * self.queue } else { 0.0 };
+        (2.0 / (rtt + queue)).max(MIN_PACKETS_PER_SEC).min(2.0 / rtt)
+    }
+
+    pub(super) fn on_ack(&mut self, packets: f64, is_backlogged: bool) {
+        self.is_backlogged = is_backlogged;
+        self.lost_packets = (self.lost_packets - HEAVY_LOSS_PART * packets).max(0.0);
+        self.loss_events = (self.loss_events - COLLAPSE_PART * packets).max(0.0);
+    }
+
+    /// Returns whether the flow is a member that has to slow down for this loss.
+    pub(super) fn on_loss(&mut self, packets: f64, rtt: f64) -> bool {
+        let is_queued = self.queue > MIN_QUEUE_SECS;
+        self.lost_packets = (self.lost_packets + packets).min(HEAVY_LOSS_PACKETS + 1.0);
+        if is_queued && self.is_backlogged && self.event_for <= 0.0 {
+            (self.loss_events, self.event_for) = (self.loss_events + 1.0, rtt / 2.0);
+        }
+        if self.loss_events > COLLAPSE_EVENTS {
+            (self.loss_events, self.known_for) = (0.0, COLLAPSE_VALID_SECS);
+        }
+        self.is_member() && (is_queued || self.has_heavy_loss())
+    }
+
+    /// Returns a member's next pacing `rate`.
+    pub(super) fn on_reading(
+        &mut self,
+        seen: Reading,
+        rate: f64,
+        rtt: f64,
+        mtu: f64,
+    ) -> Option<f64> {
+        self.observe(seen);
+        self.consider_joining(seen);
+        let (queue, passed, has_heavy_loss) = (self.queue, seen.passed, self.has_heavy_loss());
+        let member = self.member.as_mut()?;
+
+        let target = MIN_QUEUE_SECS + BACKLOG_BYTES / rate + NOISE_FACTOR * self.noise;
+        let is_above = queue > target && self.is_backlogged;
+        member.above_for = is_above.then(|| member.above_for.map_or(0.0, |time| time + passed));
+        let slows_down = member.above_for > Some(PATIENCE_SECS);
+        let steps = (passed / (rtt + STEP_SECS)).min(1.0);
+        let next = if slows_down {
+            // After the startup, the window may keep the flow far below its pacer's rate.
+            let used = (2.0 * seen.sending).clamp(rate / 2.0, rate);
+            let nearness = target / queue;
+            let part = nearness * MIN_STEP_DOWN_PART + (1.0 - nearness) * MAX_STEP_DOWN_PART;
+            used * (1.0 - steps * part)
+        } else if self.is_backlogged && !is_above {
+            rate + steps * (rate * STEP_UP_BYTES_PER_SEC).sqrt()
+        } else {
+            rate
+        };
+
+        let stands = queue >= MIN_QUEUE_SECS.max(target / 2.0) && !has_heavy_loss;
+        member.standing_for = if stands { member.standing_for + passed } else { 0.0 };
+        member.calm_for = if slows_down || has_heavy_loss { 0.0 } else { member.calm_for + passed };
+        if member.standing_for > STANDING_SECS {
+            (self.member, self.away_for) = (None, STANDING_SECS);
+        } else if member.calm_for > CALM_SECS || self.known_for <= 0.0 {
+            self.member = None;
+        }
+        Some(next.max(rate.min(MIN_PACKETS_PER_SEC * mtu)))
+    }
+
+    fn observe(&mut self, Reading { visible, hidden, passed, .. }: Reading) {
+        for left in [&mut self.known_for, &mut self.away_for, &mut self.event_for] {
+            *left = (*left - passed).max(0.0);
+        }
+        let change = visible + hidden - self.queue;
+        let taken_back =
+            if change * self.change < 0.0 { change.abs().min(self.change.abs()) } else { 0.0 };
+        self.noise += (taken_back - self.noise) / NOISE_MEMORY_SAMPLES;
+        (self.queue, self.change) = (visible + hidden, change);
+        // One packet after a quiet time does not show that a queue has lasted.
+        let is_queued = visible > MIN_QUEUE_SECS && self.is_backlogged;
+        self.queued_for =
+            if is_queued { self.queued_for + passed.min(JOIN_AFTER_SECS) } else { 0.0 };
+    }
+
+    fn consider_joining(&mut self, Reading { sending, rivals, .. }: Reading) {
+        let (is_queued, has_heavy_loss) =
+            (self.queued_for > JOIN_AFTER_SECS, self.has_heavy_loss());
+        let is_eligible =
+            self.is_backlogged && rivals != Rivals::None && sending < MAX_BYTES_PER_SEC;
+        if !is_eligible || !(is_queued || has_heavy_loss || self.is_member()) {
+            self.report = None;
+            return;
+        }
+        let counts = sending < SLOW && (rivals != Rivals::Unknown || self.is_member());
+        self.report = Some(if counts { Report::Congested } else { Report::Queued });
+        let is_beside_tcp = rivals == Rivals::Competing || self.away_for > 0.0;
+        if self.known_for > 0.0 && (has_heavy_loss || !is_beside_tcp) {
+            self.member.get_or_insert_default();
+        }
+    }
+
+    fn has_heavy_loss(&self) -> bool {
+        self.lost_packets > HEAVY_LOSS_PACKETS
+    }
+}

@@ -1,0 +1,87 @@
+//! Tests many slow flows on one link. tests/isolation/crowd.rs has real connections.
+
+use std::time::{Duration, Instant};
+
+use kit::percentile;
+
+use super::super::{Census, Counted, Report};
+use super::controllers::Ours;
+use super::links::{download, end, link, model, quiet, share};
+use super::model::{End, Model};
+use super::ms;
+use crate::simulation::unstable::{Jitter, Pipe};
+
+const FLOWS: usize = 60;
+const MEGABITS: f64 = 20.0;
+
+fn bottleneck() -> Pipe {
+    link(MEGABITS, 10, 250_000)
+}
+
+/// The flows of one node, which tell from the first second on, unless `adjust` changes that.
+fn crowd(pipe: Pipe, adjust: impl Fn(u64, &mut End)) -> Model {
+    let node = Ours::new();
+    (0..FLOWS as u64).fold(model(pipe).gossip_every(ms(250)), |model, n| {
+        let mut sender = end(node.sibling(), Some(1));
+        adjust(n, &mut sender);
+        model.connect(sender, quiet())
+    })
+}
+
+/// The buffer holds 100 ms.
+#[track_caller]
+fn assert_settled(model: &Model, from: u64, to: u64) {
+    let senders = (0..2 * FLOWS).step_by(2);
+    let delay = percentile(senders.clone().map(|n| model.ends[n].way(0.9, from, to)), 50.0);
+    let shares = senders.map(|n| share(model, n, MEGABITS, from, to));
+    let (used, least) = (shares.clone().sum::<f64>(), shares.fold(1.0, f64::min) * FLOWS as f64);
+    assert!(delay < ms(45) && used > 0.85 && least > 0.5, "{delay:?}, {used} used, least {least}");
+}
+
+#[test]
+fn the_queue_stays_short_despite_jitter_and_random_loss() {
+    for (jitter, loss) in [(Jitter::None, 0.0), (Jitter::Uniform(ms(4)), 0.02)] {
+        assert_settled(&crowd(Pipe { jitter, loss, ..bottleneck() }, |_, _| {}).run(12), 6, 12);
+    }
+}
+
+#[test]
+fn flows_that_connect_behind_the_queue_find_the_empty_link() {
+    let model = crowd(bottleneck(), |n, sender| {
+        (sender.connects, sender.tells[0].0) = (ms(40 * n), ms(40 * n))
+    });
+    assert_settled(&model.run(16), 10, 16);
+}
+
+#[test]
+fn a_crowd_keeps_a_share_beside_tcp_and_empties_the_queue_afterwards() {
+    let model = crowd(bottleneck(), |_, _| {}).connect(download(3, 18), quiet()).run(30);
+    let tcp = share(&model, 2 * FLOWS, MEGABITS, 4, 18);
+    assert!((0.05..0.6).contains(&tcp), "TCP has {tcp}");
+    assert_settled(&model, 25, 30);
+}
+
+#[test]
+fn the_last_flow_takes_the_link() {
+    let model = crowd(bottleneck(), |n, sender| {
+        sender.tells[0].1 = if n == 0 { Duration::MAX } else { ms(6000) }
+    });
+    let share = share(&model.run(12), 0, MEGABITS, 10, 12);
+    assert!(share > 0.9, "{share}");
+}
+
+#[test]
+fn a_census_counts_each_congested_connection_once_and_forgets_it() {
+    let (now, mut census) = (Instant::now(), Census::default());
+    let mut counted: [Counted; 6] = Default::default();
+    assert!((0..100).all(|n| !census.report(now, Report::Congested, &mut counted[n % 5])));
+    let reports = [
+        (0, Report::Queued),
+        (0, Report::Congested),
+        (1500, Report::Queued),
+        (2500, Report::Queued),
+    ];
+    let found =
+        reports.map(|(millis, report)| census.report(now + ms(millis), report, &mut counted[5]));
+    assert_eq!(found, [false, true, true, false]);
+}
