@@ -301,6 +301,23 @@ async fn a_lane_that_is_reset_ends_the_connection() {
 }
 
 #[tokio::test]
+async fn a_reset_whose_close_is_lost_is_no_protocol_violation() {
+    let (mut victim, hello) = (Victim::new().await, hello(451));
+    let connection = victim.accepted(&hello).await;
+    let mut gossip = open(&connection, GOSSIP, &framed(&[0, 0, 2, b'h', b'i'])).await;
+    until("gossip is received", || victim.node.peers().iter().any(|peer| peer.gossip_received == 1)).await;
+    gossip.reset(0_u32.into()).unwrap();
+    until("the reset has left", || connection.stats().frame_tx.reset_stream > 0).await;
+    // A socket that is shut down sends nothing more.
+    let mute = socket2::Socket::from(std::net::UdpSocket::bind("127.0.0.1:0").unwrap());
+    mute.connect(&victim.socket_address().into()).unwrap();
+    mute.shutdown(std::net::Shutdown::Write).unwrap();
+    victim.endpoint.rebind(mute.into()).unwrap();
+    let reason = victim.down(&hello.address).await;
+    assert!(!matches!(reason, AssociationError::Protocol(_)), "{reason}");
+}
+
+#[tokio::test]
 async fn streams_opened_and_reset_without_end_are_cut_off() {
     let mut victim = Victim::new().await;
     let connection = victim.accepted(&hello(500)).await;

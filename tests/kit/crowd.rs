@@ -167,6 +167,7 @@ impl Crowd {
         sleep(self.measured_for).await;
         let (end, packets, bytes, tells) = snapshot();
         sleep(GRACE).await;
+        tasks.shutdown().await;
 
         let times = times.lock().unwrap();
         let measured = times.iter().filter(|(sent, _)| (begin..end).contains(sent));

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 /// So many congested connections are a crowd. Fewer keep the queue short without help.
-const CROWD_CONNECTIONS: u32 = 6;
+const CROWD_CONNECTIONS: u32 = 4;
 
 /// A connection counts in the period in which it is congested, and in the next one.
 const PERIOD: Duration = Duration::from_secs(1);

@@ -73,8 +73,8 @@ fn the_last_flow_takes_the_link() {
 #[test]
 fn a_census_counts_each_congested_connection_once_and_forgets_it() {
     let (now, mut census) = (Instant::now(), Census::default());
-    let mut counted: [Counted; 6] = Default::default();
-    assert!((0..100).all(|n| !census.report(now, Report::Congested, &mut counted[n % 5])));
+    let mut counted: [Counted; 4] = Default::default();
+    assert!((0..100).all(|n| !census.report(now, Report::Congested, &mut counted[n % 3])));
     let reports = [
         (0, Report::Queued),
         (0, Report::Congested),
@@ -82,6 +82,6 @@ fn a_census_counts_each_congested_connection_once_and_forgets_it() {
         (2500, Report::Queued),
     ];
     let found =
-        reports.map(|(millis, report)| census.report(now + ms(millis), report, &mut counted[5]));
+        reports.map(|(millis, report)| census.report(now + ms(millis), report, &mut counted[3]));
     assert_eq!(found, [false, true, true, false]);
 }
