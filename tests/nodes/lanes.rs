@@ -190,6 +190,47 @@ async fn a_restarted_sender_waits_only_for_the_same_target() {
     assert_eq!(seen.lock().unwrap().assert_in_order(), 4);
 }
 
+/// Both send more than once in a round trip, so neither is ever without an unacknowledged tell.
+#[tokio::test(start_paused = true)]
+async fn steady_targets_stop_sharing_a_lane() {
+    let simulation = Simulation::new(1, Link::new().delay(MS(10)));
+    let [a, b] = ["a", "b"].map(|host| start(&simulation, host));
+    let (peer, seen, steady) = (a.peer(b.address()).unwrap(), Seen::at(&b), colliding(2));
+    peer.tell(numbered(&steady[0], 0, 0)).unwrap();
+    (0..7).for_each(|n| peer.tell(numbered(&format!("only-once/{n}"), 0, 0)).unwrap());
+    let mut shared = Vec::new();
+    for n in 1..40 {
+        // The old lane has a backlog, which the new one must not overtake.
+        steady.iter().rev().for_each(|target| peer.tell(numbered(target, n, 8)).unwrap());
+        shared.push(present_lane(&peer, &steady[0]) == present_lane(&peer, &steady[1]));
+        sleep(MS(10)).await;
+    }
+    shared.dedup();
+    assert_eq!(shared, [true, false]);
+    peer.flush().await.unwrap();
+    assert_eq!(seen.lock().unwrap().assert_in_order(), 8 + 2 * 39);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stuck_lane_is_avoided_after_its_tell_has_expired() {
+    for lost_on_the_way in [0, 7] {
+        let simulation = Simulation::new(1, Link::new());
+        let [a, b] = ["a", "b"].map(|host| start(&simulation, host));
+        let (peer, seen) = (a.peer(b.address()).unwrap(), Seen::at(&b));
+        peer.tell(numbered("stuck", 0, 1_000_000)).unwrap();
+        sleep(MS(500)).await;
+        simulation.partition(a.address(), b.address());
+        (0..lost_on_the_way).for_each(|n| peer.tell(numbered(&format!("lost/{n}"), 0, 0)).unwrap());
+        sleep(MS(60_000)).await;
+        simulation.heal(a.address(), b.address());
+        sleep(MS(10_000)).await;
+        peer.connect().await.unwrap();
+        (0..20).for_each(|n| peer.tell(numbered(&format!("quick/{n}"), 0, 0)).unwrap());
+        sleep(MS(500)).await;
+        assert_eq!(seen.lock().unwrap().assert_in_order(), 21);
+    }
+}
+
 /// Sends to targets with slow and quick handlers, between random faults. Returns how often a target has changed its lane.
 async fn send_through_faults(seed: u64) -> usize {
     let (simulation, mut random) =

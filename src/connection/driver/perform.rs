@@ -101,11 +101,15 @@ impl<B: Backend> Driver<B> {
         let remote = candidate.remote.clone();
         let mut active = LinkTasks::start(handlers, &peer, link, *candidate, accept, inputs);
         let (user, caller) = (active.user(), active.caller());
-        for (n, lane) in (0..).zip(peer.lanes.iter()).filter(|(_, lane)| lane.needs_writer()) {
+        for (n, lane) in (0..).zip(peer.lanes.iter()) {
             let resume = hello.resume.as_ref();
             let resume = resume.and_then(|resume| resume.next_of(peer.instance, Lane::Tell(n)));
-            active.write_tells(n, lane.attach(resume));
+            lane.note_resume(resume);
+            if lane.needs_writer() {
+                active.write_tells(n, lane.attach(resume));
+            }
         }
+        peer.lanes.advance_moves();
         self.active = Some(active);
         self.reachability.redial = None;
         self.note_certificate(&handle);

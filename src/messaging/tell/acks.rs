@@ -79,6 +79,7 @@ pub(crate) fn receive(peer: &PeerCore, message: Control) -> Result<(), String> {
         Control::Ack { lane, next } => {
             let (lane, n) = find(lane)?;
             let (failed, returned) = (lane.ack(next)?, lane.take_returned());
+            peer.lanes.advance_moves();
             if failed.frames > 0 {
                 peer.status().note_failed_tells(n, failed);
             }

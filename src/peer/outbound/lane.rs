@@ -126,7 +126,7 @@ impl TellLane {
             q.granted += reserved.map_or(0, Reservation::keep);
         }
         let is_empty = q.held == 0;
-        if !tell.claim(q.next, is_empty) {
+        if !tell.claim(q.next, is_empty && !q.pace.is_held) {
             self.freed(queue);
             return Err(Refused::Moved);
         }
@@ -280,6 +280,10 @@ impl TellLane {
         if q.epoch != epoch {
             return Next::Detached;
         }
+        if q.pace.is_held {
+            q.writer = Writer::Waiting;
+            return Next::Nothing;
+        }
         if q.cursor == q.chunks.len() {
             q.seal();
         }
@@ -289,7 +293,7 @@ impl TellLane {
             return Next::Nothing;
         };
         q.sent = q.sent.max(end);
-        q.pace.written = q.sent;
+        (q.pace.written, q.pace.reached) = (q.sent, q.sent);
         // Wakes waiting senders once for many chunks, because each wake-up may switch tasks.
         if unsent > AHEAD / 2 && q.unsent() <= AHEAD / 2 {
             self.progress.notify_waiters();
@@ -425,6 +429,36 @@ impl TellLane {
         self.handled.load(Ordering::Acquire)
     }
 
+    /// A new connection has begun, and the peer expects this sequence number next.
+    pub(crate) fn note_resume(&self, resume: Option<u64>) {
+        let mut q = self.queue.lock();
+        q.pace.reached = q.pace.reached.min(resume.unwrap_or(0));
+        self.freed(q);
+    }
+
+    /// Whether the tells before `end` are handled, or lost and in no handler.
+    pub(super) fn has_finished(&self, end: u64) -> bool {
+        let q = self.queue.lock();
+        q.pace.finished(q.acked) >= end
+    }
+
+    /// Keeps all further tells from the writer, if the lane is empty and `begin` succeeds under its lock.
+    pub(super) fn hold_if<T>(&self, begin: impl FnOnce() -> Option<T>) -> Option<T> {
+        let mut q = self.queue.lock();
+        let begun = (q.held == 0).then(begin)??;
+        q.pace.is_held = true;
+        Some(begun)
+    }
+
+    /// Undoes [`hold_if`](Self::hold_if), and runs `end` under the lane's lock.
+    pub(super) fn release(&self, end: impl FnOnce()) {
+        let mut q = self.queue.lock();
+        q.pace.is_held = false;
+        end();
+        drop(q);
+        self.ready.notify_one();
+    }
+
     pub(super) fn load(&self) -> Load {
         let q = self.queue.lock();
         q.pace.load(q.held, self.turn.available_permits() == 0)
@@ -433,7 +467,7 @@ impl TellLane {
     /// Runs `work` under the lane's lock, and tells it whether the lane is empty.
     pub(super) fn locked<T>(&self, work: impl FnOnce(bool) -> T) -> T {
         let q = self.queue.lock();
-        work(q.held == 0)
+        work(q.held == 0 && !q.pace.is_held)
     }
 
     /// The target of the oldest pending tell, for the log.

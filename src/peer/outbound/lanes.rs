@@ -1,13 +1,15 @@
 //! The tell lanes to one peer, and which of them a tell takes.
 //!
 //! A target [stays](super::placements) in its lane while it has unhandled tells. Otherwise it gets an idle lane, so that it waits behind
-//! no other target. If no lane is idle, it gets the one with the least [`Load`].
+//! no other target. If no lane is idle, it gets the one with the least [`Load`], and [moves](super::moves) out later.
 
 use std::ops::Deref;
 use std::sync::OnceLock;
 
+use super::moves::Moves;
 use super::placements::{Entry, Intent, Placements};
 use super::{Claim, Load, Pushed, Refused, TellLane};
+use crate::util::sync::Mutex;
 use crate::wire::frame::RemoteTellRef;
 use crate::wire::lane::TargetHash;
 
@@ -15,6 +17,7 @@ pub(crate) struct TellLanes {
     lanes: Box<[TellLane]>,
     /// Made for the first tell, because many peers get none.
     placements: OnceLock<Box<Placements>>,
+    moves: Mutex<Moves>,
 }
 
 /// A tell, and the lane that was chosen for it. The lane refuses it with [`Refused::Moved`] if another thread has outdated the choice.
@@ -35,7 +38,11 @@ pub(crate) struct Pinned<'a> {
 
 impl FromIterator<TellLane> for TellLanes {
     fn from_iter<I: IntoIterator<Item = TellLane>>(lanes: I) -> Self {
-        Self { lanes: lanes.into_iter().collect(), placements: OnceLock::new() }
+        Self {
+            lanes: lanes.into_iter().collect(),
+            placements: OnceLock::new(),
+            moves: Mutex::default(),
+        }
     }
 }
 
@@ -87,6 +94,13 @@ impl TellLanes {
             }
         };
         Routed { all: self, tell, target, lane, may_share }
+    }
+
+    /// Call this after each acknowledgement, and for each new connection.
+    pub(crate) fn advance_moves(&self) {
+        if let Some(placements) = self.placements.get() {
+            self.moves.lock().advance(self, placements);
+        }
     }
 
     /// Begins at the lane that the target's hash prefers. So a target that meets no other always has the same lane.

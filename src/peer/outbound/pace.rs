@@ -25,6 +25,10 @@ impl Load {
 pub(super) struct Pace {
     /// Writers have taken the tells before this.
     pub(super) written: u64,
+    /// At most those before this have reached the peer. A new connection tells.
+    pub(super) reached: u64,
+    /// Whether the writer must wait for a [move](super::moves).
+    pub(super) is_held: bool,
     /// The peer has acknowledged those before this, or they went to an earlier process of it.
     pub(super) confirmed: u64,
     /// The tells before this number were pending at this time, and the last of them still is.
@@ -38,15 +42,22 @@ impl Pace {
         if self.confirmed < self.written { self.confirmed } else { settled }
     }
 
+    /// Like [`handled`](Self::handled), but does not wait for lost tells that the peer says it never got.
+    pub(super) fn finished(&self, settled: u64) -> u64 {
+        if self.confirmed < self.reached { self.confirmed } else { settled }
+    }
+
     /// The lane has settled tells, or was empty and has got one.
     pub(super) fn update(&mut self, settled: u64, next: u64) {
+        let settled = self.finished(settled);
         let unfinished = self.round.filter(|(end, _)| settled < *end);
         self.round = unfinished.or_else(|| (settled < next).then(|| (next, Instant::now())));
     }
 
     pub(super) fn load(&self, bytes: usize, has_waiting_sender: bool) -> Load {
         let waited = self.round.map_or(Duration::ZERO, |(_, since)| since.elapsed());
-        let is_taken = bytes == 0 && (has_waiting_sender || self.confirmed < self.written);
+        let waited = if self.is_held { Duration::MAX } else { waited };
+        let is_taken = bytes == 0 && (has_waiting_sender || self.confirmed < self.reached);
         Load { waited_steps: waited.as_millis() / WAIT_STEP.as_millis(), bytes, is_taken }
     }
 }

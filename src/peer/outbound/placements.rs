@@ -32,6 +32,9 @@ pub(super) struct Entry {
 }
 
 #[derive(Clone, Copy)]
+pub(super) struct EntryId(usize);
+
+#[derive(Clone, Copy)]
 struct Placement {
     lane: u8,
     /// Whether targets with other tags use the entry too.
@@ -162,6 +165,47 @@ impl Placements {
             return Some(entry.apply(placement, intent));
         }
         self.place(target, lanes, lane, open, intent)
+    }
+
+    pub(super) fn entry(&self, EntryId(n): EntryId) -> &Entry {
+        &self.sets.as_flattened()[n]
+    }
+
+    /// An entry that can leave a lane which it shares with others, and that lane. It is the one with the newest tell.
+    pub(super) fn find_sharing(
+        &self,
+        lanes: &[TellLane],
+        may_leave: impl Fn(usize) -> bool,
+    ) -> Option<(EntryId, usize)> {
+        let mut found = vec![(0, None); lanes.len()];
+        for (n, entry) in self.sets.as_flattened().iter().enumerate() {
+            let Some(Placement { lane, end, .. }) = entry.live(lanes) else { continue };
+            let (count, newest) = &mut found[usize::from(lane)];
+            let movable = (entry.waiting_senders.load(Acquire) == 0).then_some((end, n));
+            (*count, *newest) = (*count + 1, movable.max(*newest));
+        }
+        let mut shared = found
+            .into_iter()
+            .enumerate()
+            .filter(|(lane, (count, _))| *count > 1 && may_leave(*lane));
+        shared.find_map(|(lane, (_, newest))| Some((EntryId(newest?.1), lane)))
+    }
+
+    /// Moves an entry between two lanes whose locks the caller holds, and keeps it live until [`Entry::end_wait`]. Returns the sequence
+    /// number after its last tell in the old lane.
+    pub(super) fn relocate(
+        &self,
+        id: EntryId,
+        lanes: &[TellLane],
+        from: usize,
+        to: usize,
+    ) -> Option<u64> {
+        let (_placing, entry) = (self.placing.lock(), self.entry(id));
+        let old = entry.live(lanes).filter(|old| {
+            usize::from(old.lane) == from && entry.waiting_senders.load(Acquire) == 0
+        })?;
+        entry.apply(Placement { lane: to as u8, end: 0, ..old }, Intent::Wait);
+        Some(old.end)
     }
 
     #[cold]
