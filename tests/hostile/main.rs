@@ -305,7 +305,10 @@ async fn a_reset_whose_close_is_lost_is_no_protocol_violation() {
     let (mut victim, hello) = (Victim::new().await, hello(451));
     let connection = victim.accepted(&hello).await;
     let mut gossip = open(&connection, GOSSIP, &framed(&[0, 0, 2, b'h', b'i'])).await;
-    until("gossip is received", || victim.node.peers().iter().any(|peer| peer.gossip_received == 1)).await;
+    until("gossip is received", || {
+        victim.node.peers().iter().any(|peer| peer.gossip_received == 1)
+    })
+    .await;
     gossip.reset(0_u32.into()).unwrap();
     until("the reset has left", || connection.stats().frame_tx.reset_stream > 0).await;
     // A socket that is shut down sends nothing more.

@@ -170,8 +170,8 @@ impl Competition {
             false if stood > REPORT_AFTER => Rivals::Suspected,
             false => Rivals::Unknown,
         };
-        let Observation { above, passed, .. } = self.last;
-        Reading { visible: above.max(0.0), hidden, passed, sending: self.rate, rivals }
+        let Observation { above, passed, jitter, .. } = self.last;
+        Reading { visible: above.max(0.0), hidden, jitter, passed, sending: self.rate, rivals }
     }
 
     /// The queue is a crowd's, so the flow neither probes nor competes.

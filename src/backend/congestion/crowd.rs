@@ -16,12 +16,18 @@ const MIN_QUEUE_SECS: f64 = 0.003;
 /// The target is higher by the time in which the flow sends this much, and by this many times the noise of the delay.
 const BACKLOG_BYTES: f64 = 400.0;
 const NOISE_FACTOR: f64 = 4.0;
+/// The swings of a crowd's queue inflate the estimate of jitter, so that counts only up to this many times the noise, and this time.
+const MAX_JITTER_FACTOR: f64 = 16.0;
+const MAX_JITTER_SECS: f64 = 0.03;
 const NOISE_MEMORY_SAMPLES: f64 = 16.0;
 
 /// The rate changes by one step in a round trip plus this time.
 const STEP_SECS: f64 = 0.1;
 /// A step up is the geometric mean of this and the rate.
 const STEP_UP_BYTES_PER_SEC: f64 = 300.0;
+/// A crowd's queue rises and falls within this time. After that, the step doubles in each round trip plus the other time.
+const CYCLE_SECS: f64 = 0.8;
+const DOUBLING_SECS: f64 = 0.15;
 /// A step down takes this part of the rate just above the target, and approaches the other far above it.
 const MIN_STEP_DOWN_PART: f64 = 0.075;
 const MAX_STEP_DOWN_PART: f64 = 0.25;
@@ -30,6 +36,8 @@ const PATIENCE_SECS: f64 = 0.01;
 
 /// The failure detector would take longer gaps for silence.
 const MIN_PACKETS_PER_SEC: f64 = 6.0;
+/// A slower flow with heavy loss may have connected behind a full buffer, so that it sees no queue.
+const STARVED_BYTES_PER_SEC: f64 = SLOW / 10.0;
 /// A faster flow has no part in a crowd.
 const MAX_BYTES_PER_SEC: f64 = 10.0 * SLOW;
 
@@ -39,13 +47,15 @@ const JOIN_AFTER_SECS: f64 = 0.2;
 const CALM_SECS: f64 = 2.0;
 /// It leaves if the queue has not drained for so long. Then it stays away for as long, so that it can begin to compete.
 const STANDING_SECS: f64 = 3.0;
+/// A flow that was alone on its link does not join for so long, because the crowd may be on another one.
+const ALONE_VALID_SECS: f64 = 5.0;
 /// For so long a crowd is known after a census, and after a collapse.
 const CENSUS_VALID_SECS: f64 = 2.0;
 const COLLAPSE_VALID_SECS: f64 = 60.0;
 
 /// Loss is heavy if so many more packets are lost than this part of the acknowledged ones.
-const HEAVY_LOSS_PACKETS: f64 = 3.0;
-const HEAVY_LOSS_PART: f64 = 0.05;
+const HEAVY_LOSS_PACKETS: f64 = 4.0;
+const HEAVY_LOSS_PART: f64 = 0.08;
 /// The same for a collapse, in loss events behind a queue. A burst, such as TCP's slow start causes, is only one or two of those.
 const COLLAPSE_EVENTS: f64 = 8.0;
 const COLLAPSE_PART: f64 = 0.08;
@@ -56,6 +66,8 @@ pub(super) struct Reading {
     /// Its delay above the least, and an estimate of the queue that the least delay includes.
     pub(super) visible: f64,
     pub(super) hidden: f64,
+    /// The estimate of the link's [jitter](super::jitter).
+    pub(super) jitter: f64,
     /// Since the last one was sent.
     pub(super) passed: f64,
     /// What the flow has really sent of late, which may be less than the pacer's rate.
@@ -88,6 +100,8 @@ pub(super) struct Crowd {
     /// For how much longer a crowd is known, and the flow stays away from it.
     known_for: f64,
     away_for: f64,
+    /// What is left of [`ALONE_VALID_SECS`].
+    alone_for: f64,
     /// Leaky buckets for [`HEAVY_LOSS_PACKETS`] and [`COLLAPSE_EVENTS`].
     lost_packets: f64,
     loss_events: f64,
@@ -136,7 +150,9 @@ impl Crowd {
         if self.loss_events > COLLAPSE_EVENTS {
             (self.loss_events, self.known_for) = (0.0, COLLAPSE_VALID_SECS);
         }
-        self.is_member() && (is_queued || self.has_heavy_loss())
+        self.member
+            .as_ref()
+            .is_some_and(|member| member.above_for.is_some() || self.has_heavy_loss())
     }
 
     /// Returns a member's next pacing `rate`.
@@ -150,9 +166,10 @@ impl Crowd {
         self.observe(seen);
         self.consider_joining(seen);
         let (queue, passed, has_heavy_loss) = (self.queue, seen.passed, self.has_heavy_loss());
+        let jitter = self.jitter_delay(seen.jitter);
         let member = self.member.as_mut()?;
 
-        let target = MIN_QUEUE_SECS + BACKLOG_BYTES / rate + NOISE_FACTOR * self.noise;
+        let target = MIN_QUEUE_SECS + BACKLOG_BYTES / rate + jitter.max(NOISE_FACTOR * self.noise);
         let is_above = queue > target && self.is_backlogged;
         member.above_for = is_above.then(|| member.above_for.map_or(0.0, |time| time + passed));
         let slows_down = member.above_for > Some(PATIENCE_SECS);
@@ -164,7 +181,8 @@ impl Crowd {
             let part = nearness * MIN_STEP_DOWN_PART + (1.0 - nearness) * MAX_STEP_DOWN_PART;
             used * (1.0 - steps * part)
         } else if self.is_backlogged && !is_above {
-            rate + steps * (rate * STEP_UP_BYTES_PER_SEC).sqrt()
+            let doublings = (member.calm_for - CYCLE_SECS).max(0.0) / (rtt + DOUBLING_SECS);
+            rate + steps * doublings.exp2() * (rate * STEP_UP_BYTES_PER_SEC).sqrt()
         } else {
             rate
         };
@@ -180,8 +198,10 @@ impl Crowd {
         Some(next.max(rate.min(MIN_PACKETS_PER_SEC * mtu)))
     }
 
-    fn observe(&mut self, Reading { visible, hidden, passed, .. }: Reading) {
-        for left in [&mut self.known_for, &mut self.away_for, &mut self.event_for] {
+    fn observe(&mut self, Reading { visible, hidden, jitter, passed, .. }: Reading) {
+        for left in
+            [&mut self.known_for, &mut self.away_for, &mut self.alone_for, &mut self.event_for]
+        {
             *left = (*left - passed).max(0.0);
         }
         let change = visible + hidden - self.queue;
@@ -190,7 +210,7 @@ impl Crowd {
         self.noise += (taken_back - self.noise) / NOISE_MEMORY_SAMPLES;
         (self.queue, self.change) = (visible + hidden, change);
         // One packet after a quiet time does not show that a queue has lasted.
-        let is_queued = visible > MIN_QUEUE_SECS && self.is_backlogged;
+        let is_queued = visible > MIN_QUEUE_SECS + self.jitter_delay(jitter) && self.is_backlogged;
         self.queued_for =
             if is_queued { self.queued_for + passed.min(JOIN_AFTER_SECS) } else { 0.0 };
     }
@@ -198,9 +218,14 @@ impl Crowd {
     fn consider_joining(&mut self, Reading { sending, rivals, .. }: Reading) {
         let (is_queued, has_heavy_loss) =
             (self.queued_for > JOIN_AFTER_SECS, self.has_heavy_loss());
+        if rivals == Rivals::None {
+            self.alone_for = ALONE_VALID_SECS;
+        }
         let is_eligible =
-            self.is_backlogged && rivals != Rivals::None && sending < MAX_BYTES_PER_SEC;
-        if !is_eligible || !(is_queued || has_heavy_loss || self.is_member()) {
+            self.is_backlogged && self.alone_for <= 0.0 && sending < MAX_BYTES_PER_SEC;
+        let is_overflowing =
+            has_heavy_loss && (rivals != Rivals::Unknown || sending < STARVED_BYTES_PER_SEC);
+        if !is_eligible || !(is_queued || is_overflowing || self.is_member()) {
             self.report = None;
             return;
         }
@@ -210,6 +235,11 @@ impl Crowd {
         if self.known_for > 0.0 && (has_heavy_loss || !is_beside_tcp) {
             self.member.get_or_insert_default();
         }
+    }
+
+    /// The delay that `jitter` explains. Packets that keep their order also wait for each other's.
+    fn jitter_delay(&self, jitter: f64) -> f64 {
+        (2.0 * jitter).min(MAX_JITTER_FACTOR * self.noise).min(MAX_JITTER_SECS)
     }
 
     fn has_heavy_loss(&self) -> bool {

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use super::super::census::{Census, Counted};
+use super::super::census::{Census, Counted, Report};
 use super::super::{Ack, LowDelay, Mark, Measured};
 use super::model::{Control, MTU, Pacer};
 
@@ -17,6 +17,8 @@ pub(super) struct Ours {
     peer: fn(i64) -> Option<i64>,
     census: Rc<RefCell<Census>>,
     counted: Counted,
+    /// The node's connections that are always congested, on another link.
+    elsewhere: Vec<Counted>,
 }
 
 impl Ours {
@@ -27,8 +29,21 @@ impl Ours {
 
     pub(super) fn with_peer(peer: fn(i64) -> Option<i64>) -> Self {
         let epoch = Instant::now();
-        let (acked, census, counted) = Default::default();
-        Self { control: LowDelay::new(epoch, MTU as u16), epoch, acked, peer, census, counted }
+        let (acked, census, counted, elsewhere) = Default::default();
+        Self {
+            control: LowDelay::new(epoch, MTU as u16),
+            epoch,
+            acked,
+            peer,
+            census,
+            counted,
+            elsewhere,
+        }
+    }
+
+    pub(super) fn with_congested_siblings(mut self, count: usize) -> Self {
+        self.elsewhere.resize_with(count, Counted::default);
+        self
     }
 
     /// Another connection of the same node.
@@ -66,6 +81,9 @@ impl Control for Ours {
 
     fn sent(&mut self, now: Duration, bytes: u64) -> Option<Mark> {
         let mark = self.control.sent(self.epoch + now, bytes);
+        for counted in &mut self.elsewhere {
+            self.census.borrow_mut().report(mark.at, Report::Congested, counted);
+        }
         if let Some(report) = self.control.report()
             && self.census.borrow_mut().report(mark.at, report, &mut self.counted)
         {

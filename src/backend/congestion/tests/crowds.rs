@@ -66,7 +66,7 @@ fn the_last_flow_takes_the_link() {
     let model = crowd(bottleneck(), |n, sender| {
         sender.tells[0].1 = if n == 0 { Duration::MAX } else { ms(6000) }
     });
-    let share = share(&model.run(12), 0, MEGABITS, 10, 12);
+    let share = share(&model.run(12), 0, MEGABITS, 9, 12);
     assert!(share > 0.9, "{share}");
 }
 
@@ -84,4 +84,16 @@ fn a_census_counts_each_congested_connection_once_and_forgets_it() {
     let found =
         reports.map(|(millis, report)| census.report(now + ms(millis), report, &mut counted[3]));
     assert_eq!(found, [false, true, true, false]);
+}
+
+#[test]
+fn a_crowd_on_another_link_does_not_slow_a_flow_with_jitter_and_loss() {
+    for loss in [0.0, 0.01] {
+        let pipe = Pipe { jitter: Jitter::Uniform(ms(10)), loss, ..link(MEGABITS, 40, 300_000) };
+        let [alone, beside] = [0, 10].map(|congested_elsewhere| {
+            let sender = end(Ours::new().with_congested_siblings(congested_elsewhere), Some(0));
+            share(&model(pipe.clone()).connect(sender, quiet()).run(10), 0, MEGABITS, 2, 10)
+        });
+        assert!(beside > 0.9 * alone, "{beside} instead of {alone}, with a loss of {loss}");
+    }
 }
