@@ -120,8 +120,9 @@ impl PeerCore {
     /// encoding a small tell.
     #[inline]
     pub(crate) fn tell_if_ready(&self, tell: &RemoteTellRef<'_>) -> bool {
-        let pushed =
-            self.lanes.push(tell, |lane, routed| lane.push_if_ready(routed, tell.encoded_len()));
+        // If another thread outdates the choice of the lane, the slow path chooses again.
+        let routed = self.lanes.route(tell);
+        let pushed = routed.tell_lane().push_if_ready(&routed, tell.encoded_len());
         let Ok(Pushed { wake, units }) = pushed else {
             return false;
         };

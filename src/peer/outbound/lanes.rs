@@ -83,7 +83,7 @@ impl TellLanes {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn route<'a>(&'a self, tell: &'a RemoteTellRef<'a>) -> Routed<'a> {
         let target = TargetHash::of(tell.target_path.as_bytes());
         let (lane, may_share) = match self.placements().lane_of(target, self) {

@@ -117,8 +117,19 @@ impl Placements {
         (tag, (first..first + ENTRIES_PER_SET).map(|n| &set[n % ENTRIES_PER_SET]))
     }
 
+    /// A shortcut for the usual case: the target has unhandled tells, and the first entry of its set.
+    #[inline(always)]
+    fn find_busy(&self, target: TargetHash, lanes: &[TellLane]) -> Option<(&Entry, Placement)> {
+        let (tag, mut entries) = self.set_of(target);
+        let entry = entries.next()?;
+        // The tag is read before `handled`, so the entry cannot have passed to another target in between.
+        let placement = Placement::from_bits(entry.placement.load(Acquire));
+        (entry.tag.load(Acquire) == tag
+            && placement.end > lanes[usize::from(placement.lane)].handled())
+        .then_some((entry, placement))
+    }
+
     /// The live entry that holds the target. It is certain only under the lock of that entry's lane, or of the table.
-    #[inline]
     fn find(&self, target: TargetHash, lanes: &[TellLane]) -> Option<(&Entry, Placement)> {
         let (tag, mut entries) = self.set_of(target);
         let has_tag = |entry: &Entry| entry.tag.load(Acquire) == tag;
@@ -133,8 +144,15 @@ impl Placements {
     }
 
     /// The lane that the target has to use; `None` if it may use any. Only [`claim`](Self::claim) makes that certain.
-    #[inline]
+    #[inline(always)]
     pub(super) fn lane_of(&self, target: TargetHash, lanes: &[TellLane]) -> Option<u8> {
+        match self.find_busy(target, lanes) {
+            Some((_, placement)) => Some(placement.lane),
+            None => self.search_lane(target, lanes),
+        }
+    }
+
+    fn search_lane(&self, target: TargetHash, lanes: &[TellLane]) -> Option<u8> {
         let found = self.find(target, lanes).map(|(_, placement)| placement);
         Some(found.or_else(|| self.vacancy(target, lanes).1)?.lane)
     }
@@ -158,7 +176,8 @@ impl Placements {
         intent: Intent,
     ) -> Option<&Entry> {
         // An entry that was free a moment ago can show its former lane together with the waiting sender of its new one.
-        if let Some((entry, placement)) = self.find(target, lanes)
+        if let Some((entry, placement)) =
+            self.find_busy(target, lanes).or_else(|| self.find(target, lanes))
             && placement.lane == lane
             && placement.end > lanes[usize::from(lane)].handled()
         {
