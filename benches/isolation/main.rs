@@ -1,7 +1,7 @@
 //! How long gossip takes while tells do their worst, and what the tells get meanwhile.
 //!
 //! ```text
-//! cargo bench --bench isolation                  everything, about half an hour
+//! cargo bench --bench isolation                  everything, about 40 minutes
 //! cargo bench --bench isolation -- --quick       shorter runs
 //! cargo bench --bench isolation -- 40ms cubic    cases whose name has all of these words
 //! cargo bench --bench isolation -- loopback      real sockets alone; or `simulated`
