@@ -24,6 +24,9 @@ use error::not_generated;
 use files::{Access, Existing, file_error, write};
 use names::{check_node_name, san_text, subject_alt_names};
 
+/// rcgen's default differs between its releases, and P-384 makes handshakes slower.
+static KEY_ALGORITHM: &rcgen::SignatureAlgorithm = &rcgen::PKCS_ECDSA_P256_SHA256;
+
 /// A certificate authority for development and tests.
 ///
 /// It issues certificates that meet every requirement of an [`Identity`]. Do not use it in production, because
@@ -122,7 +125,7 @@ impl DevCa {
         if name.trim().is_empty() || length > 40 || name.chars().any(char::is_control) {
             return Err(DevCertError::CaName { name: redact::name(&name) });
         }
-        let key = KeyPair::generate().map_err(not_generated)?;
+        let key = KeyPair::generate_for(KEY_ALGORITHM).map_err(not_generated)?;
         let now = SystemTime::now();
         let not_after = now + CA_VALIDITY;
         let mut params = params(now - BACKDATED, not_after)?;
@@ -248,7 +251,7 @@ impl DevCa {
         if options.client_auth {
             params.extended_key_usages.push(ExtendedKeyUsagePurpose::ClientAuth);
         }
-        let key = KeyPair::generate().map_err(not_generated)?;
+        let key = KeyPair::generate_for(KEY_ALGORITHM).map_err(not_generated)?;
         Ok(DevCertificate {
             chain: params.signed_by(&key, &self.issuer).map_err(not_generated)?.pem(),
             key: key.serialize_pem(),
