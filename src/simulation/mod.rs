@@ -73,11 +73,11 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::backend::quic::CustomSocket;
 use crate::config::seeded::{Hosts, Incarnations};
 use crate::config::{Config, Runtime};
 use crate::error::{BindError, ConfigError};
 use crate::identity::Identity;
-use crate::options::CustomSocket;
 use crate::transport::{ClusterTransport, IN_PROCESS_PORT, WeakTransport};
 use crate::util::sync::Mutex;
 use crate::wire::address::Address;
