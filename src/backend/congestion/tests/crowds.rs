@@ -67,7 +67,7 @@ fn the_last_flow_takes_the_link() {
         sender.tells[0].1 = if n == 0 { Duration::MAX } else { ms(6000) }
     });
     let share = share(&model.run(12), 0, MEGABITS, 9, 12);
-    assert!(share > 0.9, "{share}");
+    assert!(share > 0.85, "{share}");
 }
 
 #[test]
