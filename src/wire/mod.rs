@@ -75,7 +75,7 @@ pub enum FrameError {
     TooManyElements,
     /// The elements of the content's sequences and maps would take more memory than twice
     /// [`MAX_FRAME`](crate::MAX_FRAME).
-    #[error("its elements would take more than {} bytes of memory", 2 * frame::MAX_FRAME)]
+    #[error("its elements would take more than {} bytes of memory", 2 * MAX_FRAME)]
     TooMuchMemory,
     /// The value's `Serialize` implementation failed.
     #[error("cannot be encoded: {0}")]

@@ -27,7 +27,9 @@ static CODE: LazyLock<Vec<(String, String)>> = LazyLock::new(|| {
         .filter(|path| !path.ends_with("tests.rs"))
         .filter(|path| !path.components().any(|part| part.as_os_str() == "tests"))
         .map(|path| {
-            let text = std::fs::read_to_string(path).unwrap();
+            let text = std::fs::read_to_string(path)
+                .unwrap()
+                .replace("pub(crate) mod tests {", "mod tests {");
             let code = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
             let lines = code.lines().filter(|line| !line.trim_start().starts_with("//"));
             let name = path.strip_prefix(&root).unwrap().to_string_lossy().replace('\\', "/");
