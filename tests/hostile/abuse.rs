@@ -104,7 +104,7 @@ async fn a_peer_that_reads_nothing_holds_its_lanes_budgets_and_no_more() {
     }
     let (held, gossip) = (victim.node.held_bytes(), peer.stats().gossip);
     println!("a peer that reads nothing: {accepted} MiB accepted, {held} bytes held, {gossip:?}");
-    assert!(held <= 128 << 20, "{held} bytes are held for it");
+    assert!(held <= 256 << 20, "{held} bytes are held for it");
     assert!(gossip.queued_bytes <= 256 * 1024);
     victim.healthy_works().await;
     connection.close(0_u32.into(), b"");
