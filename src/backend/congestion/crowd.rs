@@ -25,9 +25,6 @@ const NOISE_MEMORY_SAMPLES: f64 = 16.0;
 const STEP_SECS: f64 = 0.1;
 /// A step up is the geometric mean of this and the rate.
 const STEP_UP_BYTES_PER_SEC: f64 = 300.0;
-/// A crowd's queue rises and falls within this time. After that, the step doubles in each round trip plus the other time.
-const CYCLE_SECS: f64 = 0.8;
-const DOUBLING_SECS: f64 = 0.15;
 /// A step down takes this part of the rate just above the target, and approaches the other far above it.
 const MIN_STEP_DOWN_PART: f64 = 0.075;
 const MAX_STEP_DOWN_PART: f64 = 0.25;
@@ -181,8 +178,7 @@ impl Crowd {
             let part = nearness * MIN_STEP_DOWN_PART + (1.0 - nearness) * MAX_STEP_DOWN_PART;
             used * (1.0 - steps * part)
         } else if self.is_backlogged && !is_above {
-            let doublings = (member.calm_for - CYCLE_SECS).max(0.0) / (rtt + DOUBLING_SECS);
-            rate + steps * doublings.exp2() * (rate * STEP_UP_BYTES_PER_SEC).sqrt()
+            rate + steps * (rate * STEP_UP_BYTES_PER_SEC).sqrt()
         } else {
             rate
         };

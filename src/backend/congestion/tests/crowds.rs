@@ -66,8 +66,8 @@ fn the_last_flow_takes_the_link() {
     let model = crowd(bottleneck(), |n, sender| {
         sender.tells[0].1 = if n == 0 { Duration::MAX } else { ms(6000) }
     });
-    let share = share(&model.run(12), 0, MEGABITS, 9, 12);
-    assert!(share > 0.85, "{share}");
+    let share = share(&model.run(12), 0, MEGABITS, 10, 12);
+    assert!(share > 0.9, "{share}");
 }
 
 #[test]
