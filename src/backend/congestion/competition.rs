@@ -9,7 +9,7 @@
 
 use std::time::Instant;
 
-use super::crowd::{Reading, Rivals};
+use super::crowd::{CrossTraffic, Reading};
 use super::delay::{Mark, Sample};
 use super::probe::{MIN_RATE, Prober};
 use super::standing::{MAX_STOOD, Observation, Role, Standing};
@@ -164,14 +164,21 @@ impl Competition {
     /// The last sample, for the rule of a [crowd](super::crowd).
     pub(super) fn reading(&self) -> Reading {
         let Standing { stood, hidden, .. } = self.standing;
-        let rivals = match self.is_present {
-            _ if self.is_alone() => Rivals::None,
-            true => Rivals::Competing,
-            false if stood > REPORT_AFTER => Rivals::Suspected,
-            false => Rivals::Unknown,
+        let cross_traffic = match self.is_present {
+            _ if self.is_alone() => CrossTraffic::None,
+            true => CrossTraffic::Competing,
+            false if stood > REPORT_AFTER => CrossTraffic::Suspected,
+            false => CrossTraffic::Unknown,
         };
         let Observation { above, passed, jitter, .. } = self.last;
-        Reading { visible: above.max(0.0), hidden, jitter, passed, sending: self.rate, rivals }
+        Reading {
+            visible: above.max(0.0),
+            hidden,
+            jitter,
+            passed,
+            sending: self.rate,
+            cross_traffic,
+        }
     }
 
     /// The queue is a crowd's, so the flow neither probes nor competes.

@@ -69,12 +69,12 @@ pub(super) struct Reading {
     pub(super) passed: f64,
     /// What the flow has really sent of late, which may be less than the pacer's rate.
     pub(super) sending: f64,
-    pub(super) rivals: Rivals,
+    pub(super) cross_traffic: CrossTraffic,
 }
 
 /// What the flow knows of others on its link.
 #[derive(Debug, Clone, Copy, PartialEq)]
-pub(super) enum Rivals {
+pub(super) enum CrossTraffic {
     /// Probes have shown that it is alone.
     None,
     Unknown,
@@ -211,23 +211,23 @@ impl Crowd {
             if is_queued { self.queued_for + passed.min(JOIN_AFTER_SECS) } else { 0.0 };
     }
 
-    fn consider_joining(&mut self, Reading { sending, rivals, .. }: Reading) {
+    fn consider_joining(&mut self, Reading { sending, cross_traffic, .. }: Reading) {
         let (is_queued, has_heavy_loss) =
             (self.queued_for > JOIN_AFTER_SECS, self.has_heavy_loss());
-        if rivals == Rivals::None {
+        if cross_traffic == CrossTraffic::None {
             self.alone_for = ALONE_VALID_SECS;
         }
         let is_eligible =
             self.is_backlogged && self.alone_for <= 0.0 && sending < MAX_BYTES_PER_SEC;
-        let is_overflowing =
-            has_heavy_loss && (rivals != Rivals::Unknown || sending < STARVED_BYTES_PER_SEC);
+        let is_overflowing = has_heavy_loss
+            && (cross_traffic != CrossTraffic::Unknown || sending < STARVED_BYTES_PER_SEC);
         if !is_eligible || !(is_queued || is_overflowing || self.is_member()) {
             self.report = None;
             return;
         }
-        let counts = sending < SLOW && (rivals != Rivals::Unknown || self.is_member());
+        let counts = sending < SLOW && (cross_traffic != CrossTraffic::Unknown || self.is_member());
         self.report = Some(if counts { Report::Congested } else { Report::Queued });
-        let is_beside_tcp = rivals == Rivals::Competing || self.away_for > 0.0;
+        let is_beside_tcp = cross_traffic == CrossTraffic::Competing || self.away_for > 0.0;
         if self.known_for > 0.0 && (has_heavy_loss || !is_beside_tcp) {
             self.member.get_or_insert_default();
         }
