@@ -10,6 +10,7 @@
 //!
 //! Alone on a link, the flow empties the queue each time. Beside a flow that keeps a queue ([`competition`]), it measures the link's
 //! capacity, and takes almost half of that. Among many slow flows of this library, the rule of a [`crowd`] replaces the three steps.
+//! Flows that do not know of each other rely on [`caution`].
 //!
 //! Like Vegas, the controller treats rising delay as congestion. Like LEDBAT, it measures one-way delay, so a queue on the
 //! return path does not slow it. Vegas and LEDBAT yield to loss-based flows, but this controller detects such flows and
@@ -21,6 +22,7 @@
 //! Pure: time comes in as an argument. Rates are bytes per second, and times in `f64` are seconds.
 
 mod cap;
+mod caution;
 mod census;
 mod competition;
 mod crowd;
@@ -233,6 +235,7 @@ impl LowDelay {
         if due {
             self.stamped = mark;
             if !self.pacer.is_slow(now)
+                && (self.delays.competition.wants_probes() || self.crowd.wants_probes)
                 && let Some(until) = self.delays.competition.begin_probe(mark, self.pacer.rate())
             {
                 self.pacer.slow_down(now, until);
@@ -367,6 +370,10 @@ impl LowDelay {
 
     fn grow(&mut self, now: Instant, acked: f64, rtt: f64) {
         let rate = self.pacer.rate();
+        if self.crowd.caution.is_active() {
+            self.growth = Growth::Steps(1.0);
+            return self.pacer.set_rate(now, rate + growth::cautious(acked, rtt));
+        }
         let max = self.delays.competition.max_rate().max(self.least_rate());
         if rate >= max {
             self.growth = Growth::Steps(1.0);

@@ -45,9 +45,9 @@ async fn one_sender_to_sixty_nodes() {
     assert_settled(&flood(Topology::Zones(1, 60), 15.0, 200_000, 10).await);
 }
 
-/// No node can count them, so the buffer stays full.
+/// No node can count them, so the buffer stays full. Cubic loses 9 % of its packets here.
 #[tokio::test(start_paused = true)]
 async fn unrelated_pairs_do_not_collapse() {
     let outcome = flood(Topology::Pairs(68), 15.0, 150_000, 10).await;
-    assert!(outcome.loss < 0.25 && outcome.p99.as_millis() < 1500);
+    assert!(outcome.loss < 0.08 && outcome.p99.as_millis() < 1000 && outcome.utilization > 0.85);
 }

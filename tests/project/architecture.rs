@@ -164,6 +164,7 @@ fn the_pure_modules_know_no_clock_and_no_runtime() {
         "wire/lane.rs",
         "backend/congestion.rs",
         "backend/congestion/cap.rs",
+        "backend/congestion/caution.rs",
         "backend/congestion/competition.rs",
         "backend/congestion/growth.rs",
         "backend/congestion/standstill.rs",

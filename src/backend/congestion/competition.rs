@@ -94,11 +94,13 @@ impl Competition {
         stood > YIELD_AFTER && !is_empty && self.role() == Role::Yielding
     }
 
+    /// Whether the queue has stood for long enough to probe.
+    pub(super) fn wants_probes(&self) -> bool {
+        self.standing.stood >= if self.is_alone() { MAX_STOOD_ALONE } else { PROBE_AFTER }
+    }
+
     /// Begins a probe if one is due. Returns until when to halve the `rate`.
     pub(super) fn begin_probe(&mut self, next: Mark, rate: f64) -> Option<Instant> {
-        if self.standing.stood < if self.is_alone() { MAX_STOOD_ALONE } else { PROBE_AFTER } {
-            return None;
-        }
         let is_settled =
             self.is_alone() && (self.has_share(ALONE_SHARE) || self.standing.knows_empty_link());
         let queue = if self.is_present { self.standing.mean } else { 0.0 };
@@ -177,6 +179,7 @@ impl Competition {
             jitter,
             passed,
             sending: self.rate,
+            capacity: self.capacity(),
             cross_traffic,
         }
     }

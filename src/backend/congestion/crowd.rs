@@ -5,9 +5,10 @@
 //! trip. As in Swift (SIGCOMM 2020), a slower flow has a higher target, so the rates converge.
 //!
 //! One flow cannot tell a crowd from TCP or from jitter. So it joins only if the [census](super::census) of either node has
-//! found a crowd, or, as a last resort against congestion collapse, if it keeps losing many packets behind a queue.
+//! found a crowd. That may be on another link, so a flow that is fast enough first probes whether it is alone on its own.
 //! It leaves when it no longer has to slow down, or when the queue stays although the crowd slows down. That is TCP's queue.
 
+use super::caution::Caution;
 use super::census::Report;
 use super::growth::SLOW;
 
@@ -46,16 +47,14 @@ const CALM_SECS: f64 = 2.0;
 const STANDING_SECS: f64 = 3.0;
 /// A flow that was alone on its link does not join for so long, because the crowd may be on another one.
 const ALONE_VALID_SECS: f64 = 5.0;
-/// For so long a crowd is known after a census, and after a collapse.
+/// For so long a crowd is known after a census.
 const CENSUS_VALID_SECS: f64 = 2.0;
-const COLLAPSE_VALID_SECS: f64 = 60.0;
+/// A slower flow joins without probes, because those would take seconds.
+const PROBING_BYTES_PER_SEC: f64 = SLOW / 5.0;
 
 /// Loss is heavy if so many more packets are lost than this part of the acknowledged ones.
 const HEAVY_LOSS_PACKETS: f64 = 4.0;
 const HEAVY_LOSS_PART: f64 = 0.08;
-/// The same for a collapse, in loss events behind a queue. A burst, such as TCP's slow start causes, is only one or two of those.
-const COLLAPSE_EVENTS: f64 = 8.0;
-const COLLAPSE_PART: f64 = 0.08;
 
 /// One measured packet, and the flow's state.
 #[derive(Debug, Clone, Copy)]
@@ -69,6 +68,8 @@ pub(super) struct Reading {
     pub(super) passed: f64,
     /// What the flow has really sent of late, which may be less than the pacer's rate.
     pub(super) sending: f64,
+    /// That of the link, if probes have measured it.
+    pub(super) capacity: Option<f64>,
     pub(super) cross_traffic: CrossTraffic,
 }
 
@@ -88,6 +89,9 @@ pub(super) enum CrossTraffic {
 pub(super) struct Crowd {
     member: Option<Member>,
     pub(super) report: Option<Report>,
+    /// Whether the flow would join if it knew that it is not alone.
+    pub(super) wants_probes: bool,
+    pub(super) caution: Caution,
     is_backlogged: bool,
     queue: f64,
     /// The queue's last change, and the mean size of changes that the next one took back.
@@ -99,11 +103,8 @@ pub(super) struct Crowd {
     away_for: f64,
     /// What is left of [`ALONE_VALID_SECS`].
     alone_for: f64,
-    /// Leaky buckets for [`HEAVY_LOSS_PACKETS`] and [`COLLAPSE_EVENTS`].
+    /// A leaky bucket for [`HEAVY_LOSS_PACKETS`].
     lost_packets: f64,
-    loss_events: f64,
-    /// For how much longer losses belong to the last event.
-    event_for: f64,
 }
 
 #[derive(Debug, Clone, Default)]
@@ -121,35 +122,31 @@ impl Crowd {
 
     /// A census has found a crowd.
     pub(super) fn confirm(&mut self) {
-        self.known_for = self.known_for.max(CENSUS_VALID_SECS);
+        self.known_for = CENSUS_VALID_SECS;
     }
 
-    /// The least packets per second that loss leaves. Outside a crowd it is two in a round trip, as for TCP.
+    /// The least packets per second that loss leaves. For a bold flow outside a crowd it is two in a round trip, as for TCP.
     pub(super) fn least_packet_rate(&self, rtt: f64) -> f64 {
         // Behind a long queue, that is a quarter of a packet: about the backlog that the target allows.
-        let queue = if self.is_member() { 8.0 * self.queue } else { 0.0 };
+        let queue =
+            if self.is_member() || self.caution.is_active() { 8.0 * self.queue } else { 0.0 };
         (2.0 / (rtt + queue)).max(MIN_PACKETS_PER_SEC).min(2.0 / rtt)
     }
 
     pub(super) fn on_ack(&mut self, packets: f64, is_backlogged: bool) {
         self.is_backlogged = is_backlogged;
         self.lost_packets = (self.lost_packets - HEAVY_LOSS_PART * packets).max(0.0);
-        self.loss_events = (self.loss_events - COLLAPSE_PART * packets).max(0.0);
+        self.caution.on_ack(packets);
     }
 
-    /// Returns whether the flow is a member that has to slow down for this loss.
+    /// Returns whether the flow has to slow down for this loss, because it is one of many.
     pub(super) fn on_loss(&mut self, packets: f64, rtt: f64) -> bool {
-        let is_queued = self.queue > MIN_QUEUE_SECS;
         self.lost_packets = (self.lost_packets + packets).min(HEAVY_LOSS_PACKETS + 1.0);
-        if is_queued && self.is_backlogged && self.event_for <= 0.0 {
-            (self.loss_events, self.event_for) = (self.loss_events + 1.0, rtt / 2.0);
+        if self.queue > MIN_QUEUE_SECS && self.is_backlogged {
+            self.caution.on_overflow(rtt);
         }
-        if self.loss_events > COLLAPSE_EVENTS {
-            (self.loss_events, self.known_for) = (0.0, COLLAPSE_VALID_SECS);
-        }
-        self.member
-            .as_ref()
-            .is_some_and(|member| member.above_for.is_some() || self.has_heavy_loss())
+        let is_overcrowded = |member: &Member| member.above_for.is_some() || self.has_heavy_loss();
+        self.caution.is_active() || self.member.as_ref().is_some_and(is_overcrowded)
     }
 
     /// Returns a member's next pacing `rate`.
@@ -161,7 +158,8 @@ impl Crowd {
         mtu: f64,
     ) -> Option<f64> {
         self.observe(seen);
-        self.consider_joining(seen);
+        self.caution.on_reading(seen);
+        self.consider_joining(seen, rate);
         let (queue, passed, has_heavy_loss) = (self.queue, seen.passed, self.has_heavy_loss());
         let jitter = self.jitter_delay(seen.jitter);
         let member = self.member.as_mut()?;
@@ -195,9 +193,7 @@ impl Crowd {
     }
 
     fn observe(&mut self, Reading { visible, hidden, jitter, passed, .. }: Reading) {
-        for left in
-            [&mut self.known_for, &mut self.away_for, &mut self.alone_for, &mut self.event_for]
-        {
+        for left in [&mut self.known_for, &mut self.away_for, &mut self.alone_for] {
             *left = (*left - passed).max(0.0);
         }
         let change = visible + hidden - self.queue;
@@ -211,7 +207,10 @@ impl Crowd {
             if is_queued { self.queued_for + passed.min(JOIN_AFTER_SECS) } else { 0.0 };
     }
 
-    fn consider_joining(&mut self, Reading { sending, cross_traffic, .. }: Reading) {
+    fn consider_joining(&mut self, seen: Reading, rate: f64) {
+        let Reading { sending, capacity, cross_traffic, .. } = seen;
+        let must_probe = capacity.is_none() && rate > PROBING_BYTES_PER_SEC && !self.is_member();
+        self.wants_probes &= must_probe;
         let (is_queued, has_heavy_loss) =
             (self.queued_for > JOIN_AFTER_SECS, self.has_heavy_loss());
         if cross_traffic == CrossTraffic::None {
@@ -229,7 +228,10 @@ impl Crowd {
         self.report = Some(if counts { Report::Congested } else { Report::Queued });
         let is_beside_tcp = cross_traffic == CrossTraffic::Competing || self.away_for > 0.0;
         if self.known_for > 0.0 && (has_heavy_loss || !is_beside_tcp) {
-            self.member.get_or_insert_default();
+            self.wants_probes = must_probe;
+            if !must_probe {
+                self.member.get_or_insert_default();
+            }
         }
     }
 

@@ -21,6 +21,9 @@ pub(super) const SLOW: f64 = 1_000_000.0;
 /// Jitter enlarges a step to at most this part of the rate.
 const LARGEST_STEP: f64 = 0.15;
 
+/// A [cautious](super::caution) step is this part of the rate.
+const CAUTIOUS_STEP: f64 = 0.03;
+
 /// The step doubles after this many steps, so that the flow finds any rate within seconds.
 const STEPS_TO_DOUBLE: f64 = 2.0;
 
@@ -58,6 +61,11 @@ impl Growth {
             }
         }
     }
+}
+
+/// What `acked` bytes add to the rate of a cautious flow.
+pub(super) fn cautious(acked: f64, rtt: f64) -> f64 {
+    CAUTIOUS_STEP * acked / (rtt + STEP_TIME)
 }
 
 fn first_step(rate: f64, delays: &Delays) -> f64 {

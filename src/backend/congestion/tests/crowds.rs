@@ -5,9 +5,9 @@ use std::time::{Duration, Instant};
 use kit::percentile;
 
 use super::super::{Census, Counted, Report};
-use super::controllers::Ours;
+use super::controllers::{LossBased, Ours};
 use super::links::{download, end, link, model, quiet, share};
-use super::model::{End, Model};
+use super::model::{Control, End, Model};
 use super::ms;
 use crate::simulation::unstable::{Jitter, Pipe};
 
@@ -88,12 +88,31 @@ fn a_census_counts_each_congested_connection_once_and_forgets_it() {
 
 #[test]
 fn a_crowd_on_another_link_does_not_slow_a_flow_with_jitter_and_loss() {
-    for loss in [0.0, 0.01] {
-        let pipe = Pipe { jitter: Jitter::Uniform(ms(10)), loss, ..link(MEGABITS, 40, 300_000) };
+    let (uniform, jumps) = (Jitter::Uniform(ms(10)), Jitter::Steps(ms(20), ms(200)));
+    for (megabits, jitter, loss) in
+        [(20.0, uniform, 0.0), (20.0, uniform, 0.01), (20.0, jumps, 0.0), (2.0, jumps, 0.0)]
+    {
+        let pipe = Pipe { jitter, loss, ..link(megabits, 40, 300_000) };
         let [alone, beside] = [0, 10].map(|congested_elsewhere| {
             let sender = end(Ours::new().with_congested_siblings(congested_elsewhere), Some(0));
-            share(&model(pipe.clone()).connect(sender, quiet()).run(10), 0, MEGABITS, 2, 10)
+            share(&model(pipe.clone()).connect(sender, quiet()).run(15), 0, megabits, 2, 15)
         });
-        assert!(beside > 0.9 * alone, "{beside} instead of {alone}, with a loss of {loss}");
+        assert!(beside > 0.9 * alone, "{beside} instead of {alone}, with {jitter:?} and {loss}");
+    }
+}
+
+/// Gossip's median delay, and the dropped packets, of flows that no node can count.
+fn unrelated<C: Control + 'static>(flows: usize, control: fn() -> C) -> (Duration, u64) {
+    let add = |model: Model, _| model.connect(end(control(), Some(1)), quiet());
+    let model = (0..flows).fold(model(bottleneck()).gossip_every(ms(250)), add).run(25);
+    let delays = (0..flows).map(|n| model.ends[2 * n].delay(0.5, 5, 25));
+    (percentile(delays, 50.0), model.dropped(0))
+}
+
+#[test]
+fn unrelated_flows_do_better_than_with_cubic() {
+    for flows in [25, 40, 90] {
+        let (ours, cubic) = (unrelated(flows, Ours::new), unrelated(flows, LossBased::new));
+        assert!(ours.0 < cubic.0 && ours.1 < cubic.1, "{flows} flows: {ours:?} against {cubic:?}");
     }
 }
