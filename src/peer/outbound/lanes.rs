@@ -7,7 +7,7 @@ use std::ops::Deref;
 use std::sync::OnceLock;
 
 use super::moves::Moves;
-use super::placements::{Entry, Intent, Placements};
+use super::placements::{Entry, Intent, Placements, Sighting};
 use super::{Claim, Load, Pushed, Refused, TellLane};
 use crate::util::sync::Mutex;
 use crate::wire::frame::RemoteTellRef;
@@ -28,6 +28,7 @@ pub(crate) struct Routed<'a> {
     pub(crate) lane: u8,
     /// Whether no lane was idle, so that a target which is free to move may join other targets.
     may_share: bool,
+    sighting: Option<Sighting<'a>>,
 }
 
 /// Keeps a target in its lane while a sender waits there, so that later senders queue behind that one.
@@ -86,14 +87,21 @@ impl TellLanes {
     #[inline(always)]
     pub(crate) fn route<'a>(&'a self, tell: &'a RemoteTellRef<'a>) -> Routed<'a> {
         let target = TargetHash::of(tell.target_path.as_bytes());
-        let (lane, may_share) = match self.placements().lane_of(target, self) {
-            Some(lane) => (lane, false),
-            None => {
-                let (lane, load) = self.least_loaded(target);
-                (lane, load != Load::IDLE)
-            }
+        let sighting = self.placements().find_busy(target, self);
+        let (lane, may_share) = match sighting {
+            Some(sighting) => (sighting.lane(), false),
+            None => self.choose(target),
         };
-        Routed { all: self, tell, target, lane, may_share }
+        Routed { all: self, tell, target, lane, may_share, sighting }
+    }
+
+    /// The lane of a target that does not seem busy, and whether it may join other targets there.
+    fn choose(&self, target: TargetHash) -> (u8, bool) {
+        if let Some(lane) = self.placements().lane_of(target, self) {
+            return (lane, false);
+        }
+        let (lane, load) = self.least_loaded(target);
+        (lane, load != Load::IDLE)
     }
 
     /// Call this after each acknowledgement, and for each new connection.
@@ -132,13 +140,9 @@ impl<'a> Routed<'a> {
 
     #[inline]
     fn bind(&self, is_empty: bool, intent: Intent) -> Option<&'a Entry> {
-        self.all.placements().claim(
-            self.target,
-            self.all,
-            self.lane,
-            is_empty || self.may_share,
-            intent,
-        )
+        let Self { all, target, lane, may_share, sighting, .. } = *self;
+        let claimed = sighting.and_then(|sighting| sighting.claim(all, intent));
+        claimed.or_else(|| all.placements().claim(target, all, lane, is_empty || may_share, intent))
     }
 }
 

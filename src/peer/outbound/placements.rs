@@ -43,6 +43,13 @@ struct Placement {
     end: u64,
 }
 
+/// A live entry that holds a target, as a sender saw it without a lock.
+#[derive(Clone, Copy)]
+pub(super) struct Sighting<'a> {
+    entry: &'a Entry,
+    bits: u64,
+}
+
 /// What a sender is about to do in a lane.
 #[derive(Clone, Copy)]
 pub(super) enum Intent {
@@ -64,12 +71,37 @@ impl Placement {
     }
 }
 
+impl<'a> Sighting<'a> {
+    #[inline]
+    pub(super) fn lane(self) -> u8 {
+        Placement::from_bits(self.bits).lane
+    }
+
+    #[inline]
+    fn has_unhandled_tells(self, lanes: &[TellLane]) -> bool {
+        Placement::from_bits(self.bits).end > lanes[usize::from(self.lane())].handled()
+    }
+
+    /// [Claims](Placements::claim) the entry without another search, if it is unchanged and so has been live ever since. The caller
+    /// holds the lock of its lane.
+    #[inline]
+    pub(super) fn claim(self, lanes: &[TellLane], intent: Intent) -> Option<&'a Entry> {
+        (self.entry.bits() == self.bits && self.has_unhandled_tells(lanes))
+            .then(|| self.entry.apply(Placement::from_bits(self.bits), intent))
+    }
+}
+
 impl Entry {
+    #[inline]
+    fn bits(&self) -> u64 {
+        self.placement.load(Acquire)
+    }
+
     /// Its placement, if it is live.
     #[inline]
     fn live(&self, lanes: &[TellLane]) -> Option<Placement> {
         loop {
-            let bits = self.placement.load(Acquire);
+            let bits = self.bits();
             let placement = Placement::from_bits(bits);
             if placement.end > lanes[usize::from(placement.lane)].handled()
                 || self.waiting_senders.load(Acquire) > 0
@@ -77,7 +109,7 @@ impl Entry {
                 return Some(placement);
             }
             // Otherwise a tell was added between these reads.
-            if self.placement.load(Acquire) == bits {
+            if self.bits() == bits {
                 return None;
             }
         }
@@ -117,16 +149,23 @@ impl Placements {
         (tag, (first..first + ENTRIES_PER_SET).map(|n| &set[n % ENTRIES_PER_SET]))
     }
 
-    /// A shortcut for the usual case: the target has unhandled tells, and the first entry of its set.
+    /// A shortcut for the usual cases: the target's own entry has unhandled tells, or it has none and the shared one has.
     #[inline(always)]
-    fn find_busy(&self, target: TargetHash, lanes: &[TellLane]) -> Option<(&Entry, Placement)> {
+    pub(super) fn find_busy(&self, target: TargetHash, lanes: &[TellLane]) -> Option<Sighting<'_>> {
         let (tag, mut entries) = self.set_of(target);
-        let entry = entries.next()?;
-        // The tag is read before `handled`, so the entry cannot have passed to another target in between.
-        let placement = Placement::from_bits(entry.placement.load(Acquire));
-        (entry.tag.load(Acquire) == tag
-            && placement.end > lanes[usize::from(placement.lane)].handled())
-        .then_some((entry, placement))
+        let sight = |entry| Sighting { entry, bits: Entry::bits(entry) };
+        let has_tag = |entry: &Entry| entry.tag.load(Acquire) == tag;
+        // Each placement is read before the tags, and those before `handled`. So a live entry has not passed to another target in
+        // between, and while the first is shared, the target gets no entry of its own.
+        let first = sight(entries.next()?);
+        let found = if has_tag(first.entry) {
+            first
+        } else if let Some(own) = entries.find(|entry| has_tag(entry)) {
+            Some(sight(own)).filter(|own| has_tag(own.entry))?
+        } else {
+            Some(first).filter(|first| Placement::from_bits(first.bits).is_shared)?
+        };
+        found.has_unhandled_tells(lanes).then_some(found)
     }
 
     /// The live entry that holds the target. It is certain only under the lock of that entry's lane, or of the table.
@@ -144,15 +183,7 @@ impl Placements {
     }
 
     /// The lane that the target has to use; `None` if it may use any. Only [`claim`](Self::claim) makes that certain.
-    #[inline(always)]
     pub(super) fn lane_of(&self, target: TargetHash, lanes: &[TellLane]) -> Option<u8> {
-        match self.find_busy(target, lanes) {
-            Some((_, placement)) => Some(placement.lane),
-            None => self.search_lane(target, lanes),
-        }
-    }
-
-    fn search_lane(&self, target: TargetHash, lanes: &[TellLane]) -> Option<u8> {
         let found = self.find(target, lanes).map(|(_, placement)| placement);
         Some(found.or_else(|| self.vacancy(target, lanes).1)?.lane)
     }
@@ -166,7 +197,6 @@ impl Placements {
 
     /// Binds the target to `lane`, whose lock the caller holds. Fails if it is bound to another lane, or if it is free and the lane is not
     /// `open` to new targets.
-    #[inline]
     pub(super) fn claim(
         &self,
         target: TargetHash,
@@ -176,8 +206,7 @@ impl Placements {
         intent: Intent,
     ) -> Option<&Entry> {
         // An entry that was free a moment ago can show its former lane together with the waiting sender of its new one.
-        if let Some((entry, placement)) =
-            self.find_busy(target, lanes).or_else(|| self.find(target, lanes))
+        if let Some((entry, placement)) = self.find(target, lanes)
             && placement.lane == lane
             && placement.end > lanes[usize::from(lane)].handled()
         {
