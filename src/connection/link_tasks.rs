@@ -114,6 +114,7 @@ impl<L: BackendLink> LinkTasks<L> {
             extensions: Extensions::of(&hello, link.has_flow_stream()),
             link,
             instance: hello.instance,
+            tell_lanes: hello.lanes,
             inbound_epoch: peer.inbound.epoch(),
             resume,
             control_open: SetOnce::new(),

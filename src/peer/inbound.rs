@@ -116,7 +116,7 @@ impl Inbound {
     }
 
     /// Notes which instance of the peer sends now, and returns the last one. If it is a new one, its sequence numbers restart.
-    /// Handlers still finish what the old one sent, and get the new tells afterwards.
+    /// Handlers still finish what the old one sent, and get new tells to the same targets afterwards.
     pub(crate) fn adopt(&self, instance: Instance) -> Option<Instance> {
         let mut state = self.state.lock();
         let old = state.instance.replace(instance);
@@ -199,14 +199,14 @@ impl Inbound {
 
     /// Whether no handler is busy with tells from this peer.
     pub(crate) fn is_settled(&self) -> bool {
-        self.state.lock().lanes.values().all(|lane| lane.is_free())
+        self.state.lock().lanes.values().all(|lane| lane.is_settled())
     }
 
     /// Waits until no handler is busy with tells from this peer. Cancel-safe.
     pub(crate) async fn settled(&self) {
         let lanes: Vec<_> = self.state.lock().lanes.values().cloned().collect();
         for lane in lanes {
-            lane.free().await;
+            lane.settled().await;
         }
     }
 

@@ -32,6 +32,8 @@ pub(crate) struct NegotiatedLink<L> {
     pub(crate) extensions: Extensions,
     /// The peer's instance.
     pub(crate) instance: Instance,
+    /// How many lanes the peer uses for its tells.
+    pub(crate) tell_lanes: u8,
     pub(crate) inbound_epoch: u64,
     /// Where our hello asked the peer to continue its lanes.
     pub(crate) resume: Option<Resume>,

@@ -176,11 +176,13 @@ async fn a_restarted_sender_waits_only_for_the_same_target() {
     let simulation = Simulation::new(1, Link::new());
     let [a, b] = ["a", "b"].map(|host| start(&simulation, host));
     let (seen, paths) = (Seen::at(&b), colliding(2));
-    let other = (0..).map(|n| format!("other/{n}")).find(|path| lane_of(path, 8) == 5).unwrap();
     // The second path has to leave the lane that it prefers.
     a.tell(b.address(), numbered(&paths[0], 0, 0)).unwrap();
     a.tell(b.address(), numbered(&paths[1], 0, 10_000)).unwrap();
     sleep(MS(1000)).await;
+    // This one gets the lane whose handler is stuck.
+    let stuck = present_lane(&a.peer(b.address()).unwrap(), &paths[1]);
+    let other = (0..).map(|n| format!("other/{n}")).find(|path| lane_of(path, 8) == stuck).unwrap();
     simulation.crash(a.address());
     let a = start(&simulation, "a");
     [&paths[1], &other].iter().for_each(|path| a.tell(b.address(), numbered(path, 1, 0)).unwrap());
@@ -188,6 +190,24 @@ async fn a_restarted_sender_waits_only_for_the_same_target() {
     assert_eq!(seen.lock().unwrap().numbers[&other], [1]);
     a.flush(b.address()).await.unwrap();
     assert_eq!(seen.lock().unwrap().assert_in_order(), 4);
+}
+
+/// Each process leaves one handler stuck.
+#[tokio::test(start_paused = true)]
+async fn restarts_keep_the_order_of_one_lane_and_pile_up_no_handlers() {
+    for (lanes, handlers) in [(1, 1), (8, 2)] {
+        let simulation = Simulation::new(1, Link::new());
+        let b = start(&simulation, "b");
+        let seen = Seen::at(&b);
+        for path in colliding(4) {
+            let config = Config::builder("test").tell_lanes(lanes).build().unwrap();
+            let a = simulation.start(config, "a").unwrap();
+            a.tell(b.address(), numbered(&path, 0, 100_000)).unwrap();
+            sleep(MS(1000)).await;
+            simulation.crash(a.address());
+        }
+        assert_eq!(seen.lock().unwrap().running.len(), handlers, "{lanes} lanes");
+    }
 }
 
 /// Both send more than once in a round trip, so neither is ever without an unacknowledged tell.

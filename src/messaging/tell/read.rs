@@ -58,7 +58,7 @@ pub(crate) async fn read<L: BackendLink>(
         let next_run = async {
             let run = intake.run().await;
             if let Ok(Some(run)) = &run {
-                former.wait_before(run).await;
+                former.wait_before(run, &lane, negotiated.tell_lanes == 1).await;
             }
             run
         };

@@ -13,7 +13,7 @@ tokio::task_local! {
     pub(crate) static HANDLING: Arc<Activity>;
 }
 
-/// The progress of one inbound lane's handler, over all connections and incarnations of the peer.
+/// The progress of one inbound lane's handler, over all connections of one instance of the peer.
 #[derive(Debug, Default)]
 pub(crate) struct Activity {
     finished: AtomicU64,

@@ -18,9 +18,6 @@ use crate::wire::lane::{Lane, TargetHash};
 pub(crate) struct InboundLane {
     lane: Lane,
     state: Mutex<LaneState>,
-    /// Has one permit, which a busy handler holds.
-    turn: Arc<Semaphore>,
-    activity: Arc<Activity>,
 }
 
 #[derive(Debug)]
@@ -32,16 +29,8 @@ struct LaneState {
     /// How far the present instance's tells have been handled.
     progress: Arc<Progress>,
     stats: ReceivedStats,
-    in_handler: Option<InHandler>,
-}
-
-/// The tells that are [`Taken`].
-#[derive(Debug, Default)]
-struct InHandler {
-    /// Whether another instance of the peer has connected since. That one may send the same targets in other lanes.
-    is_former: bool,
-    /// `None` until the handler has to wait.
-    targets: Option<Vec<TargetHash>>,
+    /// That of other instances, whose handlers were busy when they were replaced.
+    former: Vec<Arc<Progress>>,
 }
 
 /// A lane's state for an instance that is not the present one.
@@ -52,13 +41,36 @@ pub(super) struct Position {
 }
 
 /// How far the tells of one instance of the peer have been handled.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Progress {
+    /// Has one permit, which a busy handler holds.
+    turn: Arc<Semaphore>,
+    activity: Arc<Activity>,
+    /// The targets of the tells that are [`Taken`]. `None` until the handler has to wait.
+    targets: Mutex<Option<Vec<TargetHash>>>,
     /// The sequence number of the next tell to be handled.
     next: AtomicU64,
     /// Tells that the handler has failed on, or that could not be decoded. Locked while `next` passes such a tell, so
     /// that both are read together.
     failed: Mutex<Failures>,
+}
+
+impl Default for Progress {
+    fn default() -> Self {
+        let (activity, targets, next, failed) = Default::default();
+        Self { turn: Arc::new(Semaphore::new(1)), activity, targets, next, failed }
+    }
+}
+
+impl Progress {
+    fn is_busy(&self) -> bool {
+        self.turn.available_permits() == 0
+    }
+
+    async fn free(&self) {
+        // The semaphore is never closed.
+        let _ = self.turn.acquire().await;
+    }
 }
 
 #[derive(Debug, Default)]
@@ -101,19 +113,8 @@ pub(crate) struct Handled {
 
 impl InboundLane {
     pub(super) fn new(lane: Lane, epoch: u64) -> Self {
-        let state = LaneState {
-            epoch,
-            next: None,
-            progress: Arc::default(),
-            stats: <_>::default(),
-            in_handler: None,
-        };
-        Self {
-            lane,
-            state: Mutex::new(state),
-            turn: Arc::new(Semaphore::new(1)),
-            activity: Arc::default(),
-        }
+        let (next, progress, stats, former) = Default::default();
+        Self { lane, state: Mutex::new(LaneState { epoch, next, progress, stats, former }) }
     }
 
     /// From now on only readers of `epoch` can take frames.
@@ -124,7 +125,10 @@ impl InboundLane {
     /// Goes on with the tells of another instance, and returns the position of the last one.
     pub(super) fn switch_to(&self, to: Position) -> Position {
         let mut state = self.state.lock();
-        state.in_handler.iter_mut().for_each(|tells| tells.is_former = true);
+        let last = Arc::clone(&state.progress);
+        state.former.push(last);
+        state.former.retain(|former| former.is_busy() && !Arc::ptr_eq(former, &to.progress));
+        (state.stats.waiting_frames, state.stats.waiting_bytes) = (0, 0);
         let next = std::mem::replace(&mut state.next, to.next);
         Position { next, progress: std::mem::replace(&mut state.progress, to.progress) }
     }
@@ -165,24 +169,40 @@ impl InboundLane {
     pub(super) fn busy_before(&self, until: u64) -> Option<Arc<Activity>> {
         let state = self.state.lock();
         let behind = state.progress.next.load(Ordering::Acquire) < until;
-        (behind && state.stats.waiting_frames > 0).then(|| Arc::clone(&self.activity))
+        (behind && state.stats.waiting_frames > 0).then(|| Arc::clone(&state.progress.activity))
     }
 
-    /// Whether the handler has tells of a former instance, of which one may be to a target that `matters`.
-    pub(super) fn has_former_tells(&self, matters: impl Fn(&TargetHash) -> bool) -> bool {
+    /// How many handlers have tells of a former instance, of which one may be to a target that `matters`.
+    pub(super) fn former_handlers(&self, matters: impl Fn(&TargetHash) -> bool) -> usize {
+        let mut state = self.state.lock();
+        state.former.retain(|former| former.is_busy());
+        let has_target = |former: &&Arc<Progress>| {
+            former.targets.lock().as_ref().is_none_or(|all| all.iter().any(&matters))
+        };
+        state.former.iter().filter(has_target).count()
+    }
+
+    /// Whether no handler is busy with this lane's tells, of any instance.
+    pub(super) fn is_settled(&self) -> bool {
         let state = self.state.lock();
-        let former = state.in_handler.as_ref().filter(|tells| tells.is_former);
-        former.is_some_and(|tells| tells.targets.as_ref().is_none_or(|all| all.iter().any(matters)))
+        !state.former.iter().chain([&state.progress]).any(|progress| progress.is_busy())
     }
 
-    pub(super) fn is_free(&self) -> bool {
-        self.turn.available_permits() > 0
+    /// Waits for the handlers that are busy now. Cancel-safe.
+    pub(super) async fn settled(&self) {
+        let former = self.state.lock().former.clone();
+        for progress in former.into_iter().chain([self.progress()]) {
+            progress.free().await;
+        }
     }
 
-    /// Waits until no handler is busy with this lane's tells. Cancel-safe.
+    /// Waits until no handler is busy with the present instance's tells. Cancel-safe.
     pub(crate) async fn free(&self) {
-        // The semaphore is never closed.
-        let _ = self.turn.acquire().await;
+        self.progress().free().await;
+    }
+
+    fn progress(&self) -> Arc<Progress> {
+        Arc::clone(&self.state.lock().progress)
     }
 
     /// Takes frames for the handler; the first has the sequence number `first`. Waits while the handler is
@@ -198,9 +218,10 @@ impl InboundLane {
         first: u64,
         mut run: Run,
     ) -> Result<Option<Taken>, FrameError> {
-        let Ok(turn) = Arc::clone(&self.turn).acquire_owned().await else { return Ok(None) };
+        let progress = self.progress();
+        let Ok(turn) = Arc::clone(&progress.turn).acquire_owned().await else { return Ok(None) };
         let mut state = self.state.lock();
-        if state.epoch != epoch {
+        if state.epoch != epoch || !Arc::ptr_eq(&progress, &state.progress) {
             return Ok(None);
         }
         let mut first = first;
@@ -216,10 +237,8 @@ impl InboundLane {
             first = next;
         }
         state.next = Some(first + run.frames);
-        state.in_handler = Some(InHandler::default());
         state.stats.waiting_frames = run.frames;
         state.stats.waiting_bytes = run.len as u64;
-        let progress = Arc::clone(&state.progress);
         drop(state);
         let lane = Arc::clone(self);
         Ok(Some(Taken {
@@ -251,13 +270,12 @@ pub(crate) struct Taken {
 
 impl Taken {
     pub(crate) fn activity(&self) -> Arc<Activity> {
-        Arc::clone(&self.lane.activity)
+        Arc::clone(&self.progress.activity)
     }
 
     /// The handler may keep the run for long.
     pub(crate) fn note_targets(&self) {
-        let targets = self.run.targets().collect();
-        self.lane.state.lock().in_handler.get_or_insert_default().targets = Some(targets);
+        *self.progress.targets.lock() = Some(self.run.targets().collect());
     }
 
     /// Notes that the handler has finished with the next frame, which has so many `bytes`. Frames are noted one by one, so
@@ -338,7 +356,7 @@ impl Taken {
         self.left.frames = self.left.frames.saturating_sub(frames);
         self.left.bytes = self.left.bytes.saturating_sub(bytes);
         self.next += frames;
-        self.lane.activity.advance();
+        self.progress.activity.advance();
         self.progress.next.store(self.next, Ordering::Release);
         // If there was a large frame, it was the first.
         self.run.held = None;
@@ -348,8 +366,10 @@ impl Taken {
     pub(crate) fn publish(&mut self) {
         let mut state = self.lane.state.lock();
         state.stats.add(&std::mem::take(&mut self.done));
-        let Lost { frames, bytes } = self.left;
-        (state.stats.waiting_frames, state.stats.waiting_bytes) = (frames, bytes);
+        if Arc::ptr_eq(&self.progress, &state.progress) {
+            let Lost { frames, bytes } = self.left;
+            (state.stats.waiting_frames, state.stats.waiting_bytes) = (frames, bytes);
+        }
     }
 }
 
@@ -357,6 +377,6 @@ impl Drop for Taken {
     fn drop(&mut self) {
         self.left = Lost::default();
         self.publish();
-        self.lane.state.lock().in_handler = None;
+        *self.progress.targets.lock() = None;
     }
 }
