@@ -392,7 +392,7 @@ impl LowDelay {
         if let Some(next) = self.crowd.on_reading(reading, pacing_rate, rtt, self.mtu) {
             self.pacer.set_rate(now, next);
             (self.growth, self.decrease) = (Growth::Steps(1.0), None);
-            self.delays.competition.stand_down();
+            self.delays.competition.stand_down(self.crowd.wants_probes);
             return self.delays.interrupt(now);
         }
         let is_contested = self.delays.competition.is_present;

@@ -184,9 +184,12 @@ impl Competition {
         }
     }
 
-    /// The queue is a crowd's, so the flow neither probes nor competes.
-    pub(super) fn stand_down(&mut self) {
-        (self.standing.stood, self.is_present, self.prober) = Default::default();
+    /// The queue is a crowd's, so the flow does not compete. It forgets its probes, unless it `is_probing`.
+    pub(super) fn stand_down(&mut self, is_probing: bool) {
+        (self.standing.stood, self.is_present) = (0.0, false);
+        if !is_probing {
+            self.prober = Prober::default();
+        }
     }
 
     pub(super) fn on_loss(&mut self, bytes: u64) {

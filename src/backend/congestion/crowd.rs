@@ -5,12 +5,13 @@
 //! trip. As in Swift (SIGCOMM 2020), a slower flow has a higher target, so the rates converge.
 //!
 //! One flow cannot tell a crowd from TCP or from jitter. So it joins only if the [census](super::census) of either node has
-//! found a crowd. That may be on another link, so a flow that is fast enough first probes whether it is alone on its own.
+//! found a crowd. That may be on another link, so the flow also probes whether it is alone on its own.
 //! It leaves when it no longer has to slow down, or when the queue stays although the crowd slows down. That is TCP's queue.
 
 use super::caution::Caution;
 use super::census::Report;
 use super::growth::SLOW;
+use super::probe::MIN_RATE;
 
 /// A shorter delay is no queue. This is also the target of a fast flow.
 const MIN_QUEUE_SECS: f64 = 0.003;
@@ -49,8 +50,9 @@ const STANDING_SECS: f64 = 3.0;
 const ALONE_VALID_SECS: f64 = 5.0;
 /// For so long a crowd is known after a census.
 const CENSUS_VALID_SECS: f64 = 2.0;
-/// A slower flow joins without probes, because those would take seconds.
+/// A slower flow joins at once, and probes for at most so long. It leaves again if it was alone.
 const PROBING_BYTES_PER_SEC: f64 = SLOW / 5.0;
+const PROBING_SECS: f64 = 1.5;
 
 /// Loss is heavy if so many more packets are lost than this part of the acknowledged ones.
 const HEAVY_LOSS_PACKETS: f64 = 4.0;
@@ -89,7 +91,7 @@ pub(super) enum CrossTraffic {
 pub(super) struct Crowd {
     member: Option<Member>,
     pub(super) report: Option<Report>,
-    /// Whether the flow would join if it knew that it is not alone.
+    /// Whether the flow has to find out if it is alone on its link.
     pub(super) wants_probes: bool,
     pub(super) caution: Caution,
     is_backlogged: bool,
@@ -109,6 +111,9 @@ pub(super) struct Crowd {
 
 #[derive(Debug, Clone, Default)]
 struct Member {
+    /// What the flow sent when it joined, and how long ago that was.
+    first_rate: f64,
+    age: f64,
     /// For how long the queue has been above the target.
     above_for: Option<f64>,
     standing_for: f64,
@@ -164,6 +169,7 @@ impl Crowd {
         let jitter = self.jitter_delay(seen.jitter);
         let member = self.member.as_mut()?;
 
+        member.age += passed;
         let target = MIN_QUEUE_SECS + BACKLOG_BYTES / rate + jitter.max(NOISE_FACTOR * self.noise);
         let is_above = queue > target && self.is_backlogged;
         member.above_for = is_above.then(|| member.above_for.map_or(0.0, |time| time + passed));
@@ -210,7 +216,13 @@ impl Crowd {
     fn consider_joining(&mut self, seen: Reading, rate: f64) {
         let Reading { sending, capacity, cross_traffic, .. } = seen;
         let must_probe = capacity.is_none() && rate > PROBING_BYTES_PER_SEC && !self.is_member();
-        self.wants_probes &= must_probe;
+        let may_probe = self.member.as_ref().is_none_or(|member| member.age < PROBING_SECS);
+        let probed = capacity.filter(|_| self.wants_probes);
+        self.wants_probes &= capacity.is_none() && may_probe;
+        let was_alone =
+            |member: &mut Member| probed.is_some_and(|link| member.first_rate > link / 2.0);
+        let cross_traffic =
+            self.member.take_if(was_alone).map_or(cross_traffic, |_| CrossTraffic::None);
         let (is_queued, has_heavy_loss) =
             (self.queued_for > JOIN_AFTER_SECS, self.has_heavy_loss());
         if cross_traffic == CrossTraffic::None {
@@ -227,11 +239,10 @@ impl Crowd {
         let counts = sending < SLOW && (cross_traffic != CrossTraffic::Unknown || self.is_member());
         self.report = Some(if counts { Report::Congested } else { Report::Queued });
         let is_beside_tcp = cross_traffic == CrossTraffic::Competing || self.away_for > 0.0;
-        if self.known_for > 0.0 && (has_heavy_loss || !is_beside_tcp) {
-            self.wants_probes = must_probe;
-            if !must_probe {
-                self.member.get_or_insert_default();
-            }
+        if self.known_for > 0.0 && (has_heavy_loss || !is_beside_tcp) && !self.is_member() {
+            self.wants_probes = must_probe || capacity.is_none() && sending > MIN_RATE;
+            self.member =
+                (!must_probe).then(|| Member { first_rate: sending, ..Member::default() });
         }
     }
 

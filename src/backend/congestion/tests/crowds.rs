@@ -101,6 +101,15 @@ fn a_crowd_on_another_link_does_not_slow_a_flow_with_jitter_and_loss() {
     }
 }
 
+/// One packet takes longer on this link than a crowd's target allows.
+#[test]
+fn a_crowd_on_another_link_does_not_slow_a_flow_on_a_slow_link() {
+    let sender = end(Ours::new().with_congested_siblings(10), Some(1));
+    let model = model(link(1.2, 20, 20_000)).gossip_every(ms(1000)).connect(sender, quiet());
+    let share = share(&model.run(12), 0, 1.2, 1, 12);
+    assert!(share > 0.9, "{share}");
+}
+
 /// Gossip's median delay, and the dropped packets, of flows that no node can count.
 fn unrelated<C: Control + 'static>(flows: usize, control: fn() -> C) -> (Duration, u64) {
     let add = |model: Model, _| model.connect(end(control(), Some(1)), quiet());
