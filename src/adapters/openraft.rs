@@ -102,6 +102,7 @@ use tokio::io::{AsyncRead, AsyncSeek, AsyncWrite};
 
 use crate::adapters::raft::{self, Ended};
 use crate::error::HandlerExists;
+use crate::messaging::rpc::call::handler::CallHandler;
 use crate::transport::{ClusterTransport, WeakTransport};
 
 mod ask;
@@ -242,15 +243,17 @@ where
 {
     let names = Names::new(group, &raft.metrics().borrow().id);
     let own = raft.clone();
-    transport.on_call(&names.append, move |_from, request: AppendEntriesRequest<C>| {
+    let append = CallHandler::from_async(move |_from, request: AppendEntriesRequest<C>| {
         let raft = own.clone();
         async move { raft.append_entries(request).await }
-    })?;
+    });
+    super::raft::serve(transport, &names.append, append)?;
     let own = raft.clone();
-    transport.on_call(&names.vote, move |_from, request: VoteRequest<C::NodeId>| {
+    let vote = CallHandler::from_async(move |_from, request: VoteRequest<C::NodeId>| {
         let raft = own.clone();
         async move { raft.vote(request).await }
-    })?;
+    });
+    super::raft::serve(transport, &names.vote, vote)?;
     let receiver = Arc::new(snapshot::Receiver::new(raft.clone()));
     transport.on_stream(&names.snapshot, move |stream| {
         let receiver = Arc::clone(&receiver);

@@ -8,8 +8,11 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
-use crate::error::CallError;
+use crate::error::{CallError, HandlerExists};
+use crate::messaging::rpc::call::handler::CallHandler;
 use crate::peer::Peer;
+use crate::peer::pipeline::table::{Entry, RequestKind};
+use crate::transport::ClusterTransport;
 
 pub(crate) mod snapshot;
 
@@ -27,6 +30,17 @@ pub(crate) fn name(protocol: &str, group: &str, id: &impl fmt::Display, rpc: &st
         "" => format!("{protocol}/{id}/{rpc}"),
         group => format!("{protocol}/{group}/{id}/{rpc}"),
     }
+}
+
+/// Sets the handler of one of Raft's calls. It only passes messages to Raft's own task, so busy handlers of the application do not
+/// delay it under `Runtime::Isolated`.
+pub(crate) fn serve(
+    transport: &ClusterTransport,
+    name: &str,
+    handler: CallHandler,
+) -> Result<(), HandlerExists> {
+    let entry = Entry::new(RequestKind::Call, Some(name), handler);
+    transport.handlers().calls.insert(name, Entry { runs_on_transport: true, ..entry })
 }
 
 #[derive(Debug, thiserror::Error)]

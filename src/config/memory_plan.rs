@@ -5,10 +5,10 @@
 //! * 49 MiB for the node and its handshakes.
 //! * 559 MiB for the peers' minimums, which cover windows of 16 KiB, messages up to 4 KiB and the `gossip_budget`.
 //! * 60 MiB in a pool for the growth of windows.
-//! * 90 MiB in a pool for tells, gossip, requests and responses over 4 KiB.
+//! * 150 MiB in [a pool](crate::node_state::memory) for messages over 4 KiB, and for incoming calls and byte streams. Half of the
+//!   minimums of absent peers adds to it.
 //! * 144 MiB in reserves, for which messages wait while that pool is exhausted. Each kind of message has its own reserve of
 //!   one frame of the largest size, so that no kind can block another.
-//! * 60 MiB in a pool for incoming calls and byte streams.
 //! * 62 MiB for the send queues, which take twice `node_budget`.
 //!
 //! The plan does not cover these peers:
@@ -62,10 +62,8 @@ pub(crate) struct MemoryPlan {
     per_peer: u64,
     /// How many peers fit.
     pub(crate) peers: usize,
-    /// The pool for messages longer than [`SMALL_MESSAGE`].
-    pub(crate) messages: u64,
-    /// The pool for the tasks and base windows of incoming calls and byte streams.
-    pub(crate) streams: u64,
+    /// The size of the pool when all peers are there.
+    pool: u64,
 }
 
 impl MemoryPlan {
@@ -92,13 +90,22 @@ impl MemoryPlan {
         let queues = MIN_BUDGET + eighth / 2;
         config.node_budget = queues.min(config.node_budget as u64) as usize;
         config.peer_budget = (queues / 2).clamp(MIN_BUDGET, config.peer_budget as u64) as usize;
-        let (messages, streams) = (3 * eighth, 2 * eighth);
-        Ok(Self { total, per_peer, peers: peers as usize, messages, streams })
+        Ok(Self { total, per_peer, peers: peers as usize, pool: 5 * eighth })
     }
 
-    /// The total, less the minimums of absent peers.
+    /// The size of the pool for messages longer than [`SMALL_MESSAGE`], and for incoming calls and byte streams. It has half of the
+    /// minimums of absent peers. The other half is for peers that connect while the pool is full.
+    pub(crate) fn pool(&self, peers: u64) -> u64 {
+        self.pool + self.absent(peers) / 2
+    }
+
+    /// The total, less what is kept for absent peers.
     pub(crate) fn limit(&self, peers: usize) -> u64 {
-        self.total - self.peers.saturating_sub(peers) as u64 * self.per_peer
+        self.total - self.absent(peers as u64) / 2
+    }
+
+    fn absent(&self, peers: u64) -> u64 {
+        (self.peers as u64).saturating_sub(peers) * self.per_peer
     }
 }
 
@@ -123,9 +130,9 @@ mod tests {
             config.check().unwrap();
             let plan = config.memory.unwrap();
             let parts = ENDPOINT + (RESERVES * MAX_FRAME + 2 * config.node_budget) as u64
-                + config.window_budget * 3 / 2 + plan.messages + plan.streams;
+                + config.window_budget * 3 / 2;
             for peers in [1, plan.peers] {
-                prop_assert!(parts + peers as u64 * plan.per_peer <= config.memory_limit(peers));
+                prop_assert!(parts + plan.pool(peers as u64) + peers as u64 * plan.per_peer <= config.memory_limit(peers));
             }
             prop_assert_eq!(config.memory_limit(usize::MAX), mib * MIB);
         }

@@ -54,12 +54,13 @@ macro_rules! settings {
                     }
                 })?;
                 let mut warnings = Vec::new();
-                Ok(Self {
+                Self {
                     $($name: read(stringify!($name), texts.$name, $read, &mut warnings)?,)*
                     $($other: read(stringify!($other), texts.$other, $read_other, &mut warnings)?,)*
                     identity: texts.identity,
                     warnings,
-                })
+                }
+                .checked()
             }
         }
 
@@ -82,6 +83,7 @@ settings! {
     incarnation: u64 = number,
     naming: Naming = naming,
     allow: Vec<String> = list,
+    runtime: Runtime = runtime,
     congestion: Congestion = congestion,
     tcp: Tcp = tcp,
     tell_lanes: u8 = number,
@@ -128,6 +130,15 @@ impl Settings {
         match self.threads {
             Some(threads) => builder.runtime(Runtime::Dedicated { threads }),
             None => builder,
+        }
+    }
+
+    fn checked<E: de::Error>(self) -> Result<Self, E> {
+        match self.runtime.zip(self.threads) {
+            Some(_) => {
+                Err(E::custom("`runtime` and `threads` both choose the runtime: set only one"))
+            }
+            None => Ok(self),
         }
     }
 }
@@ -212,6 +223,10 @@ fn naming(text: &str) -> Result<Naming, String> {
 
 fn switch(text: &str) -> Result<bool, String> {
     choice(text, [("true", true), ("false", false)])
+}
+
+fn runtime(text: &str) -> Result<Runtime, String> {
+    choice(text, [("current", Runtime::Current), ("isolated", Runtime::Isolated)])
 }
 
 fn congestion(text: &str) -> Result<Congestion, String> {

@@ -58,7 +58,8 @@ pub(crate) fn of_this_node(
     // A peer without verdicts is older than tiers and probes, and gets the hello of its own release.
     if link.has_flow_stream() {
         let Config { mut max_calls, mut max_streams, stream_window, .. } = node.config;
-        if let Some(memory) = &peer.memory {
+        let memory = &peer.memory;
+        if memory.is_bounded() {
             max_calls = memory.concurrency(max_calls, stream_window);
             max_streams = max_streams.min(max_streams_for(memory.streams(stream_window)));
         }

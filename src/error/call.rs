@@ -129,6 +129,30 @@ pub enum Limit {
     /// exhausted.
     #[error("too many open streams: the peer's max_streams or total_memory is reached")]
     PeerStreams,
+    /// The peer's link is saturated with requests over 64 KiB, or its memory for them is taken.
+    #[error("too many calls in flight: the peer cannot receive more large requests in time")]
+    PeerLargeRequests,
+    /// The peer has [`Runtime::Isolated`](crate::Runtime::Isolated), and no worker thread of its application was free to start the
+    /// handler.
+    #[error("too many calls in flight: the worker threads of the peer's application are busy")]
+    PeerRuntime,
+}
+
+impl Limit {
+    /// The text of a call's refusal. Other nodes compare it, so it never changes.
+    pub(crate) fn code(self) -> &'static str {
+        match self {
+            Self::MaxConcurrency => "max_concurrency is reached",
+            Self::PeerLargeRequests => "too many large requests",
+            Self::PeerRuntime => "the application is busy",
+            _ => "total_memory is exhausted",
+        }
+    }
+
+    pub(crate) fn from_code(code: &str) -> Self {
+        let named = [Self::MaxConcurrency, Self::PeerLargeRequests, Self::PeerRuntime];
+        named.into_iter().find(|limit| limit.code() == code).unwrap_or(Self::TotalMemory)
+    }
 }
 
 impl From<PeerError> for CallError {
@@ -183,7 +207,7 @@ impl CallError {
             Self::NoHandler => (Refusal::NoHandler, ""),
             Self::QuestionRefused(text) => (Refusal::Undecodable, text),
             Self::ShuttingDown => (Refusal::ShuttingDown, ""),
-            Self::TooMany => (Refusal::Overloaded, "total_memory is exhausted"),
+            Self::TooMany => (Refusal::Overloaded, Limit::TotalMemory.code()),
             Self::Refused(text) => (Refusal::Refused, text),
             Self::Failed(text) => (Refusal::Failed, text),
             _ => (Refusal::Failed, ""),

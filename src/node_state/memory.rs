@@ -1,19 +1,30 @@
-//! The pools that all peers share under `total_memory`.
+//! The node's account for what its peers make it buffer.
 //!
-//! A peer may hold only as much of a pool as it leaves free, like a port of a shared-memory switch with dynamic thresholds.
-//! So one busy peer gets half, and a few stalled peers cannot exhaust a pool.
+//! A peer may hold only as much of the pool as it leaves free, like a port of a shared-memory switch with dynamic thresholds.
+//! So one busy peer gets half, and a few stalled peers cannot exhaust the pool. A message that finds no room waits, and flow control
+//! holds its sender back. To rule out deadlocks, it may also take the reserve of its [`Class`].
+//!
+//! | | by default | with `total_memory` |
+//! |---|---|---|
+//! | the pool covers | large tells, requests and items | messages over 4 KiB, and incoming calls and byte streams |
+//! | its size | twice `large_budget` | as [planned](crate::config::memory_plan); it is larger while peers are absent |
+//! | a class's reserve | one message for each peer | one largest frame for the node |
+//! | if nothing is freed for seconds | the pool grows, because handlers may be waiting for further messages | it does not |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio::time::sleep;
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, timeout};
 
+use crate::config::Config;
 use crate::config::memory_plan::{MemoryPlan, RESERVES, SMALL_MESSAGE};
 use crate::node_state::overdrafts::Overdrafts;
+use crate::util::sync::Mutex;
 use crate::wire::MAX_FRAME;
 use crate::wire::bidi::Tier;
+use crate::wire::frame::CHUNK;
 
 /// The task of a call or byte stream, and a small response.
 const STREAM_OVERHEAD: u64 = 2 * SMALL_MESSAGE as u64;
@@ -21,11 +32,19 @@ const STREAM_OVERHEAD: u64 = 2 * SMALL_MESSAGE as u64;
 /// A peer is offered at least so many concurrent calls.
 const MIN_CALLS: u64 = 8;
 
-/// How often a message that queues for its reserve tries the pool again. Waking thousands at each release would be quadratic.
+/// However small its share is, so many bytes of responses to a peer are no overdraft.
+const MIN_RESPONSE_BYTES: u64 = 512 << 10;
+
+/// How often a waiting message looks whether other peers have freed memory. Waking thousands at each release would be quadratic.
 const FIRST_RETRY: Duration = Duration::from_millis(5);
 const LAST_RETRY: Duration = Duration::from_secs(1);
 
-/// A message of one class may be held while one of another is awaited. So each class has a reserve for one largest frame.
+/// Without `total_memory`, the pool has at least this size.
+const MIN_POOL_BYTES: u64 = 64 << 20;
+/// It doubles with each second beyond this in which no message is freed.
+const STALL: Duration = Duration::from_secs(3);
+
+/// A message of one class may be held while one of another is awaited. So each class has a reserve.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Class {
     Tell,
@@ -33,6 +52,8 @@ pub(crate) enum Class {
     Request(Tier),
     ResponseToSend(Tier),
     ReceivedResponse(Tier),
+    /// Of a typed stream, while it arrives.
+    Item,
 }
 
 impl Class {
@@ -45,125 +66,240 @@ impl Class {
             Self::Request(_) => 4,
             Self::ResponseToSend(Tier::OUTERMOST) => 5,
             Self::ResponseToSend(_) => 6,
-            Self::ReceivedResponse(Tier::OUTERMOST) => 7,
+            // Both are freed as soon as they have arrived, so neither can wait for the other.
+            Self::ReceivedResponse(Tier::OUTERMOST) | Self::Item => 7,
             Self::ReceivedResponse(_) => 8,
         }
     }
 }
 
+/// Under `total_memory`, how many 32nds of the pool each use must leave free for the more urgent ones.
+#[derive(Clone, Copy)]
+enum Headroom {
+    /// A longer read only saves CPU time.
+    Batch = 22,
+    /// Peers that leave their responses unread must leave room for each other's overdrafts.
+    Response = 18,
+    Message = 12,
+    /// A response beyond its peer's share.
+    Overdraft = 6,
+    /// A call or byte stream of a peer that has some already.
+    FurtherStream = 4,
+    FirstStream = 2,
+    NestedStream = 1,
+    None = 0,
+}
+
+type Reserves = [Arc<Semaphore>; RESERVES];
+
 #[derive(Debug)]
 pub(crate) struct NodeMemory {
-    messages: Arc<Pool>,
-    streams: Arc<Pool>,
-    reserves: [Arc<Semaphore>; RESERVES],
+    size: Size,
+    used: AtomicU64,
+    peers: AtomicU64,
     /// Of outermost calls, and of the others.
     overdrafts: [Overdrafts; 2],
 }
 
-/// One peer's access to the pools.
+#[derive(Debug)]
+enum Size {
+    /// `progress`: when a message was last freed, or got a reserve.
+    Elastic {
+        bytes: u64,
+        progress: Mutex<Instant>,
+    },
+    Bounded {
+        plan: MemoryPlan,
+        reserves: Reserves,
+    },
+}
+
+/// One peer's access to the pool. Its stalled messages count neither against its responses nor against its calls.
 #[derive(Debug)]
 pub(crate) struct PeerMemory {
     node: Arc<NodeMemory>,
     messages: Arc<Account>,
+    responses: Arc<Account>,
     streams: Arc<Account>,
-}
-
-#[derive(Debug)]
-struct Pool {
-    size: u64,
-    free: AtomicU64,
+    reserves: Reserves,
 }
 
 #[derive(Debug)]
 struct Account {
-    pool: Arc<Pool>,
+    node: Arc<NodeMemory>,
     held: AtomicU64,
+    released: Notify,
 }
 
-/// Bytes of a pool. Dropping it returns them.
-#[derive(Debug)]
+/// Bytes of the pool. Dropping it returns them.
+#[derive(Debug, Default)]
 pub(crate) struct Charge {
-    account: Arc<Account>,
+    account: Option<Arc<Account>>,
     bytes: u64,
 }
 
-/// The memory of one message.
+/// The memory of one message: a charge, a part of a reserve, or both.
 #[derive(Debug)]
-#[expect(dead_code, reason = "held")]
-pub(crate) enum Lease {
-    Pool(Charge),
-    Reserve(OwnedSemaphorePermit),
+pub(crate) struct Lease {
+    node: Arc<NodeMemory>,
+    _charge: Charge,
+    _reserved: Option<OwnedSemaphorePermit>,
+}
+
+fn new_reserves() -> Reserves {
+    std::array::from_fn(|_| Arc::new(Semaphore::new(MAX_FRAME)))
 }
 
 impl NodeMemory {
-    pub(crate) fn new(plan: &MemoryPlan) -> Arc<Self> {
-        let pool = |size: u64| Arc::new(Pool { size, free: size.into() });
-        Arc::new(Self {
-            messages: pool(plan.messages),
-            streams: pool(plan.streams),
-            reserves: std::array::from_fn(|_| Arc::new(Semaphore::new(MAX_FRAME))),
-            overdrafts: Default::default(),
-        })
+    pub(crate) fn new(config: &Config) -> Arc<Self> {
+        let size = match config.memory {
+            Some(plan) => Size::Bounded { plan, reserves: new_reserves() },
+            None => Size::Elastic {
+                bytes: MIN_POOL_BYTES.max(2 * config.large_budget as u64),
+                progress: Mutex::new(Instant::now()),
+            },
+        };
+        let (used, peers, overdrafts) = Default::default();
+        Arc::new(Self { size, used, peers, overdrafts })
     }
 
     pub(crate) fn for_peer(self: &Arc<Self>) -> Arc<PeerMemory> {
-        let [messages, streams] = [&self.messages, &self.streams]
-            .map(|pool| Arc::new(Account { pool: Arc::clone(pool), held: 0.into() }));
-        Arc::new(PeerMemory { node: Arc::clone(self), messages, streams })
+        self.peers.fetch_add(1, Relaxed);
+        let [messages, responses, streams] = [(); 3].map(|()| {
+            Arc::new(Account { node: Arc::clone(self), held: 0.into(), released: Notify::new() })
+        });
+        let reserves = match &self.size {
+            Size::Elastic { .. } => new_reserves(),
+            Size::Bounded { reserves, .. } => reserves.clone(),
+        };
+        Arc::new(PeerMemory { node: Arc::clone(self), messages, responses, streams, reserves })
+    }
+
+    /// How many bytes of the pool may be in use after a charge with this `headroom`.
+    fn limit(&self, headroom: Headroom) -> u64 {
+        match &self.size {
+            Size::Elastic { bytes, progress } => {
+                let doublings = progress.lock().elapsed().saturating_sub(STALL).as_secs();
+                bytes.saturating_mul(1 << doublings.min(32))
+            }
+            Size::Bounded { plan, .. } => {
+                plan.pool(self.peers.load(Relaxed)) / 32 * (32 - headroom as u64)
+            }
+        }
+    }
+
+    fn note_progress(&self) {
+        if let Size::Elastic { progress, .. } = &self.size {
+            *progress.lock() = Instant::now();
+        }
     }
 }
 
 impl PeerMemory {
-    /// Waits for the memory of a whole message, so that partly received ones never wait for each other. Cancel-safe.
-    pub(crate) async fn lease(&self, class: Class, len: usize) -> Lease {
-        let from_pool = async {
-            let mut delay = FIRST_RETRY;
-            loop {
-                if let Some(charge) = self.messages.charge(len as u64, 0) {
-                    return charge;
-                }
-                sleep(delay).await;
-                delay = LAST_RETRY.min(2 * delay);
-            }
-        };
-        let reserve = Arc::clone(&self.node.reserves[class.index()]);
-        tokio::select! {
-            biased;
-            charge = from_pool => Lease::Pool(charge),
-            Ok(permit) = reserve.acquire_many_owned(len.min(MAX_FRAME) as u32) => Lease::Reserve(permit),
+    /// Whether the node has a `total_memory`.
+    pub(crate) fn is_bounded(&self) -> bool {
+        matches!(self.node.size, Size::Bounded { .. })
+    }
+
+    /// Whether more of the pool is in use than one peer can take.
+    pub(crate) fn is_node_busy(&self) -> bool {
+        self.node.used.load(Relaxed) > self.node.limit(Headroom::Message) / 3 * 2
+    }
+
+    /// Whether a message needs a [lease](Self::lease).
+    pub(crate) fn covers(&self, class: Class, len: usize) -> bool {
+        match class {
+            _ if self.is_bounded() => len > SMALL_MESSAGE,
+            Class::Request(tier) => len > CHUNK && tier != Tier::Reserved,
+            Class::Tell | Class::Item => len > CHUNK,
+            Class::Gossip | Class::ResponseToSend(_) | Class::ReceivedResponse(_) => false,
         }
     }
 
-    /// Memory for a longer read. That only saves CPU time, so it leaves half of the pool to messages.
+    /// Waits for the memory of a whole message, so that partly received ones never wait for each other. Cancel-safe.
+    pub(crate) async fn lease(&self, class: Class, len: usize) -> Lease {
+        let reserve = &self.reserves[class.index()];
+        let part = if self.is_bounded() { len.min(MAX_FRAME) } else { MAX_FRAME } as u32;
+        // A peer's own reserve goes first and counts against the pool, so that many peers do not get both.
+        if !self.is_bounded()
+            && let Ok(permit) = Arc::clone(reserve).try_acquire_many_owned(part)
+        {
+            return self.reserved(permit, len);
+        }
+        let from_pool = async {
+            let mut delay = FIRST_RETRY;
+            loop {
+                let released = self.messages.released.notified();
+                if let Some(charge) = self.messages.charge_share(len as u64, Headroom::Message) {
+                    return charge;
+                }
+                let _ = timeout(delay, released).await;
+                delay = LAST_RETRY.min(2 * delay);
+            }
+        };
+        tokio::select! {
+            biased;
+            charge = from_pool => self.leased(charge, None),
+            Ok(permit) = Arc::clone(reserve).acquire_many_owned(part) => self.reserved(permit, len),
+        }
+    }
+
+    /// The memory of a response, which exists already, and whether that is an overdraft. `None` if the pool is exhausted.
+    pub(crate) fn try_lease_response(&self, len: usize) -> Option<(Lease, bool)> {
+        let Self { node, responses, .. } = self;
+        if let Some(charge) = responses.charge_share(len as u64, Headroom::Response) {
+            return Some((self.leased(charge, None), false));
+        }
+        let charge = responses.charge(len as u64, node.limit(Headroom::Overdraft))?;
+        Some((self.leased(charge, None), responses.held.load(Relaxed) > MIN_RESPONSE_BYTES))
+    }
+
+    fn reserved(&self, permit: OwnedSemaphorePermit, len: usize) -> Lease {
+        self.node.note_progress();
+        let charge = (!self.is_bounded()).then(|| self.messages.charge(len as u64, u64::MAX));
+        self.leased(charge.flatten().unwrap_or_default(), Some(permit))
+    }
+
+    fn leased(&self, charge: Charge, reserved: Option<OwnedSemaphorePermit>) -> Lease {
+        Lease { node: Arc::clone(&self.node), _charge: charge, _reserved: reserved }
+    }
+
+    /// Memory for a longer read.
     pub(crate) fn batch(&self, len: usize) -> Option<Charge> {
-        self.messages.charge(len as u64, self.messages.pool.size / 2)
+        self.messages.charge_share(len as u64, Headroom::Batch)
     }
 
     /// Memory for an incoming call or byte stream that buffers up to `buffered` bytes. `None` means that it must be
     /// refused: its first window needs no credit, so it would take the memory while it waited.
     pub(crate) fn admit(&self, tier: Tier, buffered: u64) -> Option<Charge> {
-        let sixteenths = match tier {
-            Tier::Reserved => 0,
-            Tier::OUTERMOST | Tier::Spare if self.streams.held.load(Relaxed) > 0 => 4,
-            Tier::OUTERMOST | Tier::Spare => 2,
-            Tier::Depth(_) => 1,
+        let headroom = match tier {
+            _ if !self.is_bounded() => return Some(Charge::default()),
+            Tier::Reserved => Headroom::None,
+            Tier::OUTERMOST | Tier::Spare if self.streams.held.load(Relaxed) > 0 => {
+                Headroom::FurtherStream
+            }
+            Tier::OUTERMOST | Tier::Spare => Headroom::FirstStream,
+            Tier::Depth(_) => Headroom::NestedStream,
         };
-        self.streams.charge(STREAM_OVERHEAD + buffered, self.streams.pool.size / 16 * sixteenths)
+        self.streams.charge_share(STREAM_OVERHEAD + buffered, headroom)
     }
 
     /// The `max_calls` to announce to the peer now, so that excess calls mostly wait there and are not refused here.
     pub(crate) fn concurrency(&self, max_calls: u32, window: u64) -> u32 {
-        let (size, peers) = (self.streams.pool.size, Arc::strong_count(&self.node) as u64 - 1);
-        let large_alone = size / 4 / (STREAM_OVERHEAD + 2 * window);
-        let small_together = size / peers.max(1) / STREAM_OVERHEAD;
+        let large_alone = self.for_streams() / 4 / (STREAM_OVERHEAD + 2 * window);
+        let peers = self.node.peers.load(Relaxed).max(1);
+        let small_together = self.for_streams() / peers / STREAM_OVERHEAD;
         large_alone.min(small_together).max(MIN_CALLS).min(max_calls.into()) as u32
     }
 
     /// How many byte streams one peer can open before it may be refused.
     pub(crate) fn streams(&self, window: u64) -> u32 {
-        (self.streams.pool.size / 3 / (STREAM_OVERHEAD + window * 5 / 2))
-            .try_into()
-            .unwrap_or(u32::MAX)
+        (self.for_streams() / 3 / (STREAM_OVERHEAD + window * 5 / 2)).try_into().unwrap_or(u32::MAX)
+    }
+
+    /// The bytes that calls and byte streams can expect beside messages.
+    fn for_streams(&self) -> u64 {
+        self.node.limit(Headroom::None) / 5 * 2
     }
 
     pub(crate) fn overdrafts(&self, tier: Tier) -> &Overdrafts {
@@ -171,28 +307,46 @@ impl PeerMemory {
     }
 }
 
+impl Drop for PeerMemory {
+    fn drop(&mut self) {
+        self.node.peers.fetch_sub(1, Relaxed);
+    }
+}
+
 impl Account {
-    /// Takes `bytes`, if that leaves `headroom` free, and as much as the account then holds.
-    fn charge(self: &Arc<Self>, bytes: u64, headroom: u64) -> Option<Charge> {
-        let least = headroom.max(self.held.load(Relaxed) + bytes);
-        let take = |free: u64| free.checked_sub(bytes).filter(|left| *left >= least);
-        self.pool.free.fetch_update(Relaxed, Relaxed, take).ok()?;
+    /// Takes `bytes`, if that leaves the `headroom` free, and beyond that as much as the account then holds.
+    fn charge_share(self: &Arc<Self>, bytes: u64, headroom: Headroom) -> Option<Charge> {
+        self.charge(bytes, self.node.limit(headroom).checked_sub(self.held.load(Relaxed) + bytes)?)
+    }
+
+    /// Takes `bytes`, if the node then uses at most `limit`.
+    fn charge(self: &Arc<Self>, bytes: u64, limit: u64) -> Option<Charge> {
+        let take = |used: u64| Some(used + bytes).filter(|used| *used <= limit);
+        self.node.used.fetch_update(Relaxed, Relaxed, take).ok()?;
         self.held.fetch_add(bytes, Relaxed);
-        Some(Charge { account: Arc::clone(self), bytes })
+        Some(Charge { account: Some(Arc::clone(self)), bytes })
     }
 }
 
 impl Charge {
     pub(crate) fn shrink_to(&mut self, bytes: u64) {
+        let Some(account) = &self.account else { return };
         let surplus = self.bytes.saturating_sub(bytes);
         self.bytes -= surplus;
-        self.account.held.fetch_sub(surplus, Relaxed);
-        self.account.pool.free.fetch_add(surplus, Relaxed);
+        account.held.fetch_sub(surplus, Relaxed);
+        account.node.used.fetch_sub(surplus, Relaxed);
+        account.released.notify_waiters();
     }
 }
 
 impl Drop for Charge {
     fn drop(&mut self) {
         self.shrink_to(0);
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        self.node.note_progress();
     }
 }

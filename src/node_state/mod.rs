@@ -27,6 +27,7 @@ use crate::util::sync::{Mutex, RwLock};
 use crate::wire::address::{Address, Incarnation};
 
 pub(crate) mod buffers;
+mod dispatch;
 mod identities;
 pub(crate) mod log_limit;
 pub(crate) mod memory;
@@ -54,8 +55,7 @@ pub(crate) struct NodeState {
     pub(crate) address: Address,
     pub(crate) incarnation: Incarnation,
     pub(crate) config: Config,
-    /// `None` without `total_memory`.
-    pub(crate) memory: Option<Arc<NodeMemory>>,
+    pub(crate) memory: Arc<NodeMemory>,
     pub(crate) buffers: Arc<Buffers>,
     pub(crate) phase: watch::Sender<Phase>,
     /// The deadline of [`Phase::Closing`]. Tasks wait here, because a `watch` channel wakes them in random order.
@@ -67,6 +67,7 @@ pub(crate) struct NodeState {
     pub(crate) runtime: Handle,
     /// Where handlers and interceptors run. It differs from `runtime` only with `Runtime::Isolated`.
     pub(crate) application: Handle,
+    dispatcher: dispatch::Dispatcher,
     /// `None` once the node has ended, so that subscribers end too.
     events: RwLock<Option<broadcast::Sender<Event>>>,
     refusals: Mutex<Refusals>,
@@ -99,13 +100,14 @@ impl NodeState {
             context: Arc::default(),
             parent: None,
             incarnation: config.incarnation.unwrap_or_else(incarnation_now),
-            memory: config.memory.as_ref().map(NodeMemory::new),
+            memory: NodeMemory::new(&config),
             buffers: Arc::new(Buffers::new(if config.memory.is_some() { 0 } else { MAX_KEPT })),
             phase: watch::Sender::new(Phase::Running),
             closing: SetOnce::new(),
             stopping: Arc::default(),
             ended: SetOnce::new(),
             application: runtime.clone(),
+            dispatcher: Default::default(),
             runtime,
             events: RwLock::new(Some(broadcast::Sender::new(EVENT_BUFFER))),
             refusals: Mutex::default(),

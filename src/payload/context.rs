@@ -11,6 +11,7 @@ use tokio::time::Instant;
 use crate::error::ContextTooLarge;
 use crate::util::sync::Mutex;
 use crate::util::tasks::after;
+use crate::wire::call::Priority;
 use crate::wire::context as wire;
 use crate::wire::context::Values;
 
@@ -55,6 +56,8 @@ pub struct CallContext {
     /// Those of the node that has sent the request. They are not passed on, and `values` come before them.
     of_sender: Option<Arc<Values>>,
     deadline: Option<Instant>,
+    /// That of the fan-out to which the request belongs.
+    pub(crate) priority: Option<Priority>,
 }
 
 impl CallContext {
@@ -63,7 +66,7 @@ impl CallContext {
 
     /// Creates a context without values and without a deadline.
     pub const fn new() -> Self {
-        Self { values: None, of_sender: None, deadline: None }
+        Self { values: None, of_sender: None, deadline: None, priority: None }
     }
 
     /// Sets a value, and replaces an earlier one of that name.
@@ -122,7 +125,12 @@ impl CallContext {
         of_sender: Option<Arc<Values>>,
         deadline: Option<Instant>,
     ) -> Self {
-        Self { values: (!values.is_empty()).then(|| Arc::new(values)), of_sender, deadline }
+        Self {
+            values: (!values.is_empty()).then(|| Arc::new(values)),
+            of_sender,
+            deadline,
+            priority: None,
+        }
     }
 
     /// Replaces the values that the request itself carries.

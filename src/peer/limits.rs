@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{Notify, watch};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::watchdog::Watchdog;
 use crate::backend::StreamMonitor;
 use crate::config::Config;
 use crate::node_state::NodeState;
 use crate::node_state::memory::{Class, Lease, PeerMemory};
-use crate::node_state::overdrafts::Overdrafts;
+use crate::node_state::overdrafts::{Overdraft, Overdrafts};
 use crate::peer::inbound::{Grant, LargeFrames};
 use crate::peer::permits::{NameId, Permit, Pool, Sizes};
 use crate::telemetry::stats::CallStats;
@@ -28,6 +28,9 @@ use crate::wire::message::Message;
 /// How long a call may take if the caller sets no deadline, and how long a byte stream waits to be opened.
 pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 
+/// For so long after a large request has failed, the next ones wait until the peer asks for them. That costs a round trip.
+const EXPECT_CONTINUE_FOR: Duration = Duration::from_secs(10);
+
 /// How many handlers may run on after the peer has left their streams. They hold no buffers of the library.
 const DETACHED: u32 = 1024;
 
@@ -36,6 +39,8 @@ const STREAM_BACKLOG: u32 = 16;
 
 /// Each direction has limits of its own, because the handler of one call may make another.
 pub(crate) struct Limits {
+    /// Stands for the peer in a pool that all peers share.
+    pub(crate) id: NameId,
     pub(crate) outgoing: CallLimits,
     pub(crate) incoming: CallLimits,
     pub(crate) streams: StreamLimits,
@@ -43,6 +48,8 @@ pub(crate) struct Limits {
     /// Each stream that fails fast holds a clone.
     pub(crate) failing_fast: Arc<()>,
     interrupted: OnceLock<(u64, u64)>,
+    /// When a large request last failed for lack of capacity or time.
+    large_failed: Mutex<Option<Instant>>,
     /// The names of outgoing calls.
     methods: Mutex<HashMap<Box<str>, Arc<CallsOfName>>>,
     /// How many names there were so far.
@@ -103,8 +110,8 @@ pub(crate) struct CallsOfName {
 #[derive(Default)]
 pub(crate) struct Held {
     pub(crate) message: Message,
-    /// A response's part of `total_memory`.
-    pub(crate) lease: Option<Box<Lease>>,
+    /// A response's part of `total_memory`, and the pause that it causes if that is beyond the peer's share.
+    pub(crate) lease: Option<Box<(Lease, Option<Overdraft>)>>,
     _capacity: Option<Grant>,
     _permit: Option<Permit>,
 }
@@ -135,7 +142,8 @@ pub(crate) fn bidi_streams(config: &Config) -> u32 {
 }
 
 impl Limits {
-    pub(crate) fn new(node: &NodeState, memory: Option<&Arc<PeerMemory>>) -> Self {
+    pub(crate) fn new(node: &NodeState, memory: &Arc<PeerMemory>) -> Self {
+        static PEERS: AtomicU64 = AtomicU64::new(0);
         let config = &node.config;
         let streams = StreamLimits {
             opened: Pool::new(Sizes::of_streams(config.max_streams)),
@@ -152,6 +160,8 @@ impl Limits {
         let [outgoing, incoming] = [Class::ReceivedResponse, Class::Request]
             .map(|received| CallLimits::new(call_permits(config), memory, received));
         Self {
+            id: NameId::MIN.saturating_add(PEERS.fetch_add(1, Ordering::Relaxed)),
+            large_failed: Mutex::default(),
             outgoing,
             incoming,
             streams,
@@ -161,6 +171,15 @@ impl Limits {
             names: AtomicU64::new(0),
             methods: Mutex::default(),
         }
+    }
+
+    pub(crate) fn on_large_failure(&self) {
+        *self.large_failed.lock() = Some(Instant::now());
+    }
+
+    /// Whether a large request should wait until the peer asks for it.
+    pub(crate) fn expects_continue(&self) -> bool {
+        self.large_failed.lock().is_some_and(|at| at.elapsed() < EXPECT_CONTINUE_FOR)
     }
 
     pub(crate) fn calls_of(&self, name: &str) -> Arc<CallsOfName> {
@@ -227,7 +246,7 @@ async fn until(done: impl Fn() -> bool) {
 }
 
 impl CallLimits {
-    fn new(sizes: Sizes, memory: Option<&Arc<PeerMemory>>, received: fn(Tier) -> Class) -> Self {
+    fn new(sizes: Sizes, memory: &Arc<PeerMemory>, received: fn(Tier) -> Class) -> Self {
         let large = || LargeFrames::new(CHUNK, MAX_FRAME);
         let budgets = [Tier::OUTERMOST, Tier::Depth(1), Tier::Reserved].map(|tier| Budgets {
             to_send: large(),

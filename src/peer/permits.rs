@@ -8,6 +8,7 @@
 //!
 //! There are as many spare permits for calls as `max_calls`, and one name may borrow at most 1/32 of them (8 by default).
 
+mod estimates;
 mod queue;
 
 use std::collections::BTreeSet;
@@ -24,6 +25,7 @@ use tokio::time::Instant;
 use self::queue::{Miss, Queue, Wait};
 use crate::util::sync::{Mutex, MutexGuard};
 use crate::wire::bidi::{MAX_DEPTH, Tier};
+use crate::wire::call::Priority;
 
 /// How many of Raft's calls may be in flight. The application's calls may wait for Raft, so Raft must not wait for
 /// them. A Raft group has up to three.
@@ -115,8 +117,9 @@ pub(crate) struct Granted {
     key: Key,
     part: usize,
     /// If it has waited.
-    ticket: Option<u64>,
-    started: OnceLock<Instant>,
+    waited: Option<(u64, Wait)>,
+    /// When it started, and its deadline.
+    started: OnceLock<(Instant, Instant)>,
     /// Set when the call has ended by itself: how long it took, if it succeeded.
     took: OnceLock<Option<Duration>>,
 }
@@ -143,8 +146,16 @@ impl Pool {
 
     /// Waits in order, for as long as it takes. Cancel-safe.
     pub(crate) async fn acquire(&self, tier: Tier) -> Permit {
-        let permit = self.wait((part_of(tier), None), None).await;
-        permit.expect("a request without a deadline is not shed")
+        self.wait_for_ever((part_of(tier), None)).await
+    }
+
+    /// The same in the queue of `name`. Cancel-safe.
+    pub(crate) async fn acquire_as(&self, name: NameId) -> Permit {
+        self.wait_for_ever((SHARED, Some(name))).await
+    }
+
+    async fn wait_for_ever(&self, key: Key) -> Permit {
+        self.wait(key, None, None).await.expect("a request without a deadline is not shed")
     }
 
     pub(crate) fn try_admit(&self, tier: Tier, name: NameId) -> Option<Permit> {
@@ -152,11 +163,22 @@ impl Pool {
     }
 
     /// Waits in the queue of `name`. `None` if the call is shed. Cancel-safe.
-    pub(crate) async fn admit(&self, tier: Tier, name: NameId, by: Instant) -> Option<Permit> {
-        self.wait((part_of(tier), Some(name)), Some(by)).await
+    pub(crate) async fn admit(
+        &self,
+        tier: Tier,
+        name: NameId,
+        by: Instant,
+        priority: Option<Priority>,
+    ) -> Option<Permit> {
+        self.wait((part_of(tier), Some(name)), Some(by), priority).await
     }
 
-    async fn wait(&self, key: Key, deadline: Option<Instant>) -> Option<Permit> {
+    async fn wait(
+        &self,
+        key: Key,
+        deadline: Option<Instant>,
+        priority: Option<Priority>,
+    ) -> Option<Permit> {
         let (_place, granted) = {
             // Before the lock, so that it is dropped after it.
             let mut shed = Vec::new();
@@ -165,7 +187,8 @@ impl Pool {
                 return Some(permit);
             }
             state.tickets += 1;
-            let (ticket, wait) = (state.tickets, Wait { since: Instant::now(), deadline });
+            let (ticket, wait) =
+                (state.tickets, Wait { since: Instant::now(), deadline, priority });
             let (waiter, granted) = oneshot::channel();
             state.update(key, |queue| queue.push(ticket, wait, waiter, &mut shed));
             (Place(self, key, ticket), granted)
@@ -179,6 +202,12 @@ impl Pool {
         let (mut state, key) = (self.0.lock(), (part_of(tier), Some(name)));
         let is_full = state.free_part(key).is_none();
         is_full.then(|| Arc::clone(state.vacancy.get_or_insert_default()).notified_owned())
+    }
+
+    /// Whether as many wait as there are shared permits.
+    pub(crate) fn has_backlog(&self) -> bool {
+        let state = self.0.lock();
+        state.queues.values().map(Queue::len).sum::<usize>() >= state.sizes.0[SHARED] as usize
     }
 
     pub(crate) fn in_use(&self) -> u64 {
@@ -195,12 +224,18 @@ impl Pool {
         Some(self.grant(state, key, part, None))
     }
 
-    fn grant(&self, state: &mut State, key: Key, part: usize, ticket: Option<u64>) -> Permit {
+    fn grant(
+        &self,
+        state: &mut State,
+        key: Key,
+        part: usize,
+        waited: Option<(u64, Wait)>,
+    ) -> Permit {
         state.used.0[part] += 1;
         state.granted += 1;
         state.update(key, |queue| queue.in_flight += 1);
         let (started, took) = Default::default();
-        Arc::new(Granted { pool: self.clone(), key, part, ticket, started, took })
+        Arc::new(Granted { pool: self.clone(), key, part, waited, started, took })
     }
 
     /// Gives free permits to waiters. It wakes them without the lock, because that may drop a permit.
@@ -208,8 +243,8 @@ impl Pool {
         let (mut granted, mut shed) = (Vec::new(), Vec::new());
         while let Some((key, part)) = state.next_turn() {
             let next = state.update(key, |queue| queue.pop(Instant::now(), &mut shed));
-            if let Some((ticket, waiter)) = next {
-                granted.push((waiter, self.grant(&mut state, key, part, Some(ticket))));
+            if let Some((ticket, wait, waiter)) = next {
+                granted.push((waiter, self.grant(&mut state, key, part, Some((ticket, wait)))));
             }
         }
         let is_vacant =
@@ -282,18 +317,19 @@ impl Granted {
 
     /// Whether the call can still finish in time, after a further wait.
     pub(crate) fn fits(&self, since: Instant, deadline: Instant) -> bool {
-        let wait = Wait { since, deadline: Some(deadline) };
+        let wait = Wait { since, deadline: Some(deadline), priority: None };
         self.pool.0.lock().update(self.key, |queue| queue.fits(wait, Instant::now()))
     }
 
     /// The call is sent, or its handler starts. Without [`finish`](Self::finish) it then counts as cancelled.
-    pub(crate) fn start(&self, now: Instant) {
-        let _ = self.started.set(now);
+    pub(crate) fn start(&self, now: Instant, deadline: Instant) {
+        let _ = self.started.set((now, deadline));
     }
 
     /// Only a success shows how long such calls take.
     pub(crate) fn finish(&self, succeeded: bool) {
-        let _ = self.took.set(self.started.get().filter(|_| succeeded).map(Instant::elapsed));
+        let started = self.started.get().filter(|_| succeeded);
+        let _ = self.took.set(started.map(|(at, _)| at.elapsed()));
     }
 }
 
@@ -302,12 +338,18 @@ impl Drop for Granted {
         let mut state = self.pool.0.lock();
         state.used.0[self.part] -= 1;
         state.update(self.key, |queue| {
-            match (self.took.get(), self.started.get().and(self.ticket)) {
-                (Some(Some(took)), _) => queue.on_success(self.ticket, *took, Instant::now()),
-                (None, Some(ticket)) => queue.on_miss(Miss::Cancelled, ticket, Instant::now()),
+            let ticket = self.waited.map(|(ticket, _)| ticket);
+            match (self.took.get(), self.started.get(), self.waited) {
+                (Some(Some(took)), Some(&(at, deadline)), waited) => {
+                    let budget = waited.map_or(deadline - at, |(_, wait)| wait.budget());
+                    queue.on_success(ticket, budget, *took, Instant::now());
+                }
+                (None, Some(_), Some((ticket, wait))) => {
+                    queue.on_miss(Miss::Cancelled, ticket, wait, Instant::now());
+                }
                 _ => {}
             }
-            queue.release(self.ticket);
+            queue.release(ticket);
         });
         self.pool.dispatch(state, self.key);
     }
@@ -316,6 +358,6 @@ impl Drop for Granted {
 impl Drop for Place<'_> {
     fn drop(&mut self) {
         let Self(pool, key, ticket) = *self;
-        let _waiter = pool.0.lock().update(key, |queue| queue.remove(ticket));
+        let _waiter = pool.0.lock().update(key, |queue| queue.leave(ticket, Instant::now()));
     }
 }

@@ -1,38 +1,35 @@
-//! The steps around every request: the deferred start, the handler's lookup, the metrics, the deadline, the handler's own
-//! limit and the interceptor.
+//! The steps around every request: the deferred start, the handler's lookup, the metrics, the deadline and the
+//! interceptor.
 //!
 //! [`Pipeline::serve`] takes an incoming request through them, and [`Outgoing::send`] an outgoing one. Each kind of request only
-//! supplies its table of handlers, and turns the resulting [`CallError`] into its own wire format.
+//! supplies its table of handlers, and turns the resulting [`CallError`] into its own wire format. A call waits for its
+//! method's limit in between, so it takes the steps one by one.
 
 pub(crate) mod intercept;
 pub(crate) mod nesting;
 pub(crate) mod stats;
 pub(crate) mod table;
+pub(crate) mod transfers;
 
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
 
 use tokio::sync::SetOnce;
-use tokio::time::{Instant, timeout_at};
 
 use self::intercept::{Failure, Interceptor, Subject};
 use self::stats::{Measured, MethodStats, Side};
 use self::table::{Entry, RequestKind, Slot};
+use self::transfers::Transfers;
 use crate::error::CallError;
 use crate::node_state::NodeState;
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
 use crate::peer::limits::DEFAULT_TIMEOUT;
-use crate::peer::permits::{NameId, Permit, Pool};
 use crate::util::tasks::{after, catch_panic, has_passed, until};
 use crate::wire::bidi::{MAX_DEPTH, Tier};
 
 pub(crate) const PANICKED: &str = "the handler panicked";
-
-/// A request that waits for its handler's limit is shed at most so long before its deadline, and two round trips.
-const REFUSAL_MARGIN: Duration = Duration::from_millis(100);
 
 /// What all requests of a node share.
 #[derive(Default)]
@@ -42,6 +39,7 @@ pub(crate) struct Pipeline {
     pub(crate) incoming: Slot<Interceptor>,
     pub(crate) outgoing: Slot<Interceptor>,
     pub(crate) stats: MethodStats,
+    pub(crate) transfers: Transfers,
     changes: Arc<AtomicU64>,
 }
 
@@ -109,31 +107,42 @@ impl Pipeline {
             started.unwrap_or(Err(CallError::Expired)).map_err(|error| self.reject(error))?;
         }
         let entry = lookup();
-        let label = entry.as_ref().and_then(|entry| entry.registration.name());
-        let mut measured = self.stats.begin(Side::serving(kind), label);
-        let start = |entry, from| async {
+        let mut measured = self.measure(kind, entry.as_deref());
+        let served = pin!(async {
+            self.handle(name, from, entry.ok_or(CallError::NoHandler)?, lookup, run, outcome).await
+        });
+        let result = until(deadline, served).await.unwrap_or(Err(CallError::DeadlinePassed));
+        measured.end(Failure::of(&result, outcome));
+        result
+    }
+
+    /// Counts an incoming request under the name of its handler.
+    pub(crate) fn measure<H>(&self, kind: RequestKind, entry: Option<&Entry<H>>) -> Measured {
+        self.stats.begin(Side::serving(kind), entry.and_then(|entry| entry.registration.name()))
+    }
+
+    /// The last steps of [`serve`](Self::serve): the interceptor and the handler.
+    pub(crate) async fn handle<H, T, F: Future<Output = Result<T, CallError>>>(
+        &self,
+        name: &str,
+        from: Peer,
+        entry: Arc<Entry<H>>,
+        lookup: impl FnMut() -> Option<Arc<Entry<H>>>,
+        run: impl FnOnce(Arc<Entry<H>>, Peer) -> F,
+        outcome: fn(&T) -> Result<(), Failure>,
+    ) -> Result<T, CallError> {
+        let deadline = from.context().deadline();
+        let start = |entry, from| async move {
             if has_passed(deadline) {
                 return Err(CallError::Expired);
             }
             let result = catch_panic(|| run(entry, from)).await;
             result.unwrap_or_else(|| Err(CallError::Failed(PANICKED.into())))
         };
-        let served = pin!(async {
-            let (mut entry, mut permit) = (entry.ok_or(CallError::NoHandler)?, None);
-            if let Some(permits) = &entry.permits {
-                permit = Some(Box::pin(admit(permits, &from)).await?);
-                entry = lookup().ok_or(CallError::NoHandler)?;
-            }
-            let result = match self.incoming.is_set() {
-                false => start(entry, from).await,
-                true => Box::pin(self.intercept(name, from, entry, lookup, start, outcome)).await,
-            };
-            permit.inspect(|permit| permit.finish(Failure::of(&result, outcome).is_ok()));
-            result
-        });
-        let result = until(deadline, served).await.unwrap_or(Err(CallError::DeadlinePassed));
-        measured.end(Failure::of(&result, outcome));
-        result
+        match self.incoming.is_set() {
+            false => start(entry, from).await,
+            true => Box::pin(self.intercept(name, from, entry, lookup, start, outcome)).await,
+        }
     }
 
     /// Starts a handler when the interceptor proceeds. If either is replaced while the interceptor waits, that is repeated. So
@@ -168,28 +177,6 @@ impl Pipeline {
         }
         start.ok_or(CallError::Cancelled)?(entry, from).await
     }
-}
-
-/// Waits for a permit of a handler's own limit. Gives up early enough for the caller to learn that no handler has run.
-async fn admit(permits: &Pool, from: &Peer) -> Result<Permit, CallError> {
-    let permit = match permits.try_admit(Tier::OUTERMOST, NameId::MIN) {
-        Some(permit) => permit,
-        None => {
-            let deadline = from.context().deadline().unwrap_or_else(|| after(DEFAULT_TIMEOUT));
-            let (link, left) = (from.0.status().link.clone(), deadline - Instant::now());
-            let rtt = link.map_or(Duration::ZERO, |link| link.stats().rtt);
-            let by = deadline - (2 * rtt + (left / 8).min(REFUSAL_MARGIN)).min(left);
-            tokio::select! {
-                biased;
-                admitted = timeout_at(by, permits.admit(Tier::OUTERMOST, NameId::MIN, by)) => {
-                    admitted.ok().flatten().ok_or(CallError::TooMany)?
-                }
-                () = from.0.node.shutting_down() => return Err(CallError::ShuttingDown),
-            }
-        }
-    };
-    permit.start(Instant::now());
-    Ok(permit)
 }
 
 /// A call, or the opening of a stream or subscription, that this node makes.

@@ -71,8 +71,7 @@ pub(crate) struct PeerCore {
     /// On the hidden node that receives a node's own messages: the sender's record. Handlers get that one, so that all of
     /// those messages share their lanes.
     pub(crate) reply_through: OnceLock<Arc<Self>>,
-    /// `None` without `total_memory`.
-    pub(crate) memory: Option<Arc<PeerMemory>>,
+    pub(crate) memory: Arc<PeerMemory>,
     /// `None` until there is a call to or from the peer, because most peers have none.
     limits: OnceLock<Box<Limits>>,
     pub(crate) batches: Batches,
@@ -122,7 +121,7 @@ impl PeerCore {
                 usize::try_from(config.stream_window).unwrap_or(usize::MAX),
                 config.large_budget,
             ),
-            memory: node.memory.as_ref().map(|memory| memory.for_peer()),
+            memory: node.memory.for_peer(),
             limits: OnceLock::new(),
             batches: Batches::default(),
             awaiting_link: Arc::default(),
@@ -254,7 +253,7 @@ impl PeerCore {
     }
 
     pub(crate) fn limits(&self) -> &Limits {
-        self.limits.get_or_init(|| Box::new(Limits::new(&self.node, self.memory.as_ref())))
+        self.limits.get_or_init(|| Box::new(Limits::new(&self.node, &self.memory)))
     }
 
     /// `None` if there has been no call or byte stream.

@@ -17,8 +17,7 @@ use crate::messaging::rpc::call::handler::CallHandler;
 use crate::messaging::rpc::call::{Attempts, Call};
 use crate::payload::cbor;
 use crate::peer::Peer;
-use crate::peer::permits::{Pool, Sizes};
-use crate::peer::pipeline::table::{Entry, RequestKind};
+use crate::peer::pipeline::table::{Entry, MethodLimit, RequestKind};
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::util::tasks::{poll_budget, use_budget};
 use crate::wire::address::Address;
@@ -232,8 +231,8 @@ impl<Q, R, E> Method<Q, R, E> {
             Some(self.name),
             CallHandler::new(decode, handler, encode),
         );
-        let permits = self.max_concurrency.map(Sizes::exactly).map(Pool::new);
-        node.handlers().calls.insert(self.name, Entry { permits, ..entry })
+        let limit = self.max_concurrency.map(MethodLimit::new);
+        node.handlers().calls.insert(self.name, Entry { limit, ..entry })
     }
 
     /// Like [`serve`](Self::serve), but also passes the handler a clone of `state`, such as an `Arc`. The handler can then be a

@@ -29,6 +29,8 @@ impl Tier {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Kind {
     Call(Tier),
+    /// A large call whose caller waits for [`CONTINUE`](super::call::CONTINUE).
+    ExpectsContinue(Tier),
     Bytes(Tier),
     /// Several small calls.
     Batch,
@@ -39,6 +41,8 @@ pub(crate) enum Kind {
 /// The kinds of nested streams are these plus the depth.
 const NESTED_CALL: u8 = 32;
 const NESTED_BYTES: u8 = 64;
+/// A call that expects to be told to continue has this added to its kind.
+const EXPECTS_CONTINUE: u8 = 128;
 
 impl Kind {
     /// Returns `None` for a kind of a later version.
@@ -52,6 +56,10 @@ impl Kind {
             3 => Some(Self::Call(Tier::Spare)),
             4 => Some(Self::Batch),
             5 => Some(Self::Moved),
+            EXPECTS_CONTINUE.. => match Self::from_byte(byte - EXPECTS_CONTINUE)? {
+                Self::Call(tier) => Some(Self::ExpectsContinue(tier)),
+                _ => None,
+            },
             _ => nested(NESTED_CALL).map(Self::Call).or(nested(NESTED_BYTES).map(Self::Bytes)),
         }
     }
@@ -64,6 +72,7 @@ impl Kind {
             Self::Call(Tier::Depth(depth)) => NESTED_CALL + depth,
             Self::Bytes(Tier::Depth(depth @ 1..)) => NESTED_BYTES + depth,
             Self::Bytes(_) => 1,
+            Self::ExpectsContinue(tier) => EXPECTS_CONTINUE + Self::Call(tier).to_byte(),
             Self::Batch => 4,
             Self::Moved => 5,
         }

@@ -14,8 +14,11 @@ use crate::wire::frame::{CHUNK, PREFIX, check_len};
 use crate::wire::message::{Appended, Message, SharedPart};
 use crate::wire::typed::{is_error, unpack};
 
-/// The text of [`Refusal::Overloaded`] if the method's own limit is the cause.
-pub(crate) const MAX_CONCURRENCY: &str = "max_concurrency is reached";
+/// A caller that waits for [`CONTINUE`] first sends so many bytes of its request after the kind.
+pub(crate) const HEADER_BYTES: usize = 1024;
+
+/// Asks the caller for the rest of its request. No response has this length.
+pub(crate) const CONTINUE: [u8; PREFIX] = [0; PREFIX];
 
 /// The method with which every node lists its handlers.
 pub const LIST: &str = "cluster-quic/list";
@@ -58,10 +61,27 @@ pub(crate) struct Request<'a> {
     pub(crate) name: &'a str,
     /// The time until the caller's deadline, when the request was sent.
     pub(crate) time_left: Duration,
-    pub(crate) trace: Trace,
-    pub(crate) values: Values,
+    pub(crate) extensions: RequestExtensions,
     pub(crate) payload: &'a [u8],
 }
+
+#[derive(Default)]
+pub(crate) struct RequestExtensions {
+    pub(crate) trace: Trace,
+    pub(crate) values: Values,
+    pub(crate) priority: Option<Priority>,
+}
+
+/// What the first bytes of a request say. They may end before its name or its extensions do.
+pub(crate) struct Header<'a> {
+    pub(crate) name: Option<&'a str>,
+    pub(crate) time_left: Duration,
+    pub(crate) priority: Option<Priority>,
+}
+
+/// A random number that the calls of one fan-out share. Overloaded nodes serve the lowest first, so they all shed the same calls.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Priority(pub(crate) u16);
 
 /// The caller's span, as W3C Trace Context describes it. Both texts are empty if there is none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -73,6 +93,8 @@ pub(crate) struct Trace {
 /// The extensions of a request that hold the parts of a [`Trace`].
 const TRACE_PARENT: u16 = 1;
 const TRACE_STATE: u16 = 2;
+/// The extension that holds a [`Priority`].
+const PRIORITY: u16 = 5;
 
 /// How long the extensions of a request may be. Decoding them takes time before anything is known of the call.
 const MAX_EXTENSIONS: usize = 2 * MAX_TRACE + MAX_CONTEXT + 32;
@@ -102,14 +124,20 @@ pub(crate) fn request(
     })
 }
 
-/// Adds a context's values to an encoded request.
-pub(crate) fn with_values(request: Message, values: &Values) -> Result<Message, FrameError> {
+/// Adds a context's values and priority to an encoded request.
+pub(crate) fn with_context(
+    request: Message,
+    values: &Values,
+    priority: Option<Priority>,
+) -> Result<Message, FrameError> {
     request.rewrite(|request, buf| {
         let mut fields = Fields::of(&request[TIME_LEFT.end..]);
         let (name, extensions) = (fields.bytes()?, fields.bytes()?);
         let mut listed: Vec<(u16, &[u8])> = codec::decode(extensions).unwrap_or_default();
         let (values, mut extensions) = (encode_values(values), BytesMut::new());
-        listed.push((VALUES, &values));
+        let priority = priority.map(|Priority(priority)| priority.to_be_bytes());
+        listed.extend((!values.is_empty()).then_some((VALUES, &values[..])));
+        listed.extend(priority.as_ref().map(|priority| (PRIORITY, &priority[..])));
         codec::encode(&listed, &mut extensions)?;
         buf.put_slice(&request[PREFIX..TIME_LEFT.end]);
         put_bytes(buf, name);
@@ -150,30 +178,41 @@ pub(crate) fn read_request(message: &[u8]) -> Option<Request<'_>> {
     let (millis, rest) = message.split_first_chunk()?;
     let mut fields = Fields::of(rest);
     let name = fields.text("").ok()?;
-    let (trace, values) = read_extensions(fields.bytes().ok()?);
+    let extensions = read_extensions(fields.bytes().ok()?);
     let payload = fields.rest();
     let time_left = Duration::from_millis(u64::from_be_bytes(*millis));
-    Some(Request { name, time_left, trace, values, payload })
+    Some(Request { name, time_left, extensions, payload })
+}
+
+/// Like [`read_request`], for the beginning of a request.
+pub(crate) fn read_header(header: &[u8]) -> Option<Header<'_>> {
+    let (millis, rest) = header.split_first_chunk()?;
+    let name = Fields::of(rest).text("").ok();
+    let priority = read_request(header).and_then(|request| request.extensions.priority);
+    Some(Header { name, time_left: Duration::from_millis(u64::from_be_bytes(*millis)), priority })
 }
 
 /// Ignores extensions that this version does not know or cannot read, and all of them if they are longer than
 /// `MAX_EXTENSIONS`.
-fn read_extensions(extensions: &[u8]) -> (Trace, Values) {
-    let (mut trace, mut values) = <(Trace, Values)>::default();
+fn read_extensions(extensions: &[u8]) -> RequestExtensions {
+    let mut read = RequestExtensions::default();
     if extensions.is_empty() || extensions.len() > MAX_EXTENSIONS {
-        return (trace, values);
+        return read;
     }
     let listed: Vec<(u16, &[u8])> = codec::decode(extensions).unwrap_or_default();
     for (id, content) in listed {
         let text = || str::from_utf8(content).unwrap_or_default().to_owned();
-        match id {
-            TRACE_PARENT => trace.parent = text(),
-            TRACE_STATE => trace.state = text(),
-            VALUES => values = decode_values(content).unwrap_or_default(),
+        match (id, content) {
+            (TRACE_PARENT, _) => read.trace.parent = text(),
+            (TRACE_STATE, _) => read.trace.state = text(),
+            (VALUES, _) => read.values = decode_values(content).unwrap_or_default(),
+            (PRIORITY, &[high, low]) => {
+                read.priority = Some(Priority(u16::from_be_bytes([high, low])))
+            }
             _ => {}
         }
     }
-    (trace, values)
+    read
 }
 
 /// Encodes a response. `payload` appends its payload.

@@ -44,9 +44,12 @@ pub(crate) const REASONS: u16 = 8;
 /// The extension of nodes that serve batches of calls, and accept the responses that move out of them.
 pub(crate) const BATCHES: u16 = 9;
 
+/// The extension of nodes that read the refusal of a large request which they have not sent whole, and tell callers to continue.
+const EARLY_REFUSALS: u16 = 10;
+
 /// The extensions that say nothing, and are listed only beside a flow stream.
-pub(crate) const LATER_EXTENSIONS: [u16; 7] =
-    [PROBES, TOPICS, PACKED, SERVICES, NODE_CONTEXT, REASONS, BATCHES];
+pub(crate) const LATER_EXTENSIONS: [u16; 8] =
+    [PROBES, TOPICS, PACKED, SERVICES, NODE_CONTEXT, REASONS, BATCHES, EARLY_REFUSALS];
 
 /// Which of these extensions a peer has.
 #[derive(Debug, Clone, Copy)]
@@ -60,15 +63,27 @@ pub(crate) struct Extensions {
     pub(crate) node_context: bool,
     pub(crate) reasons: bool,
     pub(crate) batches: bool,
+    pub(crate) early_refusals: bool,
 }
 
 impl Extensions {
     pub(crate) fn of(hello: &Greeting, has_flow_stream: bool) -> Self {
-        let [probes, topics, packed, services, node_context, reasons, batches] =
+        let [probes, topics, packed, services, node_context, reasons, batches, early_refusals] =
             LATER_EXTENSIONS.map(|id| has_flow_stream && hello.extension(id).is_some());
         let tiers = hello.extension(TIERS).and_then(Concurrency::decode).is_some();
         let bidi = hello.extension(BIDI).is_some();
-        Self { bidi, tiers, probes, topics, packed, services, node_context, reasons, batches }
+        Self {
+            bidi,
+            tiers,
+            probes,
+            topics,
+            packed,
+            services,
+            node_context,
+            reasons,
+            batches,
+            early_refusals,
+        }
     }
 
     /// `tier`, as far as the peer knows it.

@@ -168,6 +168,15 @@ impl Run {
         from: &mut (impl AsyncBufRead + Unpin),
         limit: usize,
     ) -> io::Result<Option<Self>> {
+        Self::read_reserving(from, limit, |_| std::future::ready(())).await
+    }
+
+    /// The same. While a frame of more than [`READ_BUFFER`] bytes arrives, it holds what `reserve` yields for that length.
+    pub(crate) async fn read_reserving<F: Future>(
+        from: &mut (impl AsyncBufRead + Unpin),
+        limit: usize,
+        reserve: impl FnOnce(usize) -> F,
+    ) -> io::Result<Option<Self>> {
         let buffered = from.fill_buf().await?;
         if buffered.is_empty() {
             return Ok(None);
@@ -186,6 +195,7 @@ impl Run {
         else {
             return Err(breach("unknown or oversized frame"));
         };
+        let _reserved = if len > READ_BUFFER { Some(reserve(len).await) } else { None };
         // It grows with what arrives, and not with what is announced.
         let mut frame = Vec::with_capacity(HEADER + len.min(PIECE));
         frame.extend_from_slice(&header);

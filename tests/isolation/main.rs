@@ -40,6 +40,7 @@
 //! "x, at most y" are the median and the longest of gossip's delays. Most tests run in simulated time with a fixed
 //! seed. The figures are from the day on which each change was tried. `--nocapture` prints the present ones.
 
+mod admission;
 mod backlog;
 mod both;
 mod cluster;

@@ -17,7 +17,7 @@ use crate::cluster::{NEVER, Probe, ProbedCluster, ProbedNode, fill, keep_full, t
 const MIB: usize = 1 << 20;
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The smallest total: pools of 3.5 MiB for messages and 2.4 MiB for calls, and reserves of 16 MiB.
+/// The smallest total: a pool of about 15 MiB with a few peers, and reserves of 16 MiB.
 fn smallest(world: &ProbedCluster) -> ProbedNode {
     world.silent(|config| config.total_memory(256 << 20))
 }
@@ -62,7 +62,7 @@ async fn stalled_peers_share_one_bound_and_starve_nobody() {
         targets(peer).iter().for_each(|target| peer.tell(tell(target, &vec![0; MIB])).unwrap());
     }
     sleep(5 * SECOND).await;
-    assert!((16..=19).contains(&(held.load(Relaxed) / MIB)), "{held:?} of 40 MiB");
+    assert!((20..=25).contains(&(held.load(Relaxed) / MIB)), "{held:?} of 40 MiB");
     for size in [100, 500_000] {
         clients[0].1.tell(tell("/healthy", &vec![0; size])).unwrap();
         timeout(SECOND, clients[0].1.flush()).await.unwrap().unwrap();
@@ -133,12 +133,12 @@ async fn a_flood_of_calls_is_shed_and_a_quiet_peer_is_served() {
     // The second round shows that cancelled calls have returned their memory.
     for _ in 0..2 {
         let call = |n: usize| clients[1 + n % 10].1.call_bytes("stall", [0; 32 * 1024]);
-        let mut calls: JoinSet<_> = (0..100).map(call).collect();
+        let mut calls: JoinSet<_> = (0..400).map(call).collect();
         sleep(SECOND).await;
         while let Some(result) = calls.try_join_next() {
             assert!(matches!(result.unwrap(), Err(CallError::TooMany)));
         }
-        assert!((40..50).contains(&calls.len()), "{} were admitted", calls.len());
+        assert!((180..210).contains(&calls.len()), "{} were admitted", calls.len());
         clients[0].1.call::<()>("ping", &()).await.unwrap();
         drop(calls);
         sleep(SECOND).await;
@@ -156,13 +156,17 @@ async fn unsent_responses_pause_their_handlers() {
         async { Ok::<_, String>(vec![0; 6 * MIB]) }
     };
     node.transport.on_call_bytes("get", respond).unwrap();
-    let clients = clients(&world, &node, 5).await;
+    let clients = clients(&world, &node, 7).await;
     let slow = Pipe { rate: Some(100_000.0), ..Pipe::default() };
     let pipes: Vec<_> =
         clients.iter().map(|(client, _)| world.join(&node, client, &slow)[0]).collect();
     let calls: JoinSet<_> = clients.iter().map(|(_, peer)| peer.call_bytes("get", [])).collect();
     sleep(SECOND).await;
-    assert_eq!(responses.load(Relaxed), 3, "two in the reserve, and one that waits");
+    assert_eq!(
+        responses.load(Relaxed),
+        4,
+        "one in the pool, two in the reserve, and one that waits"
+    );
     for pipe in pipes {
         world.simulation.network().change(pipe, |pipe| pipe.rate = None);
     }
@@ -175,15 +179,15 @@ async fn a_flood_of_byte_streams_is_shed() {
     let node = smallest(&world);
     let stall = |stream: ByteStream| async move { stream.closed().await };
     node.transport.on_stream("stall", stall).unwrap();
-    let (clients, mut admitted) = (clients(&world, &node, 4).await, Vec::new());
-    for n in 0..64 {
-        let mut stream = clients[n % 4].1.open_stream("stall").await.unwrap();
+    let (clients, mut admitted) = (clients(&world, &node, 10).await, Vec::new());
+    for n in 0..400 {
+        let mut stream = clients[n % 10].1.open_stream("stall").await.unwrap();
         match stream.shutdown().await {
             Ok(()) => admitted.push(stream),
             Err(error) => assert!(error.to_string().contains("too many"), "{error}"),
         }
     }
-    assert!((30..40).contains(&admitted.len()), "{}", admitted.len());
+    assert!((200..260).contains(&admitted.len()), "{}", admitted.len());
 }
 
 #[tokio::test(start_paused = true)]

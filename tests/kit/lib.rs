@@ -25,6 +25,8 @@ pub mod seeds;
 #[cfg(target_os = "linux")]
 pub mod site;
 #[cfg(feature = "simulation")]
+pub mod star;
+#[cfg(feature = "simulation")]
 mod testbed;
 pub mod trickle;
 mod until;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use cluster_quic::{Address, AddressError, Config, InProcessNetwork, Naming, Settings};
+use cluster_quic::{Address, AddressError, Config, InProcessNetwork, Naming, Runtime, Settings};
 use serde_json::json;
 
 use crate::node::Node;
@@ -19,6 +19,7 @@ fn a_file_and_the_environment_give_the_builder_s_configuration() {
         .retention(Duration::from_secs(90))
         .lane_budget(4 << 20)
         .tell_lanes(4)
+        .runtime(Runtime::Isolated)
         .idle_release(None)
         .naming(Naming::Shared("x.test".into()))
         .allow(["a.test", "b.test"]);
@@ -30,7 +31,7 @@ fn a_file_and_the_environment_give_the_builder_s_configuration() {
     ] {
         let settings = read(json!({
             "system": "shop", "bind": ":4500", "advertise_host": "a.test\n", "retention": "1m30s", "lane_budget": budget,
-            "tell_lanes": lanes, "idle_release": "never", "naming": "shared:x.test", "allow": allow,
+            "tell_lanes": lanes, "idle_release": "never", "naming": "shared:x.test", "allow": allow, "runtime": "isolated",
             "identity": { "cert": "a.pem", "key": "a-key.pem", "ca": "ca.pem" },
         }));
         let settings = settings.unwrap();
@@ -44,6 +45,8 @@ fn a_bad_setting_is_named() {
     for (value, words) in [
         (json!({ "retension": "1s" }), "unknown field `retension`"),
         (json!({ "identity": { "crt": "a.pem" } }), "unknown field `crt`"),
+        (json!({ "runtime": "isolated", "threads": 2 }), "set only one"),
+        (json!({ "runtime": "dedicated" }), "current or isolated"),
         (json!({ "retention": "soon" }), "`retention`"),
         (json!({ "retention": "30M" }), "`M` stands for months"),
         (json!({ "idle_release": "30M" }), "`M` stands for months"),

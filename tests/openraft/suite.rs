@@ -3,6 +3,7 @@
 mod batch;
 mod cluster;
 mod errors;
+mod isolated;
 mod linear;
 mod lives;
 mod mixed;

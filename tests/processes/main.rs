@@ -5,6 +5,7 @@
 mod crowd;
 mod drain;
 mod flood;
+mod heap;
 mod killed;
 mod leaks;
 mod ledger;

@@ -114,6 +114,7 @@ fn tasks_are_spawned_where_a_peer_is_driven() {
         "connection/link_tasks",
         "messaging/rpc/stream/server.rs",
         "peer/watchdog.rs",
+        "node_state/dispatch.rs",
         "messaging/tell/read.rs",
         "util/tasks.rs",
         "transport",

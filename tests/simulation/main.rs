@@ -42,6 +42,7 @@ mod requests;
 mod rows;
 mod runner;
 mod schedule;
+mod shedding;
 mod sink;
 mod status;
 #[cfg(feature = "full")]

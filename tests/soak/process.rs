@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_quic::{Address, ClusterTransport, Config, DevCa, Tcp};
+use cluster_quic::{Address, ClusterTransport, Config, DevCa, Runtime, Tcp};
 use kit::site::{DOMAIN, SEED_NAME};
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc;
@@ -23,6 +23,8 @@ pub(crate) const SETUP: &str = "SOAK_SETUP";
 pub(crate) const UP: &str = "member is up";
 
 const PORT: u16 = 4400;
+/// The member whose transport has a thread of its own.
+const ISOLATED: usize = 3;
 
 #[derive(Serialize, Deserialize)]
 pub(crate) struct Setup {
@@ -51,6 +53,8 @@ async fn member() {
     let host = |member: usize| format!("n{member}.{DOMAIN}");
     let config = config(life).bind(([0, 0, 0, 0], PORT).into()).advertise_host(host(life.member));
     let config = config.tcp(if WITH_TCP.contains(&life.member) { Tcp::Fallback } else { Tcp::Off });
+    let config =
+        config.runtime(if life.member == ISOLATED { Runtime::Isolated } else { Runtime::Current });
     let node = ClusterTransport::bind(config.build().unwrap(), &identity()).unwrap();
     let addresses = std::array::from_fn(|n| Address::new("soak", host(n), PORT).unwrap());
     let seeds = [format!("{SEED_NAME}:{PORT}")];

@@ -15,6 +15,7 @@ use super::Names;
 use super::rejection::Rejection;
 use crate::adapters::raft::snapshot::{Latest, TransferError, read_data, read_head, respond};
 use crate::error::HandlerExists;
+use crate::messaging::rpc::call::handler::CallHandler;
 use crate::messaging::rpc::stream::ByteStream;
 use crate::transport::ClusterTransport;
 
@@ -63,10 +64,11 @@ where
     macro_rules! forward {
         ($name:ident, $method:ident $(, $convert:expr)?) => {{
             let raft = raft.clone();
-            transport.on_fallible_call(&names.$name, move |_from, request| {
+            let handler = CallHandler::from_fallible(move |_from, request| {
                 let raft = raft.clone();
                 async move { raft.$method(request).await$(.map($convert))? }
-            })
+            });
+            crate::adapters::raft::serve(transport, &names.$name, handler)
         }};
     }
     forward!(append, append_entries, |result| result.map_err(Rejection::new))?;

@@ -2,12 +2,8 @@
 
 use std::sync::Arc;
 
-use tokio::task::JoinSet;
-use tracing::Instrument;
-
 use super::Shared;
 use crate::backend::BackendLink;
-use crate::config::Runtime;
 use crate::error::CallError;
 use crate::messaging::handlers::Handlers;
 use crate::messaging::rpc::call::batch;
@@ -38,7 +34,6 @@ pub(super) async fn serve<L: BackendLink>(
     // A later version may open other kinds of streams. Dropping the stream refuses it.
     let (Some(kind), Some(len)) = (Kind::from_byte(kind), announced(prefix)) else { return };
     match kind {
-        // These stay on the node's runtime, so that no response waits for the application's.
         Kind::Batch | Kind::Moved => {
             let mut fields = [0; OPENING];
             if len != 1 + OPENING || read_exact(&mut arriving, &mut fields[..]).await.is_err() {
@@ -52,34 +47,19 @@ pub(super) async fn serve<L: BackendLink>(
                 batch::client::on_moved(&shared.peer, id, number, arriving);
             }
         }
-        _ if node.config.runtime == Runtime::Isolated => {
-            let (shared, mut task) = (Arc::clone(shared), JoinSet::new());
-            let serving = async move { serve_request(&shared, kind, len - 1, out, arriving).await };
-            task.spawn_on(Box::pin(serving.in_current_span()), &node.application);
-            task.join_next().await;
+        Kind::Call(tier) | Kind::ExpectsContinue(tier) => {
+            let expects_continue = kind != Kind::Call(tier);
+            Server { callee: shared, tier }.serve(out, arriving, len - 1, expects_continue).await;
         }
-        _ => serve_request(shared, kind, len - 1, out, arriving).await,
-    }
-}
-
-/// Serves a call or a byte stream, whose first message has `len` more bytes.
-async fn serve_request<L: BackendLink>(
-    shared: &Arc<Shared<L>>,
-    kind: Kind,
-    len: usize,
-    out: L::SendHalf,
-    arriving: L::ReceiveHalf,
-) {
-    if let Kind::Call(tier) = kind {
-        Server { callee: shared, tier }.serve(out, arriving, len).await;
-    } else if let Kind::Bytes(tier) = kind {
         // Boxed, to keep the future of every call small.
-        Box::pin(async {
-            if let Some(stream) = Arrived::read(shared, out, arriving, len, tier).await {
-                serve_stream(Arc::clone(&shared.handlers), &shared.peer.node, stream).await;
-            }
-        })
-        .await;
+        Kind::Bytes(tier) => {
+            Box::pin(async {
+                if let Some(stream) = Arrived::read(shared, out, arriving, len - 1, tier).await {
+                    serve_stream(Arc::clone(&shared.handlers), node, stream).await;
+                }
+            })
+            .await;
+        }
     }
 }
 

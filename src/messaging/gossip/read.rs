@@ -74,9 +74,9 @@ pub(crate) async fn read<L: BackendLink>(
         _ = handlers.has_inbox.wait() => {}
         _ = handlers.has_topics.wait() => {}
     }
-    if let Some(memory) = &peer.memory {
+    if peer.memory.is_bounded() {
         // A peer has one gossip lane, so it needs no budget of its own.
-        intake.ask(LargeFrames::new(usize::MAX, 0).within(Some(memory), Class::Gossip));
+        intake.ask(LargeFrames::new(usize::MAX, 0).within(&peer.memory, Class::Gossip));
     }
     let (backlog, budget) = (Mutex::<Backlog>::default(), peer.node.config.gossip_budget);
     let backlog = || backlog.lock();

@@ -7,13 +7,16 @@
 //! * **Back-to-back calls** spend a third of their CPU time in the kernel. The rest is spread over quinn, tokio and this
 //!   library.
 
+mod admission;
 pub(crate) mod batch;
 mod client;
 mod exchange;
 pub(crate) mod handler;
 mod join;
+mod large;
 mod response;
 pub(crate) mod server;
+mod throttle;
 pub(crate) mod trace;
 
 use std::fmt;

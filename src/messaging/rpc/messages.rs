@@ -63,16 +63,21 @@ impl Drop for Lent {
     }
 }
 
-pub(crate) async fn write_message(
-    out: &mut (impl SendHalf + ?Sized),
-    mut held: Held,
-    node: &NodeState,
-) -> Result<(), BidiError> {
+/// The bytes to write.
+pub(crate) fn parts_of(mut held: Held, node: &NodeState) -> impl Iterator<Item = Bytes> + use<> {
     if let Some(shared) = held.message.shared_mut() {
         let (bytes, application) = (mem::take(shared), node.application.clone());
         *shared = Bytes::from_owner(Lent { bytes, application });
     }
-    for part in held.into_parts() {
+    held.into_parts()
+}
+
+pub(crate) async fn write_message(
+    out: &mut (impl SendHalf + ?Sized),
+    held: Held,
+    node: &NodeState,
+) -> Result<(), BidiError> {
+    for part in parts_of(held, node) {
         write_all(out, part).await?;
     }
     Ok(())
@@ -88,15 +93,21 @@ pub(crate) async fn receive(
     Ok(message)
 }
 
-/// Receives a request or response of `len` bytes, for which the caller has the `capacity`.
+/// Receives a request or response of `len` bytes, for which the caller has the `capacity`. It has read the first
+/// ones, `begun`, already.
 pub(crate) async fn receive_message(
     arriving: &mut (impl ReceiveHalf + ?Sized),
+    begun: &[u8],
     len: usize,
     capacity: Option<&Grant>,
     buffers: &Buffers,
 ) -> Result<Bytes, BidiError> {
     let is_backed = capacity.is_some_and(Grant::is_backed);
     let mut message = BytesMut::with_capacity(if is_backed { len } else { 0 });
+    if !begun.is_empty() {
+        buffers.make_room(&mut message, begun.len(), len);
+        message.extend_from_slice(begun);
+    }
     while message.len() < len {
         let arrived = message.len();
         buffers.make_room(&mut message, arrived + 1, len);

@@ -49,7 +49,7 @@ pub(crate) async fn read<L: BackendLink>(
         let text = format!("the {id} lane begins at {first}, but this node asked for {next}");
         return Err(AssociationError::Protocol(text));
     }
-    intake.ask(inbound.large().within(negotiated.peer.memory.as_ref(), Class::Tell));
+    intake.ask(inbound.large().within(&negotiated.peer.memory, Class::Tell));
     let (mut next, mut worked) = (first, Duration::ZERO);
     let mut former = inbound.former_tells();
     loop {

@@ -4,7 +4,6 @@ use std::sync::Arc;
 
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-use crate::config::memory_plan::SMALL_MESSAGE;
 use crate::node_state::memory::{Class, Lease, PeerMemory};
 
 /// The capacity that all lanes from one peer share for large frames. A frame gets its capacity when it begins to
@@ -17,7 +16,7 @@ pub(crate) struct LargeFrames {
     all: u32,
     /// Frames up to this length are not large. They need no capacity here.
     above: usize,
-    /// Under `total_memory`, frames need the node's memory too.
+    /// Frames may need the node's memory too.
     shared: Option<(Arc<PeerMemory>, Class)>,
 }
 
@@ -25,13 +24,14 @@ pub(crate) struct LargeFrames {
 #[derive(Debug)]
 pub(crate) struct Grant {
     _peer: Option<OwnedSemaphorePermit>,
-    node: Option<Box<Lease>>,
+    _node: Option<Box<Lease>>,
+    is_backed: bool,
 }
 
 impl Grant {
-    /// Whether the node has set memory aside, so that the frame's buffer may be allocated at once.
+    /// Whether `total_memory` has room for the frame, so that the frame's buffer may be allocated at once.
     pub(crate) fn is_backed(&self) -> bool {
-        self.node.is_some()
+        self.is_backed
     }
 }
 
@@ -45,28 +45,34 @@ impl LargeFrames {
         Self { capacity: Arc::new(Semaphore::new(all as usize)), all, above, shared: None }
     }
 
-    /// Also draws on the node's memory, if that is bounded.
-    pub(crate) fn within(self, memory: Option<&Arc<PeerMemory>>, class: Class) -> Self {
-        Self { shared: memory.map(|memory| (Arc::clone(memory), class)), ..self }
+    /// Also draws on the node's memory.
+    pub(crate) fn within(self, memory: &Arc<PeerMemory>, class: Class) -> Self {
+        Self { shared: Some((Arc::clone(memory), class)), ..self }
     }
 
-    pub(crate) fn memory(&self) -> Option<&PeerMemory> {
-        self.shared.as_ref().map(|(memory, _)| &**memory)
+    /// The node's memory, if it has a `total_memory`.
+    pub(crate) fn bounded_memory(&self) -> Option<&PeerMemory> {
+        self.shared.as_ref().map(|(memory, _)| &**memory).filter(|memory| memory.is_bounded())
+    }
+
+    pub(crate) fn is_node_busy(&self) -> bool {
+        self.shared.as_ref().is_some_and(|(memory, _)| memory.is_node_busy())
     }
 
     /// Waits for capacity for a frame of `len` bytes. Calls are served in order. Returns `None` if the frame is not
     /// large. Cancel-safe.
     pub(crate) async fn grant(&self, len: usize) -> Option<Grant> {
-        let shared = self.shared.as_ref().filter(|_| len > SMALL_MESSAGE);
-        if len <= self.above && shared.is_none() {
+        let shared = self.shared.as_ref().filter(|(memory, class)| memory.covers(*class, len));
+        let is_backed = shared.is_some_and(|(memory, _)| memory.is_bounded());
+        if len <= self.above && !is_backed {
             return None;
         }
         // Boxed, to keep the futures of small messages small.
         Box::pin(async move {
             // The peer's first, so that a frame which waits for it takes nothing from other peers.
-            let mut grant = Grant { _peer: self.of_peer(len).await, node: None };
+            let mut grant = Grant { _peer: self.of_peer(len).await, _node: None, is_backed };
             if let Some((memory, class)) = shared {
-                grant.node = Some(memory.lease(*class, len).await.into());
+                grant._node = Some(memory.lease(*class, len).await.into());
             }
             Some(grant)
         })

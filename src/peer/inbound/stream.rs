@@ -1,10 +1,13 @@
 //! Reads a received stream: its header, and then whole frames. Also reads the messages of the control lane.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::{Buf, Bytes, BytesMut};
+use futures_util::future::poll_immediate;
+use tokio::task::coop::unconstrained;
 
 use crate::backend::LaneReader;
 use crate::config::memory_plan::SMALL_MESSAGE;
@@ -34,6 +37,7 @@ pub(crate) struct Intake<R> {
     buffers: Option<Arc<Buffers>>,
     /// The capacity of the large frame that is arriving.
     granted: Option<Grant>,
+    had_large_frame: bool,
     /// The memory of the latest read, until its incomplete frame has a grant.
     batch: Option<Arc<Charge>>,
     /// Counts how often something has arrived, also of a frame that is not complete yet.
@@ -54,6 +58,7 @@ impl<R: LaneReader> Intake<R> {
             large: None,
             buffers: None,
             granted: None,
+            had_large_frame: false,
             batch: None,
             arrivals: Arc::default(),
         }
@@ -71,7 +76,7 @@ impl<R: LaneReader> Intake<R> {
 
     /// Makes large frames get their capacity from `large` from now on.
     pub(crate) fn ask(&mut self, large: LargeFrames) {
-        self.decoder.frugal = large.memory().is_some();
+        self.decoder.frugal = large.bounded_memory().is_some();
         self.large = Some(large);
     }
 
@@ -88,7 +93,21 @@ impl<R: LaneReader> Intake<R> {
         let claimed = self.decoder.claimed();
         let claimed = claimed.map_err(|e| AssociationError::Protocol(e.to_string()))?;
         if let Some(len) = claimed {
-            self.granted = large.grant(len).await;
+            let mut granting = pin!(large.grant(len));
+            let at_once = poll_immediate(unconstrained(granting.as_mut())).await;
+            if len > CHUNK {
+                // On a busy node, the first large frame does not show yet whether the lane will have to wait.
+                let is_first = !std::mem::replace(&mut self.had_large_frame, true);
+                self.reader.set_starved(at_once.is_none() || is_first && large.is_node_busy());
+            }
+            self.granted = match at_once {
+                Some(granted) => granted,
+                None => {
+                    // Hundreds of lanes may wait, so this one keeps only what has arrived.
+                    self.decoder.reserve(self.decoder.pending());
+                    granting.await
+                }
+            };
             if self.granted.as_ref().is_some_and(Grant::is_backed) {
                 self.decoder.reserve(len);
             }
@@ -99,7 +118,7 @@ impl<R: LaneReader> Intake<R> {
     /// Under `total_memory` reads are short. Extends a full one, if the node has memory to spare.
     fn extend_read(&mut self) {
         let len = |chunks: &[Bytes]| chunks.iter().map(Bytes::len).sum::<usize>();
-        if let Some(memory) = self.large.as_ref().and_then(LargeFrames::memory)
+        if let Some(memory) = self.large.as_ref().and_then(LargeFrames::bounded_memory)
             && len(&self.chunks) == SMALL_MESSAGE
             && let Some(mut batch) = memory.batch(BATCH)
         {

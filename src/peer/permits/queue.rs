@@ -4,6 +4,13 @@
 //! left than such calls take. If that also happens to calls that joined later, the queue stands and is no burst. Then the newest
 //! call goes first, and those that it keeps overtaking are shed early (adaptive LIFO).
 //!
+//! The calls of a fan-out succeed only together. So among those, an overloaded queue takes the best [`Priority`] instead of the newest,
+//! and all their callees shed the same ones (DAGOR, SoCC 2018).
+//!
+//! Calls of one name may differ much, and their time limits show that. So each range of time limits has an [estimate](Estimates) and
+//! an order of its own, and among the ranges the earliest deadline goes first. A call is not shed early because far less patient ones
+//! are late.
+//!
 //! Callers that wait for each response, such as a pool of workers, come back at once when they are shed, and look like an overload.
 //! So the shedding pauses now and then. If the queue does not grow meanwhile, it is served in order again.
 //!
@@ -16,10 +23,14 @@
 //!
 //! Time is an argument.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::iter::successors;
 use std::time::Duration;
 
 use tokio::time::Instant;
+
+use super::estimates::{Estimate, Estimates, range_of};
+use crate::wire::call::Priority;
 
 /// An overloaded queue keeps a call for at least so long.
 const MIN_PATIENCE: Duration = Duration::from_millis(100);
@@ -32,6 +43,9 @@ const MAX_MARGIN: Duration = Duration::from_millis(50);
 
 /// The shedding pauses after so many times the patience. The pause lasts until so many calls were served, too.
 const ROUNDS: u32 = 16;
+
+/// Among calls with a priority it pauses at most so often, because their callees disagree around a pause.
+const RANKED_SHEDDING: Duration = Duration::from_secs(5);
 
 /// The least share of calls that miss their deadline in an overloaded queue, as its reciprocal. Callers cancel for many reasons, so
 /// it takes more of those.
@@ -47,14 +61,30 @@ pub(super) struct Wait {
     pub(super) since: Instant,
     /// A request without one is never shed.
     pub(super) deadline: Option<Instant>,
+    pub(super) priority: Option<Priority>,
+}
+
+impl Wait {
+    /// The time that the call had when it began to wait.
+    pub(super) fn budget(self) -> Duration {
+        self.deadline.map_or(Duration::MAX, |deadline| deadline - self.since)
+    }
+
+    /// The least time for which an overloaded queue keeps the call, and observes itself. Callees that decide over a longer time agree better.
+    fn horizon(self) -> Duration {
+        self.priority.map_or(Duration::ZERO, |_| self.budget() / 2)
+    }
 }
 
 /// The calls of one name. Waiters are known by their ticket, a number that counts up.
 pub(super) struct Queue<W> {
     pub(super) in_flight: u32,
     waiting: BTreeMap<u64, (Wait, W)>,
+    /// All waiters by the range of their time limit, and those that have a priority by that.
+    by_range: BTreeSet<(u32, u64)>,
+    ranked: BTreeSet<(Priority, u64)>,
     next_ticket: u64,
-    service_time: Option<Estimate>,
+    estimates: Estimates,
     /// The call that tests the estimate, while the others wait. By the estimate none of them fits.
     probe: Option<u64>,
     load: Load,
@@ -73,6 +103,8 @@ enum Load {
         last_served: Instant,
         phase: Phase,
         since: Instant,
+        /// The longest budget of a call that has missed its deadline.
+        missed_budget: Duration,
     },
 }
 
@@ -82,33 +114,40 @@ enum Phase {
     /// The calls that were shed last may still come back.
     Settling,
     Measuring {
-        length: usize,
+        arrived: u32,
         served: u32,
     },
 }
 
-/// A moving average and mean deviation, as of round-trip times in RFC 6298.
-struct Estimate {
-    mean: Duration,
-    deviation: Duration,
-    least: Duration,
-}
-
 impl<W> Default for Queue<W> {
     fn default() -> Self {
-        let (waiting, load) = (BTreeMap::new(), Load::Normal);
-        Self { in_flight: 0, waiting, next_ticket: 0, service_time: None, probe: None, load }
+        let (in_flight, waiting, by_range, ranked, next_ticket, estimates, probe) =
+            Default::default();
+        Self {
+            in_flight,
+            waiting,
+            by_range,
+            ranked,
+            next_ticket,
+            estimates,
+            probe,
+            load: Load::Normal,
+        }
     }
 }
 
 impl<W> Queue<W> {
     /// Since when the queue wants a permit.
     pub(super) fn ready_since(&self) -> Option<Instant> {
-        self.oldest().filter(|_| self.probe.is_none())
+        self.oldest().filter(|_| self.probe.is_none()).map(|wait| wait.since)
     }
 
-    fn oldest(&self) -> Option<Instant> {
-        self.waiting.first_key_value().map(|(_, (wait, _))| wait.since)
+    fn oldest(&self) -> Option<Wait> {
+        self.waiting.first_key_value().map(|(_, (wait, _))| *wait)
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.waiting.len()
     }
 
     pub(super) fn is_idle(&self) -> bool {
@@ -128,7 +167,12 @@ impl<W> Queue<W> {
         if self.waiting.is_empty() && has_recovered {
             self.load = Load::Normal;
         }
+        if let Load::Overloaded { phase: Phase::Measuring { arrived, .. }, .. } = &mut self.load {
+            *arrived += 1;
+        }
         self.waiting.insert(ticket, (wait, waiter));
+        self.by_range.insert((range_of(wait.budget()), ticket));
+        self.ranked.extend(wait.priority.map(|priority| (priority, ticket)));
         (self.next_ticket, self.probe) = (ticket + 1, None);
         self.shed_overtaken(wait.since, shed);
     }
@@ -138,22 +182,45 @@ impl<W> Queue<W> {
         self.in_flight -= 1;
         self.probe.take_if(|probe| Some(*probe) == ticket);
         if self.is_idle() && !self.is_overloaded() {
-            self.service_time = None;
+            self.estimates.clear();
         }
     }
 
-    pub(super) fn remove(&mut self, ticket: u64) -> Option<W> {
-        self.waiting.remove(&ticket).map(|(_, waiter)| waiter)
+    /// The waiter has stopped waiting by itself.
+    pub(super) fn leave(&mut self, ticket: u64, now: Instant) -> Option<W> {
+        let (wait, waiter) = self.remove(ticket)?;
+        if self.is_overloaded() && wait.deadline.is_some_and(|deadline| now >= deadline) {
+            self.on_miss(Miss::Shed, ticket, wait, now);
+        }
+        Some(waiter)
+    }
+
+    fn remove(&mut self, ticket: u64) -> Option<(Wait, W)> {
+        let (wait, waiter) = self.waiting.remove(&ticket)?;
+        self.by_range.remove(&(range_of(wait.budget()), ticket));
+        if let Some(priority) = wait.priority {
+            self.ranked.remove(&(priority, ticket));
+        }
+        Some((wait, waiter))
+    }
+
+    fn next_in_line(&self) -> Option<u64> {
+        if !self.is_overloaded() {
+            let next_range =
+                |(range, _): &&(u32, u64)| self.by_range.range((range + 1, 0)..).next();
+            let heads = successors(self.by_range.first(), next_range).map(|(_, ticket)| *ticket);
+            return heads.min_by_key(|ticket| self.waiting[ticket].0.deadline);
+        }
+        let (newest, (wait, _)) = self.waiting.last_key_value()?;
+        Some(wait.priority.and(self.ranked.first()).map_or(*newest, |(_, best)| *best))
     }
 
     /// Returns the waiter that gets a free permit, with its ticket.
-    pub(super) fn pop(&mut self, now: Instant, shed: &mut Vec<W>) -> Option<(u64, W)> {
+    pub(super) fn pop(&mut self, now: Instant, shed: &mut Vec<W>) -> Option<(u64, Wait, W)> {
         self.shed_overtaken(now, shed);
         loop {
-            let (ticket, (wait, waiter)) = match self.load {
-                Load::Overloaded { .. } => self.waiting.pop_last()?,
-                _ => self.waiting.pop_first()?,
-            };
+            let ticket = self.next_in_line()?;
+            let (wait, waiter) = self.remove(ticket)?;
             // Shedding helps only if a later call fits. Otherwise one call tries, because calls differ.
             let fits = self.fits(wait, now);
             if fits || (!self.newest_fits(now) && self.may_fit(wait, now)) {
@@ -168,10 +235,10 @@ impl<W> Queue<W> {
                         }
                     }
                 }
-                return Some((ticket, waiter));
+                return Some((ticket, wait, waiter));
             }
             shed.push(waiter);
-            self.on_miss(Miss::Shed, ticket, now);
+            self.on_miss(Miss::Shed, ticket, wait, now);
         }
     }
 
@@ -180,78 +247,94 @@ impl<W> Queue<W> {
     }
 
     /// Whether a call has much of its time left, or enough for a quick call.
-    fn may_fit(&self, Wait { since, deadline }: Wait, now: Instant) -> bool {
-        let quick = self.service_time.as_ref().map_or(Duration::ZERO, |time| 2 * time.least);
-        deadline.is_none_or(|deadline| {
-            deadline - now >= (quick + MAX_MARGIN).min((deadline - since) / 4)
-        })
+    fn may_fit(&self, wait: Wait, now: Instant) -> bool {
+        let quick = self.estimate(wait).map_or(Duration::ZERO, |time| 2 * time.least);
+        wait.deadline
+            .is_none_or(|deadline| deadline - now >= (quick + MAX_MARGIN).min(wait.budget() / 4))
     }
 
     /// Whether a call that starts now can finish by its deadline. One that has hardly waited may always try, which also corrects
     /// an estimate that is too high.
-    pub(super) fn fits(&self, Wait { since, deadline }: Wait, now: Instant) -> bool {
-        deadline.is_none_or(|deadline| {
-            let budget = deadline - since;
-            let needed = self.needed() + (budget / 16).min(MAX_MARGIN);
-            deadline - now >= needed.min(budget - budget / 8)
+    pub(super) fn fits(&self, wait: Wait, now: Instant) -> bool {
+        wait.deadline.is_none_or(|deadline| {
+            let (budget, needed) = (wait.budget(), self.needed(wait));
+            let margin = (budget / 16).min(MAX_MARGIN).min(needed);
+            deadline - now >= (needed + margin).min(budget - budget / 8)
         })
     }
 
     /// `ticket` is `None` if the call has not waited.
-    pub(super) fn on_success(&mut self, ticket: Option<u64>, took: Duration, now: Instant) {
-        let first = || Estimate { mean: took, deviation: Duration::ZERO, least: took };
-        let Estimate { mean, deviation, least } = self.service_time.get_or_insert_with(first);
+    pub(super) fn on_success(
+        &mut self,
+        ticket: Option<u64>,
+        budget: Duration,
+        took: Duration,
+        now: Instant,
+    ) {
+        let estimate = self.estimates.get_or_insert(budget, took);
         if self.probe.is_some() && self.probe == ticket {
-            (*mean, *deviation) = (took, Duration::ZERO);
+            estimate.restart(took);
         }
-        *deviation = (*deviation * 3 + mean.abs_diff(took)) / 4;
-        (*mean, *least) = ((*mean * 7 + took) / 8, took.min(*least));
+        estimate.add(took);
         if self.probe.is_some() && self.newest_fits(now) {
             self.probe = None;
         }
     }
 
     /// A call that has waited got no response.
-    pub(super) fn on_miss(&mut self, miss: Miss, ticket: u64, now: Instant) {
+    pub(super) fn on_miss(&mut self, miss: Miss, ticket: u64, wait: Wait, now: Instant) {
         let weight = miss as u64;
         self.load = match self.load {
-            Load::Overloaded { .. } => return,
+            Load::Overloaded { last_served, phase, since, missed_budget } => {
+                let missed_budget = missed_budget.max(wait.budget());
+                Load::Overloaded { last_served, phase, since, missed_budget }
+            }
             Load::Suspect { first_later, served, missed } if ticket < first_later => {
                 Load::Suspect { first_later, served, missed: missed + weight }
             }
             // One miss alone proves nothing.
             Load::Suspect { served, missed, .. } if missed > served.max(Miss::Shed as u64) => {
-                Load::Overloaded { last_served: now, phase: Phase::Shedding, since: now }
+                let (phase, missed_budget) = (Phase::Shedding, wait.budget());
+                Load::Overloaded { last_served: now, phase, since: now, missed_budget }
             }
             _ => Load::Suspect { first_later: self.next_ticket, served: 0, missed: weight },
         };
     }
 
-    /// How long nearly all calls take. Once calls miss their deadline, a permit is better spent on one with time to spare.
-    fn needed(&self) -> Duration {
-        let most = self
-            .service_time
-            .as_ref()
-            .map_or(Duration::ZERO, |time| time.mean + 2 * time.deviation);
+    /// Once calls miss their deadline, an estimate of other calls is better than none.
+    fn estimate(&self, wait: Wait) -> Option<&Estimate> {
+        match self.load {
+            Load::Normal => self.estimates.get(wait.budget()),
+            _ => self.estimates.nearest(wait.budget()),
+        }
+    }
+
+    /// How long nearly all such calls take. Once calls miss their deadline, a permit is better spent on one with time to spare.
+    fn needed(&self, wait: Wait) -> Duration {
+        let most = self.estimate(wait).map_or(Duration::ZERO, Estimate::most);
         if matches!(self.load, Load::Normal) { most } else { most + most / 8 }
     }
 
     /// In this time each permit comes free once. A call that has got none of them will not get one later.
     fn patience(&self) -> Duration {
-        self.needed().max(MIN_PATIENCE)
+        let longest = self.estimates.longest();
+        (longest + longest / 8).max(MIN_PATIENCE)
     }
 
     fn advance_phase(&mut self, now: Instant) {
-        let (patience, waiting) = (self.patience(), self.waiting.len());
+        let Some(oldest) = self.oldest().filter(|_| self.is_overloaded()) else { return };
+        let patience = self.patience();
+        let shedding =
+            (ROUNDS * patience).max(oldest.priority.map_or(Duration::ZERO, |_| RANKED_SHEDDING));
         let Load::Overloaded { phase, since, .. } = &mut self.load else { return };
         let lasted = now - *since;
         *phase = match *phase {
-            Phase::Shedding if lasted >= ROUNDS * patience => Phase::Settling,
-            Phase::Settling if lasted >= patience => {
-                Phase::Measuring { length: waiting, served: 0 }
-            }
-            Phase::Measuring { length, served: ROUNDS.. } if lasted >= patience => {
-                if waiting <= length + 1 {
+            Phase::Shedding if lasted >= shedding => Phase::Settling,
+            Phase::Settling if lasted >= patience => Phase::Measuring { arrived: 0, served: 0 },
+            Phase::Measuring { arrived, served: served @ ROUNDS.. }
+                if lasted >= patience.max(oldest.horizon()) =>
+            {
+                if arrived <= served + 1 {
                     self.load = Load::Normal;
                     return;
                 }
@@ -264,11 +347,13 @@ impl<W> Queue<W> {
 
     fn shed_overtaken(&mut self, now: Instant, shed: &mut Vec<W>) {
         self.advance_phase(now);
-        while matches!(self.load, Load::Overloaded { phase: Phase::Shedding, .. })
+        while let Load::Overloaded { phase: Phase::Shedding, missed_budget, .. } = self.load
             && self.waiting.len() > MIN_LENGTH
-            && self.oldest().is_some_and(|since| since + self.patience() <= now)
+            && let Some((&ticket, &(oldest, _))) = self.waiting.first_key_value()
+            && oldest.budget() / 2 <= missed_budget
+            && now - oldest.since >= self.patience().max(oldest.horizon())
         {
-            shed.extend(self.waiting.pop_first().map(|(_, (_, waiter))| waiter));
+            shed.extend(self.remove(ticket).map(|(_, waiter)| waiter));
         }
     }
 }

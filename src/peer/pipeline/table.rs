@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry::{Occupied, Vacant};
 use std::sync::Arc;
 
 use crate::error::{HandlerExists, HandlerId};
-use crate::peer::permits::Pool;
+use crate::peer::permits::{Pool, Sizes};
 use crate::util::sync::RwLock;
 
 /// The kind of an [`Intercepted`](crate::Intercepted) request.
@@ -57,15 +57,32 @@ pub(crate) struct Entry<H> {
     pub(crate) registration: Registration,
     /// Whether dropping the handler's future stops the handler.
     pub(crate) cancellable: bool,
-    /// Limits how many of its requests run at a time.
-    pub(crate) permits: Option<Pool>,
+    /// Whether the handler of a call only forwards it, and so need not wait for the application's runtime.
+    pub(crate) runs_on_transport: bool,
+    pub(crate) limit: Option<MethodLimit>,
     pub(crate) handler: H,
+}
+
+/// A method's `max_concurrency`, for all peers together.
+pub(crate) struct MethodLimit {
+    pub(crate) running: Pool,
+    /// Beside a backlog, a large request is read only with one of these. There are twice as many, so that the next requests arrive
+    /// while the handlers run.
+    pub(crate) reading: Pool,
+}
+
+impl MethodLimit {
+    pub(crate) fn new(limit: u32) -> Self {
+        let [running, reading] =
+            [limit, limit.saturating_mul(2)].map(Sizes::exactly).map(Pool::new);
+        Self { running, reading }
+    }
 }
 
 impl<H> Entry<H> {
     pub(crate) fn new(kind: RequestKind, name: Option<&str>, handler: H) -> Self {
         let registration = Registration { kind, name: name.map(Arc::from) };
-        Self { registration, cancellable: true, permits: None, handler }
+        Self { registration, cancellable: true, runs_on_transport: false, limit: None, handler }
     }
 }
 

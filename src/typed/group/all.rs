@@ -39,7 +39,8 @@ impl Group {
         declaration: D,
         request: &'a D::Request,
     ) -> GroupCall<'a, Gathered<D>> {
-        GroupCall::new(self, declaration.describe().0, async move |terms| {
+        GroupCall::new(self, declaration.describe().0, async move |mut terms| {
+            terms.prioritize();
             let responses = Responses::start(&terms, &(terms.group.view)(), declaration, request);
             let needed = responses.pending.len().max(1);
             responses.gather(&terms, needed, |_| false).await
@@ -63,7 +64,8 @@ impl Group {
         declaration: D,
         request: &'a D::Request,
     ) -> GroupCall<'a, Gathered<D>> {
-        GroupCall::new(self, declaration.describe().0, async move |terms| {
+        GroupCall::new(self, declaration.describe().0, async move |mut terms| {
+            terms.prioritize();
             let members = (terms.group.view)();
             if members.len() < needed.max(1) {
                 let (responses, missing, pending) = Default::default();
@@ -87,7 +89,8 @@ impl Group {
         declaration: D,
         request: &'a D::Request,
     ) -> GroupCall<'a, Opened<D>> {
-        GroupCall::new(self, declaration.describe().0, async move |terms| {
+        GroupCall::new(self, declaration.describe().0, async move |mut terms| {
+            terms.prioritize();
             match &*(terms.group.view)() {
                 [] => Err(terms.error(CallError::NoMembers, None)),
                 members => Ok(Responses::start(&terms, members, declaration, request)),

@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use rand_xoshiro::rand_core::Rng;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -21,6 +22,7 @@ use crate::typed::{
 use crate::util::tasks::{BoxFuture, after, poll_budget, use_budget};
 use crate::wire::address::Address;
 use crate::wire::bidi::Tier;
+use crate::wire::call::Priority;
 
 /// A request to a [`Group`]. Dropping it cancels the request at all members. Unlike a call to one address, it borrows its request,
 /// and makes progress only while you poll it. So a handler that makes several should join them rather than spawn them, which also
@@ -112,6 +114,12 @@ pub struct Terms {
 }
 
 impl Terms {
+    /// Gives all calls one priority, so that overloaded members agree on whether to serve them. Nested calls keep their caller's.
+    pub(super) fn prioritize(&mut self) {
+        let Group { transport, node, .. } = &mut self.group;
+        transport.context.priority.get_or_insert_with(|| Priority(node.random().next_u64() as u16));
+    }
+
     /// The error of a call that has made no attempt.
     pub(super) fn error<E>(&self, error: CallError, member: Option<&Address>) -> MethodError<E> {
         MethodError::new(self.name, error, None, Some(&self.group.node), member)

@@ -153,7 +153,7 @@ impl FrameDecoder {
         Ok((run.frames > 0).then_some(run))
     }
 
-    /// Allocates for all `len` bytes of the incomplete frame.
+    /// Gives the incomplete frame a buffer of exactly `len` bytes.
     pub(crate) fn reserve(&mut self, len: usize) {
         // `BytesMut::reserve` may allocate up to twice as much.
         let begun = std::mem::replace(&mut self.gathered, BytesMut::with_capacity(len));

@@ -11,9 +11,9 @@ const MAX_EARLY: usize = 256;
 
 #[derive(Default)]
 pub(super) struct Grants {
-    /// The streams that are long enough to need a window, each with its extra window.
+    /// The streams that are being read, each with its extra window.
     streams: BTreeMap<u64, (Weak<Inbound>, u64)>,
-    /// Requests that have overtaken their streams.
+    /// Requests for streams that are not being read yet.
     early: BTreeMap<u64, u64>,
     extra: u64,
 }

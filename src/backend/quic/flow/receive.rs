@@ -69,6 +69,8 @@ struct State {
     consumed: u64,
     credited: u64,
     reader: Option<Waker>,
+    /// Whether the reader had to wait for the memory of its latest large message.
+    is_starved: bool,
     /// The window beyond the base. `None` until the stream is registered for requests.
     extra: Option<Reservation>,
 }
@@ -90,6 +92,10 @@ impl Receiver {
 
     pub(in crate::backend::quic) fn shared(&self) -> Arc<Inbound> {
         Arc::clone(&self.inbound)
+    }
+
+    pub(in crate::backend::quic) fn set_starved(&self, is_starved: bool) {
+        self.inbound.state.lock().is_starved = is_starved;
     }
 
     /// Waits for bytes, and passes up to `max` of them to `take`. Returns `false` at the end of the stream.
@@ -123,6 +129,7 @@ impl Receiver {
         if due && state.stream.is_some() {
             state.credited = state.consumed;
             inbound.flow.credit(inbound.id, state.consumed);
+            inbound.register(&mut state);
         }
         Poll::Ready(Ok(true))
     }
@@ -192,10 +199,11 @@ impl Inbound {
             + state.extra.as_ref().map_or(0, Reservation::bytes)
     }
 
-    /// Lets the peer's requests reach the stream, once it is long enough to make any.
+    /// Lets the peer's requests reach the stream. That waits for the first credit, so the window of an unread stream does not grow.
     fn register(self: &Arc<Self>, state: &mut State) {
-        let long = state.consumed + state.buffer.len() as u64 >= INITIAL_WINDOW / 4;
-        if long && state.extra.is_none() && self.flow.negotiated {
+        // A lane's first read may take most of a window before it finds that it has to wait. Bit 1 of an id marks lanes.
+        let is_read = self.id & 2 == 0 || state.consumed >= self.window(state);
+        if is_read && state.extra.is_none() && self.flow.negotiated {
             state.extra = Some(self.flow.budget.reservation());
             self.flow.submit(Job::Register(self.id, Arc::downgrade(self)));
         }
@@ -226,7 +234,7 @@ impl Inbound {
         } else {
             read_all(cx, stream, &mut state.buffer, window)
         };
-        let Poll::Ready(read) = read else { return self.register(state) };
+        let Poll::Ready(read) = read else { return };
         let end = match read {
             Ok(End::Finished) => Ok(()),
             Ok(End::Overrun) => {
@@ -265,7 +273,10 @@ impl Inbound {
             // The credit that was not due yet may be most of the smaller window.
             state.credited = state.consumed;
             self.flow.credit(self.id, state.consumed);
-        } else if unread <= INITIAL_WINDOW.max(window / 2) && state.stream.is_some() {
+        } else if unread <= INITIAL_WINDOW.max(window / 2)
+            && state.stream.is_some()
+            && !state.is_starved
+        {
             // Only for a reader that keeps up. For a slow one, a larger window would only hold a longer backlog.
             // The smallest window arrives in one burst, before any reader can run.
             extra.resize(wanted.min(MAX_EXTRA));

@@ -11,10 +11,10 @@ use tokio::time::Instant;
 use super::FailFast;
 use super::batch::client::Client;
 use super::exchange::Progress;
-use super::response::{explain, receive_response};
-use crate::backend::{BidiError, Traffic};
+use super::response::{explain, read_prefix, receive_after, receive_response};
+use crate::backend::{BidiError, ReceiveHalf, SendHalf, Traffic};
 use crate::error::{AssociationError, CallError, Limit};
-use crate::messaging::rpc::messages::write_message;
+use crate::messaging::rpc::messages::{parts_of, write_all};
 use crate::payload::context::CallContext;
 use crate::peer::PeerCore;
 use crate::peer::batches::{Reply, Terms, Ticket};
@@ -25,10 +25,11 @@ use crate::util::tasks::{after, until};
 use crate::wire::batch::MAX_MESSAGE;
 use crate::wire::bidi::{Kind, Tier};
 use crate::wire::call::{
-    MAX_CONCURRENCY, is_success, read_response, set_time_left, unpack_request, with_values,
+    CONTINUE, HEADER_BYTES, Priority, is_success, read_response, set_time_left, unpack_request,
+    with_context,
 };
 use crate::wire::control::Extensions;
-use crate::wire::frame::CHUNK;
+use crate::wire::frame::{CHUNK, PREFIX};
 use crate::wire::message::Message;
 
 /// Slower calls are not batched. `max_calls` holds them to a rate at which their streams cost little. And on an overloaded callee
@@ -52,6 +53,7 @@ struct Attempt {
     has_values: bool,
     tier: Tier,
     deadline: Instant,
+    priority: Option<Priority>,
     /// The error if the deadline passes now.
     on_timeout: CallError,
     /// The limit behind a `TooMany` now.
@@ -86,12 +88,24 @@ pub(super) async fn run(
     let mut request = request?;
     let (deadline, has_values) =
         (context.deadline().unwrap_or_else(|| after(DEFAULT_TIMEOUT)), context.has_values());
-    if has_values {
-        request = with_values(request, context.values()).map_err(CallError::unsendable)?;
+    let priority = context.priority;
+    if has_values || priority.is_some() {
+        request =
+            with_context(request, context.values(), priority).map_err(CallError::unsendable)?;
     }
+    let is_large = is_large(&request);
     let (on_timeout, limit) = (CallError::TooMany, Limit::MaxCalls);
-    let mut call =
-        Attempt { request: None, typed, has_values, tier, deadline, on_timeout, limit, progress };
+    let mut call = Attempt {
+        request: None,
+        typed,
+        has_values,
+        tier,
+        deadline,
+        priority,
+        on_timeout,
+        limit,
+        progress,
+    };
     let watched = (fail_fast != FailFast::Never).then_some(peer);
     let until_sent = (fail_fast == FailFast::UntilSent).then(|| call.progress.clone());
     let result = until(
@@ -131,6 +145,10 @@ pub(super) async fn run(
     )
     .await;
     result.unwrap_or(Err(call.on_timeout)).map_err(|error| {
+        let lacked_capacity = matches!(error, CallError::TooMany | CallError::DeadlinePassed);
+        if is_large && lacked_capacity && call.progress.is_sent() {
+            peer.limits().on_large_failure();
+        }
         let status = peer.status();
         match error {
             // The calls in flight wait for a connection themselves.
@@ -157,7 +175,8 @@ impl Attempt {
     ) -> Result<Permit, CallError> {
         limits.count.fetch_add(1, Ordering::Relaxed);
         let large_since = (request.len() > CHUNK).then(Instant::now);
-        let permit = limits.permits.admit(self.tier, of_name.id, self.deadline).await;
+        let permit =
+            limits.permits.admit(self.tier, of_name.id, self.deadline, self.priority).await;
         let permit = permit.ok_or(CallError::TooMany)?;
         if permit.is_spare() {
             self.tier = Tier::Spare;
@@ -204,17 +223,31 @@ impl Attempt {
 
     /// Makes the call on a stream of its own.
     async fn exchange(
-        &self,
-        request: Held,
+        &mut self,
+        mut request: Held,
         (mut out, mut arriving): CallStream,
         peer: &PeerCore,
         link: &dyn DynCallerLink,
         permit: &Permit,
     ) -> Reply {
+        let (tier, extensions) = (self.tier, link.extensions());
+        let may_be_refused = extensions.early_refusals && is_large(&request.message);
+        let expects_continue =
+            may_be_refused && tier != Tier::Reserved && peer.limits().expects_continue();
+        if expects_continue {
+            Kind::ExpectsContinue(extensions.tier(tier)).write_into(&mut request.message.buf);
+        }
+        let (parts, header) =
+            (parts_of(request, &peer.node), expects_continue.then_some(PREFIX + 1 + HEADER_BYTES));
         let exchange = async {
-            write_message(&mut *out, request, &peer.node).await?;
-            out.finish();
-            receive_response(&mut *arriving, peer, self.tier).await
+            match self.write(parts, header, &mut *out, &mut *arriving).await {
+                Ok(Some(prefix)) => return receive_after(prefix, &mut *arriving, peer, tier).await,
+                Ok(None) => out.finish(),
+                // The peer has stopped reading, and its response says why.
+                Err(BidiError::Reset(_)) if may_be_refused => {}
+                Err(error) => return Err(error),
+            }
+            receive_response(&mut *arriving, peer, tier).await
         };
         let error = match exchange.await {
             Ok(response) => {
@@ -231,6 +264,31 @@ impl Attempt {
             }
             reason => Err(CallError::ConnectionLost(reason)),
         }
+    }
+
+    /// Writes the request. After a `header` of so many bytes, waits until the peer asks for the rest. Returns the prefix of the response
+    /// if that comes instead.
+    async fn write(
+        &mut self,
+        parts: impl Iterator<Item = Bytes>,
+        mut header: Option<usize>,
+        out: &mut dyn SendHalf,
+        arriving: &mut dyn ReceiveHalf,
+    ) -> Result<Option<[u8; PREFIX]>, BidiError> {
+        for mut part in parts {
+            if let Some(left) = header.take_if(|left| *left < part.len()) {
+                // No handler can run without the rest.
+                (self.on_timeout, self.limit) = (CallError::TooMany, Limit::PeerLargeRequests);
+                write_all(out, part.split_to(left)).await?;
+                match read_prefix(arriving).await? {
+                    CONTINUE => self.on_timeout = CallError::DeadlinePassed,
+                    prefix => return Ok(Some(prefix)),
+                }
+            }
+            header = header.map(|left| left - part.len());
+            write_all(out, part).await?;
+        }
+        Ok(None)
     }
 
     /// Joins a batch, begins one, or opens a stream for this call alone.
@@ -263,7 +321,7 @@ impl Attempt {
         if let Some(room) = room {
             out.set_traffic(Traffic::Batch);
             let (batch, ticket) = batches.begin(link, room, call);
-            peer.node.runtime.spawn(Client { batch, out, arriving }.run());
+            Client { batch, out, arriving }.spawn(&peer.node);
             return Ok(Started::InBatch(ticket));
         }
         if self.tier == Tier::Reserved {
@@ -286,6 +344,11 @@ impl Attempt {
     }
 }
 
+/// Whether the peer decides on it from its header.
+fn is_large(request: &Message) -> bool {
+    request.len() > PREFIX + 1 + CHUNK
+}
+
 /// How many bytes of a batch a call takes; `None` if it needs a stream of its own.
 pub(super) fn cost(request: &Message, of_name: &CallsOfName, tier: Tier) -> Option<usize> {
     let cost = request.len().max(of_name.response_len.load(Ordering::Relaxed));
@@ -301,7 +364,7 @@ pub(super) fn stamp(
     now: Instant,
     deadline: Instant,
 ) {
-    permit.start(now);
+    permit.start(now, deadline);
     Kind::Call(tier).write_into(&mut request.buf);
     set_time_left(&mut request.buf, deadline.saturating_duration_since(now));
 }
@@ -313,8 +376,7 @@ pub(super) fn conclude(
 ) -> Result<Bytes, (CallError, Limit)> {
     of_name.response_len.store(response.len(), Ordering::Relaxed);
     read_response(response).map_err(|(refusal, text)| {
-        let limit =
-            if text == MAX_CONCURRENCY { Limit::MaxConcurrency } else { Limit::TotalMemory };
+        let limit = Limit::from_code(&text);
         (CallError::refused(refusal, text), limit)
     })
 }

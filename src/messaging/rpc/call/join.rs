@@ -10,6 +10,7 @@ use tokio::time::Instant;
 
 use super::FailFast;
 use super::client::{Options, cost, stamp};
+use crate::config::Runtime;
 use crate::payload::context::CallContext;
 use crate::peer::PeerCore;
 use crate::peer::batches::{Batch, Terms, Ticket};
@@ -28,14 +29,16 @@ pub(super) fn try_join(
     Options { fail_fast, typed, .. }: Options,
 ) -> Option<Ticket> {
     let (outgoing, cost) = (&peer.limits().outgoing, cost(request, of_name, tier)?);
-    // On another runtime, the deadline would not hold while the node's is blocked.
-    let is_at_home = Handle::try_current().is_ok_and(|own| own.id() == peer.node.runtime.id());
+    // On another runtime, the deadline would not hold while the node's is blocked. An isolated one never is.
+    let is_at_home = peer.node.config.runtime == Runtime::Isolated
+        || Handle::try_current().is_ok_and(|own| own.id() == peer.node.runtime.id());
     let may_fail_fast = match fail_fast {
         FailFast::Never => false,
         FailFast::UntilSent => peer.why_unreachable().is_some(),
         FailFast::Always => true,
     };
-    let is_plain = is_at_home && !may_fail_fast && !context.has_values();
+    let is_plain =
+        is_at_home && !may_fail_fast && !context.has_values() && context.priority.is_none();
     if !is_plain
         || !peer.is_ready(&batch.link)
         || batch.link.call_limit(&outgoing.permits).is_some()

@@ -21,11 +21,26 @@ pub(super) async fn receive_response(
     peer: &PeerCore,
     tier: Tier,
 ) -> Result<Bytes, BidiError> {
+    let prefix = read_prefix(arriving).await?;
+    receive_after(prefix, arriving, peer, tier).await
+}
+
+pub(super) async fn read_prefix(arriving: &mut dyn ReceiveHalf) -> Result<[u8; PREFIX], BidiError> {
     let mut prefix = [0; PREFIX];
     read_exact(arriving, &mut prefix[..]).await?;
+    Ok(prefix)
+}
+
+/// Receives the response that begins with `prefix`.
+pub(super) async fn receive_after(
+    prefix: [u8; PREFIX],
+    arriving: &mut dyn ReceiveHalf,
+    peer: &PeerCore,
+    tier: Tier,
+) -> Result<Bytes, BidiError> {
     let len = announced(prefix).ok_or(BidiError::Reset(0))?;
     let capacity = peer.limits().outgoing.budgets(tier).received.grant(len).await;
-    receive_message(arriving, len, capacity.as_ref(), &peer.node.buffers).await
+    receive_message(arriving, &[], len, capacity.as_ref(), &peer.node.buffers).await
 }
 
 /// Why a stream has ended before its response.

@@ -1,36 +1,45 @@
 //! Serves a call from the peer.
+//!
+//! All of it runs on the transport's runtime, except the interceptor and the handler. So the node goes on deciding, refusing and
+//! cancelling while the application is busy.
 
 use std::future::poll_fn;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::task::Poll;
+use std::task::{Context, Poll};
 
 use bytes::{Buf, Bytes};
-use tokio::time::Instant;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, sleep_until};
 use tracing::{Instrument, Span};
 
+use super::admission::{Admission, Unanswered};
 use super::handler::CallHandler;
+use super::large::{Large, Received};
+use super::throttle::Throttle;
 use super::trace;
 use crate::backend::{BackendLink, ReceiveHalf, SendHalf, Traffic};
+use crate::config::Runtime;
 use crate::config::memory_plan::SMALL_MESSAGE;
-use crate::error::CallError;
+use crate::error::{CallError, Limit};
 use crate::messaging::rpc::messages::{receive, receive_message, write_message};
 use crate::node_state::NodeState;
-use crate::node_state::memory::{Class, PeerMemory};
-use crate::peer::limits::{Budgets, Held};
+use crate::peer::Peer;
+use crate::peer::limits::Held;
 use crate::peer::negotiated_link::NegotiatedLink;
 use crate::peer::permits::Permit;
 use crate::peer::pipeline::intercept::Failure;
-use crate::peer::pipeline::table::{Entry, RequestKind};
+use crate::peer::pipeline::table::{Entry, MethodLimit, RequestKind};
 use crate::peer::pipeline::{Pipeline, nesting};
 use crate::util::logging::unfiltered_span;
-use crate::util::tasks::{BoxFuture, after, until};
+use crate::util::tasks::{after, until};
 use crate::wire::bidi::Tier;
-use crate::wire::call::{LIST, MAX_CONCURRENCY, Refusal, Request, Response, read_request, refuse};
+use crate::wire::call::{
+    CONTINUE, Header, LIST, Refusal, Request, Response, read_header, read_request, refuse,
+};
 use crate::wire::context::MAX_CONTEXT;
 use crate::wire::frame::CHUNK;
-use crate::wire::message::Message;
 
 /// A call of [`LIST`] has no payload to speak of, but may have a context.
 const MAX_LIST_REQUEST: usize = SMALL_MESSAGE + MAX_CONTEXT;
@@ -56,48 +65,99 @@ pub(crate) struct Server<'a, C> {
 pub(super) enum Source<R> {
     /// It has so many bytes, which are still to be read.
     Stream(R, usize),
+    Large(Box<Large<R>>),
     Read(Bytes),
+}
+
+/// A response, and its deadline if it is a handler's.
+type Responded = (Held, Option<Instant>);
+
+/// A call whose handler may run now.
+struct Admitted {
+    name: Arc<str>,
+    from: Peer,
+    request: Received,
+    tier: Tier,
+    span: Span,
+    /// Of the peer's `max_calls`, and of the method's limit.
+    permit: Permit,
+    running: Option<Permit>,
 }
 
 impl<R: ReceiveHalf> Source<R> {
     /// Whether it is a call of [`LIST`]. Reads the request if that is short enough to be one.
     async fn asks_for_list(&mut self, node: &NodeState) -> Option<bool> {
         if let Self::Stream(arriving, len @ ..=MAX_LIST_REQUEST) = self {
-            *self = Self::Read(receive_message(arriving, *len, None, &node.buffers).await.ok()?);
+            let message = receive_message(arriving, &[], *len, None, &node.buffers);
+            *self = Self::Read(message.await.ok()?);
         }
         let Self::Read(message) = self else { return Some(false) };
         Some(read_request(message).is_some_and(|request| request.name == LIST))
     }
+
+    /// Gets rid of a refused request. A caller without `early_refusals` reads no response before it has sent everything.
+    async fn discard(self, early_refusals: bool) -> Option<()> {
+        async fn skip(arriving: &mut impl ReceiveHalf, mut left: usize) -> Option<()> {
+            while left > 0 {
+                left -= receive(arriving, left.min(SMALL_MESSAGE)).await.ok()?.len();
+            }
+            Some(())
+        }
+        match self {
+            Self::Stream(mut arriving, len) => skip(&mut arriving, len).await,
+            Self::Large(mut large) if !early_refusals => {
+                let left = large.unread();
+                skip(&mut large.arriving, left).await
+            }
+            Self::Large(_) | Self::Read(_) => Some(()),
+        }
+    }
 }
 
 impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
-    /// The request has `len` bytes. If the caller cancels, or its deadline passes, drops the handler's future.
-    pub(crate) async fn serve(&self, mut out: L::SendHalf, arriving: L::ReceiveHalf, len: usize) {
-        let peer = &self.callee.negotiated().peer;
+    /// The request has `len` bytes, of which the caller holds most back if it `expects_continue`. If the caller cancels, or its
+    /// deadline passes, drops the handler's future.
+    pub(crate) async fn serve(
+        &self,
+        mut out: L::SendHalf,
+        arriving: L::ReceiveHalf,
+        len: usize,
+        expects_continue: bool,
+    ) {
+        let NegotiatedLink { peer, link, .. } = self.callee.negotiated();
         if self.tier == Tier::Reserved {
             out.set_traffic(Traffic::ReservedCall);
         }
         // A small request itself, or the window of one that may have to wait, with slack.
         let buffered = (len as u64).min(2 * peer.node.config.stream_window);
-        let charge = peer.memory.as_ref().map(|memory| memory.admit(self.tier, buffered));
+        let charge = peer.memory.admit(self.tier, buffered);
+        let (proceed, permitted) = expects_continue.then(oneshot::channel).unzip();
+        let source = if len > CHUNK {
+            let monitor = link.monitor(&out, &arriving);
+            Source::Large(Box::new(Large::new(arriving, len, monitor, proceed)))
+        } else {
+            // Only a large request may wait.
+            proceed.map(|proceed| proceed.send(()));
+            Source::Stream(arriving, len)
+        };
+        let mut interim = Interim { permitted, unsent: Bytes::new() };
         let response = tokio::select! {
             biased;
             // First, so that a cancelled call takes neither a permit nor a handler.
-            _ = poll_fn(|cx| out.poll_done(cx)) => return,
-            response = self.respond(Source::Stream(arriving, len), Instant::now(), matches!(charge, Some(None))) => response,
+            _ = poll_fn(|cx| interim.write(cx, &mut out).poll_done(cx)) => return,
+            response = self.respond(source, Instant::now(), charge.is_none()) => response,
         };
         // A malformed request gets an empty response, like one whose deadline has passed.
         let (response, deadline) = response.unwrap_or_default();
         send_response(&mut out, response, deadline, &peer.node).await;
     }
 
-    /// Returns the response, and its deadline if it is a handler's.
     pub(super) async fn respond(
         &self,
         mut source: Source<L::ReceiveHalf>,
         arrived: Instant,
         overloaded: bool,
-    ) -> Option<(Held, Option<Instant>)> {
+    ) -> Option<Responded> {
         let Self { callee, tier } = *self;
         let (negotiated, pipeline) = (callee.negotiated(), callee.pipeline());
         let peer = &negotiated.peer;
@@ -108,64 +168,199 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
             (true, false) => Some(CallError::NoHandler),
             (true, true) => overloaded.then_some(CallError::TooMany),
         };
-        if let Some(refusal) = rejected.map(|error| encode_error(&pipeline.reject(error))) {
+        if let Some(refusal) = rejected.map(|error| reject(pipeline, error)) {
             // Such a node holds no requests, so it needs no memory for calls.
-            if let Source::Stream(mut arriving, mut left) = source {
-                while left > 0 {
-                    left -= receive(&mut arriving, left.min(SMALL_MESSAGE)).await.ok()?.len();
-                }
-            }
-            return Some((Held::small(refusal, None), None));
+            Box::pin(source.discard(negotiated.extensions.early_refusals)).await?;
+            return Some((refusal, None));
         }
         let limits = &peer.limits().incoming;
         limits.count.fetch_add(1, Ordering::Relaxed);
         let permit = limits.permits.acquire(tier).await;
-        let budgets = limits.budgets(tier);
-        let (mut message, capacity) = match source {
-            Source::Read(message) => (message, None),
+        let request = match source {
+            Source::Read(message) => Received { message, capacity: None, slot: None },
             Source::Stream(mut arriving, len) => {
-                let capacity = budgets.received.grant(len).await;
+                let capacity = limits.budgets(tier).received.grant(len).await;
+                let (grant, buffers) = (capacity.as_ref(), &peer.node.buffers);
                 let message =
-                    receive_message(&mut arriving, len, capacity.as_ref(), &peer.node.buffers);
-                (message.await.ok()?, capacity)
+                    receive_message(&mut arriving, &[], len, grant, buffers).await.ok()?;
+                Received { message, capacity, slot: None }
+            }
+            Source::Large(large) => match Box::pin(self.receive(large, arrived, &permit)).await? {
+                Ok(request) => request,
+                Err(refusal) => return Some(refusal),
+            },
+        };
+        self.answer(request, arrived, permit).await
+    }
+
+    /// Reads a large request, or returns its refusal.
+    async fn receive(
+        &self,
+        mut large: Box<Large<L::ReceiveHalf>>,
+        arrived: Instant,
+        permit: &Permit,
+    ) -> Option<Result<Received, Responded>> {
+        let (negotiated, pipeline) = (self.callee.negotiated(), self.callee.pipeline());
+        let header = large.header().await?;
+        let Header { name, time_left, priority } = read_header(&header)?;
+        let entry = name.and_then(|name| self.callee.handler(name));
+        let deadline = arrived.checked_add(time_left).unwrap_or_else(|| after(time_left));
+        let admission = Admission { peer: &negotiated.peer, deadline, priority };
+        let limit = entry.as_ref().and_then(|entry| entry.limit.as_ref());
+        let unanswered = match name.is_some_and(|name| name != LIST) && entry.is_none() {
+            true => CallError::NoHandler.into(),
+            false => {
+                match large
+                    .receive(&header, (admission, self.tier), limit, &pipeline.transfers)
+                    .await
+                {
+                    Ok(request) => return Some(Ok(request)),
+                    Err(unanswered) => unanswered,
+                }
             }
         };
-        let Request { name, time_left, trace, values, payload } = read_request(&message)?;
-        let mut entry = callee.handler(name);
+        pipeline.measure(RequestKind::Call, entry.as_deref()).end(Err(unanswered.error().into()));
+        let early_refusals = negotiated.extensions.early_refusals;
+        if !early_refusals && matches!(unanswered, Unanswered::Shed(Limit::PeerLargeRequests)) {
+            // The refusal would cost the link that the other requests need.
+            sleep_until(deadline).await;
+            return None;
+        }
+        let refusal = encode(unanswered, permit)?;
+        until(Some(deadline), pin!(Source::Large(large).discard(early_refusals))).await??;
+        Some(Err((refusal, Some(deadline))))
+    }
+
+    /// Takes a request through its method's limit to its handler.
+    async fn answer(
+        &self,
+        mut request: Received,
+        arrived: Instant,
+        permit: Permit,
+    ) -> Option<Responded> {
+        let Self { callee, tier } = *self;
+        let negotiated = callee.negotiated();
+        let peer = &negotiated.peer;
+        let Request { name, time_left, extensions, payload } = read_request(&request.message)?;
+        let entry = callee.handler(name);
         let known = entry.as_ref().and_then(|entry| entry.registration.name.clone());
-        let (name, start) = (known.unwrap_or_else(|| name.into()), message.len() - payload.len());
-        message.advance(start);
+        let name = known.unwrap_or_else(|| name.into());
+        request.message.advance(request.message.len() - payload.len());
         let deadline = arrived.checked_add(time_left).unwrap_or_else(|| after(time_left));
-        let from = negotiated.sender().with_request(values, Some(deadline)).for_handler();
-        let throttle = &Throttle { budgets, memory: peer.memory.as_deref(), name: &name, tier };
+        let admission = Admission { peer, deadline, priority: extensions.priority };
+        let mut from = negotiated.sender().with_request(extensions.values, Some(deadline));
+        from.context_mut().priority = extensions.priority;
+        let mut measured = callee.pipeline().measure(RequestKind::Call, entry.as_deref());
+        let served = async {
+            let mut entry = entry.ok_or(CallError::NoHandler)?;
+            // Only a handler's name, because a peer must not choose the name of a span.
+            let span = unfiltered_span!(parent: &negotiated.span, "call", name = &*name);
+            trace::set_parent(&span, &extensions.trace);
+            let mut running = None;
+            if let Some(limit) = &entry.limit {
+                let throttle = Throttle { peer, name: &name, tier };
+                running = Some(Box::pin(admit(admission, limit, throttle)).await?);
+                entry = callee.handler(&name).ok_or(CallError::NoHandler)?;
+            }
+            let (from, permit) = (from.for_handler(), Arc::clone(&permit));
+            let call = Admitted { name, from, request, tier, span, permit, running };
+            if peer.node.config.runtime != Runtime::Isolated || entry.runs_on_transport {
+                let handled = until(Some(deadline), pin!(call.handle(callee, entry))).await;
+                return Ok(handled.ok_or(CallError::DeadlinePassed)??);
+            }
+            let callee = callee.clone();
+            let work = async move {
+                // The handler may have been removed or replaced meanwhile.
+                let entry = callee.handler(&call.name).ok_or(CallError::NoHandler)?;
+                call.handle(&callee, entry).await
+            };
+            admission.dispatch(work).await
+        };
+        let (response, outcome) = match served.await {
+            Ok((response, outcome)) => (Some(response), outcome),
+            Err(unanswered) => {
+                let failure = Failure::from(unanswered.error());
+                (encode(unanswered, &permit), Err(failure))
+            }
+        };
+        measured.end(outcome);
+        Some((response?, Some(deadline)))
+    }
+}
+
+/// Waits for a permit of the method. A peer whose responses are stuck gets none, because it could not use it.
+async fn admit(
+    admission: Admission<'_>,
+    limit: &MethodLimit,
+    throttle: Throttle<'_>,
+) -> Result<Permit, Unanswered> {
+    let (overdrafts, name) = (throttle.own(), throttle.name);
+    loop {
+        let permit = admission.permit(&limit.running).await?;
+        if !overdrafts.contains(name) {
+            return Ok(permit);
+        }
+        drop(permit);
+        let cleared = async {
+            overdrafts.cleared(name).await;
+            Some(())
+        };
+        admission.wait(cleared, admission.shed_by(), Limit::MaxConcurrency).await?;
+    }
+}
+
+impl Admitted {
+    /// Runs the interceptor and the handler, and waits for capacity to send the response.
+    async fn handle(
+        self,
+        callee: &impl Callee,
+        entry: Arc<Entry<CallHandler>>,
+    ) -> Result<(Held, Result<(), Failure>), CallError> {
+        let Self { name, from, request, tier, span, permit, running } = self;
+        let Received { message, capacity, slot } = request;
+        let negotiated = callee.negotiated();
+        let (throttle, has_permit) =
+            (Throttle { peer: &negotiated.peer, name: &name, tier }, running.is_some());
+        if let Some((running, deadline)) = running.as_ref().zip(from.context().deadline()) {
+            running.start(Instant::now(), deadline);
+        }
         let run = |entry: Arc<Entry<CallHandler>>, from| {
-            throttle.run(entry.handler.respond(from, message))
+            throttle.run(entry.handler.respond(from, message), has_permit)
         };
         let outcome = |response: &Response| {
             if response.is_error() { Err(Failure::APPLICATION) } else { Ok(()) }
         };
-        // A peer must not choose the name of a span.
-        let span = match entry {
-            Some(_) => unfiltered_span!(parent: &negotiated.span, "call", name = &*name),
-            None => Span::none(),
-        };
-        let lookup = || entry.take().or_else(|| callee.handler(&name));
-        trace::set_parent(&span, &trace);
         let response = {
-            let served =
-                pin!(pipeline.serve((RequestKind::Call, &name), from, lookup, run, outcome));
-            nesting::serve(tier, capacity, served).instrument(span).await
+            let lookup = || callee.handler(&name);
+            let handled = pin!(callee.pipeline().handle(&name, from, entry, lookup, run, outcome));
+            nesting::serve(tier, capacity, handled).instrument(span).await
         };
-        let is_typed = matches!(response, Ok(Response::Typed(_)));
-        let response = match response {
-            Ok(response) => response.into_message(negotiated.extensions.packed),
-            Err(CallError::DeadlinePassed | CallError::Expired) => return None,
-            Err(CallError::TooMany) => refuse(Refusal::Overloaded, MAX_CONCURRENCY),
-            Err(error) => encode_error(&error),
-        };
-        let response =
-            until(Some(deadline), pin!(throttle.reserve(response, is_typed, &permit))).await?;
-        Some((response, Some(deadline)))
+        let succeeded = response.as_ref().is_ok_and(|response| !response.is_error());
+        [running, slot].into_iter().flatten().for_each(|permit| permit.finish(succeeded));
+        let response = response?;
+        let (outcome, is_typed) = (outcome(&response), matches!(response, Response::Typed(_)));
+        let message = response.into_message(negotiated.extensions.packed);
+        Ok((throttle.reserve(message, is_typed, &permit).await, outcome))
+    }
+}
+
+/// Tells a caller to continue, once its request may.
+struct Interim {
+    permitted: Option<oneshot::Receiver<()>>,
+    unsent: Bytes,
+}
+
+impl Interim {
+    fn write<'a, S: SendHalf>(&mut self, cx: &mut Context<'_>, out: &'a mut S) -> &'a mut S {
+        if let Some(Poll::Ready(permitted)) = self.permitted.as_mut().map(|p| Pin::new(p).poll(cx))
+        {
+            self.permitted = None;
+            self.unsent = Bytes::from_static(if permitted.is_ok() { &CONTINUE } else { &[] });
+        }
+        while !self.unsent.is_empty() && out.poll_write(cx, &mut self.unsent) == Poll::Ready(Ok(()))
+        {
+        }
+        out
     }
 }
 
@@ -186,60 +381,19 @@ pub(super) async fn send_response(
     }
 }
 
-/// The response to a call for which `total_memory` has no room.
-pub(super) fn overloaded(pipeline: &Pipeline) -> Held {
-    Held::small(encode_error(&pipeline.reject(CallError::TooMany)), None)
-}
-
-fn encode_error(error: &CallError) -> Message {
+/// The response to a call that is turned away before its handler is looked up.
+pub(super) fn reject(pipeline: &Pipeline, error: CallError) -> Held {
+    let error = pipeline.reject(error);
     let (refusal, text) = error.refusal();
-    refuse(refusal, text)
+    Held::small(refuse(refusal, text), None)
 }
 
-/// Bounds the responses that wait to be sent.
-///
-/// What a handler returns need not be `Send`, so it is encoded at once and cannot wait. Only a pause of the other
-/// handlers of its name bounds the number of those copies.
-struct Throttle<'a> {
-    budgets: &'a Budgets,
-    memory: Option<&'a PeerMemory>,
-    name: &'a str,
-    tier: Tier,
-}
-
-impl Throttle<'_> {
-    /// Runs a handler, but not while a response of the same name waits for capacity.
-    async fn run<T>(&self, mut handling: BoxFuture<'static, T>) -> T {
-        let lists = [Some(&self.budgets.overdrafts), self.memory.map(|m| m.overdrafts(self.tier))];
-        loop {
-            let step = poll_fn(|cx| {
-                match lists.into_iter().flatten().find(|list| list.contains(self.name)) {
-                    // The pause would also stop a nested call, for which the overdraft may be waiting.
-                    Some(list) if !nesting::has_reentered() => Poll::Ready(Err(list)),
-                    _ => handling.as_mut().poll(cx).map(Ok),
-                }
-            });
-            let list = match step.await {
-                Ok(response) => return response,
-                Err(list) => list,
-            };
-            Box::pin(list.cleared(self.name)).await;
-        }
-    }
-
-    /// Waits for capacity to send a response.
-    async fn reserve(&self, message: Message, is_typed: bool, permit: &Permit) -> Held {
-        let len = message.len();
-        // The payload that a raw handler shares counts as the application's, except under `total_memory`.
-        let pauses =
-            if is_typed || self.memory.is_some() { len } else { message.buf.len() } > CHUNK;
-        let _overdraft = pauses.then(|| self.budgets.overdrafts.add(self.name));
-        let mut held = self.budgets.hold(message, permit).await;
-        if let Some(memory) = self.memory.filter(|_| len > SMALL_MESSAGE) {
-            let _overdraft = memory.overdrafts(self.tier).add(self.name);
-            held.lease =
-                Some(Box::pin(memory.lease(Class::ResponseToSend(self.tier), len)).await.into());
-        }
-        held
-    }
+/// `None` if the caller waits for no response any more.
+fn encode(unanswered: Unanswered, permit: &Permit) -> Option<Held> {
+    let (refusal, text) = match &unanswered {
+        Unanswered::Error(CallError::DeadlinePassed | CallError::Expired) => return None,
+        Unanswered::Shed(limit) => (Refusal::Overloaded, limit.code()),
+        Unanswered::Error(error) => error.refusal(),
+    };
+    Some(Held::small(refuse(refusal, text), Some(permit)))
 }

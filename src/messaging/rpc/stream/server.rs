@@ -59,9 +59,8 @@ impl<L: BackendLink> Arrived<L> {
         let NegotiatedLink { peer, link, .. } = negotiated;
         let (monitor, (open, dropped)) = (link.monitor(&out, &arriving), mpsc::channel(1));
         // A window each way, and slack. A peer without verdicts would not notice a refusal.
-        let memory = peer.memory.as_ref().filter(|_| link.has_flow_stream());
-        let charge =
-            memory.map(|memory| memory.admit(tier, peer.node.config.stream_window * 5 / 2));
+        let buffered = peer.node.config.stream_window * 5 / 2;
+        let charge = link.has_flow_stream().then(|| peer.memory.admit(tier, buffered));
         let overloaded = matches!(charge, Some(None));
         let raw = RawStream {
             send: Box::new(out),
@@ -104,6 +103,7 @@ impl<L: BackendLink> Arrived<L> {
             return stream.refuse(&CallError::TooMany);
         }
         let unfinished = incoming.limits().unfinished.subscribe();
+        let application = incoming.peer.node.application.clone();
         let task = async move {
             let run = async {
                 let Some(permit) = incoming.admit().await else {
@@ -126,7 +126,7 @@ impl<L: BackendLink> Arrived<L> {
                 () = run => {}
             }
         };
-        tokio::spawn(task.in_current_span());
+        application.spawn(task.in_current_span());
     }
 }
 

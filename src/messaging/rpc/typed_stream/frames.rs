@@ -14,6 +14,7 @@ use tokio::task::JoinSet;
 use crate::error::{AssociationError, CallError, StreamError};
 use crate::messaging::rpc::stream::{ByteStream, StreamReader, StreamWriter};
 use crate::node_state::NodeState;
+use crate::node_state::memory::{Class, PeerMemory};
 use crate::util::sync::Mutex;
 use crate::util::tasks::BoxFuture;
 use crate::wire::MAX_FRAME;
@@ -23,21 +24,31 @@ pub(crate) struct FrameReader {
     pub(crate) run: Run,
     /// The mutex only makes it `Sync`.
     reading: Mutex<Reading>,
+    memory: Arc<PeerMemory>,
     /// Dropped with the reader.
     pub(crate) open: Option<oneshot::Sender<()>>,
 }
 
 type Reading = BoxFuture<'static, (io::Result<Option<Run>>, BufReader<StreamReader>)>;
 
-fn read(mut reader: BufReader<StreamReader>) -> Reading {
-    Box::pin(async move { (Run::read(&mut reader, MAX_FRAME).await, reader) })
+fn read(mut reader: BufReader<StreamReader>, memory: Arc<PeerMemory>) -> Reading {
+    Box::pin(async move {
+        let memory = &*memory;
+        let lease = |len| async move {
+            let is_covered = memory.covers(Class::Item, len);
+            if is_covered { Some(Box::pin(memory.lease(Class::Item, len)).await) } else { None }
+        };
+        (Run::read_reserving(&mut reader, MAX_FRAME, lease).await, reader)
+    })
 }
 
 pub(super) fn split(stream: ByteStream) -> (FrameReader, FrameWriter) {
-    let node = Arc::clone(&stream.peer().0.node);
+    let (node, memory) = (Arc::clone(&stream.peer().0.node), Arc::clone(&stream.peer().0.memory));
     let (reader, writer) = stream.into_split();
-    let reading = Mutex::new(read(BufReader::with_capacity(READ_BUFFER, reader)));
-    (FrameReader { run: Run::default(), reading, open: None }, FrameWriter::new(Some(writer), node))
+    let reader = BufReader::with_capacity(READ_BUFFER, reader);
+    let reading = Mutex::new(read(reader, Arc::clone(&memory)));
+    let reader = FrameReader { run: Run::default(), reading, memory, open: None };
+    (reader, FrameWriter::new(Some(writer), node))
 }
 
 impl FrameReader {
@@ -48,7 +59,7 @@ impl FrameReader {
         }
         let reading = self.reading.get_mut();
         let (run, reader) = ready!(reading.as_mut().poll(cx));
-        *reading = read(reader);
+        *reading = read(reader, Arc::clone(&self.memory));
         self.run = run.map_err(call_error)?.unwrap_or_default();
         Poll::Ready(Ok(self.run.next()))
     }

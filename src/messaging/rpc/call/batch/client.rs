@@ -3,20 +3,27 @@
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::io::ReadBuf;
-use tokio::time::{Instant, sleep_until};
+use tokio::runtime::Handle;
+use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::backend::{BidiError, ReceiveHalf, SendHalf};
+use crate::config::Runtime;
 use crate::error::{AssociationError, CallError};
 use crate::messaging::rpc::call::response::{explain, receive_response};
 use crate::messaging::rpc::messages::{keeping, read_exact, receive, write_all};
+use crate::node_state::NodeState;
 use crate::peer::PeerCore;
 use crate::peer::batches::{Batch, Terms};
 use crate::util::tasks::{after_ready_tasks, until};
 use crate::wire::batch::{BatchId, HEAD, Index, OPENING, put_opening, read_response_head};
 use crate::wire::bidi::Kind;
+
+/// How long a batch waits for the tasks of another runtime, which may be busy.
+const MAX_GATHERING: Duration = Duration::from_millis(1);
 
 /// The task of a batch. If its runtime drops it, the calls fail.
 pub(crate) struct Client {
@@ -26,9 +33,22 @@ pub(crate) struct Client {
 }
 
 impl Client {
+    /// Sends the batch when the tasks that are ready now have added their calls.
+    pub(crate) fn spawn(self, node: &NodeState) {
+        let is_beside_transport = node.config.runtime == Runtime::Isolated
+            && Handle::try_current().is_ok_and(|own| own.id() == node.application.id());
+        let gathering = is_beside_transport.then(|| node.application.spawn(after_ready_tasks()));
+        node.runtime.spawn(async move {
+            match gathering {
+                Some(gathering) => drop(timeout(MAX_GATHERING, gathering).await),
+                None => after_ready_tasks().await,
+            }
+            self.run().await;
+        });
+    }
+
     /// Ends when no call waits any more. Dropping the stream then cancels whatever the peer still runs.
-    pub(crate) async fn run(mut self) {
-        after_ready_tasks().await;
+    async fn run(mut self) {
         let Self { batch, out, arriving } = &mut self;
         let exchange = async {
             let ended = tokio::select! {

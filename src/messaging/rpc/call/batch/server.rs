@@ -12,7 +12,8 @@ use tokio::time::Instant;
 use tracing::Instrument;
 
 use crate::backend::{BackendLink, BidiError, ReceiveHalf, SendHalf, Traffic};
-use crate::messaging::rpc::call::server::{Callee, Server, Source, overloaded, send_response};
+use crate::error::CallError;
+use crate::messaging::rpc::call::server::{Callee, Server, Source, reject, send_response};
 use crate::messaging::rpc::messages::{keeping, read_exact, receive, write_all};
 use crate::node_state::memory::Charge;
 use crate::peer::limits::Held;
@@ -93,14 +94,14 @@ pub(crate) async fn serve<C: Callee>(
         let mut head = [0; HEAD];
         read_exact(&mut arriving, &mut head[..]).await.ok()?;
         let (tier, len) = requests.read_head(head)?;
-        let charge = negotiated.peer.memory.as_ref().map(|memory| memory.admit(tier, len as u64));
+        let charge = negotiated.peer.memory.admit(tier, len as u64);
         let message = receive(&mut arriving, len).await.ok()?.freeze();
         match charge {
-            Some(None) => {
-                let held = overloaded(callee.pipeline());
+            None => {
+                let held = reject(callee.pipeline(), CallError::TooMany);
                 drop(responses.send(Response { index, held, deadline: None, _charge: None }));
             }
-            charge => calls.push(Arrived { index, tier, message, at, charge: charge.flatten() }),
+            charge => calls.push(Arrived { index, tier, message, at, charge }),
         }
         index += 1;
     }
@@ -121,7 +122,7 @@ pub(crate) async fn serve<C: Callee>(
                 let task = serve_call(callee.clone(), id, call, responses.clone());
                 // tokio moves a task's future a dozen times.
                 let task = Box::pin(task.instrument(negotiated.span.clone()));
-                running.tasks[index] = Some(negotiated.peer.node.application.spawn(task));
+                running.tasks[index] = Some(negotiated.peer.node.runtime.spawn(task));
             }
             has_waited = turn.count().await;
         }

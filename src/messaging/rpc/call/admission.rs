@@ -1,0 +1,114 @@
+//! Waits for the limit of a method, and for the application's runtime. A call that would be too late is shed in time for its
+//! caller to learn that no handler has run.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep_until};
+
+use crate::error::{CallError, Limit};
+use crate::peer::PeerCore;
+use crate::peer::permits::{NameId, Permit, Pool};
+use crate::util::tasks::until;
+use crate::wire::bidi::Tier;
+use crate::wire::call::Priority;
+
+/// A waiting call is shed at most so long before its deadline, and two round trips.
+const REFUSAL_MARGIN: Duration = Duration::from_millis(100);
+
+/// Nearly all calls end sooner than this after they are dispatched. Only the others are watched more closely.
+const USUAL_DISPATCH: Duration = Duration::from_millis(50);
+
+/// Why a call has no response of its handler.
+pub(super) enum Unanswered {
+    Shed(Limit),
+    Error(CallError),
+}
+
+impl From<CallError> for Unanswered {
+    fn from(error: CallError) -> Self {
+        Self::Error(error)
+    }
+}
+
+impl Unanswered {
+    pub(super) fn error(&self) -> &CallError {
+        match self {
+            Self::Shed(_) => &CallError::TooMany,
+            Self::Error(error) => error,
+        }
+    }
+}
+
+/// What decides on a call, all of which is in its header.
+#[derive(Clone, Copy)]
+pub(super) struct Admission<'a> {
+    pub(super) peer: &'a Arc<PeerCore>,
+    pub(super) deadline: Instant,
+    pub(super) priority: Option<Priority>,
+}
+
+impl Admission<'_> {
+    /// The latest time at which a refusal still reaches the caller.
+    pub(super) fn shed_by(self) -> Instant {
+        let (link, left) = (self.peer.status().link.clone(), self.deadline - Instant::now());
+        let rtt = link.map_or(Duration::ZERO, |link| link.stats().rtt);
+        self.deadline - (2 * rtt + (left / 16).min(REFUSAL_MARGIN)).min(left)
+    }
+
+    /// Waits for `capacity`, which is `None` if it sheds the call. Otherwise the call is shed `by` that time, for this `limit`.
+    pub(super) async fn wait<T>(
+        self,
+        capacity: impl Future<Output = Option<T>>,
+        by: Instant,
+        limit: Limit,
+    ) -> Result<T, Unanswered> {
+        let capacity = pin!(capacity);
+        tokio::select! {
+            biased;
+            granted = until(Some(by), capacity) => granted.flatten().ok_or(Unanswered::Shed(limit)),
+            () = self.peer.node.shutting_down() => Err(CallError::ShuttingDown.into()),
+        }
+    }
+
+    /// Waits for a permit of a method's limit.
+    pub(super) async fn permit(self, permits: &Pool) -> Result<Permit, Unanswered> {
+        if let Some(permit) = permits.try_admit(Tier::OUTERMOST, NameId::MIN) {
+            return Ok(permit);
+        }
+        let by = self.shed_by();
+        let admitted = permits.admit(Tier::OUTERMOST, NameId::MIN, by, self.priority);
+        self.wait(admitted, by, Limit::MaxConcurrency).await
+    }
+
+    /// Runs `work` on the application's runtime. Takes it back if it has not started in time, or when the node shuts down.
+    pub(super) async fn dispatch<T: Send + 'static>(
+        self,
+        work: impl Future<Output = Result<T, CallError>> + Send + 'static,
+    ) -> Result<T, Unanswered> {
+        let (mut job, now) = (pin!(self.peer.node.dispatch(work)), Instant::now());
+        let usual = now + USUAL_DISPATCH.min((self.deadline - now) / 2);
+        let done =
+            match until(Some(usual), job.as_mut()).await {
+                Some(done) => done,
+                // Boxed, to keep the future of every call small.
+                None => Box::pin(async {
+                    let refusal = tokio::select! {
+                        biased;
+                        done = job.as_mut() => return Ok(done),
+                        () = sleep_until(self.shed_by()) => Unanswered::Shed(Limit::PeerRuntime),
+                        () = self.peer.node.shutting_down() => CallError::ShuttingDown.into(),
+                    };
+                    if job.revoke() {
+                        return Err(refusal);
+                    }
+                    until(Some(self.deadline), job.as_mut())
+                        .await
+                        .ok_or(CallError::DeadlinePassed.into())
+                })
+                .await?,
+            };
+        Ok(done.unwrap_or_else(|| Err(CallError::Failed("the handler did not finish".into())))?)
+    }
+}
