@@ -62,6 +62,8 @@ settings! {
     ///
     /// A tell is large if it is longer than `stream_window`. It counts from the arrival of its first byte until its handler has
     /// finished. While the budget is exhausted, a lane with a large tell waits until other lanes have finished theirs.
+    ///
+    /// Without `total_memory`, the large messages of all peers also share a pool of twice this size, and of at least 64 MiB.
     large_budget: usize,
     /// How many calls to one peer may be in flight at a time, and also how many calls from that peer. Default 256. Further
     /// calls wait, and are shed if they can no longer finish before their deadline.
@@ -189,11 +191,11 @@ impl ConfigBuilder {
     /// [`Config::memory_limit`] grows by over 100 MiB per peer.
     ///
     /// Each peer is guaranteed a small minimum, so 1 GiB is enough for 1022 peers ([`Config::peer_capacity`]). Larger windows,
-    /// messages over 4 KiB, and incoming calls and byte streams take their memory from pools that all peers share. While a pool
+    /// messages over 4 KiB, and incoming calls and byte streams take their memory from a pool that all peers share. While the pool
     /// is exhausted, messages wait, and new calls and byte streams fail with `TooMany`.
     ///
     /// `node_budget`, `peer_budget` and `gossip_budget` are lowered to fit the limit. A lower [`max_peers`](Self::max_peers)
-    /// leaves more memory for the pools.
+    /// leaves more memory for the pool.
     ///
     /// The limit assumes that peers run a version newer than 0.1.0, are not hostile, and have no more `tell_lanes` than this
     /// node. It does not cover the application's own memory, or the calls and streams that this node starts. See

@@ -19,11 +19,12 @@ pub enum Runtime {
     /// automatically.
     Simulated,
     /// The transport and SWIM run on a thread of their own. Handlers, interceptors and the decoding of requests run on the
-    /// tokio runtime in which the node is started. So CPU-bound handlers delay neither gossip nor acknowledgements. Each
-    /// request crosses threads twice, which adds latency. The node ends when your runtime shuts down.
+    /// tokio runtime in which the node is started. So CPU-bound handlers delay neither gossip nor acknowledgements. The
+    /// transport's thread also keeps the deadlines of calls, and sheds those that your runtime cannot start in time. Each request
+    /// crosses threads twice, which adds latency. The node ends when your runtime shuts down.
     ///
-    /// Gossip topics are the exception: their handlers, and the interceptor for their messages, run on the transport's thread
-    /// and must return at once.
+    /// Gossip topics and the calls of the openraft adapters are the exceptions. Their handlers and the interceptor for their
+    /// messages run on the transport's thread, and must not block.
     Isolated,
 }
 
@@ -31,8 +32,8 @@ pub enum Runtime {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 #[non_exhaustive]
 pub enum Congestion {
-    /// Keeps the queueing delay in the network at a few milliseconds, however large the network's buffers are. So gossip does
-    /// not wait behind tells that were sent before it. Beside a competing flow that fills the buffers, it takes about half of
+    /// Keeps the queueing delay in the network short, however large the network's buffers are. So gossip does
+    /// not wait long behind tells that were sent before it. Beside a competing flow that fills the buffers, it takes about half of
     /// the link after some seconds. It does not slow down for isolated packet losses.
     #[default]
     LowDelay,

@@ -94,7 +94,8 @@ impl MemoryPlan {
     }
 
     /// The size of the pool for messages longer than [`SMALL_MESSAGE`], and for incoming calls and byte streams. It has half of the
-    /// minimums of absent peers. The other half is for peers that connect while the pool is full.
+    /// minimums of absent peers. The other half is for peers that connect while the pool is full. If more than half of the absent ones do
+    /// that, and all flood the node, they can exceed the total until messages are freed.
     pub(crate) fn pool(&self, peers: u64) -> u64 {
         self.pool + self.absent(peers) / 2
     }

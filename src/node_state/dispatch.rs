@@ -1,24 +1,44 @@
 //! Hands work from the transport's runtime to the application's, for `Runtime::Isolated`.
 //!
 //! A task that is spawned on a blocked runtime can be neither cancelled nor freed. So a job waits in a slot, from which the transport
-//! can take it back. And waking another thread costs more than a small call, so one task starts all jobs that are ready together.
+//! can take it back. And waking another thread costs more than a small call. So the jobs that are ready together form a *round*,
+//! which crosses to the application once, and whose quick results cross back once.
 
+use std::future::poll_fn;
+use std::mem;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll};
+use std::time::Duration;
 
-use tokio::sync::oneshot;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::timeout;
 
 use super::NodeState;
 use crate::util::sync::Mutex;
 use crate::util::tasks::{BoxFuture, after_ready_tasks};
 
+/// How long results wait for the rest of their round, in which a job may block.
+const MAX_ROUND: Duration = Duration::from_millis(1);
+
+/// Gives a job's owner its result.
+type Delivery = Box<dyn FnOnce() + Send>;
+
 /// Empty once its job has started or is revoked.
-type Slot = Mutex<Option<BoxFuture<'static, ()>>>;
+type Slot = Mutex<Option<BoxFuture<'static, Option<Delivery>>>>;
 
 /// The jobs that the application's runtime has not seen yet. While there are any, a task is on its way to start them.
 #[derive(Default)]
 pub(super) struct Dispatcher(Mutex<Vec<Weak<Slot>>>);
+
+struct Round {
+    /// How many of its jobs have not been polled yet.
+    unpolled: AtomicUsize,
+    all_polled: Notify,
+    /// `None` once the round is over.
+    deliveries: Mutex<Option<Vec<Delivery>>>,
+}
 
 /// Work on the application's runtime. Dropping it cancels the work. It yields `None` if the work was dropped there.
 pub(crate) struct Job<T> {
@@ -36,10 +56,10 @@ impl NodeState {
         let slot: Arc<Slot> = Arc::new(Mutex::new(Some(Box::pin(async move {
             let done = tokio::select! {
                 biased;
-                () = owner.closed() => return,
+                () = owner.closed() => return None,
                 done = work => done,
             };
-            let _ = owner.send(done);
+            Some(Box::new(move || drop(owner.send(done))) as Delivery)
         }))));
         let mut waiting = self.dispatcher.0.lock();
         let is_first = waiting.is_empty();
@@ -51,29 +71,67 @@ impl NodeState {
         waiting.push(Arc::downgrade(&slot));
         drop(waiting);
         if is_first {
-            let node = Arc::clone(self);
-            self.runtime.spawn(async move {
-                after_ready_tasks().await;
-                node.application.spawn(Arc::clone(&node).start_jobs());
-            });
+            self.runtime.spawn(Arc::clone(self).run_round());
         }
         Job { slot, result }
     }
 
-    async fn start_jobs(self: Arc<Self>) {
-        let mut waiting = std::mem::take(&mut *self.dispatcher.0.lock());
+    /// The transport's side of a round.
+    async fn run_round(self: Arc<Self>) {
+        after_ready_tasks().await;
+        let deliveries = Mutex::new(Some(Vec::new()));
+        let round = Arc::new(Round { unpolled: 0.into(), all_polled: Notify::new(), deliveries });
+        self.application.spawn(Arc::clone(&self).start_jobs(Arc::clone(&round)));
+        let _ = timeout(MAX_ROUND, round.all_polled.notified()).await;
+        let deliveries = round.deliveries.lock().take();
+        deliveries.into_iter().flatten().for_each(|deliver| deliver());
+    }
+
+    /// The application's side.
+    async fn start_jobs(self: Arc<Self>, round: Arc<Round>) {
+        let mut waiting = mem::take(&mut *self.dispatcher.0.lock());
+        round.unpolled.store(waiting.len(), Ordering::Release);
         // A single job needs no further task.
         let only = if waiting.len() == 1 { waiting.pop() } else { None };
-        waiting.into_iter().for_each(|slot| drop(self.application.spawn(run(slot))));
+        for slot in waiting {
+            self.application.spawn(Arc::clone(&round).run(slot));
+        }
         if let Some(slot) = only {
-            run(slot).await;
+            round.run(slot).await;
         }
     }
 }
 
-async fn run(slot: Weak<Slot>) {
-    if let Some(work) = slot.upgrade().and_then(|slot| slot.lock().take()) {
-        work.await;
+impl Round {
+    async fn run(self: Arc<Self>, slot: Weak<Slot>) {
+        let work = slot.upgrade().and_then(|slot| slot.lock().take());
+        let Some(mut work) = work else { return self.note_polled() };
+        let delivery = match poll_fn(|cx| Poll::Ready(work.as_mut().poll(cx))).await {
+            Poll::Ready(delivery) => {
+                let overdue = delivery.and_then(|delivery| self.keep(delivery));
+                self.note_polled();
+                overdue
+            }
+            Poll::Pending => {
+                self.note_polled();
+                work.await
+            }
+        };
+        delivery.into_iter().for_each(|deliver| deliver());
+    }
+
+    /// Returns the `delivery` if the round is over.
+    fn keep(&self, delivery: Delivery) -> Option<Delivery> {
+        let mut deliveries = self.deliveries.lock();
+        let Some(deliveries) = &mut *deliveries else { return Some(delivery) };
+        deliveries.push(delivery);
+        None
+    }
+
+    fn note_polled(&self) {
+        if self.unpolled.fetch_sub(1, Ordering::AcqRel) == 1 {
+            self.all_polled.notify_one();
+        }
     }
 }
 

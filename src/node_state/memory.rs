@@ -9,7 +9,7 @@
 //! | the pool covers | large tells, requests and items | messages over 4 KiB, and incoming calls and byte streams |
 //! | its size | twice `large_budget` | as [planned](crate::config::memory_plan); it is larger while peers are absent |
 //! | a class's reserve | one message for each peer | one largest frame for the node |
-//! | if nothing is freed for seconds | the pool grows, because handlers may be waiting for further messages | it does not |
+//! | if messages are [stuck](super::stalls) | the pool grows, because their handlers may be waiting for further ones | it does not |
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -21,6 +21,7 @@ use tokio::time::{Instant, timeout};
 use crate::config::Config;
 use crate::config::memory_plan::{MemoryPlan, RESERVES, SMALL_MESSAGE};
 use crate::node_state::overdrafts::Overdrafts;
+use crate::node_state::stalls::Stalls;
 use crate::util::sync::Mutex;
 use crate::wire::MAX_FRAME;
 use crate::wire::bidi::Tier;
@@ -41,8 +42,8 @@ const LAST_RETRY: Duration = Duration::from_secs(1);
 
 /// Without `total_memory`, the pool has at least this size.
 const MIN_POOL_BYTES: u64 = 64 << 20;
-/// It doubles with each second beyond this in which no message is freed.
-const STALL: Duration = Duration::from_secs(3);
+/// It grows by so many times the bytes of stuck messages.
+const GROWTH_PER_STUCK_BYTE: u64 = 3;
 
 /// A message of one class may be held while one of another is awaited. So each class has a reserve.
 #[derive(Debug, Clone, Copy)]
@@ -66,7 +67,7 @@ impl Class {
             Self::Request(_) => 4,
             Self::ResponseToSend(Tier::OUTERMOST) => 5,
             Self::ResponseToSend(_) => 6,
-            // Both are freed as soon as they have arrived, so neither can wait for the other.
+            // A task of the node receives both, and frees them as soon as they have arrived, so neither can wait for the other.
             Self::ReceivedResponse(Tier::OUTERMOST) | Self::Item => 7,
             Self::ReceivedResponse(_) => 8,
         }
@@ -95,6 +96,7 @@ type Reserves = [Arc<Semaphore>; RESERVES];
 #[derive(Debug)]
 pub(crate) struct NodeMemory {
     size: Size,
+    started: Instant,
     used: AtomicU64,
     peers: AtomicU64,
     /// Of outermost calls, and of the others.
@@ -103,15 +105,8 @@ pub(crate) struct NodeMemory {
 
 #[derive(Debug)]
 enum Size {
-    /// `progress`: when a message was last freed, or got a reserve.
-    Elastic {
-        bytes: u64,
-        progress: Mutex<Instant>,
-    },
-    Bounded {
-        plan: MemoryPlan,
-        reserves: Reserves,
-    },
+    Elastic { bytes: u64, stalls: Mutex<Stalls> },
+    Bounded { plan: MemoryPlan, reserves: Reserves },
 }
 
 /// One peer's access to the pool. Its stalled messages count neither against its responses nor against its calls.
@@ -142,7 +137,9 @@ pub(crate) struct Charge {
 #[derive(Debug)]
 pub(crate) struct Lease {
     node: Arc<NodeMemory>,
-    _charge: Charge,
+    charge: Charge,
+    /// When it began, counted from the start of the node.
+    since: Duration,
     _reserved: Option<OwnedSemaphorePermit>,
 }
 
@@ -156,11 +153,11 @@ impl NodeMemory {
             Some(plan) => Size::Bounded { plan, reserves: new_reserves() },
             None => Size::Elastic {
                 bytes: MIN_POOL_BYTES.max(2 * config.large_budget as u64),
-                progress: Mutex::new(Instant::now()),
+                stalls: Mutex::default(),
             },
         };
         let (used, peers, overdrafts) = Default::default();
-        Arc::new(Self { size, used, peers, overdrafts })
+        Arc::new(Self { size, started: Instant::now(), used, peers, overdrafts })
     }
 
     pub(crate) fn for_peer(self: &Arc<Self>) -> Arc<PeerMemory> {
@@ -178,19 +175,12 @@ impl NodeMemory {
     /// How many bytes of the pool may be in use after a charge with this `headroom`.
     fn limit(&self, headroom: Headroom) -> u64 {
         match &self.size {
-            Size::Elastic { bytes, progress } => {
-                let doublings = progress.lock().elapsed().saturating_sub(STALL).as_secs();
-                bytes.saturating_mul(1 << doublings.min(32))
+            Size::Elastic { bytes, stalls } => {
+                bytes + GROWTH_PER_STUCK_BYTE * stalls.lock().stuck_bytes(self.started.elapsed())
             }
             Size::Bounded { plan, .. } => {
                 plan.pool(self.peers.load(Relaxed)) / 32 * (32 - headroom as u64)
             }
-        }
-    }
-
-    fn note_progress(&self) {
-        if let Size::Elastic { progress, .. } = &self.size {
-            *progress.lock() = Instant::now();
         }
     }
 }
@@ -255,13 +245,16 @@ impl PeerMemory {
     }
 
     fn reserved(&self, permit: OwnedSemaphorePermit, len: usize) -> Lease {
-        self.node.note_progress();
         let charge = (!self.is_bounded()).then(|| self.messages.charge(len as u64, u64::MAX));
         self.leased(charge.flatten().unwrap_or_default(), Some(permit))
     }
 
     fn leased(&self, charge: Charge, reserved: Option<OwnedSemaphorePermit>) -> Lease {
-        Lease { node: Arc::clone(&self.node), _charge: charge, _reserved: reserved }
+        let since = self.node.started.elapsed();
+        if let Size::Elastic { stalls, .. } = &self.node.size {
+            stalls.lock().add(since, charge.bytes);
+        }
+        Lease { node: Arc::clone(&self.node), charge, since, _reserved: reserved }
     }
 
     /// Memory for a longer read.
@@ -347,6 +340,8 @@ impl Drop for Charge {
 
 impl Drop for Lease {
     fn drop(&mut self) {
-        self.node.note_progress();
+        if let Size::Elastic { stalls, .. } = &self.node.size {
+            stalls.lock().remove(self.node.started.elapsed(), self.since, self.charge.bytes);
+        }
     }
 }

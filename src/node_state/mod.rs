@@ -15,7 +15,7 @@ use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use tokio::runtime::Handle;
 use tokio::sync::{SetOnce, broadcast, watch};
 
-use crate::config::Config;
+use crate::config::{Config, Runtime};
 use crate::error::AssociationError;
 use crate::identity::Side;
 use crate::node_state::buffers::{Buffers, MAX_KEPT};
@@ -32,6 +32,7 @@ mod identities;
 pub(crate) mod log_limit;
 pub(crate) mod memory;
 pub(crate) mod overdrafts;
+mod stalls;
 mod subscriptions;
 
 pub(crate) use identities::{Identities, Present};
@@ -119,6 +120,13 @@ impl NodeState {
             address,
             config,
         }
+    }
+
+    /// Whether the caller is a task of the application's runtime, and that is not the transport's.
+    pub(crate) fn is_across_runtimes(&self) -> bool {
+        self.config.runtime == Runtime::Isolated
+            && tokio::task::try_id().is_some()
+            && Handle::try_current().is_ok_and(|own| own.id() == self.application.id())
     }
 
     /// The node that users see: for a hidden node that is its parent.

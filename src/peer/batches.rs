@@ -69,6 +69,8 @@ pub(crate) struct Terms {
     pub(crate) permit: Permit,
     pub(crate) tier: Tier,
     pub(crate) typed: bool,
+    /// Whether its owner runs on another thread than the batch, so that waking it is costly.
+    pub(crate) is_across_runtimes: bool,
     pub(crate) deadline: Instant,
 }
 
@@ -239,12 +241,17 @@ impl Batch {
 
 impl Waiting {
     pub(crate) fn end(self, reply: Reply) {
+        self.conclude(reply)();
+    }
+
+    /// Ends the call, and returns the function that tells its owner.
+    pub(crate) fn conclude(self, reply: Reply) -> impl FnOnce() + Send + use<> {
         let Self { terms: Terms { permit, typed, .. }, owner } = self;
         if let Ok(response) = &reply {
             permit.finish(is_success(response, typed));
         }
         drop(permit);
-        let _ = owner.send(reply);
+        move || drop(owner.send(reply))
     }
 }
 

@@ -50,6 +50,8 @@ pub(crate) struct Limits {
     interrupted: OnceLock<(u64, u64)>,
     /// When a large request last failed for lack of capacity or time.
     large_failed: Mutex<Option<Instant>>,
+    /// When one from the peer was last late, or waited for a turn on the link.
+    pub(crate) large_late: Mutex<Option<Instant>>,
     /// The names of outgoing calls.
     methods: Mutex<HashMap<Box<str>, Arc<CallsOfName>>>,
     /// How many names there were so far.
@@ -162,6 +164,7 @@ impl Limits {
         Self {
             id: NameId::MIN.saturating_add(PEERS.fetch_add(1, Ordering::Relaxed)),
             large_failed: Mutex::default(),
+            large_late: Mutex::default(),
             outgoing,
             incoming,
             streams,

@@ -349,7 +349,7 @@ impl Drop for Granted {
                 }
                 _ => {}
             }
-            queue.release(ticket);
+            queue.release(self.waited);
         });
         self.pool.dispatch(state, self.key);
     }

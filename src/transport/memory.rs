@@ -6,8 +6,11 @@
 //! counts these buffers of the transport either:
 //!
 //! * A response that is already encoded may have to wait until the node has capacity to send it. Meanwhile, the node pauses
-//!   the handlers of other calls with the same method or raw call name. So for each name, at most one encoded response per
-//!   worker thread is waiting.
+//!   the handlers of the peer's other calls with the same method or raw call name. So for each peer and name, at most one encoded
+//!   response per worker thread is waiting. `total_memory` counts those, until its pool is exhausted and it
+//!   pauses the name for all peers.
+//! * Under `total_memory`: packets and new streams that the node has not processed yet, and the buffers of
+//!   [some older or differently configured peers](crate::config::memory_plan).
 //! * A node that serves a gossip topic keeps reading gossip even if its inbox for raw gossip (`on_gossip`) is full. It
 //!   buffers the raw gossip meanwhile: up to `gossip_budget` from each peer, or one message if that is larger.
 //! * Each thread that sends messages of topics keeps a buffer of up to 160 KiB for encoding them.
@@ -83,7 +86,7 @@ impl Config {
     /// This is an upper bound, not an estimate: an idle connection takes far less. `docs/memory.md` gives that figure, and
     /// lists the memory that the bound does not cover.
     ///
-    /// With [`total_memory`](crate::ConfigBuilder::total_memory), the result is that total, minus the per-peer minimum for each
+    /// With [`total_memory`](crate::ConfigBuilder::total_memory), the result is that total, minus half of the per-peer minimum for each
     /// peer slot beyond `peers`. The assumptions of `total_memory` apply. The result then includes the calls and byte streams
     /// that peers start.
     pub fn memory_limit(&self, peers: usize) -> u64 {

@@ -321,13 +321,13 @@ mod tests {
         let trace = Trace { parent: "00-1".into(), state: String::new() };
         let mut sent = request("kv/get", &trace, payload).unwrap();
         let values = Values::from([("token".into(), "x".repeat(MAX_CONTEXT - 13))]);
-        sent = with_values(sent, &values).unwrap();
+        sent = with_context(sent, &values, Some(Priority(7))).unwrap();
         set_time_left(&mut sent.buf, Duration::from_millis(1500));
         let sent = content(sent).slice(1..);
         let read = read_request(&sent).unwrap();
         assert_eq!((read.name, read.payload), ("kv/get", &b"key"[..]));
-        assert!(read.values == values);
-        assert_eq!((read.time_left, read.trace), (Duration::from_millis(1500), trace));
+        assert!(read.extensions.values == values && read.extensions.priority == Some(Priority(7)));
+        assert_eq!((read.time_left, read.extensions.trace), (Duration::from_millis(1500), trace));
         assert_eq!(read_response(content(response(payload).unwrap())).unwrap(), "key");
         for refusal in
             [Refusal::NoHandler, Refusal::Failed, Refusal::Undecodable, Refusal::ShuttingDown]
@@ -342,11 +342,11 @@ mod tests {
     fn what_is_too_long_for_the_extensions_is_left_out() {
         let trace = Trace { parent: "00-1".into(), state: "x".repeat(MAX_EXTENSIONS) };
         let sent = content(request("a", &trace, |_| Ok(None)).unwrap()).slice(1..);
-        let read = read_request(&sent).unwrap().trace;
+        let read = read_request(&sent).unwrap().extensions.trace;
         assert_eq!(read, Trace { parent: "00-1".into(), state: String::new() });
         let mut long = BytesMut::new();
         codec::encode(&vec![(TRACE_PARENT, "x".repeat(MAX_EXTENSIONS))], &mut long).unwrap();
-        assert_eq!(read_extensions(&long).0, Trace::default());
+        assert_eq!(read_extensions(&long).trace, Trace::default());
     }
 
     #[test]

@@ -8,12 +8,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use cluster_quic::errors::Limit;
 use cluster_quic::simulation::Link;
-use cluster_quic::{CallError, Method, MethodError, Peer, Upload};
+use cluster_quic::{CallError, Duplex, Method, MethodError, Peer, Upload};
+use futures_util::future::join_all;
 use kit::star::Star;
 use serde_bytes::ByteBuf;
 use tokio::sync::{Barrier, mpsc};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 const MIB: usize = 1 << 20;
 const MS: fn(u64) -> Duration = Duration::from_millis;
@@ -82,8 +83,8 @@ async fn send_slowly(clients: usize, limit: Duration) -> (usize, Duration) {
     let slow: JoinSet<_> = slow.iter().map(|peer| put(peer, limit)).collect();
     let beside = async {
         loop {
-            sleep(SECOND).await;
-            put(&quick, MS(500)).await.unwrap();
+            sleep(2 * SECOND).await;
+            quick.call_shared("put", vec![0; 6 * MIB].into()).within(SECOND).await.unwrap();
         }
     };
     tokio::select! {
@@ -141,7 +142,14 @@ async fn handlers_that_wait_for_further_large_requests_get_them() {
             instant(from, request).await
         }
     };
-    server.on_call_bytes("meet", meet).unwrap();
+    server.on_call_bytes("meet", meet).and(server.on_call_bytes("other", instant)).unwrap();
+    let unrelated = start("unrelated".into());
+    let peer = unrelated.peer(server.address()).unwrap();
+    tokio::spawn(async move {
+        while peer.call_bytes("other", vec![0; MIB]).await.is_ok() {
+            sleep(MS(100)).await;
+        }
+    });
     let (clients, request) =
         (Vec::from_iter((0..20).map(|n| start(format!("c{n}")))), Bytes::from(vec![0; MIB]));
     let call = |n: usize| {
@@ -155,17 +163,24 @@ async fn handlers_that_wait_for_further_large_requests_get_them() {
 #[tokio::test(start_paused = true)]
 async fn clients_that_crash_while_they_fetch_delay_nobody() {
     const FETCH: Method<usize, ByteBuf> = Method::new("fetch");
-    for (crashing, calls, method) in
-        [(3, 16, FETCH), (40, 16, FETCH), (3, 64, FETCH.max_concurrency(8))]
-    {
+    for (crashing, calls, len, method) in [
+        (3, 16, MIB, FETCH),
+        (40, 16, MIB, FETCH),
+        (3, 64, MIB, FETCH.max_concurrency(8)),
+        (1, 64, 4 * MIB, FETCH.max_concurrency(64)),
+    ] {
         let mut star = Star::new(1, 100.0, |config| config.total_memory(512 << 20));
-        method.serve(&star.server, async |_, len| Ok(ByteBuf::from(vec![0; len]))).unwrap();
+        let fetch = async |_, len| {
+            sleep(MS(if len > MIB { 10 } else { 0 })).await;
+            Ok(ByteBuf::from(vec![0; len]))
+        };
+        method.serve(&star.server, fetch).unwrap();
         for _ in 0..crashing {
             star.client().await;
         }
         let to = star.server.address().clone();
         let fetches = star.clients.iter().flat_map(|client| vec![client; calls]);
-        let _fetches: JoinSet<_> = fetches.map(|client| FETCH.call(client, &to, &MIB)).collect();
+        let _fetches: JoinSet<_> = fetches.map(|client| FETCH.call(client, &to, &len)).collect();
         sleep(MS(100)).await;
         star.clients.iter().for_each(|client| star.simulation.crash(client.address()));
         star.bystander().await;
@@ -199,4 +214,47 @@ async fn slow_uploads_leave_memory_for_quick_calls() {
         peer.call_bytes("quick", []).await.unwrap();
     }
     assert_eq!(running.load(Relaxed), 50 * 16);
+}
+
+/// Another call of the first client has taken all of that client's memory for large requests.
+#[tokio::test(start_paused = true)]
+async fn a_client_that_waits_for_its_own_memory_does_not_block_a_method() {
+    const PUT: Method<ByteBuf, ()> = Method::new("put").max_concurrency(2);
+    let mut star = Star::new(1, 1000.0, |config| config);
+    star.server.on_call_bytes("stall", |_, _| pending::<Result<Bytes, String>>()).unwrap();
+    let put = async |_, _| {
+        sleep(MS(100)).await;
+        Ok(())
+    };
+    PUT.serve(&star.server, put).unwrap();
+    let (to, request) = (star.server.address().clone(), ByteBuf::from(vec![0; MIB]));
+    tokio::spawn(star.client().await.call_bytes("stall", vec![0; 31 * MIB / 2]));
+    sleep(SECOND).await;
+    let _blocked: JoinSet<_> = (0..4).map(|_| PUT.call(&star.last(), &to, &request)).collect();
+    star.client().await;
+    let calls = (0..12).map(|_| PUT.call(&star.last(), &to, &request).within(3 * SECOND));
+    assert!(join_all(calls).await.iter().all(Result::is_ok));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_cancelled_recv_keeps_no_memory_from_others() {
+    const ITEMS: Duplex<(), (), ByteBuf> = Duplex::new("items");
+    let mut star = Star::new(1, 1000.0, |config| config.total_memory(256 << 20));
+    star.client().await;
+    let (sender, item) = (star.last(), || ByteBuf::from(vec![0; 4 * MIB]));
+    ITEMS
+        .serve(&sender, move |_, (), _, mut out| async move { Ok(out.send(&item()).await?) })
+        .unwrap();
+    let streams = join_all((0..8).map(|_| ITEMS.open(&star.server, sender.address(), &()))).await;
+    let mut streams = Vec::from_iter(streams.into_iter().map(Result::unwrap));
+    sleep(SECOND).await;
+    for (_, items) in &mut streams {
+        assert!(timeout(MS(2), items.recv()).await.is_err());
+    }
+    for (_, items) in streams.iter_mut().rev() {
+        assert_eq!(
+            timeout(2 * SECOND, items.recv()).await.unwrap().unwrap().unwrap().len(),
+            4 * MIB
+        );
+    }
 }

@@ -113,3 +113,27 @@ async fn impatient_calls_do_not_get_a_patient_burst_shed() {
     println!("{} fail, and {} with a semaphore", failures(&ours), failures(&semaphore));
     assert_eq!(failures(&ours), 0);
 }
+
+/// The workers always keep a queue, but none of their calls is late.
+#[tokio::test(start_paused = true)]
+async fn impatient_calls_do_not_starve_a_patient_one() {
+    let network = InProcessNetwork::with_seed(1);
+    let (server, client) =
+        (nodes(&network, "server", 1).remove(0), nodes(&network, "c", 1).remove(0));
+    let work = async |_, ms| {
+        sleep(MS(ms)).await;
+        Ok(())
+    };
+    WORK.max_concurrency(4).serve(&server, work).unwrap();
+    let mut workers = JoinSet::new();
+    for _ in 0..80 {
+        let (client, to) = (client.clone(), server.address().clone());
+        workers.spawn(
+            async move { while WORK.call(&client, &to, &20).within(SECOND).await.is_ok() {} },
+        );
+    }
+    sleep(SECOND).await;
+    let begin = Instant::now();
+    WORK.call(&client, server.address(), &20).within(60 * SECOND).await.unwrap();
+    assert!(begin.elapsed() < SECOND / 2 && workers.try_join_next().is_none());
+}

@@ -8,7 +8,7 @@
 //! and all their callees shed the same ones (DAGOR, SoCC 2018).
 //!
 //! Calls of one name may differ much, and their time limits show that. So each range of time limits has an [estimate](Estimates) and
-//! an order of its own, and among the ranges the earliest deadline goes first. A call is not shed early because far less patient ones
+//! an order of its own, and the range with the fewest calls in flight goes first. A call is not shed early because far less patient ones
 //! are late.
 //!
 //! Callers that wait for each response, such as a pool of workers, come back at once when they are shed, and look like an overload.
@@ -83,6 +83,8 @@ pub(super) struct Queue<W> {
     /// All waiters by the range of their time limit, and those that have a priority by that.
     by_range: BTreeSet<(u32, u64)>,
     ranked: BTreeSet<(Priority, u64)>,
+    /// For each range, how many calls that have waited are in flight.
+    served: BTreeMap<u32, u32>,
     next_ticket: u64,
     estimates: Estimates,
     /// The call that tests the estimate, while the others wait. By the estimate none of them fits.
@@ -121,13 +123,14 @@ enum Phase {
 
 impl<W> Default for Queue<W> {
     fn default() -> Self {
-        let (in_flight, waiting, by_range, ranked, next_ticket, estimates, probe) =
+        let (in_flight, waiting, by_range, ranked, served, next_ticket, estimates, probe) =
             Default::default();
         Self {
             in_flight,
             waiting,
             by_range,
             ranked,
+            served,
             next_ticket,
             estimates,
             probe,
@@ -178,9 +181,12 @@ impl<W> Queue<W> {
     }
 
     /// A call in flight has ended. An idle queue forgets how long calls took, unless it is idle by chance during an overload.
-    pub(super) fn release(&mut self, ticket: Option<u64>) {
+    pub(super) fn release(&mut self, waited: Option<(u64, Wait)>) {
         self.in_flight -= 1;
-        self.probe.take_if(|probe| Some(*probe) == ticket);
+        if let Some((ticket, wait)) = waited {
+            self.probe.take_if(|probe| *probe == ticket);
+            self.served.entry(range_of(wait.budget())).and_modify(|calls| *calls -= 1);
+        }
         if self.is_idle() && !self.is_overloaded() {
             self.estimates.clear();
         }
@@ -208,8 +214,10 @@ impl<W> Queue<W> {
         if !self.is_overloaded() {
             let next_range =
                 |(range, _): &&(u32, u64)| self.by_range.range((range + 1, 0)..).next();
-            let heads = successors(self.by_range.first(), next_range).map(|(_, ticket)| *ticket);
-            return heads.min_by_key(|ticket| self.waiting[ticket].0.deadline);
+            let heads = successors(self.by_range.first(), next_range);
+            let first =
+                heads.min_by_key(|(range, ticket)| (self.served.get(range).unwrap_or(&0), ticket));
+            return first.map(|(_, ticket)| *ticket);
         }
         let (newest, (wait, _)) = self.waiting.last_key_value()?;
         Some(wait.priority.and(self.ranked.first()).map_or(*newest, |(_, best)| *best))
@@ -235,6 +243,7 @@ impl<W> Queue<W> {
                         }
                     }
                 }
+                *self.served.entry(range_of(wait.budget())).or_default() += 1;
                 return Some((ticket, wait, waiter));
             }
             shed.push(waiter);

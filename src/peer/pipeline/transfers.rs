@@ -4,6 +4,8 @@
 //! the node hands out *turns*, as a receiver of Homa (SIGCOMM 2018) grants to a few senders. There are as many turns as the link
 //! can finish in a quarter of their time, and each peer gets its first turn before another gets its second.
 //!
+//! Only peers that have been late need turns, so a quick peer on another link never waits for slow ones.
+//!
 //! The senders may be slow by themselves, or stall. Then the rate falls when fewer of them send, and the turns grow until it is back.
 
 use std::time::Duration;
@@ -82,8 +84,10 @@ impl Default for Transfers {
 }
 
 impl Transfers {
-    pub(crate) fn is_limited(&self, now: Instant) -> bool {
-        self.judge.lock().limit.as_ref().is_some_and(|limit| now < limit.expires)
+    /// Whether a peer needs a turn, whose requests were last late or waiting at the time `late`.
+    pub(crate) fn is_limited(&self, now: Instant, late: Option<Instant>) -> bool {
+        late.is_some_and(|late| now < late + LINGER)
+            && self.judge.lock().limit.as_ref().is_some_and(|limit| now < limit.expires)
     }
 
     pub(crate) fn report(&self, now: Instant, report: Report) {

@@ -1,4 +1,4 @@
-//! What each fault may do, to which members, and for how long. The figures are those of the manual, for default settings.
+//! What each fault may do, to which members, and for how long. The figures are for default settings.
 //!
 //! | fault | delays operations | may end the connection |
 //! |---|---|---|

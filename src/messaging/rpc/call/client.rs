@@ -306,8 +306,8 @@ impl Attempt {
         let mut room = None;
         if let Some(cost) = cost.filter(|_| extensions.batches && peer.node.config.call_batches) {
             let open = batches.newest().filter(|batch| Arc::ptr_eq(&batch.link, link));
-            if let Some(ticket) =
-                open.and_then(|batch| batch.join(cost, || self.take_request(extensions, permit)))
+            if let Some(ticket) = open
+                .and_then(|batch| batch.join(cost, || self.take_request(peer, extensions, permit)))
             {
                 return Ok(Started::InBatch(ticket));
             }
@@ -317,7 +317,7 @@ impl Attempt {
             }
         }
         let (mut out, arriving) = link.open_call().await.map_err(CallError::ConnectionLost)?;
-        let call = self.take_request(extensions, permit).ok_or(CallError::Expired)?;
+        let call = self.take_request(peer, extensions, permit).ok_or(CallError::Expired)?;
         if let Some(room) = room {
             out.set_traffic(Traffic::Batch);
             let (batch, ticket) = batches.begin(link, room, call);
@@ -331,10 +331,21 @@ impl Attempt {
     }
 
     /// Completes the request, which counts as sent from now on. `None` if the deadline has passed.
-    fn take_request(&mut self, extensions: Extensions, permit: &Permit) -> Option<(Held, Terms)> {
+    fn take_request(
+        &mut self,
+        peer: &PeerCore,
+        extensions: Extensions,
+        permit: &Permit,
+    ) -> Option<(Held, Terms)> {
+        let is_across_runtimes = peer.node.is_across_runtimes();
         let (now, Self { tier, typed, deadline, .. }) = (Instant::now(), &*self);
-        let terms =
-            Terms { permit: Arc::clone(permit), tier: *tier, typed: *typed, deadline: *deadline };
+        let terms = Terms {
+            permit: Arc::clone(permit),
+            tier: *tier,
+            typed: *typed,
+            is_across_runtimes,
+            deadline: *deadline,
+        };
         // A timeout polls its future before its timer.
         let mut request = self.request.take_if(|_| now < terms.deadline)?;
         self.progress.on_sent();

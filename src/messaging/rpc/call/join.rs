@@ -53,7 +53,13 @@ pub(super) fn try_join(
         stamp(request, tier, &permit, Instant::now(), deadline);
         Some((
             Held::small(std::mem::take(request), Some(&permit)),
-            Terms { permit, tier, typed, deadline },
+            Terms {
+                permit,
+                tier,
+                typed,
+                is_across_runtimes: peer.node.is_across_runtimes(),
+                deadline,
+            },
         ))
     })
 }

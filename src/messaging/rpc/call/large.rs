@@ -28,6 +28,7 @@ use crate::peer::inbound::Grant;
 use crate::peer::permits::Permit;
 use crate::peer::pipeline::table::MethodLimit;
 use crate::peer::pipeline::transfers::{Report, Transfers};
+use crate::util::sync::Mutex;
 use crate::util::tasks::until;
 use crate::wire::bidi::Tier;
 use crate::wire::call::HEADER_BYTES;
@@ -72,6 +73,8 @@ struct Transfer<'a> {
     read: Arc<AtomicUsize>,
     monitor: &'a dyn StreamMonitor,
     waits_for_turn: AtomicBool,
+    /// Of [`MethodLimit::reading`], and since when the request has it.
+    slot: Mutex<Option<(Permit, Instant)>>,
 }
 
 impl<R: ReceiveHalf> Large<R> {
@@ -111,9 +114,10 @@ impl<R: ReceiveHalf> Large<R> {
             read: Arc::clone(&arriving.read),
             monitor: &**monitor,
             waits_for_turn: false.into(),
+            slot: Mutex::default(),
         };
         let receiving = async {
-            let (capacity, slot) = transfer.reserve(tier, limit).await?;
+            let capacity = transfer.reserve(tier, limit).await?;
             let mut turn = None;
             if let Some(proceed) = proceed.take() {
                 turn = transfer.turn(tier).await?;
@@ -134,6 +138,7 @@ impl<R: ReceiveHalf> Large<R> {
                     }
                 }
             };
+            let slot = transfer.slot.lock().take().map(|(slot, _)| slot);
             Ok(Received { message, capacity, slot })
         };
         tokio::select! {
@@ -150,29 +155,30 @@ impl Transfer<'_> {
         &self,
         tier: Tier,
         limit: Option<&MethodLimit>,
-    ) -> Result<(Option<Grant>, Option<Permit>), Unanswered> {
+    ) -> Result<Option<Grant>, Unanswered> {
         let Self { admission, len, .. } = *self;
         let memory = &admission.peer.limits().incoming.budgets(tier).received;
         if limit.is_none_or(|limit| !limit.running.has_backlog())
             && let Some(capacity) = unconstrained(memory.grant(len)).now_or_never()
         {
-            return Ok((capacity, None));
+            return Ok(capacity);
         }
-        let mut slot = None;
         if let Some(limit) = limit {
-            slot.insert(admission.permit(&limit.reading).await?)
-                .start(Instant::now(), admission.deadline);
+            let (slot, now) = (admission.permit(&limit.reading).await?, Instant::now());
+            slot.start(now, admission.deadline);
+            *self.slot.lock() = Some((slot, now));
         }
         let by = admission.shed_by();
         // A shutdown does not refuse it, because it is no overload if several of a peer's requests queue here.
         let capacity = until(Some(by), pin!(memory.grant(len))).await;
-        Ok((capacity.ok_or(Unanswered::Shed(Limit::PeerLargeRequests))?, slot))
+        capacity.ok_or(Unanswered::Shed(Limit::PeerLargeRequests))
     }
 
     /// Waits for a turn if the link is saturated. The request must then have half of its time left.
     async fn turn(&self, tier: Tier) -> Result<Option<Permit>, Unanswered> {
         let (now, admission) = (Instant::now(), self.admission);
-        if tier == Tier::Reserved || !self.all.is_limited(now) {
+        let late = *admission.peer.limits().large_late.lock();
+        if tier == Tier::Reserved || !self.all.is_limited(now, late) {
             return Ok(None);
         }
         let to_come = self.missing() as f64 / self.len as f64;
@@ -210,6 +216,12 @@ impl Transfer<'_> {
             let is_late = arrived_bytes > 0 && used > MIN_USED_PART && expected < missing as f64;
             let demand = self.len as f64 / self.budget.max(REPORT_INTERVAL).as_secs_f64();
             let waits_for_turn = self.waits_for_turn.load(Relaxed);
+            if is_late || waits_for_turn {
+                *self.admission.peer.limits().large_late.lock() = Some(now);
+            }
+            // The method's other requests must not wait for a slow sender, or for this peer's memory.
+            let overdue = self.slot.lock().take_if(|(_, since)| now >= *since + REPORT_INTERVAL);
+            overdue.inspect(|(slot, _)| slot.finish(false));
             self.all.report(now, Report { arrived_bytes, demand, is_late, waits_for_turn });
         }
     }

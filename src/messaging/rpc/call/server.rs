@@ -319,13 +319,12 @@ impl Admitted {
         let Self { name, from, request, tier, span, permit, running } = self;
         let Received { message, capacity, slot } = request;
         let negotiated = callee.negotiated();
-        let (throttle, has_permit) =
-            (Throttle { peer: &negotiated.peer, name: &name, tier }, running.is_some());
+        let throttle = Throttle { peer: &negotiated.peer, name: &name, tier };
         if let Some((running, deadline)) = running.as_ref().zip(from.context().deadline()) {
             running.start(Instant::now(), deadline);
         }
         let run = |entry: Arc<Entry<CallHandler>>, from| {
-            throttle.run(entry.handler.respond(from, message), has_permit)
+            throttle.run(entry.handler.respond(from, message))
         };
         let outcome = |response: &Response| {
             if response.is_error() { Err(Failure::APPLICATION) } else { Ok(()) }
@@ -336,11 +335,12 @@ impl Admitted {
             nesting::serve(tier, capacity, handled).instrument(span).await
         };
         let succeeded = response.as_ref().is_ok_and(|response| !response.is_error());
-        [running, slot].into_iter().flatten().for_each(|permit| permit.finish(succeeded));
+        running.iter().chain(&slot).for_each(|permit| permit.finish(succeeded));
+        drop(slot);
         let response = response?;
         let (outcome, is_typed) = (outcome(&response), matches!(response, Response::Typed(_)));
         let message = response.into_message(negotiated.extensions.packed);
-        Ok((throttle.reserve(message, is_typed, &permit).await, outcome))
+        Ok((throttle.reserve(message, is_typed, &permit, running).await, outcome))
     }
 }
 

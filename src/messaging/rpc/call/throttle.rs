@@ -37,14 +37,9 @@ impl<'a> Throttle<'a> {
     }
 
     /// Runs a handler, but not while a response of the same name is an overdraft.
-    ///
-    /// A handler that `has_permit` of its method's limit does not pause for its own peer, because other peers wait for that permit.
-    pub(super) async fn run<T>(self, mut handling: BoxFuture<'static, T>, has_permit: bool) -> T {
+    pub(super) async fn run<T>(self, mut handling: BoxFuture<'static, T>) -> T {
         let memory = &self.peer.memory;
-        let lists = [
-            (!has_permit).then(|| self.own()),
-            memory.is_bounded().then(|| memory.overdrafts(self.tier)),
-        ];
+        let lists = [Some(self.own()), memory.is_bounded().then(|| memory.overdrafts(self.tier))];
         loop {
             let step = poll_fn(|cx| {
                 match lists.into_iter().flatten().find(|list| list.contains(self.name)) {
@@ -61,8 +56,14 @@ impl<'a> Throttle<'a> {
         }
     }
 
-    /// Waits for capacity to send a response.
-    pub(super) async fn reserve(self, message: Message, is_typed: bool, permit: &Permit) -> Held {
+    /// Waits for capacity to send a response. Frees the method's permit, `running`, once the peer's other calls can see that.
+    pub(super) async fn reserve(
+        self,
+        message: Message,
+        is_typed: bool,
+        permit: &Permit,
+        running: Option<Permit>,
+    ) -> Held {
         let (len, memory) = (message.len(), &self.peer.memory);
         let mut lease = None;
         if memory.covers(Class::ResponseToSend(self.tier), len) {
@@ -71,6 +72,7 @@ impl<'a> Throttle<'a> {
         // The payload that a raw handler shares counts as the application's, except under `total_memory`.
         let pauses = if is_typed || memory.is_bounded() { len } else { message.buf.len() } > CHUNK;
         let _overdraft = pauses.then(|| self.own().add(self.name));
+        drop(running);
         let mut held = self.budgets().hold(message, permit).await;
         held.lease = lease;
         held

@@ -1,22 +1,24 @@
 //! Reads and writes the frames of a typed stream. Both are cancel-safe.
 
-use std::future::poll_fn;
+use std::future::{pending, poll_fn};
 use std::io;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use tokio::io::{AsyncWriteExt, BufReader};
+use tokio::runtime::Handle;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::task::JoinSet;
 
 use crate::error::{AssociationError, CallError, StreamError};
 use crate::messaging::rpc::stream::{ByteStream, StreamReader, StreamWriter};
 use crate::node_state::NodeState;
-use crate::node_state::memory::{Class, PeerMemory};
+use crate::node_state::memory::{Class, Lease, PeerMemory};
 use crate::util::sync::Mutex;
-use crate::util::tasks::BoxFuture;
+use crate::util::tasks::{BoxFuture, after_ready_tasks};
 use crate::wire::MAX_FRAME;
 use crate::wire::items::{Frame, READ_BUFFER, Run};
 
@@ -24,30 +26,62 @@ pub(crate) struct FrameReader {
     pub(crate) run: Run,
     /// The mutex only makes it `Sync`.
     reading: Mutex<Reading>,
-    memory: Arc<PeerMemory>,
+    intake: Arc<Intake>,
     /// Dropped with the reader.
     pub(crate) open: Option<oneshot::Sender<()>>,
 }
 
-type Reading = BoxFuture<'static, (io::Result<Option<Run>>, BufReader<StreamReader>)>;
+/// Yields the reader too, unless the node's runtime has dropped it.
+type Reading = BoxFuture<'static, (io::Result<Option<Run>>, Option<BufReader<StreamReader>>)>;
 
-fn read(mut reader: BufReader<StreamReader>, memory: Arc<PeerMemory>) -> Reading {
-    Box::pin(async move {
-        let memory = &*memory;
-        let lease = |len| async move {
-            let is_covered = memory.covers(Class::Item, len);
-            if is_covered { Some(Box::pin(memory.lease(Class::Item, len)).await) } else { None }
-        };
-        (Run::read_reserving(&mut reader, MAX_FRAME, lease).await, reader)
-    })
+/// Where large frames get their memory.
+struct Intake {
+    memory: Arc<PeerMemory>,
+    runtime: Handle,
+    /// Set when the frame that is being read begins to wait for memory, or to hold it.
+    is_leasing: AtomicBool,
+}
+
+impl Intake {
+    fn read(self: Arc<Self>, reader: Option<BufReader<StreamReader>>) -> Reading {
+        Box::pin(async move {
+            let Some(mut reader) = reader else { return shut_down() };
+            (Run::read_reserving(&mut reader, MAX_FRAME, |len| self.lease(len)).await, Some(reader))
+        })
+    }
+
+    async fn lease(&self, len: usize) -> Option<Lease> {
+        self.memory.covers(Class::Item, len).then_some(())?;
+        self.is_leasing.store(true, Relaxed);
+        if Handle::try_current().is_err() {
+            // A wait needs a timer, so it has to begin in the task.
+            after_ready_tasks().await;
+        }
+        Some(Box::pin(self.memory.lease(Class::Item, len)).await)
+    }
+
+    /// Lets a task finish the frame. The application may stop polling, and others need the memory.
+    fn finish_in_task(&self, reading: &mut Reading) {
+        let mut task = JoinSet::new();
+        task.spawn_on(std::mem::replace(reading, Box::pin(pending())), &self.runtime);
+        *reading = Box::pin(async move {
+            task.join_next().await.and_then(Result::ok).unwrap_or_else(shut_down)
+        });
+    }
+}
+
+fn shut_down() -> (io::Result<Option<Run>>, Option<BufReader<StreamReader>>) {
+    (Err(io::Error::other(StreamError::ConnectionLost(AssociationError::ShuttingDown))), None)
 }
 
 pub(super) fn split(stream: ByteStream) -> (FrameReader, FrameWriter) {
     let (node, memory) = (Arc::clone(&stream.peer().0.node), Arc::clone(&stream.peer().0.memory));
+    let intake =
+        Arc::new(Intake { memory, runtime: node.runtime.clone(), is_leasing: false.into() });
     let (reader, writer) = stream.into_split();
     let reader = BufReader::with_capacity(READ_BUFFER, reader);
-    let reading = Mutex::new(read(reader, Arc::clone(&memory)));
-    let reader = FrameReader { run: Run::default(), reading, memory, open: None };
+    let reading = Mutex::new(Arc::clone(&intake).read(Some(reader)));
+    let reader = FrameReader { run: Run::default(), reading, intake, open: None };
     (reader, FrameWriter::new(Some(writer), node))
 }
 
@@ -58,8 +92,13 @@ impl FrameReader {
             return Poll::Ready(Ok(Some(frame)));
         }
         let reading = self.reading.get_mut();
-        let (run, reader) = ready!(reading.as_mut().poll(cx));
-        *reading = read(reader, Arc::clone(&self.memory));
+        let mut polled = reading.as_mut().poll(cx);
+        if self.intake.is_leasing.swap(false, Relaxed) && polled.is_pending() {
+            self.intake.finish_in_task(reading);
+            polled = reading.as_mut().poll(cx);
+        }
+        let (run, reader) = ready!(polled);
+        *reading = Arc::clone(&self.intake).read(reader);
         self.run = run.map_err(call_error)?.unwrap_or_default();
         Poll::Ready(Ok(self.run.next()))
     }

@@ -1,24 +1,25 @@
 //! The calling side of a batch: sends the requests, hands out the responses, and passes cancellations on.
 
 use std::future::poll_fn;
+use std::mem;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 use tokio::io::ReadBuf;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep_until, timeout};
 
 use crate::backend::{BidiError, ReceiveHalf, SendHalf};
-use crate::config::Runtime;
 use crate::error::{AssociationError, CallError};
 use crate::messaging::rpc::call::response::{explain, receive_response};
 use crate::messaging::rpc::messages::{keeping, read_exact, receive, write_all};
 use crate::node_state::NodeState;
 use crate::peer::PeerCore;
 use crate::peer::batches::{Batch, Terms};
-use crate::util::tasks::{after_ready_tasks, until};
+use crate::util::sync::Mutex;
+use crate::util::tasks::{after_ready_tasks, run_unlocked, until};
 use crate::wire::batch::{BatchId, HEAD, Index, OPENING, put_opening, read_response_head};
 use crate::wire::bidi::Kind;
 
@@ -35,26 +36,26 @@ pub(crate) struct Client {
 impl Client {
     /// Sends the batch when the tasks that are ready now have added their calls.
     pub(crate) fn spawn(self, node: &NodeState) {
-        let is_beside_transport = node.config.runtime == Runtime::Isolated
-            && Handle::try_current().is_ok_and(|own| own.id() == node.application.id());
-        let gathering = is_beside_transport.then(|| node.application.spawn(after_ready_tasks()));
+        let gathering =
+            node.is_across_runtimes().then(|| node.application.spawn(after_ready_tasks()));
+        let application = node.application.clone();
         node.runtime.spawn(async move {
             match gathering {
                 Some(gathering) => drop(timeout(MAX_GATHERING, gathering).await),
                 None => after_ready_tasks().await,
             }
-            self.run().await;
+            self.run(&application).await;
         });
     }
 
     /// Ends when no call waits any more. Dropping the stream then cancels whatever the peer still runs.
-    async fn run(mut self) {
+    async fn run(mut self, application: &Handle) {
         let Self { batch, out, arriving } = &mut self;
         let exchange = async {
             let ended = tokio::select! {
                 biased;
                 sent = send(batch, &mut **out) => sent,
-                received = receive_responses(batch, &mut **arriving) => received,
+                received = receive_responses(batch, &mut **arriving, application) => received,
             };
             if let Err(error) = ended {
                 batch.fail(&explain(error, &*batch.link).await);
@@ -124,24 +125,52 @@ async fn send(batch: &Batch, out: &mut dyn SendHalf) -> Result<(), BidiError> {
     Ok(())
 }
 
-async fn receive_responses(batch: &Batch, arriving: &mut dyn ReceiveHalf) -> Result<(), BidiError> {
-    loop {
-        let mut head = [0; HEAD];
-        let mut begun = ReadBuf::new(&mut head);
-        poll_fn(|cx| arriving.poll_read(cx, &mut begun)).await?;
-        let begun = begun.filled().len();
-        if begun == 0 {
-            // The other responses have moved, or are past their deadlines.
-            return Err(BidiError::Link(batch.link.closed().await));
+/// The responses that arrive together cross to the `application`'s runtime in one task.
+async fn receive_responses(
+    batch: &Batch,
+    arriving: &mut dyn ReceiveHalf,
+    application: &Handle,
+) -> Result<(), BidiError> {
+    let crossing = Mutex::new(Vec::new());
+    let mut receiving = pin!(async {
+        loop {
+            let (index, response) = next_response(batch, arriving).await?;
+            match batch.take(index) {
+                Some(call) if call.terms.is_across_runtimes => {
+                    let wake = call.conclude(Ok(response));
+                    crossing.lock().push(wake);
+                }
+                Some(call) => call.end(Ok(response)),
+                None => {}
+            }
+            if batch.is_over() {
+                return Ok(());
+            }
         }
-        read_exact(arriving, &mut head[begun..]).await?;
-        let (index, len) = read_response_head(head).ok_or(BidiError::Reset(0))?;
-        let response = receive(arriving, len).await?.freeze();
-        if let Some(call) = batch.take(index) {
-            call.end(Ok(response));
+    });
+    poll_fn(|cx| {
+        let (polled, wakes) = (receiving.as_mut().poll(cx), mem::take(&mut *crossing.lock()));
+        if !wakes.is_empty() {
+            run_unlocked(application, || wakes.into_iter().for_each(|wake| wake()));
         }
-        if batch.is_over() {
-            return Ok(());
-        }
+        polled
+    })
+    .await
+}
+
+async fn next_response(
+    batch: &Batch,
+    arriving: &mut dyn ReceiveHalf,
+) -> Result<(Index, Bytes), BidiError> {
+    let mut head = [0; HEAD];
+    let mut begun = ReadBuf::new(&mut head);
+    poll_fn(|cx| arriving.poll_read(cx, &mut begun)).await?;
+    let begun = begun.filled().len();
+    if begun == 0 {
+        // The other responses have moved, or are past their deadlines.
+        return Err(BidiError::Link(batch.link.closed().await));
     }
+    read_exact(arriving, &mut head[begun..]).await?;
+    let (index, len) = read_response_head(head).ok_or(BidiError::Reset(0))?;
+    Ok((index, receive(arriving, len).await?.freeze()))
 }
