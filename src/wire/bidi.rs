@@ -155,7 +155,9 @@ mod tests {
     #[test]
     fn kinds_have_the_documented_bytes() {
         let known: Vec<_> = (0..=u8::MAX).filter_map(Kind::from_byte).map(Kind::to_byte).collect();
-        assert_eq!(known, (0..=5).chain(33..=48).chain(65..=80).collect::<Vec<_>>());
+        let plain = (0..=5).chain(33..=48).chain(65..=80);
+        let expect_continue = [128, 130, 131].into_iter().chain(161..=176);
+        assert_eq!(known, plain.chain(expect_continue).collect::<Vec<_>>());
     }
 
     #[test]

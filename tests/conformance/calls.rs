@@ -208,8 +208,10 @@ pub(crate) async fn a_call_that_is_given_up_keeps_no_place(net: impl Net) {
     let first = peer.call_bytes("wait", &large);
     let first = tokio::spawn(async move { first.within(60 * SECOND).await });
     calls.recv().await.unwrap();
-    let second = peer.call_bytes("wait", &large).within(SECOND).await;
-    assert_eq!(second, Err(CallError::DeadlinePassed));
+    let shed = peer.call_bytes("wait", &large).within(SECOND).await;
+    assert!(matches!(shed, Err(CallError::TooMany | CallError::DeadlinePassed)), "{shed:?}");
+    let given_up = peer.call_bytes("wait", &large).within(60 * SECOND).into_future();
+    tokio::time::timeout(SECOND, given_up).await.unwrap_err();
     assert_eq!(peer.call::<u8>("double", &4_u8).await, Ok(8));
     first.abort();
 }

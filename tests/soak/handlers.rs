@@ -27,6 +27,7 @@ pub(crate) const BROADCAST: Topic<ByteBuf> = Topic::new("soak/broadcast");
 pub(crate) const GOSSIP: GossipTopic<ByteBuf> = GossipTopic::new("soak/gossip");
 pub(crate) const CALL: &str = "soak/call";
 pub(crate) const CALL_BYTES: &str = "soak/call-bytes";
+pub(crate) const DISCARD: &str = "soak/discard";
 pub(crate) const METHOD: Method<ByteBuf, ByteBuf> = Method::new("soak/method");
 pub(crate) const HEDGED: Method<ByteBuf, ByteBuf> =
     Method::new("soak/hedged").idempotent().hedged();
@@ -85,6 +86,13 @@ pub(crate) fn serve(node: &ClusterTransport, context: &Arc<Context>) {
     let cx = own();
     node.on_call_bytes(CALL_BYTES, move |from, bytes| fallible_call(Arc::clone(&cx), from, bytes))
         .unwrap();
+    // Its calls share one request, so it is not in the ledger.
+    let cx = own();
+    node.on_call_bytes(DISCARD, move |_, bytes| {
+        decode(&cx, &bytes);
+        async { Ok::<_, String>(Vec::new()) }
+    })
+    .unwrap();
     let cx = own();
     METHOD.serve(node, move |from, bytes| fallible_call(Arc::clone(&cx), from, bytes)).unwrap();
     // It may run twice, so it is not in the ledger.

@@ -14,7 +14,7 @@ use tokio::time::timeout;
 use super::Worker;
 use crate::MEMBERS;
 use crate::handlers::{
-    CALL, CALL_BYTES, METHOD, REFUSE, TIME_OUT, asking, intercept, intercepts, set_token,
+    CALL, CALL_BYTES, DISCARD, METHOD, REFUSE, TIME_OUT, asking, intercept, intercepts, set_token,
 };
 use crate::member::Context;
 use crate::operation::{Failure, Kind, Operation, ensure};
@@ -192,7 +192,8 @@ pub(super) async fn cancelled(mut worker: Worker) {
     }
 }
 
-/// Drops calls whose requests exceed the flow control window. Nothing yields in between, so that costs no traffic.
+/// Drops calls whose requests exceed the flow control window. Nothing yields in between, so that costs no traffic, unless the
+/// transport has a thread of its own.
 pub(super) async fn cancelled_large(mut worker: Worker) {
     let cx = worker.cx.clone();
     let request = Request { id: cx.id(), len: 300_000, ..Request::default() }.encode();
@@ -200,7 +201,7 @@ pub(super) async fn cancelled_large(mut worker: Worker) {
         let to = worker.other();
         let calls = async {
             for _ in 0..20 {
-                unconstrained(cx.peer(to).call_bytes(CALL_BYTES, &request)).now_or_never();
+                unconstrained(cx.peer(to).call_bytes(DISCARD, &request)).now_or_never();
             }
             pending::<Result<(), Failure>>().await
         };
