@@ -95,7 +95,8 @@ struct Silence {
     lag: Duration,
     /// Without the plain ones.
     probes: u32,
-    /// The length at the latest probe.
+    /// The length at the first of those probes, and at the latest.
+    first_probed: Duration,
     probed: Duration,
     /// The length when a packet of the peer last arrived.
     heard: Option<Duration>,
@@ -181,6 +182,9 @@ impl Health {
                 } else if !silence.is_due(self.idle_timeout) {
                     return None;
                 }
+                if silence.probes == 0 {
+                    silence.first_probed = silence.length;
+                }
                 (silence.probes, silence.probed) = (silence.probes + 1, silence.length);
                 Some(if silence.probes % 2 == 0 { Probe::OtherPort } else { Probe::SamePort })
             }
@@ -200,7 +204,11 @@ impl Health {
         let Some(silence) = &mut self.silence else { return false };
         let responded = silence.other.replace(other.acks).is_some_and(|n| n != other.acks)
             && other.latest_rtt.is_none_or(|rtt| rtt <= silence.length);
-        let works = responded && !other.is_lossy(is_idle);
+        // Until then the probes may still be in that queue, and a full one may have dropped what left before them.
+        let probes_are_due = other
+            .latest_rtt
+            .is_none_or(|rtt| silence.first_probed + rtt <= silence.length + INTERVAL);
+        let works = responded && probes_are_due && !other.is_lossy(is_idle);
         silence.outlived = (silence.outlived + if works { 1.0 } else { -0.5 }).max(0.0);
         responded
     }

@@ -284,7 +284,7 @@ async fn calls_on_a_lost_connection_fail_soon_while_its_successor_carries_tiny_t
 /// It then tries shorter packets, and must not take the long ones that it discards for a sign of a small MTU.
 #[tokio::test(start_paused = true)]
 async fn a_replaced_connection_outlasts_the_queue_of_its_successor() {
-    for rate in [60e3, 100e3, 140e3, 180e3] {
+    for rate in (60..=180).step_by(20).map(|kilobytes| f64::from(kilobytes) * 1e3) {
         let pipe = Pipe { rate: Some(2e6), queue: 400_000, ..lan() };
         let pair = Pair::with(ProbedCluster::new(), &pipe, Congestion::Cubic).await;
         let mut stream = pair.stream(0).await;
