@@ -279,7 +279,7 @@ impl DevCa {
     /// exist.
     ///
     /// A node name consists of ASCII letters, digits, `-`, `_` and `.`. Each file appears atomically. On Unix, a key file is
-    /// readable only by its owner from the moment that it is created, on Unix. On Windows it has the permissions of its folder.
+    /// readable only by its owner from the moment that it is created. On Windows it has the permissions of its folder.
     ///
     /// # Errors
     ///
