@@ -137,3 +137,31 @@ async fn impatient_calls_do_not_starve_a_patient_one() {
     WORK.call(&client, server.address(), &20).within(60 * SECOND).await.unwrap();
     assert!(begin.elapsed() < SECOND / 2 && workers.try_join_next().is_none());
 }
+
+/// The caller's `max_calls` bounds the server's queue to just less than the time limit, and so may hide the overload from it.
+#[tokio::test(start_paused = true)]
+async fn overload_by_one_caller_keeps_latency_low() {
+    for load in [2, 5, 10] {
+        let network = InProcessNetwork::with_seed(1);
+        let (server, client) =
+            (nodes(&network, "server", 1).remove(0), nodes(&network, "c", 1).remove(0));
+        let work = async |_, ms| {
+            sleep(MS(ms)).await;
+            Ok(())
+        };
+        WORK.max_concurrency(32).serve(&server, work).unwrap();
+        let (begin, mut calls) = (Instant::now(), JoinSet::new());
+        for at in (0..10 * 320 * load).map(|n| SECOND * n / (320 * load)) {
+            sleep_until(begin + at).await;
+            let call = WORK.call(&client, server.address(), &100).within(SECOND);
+            calls.spawn(async move {
+                (call.await.is_ok() && at >= 3 * SECOND).then(|| begin.elapsed() - at)
+            });
+        }
+        let mut took = Vec::from_iter(calls.join_all().await.into_iter().flatten());
+        took.sort();
+        let (goodput, median) = (took.len() as f64 / (7.0 * 320.0), took[took.len() / 2]);
+        println!("load {load}: goodput {goodput:.2}, median {median:?}");
+        assert!(goodput >= 0.9 && median < MS(300));
+    }
+}

@@ -1,8 +1,9 @@
 //! Decides which waiting call gets the next permit, and which are shed.
 //!
 //! Calls are served in order, so a burst succeeds whole if it fits its deadline. A call is shed when its turn comes with less time
-//! left than such calls take. If that also happens to calls that joined later, the queue stands and is no burst. Then the newest
-//! call goes first, and those that it keeps overtaking are shed early (adaptive LIFO).
+//! left than such calls take. If that also happens to calls that joined later, or those wait long while the queue does not
+//! shrink, the queue stands and is no burst. Then the newest call goes first, and those that it keeps overtaking are shed early
+//! (adaptive LIFO).
 //!
 //! The calls of a fan-out succeed only together. So among those, an overloaded queue takes the best [`Priority`] instead of the newest,
 //! and all their callees shed the same ones (DAGOR, SoCC 2018).
@@ -95,9 +96,10 @@ pub(super) struct Queue<W> {
 enum Load {
     Normal,
     /// A call has missed its deadline by waiting. Those from `first_later` on have joined afterwards. `missed`
-    /// adds up each [`Miss`].
+    /// adds up each [`Miss`]. `length` is that of the queue at the first miss.
     Suspect {
         first_later: u64,
+        length: usize,
         served: u64,
         missed: u64,
     },
@@ -108,6 +110,19 @@ enum Load {
         /// The longest budget of a call that has missed its deadline.
         missed_budget: Duration,
     },
+}
+
+impl Load {
+    /// `late` is the call that has shown it.
+    fn overloaded(late: Wait, now: Instant) -> Self {
+        let (phase, missed_budget) = (Phase::Shedding, late.budget());
+        Self::Overloaded { last_served: now, phase, since: now, missed_budget }
+    }
+}
+
+/// One miss alone proves nothing.
+fn are_many(missed: u64, served: u64) -> bool {
+    missed > served.max(Miss::Shed as u64)
 }
 
 #[derive(Clone, Copy)]
@@ -233,6 +248,9 @@ impl<W> Queue<W> {
             let fits = self.fits(wait, now);
             if fits || (!self.newest_fits(now) && self.may_fit(wait, now)) {
                 self.probe = (!fits).then_some(ticket);
+                if self.stands(ticket, wait, now) {
+                    self.load = Load::overloaded(wait, now);
+                }
                 match &mut self.load {
                     Load::Normal => {}
                     Load::Suspect { served, .. } => *served += 1,
@@ -249,6 +267,16 @@ impl<W> Queue<W> {
             shed.push(waiter);
             self.on_miss(Miss::Shed, ticket, wait, now);
         }
+    }
+
+    /// Whether a call that is served in time shows an overload nonetheless. Its caller may be holding back the excess, and
+    /// sending only fresh calls.
+    fn stands(&self, ticket: u64, wait: Wait, now: Instant) -> bool {
+        let Load::Suspect { first_later, length, served, missed } = self.load else { return false };
+        ticket >= first_later
+            && are_many(missed, served)
+            && self.waiting.len() >= length - length / 8
+            && now - wait.since > wait.budget() / 2
     }
 
     fn newest_fits(&self, now: Instant) -> bool {
@@ -298,15 +326,16 @@ impl<W> Queue<W> {
                 let missed_budget = missed_budget.max(wait.budget());
                 Load::Overloaded { last_served, phase, since, missed_budget }
             }
-            Load::Suspect { first_later, served, missed } if ticket < first_later => {
-                Load::Suspect { first_later, served, missed: missed + weight }
+            Load::Suspect { first_later, length, served, missed } if ticket < first_later => {
+                Load::Suspect { first_later, length, served, missed: missed + weight }
             }
-            // One miss alone proves nothing.
-            Load::Suspect { served, missed, .. } if missed > served.max(Miss::Shed as u64) => {
-                let (phase, missed_budget) = (Phase::Shedding, wait.budget());
-                Load::Overloaded { last_served: now, phase, since: now, missed_budget }
+            Load::Suspect { served, missed, .. } if are_many(missed, served) => {
+                Load::overloaded(wait, now)
             }
-            _ => Load::Suspect { first_later: self.next_ticket, served: 0, missed: weight },
+            _ => {
+                let (first_later, length) = (self.next_ticket, self.waiting.len());
+                Load::Suspect { first_later, length, served: 0, missed: weight }
+            }
         };
     }
 
