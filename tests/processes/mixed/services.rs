@@ -90,7 +90,9 @@ pub(super) async fn run(command: &str, node: &ClusterTransport, peer: &Peer, cou
             assert!(echoes.recv().await.is_none());
         }
         _ => {
-            let in_use = || peer.stats().link.unwrap().large_packets == LargePackets::InUse;
+            // An acceptor may have no link yet when its dialler has.
+            let in_use =
+                || peer.stats().link.is_some_and(|link| link.large_packets == LargePackets::InUse);
             // The last round starts with large packets.
             for n in 0.. {
                 let began_large = in_use();
