@@ -20,6 +20,19 @@
 //! To tolerate reordering, loss detection uses only a time threshold of 1.25 RTT.
 //!
 //! Pure: time comes in as an argument. Rates are bytes per second, and times in `f64` are seconds.
+//!
+//! # Limits
+//!
+//! `docs/congestion.md` has the limits that most users can meet. The modules `cap`, `competition` and `crowd` list their own.
+//! Simulations have also found these:
+//!
+//! * Startup builds a queue of about one RTT, or of some tens of milliseconds if that is more. It takes longest on a fast and long path.
+//! * At 1 Mbit/s one packet takes 12 ms to transmit, and gossip waits behind several.
+//! * Many slow, busy connections delay gossip more than one does: with eight of them on 10 Mbit/s, its p99 is 35 ms instead of 16 ms.
+//!   If many busy connections share a bottleneck with jitter, gossip waits for tens of milliseconds.
+//! * Frequent delay jumps of tens of milliseconds double gossip's latency under load. With a small buffer the effect is larger.
+//! * On mobile networks, specialised controllers such as Sprout cause less delay (Winstein and others, NSDI 2013).
+//! * With Cubic instead of this controller, two peers whose congestion windows are both full can wait for a probe timeout.
 
 mod cap;
 mod caution;

@@ -5,6 +5,9 @@
 //! and it grows more slowly than TCP. That is safe for any number of flows.
 //!
 //! One flow beside one TCP flow seldom loses a packet, or has a large share. So it stays bold.
+//!
+//! The limit of this rule is that a single flow with less than a tenth of its link becomes cautious too. So beside a BBR flow that keeps
+//! overflowing a short buffer at 10 Mbit/s or less, it can fall to a few percent of the link.
 
 use super::crowd::{CrossTraffic, Reading};
 use super::growth::SLOW;

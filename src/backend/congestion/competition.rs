@@ -6,6 +6,17 @@
 //! 1. The flow [**probes**](Prober). If it has most of the link, it is alone, and the delay is jitter or a longer route.
 //! 2. It **yields**: it halves its rate. Other flows of this library do the same, so a queue of theirs empties.
 //! 3. It **competes**, until the queue empties.
+//!
+//! # Limits
+//!
+//! * If the TCP flow is already running when a connection starts, the connection has no measurement of the empty link. It can then
+//!   take several seconds to notice the queue. On a very busy host, it may never notice the steady queue of a Cubic flow from that host.
+//! * On a busy host, the delay beside BBR is sometimes so irregular that the controller needs several seconds to notice the queue.
+//! * Beside a flow that fills a buffer of a second or more, a connection needs many seconds to reach its share.
+//! * A connection gets little beside a flow whose queue fills and empties several times a second.
+//! * On a link that drops without queueing, such as a policer, a competing Cubic flow gets only 5 % of the traffic.
+//! * If a TCP flow has filled the buffer and then ends, several connections on that link can mistake each other for TCP flows. Unless
+//!   they form a crowd, they then go on competing, and keep the buffer full.
 
 use std::time::Instant;
 

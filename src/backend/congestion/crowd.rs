@@ -7,6 +7,19 @@
 //! One flow cannot tell a crowd from TCP or from jitter. So it joins only if the [census](super::census) of either node has
 //! found a crowd. That may be on another link, so the flow also probes whether it is alone on its own.
 //! It leaves when it no longer has to slow down, or when the queue stays although the crowd slows down. That is TCP's queue.
+//!
+//! A census finds a crowd if four or more congested connections each send less than 1 MB/s. Such a connection may send only a few
+//! packets in a second, so gossip does not wait for its turn among them.
+//!
+//! # Limits
+//!
+//! * Floods that start together overflow the buffer for their first seconds.
+//! * If no node has four of the connections, or only a receiver on 0.1.3 or earlier has, nobody counts them.
+//! * The probe for being alone can fail on a link below 1 Mbit/s, or on one whose delay keeps jumping by 50 ms. While the node has a
+//!   crowd elsewhere, a connection on such a link can lose a quarter of its rate in the first case, and most of it in the second.
+//! * Connections without a backlog do not join. Very many that each make one call of a few packets at a time can still fill the buffer.
+//! * On a host that lacks CPU time, the queue stays longer, and a connection may be lost.
+//! * When a crowd ends, a remaining connection needs about three seconds to fill the link.
 
 use super::caution::Caution;
 use super::census::Report;
