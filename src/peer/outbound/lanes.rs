@@ -2,6 +2,13 @@
 //!
 //! A target [stays](super::placements) in its lane while it has unhandled tells. Otherwise it gets an idle lane, so that it waits behind
 //! no other target. If no lane is idle, it gets the one with the least [`Load`], and [moves](super::moves) out later.
+//!
+//! The least load is that of the lane whose tells have waited least, which avoids a lane that has been stuck for 50 ms. A target that
+//! shares a lane moves when two lanes are idle again, and the move costs it one round trip. With many targets that are always busy, one
+//! that stalls holds up one in `tell_lanes` of the others. None of this needs the receiver's help, so it may run any release.
+//!
+//! After a sender has restarted, its tells wait only for those of its former process that have the same target. But once two former
+//! processes have each left a handler stuck in one lane, that whole lane waits, because each such handler holds memory.
 
 use std::ops::Deref;
 use std::sync::OnceLock;

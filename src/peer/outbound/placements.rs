@@ -2,7 +2,8 @@
 //! other. A target without such tells is free to move, as a flowlet is free to take another path.
 //!
 //! The table has a fixed size, and is set-associative like CAKE's flow table. If a target's set is full, the target shares an entry,
-//! and with it a lane.
+//! and with it a lane. The table has 512 entries for each peer, which take 8 KiB. With a few busy targets, two of them share an entry
+//! with a probability of 1 in 2^38. With hundreds of busy targets, that rises to at most 1 in 512.
 //!
 //! An entry is *live* while its last tell is unhandled, or a sender waits to add one. A live entry changes only under the lock of its
 //! lane, so a tell to a busy target takes no further lock. Making an entry live also takes the table's lock, after the lane's.

@@ -8,6 +8,9 @@
 //! firewalls see no change. The kernel limits what waits for each host (`unres_qlen_bytes`), and frees it by itself.
 //!
 //! A socket that is full because the link is busy is not replaced: that backpressure keeps the interface's queue short.
+//!
+//! A host counts as dead only after 50 ms of silence. So a burst of packets to hosts that have just died can delay other peers for that
+//! long. The further sockets do not let a second node bind the port.
 
 mod group;
 mod offload;
