@@ -17,6 +17,22 @@
 //! * **Peers on 0.1.0:** the byte streams of such a peer, and QUIC's buffers for each stream of its connection. Those
 //!   buffers take up to 2.5 times the stream's flow control window. With such a peer, the windows stay at 16 KiB unless you
 //!   set `stream_window`.
+//!
+//! If more than half of the absent peers connect while the pool is full, and all flood the node, it can exceed the total until messages
+//! are freed. A hostile member can keep about 25 MiB buffered within QUIC's connection window, and can occupy the reserves for gossip
+//! and nested calls.
+//!
+//! Only the first 2 KiB of each lane are exempt from `node_budget`, instead of the first 64 KiB.
+//!
+//! | if memory runs out for | then |
+//! |---|---|
+//! | handshakes | dials wait |
+//! | the peers' minimums | further peers are refused |
+//! | flow control windows | each stream moves 16 KiB per RTT |
+//! | messages over 4 KiB, and items over 16 KiB | their senders wait, but gossip and nested calls always get through |
+//! | responses that a peer does not read | the method pauses for that peer. It pauses for all peers only if the unread responses exhaust the pool |
+//! | incoming calls (8 to 40 KiB each) and byte streams (48 KiB each) | new ones fail with `TooMany`; nested calls and Raft's calls are the last to fail |
+//! | send queues | `tell` returns `SendError::Full` |
 
 use super::{Config, MIN_BUDGET};
 use crate::error::ConfigError;

@@ -10,6 +10,9 @@
 //! | its size | twice `large_budget` | as [planned](crate::config::memory_plan); it is larger while peers are absent |
 //! | a class's reserve | one message for each peer | one largest frame for the node |
 //! | if messages are [stuck](super::stalls) | the pool grows, because their handlers may be waiting for further ones | it does not |
+//!
+//! By default, a tell is large above 256 KiB, and a request or an item above 64 KiB. A message that waits takes one window of 256 KiB at
+//! the receiver. Messages are stuck if their handlers have kept them for three seconds and none of those handlers has finished.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};

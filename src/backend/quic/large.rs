@@ -15,6 +15,13 @@
 //!
 //! Each change to or from large packets holds up the connection, including gossip, for about two RTTs (at least 1 ms). It
 //! takes longer if packets are lost meanwhile, or if a queue has just inflated the RTT.
+//!
+//! Large packets begin when the connection carries 0.5 Gbit/s without loss, at an RTT below 5 ms. They end when the path becomes slow or
+//! lossy. Over TCP they travel whole.
+//!
+//! If the path suddenly drops to 10 Mbit/s or less, gossip can wait longer than with ordinary packets, and the peer may briefly seem
+//! unreachable. It may also seem so after a sudden loss of over 20 %, if both nodes send in bulk. Calls and byte streams continue in both
+//! cases, down to about 0.5 Mbit/s.
 
 mod judge;
 mod policy;

@@ -7,6 +7,9 @@
 //! A single probe would not do. The acceptor may send one packet before it has validated the port, which need not hold an ACK,
 //! and a PATH_RESPONSE from the old port would take it back there.
 //!
+//! When a silent path is back, traffic resumes within half a second. Data that was sent during the silence, including gossip, follows a
+//! few round trips later, or later still after a long pause.
+//!
 //! Lock order: quinn's connection, then the path.
 
 use std::collections::VecDeque;

@@ -7,6 +7,11 @@
 //! While stream data waits, quinn fills every packet with it, also one that carries an ACK. If the path drops full packets in both
 //! directions, neither node learns of its losses. So a connection that gets no acknowledgements [*drains*](Gate::Drain) its backlog, and
 //! so does one that falls.
+//!
+//! If the path's MTU shrinks, the connection falls back to 1200 bytes and searches again. On a slow or long path, the peer may briefly be
+//! reported unreachable meanwhile. If the path drops even packets of 1200 bytes, the peer is reported unreachable within a few seconds,
+//! with the cause `SmallMtu`. On a long path that drops such packets in both directions, the cause may be `Silent` instead, and the peer
+//! may alternate between reachable and unreachable.
 
 use std::mem::{replace, take};
 use std::time::{Duration, Instant};

@@ -1,4 +1,10 @@
 //! Tells dials what quinn takes for lost packets: that the OS has no route, or that the response comes from another address.
+//!
+//! Without a route, a dial fails at once with `NoRoute` and the OS's reason. The log has at most one such warning a minute, for all peers
+//! together.
+//!
+//! If the response comes from the dialled port number at another IP address, the node dials that address. If the port differs, or the
+//! new address does not respond, the dial fails, and its error names the address of the response.
 
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
