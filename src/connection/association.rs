@@ -225,6 +225,11 @@ impl AssociationMachine {
         }
     }
 
+    /// When the present backoff ends if a call waits.
+    pub(crate) fn earliest_dial(&self) -> Option<Instant> {
+        self.wake_at().map(|until| self.awaited_until.unwrap_or(until))
+    }
+
     /// The link that is used for sending and receiving.
     pub(crate) fn active(&self) -> Option<LinkId> {
         match self.state {

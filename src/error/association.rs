@@ -129,7 +129,14 @@ pub enum AssociationError {
     NoCommonAlgorithm(String),
 }
 
+/// The reason of [`AssociationError::Resolve`] if DNS says so, unlike in an outage.
+pub(crate) const NO_SUCH_NAME: &str = "no such name, or it has no address";
+
 impl AssociationError {
+    pub(crate) fn is_unknown_name(&self) -> bool {
+        matches!(self, Self::Resolve { reason, .. } if reason == NO_SUCH_NAME)
+    }
+
     /// The variant's name in snake case. Use it for labels of metrics (`reason`) and attributes of spans
     /// (`error.type`), where the full message has too many different values.
     pub fn kind(&self) -> &'static str {

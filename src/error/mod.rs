@@ -16,6 +16,7 @@ use crate::identity::error::copy_io_error;
 use crate::wire::address::{Address, AddressError};
 
 pub use association::AssociationError;
+pub(crate) use association::NO_SUCH_NAME;
 pub use call::{CallError, Limit};
 pub use cycle::Cycle;
 pub use handler::{HandlerExists, HandlerId};

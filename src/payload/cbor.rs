@@ -53,10 +53,9 @@ pub(crate) fn encode_sharing<T: Serialize + ?Sized>(value: &T, buf: &mut BytesMu
     encode_parts(Arrays::Packed, value, buf, Some(&mut shared)).map(|_| shared)
 }
 
-/// Whether `S` is this module's serializer.
-#[cfg(feature = "prost")]
-pub(crate) fn is_encoder<S: serde::Serializer>() -> bool {
-    std::any::type_name::<S::Error>() == std::any::type_name::<Error>()
+/// Whether `E` is the error of this module's serializer and deserializer, which identifies those.
+pub(crate) fn is_own_error<E>() -> bool {
+    std::any::type_name::<E>() == std::any::type_name::<Error>()
 }
 
 /// How sequences of `u8` are written.

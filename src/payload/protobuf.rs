@@ -42,7 +42,7 @@ pub struct Proto<T>(pub T);
 impl<T: Message> Serialize for Proto<T> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         let len = self.0.encoded_len();
-        if len > MAX_ENCODED && cbor::is_encoder::<S>() {
+        if len > MAX_ENCODED && cbor::is_own_error::<S::Error>() {
             // The encoder refuses so many bytes before it takes the first, and reports their number.
             return serializer.collect_seq(std::iter::repeat_n(0_u8, len));
         }

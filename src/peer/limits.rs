@@ -10,6 +10,7 @@ use bytes::Bytes;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep};
 
+use super::backlog::Backlog;
 use super::watchdog::Watchdog;
 use crate::backend::StreamMonitor;
 use crate::config::Config;
@@ -45,6 +46,7 @@ pub(crate) struct Limits {
     pub(crate) incoming: CallLimits,
     pub(crate) streams: StreamLimits,
     pub(crate) watchdog: Arc<Watchdog>,
+    pub(crate) backlog: Arc<Backlog>,
     /// Each stream that fails fast holds a clone.
     pub(crate) failing_fast: Arc<()>,
     interrupted: OnceLock<(u64, u64)>,
@@ -169,6 +171,7 @@ impl Limits {
             incoming,
             streams,
             watchdog: Watchdog::new(&node.application),
+            backlog: Arc::default(),
             failing_fast: Arc::default(),
             interrupted: OnceLock::new(),
             names: AtomicU64::new(0),
@@ -216,7 +219,10 @@ impl Limits {
 
     /// How many calls and how many streams the end of the node interrupts. The first call counts them.
     pub(crate) fn interrupted(&self) -> (u64, u64) {
-        *self.interrupted.get_or_init(|| (self.calls_in_flight(), self.streams.unfinished()))
+        *self.interrupted.get_or_init(|| {
+            let outgoing = self.backlog.interrupted(self.outgoing.permits.in_use());
+            (outgoing + self.incoming.permits.in_use(), self.streams.unfinished())
+        })
     }
 
     /// Whether somebody needs to know soon if the peer is gone.

@@ -2,7 +2,8 @@
 //!
 //! * `shared` ties the state of one peer together, and `status` says whether it is connected.
 //! * `outbound` queues tells and gossip, and `inbound` has the positions of received tells.
-//! * `limits`, `permits`, `batches` and `watchdog` keep track of calls and byte streams.
+//! * `limits`, `permits`, `batches` and `watchdog` keep track of calls and byte streams, and `backlog` of those that a
+//!   quorum has left behind.
 //! * `negotiated_link` is the connection for lanes and servers, and `caller_link` is the same for callers.
 //! * `context` decides when the peer gets this node's context.
 //! * `pipeline` has the steps of every request, and `deadlock` finds tell handlers that wait for each other. All peers
@@ -28,6 +29,7 @@ use crate::wire::lane::Lane;
 use inbound::activity::MadeIn;
 use status::Status;
 
+pub(crate) mod backlog;
 pub(crate) mod batches;
 pub(crate) mod caller_link;
 mod context;
@@ -219,7 +221,7 @@ impl Peer {
     /// [`PeerStats::unreachable_for`] measures something else: the time without a connection.
     #[doc(alias("health", "liveness", "failure_detector"))]
     pub fn is_reachable(&self) -> bool {
-        self.0.why_unreachable().is_none()
+        self.0.why_last_unreachable().is_none()
     }
 
     /// Closes the connection, if there is one. No tell is lost: the node soon dials again, and sends

@@ -319,8 +319,21 @@ impl PeerCore {
         }
     }
 
-    /// Has an unreachable peer dialled, or nobody would notice its return.
+    /// Why a request that fails fast must do so now. If the reason is outdated, the request waits for the dial that this starts.
     pub(crate) fn why_unreachable(&self) -> Option<AssociationError> {
+        self.why_last_unreachable().filter(|_| !self.status().is_outdated())
+    }
+
+    /// Lets the next request dial a peer that has said goodbye, however recently.
+    pub(crate) fn expire_goodbye(&self) {
+        let mut status = self.status();
+        if status.has_just_left {
+            status.outdated_at = Some(Instant::now());
+        }
+    }
+
+    /// The latest reason, however old. Has an unreachable peer dialled, or nobody would notice its return.
+    pub(crate) fn why_last_unreachable(&self) -> Option<AssociationError> {
         let mut status = self.status();
         let reason =
             status.why_unreachable().or(status.unanswered.map(AssociationError::NoAnswer))?;
@@ -350,6 +363,7 @@ impl PeerCore {
         status.last_found = at.or(status.last_found);
         // The peer was there when it refused, or was refused, so an earlier dial would not help.
         status.hurry = !matches!(status.last_error, Some(Quarantined | Outdated(_) | Stale { .. }));
+        status.is_found = true;
         status.connect |= status.hurry && status.unreachable.is_some();
         drop(status);
         self.wake.notify_one();

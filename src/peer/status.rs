@@ -11,6 +11,7 @@ use super::caller_link::DynCallerLink;
 use crate::error::AssociationError;
 use crate::identity::PeerIdentity;
 use crate::telemetry::stats::{Lost, PeerState};
+use crate::util::tasks::has_passed;
 use crate::wire::address::Incarnation;
 
 #[derive(Default)]
@@ -22,6 +23,12 @@ pub(crate) struct Status {
     pub(crate) last_error: Option<AssociationError>,
     /// Why the peer is unreachable, apart from a quarantine.
     pub(crate) unreachable: Option<AssociationError>,
+    /// When `unreachable` becomes outdated, unless there is a link or another dial confirms it.
+    pub(crate) outdated_at: Option<Instant>,
+    /// Whether the peer has said goodbye, and no dial has failed since. It may have restarted at once.
+    pub(crate) has_just_left: bool,
+    /// Whether the peer was found alive after the last dial had failed.
+    pub(crate) is_found: bool,
     /// Set while a dial has had no response for so long.
     pub(crate) unanswered: Option<Duration>,
     /// Where the peer was last found.
@@ -70,6 +77,13 @@ impl Status {
     pub(crate) fn why_unreachable(&self) -> Option<AssociationError> {
         let quarantined = self.quarantine.or(self.quarantined).is_some();
         if quarantined { Some(AssociationError::Quarantined) } else { self.unreachable.clone() }
+    }
+
+    /// Whether only an old dial or an old goodbye says that the peer is unreachable.
+    pub(super) fn is_outdated(&self) -> bool {
+        let is_watched = self.link.is_some() || self.unanswered.is_some();
+        let is_quarantined = self.quarantine.or(self.quarantined).is_some();
+        !is_watched && !is_quarantined && has_passed(self.outdated_at)
     }
 
     /// Why there is no connection, as far as that is known.

@@ -383,7 +383,8 @@ pub struct ShutdownReport {
     pub lost: Vec<(Address, Lost)>,
     /// How many byte streams were still open at the deadline, or still had a running handler.
     pub interrupted_streams: u64,
-    /// How many calls to and from peers were still in flight at the deadline.
+    /// How many calls to and from peers were still in flight at the deadline. This includes the background calls of
+    /// [quorums](crate::group::Group::quorum) that were not sent.
     pub interrupted_calls: u64,
     /// How many subscriptions ended before their stream did. This counts subscriptions to this node's feeds, and this node's
     /// own subscriptions.

@@ -79,8 +79,9 @@ impl<E: fmt::Display + 'static> From<MethodError<E>> for Status {
             MethodError::Application(error) => castaway::cast!(error, Status)
                 .unwrap_or_else(|error| Self::new(Code::Unknown, error.to_string())),
             MethodError::Call { ref error, ref peer, .. } => {
-                let peer = peer.as_ref().map(|peer| format!(" (peer {peer})"));
-                Self::new(code_of(error), format!("{failure}{}", peer.unwrap_or_default()))
+                let named = peer.as_ref().map(|peer| format!(" (peer {peer})"));
+                let message = format!("{failure}{}", named.unwrap_or_default());
+                Self { peer: peer.clone(), ..Self::new(code_of(error), message) }
             }
         }
     }

@@ -6,6 +6,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use bytes::Bytes;
 use futures_core::Stream;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -131,14 +132,32 @@ impl<Q, T, E> Feed<Q, T, E> {
         Q: Serialize,
         E: DeserializeOwned,
     {
-        let request = frames::request(self.name, request).map_err(|error| match error {
+        self.open_encoded(node.into(), to, self.encode_request(request))
+    }
+
+    pub(super) fn encode_request(self, request: &Q) -> Result<Bytes, CallError>
+    where
+        Q: Serialize,
+    {
+        frames::request(self.name, request).map_err(|error| match error {
             FrameError::TooLarge { len, .. } => {
                 CallError::Encode(format!("{len} bytes exceed a feed's request limit of 64 KiB"))
             }
             error => CallError::Encode(error.to_string()),
-        });
+        })
+    }
+
+    pub(super) fn open_encoded(
+        self,
+        node: WeakTransport,
+        to: &Address,
+        request: Result<Bytes, CallError>,
+    ) -> Opening<Subscription<T, E>, E>
+    where
+        E: DeserializeOwned,
+    {
         let shape = Shape::Feed { finite: self.finite };
-        Opening::new(self.name, shape, (node.into(), to), request, |opened, errors| {
+        Opening::new(self.name, shape, (node, to), request, |opened, errors| {
             Subscription(ItemReceiver::new(opened.inflow, errors))
         })
     }
@@ -246,7 +265,7 @@ impl<Q, T, E> Feed<Q, T, E> {
         S: Stream<Item: Send> + Send + 'static,
     {
         let (handler, finite) = (Arc::new(handler), self.finite);
-        let handle = move |from, request: bytes::Bytes, out: Out| -> Handling {
+        let handle = move |from, request: Bytes, out: Out| -> Handling {
             let handler = Arc::clone(&handler);
             Box::pin(async move {
                 let decoded = cbor::decode(&request).map_err(CallError::QuestionRefused)?;
@@ -270,7 +289,7 @@ impl<Q, T, E> Feed<Q, T, E> {
 /// error for that item, and the subscription continues. Any other error, such as a lost connection, ends the subscription. You
 /// can then subscribe again, but the items that you missed are not resent.
 #[must_use = "dropping it cancels the subscription"]
-pub struct Subscription<T, E = String>(ItemReceiver<T, E>);
+pub struct Subscription<T, E = String>(pub(super) ItemReceiver<T, E>);
 
 impl<T: DeserializeOwned, E> Subscription<T, E> {
     /// Waits for the next item, as `StreamExt::next` does. Returns `None` when the subscription has ended. Cancel-safe.

@@ -27,18 +27,24 @@ mod all;
 mod any;
 mod balancer;
 mod call;
+mod incomplete;
+mod quorum;
 mod rendezvous;
 mod retry;
+mod stream;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 
 use tokio::sync::watch;
 
-pub use self::all::{Incomplete, Responses};
+pub use self::all::Responses;
 use self::balancer::Balancer;
 pub use self::call::{Declaration, GroupCall};
+pub use self::incomplete::Incomplete;
+pub(super) use self::stream::OpenStream;
 use crate::node_state::NodeState;
 use crate::payload::context::CallContext;
 use crate::transport::{ClusterTransport, WeakTransport};
@@ -63,9 +69,11 @@ pub struct Group {
     transport: WeakTransport,
     node: Arc<NodeState>,
     view: Arc<dyn Fn() -> View + Send + Sync>,
-    /// By the declaration's name, because latencies and failures differ between them.
-    balancers: Arc<Mutex<BTreeMap<&'static str, Balancer>>>,
+    balancers: Balancers,
 }
+
+/// By the declaration's name, because latencies and failures differ between them.
+type Balancers = Arc<Mutex<BTreeMap<&'static str, Balancer>>>;
 
 /// The members at one moment.
 type View = Arc<[Member]>;
@@ -75,16 +83,21 @@ struct Member {
     address: Arc<Address>,
     /// The [hash](rendezvous::hash) of the address.
     id: u64,
+    /// Whether it is only a DNS record at which no node has ever responded.
+    is_unconfirmed: bool,
+}
+
+impl Member {
+    fn new(address: Address, is_unconfirmed: bool) -> Self {
+        let id = rendezvous::hash(address.to_string().as_bytes());
+        Self { address: Arc::new(address), id, is_unconfirmed }
+    }
 }
 
 /// Sorts the addresses, and drops duplicates.
 fn view(addresses: impl IntoIterator<Item = Address>) -> View {
     let sorted = std::collections::BTreeSet::from_iter(addresses);
-    let member = |address: Address| Member {
-        id: rendezvous::hash(address.to_string().as_bytes()),
-        address: Arc::new(address),
-    };
-    sorted.into_iter().map(member).collect()
+    sorted.into_iter().map(|address| Member::new(address, false)).collect()
 }
 
 impl Group {
@@ -100,8 +113,11 @@ impl Group {
     /// The nodes behind DNS names, each written as `host:port`. The names are resolved every 5 s, as [seeds](crate::Seeds) are.
     ///
     /// This returns once each record has been dialled, which takes up to [`dial_timeout`](crate::ConfigBuilder::dial_timeout) if one
-    /// is dead. A record whose node has never responded is a member under its IP address, so that [`all`](Self::all) reports it as
-    /// missing. The group is empty until a name resolves, and keeps its members during a DNS outage.
+    /// is dead. The group is empty while no name exists, and keeps its members during a DNS outage.
+    ///
+    /// Each node is one member, however many records lead to it. A record at which no node has ever responded is a member under its
+    /// IP address, so that [`all`](Self::all) reports it as missing, but it comes last among the [owners](Self::owners) of every
+    /// key. If a name has both IPv4 and IPv6 records, only those of the version with more responses count in this way.
     ///
     /// # Errors
     /// [`AddressError`] for the first name that is neither `host:port` nor a full address.
@@ -119,7 +135,9 @@ impl Group {
                 found.send_if_modified(|known| std::mem::replace(known, now) != *known);
             }
         });
-        Ok(Self::watch(node, members, Clone::clone))
+        Ok(Self::follow(node, members, |found| {
+            found.iter().map(|(address, known)| Member::new(address.clone(), !known)).collect()
+        }))
     }
 
     /// A group that follows a `watch` channel. `members` picks the addresses out of its value after each change. The group
@@ -133,6 +151,14 @@ impl Group {
         T: Send + Sync + 'static,
         I: IntoIterator<Item = Address>,
     {
+        Self::follow(node, source, move |value| view(members(value)))
+    }
+
+    fn follow<T: Send + Sync + 'static>(
+        node: &ClusterTransport,
+        source: watch::Receiver<T>,
+        members: impl Fn(&T) -> View + Send + Sync + 'static,
+    ) -> Self {
         let state = Mutex::new((source, None::<View>));
         Self::with_view(node, move || {
             // A copy, so that `members` runs without our lock. If a race stores an older view, the next call notices that.
@@ -141,9 +167,8 @@ impl Group {
             if let Some(latest) = latest.filter(|_| !value.has_changed()) {
                 return latest;
             }
-            let addresses = members(&value);
+            let latest = members(&value);
             drop(value);
-            let latest = view(addresses);
             *state.lock() = (source, Some(Arc::clone(&latest)));
             latest
         })
@@ -163,14 +188,17 @@ impl Group {
     /// The `count` members that own `key`, or all members if there are fewer. The owners change with the members, and a member
     /// that comes or goes moves only its own keys. An unreachable member stays an owner until it leaves the group.
     ///
+    /// Nodes that disagree about the members also disagree about the owners, so [quorums](Self::quorum) need a fixed list.
+    ///
     /// Nodes that have the same members agree on the owners, on every platform and in every release. `docs/wire.md` specifies the hash.
     #[must_use]
     #[doc(alias("shard", "rendezvous", "consistent_hash", "replicas"))]
     pub fn owners(&self, key: impl AsRef<[u8]>, count: usize) -> Self {
         let key = rendezvous::hash(key.as_ref());
         self.narrow(move |all| {
-            let ranks = rendezvous::best(key, all.iter().map(|member| member.id), count);
-            ranks.map(|n| all[n].clone()).collect()
+            let ranks =
+                all.iter().map(|m| (m.is_unconfirmed, Reverse(rendezvous::weight(key, m.id))));
+            rendezvous::first(ranks, count).map(|n| all[n].clone()).collect()
         })
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Bytes, BytesMut};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -22,6 +22,7 @@ use crate::transport::{ClusterTransport, WeakTransport};
 use crate::util::tasks::{poll_budget, use_budget};
 use crate::wire::address::Address;
 use crate::wire::call::{Response, response};
+use crate::wire::message::Appended;
 
 /// Declares a unary RPC with the request type `Q`, the response type `R` and the application's error type `E`.
 ///
@@ -169,14 +170,25 @@ impl<Q, R, E> Method<Q, R, E> {
         R: DeserializeOwned,
         E: DeserializeOwned,
     {
+        self.call_encoded(&node.into(), to, |buf| cbor::encode_sharing(request, buf))
+    }
+
+    pub(super) fn call_encoded(
+        self,
+        node: &WeakTransport,
+        to: &Address,
+        request: impl FnOnce(&mut BytesMut) -> Appended,
+    ) -> MethodCall<R, E>
+    where
+        R: DeserializeOwned,
+        E: DeserializeOwned,
+    {
         let decode = |response: Bytes| cbor::decode_sharing(&response).map_err(CallError::Decode);
-        let node = node.into();
         let call = |peer: Peer| {
-            let call = peer.calling(self.name, |buf| cbor::encode_sharing(request, buf), decode);
-            call.typed().with_context(&node.context)
+            peer.calling(self.name, request, decode).typed().with_context(&node.context)
         };
         let call = node.peer_or_self(to).map(call).map_err(|error| (error.into(), to.clone()));
-        MethodCall { method: self.name, call, _load: None }
+        MethodCall { method: self.name, call }
     }
 
     /// Sets this method's handler on `node`. The handler gets the caller and the request, and returns the response or an error.
@@ -267,7 +279,6 @@ impl<Q, R, E> Method<Q, R, E> {
 pub struct MethodCall<R, E = String> {
     method: &'static str,
     call: Result<Call<Result<R, E>>, (CallError, Address)>,
-    _load: Option<Arc<()>>,
 }
 
 impl<R, E> MethodCall<R, E> {
@@ -294,9 +305,9 @@ impl<R, E> MethodCall<R, E> {
         Self { call: self.call.map(Call::fail_fast), ..self }
     }
 
-    /// Makes it one of a group's attempts. It holds `load` until it ends.
-    pub(crate) fn of_group(self, attempts: Attempts, load: Option<Arc<()>>) -> Self {
-        Self { call: self.call.map(|call| call.of_group(attempts)), _load: load, ..self }
+    /// Makes it one of a group's attempts.
+    pub(crate) fn of_group(self, attempts: Attempts) -> Self {
+        Self { call: self.call.map(|call| call.of_group(attempts)), ..self }
     }
 }
 

@@ -30,7 +30,7 @@ use crate::util::sync::Mutex;
 use crate::util::tasks::{BoxFuture, after, poll_budget, use_budget};
 use crate::wire::address::Address;
 use crate::wire::bidi::Tier;
-use crate::wire::items::{Frame, Kind};
+use crate::wire::items::Kind;
 
 /// The future that opens a subscription to a [`Feed`](crate::Feed), an [`Upload`](crate::Upload) or a [`Duplex`](crate::Duplex)
 /// stream.
@@ -67,11 +67,11 @@ struct Plan {
     shape: Shape,
     node: WeakTransport,
     to: Address,
+    /// For a feed the body of the first frame, and for a stream the whole frame.
     request: Result<Bytes, CallError>,
     within: Option<Duration>,
     /// By when the handler must accept, if a group says that.
     by: Option<Instant>,
-    load: Option<Arc<()>>,
     fail_fast: FailFast,
     /// In how many outgoing interceptors it was made.
     hooks: u8,
@@ -98,7 +98,6 @@ impl<O, E> Opening<O, E> {
             request,
             within: None,
             by: None,
-            load: None,
             fail_fast: FailFast::Never,
             hooks: nesting::hooks(),
         };
@@ -128,11 +127,11 @@ impl<O, E> Opening<O, E> {
         self
     }
 
-    /// Makes it one of a group's attempts, which share the deadline for the opening. The stream holds `load` until its items end.
-    pub(crate) fn of_group(mut self, attempts: Attempts, load: Option<Arc<()>>) -> Self {
+    /// Makes it one of a group's attempts, which share the deadline for the opening.
+    pub(crate) fn of_group(mut self, attempts: Attempts) -> Self {
         if let Some(plan) = &mut self.plan {
             (plan.by, plan.fail_fast) = (Some(attempts.deadline), attempts.fail_fast);
-            (plan.hooks, plan.load) = (attempts.hooks, load);
+            plan.hooks = attempts.hooks;
         }
         self
     }
@@ -176,7 +175,7 @@ impl Plan {
         let outcome = |opened: &Result<_, _>| opened.as_ref().map(drop).map_err(Ending::failure);
         let (opened, measured) = request.send(open, outcome).await?;
         let mut opened = opened?;
-        (opened.inflow.measured, opened.inflow.load) = (measured, self.load);
+        opened.inflow.measured = measured;
         Ok(opened)
     }
 
@@ -219,7 +218,7 @@ impl Plan {
                 let (mut reader, writer) =
                     Watch::new(None, unsent, false).run(opening).await?.map_err(Ending::unsent)?;
                 // If this fails, the reader learns why.
-                let _ = writer.send(Frame::encode(Kind::Subscribe, &request)).await;
+                let _ = writer.send(request).await;
                 let first =
                     Watch::opening(by, failing_fast, true).run(poll_fn(|cx| reader.poll(cx))).await;
                 (first??.ok_or(CallError::Cancelled)?, Source::Stream(reader), writer)

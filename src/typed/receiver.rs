@@ -13,6 +13,7 @@ use serde::de::DeserializeOwned;
 use tokio::task::coop;
 
 use super::MethodError;
+use super::group::OpenStream;
 use super::watch::Watch;
 use crate::error::{CallError, Limit};
 use crate::messaging::rpc::feed::client;
@@ -127,8 +128,8 @@ impl Source {
 pub(super) struct Inflow {
     open: Option<(Source, Watch)>,
     pub(super) measured: Measured,
-    /// Lets a group count the stream as its member's load.
-    pub(super) load: Option<Arc<()>>,
+    /// Lets a group count the stream as its member's load, and learn how it ends.
+    pub(super) load: Option<OpenStream>,
     node: Arc<NodeState>,
 }
 
@@ -151,13 +152,17 @@ impl Inflow {
         let Some((source, watch)) = &mut self.open else { return Poll::Ready(Ok(None)) };
         let end = match ready!(watch.poll(cx, |cx| source.poll(cx))) {
             Ok(Ok(Some(Frame { kind: Kind::Item, body, .. }))) => {
+                self.load.iter_mut().for_each(OpenStream::on_item);
                 return Poll::Ready(Ok(Some(body)));
             }
             Ok(Ok(None)) => Ok(None),
             Ok(Ok(Some(frame))) => Err(frame.into()),
             Ok(Err(error)) | Err(error) => Err(Ending::Call(error)),
         };
-        (self.open, self.load) = (None, None);
+        self.open = None;
+        if let Some(load) = self.load.take() {
+            load.end(end.as_ref().err());
+        }
         self.measured.end(end.as_ref().map(drop).map_err(Ending::failure));
         Poll::Ready(end)
     }
@@ -171,7 +176,7 @@ impl Inflow {
 /// Dropping the receiver makes the other side's later sends fail.
 #[must_use = "dropping it stops the sender"]
 pub struct ItemReceiver<T, E = String> {
-    inflow: Inflow,
+    pub(super) inflow: Inflow,
     pub(super) errors: Errors<E>,
     turn: SerdeTurn,
     types: PhantomData<fn(T)>,

@@ -2,10 +2,11 @@
 
 use std::fmt;
 
-use serde::{Deserialize, Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::error::CallError;
 use crate::node_state::NodeState;
+use crate::payload::cbor;
 use crate::util::text::escape;
 use crate::wire::address::Address;
 
@@ -34,7 +35,7 @@ use crate::wire::address::Address;
 /// # Ok(())
 /// # }
 /// ```
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
     /// What kind of error it is.
@@ -42,12 +43,58 @@ pub struct Status {
     /// For people. `Display` escapes its control characters, because it may come from a peer.
     pub message: String,
     /// The first node that has sent it as an error, also inside an error type of your own. `None` until then.
-    #[serde(default, serialize_with = "or_this_node")]
     pub node: Option<Box<Address>>,
+    /// If the error is that of a call which [`node`](Self::node) made, the peer that it called. So if `a` calls `b`, and `b` calls
+    /// a dead `c`, then `a` gets the node `b` and the peer `c`.
+    ///
+    /// It travels in declarations and in text formats such as JSON. Nodes up to 0.1.3 leave it out.
+    pub peer: Option<Box<Address>>,
 }
 
-fn or_this_node<S: Serializer>(node: &Option<Box<Address>>, to: S) -> Result<S::Ok, S::Error> {
-    node.as_deref().cloned().or_else(NodeState::origin).serialize(to)
+/// The fields on the wire.
+#[derive(Serialize, Deserialize)]
+#[serde(rename = "Status")]
+struct Fields<M> {
+    code: Code,
+    message: M,
+    #[serde(default)]
+    node: Option<Box<Address>>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    peer: Option<Box<Address>>,
+}
+
+/// The same for formats that may have no field names, such as bincode, in which another field would break older nodes.
+#[derive(Serialize, Deserialize)]
+#[serde(rename = "Status")]
+struct FixedFields<M> {
+    code: Code,
+    message: M,
+    #[serde(default)]
+    node: Option<Box<Address>>,
+}
+
+impl Serialize for Status {
+    fn serialize<S: Serializer>(&self, to: S) -> Result<S::Ok, S::Error> {
+        let Self { code, ref message, .. } = *self;
+        let node = self.node.clone().or_else(|| NodeState::origin().map(Box::new));
+        if to.is_human_readable() || cbor::is_own_error::<S::Error>() {
+            Fields { code, message, node, peer: self.peer.clone() }.serialize(to)
+        } else {
+            FixedFields { code, message, node }.serialize(to)
+        }
+    }
+}
+
+impl<'de> Deserialize<'de> for Status {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        if from.is_human_readable() || cbor::is_own_error::<D::Error>() {
+            let Fields { code, message, node, peer } = Fields::deserialize(from)?;
+            Ok(Self { code, message, node, peer })
+        } else {
+            let FixedFields { code, message, node } = FixedFields::deserialize(from)?;
+            Ok(Self { code, message, node, peer: None })
+        }
+    }
 }
 
 /// The codes of gRPC, with its numbers. They travel by name, and one that this release does not know arrives as `Unknown`.
@@ -92,7 +139,7 @@ pub enum Code {
 impl Status {
     /// Makes one that has not travelled yet.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
-        Self { code, message: message.into(), node: None }
+        Self { code, message: message.into(), node: None, peer: None }
     }
 }
 

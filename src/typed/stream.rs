@@ -11,7 +11,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::ItemReceiver;
-use super::opening::{Opened, Opening, Shape};
 use super::receiver::{Errors, Inflow, Source};
 use super::watch::Watch;
 use crate::error::{CallError, HandlerExists};
@@ -22,24 +21,17 @@ use crate::payload::cbor;
 use crate::peer::Peer;
 use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::table::RequestKind;
-use crate::transport::{ClusterTransport, WeakTransport};
+use crate::transport::ClusterTransport;
 use crate::typed::frames::encode_value;
-use crate::wire::address::Address;
 use crate::wire::items::{Frame, Kind};
 pub use duplex::Duplex;
 pub use sender::ItemSender;
 pub(super) use sender::Outflow;
 pub use upload::{Upload, Uploading};
 
-fn opening<O, E: DeserializeOwned>(
-    name: &'static str,
-    to: (WeakTransport, &Address),
-    request: &impl Serialize,
-    wrap: fn(Opened, Errors<E>) -> O,
-) -> Opening<O, E> {
-    let mut encoded = bytes::BytesMut::new();
-    let request = cbor::encode(request, &mut encoded).map(|()| encoded.freeze());
-    Opening::new(name, Shape::Stream, to, request.map_err(CallError::unsendable), wrap)
+/// The first frame of a stream.
+pub(super) fn encode_request(request: &impl Serialize) -> Result<Bytes, CallError> {
+    encode_value(Kind::Subscribe, request)
 }
 
 /// Sets a handler, whose future returns the last frame.

@@ -184,6 +184,7 @@ impl<T> Topic<T> {
             let peer = node.peer_or_self(member)?;
             check_context(&node, &peer.0).map_err(|error| refusal(&error))?;
             encoded.as_ref().map_err(refusal)?;
+            peer.0.expire_goodbye();
             let tell = frame(self.name, &payload.0);
             let receipt = peer.send_confirmed(&tell).map_err(|error| refusal(&error))?;
             Ok((peer, receipt))

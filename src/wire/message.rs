@@ -3,6 +3,7 @@
 use bytes::{Bytes, BytesMut};
 
 use crate::wire::FrameError;
+use crate::wire::batch::MAX_MESSAGE;
 use crate::wire::frame::{PREFIX, check_len};
 
 #[derive(Default)]
@@ -13,6 +14,7 @@ pub(crate) struct Message {
 }
 
 /// Bytes that are sent without a copy.
+#[derive(Clone)]
 pub(crate) struct SharedPart {
     pub(crate) bytes: Bytes,
     /// How many bytes of the buffer follow it. Unlike an offset, that stays true when the header changes.
@@ -29,6 +31,34 @@ impl SharedPart {
         buf.reserve(self.bytes.len() + tail.len());
         buf.extend_from_slice(&self.bytes);
         buf.extend_from_slice(&tail);
+    }
+}
+
+/// A payload that is encoded once for many messages. They share all of it but a few bytes.
+pub(crate) struct Payload {
+    copied: Bytes,
+    shared: Option<SharedPart>,
+}
+
+impl Payload {
+    pub(crate) fn new(content: impl FnOnce(&mut BytesMut) -> Appended) -> Result<Self, FrameError> {
+        let mut buf = BytesMut::with_capacity(256);
+        let shared = content(&mut buf)?;
+        // A message that fits into a batch must be in one piece.
+        if buf.len() <= MAX_MESSAGE {
+            return Ok(Self { copied: buf.freeze(), shared });
+        }
+        shared.inspect(|shared| shared.copy_into(&mut buf));
+        Ok(Self { copied: Bytes::new(), shared: Some(SharedPart { bytes: buf.freeze(), tail: 0 }) })
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.copied.len() + self.shared.as_ref().map_or(0, |shared| shared.bytes.len())
+    }
+
+    pub(crate) fn append_to(&self, buf: &mut BytesMut) -> Option<SharedPart> {
+        buf.extend_from_slice(&self.copied);
+        self.shared.clone()
     }
 }
 

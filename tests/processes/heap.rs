@@ -5,7 +5,10 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_quic::{Method, Peer, Received, RemoteTell, Upload};
+use cluster_quic::group::Group;
+use cluster_quic::{
+    Address, ClusterTransport, Config, InProcessNetwork, Method, Peer, Received, RemoteTell, Upload,
+};
 use kit::process::child;
 use kit::star::Star;
 use kit::{Random, seeds};
@@ -41,6 +44,7 @@ in_child! {
     large_calls_to_slow_handlers_wait_at_their_senders: calls,
     large_tells_to_slow_handlers_wait_at_their_senders: tells,
     total_memory_covers_the_items_of_uploads: uploads,
+    request_to_a_thousand_members_is_held_once: fan_out,
     a_random_crowd_of_clients_leaves_the_node_working: mix,
 }
 
@@ -224,4 +228,18 @@ async fn crowd_of_clients(seed: u64) {
     println!("{} clients, goodput {goodput:.2}", star.clients.len() - 1);
     assert!(goodput > 0.7);
     assert!(load.measure(star).await < 512);
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "runs in a process of its own"]
+async fn fan_out() {
+    const STORE: Method<String, ()> = Method::new("store");
+    let config = Config::builder("test").build().unwrap();
+    let node = ClusterTransport::in_process(config, &InProcessNetwork::new(), "client").unwrap();
+    // The members are away, so all requests wait.
+    let members = (0..1000).map(|n| Address::new("test", format!("n{n}"), 1).unwrap());
+    let (group, request) = (Group::new(&node, members), "x".repeat(MIB));
+    let partial = group.all(STORE, &request).wait_for_ready().within(SECOND).await.unwrap_err();
+    let mib = ALLOCATED.peak_usage() / MIB;
+    assert!(partial.missing.len() == 1000 && mib < 100, "{mib} MiB");
 }

@@ -1,9 +1,11 @@
-//! Calls to groups. `targets` has five members under load and faults, and the other modules have single calls.
+//! Calls to groups. `targets`, `choice` and `quorums` have members under load and faults, and the other modules have single calls.
 
 mod any;
+mod choice;
 mod gathering;
 #[cfg(feature = "full")]
 mod members;
+mod quorums;
 mod targets;
 
 use std::sync::{Arc, Mutex};

@@ -1,6 +1,7 @@
 //! Carries out what the association decides: dials, activates and closes links, and reports it.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -290,7 +291,9 @@ impl<B: Backend> Driver<B> {
             AssociationError::TimedOut | AssociationError::Unheard | AssociationError::Goodbye
         );
         if gone {
-            self.peer.status().unreachable = Some(reason.clone());
+            let mut status = self.peer.status();
+            (status.unreachable, status.outdated_at) = (Some(reason.clone()), None);
+            status.has_just_left = reason == AssociationError::Goodbye;
         }
         self.node.emit(Event::PeerDown { peer: self.peer.address.clone(), reason: reason.clone() });
         if gone {
@@ -311,6 +314,15 @@ impl<B: Backend> Driver<B> {
 
     pub(super) fn dial_failed(&mut self, error: AssociationError, retry_in: Duration) {
         self.note_failed_dial(&error);
+        if self.active.is_none() {
+            let mut status = self.peer.status();
+            (status.has_just_left, status.is_found) = (false, false);
+            drop(status);
+            // Like a datagram, a membership packet gets one attempt. Its protocol decides when to try again.
+            if self.peer.has_adapter.load(Ordering::Relaxed) {
+                self.peer.gossip.drop_raw();
+            }
+        }
         let lacks_route = matches!(error, AssociationError::NoRoute(_));
         if self.is_silent() {
             let is_news = lacks_route && !self.peer.status().warned.contains(error.kind());

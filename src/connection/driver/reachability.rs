@@ -110,13 +110,17 @@ impl<B: Backend> Driver<B> {
         if !self.association.is_shaking_hands() {
             return;
         }
-        let limit = if self.node.config.tcp == Tcp::Off { HANDSHAKE } else { HANDSHAKE_WITH_TCP };
+        let limit = self.handshake_limit();
         self.reachability.unanswered += TICK;
         // The first tick may come right after the dial.
         if self.reachability.unanswered >= limit && self.state_since.elapsed() >= limit - TICK / 4 {
             self.peer.status().unanswered = Some(limit);
             self.peer.changed.notify_waiters();
         }
+    }
+
+    fn handshake_limit(&self) -> Duration {
+        if self.node.config.tcp == Tcp::Off { HANDSHAKE } else { HANDSHAKE_WITH_TCP }
     }
 
     /// Whether there is an active link over which the peer acknowledges nothing.
@@ -228,11 +232,13 @@ impl<B: Backend> Driver<B> {
                 | E::TcpConnect(_)
                 | E::Resolve { .. }
         );
+        // The reason holds until the next dial can have a result, if requests ask for that dial in time.
+        let next_dial = self.association.earliest_dial().map_or_else(Instant::now, Into::into);
         let mut status = self.peer.status();
+        status.outdated_at = Some(next_dial + self.handshake_limit() + TICK);
         // The goodbye explains the silence.
-        if is_silence && status.unreachable == Some(E::Goodbye) {
-            return;
-        }
+        let is_explained = is_silence && status.unreachable == Some(E::Goodbye);
+        let reason = if is_explained { E::Goodbye } else { reason };
         status.unreachable = Some(reason.clone());
         drop(status);
         self.peer.changed.notify_waiters();

@@ -137,6 +137,11 @@ impl GossipQueue {
         }
     }
 
+    /// Drops the gossip that belongs to no topic.
+    pub(crate) fn drop_raw(&self) {
+        self.queue.lock().drop_while(|name, _| name.is_none());
+    }
+
     /// Accepts no more gossip. What waits is still sent.
     pub(crate) fn close(&self) {
         self.queue.lock().closed = true;

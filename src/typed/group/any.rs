@@ -2,7 +2,6 @@
 
 use std::any::Any;
 use std::future::pending;
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
@@ -11,25 +10,29 @@ use rand_xoshiro::rand_core::Rng;
 use tokio::task::unconstrained;
 use tokio::time::Instant;
 
-use super::balancer::{Balancer, InFlight, Outcome};
+use super::balancer::{Balancer, Outcome};
 use super::call::{Answer, Declaration, GroupCall, Terms};
 use super::retry::{Cause, Retries};
-use super::{Group, Member};
-use crate::error::CallError;
+use super::{Group, Member, OpenStream};
+use crate::error::{AssociationError, CallError};
 use crate::messaging::rpc::call::{Attempts, FailFast};
-use crate::typed::status::{Code, Status};
+use crate::peer::PeerCore;
+use crate::typed::status::Status;
 use crate::typed::{MethodError, Repeat};
 use crate::util::tasks::{after, has_passed, wait_until};
 
 /// A call tries so many members between two pauses, so a wrong name does not reach each member of a large group.
 const MAX_TRIED: usize = 8;
 
+/// The balancer compares so many members, so that a call to a large group takes no longer to start.
+const MAX_CANDIDATES: usize = 16;
+
 /// Twice the time after which a dial without a response makes a member unreachable.
 const SHORT_DEADLINE: Duration = Duration::from_secs(2);
 
 impl Group {
-    /// Sends the request to one reachable member: the better of two random ones, by their error rates, their latency, and their
-    /// calls and streams in flight.
+    /// Sends the request to one reachable member: the one with the fewest calls and streams in flight, unless that member is much
+    /// slower than the others or returns far more errors.
     ///
     /// | the member | the request goes to another member |
     /// |---|---|
@@ -40,8 +43,8 @@ impl Group {
     /// | is slower than 95 % of the recent calls | if the method is [hedged](crate::Method::hedged), within the budget |
     /// | refuses it in an interceptor, or returns any other error | no |
     ///
-    /// So a request that is not idempotent is handled at most once. The *budget* is a fifth of the declaration's responses, and five
-    /// more a second, so retries cannot multiply an overload. If only an absent member could take the request, the call waits for it
+    /// So a request that is not idempotent is handled at most once. The *budget* is a fifth of the declaration's responses, and it is
+    /// emptied when two members shed the same request, so retries cannot multiply an overload. If only an absent member could take the request, the call waits for it
     /// until its deadline.
     ///
     /// # Errors
@@ -59,8 +62,12 @@ impl Group {
     }
 }
 
-async fn run<D: Declaration>(terms: Terms, declaration: D, request: &D::Request) -> Answer<D> {
-    let repeat = declaration.describe().1;
+async fn run<D: Declaration>(mut terms: Terms, declaration: D, request: &D::Request) -> Answer<D> {
+    // The call waits for whichever member returns first, so no attempt waits for its own.
+    if terms.attempts.fail_fast == FailFast::Never {
+        terms.attempts.fail_fast = FailFast::UntilSent;
+    }
+    let (repeat, request) = (declaration.describe().1, declaration.encode(request));
     let mut call = AnyCall {
         terms: &terms,
         is_stream: repeat.is_none(),
@@ -81,8 +88,8 @@ async fn run<D: Declaration>(terms: Terms, declaration: D, request: &D::Request)
         let may_start = call.retries.may_start(attempts.len());
         if std::mem::take(&mut is_due) && may_start {
             match call.choose() {
-                Some((member, load)) => {
-                    let attempt = declaration.attempt(&terms, &member.address, request, Some(load));
+                Some(member) => {
+                    let attempt = declaration.attempt(&terms, &member.address, &request);
                     attempts.push(attempt.map(move |answer| (member.id, answer)));
                     has_choice = true;
                     continue;
@@ -100,7 +107,10 @@ async fn run<D: Declaration>(terms: Terms, declaration: D, request: &D::Request)
         tokio::select! {
             biased;
             Some((member, answer)) = attempts.next() => {
-                if let Some(answer) = call.on_answer(member, answer) {
+                if let Some(mut answer) = call.on_answer(member, answer) {
+                    if let (Ok(stream), true) = (&mut answer, call.is_stream) {
+                        D::track(stream, OpenStream::new(&terms, member));
+                    }
                     return answer;
                 }
                 is_due = attempts.is_empty() && resume_at.is_none();
@@ -111,7 +121,9 @@ async fn run<D: Declaration>(terms: Terms, declaration: D, request: &D::Request)
             }
             // The attempts in flight go on, because their members may only be paused.
             () = all_unreachable(&terms, &call.in_flight), if may_add => is_due = true,
-            () = wait_until(hedge_at), if may_add => (hedge_at, is_due) = (None, terms.withdraw()),
+            () = wait_until(hedge_at), if may_add => {
+                (hedge_at, is_due) = (None, terms.balancer(|balancer| balancer.budget.withdraw()));
+            }
         }
     }
 }
@@ -130,42 +142,57 @@ struct AnyCall<'a, E> {
 
 impl<E: 'static> AnyCall<'_, E> {
     /// Begins an attempt, unless no member is left.
-    fn choose(&mut self) -> Option<(Member, InFlight)> {
-        let Terms { group, attempts: Attempts { deadline, .. }, .. } = self.terms;
-        let (view, mut random) = ((group.view)(), group.node.random());
+    fn choose(&mut self) -> Option<Member> {
+        let Terms { group, attempts: Attempts { deadline, fail_fast, .. }, .. } = self.terms;
+        let view = (group.view)();
         if view.is_empty() && self.error.is_none() {
             self.error = Some(self.terms.error(CallError::NoMembers, None));
-            self.retries.on_failure(Cause::Final, || false);
+            self.retries.cancel();
         }
         if self.tried.len() >= MAX_TRIED || has_passed(Some(*deadline)) {
             return None;
         }
-        let mut left: Vec<_> = view.iter().filter(|m| !self.tried.contains(&m.id)).collect();
-        let shuffled = std::iter::from_fn(|| {
-            let n = random.next_u64().checked_rem(left.len() as u64)?;
-            Some(left.swap_remove(n as usize))
-        });
-        let mut absent = None;
-        let mut reachable = shuffled.filter(|member| {
-            let Some(error) = self.terms.why_unreachable(member) else { return true };
-            absent = Some((error, Arc::clone(&member.address)));
-            false
-        });
-        let (first, second) = (reachable.next(), reachable.next());
-        absent.iter().for_each(|_| self.retries.on_absent());
-        let Some(first) = first else {
-            let error = absent.map(|(error, member)| self.terms.error(error, Some(&member)));
-            self.error = self.error.take().or(error);
-            return None;
-        };
-        let (first, second) = self.terms.prefer_connected(first, second);
-        let (is_second, load) = self.terms.balancer(|balancer| {
-            balancer.begin(first.id, second.map(|member| member.id), self.is_stream)
-        });
-        let member = second.filter(|_| is_second).unwrap_or(first).clone();
+        let mut candidates = self.draw(&view, PeerCore::why_last_unreachable);
+        if candidates.is_empty() && *fail_fast == FailFast::Always {
+            // The call does not wait for the dials that have just begun, so it makes one itself if the news is old.
+            candidates = self.draw(&view, PeerCore::why_unreachable);
+        }
+        self.terms.prefer_connected(&mut candidates);
+        let ids = Vec::from_iter(candidates.iter().map(|member| member.id));
+        let is_first = self.tried.is_empty();
+        let chosen = self.terms.balancer(|balancer| balancer.begin(&ids, is_first))?;
+        let member = candidates[chosen].clone();
         self.tried.push(member.id);
         self.in_flight.push((member.clone(), Instant::now()));
-        Some((member, load))
+        Some(member)
+    }
+
+    /// Draws reachable members that the call has not tried, in random order.
+    fn draw<'v>(
+        &mut self,
+        view: &'v [Member],
+        why_unreachable: fn(&PeerCore) -> Option<AssociationError>,
+    ) -> Vec<&'v Member> {
+        let Group { transport, node, .. } = &self.terms.group;
+        let mut left: Vec<_> = view.iter().filter(|m| !self.tried.contains(&m.id)).collect();
+        let (mut random, mut drawn, mut absent) = (node.random(), Vec::new(), None);
+        while drawn.len() < MAX_CANDIDATES && !left.is_empty() {
+            let member = left.swap_remove((random.next_u64() % left.len() as u64) as usize);
+            match transport.peer_or_self(&member.address).map(|peer| why_unreachable(&peer.0)) {
+                Ok(None) => drawn.push(member),
+                Ok(Some(reason)) => {
+                    absent = Some((CallError::Unreachable { reason, sent: false }, member));
+                }
+                Err(error) => absent = Some((error.into(), member)),
+            }
+        }
+        if let Some((error, member)) = absent {
+            self.retries.on_absent();
+            if drawn.is_empty() && self.error.is_none() {
+                self.error = Some(self.terms.error(error, Some(&member.address)));
+            }
+        }
+        drawn
     }
 
     /// No member is left. Returns when to try them all again.
@@ -186,7 +213,8 @@ impl<E: 'static> AnyCall<'_, E> {
         answer: Result<R, MethodError<E>>,
     ) -> Option<Result<R, MethodError<E>>> {
         let position = self.in_flight.iter().position(|(other, _)| other.id == member)?;
-        self.end(position, answer.as_ref().err().map_or(Outcome::Succeeded, outcome));
+        let success = if self.is_stream { Outcome::Opened } else { Outcome::Succeeded };
+        self.end(position, answer.as_ref().err().map_or(success, outcome));
         let (cause, error) = match answer {
             Err(error)
                 if error.may_succeed_elsewhere()
@@ -199,7 +227,7 @@ impl<E: 'static> AnyCall<'_, E> {
                 return Some(response);
             }
         };
-        self.retries.on_failure(cause, || self.terms.withdraw());
+        self.terms.balancer(|balancer| self.retries.on_failure(cause, &mut balancer.budget));
         // A later error must not hide that an earlier attempt may have been handled.
         if !error.is_unhandled() || self.error.as_ref().is_none_or(MethodError::is_unhandled) {
             self.error = Some(error);
@@ -211,7 +239,9 @@ impl<E: 'static> AnyCall<'_, E> {
 impl<E> AnyCall<'_, E> {
     fn end(&mut self, position: usize, outcome: Outcome) {
         let (member, began) = self.in_flight.remove(position);
-        self.terms.balancer(|balancer| balancer.end(member.id, outcome, began.elapsed()));
+        // The latency of a stream's opening does not count, or the nearest member would get all that it has permits for.
+        let took = (!self.is_stream).then(|| began.elapsed());
+        self.terms.balancer(|balancer| balancer.end(member.id, outcome, took));
     }
 }
 
@@ -224,49 +254,27 @@ impl<E> Drop for AnyCall<'_, E> {
 /// What an error says about the member.
 fn outcome<E: 'static>(error: &MethodError<E>) -> Outcome {
     let MethodError::Application(error) = error else { return Outcome::Failed };
-    match <dyn Any>::downcast_ref::<Status>(error).map(|status| status.code) {
-        Some(Code::Unavailable | Code::Internal | Code::ResourceExhausted) => Outcome::Failed,
-        _ => Outcome::Erred,
-    }
+    Outcome::of_handler_error(<dyn Any>::downcast_ref::<Status>(error))
 }
 
 impl Terms {
-    /// With too little time to find out that a member is dead, drops one of the two if only the other is connected, and dials it for
+    /// With too little time to find out that a member is dead, keeps only the connected ones, if there are any. Dials the others for
     /// later calls.
-    fn prefer_connected<'a>(
-        &self,
-        first: &'a Member,
-        second: Option<&'a Member>,
-    ) -> (&'a Member, Option<&'a Member>) {
-        let is_connected = |member: &Member| {
+    fn prefer_connected(&self, candidates: &mut Vec<&Member>) {
+        let is_connected = |member: &&Member| {
             let peer = self.group.transport.peer_or_self(&member.address);
             peer.is_ok_and(|peer| unconstrained(peer.connect()).now_or_never().is_some())
         };
-        match second.filter(|_| self.attempts.deadline < after(SHORT_DEADLINE)) {
-            Some(other) => match [first, other].map(is_connected) {
-                [true, false] => (first, None),
-                [false, true] => (other, None),
-                _ => (first, second),
-            },
-            None => (first, second),
+        if candidates.len() > 1 && self.attempts.deadline < after(SHORT_DEADLINE) {
+            let connected = Vec::from_iter(candidates.iter().copied().filter(is_connected));
+            if !connected.is_empty() {
+                *candidates = connected;
+            }
         }
     }
 
     fn balancer<T>(&self, work: impl FnOnce(&mut Balancer) -> T) -> T {
         work(self.group.balancers.lock().entry(self.name).or_default())
-    }
-
-    fn withdraw(&self) -> bool {
-        self.balancer(|balancer| balancer.budget.withdraw(self.group.node.uptime()))
-    }
-
-    fn why_unreachable(&self, member: &Member) -> Option<CallError> {
-        match self.group.transport.peer_or_self(&member.address) {
-            Ok(peer) => {
-                Some(CallError::Unreachable { reason: peer.0.why_unreachable()?, sent: false })
-            }
-            Err(error) => Some(error.into()),
-        }
     }
 }
 

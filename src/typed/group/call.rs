@@ -5,31 +5,36 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use bytes::Bytes;
 use rand_xoshiro::rand_core::Rng;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::Group;
-use super::balancer::InFlight;
+use super::{Group, OpenStream};
 use crate::error::CallError;
 use crate::messaging::rpc::call::{Attempts, FailFast};
+use crate::payload::cbor;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::pipeline::nesting;
+use crate::typed::stream::encode_request;
 use crate::typed::{
     Duplex, Feed, ItemReceiver, ItemSender, Method, MethodError, Repeat, Subscription, Upload,
     Uploading,
 };
 use crate::util::tasks::{BoxFuture, after, poll_budget, use_budget};
+use crate::wire::FrameError;
 use crate::wire::address::Address;
 use crate::wire::bidi::Tier;
 use crate::wire::call::Priority;
+use crate::wire::message::Payload;
 
 /// A request to a [`Group`]. Dropping it cancels the request at all members. Unlike a call to one address, it borrows its request,
 /// and makes progress only while you poll it. So a handler that makes several should join them rather than spawn them, which also
 /// keeps them [nested](crate::Method::serve).
 ///
-/// A member that is known to be [unreachable](crate::Peer::is_reachable) gets no request. A request that was sent waits for its
-/// response until the deadline, as a call to one node does.
+/// A member that is [unreachable](crate::Peer::is_reachable) gets no request. But if the member has said goodbye, or the node has not
+/// dialled it for a second or two, the node first dials it again, and waits 1 s for the handshake. A request that was sent waits for
+/// its response until the deadline, as a call to one node does.
 #[must_use = "await it to make the call"]
 pub struct GroupCall<'a, T> {
     name: &'static str,
@@ -74,6 +79,15 @@ impl<'a, T> GroupCall<'a, T> {
     /// Never waits for an unreachable member, even if it has the request already.
     pub fn fail_fast(self) -> Self {
         Self { fail_fast: FailFast::Always, ..self }
+    }
+
+    /// Makes [`all`](Group::all), [`each`](Group::each) and [`quorum`](Group::quorum) wait for unreachable members until the
+    /// deadline, as a call to one node does. A short partition or a restart then fails no call, and a quorum's background calls
+    /// reach a member that returns in time. [`any`](Group::any) waits by default.
+    ///
+    /// This method and [`fail_fast`](Self::fail_fast) replace each other.
+    pub fn wait_for_ready(self) -> Self {
+        Self { fail_fast: FailFast::Never, ..self }
     }
 }
 
@@ -141,25 +155,69 @@ pub trait Declaration: Copy + Send + Sync + 'static {
     fn describe(self) -> (&'static str, Option<Repeat>);
 
     #[doc(hidden)]
-    fn attempt(
-        self,
-        terms: &Terms,
-        to: &Address,
-        request: &Self::Request,
-        load: Option<InFlight>,
-    ) -> Attempt<Self>;
+    fn encode(self, request: &Self::Request) -> Encoded;
+
+    #[doc(hidden)]
+    fn attempt(self, terms: &Terms, to: &Address, request: &Encoded) -> Attempt<Self>;
+
+    /// Lets an open stream report to its group.
+    #[doc(hidden)]
+    fn track(_response: &mut Self::Response, _stream: OpenStream) {}
 }
 
 pub(super) type Attempt<D> = BoxFuture<'static, Answer<D>>;
 pub(super) type Answer<D> =
     Result<<D as Declaration>::Response, MethodError<<D as Declaration>::Error>>;
 
-macro_rules! declaration {
-    ($name:ident<Q, $($type:ident $(: $bound:path)?),*> by $send:ident gives $response:ty, $repeat:expr) => {
+/// A request that is encoded once for all attempts. Users cannot name it.
+#[allow(unreachable_pub)]
+pub struct Encoded(Request);
+
+enum Request {
+    Call(Result<Payload, FrameError>),
+    Stream(Result<Bytes, CallError>),
+}
+
+impl Encoded {
+    pub(super) fn len(&self) -> usize {
+        match &self.0 {
+            Request::Call(payload) => payload.as_ref().map_or(0, Payload::len),
+            Request::Stream(frame) => frame.as_ref().map_or(0, Bytes::len),
+        }
+    }
+}
+
+impl<Q, R, E> Declaration for Method<Q, R, E>
+where
+    Q: Serialize + Sync + 'static,
+    R: DeserializeOwned + Send + 'static,
+    E: DeserializeOwned + Send + 'static,
+{
+    type Request = Q;
+    type Response = R;
+    type Error = E;
+
+    fn describe(self) -> (&'static str, Option<Repeat>) {
+        (self.name(), Some(self.repeat()))
+    }
+
+    fn encode(self, request: &Q) -> Encoded {
+        Encoded(Request::Call(Payload::new(|buf| cbor::encode_sharing(request, buf))))
+    }
+
+    fn attempt(self, terms: &Terms, to: &Address, request: &Encoded) -> Attempt<Self> {
+        let Request::Call(payload) = &request.0 else { unreachable!("`encode` has made it") };
+        let append = |buf: &mut _| Ok(payload.as_ref().map_err(Clone::clone)?.append_to(buf));
+        Box::pin(self.call_encoded(&terms.group.transport, to, append).of_group(terms.attempts))
+    }
+}
+
+macro_rules! stream_declaration {
+    ($name:ident<Q, $($type:ident),*> gives $response:ty, $encode:expr, |$open:ident| $inflow:expr) => {
         impl<Q, $($type,)* E> Declaration for $name<Q, $($type,)* E>
         where
             Q: Serialize + Sync + 'static,
-            $($type: $($bound +)? Send + 'static,)*
+            $($type: Send + 'static,)*
             E: DeserializeOwned + Send + 'static,
         {
             type Request = Q;
@@ -167,18 +225,38 @@ macro_rules! declaration {
             type Error = E;
 
             fn describe(self) -> (&'static str, Option<Repeat>) {
-                (self.name(), $repeat(self))
+                (self.name(), None)
             }
 
-            fn attempt(self, terms: &Terms, to: &Address, request: &Q, load: Option<InFlight>) -> Attempt<Self> {
-                let attempt = self.$send(&terms.group.transport, to, request);
-                Box::pin(attempt.of_group(terms.attempts, load))
+            fn encode(self, request: &Q) -> Encoded {
+                Encoded(Request::Stream($encode(self, request)))
+            }
+
+            fn attempt(self, terms: &Terms, to: &Address, request: &Encoded) -> Attempt<Self> {
+                let Request::Stream(frame) = &request.0 else { unreachable!("`encode` has made it") };
+                let opening = self.open_encoded(terms.group.transport.clone(), to, frame.clone());
+                Box::pin(opening.of_group(terms.attempts))
+            }
+
+            fn track($open: &mut Self::Response, stream: OpenStream) {
+                $inflow.load = Some(stream);
             }
         }
     };
 }
 
-declaration!(Method<Q, R: DeserializeOwned> by call gives R, |method: Self| Some(method.repeat()));
-declaration!(Feed<Q, T> by subscribe gives Subscription<T, E>, |_| None);
-declaration!(Upload<Q, T, R> by open gives Uploading<T, R, E>, |_| None);
-declaration!(Duplex<Q, T, R> by open gives (ItemSender<T, E>, ItemReceiver<R, E>), |_| None);
+stream_declaration!(
+    Feed<Q, T> gives Subscription<T, E>,
+    Self::encode_request,
+    |subscription| subscription.0.inflow
+);
+stream_declaration!(
+    Upload<Q, T, R> gives Uploading<T, R, E>,
+    |_, request| encode_request(request),
+    |upload| upload.inflow()
+);
+stream_declaration!(
+    Duplex<Q, T, R> gives (ItemSender<T, E>, ItemReceiver<R, E>),
+    |_, request| encode_request(request),
+    |halves| halves.1.inflow
+);

@@ -1,7 +1,5 @@
 //! Rendezvous hashing. It is a format that docs/wire.md specifies: a change would move the keys in a rolling upgrade.
 
-use std::cmp::Reverse;
-
 /// FNV-1a with 64 bits, and then [`mix`].
 pub(super) fn hash(bytes: &[u8]) -> u64 {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
@@ -15,13 +13,17 @@ fn mix(x: u64) -> u64 {
     x ^ (x >> 31)
 }
 
-/// The positions of the `count` members with the greatest weight for `key`, the greatest first. Both are given as their hashes.
-pub(super) fn best(
-    key: u64,
-    members: impl Iterator<Item = u64>,
+/// The members with the greatest weights own a key. Both are given as their hashes.
+pub(super) fn weight(key: u64, member: u64) -> u64 {
+    mix(key ^ member)
+}
+
+/// The positions of the `count` least ranks, in their order.
+pub(super) fn first(
+    ranks: impl Iterator<Item = impl Ord>,
     count: usize,
 ) -> impl Iterator<Item = usize> {
-    let mut ranks: Vec<_> = members.map(|member| Reverse(mix(key ^ member))).zip(0..).collect();
+    let mut ranks: Vec<_> = ranks.zip(0..).collect();
     if count < ranks.len() {
         ranks.select_nth_unstable(count);
         ranks.truncate(count);

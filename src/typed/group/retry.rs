@@ -11,9 +11,8 @@ use crate::typed::MethodError;
 /// Each response earns this part of a retry, up to `MAX_BALANCE`.
 const DEPOSIT: f64 = 0.2;
 const MAX_BALANCE: f64 = 256.0;
-/// Without responses, the balance grows by `REFILL` a second up to `RESERVE`, with which it also begins.
-const REFILL: f64 = 5.0;
-const RESERVE: f64 = 20.0;
+/// What a new group has before its first response.
+const FIRST_BALANCE: f64 = 10.0;
 
 /// So many attempts of one call may be in flight or lost, so a request that crashes its handler's process stops there.
 const MAX_COPIES: usize = 3;
@@ -22,15 +21,15 @@ const MAX_COPIES: usize = 3;
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_millis(250);
 
-/// Bounds the attempts that add load, so that they cannot multiply an overload.
+/// Bounds the attempts that add load, so that they cannot multiply an overload. Only responses fill it, because what time filled would
+/// grow with the number of clients.
 pub(super) struct Budget {
     balance: f64,
-    refilled: Duration,
 }
 
 impl Default for Budget {
     fn default() -> Self {
-        Self { balance: RESERVE, refilled: Duration::ZERO }
+        Self { balance: FIRST_BALANCE }
     }
 }
 
@@ -39,10 +38,8 @@ impl Budget {
         self.balance = MAX_BALANCE.min(self.balance + DEPOSIT);
     }
 
-    /// Takes one attempt out, if there is one. `now` counts from any fixed moment.
-    pub(super) fn withdraw(&mut self, now: Duration) -> bool {
-        let idle = now.saturating_sub(std::mem::replace(&mut self.refilled, now));
-        self.balance = self.balance.max(RESERVE.min(self.balance + REFILL * idle.as_secs_f64()));
+    /// Takes one attempt out, if there is one.
+    pub(super) fn withdraw(&mut self) -> bool {
         let is_covered = self.balance >= 1.0;
         self.balance -= f64::from(is_covered);
         is_covered
@@ -100,16 +97,26 @@ impl Retries {
         Self { idempotent, cause: Cause::Absent, lost: 0, has_absent: false, pause: FIRST_PAUSE }
     }
 
-    /// `withdraw` pays for the next attempt. That is free after a member that has gone, because the request only moves.
-    pub(super) fn on_failure(&mut self, cause: Cause, withdraw: impl FnOnce() -> bool) {
+    /// No further attempt starts.
+    pub(super) fn cancel(&mut self) {
+        self.cause = Cause::Final;
+    }
+
+    /// `budget` pays for the next attempt. That is free after a member that has gone, because the request only moves.
+    pub(super) fn on_failure(&mut self, cause: Cause, budget: &mut Budget) {
         self.lost += usize::from(cause == Cause::Lost);
         self.has_absent |= matches!(cause, Cause::Absent | Cause::Lost);
         let may_retry = match cause {
             _ if self.cause == Cause::Final => false,
             Cause::Absent | Cause::NotServed => true,
-            Cause::Overloaded => withdraw(),
+            // The overload is not one member's, so what all clients have saved in better times must not add to it.
+            Cause::Overloaded if self.cause == cause => {
+                budget.balance = 0.0;
+                false
+            }
+            Cause::Overloaded => budget.withdraw(),
             Cause::Lost => self.idempotent,
-            Cause::Unavailable => self.idempotent && withdraw(),
+            Cause::Unavailable => self.idempotent && budget.withdraw(),
             Cause::Final => false,
         };
         self.cause = if may_retry { cause } else { Cause::Final };
@@ -141,23 +148,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn budget_is_a_fifth_of_the_successes_and_a_few_a_second() {
+    fn budget_is_a_fifth_of_the_responses() {
         let mut budget = Budget::default();
-        let mut retries = |successes, second| {
-            (0..successes).for_each(|_| budget.deposit());
-            (0..).take_while(|_| budget.withdraw(Duration::from_secs(second))).count()
+        let retries = |responses| {
+            (0..responses).for_each(|_| budget.deposit());
+            (0..).take_while(|_| budget.withdraw()).count()
         };
-        assert_eq!([retries(0, 0), retries(0, 0), retries(102, 0)], [20, 0, 20]);
-        assert_eq!([retries(0, 1), retries(0, 100), retries(100_000, 200)], [5, 20, 256]);
+        assert_eq!([0, 0, 102, 100_000].map(retries), [10, 0, 20, 256]);
     }
 
     #[test]
     fn attempts_by_cause() {
         let attempts = |cause, idempotent| {
-            let (mut retries, mut budget) = (Retries::new(idempotent), 0..4);
+            let (mut retries, mut budget) = (Retries::new(idempotent), Budget { balance: 4.0 });
             let attempt = |_: &u8| {
                 let may_start = retries.may_start(0);
-                retries.on_failure(cause, || budget.next().is_some());
+                retries.on_failure(cause, &mut budget);
                 may_start
             };
             (0..9).take_while(attempt).count()
@@ -165,7 +171,7 @@ mod tests {
         for (cause, expected) in [
             (Cause::Absent, [9, 9]),
             (Cause::NotServed, [9, 9]),
-            (Cause::Overloaded, [5, 5]),
+            (Cause::Overloaded, [2, 2]),
             (Cause::Lost, [1, 3]),
             (Cause::Unavailable, [1, 5]),
             (Cause::Final, [1, 1]),

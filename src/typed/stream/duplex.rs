@@ -3,6 +3,7 @@
 use std::marker::PhantomData;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
@@ -10,7 +11,7 @@ use super::{Cancel, ItemSender, last};
 use crate::error::{CallError, HandlerExists};
 use crate::peer::Peer;
 use crate::transport::{ClusterTransport, WeakTransport};
-use crate::typed::opening::Opened;
+use crate::typed::opening::Shape;
 use crate::typed::{ItemReceiver, Opening, declaration};
 use crate::wire::address::Address;
 
@@ -78,14 +79,22 @@ impl<Q, T, R, E> Duplex<Q, T, R, E> {
         Q: Serialize,
         E: DeserializeOwned,
     {
-        super::opening(
-            self.name,
-            (node.into(), to),
-            request,
-            |Opened { inflow, outflow }, errors| {
-                (ItemSender::new(outflow, errors.clone()), ItemReceiver::new(inflow, errors))
-            },
-        )
+        self.open_encoded(node.into(), to, super::encode_request(request))
+    }
+
+    pub(in crate::typed) fn open_encoded(
+        self,
+        node: WeakTransport,
+        to: &Address,
+        request: Result<Bytes, CallError>,
+    ) -> Opening<Halves<T, R, E>, E>
+    where
+        E: DeserializeOwned,
+    {
+        Opening::new(self.name, Shape::Stream, (node, to), request, |opened, errors| {
+            let sender = ItemSender::new(opened.outflow, errors.clone());
+            (sender, ItemReceiver::new(opened.inflow, errors))
+        })
     }
 
     /// Sets the handler on `node`. The handler gets the caller, the request, a receiver of the caller's items and a sender for

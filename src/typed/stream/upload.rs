@@ -15,7 +15,7 @@ use crate::payload::cbor;
 use crate::peer::Peer;
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::typed::frames::encode_value;
-use crate::typed::opening::Opened;
+use crate::typed::opening::Shape;
 use crate::typed::receiver::{Ending, Errors, Inflow};
 use crate::typed::{ItemReceiver, MethodError, Opening, declaration};
 use crate::wire::address::Address;
@@ -80,15 +80,22 @@ impl<Q, T, R, E> Upload<Q, T, R, E> {
         Q: Serialize,
         E: DeserializeOwned,
     {
-        super::opening(
-            self.name,
-            (node.into(), to),
-            request,
-            |Opened { inflow, outflow }, errors| {
-                let response = Response { inflow, item: None, end: None };
-                Uploading { outflow, response, errors, types: PhantomData }
-            },
-        )
+        self.open_encoded(node.into(), to, super::encode_request(request))
+    }
+
+    pub(in crate::typed) fn open_encoded(
+        self,
+        node: WeakTransport,
+        to: &Address,
+        request: Result<Bytes, CallError>,
+    ) -> Opening<Uploading<T, R, E>, E>
+    where
+        E: DeserializeOwned,
+    {
+        Opening::new(self.name, Shape::Stream, (node, to), request, |opened, errors| {
+            let response = Response { inflow: opened.inflow, item: None, end: None };
+            Uploading { outflow: opened.outflow, response, errors, types: PhantomData }
+        })
     }
 
     /// Sets the handler on `node`. The handler gets the caller, the request and a receiver of the items, and returns the
@@ -178,6 +185,10 @@ impl Response {
 }
 
 impl<T, R, E> Uploading<T, R, E> {
+    pub(in crate::typed) fn inflow(&mut self) -> &mut Inflow {
+        &mut self.response.inflow
+    }
+
     /// Waits until this node begins to [shut down](ClusterTransport::shutdown). Cancel-safe.
     ///
     /// A shutdown waits for open uploads, so end a long-lived upload when this future completes. The future does not borrow the

@@ -13,15 +13,15 @@ use super::*;
 
 const MEMBERS: usize = 5;
 
-struct Ended {
+pub(super) struct Ended {
     id: u64,
     began: Instant,
     took: Duration,
-    result: Result<usize, MethodError<Status>>,
+    pub(super) result: Result<usize, MethodError<Status>>,
 }
 
 /// Starts `count` calls, one every `period`, however long they take.
-fn load(
+pub(super) fn load(
     group: &Group,
     method: Method<u64, usize, Status>,
     (count, period): (u64, Duration),
@@ -44,7 +44,7 @@ fn load(
 }
 
 /// From 10 to 30 ms, times `factor`.
-fn work(seed: u64, factor: u32) -> impl Fn(u64) -> (Duration, Result<(), Status>) {
+pub(super) fn work(seed: u64, factor: u32) -> impl Fn(u64) -> (Duration, Result<(), Status>) {
     let random = Mutex::new(Random::new(seed));
     move |_| (random.lock().unwrap().millis(10, 30) * factor, Ok(()))
 }
@@ -56,7 +56,7 @@ async fn healthy(seed: u64) -> Cluster {
     cluster
 }
 
-fn over(test: &str, run: impl AsyncFn(u64) + Sync) {
+pub(super) fn over(test: &str, run: impl AsyncFn(u64) + Sync) {
     over_seeds(test, 3, |seed| simulate(async || run(seed).await), |_| String::new());
 }
 
@@ -66,7 +66,7 @@ fn assert_all_succeed(calls: &[Ended]) {
     assert!(failed.is_empty(), "{} calls failed, first {}", failed.len(), failed[0]);
 }
 
-fn p99(calls: &[Ended]) -> Duration {
+pub(super) fn p99(calls: &[Ended]) -> Duration {
     let mut times: Vec<_> = calls.iter().map(|call| call.took).collect();
     times.sort();
     times[times.len() * 99 / 100]

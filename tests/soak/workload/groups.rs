@@ -29,11 +29,14 @@ pub(super) async fn run(mut worker: Worker, members: Group, replicas: Group) {
         };
         let request = Request { id: operation.id, ..request };
         let bytes = ByteBuf::from(request.encode());
+        let waits = random.chance(0.5);
         let call = async {
+            let quorum = replicas.quorum(QUORUM, METHOD, &bytes);
+            let quorum = if waits { quorum.wait_for_ready() } else { quorum };
             let responses = match kind {
                 Kind::AnyCall => vec![members.any(METHOD, &bytes).await?],
                 Kind::HedgedCall => vec![members.owners(&bytes, 3).any(HEDGED, &bytes).await?],
-                _ => match replicas.quorum(QUORUM, METHOD, &bytes).await {
+                _ => match quorum.await {
                     Ok(responses) => responses.into_iter().map(|(_, response)| response).collect(),
                     Err(mut partial) => {
                         return Err(Failure {
