@@ -48,14 +48,15 @@
 //! time.
 //!
 //! If a message is lost, the next exchange makes up for it, as over UDP. chitchat also sends messages to dead nodes, but the
-//! adapter queues at most one message for a disconnected peer.
+//! adapter queues at most one message for a disconnected peer, and drops it when a dial fails. Of the peers that have been away for
+//! over three minutes, it dials only one every 30 s.
 //!
 //! # The version of chitchat
 //!
 //! This module needs chitchat 0.11. In 0.12 and 0.13 the encoding of messages is private, so only chitchat's own
 //! transports can carry them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
@@ -69,10 +70,10 @@ use chitchat::{
 use serde_bytes::ByteBuf;
 use tokio::sync::mpsc;
 use tokio::task::coop;
+use tokio::time::Instant;
 
 use crate::error::{HandlerExists, SendError};
 use crate::messaging::sink::{Gossip, gossip_inbox};
-use crate::telemetry::stats::{PeerState, PeerStats};
 use crate::transport::seeds::Seeds;
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::typed::group::Group;
@@ -85,6 +86,11 @@ const INBOX: usize = 64;
 
 /// For how long [`stay_joined`] looks for a dead node: as long as chitchat remembers one by default.
 const LOOK_FOR: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// A peer that has been away for so long has most likely departed. chitchat keeps sending to it for a day, and a dial without a
+/// response takes some 40 kB. So all those peers together get one message per interval.
+const DEPARTED_AFTER: Duration = Duration::from_secs(180);
+const DEPARTED_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Lets chitchat send over a [`ClusterTransport`]. You can pass each value to `spawn_chitchat` only once.
 ///
@@ -225,6 +231,8 @@ impl Transport for ChitchatTransport {
         Ok(Box::new(Lane {
             transport: self.transport.clone(),
             system: self.system.clone(),
+            away: HashMap::new(),
+            next_to_departed: Instant::now(),
             packets: packets.context("the node's gossip lane is in use by another chitchat")?,
         }))
     }
@@ -235,6 +243,43 @@ struct Lane {
     transport: WeakTransport,
     system: String,
     packets: mpsc::Receiver<Gossip<ByteBuf>>,
+    /// When the first and the latest message were sent to each peer since it was last connected.
+    away: HashMap<Address, (Instant, Instant)>,
+    next_to_departed: Instant,
+}
+
+impl Lane {
+    /// Whether a message to `peer` is worth queueing.
+    fn may_send(&mut self, transport: &ClusterTransport, peer: &Address) -> bool {
+        let known = transport.registry().get(peer);
+        let (is_connected, is_found) = known.as_ref().map_or((false, false), |known| {
+            let status = known.status();
+            (status.link.is_some(), status.is_found)
+        });
+        // If heartbeats of a dead node came together after an outage, chitchat would take it for alive. So only one
+        // message waits for a peer that is away.
+        if !is_connected && known.is_some_and(|known| known.gossip.stats().queued > 0) {
+            return false;
+        }
+        if is_connected || is_found {
+            self.away.remove(peer);
+            return true;
+        }
+        let now = Instant::now();
+        if self.away.len() == self.away.capacity() {
+            self.away.retain(|_, (_, latest)| now - *latest < LOOK_FOR);
+        }
+        let (first, latest) = self.away.entry(peer.clone()).or_insert((now, now));
+        *latest = now;
+        if now - *first < DEPARTED_AFTER {
+            return true;
+        }
+        let is_due = now >= self.next_to_departed;
+        if is_due {
+            self.next_to_departed = now + DEPARTED_INTERVAL;
+        }
+        is_due
+    }
 }
 
 #[async_trait]
@@ -250,10 +295,7 @@ impl Socket for Lane {
                 return Ok(());
             }
         };
-        // If heartbeats of a dead node came together after an outage, chitchat would take it for alive. So only one
-        // message waits for a peer that is away.
-        let waits = |peer: PeerStats| peer.state != PeerState::Connected && peer.gossip.queued > 0;
-        if transport.peer_stats(&peer).is_some_and(waits) || !transport.has_room_for(&peer) {
+        if !transport.has_room_for(&peer) || !self.may_send(&transport, &peer) {
             return Ok(());
         }
         match transport.send_membership(&peer, &message.serialize_to_vec()) {
@@ -268,6 +310,7 @@ impl Socket for Lane {
     async fn recv(&mut self) -> anyhow::Result<(SocketAddr, ChitchatMessage)> {
         loop {
             let packet = self.packets.recv().await.context("the node has shut down")?;
+            self.away.remove(&packet.from);
             let Some(from) = socket_address(&packet.from) else {
                 tracing::debug!(peer = %packet.from, "message ignored: its sender has no numeric IP address");
                 continue;

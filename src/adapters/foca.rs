@@ -36,12 +36,12 @@
 //! waiting packets. A node sends each peer a handful of packets per probe period, and they wait only while there is no
 //! connection or the connection is stalled. So in practice a ping does not displace an ack.
 //!
-//! Packets that were queued for an unreachable peer arrive late. foca ignores them if they are out of date, because each packet
-//! contains its receiver's identity, an incarnation and the number of the probe.
+//! Packets for an unreachable peer are dropped when a dial fails, and otherwise arrive late. foca ignores them if they are out of
+//! date, because each packet contains its receiver's identity, an incarnation and the number of the probe.
 //!
 //! `Config::max_packet_size` may be larger than your network's MTU. It only limits how many members foca can mention in one
-//! packet: about 25 with foca's default of 1400 bytes. Set the same value on all nodes, because foca refuses packets that are
-//! longer than its own limit. Keep it well below `gossip_budget`.
+//! packet: about 25 with foca's default of 1400 bytes. A joining node gets the whole list in several packets. Set the same value
+//! on all nodes, because foca refuses packets that are longer than its own limit. Keep it well below `gossip_budget`.
 //!
 //! # What a member cannot do
 //!
@@ -195,6 +195,8 @@ struct View {
     has_left: bool,
     /// Whether there are seeds, and all of them are this node.
     founder: bool,
+    /// Whether another node has sent its list of members.
+    has_list: bool,
 }
 
 impl View {
@@ -229,7 +231,13 @@ impl Swim {
         let (commands, receiver) = mpsc::unbounded_channel();
         let (changes, _) = broadcast::channel(CHANGES);
         let (own, others) = (identity.clone(), Vec::new());
-        let view = watch::Sender::new(View { own, others, has_left: false, founder: false });
+        let view = watch::Sender::new(View {
+            own,
+            others,
+            has_left: false,
+            founder: false,
+            has_list: false,
+        });
         let system = identity.address.system().to_owned();
         let addresses = |view: &View| Vec::from_iter(view.all().map(|id| id.address.clone()));
         let group = Group::watch(transport, view.subscribe(), addresses);
@@ -294,11 +302,15 @@ impl Swim {
         all
     }
 
-    /// Waits until this node knows another member, or until all its seeds have turned out to be the node itself, which
-    /// makes it the first of its cluster. Returns `false` if the node leaves or ends before that. Cancel-safe.
+    /// Waits until this node has the list of members from a seed or another member, or until all its seeds have turned out to be
+    /// the node itself, which makes it the first of its cluster. Returns `false` if the node leaves or ends before that. Cancel-safe.
+    ///
+    /// A node up to 0.1.3 sends only as many members as fit into one packet, and the others follow within a minute.
     pub async fn joined(&self) -> bool {
         coop::consume_budget().await;
-        let has_joined = |view: &View| !view.has_left && (view.founder || !view.others.is_empty());
+        let has_joined = |view: &View| {
+            !view.has_left && (view.founder || (view.has_list && !view.others.is_empty()))
+        };
         self.view.clone().wait_for(has_joined).await.is_ok()
     }
 

@@ -32,11 +32,19 @@ impl Incarnations {
 
 /// The host names of a simulation. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Hosts(Arc<Mutex<BTreeMap<String, IpAddr>>>);
+pub(crate) struct Hosts(Arc<Mutex<BTreeMap<String, Records>>>);
+
+/// The addresses of a name; `None` during an outage.
+type Records = Option<Vec<IpAddr>>;
 
 impl Hosts {
-    pub(crate) fn get(&self, name: &str) -> Option<IpAddr> {
-        self.0.lock().get(name).copied()
+    pub(crate) fn resolve(&self, name: &str) -> Records {
+        self.0.lock().get(name).cloned().unwrap_or(Some(Vec::new()))
+    }
+
+    #[cfg(feature = "simulation")]
+    pub(crate) fn set(&self, name: &str, records: Records) {
+        self.0.lock().insert(name.into(), records);
     }
 
     /// `new` gets the number of known names.
@@ -44,6 +52,10 @@ impl Hosts {
     pub(crate) fn get_or_insert(&self, name: &str, new: impl FnOnce(usize) -> IpAddr) -> IpAddr {
         let mut hosts = self.0.lock();
         let known = hosts.len();
-        *hosts.entry(name.into()).or_insert_with(|| new(known))
+        let records = hosts.entry(name.into()).or_default().get_or_insert_default();
+        if records.is_empty() {
+            records.push(new(known));
+        }
+        records[0]
     }
 }

@@ -1,6 +1,6 @@
 //! What this project's own tests and benchmarks need beyond the published API. It may change in any release.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use super::Simulation;
 pub use super::bbr::{Bbr, PACKET as BBR_PACKET};
@@ -31,6 +31,11 @@ impl Simulation {
     pub fn without_spares(self) -> Self {
         self.0.nodes.lock().without_spares = true;
         self
+    }
+
+    /// Sets the DNS records of a name. Without any, the name does not exist. With `None`, its lookups fail as in an outage.
+    pub fn set_records(&self, name: &str, records: Option<Vec<IpAddr>>) {
+        self.0.hosts.set(name, records);
     }
 
     /// The sockets and pipes.

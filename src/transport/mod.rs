@@ -106,6 +106,11 @@ impl ClusterTransport {
         &self.0.node
     }
 
+    #[cfg(feature = "chitchat")]
+    pub(crate) fn registry(&self) -> &Registry {
+        &self.0.registry
+    }
+
     pub(crate) fn handlers(&self) -> &Handlers {
         &self.0.handlers
     }

@@ -3,7 +3,7 @@
 //! * If a seed is alive but is not in the node's list of members, or if it has restarted, the node sends it a join request
 //!   every second. Those requests also merge the two sides after a partition.
 //! * The node resolves a seed's name every second until it leads to a member, and then every 5 s. During a DNS outage it
-//!   keeps the last records.
+//!   keeps the last records, and it drops them when the name no longer exists.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::fmt;
@@ -17,6 +17,7 @@ use super::ClusterTransport;
 use crate::connection::accept::discovery::{Discovery, Found, Pending};
 use crate::connection::registry::Registry;
 use crate::error::AssociationError;
+use crate::peer::PeerCore;
 use crate::telemetry::event::Event;
 use crate::wire::address::{Address, AddressError, Incarnation};
 
@@ -32,6 +33,11 @@ const MAX_PROBES: usize = 32;
 /// How many lost members are looked for. One of the other side is enough to end a partition.
 #[cfg(any(feature = "foca", feature = "chitchat"))]
 const MAX_LOST: usize = 4;
+
+/// For so long a lost member is tried as often as a seed. Then the interval grows by an eighth of the time, up to the maximum,
+/// because most lost members are gone for good, and a dial without a response takes some 40 kB.
+const RECENTLY_LOST: Duration = Duration::from_secs(180);
+const MAX_LOST_INTERVAL: Duration = Duration::from_secs(120);
 
 impl ClusterTransport {
     /// Starts discovering the nodes at `seeds`, for a membership protocol of your own. Each seed is `host:port` or a full
@@ -76,11 +82,18 @@ pub struct Seeds {
     discovery: Weak<dyn Discovery>,
     /// The records of each name. They stay while it cannot be resolved.
     names: BTreeMap<Address, Entry<Vec<Address>>>,
-    /// Lost members, the latest first, and until when they serve as seeds.
-    lost: VecDeque<(Address, Option<Instant>)>,
+    /// The latest first.
+    lost: VecDeque<Lost>,
     records: BTreeMap<Address, Entry<Found>>,
     tasks: JoinSet<Done>,
     absent: VecDeque<Address>,
+}
+
+/// A former member that serves as a seed.
+struct Lost {
+    member: Address,
+    since: Instant,
+    until: Option<Instant>,
 }
 
 /// Something that is found out again and again.
@@ -157,9 +170,10 @@ impl Seeds {
     /// one side of a partition.
     #[cfg(any(feature = "foca", feature = "chitchat"))]
     pub(crate) fn look_for(&mut self, member: Address, limit: Option<Duration>) {
-        self.lost.retain(|(other, _)| *other != member);
+        self.lost.retain(|lost| lost.member != member);
         self.lost.truncate(MAX_LOST - 1);
-        self.lost.push_front((member, limit.map(crate::util::tasks::after)));
+        let until = limit.map(crate::util::tasks::after);
+        self.lost.push_front(Lost { member, since: Instant::now(), until });
         self.update_records();
     }
 
@@ -209,12 +223,27 @@ impl Seeds {
         self.names.values().all(Entry::is_tried) && self.records.values().all(Entry::is_tried)
     }
 
-    /// The advertised address of the node behind each record, or the record itself while that is not known.
-    pub(crate) fn addresses(&self) -> Vec<Address> {
-        let address = |(record, entry): (&Address, &Entry<Found>)| {
-            entry.value.as_ref().map_or(record, |found| &found.address).clone()
-        };
-        self.records.iter().map(address).collect()
+    /// The advertised address of the node behind each record with `true`, or the record itself with `false` while that is not known.
+    pub(crate) fn addresses(&self) -> BTreeMap<Address, bool> {
+        let found = |record: &Address| Some(&self.records.get(record)?.value.as_ref()?.address);
+        let is_v6 = |record: &Address| record.host().contains(':');
+        let mut addresses = BTreeMap::new();
+        for records in self.names.values().filter_map(|name| name.value.as_ref()) {
+            // A node may have a record of each IP version and listen on only one, so only one version can count the missing nodes.
+            let score = |v6| {
+                let records = records.iter().filter(move |record| is_v6(record) == v6);
+                (records.clone().filter_map(found).count(), records.count())
+            };
+            let counts_v6 = score(true) > score(false);
+            for record in records {
+                if let Some(address) = found(record) {
+                    addresses.insert(address.clone(), true);
+                } else if is_v6(record) == counts_v6 {
+                    addresses.entry(record.clone()).or_insert(false);
+                }
+            }
+        }
+        addresses
     }
 
     /// Like [`absent`](Self::absent), but also returns, without a seed, whenever it has learnt something.
@@ -249,7 +278,7 @@ impl Seeds {
     fn start_due(&mut self, is_member: &impl Fn(&Address) -> bool) -> Option<()> {
         let discovery = self.discovery.upgrade().filter(|_| self.registry.node.is_running())?;
         let (now, lost) = (Instant::now(), self.lost.len());
-        self.lost.retain(|(member, until)| !is_member(member) && until.is_none_or(|at| now < at));
+        self.lost.retain(|lost| !is_member(&lost.member) && lost.until.is_none_or(|at| now < at));
         if self.lost.len() < lost {
             self.update_records();
         }
@@ -294,8 +323,11 @@ impl Seeds {
         // Its own name need not resolve on the node itself.
         let records = if name == own { Ok(vec![own.clone()]) } else { records };
         entry.end(&self.registry, name, records.as_ref().err());
-        let Ok(records) = records else { return };
-        entry.value = Some(records);
+        entry.value = match records {
+            Ok(records) => Some(records),
+            Err(error) if error.is_unknown_name() => None,
+            Err(_) => return,
+        };
         self.update_records();
     }
 
@@ -303,10 +335,12 @@ impl Seeds {
         let own = &self.registry.node.address;
         let mut known = std::mem::take(&mut self.records);
         let of_names = self.names.values().flat_map(|name| name.value.iter().flatten());
-        for record in of_names.chain(self.lost.iter().map(|(member, _)| member)) {
+        for record in of_names.chain(self.lost.iter().map(|lost| &lost.member)) {
             let new = || {
                 // Most often a numeric seed is the advertised address. A connection to it then saves the probe.
-                let is_known = record == own || self.registry.get(record).is_some();
+                let was_connected = |peer: Arc<PeerCore>| peer.status().associations > 0;
+                let is_known =
+                    record == own || self.registry.get(record).is_some_and(was_connected);
                 let found = Found { address: record.clone(), incarnation: None, at: None };
                 Entry { value: is_known.then_some(found), ..Entry::new() }
             };
@@ -323,12 +357,26 @@ impl Seeds {
         is_member: &impl Fn(&Address) -> bool,
     ) {
         let Some(entry) = self.records.get_mut(record) else { return };
-        if !self.names.values().any(|name| name.value.iter().flatten().any(|r| r == record)) {
+        let mut names =
+            self.names.values().filter(|n| n.value.iter().flatten().any(|r| r == record));
+        let is_seed = names.clone().next().is_some();
+        if !is_seed {
             // The absence of a lost member is no news.
             entry.error = found.as_ref().err().map(AssociationError::kind);
         }
         entry.end(&self.registry, record, found.as_ref().err());
-        let Ok(found) = found else { return };
+        let Ok(found) = found else {
+            if let Some(lost) = self.lost.iter().find(|lost| !is_seed && lost.member == *record) {
+                let longer = lost.since.elapsed().saturating_sub(RECENTLY_LOST) / 8;
+                entry.due = entry.due.map(|due| due + longer.min(MAX_LOST_INTERVAL));
+            }
+            return;
+        };
+        // During a DNS outage nothing says that another node at this IP address belongs to the name.
+        let is_other = entry.value.as_ref().is_some_and(|before| before.address != found.address);
+        if is_other && is_seed && names.all(|name| name.error.is_some()) {
+            return;
+        }
         let before = entry.value.replace(found.clone()).filter(|f| f.address == found.address);
         if !self.registry.has_room_for(&found.address) {
             return;

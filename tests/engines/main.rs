@@ -8,6 +8,7 @@ mod chitchat;
 mod clocks;
 mod cluster;
 mod foca;
+mod large;
 mod partitions;
 mod process;
 mod seeds;

@@ -5,6 +5,7 @@
 mod cluster;
 mod dead_peers;
 mod differential;
+mod discovery;
 mod healing;
 mod member;
 mod namespaces;

@@ -73,6 +73,11 @@ impl Site {
                 writeln!(records, "{ip} n{name}.{DOMAIN}").unwrap();
             }
         }
+        self.set_records(&records);
+    }
+
+    /// Replaces the records with those of a hosts file.
+    pub fn set_records(&mut self, records: &str) {
         let file = self.folder.join("hosts");
         std::fs::write(&file, records).unwrap();
         // A restart could lose a query, which the resolver repeats only after 5 s.

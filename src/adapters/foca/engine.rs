@@ -1,5 +1,6 @@
 //! The task that runs foca: gives it packets, timers and commands, and carries out what it asks for.
 
+mod join;
 mod merge;
 
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -20,7 +21,8 @@ use crate::transport::ClusterTransport;
 use crate::transport::seeds::Seeds;
 use crate::util::tasks::wait_until;
 use crate::util::text::escape;
-use crate::wire::address::{Address, Incarnation};
+use crate::wire::address::Address;
+use join::List;
 use merge::Merge;
 
 /// How long a leaving node waits for its goodbyes to be sent.
@@ -84,8 +86,10 @@ impl Engine {
             let mut run_timer = heard >= INBOX;
             if !run_timer {
                 let view = &self.view;
+                // Members that knew this node's predecessor contact it by themselves, but they send no list.
                 let is_member = |seed: &Address| {
-                    view.borrow().others.iter().any(|other| other.address == *seed)
+                    let view = view.borrow();
+                    view.has_list && view.others.iter().any(|other| other.address == *seed)
                 };
                 tokio::select! {
                     biased;
@@ -111,7 +115,7 @@ impl Engine {
                     },
                     () = wait_until(due) => run_timer = true,
                     step = self.seeds.step(&is_member), if seeking => match step {
-                        Some(Some(seed)) => self.ask(seed),
+                        Some(Some(seed)) => self.ask(seed, List::Whole),
                         Some(None) => {
                             let founder = self.has_seeds && self.seeds.are_only_this_node();
                             self.view.send_if_modified(|view| std::mem::replace(&mut view.founder, founder) != founder);
@@ -178,22 +182,6 @@ impl Engine {
         }
     }
 
-    /// Like `announce`, unless a packet still waits for a connection. Then another one would not help.
-    fn ask(&mut self, address: Address) {
-        let Some(transport) = self.outlet.transport.upgrade() else { return };
-        if transport.peer_stats(&address).is_none_or(|peer| peer.gossip.queued == 0) {
-            self.announce(address);
-        }
-    }
-
-    /// Asks to be a member at `address`, and for the member list.
-    fn announce(&mut self, address: Address) {
-        // Any process at the address accepts an announcement, so its incarnation need not be known.
-        let anyone = NodeId { address, incarnation: Incarnation(0), renewal: 0 };
-        let result = self.foca.announce(anyone, &mut self.outlet);
-        self.handled(result);
-    }
-
     fn receive(&mut self, gossip: &Gossip<ByteBuf>) {
         let (peer, bytes) = (&gossip.from, gossip.message.len());
         if bytes > self.config.max_packet_size.get() {
@@ -208,9 +196,12 @@ impl Engine {
         if packet.header.src.address != *peer {
             return tracing::debug!(%peer, claimed = %packet.header.src, "packet refused: it names another node as its sender");
         }
-        if let Some(bytes) = self.screen(packet).and_then(|packet| packet.encode()) {
+        let Some(packet) = self.screen(packet) else { return };
+        self.send_list_if_asked(&packet.header);
+        if let Some(bytes) = packet.encode() {
             let result = self.foca.handle_data(&bytes, &mut self.outlet);
             self.handled(result);
+            self.note_list(&packet.header);
         }
     }
 
@@ -230,6 +221,9 @@ impl Engine {
             if let Change::Up(member) | Change::Replaced { new: member, .. } = &change {
                 self.seeds.note_alive(&member.address);
                 self.start_pulls();
+                if !self.has_seeds && !self.view.borrow().has_list {
+                    self.ask(member.address.clone(), List::Whole);
+                }
             }
             // This fails if there is no subscriber, which is fine.
             let _ = self.changes.send(change);

@@ -2,15 +2,16 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::{SocketAddr, ToSocketAddrs};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dns_lookup::{AddrInfoHints, LookupErrorKind, SockType, getaddrinfo};
 use tokio::sync::{Semaphore, SetOnce};
 use tokio::time::{Instant, timeout};
 
 use crate::config::seeded::Hosts;
-use crate::error::AssociationError;
+use crate::error::{AssociationError, NO_SUCH_NAME};
 use crate::util::sync::Mutex;
 use crate::util::tasks::on_thread;
 use crate::wire::address::Address;
@@ -52,11 +53,13 @@ impl Resolver {
         let found: Vec<_> = match (peer.host().parse(), &self.hosts) {
             (Ok(ip), _) => vec![SocketAddr::new(ip, peer.port())],
             (Err(_), Some(hosts)) => {
-                Vec::from_iter(hosts.get(peer.host()).map(|ip| SocketAddr::new(ip, peer.port())))
+                let found =
+                    hosts.resolve(peer.host()).ok_or_else(|| failed("DNS is down".into()))?;
+                found.into_iter().map(|ip| SocketAddr::new(ip, peer.port())).collect()
             }
             (Err(_), None) => {
                 let host = peer.host().to_owned();
-                let look_up = move || (host, 0).to_socket_addrs().map(Iterator::collect);
+                let look_up = move || look_up(&host);
                 let found = timeout(limit, self.addresses(peer.host().into(), look_up)).await;
                 let found = found.unwrap_or_else(|_| Err("no response from DNS yet".into()));
                 let found = found.map_err(failed)?.into_iter();
@@ -79,7 +82,7 @@ impl Resolver {
                 let reason = format!("it has no {family} address, and this node is bound to {own}");
                 Err(failed(reason))
             }
-            _ => Err(failed("no address".into())),
+            _ => Err(failed(NO_SUCH_NAME.into())),
         }
     }
 
@@ -126,6 +129,20 @@ impl Resolver {
             let _ = ended.set((Instant::now(), found));
         });
         one
+    }
+}
+
+/// Asks the system's resolver, and blocks meanwhile. The standard library's error would not tell an unknown name from an outage.
+fn look_up(host: &str) -> io::Result<Vec<SocketAddr>> {
+    let hints = AddrInfoHints { socktype: SockType::DGram.into(), ..AddrInfoHints::default() };
+    match getaddrinfo(Some(host), None, Some(hints)) {
+        Ok(found) => found.map(|found| Ok(found?.sockaddr)).collect(),
+        Err(error) => match error.kind() {
+            LookupErrorKind::NoName | LookupErrorKind::NoData => {
+                Err(io::Error::other(NO_SUCH_NAME))
+            }
+            _ => Err(error.into()),
+        },
     }
 }
 

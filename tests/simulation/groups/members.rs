@@ -109,3 +109,56 @@ async fn draining_node_still_asks_all_members() {
     assert_eq!(tokio::join!(before, during, drain), (Ok(3), Ok(3), ()));
     assert_eq!(swims[1].group().members(), [1, 2].map(|n| cluster.address(n).clone()));
 }
+
+const PODS: [&str; 3] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
+
+fn publish(simulation: &Simulation, records: &[&str]) {
+    simulation.set_records("kv", Some(records.iter().map(|ip| ip.parse().unwrap()).collect()));
+}
+
+fn hosts(group: &Group) -> Vec<String> {
+    group.members().iter().map(|member| member.host().to_owned()).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn record_that_never_responded_takes_no_key() {
+    let Cluster { simulation, client, .. } = Cluster::new(1, 0);
+    let _pods = PODS.map(|ip| start(&simulation, ip));
+    publish(&simulation, &PODS);
+    let healthy = Group::discover(&client, ["kv:1"]).await.unwrap();
+    let owners =
+        |group: &Group| Vec::from_iter((0..200).map(|key| group.owners([key], 2).members()));
+    let before = owners(&healthy);
+    publish(&simulation, &[&PODS[..], &["10.0.0.4"]].concat());
+    sleep(20 * SECOND).await;
+    // This makes the record a known peer, which must not count as a response.
+    assert_eq!(healthy.all(WORK, &0).await.unwrap_err().members, 4);
+    let later = Group::discover(&client, ["kv:1"]).await.unwrap();
+    assert!(owners(&healthy) == before && owners(&later) == before);
+    let _listening = start(&simulation, "10.0.0.4");
+    sleep(10 * SECOND).await;
+    assert!(owners(&healthy) != before && owners(&later) == owners(&healthy));
+}
+
+#[tokio::test(start_paused = true)]
+async fn name_that_is_gone_has_no_members_and_an_outage_changes_nothing() {
+    let Cluster { simulation, client, members, .. } = Cluster::new(1, 1);
+    let ip = "198.18.0.2";
+    publish(&simulation, &[ip]);
+    let group = Group::discover(&client, ["kv:1"]).await.unwrap();
+    assert_eq!(hosts(&group), ["n0"]);
+    simulation.set_records("kv", None);
+    group.all(WORK, &0).await.unwrap_err();
+    members[0].shutdown(SECOND).await;
+    sleep(10 * SECOND).await;
+    simulation.set_records("stranger", Some(vec![ip.parse().unwrap()]));
+    let _stranger = start(&simulation, "stranger");
+    sleep(30 * SECOND).await;
+    assert_eq!(hosts(&group), ["n0"]);
+    publish(&simulation, &[]);
+    sleep(2 * SECOND).await;
+    assert_eq!(group.members(), []);
+    publish(&simulation, &[ip]);
+    sleep(3 * SECOND).await;
+    assert_eq!(hosts(&group), ["stranger"]);
+}

@@ -16,13 +16,14 @@ use std::time::Duration;
 use foca::{Header, Identity, Member, Message, Runtime, State, Timer};
 use rand::seq::IteratorRandom;
 
-use super::Engine;
+use super::{Engine, List};
 use crate::adapters::foca::outlet::{Due, TimerId};
 use crate::adapters::foca::packet::Packet;
 use crate::adapters::foca::{Change, NodeId};
 use crate::wire::address::Address;
 
 /// How many member lists a node pulls after a member has come, one per probe period. Gossip reaches most members, but not all.
+/// Only the last pull is of the whole list, so a mass start does not cost one each period.
 const PULLS: u8 = 4;
 
 /// For how long gossip about a succeeded member may still arrive.
@@ -38,7 +39,7 @@ pub(super) struct Merge {
 }
 
 impl Engine {
-    fn known(&self, address: &Address) -> Option<&Member<NodeId>> {
+    pub(super) fn known(&self, address: &Address) -> Option<&Member<NodeId>> {
         self.foca.iter_membership_state().find(|member| member.id().address == *address)
     }
 
@@ -115,13 +116,13 @@ impl Engine {
                         self.outlet.schedule(Due::Confirm(id.clone()), self.config.probe_period);
                     self.merge.doubted.insert(id.address.clone(), timer);
                     self.seeds.note_alive(&id.address);
-                    self.announce(id.address.clone());
+                    self.announce(id.address.clone(), self.needed_list());
                 }
                 false
             }
             (true, false) if !id.win_addr_conflict(known.id()) => {
                 self.seeds.note_alive(&id.address);
-                self.ask(id.address.clone());
+                self.ask(id.address.clone(), self.needed_list());
                 false
             }
             _ => true,
@@ -173,7 +174,7 @@ impl Engine {
         self.remind(Timer::RemoveDown(old.clone()));
         self.outlet.changed.push(Change::Replaced { old, new: new.clone() });
         self.apply(Member::alive(new.clone()));
-        self.announce(new.address);
+        self.announce(new.address, self.needed_list());
     }
 
     pub(super) fn forget(&mut self, old: &NodeId) {
@@ -200,7 +201,8 @@ impl Engine {
         }
         let member = self.foca.iter_members().choose(&mut self.rng);
         if let Some(address) = member.map(|member| member.id().address.clone()) {
-            self.ask(address);
+            let list = if self.merge.pulls_left == 0 { List::Whole } else { self.needed_list() };
+            self.ask(address, list);
         }
     }
 }
