@@ -1,4 +1,4 @@
-//! A sharded cache in three processes goes through a rolling upgrade that adds a field, and then loses a node. The service
+//! A sharded cache in four processes goes through a rolling upgrade that adds a field, and then loses a node. The service
 //! is in `service.rs`; this file starts the processes and is their client.
 //!
 //! ```sh
@@ -8,6 +8,7 @@
 mod service;
 
 use std::error::Error;
+use std::net::UdpSocket;
 use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
@@ -17,7 +18,7 @@ use cluster_quic::{Address, ClusterTransport, Config, DevCa, Method};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use service::{Cache, WATCH};
-use tokio::io::{AsyncBufReadExt, AsyncReadExt, BufReader};
+use tokio::io::AsyncReadExt;
 use tokio::process::{Child, Command};
 use tokio::time::{sleep, timeout};
 
@@ -43,8 +44,8 @@ const LIMIT: Duration = Duration::from_secs(60);
 #[tokio::main]
 async fn main() -> Result {
     match &std::env::args().skip(1).collect::<Vec<_>>()[..] {
-        [version, certs, port, seed] if version == "old" => member::<Old>(certs, port, seed).await,
-        [_, certs, port, seed] => member::<New>(certs, port, seed).await,
+        [version, certs, port, all] if version == "old" => member::<Old>(certs, port, all).await,
+        [_, certs, port, all] => member::<New>(certs, port, all).await,
         _ => {
             let certs = std::env::temp_dir().join(format!("sharded-cache-{}", std::process::id()));
             let result = demo(&certs).await;
@@ -59,29 +60,37 @@ fn bind(certs: &Path, port: u16) -> Result<ClusterTransport> {
     Ok(ClusterTransport::bind(config, &DevCa::load_or_create(certs)?.identity(&["127.0.0.1"])?)?)
 }
 
-/// Runs a member until its standard input ends.
-async fn member<V>(certs: &str, port: &str, seed: &str) -> Result
+/// Runs a member until its standard input ends. `all` has the addresses of the configured members, with commas between them.
+async fn member<V>(certs: &str, port: &str, all: &str) -> Result
 where
     V: Clone + Serialize + DeserializeOwned + Send + Sync + 'static,
 {
     let node = bind(certs.as_ref(), port.parse()?)?;
-    let swim = Swim::start(&node, lan(3))?;
-    Cache::<V>::start(&node, &swim)?;
-    swim.join_at((!seed.is_empty()).then_some(seed))?;
+    let configured = all.split(',').map(str::parse).collect::<std::result::Result<Vec<_>, _>>()?;
+    let swim = Swim::start(&node, lan(4))?;
+    Cache::<V>::start(&node, &configured, &swim)?;
+    swim.join(configured);
     MEMBERS.serve_with(&node, swim.group(), |all, _, ()| async move { Ok(all.members().len()) })?;
-    println!("{}", node.address());
     tokio::io::stdin().read_to_end(&mut Vec::new()).await?;
     swim.leave().await;
     node.shutdown(Duration::from_secs(5)).await;
     Ok(())
 }
 
-async fn spawn(version: &str, certs: &Path, port: u16, seed: &str) -> Result<(Child, Address)> {
+fn spawn(version: &str, certs: &Path, own: &Address, all: &[Address]) -> Result<Child> {
+    let all = Vec::from_iter(all.iter().map(Address::to_string)).join(",");
     let mut command = Command::new(std::env::current_exe()?);
-    command.arg(version).arg(certs).args([&port.to_string(), seed]).kill_on_drop(true);
-    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-    let mut lines = BufReader::new(child.stdout.take().ok_or("no pipe")?).lines();
-    Ok((child, lines.next_line().await?.ok_or("a member did not start")?.parse()?))
+    command.arg(version).arg(certs).args([own.port().to_string(), all]).kill_on_drop(true);
+    Ok(command.stdin(Stdio::piped()).spawn()?)
+}
+
+/// Addresses whose ports were free a moment ago.
+fn free_addresses() -> Result<Vec<Address>> {
+    let address = |socket: &std::io::Result<UdpSocket>| {
+        let port = socket.as_ref().map_err(|error| error.to_string())?.local_addr()?.port();
+        Ok(Address::new("cache", "127.0.0.1", port)?)
+    };
+    [(); 4].map(|()| UdpSocket::bind("127.0.0.1:0")).iter().map(address).collect()
 }
 
 struct Client {
@@ -126,7 +135,7 @@ impl Client {
     }
 }
 
-/// Waits until each of `members` counts so many, and shards have had time to move.
+/// Waits until each of `members` counts so many, and shards have had time to refill.
 async fn agreed(node: &ClusterTransport, members: &[Address]) -> Result {
     for member in members {
         while MEMBERS.call(node, member, &()).await != Ok(members.len()) {
@@ -140,18 +149,14 @@ async fn agreed(node: &ClusterTransport, members: &[Address]) -> Result {
 async fn demo(certs: &Path) -> Result {
     let (node, begin) = (bind(certs, 0)?, Instant::now());
     let say = |text: String| println!("{:5.1} s  {text}", begin.elapsed().as_secs_f64());
-    let (mut processes, mut members, mut seed) = (Vec::new(), Vec::<Address>::new(), String::new());
-    for _ in 0..3 {
-        let (process, address) = spawn("old", certs, 0, &seed).await?;
-        processes.push(process);
-        members.push(address);
-        seed = members[0].to_string();
-    }
+    let members = free_addresses()?;
+    let processes = members.iter().map(|own| spawn("old", certs, own, &members));
+    let mut processes = processes.collect::<Result<Vec<_>>>()?;
     timeout(LIMIT, agreed(&node, &members)).await??;
     for n in 0..KEYS {
         Cache::PUT.call(&node, &members[0], &(format!("item/{n}"), Old { stock: n })).await?;
     }
-    say(format!("three members with one seed hold {KEYS} keys"));
+    say(format!("four members hold {KEYS} keys"));
 
     let (key, mut changes) =
         ("price".to_owned(), WATCH.subscribe(&node, &members[1], &"price".into()).await?);
@@ -159,37 +164,37 @@ async fn demo(certs: &Path) -> Result {
         Cache::PUT.call(&node, &members[0], &(key.clone(), Old { stock })).await?;
         let changed = timeout(LIMIT, changes.recv()).await?.ok_or("the watch has ended")??;
         let read = Cache::<Old>::GET.call(&node, &members[2], &changed).await?;
-        read.filter(|item| item.stock == stock).ok_or("a copy was not invalidated")?;
+        read.filter(|item| item.stock == stock).ok_or("a read was stale")?;
     }
-    say("a watch has seen both changes of a key, and its copy was invalidated".into());
+    say("a watch has seen both changes of a key, and each read has seen the last write".into());
 
     let mut client = Client { node: node.clone(), requests: 0 };
     for (n, process) in processes.iter_mut().enumerate() {
-        let others = [(n + 1) % 3, (n + 2) % 3].map(|other| members[other].clone());
+        let others = [1, 2, 3].map(|step| members[(n + step) % 4].clone());
         let upgrade = async {
             // This closes its standard input.
             process.wait().await?;
             agreed(&node, &others).await?;
-            *process = spawn("new", certs, members[n].port(), &seed).await?.0;
+            *process = spawn("new", certs, &members[n], &members)?;
             agreed(&node, &members).await
         };
-        client.keep_busy(others.each_ref(), upgrade).await?;
+        client.keep_busy([&others[0], &others[1]], upgrade).await?;
         say(format!(
             "{} is upgraded; {} requests so far, and none has failed",
             members[n], client.requests
         ));
     }
     let hits = client.hits(&members[2]).await?;
-    say(format!("{hits} of {KEYS} keys have survived the shard transfers"));
+    say(format!("{hits} of {KEYS} keys have survived the restarts"));
     (hits == KEYS).then_some(()).ok_or("keys were lost")?;
 
-    processes[2].kill().await?;
-    timeout(LIMIT, agreed(&node, &members[..2])).await??;
+    processes[3].kill().await?;
+    timeout(LIMIT, agreed(&node, &members[..3])).await??;
     let hits = client.hits(&members[0]).await?;
-    say(format!("{} was killed; the others have {hits} of {KEYS} keys", members[2]));
+    say(format!("{} was killed; the others have {hits} of {KEYS} keys", members[3]));
     (hits == KEYS).then_some(()).ok_or("keys were lost")?;
-    client.keep_busy([&members[0], &members[1]], agreed(&node, &members[..2])).await?;
-    say("they own its keys now, and take requests".into());
+    client.keep_busy([&members[0], &members[1]], agreed(&node, &members[..3])).await?;
+    say("two replicas of each key are enough, so they still take writes".into());
     node.shutdown(Duration::from_secs(5)).await;
     Ok(())
 }

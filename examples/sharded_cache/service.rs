@@ -1,4 +1,8 @@
-//! The cache. Each key lives on two members, and any member takes requests for it.
+//! The cache. Each key lives on three members, and any member takes requests for it.
+//!
+//! The owners of a key come from the configured members, dead ones included, so the quorums of a write and a later read always
+//! share a member. SWIM's live members would not do, because each side of a partition would find its own owners. They are enough
+//! for notifications.
 
 use std::collections::HashMap;
 use std::error::Error;
@@ -6,7 +10,7 @@ use std::future::ready;
 use std::sync::{Arc, Mutex};
 use std::time::SystemTime;
 
-use cluster_quic::foca::{Changes, Swim};
+use cluster_quic::foca::{Change, Changes, Swim};
 use cluster_quic::group::Group;
 use cluster_quic::status::Status;
 use cluster_quic::{Address, ClusterTransport, Feed, Method, Topic, WeakTransport};
@@ -16,7 +20,8 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast;
 
-const REPLICAS: usize = 2;
+const REPLICAS: usize = 3;
+const QUORUM: usize = 2;
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Entry<V> {
@@ -26,16 +31,14 @@ struct Entry<V> {
 
 /// Streams each changed key that has this prefix.
 pub(crate) const WATCH: Feed<String, String> = Feed::new("cache/watch");
-const INVALIDATE: Topic<String> = Topic::new("cache/invalidate");
+const CHANGED: Topic<String> = Topic::new("cache/changed");
 
 pub(crate) struct Cache<V> {
     node: WeakTransport,
-    own: Address,
-    members: Group,
+    configured: Group,
+    live: Group,
     /// The keys that this member owns.
     shard: Mutex<HashMap<String, Entry<V>>>,
-    /// Copies of what it has read from the owners. A read in flight has `None`, so that an invalidation is noticed.
-    near: Mutex<HashMap<String, Option<V>>>,
     changes: broadcast::Sender<String>,
 }
 
@@ -44,16 +47,19 @@ impl<V: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Cache<V> {
     pub(crate) const GET: Method<String, Option<V>, Status> = Method::new("cache/get");
     pub(crate) const PUT: Method<(String, V), (), Status> = Method::new("cache/put");
     // For the owners of a key.
-    const LOAD: Method<String, Option<V>, Status> = Method::new("cache/load").idempotent();
+    const LOAD: Method<String, Option<Entry<V>>, Status> = Method::new("cache/load");
     const STORE: Method<(String, Entry<V>), (), Status> = Method::new("cache/store");
 
-    pub(crate) fn start(node: &ClusterTransport, swim: &Swim) -> Result<(), Box<dyn Error>> {
+    pub(crate) fn start(
+        node: &ClusterTransport,
+        configured: &[Address],
+        swim: &Swim,
+    ) -> Result<(), Box<dyn Error>> {
         let cache = Arc::new(Self {
             node: node.downgrade(),
-            own: node.address().clone(),
-            members: swim.group(),
+            configured: Group::new(node, configured),
+            live: swim.group(),
             shard: Mutex::default(),
-            near: Mutex::default(),
             changes: broadcast::Sender::new(1024),
         });
         Self::GET.serve_with(node, cache.clone(), |cache, _, key| cache.get(key))?;
@@ -64,8 +70,7 @@ impl<V: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Cache<V> {
             cache.store(key, entry);
             ready(Ok(()))
         })?;
-        INVALIDATE.serve_with(node, cache.clone(), |cache, _, key| async move {
-            cache.near.lock().unwrap().remove(&key);
+        CHANGED.serve_with(node, cache.clone(), |cache, _, key| async move {
             let _ = cache.changes.send(key);
         })?;
         WATCH.serve_with(node, cache.clone(), |cache, _, prefix| {
@@ -80,35 +85,27 @@ impl<V: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Cache<V> {
             });
             async { Ok(keys) }
         })?;
-        tokio::spawn(cache.rebalance(swim.changes()));
+        tokio::spawn(cache.refill(swim.changes()));
         Ok(())
     }
 
     async fn get(self: Arc<Self>, key: String) -> Result<Option<V>, Status> {
-        if let Some(value) = self.near.lock().unwrap().entry(key.clone()).or_default() {
-            return Ok(Some(value.clone()));
-        }
-        let value = self.members.owners(&key, REPLICAS).any(Self::LOAD, &key).await?;
-        self.near.lock().unwrap().entry(key).and_modify(|copy| copy.clone_from(&value));
-        Ok(value)
+        let copies =
+            self.configured.owners(&key, REPLICAS).quorum(QUORUM, Self::LOAD, &key).await?;
+        let latest = copies.into_iter().filter_map(|(_, entry)| entry).max_by_key(|e| e.written);
+        Ok(latest.map(|entry| entry.value))
     }
 
-    /// One replica is enough while the other is away.
     async fn put(self: Arc<Self>, key: String, value: V) -> Result<(), Status> {
         let write = (key.clone(), Entry { value, written: SystemTime::now() });
-        match self.members.owners(&key, REPLICAS).all(Self::STORE, &write).fail_fast().await {
-            Err(partial) if partial.responses.is_empty() => return Err(partial.into()),
-            _ => {}
-        }
-        for (member, error) in INVALIDATE.broadcast(&self.node, self.members.members(), &key).await
-        {
-            eprintln!("{member} has not confirmed an invalidation: {error}");
-        }
+        self.configured.owners(&key, REPLICAS).quorum(QUORUM, Self::STORE, &write).await?;
+        // A member that is away has no watchers to notify.
+        let _unconfirmed = CHANGED.broadcast(&self.node, self.live.members(), &key).await;
         Ok(())
     }
 
-    fn load(&self, key: &str) -> Option<V> {
-        self.shard.lock().unwrap().get(key).map(|entry| entry.value.clone())
+    fn load(&self, key: &str) -> Option<Entry<V>> {
+        self.shard.lock().unwrap().get(key).cloned()
     }
 
     /// The later write wins.
@@ -119,16 +116,20 @@ impl<V: Clone + Serialize + DeserializeOwned + Send + Sync + 'static> Cache<V> {
         }
     }
 
-    /// Copies each key to its owners when a member comes or goes, and drops those that this member owns no more.
-    async fn rebalance(self: Arc<Self>, mut changes: Changes) {
-        let cache = &*self;
-        while changes.recv().await.is_some() {
-            let shard = self.shard.lock().unwrap().clone();
+    /// Copies its keys to each member that comes back. A member keeps its shard in memory, so it restarts empty, and no second
+    /// member may restart until it is refilled. A database would keep the shard on disk instead.
+    async fn refill(self: Arc<Self>, mut changes: Changes) {
+        while let Some(change) = changes.recv().await {
+            let (Change::Up(member) | Change::Replaced { new: member, .. }) = change else {
+                continue;
+            };
+            let (cache, member) = (&*self, &member.address);
+            let shard = cache.shard.lock().unwrap().clone();
             let copy = |write: (String, Entry<V>)| async move {
-                let owners = cache.members.owners(&write.0, REPLICAS);
-                let stored = owners.all(Self::STORE, &write).fail_fast().await;
-                if stored.is_ok_and(|owners| owners.iter().all(|(owner, ())| *owner != cache.own)) {
-                    cache.shard.lock().unwrap().remove(&write.0);
+                if cache.configured.owners(&write.0, REPLICAS).members().contains(member)
+                    && let Err(error) = Self::STORE.call(&cache.node, member, &write).await
+                {
+                    eprintln!("{member} lacks {}: {error}", write.0);
                 }
             };
             iter(shard).for_each_concurrent(64, copy).await;
