@@ -44,6 +44,29 @@ async fn rejoining_node_has_all_members_when_it_has_joined() {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn seeds_that_restart_together_do_not_take_their_lists_from_each_other() {
+    const NODES: usize = 10;
+    let simulation = Simulation::new(1, Link::new().delay(SECOND / 100));
+    let start = |n| {
+        let node = simulation.start(config(), &format!("n{n}")).unwrap();
+        let swim = Swim::start(&node, lan(NODES as u32)).unwrap();
+        swim.join_at(["n0:1", "n1:1", "n2:1"]).unwrap();
+        (node, swim)
+    };
+    let mut nodes = Vec::from_iter((0..NODES).map(start));
+    sleep(10 * SECOND).await;
+    simulation.set_link(nodes[0].0.address(), nodes[1].0.address(), Link::new());
+    for (node, swim) in &nodes[..2] {
+        swim.leave().await;
+        node.shutdown(SECOND).await;
+    }
+    (0..2).for_each(|n| nodes[n] = start(n));
+    let members = async |n: usize| nodes[n].1.joined().await.then(|| nodes[n].1.members().len());
+    let (first, second) = tokio::join!(members(0), members(1));
+    assert!(first.min(second) >= Some(NODES - 2), "{first:?}, {second:?}");
+}
+
 #[derive(Debug, Clone, Copy)]
 enum Protocol {
     Chitchat,

@@ -132,6 +132,7 @@ impl Engine {
                     Some(Due::Succeed { old, new }) => self.succeed(old, new),
                     Some(Due::Forget(old)) => self.forget(&old),
                     Some(Due::Pull) => self.pull(),
+                    Some(Due::Respond(packet)) => self.process(packet),
                     None => {}
                 }
             }
@@ -196,6 +197,12 @@ impl Engine {
         if packet.header.src.address != *peer {
             return tracing::debug!(%peer, claimed = %packet.header.src, "packet refused: it names another node as its sender");
         }
+        if let Some(packet) = self.defer_if_joining(packet) {
+            self.process(packet);
+        }
+    }
+
+    fn process(&mut self, packet: Packet) {
         let Some(packet) = self.screen(packet) else { return };
         self.send_list_if_asked(&packet.header);
         if let Some(bytes) = packet.encode() {

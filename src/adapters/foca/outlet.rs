@@ -6,6 +6,7 @@ use std::time::Duration;
 use foca::{Member, Notification, Runtime, State, Timer};
 use tokio::time::Instant;
 
+use super::packet::Packet;
 use super::{Change, NodeId};
 use crate::error::SendError;
 use crate::transport::WeakTransport;
@@ -25,6 +26,8 @@ pub(super) enum Due {
     Forget(NodeId),
     /// Ask a member for its member list.
     Pull,
+    /// Respond to a request for the member list that came before this node had one.
+    Respond(Packet),
 }
 
 /// When a timer is due, and a number that keeps equal times apart.

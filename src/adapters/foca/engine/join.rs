@@ -4,12 +4,19 @@
 //! refused by older nodes. So a node that is asked for the whole list first sends it in `Gossip` packets. The lane keeps their order,
 //! and the `Feed` marks the end.
 
+use std::time::Duration;
+
 use foca::{Codec, Header, Message, PostcardCodec, State};
 
 use super::Engine;
 use crate::adapters::foca::NodeId;
+use crate::adapters::foca::outlet::Due;
 use crate::adapters::foca::packet::Packet;
 use crate::wire::address::{Address, Incarnation};
+
+/// A node that is itself joining responds so much later, so that a seed which has the list is first. It does respond, because
+/// no seed has a list when a cluster starts.
+const JOINING_DELAY: Duration = Duration::from_millis(500);
 
 /// Which members a node asks for. It travels as the `renewal` of the `Announce`'s receiver, which older nodes ignore.
 #[derive(Clone, Copy)]
@@ -38,15 +45,28 @@ impl Engine {
         self.handled(result);
     }
 
+    /// Returns the packet, unless it asks for a list that this node still waits for.
+    pub(super) fn defer_if_joining(&mut self, packet: Packet) -> Option<Packet> {
+        let is_joining =
+            self.has_seeds && !self.view.borrow().founder && !self.view.borrow().has_list;
+        if !is_joining || !self.asks_for_list(&packet.header) {
+            return Some(packet);
+        }
+        self.outlet.schedule(Due::Respond(packet), JOINING_DELAY);
+        None
+    }
+
+    fn asks_for_list(&self, header: &Header<NodeId>) -> bool {
+        header.message == Message::Announce
+            && header.dst == anyone(self.foca.identity().address.clone(), List::Whole)
+    }
+
     /// Call this before foca sees the packet.
-    pub(super) fn send_list_if_asked(&mut self, Header { src, dst, message, .. }: &Header<NodeId>) {
-        let own = self.foca.identity().clone();
+    pub(super) fn send_list_if_asked(&mut self, request: &Header<NodeId>) {
+        let (own, src) = (self.foca.identity().clone(), &request.src);
         let is_down =
             self.known(&src.address).is_some_and(|m| m.id() == src && m.state() == State::Down);
-        if *message != Message::Announce
-            || *dst != anyone(own.address.clone(), List::Whole)
-            || is_down
-        {
+        if !self.asks_for_list(request) || is_down {
             return;
         }
         let header =
