@@ -136,7 +136,8 @@ pub enum Limit {
     /// handler.
     #[error("too many calls in flight: the worker threads of the peer's application are busy")]
     PeerRuntime,
-    /// The 32 MiB that the background calls of [quorums](crate::group::Group::quorum) to one member share.
+    /// The 32 MiB that the background calls of [quorums](crate::group::Group::quorum) to one member share. Each call counts with
+    /// its request and 4 KiB more.
     #[error("too many calls in flight: the member is 32 MiB behind the quorums")]
     QuorumBacklog,
 }

@@ -1,6 +1,6 @@
-//! [`Backlog`]: the calls to one peer that go on after their quorum has returned.
+//! [`Backlog`]: the calls to one peer that may go on after their quorum has returned.
 //!
-//! Nobody awaits these calls, so nothing slows down the application that makes them, and no error tells it of a shutdown.
+//! Then nobody awaits these calls, so nothing slows down the application that makes them, and no error tells it of a shutdown.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use crate::node_state::log_limit::LogLimit;
 use crate::util::sync::Mutex;
 
-/// No further call of a quorum starts while the backlog has so many bytes. That is two requests of the largest size.
+/// While the background calls hold so many bytes, only calls that their quorum needs start. That is two requests of the largest size.
 const MAX_BYTES: usize = 32 << 20;
 
 /// What a call takes beside its request, in bytes.
@@ -31,26 +31,34 @@ impl Default for Backlog {
 
 #[derive(Default)]
 struct Counts {
+    /// The calls in the background, and what they hold.
     calls: u64,
     bytes: usize,
-    /// The calls that this node's shutdown has ended.
+    is_draining: bool,
+    /// The calls that began before this node's shutdown, in the background or not.
+    early: u64,
+    /// The background calls that this node's shutdown has ended.
     interrupted: u64,
 }
 
 /// Counts one call until it is dropped.
 pub(crate) struct Entry {
     backlog: Arc<Backlog>,
-    bytes: usize,
+    is_early: bool,
+    /// `Some` in the background.
+    bytes: Option<usize>,
     is_interrupted: bool,
 }
 
 impl Backlog {
-    pub(crate) fn add(self: &Arc<Self>, request_len: usize) -> Entry {
-        let bytes = request_len + BYTES_PER_CALL;
-        self.counts.send_modify(|counts| {
-            (counts.calls, counts.bytes) = (counts.calls + 1, counts.bytes + bytes);
+    pub(crate) fn add(self: Arc<Self>) -> Entry {
+        let mut is_early = false;
+        self.counts.send_if_modified(|counts| {
+            is_early = !counts.is_draining;
+            counts.early += u64::from(is_early);
+            false
         });
-        Entry { backlog: Arc::clone(self), bytes, is_interrupted: false }
+        Entry { backlog: self, is_early, bytes: None, is_interrupted: false }
     }
 
     pub(crate) fn is_full(&self) -> bool {
@@ -66,8 +74,11 @@ impl Backlog {
         let _ = self.counts.subscribe().wait_for(|counts| counts.bytes < MAX_BYTES).await;
     }
 
-    pub(crate) async fn drained(&self) {
-        let _ = self.counts.subscribe().wait_for(|counts| counts.calls == 0).await;
+    /// Waits for the calls that have begun by now. An application that keeps making quorums would otherwise never let it end.
+    pub(crate) fn drained(&self) -> impl Future<Output = ()> + use<> {
+        self.counts.send_modify(|counts| counts.is_draining = true);
+        let mut counts = self.counts.subscribe();
+        async move { _ = counts.wait_for(|counts| counts.early == 0).await }
     }
 
     /// How many calls the end of the node interrupts or has interrupted, given all calls `in_flight`, which may include some of these.
@@ -78,6 +89,14 @@ impl Backlog {
 }
 
 impl Entry {
+    /// Moves the call to the background.
+    pub(crate) fn detach(&mut self, request_len: usize) {
+        let bytes = *self.bytes.insert(request_len + BYTES_PER_CALL);
+        self.backlog.counts.send_modify(|counts| {
+            (counts.calls, counts.bytes) = (counts.calls + 1, counts.bytes + bytes);
+        });
+    }
+
     pub(crate) fn interrupt(mut self) {
         self.is_interrupted = true;
     }
@@ -86,7 +105,9 @@ impl Entry {
 impl Drop for Entry {
     fn drop(&mut self) {
         self.backlog.counts.send_modify(|counts| {
-            (counts.calls, counts.bytes) = (counts.calls - 1, counts.bytes - self.bytes);
+            counts.calls -= u64::from(self.bytes.is_some());
+            counts.bytes -= self.bytes.unwrap_or(0);
+            counts.early -= u64::from(self.is_early);
             counts.interrupted += u64::from(self.is_interrupted);
         });
     }

@@ -4,6 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{ClusterTransport, Inner, OwnRuntime};
@@ -26,7 +27,7 @@ impl ClusterTransport {
     ///
     /// 1. The node refuses new calls and byte streams from its peers. Handlers still respond to earlier calls, and
     ///    [finite](crate::Feed::finite) feeds continue. Other feeds send the items that are ready, and end.
-    /// 2. It waits for the background calls of [quorums](crate::group::Group::quorum), sends its queued tells, and waits for their
+    /// 2. It waits for the calls of earlier [quorums](crate::group::Group::quorum), sends its queued tells, and waits for their
     ///    acknowledgements. Until this step ends, you and the handlers can still send to the peers that the node knows.
     /// 3. It stops accepting messages for sending, and waits for the calls and byte streams that are in flight.
     /// 4. Handlers finish the tells that they have received, and the node acknowledges those.
@@ -182,9 +183,7 @@ async fn end(node: Arc<NodeState>, peers: Vec<Peer>, open: Open, deadline: Insta
             limits.responded().await;
         }
         node.subscriptions.drained().await;
-        for limits in limits(&peers) {
-            limits.backlog.drained().await;
-        }
+        join_all(limits(&peers).iter().map(|limits| limits.backlog.drained())).await;
         settle_tells(&peers).await;
     };
     let _ = timeout_at(soon - rest, explained(&peers, settled)).await;

@@ -11,7 +11,7 @@ use tokio::task::unconstrained;
 use tokio::time::Instant;
 
 use super::balancer::{Balancer, Outcome};
-use super::call::{Answer, Declaration, GroupCall, Terms};
+use super::call::{Attempt, Declaration, GroupCall, Terms};
 use super::retry::{Cause, Retries};
 use super::{Group, Member, OpenStream};
 use crate::error::{AssociationError, CallError};
@@ -20,6 +20,7 @@ use crate::peer::PeerCore;
 use crate::typed::status::Status;
 use crate::typed::{MethodError, Repeat};
 use crate::util::tasks::{after, has_passed, wait_until};
+use crate::wire::address::Address;
 
 /// A call tries so many members between two pauses, so a wrong name does not reach each member of a large group.
 const MAX_TRIED: usize = 8;
@@ -56,18 +57,45 @@ impl Group {
         declaration: D,
         request: &'a D::Request,
     ) -> GroupCall<'a, Result<D::Response, MethodError<D::Error>>> {
-        GroupCall::new(self, declaration.describe().0, move |terms| {
-            run(terms, declaration, request)
+        let (name, repeat) = declaration.describe();
+        GroupCall::new(self, name, async move |terms| {
+            let request = declaration.encode(request);
+            run(terms, repeat, |terms, to| declaration.attempt(terms, to, &request), D::track).await
+        })
+    }
+
+    /// Like [`any`](Self::any), for a request that no declaration describes and that is not idempotent. If it opens a stream, it has
+    /// a `track`, as a [`Declaration`] does.
+    #[cfg(feature = "tonic")]
+    pub(crate) fn any_with<'a, R: Send + 'static, E: Send + 'static>(
+        &self,
+        name: &'static str,
+        track: Option<fn(&mut R, OpenStream)>,
+        attempt: impl Fn(&crate::transport::WeakTransport, &Address, Attempts) -> Attempt<R, E>
+        + Send
+        + Sync
+        + 'a,
+    ) -> GroupCall<'a, Result<R, MethodError<E>>> {
+        let repeat = track.is_none().then_some(Repeat::Never);
+        let attempt =
+            move |terms: &Terms, to: &_| attempt(&terms.group.transport, to, terms.attempts);
+        GroupCall::new(self, name, move |terms| {
+            run(terms, repeat, attempt, track.unwrap_or(|_, _| {}))
         })
     }
 }
 
-async fn run<D: Declaration>(mut terms: Terms, declaration: D, request: &D::Request) -> Answer<D> {
+/// `repeat` is `None` if the request opens a stream.
+async fn run<R, E: 'static>(
+    mut terms: Terms,
+    repeat: Option<Repeat>,
+    attempt: impl Fn(&Terms, &Address) -> Attempt<R, E>,
+    track: fn(&mut R, OpenStream),
+) -> Result<R, MethodError<E>> {
     // The call waits for whichever member returns first, so no attempt waits for its own.
     if terms.attempts.fail_fast == FailFast::Never {
         terms.attempts.fail_fast = FailFast::UntilSent;
     }
-    let (repeat, request) = (declaration.describe().1, declaration.encode(request));
     let mut call = AnyCall {
         terms: &terms,
         is_stream: repeat.is_none(),
@@ -89,7 +117,7 @@ async fn run<D: Declaration>(mut terms: Terms, declaration: D, request: &D::Requ
         if std::mem::take(&mut is_due) && may_start {
             match call.choose() {
                 Some(member) => {
-                    let attempt = declaration.attempt(&terms, &member.address, &request);
+                    let attempt = attempt(&terms, &member.address);
                     attempts.push(attempt.map(move |answer| (member.id, answer)));
                     has_choice = true;
                     continue;
@@ -109,7 +137,7 @@ async fn run<D: Declaration>(mut terms: Terms, declaration: D, request: &D::Requ
             Some((member, answer)) = attempts.next() => {
                 if let Some(mut answer) = call.on_answer(member, answer) {
                     if let (Ok(stream), true) = (&mut answer, call.is_stream) {
-                        D::track(stream, OpenStream::new(&terms, member));
+                        track(stream, OpenStream::new(&terms, member));
                     }
                     return answer;
                 }

@@ -158,14 +158,19 @@ pub trait Declaration: Copy + Send + Sync + 'static {
     fn encode(self, request: &Self::Request) -> Encoded;
 
     #[doc(hidden)]
-    fn attempt(self, terms: &Terms, to: &Address, request: &Encoded) -> Attempt<Self>;
+    fn attempt(
+        self,
+        terms: &Terms,
+        to: &Address,
+        request: &Encoded,
+    ) -> Attempt<Self::Response, Self::Error>;
 
     /// Lets an open stream report to its group.
     #[doc(hidden)]
     fn track(_response: &mut Self::Response, _stream: OpenStream) {}
 }
 
-pub(super) type Attempt<D> = BoxFuture<'static, Answer<D>>;
+pub(super) type Attempt<R, E> = BoxFuture<'static, Result<R, MethodError<E>>>;
 pub(super) type Answer<D> =
     Result<<D as Declaration>::Response, MethodError<<D as Declaration>::Error>>;
 
@@ -205,7 +210,12 @@ where
         Encoded(Request::Call(Payload::new(|buf| cbor::encode_sharing(request, buf))))
     }
 
-    fn attempt(self, terms: &Terms, to: &Address, request: &Encoded) -> Attempt<Self> {
+    fn attempt(
+        self,
+        terms: &Terms,
+        to: &Address,
+        request: &Encoded,
+    ) -> Attempt<Self::Response, Self::Error> {
         let Request::Call(payload) = &request.0 else { unreachable!("`encode` has made it") };
         let append = |buf: &mut _| Ok(payload.as_ref().map_err(Clone::clone)?.append_to(buf));
         Box::pin(self.call_encoded(&terms.group.transport, to, append).of_group(terms.attempts))
@@ -213,7 +223,7 @@ where
 }
 
 macro_rules! stream_declaration {
-    ($name:ident<Q, $($type:ident),*> gives $response:ty, $encode:expr, |$open:ident| $inflow:expr) => {
+    ($name:ident<Q, $($type:ident),*> gives $response:ty, $encode:expr, |$open:ident, $stream:ident| $track:expr) => {
         impl<Q, $($type,)* E> Declaration for $name<Q, $($type,)* E>
         where
             Q: Serialize + Sync + 'static,
@@ -232,14 +242,14 @@ macro_rules! stream_declaration {
                 Encoded(Request::Stream($encode(self, request)))
             }
 
-            fn attempt(self, terms: &Terms, to: &Address, request: &Encoded) -> Attempt<Self> {
+            fn attempt(self, terms: &Terms, to: &Address, request: &Encoded) -> Attempt<Self::Response, Self::Error> {
                 let Request::Stream(frame) = &request.0 else { unreachable!("`encode` has made it") };
                 let opening = self.open_encoded(terms.group.transport.clone(), to, frame.clone());
                 Box::pin(opening.of_group(terms.attempts))
             }
 
-            fn track($open: &mut Self::Response, stream: OpenStream) {
-                $inflow.load = Some(stream);
+            fn track($open: &mut Self::Response, $stream: OpenStream) {
+                $track;
             }
         }
     };
@@ -248,15 +258,15 @@ macro_rules! stream_declaration {
 stream_declaration!(
     Feed<Q, T> gives Subscription<T, E>,
     Self::encode_request,
-    |subscription| subscription.0.inflow
+    |subscription, stream| subscription.0.inflow.load = Some(stream)
 );
 stream_declaration!(
     Upload<Q, T, R> gives Uploading<T, R, E>,
     |_, request| encode_request(request),
-    |upload| upload.inflow()
+    |upload, stream| upload.inflow().load = Some(stream)
 );
 stream_declaration!(
     Duplex<Q, T, R> gives (ItemSender<T, E>, ItemReceiver<R, E>),
     |_, request| encode_request(request),
-    |halves| halves.1.inflow
+    |halves, stream| halves.0.failed_send = Some(halves.1.inflow.load.insert(stream).failed_send())
 );

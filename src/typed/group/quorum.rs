@@ -1,18 +1,21 @@
 //! Quorums, and the calls that go on after them.
 
 use std::collections::HashMap;
+use std::future::ready;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 
-use tokio::sync::SetOnce;
+use futures_util::{StreamExt, stream};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::all::Gathered;
-use super::call::{Answer, Attempt, Declaration, Encoded, GroupCall, Terms};
+use super::call::{Answer, Attempt, Declaration, GroupCall, Terms};
 use super::{Group, Incomplete, Responses};
 use crate::error::{CallError, Limit};
 use crate::identity::Side;
-use crate::peer::backlog::Backlog;
+use crate::peer::backlog::{Backlog, Entry};
 use crate::typed::MethodError;
 use crate::util::tasks::until;
 use crate::wire::address::Address;
@@ -30,8 +33,9 @@ impl Group {
     /// The other calls go on until their deadline, so that a write still reaches the slower replicas.
     /// [`quorum_with`](Self::quorum_with) reports how they end, and a [shutdown](crate::ClusterTransport::shutdown) waits for them.
     ///
-    /// While a member's background calls hold 32 MiB, further requests of quorums wait for that to drop. If the quorum is decided
-    /// first, the member does not get the request, and its error is [`Limit::QuorumBacklog`].
+    /// A member's background calls may hold 32 MiB. Each call counts with its request and 4 KiB more, and reads count too. While
+    /// they hold that much, the member gets a further request only if the quorum cannot be reached without it, and that call is
+    /// cancelled when the quorum returns. Otherwise the member's error is [`Limit::QuorumBacklog`].
     ///
     /// # Errors
     /// [`Incomplete`] as soon as too many members have failed. The other calls go on then too. If the group is empty or has fewer
@@ -87,91 +91,127 @@ impl Group {
             if members.len() < needed.max(1) {
                 return Err(so_far);
             }
-            let (request, decided) = (declaration.encode(request), Arc::new(SetOnce::new()));
-            let attempt = |member: &_| attempt(&terms, declaration, member, &request, &decided);
-            let mut responses = Responses::start(&terms, &members, attempt);
-            while so_far.responses.len() < needed
-                && members.len() - so_far.missing.len() >= needed
-                && let Some((member, result)) = responses.recv().await
+            let backlogs = members.iter().filter_map(|member| {
+                Some((Address::clone(&member.address), backlog(&terms, &member.address)?))
+            });
+            let (mut entries, mut full) = (HashMap::new(), HashMap::new());
+            for (member, backlog) in backlogs {
+                if backlog.is_full() {
+                    full.insert(member.clone(), Arc::clone(&backlog));
+                }
+                entries.insert(member, backlog.add());
+            }
+            let (request, phase) = (declaration.encode(request), watch::Sender::new(Phase::Open));
+            let mut responses = Responses::start(&terms, &members, |member| {
+                let call = declaration.attempt(&terms, member, &request);
+                match full.get(member) {
+                    Some(backlog) => held(call, &terms, member, backlog, phase.subscribe()),
+                    None => call,
+                }
+            });
+            while so_far.responses.len() < needed && members.len() - so_far.missing.len() >= needed
             {
+                if members.len() < needed + so_far.missing.len() + full.len() {
+                    phase.send_replace(Phase::NeedsAll);
+                }
+                let Some((member, result)) = responses.recv().await else { break };
+                full.remove(&member);
+                if !is_interrupted(&result) {
+                    entries.remove(&member);
+                }
                 so_far.add(member, result);
             }
-            let _ = decided.set(());
+            phase.send_replace(Phase::Decided);
             so_far.pending.extend(responses.pending().cloned());
-            let is_reached = so_far.responses.len() >= needed;
-            let failed = if is_reached { std::mem::take(&mut so_far.missing) } else { Vec::new() };
-            detach::<D>(&terms, responses, request.len(), failed, report);
+            for member in &so_far.pending {
+                entries.get_mut(member).into_iter().for_each(|entry| entry.detach(request.len()));
+            }
+            // The return value of a quorum that has failed names the errors so far.
+            let failed = if so_far.responses.len() >= needed {
+                std::mem::take(&mut so_far.missing)
+            } else {
+                so_far.missing.iter().for_each(|(member, _)| drop(entries.remove(member)));
+                Vec::new()
+            };
+            detach::<D>(&terms, responses, entries, failed, report);
             so_far.into_result()
         })
     }
+}
+
+/// What the calls to members with a full backlog wait for.
+#[derive(Clone, Copy, PartialEq)]
+enum Phase {
+    Open,
+    /// The other members are too few.
+    NeedsAll,
+    Decided,
 }
 
 fn backlog(terms: &Terms, member: &Address) -> Option<Arc<Backlog>> {
     Some(Arc::clone(&terms.group.transport.peer_or_self(member).ok()?.0.limits().backlog))
 }
 
-/// A call that waits while its member's backlog is full, but only until the quorum is `decided`.
-fn attempt<D: Declaration>(
+/// Makes `call` when its member's full `backlog` has capacity again, or for as long as the quorum needs it.
+fn held<R: Send + 'static, E: Send + 'static>(
+    call: Attempt<R, E>,
     terms: &Terms,
-    declaration: D,
     member: &Address,
-    request: &Encoded,
-    decided: &Arc<SetOnce<()>>,
-) -> Attempt<D> {
-    let call = declaration.attempt(terms, member, request);
-    let Some(backlog) = backlog(terms, member).filter(|backlog| backlog.is_full()) else {
-        return call;
-    };
-    let (limit, node) = (Some(Limit::QuorumBacklog), &terms.group.node);
-    let error = MethodError::new(terms.name, CallError::TooMany, limit, Some(node), Some(member));
-    let (deadline, decided) = (terms.attempts.deadline, Arc::clone(decided));
-    let (name, node, member) = (terms.name, Arc::clone(node), member.clone());
+    backlog: &Arc<Backlog>,
+    mut phase: watch::Receiver<Phase>,
+) -> Attempt<R, E> {
+    let (name, node, deadline) =
+        (terms.name, Arc::clone(&terms.group.node), terms.attempts.deadline);
+    let (member, backlog) = (member.clone(), Arc::clone(backlog));
     Box::pin(async move {
-        let has_capacity = pin!(async {
+        let next = async {
             tokio::select! {
                 biased;
-                _ = decided.wait() => false,
-                () = backlog.has_capacity() => true,
+                phase = phase.wait_for(|phase| *phase != Phase::Open) => phase.map_or(Phase::Decided, |phase| *phase),
+                () = backlog.has_capacity() => Phase::Open,
             }
-        });
-        if until(Some(deadline), has_capacity).await == Some(true) {
-            return call.await;
-        }
+        };
+        let next = until(Some(deadline), pin!(next)).await;
+        let (error, limit) = match next.unwrap_or(Phase::Decided) {
+            Phase::Open => return call.await,
+            Phase::NeedsAll => tokio::select! {
+                biased;
+                result = call => return result,
+                _ = phase.wait_for(|phase| *phase == Phase::Decided) => (CallError::Cancelled, None),
+            },
+            Phase::Decided => (CallError::TooMany, Some(Limit::QuorumBacklog)),
+        };
         if backlog.is_news() && node.may_log(Instant::now().into_std()) {
             tracing::warn!(peer = %member, name, "a member misses requests of quorums, because it is too far behind");
         }
-        Err(error)
+        Err(MethodError::new(name, error, limit, Some(&node), Some(&member)))
     })
+}
+
+fn is_interrupted<R, E>(result: &Result<R, MethodError<E>>) -> bool {
+    matches!(result, Err(MethodError::Call { shutting_down: Some(Side::Us), .. }))
 }
 
 /// Lets the calls in flight go on as their members' backlog. Reports their results, and those that have `failed` already.
 fn detach<D: Declaration>(
     terms: &Terms,
-    mut responses: Responses<D::Response, D::Error>,
-    request_len: usize,
+    responses: Responses<D::Response, D::Error>,
+    mut entries: HashMap<Address, Entry>,
     failed: Vec<(Address, MethodError<D::Error>)>,
     mut report: impl FnMut(Address, Answer<D>) + Send + 'static,
 ) {
-    let entry =
-        |member: &Address| (member.clone(), backlog(terms, member).map(|b| b.add(request_len)));
-    let mut entries: HashMap<_, _> = responses.pending().map(entry).collect();
-    if entries.is_empty() && failed.is_empty() {
+    if responses.pending().next().is_none() && failed.is_empty() {
         return;
     }
-    // A panic must not cancel the other calls.
-    let mut report = move |member, result| {
-        let _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| report(member, result)));
-    };
-    terms.group.node.application.spawn(async move {
-        failed.into_iter().for_each(|(member, error)| report(member, Err(error)));
-        while let Some((member, result)) = responses.recv().await {
-            let entry = entries.remove(&member).flatten();
-            let is_interrupted =
-                matches!(result, Err(MethodError::Call { shutting_down: Some(Side::Us), .. }));
-            report(member, result);
-            if let Some(entry) = entry.filter(|_| is_interrupted) {
-                entry.interrupt();
-            }
-        }
-    });
+    failed.iter().filter_map(|(member, _)| entries.remove(member)).for_each(Entry::interrupt);
+    let failed = stream::iter(failed).map(|(member, error)| (member, Err(error)));
+    terms.group.node.application.spawn(failed.chain(responses).for_each(
+        move |(member, result)| {
+            let (entry, is_interrupted) = (entries.remove(&member), is_interrupted(&result));
+            // A panic must not cancel the other calls.
+            let _ = catch_unwind(AssertUnwindSafe(|| report(member, result)));
+            entry.filter(|_| is_interrupted).into_iter().for_each(Entry::interrupt);
+            ready(())
+        },
+    ));
 }

@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use tokio::time::Instant;
+
 use crate::error::CallError;
 use crate::typed::MethodError;
 
@@ -13,6 +15,8 @@ const DEPOSIT: f64 = 0.2;
 const MAX_BALANCE: f64 = 256.0;
 /// What a new group has before its first response.
 const FIRST_BALANCE: f64 = 10.0;
+/// A group that has wanted no further attempt for so long has `FIRST_BALANCE` again.
+const QUIET: Duration = Duration::from_secs(10);
 
 /// So many attempts of one call may be in flight or lost, so a request that crashes its handler's process stops there.
 const MAX_COPIES: usize = 3;
@@ -21,15 +25,16 @@ const MAX_COPIES: usize = 3;
 const FIRST_PAUSE: Duration = Duration::from_millis(10);
 const MAX_PAUSE: Duration = Duration::from_millis(250);
 
-/// Bounds the attempts that add load, so that they cannot multiply an overload. Only responses fill it, because what time filled would
-/// grow with the number of clients.
+/// Bounds the attempts that add load, so that they cannot multiply an overload. It does not fill steadily with time, because that
+/// would grow with the number of clients.
 pub(super) struct Budget {
     balance: f64,
+    last_wanted: Option<Instant>,
 }
 
 impl Default for Budget {
     fn default() -> Self {
-        Self { balance: FIRST_BALANCE }
+        Self { balance: FIRST_BALANCE, last_wanted: None }
     }
 }
 
@@ -40,6 +45,15 @@ impl Budget {
 
     /// Takes one attempt out, if there is one.
     pub(super) fn withdraw(&mut self) -> bool {
+        if self.last_wanted.is_some_and(|at| at.elapsed() >= QUIET) {
+            self.balance = self.balance.max(FIRST_BALANCE);
+        }
+        self.withdraw_earned()
+    }
+
+    /// Like `withdraw`, but being quiet earns nothing, because many quiet clients can be an overload.
+    fn withdraw_earned(&mut self) -> bool {
+        self.last_wanted = Some(Instant::now());
         let is_covered = self.balance >= 1.0;
         self.balance -= f64::from(is_covered);
         is_covered
@@ -114,7 +128,7 @@ impl Retries {
                 budget.balance = 0.0;
                 false
             }
-            Cause::Overloaded => budget.withdraw(),
+            Cause::Overloaded => budget.withdraw_earned(),
             Cause::Lost => self.idempotent,
             Cause::Unavailable => self.idempotent && budget.withdraw(),
             Cause::Final => false,
@@ -157,10 +171,26 @@ mod tests {
         assert_eq!([0, 0, 102, 100_000].map(retries), [10, 0, 20, 256]);
     }
 
+    #[tokio::test(start_paused = true)]
+    async fn quiet_group_gets_its_budget_back_but_not_for_shed_requests() {
+        for (cause, pause, may_retry) in [
+            (Cause::Unavailable, QUIET, true),
+            (Cause::Unavailable, QUIET / 2, false),
+            (Cause::Overloaded, QUIET, false),
+        ] {
+            let (mut retries, mut budget) = (Retries::new(true), Budget::default());
+            while budget.withdraw() {}
+            tokio::time::sleep(pause).await;
+            retries.on_failure(cause, &mut budget);
+            assert_eq!(retries.may_start(0), may_retry, "{cause:?} after {pause:?}");
+        }
+    }
+
     #[test]
     fn attempts_by_cause() {
         let attempts = |cause, idempotent| {
-            let (mut retries, mut budget) = (Retries::new(idempotent), Budget { balance: 4.0 });
+            let (mut retries, mut budget) =
+                (Retries::new(idempotent), Budget { balance: 4.0, last_wanted: None });
             let attempt = |_: &u8| {
                 let may_start = retries.may_start(0);
                 retries.on_failure(cause, &mut budget);

@@ -12,6 +12,7 @@ use crate::error::CallError;
 use crate::messaging::rpc::typed_stream::frames::FrameWriter;
 use crate::typed::MethodError;
 use crate::typed::frames::encode_value;
+use crate::typed::group::FailedSend;
 use crate::typed::receiver::Errors;
 use crate::typed::watch::Watch;
 use crate::util::tasks::SerdeTurn;
@@ -56,6 +57,7 @@ pub struct ItemSender<T, E = String> {
     outflow: Outflow,
     errors: Errors<E>,
     of_handler: Option<Report>,
+    pub(in crate::typed) failed_send: Option<FailedSend>,
     types: PhantomData<fn(T)>,
 }
 
@@ -92,7 +94,7 @@ impl Dropped {
 
 impl<T, E> ItemSender<T, E> {
     pub(super) fn new(outflow: Outflow, errors: Errors<E>) -> Self {
-        Self { outflow, errors, of_handler: None, types: PhantomData }
+        Self { outflow, errors, of_handler: None, failed_send: None, types: PhantomData }
     }
 
     pub(super) fn of_handler(outflow: Outflow, errors: Errors<E>) -> (Self, Dropped) {
@@ -148,7 +150,13 @@ impl<T, E> ItemSender<T, E> {
         let frame = encode_value(Kind::Item, item);
         async {
             self.set_end(End::Interrupted, Some(End::Broken));
-            let sent = async { self.outflow.send(frame?).await }.await;
+            let sent = async {
+                self.outflow
+                    .send(frame?)
+                    .await
+                    .inspect_err(|_| self.failed_send.iter().for_each(FailedSend::set))
+            }
+            .await;
             self.set_end(End::Clean, Some(End::Broken));
             sent.map_err(|error| self.errors.of(error))
         }
@@ -169,7 +177,10 @@ impl<T, E> ItemSender<T, E> {
             self.set_end(End::Clean, None);
             return Ok(());
         }
-        self.outflow.finish(Bytes::new()).await.map_err(|error| self.errors.of(error))
+        self.outflow.finish(Bytes::new()).await.map_err(|error| {
+            self.failed_send.iter().for_each(FailedSend::set);
+            self.errors.of(error)
+        })
     }
 
     /// Ends this side's items with the application's error. The other side gets the error after all earlier items.

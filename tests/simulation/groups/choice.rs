@@ -20,7 +20,7 @@ async fn member_whose_streams_fail_at_once_gets_few_until_it_recovers() {
     const UPLOAD: Upload<(), u8, ()> = Upload::new("upload");
     const FEED: Feed<(), u8> = Feed::new("feed");
     const DUPLEX: Duplex<(), u8, u8> = Duplex::new("duplex");
-    for (kind, workers) in [(0, 1), (0, 8), (1, 1), (1, 8), (2, 8)] {
+    for (kind, workers) in [(0, 1), (0, 8), (1, 1), (1, 8), (2, 8), (3, 8)] {
         let (cluster, opened) = (Cluster::new(1, 3), Arc::new(AtomicU64::new(0)));
         let is_broken = Arc::new(Mutex::new(true));
         for (n, member) in cluster.members.iter().enumerate() {
@@ -28,7 +28,13 @@ async fn member_whose_streams_fail_at_once_gets_few_until_it_recovers() {
             let work = move || {
                 opened.fetch_add(u64::from(n == 0), Relaxed);
                 let fails = n == 0 && *is_broken.lock().unwrap();
-                async move { if fails { Err("disk full".to_owned()) } else { Ok(sleep(MS(50)).await) } }
+                async move {
+                    if fails {
+                        return Err("disk full".to_owned());
+                    }
+                    sleep(MS(50)).await;
+                    Ok(())
+                }
             };
             UPLOAD.serve_with(member, work.clone(), |work, _, (), _| work()).unwrap();
             DUPLEX.serve_with(member, work.clone(), |work, _, (), _, _| work()).unwrap();
@@ -43,6 +49,15 @@ async fn member_whose_streams_fail_at_once_gets_few_until_it_recovers() {
                 match kind {
                     0 => _ = cluster.group.any(UPLOAD, &()).await.unwrap().finish().await,
                     1 => _ = cluster.group.any(FEED, &()).await.unwrap().recv().await,
+                    3 => {
+                        let (mut sender, _items) = cluster.group.any(DUPLEX, &()).await.unwrap();
+                        for _ in 0..8 {
+                            if sender.send(&0).await.is_err() {
+                                break;
+                            }
+                            sleep(MS(5)).await;
+                        }
+                    }
                     _ => {
                         let (_sender, mut items) = cluster.group.any(DUPLEX, &()).await.unwrap();
                         items.recv().await;

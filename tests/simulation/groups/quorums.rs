@@ -126,14 +126,24 @@ async fn stuck_replica_has_a_bounded_backlog_and_each_of_its_writes_is_reported(
 }
 
 #[tokio::test(start_paused = true)]
-async fn quorum_that_needs_a_backlogged_member_waits_for_it() {
+async fn backlogged_member_gets_the_requests_that_a_quorum_needs() {
     let cluster = Cluster::new(1, 3);
-    let finished = replicas(&cluster, 5 * SECOND).await;
+    replicas(&cluster, 1000 * SECOND).await;
     for _ in 0..8 {
         cluster.group.quorum(2, PUT, &vec![7; 4 << 20].into()).within(60 * SECOND).await.unwrap();
     }
-    cluster.group.quorum(3, PUT, &Vec::new().into()).within(60 * SECOND).await.unwrap();
-    assert!(finished.load(Relaxed) > 1);
+    sleep(5 * SECOND).await;
+    cluster.members[0].shutdown(SECOND).await;
+    cluster.group.quorum(2, WORK, &0).within(2 * SECOND).await.unwrap();
+
+    // Such a request does not join the backlog when its quorum fails.
+    cluster.serve(1, WORK, |_| (SECOND, Err(Status::new(Code::DataLoss, ""))));
+    cluster.serve(2, WORK, |_| (1000 * SECOND, Ok(())));
+    let (reports, mut reported) = unbounded_channel();
+    let report = move |_, result| reports.send(result).unwrap();
+    cluster.group.quorum_with(2, WORK, &1, report).await.unwrap_err();
+    let error = timeout(MS(1), reported.recv()).await.unwrap().unwrap().unwrap_err();
+    assert!(!error.is_unhandled(), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -163,6 +173,54 @@ async fn shutdown_waits_for_background_calls_or_reports_them() {
         assert_eq!((report.is_clean(), lost == 0), (is_enough, is_enough), "{report:?}");
         assert!(report.interrupted_calls >= lost, "{lost} lost: {report:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_waits_for_the_last_replica_of_an_undecided_quorum_or_reports_it() {
+    for (returns, begins_during_shutdown) in [(true, false), (false, false), (false, true)] {
+        let mut cluster = Cluster::new(1, 3);
+        cluster.serve_all(MS(200)).await;
+        cluster.members[2].shutdown(SECOND).await;
+        let (client, group) = (cluster.client.clone(), cluster.group.clone());
+        let write = |n| {
+            let group = group.clone();
+            tokio::spawn(async move { group.quorum(2, WORK, &n).wait_for_ready().await })
+        };
+        let earlier = if begins_during_shutdown {
+            let group = Group::new(&client, [cluster.address(0)]);
+            tokio::spawn(async move { group.quorum(1, WORK, &0).await })
+        } else {
+            write(0)
+        };
+        sleep(MS(50)).await;
+        let shutdown = tokio::spawn(async move { client.shutdown(5 * SECOND).await });
+        sleep(MS(50)).await;
+        let written = if begins_during_shutdown { write(1) } else { earlier };
+        if returns {
+            cluster.restart(2, false, MS(500)).await;
+        }
+        written.await.unwrap().unwrap();
+        let report = shutdown.await.unwrap();
+        assert_eq!(report.interrupted_calls, u64::from(!returns), "{report:?}");
+        assert!(!returns || cluster.handlers_of(0).len() == 3);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn steady_quorums_do_not_prolong_a_shutdown() {
+    let cluster = Cluster::new(1, 3);
+    replicas(&cluster, MS(30)).await;
+    let writer = async {
+        while cluster.group.quorum(2, PUT, &Vec::new().into()).await.is_ok() {
+            sleep(MS(10)).await
+        }
+    };
+    let shutdown = async {
+        sleep(MS(500)).await;
+        cluster.client.shutdown(10 * SECOND).await
+    };
+    let ((), report) = tokio::join!(writer, shutdown);
+    assert!(report.is_clean() && report.took < SECOND, "{report:?}");
 }
 
 #[tokio::test(start_paused = true)]
