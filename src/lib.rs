@@ -52,8 +52,8 @@
 //! ```
 //!
 //! On a real network, call [`ClusterTransport::bind`] instead of `in_process`; everything else is the same. `bind` needs an
-//! [`Identity`]: the node's certificate, its private key and the CAs that it trusts. [`DevCa`] issues identities for
-//! development.
+//! [`Identity`]: the node's certificate, its private key and the CAs that it trusts. A [`ClusterSecret`] issues identities
+//! without any certificate files, and [`DevCa`] issues them for development.
 //!
 //! # Features
 //!
@@ -68,6 +68,7 @@
 //! | `foca`, `chitchat` | `foca`, `chitchat`: adapters for these gossip engines |
 //! | `openraft` | `openraft`: a network for Raft, in which heartbeats never wait behind a snapshot |
 //! | `openraft-0_10` | `openraft_0_10`: the same adapter for openraft 0.10 |
+//! | `tonic` | `tonic`: generated gRPC clients and servers on the node's connections |
 //! | `tower` | `Method::client` and `Method::serve_service`: methods as tower services |
 //! | `prost` | `protobuf`: Protobuf messages in every declaration |
 //! | `simulation` | `simulation`: a network for tests, with delay, loss and partitions under real QUIC |
@@ -111,12 +112,14 @@ pub use adapters::metrics;
 pub use adapters::openraft;
 #[cfg(feature = "openraft-0_10")]
 pub use adapters::openraft_0_10;
+#[cfg(feature = "tonic")]
+pub use adapters::tonic;
 pub use backend::in_process::InProcessNetwork;
 pub use config::{Config, ConfigBuilder};
-pub use identity::Identity;
 pub use identity::dev_certs::DevCa;
 #[doc(hidden)]
 pub use identity::dev_certs::DevCertOptions;
+pub use identity::{ClusterSecret, Identity};
 #[doc(hidden)]
 pub use internal::bench_support;
 #[doc(hidden)]

@@ -7,6 +7,7 @@
 //! | topic | file |
 //! |---|---|
 //! | settings, membership, tests | `settings.md`, `membership.md`, `testing.md` |
+//! | tonic services, a secret in place of a CA | `tonic.md`, `secret.md` |
 //! | deadlines, errors, retries and overload | `overload.md` |
 //! | shutdown and restarts, firewalls, memory | `operations.md`, `networking.md`, `memory.md` |
 //! | metrics and logs, errors, new releases | `observability.md`, `troubleshooting.md`, `upgrading.md` |
@@ -49,6 +50,7 @@ pub mod glossary {}
 /// When to choose tonic, zenoh, NATS or iroh instead.
 ///
 /// [throughput]: crate::manual#further-pages
+/// [tonic]: crate::manual#further-pages
 ///
 #[doc = include_str!("../docs/alternatives.md")]
 pub mod alternatives {}
@@ -89,8 +91,15 @@ mod pages {
     #[doc = include_str!("../docs/overload.md")]
     struct Overload;
 
+    #[doc = include_str!("../docs/secret.md")]
+    struct Secret;
+
     #[doc = include_str!("../docs/settings.md")]
     struct Settings;
+
+    #[cfg(feature = "tonic")]
+    #[doc = include_str!("../docs/tonic.md")]
+    struct Tonic;
 
     #[doc = include_str!("../docs/upgrading.md")]
     struct Upgrading;

@@ -80,3 +80,8 @@ fn typed() {
 fn batch() {
     replay("batch", targets::batch);
 }
+
+#[test]
+fn grpc() {
+    replay("grpc", targets::grpc);
+}

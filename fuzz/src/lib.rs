@@ -23,7 +23,7 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use cluster_quic::fuzz_support::{
     Cutter, Joiner, Stranger, StrangersStream, control as control_again, control_lane, gossip,
-    split, stream, tells,
+    grpc_part, split, stream, tells,
 };
 use cluster_quic::{
     Address, ClusterFrame, ClusterTransport, Config, FrameError, Identity, InProcessNetwork,
@@ -186,6 +186,16 @@ pub fn node(data: &[u8]) {
 /// A member that sends any bytes as a batch of calls.
 pub fn batch(data: &[u8]) {
     simulate(batch::visit(data));
+}
+
+/// A part of a gRPC request or response. A part that is accepted is within the limits, and means the same when it is encoded again.
+pub fn grpc(data: &[u8]) {
+    let Some((lists, again)) = grpc_part(data) else { return };
+    for fields in &lists {
+        let size: usize = fields.iter().map(|(name, value)| name.len() + value.len() + 32).sum();
+        assert!(size <= 64 * 1024);
+    }
+    assert_eq!(grpc_part(&again), Some((lists, again.clone())));
 }
 
 /// No sockets; and time goes on when there is nothing to do.

@@ -2,7 +2,7 @@
 //!
 //! * `foca` and `chitchat` are membership protocols.
 //! * `openraft` and `openraft_0_10` are networks for Raft, which share `raft`.
-//! * `atomr` carries that actor system, and `metrics` publishes statistics.
+//! * `tonic` carries gRPC, `atomr` that actor system, and `metrics` publishes statistics.
 
 #[cfg(feature = "atomr")]
 pub mod atomr;
@@ -18,3 +18,5 @@ pub mod openraft;
 pub mod openraft_0_10;
 #[cfg(any(feature = "openraft", feature = "openraft-0_10"))]
 pub(crate) mod raft;
+#[cfg(feature = "tonic")]
+pub mod tonic;

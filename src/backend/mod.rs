@@ -298,10 +298,16 @@ pub(crate) fn to_wire(reason: &AssociationError) -> (u32, String) {
         E::Certificate(CertificateFailure { problem: CertificateProblem::Revoked, .. }) => {
             (16, "your certificate is revoked".into())
         }
+        E::Certificate(CertificateFailure { problem: CertificateProblem::WrongSecret, .. }) => {
+            (14, WRONG_SECRET.into())
+        }
         E::Certificate(_) => (14, String::new()),
         other => (11, other.to_string()),
     }
 }
+
+/// The text of code 14 if the issuer is unknown because the secrets differ.
+const WRONG_SECRET: &str = "wrong cluster secret";
 
 /// The reason for which the peer closed a link, from its error code and text.
 pub(crate) fn from_wire(code: u64, text: &str) -> AssociationError {
@@ -323,6 +329,7 @@ pub(crate) fn from_wire(code: u64, text: &str) -> AssociationError {
         11 => E::Refused(format!("the peer says: {text}")),
         12 => E::Quarantined,
         13 => refused_by_peer(CertificateProblem::Expired),
+        14 if text == WRONG_SECRET => refused_by_peer(CertificateProblem::WrongSecret),
         14 => refused_by_peer(CertificateProblem::UnknownIssuer),
         15 => refused_by_peer(CertificateProblem::NotAllowed),
         16 => refused_by_peer(CertificateProblem::Revoked),

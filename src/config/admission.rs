@@ -99,6 +99,11 @@ impl Config {
         Address::new(&self.system, host, port).map_err(ConfigError::Address)
     }
 
+    /// The same, with some port if the system chooses one.
+    pub(crate) fn address_before_binding(&self) -> Result<Address, ConfigError> {
+        self.address(SocketAddr::new(self.bind.ip(), self.bind.port().max(1)))
+    }
+
     /// Checks that the certificate suits a node at `own`. If it does not, every peer refuses the node.
     pub(crate) fn check_identity(
         &self,

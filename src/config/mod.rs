@@ -26,6 +26,7 @@ mod choices;
 mod deprecated;
 pub(crate) mod memory_plan;
 mod recording;
+mod secret;
 pub(crate) mod seeded;
 pub(crate) mod settings;
 pub(crate) mod values;

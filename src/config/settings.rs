@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::de::{self, SeqAccess, Visitor};
@@ -9,8 +10,11 @@ use serde::{Deserialize, Deserializer};
 
 use crate::config::admission::BLANK_ALLOW_LIST;
 use crate::config::{Config, ConfigBuilder, Congestion, OnExpiry, Runtime, Tcp, values};
-use crate::identity::Naming;
 use crate::identity::files::IdentityFiles;
+use crate::identity::pem::holds_secret;
+use crate::identity::{ClusterSecret, IdentityError, Naming};
+
+const MISPLACED_SECRET: &str = "a cluster secret belongs under the key `secret`";
 
 /// Declares each setting with the function that reads its text, and with its builder method if it has a plain one.
 macro_rules! settings {
@@ -48,6 +52,9 @@ macro_rules! settings {
         impl<'de> Deserialize<'de> for Settings {
             fn deserialize<D: Deserializer<'de>>(source: D) -> Result<Self, D::Error> {
                 let texts = Texts::deserialize(source).map_err(|error| {
+                    if holds_secret(error.to_string().as_bytes()) {
+                        return de::Error::custom(MISPLACED_SECRET);
+                    }
                     match values::lookalike(&error.to_string()) {
                         Some(cause) => de::Error::custom(format_args!("{cause}; {error}")),
                         None => error,
@@ -117,6 +124,10 @@ settings! {
     threads: usize = number,
     /// Seed addresses, for you to pass to [`ClusterTransport::seeds`](crate::ClusterTransport::seeds) or a membership adapter.
     seeds: Vec<String> = list,
+    /// One or more cluster secrets, in place of `identity`. [`load_secret`](Self::load_secret) returns them.
+    secret: ClusterSecret = secret,
+    /// The path of a file with such secrets, which [`load_secret`](Self::load_secret) reads.
+    secret_file: PathBuf = path,
 }
 
 impl Settings {
@@ -134,6 +145,16 @@ impl Settings {
     }
 
     fn checked<E: de::Error>(self) -> Result<Self, E> {
+        if [self.identity.is_some(), self.secret.is_some(), self.secret_file.is_some()]
+            .iter()
+            .filter(|is_set| **is_set)
+            .count()
+            > 1
+        {
+            return Err(E::custom(
+                "`identity`, `secret` and `secret_file` each choose the node's identity: set only one",
+            ));
+        }
         match self.runtime.zip(self.threads) {
             Some(_) => {
                 Err(E::custom("`runtime` and `threads` both choose the runtime: set only one"))
@@ -174,6 +195,15 @@ fn read<T, E: de::Error>(
         }
         (_, Value::Given(Text { text, .. })) => text,
     };
+    if key == "secret" {
+        // Whatever it is, the error must not quote any of it.
+        return parse(&text)
+            .map(Some)
+            .map_err(|problem| E::custom(format_args!("`{key}`: {problem}")));
+    }
+    if holds_secret(text.as_bytes()) {
+        return Err(E::custom(format_args!("`{key}`: {MISPLACED_SECRET}")));
+    }
     if matches!(key, "idle_release" | "expiry_warning") && values::has_months(&text) {
         warnings.push(format!("`{key}`: {}", values::MONTHS));
     }
@@ -185,6 +215,14 @@ fn read<T, E: de::Error>(
 
 fn text(text: &str) -> Result<String, String> {
     Ok(text.into())
+}
+
+fn path(text: &str) -> Result<PathBuf, String> {
+    Ok(text.into())
+}
+
+fn secret(text: &str) -> Result<ClusterSecret, String> {
+    text.parse().map_err(|error: IdentityError| error.to_string())
 }
 
 fn list(text: &str) -> Result<Vec<String>, String> {

@@ -29,6 +29,8 @@ pub enum HandlerId<'a> {
     IncomingInterceptor,
     /// The hook of `intercept_outgoing`.
     OutgoingInterceptor,
+    /// A gRPC service of the feature `tonic`, by its name, such as `helloworld.Greeter`. That of `serve_routes` has the empty name.
+    Grpc(&'a str),
 }
 
 impl fmt::Display for HandlerId<'_> {
@@ -39,6 +41,8 @@ impl fmt::Display for HandlerId<'_> {
             Self::Feed(name) => write!(f, "the feed `{name}`"),
             Self::TypedStream(name) => write!(f, "the stream `{name}`"),
             Self::TellsAt(name) => write!(f, "tells to `{name}`"),
+            Self::Grpc("") => f.write_str("all other gRPC services"),
+            Self::Grpc(name) => write!(f, "the gRPC service `{name}`"),
             Self::Tells => f.write_str("tells"),
             Self::GossipTopic(name) => write!(f, "the gossip topic `{name}`"),
             Self::Gossip => f.write_str("gossip"),

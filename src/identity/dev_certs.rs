@@ -3,7 +3,7 @@
 mod ca_files;
 mod error;
 mod files;
-mod names;
+pub(super) mod names;
 
 use std::fmt;
 use std::fs;

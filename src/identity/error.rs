@@ -228,6 +228,18 @@ pub enum IdentityError {
         /// The first of the new identity's [warnings](super::Identity::warnings).
         warning: String,
     },
+
+    /// The text is no [`ClusterSecret`](super::ClusterSecret). The error does not quote it.
+    #[error(
+        "{place}: {problem}. Copy the cluster's secret again, or make one with `cluster-quic secret`"
+    )]
+    #[non_exhaustive]
+    Secret {
+        /// The file, or what was given in memory.
+        place: String,
+        /// What is wrong with it.
+        problem: &'static str,
+    },
 }
 
 impl IdentityError {

@@ -123,6 +123,11 @@ pub enum CertificateProblem {
     /// [`authorize`](crate::ConfigBuilder::authorize) does not admit its holder. Or its CA belongs to another SPIFFE trust domain.
     #[error("its identity is not authorized to join this cluster")]
     NotAllowed,
+
+    /// The side that refused it does not have the [`ClusterSecret`](crate::ClusterSecret) from which it was issued. Or only that side
+    /// uses a secret.
+    #[error("wrong cluster secret: each node must have the first secret of the other")]
+    WrongSecret,
 }
 
 /// The reason with which this node closes a connection whose certificate has expired.

@@ -10,7 +10,8 @@
 //! * Reading certificates: `name`, `distinguished_name` and `issuers`, and for their dates `expiry` and `wall_clock`.
 //! * Explaining faults: `error`, `faults` and `report` for our own files, and `failure` and `diagnosis` for a
 //!   handshake. `redact` keeps keys out of the texts.
-//! * `dev_certs` is the development CA, `provider` is the default cryptography, and `key_log` records TLS secrets.
+//! * `dev_certs` is the development CA, `secret` derives a CA from a cluster secret,
+//!   `provider` is the default cryptography, and `key_log` records TLS secrets.
 
 pub(crate) mod allow_list;
 mod bundle;
@@ -34,6 +35,7 @@ pub(crate) mod redact;
 mod replace;
 pub(crate) mod report;
 mod revocation;
+mod secret;
 mod spiffe;
 #[cfg(test)]
 mod tests;
@@ -65,6 +67,7 @@ pub use name::NameMismatch;
 pub(crate) use name::{bare_host, verify_peer_name};
 pub use peer::{Naming, PeerIdentity};
 use provider::crypto_provider;
+pub use secret::ClusterSecret;
 use trust::Trust;
 pub(crate) use trust::{Certificate, sha256};
 pub(crate) use verifier::ShownBy;
@@ -102,6 +105,8 @@ struct Inner {
     warnings: Vec<String>,
     names: Vec<String>,
     certificate: Certificate,
+    /// If the certificate was issued from one.
+    secret: Option<ClusterSecret>,
 }
 
 impl Identity {
@@ -215,6 +220,11 @@ impl Identity {
     /// SHA-256 of the node's certificate (DER) as 64 lower-case hex digits, without colons.
     pub fn fingerprint(&self) -> String {
         hex(&self.inner.certificate.fingerprint)
+    }
+
+    /// The node's own certificate, in DER.
+    pub(crate) fn certificate_der(&self) -> &[u8] {
+        &self.inner.chain[0]
     }
 
     /// The node's own certificate.

@@ -110,13 +110,19 @@ impl Inner {
         Ok(Self { certificate, ..self.with_trust(trust, findings, warnings) })
     }
 
-    fn with_trust(&self, trust: Trust, findings: Findings, warnings: Vec<String>) -> Self {
+    pub(super) fn with_trust(
+        &self,
+        trust: Trust,
+        findings: Findings,
+        warnings: Vec<String>,
+    ) -> Self {
         Self {
             chain: self.chain.clone(),
             key: self.key.clone_key(),
             own: self.own.clone(),
             names: self.names.clone(),
             certificate: self.certificate,
+            secret: self.secret.clone(),
             trust,
             findings,
             warnings,

@@ -50,7 +50,7 @@ fn collect(
     }
     warnings.extend(findings.damage.iter().chain(&findings.doubts).cloned());
     let own = PeerIdentity::read(chain[0].clone());
-    Some(Inner { chain, key, trust, findings, own, warnings, names, certificate })
+    Some(Inner { chain, key, trust, findings, own, warnings, names, certificate, secret: None })
 }
 
 fn check_key(

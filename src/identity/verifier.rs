@@ -7,12 +7,15 @@ use rustls::client::{WebPkiServerVerifier, verify_server_cert_signed_by_trust_an
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::{
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
+};
 
 use super::crl::Crl;
 use super::crypto_provider;
 use super::issuers::Linked;
 use super::revocation::Revocations;
+use super::secret::{WrongSecret, is_from_secret};
 use super::spiffe::TrustDomains;
 use crate::wire::address::ANY_HOST;
 
@@ -28,6 +31,8 @@ pub(crate) enum ShownBy {
 pub(super) struct Restrictions {
     pub(super) revocations: Revocations,
     pub(super) domains: TrustDomains,
+    /// Whether the bundle has the CA of a cluster secret.
+    has_secret: bool,
 }
 
 impl Restrictions {
@@ -38,7 +43,20 @@ impl Restrictions {
     ) -> Self {
         let cas = [Linked::cas(bundle), Linked::cas(own)].concat();
         let domains = TrustDomains::new(bundle, own.first(), &cas);
-        Self { revocations: Revocations { crls: crls.to_vec(), cas }, domains }
+        let has_secret = bundle.iter().any(|ca| is_from_secret(ca));
+        Self { revocations: Revocations { crls: crls.to_vec(), cas }, domains, has_secret }
+    }
+
+    /// The users of a cluster secret have no CA bundle, so an unknown issuer would tell them nothing.
+    fn explain(&self, error: Error, leaf: &CertificateDer<'_>) -> Error {
+        match error {
+            Error::InvalidCertificate(CertificateError::UnknownIssuer)
+                if self.has_secret || is_from_secret(leaf) =>
+            {
+                CertificateError::Other(OtherError(Arc::new(WrongSecret))).into()
+            }
+            error => error,
+        }
     }
 
     fn check(
@@ -120,7 +138,7 @@ impl ServerCertVerifier for AcceptorVerifier {
             {
                 Ok(ServerCertVerified::assertion())
             }
-            verified => verified,
+            verified => verified.map_err(|error| self.1.explain(error, leaf)),
         }?;
         self.1.check(leaf, intermediates, ShownBy::Acceptor, now).map(|()| verified)
     }
@@ -139,7 +157,8 @@ impl ClientCertVerifier for DiallerVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        let verified = self.0.verify_client_cert(leaf, intermediates, now)?;
+        let verified = self.0.verify_client_cert(leaf, intermediates, now);
+        let verified = verified.map_err(|error| self.1.explain(error, leaf))?;
         self.1.check(leaf, intermediates, ShownBy::Dialler, now).map(|()| verified)
     }
 

@@ -5,7 +5,7 @@ use crate::config::{Config, ConfigBuilder, Tcp};
 use crate::error::BindError;
 use crate::identity::Identity;
 pub use crate::identity::faults::Part;
-pub use crate::identity::pem::{Blocks, may_hold_key, read_file};
+pub use crate::identity::pem::{Blocks, holds_secret, may_hold_key, may_hold_pem, read_file};
 pub use crate::identity::report::{Issuer, Report};
 pub use crate::identity::system_time;
 pub use crate::messaging::handlers::Served;
@@ -18,9 +18,12 @@ pub use crate::wire::call::LIST;
 /// # Errors
 /// Those of `bind` that concern the advertised address and the certificate.
 pub fn check_binding(config: &Config, identity: &Identity) -> Result<(), BindError> {
-    let mut bound = config.bind;
-    bound.set_port(bound.port().max(1));
-    config.check_identity(identity, &config.address(bound)?)
+    config.check_identity(identity, &config.address_before_binding()?)
+}
+
+/// The identity's own certificate, in DER.
+pub fn certificate(identity: &Identity) -> &[u8] {
+    identity.certificate_der()
 }
 
 /// The warnings about `config` for a node with this identity.

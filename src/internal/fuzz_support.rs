@@ -18,7 +18,7 @@ use crate::wire::address::{Address, Incarnation};
 use crate::wire::control::{Control, Greeting, Instance, extensions, stream_header};
 use crate::wire::frame::{self, FrameDecoder, FrameError, RemoteTellRef, TellDecoder, next_frame};
 use crate::wire::lane::Lane;
-use crate::wire::{batch, flow, parts, typed};
+use crate::wire::{batch, flow, grpc, parts, typed};
 
 /// The certificates that the PEM reader finds, and the parts that it reports.
 pub fn pem(bytes: &[u8]) -> (Vec<Vec<u8>>, Vec<String>) {
@@ -35,6 +35,24 @@ pub fn decode_typed<T: serde::de::DeserializeOwned>(payload: &[u8]) -> Result<T,
 pub fn encode_typed<T: serde::Serialize>(value: &T) -> Result<Bytes, FrameError> {
     let mut payload = BytesMut::new();
     cbor::encode(value, &mut payload).map(|()| payload.freeze())
+}
+
+/// The names and values of headers or trailers.
+pub type Fields = Vec<(Vec<u8>, Vec<u8>)>;
+
+/// The headers and the trailers of a part of an RPC, and the part in bytes again.
+pub fn grpc_part(payload: &[u8]) -> Option<([Fields; 2], Bytes)> {
+    let (mut part, mut lists) =
+        (decode_typed::<grpc::Part>(payload).ok()?, [Vec::new(), Vec::new()]);
+    for (encoded, list) in [&mut part.headers, &mut part.trailers].into_iter().zip(&mut lists) {
+        grpc::decode_fields(encoded, |name, value| {
+            list.push((name.to_vec(), value.to_vec()));
+            Some(())
+        })?;
+        let fields = list.iter().map(|(name, value)| (&name[..], &value[..]));
+        *encoded = grpc::encode_fields(fields).expect("both sides have the same limit");
+    }
+    Some((lists, encode_typed(&part).ok()?))
 }
 
 /// The payload for a peer without packed arrays, if it differs.

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::messaging::gossip::GossipHandlers;
 use crate::messaging::rpc::call::handler::CallHandler;
+use crate::messaging::rpc::feed::parked::Parked;
 use crate::messaging::rpc::feed::server::FeedHandler;
 use crate::messaging::rpc::stream::handler::StreamHandler;
 use crate::messaging::rpc::typed_stream::TypedStreamHandler;
@@ -26,12 +27,21 @@ pub(crate) struct Handlers {
     pub(crate) streams: Table<StreamHandler>,
     pub(crate) typed_streams: Table<TypedStreamHandler>,
     pub(crate) feeds: Arc<Table<FeedHandler>>,
+    pub(crate) grpc: GrpcHandlers,
+}
+
+/// Each gRPC service is in both tables, under its name. An RPC is a call if its request is complete at once, and a stream otherwise.
+#[derive(Default)]
+pub(crate) struct GrpcHandlers {
+    pub(crate) calls: Table<CallHandler>,
+    pub(crate) streams: Table<TypedStreamHandler>,
+    pub(crate) parked: Arc<Parked>,
 }
 
 /// One handler in the response to [`LIST`].
 #[derive(Debug, Serialize, Deserialize)]
 pub struct Served {
-    /// `call`, `feed`, `typed_stream`, `byte_stream`, `tell` or `gossip`.
+    /// `call`, `feed`, `typed_stream`, `byte_stream`, `grpc`, `tell` or `gossip`.
     pub kind: String,
     /// `None` for the handler of all other tells.
     pub name: Option<String>,
@@ -40,7 +50,7 @@ pub struct Served {
 impl Handlers {
     pub(crate) fn new() -> Arc<Self> {
         let pipeline = Arc::<Pipeline>::default();
-        let (gossip, calls, streams, typed_streams, feeds) = Default::default();
+        let (gossip, calls, streams, typed_streams, feeds, grpc) = Default::default();
         let tells = Routes::new(&pipeline);
         Arc::new_cyclic(|handlers: &Weak<Self>| {
             let handlers = handlers.clone();
@@ -53,13 +63,23 @@ impl Handlers {
                 },
             );
             let list = Arc::new(Entry::new(RequestKind::Call, Some(LIST), handler));
-            Self { pipeline, tells, gossip, calls, list, streams, typed_streams, feeds }
+            Self { pipeline, tells, gossip, calls, list, streams, typed_streams, feeds, grpc }
         })
     }
 
     /// The application's handler of this name, or else the node's own.
     pub(crate) fn call(&self, name: &str) -> Option<Arc<Entry<CallHandler>>> {
-        self.calls.get(name).or_else(|| (name == LIST).then(|| Arc::clone(&self.list)))
+        let own = || (name == LIST).then(|| Arc::clone(&self.list));
+        self.calls.get(name).or_else(own).or_else(|| self.grpc.calls.get_service(name))
+    }
+
+    pub(crate) fn typed_stream(&self, name: &str) -> Option<Arc<Entry<TypedStreamHandler>>> {
+        self.typed_streams.get(name).or_else(|| self.grpc.streams.get_service(name))
+    }
+
+    /// Whether the application has set a handler for any call.
+    pub(crate) fn has_calls(&self) -> bool {
+        !self.calls.is_empty() || !self.grpc.calls.is_empty()
     }
 
     fn served(&self) -> Vec<Served> {
@@ -68,6 +88,7 @@ impl Handlers {
             ("feed", self.feeds.registrations()),
             ("typed_stream", self.typed_streams.registrations()),
             ("byte_stream", self.streams.registrations()),
+            ("grpc", self.grpc.calls.registrations()),
             ("tell", self.tells.registrations()),
             ("gossip", self.gossip.topics.registrations()),
         ];
@@ -83,8 +104,7 @@ impl Handlers {
 
     /// Whether the peer may open more than one bidirectional stream.
     pub(crate) fn accept_bidi(&self) -> bool {
-        let none =
-            self.calls.is_empty() && self.streams.is_empty() && self.typed_streams.is_empty();
+        let none = !self.has_calls() && self.streams.is_empty() && self.typed_streams.is_empty();
         !(none && self.feeds.is_empty() && self.pipeline.serving.initialized())
     }
 }

@@ -158,6 +158,11 @@ impl CallContext {
         Self { deadline: Some(self.deadline.map_or(deadline, |own| own.min(deadline))), ..self }
     }
 
+    #[cfg(feature = "tonic")]
+    pub(crate) fn clear_deadline(&mut self) {
+        self.deadline = None;
+    }
+
     pub(crate) fn deadline(&self) -> Option<Instant> {
         self.deadline
     }

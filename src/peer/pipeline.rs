@@ -107,7 +107,7 @@ impl Pipeline {
             started.unwrap_or(Err(CallError::Expired)).map_err(|error| self.reject(error))?;
         }
         let entry = lookup();
-        let mut measured = self.measure(kind, entry.as_deref());
+        let mut measured = self.measure(kind, name, entry.as_deref());
         let served = pin!(async {
             self.handle(name, from, entry.ok_or(CallError::NoHandler)?, lookup, run, outcome).await
         });
@@ -116,9 +116,17 @@ impl Pipeline {
         result
     }
 
-    /// Counts an incoming request under the name of its handler.
-    pub(crate) fn measure<H>(&self, kind: RequestKind, entry: Option<&Entry<H>>) -> Measured {
-        self.stats.begin(Side::serving(kind), entry.and_then(|entry| entry.registration.name()))
+    /// Counts an incoming request under the name of its handler, or of its gRPC method.
+    pub(crate) fn measure<H>(
+        &self,
+        kind: RequestKind,
+        name: &str,
+        entry: Option<&Entry<H>>,
+    ) -> Measured {
+        match entry.map(|entry| &entry.registration) {
+            Some(handler) if handler.kind == RequestKind::Grpc => self.stats.begin_grpc(name),
+            handler => self.stats.begin(Side::serving(kind), handler.and_then(|one| one.name())),
+        }
     }
 
     /// The last steps of [`serve`](Self::serve): the interceptor and the handler.

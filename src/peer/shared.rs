@@ -356,6 +356,25 @@ impl PeerCore {
         }
     }
 
+    /// Waits until the peer has no connection and a dial has failed, and returns why. A silent connection or a slow handshake does not count.
+    #[cfg(feature = "tonic")]
+    pub(crate) async fn disconnected(&self) -> AssociationError {
+        loop {
+            let changed = self.changed.notified();
+            let has_failed = {
+                let status = self.status();
+                status.link.is_none() && status.why_unreachable().is_some()
+            };
+            if has_failed {
+                self.expire_goodbye();
+                if let Some(reason) = self.why_unreachable() {
+                    return reason;
+                }
+            }
+            changed.await;
+        }
+    }
+
     /// The peer is alive, perhaps `at` this address, so the next dial need not wait for a backoff.
     pub(crate) fn was_found(&self, at: Option<SocketAddr>) {
         use AssociationError::{Outdated, Quarantined, Stale};

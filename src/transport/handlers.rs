@@ -391,6 +391,9 @@ impl ClusterTransport {
             HandlerId::Feed(name) => handlers.feeds.remove(name),
             HandlerId::TypedStream(name) => handlers.typed_streams.remove(name),
             HandlerId::TellsAt(prefix) => handlers.tells.remove(Some(prefix)),
+            HandlerId::Grpc(name) => {
+                handlers.grpc.streams.remove(name) | handlers.grpc.calls.remove(name)
+            }
             HandlerId::Tells => handlers.tells.remove(None),
             HandlerId::GossipTopic(name) => handlers.gossip.topics.remove(name),
             HandlerId::Gossip => handlers.gossip.inbox.remove(),

@@ -83,6 +83,8 @@ struct Inner {
     /// Started with the first typed handler, or message to the node itself.
     loopback: OnceLock<Option<loopback::Loopback>>,
     feed_clients: Clients,
+    #[cfg(feature = "tonic")]
+    grpc_clients: Clients,
     own_runtime: OwnRuntime,
 }
 
@@ -117,6 +119,11 @@ impl ClusterTransport {
 
     pub(crate) fn feed_clients(&self) -> &Clients {
         &self.0.feed_clients
+    }
+
+    #[cfg(feature = "tonic")]
+    pub(crate) fn grpc_clients(&self) -> &Clients {
+        &self.0.grpc_clients
     }
 
     /// The address that other nodes dial.

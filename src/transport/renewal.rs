@@ -43,7 +43,7 @@ impl ClusterTransport {
     /// [`IdentityWarning`](crate::Event::IdentityWarning) for each of the identity's [warnings](Identity::warnings).
     ///
     /// To change to another CA, give every node a bundle with both CAs, then certificates from the new CA, then
-    /// a bundle with the new CA only.
+    /// a bundle with the new CA only. A [`ClusterSecret`](crate::ClusterSecret) is rotated in the same three steps.
     ///
     /// If the node later restarts with the new key, its peers notice the restart later than usual: when the new process dials
     /// them, or after their idle timeout. That is because a node derives its QUIC stateless resets from the key that it was

@@ -176,6 +176,8 @@ impl ClusterTransport {
                 handlers,
                 loopback: OnceLock::new(),
                 feed_clients: Default::default(),
+                #[cfg(feature = "tonic")]
+                grpc_clients: crate::messaging::rpc::feed::client::Clients::of_grpc(),
                 own_runtime: own,
             }),
             MadeIn::default(),

@@ -10,7 +10,7 @@ use crate::wire::codec::put_bytes;
 use crate::wire::items::{HEADER, Header, Kind, MAX_REQUEST};
 
 /// A whole frame of a typed stream.
-pub(super) fn encode_value(kind: Kind, value: &impl Serialize) -> Result<Bytes, CallError> {
+pub(crate) fn encode_value(kind: Kind, value: &impl Serialize) -> Result<Bytes, CallError> {
     let mut frame = BytesMut::zeroed(HEADER);
     cbor::encode(value, &mut frame).map_err(CallError::unsendable)?;
     let header = Header { kind, id: 0, len: frame.len() - HEADER };

@@ -9,7 +9,7 @@
 
 mod error;
 pub(crate) mod feed;
-mod frames;
+pub(crate) mod frames;
 pub mod group;
 mod method;
 mod opening;

@@ -159,7 +159,7 @@ impl From<CallError> for Status {
     }
 }
 
-pub(super) fn code_of(error: &CallError) -> Code {
+pub(crate) fn code_of(error: &CallError) -> Code {
     use CallError as E;
     match error {
         E::NoHandler | E::Unsupported => Code::Unimplemented,

@@ -49,8 +49,8 @@ where
     A: Future<Output = Result<Last, CallError>> + Send + 'static,
 {
     let handler = Arc::new(handler);
-    let handle =
-        Box::new(move |from: Peer, request: Bytes, reader, writer: FrameWriter| -> Handling {
+    let handle = Box::new(
+        move |from: Peer, _: &str, request: Bytes, reader, writer: FrameWriter| -> Handling {
             let handler = Arc::clone(&handler);
             Box::pin(async move {
                 let decoded = cbor::decode(&request).map_err(CallError::QuestionRefused)?;
@@ -61,7 +61,8 @@ where
                 let items = ItemReceiver::new(inflow, errors);
                 handler(from, decoded, items, Outflow::new(writer, Watch::default())).await
             })
-        });
+        },
+    );
     node.start_loopback();
     node.handlers().typed_streams.set(
         RequestKind::TypedStream,

@@ -17,6 +17,7 @@ fn every_command_tells_its_exit_codes_and_none_minds_a_closed_pipe() {
         &["certs", "issue", "--help"],
         &["certs", "show", "--help"],
         &["certs", "check", "--help"],
+        &["secret", "--help"],
         &["ping", "--help"],
         &["list", "--help"],
         &["call", "--help"],

@@ -3,6 +3,8 @@
 mod call;
 mod certs;
 #[cfg(target_os = "linux")]
+mod cluster_secret;
+#[cfg(target_os = "linux")]
 mod guide;
 mod help;
 #[cfg(target_os = "linux")]
@@ -20,4 +22,6 @@ mod released;
 mod secrets;
 #[cfg(target_os = "linux")]
 mod terminal;
+#[cfg(all(target_os = "linux", feature = "tonic"))]
+mod tonic_page;
 mod tool;

@@ -3,6 +3,7 @@
 mod admission;
 mod busy_end;
 mod certificates;
+mod cluster_secret;
 mod crls;
 mod crypto_provider;
 mod cycles;

@@ -131,6 +131,7 @@ pub(crate) fn serve(node: &ClusterTransport, context: &Arc<Context>) {
         Ok(())
     });
     typed_upload.and(duplex).unwrap();
+    crate::grpc::serve(node, own());
     crate::surge::serve(node);
     slow_topic::serve(node, own());
     set_token(node, context.id());
@@ -206,7 +207,7 @@ async fn raw_tell(cx: Arc<Context>, tell: Received) {
     }
 }
 
-async fn call(cx: Arc<Context>, from: Peer, bytes: impl AsRef<[u8]>) -> ByteBuf {
+pub(crate) async fn call(cx: Arc<Context>, from: Peer, bytes: impl AsRef<[u8]>) -> ByteBuf {
     let request = handle(&cx, bytes.as_ref(), None);
     if let Some(to) = request.forward {
         // The inner call is judged as an operation of its own.

@@ -13,6 +13,7 @@
 #![cfg(target_os = "linux")]
 
 mod check;
+mod grpc;
 mod handlers;
 mod journal;
 mod member;

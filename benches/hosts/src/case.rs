@@ -4,6 +4,7 @@ use harness::report::Target;
 
 use crate::control::{Calls, Flood, Shape};
 use crate::network::{Path, Receiver};
+use crate::wan::WAN;
 
 #[derive(Clone, Copy)]
 pub(crate) struct Case {
@@ -108,9 +109,9 @@ pub(crate) fn all() -> Vec<Case> {
         case(Path::Nic(Receiver::Gro), "stream", pair(Flood::Stream), [None; 2]),
         case(Path::Nic(Receiver::NoGro), "stream", pair(Flood::Stream), [None; 2]),
         case(Path::Nic(Receiver::Lossy), "stream", pair(Flood::Stream), [None; 2]),
-        case(Path::Wan, "tells-1KiB", pair(Flood::Tells(1024)), [min(0.9), None]),
-        case(Path::Wan, "stream", pair(Flood::Stream), [min(0.9), None]),
-        case(Path::Wan, "call-4MB", Work::Calls(Calls::Serial(4_000_000)), [max(1.3), None]),
+        case(Path::Wan(WAN), "tells-1KiB", pair(Flood::Tells(1024)), [min(0.9), None]),
+        case(Path::Wan(WAN), "stream", pair(Flood::Stream), [min(0.9), None]),
+        case(Path::Wan(WAN), "call-4MB", Work::Calls(Calls::Serial(4_000_000)), [max(1.3), None]),
         case(Path::Uplink, "1to1", many(1, 1), [None; 2]),
         case(Path::Uplink, "1to16", many(1, 16), [None; 2]),
         case(Path::Downlink, "15to1", many(15, 1), [None; 2]),
@@ -124,7 +125,7 @@ pub(crate) fn all() -> Vec<Case> {
             [min(0.8), None],
         ),
         case(Path::Lan { mtu: 1500 }, "call-serial", Work::Calls(Calls::Serial(64)), [None; 2]),
-        case(Path::Wan, "stream", pair(Flood::Stream), [min(0.8), None]),
+        case(Path::Wan(WAN), "stream", pair(Flood::Stream), [min(0.8), None]),
         case(Path::Slow { lossy: false }, "stream", pair(Flood::Stream), [None; 2]),
         case(Path::Slow { lossy: true }, "stream", pair(Flood::Stream), [None; 2]),
     ];

@@ -6,6 +6,7 @@
 mod case;
 mod compete;
 mod control;
+mod grpc;
 mod grpc_service;
 mod meter;
 mod network;
@@ -70,8 +71,9 @@ fn run(plan: &Plan, report: &mut Report) -> Result<()> {
     }
     if no_namespaces.is_none() {
         compete::run(&plan.options, report)?;
-    } else if compete::is_selected(&plan.options) {
-        println!("\nSkipped compete: it needs network namespaces");
+        grpc::run(&plan.options, report)?;
+    } else if compete::is_selected(&plan.options) || plan.options.selects("grpc") {
+        println!("\nSkipped compete and grpc: they need network namespaces");
     }
     overload::run(&plan.options, report)?;
     runtimes::run(&plan.options, report)?;

@@ -8,7 +8,7 @@ use anyhow::Result;
 use kit::hosts::{Host, Lan, ipv4};
 use kit::process::Process;
 
-use crate::wan::{MBIT, MTU, QUEUE, RTT, Wan};
+use crate::wan::{Link, MBIT, MTU, Wan};
 
 pub(crate) const MAX_HOSTS: u16 = 17;
 const SLOW_MBIT: u32 = 100;
@@ -22,7 +22,7 @@ pub(crate) enum Path {
     },
     /// A LAN whose interfaces segment in software, so that single packets cross it.
     Nic(Receiver),
-    Wan,
+    Wan(Link),
     /// A slow link between two hosts. It may drop single packets.
     Slow {
         lossy: bool,
@@ -62,11 +62,11 @@ impl fmt::Display for Path {
             Self::Nic(Receiver::Lossy) => {
                 write!(f, "LAN, segmented in software, GRO off, 1 % loss")
             }
-            Self::Wan => write!(
+            Self::Wan(Link { mbit, rtt, queue }) => write!(
                 f,
-                "{MBIT} Mbit/s, {} ms RTT, {} ms of buffer",
-                RTT.as_millis(),
-                QUEUE.as_millis()
+                "{mbit} Mbit/s, {} ms RTT, {} ms of buffer",
+                rtt.as_millis(),
+                queue.as_millis()
             ),
             Self::Slow { lossy } => write!(
                 f,
@@ -99,7 +99,7 @@ impl Network {
         let count = match path {
             Path::Uplink | Path::Downlink => MAX_HOSTS,
             Path::Shared { .. } => 3,
-            Path::Lan { .. } | Path::Nic(_) | Path::Wan | Path::Slow { .. } => 2,
+            Path::Lan { .. } | Path::Nic(_) | Path::Wan(_) | Path::Slow { .. } => 2,
         };
         let hosts: Vec<_> = (1..=count).map(|n| lan.host(n)).collect();
         let addresses: Vec<_> = (1..=count).map(ipv4).collect();
@@ -114,7 +114,7 @@ impl Network {
                     hosts[1].set_firewall(&[ONE_PERCENT_LOSS]);
                 }
             }
-            Path::Wan => wan = Some(Wan::new(&hosts, &addresses)?),
+            Path::Wan(link) => wan = Some(Wan::new(&hosts, &addresses, link)?),
             Path::Slow { lossy } => {
                 lan.limit_downlink(count, SLOW_MBIT, QUEUE_MS);
                 lan.limit_offload(count, &hosts[1], false)?;

@@ -26,6 +26,7 @@ The words that select cases. A part of a row's name, such as `tells`, matches to
   carrier   stream tells-64KiB call-serial, all over TCP
   cluster   1to1 1to16 15to1
   compete   20Mbit 100Mbit 500Mbit 1000Mbit, 500kB 2500kB, 0loops 2loops 6loops, alone bbr cubic, earlier later, 1host 2hosts
+  grpc      call download upload narrow
   overload  1clients 20clients
   runtimes
   scale     join-100 join-1000 join-1000-one-ip flood-slow-tells flood-stalled-tells flood-stalled-mixed";
@@ -62,7 +63,7 @@ impl Plan {
             Path::Nic(Receiver::Gro) => ("nic", &Kind::ALL[..]),
             Path::Nic(Receiver::NoGro) => ("nogro", &Kind::ALL[..]),
             Path::Nic(Receiver::Lossy) => ("lossy", &Kind::ALL[..]),
-            Path::Wan => ("wan", &Kind::ALL[..]),
+            Path::Wan(_) => ("wan", &Kind::ALL[..]),
             Path::Uplink | Path::Downlink | Path::Shared { .. } | Path::Slow { .. } => {
                 ("cluster", &[Kind::Ours][..])
             }
@@ -93,7 +94,7 @@ impl Plan {
             (_, Work::Calls(Calls::First(_))) => 9,
             _ if case.is_headline() => 5,
             // The link sets the rate, whatever else the machine does.
-            (Path::Wan, _) => 1,
+            (Path::Wan(_), _) => 1,
             _ => 3,
         })
     }
@@ -104,7 +105,7 @@ impl Plan {
             (Path::Lan { .. }, Work::Calls(calls)) if calls.are_concurrent() => [300, 700],
             (Path::Lan { .. }, Work::Calls(_)) => [50, 300],
             (Path::Nic(_), _) => [1000, 1000],
-            (Path::Wan | Path::Slow { .. }, _) => [2000, 2000],
+            (Path::Wan(_) | Path::Slow { .. }, _) => [2000, 2000],
             (Path::Uplink | Path::Downlink | Path::Shared { .. }, _) => [1000, 2000],
         };
         let [warm_up, measure] = millis.map(Duration::from_millis);

@@ -15,11 +15,18 @@ use tun_rs::{DeviceBuilder, SyncDevice};
 /// Of all paths with a bottleneck.
 pub(crate) const MTU: u16 = 1500;
 pub(crate) const MBIT: u32 = 200;
-pub(crate) const RTT: Duration = Duration::from_millis(60);
-/// Twice the bandwidth-delay product. With half of this, BBR retransmits 15 % of its packets and does not fill the link.
-pub(crate) const QUEUE: Duration = RTT.saturating_mul(2);
+/// Its queue holds twice the bandwidth-delay product. With half of that, BBR retransmits 15 % of its packets and does not fill the link.
+pub(crate) const WAN: Link =
+    Link { mbit: MBIT, rtt: Duration::from_millis(60), queue: Duration::from_millis(120) };
 /// The relay polls, which adds up to this much jitter.
 const TICK: Duration = Duration::from_micros(100);
+
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) struct Link {
+    pub(crate) mbit: u32,
+    pub(crate) rtt: Duration,
+    pub(crate) queue: Duration,
+}
 
 /// Relays until it is dropped.
 pub(crate) struct Wan {
@@ -28,12 +35,12 @@ pub(crate) struct Wan {
 
 impl Wan {
     /// Routes the traffic between two hosts over the link.
-    pub(crate) fn new(hosts: &[Host], addresses: &[IpAddr]) -> Result<Self> {
+    pub(crate) fn new(hosts: &[Host], addresses: &[IpAddr], link: Link) -> Result<Self> {
         let (a, b) = (device(&hosts[0], addresses[1])?, device(&hosts[1], addresses[0])?);
         let stop = Arc::new(AtomicBool::new(false));
         let stopped = Arc::clone(&stop);
         std::thread::Builder::new().name("wan".into()).spawn(move || {
-            let (mut forward, mut back) = (Direction::new(), Direction::new());
+            let (mut forward, mut back) = (Direction::new(link), Direction::new(link));
             while !stopped.load(Ordering::Relaxed) {
                 forward.relay(&a, &b).and(back.relay(&b, &a)).expect("a TUN device failed");
                 std::thread::sleep(TICK);
@@ -60,6 +67,7 @@ fn device(host: &Host, peer: IpAddr) -> Result<SyncDevice> {
 }
 
 struct Direction {
+    link: Link,
     /// When the bottleneck has sent all that is queued.
     idle_at: Instant,
     /// Each packet with the time of its arrival.
@@ -67,8 +75,8 @@ struct Direction {
 }
 
 impl Direction {
-    fn new() -> Self {
-        Self { idle_at: Instant::now(), in_flight: VecDeque::new() }
+    fn new(link: Link) -> Self {
+        Self { link, idle_at: Instant::now(), in_flight: VecDeque::new() }
     }
 
     fn relay(&mut self, from: &SyncDevice, to: &SyncDevice) -> io::Result<()> {
@@ -89,10 +97,10 @@ impl Direction {
     }
 
     fn enqueue(&mut self, packet: &[u8], now: Instant) {
-        if self.idle_at <= now + QUEUE {
-            let serialization = Duration::from_micros(8 * packet.len() as u64) / MBIT;
+        if self.idle_at <= now + self.link.queue {
+            let serialization = Duration::from_micros(8 * packet.len() as u64) / self.link.mbit;
             self.idle_at = self.idle_at.max(now) + serialization;
-            self.in_flight.push_back((self.idle_at + RTT / 2, packet.to_vec()));
+            self.in_flight.push_back((self.idle_at + self.link.rtt / 2, packet.to_vec()));
         }
     }
 }

@@ -141,16 +141,9 @@ pub(crate) fn run(certs: &Certs) -> Result<(), Failure> {
             make::issue(&issue.certs, issue.name.as_deref(), &issue.hosts, issue.force)
         }
         Command::Show(show) => show::run(&show.files, show.json),
-        Command::Check(check) => check::run(
-            &check.identity.files()?,
-            &check.identity.settings()?,
-            &check.names,
-            check.json,
-        ),
+        Command::Check(Check { identity, names, json }) => match identity.secret()? {
+            Some(secret) => check::run_with_secret(&secret, &identity.settings()?, *json),
+            None => check::run(&identity.files()?, &identity.settings()?, names, *json),
+        },
     }
-}
-
-/// The first certificate in a file.
-pub(crate) fn first_certificate(path: &std::path::Path) -> Option<Vec<u8>> {
-    contents::Contents::read(path).certificates.first().map(|der| der.to_vec())
 }

@@ -1,20 +1,23 @@
 //! Options that several commands share: which certificates to use, and how times are written.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use cluster_quic::{DevCa, Identity, IdentityFiles, Settings, cli_support};
+use cluster_quic::{ClusterSecret, Config, DevCa, Identity, IdentityFiles, Settings, cli_support};
 
 use crate::failure::Failure;
 
 /// The folder that `certs` writes to.
 pub(crate) const CERTS: &str = "certs";
 
+const SECRET_VARIABLE: &str = "CLUSTER_QUIC_SECRET";
+
 /// The certificate options get a heading of their own. Otherwise the options after them would appear under it too.
 const HEADING: &str = "Certificates";
 
-/// Whose certificates: three files, or a folder that `certs` wrote.
+/// Whose certificates: three files, a folder that `certs` wrote, or those from a secret.
 #[derive(Debug, Clone, Args)]
 pub(crate) struct IdentityArgs {
     /// Directory with ca.pem, NAME.pem and NAME-key.pem, as `certs` writes it [default: certs]
@@ -36,6 +39,11 @@ pub(crate) struct IdentityArgs {
     /// The CA certificates to trust (PEM)
     #[arg(long, help_heading = HEADING, value_name = "FILE", requires_all = ["cert", "key"])]
     ca: Option<PathBuf>,
+
+    /// A file with the cluster secret, in place of certificates. Without any of these options, the environment variable
+    /// CLUSTER_QUIC_SECRET may hold the secret
+    #[arg(long, help_heading = HEADING, value_name = "FILE", conflicts_with_all = ["certs", "name", "cert", "key", "ca"])]
+    secret_file: Option<PathBuf>,
 
     /// The node's settings and the paths of its certificates (TOML); other options override them
     #[arg(long, help_heading = HEADING, value_name = "FILE")]
@@ -59,12 +67,15 @@ impl IdentityArgs {
             |why: &dyn std::fmt::Display| Failure::usage(format!("{}: {why}", path.display()));
         let bytes = cli_support::read_file(path).map_err(|error| failed(&error))?;
         let text = std::str::from_utf8(&bytes).map_err(|_| failed(&"it is not UTF-8"))?;
-        if may_hold_key(text.as_ref()) {
+        if cli_support::may_hold_pem(text.as_bytes()) {
             return Err(failed(&"it contains PEM or key text: use file paths instead"));
         }
         // TOML knows no line ends of CR alone.
         let text = text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n");
         toml::from_str(&text).map_err(|error| {
+            if cli_support::holds_secret(error.message().as_bytes()) {
+                return failed(&"a cluster secret must be written as secret = \"...\"");
+            }
             let Some(span) = error.span() else { return failed(&error.message()) };
             let before = text.get(..span.start).unwrap_or_default();
             let here =
@@ -78,18 +89,48 @@ impl IdentityArgs {
         })
     }
 
-    /// Loads the identity that the options name.
+    /// The secret that the options, the settings or the environment name, in this order. `None` if one of them names certificates first.
+    ///
+    /// # Errors
+    /// What is wrong with the secret.
+    pub(crate) fn secret(&self) -> Result<Option<ClusterSecret>, Failure> {
+        if let Some(path) = &self.secret_file {
+            return ClusterSecret::from_file(path).map(Some).map_err(Failure::wrong);
+        }
+        let settings = self.settings()?;
+        if self.certs.is_some()
+            || self.name.is_some()
+            || self.cert.is_some()
+            || settings.identity.is_some()
+        {
+            return Ok(None);
+        }
+        if let Some(secret) = settings.load_secret().map_err(Failure::wrong)? {
+            return Ok(Some(secret));
+        }
+        let parse = |text: OsString| text.to_string_lossy().parse();
+        let secret = std::env::var_os(SECRET_VARIABLE).map(parse).transpose();
+        secret.map_err(|error| Failure::wrong(format!("{SECRET_VARIABLE}: {error}")))
+    }
+
+    /// Loads the identity that the options name, for a temporary node.
     ///
     /// # Errors
     /// Usage, if the options do not name exactly one identity. Otherwise what is wrong with its files.
     pub(crate) fn load(&self) -> Result<Identity, Failure> {
-        self.files()?.load().map_err(Failure::wrong)
+        let Some(secret) = self.secret()? else {
+            return self.files()?.load().map_err(Failure::wrong);
+        };
+        let config = Config::builder("visitor").advertise_host("localhost");
+        let config = config.naming(self.settings()?.naming.unwrap_or_default());
+        secret.identity(&config.build().map_err(Failure::usage)?).map_err(Failure::wrong)
     }
 
     /// Like [`load`](Self::load). If the folder holds just a development CA, that issues a certificate in memory.
     pub(crate) fn load_or_issue(&self) -> Result<Identity, Failure> {
         let dir = self.certs.as_deref().unwrap_or(Path::new(CERTS));
-        if self.files().is_err()
+        if self.secret()?.is_none()
+            && self.files().is_err()
             && names_in(dir).is_ok_and(|names| names.is_empty())
             && let Ok(Some(ca)) = DevCa::load(dir)
         {

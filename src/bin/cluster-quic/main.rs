@@ -15,6 +15,7 @@ mod node;
 mod ping;
 mod probes;
 mod report;
+mod secret;
 mod stop;
 // The library keeps its locks private.
 #[allow(dead_code)]
@@ -52,6 +53,8 @@ struct Cli {
 enum Command {
     /// Create and check certificates
     Certs(certs::Certs),
+    /// Create a cluster secret, which nodes can use in place of certificates
+    Secret(secret::Secret),
     /// Diagnose the connection to a node, step by step
     Ping(ping::Ping),
     /// Show which methods, topics and streams a node serves
@@ -92,12 +95,21 @@ Exit codes: 0 printed, 2 usage.";
 
 fn main() -> ExitCode {
     // Before clap, whose errors quote the arguments.
-    if let Some(position) = std::env::args_os().position(|arg| identity::may_hold_key(&arg)) {
-        say(&format!("argument {position} is PEM or key text: pass the path of a file instead"));
+    if let Some((position, arg)) =
+        std::env::args_os().enumerate().find(|(_, arg)| identity::may_hold_key(arg))
+    {
+        let is_secret = cluster_quic::cli_support::holds_secret(arg.as_encoded_bytes());
+        let what = if is_secret {
+            "a cluster secret, which other users can see there"
+        } else {
+            "PEM or key text"
+        };
+        say(&format!("argument {position} is {what}: pass the path of a file instead"));
         return ExitCode::from(2);
     }
     let result = match Cli::parse_from(std::env::args_os().map(call::protect_number)).command {
         Command::Certs(certs) => certs::run(&certs),
+        Command::Secret(secret) => secret::run(&secret),
         Command::Ping(ping) => ping::run(ping),
         Command::List(args) => call::list(args),
         Command::Call(request) => call::call(request),

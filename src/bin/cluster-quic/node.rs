@@ -1,13 +1,14 @@
 //! The command `node`: runs a member of an atomr cluster, and shows what it does.
 //!
 //! The node itself is in `member`. `gossip` passes on its daemon's gossip and measures it, and `counter` counts
-//! the tells that it receives. `ending` shuts it down.
+//! the tells that it receives. `credentials` reloads its identity, and `ending` shuts it down.
 //!
 //! `sample` reads the statistics, and `model` turns them into what is shown. `display` shows that, either on the
 //! whole terminal (`screen`, `view`) or as lines (`plain`).
 
 mod args;
 mod counter;
+mod credentials;
 mod display;
 mod ending;
 mod gossip;
@@ -33,6 +34,7 @@ use crate::failure::Failure;
 use crate::stop::Stop;
 use crate::words::{self, Level};
 pub(crate) use args::NodeArgs;
+use credentials::Credentials;
 use display::Display;
 use member::ClusterNode;
 use model::Model;
@@ -55,10 +57,10 @@ pub(crate) fn run(mut args: NodeArgs) -> Result<(), Failure> {
 
 async fn watch(args: &NodeArgs, config: Config) -> Result<(), Failure> {
     args.check_seeds().await?;
-    let files = args.identity.files()?;
+    let credentials = Credentials::of(&args.identity)?;
     let mut stop = Stop::new();
     let (node, mut events, mut delays) =
-        ClusterNode::start(config, files, args.down_after.0).await?;
+        ClusterNode::start(config, credentials, args.down_after.0).await?;
     let address = node.transport.address();
     let seeds: Result<Vec<_>, _> =
         args.join.iter().map(|seed| seed.in_system(address.system())).collect();

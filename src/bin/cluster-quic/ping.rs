@@ -104,14 +104,11 @@ pub(crate) fn run(mut ping: Ping) -> Result<(), Failure> {
 
 impl Ping {
     async fn run(&self) -> Result<(), Failure> {
-        let files = self.identity.files()?;
         let identity = self.identity.load()?;
-        let [cert, ..] = files.paths();
-        let ours = crate::certs::first_certificate(cert);
-        let ours = ours
-            .ok_or_else(|| Failure::wrong(format!("{} contains no certificate", cert.display())))?;
         identity.warnings().iter().for_each(|warning| crate::say(warning));
-        let ours = Description::of(&ours, SystemTime::now()).map_err(Failure::wrong)?;
+        let ours =
+            Description::of(cluster_quic::cli_support::certificate(&identity), SystemTime::now());
+        let ours = ours.map_err(Failure::wrong)?;
         let mut outcome = Outcome::new(self.target.address(), self.json);
         outcome.begin(&ours)?;
         self.steps(&identity, &ours, &mut outcome).await?;

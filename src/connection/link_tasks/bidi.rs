@@ -9,6 +9,7 @@ use crate::messaging::handlers::Handlers;
 use crate::messaging::rpc::call::batch;
 use crate::messaging::rpc::call::handler::CallHandler;
 use crate::messaging::rpc::call::server::{Callee, Server};
+use crate::messaging::rpc::feed::server::Feeds;
 use crate::messaging::rpc::messages::read_exact;
 use crate::messaging::rpc::stream::server::Arrived;
 use crate::messaging::rpc::{feed, typed_stream};
@@ -75,7 +76,7 @@ impl<L: BackendLink> Callee for Arc<Shared<L>> {
     }
 
     fn has_handlers(&self) -> bool {
-        !self.handlers.calls.is_empty()
+        self.handlers.has_calls()
     }
 
     fn handler(&self, name: &str) -> Option<Arc<Entry<CallHandler>>> {
@@ -88,21 +89,28 @@ async fn serve_stream<L: BackendLink>(
     node: &NodeState,
     stream: Arrived<L>,
 ) {
+    // These responses belong to calls that the node has accepted, so it serves them during a shutdown too.
+    if stream.name() == feed::GRPC_STREAM && handlers.grpc.parked.is_used() {
+        let feeds = Feeds::Parked(Arc::clone(&handlers.grpc.parked));
+        return stream.spawn(move |stream| feed::server::serve(stream.accept(), feeds));
+    }
     let pipeline = Arc::clone(&handlers.pipeline);
     let may_have_feeds = !handlers.feeds.is_empty() || !pipeline.serving.initialized();
     let is_feeds = may_have_feeds && stream.name() == feed::STREAM;
     // Each subscription waits for a deferred start by itself, because its deadline counts from when it is read.
     let started = is_feeds || pipeline.started(node).await.is_ok();
-    let typed =
-        typed_stream::name_of(stream.name()).and_then(|name| handlers.typed_streams.get(name));
+    let typed = typed_stream::name_of(stream.name()).and_then(|name| handlers.typed_stream(name));
     if !started || !node.is_running() {
         stream.refuse(&pipeline.reject(CallError::ShuttingDown));
     } else if is_feeds {
-        let feeds = Arc::clone(&handlers.feeds);
-        stream.spawn(move |stream| feed::server::serve(stream.accept(), pipeline, feeds));
+        let feeds = Feeds::Declared(pipeline, Arc::clone(&handlers.feeds));
+        stream.spawn(move |stream| feed::server::serve(stream.accept(), feeds));
     } else if let Some(cancel) = typed.map(|entry| entry.handler.cancel) {
         stream.spawn(move |stream| async move {
-            typed_stream::serve(stream.accept(), cancel, &pipeline, &handlers.typed_streams).await
+            typed_stream::serve(stream.accept(), cancel, &pipeline, |name| {
+                handlers.typed_stream(name)
+            })
+            .await
         });
     } else if handlers.streams.get_for_path(stream.name(), |_| true).is_some() {
         stream.spawn(|stream| async move { stream.serve(&pipeline, &handlers.streams).await });

@@ -9,7 +9,9 @@ use super::DevCertError;
 use super::error::not_generated;
 use crate::identity::redact;
 
-pub(super) fn subject_alt_names(names: &[impl AsRef<str>]) -> Result<Vec<SanType>, DevCertError> {
+pub(in crate::identity) fn subject_alt_names(
+    names: &[impl AsRef<str>],
+) -> Result<Vec<SanType>, DevCertError> {
     let mut sans = Vec::with_capacity(names.len());
     for name in names {
         let san = subject_alt_name(name.as_ref())?;

@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use quinn::ConnectionError;
 
 use super::{CertificateFailure, CertificateProblem, Side};
+use crate::identity::secret::WrongSecret;
 use crate::identity::spiffe::ForeignTrustDomain;
 use crate::identity::{diagnosis, iso_utc};
 use crate::util::text::escape_truncated;
@@ -82,6 +83,8 @@ fn from_text(text: &str) -> Option<(CertificateProblem, Option<String>)> {
         (CertificateProblem::Revoked, None)
     } else if words.contains(&format!("{ForeignTrustDomain:?}")) {
         (CertificateProblem::NotAllowed, Some(ForeignTrustDomain.to_string()))
+    } else if words.contains(&format!("{WrongSecret:?}")) {
+        (CertificateProblem::WrongSecret, None)
     } else if words == "BadEncoding" || words == "UnhandledCriticalExtension" {
         (CertificateProblem::Malformed, context(words))
     } else {
@@ -122,7 +125,7 @@ fn alerts(problem: &CertificateProblem) -> &'static [u8] {
         | CertificateProblem::Malformed => &[BAD_CERTIFICATE],
         CertificateProblem::WrongUsage => &[UNSUPPORTED_CERTIFICATE],
         CertificateProblem::Revoked => &[CERTIFICATE_REVOKED],
-        CertificateProblem::NotAllowed => &[CERTIFICATE_UNKNOWN],
+        CertificateProblem::NotAllowed | CertificateProblem::WrongSecret => &[CERTIFICATE_UNKNOWN],
         CertificateProblem::Other(_) => &[
             CERTIFICATE_UNKNOWN,
             ACCESS_DENIED,

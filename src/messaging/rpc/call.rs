@@ -58,6 +58,8 @@ pub struct Call<A> {
     peer: Peer,
     request: Result<Message, CallError>,
     options: Options,
+    /// What the outgoing interceptor sees.
+    kind: RequestKind,
     context: CallContext,
     of_name: Arc<CallsOfName>,
     /// These two as seen from the task that made the call.
@@ -143,6 +145,11 @@ impl<A> Call<A> {
         self
     }
 
+    #[cfg(feature = "tonic")]
+    pub(crate) fn grpc(self) -> Self {
+        Self { kind: RequestKind::Grpc, ..self.typed() }
+    }
+
     /// The limit that the call has reached, if it has failed with `TooMany`.
     pub(crate) fn limit(&self) -> Option<Limit> {
         match self.running.as_ref()? {
@@ -170,8 +177,7 @@ impl<A> Call<A> {
             (context, None) if context.deadline().is_some() => context,
             (context, within) => context.within(within.unwrap_or(DEFAULT_TIMEOUT)),
         };
-        let (kind, declared, peer, of_name) =
-            (RequestKind::Call, options.typed, &self.peer, &self.of_name);
+        let (kind, declared, peer, of_name) = (self.kind, options.typed, &self.peer, &self.of_name);
         let outgoing = Outgoing { kind, name: &of_name.name, declared, peer, context, tier, hooks };
         if let Some(batch) = peer.0.batches.newest()
             && let Ok(request) = &mut request
@@ -354,6 +360,7 @@ impl Peer {
             peer: self.clone(),
             request,
             options: Options { within: None, fail_fast: FailFast::Never, typed: false },
+            kind: RequestKind::Call,
             context: CallContext::new(),
             of_name: self.0.limits().calls_of(if name.len() > MAX_FRAME { "" } else { name }),
             // A handler may spawn a call and return. Such a chain holds no permits, and may be of any length.

@@ -18,7 +18,7 @@ use crate::peer::Peer;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::pipeline::Pipeline;
 use crate::peer::pipeline::intercept::Failure;
-use crate::peer::pipeline::table::{Entry, RequestKind, Table};
+use crate::peer::pipeline::table::{Entry, RequestKind};
 use crate::util::tasks::BoxFuture;
 use crate::wire::bidi::Tier;
 use crate::wire::items::{Frame, Kind};
@@ -43,9 +43,11 @@ pub(crate) async fn open(
 
 pub(crate) struct TypedStreamHandler {
     pub(crate) cancel: Cancel,
-    /// Gets the caller, the encoded request and the stream.
-    pub(crate) handle: Box<dyn Fn(Peer, Bytes, FrameReader, FrameWriter) -> Handling + Send + Sync>,
+    pub(crate) handle: Handle,
 }
+
+/// Gets the caller, the name, the encoded request and the stream.
+type Handle = Box<dyn Fn(Peer, &str, Bytes, FrameReader, FrameWriter) -> Handling + Send + Sync>;
 
 pub(crate) type Handling = BoxFuture<'static, Result<Last, CallError>>;
 
@@ -63,7 +65,7 @@ pub(crate) async fn serve(
     stream: ByteStream,
     cancel: Cancel,
     pipeline: &Pipeline,
-    handlers: &Table<TypedStreamHandler>,
+    lookup: impl Fn(&str) -> Option<Arc<Entry<TypedStreamHandler>>>,
 ) {
     let (from, name) =
         (stream.peer().clone(), name_of(stream.name()).unwrap_or_default().to_owned());
@@ -76,12 +78,12 @@ pub(crate) async fn serve(
             .await
         {
             Ok(Some(Frame { kind: Kind::Subscribe, body, .. })) => {
-                (entry.handler.handle)(from, body, reader, writer.clone()).await
+                (entry.handler.handle)(from, &name, body, reader, writer.clone()).await
             }
             _ => Err(CallError::Cancelled),
         };
     let served = async {
-        let (request, lookup) = ((RequestKind::TypedStream, &*name), || handlers.get(&name));
+        let (request, lookup) = ((RequestKind::TypedStream, &*name), || lookup(&name));
         let last = match pipeline.serve(request, from, lookup, handle, |last| last.1).await {
             Ok(Last(frame, _)) => frame,
             Err(CallError::Cancelled | CallError::ConnectionLost(_)) => return,

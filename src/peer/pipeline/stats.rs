@@ -35,8 +35,8 @@ impl Side {
     }
 }
 
-#[derive(Default)]
-pub(crate) struct MethodStats([RwLock<foldhash::HashMap<String, Shared>>; 3]);
+#[derive(Clone, Default)]
+pub(crate) struct MethodStats(Arc<[RwLock<foldhash::HashMap<String, Shared>>; 3]>);
 
 type Shared = Arc<Mutex<Counts>>;
 
@@ -68,7 +68,34 @@ impl MethodStats {
 
     pub(super) fn begin(&self, side: Side, declared: Option<&str>) -> Measured {
         let begun = || (!matches!(side, Side::Receiver)).then(Instant::now);
-        Measured(self.add(side, declared, 1).map(|counts| (counts, begun())))
+        Measured(self.add(side, declared, 1).map(|counts| (Label::Known(counts), begun())))
+    }
+
+    fn if_known<'a>(&self, side: Side, name: &'a str) -> Option<&'a str> {
+        self.0[side as usize].read().contains_key(name).then_some(name)
+    }
+
+    /// A gRPC service does not list its methods. So a path is a label only once the service has [confirmed](Self::confirm) it, and until
+    /// then its requests are counted when they end.
+    pub(super) fn begin_grpc(&self, path: &str) -> Measured {
+        if !cfg!(feature = "metrics") || self.if_known(Side::Server, path).is_some() {
+            return self.begin(Side::Server, Some(path));
+        }
+        let label = Label::Unconfirmed(Box::new((self.clone(), path.into())));
+        Measured(Some((label, Some(Instant::now()))))
+    }
+
+    #[cfg(feature = "tonic")]
+    pub(crate) fn confirm(&self, path: &str) {
+        self.add(Side::Server, Some(path), 0);
+    }
+
+    /// Counts the failure of a request that has ended as a call, and whose response went on as a stream.
+    #[cfg(feature = "tonic")]
+    pub(crate) fn count_late(&self, side: Side, path: &str, failure: Failure) {
+        if let Some(counts) = self.add(side, self.if_known(side, path), 0) {
+            *counts.lock().errors.entry(failure.kind()).or_default() += 1;
+        }
     }
 
     /// Counts tells that have ended, of which some have failed.
@@ -94,7 +121,25 @@ impl MethodStats {
 
 /// A call in flight. Dropped before its [`end`](Self::end), it counts as cancelled.
 #[derive(Default)]
-pub(crate) struct Measured(Option<(Shared, Option<Instant>)>);
+pub(crate) struct Measured(Option<(Label, Option<Instant>)>);
+
+enum Label {
+    Known(Shared),
+    /// The path of an incoming gRPC request, which is not counted yet.
+    Unconfirmed(Box<(MethodStats, String)>),
+}
+
+impl Label {
+    fn counts(self) -> Option<Shared> {
+        match self {
+            Self::Known(counts) => Some(counts),
+            Self::Unconfirmed(request) => {
+                let (stats, path) = &*request;
+                stats.add(Side::Server, stats.if_known(Side::Server, path), 1)
+            }
+        }
+    }
+}
 
 impl Measured {
     /// A response that has arrived may still fail to be decoded, so this leaves a success open.
@@ -110,7 +155,8 @@ impl Measured {
 
     /// Only the first end counts.
     pub(crate) fn end(&mut self, outcome: Result<(), Failure>) {
-        let Some((counts, begun)) = self.0.take() else { return };
+        let Some((label, begun)) = self.0.take() else { return };
+        let Some(counts) = label.counts() else { return };
         let mut counts = counts.lock();
         if let Some(seconds) = begun.map(|begun| begun.elapsed().as_secs_f64()) {
             let bucket = (seconds.max(1e-6).log2() * BUCKETS_PER_DOUBLING).floor() as i16;

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::error::{HandlerExists, HandlerId};
 use crate::peer::permits::{Pool, Sizes};
 use crate::util::sync::RwLock;
+use crate::wire::grpc::service_of;
 
 /// The kind of an [`Intercepted`](crate::Intercepted) request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -25,6 +26,8 @@ pub enum RequestKind {
     /// A message of a [`GossipTopic`](crate::GossipTopic). Only incoming ones are intercepted. Gossip never waits, so the
     /// message is dropped if the interceptor waits for anything before it proceeds.
     Gossip,
+    /// An RPC of any kind through the feature `tonic`. Its name is its path, such as `/helloworld.Greeter/SayHello`.
+    Grpc,
 }
 
 /// How a handler was set.
@@ -48,6 +51,7 @@ impl Registration {
             RequestKind::TypedStream => HandlerId::TypedStream(name),
             RequestKind::ByteStream => HandlerId::ByteStream(name),
             RequestKind::Tell => HandlerId::TellsAt(name),
+            RequestKind::Grpc => HandlerId::Grpc(name),
             RequestKind::Gossip => HandlerId::GossipTopic(name),
         }
     }
@@ -155,6 +159,11 @@ impl<H> Table<H> {
 
     pub(crate) fn get(&self, key: &str) -> Option<Arc<Entry<H>>> {
         self.0.read().get(key).cloned()
+    }
+
+    /// The handler of the gRPC service that `path` names, or else the one for all other services.
+    pub(crate) fn get_service(&self, path: &str) -> Option<Arc<Entry<H>>> {
+        self.get(service_of(path)?).or_else(|| self.get(""))
     }
 
     /// Of the handlers that are `eligible`, the one for `path`, or for the longest part of it that ends before a `/`.

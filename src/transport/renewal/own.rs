@@ -1,4 +1,4 @@
-//! Warns before the node's own certificate expires.
+//! Renews the node's own certificate if it is from a cluster secret, and otherwise warns before it expires.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::{MissedTickBehavior, interval};
 use tracing::warn;
 
+use super::reload::{Reload, Unchanged};
 use crate::identity::Warnings;
 use crate::identity::iso_utc;
 use crate::node_state::NodeState;
@@ -24,8 +25,15 @@ pub(crate) async fn warn_of_own(node: Arc<NodeState>) {
         loop {
             tick.tick().await;
             let Some(identity) = node.identities.present() else { return };
-            warnings.watch(Some(identity.certificate()));
             let now = node.config.wall_clock.now();
+            // After an error it is tried again, and the warning below follows in the end.
+            if let Some(Ok(reissued)) = identity.reissued(now)
+                && node.identities.present().is_some_and(|present| present.is_same(&identity))
+                && Reload::Whole(reissued).apply(&node, Unchanged::Renew).is_ok()
+            {
+                continue;
+            }
+            warnings.watch(Some(identity.certificate()));
             if let Some(at) = warnings.due(now, node.config.expiry_warning) {
                 let (until, expired) = (iso_utc(at), at <= now);
                 let certificate = identity.fingerprint();

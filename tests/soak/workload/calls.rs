@@ -31,9 +31,10 @@ pub(crate) enum Form {
     FailFast,
     Bincode,
     Bytes,
+    Grpc,
 }
 
-const FORMS: [Form; 4] = [Form::Method, Form::FailFast, Form::Bincode, Form::Bytes];
+const FORMS: [Form; 5] = [Form::Method, Form::FailFast, Form::Bincode, Form::Bytes, Form::Grpc];
 
 /// Makes a call, and checks its response.
 async fn exchange(
@@ -53,6 +54,10 @@ async fn exchange(
             cx.peer(to).call_shared(CALL_BYTES, bytes.into_vec().into()).within(limit).await?.into()
         }
         Form::Bytes => cx.peer(to).call_bytes(CALL_BYTES, &bytes).within(limit).await?.into(),
+        Form::Grpc => {
+            crate::grpc::exchange(cx, to, bytes.into_vec(), request.id.is_multiple_of(2), limit)
+                .await?
+        }
     };
     ensure(response == request.answer(), "a wrong response")
 }

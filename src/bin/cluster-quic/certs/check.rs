@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::time::{Duration, SystemTime};
 
 use cluster_quic::cli_support::{self, Issuer, Part, Report};
-use cluster_quic::{Identity, IdentityFiles, Naming, Settings};
+use cluster_quic::{ClusterSecret, Config, ConfigError, Identity, IdentityFiles, Naming, Settings};
 use serde::Serialize;
 
 use super::contents::{Contents, Kind};
@@ -46,11 +46,30 @@ pub(super) fn run(
         lines.extend(identity.warnings().iter().map(|warning| Line::wrong("files", warning)));
         lines.extend(check_settings(identity, settings));
     }
+    conclude(&lines, leaf, as_json)
+}
+
+/// A secret covers every name, so only the settings can be wrong.
+pub(super) fn run_with_secret(
+    secret: &ClusterSecret,
+    settings: &Settings,
+    as_json: bool,
+) -> Result<(), Failure> {
+    let mut lines = vec![Line::good("secret", "it is a complete, generated secret")];
+    match config_of(settings).map(|config| secret.identity(&config)) {
+        Ok(Ok(identity)) => lines.extend(check_settings(&identity, settings)),
+        Ok(Err(error)) => lines.push(Line::wrong("names", error.to_string())),
+        Err(error) => lines.push(Line::wrong("settings", error.to_string())),
+    }
+    conclude(&lines, None, as_json)
+}
+
+fn conclude(lines: &[Line], leaf: Option<Description>, as_json: bool) -> Result<(), Failure> {
     let ok = lines.iter().all(|line| !line.is_wrong());
     let out = &mut io::stdout().lock();
     let printed = match as_json {
-        true => json(out, &Output { ok, checks: &lines, certificate: leaf }),
-        false => print(out, &lines),
+        true => json(out, &Output { ok, checks: lines, certificate: leaf }),
+        false => print(out, lines),
     };
     verdict(printed, ok)
 }
@@ -124,21 +143,27 @@ fn describe(
     lines
 }
 
+/// Without one, the host comes from the command line or the program.
+fn has_host(settings: &Settings) -> bool {
+    settings.advertise_host.is_some()
+        || settings.bind.is_some_and(|bind| !bind.ip().is_unspecified())
+}
+
+fn config_of(settings: &Settings) -> Result<Config, ConfigError> {
+    let builder = settings.builder("check");
+    if has_host(settings) { builder } else { builder.advertise_host("localhost") }.build()
+}
+
 /// Builds the configuration, and checks the certificate against it as a node does when it binds.
 fn check_settings(identity: &Identity, settings: &Settings) -> Vec<Line> {
     let by_host = settings.naming.as_ref().is_none_or(|naming| *naming == Naming::Host);
-    // Without one of these the host comes from the command line or the program.
-    let has_host = settings.advertise_host.is_some()
-        || settings.bind.is_some_and(|bind| !bind.ip().is_unspecified());
-    let builder = settings.builder("check");
-    let config = match if has_host { builder } else { builder.advertise_host("localhost") }.build()
-    {
+    let config = match config_of(settings) {
         Ok(config) => config,
         Err(error) => return vec![Line::wrong("settings", error.to_string())],
     };
     let warnings = cli_support::warnings(&config, identity).into_iter();
     let mut lines: Vec<_> = warnings.map(|warning| Line::wrong("settings", warning)).collect();
-    if has_host || !by_host {
+    if has_host(settings) || !by_host {
         let refusal = cli_support::check_binding(&config, identity).err();
         lines.extend(refusal.map(|error| Line::wrong("names", error.to_string())));
     } else if identity.names().is_empty() {

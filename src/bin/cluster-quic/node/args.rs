@@ -98,7 +98,7 @@ const NO_IPV6: &str = "atomr's daemons cannot parse numeric IPv6 addresses: adve
 
 const AFTER_HELP: &str = "\
 A member of an atomr cluster, with a sink that counts tells. On a terminal it shows members, \
-connections, lanes and gossip latency; elsewhere it prints lines. It reloads changed certificate files without a restart.
+connections, lanes and gossip latency; elsewhere it prints lines. It reloads changed certificate and secret files without a restart.
 
 On q, Ctrl-C, SIGTERM or a closed terminal it leaves the cluster and drains. A second request exits immediately.
 

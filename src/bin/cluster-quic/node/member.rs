@@ -10,11 +10,12 @@ use atomr_cluster::{
 };
 use atomr_core::actor::Address as AtomrAddress;
 use cluster_quic::atomr::{JoinError, down_lost_members, join_through};
-use cluster_quic::{Address, ClusterTransport, Config, Events, IdentityFiles, gossip_inbox};
+use cluster_quic::{Address, ClusterTransport, Config, Events, gossip_inbox};
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::{sleep, timeout};
 
 use super::counter::Counter;
+use super::credentials::Credentials;
 use super::gossip::Gossiping;
 use super::sample::Sample;
 use crate::failure::Failure;
@@ -46,19 +47,20 @@ pub(crate) struct ClusterNode {
 
 impl ClusterNode {
     /// Starts a node that is the only member of its cluster. Also returns its events, and the round-trip times of
-    /// its gossip. The node loads `files` again when they change.
-    pub(crate) async fn start(
+    /// its gossip. The node loads the `credentials` again when they change.
+    pub(super) async fn start(
         config: Config,
-        files: IdentityFiles,
+        credentials: Credentials,
         down_after: Option<Duration>,
     ) -> Result<(Self, Events, UnboundedReceiver<Duration>), Failure> {
-        let identity = files.load().map_err(Failure::wrong)?;
+        let identity = credentials.load(&config)?;
         let of_config = cluster_quic::cli_support::warnings(&config, &identity);
         identity.warnings().iter().chain(&of_config).for_each(|warning| crate::say(warning));
-        let transport = ClusterTransport::bind(config, &identity).map_err(Failure::wrong)?;
+        let transport =
+            ClusterTransport::bind(config.clone(), &identity).map_err(Failure::wrong)?;
         // Subscribe at once, because the first event may warn that the certificate expires soon.
         let events = transport.events();
-        transport.watch_identity(files, IdentityFiles::PERIOD).detach();
+        credentials.watch(&transport, config);
         let own = AtomrAddress::from(transport.address());
         let gossip = Gossiping::new(transport.clone());
         let daemon = Arc::new(spawn_daemon(

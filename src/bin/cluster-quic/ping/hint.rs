@@ -104,6 +104,9 @@ fn certificate(failure: &CertificateFailure, known: &Known<'_>) -> Line {
     let detail = failure.detail.as_deref().map(|detail| format!(" ({})", tame(detail)));
     let detail = detail.unwrap_or_default();
     match failure.by {
+        _ if failure.problem == P::WrongSecret => Line::wrong(TLS, failure.to_string()).hint(
+            "pass the cluster's secret with --secret-file, or its certificates if it has no secret",
+        ),
         Side::Us => refused_here(&failure.problem, &detail, known),
         Side::Peer => refused_there(&failure.problem, &detail, known),
     }

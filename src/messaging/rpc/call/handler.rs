@@ -17,14 +17,17 @@ use crate::wire::codec;
 use crate::wire::frame::CHUNK;
 
 /// A user's handler for the calls of one name.
-pub(crate) struct CallHandler(Box<dyn Fn(Peer, Bytes) -> Responding + Send + Sync>);
+pub(crate) struct CallHandler(pub(crate) Respond);
+
+/// Gets the caller, the name and the encoded request.
+type Respond = Box<dyn Fn(Peer, &str, Bytes) -> Responding + Send + Sync>;
 
 /// Makes the encoded response.
 type Responding = BoxFuture<'static, Result<Response, CallError>>;
 
 impl CallHandler {
-    pub(super) fn respond(&self, from: Peer, request: Bytes) -> Responding {
-        (self.0)(from, request)
+    pub(super) fn respond(&self, from: Peer, name: &str, request: Bytes) -> Responding {
+        (self.0)(from, name, request)
     }
 
     pub(crate) fn from_async<Q, F, R>(handler: F) -> Self
@@ -97,7 +100,7 @@ impl CallHandler {
         R: Future + Send + 'static,
     {
         let shared = Arc::new((handler, encode));
-        Self(Box::new(move |from, request| {
+        Self(Box::new(move |from, _, request| {
             let shared = Arc::clone(&shared);
             Box::pin(async move {
                 let (handler, encode) = &*shared;

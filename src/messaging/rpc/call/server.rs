@@ -219,7 +219,9 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
                 }
             }
         };
-        pipeline.measure(RequestKind::Call, entry.as_deref()).end(Err(unanswered.error().into()));
+        pipeline
+            .measure(RequestKind::Call, name.unwrap_or_default(), entry.as_deref())
+            .end(Err(unanswered.error().into()));
         let early_refusals = negotiated.extensions.early_refusals;
         if !early_refusals && matches!(unanswered, Unanswered::Shed(Limit::PeerLargeRequests)) {
             // The refusal would cost the link that the other requests need.
@@ -244,16 +246,16 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
         let Request { name, time_left, extensions, payload } = read_request(&request.message)?;
         let entry = callee.handler(name);
         let known = entry.as_ref().and_then(|entry| entry.registration.name.clone());
-        let name = known.unwrap_or_else(|| name.into());
+        let name = known.filter(|known| **known == *name).unwrap_or_else(|| name.into());
         request.message.advance(request.message.len() - payload.len());
         let deadline = arrived.checked_add(time_left).unwrap_or_else(|| after(time_left));
         let admission = Admission { peer, deadline, priority: extensions.priority };
         let mut from = negotiated.sender().with_request(extensions.values, Some(deadline));
         from.context_mut().priority = extensions.priority;
-        let mut measured = callee.pipeline().measure(RequestKind::Call, entry.as_deref());
+        let mut measured = callee.pipeline().measure(RequestKind::Call, &name, entry.as_deref());
         let served = async {
             let mut entry = entry.ok_or(CallError::NoHandler)?;
-            // Only a handler's name, because a peer must not choose the name of a span.
+            // Only a handler's name or a well-formed gRPC path, because a peer must not put any text into a span.
             let span = unfiltered_span!(parent: &negotiated.span, "call", name = &*name);
             trace::set_parent(&span, &extensions.trace);
             let mut running = None;
@@ -324,7 +326,7 @@ impl Admitted {
             running.start(Instant::now(), deadline);
         }
         let run = |entry: Arc<Entry<CallHandler>>, from| {
-            throttle.run(entry.handler.respond(from, message))
+            throttle.run(entry.handler.respond(from, &name, message))
         };
         let outcome = |response: &Response| {
             if response.is_error() { Err(Failure::APPLICATION) } else { Ok(()) }

@@ -11,8 +11,8 @@ use tokio::io::{AsyncWriteExt, BufReader, BufWriter};
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
-use super::STREAM;
 use super::window::{Budget, Window};
+use super::{GRPC_STREAM, STREAM};
 use crate::error::{AssociationError, CallError, StreamError};
 use crate::node_state::OpenSubscription;
 use crate::payload::context::CallContext;
@@ -33,6 +33,15 @@ use crate::wire::items::{
 pub(crate) struct Clients {
     by_peer: Mutex<HashMap<Address, Weak<Client>>>,
     windows: Budget,
+    /// Whether the subscriptions continue gRPC calls. Those were accepted already, so neither a shutdown nor `max_streams` refuses them.
+    is_grpc: bool,
+}
+
+impl Clients {
+    #[cfg(feature = "tonic")]
+    pub(crate) fn of_grpc() -> Self {
+        Self { is_grpc: true, ..Self::default() }
+    }
 }
 
 /// Its byte stream ends when the last subscription has dropped it.
@@ -88,7 +97,7 @@ pub(crate) fn subscribe(
     context: CallContext,
 ) -> Result<Items, CallError> {
     let (to, node, is_own) = (peer.address(), peer.0.node.public(), peer.0.node.parent.is_some());
-    if !node.is_running() {
+    if !node.is_running() && !feeds.is_grpc {
         return Err(CallError::ShuttingDown);
     }
     let mut clients = feeds.by_peer.lock();
@@ -100,7 +109,7 @@ pub(crate) fn subscribe(
         let (frames, queue) = mpsc::unbounded_channel();
         let client = Arc::new(Client { peer: peer.clone(), frames, table: Arc::default() });
         let ending = Ending(Arc::clone(&client.table));
-        node.runtime.spawn(run(peer.clone(), queue, ending));
+        node.runtime.spawn(run(peer.clone(), queue, ending, feeds.is_grpc));
         clients.retain(|_, client| client.strong_count() > 0);
         clients.insert(to.clone(), Arc::downgrade(&client));
         client
@@ -287,13 +296,15 @@ impl Drop for Ending {
     }
 }
 
-async fn run(peer: Peer, mut queue: mpsc::UnboundedReceiver<Frame>, ending: Ending) {
+async fn run(peer: Peer, mut queue: mpsc::UnboundedReceiver<Frame>, ending: Ending, is_grpc: bool) {
+    let (name, tier) =
+        if is_grpc { (GRPC_STREAM, Tier::Depth(1)) } else { (STREAM, Tier::OUTERMOST) };
     let mut shutting_down = std::pin::pin!(peer.0.node.shutting_down());
     let (services, (reader, writer)) = loop {
         let opened = tokio::select! {
             biased;
-            opened = peer.open_with(STREAM, CallContext::new(), Tier::OUTERMOST, after(DEFAULT_TIMEOUT)) => opened,
-            () = &mut shutting_down => Err(StreamError::ShuttingDown),
+            opened = peer.open_with(name, CallContext::new(), tier, after(DEFAULT_TIMEOUT)) => opened,
+            () = &mut shutting_down, if !is_grpc => Err(StreamError::ShuttingDown),
         };
         match opened {
             Ok(stream) => break (stream.extensions.services, stream.into_split()),

@@ -11,6 +11,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
 use super::outlet::Out;
+use super::parked::Parked;
 use crate::error::CallError;
 use crate::messaging::rpc::stream::{ByteStream, StreamReader};
 use crate::payload::cbor::Arrays;
@@ -34,11 +35,39 @@ pub(crate) type FeedHandler = Box<dyn Fn(Peer, Bytes, Out) -> Handling + Send + 
 /// Returns how the items have ended, or else the error that is still to be sent.
 pub(crate) type Handling = BoxFuture<'static, Result<Result<(), Failure>, CallError>>;
 
-pub(crate) async fn serve(
-    stream: ByteStream,
-    pipeline: Arc<Pipeline>,
-    feeds: Arc<Table<FeedHandler>>,
-) {
+/// What the subscriptions on a byte stream are to.
+#[derive(Clone)]
+pub(crate) enum Feeds {
+    Declared(Arc<Pipeline>, Arc<Table<FeedHandler>>),
+    /// Their calls have passed the pipeline.
+    Parked(Arc<Parked>),
+}
+
+impl Feeds {
+    async fn serve(
+        &self,
+        name: &str,
+        from: Peer,
+        request: Bytes,
+        out: &Out,
+    ) -> Result<(), CallError> {
+        match self {
+            Self::Declared(pipeline, _) if !out.node.is_running() => {
+                Err(pipeline.reject(CallError::ShuttingDown))
+            }
+            Self::Declared(pipeline, feeds) => {
+                let run = |entry: Arc<Entry<FeedHandler>>, from| {
+                    (entry.handler)(from, request, out.clone())
+                };
+                let (subject, lookup) = ((RequestKind::Feed, name), || feeds.get(name));
+                pipeline.serve(subject, from, lookup, run, |ended| *ended).await.map(drop)
+            }
+            Self::Parked(parked) => parked.resume(&from, &request, out.clone()).await,
+        }
+    }
+}
+
+pub(crate) async fn serve(stream: ByteStream, feeds: Feeds) {
     let (from, extensions) = (stream.peer().clone(), stream.extensions);
     let node = from.0.node.public();
     let (reader, writer) = stream.into_split();
@@ -50,12 +79,15 @@ pub(crate) async fn serve(
         // From the shutdown on, the queue ends with the last subscription.
         let open = async {
             node.shutting_down().await;
+            if let Feeds::Parked(parked) = &feeds {
+                parked.drained(&from).await;
+            }
             drop(frames);
             pending().await
         };
         tokio::select! {
             biased;
-            read = dispatch(&mut reader, &from, (pipeline, feeds), weak_frames, accepted, extensions) => read,
+            read = dispatch(&mut reader, &from, &feeds, weak_frames, accepted, extensions) => read,
             never = open => never,
         }
     };
@@ -99,7 +131,7 @@ pub(crate) async fn serve(
 async fn dispatch(
     reader: &mut BufReader<StreamReader>,
     from: &Peer,
-    handlers: (Arc<Pipeline>, Arc<Table<FeedHandler>>),
+    feeds: &Feeds,
     frames: mpsc::WeakSender<Bytes>,
     accepted: mpsc::Sender<u64>,
     extensions: Extensions,
@@ -146,23 +178,15 @@ async fn dispatch(
                     outcome: Ok(()),
                 };
                 let (from, name) = (from.clone().with_opening(context), name.to_owned());
-                let (request, (pipeline, feeds)) =
-                    (body.slice_ref(fields.rest()), handlers.clone());
+                let (request, feeds) = (body.slice_ref(fields.rest()), feeds.clone());
                 let task = tasks.spawn(async move {
-                    let run = |entry: Arc<Entry<FeedHandler>>, from| {
-                        (entry.handler)(from, request, out.clone())
-                    };
-                    let (subject, lookup) = ((RequestKind::Feed, &*name), || feeds.get(&name));
-                    let served = match out.node.is_running() {
-                        true => pipeline.serve(subject, from, lookup, run, |ended| *ended).await,
-                        false => Err(pipeline.reject(CallError::ShuttingDown)),
-                    };
+                    let served = feeds.serve(&name, from, request, &out).await;
                     match served.map_err(CallError::into_abort) {
                         Err(Abort::Refused(text)) if !extensions.services => {
                             out.send_abort(&Abort::Failed(text)).await
                         }
                         Err(abort) => out.send_abort(&abort).await,
-                        Ok(_) => {}
+                        Ok(()) => {}
                     }
                 });
                 open.insert(id, (task, credit));

@@ -1,0 +1,96 @@
+//! Runs tonic's generated clients and servers on the node's connections (feature `tonic`). `.proto` files, generated code and
+//! handlers stay as they are. Only two lines change:
+//!
+//! | | with tonic's transport | with a node |
+//! |---|---|---|
+//! | server | `Server::builder().add_service(service).serve(address).await?` | [`serve`]`(&node, service)?` |
+//! | client | `Channel::from_static(url).connect().await?` | [`Channel::new`]`(&node, &address)` |
+//!
+//! ```
+//! use cluster_quic::tonic::{Channel, serve};
+//! use tonic_health::pb::{HealthCheckRequest, health_client::HealthClient};
+//!
+//! # #[tokio::main(flavor = "current_thread")]
+//! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+//! # let (network, config) = (cluster_quic::InProcessNetwork::new(), cluster_quic::Config::builder("demo").build()?);
+//! # let a = cluster_quic::ClusterTransport::in_process(config.clone(), &network, "a")?;
+//! # let b = cluster_quic::ClusterTransport::in_process(config, &network, "b")?;
+//! let (_reporter, service) = tonic_health::server::health_reporter();
+//! serve(&b, service)?;
+//!
+//! let mut client = HealthClient::new(Channel::new(&a, b.address()));
+//! client.check(HealthCheckRequest::default()).await?;
+//! # Ok(())
+//! # }
+//! ```
+//!
+//! `docs/tonic.md` has the steps, the status codes, and what differs from tonic's transport.
+
+// An RPC whose request is complete at once travels as a call, and any other as a typed stream. If the response to a call is not
+// complete at once, its rest is parked, and the client subscribes to it.
+//
+// * `channel` and `server` are the two ends.
+// * `parts` turns a body into the parts that are sent, and `response` turns those that a client receives into a body.
+
+mod channel;
+mod parts;
+mod response;
+mod server;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, HeaderName, HeaderValue};
+use tonic::{Code, Status};
+
+pub use self::channel::Channel;
+pub use self::server::{serve, serve_routes};
+use crate::error::CallError;
+use crate::payload::cbor;
+use crate::typed::status::code_of;
+use crate::wire::grpc::{MAX_FIELDS, Part, decode_fields, encode_fields};
+
+/// The time limit of an RPC without one, because every call needs a deadline.
+const UNLIMITED: Duration = Duration::from_secs(20 * 365 * 86_400);
+
+/// The code that gRPC specifies for a failure of the transport.
+fn code_for(error: &CallError) -> Code {
+    match error {
+        // The handler has panicked.
+        CallError::Failed(_) => Code::Unknown,
+        CallError::QuestionRefused(_) => Code::Internal,
+        // The server has dropped the stream, as at the deadline of its shutdown.
+        CallError::Cancelled => Code::Unavailable,
+        error => Code::from_i32(code_of(error) as i32),
+    }
+}
+
+fn status_for(error: CallError) -> Status {
+    Status::new(code_for(&error), error.to_string())
+}
+
+/// The `grpc-status` in headers or trailers.
+fn code_in(fields: &HeaderMap) -> Option<Code> {
+    fields.get(Status::GRPC_STATUS).map(|code| Code::from_bytes(code.as_bytes()))
+}
+
+fn decode_part(payload: &Bytes) -> Result<Part, CallError> {
+    cbor::decode_sharing(payload).map_err(CallError::Decode)
+}
+
+fn encode_headers(headers: &HeaderMap) -> Result<Bytes, Status> {
+    let fields = headers.iter().map(|(name, value)| (name.as_str().as_bytes(), value.as_bytes()));
+    encode_fields(fields).ok_or_else(|| {
+        Status::resource_exhausted(format!("the metadata exceeds the limit of {MAX_FIELDS} bytes"))
+    })
+}
+
+fn decode_headers(encoded: &Bytes) -> Result<HeaderMap, CallError> {
+    let mut headers = HeaderMap::new();
+    let add = |name, value| {
+        let value = HeaderValue::from_maybe_shared(encoded.slice_ref(value)).ok()?;
+        headers.try_append(HeaderName::from_bytes(name).ok()?, value).ok().map(drop)
+    };
+    decode_fields(encoded, add).ok_or_else(|| CallError::Decode("malformed metadata".into()))?;
+    Ok(headers)
+}

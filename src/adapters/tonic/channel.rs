@@ -1,0 +1,308 @@
+//! [`Channel`]: the transport of a generated client.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::pin;
+use std::sync::{Arc, LazyLock};
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use bytes::Bytes;
+use http::{HeaderMap, Request, Response};
+use tokio::time::Instant;
+use tonic::Status;
+use tonic::body::Body;
+use tower_service::Service;
+
+use super::parts::Parts;
+use super::response::{Opened, Receiver, Responded};
+use super::{UNLIMITED, code_for, encode_headers, status_for};
+use crate::error::{CallError, Limit};
+use crate::messaging::rpc::call::{Attempts, FailFast};
+use crate::messaging::rpc::typed_stream;
+use crate::payload::cbor;
+use crate::payload::context::CallContext;
+use crate::peer::Peer;
+use crate::peer::limits::DEFAULT_TIMEOUT;
+use crate::peer::pipeline::table::RequestKind;
+use crate::peer::pipeline::{Outgoing, nesting};
+use crate::transport::WeakTransport;
+use crate::typed::MethodError;
+use crate::typed::frames::encode_value;
+use crate::typed::group::{Group, OpenStream};
+use crate::util::sync::Mutex;
+use crate::util::tasks::{BoxFuture, after, until};
+use crate::wire::address::Address;
+use crate::wire::grpc::{Part, service_of};
+use crate::wire::items::{Abort, Kind};
+
+/// Takes the place of `tonic::transport::Channel` in a generated client, as in `GreeterClient::new(channel)`.
+///
+/// It is cheap to make and to clone, because all channels to a node share the node's connection. It does not keep its own node alive.
+///
+/// An RPC has no deadline unless you set one with `Request::set_timeout`, or the channel's node or group has a
+/// [context](crate::ClusterTransport::with_context) with one. No RPC is sent again after a handler may have run.
+#[derive(Clone)]
+pub struct Channel(Arc<Target>);
+
+enum Target {
+    Node(WeakTransport, Address),
+    Group(Group),
+}
+
+impl Channel {
+    /// A channel to the node at `to`, which may be `node` itself. It connects with the first RPC, and again whenever it has to.
+    ///
+    /// While there is no connection and dials fail, RPCs fail with `Unavailable`. A connection that is only silent makes them wait.
+    pub fn new(node: impl Into<WeakTransport>, to: &Address) -> Self {
+        Self(Arc::new(Target::Node(node.into(), to.clone())))
+    }
+
+    /// A channel that sends each RPC to one member of `group`, which it chooses as [`Group::any`] does.
+    ///
+    /// The RPC moves on to another member only if no handler has run: the member is unreachable, shutting down or overloaded, or lacks
+    /// the service. It fails with `Unavailable` if no member is reachable.
+    #[doc(alias("balance_list", "load_balancer"))]
+    pub fn to_group(group: &Group) -> Self {
+        Self(Arc::new(Target::Group(group.clone())))
+    }
+}
+
+impl fmt::Debug for Channel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &*self.0 {
+            Target::Node(_, to) => write!(f, "Channel({to})"),
+            Target::Group(group) => write!(f, "Channel({group:?})"),
+        }
+    }
+}
+
+impl Service<Request<Body>> for Channel {
+    type Response = Response<Body>;
+    type Error = Status;
+    type Future = BoxFuture<'static, Result<Response<Body>, Status>>;
+
+    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        Box::pin(Arc::clone(&self.0).rpc(request))
+    }
+}
+
+/// Stands for the declaration in a [`MethodError`], which no user sees.
+const NAME: &str = "gRPC";
+
+/// An RPC's error at one node. That of the application is a whole response.
+type Failed = MethodError<Box<Responded>>;
+
+/// What the attempts of an RPC have in common.
+#[derive(Clone)]
+struct Rpc {
+    path: Arc<str>,
+    limit: Duration,
+}
+
+impl Target {
+    async fn rpc(self: Arc<Self>, request: Request<Body>) -> Result<Response<Body>, Status> {
+        let (head, body) = request.into_parts();
+        let path = head.uri.path();
+        if service_of(path).is_none() {
+            return Err(Status::unimplemented(format!(
+                "{path:?} is not of the form /service/method"
+            )));
+        }
+        let rpc = Rpc { path: path.into(), limit: timeout_in(&head.headers).unwrap_or(UNLIMITED) };
+        let (headers, mut parts) = (encode_headers(&head.headers)?, Parts::new(body).await);
+        if let Some(error) = parts.take_error() {
+            return Err(error);
+        }
+        let receiver = if parts.is_whole() {
+            let request = Part { headers, data: parts.first().data, ..Part::default() };
+            let call = |node: &_, to: &_, of_group| rpc.call(node, to, of_group, &request);
+            match self.send(&rpc, None, call).await {
+                Ok(responded) => Receiver::of_call(responded),
+                Err(MethodError::Application(responded)) => Receiver::of_call(*responded),
+                Err(error) => Err(rpc.status(error)),
+            }?
+        } else {
+            let request = encode_value(Kind::Subscribe, &Part { headers, ..Part::default() });
+            let request = request.map_err(status_for)?;
+            let open = |node: &_, to: &_, of_group| rpc.open(node, to, of_group, request.clone());
+            let track: fn(&mut Opened, OpenStream) = |opened, load| opened.load = Some(load);
+            let opened = Box::pin(self.send(&rpc, Some(track), open)).await;
+            Receiver::of_stream(opened.map_err(|error| rpc.status(error))?, parts)
+        };
+        receiver.into_response().await
+    }
+
+    /// Makes one `attempt`, or as many as a group needs.
+    async fn send<R: Send + 'static>(
+        &self,
+        rpc: &Rpc,
+        track: Option<fn(&mut R, OpenStream)>,
+        attempt: impl Fn(
+            &WeakTransport,
+            &Address,
+            Option<Attempts>,
+        ) -> BoxFuture<'static, Result<R, Failed>>
+        + Send
+        + Sync,
+    ) -> Result<R, Failed> {
+        match self {
+            Self::Node(node, to) => attempt(node, to, None).await,
+            Self::Group(group) => {
+                // gRPC does not wait for absent members, but a member that has the request may only be paused.
+                let attempt = |node: &_, to: &_, attempts| {
+                    attempt(node, to, Some(Attempts { fail_fast: FailFast::UntilSent, ..attempts }))
+                };
+                group
+                    .any_with(intern(service_of(&rpc.path).unwrap_or(NAME)), track, attempt)
+                    .within(rpc.limit)
+                    .fail_fast()
+                    .await
+            }
+        }
+    }
+}
+
+impl Rpc {
+    fn call(
+        &self,
+        node: &WeakTransport,
+        to: &Address,
+        of_group: Option<Attempts>,
+        request: &Part,
+    ) -> BoxFuture<'static, Result<Responded, Failed>> {
+        let (peer, context) = match self.begin(node, to) {
+            Ok(begun) => begun,
+            Err(error) => return Box::pin(std::future::ready(Err(error))),
+        };
+        let decode = |response: Bytes| cbor::decode_sharing(&response).map_err(CallError::Decode);
+        let call = peer.calling::<Result<Part, Part>>(
+            &self.path,
+            |buf| cbor::encode_sharing(request, buf),
+            decode,
+        );
+        let mut call = of_group
+            .into_iter()
+            .fold(call.grpc().with_context(&context), |call, attempts| call.of_group(attempts));
+        let (Self { path, .. }, node, deadline) = (self.clone(), node.clone(), context.deadline());
+        Box::pin(async move {
+            let result = tokio::select! {
+                biased;
+                result = &mut call => result,
+                // The request may have been sent on the connection that has ended.
+                reason = peer.0.disconnected(), if of_group.is_none() => Err(CallError::ConnectionLost(reason)),
+            };
+            let result = result.map_err(|error| failed(error, call.limit(), &peer))?;
+            let responded = |first| Responded { first, node, peer, path, deadline };
+            match result {
+                Ok(first) => Ok(responded(first)),
+                Err(first) => Err(MethodError::Application(Box::new(responded(first)))),
+            }
+        })
+    }
+
+    /// Opens a stream with its first frame, and waits until the server has accepted it. Until then no message is taken from the request.
+    fn open(
+        &self,
+        node: &WeakTransport,
+        to: &Address,
+        of_group: Option<Attempts>,
+        request: Bytes,
+    ) -> BoxFuture<'static, Result<Opened, Failed>> {
+        let (begun, Self { path, .. }) = (self.begin(node, to), self.clone());
+        Box::pin(async move {
+            let (peer, context) = begun?;
+            let (deadline, mut limit) = (context.deadline(), Limit::MaxStreams);
+            let open = async |context, tier| {
+                let by = deadline.into_iter().fold(after(DEFAULT_TIMEOUT), Instant::min);
+                let absent = async {
+                    if of_group.is_some() {
+                        peer.0.unreachable(false).await
+                    } else {
+                        peer.0.disconnected().await
+                    }
+                };
+                let (mut reader, writer) = tokio::select! {
+                    biased;
+                    reason = absent => return Err(CallError::Unreachable { reason, sent: false }),
+                    opened = typed_stream::open(&peer, &path, context, tier, by) => opened?,
+                };
+                limit = Limit::PeerStreams;
+                // If this fails, the reader learns why.
+                let _ = writer.send(request).await;
+                let first = until(deadline, pin!(poll_fn(|cx| reader.poll(cx)))).await;
+                match first.ok_or(CallError::DeadlinePassed)??.ok_or(CallError::Cancelled)? {
+                    first if first.kind == Kind::Accepted => Ok((reader, writer)),
+                    first => Err(CallError::aborted(Abort::parse(&first))),
+                }
+            };
+            let (kind, tier, hooks) = (RequestKind::Grpc, nesting::enter(), nesting::hooks());
+            let outgoing =
+                Outgoing { kind, name: &path, declared: true, peer: &peer, context, tier, hooks };
+            match outgoing.send(open, |_| Ok(())).await {
+                Ok(((reader, writer), measured)) => {
+                    Ok(Opened { reader, writer, measured, deadline, load: None })
+                }
+                Err(CallError::TooMany) => Err(failed(CallError::TooMany, Some(limit), &peer)),
+                Err(error) => Err(failed(error, None, &peer)),
+            }
+        })
+    }
+
+    fn begin(&self, node: &WeakTransport, to: &Address) -> Result<(Peer, CallContext), Failed> {
+        let peer = node.peer_or_self(to);
+        let peer =
+            peer.map_err(|error| MethodError::new(NAME, error.into(), None, None, Some(to)))?;
+        Ok((peer, node.context.clone().within(self.limit)))
+    }
+
+    fn status(&self, error: Failed) -> Status {
+        let MethodError::Call { error, limit, peer, .. } = error else {
+            return Status::internal("a stream has no error of the application while it opens");
+        };
+        let cause = match (&error, limit) {
+            (CallError::NoHandler, _) => "the peer does not serve this gRPC service".into(),
+            (_, Some(limit)) => limit.to_string(),
+            (error, None) => error.to_string(),
+        };
+        let peer = peer.map(|peer| format!(" (peer {peer})")).unwrap_or_default();
+        Status::new(code_for(&error), format!("{}: {cause}{peer}", self.path))
+    }
+}
+
+fn failed(error: CallError, limit: Option<Limit>, peer: &Peer) -> Failed {
+    MethodError::new(NAME, error, limit, Some(peer.0.node.public()), Some(peer.address()))
+}
+
+/// The key under which a group learns how its members serve `service`. A proxy may see any number of names, so few are kept.
+fn intern(service: &str) -> &'static str {
+    const MAX_NAMES: usize = 256;
+    static NAMES: LazyLock<Mutex<BTreeSet<&'static str>>> = LazyLock::new(Mutex::default);
+    let mut names = NAMES.lock();
+    if names.len() < MAX_NAMES && !names.contains(service) {
+        names.insert(service.to_owned().leak());
+    }
+    names.get(service).copied().unwrap_or(NAME)
+}
+
+/// Reads `grpc-timeout`: up to eight digits and a unit. Like tonic, ignores any other value.
+fn timeout_in(headers: &HeaderMap) -> Option<Duration> {
+    let (unit, digits) = headers.get("grpc-timeout")?.as_bytes().split_last()?;
+    let count: u32 =
+        str::from_utf8(digits).ok().filter(|digits| digits.len() <= 8)?.parse().ok()?;
+    let unit = match unit {
+        b'H' => Duration::from_secs(3600),
+        b'M' => Duration::from_secs(60),
+        b'S' => Duration::from_secs(1),
+        b'm' => Duration::from_millis(1),
+        b'u' => Duration::from_micros(1),
+        b'n' => Duration::from_nanos(1),
+        _ => return None,
+    };
+    Some(UNLIMITED.min(unit * count))
+}

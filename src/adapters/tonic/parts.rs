@@ -1,0 +1,125 @@
+//! [`Parts`]: a body that is being sent.
+
+use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use http::HeaderMap;
+use http_body::Body as _;
+use tonic::Status;
+use tonic::body::Body;
+
+use super::{code_in, encode_headers};
+use crate::wire::MAX_FRAME;
+use crate::wire::frame::CHUNK;
+use crate::wire::grpc::Part;
+
+/// The most data in a call's request or response, in bytes. It leaves space for headers, trailers and a context.
+const MAX_WHOLE: usize = MAX_FRAME - 4 * CHUNK;
+
+/// The most data in a part of a stream, in bytes. Streams take turns between parts, and a message of 64 KiB needs only one.
+const MAX_PIECE: usize = 2 * CHUNK;
+
+/// A body that yields more frames than this without a pause is a stream, however small they are.
+const MAX_READY_FRAMES: usize = 64;
+
+pub(super) struct Parts {
+    /// `None` once it has ended.
+    body: Option<Body>,
+    /// What was taken from the body, and is not sent yet.
+    data: VecDeque<Bytes>,
+    end: Option<Result<HeaderMap, Status>>,
+    /// Whether the trailers that were sent have a status other than `Ok`.
+    pub(super) has_failed: bool,
+}
+
+impl Parts {
+    /// Takes what is ready of `body`, as long as it may be a single message.
+    pub(super) async fn new(body: Body) -> Self {
+        let mut parts =
+            Self { body: Some(body), data: VecDeque::new(), end: None, has_failed: false };
+        poll_fn(|cx| {
+            while parts.body.is_some() && parts.may_be_whole() && parts.poll_body(cx).is_ready() {}
+            Poll::Ready(())
+        })
+        .await;
+        parts
+    }
+
+    fn may_be_whole(&self) -> bool {
+        let len: usize = self.data.iter().map(Bytes::len).sum();
+        len <= if self.data.len() > 1 { CHUNK } else { MAX_WHOLE }
+            && self.data.len() <= MAX_READY_FRAMES
+    }
+
+    fn poll_body(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let Some(body) = &mut self.body else { return Poll::Ready(()) };
+        self.end =
+            match ready!(Pin::new(body).poll_frame(cx)).map(|frame| frame.map(|f| f.into_data())) {
+                Some(Ok(Ok(data))) => {
+                    self.data.push_back(data);
+                    return Poll::Ready(());
+                }
+                Some(Ok(Err(other))) => other.into_trailers().ok().map(Ok),
+                Some(Err(status)) => Some(Err(status)),
+                None => None,
+            };
+        self.body = None;
+        Poll::Ready(())
+    }
+
+    /// Whether the body has ended, so that its next part is its only one.
+    pub(super) fn is_whole(&self) -> bool {
+        self.body.is_none()
+    }
+
+    /// Why the body has failed, if it has.
+    pub(super) fn take_error(&mut self) -> Option<Status> {
+        self.end.take_if(|end| end.is_err())?.err()
+    }
+
+    /// The first part: the whole body if it [`is_whole`](Self::is_whole), or else some data if that is ready.
+    pub(super) fn first(&mut self) -> Part {
+        if !self.is_whole() {
+            return Part { data: self.piece().unwrap_or_default(), ..Part::default() };
+        }
+        let data = match self.data.len() {
+            ..=1 => self.data.pop_front().unwrap_or_default(),
+            _ => Vec::from(std::mem::take(&mut self.data)).concat().into(),
+        };
+        Part { data, ..self.last().unwrap_or_default() }
+    }
+
+    fn piece(&mut self) -> Option<Bytes> {
+        match self.data.front_mut()? {
+            data if data.len() > MAX_PIECE => Some(data.split_to(MAX_PIECE)),
+            _ => self.data.pop_front(),
+        }
+    }
+
+    /// The next data. After `None`, there may be an [error](Self::take_error) or a [last part](Self::last).
+    pub(super) fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Option<Part>> {
+        if self.data.is_empty() {
+            ready!(self.poll_body(cx));
+        }
+        Poll::Ready(self.piece().map(|data| Part { data, ..Part::default() }))
+    }
+
+    /// The next part of a response.
+    pub(super) fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<Option<Part>> {
+        self.poll_data(cx).map(|part| part.or_else(|| self.last()))
+    }
+
+    /// The part with the trailers, which hold the body's error if it has failed.
+    fn last(&mut self) -> Option<Part> {
+        let of_status = |status: Status| status.into_http::<()>().into_parts().0.headers;
+        let trailers = self.end.take()?.unwrap_or_else(of_status);
+        let encoded = encode_headers(&trailers);
+        self.has_failed =
+            encoded.is_err() || code_in(&trailers).is_some_and(|c| c != tonic::Code::Ok);
+        let trailers = encoded.or_else(|too_large| encode_headers(&of_status(too_large))).ok()?;
+        Some(Part { trailers, ..Part::default() })
+    }
+}

@@ -1,0 +1,297 @@
+//! [`Receiver`]: the response that a client receives, as a body.
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::{BufMut, Bytes, BytesMut};
+use http::{HeaderMap, Response, StatusCode};
+use http_body::Frame as BodyFrame;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, Sleep, sleep, sleep_until, timeout};
+use tonic::body::Body;
+use tonic::{Code, Status};
+
+use super::parts::Parts;
+use super::{code_in, decode_headers, decode_part, status_for};
+use crate::error::{AssociationError, CallError};
+use crate::messaging::rpc::feed::client::{Items, subscribe};
+use crate::messaging::rpc::typed_stream::frames::{FrameReader, FrameWriter};
+use crate::node_state::NodeState;
+use crate::payload::context::CallContext;
+use crate::peer::Peer;
+use crate::peer::limits::DEFAULT_TIMEOUT;
+use crate::peer::pipeline::intercept::Failure;
+use crate::peer::pipeline::stats::{Measured, Side};
+use crate::transport::WeakTransport;
+use crate::typed::frames::encode_value;
+use crate::typed::group::OpenStream;
+use crate::wire::codec::put_bytes;
+use crate::wire::grpc::Part;
+use crate::wire::items::{Abort, Kind};
+
+/// The response to an RPC that went as a call.
+pub(super) struct Responded {
+    pub(super) first: Part,
+    pub(super) node: WeakTransport,
+    pub(super) peer: Peer,
+    pub(super) path: Arc<str>,
+    pub(super) deadline: Option<Instant>,
+}
+
+/// An RPC that goes as a stream, and that the server has accepted.
+pub(super) struct Opened {
+    pub(super) reader: FrameReader,
+    pub(super) writer: FrameWriter,
+    pub(super) measured: Measured,
+    pub(super) deadline: Option<Instant>,
+    pub(super) load: Option<OpenStream>,
+}
+
+pub(super) struct Receiver {
+    /// What is left of the latest part. `None` before the first one.
+    part: Option<Part>,
+    /// `None` once the last part has come.
+    source: Option<Source>,
+    deadline: Option<Pin<Box<Sleep>>>,
+}
+
+enum Source {
+    Rest(Box<Rest>),
+    Stream(Box<Stream>),
+}
+
+/// The subscription to the rest of a call's response.
+struct Rest {
+    items: Items,
+    is_accepted: bool,
+    peer: Peer,
+    path: Arc<str>,
+}
+
+struct Stream {
+    reader: FrameReader,
+    /// Has the task that sends the request, until that has ended.
+    sending: JoinSet<Result<(), Status>>,
+    node: Arc<NodeState>,
+    measured: Measured,
+    load: Option<OpenStream>,
+}
+
+impl Receiver {
+    pub(super) fn of_call(
+        Responded { first, node, peer, path, deadline }: Responded,
+    ) -> Result<Self, Status> {
+        let Some(token) = first.rest else {
+            return Ok(Self { part: Some(first), source: None, deadline: None });
+        };
+        let mut request = BytesMut::new();
+        put_bytes(&mut request, b"");
+        request.put_u64(token);
+        let node = node.upgrade().ok_or(CallError::ShuttingDown).map_err(status_for)?;
+        let items =
+            subscribe(node.grpc_clients(), &peer, request.freeze(), true, CallContext::new());
+        let rest = Rest { items: items.map_err(status_for)?, is_accepted: false, peer, path };
+        Ok(Self::new(Some(first), Source::Rest(Box::new(rest)), deadline))
+    }
+
+    pub(super) fn of_stream(
+        Opened { reader, writer, measured, deadline, load }: Opened,
+        request: Parts,
+    ) -> Self {
+        let (mut sending, node) = (JoinSet::new(), Arc::clone(&writer.node));
+        // The request goes on while nobody polls the response, as with tonic's transport.
+        sending.spawn_on(send(request, writer), &node.application);
+        let stream = Stream { reader, sending, node, measured, load };
+        Self::new(None, Source::Stream(Box::new(stream)), deadline)
+    }
+
+    fn new(part: Option<Part>, source: Source, deadline: Option<Instant>) -> Self {
+        Self { part, source: Some(source), deadline: deadline.map(|at| Box::pin(sleep_until(at))) }
+    }
+
+    /// Waits for the headers.
+    pub(super) async fn into_response(mut self) -> Result<Response<Body>, Status> {
+        if self.part.is_none() {
+            poll_fn(|cx| self.poll_part(cx)).await?;
+        }
+        let first = self.part.get_or_insert_default();
+        let status = StatusCode::from_u16(first.status.unwrap_or(200));
+        let status =
+            status.map_err(|_| Status::internal("the response has an invalid HTTP status"))?;
+        let headers = decode_headers(&first.headers).map_err(status_for)?;
+        self.end_by(&headers);
+        let mut response = Response::new(Body::new(self));
+        (*response.status_mut(), *response.headers_mut()) = (status, headers);
+        *response.version_mut() = http::Version::HTTP_2;
+        Ok(response)
+    }
+
+    /// Waits for the next part, or for the end of the source.
+    fn poll_part(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Status>> {
+        let is_late =
+            self.deadline.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready());
+        let next = match &mut self.source {
+            None => Ok(None),
+            Some(_) if is_late => Err(CallError::DeadlinePassed),
+            Some(Source::Rest(rest)) => ready!(rest.poll(cx)),
+            Some(Source::Stream(stream)) => match stream.poll_sending(cx) {
+                Ok(()) => ready!(stream.poll(cx)),
+                Err(status) => {
+                    self.end(Err(Failure::CANCELLED));
+                    return Poll::Ready(Err(status));
+                }
+            },
+        };
+        match &next {
+            Ok(Some(_)) => {}
+            Ok(None) => self.end(Ok(())),
+            Err(error) => self.end(Err(error.into())),
+        }
+        Poll::Ready(next.map(|part| self.part = part).map_err(status_for))
+    }
+
+    /// Ends the RPC if these headers or trailers have its status.
+    fn end_by(&mut self, fields: &HeaderMap) {
+        if let Some(code) = code_in(fields) {
+            self.end(if code == Code::Ok { Ok(()) } else { Err(Failure::APPLICATION) });
+        }
+    }
+
+    fn end(&mut self, outcome: Result<(), Failure>) {
+        match self.source.take() {
+            Some(Source::Rest(rest)) => {
+                if let (Err(failure), Some(pipeline)) = (outcome, rest.peer.0.pipeline.upgrade()) {
+                    pipeline.stats.count_late(Side::Client, &rest.path, failure);
+                }
+                rest.cancel();
+            }
+            Some(Source::Stream(mut stream)) => {
+                stream.measured.end(outcome);
+                stream.load.take().into_iter().for_each(|load| load.end_grpc(outcome.is_ok()));
+                // Dropping it before the server's FIN would count there as a cancellation.
+                if outcome.is_ok() || outcome == Err(Failure::APPLICATION) {
+                    stream.sending.abort_all();
+                    stream.discard_response(false);
+                }
+            }
+            None => {}
+        }
+    }
+}
+
+impl http_body::Body for Receiver {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<BodyFrame<Bytes>, Status>>> {
+        loop {
+            let Part { data, trailers, .. } = self.part.get_or_insert_default();
+            if !data.is_empty() {
+                return Poll::Ready(Some(Ok(BodyFrame::data(std::mem::take(data)))));
+            }
+            if !trailers.is_empty() {
+                let trailers = decode_headers(&std::mem::take(trailers)).map_err(status_for)?;
+                self.end_by(&trailers);
+                return Poll::Ready(Some(Ok(BodyFrame::trailers(trailers))));
+            }
+            if self.source.is_none() {
+                return Poll::Ready(None);
+            }
+            ready!(self.poll_part(cx))?;
+        }
+    }
+}
+
+impl Drop for Receiver {
+    fn drop(&mut self) {
+        match self.source.take() {
+            Some(Source::Rest(rest)) => rest.cancel(),
+            // As with tonic's transport, a client may drop the responses and go on sending.
+            Some(Source::Stream(stream)) if self.part.is_some() => stream.discard_response(true),
+            _ => {}
+        }
+    }
+}
+
+impl Rest {
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Part>, CallError>> {
+        loop {
+            let frame = ready!(self.items.poll(cx));
+            self.is_accepted = true;
+            let frame = frame?;
+            return Poll::Ready(match frame.kind {
+                Kind::Accepted => continue,
+                Kind::Item => decode_part(&frame.body).map(Some),
+                Kind::End => Ok(None),
+                // The server has restarted, or has waited for this subscription in vain.
+                Kind::NoHandler => Err(CallError::ConnectionLost(AssociationError::Reset)),
+                _ => Err(CallError::aborted(Abort::parse(&frame))),
+            });
+        }
+    }
+
+    /// The server drops its stream only when the subscription has reached it, and is cancelled then.
+    fn cancel(self) {
+        let Self { mut items, is_accepted, peer, .. } = self;
+        if !is_accepted {
+            peer.0
+                .node
+                .runtime
+                .spawn(async move { timeout(DEFAULT_TIMEOUT, poll_fn(|cx| items.poll(cx))).await });
+        }
+    }
+}
+
+impl Stream {
+    /// Fails if the request's body has.
+    fn poll_sending(&mut self, cx: &mut Context<'_>) -> Result<(), Status> {
+        match self.sending.poll_join_next(cx) {
+            Poll::Ready(Some(Ok(sent))) => sent,
+            Poll::Ready(Some(Err(_))) => {
+                Err(Status::cancelled("the request's stream has panicked or was dropped"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Part>, CallError>> {
+        Poll::Ready(match ready!(self.reader.poll(cx))? {
+            Some(frame) if frame.kind == Kind::Item => decode_part(&frame.body).map(Some),
+            Some(frame) => Err(CallError::aborted(Abort::parse(&frame))),
+            None => Ok(None),
+        })
+    }
+
+    /// Reads the response to its end in a task. With `while_sending` that stops when the request has been sent, and otherwise after a while.
+    fn discard_response(self, while_sending: bool) {
+        let Self { mut reader, mut sending, node, measured, load } = self;
+        node.runtime.spawn(async move {
+            let _counted = (measured, load);
+            let read = async { while let Ok(Some(_)) = poll_fn(|cx| reader.poll(cx)).await {} };
+            tokio::select! {
+                biased;
+                () = read => {}
+                _ = sending.join_next(), if while_sending => {}
+                () = sleep(DEFAULT_TIMEOUT), if !while_sending => {}
+            }
+        });
+    }
+}
+
+/// Sends the messages of a request. If the server stops reading, its response says why.
+async fn send(mut request: Parts, writer: FrameWriter) -> Result<(), Status> {
+    while let Some(part) = poll_fn(|cx| request.poll_data(cx)).await {
+        if writer.send(encode_value(Kind::Item, &part).map_err(status_for)?).await.is_err() {
+            return Ok(());
+        }
+    }
+    // Dropping the writer resets the stream.
+    request.take_error().map_or(Ok(()), Err)?;
+    let _ = writer.finish(Bytes::new()).await;
+    Ok(())
+}

@@ -1,0 +1,298 @@
+//! Serves a tonic service on a node.
+
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+
+use bytes::Bytes;
+use futures_util::stream;
+use http::{Request, Response, StatusCode};
+use http_body::Frame as BodyFrame;
+use tokio::sync::oneshot;
+use tonic::body::Body;
+use tonic::server::NamedService;
+use tonic::transport::server::TcpConnectInfo;
+use tonic::{Code, Status};
+use tower_service::Service;
+
+use super::parts::Parts;
+use super::{UNLIMITED, code_in, decode_headers, decode_part, encode_headers, status_for};
+use crate::error::{CallError, HandlerExists};
+use crate::messaging::rpc::call::handler::CallHandler;
+use crate::messaging::rpc::feed::outlet::Out;
+use crate::messaging::rpc::feed::parked::Parked;
+use crate::messaging::rpc::typed_stream::frames::{FrameReader, FrameWriter};
+use crate::messaging::rpc::typed_stream::{Cancel, Last, TypedStreamHandler};
+use crate::payload::cbor;
+use crate::peer::Peer;
+use crate::peer::pipeline::intercept::Failure;
+use crate::peer::pipeline::stats::Side;
+use crate::peer::pipeline::table::{Entry, RequestKind};
+use crate::peer::pipeline::{PANICKED, nesting};
+use crate::transport::ClusterTransport;
+use crate::typed::frames::encode_value;
+use crate::util::tasks::{BoxFuture, catch_panic, until};
+use crate::wire::bidi::Tier;
+use crate::wire::call;
+use crate::wire::grpc::Part;
+use crate::wire::items::{Frame, Kind};
+
+type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// A service with its types erased.
+type Handler = Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
+
+/// Serves a generated server on `node`, such as `GreeterServer::new(greeter)`. Call it once for each service. A clone of the service
+/// can serve outside clients over TCP at the same time.
+///
+/// The service may be wrapped in a tonic interceptor, or in a tower layer through tonic's `LayerExt::named_layer`. A handler finds its
+/// caller with `request.extensions().get::<Peer>()`. To stop serving, pass [`HandlerId::Grpc`](crate::HandlerId::Grpc) to
+/// [`remove_handler`](ClusterTransport::remove_handler).
+///
+/// # Errors
+/// [`HandlerExists`]: the node already has a service of this name.
+pub fn serve<S, B>(node: &ClusterTransport, service: S) -> Result<(), HandlerExists>
+where
+    S: Service<Request<Body>, Response = Response<B>>
+        + NamedService
+        + Clone
+        + Send
+        + Sync
+        + 'static,
+    S::Future: Send,
+    S::Error: Into<BoxError>,
+    B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+{
+    register(node, S::NAME, service)
+}
+
+/// Passes the RPCs of all other services to `routes`, such as tonic's `Routes` inside the layers of your `Server::builder()`.
+///
+/// The node cannot know which services `routes` has. So a [group's channel](super::Channel::to_group) does not move on to another
+/// member if one is missing here.
+///
+/// # Errors
+/// [`HandlerExists`]: this function was called for the node before.
+pub fn serve_routes<S, B>(node: &ClusterTransport, routes: S) -> Result<(), HandlerExists>
+where
+    S: Service<Request<Body>, Response = Response<B>> + Clone + Send + Sync + 'static,
+    S::Future: Send,
+    S::Error: Into<BoxError>,
+    B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+{
+    register(node, "", routes)
+}
+
+fn register<S, B>(node: &ClusterTransport, name: &str, service: S) -> Result<(), HandlerExists>
+where
+    S: Service<Request<Body>, Response = Response<B>> + Clone + Send + Sync + 'static,
+    S::Future: Send,
+    S::Error: Into<BoxError>,
+    B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+{
+    let handler: Handler = Arc::new(move |request| {
+        let mut service = service.clone();
+        Box::pin(async move {
+            let response = async {
+                poll_fn(|cx| service.poll_ready(cx)).await.map_err(Into::into)?;
+                service.call(request).await.map_err(Into::into)
+            };
+            match response.await {
+                Ok(response) => response.map(Body::new),
+                Err(error) => Status::from_error(error).into_http(),
+            }
+        })
+    });
+    let (tables, of_streams) = (&node.handlers().grpc, Arc::clone(&handler));
+    let parked = Arc::clone(&tables.parked);
+    let on_call = CallHandler(Box::new(move |from, path, request| {
+        let rpc = Rpc { handler: Arc::clone(&handler), from, path: path.into() };
+        Box::pin(rpc.serve_call(request, Arc::clone(&parked)))
+    }));
+    let on_stream = TypedStreamHandler {
+        cancel: Cancel::AtOnce,
+        handle: Box::new(move |from, path, request, reader, writer| {
+            let rpc = Rpc { handler: Arc::clone(&of_streams), from, path: path.into() };
+            Box::pin(rpc.serve_stream(request, reader, writer))
+        }),
+    };
+    node.start_loopback();
+    tables.calls.insert(name, Entry::new(RequestKind::Grpc, Some(name), on_call))?;
+    tables.streams.insert(name, Entry::new(RequestKind::Grpc, Some(name), on_stream))
+}
+
+struct Rpc {
+    handler: Handler,
+    from: Peer,
+    path: String,
+}
+
+/// The beginning of a response.
+struct Begun {
+    first: Part,
+    rest: Parts,
+    /// Whether its headers have a status other than `Ok`.
+    has_failed: bool,
+}
+
+impl Rpc {
+    async fn serve_call(
+        mut self,
+        request: Bytes,
+        parked: Arc<Parked>,
+    ) -> Result<call::Response, CallError> {
+        let Part { headers, data, .. } = decode_part(&request).map_err(refusal)?;
+        drop(request);
+        let Begun { mut first, rest, has_failed } =
+            self.begin(&headers, Body::new(Whole(Some(data)))).await?;
+        let has_failed = has_failed || rest.has_failed;
+        if !rest.is_whole() {
+            let from = self.from.clone();
+            let token = parked.park(&from, Box::new(move |out| Box::pin(self.resume(rest, out))));
+            first.rest = Some(token.ok_or(CallError::Failed("too many unclaimed streams".into()))?);
+        }
+        let result = if has_failed { Err(first) } else { Ok(first) };
+        let encoded = call::response(|buf| cbor::encode_sharing(&result, buf));
+        encoded.map(call::Response::Typed).map_err(|error| CallError::Failed(error.to_string()))
+    }
+
+    /// Sends the rest of a call's response to its subscriber.
+    async fn resume(self, mut rest: Parts, out: Out) -> Result<Result<(), Failure>, CallError> {
+        let parts = stream::poll_fn(|cx| rest.poll_response(cx));
+        let send = || out.serve(async { Ok::<_, ()>(parts) }, Ok, true);
+        let sent = nesting::serve(Tier::OUTERMOST, None, catch_panic(send));
+        let sent = until(self.from.context().deadline(), pin!(sent)).await;
+        let sent = sent.ok_or(CallError::DeadlinePassed);
+        let sent = sent.and_then(|sent| sent.ok_or_else(|| CallError::Failed(PANICKED.into())));
+        let failure = sent.as_ref().err().map(Failure::from);
+        if let Some(failure) = failure.or(rest.has_failed.then_some(Failure::APPLICATION))
+            && let Some(pipeline) = self.from.0.pipeline.upgrade()
+        {
+            pipeline.stats.count_late(Side::Server, &self.path, failure);
+        }
+        sent
+    }
+
+    async fn serve_stream(
+        mut self,
+        request: Bytes,
+        reader: FrameReader,
+        writer: FrameWriter,
+    ) -> Result<Last, CallError> {
+        let Part { headers, .. } = decode_part(&request).map_err(refusal)?;
+        writer.send(Frame::encode(Kind::Accepted, &[])).await?;
+        let (_running, ended) = oneshot::channel();
+        let body = Body::new(Streamed { reader: Some(reader), ended, is_cancelled: false });
+        let Begun { first, mut rest, has_failed } = self.begin(&headers, body).await?;
+        let mut next = Some(first);
+        while let Some(part) = next {
+            writer.send(encode_value(Kind::Item, &part)?).await?;
+            next = poll_fn(|cx| rest.poll_response(cx)).await;
+        }
+        let outcome =
+            if has_failed || rest.has_failed { Err(Failure::APPLICATION) } else { Ok(()) };
+        Ok(Last(Bytes::new(), outcome))
+    }
+
+    /// Calls the service, and takes what is ready of its response.
+    async fn begin(&mut self, headers: &Bytes, body: Body) -> Result<Begun, CallError> {
+        // The handler may pass the context on to requests that have a default deadline.
+        if self.from.context().remaining().is_some_and(|left| left > UNLIMITED / 2) {
+            self.from.context_mut().clear_deadline();
+        }
+        let info =
+            TcpConnectInfo { local_addr: None, remote_addr: self.from.0.status().last_found };
+        let request = Request::post(&self.path).version(http::Version::HTTP_2);
+        let request = request.extension(self.from.clone()).extension(info).body(body);
+        let mut request = request.map_err(|error| CallError::QuestionRefused(error.to_string()))?;
+        *request.headers_mut() = decode_headers(headers).map_err(refusal)?;
+
+        let mut response = (self.handler)(request).await;
+        let headers = encode_headers(response.headers()).or_else(|too_large| {
+            response = too_large.into_http();
+            encode_headers(response.headers())
+        });
+        let status = Some(response.status()).filter(|status| *status != StatusCode::OK);
+        let code = code_in(response.headers()).unwrap_or(Code::Ok);
+        // A layer may have refused the request before the service could say that it has no such method.
+        let is_unknown =
+            matches!(code, Code::Unimplemented | Code::Unauthenticated | Code::PermissionDenied);
+        if cfg!(feature = "metrics") && !is_unknown && status.is_none() {
+            self.from.0.pipeline.upgrade().inspect(|pipeline| pipeline.stats.confirm(&self.path));
+        }
+        let mut rest = Parts::new(response.into_body()).await;
+        let (headers, has_failed) =
+            (headers.unwrap_or_default(), code != Code::Ok || status.is_some());
+        let first = Part { status: status.map(Into::into), headers, ..rest.first() };
+        Ok(Begun { first, rest, has_failed })
+    }
+}
+
+/// The caller's name for an error in decoding its request.
+fn refusal(error: CallError) -> CallError {
+    match error {
+        CallError::Decode(text) => CallError::QuestionRefused(text),
+        error => error,
+    }
+}
+
+/// The body of a request that came as a call.
+struct Whole(Option<Bytes>);
+
+impl http_body::Body for Whole {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _: &mut Context<'_>,
+    ) -> Poll<Option<Result<BodyFrame<Bytes>, Status>>> {
+        Poll::Ready(self.0.take().map(|data| Ok(BodyFrame::data(data))))
+    }
+}
+
+/// The body of a request that comes as a stream.
+struct Streamed {
+    /// `None` once it has ended.
+    reader: Option<FrameReader>,
+    /// Completes when the node has dropped the RPC.
+    ended: oneshot::Receiver<()>,
+    is_cancelled: bool,
+}
+
+impl http_body::Body for Streamed {
+    type Data = Bytes;
+    type Error = Status;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<BodyFrame<Bytes>, Status>>> {
+        if let Some(reader) = &mut self.reader {
+            let data = match ready!(reader.poll(cx)) {
+                Ok(Some(Frame { kind: Kind::Item, body, .. })) => {
+                    decode_part(&body).map(|part| Some(part.data))
+                }
+                Ok(Some(_)) => Err(CallError::Cancelled),
+                other => other.map(|_| None),
+            };
+            if !matches!(data, Ok(Some(_))) {
+                (self.reader, self.is_cancelled) = (None, data == Err(CallError::Cancelled));
+            }
+            if !self.is_cancelled {
+                return Poll::Ready(
+                    data.transpose().map(|data| data.map(BodyFrame::data).map_err(status_for)),
+                );
+            }
+        }
+        if !self.is_cancelled {
+            return Poll::Ready(None);
+        }
+        // tonic shows a cancellation as the end of the messages, so a handler would store half an upload. It is dropped first, and
+        // only a task that it has spawned gets this far.
+        let _ = ready!(Pin::new(&mut self.ended).poll(cx));
+        self.is_cancelled = false;
+        Poll::Ready(Some(Err(Status::cancelled("the client has cancelled the RPC"))))
+    }
+}

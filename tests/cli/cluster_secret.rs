@@ -1,0 +1,79 @@
+//! The command `secret`, and the other commands with a secret in place of certificates.
+
+use std::time::Instant;
+
+use cluster_quic::ClusterSecret;
+use kit::{Folder, LIMIT};
+
+use crate::process::Running;
+use crate::tool::{command, run};
+
+fn generate(dir: &Folder, file: &str) -> String {
+    assert_eq!(run(dir, &["secret", "--out", file]).expect(0).out, "");
+    dir.read(file).trim().to_owned()
+}
+
+#[test]
+fn new_secret_is_private_and_replaces_none() {
+    use std::os::unix::fs::PermissionsExt;
+    let dir = Folder::new();
+    let secret = generate(&dir, "secret");
+    assert_eq!(dir.join("secret").metadata().unwrap().permissions().mode() & 0o777, 0o600);
+    run(&dir, &["secret", "--out", "secret"]).expect(1);
+    assert_eq!(dir.read("secret").trim(), secret);
+    let printed: ClusterSecret = run(&dir, &["secret"]).expect(0).out.parse().unwrap();
+    assert_ne!(printed, secret.parse().unwrap());
+}
+
+#[test]
+fn commands_take_it_from_a_file_the_settings_or_the_environment() {
+    let dir = Folder::new();
+    let (secret, _) = (generate(&dir, "secret"), generate(&dir, "other"));
+    dir.write("text.toml", format!("secret = \"{secret}\""));
+    dir.write("path.toml", "secret_file = \"secret\"");
+    let (node, address) = Running::node(&dir, &["--secret-file", "secret"]);
+    let mut printed = String::new();
+    for source in
+        [["--secret-file", "secret"], ["--config", "text.toml"], ["--config", "path.toml"]]
+    {
+        for command in [&["ping", &address][..], &["list", &address], &["certs", "check"]] {
+            printed += &run(&dir, &[command, &source].concat()).expect(0).to_string();
+        }
+    }
+    let from_environment =
+        command(&dir, &["ping", &address]).env("CLUSTER_QUIC_SECRET", &secret).output();
+    assert!(from_environment.unwrap().status.success());
+    run(&dir, &["ping", &address, "--secret-file", "other"])
+        .expect(1)
+        .says(&["wrong cluster secret"]);
+
+    dir.write("password", "hunter2");
+    run(&dir, &["ping", &address, "--secret-file", "password"])
+        .expect(1)
+        .says(&["cluster-quic secret"]);
+    dir.write("unquoted.toml", format!("secret = {secret}"));
+    let joined = format!("--secret={secret}");
+    for args in [
+        &["--secret-file", &secret][..],
+        &["--secret", &secret],
+        &[&joined],
+        &[&secret],
+        &["--config", "unquoted.toml"],
+    ] {
+        printed += &run(&dir, &[&["ping", &address], args].concat()).expect(2).to_string();
+    }
+    assert!(!(printed + &node.out() + &node.err()).contains(&secret[10..30]));
+}
+
+#[test]
+fn node_takes_a_changed_file() {
+    let dir = Folder::new();
+    let (_, new) = (generate(&dir, "secret"), generate(&dir, "new"));
+    let (_node, address) = Running::node(&dir, &["--secret-file", "secret"]);
+    dir.write("secret", new);
+    let begin = Instant::now();
+    while run(&dir, &["ping", &address, "--secret-file", "new"]).code != Some(0) {
+        assert!(begin.elapsed() < 2 * LIMIT);
+        std::thread::sleep(LIMIT / 20);
+    }
+}

@@ -1,0 +1,182 @@
+//! A gRPC service with all four kinds of RPC, and a server with the features that gRPC's interop test descriptions ask for.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::stream::{self, BoxStream};
+use futures_util::{Stream, StreamExt, TryStreamExt};
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Request, Response, Status, Streaming};
+
+#[allow(missing_docs, unreachable_pub, reason = "as tonic generates it")]
+mod generated {
+    include!(concat!(env!("OUT_DIR"), "/interop.Test.rs"));
+}
+
+pub use generated::test_client::TestClient;
+pub use generated::test_server::{Test, TestServer};
+
+/// The server returns this key among its headers.
+pub const ECHO_INITIAL: &str = "x-grpc-test-echo-initial";
+/// The server returns this key among the trailers of a stream.
+pub const ECHO_TRAILING: &str = "x-grpc-test-echo-trailing-bin";
+/// The details of each status that a request asks for.
+pub const DETAILS: &[u8] = b"\x00\xffdetails";
+
+/// Every request and response.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct Message {
+    /// Any bytes.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub payload: Bytes,
+    /// The sizes of the responses' payloads. In the response to an upload, the sum of its payloads' sizes.
+    #[prost(uint64, repeated, tag = "2")]
+    pub sizes: Vec<u64>,
+    /// A stream repeats its responses without end.
+    #[prost(bool, tag = "3")]
+    pub repeats: bool,
+    /// The server sleeps for so long before a unary response, or after the responses of a stream.
+    #[prost(uint64, tag = "4")]
+    pub sleep_ms: u64,
+    /// Then it returns this code, unless that is 0. It panics if the code is negative.
+    #[prost(int32, tag = "5")]
+    pub code: i32,
+    /// The message of that status.
+    #[prost(string, tag = "6")]
+    pub text: String,
+}
+
+impl Message {
+    /// With a payload of `len` zeros, and asking for responses of these `sizes`.
+    pub fn new(len: u64, sizes: &[u64]) -> Self {
+        Self { payload: vec![0; len as usize].into(), sizes: sizes.into(), ..Self::default() }
+    }
+
+    async fn conclude(&self) -> Result<(), Status> {
+        if self.sleep_ms > 0 {
+            tokio::time::sleep(Duration::from_millis(self.sleep_ms)).await;
+        }
+        assert!(self.code >= 0, "on purpose");
+        match Code::from_i32(self.code) {
+            Code::Ok => Ok(()),
+            code => Err(Status::with_details(code, &self.text, Bytes::from_static(DETAILS))),
+        }
+    }
+
+    fn responses(self) -> impl Stream<Item = Result<Self, Status>> {
+        let responses = Vec::from_iter(self.sizes.iter().map(|size| Self::new(*size, &[])));
+        let count = if self.repeats { usize::MAX } else { responses.len() };
+        let end = stream::once(async move { self.conclude().await.err().map(Err) });
+        stream::iter(responses.into_iter().cycle().take(count).map(Ok))
+            .chain(end.filter_map(std::future::ready))
+    }
+}
+
+/// Clones share the counts.
+#[derive(Clone, Default)]
+pub struct Server {
+    counts: Arc<Counts>,
+    /// Each handler and each stream of responses holds a clone.
+    running: Arc<Running>,
+}
+
+#[derive(Default)]
+struct Running(Arc<()>);
+
+/// What a [`Server`] has done.
+#[derive(Default)]
+pub struct Counts {
+    /// The handlers that have begun.
+    pub begun: AtomicU64,
+    /// The messages of client streams.
+    pub received: AtomicU64,
+    /// The uploads that it has taken for complete.
+    pub stored: AtomicU64,
+}
+
+impl Server {
+    /// What it has done.
+    pub fn counts(&self) -> &Counts {
+        &self.counts
+    }
+
+    /// How many handlers and streams of responses are alive.
+    pub fn running(&self) -> usize {
+        Arc::strong_count(&self.running.0) - 1
+    }
+
+    fn begin(&self) -> Arc<()> {
+        self.counts.begun.fetch_add(1, Relaxed);
+        Arc::clone(&self.running.0)
+    }
+
+    fn stream(
+        &self,
+        asked: &MetadataMap,
+        responses: impl Stream<Item = Result<Message, Status>> + Send + 'static,
+    ) -> Response<Responses> {
+        let running = self.begin();
+        // tonic lets a stream have trailers only through a status, which may be `Ok`.
+        let trailers = asked.get_bin(ECHO_TRAILING).map(|value| {
+            let mut status = Status::ok("");
+            status.metadata_mut().insert_bin(ECHO_TRAILING, value.clone());
+            Err(status)
+        });
+        let responses =
+            responses.chain(stream::iter(trailers)).inspect(move |_| drop(Arc::clone(&running)));
+        respond(asked, responses.boxed())
+    }
+}
+
+fn respond<T>(asked: &MetadataMap, message: T) -> Response<T> {
+    let mut response = Response::new(message);
+    for value in asked.get_all(ECHO_INITIAL) {
+        response.metadata_mut().append(ECHO_INITIAL, value.clone());
+    }
+    response
+}
+
+/// A stream of responses.
+pub type Responses = BoxStream<'static, Result<Message, Status>>;
+
+#[tonic::async_trait]
+impl Test for Server {
+    type DownloadStream = Responses;
+    type DuplexStream = Responses;
+
+    async fn unary(&self, request: Request<Message>) -> Result<Response<Message>, Status> {
+        let (_running, asked) = (self.begin(), request.get_ref());
+        asked.conclude().await?;
+        Ok(respond(request.metadata(), Message::new(asked.sizes.iter().sum(), &[])))
+    }
+
+    async fn download(&self, request: Request<Message>) -> Result<Response<Responses>, Status> {
+        let (asked, _, message) = request.into_parts();
+        Ok(self.stream(&asked, message.responses()))
+    }
+
+    async fn upload(
+        &self,
+        request: Request<Streaming<Message>>,
+    ) -> Result<Response<Message>, Status> {
+        let (_running, mut messages, mut sum) = (self.begin(), request.into_inner(), 0);
+        while let Some(message) = messages.message().await? {
+            self.counts.received.fetch_add(1, Relaxed);
+            message.conclude().await?;
+            sum += message.payload.len() as u64;
+        }
+        self.counts.stored.fetch_add(1, Relaxed);
+        Ok(Response::new(Message::new(0, &[sum])))
+    }
+
+    async fn duplex(
+        &self,
+        request: Request<Streaming<Message>>,
+    ) -> Result<Response<Responses>, Status> {
+        let ((asked, _, messages), counts) = (request.into_parts(), Arc::clone(&self.counts));
+        let messages = messages.inspect_ok(move |_| _ = counts.received.fetch_add(1, Relaxed));
+        Ok(self.stream(&asked, messages.map_ok(Message::responses).try_flatten()))
+    }
+}
