@@ -77,7 +77,8 @@
 //!
 //! # Time limits
 //!
-//! * openraft cancels a heartbeat after one `heartbeat_interval`. So make the interval longer than two RTTs.
+//! * openraft cancels a heartbeat after one `heartbeat_interval`. While entries are in flight, the adapter sends the heartbeat only
+//!   after half of that time. So make the interval longer than two RTTs.
 //! * With openraft's defaults, a node starts an election after about half a second without a heartbeat. So the leader must
 //!   reconnect to a returning node faster than that: give the transport a `dial_timeout` of 500 ms and a `backoff_max` of
 //!   100 ms.

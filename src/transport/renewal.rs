@@ -45,8 +45,8 @@ impl ClusterTransport {
     /// To change to another CA, give every node a bundle with both CAs, then certificates from the new CA, then
     /// a bundle with the new CA only. A [`ClusterSecret`](crate::ClusterSecret) is rotated in the same three steps.
     ///
-    /// If the node later restarts with the new key, its peers notice the restart later than usual: when the new process dials
-    /// them, or after their idle timeout. That is because a node derives its QUIC stateless resets from the key that it was
+    /// If the node later restarts with the new key, its peers notice the restart up to two seconds later than usual, when either
+    /// side dials. That is because a node derives its QUIC stateless resets from the key that it was
     /// bound with, even after a renewal.
     ///
     /// # Errors

@@ -30,12 +30,10 @@ fn defaults() -> ConfigBuilder {
     Config::builder("profile")
 }
 
-/// As `docs/settings.md` has it.
 fn wan() -> ConfigBuilder {
     defaults().stream_window(4 << 20)
 }
 
-/// As `docs/settings.md` has it.
 fn satellite() -> ConfigBuilder {
     defaults()
         .stream_window(8 << 20)

@@ -14,7 +14,7 @@
 //! schedule. Seeds run on two threads, each with a network of its own.
 //!
 //! * `ledger` has the checks: that no tell is lost silently, doubled or out of order.
-//! * `rows` has tests for single faults. Their numbers are those of the table in `docs/reliability.md`.
+//! * `rows` has tests for single faults. A table there numbers them.
 //! * `schedule` makes random mixtures of faults, and `runner` runs them.
 //! * `published` and `repeat` test the simulator itself, and `turmoil` runs nodes under another one.
 //! * `visitors` are peers that die and never come back.

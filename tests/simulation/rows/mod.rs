@@ -1,5 +1,33 @@
-//! Tests for each fault that the transport must withstand, numbered as in the table in `docs/reliability.md`.
-//! Nodes have the default settings unless a test says otherwise.
+//! Tests for each fault that the transport must withstand. Most rows have a test with their number, as in
+//! `cargo test --test simulation row_13`. Nodes have the default settings unless a test says otherwise.
+//!
+//! | row | fault | what happens |
+//! |---|---|---|
+//! | 1 | packets lost | the connection survives up to 10 % loss |
+//! | 2 | packets lost in the handshake | connecting takes seconds longer |
+//! | 3 | packets reordered, duplicated, damaged | nothing lost or duplicated |
+//! | 4 | silence, short or long | only a long silence ends the connection |
+//! | 5 | one-way partition | both sides end the connection |
+//! | 6 | a flapping link | dials back off, no task leaks |
+//! | 7 | MTU black hole | packets shrink; the connection stays, unless the peer runs 0.1.2 and both send in bulk |
+//! | 8 | a peer's port changes | the connection survives a change of the dialler's port; after a change of the acceptor's, the nodes reconnect |
+//! | 9 | socket send errors | the connection stays |
+//! | 10 | the receiver is killed | the sender notices its restart |
+//! | 11 | the sender is killed or stopped | no partial tell is delivered |
+//! | 12 | both nodes dial at once | one connection remains |
+//! | 13 | a disconnect after any packet | nothing lost or duplicated |
+//! | 14 | shutdown | ends in time, reports exact losses |
+//! | 15 | a handler blocks or panics | only its lane waits; a failed tell is reported |
+//! | 16 | 50 peers flood a node | memory stays in its limit |
+//! | 17 | 256 peers join and leave | their memory and tasks are freed |
+//! | 18 | 10 000 spoofed sources | the node responds with at most three times their bytes |
+//! | 19 | members that stall or lie | disconnected; other connections stay |
+//! | 20 | invalid bytes | an error, no crash |
+//! | 21 | wrong certificates | refused with the reason |
+//! | 22 | a member claims another member's address, or connects with an old incarnation while a newer one is alive | refused |
+//! | 23 | certificates change under load | nothing lost or duplicated |
+//! | 24 | another cluster or wire version | refused on both sides |
+//! | 25 | all of it at random | the counts are exact; a store over Raft is linearizable |
 
 mod calls;
 mod claims;
