@@ -44,7 +44,7 @@ pub use self::all::Responses;
 use self::balancer::Balancer;
 pub use self::call::{Declaration, GroupCall};
 pub use self::incomplete::Incomplete;
-pub(super) use self::stream::FailedSend;
+pub(super) use self::stream::LastSend;
 pub(crate) use self::stream::OpenStream;
 use crate::node_state::NodeState;
 use crate::payload::context::CallContext;

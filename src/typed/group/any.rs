@@ -45,8 +45,8 @@ impl Group {
     /// | refuses it in an interceptor, or returns any other error | no |
     ///
     /// So a request that is not idempotent is handled at most once. The *budget* is a fifth of the declaration's responses, and it is
-    /// emptied when two members shed the same request, so retries cannot multiply an overload. If only an absent member could take the request, the call waits for it
-    /// until its deadline.
+    /// emptied when two members shed the same request, so retries cannot multiply an overload. If only an absent member could take the
+    /// request, the call waits for it until its deadline.
     ///
     /// # Errors
     /// [`CallError::NoMembers`] if the group is empty, or else the last attempt's error. It
@@ -150,7 +150,8 @@ async fn run<R, E: 'static>(
             // The attempts in flight go on, because their members may only be paused.
             () = all_unreachable(&terms, &call.in_flight), if may_add => is_due = true,
             () = wait_until(hedge_at), if may_add => {
-                (hedge_at, is_due) = (None, terms.balancer(|balancer| balancer.budget.withdraw()));
+                let now = Instant::now().into_std();
+                (hedge_at, is_due) = (None, terms.balancer(|balancer| balancer.budget.withdraw(now)));
             }
         }
     }
@@ -188,10 +189,12 @@ impl<E: 'static> AnyCall<'_, E> {
         self.terms.prefer_connected(&mut candidates);
         let ids = Vec::from_iter(candidates.iter().map(|member| member.id));
         let is_first = self.tried.is_empty();
-        let chosen = self.terms.balancer(|balancer| balancer.begin(&ids, is_first))?;
+        let now = Instant::now();
+        let chosen =
+            self.terms.balancer(|balancer| balancer.begin(&ids, is_first, now.into_std()))?;
         let member = candidates[chosen].clone();
         self.tried.push(member.id);
-        self.in_flight.push((member.clone(), Instant::now()));
+        self.in_flight.push((member.clone(), now));
         Some(member)
     }
 
@@ -255,7 +258,8 @@ impl<E: 'static> AnyCall<'_, E> {
                 return Some(response);
             }
         };
-        self.terms.balancer(|balancer| self.retries.on_failure(cause, &mut balancer.budget));
+        let now = Instant::now().into_std();
+        self.terms.balancer(|balancer| self.retries.on_failure(cause, &mut balancer.budget, now));
         // A later error must not hide that an earlier attempt may have been handled.
         if !error.is_unhandled() || self.error.as_ref().is_none_or(MethodError::is_unhandled) {
             self.error = Some(error);
@@ -268,8 +272,9 @@ impl<E> AnyCall<'_, E> {
     fn end(&mut self, position: usize, outcome: Outcome) {
         let (member, began) = self.in_flight.remove(position);
         // The latency of a stream's opening does not count, or the nearest member would get all that it has permits for.
-        let took = (!self.is_stream).then(|| began.elapsed());
-        self.terms.balancer(|balancer| balancer.end(member.id, outcome, took));
+        let now = Instant::now();
+        let took = (!self.is_stream).then(|| now - began);
+        self.terms.balancer(|balancer| balancer.end(member.id, outcome, took, now.into_std()));
     }
 }
 

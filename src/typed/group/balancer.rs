@@ -12,9 +12,7 @@
 //! Now and then a call is a *probe* of the member that was passed over the longest, so the group notices when it has recovered.
 
 use std::collections::{HashMap, VecDeque};
-use std::time::Duration;
-
-use tokio::time::Instant;
+use std::time::{Duration, Instant};
 
 use super::retry::Budget;
 use crate::typed::status::{Code, Status};
@@ -112,7 +110,7 @@ impl Outcome {
 impl Balancer {
     /// Begins an attempt at the best of the `candidates`, and returns its position. Among equals that is the first. A retry or a
     /// hedge must succeed, so only a call's `first` attempt may be a probe.
-    pub(super) fn begin(&mut self, candidates: &[u64], first: bool) -> Option<usize> {
+    pub(super) fn begin(&mut self, candidates: &[u64], first: bool, now: Instant) -> Option<usize> {
         if self.members.len() >= MAX_KNOWN {
             self.members.retain(|_, health| health.pending + health.open_streams > 0);
         }
@@ -126,7 +124,6 @@ impl Balancer {
         let working = all().filter(|(_, health)| !is_failing(health));
         let least = working.clone().filter_map(|(_, health)| health.latency()).min();
         let mean = (self.sum / self.samples.len().max(1) as u32).max(MIN_LATENCY);
-        let now = Instant::now();
         let (best, _) = working.min_by_key(|(_, health)| {
             let is_doubtful = health.error_rate - least_error_rate >= ERROR_MARGIN / 2.0;
             health.cost(least.unwrap_or_default(), mean, now) * if is_doubtful { 2 } else { 1 }
@@ -152,7 +149,13 @@ impl Balancer {
     }
 
     /// Ends an attempt. `took` is `None` if its latency does not count.
-    pub(super) fn end(&mut self, member: u64, mut outcome: Outcome, mut took: Option<Duration>) {
+    pub(super) fn end(
+        &mut self,
+        member: u64,
+        mut outcome: Outcome,
+        mut took: Option<Duration>,
+        now: Instant,
+    ) {
         if matches!(outcome, Outcome::Overtaken | Outcome::Cancelled) {
             // The call would have taken longer, by an unknown time. Its whole time would raise the percentile with each hedge, and
             // leaving it out would lower it.
@@ -166,7 +169,7 @@ impl Balancer {
         health.open_streams += u32::from(outcome == Outcome::Opened);
         let has_response = matches!(outcome, Outcome::Succeeded | Outcome::Opened | Outcome::Erred);
         if has_response || health.pending == 0 {
-            health.silent_since = (health.pending > 0).then(Instant::now);
+            health.silent_since = (health.pending > 0).then_some(now);
         }
         if let Some(took) = took.filter(|_| has_response) {
             if health.latencies.len() == LATENCIES {
@@ -239,9 +242,9 @@ mod tests {
     fn share(balancer: &mut Balancer, outcome: Outcome, took: Duration) -> usize {
         let call = |n: &u64| {
             let members = [n % 2, 1 - n % 2];
-            let member = members[balancer.begin(&members, true).unwrap()];
+            let member = members[balancer.begin(&members, true, Instant::now()).unwrap()];
             let (outcome, took) = [(Outcome::Succeeded, MS), (outcome, took)][member as usize];
-            balancer.end(member, outcome, Some(took));
+            balancer.end(member, outcome, Some(took), Instant::now());
             member == 1
         };
         (0..10_000).filter(call).count()
@@ -267,10 +270,10 @@ mod tests {
     #[test]
     fn departed_members_are_forgotten() {
         let mut balancer = Balancer::default();
-        balancer.begin(&[0], true);
+        balancer.begin(&[0], true, Instant::now());
         for member in 1..3 * MAX_KNOWN as u64 {
-            balancer.begin(&[member], true);
-            balancer.end(member, Outcome::Succeeded, Some(MS));
+            balancer.begin(&[member], true, Instant::now());
+            balancer.end(member, Outcome::Succeeded, Some(MS), Instant::now());
         }
         assert!(balancer.members.len() <= MAX_KNOWN && balancer.members.contains_key(&0));
     }

@@ -268,5 +268,5 @@ stream_declaration!(
 stream_declaration!(
     Duplex<Q, T, R> gives (ItemSender<T, E>, ItemReceiver<R, E>),
     |_, request| encode_request(request),
-    |halves, stream| halves.0.failed_send = Some(halves.1.inflow.load.insert(stream).failed_send())
+    |halves, stream| halves.0.last_send = Some(halves.1.inflow.load.insert(stream).last_send())
 );

@@ -130,7 +130,10 @@ impl Group {
             let failed = if so_far.responses.len() >= needed {
                 std::mem::take(&mut so_far.missing)
             } else {
-                so_far.missing.iter().for_each(|(member, _)| drop(entries.remove(member)));
+                // If one of them is this node's shutdown, its report need not count the other calls.
+                if so_far.missing.iter().any(|(member, _)| entries.contains_key(member)) {
+                    entries.clear();
+                }
                 Vec::new()
             };
             detach::<D>(&terms, responses, entries, failed, report);

@@ -3,9 +3,7 @@
 //! In one round of attempts, the call tries up to eight members, each of them once. If no member has accepted the request
 //! and at least one was unreachable or shutting down, the call pauses for up to 250 ms and starts another round.
 
-use std::time::Duration;
-
-use tokio::time::Instant;
+use std::time::{Duration, Instant};
 
 use crate::error::CallError;
 use crate::typed::MethodError;
@@ -44,16 +42,16 @@ impl Budget {
     }
 
     /// Takes one attempt out, if there is one.
-    pub(super) fn withdraw(&mut self) -> bool {
-        if self.last_wanted.is_some_and(|at| at.elapsed() >= QUIET) {
+    pub(super) fn withdraw(&mut self, now: Instant) -> bool {
+        if self.last_wanted.is_some_and(|at| now.duration_since(at) >= QUIET) {
             self.balance = self.balance.max(FIRST_BALANCE);
         }
-        self.withdraw_earned()
+        self.withdraw_earned(now)
     }
 
     /// Like `withdraw`, but being quiet earns nothing, because many quiet clients can be an overload.
-    fn withdraw_earned(&mut self) -> bool {
-        self.last_wanted = Some(Instant::now());
+    fn withdraw_earned(&mut self, now: Instant) -> bool {
+        self.last_wanted = Some(now);
         let is_covered = self.balance >= 1.0;
         self.balance -= f64::from(is_covered);
         is_covered
@@ -117,7 +115,7 @@ impl Retries {
     }
 
     /// `budget` pays for the next attempt. That is free after a member that has gone, because the request only moves.
-    pub(super) fn on_failure(&mut self, cause: Cause, budget: &mut Budget) {
+    pub(super) fn on_failure(&mut self, cause: Cause, budget: &mut Budget, now: Instant) {
         self.lost += usize::from(cause == Cause::Lost);
         self.has_absent |= matches!(cause, Cause::Absent | Cause::Lost);
         let may_retry = match cause {
@@ -128,9 +126,9 @@ impl Retries {
                 budget.balance = 0.0;
                 false
             }
-            Cause::Overloaded => budget.withdraw_earned(),
+            Cause::Overloaded => budget.withdraw_earned(now),
             Cause::Lost => self.idempotent,
-            Cause::Unavailable => self.idempotent && budget.withdraw(),
+            Cause::Unavailable => self.idempotent && budget.withdraw(now),
             Cause::Final => false,
         };
         self.cause = if may_retry { cause } else { Cause::Final };
@@ -163,37 +161,39 @@ mod tests {
 
     #[test]
     fn budget_is_a_fifth_of_the_responses() {
+        let now = Instant::now();
         let mut budget = Budget::default();
         let retries = |responses| {
             (0..responses).for_each(|_| budget.deposit());
-            (0..).take_while(|_| budget.withdraw()).count()
+            (0..).take_while(|_| budget.withdraw(now)).count()
         };
         assert_eq!([0, 0, 102, 100_000].map(retries), [10, 0, 20, 256]);
     }
 
-    #[tokio::test(start_paused = true)]
-    async fn quiet_group_gets_its_budget_back_but_not_for_shed_requests() {
+    #[test]
+    fn quiet_group_gets_its_budget_back_but_not_for_shed_requests() {
+        let now = Instant::now();
         for (cause, pause, may_retry) in [
             (Cause::Unavailable, QUIET, true),
             (Cause::Unavailable, QUIET / 2, false),
             (Cause::Overloaded, QUIET, false),
         ] {
             let (mut retries, mut budget) = (Retries::new(true), Budget::default());
-            while budget.withdraw() {}
-            tokio::time::sleep(pause).await;
-            retries.on_failure(cause, &mut budget);
+            while budget.withdraw(now) {}
+            retries.on_failure(cause, &mut budget, now + pause);
             assert_eq!(retries.may_start(0), may_retry, "{cause:?} after {pause:?}");
         }
     }
 
     #[test]
     fn attempts_by_cause() {
+        let now = Instant::now();
         let attempts = |cause, idempotent| {
             let (mut retries, mut budget) =
                 (Retries::new(idempotent), Budget { balance: 4.0, last_wanted: None });
             let attempt = |_: &u8| {
                 let may_start = retries.may_start(0);
-                retries.on_failure(cause, &mut budget);
+                retries.on_failure(cause, &mut budget, now);
                 may_start
             };
             (0..9).take_while(attempt).count()

@@ -1,7 +1,6 @@
 //! [`OpenStream`]: tells a group how a stream ends that it has opened at any member.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use super::Balancers;
 use super::balancer::Outcome;
@@ -9,6 +8,7 @@ use super::call::Terms;
 use crate::error::CallError;
 use crate::payload::cbor;
 use crate::typed::receiver::Ending;
+use crate::util::sync::Mutex;
 
 /// Counts as its member's load until it is dropped. Users cannot name it.
 #[allow(unreachable_pub)]
@@ -18,27 +18,27 @@ pub struct OpenStream {
     member: u64,
     /// What counts if the stream is dropped now.
     outcome: Outcome,
-    failed_send: Option<FailedSend>,
+    last_send: Option<LastSend>,
 }
 
-/// Lets the sender of a duplex stream say that it has failed. Its caller may then return without reading the stream's error.
+/// Tells the group how the latest send of a duplex stream has ended, because its caller may never read to the stream's end.
 #[derive(Clone, Default)]
-pub(in crate::typed) struct FailedSend(Arc<AtomicBool>);
+pub(in crate::typed) struct LastSend(Arc<Mutex<Option<Outcome>>>);
 
-impl FailedSend {
-    pub(in crate::typed) fn set(&self) {
-        self.0.store(true, Relaxed);
+impl LastSend {
+    pub(in crate::typed) fn set(&self, has_succeeded: bool) {
+        *self.0.lock() = Some(if has_succeeded { Outcome::Succeeded } else { Outcome::Erred });
     }
 }
 
 impl OpenStream {
     pub(super) fn new(terms: &Terms, member: u64) -> Self {
         let balancers = terms.group.balancers.clone();
-        Self { balancers, name: terms.name, member, outcome: Outcome::Cancelled, failed_send: None }
+        Self { balancers, name: terms.name, member, outcome: Outcome::Cancelled, last_send: None }
     }
 
-    pub(super) fn failed_send(&mut self) -> FailedSend {
-        self.failed_send.get_or_insert_default().clone()
+    pub(super) fn last_send(&mut self) -> LastSend {
+        self.last_send.get_or_insert_default().clone()
     }
 
     pub(in crate::typed) fn on_item(&mut self) {
@@ -51,7 +51,7 @@ impl OpenStream {
     }
 
     pub(in crate::typed) fn end(mut self, error: Option<&Ending>) {
-        self.failed_send = None;
+        self.last_send = None;
         self.outcome = match error {
             None => Outcome::Succeeded,
             // The caller may have set the deadline to end an endless stream.
@@ -68,9 +68,8 @@ impl OpenStream {
 
 impl Drop for OpenStream {
     fn drop(&mut self) {
-        if self.failed_send.as_ref().is_some_and(|failed| failed.0.load(Relaxed)) {
-            self.outcome = Outcome::Erred;
-        }
-        self.balancers.lock().entry(self.name).or_default().end_stream(self.member, self.outcome);
+        let outcome =
+            self.last_send.as_ref().and_then(|last| *last.0.lock()).unwrap_or(self.outcome);
+        self.balancers.lock().entry(self.name).or_default().end_stream(self.member, outcome);
     }
 }

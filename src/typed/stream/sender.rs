@@ -12,7 +12,7 @@ use crate::error::CallError;
 use crate::messaging::rpc::typed_stream::frames::FrameWriter;
 use crate::typed::MethodError;
 use crate::typed::frames::encode_value;
-use crate::typed::group::FailedSend;
+use crate::typed::group::LastSend;
 use crate::typed::receiver::Errors;
 use crate::typed::watch::Watch;
 use crate::util::tasks::SerdeTurn;
@@ -57,7 +57,7 @@ pub struct ItemSender<T, E = String> {
     outflow: Outflow,
     errors: Errors<E>,
     of_handler: Option<Report>,
-    pub(in crate::typed) failed_send: Option<FailedSend>,
+    pub(in crate::typed) last_send: Option<LastSend>,
     types: PhantomData<fn(T)>,
 }
 
@@ -94,7 +94,7 @@ impl Dropped {
 
 impl<T, E> ItemSender<T, E> {
     pub(super) fn new(outflow: Outflow, errors: Errors<E>) -> Self {
-        Self { outflow, errors, of_handler: None, failed_send: None, types: PhantomData }
+        Self { outflow, errors, of_handler: None, last_send: None, types: PhantomData }
     }
 
     pub(super) fn of_handler(outflow: Outflow, errors: Errors<E>) -> (Self, Dropped) {
@@ -151,10 +151,9 @@ impl<T, E> ItemSender<T, E> {
         async {
             self.set_end(End::Interrupted, Some(End::Broken));
             let sent = async {
-                self.outflow
-                    .send(frame?)
-                    .await
-                    .inspect_err(|_| self.failed_send.iter().for_each(FailedSend::set))
+                let sent = self.outflow.send(frame?).await;
+                self.last_send.iter().for_each(|last| last.set(sent.is_ok()));
+                sent
             }
             .await;
             self.set_end(End::Clean, Some(End::Broken));
@@ -178,7 +177,7 @@ impl<T, E> ItemSender<T, E> {
             return Ok(());
         }
         self.outflow.finish(Bytes::new()).await.map_err(|error| {
-            self.failed_send.iter().for_each(FailedSend::set);
+            self.last_send.iter().for_each(|last| last.set(false));
             self.errors.of(error)
         })
     }

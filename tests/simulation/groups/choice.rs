@@ -37,7 +37,12 @@ async fn member_whose_streams_fail_at_once_gets_few_until_it_recovers() {
                 }
             };
             UPLOAD.serve_with(member, work.clone(), |work, _, (), _| work()).unwrap();
-            DUPLEX.serve_with(member, work.clone(), |work, _, (), _, _| work()).unwrap();
+            let of_duplex = work.clone();
+            let duplex = move |_, (), items, _| {
+                let work = of_duplex();
+                async { work.await.map(|()| drop(items)) }
+            };
+            DUPLEX.serve(member, duplex).unwrap();
             let feed = move |_, ()| {
                 let work = work();
                 async { Ok(stream::once(async { work.await.map(|()| 0) })) }
