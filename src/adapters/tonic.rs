@@ -47,8 +47,8 @@ pub use self::channel::Channel;
 pub use self::server::{serve, serve_routes};
 use crate::error::CallError;
 use crate::payload::cbor;
+use crate::payload::grpc::{MAX_FIELDS, Part, decode_fields, encode_fields};
 use crate::typed::status::code_of;
-use crate::wire::grpc::{MAX_FIELDS, Part, decode_fields, encode_fields};
 
 /// The time limit of an RPC without one, because every call needs a deadline.
 const UNLIMITED: Duration = Duration::from_secs(20 * 365 * 86_400);

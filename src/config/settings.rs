@@ -11,8 +11,8 @@ use serde::{Deserialize, Deserializer};
 use crate::config::admission::BLANK_ALLOW_LIST;
 use crate::config::{Config, ConfigBuilder, Congestion, OnExpiry, Runtime, Tcp, values};
 use crate::identity::files::IdentityFiles;
-use crate::identity::pem::holds_secret;
 use crate::identity::{ClusterSecret, IdentityError, Naming};
+use crate::util::text::holds_secret;
 
 const MISPLACED_SECRET: &str = "a cluster secret belongs under the key `secret`";
 

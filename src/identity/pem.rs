@@ -11,7 +11,7 @@ use base64::engine::general_purpose::STANDARD_NO_PAD;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 use x509_parser::prelude::{CertificateRevocationList, FromDer};
 
-use super::secret::MARKER;
+use crate::util::text::holds_secret;
 
 /// The largest file, in bytes. Only revocation lists come near it.
 pub(crate) const MAX_FILE: usize = 16 * 1024 * 1024;
@@ -279,14 +279,6 @@ fn looks_like_der(bytes: &[u8]) -> bool {
 /// Whether a path or a name contains a cluster secret, or a part of a key.
 pub fn may_hold_key(text: &[u8]) -> bool {
     holds_secret(text) || may_hold_pem(text)
-}
-
-/// Whether a text contains the beginning of a cluster secret.
-pub fn holds_secret(text: &[u8]) -> bool {
-    text.windows(MARKER.len() + 18).any(|window| {
-        window.starts_with(MARKER.as_bytes())
-            && window[MARKER.len() + 2..].iter().all(u8::is_ascii_hexdigit)
-    })
 }
 
 /// Whether a text contains PEM, PEM in base64, or a key's bare base64.

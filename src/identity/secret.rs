@@ -15,9 +15,8 @@ use rcgen::{
 use super::dev_certs::names::subject_alt_names;
 use super::trust::Trust;
 use super::{Identity, IdentityError, Pem, ROLES, hex, pem, redact, sha256};
+use crate::util::text::SECRET_MARKER;
 
-/// Begins the text of a secret, before its version.
-pub(super) const MARKER: &str = "cqsecret";
 const PREFIX: &str = "cqsecret1_";
 const CHECKSUM_BYTES: usize = 4;
 
@@ -122,6 +121,9 @@ impl ClusterSecret {
         let mut params = named("cluster node");
         params.subject_alt_names = subject_alt_names(names).map_err(failed)?;
         (params.not_before, params.not_after) = ((now - VALIDITY).into(), (now + VALIDITY).into());
+        // By default rcgen derives it from the key, which stays the same.
+        params.serial_number =
+            Some(sha256(format!("{names:?} {now:?}").as_bytes())[..16].to_vec().into());
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
@@ -183,7 +185,7 @@ fn text_of(key: &[u8; 32]) -> String {
 
 fn key_of(word: &str) -> Result<[u8; 32], &'static str> {
     let Some(digits) = word.strip_prefix(PREFIX) else {
-        return Err(match word.contains(MARKER) {
+        return Err(match word.contains(SECRET_MARKER) {
             true => "it is in quotes, has other text in front, or is from a later release",
             false => "it is not a generated secret, and a password could be guessed",
         });

@@ -12,13 +12,13 @@ use crate::backend::in_process::{InProcessBackend, InProcessLink, InProcessNetwo
 use crate::backend::{Backend, BackendLink, LaneReader, LaneWriter};
 use crate::error::{AssociationError, BindError};
 use crate::messaging::rpc::messages::{read_exact, write_all};
-use crate::payload::cbor;
+use crate::payload::{cbor, grpc};
 use crate::peer::inbound::stream::{ControlReader, Intake};
 use crate::wire::address::{Address, Incarnation};
 use crate::wire::control::{Control, Greeting, Instance, extensions, stream_header};
 use crate::wire::frame::{self, FrameDecoder, FrameError, RemoteTellRef, TellDecoder, next_frame};
 use crate::wire::lane::Lane;
-use crate::wire::{batch, flow, grpc, parts, typed};
+use crate::wire::{batch, flow, parts, typed};
 
 /// The certificates that the PEM reader finds, and the parts that it reports.
 pub fn pem(bytes: &[u8]) -> (Vec<Vec<u8>>, Vec<String>) {

@@ -2,9 +2,11 @@
 //!
 //! * `cbor` encodes the payload. Within it, `shared_bytes` saves copies, and `protobuf` embeds the messages of prost.
 //! * `context` has the named values and the deadline.
+//! * `grpc` has the payloads of gRPC's requests and responses.
 
 pub(crate) mod cbor;
 pub(crate) mod context;
+pub(crate) mod grpc;
 #[cfg(feature = "prost")]
 pub mod protobuf;
 pub mod shared_bytes;

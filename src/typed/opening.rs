@@ -215,7 +215,7 @@ impl Plan {
             }
             Shape::Stream => {
                 let opening = typed_stream::open(peer, self.name, context, tier, send_by);
-                let (mut reader, writer) =
+                let ((mut reader, writer), _) =
                     Watch::new(None, unsent, false).run(opening).await?.map_err(Ending::unsent)?;
                 // If this fails, the reader learns why.
                 let _ = writer.send(request).await;

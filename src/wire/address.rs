@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use serde::{Deserialize, Serialize};
 
-use crate::util::text::escape;
+use crate::util::text::{escape, holds_secret};
 
 /// The scheme of this transport's addresses.
 pub const SCHEME: &str = "akka.quic";
@@ -82,10 +82,10 @@ impl Address {
     }
 
     fn parse(text: &str) -> Result<Self, AddressError> {
-        let malformed = || AddressError::Malformed { text: text.chars().take(300).collect() };
+        let malformed = || AddressError::Malformed { text: quote(text, 300) };
         let (scheme, rest) = text.split_once("://").ok_or_else(malformed)?;
         if scheme != SCHEME {
-            return Err(AddressError::Scheme { scheme: scheme.chars().take(40).collect() });
+            return Err(AddressError::Scheme { scheme: quote(scheme, 40) });
         }
         let (system, host_port) = rest.split_once('@').ok_or_else(malformed)?;
         Self::at(system, host_port)
@@ -98,7 +98,7 @@ impl Address {
         if host.contains(':') && !(host.starts_with('[') && host.ends_with(']')) {
             return Err(AddressError::Brackets);
         }
-        let refused = |_| AddressError::Port { port: port.chars().take(20).collect() };
+        let refused = |_| AddressError::Port { port: quote(port, 20) };
         Self::new(system, host, port.parse().map_err(refused)?)
     }
 
@@ -115,6 +115,15 @@ impl Address {
     /// UDP port.
     pub fn port(&self) -> u16 {
         self.port
+    }
+}
+
+/// The first `max_chars` of a wrong text, for its error. Swapped environment variables may have put a secret there.
+fn quote(text: &str, max_chars: usize) -> String {
+    if holds_secret(text.as_bytes()) {
+        "(a cluster secret)".into()
+    } else {
+        text.chars().take(max_chars).collect()
     }
 }
 
@@ -161,13 +170,13 @@ impl TryFrom<String> for Address {
 pub(crate) fn check_system(system: &str) -> Result<(), AddressError> {
     let allowed = |c: char| c.is_alphanumeric() || matches!(c, '-' | '_' | '.');
     if system.is_empty() || system.len() > MAX_NAME || !system.chars().all(allowed) {
-        return Err(AddressError::System { system: system.chars().take(40).collect() });
+        return Err(AddressError::System { system: quote(system, 40) });
     }
     Ok(())
 }
 
 fn canonical_host(host: &str) -> Result<String, AddressError> {
-    let refused = || AddressError::Host { host: host.chars().take(80).collect() };
+    let refused = || AddressError::Host { host: quote(host, 80) };
     let bare = host.strip_prefix('[').and_then(|h| h.strip_suffix(']')).unwrap_or(host);
     let is_link_local = |ip: &str| ip.parse().is_ok_and(|ip: Ipv6Addr| ip.is_unicast_link_local());
     let zoned = bare.split_once('%').filter(|(ip, zone)| is_link_local(ip) && !zone.is_empty());

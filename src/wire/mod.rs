@@ -18,7 +18,6 @@ pub(crate) mod control;
 pub(crate) mod first_release;
 pub(crate) mod flow;
 pub(crate) mod frame;
-pub(crate) mod grpc;
 pub(crate) mod items;
 pub(crate) mod lane;
 pub(crate) mod message;

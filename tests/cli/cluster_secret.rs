@@ -1,6 +1,6 @@
 //! The command `secret`, and the other commands with a secret in place of certificates.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use cluster_quic::ClusterSecret;
 use kit::{Folder, LIMIT};
@@ -31,7 +31,8 @@ fn commands_take_it_from_a_file_the_settings_or_the_environment() {
     let (secret, _) = (generate(&dir, "secret"), generate(&dir, "other"));
     dir.write("text.toml", format!("secret = \"{secret}\""));
     dir.write("path.toml", "secret_file = \"secret\"");
-    let (node, address) = Running::node(&dir, &["--secret-file", "secret"]);
+    let (node, address) =
+        Running::node(&dir, &["--secret-file", "secret", "--listen", "127.0.0.1:0"]);
     let mut printed = String::new();
     for source in
         [["--secret-file", "secret"], ["--config", "text.toml"], ["--config", "path.toml"]]
@@ -69,11 +70,12 @@ fn commands_take_it_from_a_file_the_settings_or_the_environment() {
 fn node_takes_a_changed_file() {
     let dir = Folder::new();
     let (_, new) = (generate(&dir, "secret"), generate(&dir, "new"));
-    let (_node, address) = Running::node(&dir, &["--secret-file", "secret"]);
+    let (_node, address) =
+        Running::node(&dir, &["--secret-file", "secret", "--listen", "127.0.0.1:0"]);
     dir.write("secret", new);
     let begin = Instant::now();
     while run(&dir, &["ping", &address, "--secret-file", "new"]).code != Some(0) {
-        assert!(begin.elapsed() < 2 * LIMIT);
-        std::thread::sleep(LIMIT / 20);
+        assert!(begin.elapsed() < LIMIT);
+        std::thread::sleep(Duration::from_millis(500));
     }
 }

@@ -52,7 +52,7 @@ fn three_nodes_with_a_secret() {
         let (begin, output) = (Instant::now(), || dir.read(&n.to_string()));
         let before = output().matches(text).count();
         while output().matches(text).count() == before {
-            assert!(begin.elapsed() < 2 * LIMIT, "no {text:?} in:\n{}", output());
+            assert!(begin.elapsed() < LIMIT, "no {text:?} in:\n{}", output());
             std::thread::sleep(Duration::from_millis(50));
         }
     };

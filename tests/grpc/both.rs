@@ -273,6 +273,17 @@ over_both! {
         case.until_running(0).await;
     }
 
+    async fn request_goes_on_after_an_early_response(case) {
+        let (sender, requests) = messages();
+        case.client.upload(detached(requests)).await.unwrap();
+        for count in 1..=3 {
+            sender.send(Message::new(9, &[])).unwrap();
+            until("it has arrived", || case.server.counts().received.load(Relaxed) == count).await;
+        }
+        drop(sender);
+        until("it is stored", || case.server.counts().stored.load(Relaxed) == 1).await;
+    }
+
     async fn server_ends_an_endless_upload(case) {
         let (sender, requests) = messages();
         sender.send(Message { code: Code::Aborted as i32, ..Message::default() }).unwrap();

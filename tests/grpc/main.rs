@@ -49,3 +49,10 @@ async fn sizes(responses: &mut Streaming<Message>) -> Result<Vec<u64>, Status> {
     }
     Ok(sizes)
 }
+
+/// An upload to which the server responds before it reads.
+fn detached<T>(messages: T) -> Request<T> {
+    let mut request = Request::new(messages);
+    request.metadata_mut().insert(interop::DETACH, 1.into());
+    request
+}

@@ -301,6 +301,34 @@ async fn request_that_cannot_be_encoded_is_not_taken_for_complete() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn task_of_a_handler_takes_no_broken_request_for_complete() {
+    let Pair { client, server, .. } = &Pair::lan();
+    let (sender, requests) = messages();
+    client.clone().max_encoding_message_size(100).upload(detached(requests)).await.unwrap();
+    sender.send(Message::new(200, &[])).unwrap();
+    let (_sender, requests) = messages();
+    let mut request = detached(requests);
+    request.set_timeout(SECOND);
+    client.clone().upload(request).await.unwrap();
+    sleep(2 * SECOND).await;
+    assert_eq!((server.counts().stored.load(Relaxed), server.running()), (0, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_that_the_server_has_ended_hold_no_permit() {
+    let Pair { client, .. } = &Pair::lan();
+    let mut senders = Vec::new();
+    for _ in 0..200 {
+        let (sender, requests) = messages();
+        sender.send(Message { code: Code::NotFound as i32, ..Message::default() }).unwrap();
+        assert_eq!(client.clone().upload(requests).await.unwrap_err().code(), Code::NotFound);
+        senders.push(sender);
+    }
+    sleep(SECOND).await;
+    assert!(senders.iter().all(|sender| sender.is_closed()));
+}
+
+#[tokio::test(start_paused = true)]
 async fn response_that_nobody_claims_is_dropped() {
     let Pair { client, server, .. } = &Pair::new(Link::new().delay(MS(50)));
     client.clone().unary(Message::default()).await.unwrap();
@@ -310,6 +338,12 @@ async fn response_that_nobody_claims_is_dropped() {
     assert_eq!(server.running(), 1);
     sleep(30 * SECOND).await;
     assert_eq!(server.running(), 0);
+
+    let mut request = Request::new(sleeping(&[9], FOR_EVER));
+    request.set_timeout(MS(75));
+    client.clone().download(request).await.unwrap_err();
+    sleep(MS(200)).await;
+    assert_eq!((server.counts().begun.load(Relaxed), server.running()), (3, 0));
 }
 
 #[tokio::test]

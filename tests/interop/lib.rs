@@ -22,6 +22,8 @@ pub use generated::test_server::{Test, TestServer};
 pub const ECHO_INITIAL: &str = "x-grpc-test-echo-initial";
 /// The server returns this key among the trailers of a stream.
 pub const ECHO_TRAILING: &str = "x-grpc-test-echo-trailing-bin";
+/// With this key, the server responds to an upload at once, and reads it in a task.
+pub const DETACH: &str = "x-detach";
 /// The details of each status that a request asks for.
 pub const DETAILS: &[u8] = b"\x00\xffdetails";
 
@@ -161,14 +163,23 @@ impl Test for Server {
         &self,
         request: Request<Streaming<Message>>,
     ) -> Result<Response<Message>, Status> {
-        let (_running, mut messages, mut sum) = (self.begin(), request.into_inner(), 0);
-        while let Some(message) = messages.message().await? {
-            self.counts.received.fetch_add(1, Relaxed);
-            message.conclude().await?;
-            sum += message.payload.len() as u64;
+        let (running, counts) = (self.begin(), Arc::clone(&self.counts));
+        let ((asked, _, mut messages), mut sum) = (request.into_parts(), 0);
+        let read = async move {
+            let _running = running;
+            while let Some(message) = messages.message().await? {
+                counts.received.fetch_add(1, Relaxed);
+                message.conclude().await?;
+                sum += message.payload.len() as u64;
+            }
+            counts.stored.fetch_add(1, Relaxed);
+            Ok(Response::new(Message::new(0, &[sum])))
+        };
+        if !asked.contains_key(DETACH) {
+            return read.await;
         }
-        self.counts.stored.fetch_add(1, Relaxed);
-        Ok(Response::new(Message::new(0, &[sum])))
+        tokio::spawn(read);
+        Ok(Response::new(Message::default()))
     }
 
     async fn duplex(

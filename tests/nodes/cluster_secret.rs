@@ -159,6 +159,11 @@ fn anything_else_is_refused_with_the_command_and_is_not_quoted() {
         );
         assert_hidden(&secret, &printed);
     }
+    let misplaced = (
+        Config::builder("sys").advertise_host(&secret).build(),
+        secret.parse::<cluster_quic::Address>(),
+    );
+    assert_hidden(&secret, &format!("{misplaced:?}"));
     let error = ClusterSecret::from_file(&secret).unwrap_err();
     assert_hidden(&secret, &format!("{error} {error:?}"));
 }

@@ -293,6 +293,25 @@ async fn released_nodes_are_members_of_a_group() {
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "run by .ci/mixed-versions"]
+async fn released_nodes_implement_no_grpc_service() {
+    use interop::{Message, TestClient};
+    let certs = Folder::new();
+    let identity = DevCa::load_or_create(&*certs).unwrap().identity(&["127.0.0.1"]).unwrap();
+    let node = ClusterTransport::bind(Config::builder("demo").build().unwrap(), &identity).unwrap();
+    for old in [V0_1_0, V0_1_1, V0_1_2, V0_1_3] {
+        let (_old, address) = ReleaseProcess::start(old, &certs, "demo");
+        let channel = cluster_quic::tonic::Channel::new(&node, &address.parse().unwrap());
+        let mut client = TestClient::new(channel);
+        let call = client.unary(Message::default()).await.unwrap_err();
+        let stream = client.upload(futures_util::stream::pending()).await.unwrap_err();
+        for status in [call, stream] {
+            assert_eq!(status.code(), tonic::Code::Unimplemented, "{old}: {status}");
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "run by .ci/mixed-versions"]
 async fn a_released_node_loses_no_context_in_silence() {
     use cluster_quic::{CallContext, SendError, Upload};
     const LEN: Method<Vec<u8>, usize> = Method::new("typed/len");

@@ -11,8 +11,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
 use tokio::time::Instant;
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 use tower_service::Service;
 
 use super::parts::Parts;
@@ -23,6 +23,7 @@ use crate::messaging::rpc::call::{Attempts, FailFast};
 use crate::messaging::rpc::typed_stream;
 use crate::payload::cbor;
 use crate::payload::context::CallContext;
+use crate::payload::grpc::{Part, service_of};
 use crate::peer::Peer;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::pipeline::table::RequestKind;
@@ -34,7 +35,6 @@ use crate::typed::group::{Group, OpenStream};
 use crate::util::sync::Mutex;
 use crate::util::tasks::{BoxFuture, after, until};
 use crate::wire::address::Address;
-use crate::wire::grpc::{Part, service_of};
 use crate::wire::items::{Abort, Kind};
 
 /// Takes the place of `tonic::transport::Channel` in a generated client, as in `GreeterClient::new(channel)`.
@@ -103,6 +103,7 @@ type Failed = MethodError<Box<Responded>>;
 struct Rpc {
     path: Arc<str>,
     limit: Duration,
+    began: Instant,
 }
 
 impl Target {
@@ -114,7 +115,11 @@ impl Target {
                 "{path:?} is not of the form /service/method"
             )));
         }
-        let rpc = Rpc { path: path.into(), limit: timeout_in(&head.headers).unwrap_or(UNLIMITED) };
+        let rpc = Rpc {
+            path: path.into(),
+            limit: timeout_in(&head.headers).unwrap_or(UNLIMITED),
+            began: Instant::now(),
+        };
         let (headers, mut parts) = (encode_headers(&head.headers)?, Parts::new(body).await);
         if let Some(error) = parts.take_error() {
             return Err(error);
@@ -227,7 +232,7 @@ impl Rpc {
                         peer.0.disconnected().await
                     }
                 };
-                let (mut reader, writer) = tokio::select! {
+                let ((mut reader, writer), ends) = tokio::select! {
                     biased;
                     reason = absent => return Err(CallError::Unreachable { reason, sent: false }),
                     opened = typed_stream::open(&peer, &path, context, tier, by) => opened?,
@@ -237,7 +242,7 @@ impl Rpc {
                 let _ = writer.send(request).await;
                 let first = until(deadline, pin!(poll_fn(|cx| reader.poll(cx)))).await;
                 match first.ok_or(CallError::DeadlinePassed)??.ok_or(CallError::Cancelled)? {
-                    first if first.kind == Kind::Accepted => Ok((reader, writer)),
+                    first if first.kind == Kind::Accepted => Ok((reader, writer, ends)),
                     first => Err(CallError::aborted(Abort::parse(&first))),
                 }
             };
@@ -245,8 +250,8 @@ impl Rpc {
             let outgoing =
                 Outgoing { kind, name: &path, declared: true, peer: &peer, context, tier, hooks };
             match outgoing.send(open, |_| Ok(())).await {
-                Ok(((reader, writer), measured)) => {
-                    Ok(Opened { reader, writer, measured, deadline, load: None })
+                Ok(((reader, writer, ends), measured)) => {
+                    Ok(Opened { reader, writer, ends, measured, deadline, load: None })
                 }
                 Err(CallError::TooMany) => Err(failed(CallError::TooMany, Some(limit), &peer)),
                 Err(error) => Err(failed(error, None, &peer)),
@@ -271,7 +276,10 @@ impl Rpc {
             (error, None) => error.to_string(),
         };
         let peer = peer.map(|peer| format!(" (peer {peer})")).unwrap_or_default();
-        Status::new(code_for(&error), format!("{}: {cause}{peer}", self.path))
+        let is_late =
+            matches!(error, CallError::NotConnected(_)) && self.began.elapsed() >= self.limit;
+        let code = if is_late { Code::DeadlineExceeded } else { code_for(&error) };
+        Status::new(code, format!("{}: {cause}{peer}", self.path))
     }
 }
 

@@ -12,9 +12,9 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::{code_in, encode_headers};
+use crate::payload::grpc::Part;
 use crate::wire::MAX_FRAME;
 use crate::wire::frame::CHUNK;
-use crate::wire::grpc::Part;
 
 /// The most data in a call's request or response, in bytes. It leaves space for headers, trailers and a context.
 const MAX_WHOLE: usize = MAX_FRAME - 4 * CHUNK;

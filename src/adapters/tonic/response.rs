@@ -1,7 +1,7 @@
 //! [`Receiver`]: the response that a client receives, as a body.
 
 use std::future::poll_fn;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
@@ -15,11 +15,13 @@ use tonic::{Code, Status};
 
 use super::parts::Parts;
 use super::{code_in, decode_headers, decode_part, status_for};
+use crate::backend::{Ends, Waiting};
 use crate::error::{AssociationError, CallError};
 use crate::messaging::rpc::feed::client::{Items, subscribe};
 use crate::messaging::rpc::typed_stream::frames::{FrameReader, FrameWriter};
 use crate::node_state::NodeState;
 use crate::payload::context::CallContext;
+use crate::payload::grpc::Part;
 use crate::peer::Peer;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::pipeline::intercept::Failure;
@@ -27,8 +29,8 @@ use crate::peer::pipeline::stats::{Measured, Side};
 use crate::transport::WeakTransport;
 use crate::typed::frames::encode_value;
 use crate::typed::group::OpenStream;
+use crate::util::tasks::until;
 use crate::wire::codec::put_bytes;
-use crate::wire::grpc::Part;
 use crate::wire::items::{Abort, Kind};
 
 /// The response to an RPC that went as a call.
@@ -44,6 +46,7 @@ pub(super) struct Responded {
 pub(super) struct Opened {
     pub(super) reader: FrameReader,
     pub(super) writer: FrameWriter,
+    pub(super) ends: Waiting<Ends>,
     pub(super) measured: Measured,
     pub(super) deadline: Option<Instant>,
     pub(super) load: Option<OpenStream>,
@@ -74,6 +77,8 @@ struct Stream {
     reader: FrameReader,
     /// Has the task that sends the request, until that has ended.
     sending: JoinSet<Result<(), Status>>,
+    ends: Waiting<Ends>,
+    deadline: Option<Instant>,
     node: Arc<NodeState>,
     measured: Measured,
     load: Option<OpenStream>,
@@ -97,13 +102,13 @@ impl Receiver {
     }
 
     pub(super) fn of_stream(
-        Opened { reader, writer, measured, deadline, load }: Opened,
+        Opened { reader, writer, ends, measured, deadline, load }: Opened,
         request: Parts,
     ) -> Self {
         let (mut sending, node) = (JoinSet::new(), Arc::clone(&writer.node));
         // The request goes on while nobody polls the response, as with tonic's transport.
         sending.spawn_on(send(request, writer), &node.application);
-        let stream = Stream { reader, sending, node, measured, load };
+        let stream = Stream { reader, sending, ends, deadline, node, measured, load };
         Self::new(None, Source::Stream(Box::new(stream)), deadline)
     }
 
@@ -170,9 +175,8 @@ impl Receiver {
             Some(Source::Stream(mut stream)) => {
                 stream.measured.end(outcome);
                 stream.load.take().into_iter().for_each(|load| load.end_grpc(outcome.is_ok()));
-                // Dropping it before the server's FIN would count there as a cancellation.
+                // A task of the handler may still read the request, and dropping the stream would cancel it.
                 if outcome.is_ok() || outcome == Err(Failure::APPLICATION) {
-                    stream.sending.abort_all();
                     stream.discard_response(false);
                 }
             }
@@ -267,19 +271,25 @@ impl Stream {
         })
     }
 
-    /// Reads the response to its end in a task. With `while_sending` that stops when the request has been sent, and otherwise after a while.
-    fn discard_response(self, while_sending: bool) {
-        let Self { mut reader, mut sending, node, measured, load } = self;
-        node.runtime.spawn(async move {
-            let _counted = (measured, load);
+    /// In a task, reads the response to its end, and goes on sending for as long as the server reads. If the response
+    /// `is_abandoned`, the RPC is cancelled once its request has been sent.
+    fn discard_response(self, is_abandoned: bool) {
+        let Self { mut reader, mut sending, ends, deadline, node, measured, load } = self;
+        let rest = async move {
             let read = async { while let Ok(Some(_)) = poll_fn(|cx| reader.poll(cx)).await {} };
             tokio::select! {
                 biased;
-                () = read => {}
-                _ = sending.join_next(), if while_sending => {}
-                () = sleep(DEFAULT_TIMEOUT), if !while_sending => {}
+                () = read => drop((measured, load)),
+                _ = sending.join_next(), if is_abandoned => return,
+                () = sleep(DEFAULT_TIMEOUT), if !is_abandoned => return,
             }
-        });
+            tokio::select! {
+                biased;
+                _ = sending.join_next() => {}
+                _ = ends => {}
+            }
+        };
+        node.runtime.spawn(async move { until(deadline, pin!(rest)).await });
     }
 }
 

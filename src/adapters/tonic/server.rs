@@ -9,7 +9,6 @@ use bytes::Bytes;
 use futures_util::stream;
 use http::{Request, Response, StatusCode};
 use http_body::Frame as BodyFrame;
-use tokio::sync::oneshot;
 use tonic::body::Body;
 use tonic::server::NamedService;
 use tonic::transport::server::TcpConnectInfo;
@@ -25,6 +24,7 @@ use crate::messaging::rpc::feed::parked::Parked;
 use crate::messaging::rpc::typed_stream::frames::{FrameReader, FrameWriter};
 use crate::messaging::rpc::typed_stream::{Cancel, Last, TypedStreamHandler};
 use crate::payload::cbor;
+use crate::payload::grpc::Part;
 use crate::peer::Peer;
 use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::stats::Side;
@@ -35,7 +35,6 @@ use crate::typed::frames::encode_value;
 use crate::util::tasks::{BoxFuture, catch_panic, until};
 use crate::wire::bidi::Tier;
 use crate::wire::call;
-use crate::wire::grpc::Part;
 use crate::wire::items::{Frame, Kind};
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -150,7 +149,7 @@ impl Rpc {
         if !rest.is_whole() {
             let from = self.from.clone();
             let token = parked.park(&from, Box::new(move |out| Box::pin(self.resume(rest, out))));
-            first.rest = Some(token.ok_or(CallError::Failed("too many unclaimed streams".into()))?);
+            first.rest = Some(token);
         }
         let result = if has_failed { Err(first) } else { Ok(first) };
         let encoded = call::response(|buf| cbor::encode_sharing(&result, buf));
@@ -182,8 +181,7 @@ impl Rpc {
     ) -> Result<Last, CallError> {
         let Part { headers, .. } = decode_part(&request).map_err(refusal)?;
         writer.send(Frame::encode(Kind::Accepted, &[])).await?;
-        let (_running, ended) = oneshot::channel();
-        let body = Body::new(Streamed { reader: Some(reader), ended, is_cancelled: false });
+        let body = Body::new(Streamed(Some(reader)));
         let Begun { first, mut rest, has_failed } = self.begin(&headers, body).await?;
         let mut next = Some(first);
         while let Some(part) = next {
@@ -252,14 +250,8 @@ impl http_body::Body for Whole {
     }
 }
 
-/// The body of a request that comes as a stream.
-struct Streamed {
-    /// `None` once it has ended.
-    reader: Option<FrameReader>,
-    /// Completes when the node has dropped the RPC.
-    ended: oneshot::Receiver<()>,
-    is_cancelled: bool,
-}
+/// The body of a request that comes as a stream. `None` once it has ended.
+struct Streamed(Option<FrameReader>);
 
 impl http_body::Body for Streamed {
     type Data = Bytes;
@@ -269,30 +261,23 @@ impl http_body::Body for Streamed {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<BodyFrame<Bytes>, Status>>> {
-        if let Some(reader) = &mut self.reader {
-            let data = match ready!(reader.poll(cx)) {
-                Ok(Some(Frame { kind: Kind::Item, body, .. })) => {
-                    decode_part(&body).map(|part| Some(part.data))
-                }
-                Ok(Some(_)) => Err(CallError::Cancelled),
-                other => other.map(|_| None),
-            };
-            if !matches!(data, Ok(Some(_))) {
-                (self.reader, self.is_cancelled) = (None, data == Err(CallError::Cancelled));
-            }
-            if !self.is_cancelled {
-                return Poll::Ready(
-                    data.transpose().map(|data| data.map(BodyFrame::data).map_err(status_for)),
-                );
-            }
+        let Some(reader) = &mut self.0 else { return Poll::Ready(None) };
+        let part = match ready!(reader.poll(cx)) {
+            Ok(Some(Frame { kind: Kind::Item, body, .. })) => Some(decode_part(&body)),
+            Ok(Some(_)) => Some(Err(CallError::Cancelled)),
+            Ok(None) => None,
+            Err(error) => Some(Err(error)),
+        };
+        if !matches!(part, Some(Ok(_))) {
+            self.0 = None;
         }
-        if !self.is_cancelled {
-            return Poll::Ready(None);
-        }
-        // tonic shows a cancellation as the end of the messages, so a handler would store half an upload. It is dropped first, and
-        // only a task that it has spawned gets this far.
-        let _ = ready!(Pin::new(&mut self.ended).poll(cx));
-        self.is_cancelled = false;
-        Poll::Ready(Some(Err(Status::cancelled("the client has cancelled the RPC"))))
+        Poll::Ready(part.map(|part| match part {
+            Ok(part) => Ok(BodyFrame::data(part.data)),
+            // tonic shows the code `Cancelled` as the end of the messages, so a handler would store half an upload.
+            Err(CallError::Cancelled) => {
+                Err(Status::aborted("the RPC has ended before its request"))
+            }
+            Err(error) => Err(status_for(error)),
+        }))
     }
 }

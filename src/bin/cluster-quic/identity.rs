@@ -109,7 +109,10 @@ impl IdentityArgs {
             return Ok(Some(secret));
         }
         let parse = |text: OsString| text.to_string_lossy().parse();
-        let secret = std::env::var_os(SECRET_VARIABLE).map(parse).transpose();
+        let secret = std::env::var_os(SECRET_VARIABLE)
+            .filter(|text| !text.is_empty())
+            .map(parse)
+            .transpose();
         secret.map_err(|error| Failure::wrong(format!("{SECRET_VARIABLE}: {error}")))
     }
 

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 
 use self::frames::{FrameReader, FrameWriter};
 use super::stream::ByteStream;
-use crate::backend::{BidiError, Ends};
+use crate::backend::{BidiError, Ends, Waiting};
 use crate::error::CallError;
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
@@ -31,14 +31,17 @@ pub(crate) fn name_of(stream: &str) -> Option<&str> {
     stream.strip_prefix(PREFIX)
 }
 
+/// Also returns a future for the end of both directions.
 pub(crate) async fn open(
     peer: &Peer,
     name: &str,
     context: CallContext,
     tier: Tier,
     by: Instant,
-) -> Result<(FrameReader, FrameWriter), CallError> {
-    Ok(frames::split(peer.open_with(&format!("{PREFIX}{name}"), context, tier, by).await?))
+) -> Result<((FrameReader, FrameWriter), Waiting<Ends>), CallError> {
+    let stream = peer.open_with(&format!("{PREFIX}{name}"), context, tier, by).await?;
+    let ends = stream.reader.ends();
+    Ok((frames::split(stream), ends))
 }
 
 pub(crate) struct TypedStreamHandler {

@@ -5,9 +5,9 @@ use std::collections::btree_map::Entry::{Occupied, Vacant};
 use std::sync::Arc;
 
 use crate::error::{HandlerExists, HandlerId};
+use crate::payload::grpc::service_of;
 use crate::peer::permits::{Pool, Sizes};
 use crate::util::sync::RwLock;
-use crate::wire::grpc::service_of;
 
 /// The kind of an [`Intercepted`](crate::Intercepted) request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]

@@ -18,9 +18,12 @@ use crate::error::CallError;
 use crate::node_state::{NodeState, OpenSubscription};
 use crate::payload::cbor::Arrays;
 use crate::peer::pipeline::intercept::Failure;
-use crate::util::tasks::{TURN, after_ready_tasks};
+use crate::util::tasks::{BoxFuture, TURN, after_ready_tasks};
 use crate::wire::frame::PIECE;
 use crate::wire::items::{Abort, HEADER, Kind};
+
+/// Returns how the items have ended, or else the error that is still to be sent.
+pub(crate) type Handling = BoxFuture<'static, Result<Result<(), Failure>, CallError>>;
 
 /// How long a shutdown waits for more credit. Items with credit have no time limit, or a busy host would lose them.
 const GRACE: Duration = Duration::from_millis(250);

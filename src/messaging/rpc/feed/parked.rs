@@ -11,10 +11,9 @@ use std::time::Duration;
 use rand_xoshiro::rand_core::Rng;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout_at};
 
-use super::outlet::Out;
-use super::server::Handling;
+use super::outlet::{Handling, Out};
 use crate::error::CallError;
 use crate::peer::Peer;
 use crate::util::sync::Mutex;
@@ -28,8 +27,12 @@ const CLAIM_WITHIN_SHUTDOWN: Duration = Duration::from_secs(2);
 /// Sends the rest of a response.
 type Rest = Box<dyn FnOnce(Out) -> Handling + Send>;
 
-/// With the task that drops it in time.
-type Entry = (Rest, JoinSet<()>);
+struct Entry {
+    rest: Rest,
+    expires: Instant,
+    /// Has the task that drops the entry then.
+    _expiry: JoinSet<()>,
+}
 
 #[derive(Default)]
 pub(crate) struct Parked {
@@ -41,18 +44,23 @@ pub(crate) struct Parked {
 }
 
 impl Parked {
-    /// Returns the token, or `None` if the caller has left too many responses unclaimed.
+    /// Returns the token. If the caller has left too many responses unclaimed, drops the one that expires next.
     #[cfg_attr(not(feature = "tonic"), allow(dead_code))]
-    pub(crate) fn park(self: &Arc<Self>, caller: &Peer, rest: Rest) -> Option<u64> {
+    pub(crate) fn park(self: &Arc<Self>, caller: &Peer, rest: Rest) -> u64 {
         let (node, address) = (caller.0.node.public(), caller.address().clone());
         // Not a counter, because a caller may bring the token of an earlier process.
         let token = node.random().next_u64();
         let held = (node.subscriptions.hold(), self.waiting.subscribe());
         let (parked, shutting_down, owner) =
             (Arc::clone(self), node.shutting_down(), address.clone());
+        let expires = caller
+            .context()
+            .deadline()
+            .into_iter()
+            .fold(Instant::now() + CLAIM_WITHIN, Instant::min);
         let mut expiry = JoinSet::new();
         let expire = async move {
-            let _ = timeout(CLAIM_WITHIN, async {
+            let _ = timeout_at(expires, async {
                 shutting_down.await;
                 sleep(CLAIM_WITHIN_SHUTDOWN).await;
             })
@@ -63,12 +71,13 @@ impl Parked {
         self.is_used.store(true, Ordering::Relaxed);
         let mut responses = self.responses.lock();
         let own = responses.entry(address).or_default();
-        if own.len() >= MAX_SUBSCRIPTIONS {
-            // `rest` is the application's, so it is dropped after the lock.
-            return None;
-        }
-        own.insert(token, (rest, expiry));
-        Some(token)
+        let first = (own.len() >= MAX_SUBSCRIPTIONS)
+            .then(|| own.iter().min_by_key(|(_, entry)| entry.expires));
+        let evicted = first.flatten().map(|(token, _)| *token).and_then(|token| own.remove(&token));
+        own.insert(token, Entry { rest, expires, _expiry: expiry });
+        // The stream is the application's, so it is dropped after the lock.
+        drop((responses, evicted));
+        token
     }
 
     fn take(&self, caller: &Address, token: u64) -> Option<Entry> {
@@ -94,7 +103,7 @@ impl Parked {
     ) -> Result<(), CallError> {
         let token = request.try_into().ok().map(u64::from_be_bytes);
         let taken = token.and_then(|token| self.take(caller.address(), token));
-        let (rest, _expiry) = taken.ok_or(CallError::NoHandler)?;
+        let Entry { rest, _expiry, .. } = taken.ok_or(CallError::NoHandler)?;
         rest(out).await.map(drop)
     }
 

@@ -10,6 +10,7 @@ use tokio::io::{AsyncWriteExt, BufReader, BufWriter};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinSet;
 
+use super::outlet::Handling;
 use super::outlet::Out;
 use super::parked::Parked;
 use crate::error::CallError;
@@ -17,9 +18,7 @@ use crate::messaging::rpc::stream::{ByteStream, StreamReader};
 use crate::payload::cbor::Arrays;
 use crate::peer::Peer;
 use crate::peer::pipeline::Pipeline;
-use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::table::{Entry, RequestKind, Table};
-use crate::util::tasks::BoxFuture;
 use crate::wire::codec::Fields;
 use crate::wire::context::MAX_ENCODED;
 use crate::wire::control::Extensions;
@@ -32,8 +31,6 @@ const QUEUE: usize = 16;
 const LARGE_BATCH: usize = PIECE / 2;
 
 pub(crate) type FeedHandler = Box<dyn Fn(Peer, Bytes, Out) -> Handling + Send + Sync>;
-/// Returns how the items have ended, or else the error that is still to be sent.
-pub(crate) type Handling = BoxFuture<'static, Result<Result<(), Failure>, CallError>>;
 
 /// What the subscriptions on a byte stream are to.
 #[derive(Clone)]

@@ -124,7 +124,13 @@ impl FrameWriter {
         let locked = Arc::clone(&self.writer).lock_owned().await;
         let mut writer =
             OwnedMutexGuard::try_map(locked, Option::as_mut).map_err(|_| CallError::Cancelled)?;
-        let write = poll_fn(|cx| Poll::Ready(pin!(writer.write_all_buf(&mut frame)).poll(cx)));
+        // Small frames are copied, so that they share a buffer.
+        let write = poll_fn(|cx| {
+            Poll::Ready(match frame.len() {
+                ..READ_BUFFER => pin!(writer.write_all_buf(&mut frame)).poll(cx),
+                _ => pin!(writer.write_shared(&mut frame)).poll(cx),
+            })
+        });
         if let Poll::Ready(written) = write.await {
             return written.map_err(call_error);
         }
