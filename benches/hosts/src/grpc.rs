@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use bytes::Bytes;
-use cluster_quic::{ClusterTransport, Config};
+use cluster_quic::ClusterTransport;
 use harness::report::{Report, Table, median};
 use harness::{Options, call_rate, interleave};
 use interop::{Message, TestClient, TestServer};
@@ -21,6 +21,7 @@ use tonic::transport::{Certificate, ClientTlsConfig, Endpoint, Identity, Server,
 
 use crate::grpc_service::{CONNECTION_WINDOW, FRAME, Ready, STREAM_WINDOW};
 use crate::network::{Network, Path};
+use crate::subject::config;
 use crate::wan::Link;
 
 /// The sizes of payloads, in bytes.
@@ -105,11 +106,10 @@ fn round(subject: Subject, network: &Network, work: Work, measure: Duration) -> 
     if let Subject::Ours = subject {
         let [client, node] = [(0, &calling), (1, &serving)].map(|(host, runtime)| {
             let ip = network.addresses[host];
-            let (config, identity) =
-                (Config::builder("bench").bind((ip, 0).into()), ca.identity(&[&ip.to_string()]));
+            let identity = ca.identity(&[&ip.to_string()]);
             network.enter(host, || {
                 runtime.block_on(async {
-                    anyhow::Ok(ClusterTransport::bind(config.build()?, &identity)?)
+                    anyhow::Ok(ClusterTransport::bind(config(ip)?.build()?, &identity)?)
                 })
             })
         });

@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio_rustls::rustls::crypto::aws_lc_rs;
 
 pub(crate) use self::grpc::Tonic;
-pub(crate) use self::ours::Ours;
+pub(crate) use self::ours::{Ours, config};
 pub(crate) use self::tcp::Tcp;
 use crate::control::{Api, Setup, Shape};
 use crate::meter;

@@ -1,14 +1,14 @@
 //! cluster-quic, with default settings.
 
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Result;
 use bytes::Bytes;
 use cluster_quic::{
-    Address, ByteStream, ClusterTransport, Config, Identity, Peer, RemoteMessageSink,
-    RemoteTellRef, Tcp, gossip_inbox,
+    Address, ByteStream, ClusterTransport, Config, ConfigBuilder, Identity, Peer,
+    RemoteMessageSink, RemoteTellRef, Tcp, gossip_inbox,
 };
 use serde::{Deserialize, Serialize};
 
@@ -41,17 +41,23 @@ impl RemoteMessageSink for Sink {
     }
 }
 
+/// The default settings, with the changes that the environment asks for.
+pub(crate) fn config(ip: IpAddr) -> Result<ConfigBuilder> {
+    let config = Config::builder("bench").bind(SocketAddr::new(ip, 0));
+    let config = config.large_packets(std::env::var_os("PLAIN_PACKETS").is_none());
+    Ok(match std::env::var("SOCKET_BUFFER") {
+        Ok(bytes) => config.socket_buffer(bytes.parse()?),
+        Err(_) => config,
+    })
+}
+
 impl Transport for Ours {
     type Connection = Peer;
 
     fn listen(setup: &Setup) -> Result<(Self, SocketAddr)> {
         let Credentials { chain, key, ca } = &setup.credentials;
         let identity = Identity::from_pem(chain.as_bytes(), key.as_bytes(), ca.as_bytes())?;
-        let mut config = Config::builder("bench").bind(SocketAddr::new(setup.ip, 0));
-        config = config.large_packets(std::env::var_os("PLAIN_PACKETS").is_none());
-        if let Ok(bytes) = std::env::var("SOCKET_BUFFER") {
-            config = config.socket_buffer(bytes.parse()?);
-        }
+        let mut config = config(setup.ip)?;
         config = config.tcp(if setup.over_tcp { Tcp::Only } else { Tcp::Off });
         if let Some(mtu) = setup.packet_cap {
             config = config.max_udp_payload((mtu - IP_AND_UDP_HEADERS).min(MAX_UDP_PAYLOAD));
