@@ -31,11 +31,13 @@
 //
 // * `channel` and `server` are the two ends.
 // * `parts` turns a body into the parts that are sent, and `response` turns those that a client receives into a body.
+// * `turn` keeps a busy stream from holding its thread.
 
 mod channel;
 mod parts;
 mod response;
 mod server;
+mod turn;
 
 use std::time::Duration;
 
@@ -49,6 +51,7 @@ use crate::error::CallError;
 use crate::payload::cbor;
 use crate::payload::grpc::{MAX_FIELDS, Part, decode_fields, encode_fields};
 use crate::typed::status::code_of;
+use crate::wire::items::Frame;
 
 /// The time limit of an RPC without one, because every call needs a deadline.
 const UNLIMITED: Duration = Duration::from_secs(20 * 365 * 86_400);
@@ -76,6 +79,10 @@ fn code_in(fields: &HeaderMap) -> Option<Code> {
 
 fn decode_part(payload: &Bytes) -> Result<Part, CallError> {
     cbor::decode_sharing(payload).map_err(CallError::Decode)
+}
+
+fn decode_item(item: Frame) -> Result<Part, CallError> {
+    Part::decode(item.body, item.more).map_err(CallError::Decode)
 }
 
 fn encode_headers(headers: &HeaderMap) -> Result<Bytes, Status> {

@@ -2,7 +2,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bytes::{BufMut, Bytes};
 
@@ -55,6 +55,22 @@ pub(crate) trait ReceiveHalf: Send + Sync + 'static {
         cx: &mut Context<'_>,
         buf: &mut dyn BufMut,
     ) -> Poll<Result<(), BidiError>>;
+
+    /// Waits for bytes, and passes up to `max` of them to `take`. Returns `false` at the end of the stream.
+    ///
+    /// QUIC passes slices of its packets, each of which keeps a whole batch of packets allocated. The default passes a copy.
+    fn poll_slices(
+        &mut self,
+        cx: &mut Context<'_>,
+        max: usize,
+        take: &mut dyn FnMut(Bytes),
+    ) -> Poll<Result<bool, BidiError>> {
+        let mut copy = Vec::new();
+        ready!(self.poll_read(cx, &mut (&mut copy).limit(max)))?;
+        let has_more = !copy.is_empty();
+        take(copy.into());
+        Poll::Ready(Ok(has_more))
+    }
 
     /// Reads no more, and tells the peer `code`.
     fn stop(&mut self, code: u64);

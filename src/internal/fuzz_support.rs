@@ -42,8 +42,14 @@ pub type Fields = Vec<(Vec<u8>, Vec<u8>)>;
 
 /// The headers and the trailers of a part of an RPC, and the part in bytes again.
 pub fn grpc_part(payload: &[u8]) -> Option<([Fields; 2], Bytes)> {
-    let (mut part, mut lists) =
-        (decode_typed::<grpc::Part>(payload).ok()?, [Vec::new(), Vec::new()]);
+    let (first, second) = payload.split_at(payload.len() / 2);
+    let sliced = grpc::Part::decode(first.to_vec().into(), [second.to_vec().into()].into());
+    let sliced = sliced.map(|mut part| {
+        part.data = std::iter::from_fn(|| part.take_data()).flatten().collect();
+        part
+    });
+    assert_eq!(sliced, cbor::decode(payload), "the shortcut for data differs from serde");
+    let (mut part, mut lists) = (sliced.ok()?, [Vec::new(), Vec::new()]);
     for (encoded, list) in [&mut part.headers, &mut part.trailers].into_iter().zip(&mut lists) {
         grpc::decode_fields(encoded, |name, value| {
             list.push((name.to_vec(), value.to_vec()));

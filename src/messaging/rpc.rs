@@ -5,3 +5,4 @@ pub(crate) mod feed;
 pub(crate) mod messages;
 pub(crate) mod stream;
 pub(crate) mod typed_stream;
+mod zero_copy;

@@ -1,9 +1,12 @@
 //! The frames on the byte stream of subscriptions, and on those of typed streams.
 
+use std::collections::VecDeque;
 use std::io;
 
 use bytes::{Buf, Bytes};
-use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{
+    AsyncBufRead, AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt,
+};
 
 use crate::util::text::{MAX_ERROR_BYTES, escape_truncated, truncate};
 use crate::wire::frame::PIECE;
@@ -94,6 +97,8 @@ pub(crate) struct Frame {
     pub(crate) kind: Kind,
     pub(crate) id: u64,
     pub(crate) body: Bytes,
+    /// The further slices of the body. Only a zero-copy read has any.
+    pub(crate) more: VecDeque<Bytes>,
 }
 
 #[derive(Clone, Copy)]
@@ -118,6 +123,12 @@ impl Header {
         // A payload is shorter than 16 MiB.
         header[9..].copy_from_slice(&(self.len as u32).to_be_bytes());
         header
+    }
+
+    /// Fails unless it is of a known kind, and its body has at most `limit` bytes.
+    pub(crate) fn parse(bytes: &[u8; HEADER], limit: usize) -> io::Result<Self> {
+        let header = Self::decode(bytes).filter(|header| header.len <= limit);
+        header.ok_or_else(|| breach("unknown or oversized frame"))
     }
 
     /// `None` if it is incomplete or of no known kind.
@@ -160,6 +171,14 @@ pub(crate) struct Run {
     frames: Bytes,
     /// Where the next frame begins.
     at: usize,
+    /// In place of `frames`: the frame of a zero-copy read, which does pin the packets that it came in.
+    sliced: Option<Box<Frame>>,
+}
+
+impl From<Frame> for Run {
+    fn from(frame: Frame) -> Self {
+        Self { id: frame.id, sliced: Some(Box::new(frame)), ..Self::default() }
+    }
 }
 
 impl Run {
@@ -187,18 +206,24 @@ impl Run {
             let frames =
                 Bytes::copy_from_slice(&buffered[..run.map(|next| HEADER + next.len).sum()]);
             from.consume(frames.len());
-            return Ok(Some(Self { id, frames, at: 0 }));
+            return Ok(Some(Self { id, frames, ..Self::default() }));
         }
         let mut header = [0; HEADER];
         from.read_exact(&mut header).await?;
-        let Some(Header { id, len, .. }) = Header::decode(&header).filter(|h| h.len <= limit)
-        else {
-            return Err(breach("unknown or oversized frame"));
-        };
+        Self::read_body(from, Header::parse(&header, limit)?, reserve).await.map(Some)
+    }
+
+    /// Reads the rest of the frame that begins with `header`.
+    pub(crate) async fn read_body<F: Future>(
+        from: &mut (impl AsyncRead + Unpin),
+        header: Header,
+        reserve: impl FnOnce(usize) -> F,
+    ) -> io::Result<Self> {
+        let Header { id, len, .. } = header;
         let _reserved = if len > READ_BUFFER { Some(reserve(len).await) } else { None };
         // It grows with what arrives, and not with what is announced.
         let mut frame = Vec::with_capacity(HEADER + len.min(PIECE));
-        frame.extend_from_slice(&header);
+        frame.extend_from_slice(&header.encode());
         let mut body = from.take(len as u64);
         while body.limit() > 0 {
             if frame.len() == frame.capacity() {
@@ -208,16 +233,16 @@ impl Run {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
-        Ok(Some(Self { id, frames: frame.into(), at: 0 }))
+        Ok(Self { id, frames: frame.into(), ..Self::default() })
     }
 
     /// One frame that this node makes up itself.
     pub(crate) fn of(abort: &Abort) -> Self {
-        Self { id: 0, frames: abort.to_frame(), at: 0 }
+        Self { frames: abort.to_frame(), ..Self::default() }
     }
 
     pub(crate) fn headers(&self) -> impl Iterator<Item = Header> {
-        headers(&self.frames[self.at..])
+        headers(&self.frames[self.at..]).chain(self.sliced.as_deref().map(Frame::header))
     }
 
     /// Takes the next frame if it is an item, and not the last frame. Borrowing it costs much less than a [`Frame`].
@@ -238,18 +263,25 @@ impl Iterator for Run {
     #[inline]
     fn next(&mut self) -> Option<Frame> {
         self.frames.advance(std::mem::take(&mut self.at));
-        let Header { kind, id, len } = Header::decode(&self.frames)?;
+        let Some(Header { kind, id, len }) = Header::decode(&self.frames) else {
+            return self.sliced.take().map(|frame| *frame);
+        };
         self.frames.advance(HEADER);
         // The last frame takes the memory with it.
         let body = match self.frames.len() == len {
             true => std::mem::take(&mut self.frames),
             false => self.frames.split_to(len),
         };
-        Some(Frame { kind, id, body })
+        Some(Frame::new(kind, id, body))
     }
 }
 
 impl Frame {
+    #[inline]
+    pub(crate) fn new(kind: Kind, id: u64, body: Bytes) -> Self {
+        Self { kind, id, body, more: VecDeque::new() }
+    }
+
     /// A whole frame of a typed stream, whose id is always 0.
     pub(crate) fn encode(kind: Kind, body: &[u8]) -> Bytes {
         [&Header { kind, id: 0, len: body.len() }.encode()[..], body].concat().into()
@@ -257,7 +289,8 @@ impl Frame {
 
     #[inline]
     pub(crate) fn header(&self) -> Header {
-        Header { kind: self.kind, id: self.id, len: self.body.len() }
+        let len = self.body.len() + self.more.iter().map(Bytes::len).sum::<usize>();
+        Header { kind: self.kind, id: self.id, len }
     }
 
     pub(crate) async fn write(&self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {

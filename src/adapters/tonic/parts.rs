@@ -12,15 +12,12 @@ use tonic::Status;
 use tonic::body::Body;
 
 use super::{code_in, encode_headers};
-use crate::payload::grpc::Part;
+use crate::payload::grpc::{MAX_STREAMED_DATA, Part};
 use crate::wire::MAX_FRAME;
 use crate::wire::frame::CHUNK;
 
 /// The most data in a call's request or response, in bytes. It leaves space for headers, trailers and a context.
 const MAX_WHOLE: usize = MAX_FRAME - 4 * CHUNK;
-
-/// The most data in a part of a stream, in bytes. Streams take turns between parts, and a message of 64 KiB needs only one.
-const MAX_PIECE: usize = 2 * CHUNK;
 
 /// A body that yields more frames than this without a pause is a stream, however small they are.
 const MAX_READY_FRAMES: usize = 64;
@@ -94,7 +91,7 @@ impl Parts {
 
     fn piece(&mut self) -> Option<Bytes> {
         match self.data.front_mut()? {
-            data if data.len() > MAX_PIECE => Some(data.split_to(MAX_PIECE)),
+            data if data.len() > MAX_STREAMED_DATA => Some(data.split_to(MAX_STREAMED_DATA)),
             _ => self.data.pop_front(),
         }
     }

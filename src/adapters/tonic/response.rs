@@ -14,7 +14,8 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::parts::Parts;
-use super::{code_in, decode_headers, decode_part, status_for};
+use super::turn::Turn;
+use super::{code_in, decode_headers, decode_item, status_for};
 use crate::backend::{Ends, Waiting};
 use crate::error::{AssociationError, CallError};
 use crate::messaging::rpc::feed::client::{Items, subscribe};
@@ -58,6 +59,7 @@ pub(super) struct Receiver {
     /// `None` once the last part has come.
     source: Option<Source>,
     deadline: Option<Pin<Box<Sleep>>>,
+    turn: Turn,
 }
 
 enum Source {
@@ -89,7 +91,7 @@ impl Receiver {
         Responded { first, node, peer, path, deadline }: Responded,
     ) -> Result<Self, Status> {
         let Some(token) = first.rest else {
-            return Ok(Self { part: Some(first), source: None, deadline: None });
+            return Ok(Self::new(Some(first), None, None));
         };
         let mut request = BytesMut::new();
         put_bytes(&mut request, b"");
@@ -98,7 +100,7 @@ impl Receiver {
         let items =
             subscribe(node.grpc_clients(), &peer, request.freeze(), true, CallContext::new());
         let rest = Rest { items: items.map_err(status_for)?, is_accepted: false, peer, path };
-        Ok(Self::new(Some(first), Source::Rest(Box::new(rest)), deadline))
+        Ok(Self::new(Some(first), Some(Source::Rest(Box::new(rest))), deadline))
     }
 
     pub(super) fn of_stream(
@@ -108,12 +110,14 @@ impl Receiver {
         let (mut sending, node) = (JoinSet::new(), Arc::clone(&writer.node));
         // The request goes on while nobody polls the response, as with tonic's transport.
         sending.spawn_on(send(request, writer), &node.application);
+        let reader = reader.zero_copy(&node);
         let stream = Stream { reader, sending, ends, deadline, node, measured, load };
-        Self::new(None, Source::Stream(Box::new(stream)), deadline)
+        Self::new(None, Some(Source::Stream(Box::new(stream))), deadline)
     }
 
-    fn new(part: Option<Part>, source: Source, deadline: Option<Instant>) -> Self {
-        Self { part, source: Some(source), deadline: deadline.map(|at| Box::pin(sleep_until(at))) }
+    fn new(part: Option<Part>, source: Option<Source>, deadline: Option<Instant>) -> Self {
+        let deadline = deadline.map(|at| Box::pin(sleep_until(at)));
+        Self { part, source, deadline, turn: Turn::default() }
     }
 
     /// Waits for the headers.
@@ -140,9 +144,9 @@ impl Receiver {
         let next = match &mut self.source {
             None => Ok(None),
             Some(_) if is_late => Err(CallError::DeadlinePassed),
-            Some(Source::Rest(rest)) => ready!(rest.poll(cx)),
+            Some(Source::Rest(rest)) => ready!(self.turn.poll(cx, |cx| rest.poll(cx))),
             Some(Source::Stream(stream)) => match stream.poll_sending(cx) {
-                Ok(()) => ready!(stream.poll(cx)),
+                Ok(()) => ready!(self.turn.poll(cx, |cx| stream.poll(cx))),
                 Err(status) => {
                     self.end(Err(Failure::CANCELLED));
                     return Poll::Ready(Err(status));
@@ -194,12 +198,13 @@ impl http_body::Body for Receiver {
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<BodyFrame<Bytes>, Status>>> {
         loop {
-            let Part { data, trailers, .. } = self.part.get_or_insert_default();
-            if !data.is_empty() {
-                return Poll::Ready(Some(Ok(BodyFrame::data(std::mem::take(data)))));
+            let part = self.part.get_or_insert_default();
+            if let Some(data) = part.take_data() {
+                return Poll::Ready(Some(Ok(BodyFrame::data(data))));
             }
-            if !trailers.is_empty() {
-                let trailers = decode_headers(&std::mem::take(trailers)).map_err(status_for)?;
+            if !part.trailers.is_empty() {
+                let trailers =
+                    decode_headers(&std::mem::take(&mut part.trailers)).map_err(status_for)?;
                 self.end_by(&trailers);
                 return Poll::Ready(Some(Ok(BodyFrame::trailers(trailers))));
             }
@@ -230,7 +235,7 @@ impl Rest {
             let frame = frame?;
             return Poll::Ready(match frame.kind {
                 Kind::Accepted => continue,
-                Kind::Item => decode_part(&frame.body).map(Some),
+                Kind::Item => decode_item(frame).map(Some),
                 Kind::End => Ok(None),
                 // The server has restarted, or has waited for this subscription in vain.
                 Kind::NoHandler => Err(CallError::ConnectionLost(AssociationError::Reset)),
@@ -265,7 +270,7 @@ impl Stream {
 
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Part>, CallError>> {
         Poll::Ready(match ready!(self.reader.poll(cx))? {
-            Some(frame) if frame.kind == Kind::Item => decode_part(&frame.body).map(Some),
+            Some(frame) if frame.kind == Kind::Item => decode_item(frame).map(Some),
             Some(frame) => Err(CallError::aborted(Abort::parse(&frame))),
             None => Ok(None),
         })
@@ -295,8 +300,10 @@ impl Stream {
 
 /// Sends the messages of a request. If the server stops reading, its response says why.
 async fn send(mut request: Parts, writer: FrameWriter) -> Result<(), Status> {
-    while let Some(part) = poll_fn(|cx| request.poll_data(cx)).await {
-        if writer.send(encode_value(Kind::Item, &part).map_err(status_for)?).await.is_err() {
+    let mut turn = Turn::default();
+    while let Some(part) = turn.run(poll_fn(|cx| request.poll_data(cx))).await {
+        let frame = encode_value(Kind::Item, &part).map_err(status_for)?;
+        if turn.run(writer.send(frame)).await.is_err() {
             return Ok(());
         }
     }

@@ -16,7 +16,10 @@ use tonic::{Code, Status};
 use tower_service::Service;
 
 use super::parts::Parts;
-use super::{UNLIMITED, code_in, decode_headers, decode_part, encode_headers, status_for};
+use super::turn::Turn;
+use super::{
+    UNLIMITED, code_in, decode_headers, decode_item, decode_part, encode_headers, status_for,
+};
 use crate::error::{CallError, HandlerExists};
 use crate::messaging::rpc::call::handler::CallHandler;
 use crate::messaging::rpc::feed::outlet::Out;
@@ -181,12 +184,13 @@ impl Rpc {
     ) -> Result<Last, CallError> {
         let Part { headers, .. } = decode_part(&request).map_err(refusal)?;
         writer.send(Frame::encode(Kind::Accepted, &[])).await?;
-        let body = Body::new(Streamed(Some(reader)));
+        let reader = Some(reader.zero_copy(&writer.node));
+        let body = Body::new(Streamed { reader, part: Part::default(), turn: Turn::default() });
         let Begun { first, mut rest, has_failed } = self.begin(&headers, body).await?;
-        let mut next = Some(first);
+        let (mut next, mut turn) = (Some(first), Turn::default());
         while let Some(part) = next {
-            writer.send(encode_value(Kind::Item, &part)?).await?;
-            next = poll_fn(|cx| rest.poll_response(cx)).await;
+            turn.run(writer.send(encode_value(Kind::Item, &part)?)).await?;
+            next = turn.run(poll_fn(|cx| rest.poll_response(cx))).await;
         }
         let outcome =
             if has_failed || rest.has_failed { Err(Failure::APPLICATION) } else { Ok(()) };
@@ -250,8 +254,30 @@ impl http_body::Body for Whole {
     }
 }
 
-/// The body of a request that comes as a stream. `None` once it has ended.
-struct Streamed(Option<FrameReader>);
+/// The body of a request that comes as a stream.
+struct Streamed {
+    /// `None` once it has ended.
+    reader: Option<FrameReader>,
+    /// What is left of the latest part.
+    part: Part,
+    turn: Turn,
+}
+
+impl Streamed {
+    fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, CallError>> {
+        loop {
+            if let Some(data) = self.part.take_data() {
+                return Poll::Ready(Ok(Some(data)));
+            }
+            let Some(reader) = &mut self.reader else { return Poll::Ready(Ok(None)) };
+            match ready!(self.turn.poll(cx, |cx| reader.poll(cx)))? {
+                Some(frame) if frame.kind == Kind::Item => self.part = decode_item(frame)?,
+                Some(_) => return Poll::Ready(Err(CallError::Cancelled)),
+                None => self.reader = None,
+            }
+        }
+    }
+}
 
 impl http_body::Body for Streamed {
     type Data = Bytes;
@@ -261,23 +287,14 @@ impl http_body::Body for Streamed {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<BodyFrame<Bytes>, Status>>> {
-        let Some(reader) = &mut self.0 else { return Poll::Ready(None) };
-        let part = match ready!(reader.poll(cx)) {
-            Ok(Some(Frame { kind: Kind::Item, body, .. })) => Some(decode_part(&body)),
-            Ok(Some(_)) => Some(Err(CallError::Cancelled)),
-            Ok(None) => None,
-            Err(error) => Some(Err(error)),
-        };
-        if !matches!(part, Some(Ok(_))) {
-            self.0 = None;
-        }
-        Poll::Ready(part.map(|part| match part {
-            Ok(part) => Ok(BodyFrame::data(part.data)),
-            // tonic shows the code `Cancelled` as the end of the messages, so a handler would store half an upload.
-            Err(CallError::Cancelled) => {
-                Err(Status::aborted("the RPC has ended before its request"))
+        let data = ready!(self.poll_data(cx)).map_err(|error| {
+            self.reader = None;
+            match error {
+                // tonic shows the code `Cancelled` as the end of the messages, so a handler would store half an upload.
+                CallError::Cancelled => Status::aborted("the RPC has ended before its request"),
+                error => status_for(error),
             }
-            Err(error) => Err(status_for(error)),
-        }))
+        })?;
+        Poll::Ready(data.map(|data| Ok(BodyFrame::data(data))))
     }
 }

@@ -147,6 +147,15 @@ impl ReceiveHalf for Receiver {
         self.poll_chunks(cx, buf.remaining_mut(), |chunk| buf.put_slice(&chunk)).map_ok(drop)
     }
 
+    fn poll_slices(
+        &mut self,
+        cx: &mut Context<'_>,
+        max: usize,
+        take: &mut dyn FnMut(Bytes),
+    ) -> Poll<Result<bool, BidiError>> {
+        self.poll_chunks(cx, max, take)
+    }
+
     fn stop(&mut self, code: u64) {
         let mut state = self.inbound.state.lock();
         state.buffer = Buffer::default();

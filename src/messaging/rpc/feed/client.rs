@@ -14,6 +14,7 @@ use tokio::time::Instant;
 use super::window::{Budget, Window};
 use super::{GRPC_STREAM, STREAM};
 use crate::error::{AssociationError, CallError, StreamError};
+use crate::messaging::rpc::zero_copy;
 use crate::node_state::OpenSubscription;
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
@@ -129,7 +130,7 @@ pub(crate) fn subscribe(
         );
     }
     if table.opened {
-        let _ = client.frames.send(Frame { kind: Kind::Subscribe, id, body: request });
+        let _ = client.frames.send(Frame::new(Kind::Subscribe, id, request));
     } else {
         table.unsent.insert(id, request);
     }
@@ -154,7 +155,7 @@ impl Client {
         };
         self.table.lock().open.entry(id).and_modify(|entry| entry.granted += more);
         let body = Bytes::copy_from_slice(&more.to_be_bytes());
-        let _ = self.frames.send(Frame { kind: Kind::Credit, id, body });
+        let _ = self.frames.send(Frame::new(Kind::Credit, id, body));
     }
 }
 
@@ -214,8 +215,7 @@ impl Drop for Items {
         if table.unsent.remove(&self.id).is_some() {
             return;
         }
-        let _ =
-            self.client.frames.send(Frame { kind: Kind::Cancel, id: self.id, body: Bytes::new() });
+        let _ = self.client.frames.send(Frame::new(Kind::Cancel, self.id, Bytes::new()));
     }
 }
 
@@ -256,12 +256,12 @@ impl Ending {
             return None;
         };
         if context.is_empty() {
-            return Some(Frame { kind: Kind::Subscribe, id, body: request });
+            return Some(Frame::new(Kind::Subscribe, id, request));
         }
         let mut body = BytesMut::new();
         put_bytes(&mut body, &context);
         body.extend_from_slice(&request);
-        Some(Frame { kind: Kind::SubscribeWithContext, id, body: body.freeze() })
+        Some(Frame::new(Kind::SubscribeWithContext, id, body.freeze()))
     }
 
     fn deliver(&self, run: Run) -> io::Result<()> {
@@ -323,7 +323,11 @@ async fn run(peer: Peer, mut queue: mpsc::UnboundedReceiver<Frame>, ending: Endi
     let (reading_ends, mut reading_ended) = mpsc::channel::<()>(1);
     let reading = async {
         let _ends = reading_ends;
-        while let Some(run) = Run::read(&mut reader, MAX_FRAME).await? {
+        let is_zero_copy = is_grpc && zero_copy::is_allowed(&peer.0.node);
+        while let Some(run) = match is_zero_copy {
+            true => zero_copy::read(&mut reader, |_| async {}).await?,
+            false => Run::read(&mut reader, MAX_FRAME).await?,
+        } {
             ending.deliver(run)?;
         }
         ending.end(CallError::ConnectionLost(AssociationError::Goodbye));

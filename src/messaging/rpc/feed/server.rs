@@ -89,7 +89,7 @@ pub(crate) async fn serve(stream: ByteStream, feeds: Feeds) {
         }
     };
     let writing = async {
-        let accept = |id| Frame { kind: Kind::Accepted, id, body: Bytes::new() };
+        let accept = |id| Frame::new(Kind::Accepted, id, Bytes::new());
         loop {
             let batch = tokio::select! {
                 biased;
@@ -138,7 +138,7 @@ async fn dispatch(
     let finite = Arc::new(());
     let mut run = Run::default();
     loop {
-        let Some(Frame { kind, id, mut body }) = run.next() else {
+        let Some(Frame { kind, id, mut body, .. }) = run.next() else {
             let Some(next) = Run::read(reader, MAX_REQUEST + MAX_ENCODED + 3).await? else {
                 return Ok(());
             };

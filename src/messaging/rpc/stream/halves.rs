@@ -15,7 +15,7 @@ use crate::error::StreamError;
 use crate::messaging::rpc::messages::keeping;
 use crate::peer::caller_link::{Guard, RawStream};
 use crate::wire::bidi::{NO_HANDLER, OWN_CODES, REFUSED, SHUTTING_DOWN, TOO_MANY};
-use crate::wire::frame::CHUNK;
+use crate::wire::frame::{CHUNK, PIECE};
 
 /// One direction of a stream. After its end it holds nothing of the connection, however long the application keeps it.
 enum Direction<H: ?Sized> {
@@ -55,6 +55,34 @@ impl StreamReader {
     pub(crate) fn ends(&self) -> Waiting<Ends> {
         Arc::clone(&self.monitor).ends()
     }
+
+    /// See [`ReceiveHalf::poll_slices`].
+    pub(crate) fn poll_slices(
+        &mut self,
+        cx: &mut Context<'_>,
+        max: usize,
+        mut take: impl FnMut(Bytes),
+    ) -> Poll<io::Result<bool>> {
+        self.poll_half(cx, |half, cx| half.poll_slices(cx, max, &mut take))
+    }
+
+    /// `read` returns `false` at the end of the stream, and so does this.
+    fn poll_half(
+        &mut self,
+        cx: &mut Context<'_>,
+        read: impl FnOnce(&mut dyn ReceiveHalf, &mut Context<'_>) -> Poll<Result<bool, BidiError>>,
+    ) -> Poll<io::Result<bool>> {
+        let budget = ready!(coop::poll_proceed(cx));
+        let is_open = match &mut self.direction {
+            Direction::Open { half, .. } => ready!(read(&mut **half, cx)),
+            Direction::Ended(end) => end.clone().map(|()| false),
+        };
+        if is_open != Ok(true) {
+            self.direction = Direction::Ended(is_open.clone().map(drop));
+        }
+        budget.made_progress();
+        Poll::Ready(is_open.map_err(failed))
+    }
 }
 
 impl AsyncRead for StreamReader {
@@ -63,17 +91,11 @@ impl AsyncRead for StreamReader {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let budget = ready!(coop::poll_proceed(cx));
-        let (before, full) = (buf.filled().len(), buf.remaining() == 0);
-        let read = match &mut self.direction {
-            Direction::Open { half, .. } => ready!(half.poll_read(cx, buf)),
-            Direction::Ended(end) => end.clone(),
-        };
-        if read.is_err() || (buf.filled().len() == before && !full) {
-            self.direction = Direction::Ended(read.clone());
-        }
-        budget.made_progress();
-        Poll::Ready(read.map_err(failed))
+        let before = buf.remaining();
+        self.poll_half(cx, |half, cx| {
+            half.poll_read(cx, buf).map_ok(|()| buf.remaining() < before || before == 0)
+        })
+        .map_ok(drop)
     }
 }
 
@@ -154,7 +176,7 @@ impl StreamWriter {
             Direction::Open { half, guard } => (half, guard),
             Direction::Ended(end) => return Poll::Ready(end.clone().map(|()| 0)),
         };
-        let len = ready!(half.poll_capacity(cx))?.min(len).min(CHUNK);
+        let len = ready!(half.poll_capacity(cx))?.min(len).min(PIECE);
         let mut piece = keeping(take(len), Arc::clone(guard));
         ready!(half.poll_write(cx, &mut piece))?;
         Poll::Ready(Ok(len - piece.len()))
@@ -180,7 +202,7 @@ impl AsyncWrite for StreamWriter {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.poll_piece(cx, buf.len(), |len| Box::<[u8]>::from(&buf[..len]))
+        self.poll_piece(cx, buf.len().min(CHUNK), |len| Box::<[u8]>::from(&buf[..len]))
     }
 
     fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {

@@ -15,6 +15,7 @@ use tokio::task::JoinSet;
 
 use crate::error::{AssociationError, CallError, StreamError};
 use crate::messaging::rpc::stream::{ByteStream, StreamReader, StreamWriter};
+use crate::messaging::rpc::zero_copy;
 use crate::node_state::NodeState;
 use crate::node_state::memory::{Class, Lease, PeerMemory};
 use crate::util::sync::Mutex;
@@ -40,13 +41,19 @@ struct Intake {
     runtime: Handle,
     /// Set when the frame that is being read begins to wait for memory, or to hold it.
     is_leasing: AtomicBool,
+    is_zero_copy: AtomicBool,
 }
 
 impl Intake {
     fn read(self: Arc<Self>, reader: Option<BufReader<StreamReader>>) -> Reading {
         Box::pin(async move {
             let Some(mut reader) = reader else { return shut_down() };
-            (Run::read_reserving(&mut reader, MAX_FRAME, |len| self.lease(len)).await, Some(reader))
+            let lease = |len| self.lease(len);
+            let run = match self.is_zero_copy.load(Relaxed) {
+                true => zero_copy::read(&mut reader, lease).await,
+                false => Run::read_reserving(&mut reader, MAX_FRAME, lease).await,
+            };
+            (run, Some(reader))
         })
     }
 
@@ -76,8 +83,12 @@ fn shut_down() -> (io::Result<Option<Run>>, Option<BufReader<StreamReader>>) {
 
 pub(super) fn split(stream: ByteStream) -> (FrameReader, FrameWriter) {
     let (node, memory) = (Arc::clone(&stream.peer().0.node), Arc::clone(&stream.peer().0.memory));
-    let intake =
-        Arc::new(Intake { memory, runtime: node.runtime.clone(), is_leasing: false.into() });
+    let intake = Arc::new(Intake {
+        memory,
+        runtime: node.runtime.clone(),
+        is_leasing: false.into(),
+        is_zero_copy: false.into(),
+    });
     let (reader, writer) = stream.into_split();
     let reader = BufReader::with_capacity(READ_BUFFER, reader);
     let reading = Mutex::new(Arc::clone(&intake).read(Some(reader)));
@@ -86,6 +97,13 @@ pub(super) fn split(stream: ByteStream) -> (FrameReader, FrameWriter) {
 }
 
 impl FrameReader {
+    /// From now on, an item may have [more](Frame::more) than one slice.
+    #[cfg(feature = "tonic")]
+    pub(crate) fn zero_copy(self, node: &NodeState) -> Self {
+        self.intake.is_zero_copy.store(zero_copy::is_allowed(node), Relaxed);
+        self
+    }
+
     /// `None` if the peer has finished.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Frame>, CallError>> {
         if let Some(frame) = self.run.next() {
