@@ -31,9 +31,11 @@
 //
 // * `channel` and `server` are the two ends.
 // * `parts` turns a body into the parts that are sent, and `response` turns those that a client receives into a body.
+// * `claim` subscribes to a parked response, or releases it.
 // * `turn` keeps a busy stream from holding its thread.
 
 mod channel;
+mod claim;
 mod parts;
 mod response;
 mod server;

@@ -47,7 +47,7 @@ pub(crate) struct Part {
     /// In the last part of a response.
     #[serde(with = "crate::payload::shared_bytes", skip_serializing_if = "Bytes::is_empty")]
     pub(crate) trailers: Bytes,
-    /// In the response to a call: the token with which the caller subscribes to the further parts.
+    /// In the response to a call: the token with which the caller subscribes to the further parts. In the request: the token to use.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) rest: Option<u64>,
 }

@@ -375,6 +375,19 @@ impl PeerCore {
         }
     }
 
+    /// Waits until the present connection has ended or was replaced. Causes no dial.
+    pub(crate) async fn link_changed(&self) {
+        let present = self.status().associations;
+        let is_same = |status: &Status| status.link.is_some() && status.associations == present;
+        loop {
+            let changed = self.changed.notified();
+            if !is_same(&self.status()) {
+                return;
+            }
+            changed.await;
+        }
+    }
+
     /// The peer is alive, perhaps `at` this address, so the next dial need not wait for a backoff.
     pub(crate) fn was_found(&self, at: Option<SocketAddr>) {
         use AssociationError::{Outdated, Quarantined, Stale};

@@ -1,9 +1,12 @@
 //! tonic's generated clients and servers on a node.
 //!
-//! `both` runs each case over this transport and over tonic's own. `node` has what only a node does.
+//! `both` runs each case over this transport and over tonic's own. The other modules have what only a node does.
 
 mod both;
+mod data;
 mod node;
+mod pair;
+mod parked;
 
 use std::time::Duration;
 

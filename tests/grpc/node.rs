@@ -4,7 +4,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Mutex};
 
 use cluster_quic::group::Group;
-use cluster_quic::simulation::{Link, Simulation};
+use cluster_quic::simulation::Link;
 use cluster_quic::tonic::{Channel, serve};
 use cluster_quic::{CallContext, ClusterTransport, Config, HandlerId, Peer, RequestKind};
 use futures_util::future::try_join_all;
@@ -14,33 +14,8 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 use tonic::service::LayerExt;
 
+use super::pair::{Pair, start};
 use super::*;
-
-struct Pair {
-    simulation: Simulation,
-    a: ClusterTransport,
-    b: ClusterTransport,
-    server: Server,
-    client: TestClient<Channel>,
-}
-
-fn start(simulation: &Simulation, host: &str) -> ClusterTransport {
-    simulation.start(Config::builder("grpc").build().unwrap(), host).unwrap()
-}
-
-impl Pair {
-    fn new(link: Link) -> Self {
-        let (simulation, server) = (Simulation::new(1, link), Server::default());
-        let [a, b] = ["a", "b"].map(|host| start(&simulation, host));
-        serve(&b, service(&server)).unwrap();
-        let client = TestClient::new(Channel::new(&a, b.address()));
-        Self { simulation, a, b, server, client }
-    }
-
-    fn lan() -> Self {
-        Self::new(Link::new().delay(MS(1)))
-    }
-}
 
 /// The codes with which `request` ends as a call, as a call whose response goes on, and as a stream.
 async fn codes(
@@ -329,21 +304,14 @@ async fn streams_that_the_server_has_ended_hold_no_permit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn response_that_nobody_claims_is_dropped() {
-    let Pair { client, server, .. } = &Pair::new(Link::new().delay(MS(50)));
-    client.clone().unary(Message::default()).await.unwrap();
-    // The client cancels while the first part is on its way.
-    assert!(timeout(MS(75), client.clone().download(sleeping(&[9], FOR_EVER))).await.is_err());
+async fn long_polls_do_not_block_another_method() {
+    let Pair { client, server, .. } = &Pair::lan();
+    for mut client in vec![client.clone(); 300] {
+        tokio::spawn(async move { client.unary(sleeping(&[], FOR_EVER)).await });
+    }
     sleep(SECOND).await;
-    assert_eq!(server.running(), 1);
-    sleep(30 * SECOND).await;
-    assert_eq!(server.running(), 0);
-
-    let mut request = Request::new(sleeping(&[9], FOR_EVER));
-    request.set_timeout(MS(75));
-    client.clone().download(request).await.unwrap_err();
-    sleep(MS(200)).await;
-    assert_eq!((server.counts().begun.load(Relaxed), server.running()), (3, 0));
+    assert_eq!(server.running(), 256);
+    timeout(MS(50), client.clone().download(Message::default())).await.unwrap().unwrap();
 }
 
 #[tokio::test]

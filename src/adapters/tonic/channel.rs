@@ -15,6 +15,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 use tower_service::Service;
 
+use super::claim::{Calling, new_token};
 use super::parts::Parts;
 use super::response::{Opened, Receiver, Responded};
 use super::{UNLIMITED, code_for, encode_headers, status_for};
@@ -125,8 +126,12 @@ impl Target {
             return Err(error);
         }
         let receiver = if parts.is_whole() {
-            let request = Part { headers, data: parts.first().data, ..Part::default() };
-            let call = |node: &_, to: &_, of_group| rpc.call(node, to, of_group, &request);
+            let data = parts.first().data;
+            let call = |node: &_, to: &_, of_group| {
+                let request =
+                    Part { headers: headers.clone(), data: data.clone(), ..Part::default() };
+                rpc.call(node, to, of_group, request)
+            };
             match self.send(&rpc, None, call).await {
                 Ok(responded) => Receiver::of_call(responded),
                 Err(MethodError::Application(responded)) => Receiver::of_call(*responded),
@@ -179,31 +184,30 @@ impl Rpc {
         node: &WeakTransport,
         to: &Address,
         of_group: Option<Attempts>,
-        request: &Part,
+        mut request: Part,
     ) -> BoxFuture<'static, Result<Responded, Failed>> {
         let (peer, context) = match self.begin(node, to) {
             Ok(begun) => begun,
             Err(error) => return Box::pin(std::future::ready(Err(error))),
         };
         let decode = |response: Bytes| cbor::decode_sharing(&response).map_err(CallError::Decode);
-        let call = peer.calling::<Result<Part, Part>>(
-            &self.path,
-            |buf| cbor::encode_sharing(request, buf),
-            decode,
-        );
-        let mut call = of_group
+        request.rest = Some(new_token(&peer));
+        let call = peer.calling(&self.path, |buf| cbor::encode_sharing(&request, buf), decode);
+        let call = of_group
             .into_iter()
             .fold(call.grpc().with_context(&context), |call, attempts| call.of_group(attempts));
-        let (Self { path, .. }, node, deadline) = (self.clone(), node.clone(), context.deadline());
+        let mut calling = Calling { call, node: node.clone(), token: request.rest };
+        let (path, deadline) = (Arc::clone(&self.path), context.deadline());
         Box::pin(async move {
             let result = tokio::select! {
                 biased;
-                result = &mut call => result,
+                result = calling.response() => result,
                 // The request may have been sent on the connection that has ended.
                 reason = peer.0.disconnected(), if of_group.is_none() => Err(CallError::ConnectionLost(reason)),
             };
-            let result = result.map_err(|error| failed(error, call.limit(), &peer))?;
-            let responded = |first| Responded { first, node, peer, path, deadline };
+            let (result, claim) =
+                result.map_err(|error| failed(error, calling.call.limit(), &peer))?;
+            let responded = |first| Responded { first, claim, path, deadline };
             match result {
                 Ok(first) => Ok(responded(first)),
                 Err(first) => Err(MethodError::Application(Box::new(responded(first)))),

@@ -5,40 +5,37 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use http::{HeaderMap, Response, StatusCode};
 use http_body::Frame as BodyFrame;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, Sleep, sleep, sleep_until, timeout};
+use tokio::time::{Instant, Sleep, sleep, sleep_until};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
+use super::claim::Claim;
 use super::parts::Parts;
 use super::turn::Turn;
 use super::{code_in, decode_headers, decode_item, status_for};
 use crate::backend::{Ends, Waiting};
 use crate::error::{AssociationError, CallError};
-use crate::messaging::rpc::feed::client::{Items, subscribe};
+use crate::messaging::rpc::feed::client::Items;
 use crate::messaging::rpc::typed_stream::frames::{FrameReader, FrameWriter};
 use crate::node_state::NodeState;
-use crate::payload::context::CallContext;
 use crate::payload::grpc::Part;
-use crate::peer::Peer;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::stats::{Measured, Side};
-use crate::transport::WeakTransport;
 use crate::typed::frames::encode_value;
 use crate::typed::group::OpenStream;
 use crate::util::tasks::until;
-use crate::wire::codec::put_bytes;
 use crate::wire::items::{Abort, Kind};
 
 /// The response to an RPC that went as a call.
 pub(super) struct Responded {
     pub(super) first: Part,
-    pub(super) node: WeakTransport,
-    pub(super) peer: Peer,
+    /// Unless `first` is the whole response.
+    pub(super) claim: Option<Claim>,
     pub(super) path: Arc<str>,
     pub(super) deadline: Option<Instant>,
 }
@@ -70,8 +67,7 @@ enum Source {
 /// The subscription to the rest of a call's response.
 struct Rest {
     items: Items,
-    is_accepted: bool,
-    peer: Peer,
+    claim: Claim,
     path: Arc<str>,
 }
 
@@ -88,18 +84,12 @@ struct Stream {
 
 impl Receiver {
     pub(super) fn of_call(
-        Responded { first, node, peer, path, deadline }: Responded,
+        Responded { first, claim, path, deadline }: Responded,
     ) -> Result<Self, Status> {
-        let Some(token) = first.rest else {
+        let Some(claim) = claim else {
             return Ok(Self::new(Some(first), None, None));
         };
-        let mut request = BytesMut::new();
-        put_bytes(&mut request, b"");
-        request.put_u64(token);
-        let node = node.upgrade().ok_or(CallError::ShuttingDown).map_err(status_for)?;
-        let items =
-            subscribe(node.grpc_clients(), &peer, request.freeze(), true, CallContext::new());
-        let rest = Rest { items: items.map_err(status_for)?, is_accepted: false, peer, path };
+        let rest = Rest { items: claim.subscribe().map_err(status_for)?, claim, path };
         Ok(Self::new(Some(first), Some(Source::Rest(Box::new(rest))), deadline))
     }
 
@@ -171,10 +161,11 @@ impl Receiver {
     fn end(&mut self, outcome: Result<(), Failure>) {
         match self.source.take() {
             Some(Source::Rest(rest)) => {
-                if let (Err(failure), Some(pipeline)) = (outcome, rest.peer.0.pipeline.upgrade()) {
+                if let (Err(failure), Some(pipeline)) =
+                    (outcome, rest.claim.peer.0.pipeline.upgrade())
+                {
                     pipeline.stats.count_late(Side::Client, &rest.path, failure);
                 }
-                rest.cancel();
             }
             Some(Source::Stream(mut stream)) => {
                 stream.measured.end(outcome);
@@ -218,11 +209,9 @@ impl http_body::Body for Receiver {
 
 impl Drop for Receiver {
     fn drop(&mut self) {
-        match self.source.take() {
-            Some(Source::Rest(rest)) => rest.cancel(),
-            // As with tonic's transport, a client may drop the responses and go on sending.
-            Some(Source::Stream(stream)) if self.part.is_some() => stream.discard_response(true),
-            _ => {}
+        // As with tonic's transport, a client may drop the responses and go on sending.
+        if let (Some(Source::Stream(stream)), Some(_)) = (self.source.take(), &self.part) {
+            stream.discard_response(true);
         }
     }
 }
@@ -230,9 +219,8 @@ impl Drop for Receiver {
 impl Rest {
     fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Part>, CallError>> {
         loop {
-            let frame = ready!(self.items.poll(cx));
-            self.is_accepted = true;
-            let frame = frame?;
+            let frame = ready!(self.items.poll(cx))?;
+            self.claim.is_redeemed = true;
             return Poll::Ready(match frame.kind {
                 Kind::Accepted => continue,
                 Kind::Item => decode_item(frame).map(Some),
@@ -241,17 +229,6 @@ impl Rest {
                 Kind::NoHandler => Err(CallError::ConnectionLost(AssociationError::Reset)),
                 _ => Err(CallError::aborted(Abort::parse(&frame))),
             });
-        }
-    }
-
-    /// The server drops its stream only when the subscription has reached it, and is cancelled then.
-    fn cancel(self) {
-        let Self { mut items, is_accepted, peer, .. } = self;
-        if !is_accepted {
-            peer.0
-                .node
-                .runtime
-                .spawn(async move { timeout(DEFAULT_TIMEOUT, poll_fn(|cx| items.poll(cx))).await });
         }
     }
 }

@@ -15,6 +15,7 @@ use tonic::transport::server::TcpConnectInfo;
 use tonic::{Code, Status};
 use tower_service::Service;
 
+use super::claim::new_token;
 use super::parts::Parts;
 use super::turn::Turn;
 use super::{
@@ -108,6 +109,7 @@ where
     });
     let (tables, of_streams) = (&node.handlers().grpc, Arc::clone(&handler));
     let parked = Arc::clone(&tables.parked);
+    parked.set_used();
     let on_call = CallHandler(Box::new(move |from, path, request| {
         let rpc = Rpc { handler: Arc::clone(&handler), from, path: path.into() };
         Box::pin(rpc.serve_call(request, Arc::clone(&parked)))
@@ -144,14 +146,15 @@ impl Rpc {
         request: Bytes,
         parked: Arc<Parked>,
     ) -> Result<call::Response, CallError> {
-        let Part { headers, data, .. } = decode_part(&request).map_err(refusal)?;
+        let Part { headers, data, rest: token, .. } = decode_part(&request).map_err(refusal)?;
         drop(request);
         let Begun { mut first, rest, has_failed } =
             self.begin(&headers, Body::new(Whole(Some(data)))).await?;
         let has_failed = has_failed || rest.has_failed;
         if !rest.is_whole() {
             let from = self.from.clone();
-            let token = parked.park(&from, Box::new(move |out| Box::pin(self.resume(rest, out))));
+            let token = token.unwrap_or_else(|| new_token(&from));
+            parked.park(&from, token, Box::new(move |out| Box::pin(self.resume(rest, out))));
             first.rest = Some(token);
         }
         let result = if has_failed { Err(first) } else { Ok(first) };

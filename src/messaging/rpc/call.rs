@@ -150,6 +150,15 @@ impl<A> Call<A> {
         Self { kind: RequestKind::Grpc, ..self.typed() }
     }
 
+    /// Whether the request may have reached the peer.
+    #[cfg(feature = "tonic")]
+    pub(crate) fn is_sent(&self) -> bool {
+        self.running.as_ref().is_some_and(|running| match running {
+            Running::Exchange(exchange) => exchange.is_sent(),
+            Running::Joined(..) => true,
+        })
+    }
+
     /// The limit that the call has reached, if it has failed with `TooMany`.
     pub(crate) fn limit(&self) -> Option<Limit> {
         match self.running.as_ref()? {

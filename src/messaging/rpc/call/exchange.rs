@@ -80,6 +80,11 @@ impl Exchange {
         self.0.state.lock().limit
     }
 
+    #[cfg(feature = "tonic")]
+    pub(super) fn is_sent(&self) -> bool {
+        self.0.state.lock().phase == Phase::Sent
+    }
+
     pub(super) fn poll(&self, cx: &Context<'_>) -> Poll<CallResult> {
         let mut state = self.0.state.lock();
         state.owner.clone_from(cx.waker());

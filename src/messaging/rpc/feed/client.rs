@@ -43,6 +43,40 @@ impl Clients {
     pub(crate) fn of_grpc() -> Self {
         Self { is_grpc: true, ..Self::default() }
     }
+
+    /// Tells `peer` that this node will not subscribe to the [parked](super::parked) response of `token`, if there is one.
+    #[cfg(feature = "tonic")]
+    pub(crate) fn release(&self, peer: &Peer, token: u64) {
+        /// How long a new byte stream stays open for further releases.
+        const LINGER: std::time::Duration = std::time::Duration::from_secs(1);
+        let client = self.client_of(peer, |new| {
+            peer.0.node.runtime.spawn(async move {
+                tokio::time::sleep(LINGER).await;
+                drop(new);
+            });
+        });
+        let token = Bytes::copy_from_slice(&token.to_be_bytes());
+        let _ = client.frames.send(Frame::new(Kind::Cancel, 0, token));
+    }
+
+    /// If `peer` has no client, starts one and passes it to `on_new`.
+    fn client_of(&self, peer: &Peer, on_new: impl FnOnce(Arc<Client>)) -> Arc<Client> {
+        let mut clients = self.by_peer.lock();
+        let known = clients
+            .get(peer.address())
+            .and_then(Weak::upgrade)
+            .filter(|client| client.table.lock().ended.is_none());
+        known.unwrap_or_else(|| {
+            let (frames, queue) = mpsc::unbounded_channel();
+            let client = Arc::new(Client { peer: peer.clone(), frames, table: Arc::default() });
+            let ending = Ending(Arc::clone(&client.table));
+            peer.0.node.public().runtime.spawn(run(peer.clone(), queue, ending, self.is_grpc));
+            clients.retain(|_, client| client.strong_count() > 0);
+            clients.insert(peer.address().clone(), Arc::downgrade(&client));
+            on_new(Arc::clone(&client));
+            client
+        })
+    }
 }
 
 /// Its byte stream ends when the last subscription has dropped it.
@@ -97,24 +131,11 @@ pub(crate) fn subscribe(
     finite: bool,
     context: CallContext,
 ) -> Result<Items, CallError> {
-    let (to, node, is_own) = (peer.address(), peer.0.node.public(), peer.0.node.parent.is_some());
+    let (node, is_own) = (peer.0.node.public(), peer.0.node.parent.is_some());
     if !node.is_running() && !feeds.is_grpc {
         return Err(CallError::ShuttingDown);
     }
-    let mut clients = feeds.by_peer.lock();
-    let known = clients
-        .get(to)
-        .and_then(Weak::upgrade)
-        .filter(|client| client.table.lock().ended.is_none());
-    let client = known.unwrap_or_else(|| {
-        let (frames, queue) = mpsc::unbounded_channel();
-        let client = Arc::new(Client { peer: peer.clone(), frames, table: Arc::default() });
-        let ending = Ending(Arc::clone(&client.table));
-        node.runtime.spawn(run(peer.clone(), queue, ending, feeds.is_grpc));
-        clients.retain(|_, client| client.strong_count() > 0);
-        clients.insert(to.clone(), Arc::downgrade(&client));
-        client
-    });
+    let client = feeds.client_of(peer, |_| {});
     let mut table = client.table.lock();
     if table.open.len() == MAX_SUBSCRIPTIONS {
         return Err(CallError::TooManySubscriptions);

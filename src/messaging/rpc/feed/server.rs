@@ -194,7 +194,10 @@ async fn dispatch(
                     credit.send_modify(|granted| *granted = granted.saturating_add(more));
                 }
             }
-            Kind::Cancel => open.remove(&id).into_iter().for_each(|(task, _)| task.abort()),
+            Kind::Cancel => match (feeds, body.try_get_u64()) {
+                (Feeds::Parked(parked), Ok(token)) => parked.release(from, token),
+                _ => open.remove(&id).into_iter().for_each(|(task, _)| task.abort()),
+            },
             _ => return Err(breach("an unexpected frame")),
         }
     }

@@ -1,0 +1,144 @@
+//! A server stream between the response to its call and its subscription: it lives for as long as its client wants it, and no longer.
+
+use std::sync::atomic::Ordering::Relaxed;
+
+use cluster_quic::group::Group;
+use cluster_quic::simulation::Link;
+use cluster_quic::tonic::Channel;
+use futures_util::FutureExt;
+use futures_util::future::{BoxFuture, join_all};
+use interop::TestClient;
+use tokio::time::{sleep, timeout};
+use tonic::Code;
+
+use super::pair::{Pair, start};
+use super::*;
+
+type Download = BoxFuture<'static, Result<Streaming<Message>, Status>>;
+
+/// Begins an RPC, and polls it no further.
+async fn begin(
+    client: &TestClient<Channel>,
+    request: impl tonic::IntoRequest<Message>,
+) -> Download {
+    let (mut client, request) = (client.clone(), request.into_request());
+    let mut download = async move { Ok(client.download(request).await?.into_inner()) }.boxed();
+    assert!(tokio::task::unconstrained(&mut download).now_or_never().is_none());
+    download
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancellation_at_any_moment_drops_the_stream() {
+    let Pair { a, b, client, server, .. } = &Pair::new(Link::new().delay(MS(50)));
+    client.clone().unary(Message::default()).await.unwrap();
+    for client in [client, &TestClient::new(Channel::to_group(&Group::new(a, [b.address()])))] {
+        for after in (5..300).step_by(10) {
+            let read =
+                async { sizes(&mut begin(client, sleeping(&[9], FOR_EVER)).await.await?).await };
+            timeout(MS(after), read).await.unwrap_err();
+            sleep(MS(200)).await;
+            assert_eq!(server.running(), 0, "after {after} ms");
+        }
+    }
+    assert_eq!(server.counts().begun.load(Relaxed), 61);
+    assert!(a.shutdown(MS(900)).await.is_clean());
+}
+
+/// With loss, some releases overtake their requests.
+#[tokio::test(start_paused = true)]
+async fn fifty_clients_that_cancel_on_a_lossy_link_leave_nothing_behind() {
+    let Pair { simulation, b, server, .. } = &Pair::new(Link::new().delay(MS(10)).loss(0.1));
+    let nodes = Vec::from_iter((0..50).map(|n| start(simulation, &format!("client{n}"))));
+    join_all(nodes.iter().map(async |node| {
+        let mut client = TestClient::new(Channel::new(node, b.address()));
+        client.unary(Message::default()).await.unwrap();
+        for n in 0..40 {
+            let request = sleeping(&[[9, 3000, 1 << 20][n % 3]], FOR_EVER);
+            let _ = timeout(MS(n as u64), client.download(request)).await;
+        }
+    }))
+    .await;
+    sleep(5 * SECOND).await;
+    assert!(server.counts().begun.load(Relaxed) > 500);
+    assert_eq!(server.running(), 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn interceptor_that_times_out_drops_the_stream() {
+    let Pair { a, client, server, .. } = &Pair::new(Link::new().delay(MS(50)));
+    client.clone().unary(Message::default()).await.unwrap();
+    a.intercept_outgoing(async |request| timeout(MS(75), request.proceed()).await.map(drop))
+        .unwrap();
+    client.clone().download(sleeping(&[9], FOR_EVER)).await.unwrap_err();
+    sleep(MS(200)).await;
+    assert_eq!((server.counts().begun.load(Relaxed), server.running()), (2, 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_calls_share_one_byte_stream() {
+    let Pair { a, client, .. } = &Pair::lan();
+    for _ in 0..50 {
+        timeout(MS(10), client.clone().unary(sleeping(&[], FOR_EVER))).await.unwrap_err();
+    }
+    sleep(2 * SECOND).await;
+    let calls = &a.peers()[0].calls;
+    assert_eq!((calls.streams_opened, calls.under_way), (1, 0));
+}
+
+/// `StreamExt::buffered` does not poll the later RPCs while the application reads an earlier one.
+#[tokio::test(start_paused = true)]
+async fn stream_waits_for_a_client_that_does_not_poll() {
+    let Pair { b, client, server, .. } = &Pair::lan();
+    for client in [client, &TestClient::new(Channel::new(b, b.address()))] {
+        let (read, dropped) =
+            (begin(client, sleeping(&[9], 1)).await, begin(client, sleeping(&[9], 1)).await);
+        let _expired = begin(client, within(5 * SECOND, sleeping(&[9], 1))).await;
+        sleep(300 * SECOND).await;
+        assert_eq!(server.running(), 2);
+        assert_eq!(sizes(&mut read.await.unwrap()).await.unwrap(), [9]);
+        drop(dropped);
+        sleep(MS(50)).await;
+        assert_eq!(server.running(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn stream_of_a_crashed_client_is_dropped() {
+    for restarts in [false, true] {
+        let Pair { simulation, a, b, client, server } = &Pair::lan();
+        let _download = begin(client, sleeping(&[9], FOR_EVER)).await;
+        sleep(SECOND).await;
+        assert_eq!(server.running(), 1);
+        simulation.crash(a.address());
+        let restarted = restarts.then(|| start(simulation, "a"));
+        if let Some(node) = &restarted {
+            TestClient::new(Channel::new(node, b.address()))
+                .unary(Message::default())
+                .await
+                .unwrap();
+        }
+        sleep(if restarts { 11 } else { 45 } * SECOND).await;
+        assert_eq!(server.running(), 0);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_beyond_the_limit_fail_and_are_dropped() {
+    let Pair { client, server, .. } = &Pair::lan();
+    let (oldest, mut downloads) = (begin(client, sleeping(&[], FOR_EVER)).await, Vec::new());
+    sleep(SECOND).await;
+    for _ in 0..4096 {
+        downloads.push(begin(client, sleeping(&[], FOR_EVER)).await);
+    }
+    sleep(20 * SECOND).await;
+    assert_eq!(server.running(), 4096);
+    assert_eq!(sizes(&mut oldest.await.unwrap()).await.unwrap_err().code(), Code::Unavailable);
+
+    let open = join_all(downloads).await;
+    assert!(open.iter().all(Result::is_ok));
+    sleep(SECOND).await;
+    let excess = client.clone().download(sleeping(&[], FOR_EVER)).await;
+    assert_eq!(excess.unwrap_err().code(), Code::ResourceExhausted);
+    sleep(SECOND).await;
+    assert_eq!(server.running(), 4096);
+}
