@@ -1,12 +1,13 @@
-//! gRPC calls and server streams, with the requests and responses of the other calls.
+//! All four kinds of gRPC, with the requests and responses of the other calls.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_quic::ClusterTransport;
 use cluster_quic::tonic::Channel;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
 use interop::{Message, Responses, Test, TestClient, TestServer};
+use tokio::task::yield_now;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use crate::handlers;
@@ -27,6 +28,14 @@ fn message(payload: Vec<u8>) -> Message {
     Message { payload: payload.into(), ..Message::default() }
 }
 
+fn pieces(whole: &[u8]) -> impl Stream<Item = Message> + use<> {
+    stream::iter(Vec::from_iter(whole.chunks(PIECE).map(|piece| message(piece.into()))))
+}
+
+async fn join(pieces: Streaming<Message>) -> Result<Vec<u8>, Status> {
+    pieces.map_ok(|piece| Vec::from(piece.payload)).try_concat().await
+}
+
 #[tonic::async_trait]
 impl Test for Service {
     type DownloadStream = Responses;
@@ -40,41 +49,45 @@ impl Test for Service {
     }
 
     async fn download(&self, request: Request<Message>) -> Result<Response<Responses>, Status> {
-        let whole = self.unary(request).await?.into_inner().payload;
-        let pieces = Vec::from_iter(whole.chunks(PIECE).map(|piece| Ok(message(piece.into()))));
-        Ok(Response::new(stream::iter(pieces).boxed()))
+        Ok(self.unary(request).await?.map(|whole| pieces(&whole.payload).map(Ok).boxed()))
     }
 
-    async fn upload(&self, _: Request<Streaming<Message>>) -> Result<Response<Message>, Status> {
-        Err(Status::unimplemented("typed uploads stand for these"))
+    async fn upload(
+        &self,
+        request: Request<Streaming<Message>>,
+    ) -> Result<Response<Message>, Status> {
+        let (metadata, extensions, pieces) = request.into_parts();
+        self.unary(Request::from_parts(metadata, extensions, message(join(pieces).await?))).await
     }
 
-    async fn duplex(&self, _: Request<Streaming<Message>>) -> Result<Response<Responses>, Status> {
-        Err(Status::unimplemented("typed duplex streams stand for these"))
+    async fn duplex(
+        &self,
+        request: Request<Streaming<Message>>,
+    ) -> Result<Response<Responses>, Status> {
+        Ok(self.upload(request).await?.map(|whole| pieces(&whole.payload).map(Ok).boxed()))
     }
 }
 
+/// The `id` chooses the kind of RPC.
 pub(crate) async fn exchange(
     cx: &Context,
     to: usize,
     bytes: Vec<u8>,
-    is_stream: bool,
+    id: u64,
     limit: Duration,
 ) -> Result<Vec<u8>, Status> {
     let mut client = TestClient::new(Channel::new(&cx.node, &cx.addresses[to]))
         .max_decoding_message_size(usize::MAX);
-    let mut request = Request::new(message(bytes));
+    let mut request = Request::new(bytes);
     request.set_timeout(limit);
-    if !is_stream {
-        return Ok(client.unary(request).await?.into_inner().payload.into());
+    // A request that is complete at once would travel as a call.
+    let streamed = |bytes: Vec<u8>| pieces(&bytes).then(|piece| yield_now().map(|()| piece));
+    match id % 4 {
+        0 => Ok(client.unary(request.map(message)).await?.into_inner().payload.into()),
+        1 => join(client.download(request.map(message)).await?.into_inner()).await,
+        2 => Ok(client.upload(request.map(streamed)).await?.into_inner().payload.into()),
+        _ => join(client.duplex(request.map(streamed)).await?.into_inner()).await,
     }
-    client
-        .download(request)
-        .await?
-        .into_inner()
-        .map_ok(|piece| Vec::from(piece.payload))
-        .try_concat()
-        .await
 }
 
 impl From<Status> for Failure {

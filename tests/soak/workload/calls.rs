@@ -54,10 +54,7 @@ async fn exchange(
             cx.peer(to).call_shared(CALL_BYTES, bytes.into_vec().into()).within(limit).await?.into()
         }
         Form::Bytes => cx.peer(to).call_bytes(CALL_BYTES, &bytes).within(limit).await?.into(),
-        Form::Grpc => {
-            crate::grpc::exchange(cx, to, bytes.into_vec(), request.id.is_multiple_of(2), limit)
-                .await?
-        }
+        Form::Grpc => crate::grpc::exchange(cx, to, bytes.into_vec(), request.id, limit).await?,
     };
     ensure(response == request.answer(), "a wrong response")
 }
