@@ -8,6 +8,7 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http::{HeaderMap, Response, StatusCode};
 use http_body::Frame as BodyFrame;
+use tokio::io::AsyncWriteExt;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 use tonic::body::Body;
@@ -277,15 +278,17 @@ impl Stream {
 
 /// Sends the messages of a request. If the server stops reading, its response says why.
 async fn send(mut request: Parts, writer: FrameWriter) -> Result<(), Status> {
+    let Some(mut writer) = writer.into_inner().await else { return Ok(()) };
     let mut turn = Turn::default();
     while let Some(part) = turn.run(poll_fn(|cx| request.poll_data(cx))).await {
         let frame = encode_value(Kind::Item, &part).map_err(status_for)?;
-        if turn.run(writer.send(frame)).await.is_err() {
+        drop(part);
+        if turn.run(writer.write_owned(frame)).await.is_err() {
             return Ok(());
         }
     }
     // Dropping the writer resets the stream.
     request.take_error().map_or(Ok(()), Err)?;
-    let _ = writer.finish(Bytes::new()).await;
+    let _ = writer.shutdown().await;
     Ok(())
 }

@@ -161,6 +161,12 @@ impl FrameWriter {
         Ok(())
     }
 
+    /// For a sender that resets the stream if it is cancelled, and so needs no task to finish a frame.
+    #[cfg(feature = "tonic")]
+    pub(crate) async fn into_inner(self) -> Option<StreamWriter> {
+        self.writer.lock().await.take()
+    }
+
     /// Sends `last`, which may be empty, and waits until the peer's transport has everything.
     pub(crate) async fn finish(&self, last: Bytes) -> Result<(), CallError> {
         self.send(last).await?;
