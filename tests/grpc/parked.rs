@@ -2,12 +2,14 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
+use cluster_quic::Method;
 use cluster_quic::group::Group;
 use cluster_quic::simulation::Link;
 use cluster_quic::tonic::Channel;
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use interop::TestClient;
+use tokio::io::AsyncWriteExt;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 
@@ -44,7 +46,29 @@ async fn cancellation_at_any_moment_drops_the_stream() {
     assert!(a.shutdown(MS(900)).await.is_clean());
 }
 
-/// With loss, some releases overtake their requests.
+/// A client that follows docs/wire.md, and whose calls are not cancelled in time.
+#[tokio::test(start_paused = true)]
+async fn release_may_overtake_its_call() {
+    #[derive(serde::Serialize, serde::Deserialize)]
+    struct Part {
+        data: serde_bytes::ByteBuf,
+        rest: Option<u64>,
+    }
+    const DOWNLOAD: Method<Part, Part> = Method::new("/interop.Test/Download");
+    let Pair { a, b, server, .. } = &Pair::lan();
+    let mut stream = a.peer(b.address()).unwrap().open_stream("cluster-quic/grpc").await.unwrap();
+    let release = [&[2][..], &[0; 8], &8_u32.to_be_bytes(), &7_u64.to_be_bytes()].concat();
+    stream.write_all(&release).await.unwrap();
+    sleep(SECOND).await;
+    let message = prost::Message::encode_to_vec(&sleeping(&[9], FOR_EVER));
+    for (rest, running) in [(Some(7), 0), (Some(8), 1), (None, 2)] {
+        let data = [&[0, 0, 0, 0, message.len() as u8], &message[..]].concat().into();
+        let token =
+            DOWNLOAD.call(a, b.address(), &Part { data, rest }).await.unwrap().rest.unwrap();
+        assert_eq!((token, server.running()), (rest.unwrap_or(token), running));
+    }
+}
+
 #[tokio::test(start_paused = true)]
 async fn fifty_clients_that_cancel_on_a_lossy_link_leave_nothing_behind() {
     let Pair { simulation, b, server, .. } = &Pair::new(Link::new().delay(MS(10)).loss(0.1));
