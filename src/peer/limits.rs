@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::backlog::Backlog;
 use super::watchdog::Watchdog;
@@ -38,6 +38,13 @@ const DETACHED: u32 = 1024;
 /// How many byte streams a peer may open beyond those that handlers have.
 const STREAM_BACKLOG: u32 = 16;
 
+/// How many byte streams for the subscriptions of gRPC a node may open beyond `max_streams`: one on each open connection, and as many
+/// that are closing.
+const RESERVED_STREAMS: u32 = 8;
+
+/// How long a shutdown waits for the application to poll a gRPC call that has its response, and so to subscribe to the rest.
+const CONTINUE_WITHIN: Duration = Duration::from_millis(500);
+
 /// Each direction has limits of its own, because the handler of one call may make another.
 pub(crate) struct Limits {
     /// Stands for the peer in a pool that all peers share.
@@ -49,6 +56,8 @@ pub(crate) struct Limits {
     pub(crate) backlog: Arc<Backlog>,
     /// Each stream that fails fast holds a clone.
     pub(crate) failing_fast: Arc<()>,
+    /// Each gRPC call holds a clone while it may still become a subscription, on both nodes.
+    pub(crate) continuing: Arc<()>,
     interrupted: OnceLock<(u64, u64)>,
     /// When a large request last failed for lack of capacity or time.
     large_failed: Mutex<Option<Instant>>,
@@ -92,7 +101,8 @@ pub(crate) struct StreamLimits {
     pub(crate) detached: Pool,
     /// Cancels the oldest of those.
     pub(crate) evict: Notify,
-    /// Each handler holds a receiver until it ends, or the peer is known to have reset its stream.
+    /// Each handler holds a receiver until it ends, or the peer is known to have reset its stream. So does each parked gRPC
+    /// response.
     pub(crate) unfinished: watch::Sender<()>,
     outgoing: Mutex<Vec<Weak<dyn StreamMonitor>>>,
 }
@@ -150,7 +160,9 @@ impl Limits {
         static PEERS: AtomicU64 = AtomicU64::new(0);
         let config = &node.config;
         let streams = StreamLimits {
-            opened: Pool::new(Sizes::of_streams(config.max_streams)),
+            opened: Pool::new(
+                Sizes::of_streams(config.max_streams).with_reserved(RESERVED_STREAMS),
+            ),
             // Twice as many, because a handler may go on when its stream has ended for the peer.
             accepted: Pool::new(Sizes::of_streams(2 * config.max_streams)),
             queue: watch::Sender::default(),
@@ -173,6 +185,7 @@ impl Limits {
             watchdog: Watchdog::new(&node.application),
             backlog: Arc::default(),
             failing_fast: Arc::default(),
+            continuing: Arc::default(),
             interrupted: OnceLock::new(),
             names: AtomicU64::new(0),
             methods: Mutex::default(),
@@ -243,7 +256,19 @@ impl Limits {
     pub(crate) async fn settled(&self) {
         let StreamLimits { accepted, disconnected, detached, .. } = &self.streams;
         let handlers = || accepted.in_use() + disconnected.in_use() + detached.in_use();
-        until(|| self.calls_in_flight() + handlers() + self.streams.unfinished() == 0).await;
+        let is_idle = || self.calls_in_flight() + handlers() + self.streams.unfinished() == 0;
+        loop {
+            until(is_idle).await;
+            let _ = timeout(CONTINUE_WITHIN, until(|| !self.may_continue() || !is_idle())).await;
+            if is_idle() {
+                return;
+            }
+        }
+    }
+
+    /// Whether a gRPC call may still become a subscription.
+    pub(crate) fn may_continue(&self) -> bool {
+        Arc::strong_count(&self.continuing) > 1
     }
 }
 

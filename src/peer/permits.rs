@@ -68,8 +68,14 @@ impl Sizes {
 
     pub(crate) fn of_calls(limit: u32, spare: u32) -> Self {
         let mut sizes = Self::of_streams(limit);
-        (sizes.0[SPARE], sizes.0[RAFT]) = (spare, RESERVED);
-        sizes
+        sizes.0[SPARE] = spare;
+        sizes.with_reserved(RESERVED)
+    }
+
+    /// With so many permits for [`Tier::Reserved`].
+    pub(crate) fn with_reserved(mut self, permits: u32) -> Self {
+        self.0[RAFT] = permits;
+        self
     }
 
     pub(crate) fn total(self) -> u32 {

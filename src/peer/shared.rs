@@ -357,7 +357,6 @@ impl PeerCore {
     }
 
     /// Waits until the peer has no connection and a dial has failed, and returns why. A silent connection or a slow handshake does not count.
-    #[cfg(feature = "tonic")]
     pub(crate) async fn disconnected(&self) -> AssociationError {
         loop {
             let changed = self.changed.notified();

@@ -23,7 +23,6 @@
 //!   and one partly received gossip message.
 //! * Packets are received in batches of up to 64 KiB, and one unread packet keeps its whole batch in memory. So a stalled
 //!   lane can hold ten times its window. The unread packets of a waiting handshake keep their batches in memory too.
-//!   Without `total_memory`, so does the unread data of a gRPC stream, which can then take up to eight times its length.
 //! * quinn keeps a receive state for each stream that a peer may open, and reuses that state for later streams. With default
 //!   settings, a busy peer may open about 1 400 streams. Each state has an index of buffered packets, with 56 bytes per
 //!   packet. When a stream ends, its index stays allocated, at the size that the stream's longest burst of packets needed.

@@ -17,7 +17,7 @@ pub(crate) enum Tier {
     Depth(u8),
     /// A call that calls of other names have crowded out.
     Spare,
-    /// A call that does not wait for the application's.
+    /// A call or a byte stream that does not wait for the application's.
     Reserved,
 }
 

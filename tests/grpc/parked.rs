@@ -2,10 +2,10 @@
 
 use std::sync::atomic::Ordering::Relaxed;
 
-use cluster_quic::Method;
 use cluster_quic::group::Group;
 use cluster_quic::simulation::Link;
-use cluster_quic::tonic::Channel;
+use cluster_quic::tonic::{Channel, serve};
+use cluster_quic::{ClusterSecret, ClusterTransport, Config, Feed, Method};
 use futures_util::FutureExt;
 use futures_util::future::{BoxFuture, join_all};
 use interop::TestClient;
@@ -117,7 +117,8 @@ async fn stream_waits_for_a_client_that_does_not_poll() {
         let (read, dropped) =
             (begin(client, sleeping(&[9], 1)).await, begin(client, sleeping(&[9], 1)).await);
         let _expired = begin(client, within(5 * SECOND, sleeping(&[9], 1))).await;
-        sleep(300 * SECOND).await;
+        // Longer than `idle_release`.
+        sleep(500 * SECOND).await;
         assert_eq!(server.running(), 2);
         assert_eq!(sizes(&mut read.await.unwrap()).await.unwrap(), [9]);
         drop(dropped);
@@ -165,4 +166,119 @@ async fn streams_beyond_the_limit_fail_and_are_dropped() {
     assert_eq!(excess.unwrap_err().code(), Code::ResourceExhausted);
     sleep(SECOND).await;
     assert_eq!(server.running(), 4096);
+}
+
+#[tokio::test(start_paused = true)]
+async fn stream_fails_if_its_server_has_gone_before_the_subscription() {
+    for crashes in [false, true] {
+        let Pair { simulation, b, client, server, .. } = &Pair::lan();
+        let download = begin(client, sleeping(&[9], 1)).await;
+        sleep(SECOND).await;
+        if crashes {
+            simulation.crash(b.address());
+        } else {
+            assert!(!b.shutdown(5 * SECOND).await.is_clean());
+            sleep(MS(1)).await;
+            assert_eq!(server.running(), 0);
+        }
+        sleep(60 * SECOND).await;
+        let read = timeout(11 * SECOND, async { sizes(&mut download.await?).await }).await;
+        assert_eq!(read.unwrap().unwrap_err().code(), Code::Unavailable);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_of_the_server_waits_for_a_late_subscription_but_not_for_a_cancelled_one() {
+    let Pair { a, b, client, .. } = &Pair::lan();
+    let late = begin(client, sleeping(&[9], 1)).await;
+    let cancelled = begin(client, sleeping(&[9], 1)).await;
+    sleep(SECOND).await;
+    let read = async {
+        sleep(5 * SECOND).await;
+        assert_eq!(sizes(&mut late.await.unwrap()).await.unwrap(), [9]);
+        drop(cancelled);
+        a.shutdown(SECOND).await
+    };
+    let (of_b, of_a) =
+        tokio::join!(b.shutdown(60 * SECOND), timeout(60 * SECOND, read).map(Result::unwrap));
+    assert!(of_a.is_clean() && of_b.is_clean() && of_b.took < 7 * SECOND, "{of_a:?} {of_b:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn shutdown_of_the_client_at_any_moment_finishes_the_streams_that_have_begun() {
+    for (workers, after) in (1..60).step_by(4).flat_map(|after| [(1, after), (5, after)]) {
+        let Pair { a, client, server, .. } = &Pair::new(Link::new().delay(MS(10)));
+        client.clone().unary(Message::default()).await.unwrap();
+        let work = async |n: u64| {
+            let mut finished = 0;
+            while let Ok(mut stream) = client.clone().download(sleeping(&[9], 1 + 17 * n)).await {
+                assert_eq!(sizes(stream.get_mut()).await.unwrap(), [9]);
+                finished += 1;
+            }
+            finished
+        };
+        let shutdown = sleep(MS(after)).then(|()| a.shutdown(60 * SECOND));
+        let (finished, report) = tokio::join!(join_all((0..workers).map(work)), shutdown);
+        assert!(report.is_clean() && report.took < MS(500), "after {after} ms: {report:?}");
+        assert_eq!(server.counts().begun.load(Relaxed), 1 + finished.iter().sum::<u64>());
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn response_that_is_never_polled_delays_a_shutdown_only_briefly() {
+    let Pair { a, client, .. } = &Pair::lan();
+    let _unpolled = begin(client, Message::default()).await;
+    sleep(SECOND).await;
+    let report = a.shutdown(60 * SECOND).await;
+    assert!(report.is_clean() && report.took < SECOND, "{report:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_of_handlers_do_not_block_server_streams() {
+    const HOLD: Method<(), ()> = Method::new("hold");
+    let Pair { a, b, client, server, .. } = &Pair::lan();
+    HOLD.serve_with(a, client.clone(), async |mut client, _, ()| {
+        let _stream = client.duplex(futures_util::stream::pending()).await;
+        std::future::pending().await
+    })
+    .unwrap();
+    (0..200).for_each(|_| drop(tokio::spawn(HOLD.call(b, a.address(), &()))));
+    sleep(SECOND).await;
+    assert_eq!(server.running(), 144);
+    let read = async { sizes(&mut begin(client, sleeping(&[9], 1)).await.await?).await };
+    assert_eq!(timeout(SECOND, read).await.unwrap().unwrap(), [9]);
+}
+
+#[tokio::test]
+async fn rotation_of_the_secret_ends_only_the_streams_from_before_it() {
+    const TICKS: Feed<(), ()> = Feed::new("ticks");
+    let [old, new] = [(); 2].map(|()| ClusterSecret::generate().unwrap());
+    let config = Config::builder("grpc").dial_timeout(2 * SECOND).build().unwrap();
+    let identity = |text: &str| text.parse::<ClusterSecret>().unwrap().identity(&config).unwrap();
+    let [a, b] = [format!("{new} {old}"), format!("{old} {new}")]
+        .map(|secrets| ClusterTransport::bind(config.clone(), &identity(&secrets)).unwrap());
+    serve(&b, service(&Server::default())).unwrap();
+    TICKS.serve(&b, async |_, ()| Ok(futures_util::stream::repeat(()))).unwrap();
+    let client = TestClient::new(Channel::new(&a, b.address()));
+    let open = async |request: Message| {
+        let stream = client.clone().download(request).await.unwrap().into_inner();
+        (stream, TICKS.subscribe(&a, b.address(), &()).await.unwrap())
+    };
+    let (mut earlier, _ticks) = open(sleeping(&[], FOR_EVER)).await;
+    b.renew(&identity(&format!("{new} {old}"))).unwrap();
+    kit::until("the connection is replaced", || a.peers()[0].associations > 1).await;
+    let (mut later, mut ticks) =
+        open(Message { repeats: true, ..Message::new(0, &[50_000]) }).await;
+    a.renew(&identity(&new)).unwrap();
+    assert_eq!(
+        timeout(60 * SECOND, earlier.message()).await.unwrap().unwrap_err().code(),
+        Code::Unavailable
+    );
+    // More than a window of each.
+    for _ in 0..100 {
+        later.message().await.unwrap().unwrap();
+        for _ in 0..100 {
+            ticks.recv().await.unwrap().unwrap();
+        }
+    }
 }

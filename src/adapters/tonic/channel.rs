@@ -191,12 +191,12 @@ impl Rpc {
             Err(error) => return Box::pin(std::future::ready(Err(error))),
         };
         let decode = |response: Bytes| cbor::decode_sharing(&response).map_err(CallError::Decode);
-        request.rest = Some(new_token(&peer));
+        let token = *request.rest.insert(new_token(&peer));
         let call = peer.calling(&self.path, |buf| cbor::encode_sharing(&request, buf), decode);
         let call = of_group
             .into_iter()
             .fold(call.grpc().with_context(&context), |call, attempts| call.of_group(attempts));
-        let mut calling = Calling { call, node: node.clone(), token: request.rest };
+        let mut calling = Calling::new(call, node.clone(), token);
         let (path, deadline) = (Arc::clone(&self.path), context.deadline());
         Box::pin(async move {
             let result = tokio::select! {

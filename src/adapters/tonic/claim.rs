@@ -1,5 +1,7 @@
 //! [`Claim`]: the client's side of a [parked](crate::messaging::rpc::feed::parked) response.
 
+use std::sync::Arc;
+
 use bytes::{BufMut, BytesMut};
 use rand_xoshiro::rand_core::Rng;
 
@@ -22,12 +24,15 @@ pub(super) struct Claim {
     node: WeakTransport,
     pub(super) peer: Peer,
     token: u64,
+    /// A clone of the peer's `continuing`, until it has subscribed.
+    continuing: Option<Arc<()>>,
     /// Set when the subscription has reached the server. Cancelling that then drops the stream.
     pub(super) is_redeemed: bool,
 }
 
 impl Claim {
-    pub(super) fn subscribe(&self) -> Result<Items, CallError> {
+    pub(super) fn subscribe(&mut self) -> Result<Items, CallError> {
+        let _continuing = self.continuing.take();
         let mut request = BytesMut::new();
         put_bytes(&mut request, b"");
         request.put_u64(self.token);
@@ -54,12 +59,18 @@ pub(super) type First = Result<Part, Part>;
 /// A call for which the server may park a response. Dropping it releases that.
 pub(super) struct Calling {
     pub(super) call: Call<First>,
-    pub(super) node: WeakTransport,
+    node: WeakTransport,
     /// That of the request. `None` once nothing can be parked under it, or a [`Claim`] has it.
-    pub(super) token: Option<u64>,
+    token: Option<u64>,
+    continuing: Arc<()>,
 }
 
 impl Calling {
+    pub(super) fn new(call: Call<First>, node: WeakTransport, token: u64) -> Self {
+        let continuing = Arc::clone(&call.peer().0.limits().continuing);
+        Self { call, node, token: Some(token), continuing }
+    }
+
     /// Waits for the response, which has a claim if it goes on.
     pub(super) async fn response(&mut self) -> Result<(First, Option<Claim>), CallError> {
         let first = (&mut self.call).await.inspect_err(|error| {
@@ -74,7 +85,8 @@ impl Calling {
     fn take_claim(&mut self) -> Option<Claim> {
         let token = self.token.take().filter(|_| self.call.is_sent())?;
         let (node, peer) = (self.node.clone(), self.call.peer().clone());
-        Some(Claim { node, peer, token, is_redeemed: false })
+        let continuing = Some(Arc::clone(&self.continuing));
+        Some(Claim { node, peer, token, continuing, is_redeemed: false })
     }
 }
 

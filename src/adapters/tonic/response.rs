@@ -87,7 +87,7 @@ impl Receiver {
     pub(super) fn of_call(
         Responded { first, claim, path, deadline }: Responded,
     ) -> Result<Self, Status> {
-        let Some(claim) = claim else {
+        let Some(mut claim) = claim else {
             return Ok(Self::new(Some(first), None, None));
         };
         let rest = Rest { items: claim.subscribe().map_err(status_for)?, claim, path };

@@ -158,7 +158,10 @@ impl<B: Backend> Driver<B> {
         let calls = self.peer.call_stats();
         let begun = calls.made + calls.received + calls.streams_opened + calls.streams_accepted;
         let seen = (frames + begun, self.association.active());
-        if seen != self.activity.seen || calls.under_way > 0 {
+        // A node's calls to itself are counted at their sending end.
+        let caller = self.peer.reply_through.get().unwrap_or(&self.peer);
+        let may_continue = caller.limits_in_use().is_some_and(|limits| limits.may_continue());
+        if seen != self.activity.seen || calls.under_way > 0 || may_continue {
             self.activity = Activity { seen, at: now };
         }
     }

@@ -146,6 +146,8 @@ impl Peer {
     }
 
     /// Opens a stream by `deadline`, for a request that has passed its steps.
+    ///
+    /// A [reserved](Tier::Reserved) stream continues calls that were accepted. So it opens during a shutdown too, if there is a connection.
     pub(super) async fn open_with(
         &self,
         name: &str,
@@ -172,7 +174,8 @@ impl Peer {
         deadline: Instant,
     ) -> Result<RawStream, StreamError> {
         let peer = &*self.0;
-        if peer.gossip.is_closed() {
+        let is_reserved = tier == Tier::Reserved;
+        if peer.gossip.is_closed() && !is_reserved {
             return Err(StreamError::ShuttingDown);
         }
         // The error if the time runs out now.
@@ -180,11 +183,15 @@ impl Peer {
         let opened = async {
             let limits = &peer.limits().streams;
             let permit = limits.opened.acquire(tier).await;
+            // The wire has no such tier for streams. The peer has twice as many permits for nested ones as this node uses.
+            let tier = if is_reserved { Tier::Depth(1) } else { tier };
             let mut tried = None;
             loop {
                 late = StreamError::NotConnected(None);
-                let link = peer.link(tried.as_ref()).await;
-                let link = link.map_err(|_| StreamError::ShuttingDown)?;
+                let link = peer.link(tried.as_ref()).await.ok();
+                let present =
+                    || peer.status().link.clone().filter(|_| is_reserved && tried.is_none());
+                let link = link.or_else(present).ok_or(StreamError::ShuttingDown)?;
                 late = StreamError::TooMany;
                 let extensions = link.extensions();
                 if !extensions.bidi || (context.has_values() && !extensions.services) {

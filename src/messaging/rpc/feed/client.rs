@@ -1,33 +1,24 @@
 //! The subscriptions of this node to one peer.
 
+mod task;
+
 use std::collections::{BTreeMap, HashMap};
-use std::future::pending;
-use std::io;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, ready};
 
-use bytes::{Bytes, BytesMut};
-use tokio::io::{AsyncWriteExt, BufReader, BufWriter};
+use bytes::Bytes;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 
+use self::task::{Ending, run};
 use super::window::{Budget, Window};
-use super::{GRPC_STREAM, STREAM};
-use crate::error::{AssociationError, CallError, StreamError};
-use crate::messaging::rpc::zero_copy;
+use crate::error::{AssociationError, CallError};
 use crate::node_state::OpenSubscription;
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
-use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::util::sync::Mutex;
-use crate::util::tasks::{after, has_passed};
-use crate::wire::MAX_FRAME;
 use crate::wire::address::Address;
-use crate::wire::bidi::Tier;
-use crate::wire::codec::put_bytes;
-use crate::wire::items::{
-    Abort, Frame, Header, Kind, MAX_SUBSCRIPTIONS, READ_BUFFER, Run, WINDOW, breach,
-};
+use crate::wire::items::{Frame, Header, Kind, MAX_SUBSCRIPTIONS, Run, WINDOW};
 
 /// The subscriptions of a node to all peers.
 #[derive(Default)]
@@ -47,35 +38,42 @@ impl Clients {
     /// Tells `peer` that this node will not subscribe to the [parked](super::parked) response of `token`, if there is one.
     #[cfg(feature = "tonic")]
     pub(crate) fn release(&self, peer: &Peer, token: u64) {
-        /// How long a new byte stream stays open for further releases.
+        /// How long the byte stream stays open after its first release, so that further ones need no new stream.
         const LINGER: std::time::Duration = std::time::Duration::from_secs(1);
-        let client = self.client_of(peer, |new| {
-            peer.0.node.runtime.spawn(async move {
-                tokio::time::sleep(LINGER).await;
-                drop(new);
-            });
+        self.with_client(peer, |client, table| {
+            let token = Bytes::copy_from_slice(&token.to_be_bytes());
+            let _ = client.frames.send(Frame::new(Kind::Cancel, 0, token));
+            if !std::mem::replace(&mut table.has_lingered, true) {
+                let client = Arc::clone(client);
+                peer.0.node.runtime.spawn(async move {
+                    tokio::time::sleep(LINGER).await;
+                    drop(client);
+                });
+            }
         });
-        let token = Bytes::copy_from_slice(&token.to_be_bytes());
-        let _ = client.frames.send(Frame::new(Kind::Cancel, 0, token));
     }
 
-    /// If `peer` has no client, starts one and passes it to `on_new`.
-    fn client_of(&self, peer: &Peer, on_new: impl FnOnce(Arc<Client>)) -> Arc<Client> {
+    /// Calls `work` with a client of `peer` that has not ended. That is a new one if the connection was replaced, so that the old
+    /// connection can drain.
+    fn with_client<T>(&self, peer: &Peer, work: impl FnOnce(&Arc<Client>, &mut Table) -> T) -> T {
+        let association = peer.0.status().associations;
         let mut clients = self.by_peer.lock();
-        let known = clients
-            .get(peer.address())
-            .and_then(Weak::upgrade)
-            .filter(|client| client.table.lock().ended.is_none());
-        known.unwrap_or_else(|| {
-            let (frames, queue) = mpsc::unbounded_channel();
-            let client = Arc::new(Client { peer: peer.clone(), frames, table: Arc::default() });
-            let ending = Ending(Arc::clone(&client.table));
-            peer.0.node.public().runtime.spawn(run(peer.clone(), queue, ending, self.is_grpc));
-            clients.retain(|_, client| client.strong_count() > 0);
-            clients.insert(peer.address().clone(), Arc::downgrade(&client));
-            on_new(Arc::clone(&client));
-            client
-        })
+        if let Some(client) = clients.get(peer.address()).and_then(Weak::upgrade) {
+            let mut table = client.table.lock();
+            if table.ended.is_none() && table.opened_on.is_none_or(|own| own >= association) {
+                return work(&client, &mut table);
+            }
+        }
+        let (frames, queue) = mpsc::unbounded_channel();
+        let client = Arc::new(Client { peer: peer.clone(), frames, table: Arc::default() });
+        clients.retain(|_, client| client.strong_count() > 0);
+        clients.insert(peer.address().clone(), Arc::downgrade(&client));
+        // First, because during a shutdown the task ends a client without subscriptions.
+        let output = work(&client, &mut client.table.lock());
+        let ending = Ending(Arc::clone(&client.table));
+        let continuing = self.is_grpc.then(|| Arc::clone(&peer.0.limits().continuing));
+        peer.0.node.public().runtime.spawn(run(peer.clone(), queue, ending, continuing));
+        output
     }
 }
 
@@ -93,8 +91,10 @@ struct Table {
     open: BTreeMap<u64, Entry>,
     /// The requests that wait for the byte stream. In the queue, cancelled ones would pile up while the peer is away.
     unsent: BTreeMap<u64, Bytes>,
-    /// Whether the byte stream has been opened, so that requests may have been sent.
-    opened: bool,
+    /// The number of the association on which the byte stream has been opened. From then on, requests may have been sent.
+    opened_on: Option<u64>,
+    #[cfg(feature = "tonic")]
+    has_lingered: bool,
     ended: Option<CallError>,
     /// Each subscription of a finite feed holds a receiver until its last frame has come.
     finite: watch::Sender<()>,
@@ -135,29 +135,27 @@ pub(crate) fn subscribe(
     if !node.is_running() && !feeds.is_grpc {
         return Err(CallError::ShuttingDown);
     }
-    let client = feeds.client_of(peer, |_| {});
-    let mut table = client.table.lock();
-    if table.open.len() == MAX_SUBSCRIPTIONS {
-        return Err(CallError::TooManySubscriptions);
-    }
-    table.last_id += 1;
-    let (id, (sender, runs)) = (table.last_id, mpsc::unbounded_channel());
-    if table.ended.is_none() {
-        let open = (!is_own).then(|| OpenSubscription::new(node, finite));
+    feeds.with_client(peer, |client, table| {
+        if table.open.len() == MAX_SUBSCRIPTIONS {
+            return Err(CallError::TooManySubscriptions);
+        }
+        table.last_id += 1;
+        let (id, (sender, runs)) = (table.last_id, mpsc::unbounded_channel());
+        // A shutdown waits for the streams of gRPC only after it has begun to refuse calls, or new ones would keep it waiting.
+        let open = (!is_own).then(|| OpenSubscription::new(node, finite && !feeds.is_grpc));
         let finite = finite.then(|| table.finite.subscribe());
         table.open.insert(
             id,
             Entry { runs: sender, granted: WINDOW, used: 0, others: 0, open, finite, context },
         );
-    }
-    if table.opened {
-        let _ = client.frames.send(Frame::new(Kind::Subscribe, id, request));
-    } else {
-        table.unsent.insert(id, request);
-    }
-    drop(table);
-    let window = Window::new(feeds.windows.clone(), Instant::now().into_std());
-    Ok(Items { client, id, runs, run: Run::default(), window })
+        if table.opened_on.is_some() {
+            let _ = client.frames.send(Frame::new(Kind::Subscribe, id, request));
+        } else {
+            table.unsent.insert(id, request);
+        }
+        let window = Window::new(feeds.windows.clone(), Instant::now().into_std());
+        Ok(Items { client: Arc::clone(client), id, runs, run: Run::default(), window })
+    })
 }
 
 impl Client {
@@ -211,7 +209,7 @@ impl Items {
 
     /// Whether the request may have reached the peer.
     pub(crate) fn is_sent(&self) -> bool {
-        self.client.table.lock().opened
+        self.client.table.lock().opened_on.is_some()
     }
 
     /// Makes precise why the wait for the first frame has ended.
@@ -237,174 +235,5 @@ impl Drop for Items {
             return;
         }
         let _ = self.client.frames.send(Frame::new(Kind::Cancel, self.id, Bytes::new()));
-    }
-}
-
-/// Ends all subscriptions, at the latest when it is dropped with the runtime.
-struct Ending(Arc<Mutex<Table>>);
-
-impl Ending {
-    fn end(&self, error: CallError) {
-        let mut table = self.0.lock();
-        table.ended.get_or_insert(error);
-        table.open.clear();
-    }
-
-    /// Ends the subscriptions that a shutdown does not wait for, and waits for the others.
-    async fn drain(&self) {
-        let finite = {
-            let mut table = self.0.lock();
-            let (finite, others): (_, BTreeMap<_, _>) = std::mem::take(&mut table.open)
-                .into_iter()
-                .partition(|(_, entry)| entry.finite.is_some());
-            table.open = finite;
-            others
-                .into_values()
-                .filter_map(|entry| entry.open)
-                .for_each(OpenSubscription::interrupt);
-            table.finite.clone()
-        };
-        finite.closed().await;
-    }
-
-    /// The frame for a request. `None` if the subscription is cancelled or past its deadline, or ends now because the peer would lose its context.
-    fn request(&self, id: u64, request: Bytes, services: bool) -> Option<Frame> {
-        let mut table = self.0.lock();
-        let entry =
-            table.open.get_mut(&id).filter(|entry| !has_passed(entry.context.deadline()))?;
-        let Some(context) = std::mem::take(&mut entry.context).encode(services) else {
-            let _ = entry.runs.send(Run::of(&Abort::Unsupported));
-            return None;
-        };
-        if context.is_empty() {
-            return Some(Frame::new(Kind::Subscribe, id, request));
-        }
-        let mut body = BytesMut::new();
-        put_bytes(&mut body, &context);
-        body.extend_from_slice(&request);
-        Some(Frame::new(Kind::SubscribeWithContext, id, body.freeze()))
-    }
-
-    fn deliver(&self, run: Run) -> io::Result<()> {
-        let mut table = self.0.lock();
-        // Frames of a cancelled subscription may still be in flight.
-        let Some(entry) = table.open.get_mut(&run.id) else { return Ok(()) };
-        for header in run.headers() {
-            let in_excess = match header.kind {
-                Kind::Item => entry.used >= entry.granted,
-                // `Accepted`, an end, and a panic while the handler's stream is dropped.
-                _ => {
-                    entry.others += 1;
-                    entry.others > 3
-                }
-            };
-            if in_excess {
-                return Err(breach("a subscription exceeded its flow control credit"));
-            }
-            entry.used += header.cost();
-            if !matches!(header.kind, Kind::Accepted | Kind::Item) {
-                (entry.open, entry.finite) = (None, None);
-            }
-        }
-        let _ = entry.runs.send(run);
-        Ok(())
-    }
-}
-
-impl Drop for Ending {
-    fn drop(&mut self) {
-        self.end(CallError::ConnectionLost(AssociationError::ShuttingDown));
-    }
-}
-
-async fn run(peer: Peer, mut queue: mpsc::UnboundedReceiver<Frame>, ending: Ending, is_grpc: bool) {
-    let (name, tier) =
-        if is_grpc { (GRPC_STREAM, Tier::Depth(1)) } else { (STREAM, Tier::OUTERMOST) };
-    let mut shutting_down = std::pin::pin!(peer.0.node.shutting_down());
-    let (services, (reader, writer)) = loop {
-        let opened = tokio::select! {
-            biased;
-            opened = peer.open_with(name, CallContext::new(), tier, after(DEFAULT_TIMEOUT)) => opened,
-            () = &mut shutting_down, if !is_grpc => Err(StreamError::ShuttingDown),
-        };
-        match opened {
-            Ok(stream) => break (stream.extensions.services, stream.into_split()),
-            // Each subscription has its own deadline.
-            Err(StreamError::NotConnected(_)) if !ending.0.lock().open.is_empty() => {}
-            Err(error) => return ending.end(call_error(&error.into())),
-        }
-    };
-    let unsent = {
-        let mut table = ending.0.lock();
-        table.opened = true;
-        std::mem::take(&mut table.unsent)
-    };
-    let (mut reader, mut writer) =
-        (BufReader::with_capacity(READ_BUFFER, reader), BufWriter::new(writer));
-    let (reading_ends, mut reading_ended) = mpsc::channel::<()>(1);
-    let reading = async {
-        let _ends = reading_ends;
-        let is_zero_copy = is_grpc && zero_copy::is_allowed(&peer.0.node);
-        while let Some(run) = match is_zero_copy {
-            true => zero_copy::read(&mut reader, |_| async {}).await?,
-            false => Run::read(&mut reader, MAX_FRAME).await?,
-        } {
-            ending.deliver(run)?;
-        }
-        ending.end(CallError::ConnectionLost(AssociationError::Goodbye));
-        Ok(())
-    };
-    let drained = async {
-        shutting_down.await;
-        // The node's own server ends the byte stream, after its last items.
-        if peer.0.node.parent.is_some() { pending().await } else { ending.drain().await }
-    };
-    let writing = async {
-        peer.0.context_confirmed().await;
-        for (id, body) in unsent {
-            if let Some(frame) = ending.request(id, body, services) {
-                frame.write(&mut writer).await?;
-            }
-        }
-        writer.flush().await?;
-        let mut drained = std::pin::pin!(drained);
-        loop {
-            let frame = tokio::select! {
-                biased;
-                _ = reading_ended.recv() => None,
-                () = &mut drained => None,
-                frame = queue.recv() => frame,
-            };
-            let Some(frame) = frame else { break };
-            let frame = match frame.kind {
-                Kind::Subscribe => {
-                    peer.0.context_confirmed().await;
-                    ending.request(frame.id, frame.body, services)
-                }
-                _ => Some(frame),
-            };
-            if let Some(frame) = frame {
-                frame.write(&mut writer).await?;
-            }
-            if queue.is_empty() {
-                writer.flush().await?;
-            }
-        }
-        ending.end(CallError::ConnectionLost(AssociationError::ShuttingDown));
-        writer.shutdown().await
-    };
-    if let Err(error) = tokio::try_join!(biased; reading, writing) {
-        ending.end(call_error(&error));
-    }
-}
-
-fn call_error(error: &io::Error) -> CallError {
-    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
-        // A server drops the stream at its shutdown's deadline.
-        Some(StreamError::Dropped) => CallError::ConnectionLost(AssociationError::Goodbye),
-        None | Some(StreamError::Reset(_)) => {
-            CallError::ConnectionLost(AssociationError::Protocol(error.to_string()))
-        }
-        Some(error) => error.clone().into(),
     }
 }

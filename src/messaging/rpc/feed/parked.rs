@@ -27,7 +27,6 @@ use crate::wire::items::MAX_SUBSCRIPTIONS;
 const CLAIM_WITHIN: Duration = Duration::from_secs(600);
 /// The same after the connection has ended or was replaced, because a release may be lost with it.
 const CLAIM_WITHIN_RECONNECT: Duration = Duration::from_secs(10);
-const CLAIM_WITHIN_SHUTDOWN: Duration = Duration::from_secs(2);
 
 /// How many releases of unknown tokens a node remembers.
 const MAX_EARLY_RELEASES: usize = 1024;
@@ -41,6 +40,8 @@ struct Entry {
     expires: Instant,
     /// Has the task that drops the entry then.
     _expiry: JoinSet<()>,
+    /// Lets a shutdown report the stream as interrupted.
+    open: watch::Receiver<()>,
 }
 
 #[derive(Default)]
@@ -64,9 +65,9 @@ impl Parked {
     #[cfg_attr(not(feature = "tonic"), allow(dead_code))]
     pub(crate) fn park(self: &Arc<Self>, caller: &Peer, token: u64, rest: Rest) {
         let (node, address) = (caller.0.node.public(), caller.address());
-        let held = (node.subscriptions.hold(), self.waiting.subscribe());
-        let (parked, shutting_down, owner) =
-            (Arc::clone(self), node.shutting_down(), Arc::clone(&caller.0));
+        let continuing = Arc::clone(&caller.0.limits().continuing);
+        let held = (node.subscriptions.hold(), self.waiting.subscribe(), continuing);
+        let (parked, owner) = (Arc::clone(self), Arc::clone(&caller.0));
         let expires = caller
             .context()
             .deadline()
@@ -76,7 +77,7 @@ impl Parked {
             tokio::select! {
                 biased;
                 () = sleep_until(expires) => {}
-                () = shutting_down.then(|()| sleep(CLAIM_WITHIN_SHUTDOWN)) => {}
+                _ = owner.node.public().ended.wait() => {}
                 () = owner.link_changed().then(|()| sleep(CLAIM_WITHIN_RECONNECT)) => {}
             }
             drop((parked.take(owner.public_address(), token), held));
@@ -92,7 +93,8 @@ impl Parked {
         let first = (own.len() >= MAX_SUBSCRIPTIONS)
             .then(|| own.iter().min_by_key(|(_, entry)| entry.expires));
         let evicted = first.flatten().map(|(token, _)| *token).and_then(|token| own.remove(&token));
-        let replaced = own.insert(token, Entry { rest, expires, _expiry: expiry });
+        let open = caller.0.limits().streams.unfinished.subscribe();
+        let replaced = own.insert(token, Entry { rest, expires, _expiry: expiry, open });
         drop((state, evicted, replaced));
     }
 
@@ -131,7 +133,9 @@ impl Parked {
     ) -> Result<(), CallError> {
         let token = request.try_into().ok().map(u64::from_be_bytes);
         let taken = token.and_then(|token| self.take(caller.address(), token));
-        let Entry { rest, _expiry, .. } = taken.ok_or(CallError::NoHandler)?;
+        let Entry { rest, _expiry, open, .. } = taken.ok_or(CallError::NoHandler)?;
+        // From now on, the byte stream of the subscription counts.
+        drop(open);
         rest(out).await.map(drop)
     }
 

@@ -1,0 +1,215 @@
+//! The task that opens, writes and reads the byte stream of one client.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::io;
+use std::sync::Arc;
+
+use bytes::{Bytes, BytesMut};
+use tokio::io::{AsyncWriteExt, BufReader, BufWriter};
+use tokio::sync::mpsc;
+
+use super::Table;
+use crate::error::{AssociationError, CallError, StreamError};
+use crate::messaging::rpc::feed::{GRPC_STREAM, STREAM};
+use crate::messaging::rpc::zero_copy;
+use crate::node_state::OpenSubscription;
+use crate::payload::context::CallContext;
+use crate::peer::Peer;
+use crate::peer::limits::DEFAULT_TIMEOUT;
+use crate::util::sync::Mutex;
+use crate::util::tasks::{after, has_passed};
+use crate::wire::MAX_FRAME;
+use crate::wire::bidi::Tier;
+use crate::wire::codec::put_bytes;
+use crate::wire::items::{Abort, Frame, Kind, READ_BUFFER, Run, breach};
+
+/// Ends all subscriptions, at the latest when it is dropped with the runtime.
+pub(super) struct Ending(pub(super) Arc<Mutex<Table>>);
+
+impl Ending {
+    fn end(&self, error: CallError) {
+        let mut table = self.0.lock();
+        table.ended.get_or_insert(error);
+        table.open.clear();
+    }
+
+    /// Ends the subscriptions that a shutdown does not wait for, and waits for the others.
+    async fn drain(&self) {
+        let finite = {
+            let mut table = self.0.lock();
+            let (finite, others): (_, BTreeMap<_, _>) = std::mem::take(&mut table.open)
+                .into_iter()
+                .partition(|(_, entry)| entry.finite.is_some());
+            table.open = finite;
+            others
+                .into_values()
+                .filter_map(|entry| entry.open)
+                .for_each(OpenSubscription::interrupt);
+            table.finite.clone()
+        };
+        loop {
+            finite.closed().await;
+            // A gRPC call may have subscribed just now.
+            let mut table = self.0.lock();
+            if finite.is_closed() {
+                table
+                    .ended
+                    .get_or_insert(CallError::ConnectionLost(AssociationError::ShuttingDown));
+                return;
+            }
+        }
+    }
+
+    /// The frame for a request. `None` if the subscription is cancelled or past its deadline, or ends now because the peer would lose its context.
+    fn request(&self, id: u64, request: Bytes, services: bool) -> Option<Frame> {
+        let mut table = self.0.lock();
+        let entry =
+            table.open.get_mut(&id).filter(|entry| !has_passed(entry.context.deadline()))?;
+        let Some(context) = std::mem::take(&mut entry.context).encode(services) else {
+            let _ = entry.runs.send(Run::of(&Abort::Unsupported));
+            return None;
+        };
+        if context.is_empty() {
+            return Some(Frame::new(Kind::Subscribe, id, request));
+        }
+        let mut body = BytesMut::new();
+        put_bytes(&mut body, &context);
+        body.extend_from_slice(&request);
+        Some(Frame::new(Kind::SubscribeWithContext, id, body.freeze()))
+    }
+
+    fn deliver(&self, run: Run) -> io::Result<()> {
+        let mut table = self.0.lock();
+        // Frames of a cancelled subscription may still be in flight.
+        let Some(entry) = table.open.get_mut(&run.id) else { return Ok(()) };
+        for header in run.headers() {
+            let in_excess = match header.kind {
+                Kind::Item => entry.used >= entry.granted,
+                // `Accepted`, an end, and a panic while the handler's stream is dropped.
+                _ => {
+                    entry.others += 1;
+                    entry.others > 3
+                }
+            };
+            if in_excess {
+                return Err(breach("a subscription exceeded its flow control credit"));
+            }
+            entry.used += header.cost();
+            if !matches!(header.kind, Kind::Accepted | Kind::Item) {
+                (entry.open, entry.finite) = (None, None);
+            }
+        }
+        let _ = entry.runs.send(run);
+        Ok(())
+    }
+}
+
+impl Drop for Ending {
+    fn drop(&mut self) {
+        self.end(CallError::ConnectionLost(AssociationError::ShuttingDown));
+    }
+}
+
+/// Runs the byte stream of a client. That of gRPC holds `continuing` until the stream is open.
+pub(super) async fn run(
+    peer: Peer,
+    mut queue: mpsc::UnboundedReceiver<Frame>,
+    ending: Ending,
+    continuing: Option<Arc<()>>,
+) {
+    let is_grpc = continuing.is_some();
+    let (name, tier) =
+        if is_grpc { (GRPC_STREAM, Tier::Reserved) } else { (STREAM, Tier::OUTERMOST) };
+    let mut shutting_down = std::pin::pin!(peer.0.node.shutting_down());
+    let (services, (reader, writer)) = loop {
+        let opened = tokio::select! {
+            biased;
+            opened = peer.open_with(name, CallContext::new(), tier, after(DEFAULT_TIMEOUT)) => opened,
+            () = &mut shutting_down, if !is_grpc => Err(StreamError::ShuttingDown),
+            reason = peer.0.disconnected(), if is_grpc => Err(StreamError::ConnectionLost(reason)),
+        };
+        match opened {
+            Ok(stream) => break (stream.extensions.services, stream.into_split()),
+            // Each subscription of a feed has its own deadline.
+            Err(StreamError::NotConnected(_)) if !is_grpc && !ending.0.lock().open.is_empty() => {}
+            Err(error) => return ending.end(call_error(&error.into())),
+        }
+    };
+    drop(continuing);
+    let association = peer.0.status().associations;
+    let unsent = {
+        let mut table = ending.0.lock();
+        table.opened_on = Some(association);
+        std::mem::take(&mut table.unsent)
+    };
+    let (mut reader, mut writer) =
+        (BufReader::with_capacity(READ_BUFFER, reader), BufWriter::new(writer));
+    let (reading_ends, mut reading_ended) = mpsc::channel::<()>(1);
+    let reading = async {
+        let _ends = reading_ends;
+        let is_zero_copy = is_grpc && zero_copy::is_allowed(&peer.0.node);
+        while let Some(run) = match is_zero_copy {
+            true => zero_copy::read(&mut reader, |_| async {}).await?,
+            false => Run::read(&mut reader, MAX_FRAME).await?,
+        } {
+            ending.deliver(run)?;
+        }
+        ending.end(CallError::ConnectionLost(AssociationError::Goodbye));
+        Ok(())
+    };
+    let drained = async {
+        shutting_down.await;
+        // The node's own server ends the byte stream, after its last items.
+        if peer.0.node.parent.is_some() { pending().await } else { ending.drain().await }
+    };
+    let writing = async {
+        peer.0.context_confirmed().await;
+        for (id, body) in unsent {
+            if let Some(frame) = ending.request(id, body, services) {
+                frame.write(&mut writer).await?;
+            }
+        }
+        writer.flush().await?;
+        let mut drained = std::pin::pin!(drained);
+        loop {
+            let frame = tokio::select! {
+                biased;
+                _ = reading_ended.recv() => None,
+                // Before the end, because the server keeps a parked response until it has the release.
+                frame = queue.recv() => frame,
+                () = &mut drained => None,
+            };
+            let Some(frame) = frame else { break };
+            let frame = match frame.kind {
+                Kind::Subscribe => {
+                    peer.0.context_confirmed().await;
+                    ending.request(frame.id, frame.body, services)
+                }
+                _ => Some(frame),
+            };
+            if let Some(frame) = frame {
+                frame.write(&mut writer).await?;
+            }
+            if queue.is_empty() {
+                writer.flush().await?;
+            }
+        }
+        ending.end(CallError::ConnectionLost(AssociationError::ShuttingDown));
+        writer.shutdown().await
+    };
+    if let Err(error) = tokio::try_join!(biased; reading, writing) {
+        ending.end(call_error(&error));
+    }
+}
+
+fn call_error(error: &io::Error) -> CallError {
+    match error.get_ref().and_then(|inner| inner.downcast_ref()) {
+        // A server drops the stream at its shutdown's deadline.
+        Some(StreamError::Dropped) => CallError::ConnectionLost(AssociationError::Goodbye),
+        None | Some(StreamError::Reset(_)) => {
+            CallError::ConnectionLost(AssociationError::Protocol(error.to_string()))
+        }
+        Some(error) => error.clone().into(),
+    }
+}
