@@ -37,19 +37,19 @@ const SPARE_SHARE: u32 = 32;
 /// The parts of a pool: the shared permits, and the reserve of each other tier.
 const SHARED: usize = 0;
 const SPARE: usize = MAX_DEPTH as usize + 1;
-const RAFT: usize = SPARE + 1;
+const RESERVED_PART: usize = SPARE + 1;
 
 fn part_of(tier: Tier) -> usize {
     match tier {
         Tier::Depth(depth) => depth.into(),
         Tier::Spare => SPARE,
-        Tier::Reserved => RAFT,
+        Tier::Reserved => RESERVED_PART,
     }
 }
 
 /// How many permits each part of a pool has.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Sizes([u32; RAFT + 1]);
+pub(crate) struct Sizes([u32; RESERVED_PART + 1]);
 
 impl Sizes {
     /// Without reserves.
@@ -60,7 +60,7 @@ impl Sizes {
     pub(crate) fn of_streams(limit: u32) -> Self {
         Self(std::array::from_fn(|part| match part {
             SHARED => limit,
-            SPARE | RAFT => 0,
+            SPARE | RESERVED_PART => 0,
             // An eighth for the first level, and half as many for each further one.
             depth => (limit >> (2 + depth)).max(1),
         }))
@@ -74,7 +74,7 @@ impl Sizes {
 
     /// With so many permits for [`Tier::Reserved`].
     pub(crate) fn with_reserved(mut self, permits: u32) -> Self {
-        self.0[RAFT] = permits;
+        self.0[RESERVED_PART] = permits;
         self
     }
 
@@ -275,7 +275,7 @@ impl State {
         match tier {
             _ if is_free(tier) => Some(tier),
             SHARED => (name.is_some() && is_free(SPARE) && may_borrow()).then_some(SPARE),
-            RAFT => None,
+            RESERVED_PART => None,
             _ => is_free(SHARED).then_some(SHARED),
         }
     }

@@ -190,9 +190,7 @@ async fn end(node: Arc<NodeState>, peers: Vec<Peer>, open: Open, deadline: Insta
     drop(open);
     let drained = async {
         settle_tells(&peers).await;
-        for limits in limits(&peers) {
-            limits.settled().await;
-        }
+        join_all(limits(&peers).into_iter().map(Limits::settled)).await;
     };
     let _ = timeout_at(soon, explained(&peers, drained)).await;
     let said = async {

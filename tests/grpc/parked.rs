@@ -225,9 +225,14 @@ async fn shutdown_of_the_client_at_any_moment_finishes_the_streams_that_have_beg
 }
 
 #[tokio::test(start_paused = true)]
-async fn response_that_is_never_polled_delays_a_shutdown_only_briefly() {
-    let Pair { a, client, .. } = &Pair::lan();
-    let _unpolled = begin(client, Message::default()).await;
+async fn responses_that_are_never_polled_delay_a_shutdown_only_briefly() {
+    let Pair { simulation, a, server, .. } = &Pair::lan();
+    let mut unpolled = Vec::new();
+    for node in ["c", "d", "e"].map(|host| start(simulation, host)) {
+        serve(&node, service(server)).unwrap();
+        let client = TestClient::new(Channel::new(a, node.address()));
+        unpolled.push((begin(&client, Message::default()).await, node));
+    }
     sleep(SECOND).await;
     let report = a.shutdown(60 * SECOND).await;
     assert!(report.is_clean() && report.took < SECOND, "{report:?}");

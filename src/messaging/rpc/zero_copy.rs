@@ -1,6 +1,6 @@
 //! Reads the frames of gRPC streams as slices of the packets in which they have arrived.
 //!
-//! tonic copies all data into a buffer of its own. Making each frame contiguous before that would cost a tenth of a stream's rate.
+//! tonic copies all data into a buffer of its own. Making each frame contiguous before that would cost a tenth of the receiver's CPU time.
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
