@@ -3,10 +3,13 @@
 
 // `.ci/mixed-versions` defines the feature `untyped` for a release without typed declarations, and `no-services` for one that has
 // them, but no context, typed streams, large packets or TCP. `no-groups` is for one that lacks only what `groups.rs` uses.
+// With `full`, it also has gRPC.
 #![allow(unexpected_cfgs)]
 
 #[cfg(not(any(feature = "untyped", feature = "no-services", feature = "no-groups")))]
 mod groups;
+#[cfg(feature = "full")]
+mod grpc;
 #[cfg(not(any(feature = "untyped", feature = "no-services")))]
 mod services;
 #[cfg(not(feature = "untyped"))]
@@ -61,6 +64,8 @@ async fn main() {
     services::serve(&node);
     #[cfg(not(any(feature = "untyped", feature = "no-services", feature = "no-groups")))]
     groups::serve(&node);
+    #[cfg(feature = "full")]
+    grpc::serve(&node);
     println!("{}", node.address());
 
     let mut lines = std::io::stdin().lines().map(Result::unwrap);
@@ -94,6 +99,8 @@ async fn main() {
             }
             #[cfg(not(any(feature = "untyped", feature = "no-services", feature = "no-groups")))]
             "batches" | "group" | "node-context" => groups::run(command, &node, &peer).await,
+            #[cfg(feature = "full")]
+            "grpc" => grpc::run(&node, &peer).await,
             "shutdown" => assert!(node.shutdown(DEADLINE).await.is_clean()),
             _ => panic!("unknown command {command}"),
         }
