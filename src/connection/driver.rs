@@ -288,16 +288,12 @@ impl<B: Backend> Driver<B> {
 
     /// Lets each lane drop tells, and reports them as lost.
     fn drop_tells(&mut self, tells: impl Fn(&TellLane) -> Option<Loss>) {
-        self.report_lost(self.losses(tells));
-    }
-
-    /// Lets each lane drop tells, and returns those of each lane.
-    fn losses(&self, tells: impl Fn(&TellLane) -> Option<Loss>) -> Vec<(u8, Loss)> {
-        let lanes = (0..).zip(self.peer.lanes.iter());
-        lanes.filter_map(|(n, lane)| Some((n, tells(lane)?))).collect()
+        self.report_lost(self.peer.lanes.lose(tells));
     }
 
     fn report_lost(&mut self, losses: Vec<(u8, Loss)>) {
+        // The tells that the peer has returned are older.
+        self.return_unhandled();
         for (n, loss) in &losses {
             let (peer, lane) = (self.peer.address.clone(), Lane::Tell(*n));
             let Loss { frames, bytes, reason, .. } = *loss;

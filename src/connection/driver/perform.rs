@@ -185,7 +185,8 @@ impl<B: Backend> Driver<B> {
         self.end_replaced(0, &AssociationError::Reset);
         let new = instance.incarnation;
         // The lanes count their losses before the event, because its subscribers may call `flush` at once.
-        let losses = self.losses(|lane| lane.restart(new));
+        let lanes = (0..).zip(self.peer.lanes.iter());
+        let losses = lanes.filter_map(|(n, lane)| Some((n, lane.restart(new)?))).collect();
         if let Some(old) = old.map(|old| old.incarnation).filter(|old| *old != new) {
             say!(self.log, info, %old, %new, "peer restarted");
             self.node.emit(Event::PeerRestarted { peer: self.peer.address.clone(), old, new });

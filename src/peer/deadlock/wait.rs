@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use crate::peer::PeerCore;
 use crate::peer::inbound::activity::{Activity, MadeIn, TellId};
-use crate::peer::outbound::TellLane;
+use crate::peer::outbound::{TellLane, TellLanes};
 use crate::wire::control::Probe;
 use crate::wire::lane::Lane;
 
@@ -68,21 +68,31 @@ pub(crate) enum Goal {
 
 impl Goal {
     /// The lanes that the goal still depends on, each with the sequence number before which its tells matter.
-    fn awaited<'a>(&self, lanes: &'a [TellLane]) -> impl Iterator<Item = (u8, &'a TellLane, u64)> {
-        (0..).zip(lanes).filter_map(move |(n, lane)| {
-            let (acked, next, _) = lane.positions();
-            let until = match self {
-                Self::Flush(until) => until[usize::from(n)],
+    fn awaited<'a>(&self, lanes: &'a TellLanes) -> impl Iterator<Item = (u8, &'a TellLane, u64)> {
+        let mut ends = match self {
+            Self::Flush(until) => until.clone(),
+            Self::Capacity(own) => {
                 // An empty lane waits for a budget that other lanes have used up.
-                Self::Capacity(own) if *own == n || lanes[usize::from(*own)].is_settled() => next,
-                Self::Capacity(_) => 0,
-            };
-            (acked < until).then_some((n, lane, until))
-        })
+                let needs_all = lanes[usize::from(*own)].is_settled();
+                let end = |(n, lane): (u8, &TellLane)| {
+                    if n == *own || needs_all { lane.positions().1 } else { 0 }
+                };
+                (0..).zip(lanes.iter()).map(end).collect()
+            }
+        };
+        // A lane to which a target moves sends nothing until the target's older tells are handled.
+        for (n, lane) in lanes.iter().enumerate() {
+            if let Some((source, end)) = lanes.source_of(n).filter(|_| lane.positions().0 < ends[n])
+            {
+                ends[source] = ends[source].max(end);
+            }
+        }
+        let all = (0..).zip(lanes.iter()).zip(ends).map(|((n, lane), end)| (n, lane, end));
+        all.filter(|(_, lane, end)| lane.positions().0 < *end)
     }
 
     /// A number that changes while the goal may still be reached in spite of a stalled handler.
-    fn progress(&self, lanes: &[TellLane]) -> u64 {
+    fn progress(&self, lanes: &TellLanes) -> u64 {
         let sent_and_acked = |(_, lane, _): (_, &TellLane, _)| {
             let stats = lane.stats();
             stats.accepted_frames - stats.queued_frames + stats.acknowledged_frames

@@ -15,7 +15,7 @@ use std::sync::OnceLock;
 
 use super::moves::Moves;
 use super::placements::{Entry, Intent, Placements, Sighting};
-use super::{Claim, Load, Pushed, Refused, TellLane};
+use super::{Claim, Load, Loss, Pushed, Refused, TellLane};
 use crate::util::sync::Mutex;
 use crate::wire::frame::RemoteTellRef;
 use crate::wire::lane::TargetHash;
@@ -116,6 +116,26 @@ impl TellLanes {
         if let Some(placements) = self.placements.get() {
             self.moves.lock().advance(self, placements);
         }
+    }
+
+    /// See [`Moves::source_of`].
+    pub(crate) fn source_of(&self, lane: usize) -> Option<(usize, u64)> {
+        self.moves.lock().source_of(lane)
+    }
+
+    /// Lets each lane drop tells, and returns those of each lane. A moving target loses its newer tells only after its older ones.
+    pub(crate) fn lose(&self, tells: impl Fn(&TellLane) -> Option<Loss>) -> Vec<(u8, Loss)> {
+        let moves = self.moves.lock();
+        let mut order = Vec::from_iter(0..self.len());
+        order.sort_by_key(|&lane| moves.source_of(lane).is_some());
+        let is_next = |lane: &usize| {
+            moves.source_of(*lane).is_none_or(|(source, end)| self[source].positions().0 >= end)
+        };
+        order
+            .into_iter()
+            .filter(is_next)
+            .filter_map(|lane| Some((lane as u8, tells(&self[lane])?)))
+            .collect()
     }
 
     /// Begins at the lane that the target's hash prefers. So a target that meets no other always has the same lane.

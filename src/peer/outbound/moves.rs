@@ -42,6 +42,11 @@ impl Moves {
         }
     }
 
+    /// The lane for which lane `to` is held, and the sequence number before which its tells matter.
+    pub(super) fn source_of(&self, to: usize) -> Option<(usize, u64)> {
+        self.running.iter().find(|one| one.to == to).map(|one| (one.from, one.end))
+    }
+
     fn begin(&self, lanes: &[TellLane], placements: &Placements) -> Option<Move> {
         // One move out of a lane at a time, so that a stuck lane cannot occupy all others.
         let is_moving = |lane| self.running.iter().any(|one| one.from == lane || one.to == lane);
