@@ -15,9 +15,9 @@
 //! Callers that wait for each response, such as a pool of workers, come back at once when they are shed, and look like an overload.
 //! So the shedding pauses now and then. If the queue does not grow meanwhile, it is served in order again.
 //!
-//! The estimate of how long calls take can be too high. So if no waiting call seems to have enough time, the queue lets one
-//! call through to test the estimate. A call qualifies for this test if at least a quarter of its time limit is left. It
-//! also qualifies if the time left is at least twice the duration of the quickest recent call, plus 50 ms.
+//! The estimate of how long calls take can be too high, as after an outage. So a call that [may fit](Queue::may_fit) all the same is
+//! not shed. It waits while the newest call tests the estimate. If that one does not seem to have enough time either, only one call
+//! goes through.
 //!
 //! An overloaded queue sheds an overtaken call once that call has waited as long as recent calls took. The overload also
 //! ends when the queue has been empty for that long.
@@ -88,6 +88,8 @@ pub(super) struct Queue<W> {
     served: BTreeMap<u32, u32>,
     next_ticket: u64,
     estimates: Estimates,
+    /// When the latest call that has succeeded was started.
+    sampled: Option<Instant>,
     /// The call that tests the estimate, while the others wait. By the estimate none of them fits.
     probe: Option<u64>,
     load: Load,
@@ -148,6 +150,7 @@ impl<W> Default for Queue<W> {
             served,
             next_ticket,
             estimates,
+            sampled: None,
             probe,
             load: Load::Normal,
         }
@@ -242,11 +245,14 @@ impl<W> Queue<W> {
     pub(super) fn pop(&mut self, now: Instant, shed: &mut Vec<W>) -> Option<(u64, Wait, W)> {
         self.shed_overtaken(now, shed);
         loop {
-            let ticket = self.next_in_line()?;
+            let mut ticket = self.next_in_line()?;
+            let (first, _) = self.waiting[&ticket];
+            if !self.fits(first, now) && self.may_fit(first, now) && self.newest_fits(now) {
+                ticket = *self.waiting.last_key_value()?.0;
+            }
             let (wait, waiter) = self.remove(ticket)?;
-            // Shedding helps only if a later call fits. Otherwise one call tries, because calls differ.
             let fits = self.fits(wait, now);
-            if fits || (!self.newest_fits(now) && self.may_fit(wait, now)) {
+            if fits || self.may_fit(wait, now) {
                 self.probe = (!fits).then_some(ticket);
                 if self.stands(ticket, wait, now) {
                     self.load = Load::overloaded(wait, now);
@@ -283,9 +289,11 @@ impl<W> Queue<W> {
         self.waiting.last_key_value().is_some_and(|(_, (wait, _))| self.fits(*wait, now))
     }
 
-    /// Whether a call has much of its time left, or enough for a quick call.
+    /// Whether a call has much of its time left, or enough for a quick call. Calls that had all started before it came may have
+    /// sat through one outage together, so they do not show how quick a call can be.
     fn may_fit(&self, wait: Wait, now: Instant) -> bool {
-        let quick = self.estimate(wait).map_or(Duration::ZERO, |time| 2 * time.least);
+        let estimate = self.estimate(wait).filter(|_| self.sampled > Some(wait.since));
+        let quick = estimate.map_or(Duration::ZERO, |time| 2 * time.least);
         wait.deadline
             .is_none_or(|deadline| deadline - now >= (quick + MAX_MARGIN).min(wait.budget() / 4))
     }
@@ -313,6 +321,7 @@ impl<W> Queue<W> {
             estimate.restart(took);
         }
         estimate.add(took);
+        self.sampled = self.sampled.max(now.checked_sub(took));
         if self.probe.is_some() && self.newest_fits(now) {
             self.probe = None;
         }
