@@ -19,11 +19,10 @@
 //!   crowd elsewhere, a connection on such a link can lose a quarter of its rate in the first case, and most of it in the second.
 //! * Connections without a backlog do not join. Very many that each make one call of a few packets at a time can still fill the buffer.
 //! * On a host that lacks CPU time, the queue stays longer, and a connection may be lost.
-//! * When a crowd ends, a remaining connection needs about three seconds to fill the link.
 
 use super::caution::Caution;
 use super::census::Report;
-use super::growth::SLOW;
+use super::growth::{SLOW, STEPS_TO_DOUBLE};
 use super::probe::MIN_RATE;
 
 /// A shorter delay is no queue. This is also the target of a fast flow.
@@ -131,6 +130,8 @@ struct Member {
     above_for: Option<f64>,
     standing_for: f64,
     calm_for: f64,
+    /// How many steps it has taken since it last saw a queue.
+    free_steps: f64,
 }
 
 impl Crowd {
@@ -188,6 +189,9 @@ impl Crowd {
         member.above_for = is_above.then(|| member.above_for.map_or(0.0, |time| time + passed));
         let slows_down = member.above_for > Some(PATIENCE_SECS);
         let steps = (passed / (rtt + STEP_SECS)).min(1.0);
+        let is_free = queue < MIN_QUEUE_SECS && !has_heavy_loss;
+        member.free_steps =
+            if is_free && self.is_backlogged { member.free_steps + steps } else { 0.0 };
         let next = if slows_down {
             // After the startup, the window may keep the flow far below its pacer's rate.
             let used = (2.0 * seen.sending).clamp(rate / 2.0, rate);
@@ -195,7 +199,9 @@ impl Crowd {
             let part = nearness * MIN_STEP_DOWN_PART + (1.0 - nearness) * MAX_STEP_DOWN_PART;
             used * (1.0 - steps * part)
         } else if self.is_backlogged && !is_above {
-            rate + steps * (rate * STEP_UP_BYTES_PER_SEC).sqrt()
+            // An empty link shows that other flows have ended. So the step doubles, as it does outside a crowd.
+            let factor = (member.free_steps / STEPS_TO_DOUBLE).exp2();
+            rate + steps * (factor * (rate * STEP_UP_BYTES_PER_SEC).sqrt()).min(rate)
         } else {
             rate
         };

@@ -25,7 +25,7 @@ const LARGEST_STEP: f64 = 0.15;
 const CAUTIOUS_STEP: f64 = 0.03;
 
 /// The step doubles after this many steps, so that the flow finds any rate within seconds.
-const STEPS_TO_DOUBLE: f64 = 2.0;
+pub(super) const STEPS_TO_DOUBLE: f64 = 2.0;
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) enum Growth {
