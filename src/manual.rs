@@ -1,13 +1,13 @@
-//! The manual: a [tutorial], then a [guide].
+//! The manual: a [tutorial], then a [guide]. A [secret] can take the place of certificates.
 //!
 //! # Further pages
 //!
-//! These are in `docs/`, in the package and the repository. `docs/README.md` lists them all.
+//! These are in `docs/`, in the package and the repository. `docs/README.md` lists them all. The examples are in `examples/`.
 //!
 //! | topic | file |
 //! |---|---|
 //! | settings, membership, tests | `settings.md`, `membership.md`, `testing.md` |
-//! | tonic services, a secret in place of a CA | `tonic.md`, `secret.md` |
+//! | tonic services, the CLI | `tonic.md`, `tool.md` |
 //! | deadlines, errors, retries and overload | `overload.md` |
 //! | shutdown and restarts, firewalls, memory | `operations.md`, `networking.md`, `memory.md` |
 //! | metrics and logs, errors, new releases | `observability.md`, `troubleshooting.md`, `upgrading.md` |
@@ -41,6 +41,31 @@ pub mod tutorial {}
 ///
 #[doc = include_str!("../docs/guide.md")]
 pub mod guide {}
+
+/// Forms a cluster from one shared secret.
+///
+/// [certificates]: crate::Identity
+/// [settings]: crate::Settings
+///
+#[doc = include_str!("../docs/secret.md")]
+pub mod secret {}
+
+/// Runs tonic's generated clients and servers on a node.
+///
+/// [both]: crate::manual#further-pages
+/// [cli]: crate::manual#further-pages
+/// [cluster]: crate::manual#further-pages
+/// [interceptors]: crate::manual::guide#context-and-interceptors
+/// [limits]: crate::ConfigBuilder::max_calls
+/// [observability]: crate::manual#further-pages
+/// [overload]: crate::manual#further-pages
+/// [secret]: crate::manual::secret
+/// [settings]: crate::ConfigBuilder::max_streams
+/// [throughput]: crate::manual#further-pages
+///
+#[cfg(feature = "tonic")]
+#[doc = include_str!("../docs/tonic.md")]
+pub mod tonic {}
 
 /// The project's terms.
 ///
@@ -91,15 +116,8 @@ mod pages {
     #[doc = include_str!("../docs/overload.md")]
     struct Overload;
 
-    #[doc = include_str!("../docs/secret.md")]
-    struct Secret;
-
     #[doc = include_str!("../docs/settings.md")]
     struct Settings;
-
-    #[cfg(feature = "tonic")]
-    #[doc = include_str!("../docs/tonic.md")]
-    struct Tonic;
 
     #[doc = include_str!("../docs/upgrading.md")]
     struct Upgrading;

@@ -25,3 +25,12 @@ jobs:
       - uses: actions/checkout@v4
       - run: rustup toolchain install stable --profile minimal --no-self-update
       - run: cargo +stable test --locked --no-fail-fast --features full --lib --test conformance --test nodes --test simulation --test wire
+
+  lint:
+    runs-on: ubuntu-latest
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+      - run: rustup toolchain install stable --profile minimal --component clippy,rustfmt --no-self-update
+      - run: cargo +stable fmt --all --check
+      - run: cargo +stable clippy --locked --workspace --all-features --all-targets -- -D warnings

@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 
 use cluster_quic::group::Group;
 use cluster_quic::status::{Code, Status};
-use cluster_quic::{Address, CallContext, ClusterTransport, Config, ConfigBuilder, DevCa};
+use cluster_quic::{Address, ClusterTransport, Config, ConfigBuilder, DevCa};
 use futures_util::TryStreamExt;
 use service::{Job, Log, Worker, cancel, submit};
 use tokio::io::{AsyncBufReadExt, BufReader};
@@ -25,7 +25,8 @@ use tokio::time::timeout;
 
 type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
 
-const TOKEN: &str = "open sesame";
+/// Only a node with this name in its certificate may submit jobs.
+const SCHEDULER: &str = "scheduler.example.com";
 const WORKERS: usize = 3;
 
 #[tokio::main]
@@ -39,16 +40,16 @@ async fn main() -> Result {
     result?
 }
 
-fn bind(certs: &Path, config: ConfigBuilder) -> Result<ClusterTransport> {
-    let identity = DevCa::load_or_create(certs)?.identity(&["127.0.0.1"])?;
+fn bind(certs: &Path, name: &str, config: ConfigBuilder) -> Result<ClusterTransport> {
+    let identity = DevCa::load_or_create(certs)?.identity(&["127.0.0.1", name])?;
     Ok(ClusterTransport::bind(config.build()?, &identity)?)
 }
 
 /// Prints its address, and runs jobs until SIGTERM.
 async fn worker(certs: &Path) -> Result {
     let terminated = terminated()?;
-    let node = bind(certs, Config::builder("jobs").defer_serving())?;
-    Worker::start(&node, TOKEN)?;
+    let node = bind(certs, "worker.example.com", Config::builder("jobs").defer_serving())?;
+    Worker::start(&node, SCHEDULER)?;
     println!("{}", node.address());
     terminated.await;
     let report = node.shutdown(Duration::from_secs(60)).await;
@@ -120,16 +121,16 @@ fn apart_from(workers: &Group, job: &Submitted) -> Group {
 }
 
 async fn demo(certs: &Path) -> Result {
-    let (client, begin) = (bind(certs, Config::builder("jobs"))?, Instant::now());
+    let (client, begin) = (bind(certs, SCHEDULER, Config::builder("jobs"))?, Instant::now());
     let say = |text: String| println!("{:5.1} s  {text}", begin.elapsed().as_secs_f64());
     let mut processes = spawn_workers(certs).await?;
-    let workers = Group::new(&client, processes.keys());
+    let workers = &Group::new(&client, processes.keys());
     say(format!("{WORKERS} workers have started"));
 
-    let refused = cancel(&workers, "large").await;
+    let guest = bind(certs, "guest.example.com", Config::builder("jobs"))?;
+    let refused = cancel(&Group::new(&guest, processes.keys()), "large").await;
     ensure(refused.as_ref().is_err_and(|error| error.code == Code::PermissionDenied), &refused)?;
-    say("a client without the token is refused".into());
-    let workers = &workers.with_context(&CallContext::new().with("token", TOKEN)?);
+    say("a client with another certificate is refused".into());
 
     Submitted::new(workers, "large", 50_000_000, 3).await?.succeeds().await?;
     say("a job with an input of 50 MB has the right digest".into());

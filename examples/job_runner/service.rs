@@ -49,16 +49,17 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    /// Serves the clients that know `token`.
+    /// Serves the clients whose certificates have the name `client_name`.
     pub(crate) fn start(
         node: &ClusterTransport,
-        token: &'static str,
+        client_name: &'static str,
     ) -> Result<(), Box<dyn Error>> {
         let worker =
             Self { address: node.address().clone(), cancelled: broadcast::Sender::new(1024) };
         node.intercept_incoming(move |request| async move {
-            if request.context().get("token") != Some(token) {
-                return Err("no valid token");
+            let identity = request.peer().identity();
+            if !identity.is_some_and(|id| id.names().iter().any(|name| name == client_name)) {
+                return Err("this node may not submit jobs");
             }
             let _ = request.proceed().await;
             Ok(())

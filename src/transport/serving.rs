@@ -35,7 +35,7 @@ impl ClusterTransport {
         self.downgrade().with_context(context)
     }
 
-    /// Attaches the values of `context`, such as a token, to every request that this node sends from now on. That covers typed
+    /// Attaches the values of `context`, such as a tenant, to every request that this node sends from now on. That covers typed
     /// and raw calls, subscriptions, streams and tells, and the messages of gossip topics. Call it again to replace the values.
     /// The deadline of `context` is ignored.
     ///
@@ -50,7 +50,7 @@ impl ClusterTransport {
     /// them. A peer on version 0.1.2 or earlier does not get them.
     ///
     /// The receiver uses the latest values that it has received, even for tells that were queued earlier. So
-    /// [`flush`](Self::flush) before you withdraw a token.
+    /// [`flush`](Self::flush) before you withdraw a value.
     ///
     /// # Errors
     /// [`ContextTooLarge`]: the values take more than 8000 bytes.
@@ -92,8 +92,10 @@ impl ClusterTransport {
     ///
     /// node.intercept_incoming(|request| async move {
     ///     let is_public = request.handler() == Some(STATUS.into());
-    ///     if !is_public && request.context().get("token") != Some("secret") {
-    ///         return Err("no valid token");
+    ///     let identity = request.peer().identity();
+    ///     let is_admin = identity.is_some_and(|id| id.names().iter().any(|name| name == "admin.example.com"));
+    ///     if !is_public && !is_admin {
+    ///         return Err("only for the admin");
     ///     }
     ///     let (name, begun) = (request.name().to_owned(), std::time::Instant::now());
     ///     let outcome = request.proceed().await;
@@ -132,7 +134,7 @@ impl ClusterTransport {
     /// Like [`intercept_incoming`](Self::intercept_incoming), but `hook` runs around each call that this node makes, and around
     /// the opening of each subscription and stream.
     ///
-    /// Tells and gossip bypass the hook, because sending them never waits. So to add a token to all requests, use
+    /// Tells and gossip bypass the hook, because sending them never waits. So to add a value to all requests, use
     /// [`set_context`](Self::set_context) instead.
     ///
     /// Calls that the hook makes itself also pass through the hook. They fail with [`TooDeep`](crate::CallError::TooDeep) once

@@ -1,7 +1,5 @@
 //! Both ends of subscriptions. All subscriptions to one peer share a byte stream, and each has its own flow control. So an idle
 //! one takes no permit, and no buffers of QUIC.
-//!
-//! In the benchmarks, gossip's p99 beside feeds comes mostly from moments when the kernel runs both nodes on one core.
 
 pub(crate) mod batch;
 pub(crate) mod client;
