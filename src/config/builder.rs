@@ -57,13 +57,11 @@ settings! {
     /// How many bytes of gossip may be queued for one peer. Default 256 KiB. Beyond that, the oldest gossip is dropped. Each
     /// gossip topic has its own queue of this size.
     gossip_budget: usize,
-    /// How many bytes of large incoming tells this node holds at a time for one peer. Default 32 MiB. It must be large enough
+    /// How many bytes of large incoming tells this node holds at a time for one peer. Default 256 MiB. It must be large enough
     /// for a tell of the maximum size.
     ///
     /// A tell is large if it is longer than `stream_window`. It counts from the arrival of its first byte until its handler has
     /// finished. While the budget is exhausted, a lane with a large tell waits until other lanes have finished theirs.
-    ///
-    /// Without `total_memory`, the large messages of all peers also share a pool of twice this size, and of at least 64 MiB.
     large_budget: usize,
     /// How many calls to one peer may be in flight at a time, and also how many calls from that peer. Default 256. Further
     /// calls wait, and are shed if they can no longer finish before their deadline.

@@ -145,7 +145,7 @@ impl Config {
             peer_budget: 256 * 1024 * 1024,
             node_budget: 1024 * 1024 * 1024,
             gossip_budget: 256 * 1024,
-            large_budget: 32 * 1024 * 1024,
+            large_budget: 256 * 1024 * 1024,
             max_calls: 256,
             max_streams: 128,
             stream_window: 256 * 1024,

@@ -113,7 +113,7 @@ pub enum Limit {
     /// [`max_calls`](crate::ConfigBuilder::max_calls) of either node.
     #[error("too many calls in flight: max_calls is reached")]
     MaxCalls,
-    /// The 16 MiB that all requests over 64 KiB to one peer share while they are being sent.
+    /// The 16 MiB that one method's requests over 64 KiB to one peer share while they are being sent.
     #[error("too many calls in flight: large requests have taken all 16 MiB")]
     LargeRequests,
     /// [`Method::max_concurrency`](crate::Method::max_concurrency) at the peer.
@@ -129,8 +129,8 @@ pub enum Limit {
     /// exhausted.
     #[error("too many open streams: the peer's max_streams or total_memory is reached")]
     PeerStreams,
-    /// The peer's link is saturated with requests over 64 KiB, or its memory for them is taken.
-    #[error("too many calls in flight: the peer cannot receive more large requests in time")]
+    /// The peer's link is saturated with requests or responses over 64 KiB, or its memory for such requests is taken.
+    #[error("too many calls in flight: the peer cannot transfer more large messages in time")]
     PeerLargeRequests,
     /// The peer has [`Runtime::Isolated`](crate::Runtime::Isolated), and no worker thread of its application was free to start the
     /// handler.

@@ -6,26 +6,23 @@
 //!
 //! | | by default | with `total_memory` |
 //! |---|---|---|
-//! | the pool covers | large tells, requests and items | messages over 4 KiB, and incoming calls and byte streams |
-//! | its size | twice `large_budget` | as [planned](crate::config::memory_plan); it is larger while peers are absent |
-//! | a class's reserve | one message for each peer | one largest frame for the node |
-//! | if messages are [stuck](super::stalls) | the pool grows, because their handlers may be waiting for further ones | it does not |
+//! | the pool covers | large tells, requests, responses and items | messages over 4 KiB, and incoming calls and byte streams |
+//! | its size | 2 GiB | as [planned](crate::config::memory_plan); it is larger while peers are absent |
+//! | a class's reserve | two largest frames for each peer | one largest frame for the node |
 //!
-//! By default, a tell is large above 256 KiB, and a request or an item above 64 KiB. A message that waits takes one window of 256 KiB at
-//! the receiver. Messages are stuck if their handlers have kept them for three seconds and none of those handlers has finished.
+//! By default, a tell is large above 256 KiB, and another message above 64 KiB. A message that waits takes one window of 256 KiB at
+//! the receiver.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 
 use crate::config::Config;
 use crate::config::memory_plan::{MemoryPlan, RESERVES, SMALL_MESSAGE};
 use crate::node_state::overdrafts::Overdrafts;
-use crate::node_state::stalls::Stalls;
-use crate::util::sync::Mutex;
 use crate::wire::MAX_FRAME;
 use crate::wire::bidi::Tier;
 use crate::wire::frame::CHUNK;
@@ -43,10 +40,9 @@ const MIN_RESPONSE_BYTES: u64 = 512 << 10;
 const FIRST_RETRY: Duration = Duration::from_millis(5);
 const LAST_RETRY: Duration = Duration::from_secs(1);
 
-/// Without `total_memory`, the pool has at least this size.
-const MIN_POOL_BYTES: u64 = 64 << 20;
-/// It grows by so many times the bytes of stuck messages.
-const GROWTH_PER_STUCK_BYTE: u64 = 3;
+/// Without `total_memory`, the size of the pool, and of each reserve of a peer.
+pub(crate) const DEFAULT_POOL_BYTES: u64 = 2 << 30;
+pub(crate) const PEER_RESERVE_BYTES: usize = 2 * MAX_FRAME;
 
 /// A message of one class may be held while one of another is awaited. So each class has a reserve.
 #[derive(Debug, Clone, Copy)]
@@ -77,7 +73,7 @@ impl Class {
     }
 }
 
-/// Under `total_memory`, how many 32nds of the pool each use must leave free for the more urgent ones.
+/// How many 32nds of the pool each use must leave free for the more urgent ones.
 #[derive(Clone, Copy)]
 enum Headroom {
     /// A longer read only saves CPU time.
@@ -98,18 +94,12 @@ type Reserves = [Arc<Semaphore>; RESERVES];
 
 #[derive(Debug)]
 pub(crate) struct NodeMemory {
-    size: Size,
-    started: Instant,
+    /// Set under `total_memory`.
+    plan: Option<(MemoryPlan, Reserves)>,
     used: AtomicU64,
     peers: AtomicU64,
     /// Of outermost calls, and of the others.
     overdrafts: [Overdrafts; 2],
-}
-
-#[derive(Debug)]
-enum Size {
-    Elastic { bytes: u64, stalls: Mutex<Stalls> },
-    Bounded { plan: MemoryPlan, reserves: Reserves },
 }
 
 /// One peer's access to the pool. Its stalled messages count neither against its responses nor against its calls.
@@ -136,31 +126,21 @@ pub(crate) struct Charge {
     bytes: u64,
 }
 
-/// The memory of one message: a charge, a part of a reserve, or both.
+/// The memory of one message.
 #[derive(Debug)]
-pub(crate) struct Lease {
-    node: Arc<NodeMemory>,
-    charge: Charge,
-    /// When it began, counted from the start of the node.
-    since: Duration,
-    _reserved: Option<OwnedSemaphorePermit>,
+pub(crate) enum Lease {
+    Pool { _charge: Charge },
+    Reserve { _part: OwnedSemaphorePermit },
 }
 
-fn new_reserves() -> Reserves {
-    std::array::from_fn(|_| Arc::new(Semaphore::new(MAX_FRAME)))
+fn new_reserves(bytes: usize) -> Reserves {
+    std::array::from_fn(|_| Arc::new(Semaphore::new(bytes)))
 }
 
 impl NodeMemory {
     pub(crate) fn new(config: &Config) -> Arc<Self> {
-        let size = match config.memory {
-            Some(plan) => Size::Bounded { plan, reserves: new_reserves() },
-            None => Size::Elastic {
-                bytes: MIN_POOL_BYTES.max(2 * config.large_budget as u64),
-                stalls: Mutex::default(),
-            },
-        };
-        let (used, peers, overdrafts) = Default::default();
-        Arc::new(Self { size, started: Instant::now(), used, peers, overdrafts })
+        let plan = config.memory.map(|plan| (plan, new_reserves(MAX_FRAME)));
+        Arc::new(Self { plan, used: 0.into(), peers: 0.into(), overdrafts: Default::default() })
     }
 
     pub(crate) fn for_peer(self: &Arc<Self>) -> Arc<PeerMemory> {
@@ -168,30 +148,27 @@ impl NodeMemory {
         let [messages, responses, streams] = [(); 3].map(|()| {
             Arc::new(Account { node: Arc::clone(self), held: 0.into(), released: Notify::new() })
         });
-        let reserves = match &self.size {
-            Size::Elastic { .. } => new_reserves(),
-            Size::Bounded { reserves, .. } => reserves.clone(),
+        let reserves = match &self.plan {
+            None => new_reserves(PEER_RESERVE_BYTES),
+            Some((_, reserves)) => reserves.clone(),
         };
         Arc::new(PeerMemory { node: Arc::clone(self), messages, responses, streams, reserves })
     }
 
     /// How many bytes of the pool may be in use after a charge with this `headroom`.
     fn limit(&self, headroom: Headroom) -> u64 {
-        match &self.size {
-            Size::Elastic { bytes, stalls } => {
-                bytes + GROWTH_PER_STUCK_BYTE * stalls.lock().stuck_bytes(self.started.elapsed())
-            }
-            Size::Bounded { plan, .. } => {
-                plan.pool(self.peers.load(Relaxed)) / 32 * (32 - headroom as u64)
-            }
-        }
+        let pool = match &self.plan {
+            None => DEFAULT_POOL_BYTES,
+            Some((plan, _)) => plan.pool(self.peers.load(Relaxed)),
+        };
+        pool / 32 * (32 - headroom as u64)
     }
 }
 
 impl PeerMemory {
     /// Whether the node has a `total_memory`.
     pub(crate) fn is_bounded(&self) -> bool {
-        matches!(self.node.size, Size::Bounded { .. })
+        self.node.plan.is_some()
     }
 
     /// Whether more of the pool is in use than one peer can take.
@@ -203,22 +180,14 @@ impl PeerMemory {
     pub(crate) fn covers(&self, class: Class, len: usize) -> bool {
         match class {
             _ if self.is_bounded() => len > SMALL_MESSAGE,
-            Class::Request(tier) => len > CHUNK && tier != Tier::Reserved,
-            Class::Tell | Class::Item => len > CHUNK,
-            Class::Gossip | Class::ResponseToSend(_) | Class::ReceivedResponse(_) => false,
+            Class::Gossip | Class::ReceivedResponse(_) => false,
+            _ => len > CHUNK,
         }
     }
 
     /// Waits for the memory of a whole message, so that partly received ones never wait for each other. Cancel-safe.
     pub(crate) async fn lease(&self, class: Class, len: usize) -> Lease {
-        let reserve = &self.reserves[class.index()];
-        let part = if self.is_bounded() { len.min(MAX_FRAME) } else { MAX_FRAME } as u32;
-        // A peer's own reserve goes first and counts against the pool, so that many peers do not get both.
-        if !self.is_bounded()
-            && let Ok(permit) = Arc::clone(reserve).try_acquire_many_owned(part)
-        {
-            return self.reserved(permit, len);
-        }
+        let reserve = Arc::clone(&self.reserves[class.index()]);
         let from_pool = async {
             let mut delay = FIRST_RETRY;
             loop {
@@ -232,8 +201,8 @@ impl PeerMemory {
         };
         tokio::select! {
             biased;
-            charge = from_pool => self.leased(charge, None),
-            Ok(permit) = Arc::clone(reserve).acquire_many_owned(part) => self.reserved(permit, len),
+            _charge = from_pool => Lease::Pool { _charge },
+            Ok(_part) = reserve.acquire_many_owned(len.min(MAX_FRAME) as u32) => Lease::Reserve { _part },
         }
     }
 
@@ -241,23 +210,10 @@ impl PeerMemory {
     pub(crate) fn try_lease_response(&self, len: usize) -> Option<(Lease, bool)> {
         let Self { node, responses, .. } = self;
         if let Some(charge) = responses.charge_share(len as u64, Headroom::Response) {
-            return Some((self.leased(charge, None), false));
+            return Some((Lease::Pool { _charge: charge }, false));
         }
         let charge = responses.charge(len as u64, node.limit(Headroom::Overdraft))?;
-        Some((self.leased(charge, None), responses.held.load(Relaxed) > MIN_RESPONSE_BYTES))
-    }
-
-    fn reserved(&self, permit: OwnedSemaphorePermit, len: usize) -> Lease {
-        let charge = (!self.is_bounded()).then(|| self.messages.charge(len as u64, u64::MAX));
-        self.leased(charge.flatten().unwrap_or_default(), Some(permit))
-    }
-
-    fn leased(&self, charge: Charge, reserved: Option<OwnedSemaphorePermit>) -> Lease {
-        let since = self.node.started.elapsed();
-        if let Size::Elastic { stalls, .. } = &self.node.size {
-            stalls.lock().add(since, charge.bytes);
-        }
-        Lease { node: Arc::clone(&self.node), charge, since, _reserved: reserved }
+        Some((Lease::Pool { _charge: charge }, responses.held.load(Relaxed) > MIN_RESPONSE_BYTES))
     }
 
     /// Memory for a longer read.
@@ -338,13 +294,5 @@ impl Charge {
 impl Drop for Charge {
     fn drop(&mut self) {
         self.shrink_to(0);
-    }
-}
-
-impl Drop for Lease {
-    fn drop(&mut self) {
-        if let Size::Elastic { stalls, .. } = &self.node.size {
-            stalls.lock().remove(self.node.started.elapsed(), self.since, self.charge.bytes);
-        }
     }
 }

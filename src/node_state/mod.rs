@@ -32,7 +32,6 @@ mod identities;
 pub(crate) mod log_limit;
 pub(crate) mod memory;
 pub(crate) mod overdrafts;
-mod stalls;
 mod subscriptions;
 
 pub(crate) use identities::{Identities, Present};

@@ -1,4 +1,4 @@
-//! [`Overdrafts`]: the calls whose handlers are throttled.
+//! [`Overdrafts`]: the methods whose further calls must wait for memory.
 
 use std::sync::Arc;
 

@@ -19,6 +19,7 @@ use crate::node_state::memory::{Class, Lease, PeerMemory};
 use crate::node_state::overdrafts::{Overdraft, Overdrafts};
 use crate::peer::inbound::{Grant, LargeFrames};
 use crate::peer::permits::{NameId, Permit, Pool, Sizes};
+use crate::peer::transfers::Transfer;
 use crate::telemetry::stats::CallStats;
 use crate::util::sync::Mutex;
 use crate::wire::MAX_FRAME;
@@ -47,8 +48,6 @@ const CONTINUE_WITHIN: Duration = Duration::from_millis(500);
 
 /// Each direction has limits of its own, because the handler of one call may make another.
 pub(crate) struct Limits {
-    /// Stands for the peer in a pool that all peers share.
-    pub(crate) id: NameId,
     pub(crate) outgoing: CallLimits,
     pub(crate) incoming: CallLimits,
     pub(crate) streams: StreamLimits,
@@ -61,12 +60,6 @@ pub(crate) struct Limits {
     interrupted: OnceLock<(u64, u64)>,
     /// When a large request last failed for lack of capacity or time.
     large_failed: Mutex<Option<Instant>>,
-    /// When one from the peer was last late, or waited for a turn on the link.
-    pub(crate) large_late: Mutex<Option<Instant>>,
-    /// The names of outgoing calls.
-    methods: Mutex<HashMap<Box<str>, Arc<CallsOfName>>>,
-    /// How many names there were so far.
-    names: AtomicU64,
 }
 
 pub(crate) struct CallLimits {
@@ -74,14 +67,14 @@ pub(crate) struct CallLimits {
     /// How many calls have begun.
     pub(crate) count: AtomicU64,
     budgets: [Budgets; BUDGETS],
+    methods: Mutex<HashMap<Box<str>, Arc<CallsOfName>>>,
 }
 
 /// For outermost calls, nested ones, and Raft's.
 pub(crate) const BUDGETS: usize = 3;
 
-/// Capacity for large messages: one of the largest size each way, or several smaller ones.
+/// The memory for large messages.
 pub(crate) struct Budgets {
-    pub(crate) to_send: LargeFrames,
     pub(crate) received: LargeFrames,
     pub(crate) overdrafts: Overdrafts,
 }
@@ -107,7 +100,7 @@ pub(crate) struct StreamLimits {
     outgoing: Mutex<Vec<Weak<dyn StreamMonitor>>>,
 }
 
-/// The outgoing calls of one name.
+/// The calls of one name, in one direction.
 pub(crate) struct CallsOfName {
     pub(crate) name: Box<str>,
     /// Whether the log has said that the peer has no handler for it.
@@ -116,7 +109,10 @@ pub(crate) struct CallsOfName {
     pub(crate) response_len: AtomicUsize,
     /// Whether its latest call took too long to gain from a batch.
     pub(crate) is_slow: AtomicBool,
+    /// Unique among all peers.
     pub(crate) id: NameId,
+    /// For each budget, lets about one largest frame be in flight. So in a backlog, the first messages arrive in time.
+    to_send: OnceLock<[LargeFrames; BUDGETS]>,
 }
 
 /// A message that keeps its capacity and its call's permit until the transport has dropped it. Without this a peer that
@@ -124,9 +120,11 @@ pub(crate) struct CallsOfName {
 #[derive(Default)]
 pub(crate) struct Held {
     pub(crate) message: Message,
-    /// A response's part of `total_memory`, and the pause that it causes if that is beyond the peer's share.
+    /// A response's memory, and its overdraft if that is beyond the peer's share.
     pub(crate) lease: Option<Box<(Lease, Option<Overdraft>)>>,
-    _capacity: Option<Grant>,
+    /// Set for a large response.
+    pub(crate) transfer: Option<Box<Transfer>>,
+    _capacity: Option<Box<(Grant, Arc<CallsOfName>)>>,
     _permit: Option<Permit>,
 }
 
@@ -157,7 +155,6 @@ pub(crate) fn bidi_streams(config: &Config) -> u32 {
 
 impl Limits {
     pub(crate) fn new(node: &NodeState, memory: &Arc<PeerMemory>) -> Self {
-        static PEERS: AtomicU64 = AtomicU64::new(0);
         let config = &node.config;
         let streams = StreamLimits {
             opened: Pool::new(
@@ -176,9 +173,7 @@ impl Limits {
         let [outgoing, incoming] = [Class::ReceivedResponse, Class::Request]
             .map(|received| CallLimits::new(call_permits(config), memory, received));
         Self {
-            id: NameId::MIN.saturating_add(PEERS.fetch_add(1, Ordering::Relaxed)),
             large_failed: Mutex::default(),
-            large_late: Mutex::default(),
             outgoing,
             incoming,
             streams,
@@ -187,8 +182,6 @@ impl Limits {
             failing_fast: Arc::default(),
             continuing: Arc::default(),
             interrupted: OnceLock::new(),
-            names: AtomicU64::new(0),
-            methods: Mutex::default(),
         }
     }
 
@@ -199,24 +192,6 @@ impl Limits {
     /// Whether a large request should wait until the peer asks for it.
     pub(crate) fn expects_continue(&self) -> bool {
         self.large_failed.lock().is_some_and(|at| at.elapsed() < EXPECT_CONTINUE_FOR)
-    }
-
-    pub(crate) fn calls_of(&self, name: &str) -> Arc<CallsOfName> {
-        let mut methods = self.methods.lock();
-        if let Some(method) = methods.get(name) {
-            return Arc::clone(method);
-        }
-        if methods.len() == methods.capacity() {
-            methods.retain(|_, method| Arc::strong_count(method) > 1);
-        }
-        let method = CallsOfName {
-            name: name.into(),
-            reported: AtomicBool::new(false),
-            response_len: AtomicUsize::new(0),
-            is_slow: AtomicBool::new(false),
-            id: NameId::MIN.saturating_add(self.names.fetch_add(1, Ordering::Relaxed)),
-        };
-        Arc::clone(methods.entry(name.into()).or_insert(Arc::new(method)))
     }
 
     pub(crate) fn stats(&self) -> CallStats {
@@ -281,32 +256,68 @@ async fn until(done: impl Fn() -> bool) {
 
 impl CallLimits {
     fn new(sizes: Sizes, memory: &Arc<PeerMemory>, received: fn(Tier) -> Class) -> Self {
-        let large = || LargeFrames::new(CHUNK, MAX_FRAME);
         let budgets = [Tier::OUTERMOST, Tier::Depth(1), Tier::Reserved].map(|tier| Budgets {
-            to_send: large(),
-            received: large().within(memory, received(tier)),
+            received: LargeFrames::new(CHUNK, usize::MAX).within(memory, received(tier)),
             overdrafts: Overdrafts::default(),
         });
-        Self { permits: Pool::new(sizes), count: AtomicU64::new(0), budgets }
+        Self {
+            permits: Pool::new(sizes),
+            count: AtomicU64::new(0),
+            budgets,
+            methods: Mutex::default(),
+        }
+    }
+
+    pub(crate) fn calls_of(&self, name: &str) -> Arc<CallsOfName> {
+        static NAMES: AtomicU64 = AtomicU64::new(0);
+        let mut methods = self.methods.lock();
+        if let Some(method) = methods.get(name) {
+            return Arc::clone(method);
+        }
+        if methods.len() == methods.capacity() {
+            methods.retain(|_, method| Arc::strong_count(method) > 1);
+        }
+        let method = CallsOfName {
+            name: name.into(),
+            reported: AtomicBool::new(false),
+            response_len: AtomicUsize::new(0),
+            is_slow: AtomicBool::new(false),
+            id: NameId::MIN.saturating_add(NAMES.fetch_add(1, Ordering::Relaxed)),
+            to_send: OnceLock::new(),
+        };
+        Arc::clone(methods.entry(name.into()).or_insert(Arc::new(method)))
     }
 
     pub(crate) fn budgets(&self, tier: Tier) -> &Budgets {
-        let [outermost, nested, reserved] = &self.budgets;
-        match tier {
-            Tier::OUTERMOST => outermost,
-            Tier::Depth(_) | Tier::Spare => nested,
-            Tier::Reserved => reserved,
-        }
+        of_tier(&self.budgets, tier)
     }
 }
 
-impl Budgets {
+fn of_tier<T>([outermost, nested, reserved]: &[T; BUDGETS], tier: Tier) -> &T {
+    match tier {
+        Tier::OUTERMOST => outermost,
+        Tier::Depth(_) | Tier::Spare => nested,
+        Tier::Reserved => reserved,
+    }
+}
+
+impl CallsOfName {
     /// Waits for capacity to send `message`.
-    pub(crate) async fn hold(&self, message: Message, permit: &Permit) -> Held {
-        Held {
-            _capacity: self.to_send.grant(message.len()).await,
-            ..Held::small(message, Some(permit))
+    pub(crate) async fn hold(
+        self: &Arc<Self>,
+        message: Message,
+        tier: Tier,
+        permit: &Permit,
+    ) -> Held {
+        let mut held = Held::small(message, Some(permit));
+        if held.message.len() > CHUNK {
+            let to_send = self
+                .to_send
+                .get_or_init(|| std::array::from_fn(|_| LargeFrames::new(CHUNK, MAX_FRAME)));
+            let grant = of_tier(to_send, tier).grant(held.message.len()).await;
+            held._capacity = grant.map(|grant| Box::new((grant, Arc::clone(self))));
         }
+        held
     }
 }
 
@@ -333,7 +344,7 @@ impl StreamLimits {
 impl Held {
     /// For a message that needs no capacity.
     pub(crate) fn small(message: Message, permit: Option<&Permit>) -> Self {
-        Self { message, lease: None, _capacity: None, _permit: permit.cloned() }
+        Self { message, lease: None, transfer: None, _capacity: None, _permit: permit.cloned() }
     }
 
     /// The bytes to write.

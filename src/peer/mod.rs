@@ -6,8 +6,8 @@
 //!   quorum has left behind.
 //! * `negotiated_link` is the connection for lanes and servers, and `caller_link` is the same for callers.
 //! * `context` decides when the peer gets this node's context.
-//! * `pipeline` has the steps of every request, and `deadlock` finds tell handlers that wait for each other. All peers
-//!   of a node share these two.
+//! * `pipeline` has the steps of every request, `transfers` orders large messages on a saturated link, and `deadlock` finds tell
+//!   handlers that wait for each other. All peers of a node share these three.
 
 use std::fmt;
 use std::hash::{Hash, Hasher};
@@ -42,6 +42,7 @@ pub(crate) mod permits;
 pub(crate) mod pipeline;
 pub(crate) mod shared;
 pub(crate) mod status;
+pub(crate) mod transfers;
 pub(crate) mod watchdog;
 
 pub(crate) use shared::{Origin, PeerCore};

@@ -216,6 +216,10 @@ impl Pool {
         state.queues.values().map(Queue::len).sum::<usize>() >= state.sizes.0[SHARED] as usize
     }
 
+    pub(crate) fn has_waiters(&self) -> bool {
+        !self.0.lock().turns.is_empty()
+    }
+
     pub(crate) fn in_use(&self) -> u64 {
         self.0.lock().used.total().into()
     }

@@ -9,7 +9,6 @@ pub(crate) mod intercept;
 pub(crate) mod nesting;
 pub(crate) mod stats;
 pub(crate) mod table;
-pub(crate) mod transfers;
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -20,12 +19,12 @@ use tokio::sync::SetOnce;
 use self::intercept::{Failure, Interceptor, Subject};
 use self::stats::{Measured, MethodStats, Side};
 use self::table::{Entry, RequestKind, Slot};
-use self::transfers::Transfers;
 use crate::error::CallError;
 use crate::node_state::NodeState;
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
 use crate::peer::limits::DEFAULT_TIMEOUT;
+use crate::peer::transfers::Transfers;
 use crate::util::tasks::{after, catch_panic, has_passed, until};
 use crate::wire::bidi::{MAX_DEPTH, Tier};
 
@@ -39,7 +38,9 @@ pub(crate) struct Pipeline {
     pub(crate) incoming: Slot<Interceptor>,
     pub(crate) outgoing: Slot<Interceptor>,
     pub(crate) stats: MethodStats,
-    pub(crate) transfers: Transfers,
+    /// The large messages of incoming calls.
+    pub(crate) requests: Arc<Transfers>,
+    pub(crate) responses: Arc<Transfers>,
     changes: Arc<AtomicU64>,
 }
 

@@ -5,10 +5,8 @@
 //! `docs/memory.md` lists the uncounted memory that an application controls. Neither `memory_limit` nor `total_memory`
 //! counts these buffers of the transport either:
 //!
-//! * A response that is already encoded may have to wait until the node has capacity to send it. Meanwhile, the node pauses
-//!   the handlers of the peer's other calls with the same method or raw call name. So for each peer and name, at most one encoded
-//!   response per worker thread is waiting. `total_memory` counts those, until its pool is exhausted and it
-//!   pauses the name for all peers.
+//! * Once a peer's responses exceed its share of the pool, that method starts no further handler for the peer. The responses of the
+//!   handlers that are already running wait uncounted.
 //! * Under `total_memory`: packets and new streams that the node has not processed yet, and the buffers of
 //!   [some older or differently configured peers](crate::config::memory_plan).
 //! * A node that serves a gossip topic keeps reading gossip even if its inbox for raw gossip (`on_gossip`) is full. It
@@ -39,6 +37,7 @@ use crate::backend::quic::{INCOMING_BUFFERS, UNADMITTED_WINDOW};
 use crate::config::Config;
 use crate::connection::accept::admission::MAX_HANDSHAKES;
 use crate::node_state::buffers::MAX_KEPT;
+use crate::node_state::memory::{DEFAULT_POOL_BYTES, PEER_RESERVE_BYTES};
 use crate::peer::limits::{BUDGETS, bidi_streams};
 use crate::peer::permits::Sizes;
 use crate::wire::frame::{CHUNK, MAX_FRAME};
@@ -73,6 +72,7 @@ impl Config {
     /// node       4 MiB + max(5 MiB, 2048 x max_udp_payload) + 256 handshakes x (96 + 96 + 2.5 x 64) KiB + 8 MiB
     ///            + 32 MiB of buffers that are kept for reuse
     ///            + 256 MiB for windows that grow, unless stream_window is set
+    ///            + 1.5 x min(2 GiB, peers x the part of large_budget beyond 32 MiB)
     /// to peers   2 x min(lanes x lane_budget, lanes x 64 KiB + min(node_budget, peers x peer_budget)),
     ///            with lanes = peers x tell_lanes
     /// each peer  gossip_budget
@@ -80,7 +80,7 @@ impl Config {
     ///            + 18 streams x (2.5 x stream_window + 32 KiB)              in QUIC's buffers, received
     ///            + 16 lanes   x (32 x max_udp_payload with the handler + 1.5 x stream_window being gathered
     ///                            + 32 KiB of a thread)
-    ///            + 1.5 x large_budget + 1.5 x 16 MiB of gossip being gathered + 256 KiB
+    ///            + 1.5 x min(large_budget, 32 MiB) + 1.5 x 16 MiB of gossip being gathered + 256 KiB
     /// ```
     ///
     /// This is an upper bound, not an estimate: an idle connection takes far less. `docs/memory.md` gives that figure, and
@@ -100,7 +100,12 @@ impl Config {
                 * (ASSOCIATION + HANDSHAKE + buffered(UNADMITTED_WINDOW.into()))
             + INCOMING_BUFFERS
             + MAX_KEPT as u64;
-        node + self.window_budget + self.outbound(peers) + peers.saturating_mul(self.for_peer())
+        let beyond_reserve = self.large_budget.saturating_sub(PEER_RESERVE_BYTES) as u64;
+        let pool = grown(DEFAULT_POOL_BYTES.min(peers.saturating_mul(beyond_reserve)));
+        node + pool
+            + self.window_budget
+            + self.outbound(peers)
+            + peers.saturating_mul(self.for_peer())
     }
 
     /// The most memory in bytes that calls and byte streams to and from `peers` peers can take, in addition to
@@ -108,6 +113,7 @@ impl Config {
     /// no handlers for either.
     ///
     /// ```text
+    /// node       1.5 x 2 GiB for the pool of large messages
     /// each peer  2 x (8/7 x permits x (2.5 x stream_window + 2 x 64 KiB)
     ///                 + 3 x 2.5 x 16 MiB)
     ///            + writers x 2.5 x (stream_window + 160 KiB)
@@ -116,15 +122,14 @@ impl Config {
     /// ```
     ///
     /// The leading factor of 2 stands for the requests that this node starts and those that the peer starts. The terms cover,
-    /// in order: QUIC's receive buffers and small messages in both directions, three messages of the maximum size, each
+    /// in order: QUIC's receive buffers and small messages in both directions, the reserves for large messages, each
     /// stream's send buffer, and streams that are still being read after their connection has ended.
     ///
     /// The result does not include what your callers and handlers keep, such as the request of a waiting [`Call`](crate::Call),
-    /// or the response of one that is not being polled. Nor does it include responses that are waiting for send capacity, of
-    /// which there may be one for each call name and worker thread.
+    /// or a response that this node receives. Nor does it include the responses of running handlers that find no memory.
     ///
     /// With [`total_memory`](crate::ConfigBuilder::total_memory), `memory_limit` already covers the calls and streams that
-    /// peers start, so the leading factor is 1.
+    /// peers start, so the leading factor is 1 and the pool is left out.
     pub fn memory_limit_of_calls(&self, peers: usize) -> u64 {
         let small = buffered(self.stream_window) + 2 * CHUNK as u64;
         let large = MAX_FRAME as u64 + grown(MAX_FRAME as u64);
@@ -136,10 +141,13 @@ impl Config {
             [1, 2].map(|n| Sizes::of_streams(n * self.max_streams).total()).iter().sum();
         let sending = u64::from(writers) * buffered(self.lane_in_quic());
         let left = 2 * streams * buffered(self.stream_window);
-        let directions = if self.memory.is_some() { 1 } else { 2 };
-        (peers as u64).saturating_mul(
-            directions * (permitted * small + BUDGETS as u64 * large) + sending + left,
-        )
+        let (directions, pool) =
+            if self.memory.is_some() { (1, 0) } else { (2, grown(DEFAULT_POOL_BYTES)) };
+        (peers as u64)
+            .saturating_mul(
+                directions * (permitted * small + BUDGETS as u64 * large) + sending + left,
+            )
+            .saturating_add(pool)
     }
 
     /// The queues to all peers, counted twice because QUIC may hold copies of small chunks.
@@ -162,7 +170,7 @@ impl Config {
             + sending
             + u64::from(MAX_STREAMS) * (buffered(self.stream_window) + 32 * KIB)
             + u64::from(MAX_TELL_LANES) * lane
-            + grown(self.large_budget as u64)
+            + grown(self.large_budget.min(PEER_RESERVE_BYTES) as u64)
             + gossip
     }
 }
@@ -192,8 +200,8 @@ mod tests {
         assert_eq!(config.for_peer() / MIB, 104);
         // The capacity of eight lanes counts twice. With more than four peers the node's budget is the limit.
         let peer = config.for_peer() + MIB;
-        assert_eq!(limit(3) - limit(0), 3 * (config.for_peer() + 512 * MIB));
-        assert_eq!(limit(50) - limit(0), 50 * peer + 2048 * MIB);
+        assert_eq!(limit(3) - limit(0), 3 * (config.for_peer() + (512 + 336) * MIB));
+        assert_eq!(limit(50) - limit(0), 50 * peer + (2048 + 3072) * MIB);
     }
 
     #[test]
@@ -202,7 +210,7 @@ mod tests {
             let config = Config::builder("sys").max_calls(calls).build().unwrap();
             config.memory_limit_of_calls(2) / MIB
         };
-        assert_eq!([limit(1), limit(256)], [4054, 5998]);
+        assert_eq!([limit(1), limit(256)], [3072 + 4054, 3072 + 5998]);
     }
 
     #[test]
@@ -216,7 +224,7 @@ mod tests {
         assert!(limit(base().stream_window(128 * KIB)) > lowest);
         assert!(limit(base().lane_budget(2 << 20)) > lowest);
         assert!(limit(base().tell_lanes(4)) < lowest);
-        assert!(limit(base().large_budget(48 << 20)) > lowest);
+        assert!(limit(base().large_budget(48 << 20)) < lowest);
         assert!(limit(base().gossip_budget(1 << 20)) > lowest);
         assert!(limit(base().max_udp_payload(1500)) < lowest);
         // 2 peers x 8 lanes x 1 MiB are less than the node's budget, so that does not matter here.

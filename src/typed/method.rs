@@ -215,8 +215,8 @@ impl<Q, R, E> Method<Q, R, E> {
     /// in another task, create the [`MethodCall`] in the handler and then spawn it.
     ///
     /// # Large responses
-    /// Responses over 64 KiB to one peer share 16 MiB while they are sent. While a response waits for that capacity, the node
-    /// pauses this method's other handlers for the same peer.
+    /// If this method's responses to a peer lack memory, or the link cannot carry them in time, that peer's further calls of it wait
+    /// before their handlers start, and the excess is shed. A handler that has started is never paused.
     ///
     /// # Errors
     /// [`HandlerExists`]: calls of this name already have a handler.

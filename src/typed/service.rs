@@ -114,7 +114,7 @@ impl<Q: Serialize, R: DeserializeOwned, E: DeserializeOwned> Service<Q> for Meth
             && let (Ok(peer), Some(tier)) = (self.node.peer_or_self(&self.to), nesting::enter())
         {
             let limits = peer.0.limits();
-            let name = limits.calls_of(self.method.name()).id;
+            let name = limits.outgoing.calls_of(self.method.name()).id;
             self.vacancy = limits.outgoing.permits.vacancy(tier, name).map(Box::pin);
         }
         if let Some(vacancy) = &mut self.vacancy {

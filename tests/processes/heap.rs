@@ -150,7 +150,8 @@ impl Load {
 #[tokio::test(start_paused = true)]
 #[ignore = "runs in a process of its own"]
 async fn calls() {
-    let (mut star, mut load) = (Star::new(1, 2000.0, |config| config), Load::default());
+    let (mut star, mut load) =
+        (Star::new(1, 2000.0, |config| config.total_memory(512 << 20)), Load::default());
     let handled = serve(&star);
     for _ in 0..50 {
         star.client().await;
@@ -164,7 +165,8 @@ async fn calls() {
 #[tokio::test(start_paused = true)]
 #[ignore = "runs in a process of its own"]
 async fn tells() {
-    let (mut star, mut load) = (Star::new(1, 2000.0, |config| config), Load::default());
+    let (mut star, mut load) =
+        (Star::new(1, 2000.0, |config| config.total_memory(512 << 20)), Load::default());
     let handled = serve(&star);
     for _ in 0..100 {
         load.tells(&star.client().await, 8, Work(500, zeros(MIB)));

@@ -371,7 +371,11 @@ impl Peer {
             options: Options { within: None, fail_fast: FailFast::Never, typed: false },
             kind: RequestKind::Call,
             context: CallContext::new(),
-            of_name: self.0.limits().calls_of(if name.len() > MAX_FRAME { "" } else { name }),
+            of_name: self.0.limits().outgoing.calls_of(if name.len() > MAX_FRAME {
+                ""
+            } else {
+                name
+            }),
             // A handler may spawn a call and return. Such a chain holds no permits, and may be of any length.
             tier: nesting::enter().unwrap_or(Tier::OUTERMOST),
             hooks: nesting::hooks(),

@@ -72,17 +72,6 @@ pub(crate) fn parts_of(mut held: Held, node: &NodeState) -> impl Iterator<Item =
     held.into_parts()
 }
 
-pub(crate) async fn write_message(
-    out: &mut (impl SendHalf + ?Sized),
-    held: Held,
-    node: &NodeState,
-) -> Result<(), BidiError> {
-    for part in parts_of(held, node) {
-        write_all(out, part).await?;
-    }
-    Ok(())
-}
-
 /// Receives `len` bytes, which are so few that their buffer may be allocated at once.
 pub(crate) async fn receive(
     arriving: &mut (impl ReceiveHalf + ?Sized),

@@ -15,8 +15,6 @@ struct Scope {
     tier: Tier,
     /// The capacity that its request takes.
     request: Cell<Option<Grant>>,
-    /// Whether it has made a call that needs the same budgets as its own.
-    reentered: Cell<bool>,
 }
 
 /// Runs a handler, which holds the capacity of its request.
@@ -25,7 +23,7 @@ pub(crate) fn serve<F: Future>(
     request: Option<Grant>,
     handler: F,
 ) -> impl Future<Output = F::Output> {
-    HANDLER.scope(Scope { tier, request: request.into(), reentered: false.into() }, handler)
+    HANDLER.scope(Scope { tier, request: request.into() }, handler)
 }
 
 /// The tier of a call or stream that the running task begins; `None` past [`MAX_DEPTH`].
@@ -34,7 +32,6 @@ pub(crate) fn enter() -> Option<Tier> {
         if matches!(scope.tier, Tier::Depth(1..) | Tier::Spare) {
             // Nested calls of all depths share their budgets, so this one must not hold capacity while it waits.
             scope.request.take();
-            scope.reentered.set(true);
         }
         match scope.tier {
             Tier::Depth(depth) => depth + 1,
@@ -42,11 +39,6 @@ pub(crate) fn enter() -> Option<Tier> {
         }
     });
     Some(depth.unwrap_or(0)).filter(|depth| *depth <= MAX_DEPTH).map(Tier::Depth)
-}
-
-/// Whether the running handler has made a call that needs the same budgets as its own.
-pub(crate) fn has_reentered() -> bool {
-    HANDLER.try_with(|scope| scope.reentered.get()).unwrap_or(false)
 }
 
 /// In how many outgoing interceptors the running code is.

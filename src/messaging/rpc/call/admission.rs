@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep_until};
 use crate::error::{CallError, Limit};
 use crate::peer::PeerCore;
 use crate::peer::permits::{NameId, Permit, Pool};
+use crate::peer::transfers::Transfer;
 use crate::util::tasks::until;
 use crate::wire::bidi::Tier;
 use crate::wire::call::Priority;
@@ -80,6 +81,14 @@ impl Admission<'_> {
         let by = self.shed_by();
         let admitted = permits.admit(Tier::OUTERMOST, NameId::MIN, by, self.priority);
         self.wait(admitted, by, Limit::MaxConcurrency).await
+    }
+
+    /// Waits for a turn on a saturated link, if the `transfer` needs one for its `missing` bytes.
+    pub(super) async fn turn(self, transfer: &Transfer, missing: usize) -> Result<(), Unanswered> {
+        if !transfer.needs_turn() {
+            return Ok(());
+        }
+        self.wait(transfer.turn(missing), self.shed_by(), Limit::PeerLargeRequests).await
     }
 
     /// Runs `work` on the application's runtime. Takes it back if it has not started in time, or when the node shuts down.

@@ -80,7 +80,7 @@ pub(super) async fn run(
     peer: &PeerCore,
     request: Result<Message, CallError>,
     context: CallContext,
-    of_name: &CallsOfName,
+    of_name: &Arc<CallsOfName>,
     tier: Tier,
     Options { fail_fast, typed, .. }: Options,
     progress: Progress,
@@ -170,7 +170,7 @@ impl Attempt {
     async fn admit(
         &mut self,
         limits: &CallLimits,
-        of_name: &CallsOfName,
+        of_name: &Arc<CallsOfName>,
         request: Message,
     ) -> Result<Permit, CallError> {
         limits.count.fetch_add(1, Ordering::Relaxed);
@@ -182,7 +182,7 @@ impl Attempt {
             self.tier = Tier::Spare;
         }
         self.limit = Limit::LargeRequests;
-        self.request = Some(limits.budgets(self.tier).hold(request, &permit).await);
+        self.request = Some(of_name.hold(request, self.tier, &permit).await);
         match large_since {
             Some(since) if !permit.fits(since, self.deadline) => Err(CallError::TooMany),
             _ => Ok(permit),

@@ -4,21 +4,19 @@
 //!
 //! 1. for its method, if that has a backlog already;
 //! 2. for [memory](crate::node_state::memory);
-//! 3. for a [turn](crate::peer::pipeline::transfers) on a saturated link.
+//! 3. for a [turn](crate::peer::transfers) on a saturated link.
 
-use std::convert::Infallible;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::task::{Context, Poll};
-use std::time::Duration;
 
 use bytes::{BufMut, Bytes};
 use futures_util::FutureExt;
 use tokio::sync::oneshot;
 use tokio::task::coop::unconstrained;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 use super::admission::{Admission, Unanswered};
 use crate::backend::{BidiError, ReceiveHalf, StreamMonitor};
@@ -27,18 +25,10 @@ use crate::messaging::rpc::messages::{receive, receive_message};
 use crate::peer::inbound::Grant;
 use crate::peer::permits::Permit;
 use crate::peer::pipeline::table::MethodLimit;
-use crate::peer::pipeline::transfers::{Report, Transfers};
-use crate::util::sync::Mutex;
-use crate::util::tasks::until;
+use crate::peer::transfers::{REPORT_INTERVAL, Transfer};
+use crate::util::tasks::{after, until};
 use crate::wire::bidi::Tier;
 use crate::wire::call::HEADER_BYTES;
-
-/// A request reports its progress so often. One that arrives sooner needs no turn.
-const REPORT_INTERVAL: Duration = Duration::from_millis(250);
-
-/// A request is judged once it has used this part of its time. Its rate may be too low by a factor that falls from the other value to 1.
-const MIN_USED_PART: f64 = 0.125;
-const FIRST_DOUBT: f64 = 1.8;
 
 /// A request over 64 KiB that is still to be read.
 pub(super) struct Large<R> {
@@ -61,20 +51,6 @@ pub(super) struct Received {
     pub(super) capacity: Option<Grant>,
     /// Of [`MethodLimit::reading`].
     pub(super) slot: Option<Permit>,
-}
-
-/// One request on its way.
-struct Transfer<'a> {
-    all: &'a Transfers,
-    admission: Admission<'a>,
-    len: usize,
-    /// The time that the request had when it began to arrive.
-    budget: Duration,
-    read: Arc<AtomicUsize>,
-    monitor: &'a dyn StreamMonitor,
-    waits_for_turn: AtomicBool,
-    /// Of [`MethodLimit::reading`], and since when the request has it.
-    slot: Mutex<Option<(Permit, Instant)>>,
 }
 
 impl<R: ReceiveHalf> Large<R> {
@@ -102,127 +78,75 @@ impl<R: ReceiveHalf> Large<R> {
         header: &[u8],
         (admission, tier): (Admission<'_>, Tier),
         limit: Option<&MethodLimit>,
-        all: &Transfers,
+        transfer: Transfer,
     ) -> Result<Received, Unanswered> {
-        let Self { arriving, len, monitor, proceed } = self;
         let Admission { peer, deadline, .. } = admission;
-        let transfer = Transfer {
-            all,
-            admission,
-            len: *len,
-            budget: deadline - Instant::now(),
-            read: Arc::clone(&arriving.read),
-            monitor: &**monitor,
-            waits_for_turn: false.into(),
-            slot: Mutex::default(),
-        };
+        let memory = &peer.limits().incoming.budgets(tier).received;
+        let len = self.len;
+        // A method's excess waits in the method's queue, where it takes no memory.
+        let mut at_once = None;
+        if limit.is_none_or(|limit| !limit.running.has_backlog()) {
+            at_once = unconstrained(memory.grant(len)).now_or_never();
+        }
+        let mut slot = None;
+        if let Some(limit) = limit.filter(|_| at_once.is_none()) {
+            slot.insert(admission.permit(&limit.reading).await?).start(Instant::now(), deadline);
+        }
+        let read = Arc::clone(&self.arriving.read);
+        let monitor = Arc::clone(&self.monitor);
+        let missing = || len.saturating_sub(read.load(Relaxed) + monitor.unread());
         let receiving = async {
-            let capacity = transfer.reserve(tier, limit).await?;
-            let mut turn = None;
-            if let Some(proceed) = proceed.take() {
-                turn = transfer.turn(tier).await?;
-                let _ = proceed.send(());
-            }
-            let message = {
-                let (grant, buffers) = (capacity.as_ref(), &peer.node.buffers);
-                let mut reading = pin!(receive_message(arriving, header, *len, grant, buffers));
-                loop {
-                    let check_at = deadline.min(Instant::now() + REPORT_INTERVAL);
-                    match until(Some(check_at), reading.as_mut()).await {
-                        Some(read) => break read.map_err(|_| CallError::Cancelled)?,
-                        None if check_at == deadline => return Err(CallError::Expired.into()),
-                        None if turn.is_none() && transfer.can_pause() => {
-                            turn = transfer.turn(tier).await?;
-                        }
-                        None => {}
-                    }
-                }
+            let capacity = match at_once {
+                Some(capacity) => capacity,
+                // A shutdown does not refuse it, because it is no overload if several of a peer's requests queue here.
+                None => until(Some(admission.shed_by()), pin!(memory.grant(len)))
+                    .await
+                    .ok_or(Unanswered::Shed(Limit::PeerLargeRequests))?,
             };
-            let slot = transfer.slot.lock().take().map(|(slot, _)| slot);
-            Ok(Received { message, capacity, slot })
+            let message =
+                self.read(header, (admission, tier), capacity.as_ref(), &transfer, missing).await?;
+            Ok(Received { message, capacity, slot: None })
         };
-        tokio::select! {
-            biased;
-            received = receiving => received,
-            never = transfer.report_progress() => match never {},
-        }
-    }
-}
-
-impl Transfer<'_> {
-    /// Waits for the request's memory. A method's excess waits in the method's queue instead, where it takes none.
-    async fn reserve(
-        &self,
-        tier: Tier,
-        limit: Option<&MethodLimit>,
-    ) -> Result<Option<Grant>, Unanswered> {
-        let Self { admission, len, .. } = *self;
-        let memory = &admission.peer.limits().incoming.budgets(tier).received;
-        if limit.is_none_or(|limit| !limit.running.has_backlog())
-            && let Some(capacity) = unconstrained(memory.grant(len)).now_or_never()
-        {
-            return Ok(capacity);
-        }
-        if let Some(limit) = limit {
-            let (slot, now) = (admission.permit(&limit.reading).await?, Instant::now());
-            slot.start(now, admission.deadline);
-            *self.slot.lock() = Some((slot, now));
-        }
-        let by = admission.shed_by();
-        // A shutdown does not refuse it, because it is no overload if several of a peer's requests queue here.
-        let capacity = until(Some(by), pin!(memory.grant(len))).await;
-        capacity.ok_or(Unanswered::Shed(Limit::PeerLargeRequests))
-    }
-
-    /// Waits for a turn if the link is saturated. The request must then have half of its time left.
-    async fn turn(&self, tier: Tier) -> Result<Option<Permit>, Unanswered> {
-        let (now, admission) = (Instant::now(), self.admission);
-        let late = *admission.peer.limits().large_late.lock();
-        if tier == Tier::Reserved || !self.all.is_limited(now, late) {
-            return Ok(None);
-        }
-        let to_come = self.missing() as f64 / self.len as f64;
-        let by = admission.deadline - (self.budget / 2).mul_f64(to_come);
-        let turn = self.all.turn(admission.peer.limits().id).map(Some);
-        self.waits_for_turn.store(true, Relaxed);
-        let turn = admission.wait(turn, by, Limit::PeerLargeRequests).await;
-        self.waits_for_turn.store(false, Relaxed);
-        turn.map(Some)
-    }
-
-    /// The bytes that have not arrived yet.
-    fn missing(&self) -> usize {
-        self.len.saturating_sub(self.read.load(Relaxed) + self.monitor.unread())
-    }
-
-    /// One window arrives whether it is read or not.
-    fn can_pause(&self) -> bool {
-        self.missing() as u64 > self.admission.peer.node.config.stream_window
-    }
-
-    async fn report_progress(&self) -> Infallible {
-        let mut missing = self.len;
-        loop {
-            sleep(REPORT_INTERVAL).await;
-            let (now, before) = (Instant::now(), std::mem::replace(&mut missing, self.missing()));
-            let (arrived_bytes, left) =
-                (before.saturating_sub(missing), self.admission.deadline - now);
-            let age = self.budget.saturating_sub(left);
-            let mean_rate = (self.len - missing) as f64 / age.as_secs_f64();
-            let rate = mean_rate.max(arrived_bytes as f64 / REPORT_INTERVAL.as_secs_f64());
-            // At first the connection may be in its slow start, so a young request has the benefit of the doubt.
-            let used = age.div_duration_f64(self.budget);
-            let expected = rate * left.as_secs_f64() * (FIRST_DOUBT - 2.0 * used).max(1.0);
-            let is_late = arrived_bytes > 0 && used > MIN_USED_PART && expected < missing as f64;
-            let demand = self.len as f64 / self.budget.max(REPORT_INTERVAL).as_secs_f64();
-            let waits_for_turn = self.waits_for_turn.load(Relaxed);
-            if is_late || waits_for_turn {
-                *self.admission.peer.limits().large_late.lock() = Some(now);
+        let mut receiving = pin!(transfer.watch(missing, receiving));
+        if let Some(slot) = slot {
+            match until(Some(after(REPORT_INTERVAL)), receiving.as_mut()).await {
+                Some(received) => return Ok(Received { slot: Some(slot), ..received? }),
+                // The method's other requests must not wait for a slow sender, or for this peer's memory.
+                None => slot.finish(false),
             }
-            // The method's other requests must not wait for a slow sender, or for this peer's memory.
-            let overdue = self.slot.lock().take_if(|(_, since)| now >= *since + REPORT_INTERVAL);
-            overdue.inspect(|(slot, _)| slot.finish(false));
-            self.all.report(now, Report { arrived_bytes, demand, is_late, waits_for_turn });
+        }
+        receiving.await
+    }
+
+    /// Reads the request, and pauses for a turn if the link is saturated.
+    async fn read(
+        &mut self,
+        header: &[u8],
+        (admission, tier): (Admission<'_>, Tier),
+        capacity: Option<&Grant>,
+        transfer: &Transfer,
+        missing: impl Fn() -> usize,
+    ) -> Result<Bytes, Unanswered> {
+        let Self { arriving, len, proceed, .. } = self;
+        let Admission { peer, deadline, .. } = admission;
+        let turn = || admission.turn(transfer, missing());
+        // One window arrives whether it is read or not.
+        let can_pause =
+            || tier != Tier::Reserved && missing() as u64 > peer.node.config.stream_window;
+        if let Some(proceed) = proceed.take() {
+            turn().await?;
+            let _ = proceed.send(());
+        }
+        let mut reading =
+            pin!(receive_message(arriving, header, *len, capacity, &peer.node.buffers));
+        loop {
+            let check_at = deadline.min(after(REPORT_INTERVAL));
+            match until(Some(check_at), reading.as_mut()).await {
+                Some(read) => return read.map_err(|_| CallError::Cancelled.into()),
+                None if check_at == deadline => return Err(CallError::Expired.into()),
+                None if can_pause() => turn().await?,
+                None => {}
+            }
         }
     }
 }

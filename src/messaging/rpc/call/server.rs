@@ -17,20 +17,21 @@ use tracing::{Instrument, Span};
 use super::admission::{Admission, Unanswered};
 use super::handler::CallHandler;
 use super::large::{Large, Received};
-use super::throttle::Throttle;
+use super::throttle::{Clearance, Throttle, send_response};
 use super::trace;
 use crate::backend::{BackendLink, ReceiveHalf, SendHalf, Traffic};
 use crate::config::Runtime;
 use crate::config::memory_plan::SMALL_MESSAGE;
 use crate::error::{CallError, Limit};
-use crate::messaging::rpc::messages::{receive, receive_message, write_message};
+use crate::messaging::rpc::messages::{receive, receive_message};
 use crate::node_state::NodeState;
+use crate::node_state::memory::Class;
 use crate::peer::Peer;
 use crate::peer::limits::Held;
 use crate::peer::negotiated_link::NegotiatedLink;
 use crate::peer::permits::Permit;
 use crate::peer::pipeline::intercept::Failure;
-use crate::peer::pipeline::table::{Entry, MethodLimit, RequestKind};
+use crate::peer::pipeline::table::{Entry, RequestKind};
 use crate::peer::pipeline::{Pipeline, nesting};
 use crate::util::logging::unfiltered_span;
 use crate::util::tasks::{after, until};
@@ -79,9 +80,10 @@ struct Admitted {
     request: Received,
     tier: Tier,
     span: Span,
-    /// Of the peer's `max_calls`, and of the method's limit.
+    deadline: Instant,
+    /// Of the peer's `max_calls`.
     permit: Permit,
-    running: Option<Permit>,
+    clearance: Clearance,
 }
 
 impl<R: ReceiveHalf> Source<R> {
@@ -149,7 +151,7 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
         };
         // A malformed request gets an empty response, like one whose deadline has passed.
         let (response, deadline) = response.unwrap_or_default();
-        send_response(&mut out, response, deadline, &peer.node).await;
+        let _ = send_response(&mut out, response, deadline, &peer.node).await;
     }
 
     pub(super) async fn respond(
@@ -210,10 +212,9 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
         let unanswered = match name.is_some_and(|name| name != LIST) && entry.is_none() {
             true => CallError::NoHandler.into(),
             false => {
-                match large
-                    .receive(&header, (admission, self.tier), limit, &pipeline.transfers)
-                    .await
-                {
+                let of_name = negotiated.peer.limits().incoming.calls_of(name.unwrap_or_default());
+                let transfer = pipeline.requests.begin(of_name.id, large.unread(), deadline);
+                match large.receive(&header, (admission, self.tier), limit, transfer).await {
                     Ok(request) => return Some(Ok(request)),
                     Err(unanswered) => unanswered,
                 }
@@ -258,14 +259,15 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
             // Only a handler's name or a well-formed gRPC path, because a peer must not put any text into a span.
             let span = unfiltered_span!(parent: &negotiated.span, "call", name = &*name);
             trace::set_parent(&span, &extensions.trace);
-            let mut running = None;
-            if let Some(limit) = &entry.limit {
-                let throttle = Throttle { peer, name: &name, tier };
-                running = Some(Box::pin(admit(admission, limit, throttle)).await?);
+            let throttle =
+                Throttle { peer, responses: &callee.pipeline().responses, name: &name, tier };
+            let mut clearance = Clearance::default();
+            if entry.limit.is_some() || throttle.may_wait() {
+                clearance = Box::pin(throttle.admit(admission, entry.limit.as_ref())).await?;
                 entry = callee.handler(&name).ok_or(CallError::NoHandler)?;
             }
             let (from, permit) = (from.for_handler(), Arc::clone(&permit));
-            let call = Admitted { name, from, request, tier, span, permit, running };
+            let call = Admitted { name, from, request, tier, span, deadline, permit, clearance };
             if peer.node.config.runtime != Runtime::Isolated || entry.runs_on_transport {
                 let handled = until(Some(deadline), pin!(call.handle(callee, entry))).await;
                 return Ok(handled.ok_or(CallError::DeadlinePassed)??);
@@ -290,27 +292,6 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
     }
 }
 
-/// Waits for a permit of the method. A peer whose responses are stuck gets none, because it could not use it.
-async fn admit(
-    admission: Admission<'_>,
-    limit: &MethodLimit,
-    throttle: Throttle<'_>,
-) -> Result<Permit, Unanswered> {
-    let (overdrafts, name) = (throttle.own(), throttle.name);
-    loop {
-        let permit = admission.permit(&limit.running).await?;
-        if !overdrafts.contains(name) {
-            return Ok(permit);
-        }
-        drop(permit);
-        let cleared = async {
-            overdrafts.cleared(name).await;
-            Some(())
-        };
-        admission.wait(cleared, admission.shed_by(), Limit::MaxConcurrency).await?;
-    }
-}
-
 impl Admitted {
     /// Runs the interceptor and the handler, and waits for capacity to send the response.
     async fn handle(
@@ -318,16 +299,20 @@ impl Admitted {
         callee: &impl Callee,
         entry: Arc<Entry<CallHandler>>,
     ) -> Result<(Held, Result<(), Failure>), CallError> {
-        let Self { name, from, request, tier, span, permit, running } = self;
+        let Self { name, from, request, tier, span, deadline, permit, clearance } = self;
         let Received { message, capacity, slot } = request;
         let negotiated = callee.negotiated();
-        let throttle = Throttle { peer: &negotiated.peer, name: &name, tier };
-        if let Some((running, deadline)) = running.as_ref().zip(from.context().deadline()) {
-            running.start(Instant::now(), deadline);
+        let peer = &negotiated.peer;
+        let throttle =
+            Throttle { peer, responses: &callee.pipeline().responses, name: &name, tier };
+        match &clearance.running {
+            Some(running) => running.start(Instant::now(), deadline),
+            // Any number of calls may have been dispatched before the first of them has made its response.
+            None if peer.node.config.runtime == Runtime::Isolated => throttle.has_memory().await,
+            None => {}
         }
-        let run = |entry: Arc<Entry<CallHandler>>, from| {
-            throttle.run(entry.handler.respond(from, &name, message))
-        };
+        let run =
+            |entry: Arc<Entry<CallHandler>>, from| entry.handler.respond(from, &name, message);
         let outcome = |response: &Response| {
             if response.is_error() { Err(Failure::APPLICATION) } else { Ok(()) }
         };
@@ -337,12 +322,15 @@ impl Admitted {
             nesting::serve(tier, capacity, handled).instrument(span).await
         };
         let succeeded = response.as_ref().is_ok_and(|response| !response.is_error());
-        running.iter().chain(&slot).for_each(|permit| permit.finish(succeeded));
+        clearance.running.iter().chain(&slot).for_each(|permit| permit.finish(succeeded));
         drop(slot);
         let response = response?;
-        let (outcome, is_typed) = (outcome(&response), matches!(response, Response::Typed(_)));
+        let outcome = outcome(&response);
         let message = response.into_message(negotiated.extensions.packed);
-        Ok((throttle.reserve(message, is_typed, &permit, running).await, outcome))
+        if !peer.memory.covers(Class::ResponseToSend(tier), message.len()) {
+            return Ok((Held::small(message, Some(&permit)), outcome));
+        }
+        Ok((Box::pin(throttle.reserve(message, &permit, clearance, deadline)).await, outcome))
     }
 }
 
@@ -363,23 +351,6 @@ impl Interim {
         {
         }
         out
-    }
-}
-
-/// Sends a response on a stream of its own, and waits until the caller has it.
-pub(super) async fn send_response(
-    out: &mut impl SendHalf,
-    response: Held,
-    deadline: Option<Instant>,
-    node: &NodeState,
-) {
-    // A caller that neither reads nor cancels must not keep the response's capacity.
-    if until(deadline, pin!(write_message(out, response, node)))
-        .await
-        .is_none_or(|written| written.is_ok())
-    {
-        out.finish();
-        let _ = poll_fn(|cx| out.poll_done(cx)).await;
     }
 }
 

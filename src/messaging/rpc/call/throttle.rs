@@ -1,91 +1,230 @@
-//! Bounds the responses that wait to be sent.
+//! Keeps a method from making responses that cannot be sent.
 //!
-//! What a handler returns need not be `Send`, so it is encoded at once and cannot wait. Only a pause of the other
-//! handlers of its name bounds the number of those copies. The pause concerns the calls of the same peer. It concerns all peers only
-//! if so many of them leave their responses unread that `total_memory` is exhausted.
+//! A handler that has started may hold the application's locks, so it is never paused. Instead, a call waits before its handler starts:
+//!
+//! * for a [turn](crate::peer::transfers), while the method's large responses to this peer are late;
+//! * while one of those is beyond the peer's share of memory. That concerns all peers only if so many of them leave their responses
+//!   unread that the pool is exhausted.
 
-use std::future::poll_fn;
+use std::convert::Infallible;
+use std::future::{pending, poll_fn};
+use std::pin::pin;
 use std::sync::Arc;
-use std::task::Poll;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
+use bytes::Bytes;
+use futures_util::FutureExt;
+use tokio::time::{Instant, sleep};
+
+use super::admission::{Admission, Unanswered};
+use crate::backend::{BidiError, SendHalf};
+use crate::error::Limit;
+use crate::messaging::rpc::messages::{keeping, parts_of, write_all};
+use crate::node_state::NodeState;
 use crate::node_state::memory::{Class, Lease};
 use crate::node_state::overdrafts::{Overdraft, Overdrafts};
 use crate::peer::PeerCore;
-use crate::peer::limits::{Budgets, Held};
+use crate::peer::limits::Held;
 use crate::peer::permits::Permit;
-use crate::peer::pipeline::nesting;
-use crate::util::tasks::BoxFuture;
+use crate::peer::pipeline::table::MethodLimit;
+use crate::peer::transfers::{REPORT_INTERVAL, Transfer, Transfers};
+use crate::util::tasks::until;
 use crate::wire::bidi::Tier;
 use crate::wire::frame::CHUNK;
 use crate::wire::message::Message;
 
+/// A large response is written in at least so many pieces, whose acknowledgements show its progress.
+const MIN_PIECES: usize = 8;
+
 #[derive(Clone, Copy)]
 pub(super) struct Throttle<'a> {
     pub(super) peer: &'a PeerCore,
+    pub(super) responses: &'a Arc<Transfers>,
     pub(super) name: &'a Arc<str>,
     pub(super) tier: Tier,
 }
 
+/// What a call has waited for.
+#[derive(Default)]
+pub(super) struct Clearance {
+    /// Of the method's limit.
+    pub(super) running: Option<Permit>,
+    /// For the response, if that is expected to be large.
+    transfer: Option<Box<Transfer>>,
+}
+
 impl<'a> Throttle<'a> {
-    fn budgets(self) -> &'a Budgets {
-        self.peer.limits().incoming.budgets(self.tier)
+    fn own_overdrafts(self) -> &'a Overdrafts {
+        &self.peer.limits().incoming.budgets(self.tier).overdrafts
     }
 
-    /// The overdrafts of the peer.
-    pub(super) fn own(self) -> &'a Overdrafts {
-        &self.budgets().overdrafts
+    /// The list, of the peer or of the node, that has an overdraft of this method.
+    fn overdrawn(self) -> Option<&'a Overdrafts> {
+        let lists = [self.own_overdrafts(), self.peer.memory.overdrafts(self.tier)];
+        lists.into_iter().find(|list| list.contains(self.name))
     }
 
-    /// Runs a handler, but not while a response of the same name is an overdraft.
-    pub(super) async fn run<T>(self, mut handling: BoxFuture<'static, T>) -> T {
-        let memory = &self.peer.memory;
-        let lists = [Some(self.own()), memory.is_bounded().then(|| memory.overdrafts(self.tier))];
-        loop {
-            let step = poll_fn(|cx| {
-                match lists.into_iter().flatten().find(|list| list.contains(self.name)) {
-                    // The pause would also stop a nested call, for which the overdraft may be waiting.
-                    Some(list) if !nesting::has_reentered() => Poll::Ready(Err(list)),
-                    _ => handling.as_mut().poll(cx).map(Ok),
-                }
-            });
-            let list = match step.await {
-                Ok(response) => return response,
-                Err(list) => list,
-            };
+    /// If not, a method without a limit needs no [`admit`](Self::admit).
+    pub(super) fn may_wait(self) -> bool {
+        self.overdrawn().is_some() || self.responses.is_saturated()
+    }
+
+    /// Waits until the method has no overdraft.
+    pub(super) async fn has_memory(self) {
+        while let Some(list) = self.overdrawn() {
             Box::pin(list.cleared(self.name)).await;
         }
     }
 
-    /// Waits for capacity to send a response. Frees the method's permit, `running`, once the peer's other calls can see that.
+    /// Waits until the handler may start. The method's permit comes last, so that other peers can use it meanwhile.
+    pub(super) async fn admit(
+        self,
+        admission: Admission<'_>,
+        limit: Option<&MethodLimit>,
+    ) -> Result<Clearance, Unanswered> {
+        let mut transfer = None;
+        loop {
+            if self.may_wait() {
+                let of_name = self.peer.limits().incoming.calls_of(self.name);
+                let len = of_name.response_len.load(Relaxed);
+                let expected = transfer.get_or_insert_with(|| {
+                    Box::new(self.responses.begin(of_name.id, len, admission.deadline))
+                });
+                let ready = self.has_memory().map(Some);
+                let waiting = async {
+                    admission.turn(expected, len).await?;
+                    admission
+                        .wait(
+                            claiming_turn(expected, ready),
+                            admission.shed_by(),
+                            Limit::TotalMemory,
+                        )
+                        .await
+                };
+                expected.watch(|| len, waiting).await?;
+            }
+            let Some(limit) = limit else { return Ok(Clearance { running: None, transfer }) };
+            let running = Some(admission.permit(&limit.running).await?);
+            if self.overdrawn().is_none() {
+                return Ok(Clearance { running, transfer });
+            }
+        }
+    }
+
+    /// Waits for capacity to send a response that [needs memory](crate::node_state::memory::PeerMemory::covers).
     pub(super) async fn reserve(
         self,
         message: Message,
-        is_typed: bool,
         permit: &Permit,
-        running: Option<Permit>,
+        Clearance { running, transfer }: Clearance,
+        deadline: Instant,
     ) -> Held {
-        let (len, memory) = (message.len(), &self.peer.memory);
-        let mut lease = None;
-        if memory.covers(Class::ResponseToSend(self.tier), len) {
-            lease = Some(Box::pin(self.lease(len)).await.into());
+        let len = message.len();
+        let of_name = self.peer.limits().incoming.calls_of(self.name);
+        of_name.response_len.store(len, Relaxed);
+        let reserving = async {
+            let lease = self.lease(len, running).await;
+            let mut held = of_name.hold(message, self.tier, permit).await;
+            held.lease = Some(lease.into());
+            held
+        };
+        if len <= CHUNK || self.tier == Tier::Reserved {
+            return reserving.await;
         }
-        // The payload that a raw handler shares counts as the application's, except under `total_memory`.
-        let pauses = if is_typed || memory.is_bounded() { len } else { message.buf.len() } > CHUNK;
-        let _overdraft = pauses.then(|| self.own().add(self.name));
-        drop(running);
-        let mut held = self.budgets().hold(message, permit).await;
-        held.lease = lease;
+        let mut transfer =
+            transfer.unwrap_or_else(|| Box::new(self.responses.begin(of_name.id, len, deadline)));
+        transfer.len = len;
+        let reserving = claiming_turn(&transfer, reserving).map(Ok::<_, Infallible>);
+        let Ok(mut held) = transfer.watch(|| len, reserving).await;
+        held.transfer = Some(transfer);
         held
     }
 
-    /// A response beyond its peer's share is an overdraft until it has been sent.
-    async fn lease(self, len: usize) -> (Lease, Option<Overdraft>) {
-        let memory = &self.peer.memory;
+    /// A response beyond its peer's share is an overdraft until it has been sent. Frees the method's permit, `running`, once the
+    /// peer's other calls can see that.
+    async fn lease(self, len: usize, mut running: Option<Permit>) -> (Lease, Option<Overdraft>) {
+        let (memory, own) = (&self.peer.memory, self.own_overdrafts());
+        // Its handler had started before the overdraft. A further one would take the memory that other peers need.
+        running.take_if(|_| own.contains(self.name));
+        own.cleared(self.name).await;
         if let Some((lease, is_overdraft)) = memory.try_lease_response(len) {
-            return (lease, is_overdraft.then(|| self.own().add(self.name)));
+            return (lease, is_overdraft.then(|| own.add(self.name)));
         }
-        let own = (len > CHUNK).then(|| self.own().add(self.name));
+        let overdraft = (len > CHUNK).then(|| own.add(self.name));
         let _of_node = memory.overdrafts(self.tier).add(self.name);
-        (memory.lease(Class::ResponseToSend(self.tier), len).await, own)
+        drop(running);
+        (memory.lease(Class::ResponseToSend(self.tier), len).await, overdraft)
     }
+}
+
+/// Runs `work` for a response that goes on without a turn. It takes one all the same, so that new calls wait until it is sent.
+async fn claiming_turn<T>(transfer: &Transfer, work: impl Future<Output = T>) -> T {
+    let claim = async {
+        while !transfer.needs_turn() {
+            sleep(REPORT_INTERVAL).await;
+        }
+        transfer.turn(0).await;
+        pending().await
+    };
+    tokio::select! {
+        biased;
+        done = work => done,
+        never = claim => never,
+    }
+}
+
+/// Subtracts its bytes from a count when the transport drops it, which is when the peer has them.
+struct Unacknowledged(Arc<AtomicUsize>, usize);
+
+impl Drop for Unacknowledged {
+    fn drop(&mut self) {
+        self.0.fetch_sub(self.1, Relaxed);
+    }
+}
+
+/// Sends a response on a stream of its own, and waits until the caller has it.
+pub(super) async fn send_response(
+    out: &mut impl SendHalf,
+    mut response: Held,
+    deadline: Option<Instant>,
+    node: &NodeState,
+) -> Result<(), BidiError> {
+    let transfer = response.transfer.take();
+    let parts = parts_of(response, node);
+    let Some(transfer) = transfer else {
+        return send(out, parts, deadline).await;
+    };
+    let missing = Arc::new(AtomicUsize::new(transfer.len));
+    let piece_len = CHUNK.min(transfer.len.div_ceil(MIN_PIECES));
+    let pieces = parts.flat_map(|part| {
+        (0..part.len())
+            .step_by(piece_len)
+            .map(move |at| part.slice(at..part.len().min(at + piece_len)))
+    });
+    let pieces = pieces.map(|piece| {
+        let count = Unacknowledged(Arc::clone(&missing), piece.len());
+        keeping(piece, count)
+    });
+    Box::pin(
+        transfer
+            .watch(|| missing.load(Relaxed), claiming_turn(&transfer, send(out, pieces, deadline))),
+    )
+    .await
+}
+
+async fn send(
+    out: &mut impl SendHalf,
+    parts: impl Iterator<Item = Bytes>,
+    deadline: Option<Instant>,
+) -> Result<(), BidiError> {
+    let writing = async {
+        for part in parts {
+            write_all(out, part).await?;
+        }
+        Ok(())
+    };
+    // A caller that neither reads nor cancels must not keep the response's capacity.
+    until(deadline, pin!(writing)).await.unwrap_or(Ok(()))?;
+    out.finish();
+    poll_fn(|cx| out.poll_done(cx)).await
 }

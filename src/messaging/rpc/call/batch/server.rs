@@ -13,7 +13,8 @@ use tracing::Instrument;
 
 use crate::backend::{BackendLink, BidiError, ReceiveHalf, SendHalf, Traffic};
 use crate::error::CallError;
-use crate::messaging::rpc::call::server::{Callee, Server, Source, reject, send_response};
+use crate::messaging::rpc::call::server::{Callee, Server, Source, reject};
+use crate::messaging::rpc::call::throttle::send_response;
 use crate::messaging::rpc::messages::{keeping, read_exact, receive, write_all};
 use crate::node_state::memory::Charge;
 use crate::peer::limits::Held;
@@ -168,7 +169,7 @@ fn move_response(callee: impl Callee, id: BatchId, response: Response) {
             let mut opening = BytesMut::new();
             put_opening(&mut opening, Kind::Moved, id, index);
             if write_all(&mut out, opening.freeze()).await.is_ok() {
-                send_response(&mut out, held, deadline, &negotiated.peer.node).await;
+                let _ = send_response(&mut out, held, deadline, &negotiated.peer.node).await;
             }
         }
     });
