@@ -70,7 +70,10 @@ pub fn minutes(usual: u64) -> u64 {
 pub fn chosen(count: u64) -> std::ops::Range<u64> {
     match only() {
         Some(seed) => seed..seed + 1,
-        None => 0..number("CLUSTER_QUIC_SEEDS").unwrap_or(count),
+        None => {
+            let first = number("CLUSTER_QUIC_FIRST_SEED").unwrap_or(0);
+            first..first + number("CLUSTER_QUIC_SEEDS").unwrap_or(count)
+        }
     }
 }
 
@@ -97,7 +100,7 @@ pub fn over_seeds<T: Send>(
                     }
                     CURRENT.set(Some(seed));
                     let what = format!(
-                        "{test}: seed {seed}\n{}again: CLUSTER_QUIC_SEED={seed} cargo test --test simulation {test}",
+                        "{test}: seed {seed}\n{}again: CLUSTER_QUIC_SEED={seed} cargo test --all-features --tests {test}",
                         describe(seed)
                     );
                     let _watchdog = Watchdog::set(&what);

@@ -2,11 +2,11 @@
 //! in-process backend. Each test compares the statistics of the senders with what the receivers have recorded.
 //!
 //! ```text
-//! cargo test --test simulation                                    everything, 1 000 random schedules
-//! cargo test --test simulation row_05 -- --nocapture              one kind of fault, with its figures
-//! CLUSTER_QUIC_SEED=7 cargo test --test simulation random         one seed again
-//! CLUSTER_QUIC_SEEDS=100000 cargo test --test simulation random   a long run
-//! CLUSTER_QUIC_MINUTES=1800 cargo test --test simulation row_25   a long life of one cluster
+//! cargo test --all-features --test simulation                                    everything, 1 000 random schedules
+//! cargo test --all-features --test simulation row_05 -- --nocapture              one kind of fault, with its figures
+//! CLUSTER_QUIC_SEED=7 cargo test --all-features --test simulation random         one seed again
+//! CLUSTER_QUIC_SEEDS=100000 cargo test --all-features --test simulation random   a long run
+//! CLUSTER_QUIC_MINUTES=1800 cargo test --all-features --test simulation row_25   a long life of one cluster
 //! ```
 //!
 //! The same seed gives the same run: the clock is simulated, each runtime has one thread on which sinks run too
@@ -36,7 +36,6 @@ mod life;
 mod mixed;
 mod overload;
 mod published;
-#[cfg(feature = "full")]
 mod repeat;
 mod requests;
 mod rows;
@@ -45,7 +44,6 @@ mod schedule;
 mod shedding;
 mod sink;
 mod status;
-#[cfg(feature = "full")]
 mod turmoil;
 mod visitors;
 
@@ -67,7 +65,7 @@ fn random(test: &str, count: u64, runtime: Runtime) {
     outcomes.iter().for_each(|outcome| sum.add(outcome));
     println!("{test}: {sum:#?}");
     // In a few schedules nothing arrives, because all receivers are killed or cut off.
-    let first = seeds::only().unwrap_or(0);
+    let first = seeds::chosen(count).start;
     let silent = (first..).zip(&outcomes).filter(|(_, outcome)| outcome.delivered == 0);
     let silent: Vec<_> = silent.map(|(seed, _)| (seed, Schedule::of(seed).to_string())).collect();
     assert!(silent.len() <= outcomes.len() / 100, "nothing arrived: {silent:#?}");

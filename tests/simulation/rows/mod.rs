@@ -1,5 +1,5 @@
 //! Tests for each fault that the transport must withstand. Most rows have a test with their number, as in
-//! `cargo test --test simulation row_13`. Nodes have the default settings unless a test says otherwise.
+//! `cargo test --all-features --test simulation row_13`. Nodes have the default settings unless a test says otherwise.
 //!
 //! | row | fault | what happens |
 //! |---|---|---|

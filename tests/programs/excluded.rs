@@ -1,0 +1,88 @@
+//! The kinds of fault that the library is known to have, and how the programs keep clear of each.
+//!
+//! `CLUSTER_QUIC_INCLUDE=MaxCalls,FeedWindow` lets the programs find those faults.
+
+use crate::KIB;
+use crate::application::Request;
+use crate::program::{Kind, Program};
+
+#[derive(Debug, Clone, Copy)]
+enum Fault {
+    /// `total_memory` is divided in advance, so it slows a program that uses little of it.
+    StaticMemoryPlan,
+    /// A message beyond a stream's first window waits for that window to grow.
+    WindowGrowth,
+    /// A lane buffers only one small window while its handler runs, so the next large tell does not arrive meanwhile.
+    LaneWindow,
+    /// The default `max_calls` holds back calls that need no scarce resource.
+    MaxCalls,
+    /// So does the default `max_streams` with streams.
+    MaxStreams,
+    /// A stream takes further round trips to open and to finish.
+    StreamHandshake,
+    /// Feeds and gRPC's server streams have a small window of their own.
+    FeedWindow,
+    /// A feed's request may have only 64 KiB.
+    FeedRequestSize,
+}
+
+impl Fault {
+    fn is_excluded(self) -> bool {
+        let Ok(included) = std::env::var("CLUSTER_QUIC_INCLUDE") else { return true };
+        !included.split(',').any(|name| name == format!("{self:?}"))
+    }
+}
+
+/// Changes a program so that it reaches none of the known limits.
+pub(crate) fn avoid(mut program: Program) -> Program {
+    if Fault::StaticMemoryPlan.is_excluded() {
+        program.settings.total_memory = None;
+    }
+    // At most so many calls or streams are in flight between two nodes. Forwarded ones may all take the same way.
+    let in_flight = |of_streams: bool| {
+        let mut count = program.probes.len();
+        for load in &program.loads {
+            for (hop, handler) in program.chain(load.handler).enumerate() {
+                if !handler.kind.is_one_way() && handler.kind.streams_requests() == of_streams {
+                    count += if hop == 0 { load.tasks } else { load.concurrency() };
+                }
+            }
+        }
+        count as u32
+    };
+    let calls = in_flight(false);
+    let streams = in_flight(true);
+    if Fault::MaxCalls.is_excluded() && calls > 256 {
+        program.settings.max_calls = Some(calls);
+    }
+    if Fault::MaxStreams.is_excluded() && streams > 128 {
+        program.settings.max_streams = Some(streams);
+    }
+    for handler in &mut program.handlers {
+        if Fault::FeedRequestSize.is_excluded() && handler.kind == Kind::Feed {
+            handler.request.len = handler.request.len.min(20 * KIB);
+        }
+    }
+    program
+}
+
+/// Whether a tell is transmitted only after the one before it has been handled.
+pub(crate) fn waits_for_its_lane(request: &Request) -> bool {
+    Fault::LaneWindow.is_excluded() && request.items.bytes() > 256 * KIB
+}
+
+/// The round trips that the known faults add to a request. The model waits for them too.
+pub(crate) fn round_trips(request: &Request) -> u32 {
+    let Request { kind, items, response, .. } = *request;
+    let mut count = 0;
+    if Fault::WindowGrowth.is_excluded() {
+        count += [items, response].iter().filter(|items| items.bytes() > 256 * KIB).count();
+    }
+    if Fault::StreamHandshake.is_excluded() {
+        count += usize::from(kind.streams_requests() || kind.streams_responses());
+    }
+    if Fault::FeedWindow.is_excluded() && matches!(kind, Kind::Feed | Kind::GrpcDownload) {
+        count += response.bytes() / (256 * KIB);
+    }
+    count as u32
+}

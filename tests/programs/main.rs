@@ -1,0 +1,43 @@
+//! Ordinary programs finish on the library, and about as soon as on an ideal transport.
+//!
+//! * `generate` draws a `program` from a seed, and `excluded` keeps it clear of known faults.
+//! * `application` runs it, on the `model` or on the `library`, and `compare` judges the times.
+//! * `limits`, `saturation`, `outages` and `moves` have written programs, with exact expectations.
+
+mod application;
+mod compare;
+mod excluded;
+mod generate;
+mod grpc;
+mod library;
+mod limits;
+mod model;
+mod moves;
+mod outages;
+mod program;
+mod saturation;
+
+use std::time::Duration;
+
+use bytes::Bytes;
+use kit::seeds;
+
+const KIB: usize = 1 << 10;
+const MIB: usize = 1 << 20;
+const MS: fn(u64) -> Duration = Duration::from_millis;
+const SECOND: Duration = Duration::from_secs(1);
+
+fn zeros(len: usize) -> Bytes {
+    static ZEROS: [u8; 8 * MIB] = [0; 8 * MIB];
+    Bytes::from_static(&ZEROS[..len])
+}
+
+#[test]
+fn generated_programs_keep_up_with_the_model() {
+    let program = |seed| excluded::avoid(generate::program(seed));
+    let run = |seed| compare::check(&program(seed)).unwrap_or_else(|fault| panic!("{fault}"));
+    let describe = |seed| program(seed).to_string();
+    let mut used = seeds::over_seeds("generated_programs", 150, run, describe);
+    used.sort_by(f64::total_cmp);
+    println!("the median program took {:.2} of its allowed time", used[used.len() / 2]);
+}

@@ -1,0 +1,72 @@
+//! A short outage is no overload: the calls that queue meanwhile succeed afterwards.
+
+use cluster_quic::group::Group;
+use cluster_quic::simulation::{Link, Simulation};
+use cluster_quic::{Config, Method};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
+
+use crate::MS;
+
+const PUT: Method<u64, ()> = Method::new("put");
+
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Outage {
+    Partition,
+    Pause,
+    /// The handlers wait, as for a database, and the method has a `max_concurrency`.
+    Stall,
+}
+
+/// Makes 1000 quorum writes a second with a deadline of 3 s. The outage begins after a second.
+async fn write_through(outage: Outage, lasts_ms: u64) {
+    let simulation = Simulation::new(1, Link::new());
+    let start = |host| simulation.start(Config::builder("test").build().unwrap(), host).unwrap();
+    let client = start("client");
+    let replicas = ["a", "b", "c"].map(start);
+    let begin = Instant::now();
+    let put = move |_, n| async move {
+        if outage == Outage::Stall && n >= 1000 {
+            sleep_until(begin + MS(1000 + lasts_ms)).await;
+        }
+        Ok(())
+    };
+    let method = if outage == Outage::Stall { PUT.max_concurrency(32) } else { PUT };
+    replicas.iter().for_each(|replica| method.serve(replica, put).unwrap());
+    let addresses = replicas.each_ref().map(|replica| replica.address());
+    let group = Group::new(&client, addresses);
+    let mut writes = JoinSet::new();
+    for n in 0..5000 {
+        sleep_until(begin + MS(n)).await;
+        for replica in addresses {
+            match outage {
+                Outage::Partition if n == 1000 => simulation.partition(client.address(), replica),
+                Outage::Partition if n == 1000 + lasts_ms => {
+                    simulation.heal(client.address(), replica)
+                }
+                Outage::Pause if n == 1000 => simulation.pause(replica, MS(lasts_ms)),
+                _ => {}
+            }
+        }
+        let group = group.clone();
+        writes
+            .spawn(async move { group.quorum(2, PUT, &n).wait_for_ready().within(MS(3000)).await });
+    }
+    let errors = Vec::from_iter(writes.join_all().await.into_iter().filter_map(Result::err));
+    assert!(errors.is_empty(), "{} writes fail, such as: {}", errors.len(), errors[0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn partition_sheds_no_write() {
+    write_through(Outage::Partition, 1500).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn paused_servers_shed_no_write() {
+    write_through(Outage::Pause, 2600).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn stalled_handlers_shed_no_write() {
+    write_through(Outage::Stall, 2000).await;
+}
