@@ -200,8 +200,10 @@ impl Crowd {
             used * (1.0 - steps * part)
         } else if self.is_backlogged && !is_above {
             // An empty link shows that other flows have ended. So the step doubles, as it does outside a crowd.
+            // It stays within one step down, or a large crowd would overshoot.
             let factor = (member.free_steps / STEPS_TO_DOUBLE).exp2();
-            rate + steps * (factor * (rate * STEP_UP_BYTES_PER_SEC).sqrt()).min(rate)
+            let step = (rate * STEP_UP_BYTES_PER_SEC).sqrt();
+            rate + steps * (factor * step).min(MIN_STEP_DOWN_PART * rate).max(step)
         } else {
             rate
         };

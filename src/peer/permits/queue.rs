@@ -15,9 +15,9 @@
 //! Callers that wait for each response, such as a pool of workers, come back at once when they are shed, and look like an overload.
 //! So the shedding pauses now and then. If the queue does not grow meanwhile, it is served in order again.
 //!
-//! The estimate of how long calls take can be too high, as after an outage. So a call that [may fit](Queue::may_fit) all the same is
-//! not shed. It waits while the newest call tests the estimate. If that one does not seem to have enough time either, only one call
-//! goes through.
+//! The estimate of how long calls take can be too high, as after an outage. So until a call has missed its deadline, one that
+//! [may fit](Queue::may_fit) all the same is not shed. It waits while the newest call tests the estimate. If no waiting call seems to have
+//! enough time, only one goes through.
 //!
 //! An overloaded queue sheds an overtaken call once that call has waited as long as recent calls took. The overload also
 //! ends when the queue has been empty for that long.
@@ -247,12 +247,17 @@ impl<W> Queue<W> {
         loop {
             let mut ticket = self.next_in_line()?;
             let (first, _) = self.waiting[&ticket];
-            if !self.fits(first, now) && self.may_fit(first, now) && self.newest_fits(now) {
+            if self.is_normal()
+                && !self.fits(first, now)
+                && self.may_fit(first, now)
+                && self.newest_fits(now)
+            {
                 ticket = *self.waiting.last_key_value()?.0;
             }
             let (wait, waiter) = self.remove(ticket)?;
             let fits = self.fits(wait, now);
-            if fits || self.may_fit(wait, now) {
+            // Shedding helps only if a later call fits. Otherwise one call tries, because calls differ.
+            if fits || (!self.newest_fits(now) && self.may_fit(wait, now)) {
                 self.probe = (!fits).then_some(ticket);
                 if self.stands(ticket, wait, now) {
                     self.load = Load::overloaded(wait, now);
@@ -285,6 +290,11 @@ impl<W> Queue<W> {
             && now - wait.since > wait.budget() / 2
     }
 
+    /// Whether no call has missed its deadline by waiting.
+    fn is_normal(&self) -> bool {
+        matches!(self.load, Load::Normal)
+    }
+
     fn newest_fits(&self, now: Instant) -> bool {
         self.waiting.last_key_value().is_some_and(|(_, (wait, _))| self.fits(*wait, now))
     }
@@ -292,7 +302,8 @@ impl<W> Queue<W> {
     /// Whether a call has much of its time left, or enough for a quick call. Calls that had all started before it came may have
     /// sat through one outage together, so they do not show how quick a call can be.
     fn may_fit(&self, wait: Wait, now: Instant) -> bool {
-        let estimate = self.estimate(wait).filter(|_| self.sampled > Some(wait.since));
+        let estimate =
+            self.estimate(wait).filter(|_| self.sampled > Some(wait.since) || !self.is_normal());
         let quick = estimate.map_or(Duration::ZERO, |time| 2 * time.least);
         wait.deadline
             .is_none_or(|deadline| deadline - now >= (quick + MAX_MARGIN).min(wait.budget() / 4))
@@ -359,7 +370,7 @@ impl<W> Queue<W> {
     /// How long nearly all such calls take. Once calls miss their deadline, a permit is better spent on one with time to spare.
     fn needed(&self, wait: Wait) -> Duration {
         let most = self.estimate(wait).map_or(Duration::ZERO, Estimate::most);
-        if matches!(self.load, Load::Normal) { most } else { most + most / 8 }
+        if self.is_normal() { most } else { most + most / 8 }
     }
 
     /// In this time each permit comes free once. A call that has got none of them will not get one later.
