@@ -257,9 +257,6 @@ pub(crate) trait LaneReader: Send + 'static {
 
     /// Appends up to `max` bytes that have arrived, for a backend whose reads are short under `total_memory`.
     fn read_buffered(&mut self, _max: usize, _chunks: &mut Vec<Bytes>) {}
-
-    /// Says whether the lane has to wait for memory. Its window then does not grow, because that would only hold a longer backlog.
-    fn set_starved(&mut self, _is_starved: bool) {}
 }
 
 /// The text that a peer gets when this node closes its connection as superseded.

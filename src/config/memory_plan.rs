@@ -30,7 +30,7 @@
 //! | the peers' minimums | further peers are refused |
 //! | flow control windows | each stream moves 16 KiB per RTT |
 //! | messages over 4 KiB, and items over 16 KiB | their senders wait, but gossip and nested calls always get through |
-//! | responses that a peer does not read | the method pauses for that peer. It pauses for all peers only if the unread responses exhaust the pool |
+//! | responses that a peer does not read | the method starts no handler for that peer. That concerns all peers only if the unread responses exhaust the pool |
 //! | incoming calls (8 to 40 KiB each) and byte streams (48 KiB each) | new ones fail with `TooMany`; nested calls and Raft's calls are the last to fail |
 //! | send queues | `tell` returns `SendError::Full` |
 

@@ -113,7 +113,7 @@ pub enum Limit {
     /// [`max_calls`](crate::ConfigBuilder::max_calls) of either node.
     #[error("too many calls in flight: max_calls is reached")]
     MaxCalls,
-    /// The 16 MiB that one method's requests over 64 KiB to one peer share while they are being sent.
+    /// The 16 MiB that all requests over 64 KiB to one peer share while they are being sent.
     #[error("too many calls in flight: large requests have taken all 16 MiB")]
     LargeRequests,
     /// [`Method::max_concurrency`](crate::Method::max_concurrency) at the peer.

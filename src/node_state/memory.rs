@@ -171,11 +171,6 @@ impl PeerMemory {
         self.node.plan.is_some()
     }
 
-    /// Whether more of the pool is in use than one peer can take.
-    pub(crate) fn is_node_busy(&self) -> bool {
-        self.node.used.load(Relaxed) > self.node.limit(Headroom::Message) / 3 * 2
-    }
-
     /// Whether a message needs a [lease](Self::lease).
     pub(crate) fn covers(&self, class: Class, len: usize) -> bool {
         match class {
@@ -207,10 +202,17 @@ impl PeerMemory {
     }
 
     /// The memory of a response, which exists already, and whether that is an overdraft. `None` if the pool is exhausted.
-    pub(crate) fn try_lease_response(&self, len: usize) -> Option<(Lease, bool)> {
+    pub(crate) fn try_lease_response(&self, tier: Tier, len: usize) -> Option<(Lease, bool)> {
         let Self { node, responses, .. } = self;
         if let Some(charge) = responses.charge_share(len as u64, Headroom::Response) {
             return Some((Lease::Pool { _charge: charge }, false));
+        }
+        // A reserve that all peers share is the last resort, so that a dead reader does not occupy it.
+        let reserve = Arc::clone(&self.reserves[Class::ResponseToSend(tier).index()]);
+        if !self.is_bounded()
+            && let Ok(_part) = reserve.try_acquire_many_owned(len as u32)
+        {
+            return Some((Lease::Reserve { _part }, false));
         }
         let charge = responses.charge(len as u64, node.limit(Headroom::Overdraft))?;
         Some((Lease::Pool { _charge: charge }, responses.held.load(Relaxed) > MIN_RESPONSE_BYTES))

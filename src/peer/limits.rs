@@ -33,6 +33,9 @@ pub(crate) const DEFAULT_TIMEOUT: Duration = Duration::from_secs(10);
 /// For so long after a large request has failed, the next ones wait until the peer asks for them. That costs a round trip.
 const EXPECT_CONTINUE_FOR: Duration = Duration::from_secs(10);
 
+/// Each name may always have so many bytes of large messages in flight, or one longer message.
+const BYTES_PER_NAME: usize = 1 << 20;
+
 /// How many handlers may run on after the peer has left their streams. They hold no buffers of the library.
 const DETACHED: u32 = 1024;
 
@@ -73,8 +76,10 @@ pub(crate) struct CallLimits {
 /// For outermost calls, nested ones, and Raft's.
 pub(crate) const BUDGETS: usize = 3;
 
-/// The memory for large messages.
+/// Capacity for large messages.
 pub(crate) struct Budgets {
+    /// Lets about one largest frame be in flight. So in a backlog, the first messages arrive in time.
+    to_send: LargeFrames,
     pub(crate) received: LargeFrames,
     pub(crate) overdrafts: Overdrafts,
 }
@@ -111,8 +116,8 @@ pub(crate) struct CallsOfName {
     pub(crate) is_slow: AtomicBool,
     /// Unique among all peers.
     pub(crate) id: NameId,
-    /// For each budget, lets about one largest frame be in flight. So in a backlog, the first messages arrive in time.
-    to_send: OnceLock<[LargeFrames; BUDGETS]>,
+    /// What it may send beside [`Budgets::to_send`], so that it never waits behind the backlog of another name.
+    to_send: OnceLock<LargeFrames>,
 }
 
 /// A message that keeps its capacity and its call's permit until the transport has dropped it. Without this a peer that
@@ -257,6 +262,7 @@ async fn until(done: impl Fn() -> bool) {
 impl CallLimits {
     fn new(sizes: Sizes, memory: &Arc<PeerMemory>, received: fn(Tier) -> Class) -> Self {
         let budgets = [Tier::OUTERMOST, Tier::Depth(1), Tier::Reserved].map(|tier| Budgets {
+            to_send: LargeFrames::new(CHUNK, MAX_FRAME),
             received: LargeFrames::new(CHUNK, usize::MAX).within(memory, received(tier)),
             overdrafts: Overdrafts::default(),
         });
@@ -289,33 +295,33 @@ impl CallLimits {
     }
 
     pub(crate) fn budgets(&self, tier: Tier) -> &Budgets {
-        of_tier(&self.budgets, tier)
+        let [outermost, nested, reserved] = &self.budgets;
+        match tier {
+            Tier::OUTERMOST => outermost,
+            Tier::Depth(_) | Tier::Spare => nested,
+            Tier::Reserved => reserved,
+        }
     }
 }
 
-fn of_tier<T>([outermost, nested, reserved]: &[T; BUDGETS], tier: Tier) -> &T {
-    match tier {
-        Tier::OUTERMOST => outermost,
-        Tier::Depth(_) | Tier::Spare => nested,
-        Tier::Reserved => reserved,
-    }
-}
-
-impl CallsOfName {
+impl Budgets {
     /// Waits for capacity to send `message`.
     pub(crate) async fn hold(
-        self: &Arc<Self>,
+        &self,
         message: Message,
-        tier: Tier,
+        of_name: &Arc<CallsOfName>,
         permit: &Permit,
     ) -> Held {
+        let len = message.len();
         let mut held = Held::small(message, Some(permit));
-        if held.message.len() > CHUNK {
-            let to_send = self
-                .to_send
-                .get_or_init(|| std::array::from_fn(|_| LargeFrames::new(CHUNK, MAX_FRAME)));
-            let grant = of_tier(to_send, tier).grant(held.message.len()).await;
-            held._capacity = grant.map(|grant| Box::new((grant, Arc::clone(self))));
+        if len > CHUNK {
+            let own = of_name.to_send.get_or_init(|| LargeFrames::new(CHUNK, BYTES_PER_NAME));
+            let grant = tokio::select! {
+                biased;
+                grant = self.to_send.grant(len) => grant,
+                grant = own.grant(len) => grant,
+            };
+            held._capacity = grant.map(|grant| Box::new((grant, Arc::clone(of_name))));
         }
         held
     }

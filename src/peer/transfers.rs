@@ -1,8 +1,9 @@
 //! Keeps large messages from sharing a saturated link so evenly that all of them arrive too late.
 //!
-//! A *flow* is the requests, or the responses, of one peer and method. As a rule, all flows move at once. A flow is *late* once one of
-//! its messages has fallen behind the pace that meets its deadline. If all slow messages together hardly keep that pace, the node hands
-//! out *turns* to the late flows, as a receiver of Homa (SIGCOMM 2018) grants to a few senders. Other flows never wait for a turn.
+//! A *flow* is the requests, or the responses, of one peer and method that have similar time limits. As a rule, all flows move at once.
+//! A flow is *late* once one of its messages has fallen behind the pace that meets its deadline. If all slow messages together hardly
+//! keep that pace, the node hands out *turns* to the late flows, as a receiver of Homa (SIGCOMM 2018) grants to a few senders. Other
+//! flows never wait for a turn, and none does once the slow messages have stopped moving.
 //!
 //! There are as many turns as the link can finish in a quarter of their time, and each flow gets its first turn before another gets
 //! its second. The peers may be slow by themselves, or stall. Then the rate falls when fewer of them have a turn, and the turns grow
@@ -15,7 +16,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::peer::permits::{NameId, Permit, Pool, Sizes};
+use crate::peer::permits::{NameId, Permit, Pool, Sizes, range_of};
 use crate::util::sync::Mutex;
 use crate::util::tasks::{after, until};
 
@@ -29,9 +30,9 @@ const LINGER: Duration = Duration::from_secs(10);
 /// A message with a turn should take this part of its time.
 const TRANSFER_PART: f64 = 0.25;
 const MIN_TURNS: f64 = 2.0;
-/// A link is full from this part of its rate on.
+/// A link or a time limit is nearly used up at this part.
 const FULL_PART: f64 = 0.9;
-/// In each period, the turns shrink by this factor if the link is full, and otherwise grow by it.
+/// In each period, the turns grow by this factor if the link has carried that much more before, and otherwise shrink by it.
 const STEP_FACTOR: f64 = 1.25;
 
 /// The large requests from all peers, or the large responses to them.
@@ -40,10 +41,22 @@ pub(crate) struct Transfers {
     turns: Pool,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Flow {
+    name: NameId,
+    range: u32,
+}
+
+impl Flow {
+    pub(crate) fn new(name: NameId, time_limit: Duration) -> Self {
+        Self { name, range: range_of(time_limit) }
+    }
+}
+
 /// One large message.
 pub(crate) struct Transfer {
     all: Arc<Transfers>,
-    flow: NameId,
+    flow: Flow,
     pub(crate) len: usize,
     began: Instant,
     deadline: Instant,
@@ -63,11 +76,13 @@ struct Progress {
 #[derive(Default)]
 struct Judge {
     /// Until when each late flow counts as such.
-    late: BTreeMap<NameId, Instant>,
+    late: BTreeMap<Flow, Instant>,
     /// When the period began, and the progress of the slow messages in it.
     period: Option<(Instant, Progress)>,
     /// Their bytes per second in the last period.
     last_rate: f64,
+    /// When one of them last moved without finishing.
+    busy_at: Option<Instant>,
     /// When the newest message began that has needed a turn.
     newest: Option<Instant>,
     limit: Option<Limit>,
@@ -94,10 +109,11 @@ impl Default for Transfers {
 impl Transfers {
     /// Whether late flows need turns.
     pub(crate) fn is_saturated(&self) -> bool {
-        self.judge.lock().limit.as_ref().is_some_and(|limit| Instant::now() < limit.expires)
+        let judge = self.judge.lock();
+        judge.limit.is_some() && judge.busy_at.is_some_and(|at| at.elapsed() < 2 * PERIOD)
     }
 
-    pub(crate) fn begin(self: &Arc<Self>, flow: NameId, len: usize, deadline: Instant) -> Transfer {
+    pub(crate) fn begin(self: &Arc<Self>, flow: Flow, len: usize, deadline: Instant) -> Transfer {
         let all = Arc::clone(self);
         Transfer { all, flow, len, began: Instant::now(), deadline, turn: OnceLock::new() }
     }
@@ -114,8 +130,8 @@ impl Transfer {
     pub(crate) async fn turn(&self, missing: usize) -> Option<()> {
         let to_come = missing as f64 / self.len.max(1) as f64;
         let budget = self.deadline - self.began;
-        let mut acquiring = pin!(self.all.turns.acquire_as(self.flow));
-        loop {
+        let mut acquiring = pin!(self.all.turns.acquire_as(self.flow.name));
+        while self.needs_turn() {
             let needed = self.all.judge.lock().time_to_start(self.began, budget);
             let by = self.deadline - needed.mul_f64(to_come);
             if Instant::now() >= by {
@@ -127,6 +143,7 @@ impl Transfer {
                 return self.turn.set(turn).ok();
             }
         }
+        Some(())
     }
 
     /// Runs `work`, and meanwhile reports how the `missing` bytes decrease.
@@ -168,9 +185,13 @@ impl Transfer {
         if is_late || waits {
             judge.late.insert(self.flow, now + LINGER);
         }
-        if (is_slow || judge.late.contains_key(&self.flow))
-            && let Some(turns) = judge.add(now, progress, has_waiters)
-        {
+        if !is_slow && !judge.late.contains_key(&self.flow) {
+            return;
+        }
+        if (1..missing_before).contains(&missing) {
+            judge.busy_at = Some(now);
+        }
+        if let Some(turns) = judge.add(now, progress, has_waiters) {
             drop(judge);
             self.all.turns.resize(Sizes::exactly(turns));
         }
@@ -213,8 +234,8 @@ impl Judge {
         let demand = due_bytes / lasted.as_secs_f64();
         if let Some(limit) = self.limit.as_mut().filter(|_| has_waiters) {
             limit.link_rate = limit.link_rate.max(rate.min(last_rate));
-            let is_full = rate >= FULL_PART * limit.link_rate;
-            if !is_full && rate <= last_rate && last_rate < FULL_PART * limit.link_rate {
+            let is_full = STEP_FACTOR * rate >= limit.link_rate;
+            if !is_full && rate <= last_rate && STEP_FACTOR * last_rate < limit.link_rate {
                 // More turns have not helped, so the link carries less than it seemed to.
                 limit.link_rate *= FULL_PART;
             }
@@ -222,7 +243,7 @@ impl Judge {
             limit.turns = (factor * limit.turns).max(turns_at(limit.link_rate));
             limit.stretch = limit.turns / turns_at(limit.link_rate);
             // Shedding leaves each message time to spare, which does not show that the excess has ended.
-            let fitting_part = if limit.has_excess { 1.0 - TRANSFER_PART } else { FULL_PART };
+            let fitting_part = if limit.has_excess { 1.0 - TRANSFER_PART } else { 1.0 };
             limit.has_excess = demand > fitting_part * limit.link_rate;
             limit.expires = now + LINGER;
         } else if demand > FULL_PART * rate && rate > 0.0 && lasted < 2 * PERIOD {
@@ -230,10 +251,13 @@ impl Judge {
                 turns: turns_at(rate),
                 stretch: 1.0,
                 link_rate: rate,
-                has_excess: false,
+                has_excess: demand * FULL_PART > rate,
                 expires: now + LINGER,
             });
         }
-        self.limit.as_ref().map(|limit| limit.turns.ceil() as u32)
+        // Each flow may have a slow link of its own. So none is stopped altogether while all messages fit.
+        let limit = self.limit.as_ref()?;
+        let least = if limit.has_excess { 0 } else { self.late.len() as u32 };
+        Some(least.max(limit.turns.ceil() as u32))
     }
 }

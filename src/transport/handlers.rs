@@ -277,9 +277,8 @@ impl ClusterTransport {
     /// Like [`on_fallible_call`](Self::on_fallible_call), but the request and the response are bytes. Peers call the handler
     /// with [`Peer::call_bytes`]. Prefer a [`Method`](crate::Method), unless you bring your own encoding.
     ///
-    /// A response over 64 KiB is sent without a copy if it is a `Bytes`, `Vec<u8>` or `Arc<[u8]>`. While such a response waits
-    /// for send capacity, the node does not pause the other calls of this name, unless
-    /// [`total_memory`](crate::ConfigBuilder::total_memory) is set.
+    /// A response over 64 KiB is sent without a copy if it is a `Bytes`, `Vec<u8>` or `Arc<[u8]>`. It then counts as the application's
+    /// memory, unless [`total_memory`](crate::ConfigBuilder::total_memory) is set.
     ///
     /// # Errors
     /// [`HandlerExists`]: calls of this name already have a handler.

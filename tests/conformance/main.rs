@@ -151,7 +151,7 @@ on_every_backend! {
         nesting::streams_around_a_ring_all_arrive
         nesting::a_call_that_is_nested_too_deep_fails_at_once
         nesting::a_chain_of_spawned_calls_has_no_depth
-        calls::responses_are_not_copied_before_they_have_capacity
+        calls::raw_responses_are_not_copied_before_they_have_capacity
         calls::failing_calls_and_streams_yield
         limits::a_peer_that_was_not_started_is_stuck
         limits::bad_calls_are_typed_errors

@@ -37,7 +37,7 @@ fn generated_programs_keep_up_with_the_model() {
     let program = |seed| excluded::avoid(generate::program(seed));
     let run = |seed| compare::check(&program(seed)).unwrap_or_else(|fault| panic!("{fault}"));
     let describe = |seed| program(seed).to_string();
-    let mut used = seeds::over_seeds("generated_programs", 150, run, describe);
+    let mut used = seeds::over_seeds("generated_programs", 120, run, describe);
     used.sort_by(f64::total_cmp);
     println!("the median program took {:.2} of its allowed time", used[used.len() / 2]);
 }

@@ -1,12 +1,13 @@
 //! Large requests and responses on a saturated link: what fits succeeds, and the excess is shed before its handler runs.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use cluster_quic::{CallError, Peer};
 use kit::seeds::simulate;
 use kit::star::Star;
-use tokio::sync::mpsc;
+use tokio::sync::{Barrier, mpsc};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -179,4 +180,65 @@ fn long_queue_that_fits_its_deadline_is_not_shed() {
         }
         .assert_all_succeed();
     }
+}
+
+/// Serves `get`, whose request is the length of its response. Calls for an empty one wait until 32 of them have come.
+async fn store() -> (Star, Peer) {
+    let mut star = Star::new(1, 10.0, |config| config);
+    let barrier = Arc::new(Barrier::new(32));
+    let get = move |_, mut request: Bytes| {
+        let barrier = Arc::clone(&barrier);
+        async move {
+            let len = request.get_u64() as usize;
+            if len == 0 {
+                barrier.wait().await;
+            }
+            Ok::<_, String>(zeros(len))
+        }
+    };
+    star.server.on_call_bytes("get", get).unwrap();
+    let peer = star.client().await;
+    (star, peer)
+}
+
+fn get(
+    peer: &Peer,
+    calls: usize,
+    len: usize,
+    within: Duration,
+) -> JoinSet<Result<Bytes, CallError>> {
+    (0..calls).map(|_| peer.call_bytes("get", (len as u64).to_be_bytes()).within(within)).collect()
+}
+
+#[tokio::test(start_paused = true)]
+async fn turns_do_not_limit_handlers_once_the_link_is_idle() {
+    let (_star, peer) = store().await;
+    assert!(get(&peer, 14, MIB, 10 * SECOND).join_all().await.iter().any(Result::is_err));
+    assert!(get(&peer, 32, 0, 10 * SECOND).join_all().await.iter().all(Result::is_ok));
+}
+
+#[tokio::test(start_paused = true)]
+async fn urgent_small_reads_pass_a_backlog_of_their_method() {
+    // The first backlog is late. The second would exceed the peer's memory if its one buffer counted for each response.
+    for (len, within) in [(250 * KIB, 10 * SECOND), (8 * MIB, 3600 * SECOND)] {
+        let (_star, peer) = store().await;
+        let _backlog = get(&peer, 120, len, within);
+        for _ in 0..8 {
+            sleep(SECOND).await;
+            assert!(get(&peer, 1, 100, SECOND).join_all().await[0].is_ok());
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn most_of_a_burst_over_several_methods_succeeds() {
+    let mut star = Star::new(1, 40.0, |config| config);
+    let names = ["a", "b", "c", "d"];
+    for name in names {
+        star.server.on_call_bytes(name, async |_, _| Ok::<_, String>(zeros(MIB))).unwrap();
+    }
+    let peer = star.client().await;
+    // The link carries 45 of them in time.
+    let calls = JoinSet::from_iter((0..60).map(|n| peer.call_bytes(names[n % 4], [])));
+    assert!(calls.join_all().await.into_iter().flatten().count() > 30);
 }

@@ -3,7 +3,6 @@
 mod any;
 mod choice;
 mod gathering;
-#[cfg(feature = "full")]
 mod members;
 mod quorums;
 mod targets;

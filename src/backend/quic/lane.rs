@@ -103,10 +103,6 @@ pub(crate) struct QuicReader {
 }
 
 impl LaneReader for QuicReader {
-    fn set_starved(&mut self, is_starved: bool) {
-        self.stream.set_starved(is_starved);
-    }
-
     fn read_buffered(&mut self, max: usize, chunks: &mut Vec<Bytes>) {
         // The next `read` reports an end or an error again.
         let cx = Context::from_waker(Waker::noop());

@@ -55,10 +55,6 @@ impl LargeFrames {
         self.shared.as_ref().map(|(memory, _)| &**memory).filter(|memory| memory.is_bounded())
     }
 
-    pub(crate) fn is_node_busy(&self) -> bool {
-        self.shared.as_ref().is_some_and(|(memory, _)| memory.is_node_busy())
-    }
-
     /// Waits for capacity for a frame of `len` bytes. Calls are served in order. Returns `None` if the frame is not
     /// large. Cancel-safe.
     pub(crate) async fn grant(&self, len: usize) -> Option<Grant> {

@@ -37,7 +37,6 @@ pub(crate) struct Intake<R> {
     buffers: Option<Arc<Buffers>>,
     /// The capacity of the large frame that is arriving.
     granted: Option<Grant>,
-    had_large_frame: bool,
     /// The memory of the latest read, until its incomplete frame has a grant.
     batch: Option<Arc<Charge>>,
     /// Counts how often something has arrived, also of a frame that is not complete yet.
@@ -58,7 +57,6 @@ impl<R: LaneReader> Intake<R> {
             large: None,
             buffers: None,
             granted: None,
-            had_large_frame: false,
             batch: None,
             arrivals: Arc::default(),
         }
@@ -95,11 +93,6 @@ impl<R: LaneReader> Intake<R> {
         if let Some(len) = claimed {
             let mut granting = pin!(large.grant(len));
             let at_once = poll_immediate(unconstrained(granting.as_mut())).await;
-            if len > CHUNK {
-                // On a busy node, the first large frame does not show yet whether the lane will have to wait.
-                let is_first = !std::mem::replace(&mut self.had_large_frame, true);
-                self.reader.set_starved(at_once.is_none() || is_first && large.is_node_busy());
-            }
             self.granted = match at_once {
                 Some(granted) => granted,
                 None => {

@@ -14,7 +14,7 @@ pub(super) struct Estimate {
 pub(super) struct Estimates(Vec<(u32, Estimate)>);
 
 /// Each range ends at four times its beginning.
-pub(super) fn range_of(budget: Duration) -> u32 {
+pub(crate) fn range_of(budget: Duration) -> u32 {
     budget.as_millis().max(1).ilog2() / 2
 }
 

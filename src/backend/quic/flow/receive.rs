@@ -69,8 +69,6 @@ struct State {
     consumed: u64,
     credited: u64,
     reader: Option<Waker>,
-    /// Whether the reader had to wait for the memory of its latest large message.
-    is_starved: bool,
     /// The window beyond the base. `None` until the stream is registered for requests.
     extra: Option<Reservation>,
 }
@@ -92,10 +90,6 @@ impl Receiver {
 
     pub(in crate::backend::quic) fn shared(&self) -> Arc<Inbound> {
         Arc::clone(&self.inbound)
-    }
-
-    pub(in crate::backend::quic) fn set_starved(&self, is_starved: bool) {
-        self.inbound.state.lock().is_starved = is_starved;
     }
 
     /// Waits for bytes, and passes up to `max` of them to `take`. Returns `false` at the end of the stream.
@@ -282,10 +276,7 @@ impl Inbound {
             // The credit that was not due yet may be most of the smaller window.
             state.credited = state.consumed;
             self.flow.credit(self.id, state.consumed);
-        } else if unread <= INITIAL_WINDOW.max(window / 2)
-            && state.stream.is_some()
-            && !state.is_starved
-        {
+        } else if unread <= INITIAL_WINDOW.max(window / 2) && state.stream.is_some() {
             // Only for a reader that keeps up. For a slow one, a larger window would only hold a longer backlog.
             // The smallest window arrives in one burst, before any reader can run.
             extra.resize(wanted.min(MAX_EXTRA));

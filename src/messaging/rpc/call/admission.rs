@@ -94,7 +94,7 @@ impl Admission<'_> {
     /// Runs `work` on the application's runtime. Takes it back if it has not started in time, or when the node shuts down.
     pub(super) async fn dispatch<T: Send + 'static>(
         self,
-        work: impl Future<Output = Result<T, CallError>> + Send + 'static,
+        work: impl Future<Output = Result<T, Unanswered>> + Send + 'static,
     ) -> Result<T, Unanswered> {
         let (mut job, now) = (pin!(self.peer.node.dispatch(work)), Instant::now());
         let usual = now + USUAL_DISPATCH.min((self.deadline - now) / 2);
@@ -118,6 +118,6 @@ impl Admission<'_> {
                 })
                 .await?,
             };
-        Ok(done.unwrap_or_else(|| Err(CallError::Failed("the handler did not finish".into())))?)
+        done.ok_or_else(|| CallError::Failed("the handler did not finish".into()))?
     }
 }

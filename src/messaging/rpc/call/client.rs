@@ -182,7 +182,7 @@ impl Attempt {
             self.tier = Tier::Spare;
         }
         self.limit = Limit::LargeRequests;
-        self.request = Some(of_name.hold(request, self.tier, &permit).await);
+        self.request = Some(limits.budgets(self.tier).hold(request, of_name, &permit).await);
         match large_since {
             Some(since) if !permit.fits(since, self.deadline) => Err(CallError::TooMany),
             _ => Ok(permit),

@@ -8,6 +8,7 @@ use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use tokio::sync::oneshot;
@@ -33,6 +34,7 @@ use crate::peer::permits::Permit;
 use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::table::{Entry, RequestKind};
 use crate::peer::pipeline::{Pipeline, nesting};
+use crate::peer::transfers::Flow;
 use crate::util::logging::unfiltered_span;
 use crate::util::tasks::{after, until};
 use crate::wire::bidi::Tier;
@@ -80,6 +82,7 @@ struct Admitted {
     request: Received,
     tier: Tier,
     span: Span,
+    time_left: Duration,
     deadline: Instant,
     /// Of the peer's `max_calls`.
     permit: Permit,
@@ -213,7 +216,11 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
             true => CallError::NoHandler.into(),
             false => {
                 let of_name = negotiated.peer.limits().incoming.calls_of(name.unwrap_or_default());
-                let transfer = pipeline.requests.begin(of_name.id, large.unread(), deadline);
+                let transfer = pipeline.requests.begin(
+                    Flow::new(of_name.id, time_left),
+                    large.unread(),
+                    deadline,
+                );
                 match large.receive(&header, (admission, self.tier), limit, transfer).await {
                     Ok(request) => return Some(Ok(request)),
                     Err(unanswered) => unanswered,
@@ -259,18 +266,33 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
             // Only a handler's name or a well-formed gRPC path, because a peer must not put any text into a span.
             let span = unfiltered_span!(parent: &negotiated.span, "call", name = &*name);
             trace::set_parent(&span, &extensions.trace);
-            let throttle =
-                Throttle { peer, responses: &callee.pipeline().responses, name: &name, tier };
+            let throttle = Throttle {
+                peer,
+                responses: &callee.pipeline().responses,
+                name: &name,
+                tier,
+                time_left,
+            };
             let mut clearance = Clearance::default();
             if entry.limit.is_some() || throttle.may_wait() {
                 clearance = Box::pin(throttle.admit(admission, entry.limit.as_ref())).await?;
                 entry = callee.handler(&name).ok_or(CallError::NoHandler)?;
             }
             let (from, permit) = (from.for_handler(), Arc::clone(&permit));
-            let call = Admitted { name, from, request, tier, span, deadline, permit, clearance };
+            let call = Admitted {
+                name,
+                from,
+                request,
+                tier,
+                span,
+                time_left,
+                deadline,
+                permit,
+                clearance,
+            };
             if peer.node.config.runtime != Runtime::Isolated || entry.runs_on_transport {
                 let handled = until(Some(deadline), pin!(call.handle(callee, entry))).await;
-                return Ok(handled.ok_or(CallError::DeadlinePassed)??);
+                return handled.ok_or(CallError::DeadlinePassed)?;
             }
             let callee = callee.clone();
             let work = async move {
@@ -298,17 +320,24 @@ impl Admitted {
         self,
         callee: &impl Callee,
         entry: Arc<Entry<CallHandler>>,
-    ) -> Result<(Held, Result<(), Failure>), CallError> {
-        let Self { name, from, request, tier, span, deadline, permit, clearance } = self;
+    ) -> Result<(Held, Result<(), Failure>), Unanswered> {
+        let Self { name, from, request, tier, span, time_left, deadline, permit, clearance } = self;
         let Received { message, capacity, slot } = request;
         let negotiated = callee.negotiated();
         let peer = &negotiated.peer;
-        let throttle =
-            Throttle { peer, responses: &callee.pipeline().responses, name: &name, tier };
+        let throttle = Throttle {
+            peer,
+            responses: &callee.pipeline().responses,
+            name: &name,
+            tier,
+            time_left,
+        };
         match &clearance.running {
             Some(running) => running.start(Instant::now(), deadline),
             // Any number of calls may have been dispatched before the first of them has made its response.
-            None if peer.node.config.runtime == Runtime::Isolated => throttle.has_memory().await,
+            None if peer.node.config.runtime == Runtime::Isolated => {
+                throttle.memory(Admission { peer, deadline, priority: None }).await?
+            }
             None => {}
         }
         let run =
@@ -326,11 +355,15 @@ impl Admitted {
         drop(slot);
         let response = response?;
         let outcome = outcome(&response);
+        let is_typed = matches!(response, Response::Typed(_));
         let message = response.into_message(negotiated.extensions.packed);
         if !peer.memory.covers(Class::ResponseToSend(tier), message.len()) {
             return Ok((Held::small(message, Some(&permit)), outcome));
         }
-        Ok((Box::pin(throttle.reserve(message, &permit, clearance, deadline)).await, outcome))
+        Ok((
+            Box::pin(throttle.reserve(message, is_typed, &permit, clearance, deadline)).await,
+            outcome,
+        ))
     }
 }
 

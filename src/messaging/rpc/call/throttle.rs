@@ -7,10 +7,11 @@
 //!   unread that the pool is exhausted.
 
 use std::convert::Infallible;
-use std::future::{pending, poll_fn};
+use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
@@ -27,7 +28,7 @@ use crate::peer::PeerCore;
 use crate::peer::limits::Held;
 use crate::peer::permits::Permit;
 use crate::peer::pipeline::table::MethodLimit;
-use crate::peer::transfers::{REPORT_INTERVAL, Transfer, Transfers};
+use crate::peer::transfers::{Flow, REPORT_INTERVAL, Transfer, Transfers};
 use crate::util::tasks::until;
 use crate::wire::bidi::Tier;
 use crate::wire::frame::CHUNK;
@@ -42,6 +43,8 @@ pub(super) struct Throttle<'a> {
     pub(super) responses: &'a Arc<Transfers>,
     pub(super) name: &'a Arc<str>,
     pub(super) tier: Tier,
+    /// What the call had left when it arrived.
+    pub(super) time_left: Duration,
 }
 
 /// What a call has waited for.
@@ -70,10 +73,24 @@ impl<'a> Throttle<'a> {
     }
 
     /// Waits until the method has no overdraft.
-    pub(super) async fn has_memory(self) {
+    pub(super) async fn memory(self, admission: Admission<'_>) -> Result<(), Unanswered> {
+        let limit = if self.peer.memory.is_bounded() {
+            Limit::TotalMemory
+        } else {
+            Limit::PeerLargeRequests
+        };
         while let Some(list) = self.overdrawn() {
-            Box::pin(list.cleared(self.name)).await;
+            Box::pin(admission.wait(list.cleared(self.name).map(Some), admission.shed_by(), limit))
+                .await?;
         }
+        Ok(())
+    }
+
+    /// For a response that is as long as the method's latest large one.
+    fn transfer(self, deadline: Instant) -> Box<Transfer> {
+        let of_name = self.peer.limits().incoming.calls_of(self.name);
+        let flow = Flow::new(of_name.id, self.time_left);
+        Box::new(self.responses.begin(flow, of_name.response_len.load(Relaxed), deadline))
     }
 
     /// Waits until the handler may start. The method's permit comes last, so that other peers can use it meanwhile.
@@ -84,24 +101,17 @@ impl<'a> Throttle<'a> {
     ) -> Result<Clearance, Unanswered> {
         let mut transfer = None;
         loop {
-            if self.may_wait() {
-                let of_name = self.peer.limits().incoming.calls_of(self.name);
-                let len = of_name.response_len.load(Relaxed);
-                let expected = transfer.get_or_insert_with(|| {
-                    Box::new(self.responses.begin(of_name.id, len, admission.deadline))
-                });
-                let ready = self.has_memory().map(Some);
+            if transfer.is_none() && self.may_wait() {
+                let expected = self.transfer(admission.deadline);
+                transfer =
+                    (expected.needs_turn() || self.overdrawn().is_some()).then_some(expected);
+            }
+            if let Some(expected) = &transfer {
                 let waiting = async {
-                    admission.turn(expected, len).await?;
-                    admission
-                        .wait(
-                            claiming_turn(expected, ready),
-                            admission.shed_by(),
-                            Limit::TotalMemory,
-                        )
-                        .await
+                    admission.turn(expected, expected.len).await?;
+                    claiming_turn(expected, self.memory(admission)).await
                 };
-                expected.watch(|| len, waiting).await?;
+                expected.watch(|| expected.len, waiting).await?;
             }
             let Some(limit) = limit else { return Ok(Clearance { running: None, transfer }) };
             let running = Some(admission.permit(&limit.running).await?);
@@ -115,24 +125,28 @@ impl<'a> Throttle<'a> {
     pub(super) async fn reserve(
         self,
         message: Message,
+        is_typed: bool,
         permit: &Permit,
         Clearance { running, transfer }: Clearance,
         deadline: Instant,
     ) -> Held {
         let len = message.len();
-        let of_name = self.peer.limits().incoming.calls_of(self.name);
-        of_name.response_len.store(len, Relaxed);
+        let limits = &self.peer.limits().incoming;
+        let of_name = limits.calls_of(self.name);
+        // The payload that a raw handler shares counts as the application's, except under `total_memory`.
+        let charged =
+            if is_typed || self.peer.memory.is_bounded() { len } else { message.buf.len() };
         let reserving = async {
-            let lease = self.lease(len, running).await;
-            let mut held = of_name.hold(message, self.tier, permit).await;
+            let lease = self.lease(charged, running).await;
+            let mut held = limits.budgets(self.tier).hold(message, &of_name, permit).await;
             held.lease = Some(lease.into());
             held
         };
         if len <= CHUNK || self.tier == Tier::Reserved {
             return reserving.await;
         }
-        let mut transfer =
-            transfer.unwrap_or_else(|| Box::new(self.responses.begin(of_name.id, len, deadline)));
+        of_name.response_len.store(len, Relaxed);
+        let mut transfer = transfer.unwrap_or_else(|| self.transfer(deadline));
         transfer.len = len;
         let reserving = claiming_turn(&transfer, reserving).map(Ok::<_, Infallible>);
         let Ok(mut held) = transfer.watch(|| len, reserving).await;
@@ -147,7 +161,7 @@ impl<'a> Throttle<'a> {
         // Its handler had started before the overdraft. A further one would take the memory that other peers need.
         running.take_if(|_| own.contains(self.name));
         own.cleared(self.name).await;
-        if let Some((lease, is_overdraft)) = memory.try_lease_response(len) {
+        if let Some((lease, is_overdraft)) = memory.try_lease_response(self.tier, len) {
             return (lease, is_overdraft.then(|| own.add(self.name)));
         }
         let overdraft = (len > CHUNK).then(|| own.add(self.name));
@@ -160,11 +174,10 @@ impl<'a> Throttle<'a> {
 /// Runs `work` for a response that goes on without a turn. It takes one all the same, so that new calls wait until it is sent.
 async fn claiming_turn<T>(transfer: &Transfer, work: impl Future<Output = T>) -> T {
     let claim = async {
-        while !transfer.needs_turn() {
+        loop {
+            transfer.turn(0).await;
             sleep(REPORT_INTERVAL).await;
         }
-        transfer.turn(0).await;
-        pending().await
     };
     tokio::select! {
         biased;
