@@ -34,7 +34,7 @@ pub(crate) fn check(program: &Program) -> Outcome<f64> {
     let ideal = simulate(async || {
         let application = Application::new(program);
         let model = Model::new(&application);
-        application.run(model, 3600 * SECOND).await.expect("the model finishes every program")
+        application.run(model, 86_400 * SECOND).await.expect("the model finishes every program")
     });
     let allowed =
         |ideal: Duration| ideal.mul_f64(FACTOR) + ROUND_TRIPS * program.rtt() + TIMER_SLACK;

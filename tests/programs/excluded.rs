@@ -1,9 +1,13 @@
 //! The kinds of fault that the library is known to have, and how the programs keep clear of each.
 //!
 //! `CLUSTER_QUIC_INCLUDE=MaxCalls,FeedWindow` lets the programs find those faults.
+//!
+//! One known fault is not excluded. The default congestion controller is slower than Cubic for short bursts on a crowded link, so a
+//! rare program, such as that of seed 2270, takes a little longer than it may.
 
 use crate::KIB;
 use crate::application::Request;
+use crate::program::Kind::{Call, GrpcDownload, GrpcDuplex, GrpcUnary, GrpcUpload, RawCall};
 use crate::program::{Kind, Program};
 
 #[derive(Debug, Clone, Copy)]
@@ -39,19 +43,22 @@ pub(crate) fn avoid(mut program: Program) -> Program {
         program.settings.total_memory = None;
     }
     // At most so many calls or streams are in flight between two nodes. Forwarded ones may all take the same way.
-    let in_flight = |of_streams: bool| {
+    let in_flight = |counts: fn(Kind) -> bool| {
         let mut count = program.probes.len();
         for load in &program.loads {
             for (hop, handler) in program.chain(load.handler).enumerate() {
-                if !handler.kind.is_one_way() && handler.kind.streams_requests() == of_streams {
+                if counts(handler.kind) {
                     count += if hop == 0 { load.tasks } else { load.concurrency() };
                 }
             }
         }
         count as u32
     };
-    let calls = in_flight(false);
-    let streams = in_flight(true);
+    // Any gRPC request travels as a call if all of it is ready at once.
+    let calls = in_flight(|kind| {
+        matches!(kind, Call | RawCall | GrpcUnary | GrpcDownload | GrpcUpload | GrpcDuplex)
+    });
+    let streams = in_flight(Kind::streams_requests);
     if Fault::MaxCalls.is_excluded() && calls > 256 {
         program.settings.max_calls = Some(calls);
     }
