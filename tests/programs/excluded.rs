@@ -2,8 +2,8 @@
 //!
 //! `CLUSTER_QUIC_INCLUDE=MaxCalls,FeedWindow` lets the programs find those faults.
 //!
-//! One known fault is not excluded. The default congestion controller is slower than Cubic for short bursts on a crowded link, so a
-//! rare program, such as that of seed 2270, takes a little longer than it may.
+//! One known fault is not excluded. With the default congestion controller, the slowest of many connections on a link takes
+//! the capacity that the others leave only gradually. So a rare program, such as those of seeds 2270 and 2539, takes up to a fifth too long.
 
 use crate::KIB;
 use crate::application::Request;
