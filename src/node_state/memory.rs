@@ -7,7 +7,7 @@
 //! | | by default | with `total_memory` |
 //! |---|---|---|
 //! | the pool covers | large tells, requests, responses and items | messages over 4 KiB, and incoming calls and byte streams |
-//! | its size | 2 GiB | as [planned](crate::config::memory_plan); it is larger while peers are absent |
+//! | its size | 2 GiB, or four times a larger `large_budget` | as [planned](crate::config::memory_plan); it is larger while peers are absent |
 //! | a class's reserve | two largest frames for each peer | one largest frame for the node |
 //!
 //! By default, a tell is large above 256 KiB, and another message above 64 KiB. A message that waits takes one window of 256 KiB at
@@ -40,8 +40,8 @@ const MIN_RESPONSE_BYTES: u64 = 512 << 10;
 const FIRST_RETRY: Duration = Duration::from_millis(5);
 const LAST_RETRY: Duration = Duration::from_secs(1);
 
-/// Without `total_memory`, the size of the pool, and of each reserve of a peer.
-pub(crate) const DEFAULT_POOL_BYTES: u64 = 2 << 30;
+/// Without `total_memory`, the least size of the pool, and the size of each reserve of a peer.
+const MIN_POOL_BYTES: u64 = 2 << 30;
 pub(crate) const PEER_RESERVE_BYTES: usize = 2 * MAX_FRAME;
 
 /// A message of one class may be held while one of another is awaited. So each class has a reserve.
@@ -96,6 +96,7 @@ type Reserves = [Arc<Semaphore>; RESERVES];
 pub(crate) struct NodeMemory {
     /// Set under `total_memory`.
     plan: Option<(MemoryPlan, Reserves)>,
+    default_pool_bytes: u64,
     used: AtomicU64,
     peers: AtomicU64,
     /// Of outermost calls, and of the others.
@@ -133,6 +134,11 @@ pub(crate) enum Lease {
     Reserve { _part: OwnedSemaphorePermit },
 }
 
+/// The size of the pool without `total_memory`. One peer's share of it holds a whole `large_budget`.
+pub(crate) fn default_pool_bytes(config: &Config) -> u64 {
+    MIN_POOL_BYTES.max(4 * config.large_budget as u64)
+}
+
 fn new_reserves(bytes: usize) -> Reserves {
     std::array::from_fn(|_| Arc::new(Semaphore::new(bytes)))
 }
@@ -140,7 +146,13 @@ fn new_reserves(bytes: usize) -> Reserves {
 impl NodeMemory {
     pub(crate) fn new(config: &Config) -> Arc<Self> {
         let plan = config.memory.map(|plan| (plan, new_reserves(MAX_FRAME)));
-        Arc::new(Self { plan, used: 0.into(), peers: 0.into(), overdrafts: Default::default() })
+        Arc::new(Self {
+            plan,
+            default_pool_bytes: default_pool_bytes(config),
+            used: 0.into(),
+            peers: 0.into(),
+            overdrafts: Default::default(),
+        })
     }
 
     pub(crate) fn for_peer(self: &Arc<Self>) -> Arc<PeerMemory> {
@@ -158,7 +170,7 @@ impl NodeMemory {
     /// How many bytes of the pool may be in use after a charge with this `headroom`.
     fn limit(&self, headroom: Headroom) -> u64 {
         let pool = match &self.plan {
-            None => DEFAULT_POOL_BYTES,
+            None => self.default_pool_bytes,
             Some((plan, _)) => plan.pool(self.peers.load(Relaxed)),
         };
         pool / 32 * (32 - headroom as u64)

@@ -37,7 +37,7 @@ use crate::backend::quic::{INCOMING_BUFFERS, UNADMITTED_WINDOW};
 use crate::config::Config;
 use crate::connection::accept::admission::MAX_HANDSHAKES;
 use crate::node_state::buffers::MAX_KEPT;
-use crate::node_state::memory::{DEFAULT_POOL_BYTES, PEER_RESERVE_BYTES};
+use crate::node_state::memory::{PEER_RESERVE_BYTES, default_pool_bytes};
 use crate::peer::limits::{BUDGETS, bidi_streams};
 use crate::peer::permits::Sizes;
 use crate::wire::frame::{CHUNK, MAX_FRAME};
@@ -72,7 +72,8 @@ impl Config {
     /// node       4 MiB + max(5 MiB, 2048 x max_udp_payload) + 256 handshakes x (96 + 96 + 2.5 x 64) KiB + 8 MiB
     ///            + 32 MiB of buffers that are kept for reuse
     ///            + 256 MiB for windows that grow, unless stream_window is set
-    ///            + 1.5 x min(2 GiB, peers x the part of large_budget beyond 32 MiB)
+    ///            + 1.5 x min(pool, peers x the part of large_budget beyond 32 MiB),
+    ///            with pool = max(2 GiB, 4 x large_budget)
     /// to peers   2 x min(lanes x lane_budget, lanes x 64 KiB + min(node_budget, peers x peer_budget)),
     ///            with lanes = peers x tell_lanes
     /// each peer  gossip_budget
@@ -101,7 +102,7 @@ impl Config {
             + INCOMING_BUFFERS
             + MAX_KEPT as u64;
         let beyond_reserve = self.large_budget.saturating_sub(PEER_RESERVE_BYTES) as u64;
-        let pool = grown(DEFAULT_POOL_BYTES.min(peers.saturating_mul(beyond_reserve)));
+        let pool = grown(default_pool_bytes(self).min(peers.saturating_mul(beyond_reserve)));
         node + pool
             + self.window_budget
             + self.outbound(peers)
@@ -113,7 +114,7 @@ impl Config {
     /// no handlers for either.
     ///
     /// ```text
-    /// node       1.5 x 2 GiB for the pool of large messages
+    /// node       1.5 x max(2 GiB, 4 x large_budget) for the pool of large messages
     /// each peer  2 x (8/7 x permits x (2.5 x stream_window + 2 x 64 KiB)
     ///                 + 3 x 2.5 x 16 MiB)
     ///            + writers x 2.5 x (stream_window + 160 KiB)
@@ -142,7 +143,7 @@ impl Config {
         let sending = u64::from(writers) * buffered(self.lane_in_quic());
         let left = 2 * streams * buffered(self.stream_window);
         let (directions, pool) =
-            if self.memory.is_some() { (1, 0) } else { (2, grown(DEFAULT_POOL_BYTES)) };
+            if self.memory.is_some() { (1, 0) } else { (2, grown(default_pool_bytes(self))) };
         (peers as u64)
             .saturating_mul(
                 directions * (permitted * small + BUDGETS as u64 * large) + sending + left,
@@ -225,6 +226,7 @@ mod tests {
         assert!(limit(base().lane_budget(2 << 20)) > lowest);
         assert!(limit(base().tell_lanes(4)) < lowest);
         assert!(limit(base().large_budget(48 << 20)) < lowest);
+        assert!(limit(base().large_budget(2 << 30)) > 6 << 30);
         assert!(limit(base().gossip_budget(1 << 20)) > lowest);
         assert!(limit(base().max_udp_payload(1500)) < lowest);
         // 2 peers x 8 lanes x 1 MiB are less than the node's budget, so that does not matter here.
