@@ -287,8 +287,9 @@ impl<B: Backend> Driver<B> {
             let _ = timeout_at(deadline, leaving).await;
         }
         if let Some(active) = self.active.take() {
-            // A goodbye that leaves at the deadline still has to get there, and its acknowledgement back.
-            let round_trips = (active.link().stats().rtt * 3).min(MAX_GOODBYE_GRACE);
+            // A goodbye that leaves at the deadline still has to get there, and its acknowledgement back. If one of them is
+            // lost, a probe timeout takes three more RTTs.
+            let round_trips = (active.link().stats().rtt * 4).min(MAX_GOODBYE_GRACE);
             let limit = deadline.saturating_duration_since(Instant::now());
             let limit = limit.max(GOODBYE_GRACE).max(round_trips);
             active.say_goodbye(AssociationError::ShuttingDown, limit).await;
