@@ -170,8 +170,7 @@ impl Reporter {
             node.peers().into_iter().partition(|peer| peer.address == *node.address());
         let refused = node.refused_connections_by_kind();
         let now = node.node().config.wall_clock.now();
-        let (held, expires) = (node.held_bytes(), node.identity_expires());
-        let own = samples::of_node(&peers, &refused, held, expires, now);
+        let own = samples::of_node(&peers, &refused, node, now);
         let seen = peers.into_iter().chain(itself).map(|stats| Seen {
             only_passed: samples::came_and_went(&stats),
             samples: samples::of_peer(&stats, stats.address == *node.address(), self.by_lane, now),

@@ -6,7 +6,7 @@
 use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::net::IpAddr;
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use tokio::sync::{Notify, Semaphore, SetOnce, mpsc};
 use tokio::task::coop::cooperative;
@@ -16,9 +16,11 @@ use crate::config::seeded::Incarnations;
 use crate::config::{Config, Runtime};
 use crate::error::{AssociationError, BindError};
 use crate::identity::{Certificate, CertificateFailure};
+use crate::node_state::memory::PeerMemory;
 use crate::telemetry::stats::{ConnectionInfo, LinkStats};
 use crate::util::sync::{Mutex, MutexGuard};
 use crate::wire::address::Address;
+use crate::wire::control::Greeting;
 use crate::wire::lane::{Lane, MAX_STREAMS};
 
 mod bidi;
@@ -198,7 +200,14 @@ impl InProcessBackend {
         network.links.push(Arc::downgrade(&wire));
         let end = |side, window: u64, lanes, calls| {
             let window = usize::try_from(window).unwrap_or(usize::MAX).min(Semaphore::MAX_PERMITS);
-            InProcessLink(Arc::new(End { wire: Arc::clone(&wire), side, window, lanes, calls }))
+            InProcessLink(Arc::new(End {
+                wire: Arc::clone(&wire),
+                side,
+                window,
+                memory: OnceLock::new(),
+                lanes,
+                calls,
+            }))
         };
         Some(([end(0, window, lanes, calls), end(1, own_window, their_lanes, their_calls)], queue))
     }
@@ -282,6 +291,8 @@ struct End {
     side: usize,
     /// How many unread bytes the peer accepts per lane.
     window: usize,
+    /// Set when the peer is admitted.
+    memory: OnceLock<Arc<PeerMemory>>,
     lanes: Openings<mpsc::Receiver<Piece>>,
     calls: Openings<bidi::Pipes>,
 }
@@ -412,7 +423,9 @@ impl BackendLink for InProcessLink {
         }
     }
 
-    fn admit(&self, _: u8) {}
+    fn admit(&self, _: &Greeting, memory: &Arc<PeerMemory>) {
+        let _ = self.0.memory.set(Arc::clone(memory));
+    }
 
     fn stats(&self) -> LinkStats {
         LinkStats::default()

@@ -22,9 +22,11 @@ use bytes::Bytes;
 
 use crate::error::AssociationError;
 use crate::identity::{Certificate, CertificateFailure, CertificateProblem, PeerIdentity, Side};
+use crate::node_state::memory::PeerMemory;
 use crate::telemetry::event::Carrier;
 use crate::telemetry::stats::{ConnectionInfo, LinkStats};
 use crate::wire::address::Address;
+use crate::wire::control::Greeting;
 use crate::wire::lane::Lane;
 pub(crate) use bidi::{BidiError, Ends, ReceiveHalf, SendHalf, StreamMonitor, Traffic, Waiting};
 
@@ -129,9 +131,8 @@ pub(crate) trait BackendLink: Clone + Send + Sync + 'static {
     /// Checks that the peer may call itself `address`. In QUIC its certificate must cover the host.
     fn may_claim(&self, address: &Address) -> Result<(), AssociationError>;
 
-    /// Lifts the limits for strangers after the peer's hello was accepted. The peer may then send in `lanes`
-    /// tell lanes, as much as each lane's window allows.
-    fn admit(&self, lanes: u8);
+    /// Lifts the limits for strangers after the peer's hello was accepted. The link's buffers are then charged to `memory`.
+    fn admit(&self, hello: &Greeting, memory: &Arc<PeerMemory>);
 
     /// Whether the link was made with the identity that the node uses now.
     fn is_current(&self) -> bool;
@@ -156,6 +157,11 @@ pub(crate) trait BackendLink: Clone + Send + Sync + 'static {
     /// Whether messages queue for the link. Streams then take turns by the packet, so small calls are quicker on a stream
     /// each than in a batch.
     fn is_backlogged(&self) -> bool {
+        false
+    }
+
+    /// Whether the peer is known to hold data back for lack of memory.
+    fn peer_lacks_memory(&self) -> bool {
         false
     }
 
@@ -254,9 +260,6 @@ pub(crate) trait LaneReader: Send + 'static {
         &mut self,
         chunks: &mut Vec<Bytes>,
     ) -> impl Future<Output = Result<bool, AssociationError>> + Send;
-
-    /// Appends up to `max` bytes that have arrived, for a backend whose reads are short under `total_memory`.
-    fn read_buffered(&mut self, _max: usize, _chunks: &mut Vec<Bytes>) {}
 }
 
 /// The text that a peer gets when this node closes its connection as superseded.

@@ -53,7 +53,6 @@ use crate::wire::parts::MAX_PACKET;
 use close::handshake_error;
 use common::Common;
 use dial::{Dialler, STARTS_AT_ONCE};
-use flow::WindowBudget;
 use link::{QuicLink, canonical};
 use over_tcp::{OverTcp, TcpIncoming, carrier_of};
 use path::Port;
@@ -158,7 +157,6 @@ impl QuicBackend {
             .map_err(failed)?;
         let common = Arc::new(Common {
             config: config.clone(),
-            window_budget: WindowBudget::new(config.window_budget),
             own: own.clone(),
             bound,
             ports: Arc::downgrade(&ports),

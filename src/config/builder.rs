@@ -4,11 +4,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::admission::BLANK_ALLOW_LIST;
-use super::memory_plan::MemoryPlan;
 use super::{Config, Congestion, KEEP_ALIVE, NOT_SET, OnExpiry, Runtime, Tcp};
 use crate::error::ConfigError;
 use crate::identity::wall_clock::WallClock;
 use crate::wire::address::Incarnation;
+use crate::wire::flow::{INITIAL_WINDOW, MAX_EXTRA};
 
 /// Makes a [`Config`]. Every setting has a default that suits a local network.
 #[derive(Debug, Clone)]
@@ -126,7 +126,7 @@ settings! {
     /// Whether a fast connection on a loss-free LAN may send QUIC packets of 15 kB, each split into several datagrams. That
     /// saves at least a third of the CPU time. Default `true`.
     ///
-    /// Both nodes must enable it. Large packets are also disabled by a key log, by [`total_memory`](Self::total_memory), and by
+    /// Both nodes must enable it. Large packets are also disabled by a key log, and by
     /// a [`max_udp_payload`](Self::max_udp_payload) below 1280.
     large_packets: bool,
     /// The size of the UDP socket's send buffer and of its receive buffer, in bytes. Default 4 MiB. The system
@@ -148,6 +148,11 @@ impl ConfigBuilder {
 
     pub(crate) fn without_call_batches(mut self) -> Self {
         self.0.call_batches = false;
+        self
+    }
+
+    pub(crate) fn last_extension(mut self, id: u16) -> Self {
+        self.0.last_extension = id;
         self
     }
 
@@ -174,32 +179,32 @@ impl ConfigBuilder {
     /// Sets a fixed flow control window for every lane, call and byte stream, in both directions: 16 KiB to 8 MiB. A stream
     /// then transfers at most this many bytes per RTT, and buffers at most this many for its reader.
     ///
-    /// By default, windows are tuned automatically. They start at 256 KiB, grow with the path's bandwidth-delay product, and
-    /// shrink when idle. All windows of a node together grow by at most 256 MiB. With a peer on version 0.1.0 they stay at
-    /// 256 KiB.
+    /// By default, windows are tuned automatically. A lane or byte stream buffers 4 MiB and a call 256 KiB, or more if the path's
+    /// bandwidth-delay product needs it. With a peer on version 0.1.0 they stay at 256 KiB. Any window is smaller while the
+    /// receiver is [short of memory](Self::total_memory).
     ///
-    /// Unless `total_memory` is set, the in-process backend uses 16 times this value, up to 4 MiB, because a larger window
-    /// costs no extra memory there.
+    /// The in-process backend uses 16 times this value, up to 4 MiB.
     pub fn stream_window(mut self, stream_window: u64) -> Self {
-        (self.0.stream_window, self.0.window_budget) = (stream_window, 0);
+        self.0.stream_window = stream_window;
+        self.0.window_limit = stream_window;
+        self.0.base_window = stream_window;
         self
     }
 
-    /// Limits the node's memory to `bytes`, which must be at least 256 MiB. By default each peer has its own buffers, and
-    /// [`Config::memory_limit`] grows by over 100 MiB per peer.
+    /// Limits the node's memory to `bytes`, which must be at least 256 MiB. Default: half of what the process may use, which is its
+    /// cgroup's limit or else the machine's memory. In a simulation the default is 4 GiB.
     ///
-    /// Each peer is guaranteed a small minimum, so 1 GiB is enough for 1022 peers ([`Config::peer_capacity`]). Larger windows,
-    /// messages over 4 KiB, and incoming calls and byte streams take their memory from a pool that all peers share. While the pool
-    /// is exhausted, messages wait, and new calls and byte streams fail with `TooMany`.
-    ///
-    /// `node_budget`, `peer_budget` and `gossip_budget` are lowered to fit the limit. A lower [`max_peers`](Self::max_peers)
-    /// leaves more memory for the pool.
+    /// Nothing is set aside, and the limit has no effect while less than about a third of it is in use. Beyond that, the peers and
+    /// methods that hold the most wait first. A total that you set also bounds [`Config::peer_capacity`].
     ///
     /// The limit assumes that peers run a version newer than 0.1.0, are not hostile, and have no more `tell_lanes` than this
-    /// node. It does not cover the application's own memory, or the calls and streams that this node starts. See
-    /// `docs/memory.md`.
+    /// node. It does not cover the application's own memory, or the calls that this node makes. See `docs/memory.md`.
     pub fn total_memory(mut self, bytes: u64) -> Self {
         self.0.total_memory = Some(bytes);
+        let tunes_windows = self.0.window_limit == MAX_EXTRA;
+        if tunes_windows {
+            self.0.base_window = INITIAL_WINDOW;
+        }
         self
     }
 
@@ -251,9 +256,6 @@ impl ConfigBuilder {
             config.keep_alive = KEEP_ALIVE.min(config.idle_timeout / 5);
         }
         config.check()?;
-        if let Some(total) = config.total_memory {
-            config.memory = Some(MemoryPlan::fit(&mut config, total)?);
-        }
         if config.policy.allow.is_some() {
             config.warnings.retain(|warning| warning != BLANK_ALLOW_LIST);
         }

@@ -3,7 +3,8 @@
 //! * `builder`, `admission`, `recording` and `deprecated` have the methods of the builder, and `choices` has their
 //!   enums.
 //! * `settings` is the configuration as a serde type, whose durations and sizes `values` parses.
-//! * `memory_plan` divides `total_memory`, and `seeded` makes a simulated run repeatable.
+//! * `memory` sizes the memory account, by default from `available_memory`.
+//! * `seeded` makes a simulated run repeatable.
 
 use std::fmt;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -17,14 +18,16 @@ use crate::identity::KeyLog;
 use crate::identity::peer::Policy;
 use crate::identity::wall_clock::WallClock;
 use crate::wire::address::{Address, Incarnation, check_system};
-use crate::wire::frame::{CHUNK, MAX_FRAME, PIECE};
+use crate::wire::flow::MAX_EXTRA;
+use crate::wire::frame::{CHUNK, MAX_FRAME};
 use crate::wire::lane::MAX_TELL_LANES;
 
 pub(crate) mod admission;
+mod available_memory;
 mod builder;
 mod choices;
 mod deprecated;
-pub(crate) mod memory_plan;
+pub(crate) mod memory;
 mod recording;
 mod secret;
 pub(crate) mod seeded;
@@ -33,7 +36,6 @@ pub(crate) mod values;
 
 pub use builder::ConfigBuilder;
 pub use choices::{Congestion, OnExpiry, Runtime, Tcp};
-use memory_plan::MemoryPlan;
 use seeded::Hosts;
 
 #[cfg(feature = "qlog")]
@@ -75,11 +77,13 @@ pub struct Config {
     pub(crate) max_calls: u32,
     pub(crate) max_streams: u32,
     pub(crate) stream_window: u64,
-    /// How many bytes all windows of the node may grow by, beyond `stream_window`.
-    pub(crate) window_budget: u64,
-    total_memory: Option<u64>,
-    /// How `build` has divided `total_memory`.
-    pub(crate) memory: Option<MemoryPlan>,
+    /// No window grows beyond so many bytes.
+    window_limit: u64,
+    /// The window of a peer that is too old to spend credit, and so cannot be given less when memory is short.
+    pub(crate) base_window: u64,
+    pub(crate) total_memory: Option<u64>,
+    /// What the process may use, if that is known and matters.
+    pub(crate) available_memory: Option<u64>,
     pub(crate) max_peers: usize,
     /// How long a tell's acknowledgement waits for more, so that one message carries them together.
     pub(crate) ack_delay: Duration,
@@ -103,6 +107,8 @@ pub struct Config {
     pub(crate) large_packets_from: f64,
     /// Whether small calls may share a stream. Only tests turn it off.
     pub(crate) call_batches: bool,
+    /// The id of the newest extension that the node uses. Only tests lower it, to play an older release.
+    pub(crate) last_extension: u16,
     pub(crate) socket_buffer: usize,
     pub(crate) expiry_warning: Duration,
     pub(crate) on_expiry: OnExpiry,
@@ -149,9 +155,10 @@ impl Config {
             max_calls: 256,
             max_streams: 128,
             stream_window: 256 * 1024,
-            window_budget: 256 * 1024 * 1024,
+            window_limit: MAX_EXTRA,
+            base_window: 256 * 1024,
             total_memory: None,
-            memory: None,
+            available_memory: available_memory::available_bytes(),
             max_peers: 4096,
             ack_delay: Duration::from_millis(1),
             retention: Duration::from_secs(60),
@@ -170,6 +177,7 @@ impl Config {
             large_packets: true,
             large_packets_from: 60e6,
             call_batches: true,
+            last_extension: u16::MAX,
             socket_buffer: 4 * 1024 * 1024,
             expiry_warning: Duration::from_secs(7 * 86_400),
             on_expiry: OnExpiry::GoOn,
@@ -181,18 +189,6 @@ impl Config {
             #[cfg(feature = "qlog")]
             qlog: QlogSettings::default(),
         })
-    }
-
-    /// How many peers the node may know at a time: [`max_peers`](ConfigBuilder::max_peers), or fewer if
-    /// [`total_memory`](ConfigBuilder::total_memory) is too small for that many.
-    pub fn peer_capacity(&self) -> usize {
-        self.memory.map_or(self.max_peers, |plan| plan.peers)
-    }
-
-    /// How many bytes of one lane QUIC holds for sending: the peer's window, if it has the same settings, and
-    /// one piece at each end. A piece counts until all of it is acknowledged.
-    pub(crate) fn lane_in_quic(&self) -> u64 {
-        self.stream_window + 2 * PIECE as u64
     }
 
     fn check(&self) -> Result<(), ConfigError> {
@@ -218,6 +214,15 @@ impl Config {
         range("max_calls", self.max_calls, 1, 65_536)?;
         range("max_streams", self.max_streams, 1, 65_536)?;
         range("stream_window", self.stream_window, 16 * 1024, MAX_STREAM_WINDOW)?;
+        if let Some(total) =
+            self.total_memory.filter(|total| !(memory::MIN_TOTAL_BYTES..=1 << 50).contains(total))
+        {
+            return Err(ConfigError::OutOfRange {
+                field: "total_memory",
+                value: format!("{total} bytes"),
+                must: "256 MiB to 1 PiB".into(),
+            });
+        }
         range("max_peers", self.max_peers as u64, 1, 1 << 24)?;
         // quinn passes on up to ten packets at a time, which must fit into 64 KiB.
         range("max_udp_payload", self.max_udp_payload, 1200, 6500)?;
@@ -241,23 +246,19 @@ impl Config {
         range("expiry_warning", self.expiry_warning, Duration::ZERO, 3650 * day)
     }
 
-    /// Wireshark cannot read large packets, and a peer's share of `total_memory` has no room for them.
+    /// Wireshark cannot read large packets.
     pub(crate) fn uses_large_packets(&self) -> bool {
         let can_grow = self.max_udp_payload >= 1280;
-        self.large_packets && can_grow && self.key_log.is_none() && self.memory.is_none()
+        self.large_packets && can_grow && self.key_log.is_none()
     }
 
     /// Adapts the settings for the in-process backend. What a lane has in flight there is the sender's own
-    /// memory, so a larger window costs nothing, and reader and sink switch threads less often. The pools of
-    /// `total_memory` are sized for the window as it is.
+    /// memory, so a larger window costs nothing, and reader and sink switch threads less often.
     pub(crate) fn in_process(mut self) -> Self {
         if self.policy.allow.is_some() || self.policy.hook.is_some() {
             tracing::warn!(
                 "`allow` and `authorize` have no effect in process, without certificates"
             );
-        }
-        if self.memory.is_some() {
-            return self;
         }
         let window = (16 * self.stream_window).min(IN_PROCESS_WINDOW);
         self.stream_window = self.stream_window.max(window);

@@ -9,7 +9,6 @@ use crate::error::AssociationError;
 use crate::node_state::NodeState;
 use crate::peer::PeerCore;
 use crate::peer::inbound::stream::ControlReader;
-use crate::peer::limits::max_streams_for;
 use crate::util::text::escape_truncated;
 use crate::wire::address::{Address, GUESSING_SYSTEM};
 use crate::wire::bidi::Concurrency;
@@ -57,17 +56,13 @@ pub(crate) fn of_this_node(
     let extensions = &mut hello.extensions;
     // A peer without verdicts is older than tiers and probes, and gets the hello of its own release.
     if link.has_flow_stream() {
-        let Config { mut max_calls, mut max_streams, stream_window, .. } = node.config;
-        let memory = &peer.memory;
-        if memory.is_bounded() {
-            max_calls = memory.concurrency(max_calls, stream_window);
-            max_streams = max_streams.min(max_streams_for(memory.streams(stream_window)));
-        }
+        let Config { max_calls, max_streams, .. } = node.config;
         let limits = Concurrency { max_calls, max_streams, spare_calls: max_calls };
         extensions.push((TIERS, limits.encode()));
         let listed = |id: &u16| *id != BATCHES || node.config.call_batches;
         extensions.extend(LATER_EXTENSIONS.into_iter().filter(listed).map(|id| (id, Vec::new())));
     }
+    extensions.retain(|(id, _)| *id <= node.config.last_extension);
     Greeting { instance: peer.instance, attempt, resume: peer.inbound.resume(), ..hello }
 }
 

@@ -55,7 +55,7 @@ impl Registry {
         Arc::new(Self {
             node: Arc::clone(node),
             budget: parent.map_or_else(
-                || Arc::new(Budget::of_node(config)),
+                || Arc::new(Budget::new(config.node_budget)),
                 |parent| Arc::clone(&parent.budget),
             ),
             dead_letters: DeadLetters::new(config.runtime == Runtime::Simulated),

@@ -125,11 +125,11 @@ pub enum Limit {
     /// [`max_streams`](crate::ConfigBuilder::max_streams) of either node. All subscriptions to a peer share one stream.
     #[error("too many open streams: max_streams is reached")]
     MaxStreams,
-    /// The peer refused a stream, because it was running as many stream handlers as it allows, or its `total_memory` is
-    /// exhausted.
+    /// The peer refused a stream, because it was running as many stream handlers as it allows. A peer on 0.1.4 or older
+    /// also reports an exhausted `total_memory` in this way.
     #[error("too many open streams: the peer's max_streams or total_memory is reached")]
     PeerStreams,
-    /// The peer's link is saturated with requests or responses over 64 KiB, or its memory for such requests is taken.
+    /// The peer's link is saturated with requests or responses over 64 KiB.
     #[error("too many calls in flight: the peer cannot transfer more large messages in time")]
     PeerLargeRequests,
     /// The peer has [`Runtime::Isolated`](crate::Runtime::Isolated), and no worker thread of its application was free to start the

@@ -182,6 +182,8 @@ pub enum BudgetScope {
     Peer,
     /// All tell lanes of the node.
     Node,
+    /// This peer's share of the node's [`total_memory`](crate::ConfigBuilder::total_memory).
+    Memory,
 }
 
 impl fmt::Display for BudgetScope {
@@ -190,6 +192,7 @@ impl fmt::Display for BudgetScope {
             Self::Lane => "lane_budget",
             Self::Peer => "peer_budget",
             Self::Node => "node_budget",
+            Self::Memory => "total_memory",
         })
     }
 }

@@ -32,6 +32,11 @@ pub fn without_call_batches(config: ConfigBuilder) -> ConfigBuilder {
     config.without_call_batches()
 }
 
+/// Makes a node use only the extensions of release 0.1.4.
+pub fn with_extensions_of_0_1_4(config: ConfigBuilder) -> ConfigBuilder {
+    config.last_extension(10)
+}
+
 /// How many batches of calls were sent to `peer`.
 pub fn batches_sent(peer: &Peer) -> u64 {
     peer.0.batches.count()

@@ -47,7 +47,7 @@ impl Buffers {
         if message.capacity() >= needed.min(len) {
             return;
         }
-        let is_kept = WORTH_KEEPING.contains(&len) && self.limit > 0;
+        let is_kept = WORTH_KEEPING.contains(&len);
         let mut larger = is_kept.then(|| self.take(len)).flatten().unwrap_or_else(|| {
             let mut capacity = len;
             while capacity > CREDIT.max(2 * needed) {

@@ -1,8 +1,7 @@
 //! [`NodeState`]: what all tasks of a node share, whatever its backend.
 //!
 //! * `identities` holds the present certificate and admission policy.
-//! * `memory` has the pools of `total_memory`, `overdrafts` the responses that wait for them, and `buffers` the buffers
-//!   of large messages.
+//! * `memory` is the account that `total_memory` sizes, and `buffers` has the buffers of large messages.
 //! * `subscriptions` counts feeds for the shutdown, and `log_limit` limits the rate of log lines.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -20,7 +19,7 @@ use crate::error::AssociationError;
 use crate::identity::Side;
 use crate::node_state::buffers::{Buffers, MAX_KEPT};
 use crate::node_state::log_limit::LogLimit;
-use crate::node_state::memory::NodeMemory;
+use crate::node_state::memory::Account;
 use crate::payload::context::NodeContext;
 use crate::telemetry::event::Event;
 use crate::util::sync::{Mutex, RwLock};
@@ -31,7 +30,6 @@ mod dispatch;
 mod identities;
 pub(crate) mod log_limit;
 pub(crate) mod memory;
-pub(crate) mod overdrafts;
 mod subscriptions;
 
 pub(crate) use identities::{Identities, Present};
@@ -55,7 +53,7 @@ pub(crate) struct NodeState {
     pub(crate) address: Address,
     pub(crate) incarnation: Incarnation,
     pub(crate) config: Config,
-    pub(crate) memory: Arc<NodeMemory>,
+    pub(crate) memory: Arc<Account>,
     pub(crate) buffers: Arc<Buffers>,
     pub(crate) phase: watch::Sender<Phase>,
     /// The deadline of [`Phase::Closing`]. Tasks wait here, because a `watch` channel wakes them in random order.
@@ -100,8 +98,10 @@ impl NodeState {
             context: Arc::default(),
             parent: None,
             incarnation: config.incarnation.unwrap_or_else(incarnation_now),
-            memory: NodeMemory::new(&config),
-            buffers: Arc::new(Buffers::new(if config.memory.is_some() { 0 } else { MAX_KEPT })),
+            memory: Account::new(config.total_memory()),
+            buffers: Arc::new(Buffers::new(
+                (config.total_memory() / 16).min(MAX_KEPT as u64) as usize
+            )),
             phase: watch::Sender::new(Phase::Running),
             closing: SetOnce::new(),
             stopping: Arc::default(),
@@ -140,6 +140,15 @@ impl NodeState {
 
     pub(crate) fn origin() -> Option<Address> {
         ORIGIN.try_with(Clone::clone).ok()
+    }
+
+    /// Runs until the node has ended.
+    pub(crate) async fn warn_of_memory(self: Arc<Self>) {
+        tokio::select! {
+            biased;
+            _ = self.ended.wait() => {}
+            () = self.memory.warn_of_shortages() => {}
+        }
     }
 
     pub(crate) fn uptime(&self) -> Duration {

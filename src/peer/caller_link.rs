@@ -21,6 +21,9 @@ pub(crate) trait DynCallerLink: Send + Sync {
     /// See [`BackendLink::is_backlogged`].
     fn is_backlogged(&self) -> bool;
 
+    /// See [`BackendLink::peer_lacks_memory`].
+    fn peer_lacks_memory(&self) -> bool;
+
     fn info(&self) -> ConnectionInfo;
 
     /// Sends a probe, and returns the link's counters.
@@ -139,6 +142,10 @@ impl<L: BackendLink> DynCallerLink for CallerLink<L> {
 
     fn is_backlogged(&self) -> bool {
         self.link.is_backlogged()
+    }
+
+    fn peer_lacks_memory(&self) -> bool {
+        self.link.peer_lacks_memory()
     }
 
     fn probe(&self) -> Echo {

@@ -15,8 +15,7 @@ use super::watchdog::Watchdog;
 use crate::backend::StreamMonitor;
 use crate::config::Config;
 use crate::node_state::NodeState;
-use crate::node_state::memory::{Class, Lease, PeerMemory};
-use crate::node_state::overdrafts::{Overdraft, Overdrafts};
+use crate::node_state::memory::{Charge, Holder, PeerMemory};
 use crate::peer::inbound::{Grant, LargeFrames};
 use crate::peer::permits::{NameId, Permit, Pool, Sizes};
 use crate::peer::transfers::Transfer;
@@ -74,14 +73,12 @@ pub(crate) struct CallLimits {
 }
 
 /// For outermost calls, nested ones, and Raft's.
-pub(crate) const BUDGETS: usize = 3;
+const BUDGETS: usize = 3;
 
 /// Capacity for large messages.
 pub(crate) struct Budgets {
     /// Lets about one largest frame be in flight. So in a backlog, the first messages arrive in time.
     to_send: LargeFrames,
-    pub(crate) received: LargeFrames,
-    pub(crate) overdrafts: Overdrafts,
 }
 
 pub(crate) struct StreamLimits {
@@ -118,6 +115,24 @@ pub(crate) struct CallsOfName {
     pub(crate) id: NameId,
     /// What it may send beside [`Budgets::to_send`], so that it never waits behind the backlog of another name.
     to_send: OnceLock<LargeFrames>,
+    requests: OnceLock<Arc<Holder>>,
+    responses: OnceLock<Arc<Holder>>,
+}
+
+impl CallsOfName {
+    /// The holder of the large requests that this node receives.
+    pub(crate) fn requests(&self, memory: &PeerMemory) -> &Arc<Holder> {
+        self.requests.get_or_init(|| memory.for_method("requests from", &self.name))
+    }
+
+    /// The holder of the responses that it sends.
+    pub(crate) fn responses(&self, memory: &PeerMemory) -> &Arc<Holder> {
+        self.responses.get_or_init(|| memory.for_method("responses to", &self.name))
+    }
+
+    fn holds_memory(&self) -> bool {
+        self.requests.get().into_iter().chain(self.responses.get()).any(|holder| holder.held() > 0)
+    }
 }
 
 /// A message that keeps its capacity and its call's permit until the transport has dropped it. Without this a peer that
@@ -125,8 +140,8 @@ pub(crate) struct CallsOfName {
 #[derive(Default)]
 pub(crate) struct Held {
     pub(crate) message: Message,
-    /// A response's memory, and its overdraft if that is beyond the peer's share.
-    pub(crate) lease: Option<Box<(Lease, Option<Overdraft>)>>,
+    /// A response's memory, and its place among its method's unsent responses.
+    pub(crate) memory: Option<Box<(Charge, watch::Receiver<()>)>>,
     /// Set for a large response.
     pub(crate) transfer: Option<Box<Transfer>>,
     _capacity: Option<Box<(Grant, Arc<CallsOfName>)>>,
@@ -139,11 +154,6 @@ struct Part(Arc<Held>, usize);
 /// How many byte streams a node with this `max_streams` lets a peer have open.
 pub(crate) fn streams_from_peer(max_streams: u32) -> u32 {
     max_streams.saturating_mul(2).saturating_add(STREAM_BACKLOG)
-}
-
-/// The inverse of [`streams_from_peer`].
-pub(crate) fn max_streams_for(streams_from_peer: u32) -> u32 {
-    streams_from_peer.saturating_sub(STREAM_BACKLOG) / 2
 }
 
 fn call_permits(config: &Config) -> Sizes {
@@ -159,7 +169,7 @@ pub(crate) fn bidi_streams(config: &Config) -> u32 {
 }
 
 impl Limits {
-    pub(crate) fn new(node: &NodeState, memory: &Arc<PeerMemory>) -> Self {
+    pub(crate) fn new(node: &NodeState) -> Self {
         let config = &node.config;
         let streams = StreamLimits {
             opened: Pool::new(
@@ -175,12 +185,10 @@ impl Limits {
             unfinished: watch::Sender::default(),
             outgoing: Mutex::default(),
         };
-        let [outgoing, incoming] = [Class::ReceivedResponse, Class::Request]
-            .map(|received| CallLimits::new(call_permits(config), memory, received));
         Self {
             large_failed: Mutex::default(),
-            outgoing,
-            incoming,
+            outgoing: CallLimits::new(call_permits(config)),
+            incoming: CallLimits::new(call_permits(config)),
             streams,
             watchdog: Watchdog::new(&node.application),
             backlog: Arc::default(),
@@ -260,12 +268,9 @@ async fn until(done: impl Fn() -> bool) {
 }
 
 impl CallLimits {
-    fn new(sizes: Sizes, memory: &Arc<PeerMemory>, received: fn(Tier) -> Class) -> Self {
-        let budgets = [Tier::OUTERMOST, Tier::Depth(1), Tier::Reserved].map(|tier| Budgets {
-            to_send: LargeFrames::new(CHUNK, MAX_FRAME),
-            received: LargeFrames::new(CHUNK, usize::MAX).within(memory, received(tier)),
-            overdrafts: Overdrafts::default(),
-        });
+    fn new(sizes: Sizes) -> Self {
+        let budgets =
+            std::array::from_fn(|_| Budgets { to_send: LargeFrames::new(CHUNK, MAX_FRAME) });
         Self {
             permits: Pool::new(sizes),
             count: AtomicU64::new(0),
@@ -281,7 +286,7 @@ impl CallLimits {
             return Arc::clone(method);
         }
         if methods.len() == methods.capacity() {
-            methods.retain(|_, method| Arc::strong_count(method) > 1);
+            methods.retain(|_, method| Arc::strong_count(method) > 1 || method.holds_memory());
         }
         let method = CallsOfName {
             name: name.into(),
@@ -290,6 +295,8 @@ impl CallLimits {
             is_slow: AtomicBool::new(false),
             id: NameId::MIN.saturating_add(NAMES.fetch_add(1, Ordering::Relaxed)),
             to_send: OnceLock::new(),
+            requests: OnceLock::new(),
+            responses: OnceLock::new(),
         };
         Arc::clone(methods.entry(name.into()).or_insert(Arc::new(method)))
     }
@@ -350,7 +357,7 @@ impl StreamLimits {
 impl Held {
     /// For a message that needs no capacity.
     pub(crate) fn small(message: Message, permit: Option<&Permit>) -> Self {
-        Self { message, lease: None, transfer: None, _capacity: None, _permit: permit.cloned() }
+        Self { message, memory: None, transfer: None, _capacity: None, _permit: permit.cloned() }
     }
 
     /// The bytes to write.

@@ -23,6 +23,7 @@ mod chunk;
 mod gossip;
 mod lane;
 mod lanes;
+mod memory;
 mod moves;
 mod pace;
 mod placements;

@@ -99,7 +99,12 @@ impl PeerCore {
         detector: Weak<Detector>,
     ) -> Self {
         let config = &node.config;
-        let shared = Arc::new(PeerBudget::new(config.peer_budget, budget));
+        let memory = PeerMemory::new(
+            &node.memory,
+            node.parent.as_ref().map_or(&address, |own| &own.address),
+        );
+        let shared =
+            Arc::new(PeerBudget::charged_to(&memory.queued_tells, config.peer_budget, budget));
         let lane = |_| TellLane::new(config.lane_budget, Arc::clone(&shared));
         Self {
             node: Arc::clone(node),
@@ -113,7 +118,7 @@ impl PeerCore {
             lanes: (0..config.tell_lanes).map(lane).collect(),
             inherited_losses: 0,
             reported_losses: AtomicU64::new(0),
-            gossip: GossipQueue::new(config.gossip_budget),
+            gossip: GossipQueue::new(config.gossip_budget, &memory.queued_gossip),
             has_adapter: AtomicBool::new(false),
             is_forgotten: AtomicBool::new(false),
             reply_through: OnceLock::new(),
@@ -121,7 +126,7 @@ impl PeerCore {
                 usize::try_from(config.stream_window).unwrap_or(usize::MAX),
                 config.large_budget,
             ),
-            memory: node.memory.for_peer(),
+            memory,
             limits: OnceLock::new(),
             batches: Batches::default(),
             awaiting_link: Arc::default(),
@@ -253,7 +258,7 @@ impl PeerCore {
     }
 
     pub(crate) fn limits(&self) -> &Limits {
-        self.limits.get_or_init(|| Box::new(Limits::new(&self.node, &self.memory)))
+        self.limits.get_or_init(|| Box::new(Limits::new(&self.node)))
     }
 
     /// `None` if there has been no call or byte stream.

@@ -294,6 +294,7 @@ impl Simulation {
     ) -> Result<ClusterTransport, BindError> {
         let Shared { seed, network, incarnations, nodes, .. } = &*self.0;
         incarnations.assign(&mut config);
+        config.available_memory = None;
         let (start, without_spares) = {
             let mut nodes = nodes.lock();
             nodes.starts += 1;

@@ -315,6 +315,16 @@ impl ClusterTransport {
         self.0.registry.budget.used()
     }
 
+    /// How many bytes of [`total_memory`](Self::total_memory) are in use, or reserved for data in flight.
+    pub fn used_memory(&self) -> u64 {
+        self.0.node.memory.used()
+    }
+
+    /// The node's memory limit in bytes: the [setting](crate::ConfigBuilder::total_memory), or its default on this host.
+    pub fn total_memory(&self) -> u64 {
+        self.0.node.memory.total()
+    }
+
     /// Returns a handle that does not keep the node alive. Use it to send from a handler: the node owns its handlers, so a
     /// `ClusterTransport` in a handler would form a reference cycle.
     ///

@@ -167,7 +167,8 @@ impl ClusterTransport {
         }
         node.runtime.spawn(warn_of_own(Arc::clone(&node)));
         node.runtime.spawn(watch_runtime(Arc::clone(&node)));
-        tracing::info!(address = %node.address, incarnation = %node.incarnation, "node up");
+        node.runtime.spawn(Arc::clone(&node).warn_of_memory());
+        tracing::info!(address = %node.address, incarnation = %node.incarnation, total_memory = node.memory.total(), "node up");
         Self(
             Arc::new(Inner {
                 node,

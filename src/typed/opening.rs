@@ -221,7 +221,11 @@ impl Plan {
                 let _ = writer.send(request).await;
                 let first =
                     Watch::opening(by, failing_fast, true).run(poll_fn(|cx| reader.poll(cx))).await;
-                (first??.ok_or(CallError::Cancelled)?, Source::Stream(reader), writer)
+                let first = first?.map_err(|error| match error {
+                    CallError::TooMany => Ending::TooMany(reader.limit),
+                    error => error.into(),
+                });
+                (first?.ok_or(CallError::Cancelled)?, Source::Stream(reader), writer)
             }
         };
         if first.kind != Kind::Accepted {

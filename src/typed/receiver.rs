@@ -35,8 +35,8 @@ pub(super) enum Ending {
     /// Holds the encoded error.
     Application(Bytes),
     Call(CallError),
-    /// The stream was not opened, because `max_streams` were open.
-    MaxStreams,
+    /// The stream was not opened, because of this limit.
+    TooMany(Limit),
 }
 
 impl From<CallError> for Ending {
@@ -57,14 +57,14 @@ impl From<Frame> for Ending {
 impl Ending {
     /// For an error before the request was sent.
     pub(super) fn unsent(error: CallError) -> Self {
-        if error == CallError::TooMany { Self::MaxStreams } else { error.into() }
+        if error == CallError::TooMany { Self::TooMany(Limit::MaxStreams) } else { error.into() }
     }
 
     pub(super) fn failure(&self) -> Failure {
         match self {
             Self::Application(_) => Failure::APPLICATION,
             Self::Call(error) => error.into(),
-            Self::MaxStreams => (&CallError::TooMany).into(),
+            Self::TooMany(_) => (&CallError::TooMany).into(),
         }
     }
 }
@@ -94,7 +94,7 @@ impl<E> Errors<E> {
 
     pub(super) fn of(&self, ending: impl Into<Ending>) -> MethodError<E> {
         let (error, limit) = match ending.into() {
-            Ending::MaxStreams => (CallError::TooMany, Some(Limit::MaxStreams)),
+            Ending::TooMany(limit) => (CallError::TooMany, Some(limit)),
             Ending::Call(CallError::TooMany) => (CallError::TooMany, Some(Limit::PeerStreams)),
             Ending::Call(error) => (error, None),
             Ending::Application(encoded) => match (self.decode)(&encoded) {

@@ -122,6 +122,8 @@ pub(crate) const NO_HANDLER: u64 = 1;
 pub(crate) const SHUTTING_DOWN: u64 = 2;
 pub(crate) const TOO_MANY: u64 = 3;
 pub(crate) const REFUSED: u64 = 4;
+/// Only for a peer that knows credit.
+pub(crate) const NO_MEMORY: u64 = 5;
 pub(crate) const OWN_CODES: u64 = 256;
 
 /// The length that a message's prefix announces; `None` if no message may have it.

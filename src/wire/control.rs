@@ -47,9 +47,12 @@ pub(crate) const BATCHES: u16 = 9;
 /// The extension of nodes that read the refusal of a large request which they have not sent whole, and tell callers to continue.
 const EARLY_REFUSALS: u16 = 10;
 
+/// The extension of nodes that spend the credit of a connection, and so need only the least base window.
+const CREDIT: u16 = 11;
+
 /// The extensions that say nothing, and are listed only beside a flow stream.
-pub(crate) const LATER_EXTENSIONS: [u16; 8] =
-    [PROBES, TOPICS, PACKED, SERVICES, NODE_CONTEXT, REASONS, BATCHES, EARLY_REFUSALS];
+pub(crate) const LATER_EXTENSIONS: [u16; 9] =
+    [PROBES, TOPICS, PACKED, SERVICES, NODE_CONTEXT, REASONS, BATCHES, EARLY_REFUSALS, CREDIT];
 
 /// Which of these extensions a peer has.
 #[derive(Debug, Clone, Copy)]
@@ -64,25 +67,24 @@ pub(crate) struct Extensions {
     pub(crate) reasons: bool,
     pub(crate) batches: bool,
     pub(crate) early_refusals: bool,
+    pub(crate) credit: bool,
 }
 
 impl Extensions {
     pub(crate) fn of(hello: &Greeting, has_flow_stream: bool) -> Self {
-        let [probes, topics, packed, services, node_context, reasons, batches, early_refusals] =
-            LATER_EXTENSIONS.map(|id| has_flow_stream && hello.extension(id).is_some());
-        let tiers = hello.extension(TIERS).and_then(Concurrency::decode).is_some();
-        let bidi = hello.extension(BIDI).is_some();
+        let has = |id| has_flow_stream && hello.extension(id).is_some();
         Self {
-            bidi,
-            tiers,
-            probes,
-            topics,
-            packed,
-            services,
-            node_context,
-            reasons,
-            batches,
-            early_refusals,
+            bidi: hello.extension(BIDI).is_some(),
+            tiers: hello.extension(TIERS).and_then(Concurrency::decode).is_some(),
+            probes: has(PROBES),
+            topics: has(TOPICS),
+            packed: has(PACKED),
+            services: has(SERVICES),
+            node_context: has(NODE_CONTEXT),
+            reasons: has(REASONS),
+            batches: has(BATCHES),
+            early_refusals: has(EARLY_REFUSALS),
+            credit: has(CREDIT),
         }
     }
 

@@ -16,7 +16,7 @@ pub(crate) const MAX_EXTRA: u64 = 64 * 1024 * 1024;
 /// A dialler that begins its initial destination connection id with this asks for wide QUIC windows.
 pub(crate) const WIDE_PREFIX: &[u8] = b"cq1+flow";
 
-/// The length of every message: a kind, a QUIC stream id and a value.
+/// The length of every message: a kind and two numbers.
 pub(crate) const LEN: usize = 17;
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,6 +33,14 @@ pub(crate) enum Message {
     Grant { stream: u64, extra: u64 },
     /// The sender of this message joins parts that have this token.
     LargePackets { token: Token },
+    /// The sender of this message gives credit, with which a stream may have up to so many unread bytes.
+    MaxWindow { bytes: u64 },
+    /// So many bytes of credit are no longer in flight, and the limit should rise to `wanted`. If that is 0, there is no response.
+    CreditRequest { settled: u64, wanted: u64 },
+    /// The response: how many bytes of credit may be spent since the connection began.
+    Credit { wanted: u64, limit: u64 },
+    /// Memory is short, so credit that is not in use should be given up.
+    Recall,
 }
 
 impl Message {
@@ -44,6 +52,10 @@ impl Message {
             Self::Request { stream, extra } => (3, stream, extra),
             Self::Grant { stream, extra } => (4, stream, extra),
             Self::LargePackets { token } => (5, 0, token.0),
+            Self::MaxWindow { bytes } => (6, 0, bytes),
+            Self::CreditRequest { settled, wanted } => (7, settled, wanted),
+            Self::Credit { wanted, limit } => (8, wanted, limit),
+            Self::Recall => (9, 0, 0),
         };
         buf.put_u8(kind);
         buf.put_u64(stream);
@@ -61,6 +73,10 @@ impl Message {
             (3, stream, extra) => Self::Request { stream, extra },
             (4, stream, extra) => Self::Grant { stream, extra },
             (5, _, token) => Self::LargePackets { token: Token(token) },
+            (6, _, bytes) => Self::MaxWindow { bytes },
+            (7, settled, wanted) => Self::CreditRequest { settled, wanted },
+            (8, wanted, limit) => Self::Credit { wanted, limit },
+            (9, _, _) => Self::Recall,
             _ => return None,
         })
     }

@@ -106,15 +106,16 @@ async fn an_overloaded_method_s_excess_is_not_read() {
     const PUT: Method<ByteBuf, ()> = Method::new("put").max_concurrency(1);
     let mut star = Star::new(1, 1000.0, |config| config);
     PUT.serve(&star.server, async |_, _| pending().await).unwrap();
-    let (peer, client, request) = (star.client().await, star.last(), ByteBuf::from(vec![0; MIB]));
+    let (peer, client, request) =
+        (star.client().await, star.last(), ByteBuf::from(vec![0; 8 * MIB]));
     let call = |within| PUT.call(&client, star.server.address(), &request).within(within);
     // One runs, one waits, and two are read ahead.
     for _ in 0..4 {
         tokio::spawn(call(3600 * SECOND));
         sleep(SECOND).await;
     }
-    // The first sends one window, and the second only its header.
-    for max_packets in [250, 20] {
+    // The first sends one window of its 6000 packets, and the second only its header.
+    for max_packets in [2000, 20] {
         let before = peer.stats().sent_packets;
         let error = call(SECOND).await.unwrap_err();
         assert!(
@@ -241,7 +242,7 @@ async fn a_cancelled_recv_keeps_no_memory_from_others() {
     const ITEMS: Duplex<(), (), ByteBuf> = Duplex::new("items");
     let mut star = Star::new(1, 1000.0, |config| config.total_memory(256 << 20));
     star.client().await;
-    let (sender, item) = (star.last(), || ByteBuf::from(vec![0; 4 * MIB]));
+    let (sender, item) = (star.last(), || ByteBuf::from(vec![0; 15 * MIB]));
     ITEMS
         .serve(&sender, move |_, (), _, mut out| async move { Ok(out.send(&item()).await?) })
         .unwrap();
@@ -254,7 +255,7 @@ async fn a_cancelled_recv_keeps_no_memory_from_others() {
     for (_, items) in streams.iter_mut().rev() {
         assert_eq!(
             timeout(2 * SECOND, items.recv()).await.unwrap().unwrap().unwrap().len(),
-            4 * MIB
+            15 * MIB
         );
     }
 }

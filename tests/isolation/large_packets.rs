@@ -254,11 +254,18 @@ async fn other_paths_keep_plain_packets() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_total_leaves_them_on() {
+    let smallest: fn(ConfigBuilder) -> _ = |config| config.total_memory(256 << 20);
+    let flood = Flood::new(&lan(), [smallest; 2]).await;
+    sleep(300 * MS).await;
+    assert_eq!(flood.link().large_packets, LargePackets::InUse);
+}
+
+#[tokio::test(start_paused = true)]
 async fn either_node_can_turn_them_off() {
-    let off: [fn(ConfigBuilder) -> _; 3] = [
+    let off: [fn(ConfigBuilder) -> _; 2] = [
         |config| config.large_packets(false),
         |config| config.key_log(cluster_quic::KeyLog::new(|_| {})),
-        |config| config.total_memory(1 << 30),
     ];
     for adapt in off.into_iter().flat_map(|off| [[off, |config| config], [|config| config, off]]) {
         let flood = Flood::new(&lan(), adapt).await;

@@ -17,9 +17,14 @@ use crate::cluster::{NEVER, Probe, ProbedCluster, ProbedNode, fill, keep_full, t
 const MIB: usize = 1 << 20;
 const SECOND: Duration = Duration::from_secs(1);
 
-/// The smallest total: a pool of about 15 MiB with a few peers, and reserves of 16 MiB.
 fn smallest(world: &ProbedCluster) -> ProbedNode {
     world.silent(|config| config.total_memory(256 << 20))
+}
+
+/// Leaves no holder a share of more than about a mebibyte, with tells to absent peers.
+fn fill_memory(node: &ProbedNode) -> Vec<Peer> {
+    let absent = (1..=60).map(|port| node.transport.peer_at(&format!("127.0.0.1:{port}")).unwrap());
+    absent.inspect(|peer| _ = fill(peer, &targets(peer), 100_000)).collect()
 }
 
 async fn clients(
@@ -59,10 +64,10 @@ async fn stalled_peers_share_one_bound_and_starve_nobody() {
     let held = count_tells(&node, true);
     let clients = clients(&world, &node, 6).await;
     for (_, peer) in &clients[1..] {
-        targets(peer).iter().for_each(|target| peer.tell(tell(target, &vec![0; MIB])).unwrap());
+        targets(peer).iter().for_each(|target| peer.tell(tell(target, &vec![0; 5 * MIB])).unwrap());
     }
     sleep(5 * SECOND).await;
-    assert!((20..=25).contains(&(held.load(Relaxed) / MIB)), "{held:?} of 40 MiB");
+    assert!((85..=150).contains(&(held.load(Relaxed) / MIB)), "{held:?} of 200 MiB");
     for size in [100, 500_000] {
         clients[0].1.tell(tell("/healthy", &vec![0; size])).unwrap();
         timeout(SECOND, clients[0].1.flush()).await.unwrap().unwrap();
@@ -78,6 +83,7 @@ async fn the_largest_tells_take_turns() {
     let world = ProbedCluster::new();
     let node = smallest(&world);
     let received = count_tells(&node, false);
+    let _ballast = fill_memory(&node);
     let (clients, payload) = (clients(&world, &node, 2).await, vec![0; MAX_FRAME - 11]);
     clients.iter().for_each(|(_, peer)| peer.tell(tell("/a", &payload)).unwrap());
     for (_, peer) in &clients {
@@ -93,23 +99,24 @@ async fn unreachable_peers_leave_send_queues_for_others() {
     for port in 1..=5 {
         let peer = node.transport.peer_at(&format!("127.0.0.1:{port}")).unwrap();
         peer.tell(tell("/first", &vec![0; MIB])).unwrap();
-        fill(&peer, &targets(&peer), 1000);
+        fill(&peer, &targets(&peer), 100_000);
     }
-    assert!(node.transport.held_bytes() < 17 * MIB);
+    assert!(node.transport.held_bytes() < 192 * MIB);
 }
 
 #[tokio::test(start_paused = true)]
 async fn peers_beyond_the_capacity_are_refused() {
     let node = smallest(&ProbedCluster::new());
     let peer = |port| node.transport.peer_at(&format!("127.0.0.1:{port}"));
-    let refusal = (1..100).find_map(|port| peer(port).err());
-    assert!(matches!(refusal, Some(PeerError::TooMany { limit: 39, .. })), "{refusal:?}");
+    let refusal = (1..200).find_map(|port| peer(port).err());
+    assert!(matches!(refusal, Some(PeerError::TooMany { limit: 178, .. })), "{refusal:?}");
 }
 
 #[tokio::test(start_paused = true)]
-async fn nested_calls_finish_while_outer_ones_hold_all_memory() {
+async fn nested_calls_finish_while_memory_is_full() {
     let world = ProbedCluster::new();
     let nodes = [smallest(&world), smallest(&world)];
+    let _ballast = nodes.each_ref().map(fill_memory);
     let bounce = |from: Peer, request: Bytes| async move {
         match request[0] {
             0 => Ok(request),
@@ -130,15 +137,16 @@ async fn a_flood_of_calls_is_shed_and_a_quiet_peer_is_served() {
     node.transport.on_call_bytes("stall", |_, _| pending::<Result<Bytes, String>>()).unwrap();
     node.transport.on_call("ping", |_, (): ()| async {}).unwrap();
     let clients = clients(&world, &node, 11).await;
+    let _ballast = fill_memory(&node);
     // The second round shows that cancelled calls have returned their memory.
     for _ in 0..2 {
         let call = |n: usize| clients[1 + n % 10].1.call_bytes("stall", [0; 32 * 1024]);
-        let mut calls: JoinSet<_> = (0..400).map(call).collect();
+        let mut calls: JoinSet<_> = (0..1000).map(call).collect();
         sleep(SECOND).await;
         while let Some(result) = calls.try_join_next() {
             assert!(matches!(result.unwrap(), Err(CallError::TooMany)));
         }
-        assert!((180..210).contains(&calls.len()), "{} were admitted", calls.len());
+        assert!((100..700).contains(&calls.len()), "{} were admitted", calls.len());
         clients[0].1.call::<()>("ping", &()).await.unwrap();
         drop(calls);
         sleep(SECOND).await;
@@ -146,7 +154,7 @@ async fn a_flood_of_calls_is_shed_and_a_quiet_peer_is_served() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn unsent_responses_pause_their_handlers() {
+async fn unsent_responses_keep_further_handlers_from_starting() {
     let world = ProbedCluster::new();
     let node = smallest(&world);
     let responses = Arc::new(AtomicUsize::new(0));
@@ -157,16 +165,14 @@ async fn unsent_responses_pause_their_handlers() {
     };
     node.transport.on_call_bytes("get", respond).unwrap();
     let clients = clients(&world, &node, 7).await;
+    let _ballast = fill_memory(&node);
     let slow = Pipe { rate: Some(100_000.0), ..Pipe::default() };
     let pipes: Vec<_> =
         clients.iter().map(|(client, _)| world.join(&node, client, &slow)[0]).collect();
-    let calls: JoinSet<_> = clients.iter().map(|(_, peer)| peer.call_bytes("get", [])).collect();
+    let calls: JoinSet<_> =
+        clients.iter().cycle().take(14).map(|(_, peer)| peer.call_bytes("get", [])).collect();
     sleep(SECOND).await;
-    assert_eq!(
-        responses.load(Relaxed),
-        4,
-        "one in the pool, two in the reserve, and one that waits"
-    );
+    assert!((1..=7).contains(&responses.load(Relaxed)), "at most one for each peer: {responses:?}");
     for pipe in pipes {
         world.simulation.network().change(pipe, |pipe| pipe.rate = None);
     }
@@ -180,6 +186,7 @@ async fn a_flood_of_byte_streams_is_shed() {
     let stall = |stream: ByteStream| async move { stream.closed().await };
     node.transport.on_stream("stall", stall).unwrap();
     let (clients, mut admitted) = (clients(&world, &node, 10).await, Vec::new());
+    let _ballast = fill_memory(&node);
     for n in 0..400 {
         let mut stream = clients[n % 10].1.open_stream("stall").await.unwrap();
         match stream.shutdown().await {
@@ -187,7 +194,7 @@ async fn a_flood_of_byte_streams_is_shed() {
             Err(error) => assert!(error.to_string().contains("too many"), "{error}"),
         }
     }
-    assert!((200..260).contains(&admitted.len()), "{}", admitted.len());
+    assert!((50..350).contains(&admitted.len()), "{}", admitted.len());
 }
 
 #[tokio::test(start_paused = true)]

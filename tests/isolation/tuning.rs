@@ -4,9 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
+use cluster_quic::bench_support::with_extensions_of_0_1_4;
 use cluster_quic::simulation::Simulation;
 use cluster_quic::simulation::unstable::{Pipe, PipeId};
-use cluster_quic::{ByteStream, ClusterTransport, Config, DevCa, Peer, Received, RemoteTell};
+use cluster_quic::{
+    ByteStream, ClusterTransport, Config, ConfigBuilder, DevCa, Peer, Received, RemoteTell,
+};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout};
@@ -25,10 +28,14 @@ struct Path {
 
 impl Path {
     fn new(megabits: u32, rtt_ms: u64, fixed: [bool; 2]) -> Self {
+        Self::with(megabits, rtt_ms, fixed, Config::builder("tuning"))
+    }
+
+    fn with(megabits: u32, rtt_ms: u64, fixed: [bool; 2], config: ConfigBuilder) -> Self {
         let identity = DevCa::new("tuning").unwrap().identity(&["127.0.0.1"]).unwrap();
         let world = Simulation::shared(Pipe::default());
         let nodes = fixed.map(|fixed| {
-            let config = Config::builder("tuning");
+            let config = config.clone();
             world.bind(if fixed { config.stream_window(BASE as u64) } else { config }, &identity)
         });
         let (rate, delay) = (f64::from(megabits) * 125_000.0, Duration::from_millis(rtt_ms) / 2);
@@ -134,7 +141,7 @@ async fn a_large_call_has_its_window_after_one_rtt() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_stream_s_window_grows_and_shrinks_when_idle() {
+async fn without_credit_a_stream_s_window_grows_and_shrinks_when_idle() {
     /// How far the writer gets ahead of a reader that stands still, and then catches up.
     async fn window(ours: &mut ByteStream, theirs: &mut ByteStream, pause: Duration) -> usize {
         let mut ahead = 0;
@@ -145,7 +152,7 @@ async fn a_stream_s_window_grows_and_shrinks_when_idle() {
         ahead
     }
 
-    let path = Path::new(100, 60, [false; 2]);
+    let path = Path::with(100, 60, [false; 2], with_extensions_of_0_1_4(Config::builder("tuning")));
     let (mut ours, mut theirs) = path.stream().await;
     let (sent, mut received) = (vec![0; 12 << 20], vec![0; 12 << 20]);
     tokio::try_join!(ours.write_all(&sent), theirs.read_exact(&mut received)).unwrap();

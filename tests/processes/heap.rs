@@ -45,6 +45,9 @@ in_child! {
     large_tells_to_slow_handlers_wait_at_their_senders: tells,
     total_memory_covers_the_items_of_uploads: uploads,
     request_to_a_thousand_members_is_held_once: fan_out,
+    peers_that_connect_to_a_full_node_stay_within_its_total: late_peers,
+    unread_responses_stay_within_the_total: dead_readers,
+    idle_streams_stay_within_the_total: idle_streams,
     a_random_crowd_of_clients_leaves_the_node_working: mix,
 }
 
@@ -118,12 +121,20 @@ impl Load {
         }
     }
 
+    /// About a mebibyte in each lane.
+    fn burst_of_tells(&self, peer: &Peer, Work(ms, payload): Work) {
+        for n in 0..8 * (MIB / payload.len()) {
+            peer.tell(RemoteTell::new(format!("/{}", n % 8), ms.to_string(), payload.clone()))
+                .unwrap();
+        }
+    }
+
     fn uploads(&mut self, star: &Star, count: usize, item: Work) {
         for _ in 0..count {
             let (opening, item) =
                 (UPLOAD.open(&star.last(), star.server.address(), &()), item.clone());
             self.0.spawn(async move {
-                let mut upload = opening.await.unwrap();
+                let Ok(mut upload) = opening.await else { return };
                 while upload.send(&item).await.is_ok() {}
             });
         }
@@ -142,7 +153,7 @@ impl Load {
         self.0.shutdown().await;
         sleep(MS(400)).await;
         let mib = ALLOCATED.current_usage() / MIB;
-        println!("the server has {mib} MiB");
+        println!("the server has {mib} MiB, and counts {}", star.server.used_memory() >> 20);
         mib
     }
 }
@@ -187,6 +198,76 @@ async fn uploads() {
     }
     sleep(3 * SECOND).await;
     assert!(handled.load(Relaxed) >= 100 * MIB);
+    assert!(load.measure(star).await < 256);
+}
+
+#[test]
+#[ignore = "runs in a process of its own"]
+fn late_peers() {
+    for seed in seeds::chosen(1) {
+        println!("CLUSTER_QUIC_SEED={seed}");
+        seeds::simulate(async || flood_of_stalled_handlers(seed).await);
+    }
+}
+
+/// Nearly as many peers as the total allows connect one after another. The first few fill the memory.
+async fn flood_of_stalled_handlers(seed: u64) {
+    let mut star = Star::new(seed, 10_000.0, |config| config.total_memory(256 << 20));
+    let mut load = Load::default();
+    let mut random = Random::new(seed);
+    serve(&star);
+    let lens = [(); 2].map(|()| random.pick(&[3000, 10_000, 60_000, 200_000, MIB]));
+    let kinds = [(); 3].map(|()| random.below(3));
+    for _ in 0..175 {
+        let peer = star.client().await;
+        let work = Work(1_000_000, zeros(random.pick(&lens)));
+        match random.pick(&kinds) {
+            0 => load.calls(&star, 32, work, 1000 * SECOND),
+            1 => load.burst_of_tells(&peer, work),
+            _ => load.uploads(&star, 4, Work(work.0, zeros(10_000))),
+        }
+        sleep(MS(20)).await;
+    }
+    sleep(2 * SECOND).await;
+    let quiet = star.bystander().await;
+    FETCH.call(&star.last(), quiet.address(), &100).within(MS(10)).await.unwrap();
+    println!("kinds {kinds:?} of {lens:?} bytes");
+    assert!(load.measure(star).await < 256);
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "runs in a process of its own"]
+async fn dead_readers() {
+    let mut star = Star::new(1, 100.0, |config| config.total_memory(256 << 20));
+    let mut load = Load::default();
+    serve(&star);
+    for _ in 0..100 {
+        star.bystander().await;
+        load.fetches(&star, 16, 4 * MIB);
+        sleep(MS(8)).await;
+        star.simulation.crash(star.last().address());
+    }
+    assert!((128..256).contains(&load.measure(star).await));
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "runs in a process of its own"]
+async fn idle_streams() {
+    let mut star = Star::new(1, 1000.0, |config| config.total_memory(256 << 20));
+    serve(&star);
+    let mut uploads = Vec::new();
+    for _ in 0..80 {
+        star.client().await;
+        let opening = (0..128).map(|_| UPLOAD.open(&star.last(), star.server.address(), &()));
+        uploads.extend(futures_util::future::join_all(opening).await.into_iter().flatten());
+    }
+    println!("{} streams are open", uploads.len());
+    assert!(uploads.len() > 4096);
+    let mut load = Load::default();
+    load.0.spawn(async move {
+        let _open = uploads;
+        std::future::pending().await
+    });
     assert!(load.measure(star).await < 256);
 }
 

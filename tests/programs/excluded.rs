@@ -12,12 +12,6 @@ use crate::program::{Kind, Program};
 
 #[derive(Debug, Clone, Copy)]
 enum Fault {
-    /// `total_memory` is divided in advance, so it slows a program that uses little of it.
-    StaticMemoryPlan,
-    /// A message beyond a stream's first window waits for that window to grow.
-    WindowGrowth,
-    /// A lane buffers only one small window while its handler runs, so the next large tell does not arrive meanwhile.
-    LaneWindow,
     /// The default `max_calls` holds back calls that need no scarce resource.
     MaxCalls,
     /// So does the default `max_streams` with streams.
@@ -39,9 +33,6 @@ impl Fault {
 
 /// Changes a program so that it reaches none of the known limits.
 pub(crate) fn avoid(mut program: Program) -> Program {
-    if Fault::StaticMemoryPlan.is_excluded() {
-        program.settings.total_memory = None;
-    }
     // At most so many calls or streams are in flight between two nodes. Forwarded ones may all take the same way.
     let in_flight = |counts: fn(Kind) -> bool| {
         let mut count = program.probes.len();
@@ -73,18 +64,10 @@ pub(crate) fn avoid(mut program: Program) -> Program {
     program
 }
 
-/// Whether a tell is transmitted only after the one before it has been handled.
-pub(crate) fn waits_for_its_lane(request: &Request) -> bool {
-    Fault::LaneWindow.is_excluded() && request.items.bytes() > 256 * KIB
-}
-
 /// The round trips that the known faults add to a request. The model waits for them too.
 pub(crate) fn round_trips(request: &Request) -> u32 {
-    let Request { kind, items, response, .. } = *request;
+    let Request { kind, response, .. } = *request;
     let mut count = 0;
-    if Fault::WindowGrowth.is_excluded() {
-        count += [items, response].iter().filter(|items| items.bytes() > 256 * KIB).count();
-    }
     if Fault::StreamHandshake.is_excluded() {
         count += usize::from(kind.streams_requests() || kind.streams_responses());
     }

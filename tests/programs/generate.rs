@@ -40,7 +40,7 @@ const SMALL_BYTES: usize = 100;
 const SIZES_BYTES: [usize; 9] =
     [SMALL_BYTES, 3 * KIB, 20 * KIB, 100 * KIB, 300 * KIB, MIB, 2 * MIB, 4 * MIB, 8 * MIB];
 
-/// What a program moves at most, to bound its CPU time. Both fit well into a node's memory.
+/// What a program moves at most, to bound its CPU time.
 const IN_PROCESS_BYTES: usize = 400 * MIB;
 const QUIC_BYTES: usize = 80 * MIB;
 /// A request counts as at least so many bytes.
@@ -68,7 +68,7 @@ pub(crate) fn program(seed: u64) -> Program {
         network: random.pick(&[Network::InProcess, Network::Mesh(link), Network::Star(link)]),
         settings: Settings {
             tell_lanes: random.chance(0.2).then_some(16),
-            total_memory: random.pick(&[None, None, Some(2 << 30)]),
+            total_memory: random.pick(&[None, Some(256 << 20), Some(1 << 30)]),
             cubic: random.chance(0.2),
             interceptors: random.chance(0.2),
             ..Settings::default()
@@ -88,6 +88,9 @@ impl Generator {
     fn finish(mut self) -> Program {
         let loads = self.random.pick(&[1, 1, 2, 2, 3]);
         let bytes = if self.program.link().is_some() { QUIC_BYTES } else { IN_PROCESS_BYTES };
+        // The model has no limit, and the library promises to act likewise within a third of its own.
+        let total = self.program.settings.total_memory;
+        let bytes = total.map_or(bytes, |total| bytes.min(total as usize / 3));
         for _ in 0..loads {
             self.add_load(bytes / loads);
         }

@@ -2,7 +2,7 @@
 //!
 //! * `generate` draws a `program` from a seed, and `excluded` keeps it clear of known faults.
 //! * `application` runs it, on the `model` or on the `library`, and `compare` judges the times.
-//! * `limits`, `saturation`, `outages` and `moves` have written programs, with exact expectations.
+//! * `limits`, `memory`, `saturation`, `outages` and `moves` have written programs, with exact expectations.
 
 mod application;
 mod compare;
@@ -11,6 +11,7 @@ mod generate;
 mod grpc;
 mod library;
 mod limits;
+mod memory;
 mod model;
 mod moves;
 mod outages;

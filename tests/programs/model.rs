@@ -62,14 +62,11 @@ impl Transport for Model {
         let Request { id, from, to, handler, kind, items, .. } = request;
         let topic = (kind == Kind::Tell).then_some(handler);
         let (handling, handled) = oneshot::channel();
-        let mut earlier = topic
+        let earlier = topic
             .and_then(|topic| self.topics.lock().unwrap().insert(((from, to), topic), handled));
         Box::pin(async move {
             let _handling = handling;
             sleep(self.application.program.rtt() * excluded::round_trips(&request)).await;
-            if let Some(earlier) = earlier.take_if(|_| excluded::waits_for_its_lane(&request)) {
-                let _ = earlier.await;
-            }
             self.carry((from, to), topic, items.bytes()).await;
             if let Some(earlier) = earlier {
                 let _ = earlier.await;

@@ -7,6 +7,7 @@ use super::table::{self as t, Kind, Metric};
 use crate::error::AssociationError;
 use crate::telemetry::event::LostReason;
 use crate::telemetry::stats::{LaneStats, PeerState, PeerStats, ReceivedStats};
+use crate::transport::ClusterTransport;
 use crate::wire::address::VISITOR_PREFIX;
 use crate::wire::lane::Lane;
 
@@ -205,8 +206,7 @@ fn received(take: &mut Taker, lane: Lane, stats: &ReceivedStats) {
 pub(super) fn of_node(
     peers: &[PeerStats],
     refused: &BTreeMap<&'static str, u64>,
-    held: usize,
-    expires: Option<SystemTime>,
+    node: &ClusterTransport,
     now: SystemTime,
 ) -> Samples {
     let mut samples = Samples::default();
@@ -220,8 +220,10 @@ pub(super) fn of_node(
         let count = peers.iter().filter(|peer| peer.state == state).count();
         samples.gauges.insert(series(&t::PEERS, Some(word)), count as f64);
     }
-    samples.gauges.insert(series(&t::HELD, None), held as f64);
-    if let Some(at) = expires {
+    samples.gauges.insert(series(&t::HELD, None), node.held_bytes() as f64);
+    samples.gauges.insert(series(&t::MEMORY_USED, None), node.used_memory() as f64);
+    samples.gauges.insert(series(&t::MEMORY_TOTAL, None), node.total_memory() as f64);
+    if let Some(at) = node.identity_expires() {
         samples.gauges.insert(series(&t::OWN_EXPIRY, None), until(at, now));
     }
     for kind in AssociationError::REFUSALS {

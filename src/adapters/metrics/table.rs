@@ -63,6 +63,8 @@ macro_rules! metrics {
 
 metrics! {
     PEERS = Gauge "peers" Count NodeBy("state"), "Known peers, by state: idle, connecting, connected.";
+    MEMORY_USED = Gauge "memory_used_bytes" Bytes Node, "Bytes of total_memory in use, or reserved for data in flight.";
+    MEMORY_TOTAL = Gauge "memory_total_bytes" Bytes Node, "The node's total_memory.";
     HELD = Gauge "held_bytes" Bytes Node, "Bytes of node_budget reserved by all tell lanes, in units of 64 KiB.";
     REFUSED = Counter "connections_refused_total" Count NodeBy("reason"), "Connections from other nodes that were refused.";
     OWN_EXPIRY = Gauge "identity_expires_seconds" Seconds Node, "Time until the node's own certificate expires; negative once expired.";

@@ -241,10 +241,10 @@ impl Rpc {
                     reason = absent => return Err(CallError::Unreachable { reason, sent: false }),
                     opened = typed_stream::open(&peer, &path, context, tier, by) => opened?,
                 };
-                limit = Limit::PeerStreams;
                 // If this fails, the reader learns why.
                 let _ = writer.send(request).await;
                 let first = until(deadline, pin!(poll_fn(|cx| reader.poll(cx)))).await;
+                limit = reader.limit;
                 match first.ok_or(CallError::DeadlinePassed)??.ok_or(CallError::Cancelled)? {
                     first if first.kind == Kind::Accepted => Ok((reader, writer, ends)),
                     first => Err(CallError::aborted(Abort::parse(&first))),

@@ -101,7 +101,7 @@ impl Receiver {
         let (mut sending, node) = (JoinSet::new(), Arc::clone(&writer.node));
         // The request goes on while nobody polls the response, as with tonic's transport.
         sending.spawn_on(send(request, writer), &node.application);
-        let reader = reader.zero_copy(&node);
+        let reader = reader.zero_copy();
         let stream = Stream { reader, sending, ends, deadline, node, measured, load };
         Self::new(None, Some(Source::Stream(Box::new(stream))), deadline)
     }

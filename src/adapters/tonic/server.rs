@@ -187,7 +187,7 @@ impl Rpc {
     ) -> Result<Last, CallError> {
         let Part { headers, .. } = decode_part(&request).map_err(refusal)?;
         writer.send(Frame::encode(Kind::Accepted, &[])).await?;
-        let reader = Some(reader.zero_copy(&writer.node));
+        let reader = Some(reader.zero_copy());
         let body = Body::new(Streamed { reader, part: Part::default(), turn: Turn::default() });
         let Begun { first, mut rest, has_failed } = self.begin(&headers, body).await?;
         let (mut next, mut turn) = (Some(first), Turn::default());

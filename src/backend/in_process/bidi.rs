@@ -13,7 +13,9 @@ use crate::backend::{
     BackendLink, BidiError, Ends, ReceiveHalf, SendHalf, StreamMonitor, Traffic, Waiting,
 };
 use crate::error::AssociationError;
+use crate::node_state::memory::Charge;
 use crate::util::sync::Mutex;
+use crate::wire::flow::INITIAL_WINDOW;
 use crate::wire::frame::PIECE;
 
 /// An unread piece counts as at least so many bytes of the window, because each is an allocation.
@@ -42,11 +44,22 @@ struct State {
     unread: VecDeque<Bytes>,
     /// The bytes in `unread`.
     len: usize,
+    /// The same bytes in the writer's account, for a byte stream.
+    memory: Option<Charge>,
     finished: bool,
     /// The code with which one side has reset or stopped this direction.
     reset: Option<u64>,
     writer: Option<Waker>,
     reader: Option<Waker>,
+}
+
+impl State {
+    fn set_len(&mut self, len: usize) {
+        self.len = len;
+        if let Some(memory) = &mut self.memory {
+            memory.set(len as u64);
+        }
+    }
 }
 
 impl Pipe {
@@ -64,7 +77,7 @@ impl Pipe {
         self.change(|state| {
             state.reset.get_or_insert(code);
             state.unread.clear();
-            state.len = 0;
+            state.set_len(0);
         });
     }
 }
@@ -112,12 +125,20 @@ pub(crate) struct InProcessSendHalf {
 }
 
 impl SendHalf for InProcessSendHalf {
-    fn set_traffic(&mut self, _: Traffic) {}
+    fn set_traffic(&mut self, traffic: Traffic) {
+        if let (Traffic::ByteStream, Some(memory)) = (traffic, self.end.link.0.memory.get()) {
+            self.out.state.lock().memory = Some(memory.read_ahead.charge(0));
+        }
+    }
 
     fn poll_capacity(&mut self, cx: &mut Context<'_>) -> Poll<Result<usize, BidiError>> {
         let mut state = self.out.state.lock();
         let used = state.len.max(state.unread.len() * MIN_CHARGE);
-        if let capacity @ 1.. = (self.end.link.0.window + 2 * PIECE).saturating_sub(used) {
+        let window = match &state.memory {
+            Some(memory) if !memory.holder().has_room(PIECE as u64) => INITIAL_WINDOW as usize,
+            _ => self.end.link.0.window + 2 * PIECE,
+        };
+        if let capacity @ 1.. = window.saturating_sub(used) {
             return Poll::Ready(Ok(capacity));
         }
         state.writer = Some(cx.waker().clone());
@@ -137,7 +158,7 @@ impl SendHalf for InProcessSendHalf {
         Poll::Ready(self.out.change(|state| match state.reset {
             Some(code) => Err(BidiError::Reset(code)),
             None => {
-                state.len += bytes.len();
+                state.set_len(state.len + bytes.len());
                 state.unread.push_back(std::mem::take(bytes));
                 Ok(())
             }
@@ -209,7 +230,8 @@ impl ReceiveHalf for InProcessReceiveHalf {
             }
         }
         if buf.remaining_mut() < before || before == 0 {
-            state.len -= before - buf.remaining_mut();
+            let left = state.len - (before - buf.remaining_mut());
+            state.set_len(left);
             if let Some(writer) = state.writer.take() {
                 writer.wake();
             }

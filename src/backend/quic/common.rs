@@ -8,7 +8,6 @@ use quinn::TransportConfig;
 use tokio::sync::Semaphore;
 
 use super::congestion::Factory;
-use super::flow::WindowBudget;
 use super::large::Policy;
 use super::over_tcp::{OverTcp, PLAIN_PACKET};
 use super::path::{Path, Port};
@@ -23,7 +22,6 @@ use crate::wire::address::Address;
 
 pub(super) struct Common {
     pub(super) config: Config,
-    pub(super) window_budget: WindowBudget,
     /// The node's address, which its certificate must cover.
     pub(super) own: Address,
     /// Of the listening socket.

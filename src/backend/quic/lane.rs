@@ -2,7 +2,6 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::{Context, Waker};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -15,6 +14,7 @@ use super::path::Path;
 use super::timestamps::PROBE;
 use crate::backend::{BidiError, LaneReader, LaneWriter, SendHalf};
 use crate::error::AssociationError;
+use crate::node_state::memory::SMALL_MESSAGE;
 
 /// How long a peer that stops or resets a lane may take to close the connection as well. The peer may first say goodbye
 /// over a path that loses packets.
@@ -103,15 +103,12 @@ pub(crate) struct QuicReader {
 }
 
 impl LaneReader for QuicReader {
-    fn read_buffered(&mut self, max: usize, chunks: &mut Vec<Bytes>) {
-        // The next `read` reports an end or an error again.
-        let cx = Context::from_waker(Waker::noop());
-        let _ = self.stream.poll_chunks(&cx, max, |chunk| chunks.push(chunk));
-    }
-
     async fn read(&mut self, chunks: &mut Vec<Bytes>) -> Result<bool, AssociationError> {
-        let max = if self.begun { self.batch } else { self.batch / READ_BATCH };
-        let read = poll_fn(|cx| self.stream.poll_chunks(cx, max, |chunk| chunks.push(chunk)));
+        let read = poll_fn(|cx| {
+            let is_long = self.begun && self.stream.may_read(self.batch);
+            let max = if is_long { self.batch } else { SMALL_MESSAGE };
+            self.stream.poll_chunks(cx, max, |chunk| chunks.push(chunk))
+        });
         match read.await {
             Ok(more) => {
                 self.begun = true;

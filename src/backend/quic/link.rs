@@ -21,15 +21,16 @@ use super::settings::streams;
 use super::socket::tcp::Tunnel;
 use super::timestamps::{Exchange, PROBE};
 use crate::backend::{BackendLink, Echo, Probe, SendHalf, Sizes, StreamMonitor, Traffic};
-use crate::config::memory_plan::SMALL_MESSAGE;
 use crate::error::AssociationError;
 use crate::identity::{
     Certificate, CertificateFailure, CertificateProblem, Naming, PeerIdentity, ShownBy, Side,
     verify_peer_name,
 };
+use crate::node_state::memory::PeerMemory;
 use crate::telemetry::event::Carrier;
 use crate::telemetry::stats::{ConnectionInfo, LinkStats};
 use crate::wire::address::Address;
+use crate::wire::control::{Extensions, Greeting};
 use crate::wire::flow;
 use crate::wire::lane::{Lane, MAX_TELL_LANES};
 
@@ -75,8 +76,7 @@ impl QuicLink {
         let timestamps = Exchange::start(connection.clone(), Arc::clone(&path.timestamps), shared);
         let since = common.config.wall_clock.now();
         let negotiated = alpn(&connection) == flow::ALPN;
-        let streams =
-            FlowTask::start(&connection, &common.config, &common.window_budget, negotiated);
+        let streams = FlowTask::start(&connection, &common.config, negotiated);
         let carrier = carrier_of(tunnel.as_deref());
         if let Some(tunnel) = tunnel {
             let (connection, closing) = (connection.clone(), streams.flow.closing.clone());
@@ -186,10 +186,7 @@ impl BackendLink for QuicLink {
             let stream = self.connection.accept_uni().await.map_err(|e| self.error(&e))?;
             if let Some(stream) = self.streams.flow.intercept(stream) {
                 let stream = Receiver::new(&self.streams, stream);
-                let batch = match self.common.config.memory {
-                    Some(_) => SMALL_MESSAGE,
-                    None => READ_BATCH * usize::from(self.common.config.max_udp_payload),
-                };
+                let batch = READ_BATCH * usize::from(self.common.config.max_udp_payload);
                 return Ok(QuicReader { parent: self.parent(), stream, batch, begun: false });
             }
         }
@@ -240,8 +237,9 @@ impl BackendLink for QuicLink {
             .map_err(|e| AssociationError::Claim(e.to_string()))
     }
 
-    fn admit(&self, lanes: u8) {
-        self.streams.flow.open_windows(self.common.config.stream_window);
+    fn admit(&self, hello: &Greeting, memory: &Arc<PeerMemory>) {
+        let knows_credit = Extensions::of(hello, self.has_flow_stream()).credit;
+        self.streams.flow.admit(&self.common.config, memory, knows_credit);
         if self.has_flow_stream() && self.common.config.uses_large_packets() {
             let (path, flow) = (Arc::clone(&self.path), Arc::clone(&self.streams.flow));
             let task = large::run(self.connection.clone(), path, flow, self.common.ports.clone());
@@ -249,8 +247,8 @@ impl BackendLink for QuicLink {
         }
         // One for the first call. quinn allocates memory for each permitted stream, and most peers make no calls.
         self.permit_bidi(1);
-        if lanes > self.common.config.tell_lanes {
-            self.connection.set_max_concurrent_uni_streams(VarInt::from_u32(streams(lanes)));
+        if hello.lanes > self.common.config.tell_lanes {
+            self.connection.set_max_concurrent_uni_streams(VarInt::from_u32(streams(hello.lanes)));
         }
     }
 
@@ -291,6 +289,10 @@ impl BackendLink for QuicLink {
 
     fn is_backlogged(&self) -> bool {
         self.streams.flow.is_backlogged(|| self.connection.stats().path.cwnd)
+    }
+
+    fn peer_lacks_memory(&self) -> bool {
+        self.streams.flow.is_credit_scarce()
     }
 
     fn info(&self) -> ConnectionInfo {

@@ -79,7 +79,7 @@ pub(super) fn transport_config(config: &Config) -> TransportConfig {
         // For timestamps, which have 16 bytes at most.
         .datagram_receive_buffer_size(Some(DATAGRAMS))
         .datagram_send_buffer_size(DATAGRAMS)
-        .stream_receive_window(VarInt::try_from(config.stream_window).unwrap_or(VarInt::MAX))
+        .stream_receive_window(VarInt::try_from(config.base_window).unwrap_or(VarInt::MAX))
         // No limit for all lanes together: one stalled lane would use it up and block the others. The limit per
         // stream is enough to bound the memory.
         .receive_window(VarInt::MAX)

@@ -35,7 +35,7 @@ impl Windows {
     pub(super) fn transport_config(self, config: &Config) -> TransportConfig {
         let mut transport = transport_config(config);
         if self == Self::Wide {
-            let lanes = u64::from(streams(config.tell_lanes)) * config.stream_window;
+            let lanes = u64::from(streams(config.tell_lanes)) * config.base_window;
             transport
                 .stream_receive_window(VarInt::from_u32(2 * MAX_EXTRA as u32))
                 .receive_window(VarInt::try_from(lanes).unwrap_or(VarInt::MAX));

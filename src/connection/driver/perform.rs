@@ -81,7 +81,7 @@ impl<B: Backend> Driver<B> {
     }
 
     pub(super) fn activate(&mut self, link: LinkId, instance: Instance) {
-        let Some(candidate) = self.candidates.remove(&link) else {
+        let Some(mut candidate) = self.candidates.remove(&link) else {
             // Never happens: a candidate goes only with the link.
             return self.feed(Input::Lost { link, reason: AssociationError::Superseded });
         };
@@ -93,8 +93,9 @@ impl<B: Backend> Driver<B> {
         if peer.status().quarantined.take().is_some() {
             peer.admit();
         }
+        candidate.hello.extensions.retain(|(id, _)| *id <= self.node.config.last_extension);
         let (hello, handle) = (candidate.hello.clone(), candidate.link.clone());
-        handle.admit(hello.lanes);
+        handle.admit(&hello, &peer.memory);
         let attempt = self.association.attempt();
         let accept = || hello::of_this_node(&self.node, &peer, &handle, attempt);
         let inputs = self.inbox.clone();

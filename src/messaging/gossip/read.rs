@@ -12,9 +12,8 @@ use tokio::task::{coop, unconstrained, yield_now};
 use super::{GossipHandlers, TopicHandler};
 use crate::backend::BackendLink;
 use crate::error::{AssociationError, CallError};
-use crate::node_state::memory::Class;
+use crate::peer::inbound::Fault;
 use crate::peer::inbound::stream::Intake;
-use crate::peer::inbound::{Fault, LargeFrames};
 use crate::peer::negotiated_link::NegotiatedLink;
 use crate::peer::pipeline::Pipeline;
 use crate::peer::pipeline::table::{Entry, RequestKind};
@@ -74,10 +73,7 @@ pub(crate) async fn read<L: BackendLink>(
         _ = handlers.has_inbox.wait() => {}
         _ = handlers.has_topics.wait() => {}
     }
-    if peer.memory.is_bounded() {
-        // A peer has one gossip lane, so it needs no budget of its own.
-        intake.ask(LargeFrames::new(usize::MAX, 0).within(&peer.memory, Class::Gossip));
-    }
+    intake.charge_as_gossip(&peer.memory);
     let (backlog, budget) = (Mutex::<Backlog>::default(), peer.node.config.gossip_budget);
     let backlog = || backlog.lock();
     // Closes with the lane.

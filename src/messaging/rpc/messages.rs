@@ -10,7 +10,6 @@ use tokio::runtime::Handle;
 use crate::backend::{BidiError, ReceiveHalf, SendHalf};
 use crate::node_state::NodeState;
 use crate::node_state::buffers::Buffers;
-use crate::peer::inbound::Grant;
 use crate::peer::limits::Held;
 use crate::util::tasks::run_unlocked;
 use crate::wire::frame::CHUNK;
@@ -82,17 +81,15 @@ pub(crate) async fn receive(
     Ok(message)
 }
 
-/// Receives a request or response of `len` bytes, for which the caller has the `capacity`. It has read the first
+/// Receives a request or response of `len` bytes, for which the caller has the memory. It has read the first
 /// ones, `begun`, already.
 pub(crate) async fn receive_message(
     arriving: &mut (impl ReceiveHalf + ?Sized),
     begun: &[u8],
     len: usize,
-    capacity: Option<&Grant>,
     buffers: &Buffers,
 ) -> Result<Bytes, BidiError> {
-    let is_backed = capacity.is_some_and(Grant::is_backed);
-    let mut message = BytesMut::with_capacity(if is_backed { len } else { 0 });
+    let mut message = BytesMut::new();
     if !begun.is_empty() {
         buffers.make_room(&mut message, begun.len(), len);
         message.extend_from_slice(begun);

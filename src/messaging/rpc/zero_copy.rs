@@ -10,7 +10,7 @@ use bytes::Bytes;
 use tokio::io::{AsyncReadExt, BufReader};
 
 use super::stream::StreamReader;
-use crate::node_state::NodeState;
+use crate::node_state::memory::Account;
 use crate::payload::grpc::MAX_STREAMED_PART;
 use crate::wire::MAX_FRAME;
 use crate::wire::items::{Frame, HEADER, Header, Kind, READ_BUFFER, Run};
@@ -18,14 +18,11 @@ use crate::wire::items::{Frame, HEADER, Header, Kind, READ_BUFFER, Run};
 /// Shorter slices are copied, in bytes. Each slice keeps up to 64 KiB of packets allocated.
 const MIN_SLICE: usize = 8 * 1024;
 
-/// Whether `node` may read in this way. `total_memory` could not count the packets that the slices keep allocated.
-pub(super) fn is_allowed(node: &NodeState) -> bool {
-    node.config.memory.is_none()
-}
-
-/// Like [`Run::read_reserving`], but an item may have [more](Frame::more) than one slice.
+/// Like [`Run::read_reserving`], but an item may have [more](Frame::more) than one slice. Not while `memory` is short, because
+/// the slices keep packets allocated that it does not count.
 pub(super) async fn read<F: Future>(
     from: &mut BufReader<StreamReader>,
+    memory: &Account,
     reserve: impl FnOnce(usize) -> F,
 ) -> io::Result<Option<Run>> {
     if !from.buffer().is_empty() {
@@ -37,7 +34,10 @@ pub(super) async fn read<F: Future>(
         read => from.get_mut().read_exact(&mut header[read..]).await?,
     };
     let header @ Header { kind, id, len } = Header::parse(&header, MAX_FRAME)?;
-    if kind != Kind::Item || !(READ_BUFFER..=MAX_STREAMED_PART).contains(&len) {
+    if kind != Kind::Item
+        || !(READ_BUFFER..=MAX_STREAMED_PART).contains(&len)
+        || memory.is_under_pressure()
+    {
         // A small frame fills the buffer, so the small ones after it are read in a run.
         return Run::read_body(from, header, reserve).await.map(Some);
     }

@@ -14,7 +14,6 @@ use super::routes::Routes;
 use crate::backend::BackendLink;
 use crate::error::AssociationError;
 use crate::node_state::NodeState;
-use crate::node_state::memory::Class;
 use crate::peer::PeerCore;
 use crate::peer::inbound::stream::Intake;
 use crate::peer::negotiated_link::NegotiatedLink;
@@ -49,7 +48,7 @@ pub(crate) async fn read<L: BackendLink>(
         let text = format!("the {id} lane begins at {first}, but this node asked for {next}");
         return Err(AssociationError::Protocol(text));
     }
-    intake.ask(inbound.large().within(&negotiated.peer.memory, Class::Tell));
+    intake.charge_as_tells(&negotiated.peer.memory, inbound.large());
     let (mut next, mut worked) = (first, Duration::ZERO);
     let mut former = inbound.former_tells();
     loop {

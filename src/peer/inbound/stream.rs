@@ -10,18 +10,51 @@ use futures_util::future::poll_immediate;
 use tokio::task::coop::unconstrained;
 
 use crate::backend::LaneReader;
-use crate::config::memory_plan::SMALL_MESSAGE;
 use crate::error::AssociationError;
 use crate::node_state::buffers::Buffers;
-use crate::node_state::memory::Charge;
+use crate::node_state::memory::{Charge, Class, Holder, PeerMemory, SMALL_MESSAGE};
 use crate::peer::inbound::{Grant, LargeFrames};
 use crate::wire::control::{Control, MAX_CONTROL, STREAM_HEADER, parse_stream_header};
 use crate::wire::first_release;
-use crate::wire::frame::{CHUNK, FrameDecoder, MAX_FRAME, PREFIX, Run, next_frame};
+use crate::wire::flow::INITIAL_WINDOW;
+use crate::wire::frame::{CREDIT, FrameDecoder, MAX_FRAME, PREFIX, Run, next_frame};
 use crate::wire::lane::{Lane, UnknownLane};
 
-/// How many bytes one read may borrow from the node's memory.
-const BATCH: usize = 192 * 1024;
+/// Where a lane's frames get their memory.
+#[derive(Debug)]
+struct Source {
+    holder: Arc<Holder>,
+    class: Class,
+    /// The peer's `large_budget`, for tells.
+    large: Option<LargeFrames>,
+    /// The lane's first window, which needs no credit.
+    _window: Charge,
+}
+
+impl Source {
+    fn new(
+        memory: &PeerMemory,
+        holder: &Arc<Holder>,
+        class: Class,
+        large: Option<LargeFrames>,
+    ) -> Self {
+        Self {
+            holder: Arc::clone(holder),
+            class,
+            large,
+            _window: memory.connections.charge(INITIAL_WINDOW),
+        }
+    }
+
+    async fn reserve(&self, len: usize) -> (Option<Grant>, Charge) {
+        // The peer's budget first, so that a frame which waits for it takes nothing from other peers.
+        let grant = match &self.large {
+            Some(large) => large.grant(len).await,
+            None => None,
+        };
+        (grant, self.holder.reserve(self.class, len).await)
+    }
+}
 
 /// Reads one lane's stream.
 #[derive(Debug)]
@@ -31,14 +64,14 @@ pub(crate) struct Intake<R> {
     decoder: FrameDecoder,
     /// How many bytes of an incomplete frame may be gathered.
     limit: usize,
-    /// Where the lane gets capacity for large frames; `None` if it needs none.
-    large: Option<LargeFrames>,
+    /// `None` for the control lane.
+    source: Option<Source>,
     /// `None` if the decoder may size all buffers by itself.
     buffers: Option<Arc<Buffers>>,
-    /// The capacity of the large frame that is arriving.
-    granted: Option<Grant>,
-    /// The memory of the latest read, until its incomplete frame has a grant.
-    batch: Option<Arc<Charge>>,
+    /// The memory of the frame that is arriving, unless that is small.
+    granted: Option<(Option<Grant>, Charge)>,
+    /// What has arrived of it until then.
+    begun: Option<Charge>,
     /// Counts how often something has arrived, also of a frame that is not complete yet.
     arrivals: Arc<AtomicU64>,
 }
@@ -54,10 +87,10 @@ impl<R: LaneReader> Intake<R> {
             chunks: Vec::new(),
             decoder: FrameDecoder::default(),
             limit,
-            large: None,
+            source: None,
             buffers: None,
             granted: None,
-            batch: None,
+            begun: None,
             arrivals: Arc::default(),
         }
     }
@@ -72,10 +105,13 @@ impl<R: LaneReader> Intake<R> {
         self.buffers = Some(Arc::clone(buffers));
     }
 
-    /// Makes large frames get their capacity from `large` from now on.
-    pub(crate) fn ask(&mut self, large: LargeFrames) {
-        self.decoder.frugal = large.bounded_memory().is_some();
-        self.large = Some(large);
+    /// Charges the frames as tells from now on. The large ones also need capacity from `large`.
+    pub(crate) fn charge_as_tells(&mut self, memory: &PeerMemory, large: LargeFrames) {
+        self.source = Some(Source::new(memory, &memory.tells, Class::Tell, Some(large)));
+    }
+
+    pub(crate) fn charge_as_gossip(&mut self, memory: &PeerMemory) {
+        self.source = Some(Source::new(memory, &memory.gossip, Class::Gossip, None));
     }
 
     /// Forgets what has arrived, and gives its capacity back.
@@ -85,40 +121,44 @@ impl<R: LaneReader> Intake<R> {
 
     /// If a large frame has begun to arrive, waits for its capacity.
     async fn claim(&mut self) -> Result<(), AssociationError> {
-        let Some(large) = self.large.as_ref().filter(|_| self.granted.is_none()) else {
+        let Some(source) = self.source.as_ref().filter(|_| self.granted.is_none()) else {
             return Ok(());
         };
         let claimed = self.decoder.claimed();
         let claimed = claimed.map_err(|e| AssociationError::Protocol(e.to_string()))?;
-        if let Some(len) = claimed {
-            let mut granting = pin!(large.grant(len));
-            let at_once = poll_immediate(unconstrained(granting.as_mut())).await;
-            self.granted = match at_once {
-                Some(granted) => granted,
-                None => {
-                    // Hundreds of lanes may wait, so this one keeps only what has arrived.
-                    self.decoder.reserve(self.decoder.pending());
-                    granting.await
-                }
-            };
-            if self.granted.as_ref().is_some_and(Grant::is_backed) {
-                self.decoder.reserve(len);
+        if let Some(len) = claimed.filter(|len| *len > SMALL_MESSAGE) {
+            let mut reserving = pin!(source.reserve(len));
+            self.granted = poll_immediate(unconstrained(reserving.as_mut())).await;
+            if self.granted.is_none() {
+                // Hundreds of lanes may wait, so this one keeps only what has arrived.
+                self.decoder.reserve(self.decoder.pending());
+                self.begun = Some(source.holder.charge(self.decoder.pending() as u64));
+                self.granted = Some(reserving.await);
             }
+            self.begun = None;
         }
         Ok(())
     }
 
-    /// Under `total_memory` reads are short. Extends a full one, if the node has memory to spare.
-    fn extend_read(&mut self) {
-        let len = |chunks: &[Bytes]| chunks.iter().map(Bytes::len).sum::<usize>();
-        if let Some(memory) = self.large.as_ref().and_then(LargeFrames::bounded_memory)
-            && len(&self.chunks) == SMALL_MESSAGE
-            && let Some(mut batch) = memory.batch(BATCH)
-        {
-            self.reader.read_buffered(BATCH, &mut self.chunks);
-            batch.shrink_to(len(&self.chunks) as u64);
-            self.batch = Some(batch.into());
+    /// Passes the memory of its frames to `run`.
+    fn charge(&mut self, run: &mut Run) {
+        // If a large frame was arriving, it is the first one in this run.
+        let first = self.granted.take();
+        let others =
+            (run.len as u64).saturating_sub(first.as_ref().map_or(0, |(_, charge)| charge.bytes()));
+        run.held = first.map(|granted| Arc::new(granted) as _);
+        if let Some(source) = self.source.as_ref().filter(|_| others > SMALL_MESSAGE as u64) {
+            // Only a read in process is longer, and its frames are in the sender's memory.
+            run.batch = Some(Arc::new(source.holder.charge(others.min(CREDIT as u64))));
         }
+    }
+
+    /// Charges the beginning of a frame that has no memory reserved yet. It may have to wait for a handler.
+    fn charge_begun(&mut self) {
+        let bytes = self.decoder.buffer().capacity();
+        let source =
+            self.source.as_ref().filter(|_| self.granted.is_none() && bytes > SMALL_MESSAGE);
+        self.begun = source.map(|source| source.holder.charge(bytes as u64));
     }
 
     /// Reads the stream's header. This must be the first call.
@@ -148,10 +188,13 @@ impl<R: LaneReader> Intake<R> {
         let refused = |e: crate::wire::frame::FrameError| AssociationError::Protocol(e.to_string());
         loop {
             if !self.chunks.is_empty() {
+                self.decoder.frugal = self
+                    .source
+                    .as_ref()
+                    .is_some_and(|source| source.holder.account().is_under_pressure());
                 if let Some(mut run) = self.decoder.push_all(&mut self.chunks).map_err(refused)? {
-                    // If a large frame was arriving, it is the first one in this run.
-                    run.held = self.granted.take().map(|grant| Arc::new(grant) as _);
-                    run.batch = self.batch.clone().map(|batch| batch as _);
+                    self.charge(&mut run);
+                    self.charge_begun();
                     return Ok(Some(run));
                 }
                 let held = self.decoder.pending();
@@ -162,15 +205,13 @@ impl<R: LaneReader> Intake<R> {
                 }
             }
             self.claim().await?;
-            self.batch = None;
             if !self.reader.read(&mut self.chunks).await? {
                 return match self.decoder.pending() {
                     0 => Ok(None),
                     _ => Err(AssociationError::Protocol("a lane ended in mid-frame".into())),
                 };
             }
-            self.extend_read();
-            if let (Some(buffers), Ok(Some(len @ CHUNK..))) =
+            if let (Some(buffers), Ok(Some(len @ SMALL_MESSAGE..))) =
                 (&self.buffers, self.decoder.claimed())
             {
                 let needed =

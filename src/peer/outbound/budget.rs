@@ -3,34 +3,26 @@
 //! Every lane owns its first [`CHUNK`] bytes. For more, it reserves grants of [`CHUNK`] bytes, first from its
 //! peer's budget and then from the node's. Each budget serves waiting senders in the order in which they came.
 //!
-//! One peer's backlog of tells stops growing once it is twice as large as the unused part of `node_budget`. With
-//! `total_memory`, `node_budget` is much smaller, so the rule is stricter: a backlog stops growing once it is half as large
-//! as the unused part.
+//! One peer's backlog of tells stops growing once it is twice as large as the unused part of `node_budget`. It also stops at the peer's
+//! share of the node's [memory](crate::node_state::memory).
 
 use std::sync::Arc;
 
 use super::CHUNK;
 use super::sync::{AcquireError, Semaphore, SemaphorePermit};
-use crate::config::Config;
-use crate::config::memory_plan::LANE_EXEMPTION;
 use crate::error::BudgetScope;
+use crate::node_state::memory::Holder;
 
 #[derive(Debug)]
 pub(crate) struct Budget {
     grants: usize,
     free: Semaphore,
-    /// Under `total_memory` the node's budget is so small that one stalled peer could take most of it.
-    scarce: bool,
 }
 
 impl Budget {
     pub(crate) fn new(bytes: usize) -> Self {
         let grants = bytes / CHUNK;
-        Self { grants, free: Semaphore::new(grants), scarce: false }
-    }
-
-    pub(crate) fn of_node(config: &Config) -> Self {
-        Self { scarce: config.memory.is_some(), ..Self::new(config.node_budget) }
+        Self { grants, free: Semaphore::new(grants) }
     }
 
     /// How many bytes are reserved.
@@ -44,6 +36,7 @@ impl Budget {
 pub(crate) struct PeerBudget {
     peer: Budget,
     node: Arc<Budget>,
+    pub(super) memory: Arc<Holder>,
 }
 
 /// Grants from both budgets. Dropping them gives them back.
@@ -54,20 +47,20 @@ pub(crate) struct Reservation<'a> {
 }
 
 impl PeerBudget {
+    /// For lanes that belong to no node.
     pub(crate) fn new(bytes: usize, node: &Arc<Budget>) -> Self {
-        Self { peer: Budget::new(bytes), node: Arc::clone(node) }
+        Self::charged_to(&Holder::unlimited(), bytes, node)
     }
 
-    /// How many bytes each lane may hold without a grant.
-    pub(crate) fn exemption(&self) -> usize {
-        if self.node.scarce { LANE_EXEMPTION } else { CHUNK }
+    pub(crate) fn charged_to(memory: &Arc<Holder>, bytes: usize, node: &Arc<Budget>) -> Self {
+        Self { peer: Budget::new(bytes), node: Arc::clone(node), memory: Arc::clone(memory) }
     }
 
-    /// Whether the peer holds more than twice as much of the node's budget as is free, or half as much of a scarce one. Then its
-    /// backlogs must not grow. So however many peers do not drain, a part stays free for the others.
+    /// Whether the peer holds more than twice as much of the node's budget as is free. Then its backlogs must not grow. So however
+    /// many peers do not drain, a part stays free for the others.
     pub(crate) fn is_over_share(&self) -> bool {
         let free = self.node.free.available_permits() * CHUNK;
-        self.peer.used() > if self.node.scarce { free / 2 } else { free * 2 }
+        self.peer.used() > free * 2
     }
 
     /// Reserves capacity for `bytes`, or returns which budget is used up.

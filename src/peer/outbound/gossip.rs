@@ -1,6 +1,7 @@
 //! The queue of gossip to one peer.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -9,9 +10,13 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::{CHUNK, Next, Refused, Wake};
+use crate::node_state::memory::{Charge, Holder};
 use crate::telemetry::stats::GossipStats;
 use crate::util::sync::Mutex;
 use crate::wire::frame::{self, RemoteTellRef};
+
+/// A queue may hold so many bytes even when the node is out of memory.
+const LEAST_BUDGET: usize = 32 * 1024;
 
 /// A bounded queue for each topic. If one is full, its oldest gossip is dropped. Sent gossip is not kept.
 #[derive(Debug)]
@@ -19,6 +24,7 @@ pub(crate) struct GossipQueue {
     queue: Mutex<Queue>,
     pub(crate) ready: Notify,
     budget: usize,
+    memory: Arc<Holder>,
 }
 
 #[derive(Debug, Default)]
@@ -31,18 +37,18 @@ struct Queue {
     stats: GossipStats,
 }
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Topic {
     /// `None` for `send_gossip`.
     name: Option<&'static str>,
     /// Each frame with the time when it was accepted, the oldest first.
     frames: VecDeque<(Instant, Bytes)>,
-    held: usize,
+    held: Charge,
 }
 
 impl GossipQueue {
-    pub(crate) fn new(budget: usize) -> Self {
-        Self { queue: Mutex::default(), ready: Notify::new(), budget }
+    pub(crate) fn new(budget: usize, memory: &Arc<Holder>) -> Self {
+        Self { queue: Mutex::default(), ready: Notify::new(), budget, memory: Arc::clone(memory) }
     }
 
     /// Queues gossip. If there is no capacity, drops the oldest. A frame larger than the whole budget is accepted,
@@ -72,14 +78,21 @@ impl GossipQueue {
             return Err(Refused::Closed);
         }
         let at = q.topics.iter().position(|topic| topic.name == name).unwrap_or_else(|| {
-            q.topics.push_back(Topic { name, ..Topic::default() });
+            q.topics.push_back(Topic {
+                name,
+                frames: VecDeque::new(),
+                held: self.memory.charge(0),
+            });
             q.topics.len() - 1
         });
         let topic = &mut q.topics[at];
-        while topic.held + bytes.len() > self.budget && topic.pop().is_some() {
+        let len = bytes.len() as u64;
+        let budget =
+            if self.memory.has_room(len) { self.budget } else { self.budget.min(LEAST_BUDGET) };
+        while topic.held.bytes() + len > budget as u64 && topic.pop().is_some() {
             q.stats.dropped += 1;
         }
-        topic.held += bytes.len();
+        topic.held.set(topic.held.bytes() + len);
         topic.frames.push_back((Instant::now(), bytes));
         q.stats.accepted += 1;
         let wake = if q.writer.is_some() { Wake::Writer } else { Wake::Driver };
@@ -162,7 +175,7 @@ impl GossipQueue {
     pub(crate) fn stats(&self) -> GossipStats {
         let q = self.queue.lock();
         let queued = q.topics.iter().map(|topic| topic.frames.len() as u64).sum();
-        let queued_bytes = q.topics.iter().map(|topic| topic.held as u64).sum();
+        let queued_bytes = q.topics.iter().map(|topic| topic.held.bytes()).sum();
         GossipStats { queued, queued_bytes, ..q.stats }
     }
 }
@@ -195,7 +208,7 @@ impl Queue {
 impl Topic {
     fn pop(&mut self) -> Option<Bytes> {
         let (_, frame) = self.frames.pop_front()?;
-        self.held -= frame.len();
+        self.held.set(self.held.bytes() - frame.len() as u64);
         Some(frame)
     }
 }

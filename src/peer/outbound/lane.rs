@@ -16,6 +16,7 @@ use super::{
     UNIT, Wake,
 };
 use crate::error::BudgetScope;
+use crate::node_state::memory::{Charge, Class};
 use crate::telemetry::event::LostReason;
 use crate::telemetry::stats::{LaneStats, Lost, PairStats};
 use crate::util::text::escape_truncated;
@@ -44,7 +45,6 @@ pub(crate) struct TellLane {
     handled: AtomicU64,
     shared: Arc<PeerBudget>,
     budget: usize,
-    exemption: usize,
 }
 
 impl TellLane {
@@ -55,7 +55,6 @@ impl TellLane {
             progress: Notify::new(),
             turn: Semaphore::new(1),
             handled: AtomicU64::new(0),
-            exemption: shared.exemption(),
             shared,
             budget,
         }
@@ -89,16 +88,17 @@ impl TellLane {
     }
 
     /// Queues a tell, unless `ahead` bytes or more are unsent, or a budget is used up. If `ahead` is `None`, neither
-    /// limit counts. `reservation` is what the caller has reserved in the shared budgets. Without it, the lane tries to
+    /// limit counts. `reservation` is what the caller has reserved in the shared budgets and of the node's memory. Without it, the lane tries to
     /// reserve what it needs.
     fn try_push(
         &self,
         tell: &impl Claim,
         len: usize,
         ahead: Option<usize>,
-        reservation: Option<Reservation<'_>>,
+        reservation: Option<(Reservation<'_>, Charge)>,
         receipt: Option<&Receipt>,
     ) -> Result<Pushed, Refused> {
+        let (reservation, mut memory) = reservation.unzip();
         let frame_len = frame::check_len(len).map_err(Refused::Frame)?;
         let len = len + PREFIX;
         let mut queue = self.queue.lock();
@@ -118,6 +118,13 @@ impl TellLane {
         }
         let q = &mut *queue;
         let missing = self.check_limits(q, len, ahead)?;
+        if q.held == 0 && q.memory.missing(len) > 0 && memory.is_none() && ahead.is_some() {
+            memory = self.shared.memory.try_reserve(Class::QueuedTell, len);
+            if memory.is_none() {
+                q.totals.refused_full += 1;
+                return Err(Refused::Full(BudgetScope::Memory));
+            }
+        }
         if missing > 0 {
             let reserved = match reservation {
                 None => self.try_reserve(q, missing, ahead.is_some())?,
@@ -141,6 +148,7 @@ impl TellLane {
             None => q.append(tell.tell(), frame_len, len),
         }
         q.held += len;
+        q.memory.grow(q.held, memory, &self.shared.memory);
         let before = q.totals.accepted_bytes;
         q.totals.accepted_bytes += len as u64;
         let units = (q.totals.accepted_bytes / UNIT - before / UNIT) as usize;
@@ -174,19 +182,22 @@ impl TellLane {
             return Err(Refused::Full(BudgetScope::Lane));
         }
         let held = q.held + len;
-        let missing = held.saturating_sub(self.exemption + q.granted);
-        let full = held > self.budget || missing > 0 && self.shared.is_over_share();
-        if limited && full && q.held > 0 {
-            q.totals.refused_full += 1;
-            // A sender that waits needs this lane to drain, and no grant would help it.
-            let is_of_node = held <= self.budget && ahead != Some(AHEAD);
-            return Err(Refused::Full(if is_of_node {
-                BudgetScope::Node
-            } else {
-                BudgetScope::Lane
-            }));
-        }
-        Ok(missing)
+        let missing = held.saturating_sub(CHUNK + q.granted);
+        let uncharged = q.memory.missing(held);
+        let scope = if !limited || q.held == 0 {
+            return Ok(missing);
+        } else if held > self.budget {
+            BudgetScope::Lane
+        } else if missing > 0 && self.shared.is_over_share() {
+            BudgetScope::Node
+        } else if uncharged > 0 && !self.shared.memory.has_room(uncharged) {
+            BudgetScope::Memory
+        } else {
+            return Ok(missing);
+        };
+        q.totals.refused_full += 1;
+        // A sender that waits needs this lane to drain, and no grant would help it.
+        Err(Refused::Full(if ahead == Some(AHEAD) { BudgetScope::Lane } else { scope }))
     }
 
     /// Reserves grants for `missing` bytes. A push that is not `limited` goes on without them if there are none.
@@ -222,7 +233,7 @@ impl TellLane {
     ) -> Result<Pushed, Refused> {
         // Without budget it would not join the queue, and be polled again for each tell before it.
         let _turn = unconstrained(self.turn.acquire()).await?;
-        let mut reserving = pin!(self.shared.reserve(len + PREFIX));
+        let mut reserving = pin!(self.reserve(len + PREFIX));
         let mut reservation = None;
         loop {
             // Created before the attempt, so that no change after it is missed.
@@ -235,7 +246,7 @@ impl TellLane {
             if lane_is_full {
                 // The lane itself is full. Leaves the queue in the shared budgets, so that other lanes can
                 // have the capacity.
-                reserving.set(self.shared.reserve(len + PREFIX));
+                reserving.set(self.reserve(len + PREFIX));
             }
             tokio::select! {
                 biased;
@@ -243,6 +254,11 @@ impl TellLane {
                 () = progress => {}
             }
         }
+    }
+
+    async fn reserve(&self, len: usize) -> Result<(Reservation<'_>, Charge), AcquireError> {
+        let grants = self.shared.reserve(len).await?;
+        Ok((grants, self.shared.memory.reserve(Class::QueuedTell, len).await))
     }
 
     /// Attaches the writer of a new connection. It begins at `resume`, the sequence number that the peer
@@ -502,10 +518,11 @@ impl TellLane {
 
     /// Gives back the grants that the lane no longer needs, and wakes the senders that wait for the lane.
     fn freed(&self, mut queue: MutexGuard<'_, Queue>) {
-        let Queue { acked, next, pace, .. } = &mut *queue;
+        let Queue { acked, next, pace, memory, held, .. } = &mut *queue;
+        memory.shrink(*held);
         pace.update(*acked, *next);
         self.handled.fetch_max(pace.handled(*acked), Ordering::AcqRel);
-        let needed = queue.held.saturating_sub(self.exemption).next_multiple_of(CHUNK);
+        let needed = queue.held.saturating_sub(CHUNK).next_multiple_of(CHUNK);
         let surplus = queue.granted.saturating_sub(needed);
         queue.granted -= surplus;
         drop(queue);

@@ -57,6 +57,7 @@ pub(super) struct Queue {
     pub(super) held: usize,
     /// How many bytes the shared budgets have granted. The lane's own [`CHUNK`] comes on top.
     pub(super) granted: usize,
+    pub(super) memory: super::memory::QueueMemory,
     /// Times, each with the value of `next` at that time. They tell how old the pending tells are.
     pub(super) marks: VecDeque<(Instant, u64)>,
     pub(super) writer: Writer,

@@ -257,7 +257,7 @@ fn old_tells_expire_only_without_a_writer() {
 
 #[test]
 fn gossip_keeps_the_latest_within_its_budget() {
-    let gossip = GossipQueue::new(100);
+    let gossip = GossipQueue::new(100, &crate::node_state::memory::Holder::unlimited());
     for n in 0..50_u64 {
         gossip.push(&format!("{n:020}")).unwrap();
     }
@@ -281,7 +281,7 @@ fn gossip_keeps_the_latest_within_its_budget() {
 
 #[test]
 fn gossip_expires_while_nobody_can_send_it() {
-    let gossip = GossipQueue::new(100);
+    let gossip = GossipQueue::new(100, &crate::node_state::memory::Holder::unlimited());
     gossip.push(&1_u8).unwrap();
     let (accepted, age) = (tokio::time::Instant::now(), Duration::from_secs(60));
     let dropped = |after| {

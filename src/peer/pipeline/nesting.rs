@@ -1,8 +1,8 @@
 //! Tracks how deep a call or byte stream is nested in the handlers of others, and in their outgoing interceptors.
 
-use std::cell::Cell;
+use std::cell::RefCell;
 
-use crate::peer::inbound::Grant;
+use crate::node_state::memory::Charge;
 use crate::wire::bidi::{MAX_DEPTH, Tier};
 
 tokio::task_local! {
@@ -13,14 +13,14 @@ tokio::task_local! {
 struct Scope {
     /// The tier of what the handler serves.
     tier: Tier,
-    /// The capacity that its request takes.
-    request: Cell<Option<Grant>>,
+    /// The memory that its request takes.
+    request: RefCell<Option<Charge>>,
 }
 
-/// Runs a handler, which holds the capacity of its request.
+/// Runs a handler, which holds the memory of its request.
 pub(crate) fn serve<F: Future>(
     tier: Tier,
-    request: Option<Grant>,
+    request: Option<Charge>,
     handler: F,
 ) -> impl Future<Output = F::Output> {
     HANDLER.scope(Scope { tier, request: request.into() }, handler)
@@ -30,8 +30,10 @@ pub(crate) fn serve<F: Future>(
 pub(crate) fn enter() -> Option<Tier> {
     let depth = HANDLER.try_with(|scope| {
         if matches!(scope.tier, Tier::Depth(1..) | Tier::Spare) {
-            // Nested calls of all depths share their budgets, so this one must not hold capacity while it waits.
-            scope.request.take();
+            // Nested calls of all depths share one overdraft, so this one must not occupy it while it waits.
+            if let Some(request) = &mut *scope.request.borrow_mut() {
+                request.leave_overdraft();
+            }
         }
         match scope.tier {
             Tier::Depth(depth) => depth + 1,

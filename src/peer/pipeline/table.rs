@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry::{Occupied, Vacant};
 use std::sync::Arc;
 
+use tokio::sync::watch;
+
 use crate::error::{HandlerExists, HandlerId};
 use crate::payload::grpc::service_of;
 use crate::peer::permits::{Pool, Sizes};
@@ -64,6 +66,8 @@ pub(crate) struct Entry<H> {
     /// Whether the handler of a call only forwards it, and so need not wait for the application's runtime.
     pub(crate) runs_on_transport: bool,
     pub(crate) limit: Option<MethodLimit>,
+    /// Each response of its calls that is charged to the node's memory holds a receiver.
+    pub(crate) unsent: watch::Sender<()>,
     pub(crate) handler: H,
 }
 
@@ -86,7 +90,14 @@ impl MethodLimit {
 impl<H> Entry<H> {
     pub(crate) fn new(kind: RequestKind, name: Option<&str>, handler: H) -> Self {
         let registration = Registration { kind, name: name.map(Arc::from) };
-        Self { registration, cancellable: true, runs_on_transport: false, limit: None, handler }
+        Self {
+            registration,
+            cancellable: true,
+            runs_on_transport: false,
+            limit: None,
+            unsent: watch::Sender::default(),
+            handler,
+        }
     }
 }
 

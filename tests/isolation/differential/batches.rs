@@ -111,7 +111,8 @@ fn batches_do_no_harm() {
         let [(with, batches), (without, _)] =
             [true, false].map(|has_batches| simulate(async || run(seed, has_batches).await));
         println!("seed {seed}: p90 {with:?} with {batches} batches, {without:?} without");
-        assert!(with <= without.mul_f64(1.5));
+        // The clock advances in whole milliseconds.
+        assert!(with <= without.mul_f64(1.5) + Duration::from_millis(1));
         batches
     };
     let batches = over_seeds("batches_do_no_harm", 8, both, |seed| format!("{:?}", workload(seed)));

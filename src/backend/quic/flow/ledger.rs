@@ -1,16 +1,18 @@
-//! The accounts of a connection's sending streams: their credit, what quinn holds of them, and their priority.
+//! The accounts of a connection's sending streams: their windows, what quinn holds of them, and their priority.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
-use super::budget::WindowBudget;
+use super::credit::Credit;
 use super::shares::{Backlog, Class, Policy, Priority, SPARSE, Shares};
 use super::tuner::Tuner;
+use super::window::Windows;
 use crate::backend::BidiError;
 use crate::error::AssociationError;
-use crate::wire::flow::Message;
+use crate::node_state::memory::Charge;
+use crate::wire::flow::{INITIAL_WINDOW, MAX_EXTRA, Message};
 use crate::wire::frame::PIECE;
 
 /// A smaller piece is charged this many bytes, because it keeps a larger block allocated.
@@ -30,13 +32,7 @@ pub(super) trait Reprioritize: Send + Sync {
 
 pub(super) struct Ledger {
     streams: BTreeMap<u64, Account>,
-    /// How many unread bytes the peer accepts in each stream.
-    base_window: u64,
-    /// How many bytes quinn may hold of one stream, because a peer may claim a window of any size. The stream's extra
-    /// window and a piece at each end come on top.
-    send_buffer: u64,
-    /// Whether those pieces must fit into the send buffer too.
-    strict: bool,
+    windows: Windows,
     /// The unacknowledged bytes of all streams.
     unacked: u64,
     /// `None` while no streams compete.
@@ -55,6 +51,8 @@ struct Account {
     /// The charges of the pieces that quinn holds.
     charged: u64,
     pieces: u32,
+    /// The same charges in the node's account, for a byte stream. Other streams send messages, which are charged as such.
+    memory: Option<Charge>,
     tuner: Tuner,
     finished: bool,
     verdict: Option<Result<(), u64>>,
@@ -69,6 +67,9 @@ pub(super) struct Booking {
     pub(super) contended: bool,
     /// Whether the stream uses most of its window, so that [`Ledger::grow`] has to run.
     pub(super) tight: bool,
+    /// The credit that it has spent, and whether to request more.
+    pub(super) spent: u64,
+    pub(super) needs_credit: bool,
 }
 
 impl Account {
@@ -85,15 +86,24 @@ impl Account {
         self.policy.class().filter(|_| self.unacked() > 0 && self.priority != Priority::Sparse)
     }
 
-    fn capacity(&self, window: u64, send_buffer: u64, strict: bool) -> u64 {
-        let extra = self.tuner.extra();
-        if self.charged > send_buffer + extra + PIECE as u64 || self.pieces >= MAX_PIECES {
+    fn capacity(&self, windows: &Windows) -> u64 {
+        if self.charged > windows.buffer(&self.tuner) + PIECE as u64 || self.pieces >= MAX_PIECES {
             return 0;
         }
-        let credit = window.saturating_add(extra).saturating_sub(self.outstanding());
-        let space =
-            if strict { (send_buffer + extra).saturating_sub(self.unacked()) } else { credit };
-        credit.min(space).min(PIECE as u64)
+        let room = windows.room(&self.tuner, self.policy, self.outstanding()).min(PIECE as u64);
+        match &self.memory {
+            Some(memory) if !memory.holder().has_room(room) => {
+                room.min(INITIAL_WINDOW.saturating_sub(self.unacked()))
+            }
+            _ => room,
+        }
+    }
+
+    fn set_charged(&mut self, bytes: u64) {
+        self.charged = bytes;
+        if let Some(memory) = &mut self.memory {
+            memory.set(bytes);
+        }
     }
 
     fn wake(&mut self) {
@@ -104,9 +114,12 @@ impl Account {
 }
 
 impl Ledger {
-    pub(super) fn new(base_window: u64, send_buffer: u64, strict: bool) -> Self {
-        let streams = BTreeMap::new();
-        Self { streams, base_window, send_buffer, strict, unacked: 0, shares: None, closed: None }
+    pub(super) fn new(windows: Windows) -> Self {
+        Self { streams: BTreeMap::new(), windows, unacked: 0, shares: None, closed: None }
+    }
+
+    pub(super) fn credit(&mut self) -> &mut Credit {
+        &mut self.windows.credit
     }
 
     /// Whether no stream has a backlog.
@@ -120,12 +133,18 @@ impl Ledger {
             self.streams.values().filter(|account| matches!(account.policy, Policy::Share(_)));
         let large: u64 = sharing.map(Account::unacked).filter(|unacked| *unacked > SPARSE).sum();
         // Half a window of large messages delays nothing by more than half an RTT. Small ones may fill the window, because that is
-        // when batches pay. Beyond it the link is the limit, and not the CPU.
-        large > cwnd / 2 || self.unacked > 2 * cwnd
+        // when batches pay. Beyond it the link is the limit, and not the CPU. A small window may be about to double.
+        large > cwnd / 2 || self.unacked > MIN_CWND.clamp(cwnd, 2 * cwnd)
     }
 
     /// Opens the account of a stream that has written up to `offset`.
-    pub(super) fn insert(&mut self, id: u64, stream: Weak<dyn Reprioritize>, offset: u64) {
+    pub(super) fn insert(
+        &mut self,
+        id: u64,
+        stream: Weak<dyn Reprioritize>,
+        offset: u64,
+        memory: Option<Charge>,
+    ) {
         let account = Account {
             stream,
             policy: Policy::Share(Class::Calls),
@@ -135,6 +154,7 @@ impl Ledger {
             consumed: 0,
             charged: 0,
             pieces: 0,
+            memory,
             tuner: Tuner::default(),
             finished: false,
             verdict: None,
@@ -165,11 +185,19 @@ impl Ledger {
         id: u64,
         cx: &Context<'_>,
     ) -> Poll<Result<usize, BidiError>> {
-        let (window, send_buffer, strict) = (self.base_window, self.send_buffer, self.strict);
-        self.poll(id, cx, |account| match account.capacity(window, send_buffer, strict) {
+        self.poll(id, cx, |account, windows| match account.capacity(windows) {
             0 => None,
             bytes => Some(Ok(bytes as usize)),
         })
+    }
+
+    /// Notes that the stream has no capacity. Returns whether to request credit for it.
+    pub(super) fn on_blocked(&mut self, id: u64) -> bool {
+        let Some(account) = self.streams.get(&id) else { return false };
+        let window = self.windows.with_credit(&account.tuner, account.policy);
+        let would_help =
+            (self.windows.own(&account.tuner)..window).contains(&account.outstanding());
+        would_help && self.credit().unspent() == 0 && self.credit().on_blocked(id)
     }
 
     /// Waits until the peer has accepted or refused a byte stream.
@@ -178,19 +206,19 @@ impl Ledger {
         id: u64,
         cx: &Context<'_>,
     ) -> Poll<Result<(), BidiError>> {
-        self.poll(id, cx, |account| Some(account.verdict?.map_err(BidiError::Reset)))
+        self.poll(id, cx, |account, _| Some(account.verdict?.map_err(BidiError::Reset)))
     }
 
     fn poll<T>(
         &mut self,
         id: u64,
         cx: &Context<'_>,
-        ready: impl FnOnce(&mut Account) -> Option<Result<T, BidiError>>,
+        ready: impl FnOnce(&Account, &Windows) -> Option<Result<T, BidiError>>,
     ) -> Poll<Result<T, BidiError>> {
         let Some(account) = self.streams.get_mut(&id) else {
             return Poll::Ready(Err(BidiError::Reset(0)));
         };
-        match (ready(account), &self.closed) {
+        match (ready(account, &self.windows), &self.closed) {
             (Some(result), _) => Poll::Ready(result),
             (None, Some(reason)) => Poll::Ready(Err(BidiError::Link(reason.clone()))),
             (None, None) => {
@@ -209,9 +237,12 @@ impl Ledger {
             self.shares = Some(Shares::default());
         }
         let range = account.written..account.written + len;
+        let free = self.windows.own(&account.tuner).saturating_sub(account.outstanding());
+        let spent = len.saturating_sub(free);
+        let needs_credit = self.windows.credit.spend(spent);
         self.unacked += len;
         account.written += len;
-        account.charged += len.max(MIN_CHARGE);
+        account.set_charged(account.charged + len.max(MIN_CHARGE));
         account.pieces += 1;
         account.policy = policy;
         account.priority = match (policy, &mut self.shares) {
@@ -223,9 +254,9 @@ impl Ledger {
             (Policy::Batch, Some(shares)) => shares.on_batch(len),
             (Policy::Batch, None) => Priority::Sparse,
         };
-        let base = self.base_window.min(self.send_buffer);
-        let tight = account.tuner.on_write(base, account.written, account.outstanding());
-        Some(Booking { range, priority: account.priority, contended, tight })
+        let window = self.windows.effective(&account.tuner);
+        let tight = account.tuner.on_write(window, account.written, account.outstanding());
+        Some(Booking { range, priority: account.priority, contended, tight, spent, needs_credit })
     }
 
     /// quinn has not taken the last `len` bytes of the latest piece.
@@ -238,10 +269,11 @@ impl Ledger {
     }
 
     /// quinn has dropped a piece. It does so in order, when the peer has acknowledged all of it.
-    pub(super) fn release(&mut self, id: u64, piece: &Range<u64>) {
+    pub(super) fn release(&mut self, id: u64, piece: &Range<u64>, spent: u64) {
+        self.credit().settle(spent);
         let Some(account) = self.streams.get_mut(&id) else { return };
         account.pieces -= 1;
-        account.charged -= (piece.end - piece.start).max(MIN_CHARGE);
+        account.set_charged(account.charged - (piece.end - piece.start).max(MIN_CHARGE));
         if piece.start < account.written {
             let acked = piece.end.min(account.written).saturating_sub(account.acked);
             account.acked += acked;
@@ -250,7 +282,8 @@ impl Ledger {
                 shares.on_ack(class, acked);
             }
         }
-        if account.capacity(self.base_window, self.send_buffer, self.strict) > 0 {
+        // Without credit the writer has to look again too, so that it asks for some.
+        if account.capacity(&self.windows) > 0 || spent > 0 && self.windows.credit.unspent() == 0 {
             account.wake();
         }
     }
@@ -259,8 +292,16 @@ impl Ledger {
     pub(super) fn receive(&mut self, message: Message) {
         match message {
             Message::BaseWindow { bytes } => {
-                self.base_window = self.base_window.max(bytes);
+                self.windows.base = self.windows.base.max(bytes);
                 self.streams.values_mut().for_each(Account::wake);
+            }
+            Message::MaxWindow { bytes } => {
+                self.credit().max_window = bytes.min(MAX_EXTRA);
+                self.streams.values_mut().for_each(Account::wake);
+            }
+            Message::Credit { wanted, limit } => {
+                let blocked = self.credit().on_response(wanted, limit);
+                blocked.into_iter().for_each(|id| self.wake(id));
             }
             Message::Consumed { stream, offset } => {
                 self.update(stream, |account| account.consumed = offset);
@@ -269,26 +310,38 @@ impl Ledger {
                 self.update(stream, |account| account.tuner.on_grant(extra));
             }
             // They concern no sending stream.
-            Message::Request { .. } | Message::LargePackets { .. } => {}
+            Message::Request { .. }
+            | Message::LargePackets { .. }
+            | Message::CreditRequest { .. }
+            | Message::Recall => {}
             Message::Verdict { stream, verdict } => {
                 self.update(stream, |account| account.verdict = Some(verdict));
             }
         }
     }
 
-    /// Returns a request if the stream needs a larger window. `cwnd` is the congestion window.
-    pub(super) fn grow(&mut self, id: u64, cwnd: u64, budget: &WindowBudget) -> Option<Message> {
+    /// Fits the stream's window to the congestion window. Returns a request if it cannot count on credit for that.
+    pub(super) fn grow(&mut self, id: u64, cwnd: u64) -> Option<Message> {
         let account = self.streams.get_mut(&id).filter(|account| !account.finished)?;
         // The stream's part is that of its unacknowledged bytes, but at least what the others leave.
         let part = cwnd.saturating_mul(account.unacked()) / self.unacked.max(1);
         let part = part.max(cwnd.saturating_sub(self.unacked - account.unacked())).max(MIN_CWND);
-        let extra = account.tuner.grow(self.base_window.min(self.send_buffer), part, budget)?;
+        let window = self.windows.effective(&account.tuner);
+        if !account.tuner.grow(window, part, self.windows.max_buffer) {
+            return None;
+        }
+        account.wake();
+        if self.windows.credit.is_ample() {
+            return None;
+        }
+        let extra = account.tuner.request(self.windows.base)?;
         Some(Message::Request { stream: id, extra })
     }
 
-    /// Appends requests that return unused windows. Returns whether any stream still has an extra window.
-    pub(super) fn shrink(&mut self, requests: &mut Vec<Message>) -> bool {
-        let base = self.base_window.min(self.send_buffer);
+    /// Appends requests that return unused windows and credit. Returns whether there may be more to return later.
+    pub(super) fn shrink(&mut self, cwnd: u64, requests: &mut Vec<Message>) -> bool {
+        requests.extend(self.credit().tick(cwnd));
+        let base = self.windows.base;
         for (&stream, account) in &mut self.streams {
             if account.finished && account.unacked() == 0 {
                 // The peer returns no credit after the end, so the window would never look unused.
@@ -297,7 +350,7 @@ impl Ledger {
             let extra = account.tuner.shrink(base, account.outstanding());
             requests.extend(extra.map(|extra| Message::Request { stream, extra }));
         }
-        self.closed.is_none() && self.streams.values().any(|account| account.tuner.has_grown())
+        self.credit().is_in_use() || self.streams.values().any(|account| account.tuner.has_grown())
     }
 
     fn update(&mut self, id: u64, change: impl FnOnce(&mut Account)) {

@@ -1,4 +1,4 @@
-//! The receiving side of a stream: drains it from quinn, and returns credit for what the application reads.
+//! The receiving side of a stream: drains it from quinn, and tells the peer how far the application has read.
 
 use std::pin::pin;
 use std::sync::Arc;
@@ -11,29 +11,29 @@ use quinn::{Dir, ReadError, RecvStream, VarInt};
 use tokio::sync::SetOnce;
 use tokio::time::timeout;
 
-use super::budget::Reservation;
 use super::buffer::Buffer;
 use super::reassembly::Reassembly;
-use super::state::{Flow, Job};
+use super::state::{Flow, Job, Terms};
 use super::task::FlowTask;
 use crate::backend::{BidiError, ReceiveHalf};
 use crate::error::AssociationError;
+use crate::node_state::memory::Charge;
 use crate::util::sync::Mutex;
-use crate::wire::flow::{INITIAL_WINDOW, MAX_EXTRA};
+use crate::wire::flow::INITIAL_WINDOW;
 
 /// How many chunks are taken from quinn under one lock.
 const BATCH: usize = 8;
 
-/// How far a stream without credits is read ahead, so that the end of a short one is noticed.
+/// How far a stream is read ahead without a flow stream, so that the end of a short one is noticed.
 const READ_AHEAD: usize = 1024;
 
-/// How often a stream without credits is checked for a reset, once its end is awaited.
+/// How often such a stream is checked for a reset, once its end is awaited.
 const RESET_CHECK: Duration = Duration::from_millis(250);
 
-/// Credit is returned in steps of this fraction of the window.
-const CREDIT_STEPS: u64 = 8;
+/// The read offset is reported in steps of this fraction of the window.
+const REPORT_STEPS: u64 = 8;
 
-/// A stream whose window exceeds this gets a [`Reassembly`]. Ordered reads cost less CPU time.
+/// A stream that may have more bytes than this in flight gets a [`Reassembly`]. Ordered reads cost less CPU time.
 const MAX_ORDERED_WINDOW: u64 = 1024 * 1024;
 
 /// Reads a stream. Dropping it before the end tells the peer to stop.
@@ -67,10 +67,12 @@ struct State {
     shrinks: bool,
     /// How many bytes the application has read, and how many of them the peer knows of.
     consumed: u64,
-    credited: u64,
+    reported: u64,
     reader: Option<Waker>,
     /// The window beyond the base. `None` until the stream is registered for requests.
-    extra: Option<Reservation>,
+    extra: Option<Charge>,
+    /// The unread bytes that neither the stream's first window nor `extra` covers.
+    backlog: Option<Charge>,
 }
 
 impl Receiver {
@@ -90,6 +92,11 @@ impl Receiver {
 
     pub(in crate::backend::quic) fn shared(&self) -> Arc<Inbound> {
         Arc::clone(&self.inbound)
+    }
+
+    /// Whether the peer's tells may take so many `bytes` more.
+    pub(in crate::backend::quic) fn may_read(&self, bytes: usize) -> bool {
+        self.inbound.flow.memory().is_none_or(|memory| memory.tells.has_room(bytes as u64))
     }
 
     /// Waits for bytes, and passes up to `max` of them to `take`. Returns `false` at the end of the stream.
@@ -119,10 +126,11 @@ impl Receiver {
             take(chunk);
         }
         state.consumed += (max - left) as u64;
-        let due = state.consumed - state.credited >= inbound.window(&state) / CREDIT_STEPS;
+        inbound.charge_backlog(&mut state);
+        let due = state.consumed - state.reported >= inbound.report_step(&state);
         if due && state.stream.is_some() {
-            state.credited = state.consumed;
-            inbound.flow.credit(inbound.id, state.consumed);
+            state.reported = state.consumed;
+            inbound.flow.consumed(inbound.id, state.consumed);
             inbound.register(&mut state);
         }
         Poll::Ready(Ok(true))
@@ -154,11 +162,12 @@ impl ReceiveHalf for Receiver {
         let mut state = self.inbound.state.lock();
         state.buffer = Buffer::default();
         state.reassembly = None;
+        state.backlog = None;
         if state.extra.take().is_some() {
             self.inbound.flow.submit(Job::Unregister(self.inbound.id));
         }
-        if state.credited > 0 {
-            self.inbound.flow.credits.lock().remove(&self.inbound.id);
+        if state.reported > 0 {
+            self.inbound.flow.offsets.lock().remove(&self.inbound.id);
         }
         if let Some(mut stream) = state.stream.take() {
             let _ = stream.stop(VarInt::try_from(code).unwrap_or(VarInt::MAX));
@@ -197,25 +206,71 @@ impl Inbound {
         self.state.lock().buffer.len()
     }
 
+    /// The window that costs the peer no credit.
     fn window(&self, state: &State) -> u64 {
-        self.flow.base_window.load(Ordering::Relaxed)
-            + state.extra.as_ref().map_or(0, Reservation::bytes)
+        self.flow.terms.get().map_or(INITIAL_WINDOW, |terms| terms.base_window)
+            + state.extra.as_ref().map_or(0, Charge::bytes)
     }
 
-    /// Lets the peer's requests reach the stream. That waits for the first credit, so the window of an unread stream does not grow.
+    fn credit_terms(&self) -> Option<&Terms> {
+        self.flow.terms.get().filter(|terms| terms.gives_credit)
+    }
+
+    /// A peer that leaves more bytes unread has broken the protocol.
+    fn limit(&self, state: &State) -> u64 {
+        // Only the sender knows which bytes have cost credit. But no share is as large as half of the total.
+        let is_within_credit =
+            |terms: &&Terms| terms.memory.read_ahead.held() <= terms.memory.account.total() / 2;
+        let with_credit = self.credit_terms().filter(is_within_credit);
+        self.window(state).max(with_credit.map_or(0, |terms| terms.max_window))
+    }
+
+    fn report_step(&self, state: &State) -> u64 {
+        // With credit the window is much larger, but the peer may run out of it.
+        let with_credit = self.credit_terms().map_or(0, |terms| terms.max_window / REPORT_STEPS);
+        (self.window(state) / REPORT_STEPS).max(with_credit.min(INITIAL_WINDOW / 2))
+    }
+
+    fn charge_backlog(&self, state: &mut State) {
+        let covered = INITIAL_WINDOW + state.extra.as_ref().map_or(0, Charge::bytes);
+        let bytes = (state.buffer.len() as u64).saturating_sub(covered);
+        match (&mut state.backlog, self.flow.memory()) {
+            (Some(backlog), _) => backlog.set(bytes),
+            (None, Some(memory)) if bytes > 0 => {
+                state.backlog = Some(memory.read_ahead.charge(bytes))
+            }
+            (None, _) => {}
+        }
+    }
+
+    /// Lets the peer's requests reach the stream. That waits for the first report, so the window of an unread stream does not grow.
     fn register(self: &Arc<Self>, state: &mut State) {
         // A lane's first read may take most of a window before it finds that it has to wait. Bit 1 of an id marks lanes.
         let is_read = self.id & 2 == 0 || state.consumed >= self.window(state);
-        if is_read && state.extra.is_none() && self.flow.negotiated {
-            state.extra = Some(self.flow.budget.reservation());
+        if is_read
+            && state.extra.is_none()
+            && self.flow.negotiated
+            && let Some(memory) = self.flow.memory()
+        {
+            state.extra = Some(memory.windows.charge(0));
             self.flow.submit(Job::Register(self.id, Arc::downgrade(self)));
         }
     }
 
-    /// Takes what quinn has: everything, or without credits until `wanted` bytes are buffered. If quinn has no more, it
+    /// Takes what quinn has: everything, or without a flow stream until `wanted` bytes are buffered. If quinn has no more, it
     /// wakes `self` when it has.
     fn fill(self: &Arc<Self>, state: &mut State, wanted: usize) {
-        let window = self.window(state);
+        self.take_from_quinn(state, wanted);
+        if state.reader.is_none() && self.flow.is_under_pressure() {
+            // Nobody may read these bytes for long, and their packets are larger than their charge.
+            state.buffer.compact();
+        }
+        self.charge_backlog(state);
+    }
+
+    fn take_from_quinn(self: &Arc<Self>, state: &mut State, wanted: usize) {
+        let window = self.limit(state);
+        let in_flight = self.window(state) + self.flow.credit_given.load(Ordering::Relaxed);
         let Some(stream) = &mut state.stream else { return };
         let waker = Waker::from(Arc::clone(self));
         let cx = &mut Context::from_waker(&waker);
@@ -227,11 +282,11 @@ impl Inbound {
             match peeked {
                 Poll::Ready(Ok(Some(_))) => {
                     state.reassembly = Some(Reassembly::default());
-                    return self.fill(state, wanted);
+                    return self.take_from_quinn(state, wanted);
                 }
                 read => read.map_ok(|_| End::Finished),
             }
-        } else if window > MAX_ORDERED_WINDOW || state.reassembly.is_some() {
+        } else if in_flight.min(window) > MAX_ORDERED_WINDOW || state.reassembly.is_some() {
             let reassembly = state.reassembly.get_or_insert_default();
             read_unordered(cx, stream, reassembly, &mut state.buffer, state.consumed, window)
         } else {
@@ -258,7 +313,7 @@ impl Inbound {
             Err(BidiError::Link(_)) => drop(stream.stop(VarInt::from_u32(0))),
         }
         if let Some(extra) = &mut state.extra {
-            extra.resize(extra.bytes().min(state.buffer.len() as u64));
+            extra.shrink_to(state.buffer.len() as u64);
         }
         state.stream = None;
         state.reassembly = None;
@@ -269,17 +324,19 @@ impl Inbound {
     pub(super) fn resize(&self, wanted: u64) -> u64 {
         let state = &mut *self.state.lock();
         let (window, unread) = (self.window(state), state.buffer.len() as u64);
-        let Some(extra) = &mut state.extra else { return 0 };
+        let (Some(extra), Some(terms)) = (&mut state.extra, self.flow.terms.get()) else {
+            return 0;
+        };
         if wanted < extra.bytes() {
             let needed = state.reassembly.as_ref().map_or(0, |r| r.needed_window(state.consumed));
-            extra.resize(wanted.max(unread.max(needed).saturating_sub(window - extra.bytes())));
-            // The credit that was not due yet may be most of the smaller window.
-            state.credited = state.consumed;
-            self.flow.credit(self.id, state.consumed);
+            extra.shrink_to(wanted.max(unread.max(needed).saturating_sub(window - extra.bytes())));
+            // What was not reported yet may be most of the smaller window.
+            state.reported = state.consumed;
+            self.flow.consumed(self.id, state.consumed);
         } else if unread <= INITIAL_WINDOW.max(window / 2) && state.stream.is_some() {
             // Only for a reader that keeps up. For a slow one, a larger window would only hold a longer backlog.
             // The smallest window arrives in one burst, before any reader can run.
-            extra.resize(wanted.min(MAX_EXTRA));
+            extra.grow_towards(wanted.min(terms.max_window.saturating_sub(terms.base_window)));
         }
         extra.bytes()
     }
@@ -301,7 +358,7 @@ impl Inbound {
 
 enum End {
     Finished,
-    /// The peer has sent more than its credit.
+    /// The peer has sent more than its window.
     Overrun,
 }
 

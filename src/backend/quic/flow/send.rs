@@ -1,4 +1,4 @@
-//! The sending side of a stream: writes within its credit, at the priority that the ledger assigns.
+//! The sending side of a stream: writes within its window, at the priority that the ledger assigns.
 
 use std::future::poll_fn;
 use std::ops::Range;
@@ -12,7 +12,7 @@ use tokio::sync::SetOnce;
 
 use super::ledger::Reprioritize;
 use super::receive::Inbound;
-use super::shares::{Policy, Priority};
+use super::shares::{Class, Policy, Priority};
 use super::state::{Flow, Job};
 use super::stop::StopWatcher;
 use super::task::FlowTask;
@@ -72,6 +72,8 @@ struct Piece {
     flow: Arc<Flow>,
     id: u64,
     range: Range<u64>,
+    /// Of the connection's credit.
+    spent: u64,
 }
 
 impl AsRef<[u8]> for Piece {
@@ -82,7 +84,7 @@ impl AsRef<[u8]> for Piece {
 
 impl Drop for Piece {
     fn drop(&mut self) {
-        self.flow.ledger().release(self.id, &self.range);
+        self.flow.ledger().release(self.id, &self.range, self.spent);
     }
 }
 
@@ -122,7 +124,10 @@ impl Sender {
     fn open_account(&mut self) {
         if let Some(offset) = self.unbooked.take() {
             let stream = Arc::downgrade(&self.outbound);
-            self.outbound.flow.ledger().insert(self.outbound.id, stream, offset as u64);
+            let flow = &self.outbound.flow;
+            let memory = flow.memory().filter(|_| self.policy.class() == Some(Class::ByteStreams));
+            let memory = memory.map(|memory| memory.send_buffers.charge(0));
+            flow.ledger().insert(self.outbound.id, stream, offset as u64, memory);
         }
     }
 }
@@ -138,9 +143,15 @@ impl SendHalf for Sender {
 
     fn poll_capacity(&mut self, cx: &mut Context<'_>) -> Poll<Result<usize, BidiError>> {
         self.open_account();
-        let capacity = self.outbound.flow.ledger().poll_capacity(self.outbound.id, cx);
+        let mut ledger = self.outbound.flow.ledger();
+        let capacity = ledger.poll_capacity(self.outbound.id, cx);
         if capacity.is_ready() {
             return capacity;
+        }
+        let needs_credit = ledger.on_blocked(self.outbound.id);
+        drop(ledger);
+        if needs_credit {
+            self.outbound.flow.submit(Job::RenewCredit);
         }
         // A peer that has stopped the stream returns no credit.
         if self.stopped.is_some() || self.outbound.is_lane() {
@@ -174,14 +185,22 @@ impl SendHalf for Sender {
         if booking.contended {
             flow.submit(Job::Schedule);
         }
+        if booking.needs_credit {
+            flow.submit(Job::RenewCredit);
+        }
         if booking.tight && flow.negotiated {
             flow.submit(Job::Tune(id));
         }
         if let Some(out) = &mut *stream {
             out.set(booking.priority);
         }
-        let piece =
-            Piece { bytes: bytes.slice(..len), flow: Arc::clone(flow), id, range: booking.range };
+        let piece = Piece {
+            bytes: bytes.slice(..len),
+            flow: Arc::clone(flow),
+            id,
+            range: booking.range,
+            spent: booking.spent,
+        };
         let mut piece = Bytes::from_owner(piece);
         let written = self.outbound.write(&mut stream, cx, &mut piece);
         if !piece.is_empty() {

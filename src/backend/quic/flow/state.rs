@@ -2,20 +2,22 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Weak};
+use std::sync::{Arc, OnceLock, Weak};
 
 use quinn::RecvStream;
 use tokio::sync::{SetOnce, mpsc};
 
-use super::budget::WindowBudget;
 use super::ledger::Ledger;
 use super::receive::Inbound;
 use super::stop::StopWatcher;
 use crate::backend::Waiting;
 use crate::backend::quic::close::Closing;
+use crate::config::Config;
+use crate::config::memory::CONNECTION_BYTES;
 use crate::error::AssociationError;
+use crate::node_state::memory::{Charge, PeerMemory};
 use crate::util::sync::{Mutex, MutexGuard};
-use crate::wire::flow::Message;
+use crate::wire::flow::{INITIAL_WINDOW, Message};
 use crate::wire::parts::Token;
 
 /// It does not keep the connection alive.
@@ -25,15 +27,26 @@ pub(in crate::backend::quic) struct Flow {
     pub(in crate::backend::quic) closing: Closing,
     /// Set if the peer joins large packets.
     pub(in crate::backend::quic) peer_token: SetOnce<Token>,
-    /// How many unread bytes this node accepts in each stream.
-    pub(super) base_window: AtomicU64,
-    pub(super) budget: WindowBudget,
+    /// Set when the peer's hello is accepted.
+    pub(super) terms: OnceLock<Terms>,
+    /// How many bytes of the credit that this node has given are unspent or in flight.
+    pub(super) credit_given: AtomicU64,
     /// How many streams may receive at a time.
     pub(super) streams: AtomicU64,
     pub(super) ledger: Mutex<Ledger>,
-    /// The latest read offset of each open stream whose credit is not sent yet.
-    pub(super) credits: Mutex<BTreeMap<u64, u64>>,
+    /// The latest read offset of each open stream that is not sent yet.
+    pub(super) offsets: Mutex<BTreeMap<u64, u64>>,
     pub(super) jobs: mpsc::UnboundedSender<Job>,
+}
+
+/// What this node accepts from an admitted peer.
+pub(super) struct Terms {
+    pub(super) memory: Arc<PeerMemory>,
+    /// How many unread bytes each stream may always have, and how many at most.
+    pub(super) base_window: u64,
+    pub(super) max_window: u64,
+    pub(super) gives_credit: bool,
+    _connection: Charge,
 }
 
 /// Work for the connection's flow task.
@@ -41,8 +54,17 @@ pub(super) enum Job {
     /// quinn has news for this stream. A stream is queued at most once at a time.
     Drain(Arc<Inbound>),
     Send(Message),
-    /// There are credits to send, or more streams.
-    Credit,
+    /// There are read offsets to send, or more streams.
+    Flush,
+    /// This node needs more credit.
+    RenewCredit,
+    /// So does the peer.
+    GiveCredit {
+        settled: u64,
+        wanted: u64,
+    },
+    /// The peer recalls its credit.
+    Recalled,
     /// Read the peer's flow stream.
     Listen(RecvStream),
     /// Run this on the node's runtime, for as long as the flow task at most.
@@ -62,17 +84,40 @@ pub(super) enum Job {
 }
 
 impl Flow {
-    /// Raises the window of all streams from its initial size.
-    pub(in crate::backend::quic) fn open_windows(&self, bytes: u64) {
-        self.base_window.store(bytes, Ordering::Relaxed);
-        self.send(Message::BaseWindow { bytes });
+    /// Lets the peer go beyond the initial windows: with credit if it `knows_credit`, and otherwise with a larger base window.
+    pub(in crate::backend::quic) fn admit(
+        &self,
+        config: &Config,
+        memory: &Arc<PeerMemory>,
+        knows_credit: bool,
+    ) {
+        let terms = self.terms.get_or_init(|| Terms {
+            memory: Arc::clone(memory),
+            base_window: if knows_credit { INITIAL_WINDOW } else { config.base_window },
+            max_window: config.max_window(),
+            gives_credit: knows_credit,
+            _connection: memory.connections.charge(CONNECTION_BYTES),
+        });
+        self.send(match knows_credit {
+            true => Message::MaxWindow { bytes: terms.max_window },
+            false => Message::BaseWindow { bytes: terms.base_window },
+        });
+    }
+
+    /// `None` until the peer is admitted.
+    pub(super) fn memory(&self) -> Option<&PeerMemory> {
+        Some(&self.terms.get()?.memory)
+    }
+
+    pub(super) fn is_under_pressure(&self) -> bool {
+        self.memory().is_some_and(|memory| memory.account.is_under_pressure())
     }
 
     /// Widens QUIC's connection window for so many streams.
     pub(in crate::backend::quic) fn expect_streams(&self, streams: u32) {
         if self.streams.load(Ordering::Relaxed) < u64::from(streams) {
             self.streams.fetch_max(streams.into(), Ordering::Relaxed);
-            self.submit(Job::Credit);
+            self.submit(Job::Flush);
         }
     }
 
@@ -99,10 +144,10 @@ impl Flow {
         }
     }
 
-    /// Replaces the stream's unsent credit, so that credits cannot pile up while the flow stream is blocked.
-    pub(super) fn credit(&self, stream: u64, offset: u64) {
-        if self.negotiated && self.credits.lock().insert(stream, offset).is_none() {
-            self.submit(Job::Credit);
+    /// Replaces the stream's unsent read offset, so that those cannot pile up while the flow stream is blocked.
+    pub(super) fn consumed(&self, stream: u64, offset: u64) {
+        if self.negotiated && self.offsets.lock().insert(stream, offset).is_none() {
+            self.submit(Job::Flush);
         }
     }
 
@@ -110,6 +155,10 @@ impl Flow {
     pub(in crate::backend::quic) fn is_backlogged(&self, cwnd: impl FnOnce() -> u64) -> bool {
         let is_idle = self.ledger().is_idle();
         (!is_idle).then(cwnd).is_some_and(|cwnd| self.ledger().is_backlogged(cwnd))
+    }
+
+    pub(in crate::backend::quic) fn is_credit_scarce(&self) -> bool {
+        self.ledger().credit().is_scarce
     }
 
     pub(super) fn submit(&self, job: Job) {

@@ -2,8 +2,8 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -12,11 +12,12 @@ use tokio::sync::{SetOnce, mpsc};
 use tokio::task::{AbortHandle, JoinSet, coop};
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::budget::WindowBudget;
+use super::credit::Credit;
 use super::grants::Grants;
 use super::ledger::Ledger;
 use super::shares::Priority;
 use super::state::{Flow, Job};
+use super::window::Windows;
 use crate::backend::quic::close::Closing;
 use crate::config::Config;
 use crate::error::AssociationError;
@@ -26,10 +27,10 @@ use crate::wire::flow::{INITIAL_WINDOW, LEN, Message};
 /// How often priorities are revised while streams compete.
 const SCHEDULE_INTERVAL: Duration = Duration::from_millis(5);
 
-/// A window shrinks when most of it was unused for so long.
+/// A window shrinks when most of it was unused for so long. Credit is recalled as often.
 const SHRINK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A peer that leaves so many bytes of messages other than credits unread, beyond its QUIC window, loses the connection.
+/// A peer that leaves so many bytes of messages other than read offsets unread, beyond its QUIC window, loses the connection.
 const MAX_OUTBOX: usize = 64 * 1024;
 
 /// Keeps the task running. The link and each of its streams hold it.
@@ -43,7 +44,6 @@ impl FlowTask {
     pub(in crate::backend::quic) fn start(
         connection: &Connection,
         config: &Config,
-        budget: &WindowBudget,
         negotiated: bool,
     ) -> Arc<Self> {
         let (jobs, queue) = mpsc::unbounded_channel();
@@ -52,15 +52,16 @@ impl FlowTask {
             negotiated,
             closing: Closing::default(),
             peer_token: SetOnce::new(),
-            base_window: INITIAL_WINDOW.into(),
-            budget: if config.memory.is_some() { budget.for_connection() } else { budget.clone() },
+            terms: OnceLock::new(),
+            credit_given: 0.into(),
             streams: 0.into(),
-            ledger: Mutex::new(Ledger::new(
-                peer_window,
-                config.stream_window,
-                config.memory.is_some(),
-            )),
-            credits: Mutex::default(),
+            ledger: Mutex::new(Ledger::new(Windows {
+                base: peer_window,
+                min_buffer: config.stream_window,
+                max_buffer: config.max_window(),
+                credit: Credit::default(),
+            })),
+            offsets: Mutex::default(),
             jobs,
         });
         let mut task = Task {
@@ -76,6 +77,7 @@ impl FlowTask {
             shrink: None,
             grants: Grants::default(),
             connection_window: 0,
+            window_per_stream: config.base_window,
             start: Instant::now(),
         };
         if negotiated {
@@ -99,17 +101,19 @@ struct Task {
     /// Our flow stream, and the messages that quinn has not taken yet.
     out: Option<SendStream>,
     batch: Vec<u8>,
-    /// The next batch, without its credits.
+    /// The next batch, without its read offsets.
     outbox: Vec<u8>,
     /// The reader of the peer's flow stream, and spawned jobs.
     children: JoinSet<()>,
     /// The scheduler's next run, and the bytes that the connection had sent at its last.
     timer: Option<Pin<Box<Sleep>>>,
     sent: u64,
-    /// Runs while a sending stream has an extra window.
+    /// Runs while a sending stream has a larger window, or either side has credit to settle.
     shrink: Option<Pin<Box<Sleep>>>,
     grants: Grants,
     connection_window: u64,
+    /// What QUIC's connection window provides for each permitted stream.
+    window_per_stream: u64,
     start: Instant,
 }
 
@@ -133,7 +137,13 @@ impl Task {
             match job {
                 Job::Drain(stream) => stream.drain(),
                 Job::Send(message) => message.encode(&mut self.outbox),
-                Job::Credit => {}
+                Job::Flush => {}
+                Job::RenewCredit => self.renew_credit(cx),
+                Job::GiveCredit { settled, wanted } => self.give_credit(settled, wanted, cx),
+                Job::Recalled => {
+                    let report = self.flow.ledger().credit().on_recall();
+                    self.send(report);
+                }
                 Job::Listen(stream) => {
                     let (flow, connection) = (Arc::clone(&self.flow), self.connection.clone());
                     self.children.spawn(listen(flow, connection, stream));
@@ -174,9 +184,30 @@ impl Task {
 
     fn tune(&mut self, id: u64, cx: &mut Context<'_>) {
         let cwnd = self.connection.stats().path.cwnd;
-        let request = self.flow.ledger().grow(id, cwnd, &self.flow.budget);
-        self.send(request);
-        if request.is_some() && self.shrink.is_none() {
+        let mut ledger = self.flow.ledger();
+        let requests = [ledger.grow(id, cwnd), ledger.credit().retry(cwnd)];
+        drop(ledger);
+        self.send(requests.into_iter().flatten());
+        self.shrink_later(cx);
+    }
+
+    fn renew_credit(&mut self, cx: &mut Context<'_>) {
+        let cwnd = self.connection.stats().path.cwnd;
+        let request = self.flow.ledger().credit().request(cwnd);
+        self.send([request]);
+        self.shrink_later(cx);
+    }
+
+    fn give_credit(&mut self, settled: u64, wanted: u64, cx: &mut Context<'_>) {
+        let Some(terms) = self.flow.terms.get().filter(|terms| terms.gives_credit) else { return };
+        let response = self.grants.give_credit(&terms.memory, settled, wanted);
+        self.flow.credit_given.store(self.grants.credit_bytes(), Ordering::Relaxed);
+        self.send(response);
+        self.shrink_later(cx);
+    }
+
+    fn shrink_later(&mut self, cx: &mut Context<'_>) {
+        if self.shrink.is_none() {
             self.shrink = Some(Box::pin(sleep(SHRINK_INTERVAL)));
             self.poll_shrink(cx);
         }
@@ -184,16 +215,25 @@ impl Task {
 
     fn poll_shrink(&mut self, cx: &mut Context<'_>) {
         while self.shrink.as_mut().is_some_and(|timer| timer.as_mut().poll(cx).is_ready()) {
-            let mut requests = Vec::new();
-            let again = self.flow.ledger().shrink(&mut requests);
-            self.send(requests);
-            self.shrink = again.then(|| Box::pin(sleep(SHRINK_INTERVAL)));
+            self.shrink = None;
+            if self.connection.close_reason().is_some() {
+                return self.grants.cancel_credit();
+            }
+            let cwnd = self.connection.stats().path.cwnd;
+            let mut messages = Vec::new();
+            let has_more = self.flow.ledger().shrink(cwnd, &mut messages);
+            let has_given = self.grants.credit_bytes() > 0;
+            if has_given && self.flow.is_under_pressure() {
+                messages.push(Message::Recall);
+            }
+            self.send(messages);
+            self.shrink = (has_more || has_given).then(|| Box::pin(sleep(SHRINK_INTERVAL)));
         }
     }
 
     fn update_connection_window(&mut self) {
-        let Flow { streams, base_window, negotiated, .. } = &*self.flow;
-        let base = streams.load(Ordering::Relaxed) * base_window.load(Ordering::Relaxed);
+        let Flow { streams, negotiated, .. } = &*self.flow;
+        let base = streams.load(Ordering::Relaxed) * self.window_per_stream;
         let window = self.grants.connection_window(base);
         // It only grows. quinn adds each increase to the peer's credit, but takes a decrease only out of later reads.
         if base > 0 && window > self.connection_window {
@@ -222,8 +262,8 @@ impl Task {
         while let Some(out) = &mut self.out {
             if self.batch.is_empty() {
                 self.batch.append(&mut self.outbox);
-                let credits = std::mem::take(&mut *self.flow.credits.lock());
-                for (stream, offset) in credits {
+                let offsets = std::mem::take(&mut *self.flow.offsets.lock());
+                for (stream, offset) in offsets {
                     Message::Consumed { stream, offset }.encode(&mut self.batch);
                 }
             }
@@ -269,6 +309,10 @@ async fn listen(flow: Arc<Flow>, connection: Connection, mut stream: RecvStream)
     while stream.read_exact(&mut message).await.is_ok() {
         match Message::decode(&message) {
             Some(Message::Request { stream, extra }) => flow.submit(Job::Request(stream, extra)),
+            Some(Message::CreditRequest { settled, wanted }) => {
+                flow.submit(Job::GiveCredit { settled, wanted });
+            }
+            Some(Message::Recall) => flow.submit(Job::Recalled),
             Some(Message::LargePackets { token }) => drop(flow.peer_token.set(token)),
             Some(message) => flow.ledger().receive(message),
             None => {}

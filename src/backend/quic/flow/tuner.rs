@@ -1,10 +1,7 @@
 //! Decides how large a sending stream's window should be.
 //!
-//! The sender asks and the receiver grants, because the sender's congestion window already measures the bandwidth-delay
-//! product. So a new stream on a warm connection has its full window after one RTT. And only the sender can return credit.
-
-use super::budget::{Reservation, WindowBudget};
-use crate::wire::flow::MAX_EXTRA;
+//! The sender decides, because its congestion window already measures the bandwidth-delay product. So a new stream on a warm
+//! connection has its full window at once if there is credit, and otherwise after one RTT.
 
 /// A window grows when it is less than this multiple of the stream's part of the congestion window: one for the data in
 /// flight, and one for the RTT in which a lost packet is repaired.
@@ -13,76 +10,79 @@ const NEEDED: u64 = 2;
 /// It then grows to this multiple, because slow start nearly doubles the rate before the grant arrives.
 const TARGET: u64 = 4;
 
-/// The extra window of one stream, beyond the base.
 #[derive(Debug, Default)]
 pub(super) struct Tuner {
-    /// What the receiver has granted.
+    /// The window that the path needs. 0 until the stream has needed more than it had.
+    target: u64,
+    /// What the receiver has granted beyond the base.
     extra: u64,
-    /// The same bytes in this node's budget, for the send buffer, or those that are requested.
-    reserved: Option<Reservation>,
-    /// There is one request at a time.
-    requested: bool,
-    /// The offset from which the window is checked again.
-    check_at: u64,
+    /// The extra window of the request in flight.
+    requested: Option<u64>,
+    /// The offset at which the window was last checked.
+    checked_at: u64,
     /// The most bytes that were written and not consumed, since the last call of `shrink`.
     peak: u64,
 }
 
 impl Tuner {
+    pub(super) fn target(&self) -> u64 {
+        self.target
+    }
+
     pub(super) fn extra(&self) -> u64 {
         self.extra
     }
 
     pub(super) fn has_grown(&self) -> bool {
-        self.reserved.is_some()
+        self.target > 0 || self.extra > 0
     }
 
     /// Notes a write up to `offset`. Returns whether to call [`grow`](Self::grow).
-    pub(super) fn on_write(&mut self, base: u64, offset: u64, outstanding: u64) -> bool {
+    pub(super) fn on_write(&mut self, window: u64, offset: u64, outstanding: u64) -> bool {
         self.peak = self.peak.max(outstanding);
-        let window = base + self.extra;
-        let due = !self.requested && outstanding > window / 2 && offset >= self.check_at;
-        if due {
-            self.check_at = offset + window / 4;
+        let is_due = outstanding > window / 2 && offset >= self.checked_at + window / 4;
+        if is_due {
+            self.checked_at = offset;
         }
-        due
+        is_due
     }
 
-    /// Returns the extra window to request, if the stream's part of the congestion window needs more.
-    pub(super) fn grow(&mut self, base: u64, cwnd: u64, budget: &WindowBudget) -> Option<u64> {
-        if self.requested || base + self.extra >= NEEDED * cwnd {
-            return None;
+    /// Sets a new target of at most `max`, if `window` is too small for the stream's part of the congestion window. Returns
+    /// whether it is.
+    pub(super) fn grow(&mut self, window: u64, cwnd: u64, max: u64) -> bool {
+        let is_too_small = window < (NEEDED * cwnd).min(max);
+        if is_too_small {
+            self.target = (TARGET * cwnd).min(max);
         }
-        let reserved = self.reserved.get_or_insert_with(|| budget.reservation());
-        reserved.resize((TARGET * cwnd - base).min(MAX_EXTRA));
-        let wanted = reserved.bytes();
-        self.requested = wanted > self.extra;
-        self.reserved.take_if(|_| wanted == 0);
-        self.requested.then_some(wanted)
+        is_too_small
     }
 
-    /// Returns the extra window that remains, if most of the window was unused since the last call.
+    /// Returns the extra window to request, if the target needs more.
+    pub(super) fn request(&mut self, base: u64) -> Option<u64> {
+        let wanted = self.target.saturating_sub(base);
+        (self.requested.is_none() && wanted > self.extra).then(|| *self.requested.insert(wanted))
+    }
+
+    /// Lowers the target if most of it was unused since the last call. Returns the extra window that remains, if that is less.
     pub(super) fn shrink(&mut self, base: u64, outstanding: u64) -> Option<u64> {
         let peak = std::mem::replace(&mut self.peak, outstanding);
-        if self.requested || self.extra == 0 || peak > (base + self.extra) / 4 {
+        let extra = (2 * peak).saturating_sub(base);
+        if peak <= self.target / 4 {
+            self.target = if extra > 0 { 2 * peak } else { 0 };
+        }
+        if self.requested.is_some() || self.extra == 0 || peak > base.saturating_add(self.extra) / 4
+        {
             return None;
         }
-        self.set((2 * peak).saturating_sub(base));
-        (self.requested, self.check_at) = (true, 0);
-        Some(self.extra)
+        self.extra = extra;
+        self.requested = Some(extra);
+        self.requested
     }
 
     pub(super) fn on_grant(&mut self, extra: u64) {
-        self.requested = false;
-        self.set(extra.min(self.reserved.as_ref().map_or(0, Reservation::bytes)));
-    }
-
-    fn set(&mut self, extra: u64) {
-        self.extra = extra;
-        self.reserved.take_if(|reserved| {
-            reserved.resize(extra);
-            extra == 0
-        });
+        if let Some(requested) = self.requested.take() {
+            self.extra = extra.min(requested);
+        }
     }
 }
 
@@ -92,14 +92,15 @@ mod tests {
 
     #[test]
     fn a_window_follows_the_congestion_window_and_shrinks_when_idle() {
-        let (mut tuner, budget) = (Tuner::default(), WindowBudget::new(1 << 20));
+        let mut tuner = Tuner::default();
         assert!(!tuner.on_write(100, 50, 50) && tuner.on_write(100, 100, 100));
-        assert_eq!(tuner.grow(100, 50, &budget), None, "the base is enough");
-        assert_eq!(tuner.grow(100, 500, &budget), Some(1900));
-        assert_eq!((tuner.extra(), tuner.grow(100, 900, &budget)), (0, None), "not granted yet");
+        assert!(!tuner.grow(100, 50, u64::MAX), "the base is enough");
+        assert!(tuner.grow(100, 500, u64::MAX));
+        assert_eq!(tuner.request(100), Some(1900));
+        assert_eq!((tuner.extra(), tuner.request(100)), (0, None), "not granted yet");
         tuner.on_grant(u64::MAX);
         assert_eq!(tuner.extra(), 1900, "no more than was requested");
-        tuner.on_write(100, 2000, 2000);
+        tuner.on_write(2000, 2000, 2000);
         assert_eq!(tuner.shrink(100, 0), None, "it was in use");
         assert_eq!(tuner.shrink(100, 0), Some(0));
         assert!(!tuner.has_grown());

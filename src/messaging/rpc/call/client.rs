@@ -156,7 +156,10 @@ pub(super) async fn run(
                 CallError::NotConnected(status.why_not_connected())
             }
             CallError::TooMany => {
-                call.progress.on_limit(call.limit);
+                // It has waited behind requests that the peer has no memory for.
+                let is_memory = call.limit == Limit::LargeRequests
+                    && status.link.as_ref().is_some_and(|link| link.peer_lacks_memory());
+                call.progress.on_limit(if is_memory { Limit::TotalMemory } else { call.limit });
                 CallError::TooMany
             }
             CallError::NotConnected(_) => CallError::NotConnected(status.why_not_connected()),
@@ -241,13 +244,13 @@ impl Attempt {
             (parts_of(request, &peer.node), expects_continue.then_some(PREFIX + 1 + HEADER_BYTES));
         let exchange = async {
             match self.write(parts, header, &mut *out, &mut *arriving).await {
-                Ok(Some(prefix)) => return receive_after(prefix, &mut *arriving, peer, tier).await,
+                Ok(Some(prefix)) => return receive_after(prefix, &mut *arriving, peer).await,
                 Ok(None) => out.finish(),
                 // The peer has stopped reading, and its response says why.
                 Err(BidiError::Reset(_)) if may_be_refused => {}
                 Err(error) => return Err(error),
             }
-            receive_response(&mut *arriving, peer, tier).await
+            receive_response(&mut *arriving, peer).await
         };
         let error = match exchange.await {
             Ok(response) => {

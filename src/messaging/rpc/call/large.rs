@@ -2,7 +2,7 @@
 //!
 //! The request waits in this order, so that what comes later never waits for what comes earlier:
 //!
-//! 1. for its method, if that has a backlog already;
+//! 1. for its method, if that has a backlog already, or memory is short;
 //! 2. for [memory](crate::node_state::memory);
 //! 3. for a [turn](crate::peer::transfers) on a saturated link.
 
@@ -13,16 +13,14 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 
 use bytes::{BufMut, Bytes};
-use futures_util::FutureExt;
 use tokio::sync::oneshot;
-use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 
 use super::admission::{Admission, Unanswered};
 use crate::backend::{BidiError, ReceiveHalf, StreamMonitor};
 use crate::error::{CallError, Limit};
 use crate::messaging::rpc::messages::{receive, receive_message};
-use crate::peer::inbound::Grant;
+use crate::node_state::memory::{Charge, Class, Holder};
 use crate::peer::permits::Permit;
 use crate::peer::pipeline::table::MethodLimit;
 use crate::peer::transfers::{REPORT_INTERVAL, Transfer};
@@ -48,7 +46,7 @@ pub(super) struct Counted<R> {
 /// A request, and what it holds until its handler has finished.
 pub(super) struct Received {
     pub(super) message: Bytes,
-    pub(super) capacity: Option<Grant>,
+    pub(super) memory: Option<Charge>,
     /// Of [`MethodLimit::reading`].
     pub(super) slot: Option<Permit>,
 }
@@ -78,15 +76,16 @@ impl<R: ReceiveHalf> Large<R> {
         header: &[u8],
         (admission, tier): (Admission<'_>, Tier),
         limit: Option<&MethodLimit>,
+        holder: &Arc<Holder>,
         transfer: Transfer,
     ) -> Result<Received, Unanswered> {
         let Admission { peer, deadline, .. } = admission;
-        let memory = &peer.limits().incoming.budgets(tier).received;
         let len = self.len;
         // A method's excess waits in the method's queue, where it takes no memory.
         let mut at_once = None;
-        if limit.is_none_or(|limit| !limit.running.has_backlog()) {
-            at_once = unconstrained(memory.grant(len)).now_or_never();
+        let is_short = peer.memory.account.is_under_pressure();
+        if limit.is_none_or(|limit| !is_short && !limit.running.has_backlog()) {
+            at_once = holder.try_charge(len as u64);
         }
         let mut slot = None;
         if let Some(limit) = limit.filter(|_| at_once.is_none()) {
@@ -96,16 +95,18 @@ impl<R: ReceiveHalf> Large<R> {
         let monitor = Arc::clone(&self.monitor);
         let missing = || len.saturating_sub(read.load(Relaxed) + monitor.unread());
         let receiving = async {
-            let capacity = match at_once {
-                Some(capacity) => capacity,
+            let memory = match at_once {
+                Some(memory) => memory,
                 // A shutdown does not refuse it, because it is no overload if several of a peer's requests queue here.
-                None => until(Some(admission.shed_by()), pin!(memory.grant(len)))
-                    .await
-                    .ok_or(Unanswered::Shed(Limit::PeerLargeRequests))?,
+                None => until(
+                    Some(admission.shed_by()),
+                    pin!(holder.reserve(Class::of_request(tier), len)),
+                )
+                .await
+                .ok_or(Unanswered::Shed(Limit::TotalMemory))?,
             };
-            let message =
-                self.read(header, (admission, tier), capacity.as_ref(), &transfer, missing).await?;
-            Ok(Received { message, capacity, slot: None })
+            let message = self.read(header, (admission, tier), &transfer, missing).await?;
+            Ok(Received { message, memory: Some(memory), slot: None })
         };
         let mut receiving = pin!(transfer.watch(missing, receiving));
         if let Some(slot) = slot {
@@ -123,7 +124,6 @@ impl<R: ReceiveHalf> Large<R> {
         &mut self,
         header: &[u8],
         (admission, tier): (Admission<'_>, Tier),
-        capacity: Option<&Grant>,
         transfer: &Transfer,
         missing: impl Fn() -> usize,
     ) -> Result<Bytes, Unanswered> {
@@ -137,8 +137,7 @@ impl<R: ReceiveHalf> Large<R> {
             turn().await?;
             let _ = proceed.send(());
         }
-        let mut reading =
-            pin!(receive_message(arriving, header, *len, capacity, &peer.node.buffers));
+        let mut reading = pin!(receive_message(arriving, header, *len, &peer.node.buffers));
         loop {
             let check_at = deadline.min(after(REPORT_INTERVAL));
             match until(Some(check_at), reading.as_mut()).await {

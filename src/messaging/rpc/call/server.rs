@@ -22,11 +22,10 @@ use super::throttle::{Clearance, Throttle, send_response};
 use super::trace;
 use crate::backend::{BackendLink, ReceiveHalf, SendHalf, Traffic};
 use crate::config::Runtime;
-use crate::config::memory_plan::SMALL_MESSAGE;
 use crate::error::{CallError, Limit};
 use crate::messaging::rpc::messages::{receive, receive_message};
 use crate::node_state::NodeState;
-use crate::node_state::memory::Class;
+use crate::node_state::memory::{Class, SMALL_MESSAGE};
 use crate::peer::Peer;
 use crate::peer::limits::Held;
 use crate::peer::negotiated_link::NegotiatedLink;
@@ -42,6 +41,7 @@ use crate::wire::call::{
     CONTINUE, Header, LIST, Refusal, Request, Response, read_header, read_request, refuse,
 };
 use crate::wire::context::MAX_CONTEXT;
+use crate::wire::flow::INITIAL_WINDOW;
 use crate::wire::frame::CHUNK;
 
 /// A call of [`LIST`] has no payload to speak of, but may have a context.
@@ -93,7 +93,7 @@ impl<R: ReceiveHalf> Source<R> {
     /// Whether it is a call of [`LIST`]. Reads the request if that is short enough to be one.
     async fn asks_for_list(&mut self, node: &NodeState) -> Option<bool> {
         if let Self::Stream(arriving, len @ ..=MAX_LIST_REQUEST) = self {
-            let message = receive_message(arriving, &[], *len, None, &node.buffers);
+            let message = receive_message(arriving, &[], *len, &node.buffers);
             *self = Self::Read(message.await.ok()?);
         }
         let Self::Read(message) = self else { return Some(false) };
@@ -133,9 +133,7 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
         if self.tier == Tier::Reserved {
             out.set_traffic(Traffic::ReservedCall);
         }
-        // A small request itself, or the window of one that may have to wait, with slack.
-        let buffered = (len as u64).min(2 * peer.node.config.stream_window);
-        let charge = peer.memory.admit(self.tier, buffered);
+        let charge = peer.memory.admit_call(self.tier, len);
         let (proceed, permitted) = expects_continue.then(oneshot::channel).unzip();
         let source = if len > CHUNK {
             let monitor = link.monitor(&out, &arriving);
@@ -182,13 +180,16 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
         limits.count.fetch_add(1, Ordering::Relaxed);
         let permit = limits.permits.acquire(tier).await;
         let request = match source {
-            Source::Read(message) => Received { message, capacity: None, slot: None },
+            Source::Read(message) => Received { message, memory: None, slot: None },
             Source::Stream(mut arriving, len) => {
-                let capacity = limits.budgets(tier).received.grant(len).await;
-                let (grant, buffers) = (capacity.as_ref(), &peer.node.buffers);
+                let memory = match len as u64 {
+                    // The call's admission covers it.
+                    ..=INITIAL_WINDOW => None,
+                    _ => Some(peer.memory.requests.reserve(Class::of_request(tier), len).await),
+                };
                 let message =
-                    receive_message(&mut arriving, &[], len, grant, buffers).await.ok()?;
-                Received { message, capacity, slot: None }
+                    receive_message(&mut arriving, &[], len, &peer.node.buffers).await.ok()?;
+                Received { message, memory, slot: None }
             }
             Source::Large(large) => match Box::pin(self.receive(large, arrived, &permit)).await? {
                 Ok(request) => request,
@@ -221,7 +222,9 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
                     large.unread(),
                     deadline,
                 );
-                match large.receive(&header, (admission, self.tier), limit, transfer).await {
+                let holder = of_name.requests(&negotiated.peer.memory);
+                match large.receive(&header, (admission, self.tier), limit, holder, transfer).await
+                {
                     Ok(request) => return Some(Ok(request)),
                     Err(unanswered) => unanswered,
                 }
@@ -269,6 +272,7 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
             let throttle = Throttle {
                 peer,
                 responses: &callee.pipeline().responses,
+                unsent: &entry.unsent,
                 name: &name,
                 tier,
                 time_left,
@@ -321,13 +325,16 @@ impl Admitted {
         callee: &impl Callee,
         entry: Arc<Entry<CallHandler>>,
     ) -> Result<(Held, Result<(), Failure>), Unanswered> {
-        let Self { name, from, request, tier, span, time_left, deadline, permit, clearance } = self;
-        let Received { message, capacity, slot } = request;
+        let Self { name, from, request, tier, span, time_left, deadline, permit, mut clearance } =
+            self;
+        let Received { message, memory, slot } = request;
         let negotiated = callee.negotiated();
         let peer = &negotiated.peer;
+        let unsent = entry.unsent.clone();
         let throttle = Throttle {
             peer,
             responses: &callee.pipeline().responses,
+            unsent: &unsent,
             name: &name,
             tier,
             time_left,
@@ -335,8 +342,9 @@ impl Admitted {
         match &clearance.running {
             Some(running) => running.start(Instant::now(), deadline),
             // Any number of calls may have been dispatched before the first of them has made its response.
-            None if peer.node.config.runtime == Runtime::Isolated => {
-                throttle.memory(Admission { peer, deadline, priority: None }).await?
+            None if peer.node.config.runtime == Runtime::Isolated && clearance.memory.is_none() => {
+                clearance.memory =
+                    throttle.memory(Admission { peer, deadline, priority: None }).await?;
             }
             None => {}
         }
@@ -348,22 +356,18 @@ impl Admitted {
         let response = {
             let lookup = || callee.handler(&name);
             let handled = pin!(callee.pipeline().handle(&name, from, entry, lookup, run, outcome));
-            nesting::serve(tier, capacity, handled).instrument(span).await
+            nesting::serve(tier, memory, handled).instrument(span).await
         };
         let succeeded = response.as_ref().is_ok_and(|response| !response.is_error());
         clearance.running.iter().chain(&slot).for_each(|permit| permit.finish(succeeded));
         drop(slot);
         let response = response?;
         let outcome = outcome(&response);
-        let is_typed = matches!(response, Response::Typed(_));
         let message = response.into_message(negotiated.extensions.packed);
-        if !peer.memory.covers(Class::ResponseToSend(tier), message.len()) {
+        if message.len() <= SMALL_MESSAGE {
             return Ok((Held::small(message, Some(&permit)), outcome));
         }
-        Ok((
-            Box::pin(throttle.reserve(message, is_typed, &permit, clearance, deadline)).await,
-            outcome,
-        ))
+        Ok((Box::pin(throttle.reserve(message, &permit, clearance, deadline)).await, outcome))
     }
 }
 

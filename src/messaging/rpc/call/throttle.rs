@@ -3,8 +3,8 @@
 //! A handler that has started may hold the application's locks, so it is never paused. Instead, a call waits before its handler starts:
 //!
 //! * for a [turn](crate::peer::transfers), while the method's large responses to this peer are late;
-//! * while one of those is beyond the peer's share of memory. That concerns all peers only if so many of them leave their responses
-//!   unread that the pool is exhausted.
+//! * for the memory of a response like the last one, if memory is short. That length is only a guess. So the call waits only while
+//!   the method has responses that are not sent yet, which leave without the help of any handler.
 
 use std::convert::Infallible;
 use std::future::poll_fn;
@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 use super::admission::{Admission, Unanswered};
@@ -22,8 +23,7 @@ use crate::backend::{BidiError, SendHalf};
 use crate::error::Limit;
 use crate::messaging::rpc::messages::{keeping, parts_of, write_all};
 use crate::node_state::NodeState;
-use crate::node_state::memory::{Class, Lease};
-use crate::node_state::overdrafts::{Overdraft, Overdrafts};
+use crate::node_state::memory::{Charge, Holder};
 use crate::peer::PeerCore;
 use crate::peer::limits::Held;
 use crate::peer::permits::Permit;
@@ -41,6 +41,8 @@ const MIN_PIECES: usize = 8;
 pub(super) struct Throttle<'a> {
     pub(super) peer: &'a PeerCore,
     pub(super) responses: &'a Arc<Transfers>,
+    /// See [`Entry::unsent`](crate::peer::pipeline::table::Entry::unsent).
+    pub(super) unsent: &'a watch::Sender<()>,
     pub(super) name: &'a Arc<str>,
     pub(super) tier: Tier,
     /// What the call had left when it arrived.
@@ -54,36 +56,56 @@ pub(super) struct Clearance {
     pub(super) running: Option<Permit>,
     /// For the response, if that is expected to be large.
     transfer: Option<Box<Transfer>>,
+    pub(super) memory: Option<Charge>,
 }
 
-impl<'a> Throttle<'a> {
-    fn own_overdrafts(self) -> &'a Overdrafts {
-        &self.peer.limits().incoming.budgets(self.tier).overdrafts
-    }
-
-    /// The list, of the peer or of the node, that has an overdraft of this method.
-    fn overdrawn(self) -> Option<&'a Overdrafts> {
-        let lists = [self.own_overdrafts(), self.peer.memory.overdrafts(self.tier)];
-        lists.into_iter().find(|list| list.contains(self.name))
+impl Throttle<'_> {
+    fn may_lack_memory(self) -> bool {
+        self.peer.memory.account.is_under_pressure() && !self.unsent.is_closed()
     }
 
     /// If not, a method without a limit needs no [`admit`](Self::admit).
     pub(super) fn may_wait(self) -> bool {
-        self.overdrawn().is_some() || self.responses.is_saturated()
+        self.may_lack_memory() || self.responses.is_saturated()
     }
 
-    /// Waits until the method has no overdraft.
-    pub(super) async fn memory(self, admission: Admission<'_>) -> Result<(), Unanswered> {
-        let limit = if self.peer.memory.is_bounded() {
-            Limit::TotalMemory
-        } else {
-            Limit::PeerLargeRequests
-        };
-        while let Some(list) = self.overdrawn() {
-            Box::pin(admission.wait(list.cleared(self.name).map(Some), admission.shed_by(), limit))
-                .await?;
+    /// The holder of the response, and its likely length.
+    fn expected(self) -> (Arc<Holder>, u64) {
+        let of_name = self.peer.limits().incoming.calls_of(self.name);
+        (
+            Arc::clone(of_name.responses(&self.peer.memory)),
+            of_name.response_len.load(Relaxed) as u64,
+        )
+    }
+
+    /// Whether the response would be beyond its share.
+    fn lacks_memory(self) -> bool {
+        self.may_lack_memory() && {
+            let (holder, len) = self.expected();
+            !holder.has_room(len)
         }
-        Ok(())
+    }
+
+    /// Waits for the memory of the response, if that is short.
+    pub(super) async fn memory(
+        self,
+        admission: Admission<'_>,
+    ) -> Result<Option<Charge>, Unanswered> {
+        if !self.may_lack_memory() {
+            return Ok(None);
+        }
+        let (holder, len) = self.expected();
+        let waiting = async {
+            while !self.unsent.is_closed() {
+                tokio::select! {
+                    biased;
+                    memory = holder.charge_when_free(len) => return Some(memory),
+                    () = self.unsent.closed() => {}
+                }
+            }
+            None
+        };
+        Box::pin(admission.wait(waiting.map(Some), admission.shed_by(), Limit::TotalMemory)).await
     }
 
     /// For a response that is as long as the method's latest large one.
@@ -103,71 +125,70 @@ impl<'a> Throttle<'a> {
         loop {
             if transfer.is_none() && self.may_wait() {
                 let expected = self.transfer(admission.deadline);
-                transfer =
-                    (expected.needs_turn() || self.overdrawn().is_some()).then_some(expected);
+                transfer = (expected.needs_turn() || self.lacks_memory()).then_some(expected);
             }
-            if let Some(expected) = &transfer {
-                let waiting = async {
-                    admission.turn(expected, expected.len).await?;
-                    claiming_turn(expected, self.memory(admission)).await
-                };
-                expected.watch(|| expected.len, waiting).await?;
-            }
-            let Some(limit) = limit else { return Ok(Clearance { running: None, transfer }) };
+            let memory = match &transfer {
+                None => self.memory(admission).await?,
+                Some(expected) => {
+                    let waiting = async {
+                        admission.turn(expected, expected.len).await?;
+                        claiming_turn(expected, self.memory(admission)).await
+                    };
+                    expected.watch(|| expected.len, waiting).await?
+                }
+            };
+            let Some(limit) = limit else {
+                return Ok(Clearance { running: None, transfer, memory });
+            };
+            // The calls in the limit's queue must not keep memory from those that run.
+            drop(memory);
             let running = Some(admission.permit(&limit.running).await?);
-            if self.overdrawn().is_none() {
-                return Ok(Clearance { running, transfer });
+            if !self.may_lack_memory() {
+                return Ok(Clearance { running, transfer, memory: None });
+            }
+            let (holder, len) = self.expected();
+            if let memory @ Some(_) = holder.try_charge(len) {
+                return Ok(Clearance { running, transfer, memory });
             }
         }
     }
 
-    /// Waits for capacity to send a response that [needs memory](crate::node_state::memory::PeerMemory::covers).
+    /// Charges a response that is not small, and waits for capacity to send it.
     pub(super) async fn reserve(
         self,
-        message: Message,
-        is_typed: bool,
+        mut message: Message,
         permit: &Permit,
-        Clearance { running, transfer }: Clearance,
+        Clearance { running, transfer, memory }: Clearance,
         deadline: Instant,
     ) -> Held {
         let len = message.len();
         let limits = &self.peer.limits().incoming;
         let of_name = limits.calls_of(self.name);
-        // The payload that a raw handler shares counts as the application's, except under `total_memory`.
-        let charged =
-            if is_typed || self.peer.memory.is_bounded() { len } else { message.buf.len() };
+        of_name.response_len.store(len, Relaxed);
+        drop(memory);
+        let holder = of_name.responses(&self.peer.memory);
+        let charge = holder.try_charge(len as u64).unwrap_or_else(|| {
+            // Thousands of responses may share one value of the application, which must not fill the account.
+            let is_shared = message.shared_mut().is_some_and(|part| !part.is_unique());
+            holder.charge(if is_shared { message.buf.len() } else { len } as u64)
+        });
+        let memory = Box::new((charge, self.unsent.subscribe()));
+        // Only now, so that the method's next call sees this response.
+        drop(running);
         let reserving = async {
-            let lease = self.lease(charged, running).await;
             let mut held = limits.budgets(self.tier).hold(message, &of_name, permit).await;
-            held.lease = Some(lease.into());
+            held.memory = Some(memory);
             held
         };
         if len <= CHUNK || self.tier == Tier::Reserved {
             return reserving.await;
         }
-        of_name.response_len.store(len, Relaxed);
         let mut transfer = transfer.unwrap_or_else(|| self.transfer(deadline));
         transfer.len = len;
         let reserving = claiming_turn(&transfer, reserving).map(Ok::<_, Infallible>);
         let Ok(mut held) = transfer.watch(|| len, reserving).await;
         held.transfer = Some(transfer);
         held
-    }
-
-    /// A response beyond its peer's share is an overdraft until it has been sent. Frees the method's permit, `running`, once the
-    /// peer's other calls can see that.
-    async fn lease(self, len: usize, mut running: Option<Permit>) -> (Lease, Option<Overdraft>) {
-        let (memory, own) = (&self.peer.memory, self.own_overdrafts());
-        // Its handler had started before the overdraft. A further one would take the memory that other peers need.
-        running.take_if(|_| own.contains(self.name));
-        own.cleared(self.name).await;
-        if let Some((lease, is_overdraft)) = memory.try_lease_response(self.tier, len) {
-            return (lease, is_overdraft.then(|| own.add(self.name)));
-        }
-        let overdraft = (len > CHUNK).then(|| own.add(self.name));
-        let _of_node = memory.overdrafts(self.tier).add(self.name);
-        drop(running);
-        (memory.lease(Class::ResponseToSend(self.tier), len).await, overdraft)
     }
 }
 

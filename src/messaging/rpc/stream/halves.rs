@@ -11,10 +11,10 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::coop;
 
 use crate::backend::{BidiError, Ends, ReceiveHalf, SendHalf, StreamMonitor, Waiting};
-use crate::error::StreamError;
+use crate::error::{Limit, StreamError};
 use crate::messaging::rpc::messages::keeping;
 use crate::peer::caller_link::{Guard, RawStream};
-use crate::wire::bidi::{NO_HANDLER, OWN_CODES, REFUSED, SHUTTING_DOWN, TOO_MANY};
+use crate::wire::bidi::{NO_HANDLER, NO_MEMORY, OWN_CODES, REFUSED, SHUTTING_DOWN, TOO_MANY};
 use crate::wire::frame::{CHUNK, PIECE};
 
 /// One direction of a stream. After its end it holds nothing of the connection, however long the application keeps it.
@@ -49,6 +49,14 @@ impl StreamReader {
     pub fn stop(mut self, reason: u32) {
         if let Direction::Open { half, .. } = &mut self.direction {
             half.stop(OWN_CODES + u64::from(reason));
+        }
+    }
+
+    /// The limit for which the peer has refused the stream, if a read has failed with [`StreamError::TooMany`].
+    pub(crate) fn limit(&self) -> Limit {
+        match self.direction {
+            Direction::Ended(Err(BidiError::Reset(NO_MEMORY))) => Limit::TotalMemory,
+            _ => Limit::PeerStreams,
         }
     }
 
@@ -223,7 +231,7 @@ fn failed(error: BidiError) -> io::Error {
         BidiError::Link(reason) => StreamError::ConnectionLost(reason),
         BidiError::Reset(NO_HANDLER) => StreamError::NoHandler,
         BidiError::Reset(SHUTTING_DOWN) => StreamError::ShuttingDown,
-        BidiError::Reset(TOO_MANY) => StreamError::TooMany,
+        BidiError::Reset(TOO_MANY | NO_MEMORY) => StreamError::TooMany,
         BidiError::Reset(REFUSED) => StreamError::Refused("by the peer's interceptor".into()),
         BidiError::Reset(code) => code
             .checked_sub(OWN_CODES)

@@ -11,7 +11,7 @@ use crate::peer::pipeline::Pipeline;
 use crate::peer::pipeline::intercept::Outcome;
 use crate::peer::pipeline::table::{Entry, RequestKind, Table};
 use crate::util::tasks::BoxFuture;
-use crate::wire::bidi::{NO_HANDLER, REFUSED, SHUTTING_DOWN, TOO_MANY};
+use crate::wire::bidi::{NO_HANDLER, NO_MEMORY, REFUSED, SHUTTING_DOWN, TOO_MANY};
 
 /// Its future returns the error's text if the handler fails.
 pub(crate) struct StreamHandler(
@@ -44,13 +44,22 @@ impl Unaccepted {
         ByteStream::new(self.raw, self.name, self.from.for_handler())
     }
 
-    pub(super) fn refuse(mut self, error: &CallError) {
+    pub(super) fn refuse(self, error: &CallError) {
         let code = match error {
             CallError::NoHandler => NO_HANDLER,
             CallError::ShuttingDown => SHUTTING_DOWN,
             CallError::Refused(_) => REFUSED,
             _ => TOO_MANY,
         };
+        self.reset(code);
+    }
+
+    pub(super) fn refuse_for_memory(self) {
+        let code = if self.raw.extensions.credit { NO_MEMORY } else { TOO_MANY };
+        self.reset(code);
+    }
+
+    fn reset(mut self, code: u64) {
         self.raw.monitor.send_verdict(Err(code));
         self.raw.send.reset(code);
         self.raw.receive.stop(code);

@@ -58,9 +58,8 @@ impl<L: BackendLink> Arrived<L> {
         let (name, extensions) = read_opening(&fields)?;
         let NegotiatedLink { peer, link, .. } = negotiated;
         let (monitor, (open, dropped)) = (link.monitor(&out, &arriving), mpsc::channel(1));
-        // A window each way, and slack. A peer without verdicts would not notice a refusal.
-        let buffered = peer.node.config.stream_window * 5 / 2;
-        let charge = link.has_flow_stream().then(|| peer.memory.admit(tier, buffered));
+        // A peer without verdicts would not notice a refusal.
+        let charge = link.has_flow_stream().then(|| peer.memory.admit_stream());
         let overloaded = matches!(charge, Some(None));
         let raw = RawStream {
             send: Box::new(out),
@@ -100,7 +99,7 @@ impl<L: BackendLink> Arrived<L> {
     ) {
         let Self { stream, incoming, mut dropped, overloaded } = self;
         if overloaded {
-            return stream.refuse(&CallError::TooMany);
+            return stream.refuse_for_memory();
         }
         let unfinished = incoming.limits().unfinished.subscribe();
         let application = incoming.peer.node.application.clone();

@@ -13,14 +13,15 @@ use tokio::runtime::Handle;
 use tokio::sync::{OwnedMutexGuard, oneshot};
 use tokio::task::JoinSet;
 
-use crate::error::{AssociationError, CallError, StreamError};
+use crate::error::{AssociationError, CallError, Limit, StreamError};
 use crate::messaging::rpc::stream::{ByteStream, StreamReader, StreamWriter};
 use crate::messaging::rpc::zero_copy;
 use crate::node_state::NodeState;
-use crate::node_state::memory::{Class, Lease, PeerMemory};
+use crate::node_state::memory::{Charge, Class, PeerMemory};
 use crate::util::sync::Mutex;
-use crate::util::tasks::{BoxFuture, after_ready_tasks};
+use crate::util::tasks::BoxFuture;
 use crate::wire::MAX_FRAME;
+use crate::wire::frame::CHUNK;
 use crate::wire::items::{Frame, READ_BUFFER, Run};
 
 pub(crate) struct FrameReader {
@@ -28,6 +29,8 @@ pub(crate) struct FrameReader {
     /// The mutex only makes it `Sync`.
     reading: Mutex<Reading>,
     intake: Arc<Intake>,
+    /// See [`StreamReader::limit`].
+    pub(crate) limit: Limit,
     /// Dropped with the reader.
     pub(crate) open: Option<oneshot::Sender<()>>,
 }
@@ -50,21 +53,22 @@ impl Intake {
             let Some(mut reader) = reader else { return shut_down() };
             let lease = |len| self.lease(len);
             let run = match self.is_zero_copy.load(Relaxed) {
-                true => zero_copy::read(&mut reader, lease).await,
+                true => zero_copy::read(&mut reader, &self.memory.account, lease).await,
                 false => Run::read_reserving(&mut reader, MAX_FRAME, lease).await,
             };
             (run, Some(reader))
         })
     }
 
-    async fn lease(&self, len: usize) -> Option<Lease> {
-        self.memory.covers(Class::Item, len).then_some(())?;
-        self.is_leasing.store(true, Relaxed);
-        if Handle::try_current().is_err() {
-            // A wait needs a timer, so it has to begin in the task.
-            after_ready_tasks().await;
+    async fn lease(&self, len: usize) -> Charge {
+        // A short frame is not worth a task, unless it has to wait.
+        if len <= CHUNK
+            && let Some(charge) = self.memory.arriving.try_charge(len as u64)
+        {
+            return charge;
         }
-        Some(Box::pin(self.memory.lease(Class::Item, len)).await)
+        self.is_leasing.store(true, Relaxed);
+        self.memory.arriving.reserve(Class::Arriving, len).await
     }
 
     /// Lets a task finish the frame. The application may stop polling, and others need the memory.
@@ -92,15 +96,16 @@ pub(super) fn split(stream: ByteStream) -> (FrameReader, FrameWriter) {
     let (reader, writer) = stream.into_split();
     let reader = BufReader::with_capacity(READ_BUFFER, reader);
     let reading = Mutex::new(Arc::clone(&intake).read(Some(reader)));
-    let reader = FrameReader { run: Run::default(), reading, intake, open: None };
+    let reader =
+        FrameReader { run: Run::default(), reading, intake, limit: Limit::PeerStreams, open: None };
     (reader, FrameWriter::new(Some(writer), node))
 }
 
 impl FrameReader {
     /// From now on, an item may have [more](Frame::more) than one slice.
     #[cfg(feature = "tonic")]
-    pub(crate) fn zero_copy(self, node: &NodeState) -> Self {
-        self.intake.is_zero_copy.store(zero_copy::is_allowed(node), Relaxed);
+    pub(crate) fn zero_copy(self) -> Self {
+        self.intake.is_zero_copy.store(true, Relaxed);
         self
     }
 
@@ -116,6 +121,9 @@ impl FrameReader {
             polled = reading.as_mut().poll(cx);
         }
         let (run, reader) = ready!(polled);
+        if let (Err(_), Some(reader)) = (&run, &reader) {
+            self.limit = reader.get_ref().limit();
+        }
         *reading = Arc::clone(&self.intake).read(reader);
         self.run = run.map_err(call_error)?.unwrap_or_default();
         Poll::Ready(Ok(self.run.next()))

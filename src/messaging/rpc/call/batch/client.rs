@@ -17,7 +17,7 @@ use crate::messaging::rpc::call::response::{explain, receive_response};
 use crate::messaging::rpc::messages::{keeping, read_exact, receive, write_all};
 use crate::node_state::NodeState;
 use crate::peer::PeerCore;
-use crate::peer::batches::{Batch, Terms};
+use crate::peer::batches::Batch;
 use crate::util::sync::Mutex;
 use crate::util::tasks::{after_ready_tasks, run_unlocked, until};
 use crate::wire::batch::{BatchId, HEAD, Index, OPENING, put_opening, read_response_head};
@@ -86,9 +86,9 @@ pub(crate) fn on_moved(
     batch.changed.notify_one();
     // Not a task of the connection, because what has arrived can be read after its end.
     peer.node.runtime.spawn(async move {
-        let Terms { tier, deadline, .. } = call.terms;
+        let deadline = call.terms.deadline;
         let receiving = pin!(async {
-            match receive_response(&mut arriving, &core, tier).await {
+            match receive_response(&mut arriving, &core).await {
                 Ok(response) => Ok(response),
                 Err(error) => Err(CallError::ConnectionLost(explain(error, &*link).await)),
             }

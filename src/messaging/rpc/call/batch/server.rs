@@ -95,7 +95,7 @@ pub(crate) async fn serve<C: Callee>(
         let mut head = [0; HEAD];
         read_exact(&mut arriving, &mut head[..]).await.ok()?;
         let (tier, len) = requests.read_head(head)?;
-        let charge = negotiated.peer.memory.admit(tier, len as u64);
+        let charge = negotiated.peer.memory.admit_call(tier, len);
         let message = receive(&mut arriving, len).await.ok()?.freeze();
         match charge {
             None => {

@@ -148,9 +148,8 @@ pub(super) async fn run(
     let (reading_ends, mut reading_ended) = mpsc::channel::<()>(1);
     let reading = async {
         let _ends = reading_ends;
-        let is_zero_copy = is_grpc && zero_copy::is_allowed(&peer.0.node);
-        while let Some(run) = match is_zero_copy {
-            true => zero_copy::read(&mut reader, |_| async {}).await?,
+        while let Some(run) = match is_grpc {
+            true => zero_copy::read(&mut reader, &peer.0.node.memory, |_| async {}).await?,
             false => Run::read(&mut reader, MAX_FRAME).await?,
         } {
             ending.deliver(run)?;

@@ -1,0 +1,247 @@
+//! Who holds memory of the account, and the [`Charge`] for each part of it.
+
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+
+use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
+
+use super::{Account, Class, Need, overdraft_bytes};
+use crate::util::text::escape_truncated;
+use crate::wire::address::Address;
+
+/// One use of memory for one peer. Its charges share a limit, so a holder that stalls delays no other.
+#[derive(Debug)]
+pub(crate) struct Holder {
+    account: Arc<Account>,
+    need: Need,
+    name: Name,
+    held: AtomicU64,
+    released: Notify,
+}
+
+/// A holder's name in the log.
+#[derive(Debug)]
+pub(super) struct Name {
+    /// Goes before the address, as in "tells from".
+    pub(super) what: &'static str,
+    pub(super) peer: Arc<Address>,
+    pub(super) method: Option<Box<str>>,
+}
+
+/// Bytes of the account. Dropping it returns them.
+#[derive(Debug)]
+pub(crate) struct Charge {
+    holder: Arc<Holder>,
+    bytes: u64,
+    overdraft: Option<OwnedSemaphorePermit>,
+}
+
+/// Counts in [`Account::waiters`].
+struct Waiter<'a>(&'a Account);
+
+impl Holder {
+    pub(super) fn new(account: &Arc<Account>, need: Need, name: Name) -> Arc<Self> {
+        let holder = Arc::new(Self {
+            account: Arc::clone(account),
+            need,
+            name,
+            held: AtomicU64::new(0),
+            released: Notify::new(),
+        });
+        let mut holders = account.holders.lock();
+        if holders.len() == holders.capacity() {
+            holders.retain(|holder| holder.strong_count() > 0);
+        }
+        holders.push(Arc::downgrade(&holder));
+        holder
+    }
+
+    /// For a queue that belongs to no node.
+    pub(crate) fn unlimited() -> Arc<Self> {
+        let name = Name { what: "", peer: Address::any().into(), method: None };
+        Self::new(&Account::new(u64::MAX), Need::Ordinary, name)
+    }
+
+    pub(crate) fn account(&self) -> &Account {
+        &self.account
+    }
+
+    pub(crate) fn held(&self) -> u64 {
+        self.held.load(SeqCst)
+    }
+
+    /// How much of the account may be in use before this holder takes `bytes` more.
+    fn threshold(&self, bytes: u64) -> Option<u64> {
+        self.account.ceiling(self.need, self.held().saturating_add(bytes)).checked_sub(bytes)
+    }
+
+    /// Whether `bytes` more are within its share.
+    pub(crate) fn has_room(&self, bytes: u64) -> bool {
+        let has_room = Some(self.account.used()) <= self.threshold(bytes);
+        if !has_room {
+            self.account.denied.notify_one();
+        }
+        has_room
+    }
+
+    /// Charges memory that is in use already, whether there is room or not.
+    pub(crate) fn charge(self: &Arc<Self>, bytes: u64) -> Charge {
+        let mut charge = Charge { holder: Arc::clone(self), bytes: 0, overdraft: None };
+        charge.set(bytes);
+        charge
+    }
+
+    /// Charges `bytes` if they are within its share.
+    pub(crate) fn try_charge(self: &Arc<Self>, bytes: u64) -> Option<Charge> {
+        let mut charge = self.charge(0);
+        charge.try_grow(bytes).then_some(charge)
+    }
+
+    /// Waits until `bytes` are within its share, and charges them. Cancel-safe.
+    pub(crate) async fn charge_when_free(self: &Arc<Self>, bytes: u64) -> Charge {
+        let _waiter = Waiter::new(&self.account);
+        loop {
+            let released = self.released.notified();
+            if let Some(charge) = self.try_charge(bytes) {
+                return charge;
+            }
+            tokio::select! {
+                biased;
+                () = released => {}
+                () = self.account.fallen_to(self.threshold(bytes).unwrap_or(0)) => {}
+            }
+        }
+    }
+
+    /// Like [`reserve`](Self::reserve), but returns `None` where that would wait.
+    pub(crate) fn try_reserve(self: &Arc<Self>, class: Class, len: usize) -> Option<Charge> {
+        self.try_charge(len as u64).or_else(|| {
+            let (overdraft, permits) = self.overdraft(class, len);
+            Some(self.overdraw(len, overdraft.try_acquire_many_owned(permits).ok()?))
+        })
+    }
+
+    /// Waits for the memory of a whole message, so that partly received ones never wait for each other. Cancel-safe.
+    pub(crate) async fn reserve(self: &Arc<Self>, class: Class, len: usize) -> Charge {
+        if let Some(charge) = self.try_reserve(class, len) {
+            return charge;
+        }
+        // Boxed, to keep the future of every message small.
+        Box::pin(async {
+            let (overdraft, permits) = self.overdraft(class, len);
+            tokio::select! {
+                biased;
+                charge = self.charge_when_free(len as u64) => charge,
+                Ok(permit) = overdraft.acquire_many_owned(permits) => self.overdraw(len, permit),
+            }
+        })
+        .await
+    }
+
+    /// The overdraft of `class`, and how many of its permits a message of `len` bytes takes.
+    fn overdraft(&self, class: Class, len: usize) -> (Arc<Semaphore>, u32) {
+        let permits = len.min(overdraft_bytes(self.account.total));
+        (Arc::clone(&self.account.overdrafts[class as usize]), permits as u32)
+    }
+
+    fn overdraw(self: &Arc<Self>, len: usize, permit: OwnedSemaphorePermit) -> Charge {
+        let mut charge = self.charge(len as u64);
+        charge.overdraft = Some(permit);
+        charge
+    }
+
+    fn release(&self, bytes: u64) {
+        let account = &self.account;
+        self.held.fetch_sub(bytes, SeqCst);
+        let before = account.used.fetch_sub(bytes, SeqCst);
+        if account.waiters.load(SeqCst) > 0 {
+            self.released.notify_waiters();
+            if (before - bytes) / account.level_bytes() < before / account.level_bytes() {
+                account.level_fell.notify_waiters();
+            }
+        }
+    }
+}
+
+impl fmt::Display for Holder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Name { what, peer, method } = &self.name;
+        write!(f, "{what} {peer}")?;
+        method.iter().try_for_each(|method| write!(f, " for `{}`", escape_truncated(method, 200)))
+    }
+}
+
+impl Charge {
+    pub(crate) fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    pub(crate) fn holder(&self) -> &Arc<Holder> {
+        &self.holder
+    }
+
+    /// Follows memory that is in use already, whether there is room or not.
+    pub(crate) fn set(&mut self, bytes: u64) {
+        let before = std::mem::replace(&mut self.bytes, bytes);
+        if bytes > before {
+            self.holder.held.fetch_add(bytes - before, SeqCst);
+            self.holder.account.used.fetch_add(bytes - before, SeqCst);
+        } else if bytes < before {
+            self.holder.release(before - bytes);
+        }
+    }
+
+    /// A charge that shrinks is not stalled, so this also leaves its overdraft to the next message.
+    pub(crate) fn shrink_to(&mut self, bytes: u64) {
+        if bytes < self.bytes {
+            self.set(bytes);
+            self.leave_overdraft();
+        }
+    }
+
+    /// Stays charged, and lets the next message of its class overdraw the account too.
+    pub(crate) fn leave_overdraft(&mut self) {
+        self.overdraft = None;
+    }
+
+    /// Grows to `wanted` bytes, or by at least half of what the holder's share allows.
+    pub(crate) fn grow_towards(&mut self, wanted: u64) {
+        let mut more = wanted.saturating_sub(self.bytes);
+        while more > 0 && !self.try_grow(more) {
+            more /= 2;
+        }
+    }
+
+    fn try_grow(&mut self, more: u64) -> bool {
+        let Holder { account, held, .. } = &*self.holder;
+        let threshold = self.holder.threshold(more);
+        let take = |used: u64| (Some(used) <= threshold).then(|| used + more);
+        if account.used.fetch_update(SeqCst, SeqCst, take).is_err() {
+            account.denied.notify_one();
+            return false;
+        }
+        held.fetch_add(more, SeqCst);
+        self.bytes += more;
+        true
+    }
+}
+
+impl Drop for Charge {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
+
+impl<'a> Waiter<'a> {
+    fn new(account: &'a Account) -> Self {
+        account.waiters.fetch_add(1, SeqCst);
+        Self(account)
+    }
+}
+
+impl Drop for Waiter<'_> {
+    fn drop(&mut self) {
+        self.0.waiters.fetch_sub(1, SeqCst);
+    }
+}

@@ -1,0 +1,88 @@
+//! The holders that each peer has, and the admission of its calls and byte streams.
+
+use std::sync::Arc;
+
+use super::holder::Name;
+use super::{Account, Charge, Class, Holder, Need};
+use crate::wire::address::Address;
+use crate::wire::bidi::Tier;
+use crate::wire::flow::INITIAL_WINDOW;
+
+/// The task of a call or byte stream, and its state in the backend.
+const TASK_BYTES: u64 = 6 * 1024;
+
+/// A peer may always have calls of this size, so that its small ones pass even a full account.
+const MIN_CALLS_BYTES: u64 = 32 * 1024;
+
+#[derive(Debug)]
+pub(crate) struct PeerMemory {
+    pub(crate) account: Arc<Account>,
+    address: Arc<Address>,
+    /// What its connections and their lanes take at least.
+    pub(crate) connections: Arc<Holder>,
+    /// The credit of its connections, and the bytes that have arrived with it.
+    pub(crate) read_ahead: Arc<Holder>,
+    /// The windows that single streams were granted.
+    pub(crate) windows: Arc<Holder>,
+    /// What byte streams have written, until the peer has it.
+    pub(crate) send_buffers: Arc<Holder>,
+    pub(crate) gossip: Arc<Holder>,
+    pub(crate) tells: Arc<Holder>,
+    /// Requests up to 64 KiB. Larger ones have a holder for each method.
+    pub(crate) requests: Arc<Holder>,
+    pub(crate) arriving: Arc<Holder>,
+    pub(crate) queued_gossip: Arc<Holder>,
+    pub(crate) queued_tells: Arc<Holder>,
+    calls: Arc<Holder>,
+    nested_calls: Arc<Holder>,
+    streams: Arc<Holder>,
+}
+
+impl PeerMemory {
+    pub(crate) fn new(account: &Arc<Account>, address: &Address) -> Arc<Self> {
+        let address = Arc::new(address.clone());
+        let holder = |need, what| {
+            Holder::new(account, need, Name { what, peer: Arc::clone(&address), method: None })
+        };
+        Arc::new(Self {
+            connections: holder(Need::ReadAhead, "the connection to"),
+            read_ahead: holder(Need::ReadAhead, "unread data from"),
+            windows: holder(Need::Ordinary, "windows of streams from"),
+            send_buffers: holder(Need::Ordinary, "data of streams to"),
+            gossip: holder(Need::Urgent, "gossip from"),
+            tells: holder(Need::Ordinary, "tells from"),
+            requests: holder(Need::Ordinary, "requests from"),
+            arriving: holder(Need::Ordinary, "responses and items from"),
+            queued_gossip: holder(Need::Urgent, "gossip to"),
+            queued_tells: holder(Need::Urgent, "tells to"),
+            calls: holder(Need::Urgent, "calls from"),
+            nested_calls: holder(Need::Urgent, "nested calls from"),
+            streams: holder(Need::Urgent, "streams from"),
+            account: Arc::clone(account),
+            address,
+        })
+    }
+
+    /// A new holder for the requests or the responses of one `method`.
+    pub(crate) fn for_method(&self, what: &'static str, method: &str) -> Arc<Holder> {
+        let name = Name { what, peer: Arc::clone(&self.address), method: Some(method.into()) };
+        Holder::new(&self.account, Need::Ordinary, name)
+    }
+
+    /// Memory for an incoming call, and for the first window of its request of `len` bytes. `None` means that the call must be
+    /// refused: that window needs no credit, so the call would take the memory while it waited.
+    pub(crate) fn admit_call(&self, tier: Tier, len: usize) -> Option<Charge> {
+        let bytes = TASK_BYTES + INITIAL_WINDOW.min(len as u64);
+        let holder = if tier == Tier::OUTERMOST { &self.calls } else { &self.nested_calls };
+        if tier == Tier::Reserved || holder.held() + bytes <= MIN_CALLS_BYTES {
+            return Some(holder.charge(bytes));
+        }
+        holder.try_reserve(Class::Call, bytes as usize)
+    }
+
+    /// The same for an incoming byte stream.
+    pub(crate) fn admit_stream(&self) -> Option<Charge> {
+        // A typed stream's handler has a task of its own.
+        self.streams.try_charge(2 * TASK_BYTES + INITIAL_WINDOW)
+    }
+}

@@ -1,0 +1,74 @@
+use std::pin::pin;
+
+use futures_util::FutureExt;
+use proptest::prelude::*;
+
+use super::*;
+use crate::wire::address::Address;
+
+const MIB: u64 = 1 << 20;
+
+fn peers(account: &Arc<Account>, count: usize) -> Vec<Arc<PeerMemory>> {
+    (0..count).map(|_| PeerMemory::new(account, &Address::any())).collect()
+}
+
+/// The peers take turns, until none has room for another tell.
+fn stall(peers: &[Arc<PeerMemory>]) -> Vec<Charge> {
+    peers.iter().cycle().map_while(|peer| peer.tells.try_charge(64 << 10)).collect()
+}
+
+proptest! {
+    #[test]
+    fn no_message_waits_below_a_third(sizes in prop::collection::vec((0..5_usize, 1..16 * MIB), 1..60)) {
+        let account = Account::new(256 * MIB);
+        let peers = peers(&account, 5);
+        let mut charges = Vec::new();
+        for (peer, bytes) in sizes {
+            let must_fit = !account.is_under_pressure();
+            let charge = peers[peer].tells.try_charge(bytes);
+            prop_assert!(charge.is_some() || !must_fit);
+            charges.extend(charge);
+        }
+        prop_assert_eq!(account.used(), charges.iter().map(Charge::bytes).sum::<u64>());
+        drop(charges);
+        prop_assert_eq!(account.used(), 0);
+    }
+}
+
+#[test]
+fn stalled_holders_leave_room_for_a_newcomer() {
+    for (count, part) in [(1, 0.44), (50, 0.60), (1000, 0.72)] {
+        let account = Account::new(1024 * MIB);
+        let _stalled = stall(&peers(&account, count));
+        let used = account.used() as f64 / account.total() as f64;
+        assert!((used - part).abs() < 0.01, "{count} holders fill {used}");
+        assert!(peers(&account, 1)[0].tells.has_room(MIB / 2));
+    }
+}
+
+#[test]
+fn a_waiter_goes_on_when_another_holder_releases() {
+    let account = Account::new(256 * MIB);
+    let peers = peers(&account, 2);
+    let mut full = peers[0].tells.charge(250 * MIB);
+    let mut large = pin!(peers[1].tells.charge_when_free(16 * MIB));
+    let mut small = pin!(peers[1].requests.charge_when_free(MIB));
+    assert!(large.as_mut().now_or_never().is_none() && small.as_mut().now_or_never().is_none());
+    full.set(150 * MIB);
+    assert!(large.as_mut().now_or_never().is_none() && small.now_or_never().is_some());
+    full.set(100 * MIB);
+    assert!(large.now_or_never().is_some());
+}
+
+#[test]
+fn a_full_account_passes_one_largest_message_of_each_class() {
+    let account = Account::new(256 * MIB);
+    let peer = &peers(&account, 1)[0];
+    let _full = peer.tells.charge(256 * MIB);
+    let first = peer.requests.try_reserve(Class::Request, MAX_FRAME).unwrap();
+    let mut second = pin!(peer.requests.reserve(Class::Request, MAX_FRAME));
+    assert!(second.as_mut().now_or_never().is_none());
+    assert!(peer.requests.try_reserve(Class::NestedRequest, MAX_FRAME).is_some());
+    drop(first);
+    assert!(second.now_or_never().is_some());
+}

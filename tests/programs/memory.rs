@@ -1,0 +1,188 @@
+//! `total_memory` costs nothing until it is near, and a shortage is visible.
+
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
+
+use bytes::Bytes;
+use cluster_quic::errors::{BudgetScope, Limit};
+use cluster_quic::simulation::{Link, Simulation};
+use cluster_quic::{
+    ClusterTransport, Config, Method, MethodError, Peer, RemoteTell, SendError, Upload,
+};
+use futures_util::future::join_all;
+use kit::star::Star;
+use serde_bytes::ByteBuf;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep};
+
+use crate::{KIB, MIB, MS, SECOND, zeros};
+
+const SMALLEST: Option<u64> = Some(256 << 20);
+const UPLOAD: Upload<(), ByteBuf, ()> = Upload::new("upload");
+
+/// Two connected nodes with the same total.
+struct Pair {
+    client: ClusterTransport,
+    server: ClusterTransport,
+    peer: Peer,
+    uploaded: Arc<AtomicUsize>,
+    _simulation: Simulation,
+}
+
+impl Pair {
+    async fn new(total: Option<u64>, megabits_per_second: u64, rtt: Duration) -> Self {
+        let rate = megabits_per_second * 125_000;
+        let simulation = Simulation::new(1, Link::new().delay(rtt / 2).rate(rate));
+        let [client, server] = ["client", "server"].map(|host| {
+            let mut config = Config::builder("test").max_streams(8192);
+            if let Some(bytes) = total {
+                config = config.total_memory(bytes);
+            }
+            simulation.start(config.build().unwrap(), host).unwrap()
+        });
+        let uploaded = Arc::new(AtomicUsize::new(0));
+        UPLOAD
+            .serve_with(&server, Arc::clone(&uploaded), |uploaded, _, (), mut items| async move {
+                while let Some(item) = items.recv().await {
+                    uploaded.fetch_add(item?.len(), Relaxed);
+                }
+                Ok(())
+            })
+            .unwrap();
+        for name in ["put", "other"] {
+            server.on_call_bytes(name, async |_, _| Ok::<_, String>("")).unwrap();
+        }
+        server.on_call_bytes("stall", |_, _| pending::<Result<Bytes, String>>()).unwrap();
+        let peer = client.peer(server.address()).unwrap();
+        peer.connect().await.unwrap();
+        Self { client, server, peer, uploaded, _simulation: simulation }
+    }
+
+    /// Uploads for `warm_up` and one more second. Returns the megabits of that second.
+    async fn upload(&self, warm_up: Duration) -> usize {
+        let mut upload = UPLOAD.open(&self.client, self.server.address(), &()).await.unwrap();
+        let item = ByteBuf::from(vec![0; 64 * KIB]);
+        let mut sender = JoinSet::new();
+        sender.spawn(async move { while upload.send(&item).await.is_ok() {} });
+        sleep(warm_up).await;
+        self.uploaded.store(0, Relaxed);
+        sleep(SECOND).await;
+        self.uploaded.load(Relaxed) / 125_000
+    }
+
+    async fn timed_put(&self, len: usize) -> Duration {
+        let begun = Instant::now();
+        self.peer.call_shared("put", zeros(len)).await.unwrap();
+        begun.elapsed()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_upload_fills_a_long_link() {
+    for total in [SMALLEST, Some(512 << 20)] {
+        let pair = Pair::new(total, 1000, MS(80)).await;
+        let megabits = pair.upload(3 * SECOND).await;
+        println!("{megabits} Mbit/s, with {} MiB in use", pair.server.used_memory() >> 20);
+        assert!(megabits >= 800);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_total_lets_as_many_calls_run() {
+    let mut times = Vec::new();
+    for total in [None, SMALLEST] {
+        let pair = Pair::new(total, 1000, MS(20)).await;
+        times.push(join_all((0..1000).map(|_| pair.timed_put(100))).await.into_iter().max());
+    }
+    assert_eq!(times[0], times[1]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn thousands_of_idle_streams_open_and_the_excess_blames_memory() {
+    let pair = Pair::new(SMALLEST, 1000, MS(2)).await;
+    let open =
+        || join_all((0..4096).map(|_| UPLOAD.open(&pair.client, pair.server.address(), &())));
+    let first = open().await;
+    assert!(first.iter().all(Result::is_ok));
+    let second = open().await;
+    let error = second.iter().find_map(|opened| opened.as_ref().err()).unwrap();
+    assert!(matches!(error, MethodError::Call { limit: Some(Limit::TotalMemory), .. }), "{error}");
+    pair.timed_put(MIB).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_call_on_a_warm_connection_takes_one_round_trip() {
+    for total in [None, Some(1 << 30), SMALLEST] {
+        let pair = Pair::new(total, 1000, MS(20)).await;
+        pair.upload(SECOND).await;
+        for len in [16 * KIB, 100 * KIB, MIB, MIB, 8 * MIB] {
+            sleep(3 * SECOND).await;
+            let took = pair.timed_put(len).await;
+            let transmission = Duration::from_secs_f64(len as f64 / 110e6);
+            println!("{len} bytes: {took:?}");
+            assert!(took < MS(25) + transmission, "with {total:?}");
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_medium_call_passes_large_ones() {
+    for total in [None, SMALLEST] {
+        let pair = Pair::new(total, 100, MS(20)).await;
+        let mut callers = JoinSet::new();
+        for peer in [pair.peer.clone(), pair.peer.clone()] {
+            callers.spawn(async move {
+                while peer.call_shared("other", zeros(8 * MIB)).await.is_ok() {}
+            });
+        }
+        let mut times = Vec::new();
+        for _ in 0..11 {
+            sleep(MS(500)).await;
+            times.push(pair.timed_put(100 * KIB).await);
+        }
+        times.sort();
+        println!("{times:?}");
+        assert!(times[9] <= MS(60));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_method_is_named_and_leaves_the_link_to_others() {
+    const STALL: Method<ByteBuf, ()> = Method::new("stall");
+    let (log, _guard) = kit::Log::begin(tracing::Level::INFO);
+    let pair = Pair::new(SMALLEST, 1000, MS(10)).await;
+    assert!(log.text().contains("total_memory=268435456"));
+    let stall = |_| pair.peer.call_shared("stall", zeros(MIB)).within(60 * SECOND);
+    let stalled: JoinSet<_> = (0..160).map(stall).collect();
+    sleep(5 * SECOND).await;
+    assert!(pair.upload(SECOND).await > 800);
+    assert!(pair.timed_put(MIB).await < MS(100));
+    assert!(!log.text().contains("waiting for memory"));
+    let request = ByteBuf::from(vec![0; MIB]);
+    let error = STALL.call(&pair.client, pair.server.address(), &request).await.unwrap_err();
+    assert!(matches!(error, MethodError::Call { limit: Some(Limit::TotalMemory), .. }), "{error}");
+    let holder = format!("requests from {} for `stall`", pair.client.address());
+    assert!(log.text().contains(&holder), "{}", log.text());
+    drop(stalled);
+    sleep(3 * SECOND).await;
+    assert!(pair.server.used_memory() < 10 * MIB as u64);
+}
+
+#[tokio::test(start_paused = true)]
+async fn queued_tells_name_the_total_and_make_idle_connections_return_their_credit() {
+    let mut star = Star::new(1, 1000.0, |config| config.total_memory(256 << 20));
+    star.server.on_call_bytes("put", async |_, _| Ok::<_, String>("")).unwrap();
+    for _ in 0..20 {
+        star.client().await.call_shared("put", zeros(MIB)).await.unwrap();
+    }
+    sleep(3 * SECOND).await;
+    let away = star.server.peer_at("127.0.0.1:1").unwrap();
+    let tell = |n: usize| away.tell(RemoteTell::new(format!("/{}", n % 8), "", zeros(MIB))).err();
+    let refusal = (0..256).find_map(tell);
+    assert!(matches!(refusal, Some(SendError::Full { scope: BudgetScope::Memory, .. })));
+    let before = star.server.used_memory();
+    sleep(3 * SECOND).await;
+    assert!(before - star.server.used_memory() > 5 * MIB as u64);
+}
