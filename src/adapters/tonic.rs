@@ -38,6 +38,7 @@ mod channel;
 mod claim;
 mod parts;
 mod response;
+mod rest;
 mod server;
 mod turn;
 

@@ -87,6 +87,9 @@ pub(crate) trait StreamMonitor: Send + Sync {
     /// Waits until nothing more can be sent, and nothing more will arrive.
     fn ends(self: Arc<Self>) -> Waiting<Ends>;
 
+    /// Lets the last bytes of a node that shuts down go ahead of a slow reader, as far as the peer has memory for them.
+    fn lift_window(&self);
+
     /// How many bytes have arrived and are not read yet.
     fn unread(&self) -> usize;
 }

@@ -63,23 +63,6 @@ settings! {
     /// A tell is large if it is longer than `stream_window`. It counts from the arrival of its first byte until its handler has
     /// finished. While the budget is exhausted, a lane with a large tell waits until other lanes have finished theirs.
     large_budget: usize,
-    /// How many calls to one peer may be in flight at a time, and also how many calls from that peer. Default 256. Further
-    /// calls wait, and are shed if they can no longer finish before their deadline.
-    ///
-    /// Raft and the nested calls that handlers make have small reserves of permits beyond this limit. If the limit is at least
-    /// 32, there are also `max_calls` spare permits. A method borrows from those when calls of other methods hold all regular
-    /// permits.
-    ///
-    /// [`Config::memory_limit_of_calls`] gives the most memory that the calls can take.
-    max_calls: u32,
-    /// How many byte streams this node may have open to one peer at a time, including uploads and duplex streams. Default 128.
-    /// Opening a further stream waits.
-    ///
-    /// The node runs up to twice as many handlers for the streams from one peer, and further incoming streams wait for one of
-    /// them to end. A handler does not count once the peer has dropped or reset its stream.
-    ///
-    /// [`Config::memory_limit_of_calls`] includes the memory of these streams.
-    max_streams: u32,
     /// How many peers the node may know at a time. Default 4096. Peers that connect with the same certificate from the same
     /// host get at most half of these slots, so that they cannot lock out the others.
     ///
@@ -173,6 +156,34 @@ impl ConfigBuilder {
     /// Default: the system name.
     pub fn cluster(mut self, cluster: impl Into<String>) -> Self {
         self.0.cluster = cluster.into();
+        self
+    }
+
+    /// How many calls to one peer may be in flight at a time, and also how many calls from that peer. Default 256. Further
+    /// calls wait, and are shed if they can no longer finish before their deadline. Unless either node sets this limit, it does
+    /// not hold back gRPC calls without a deadline, which are never shed.
+    ///
+    /// Raft and the nested calls that handlers make have small reserves of permits beyond this limit. If the limit is at least
+    /// 32, there are also `max_calls` spare permits. A method borrows from those when calls of other methods hold all regular
+    /// permits.
+    ///
+    /// [`Config::memory_limit_of_calls`] gives the most memory that the calls can take.
+    pub fn max_calls(mut self, max_calls: u32) -> Self {
+        self.0.max_calls = max_calls;
+        self.0.spare_calls = max_calls;
+        self
+    }
+
+    /// How many byte streams this node may have open to one peer at a time, including uploads and duplex streams. Default 65 536,
+    /// or 128 with a peer on 0.1.4 or older. Opening a further stream waits.
+    ///
+    /// The node runs up to twice as many handlers for the streams from one peer, and further incoming streams wait for one of
+    /// them to end. A handler does not count once the peer has dropped or reset its stream.
+    ///
+    /// [`Config::memory_limit_of_calls`] includes the memory of these streams.
+    pub fn max_streams(mut self, max_streams: u32) -> Self {
+        self.0.max_streams = max_streams;
+        self.0.legacy_max_streams = max_streams;
         self
     }
 

@@ -49,6 +49,9 @@ const MIN_BUDGET: u64 = (MAX_FRAME + CHUNK) as u64;
 /// over a round trip of 100 ms.
 const MAX_STREAM_WINDOW: u64 = 8 * 1024 * 1024;
 
+/// The most calls or streams that a setting may allow for one peer. Memory usually limits them sooner.
+pub(crate) const MAX_IN_FLIGHT: u32 = 65_536;
+
 /// The default. It is less if `idle_timeout` is short.
 const KEEP_ALIVE: Duration = Duration::from_secs(2);
 /// Until `build`, this stands for the default.
@@ -75,7 +78,11 @@ pub struct Config {
     pub(crate) gossip_budget: usize,
     pub(crate) large_budget: usize,
     pub(crate) max_calls: u32,
+    /// How many calls may borrow a permit beyond `max_calls`.
+    pub(crate) spare_calls: u32,
     pub(crate) max_streams: u32,
+    /// The same with a peer on 0.1.4 or older, whose streams each have a large window.
+    pub(crate) legacy_max_streams: u32,
     pub(crate) stream_window: u64,
     /// No window grows beyond so many bytes.
     window_limit: u64,
@@ -153,7 +160,9 @@ impl Config {
             gossip_budget: 256 * 1024,
             large_budget: 256 * 1024 * 1024,
             max_calls: 256,
-            max_streams: 128,
+            spare_calls: MAX_IN_FLIGHT,
+            max_streams: MAX_IN_FLIGHT,
+            legacy_max_streams: 128,
             stream_window: 256 * 1024,
             window_limit: MAX_EXTRA,
             base_window: 256 * 1024,
@@ -211,8 +220,8 @@ impl Config {
         range("node_budget", self.node_budget as u64, MIN_BUDGET, 1 << 50)?;
         range("gossip_budget", self.gossip_budget as u64, 1024, 1 << 30)?;
         range("large_budget", self.large_budget as u64, MIN_BUDGET, 1 << 40)?;
-        range("max_calls", self.max_calls, 1, 65_536)?;
-        range("max_streams", self.max_streams, 1, 65_536)?;
+        range("max_calls", self.max_calls, 1, MAX_IN_FLIGHT)?;
+        range("max_streams", self.max_streams, 1, MAX_IN_FLIGHT)?;
         range("stream_window", self.stream_window, 16 * 1024, MAX_STREAM_WINDOW)?;
         if let Some(total) =
             self.total_memory.filter(|total| !(memory::MIN_TOTAL_BYTES..=1 << 50).contains(total))

@@ -30,7 +30,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use crate::util::sync::Mutex;
 use crate::wire::MAX_FRAME;
-use crate::wire::bidi::Tier;
+use crate::wire::bidi::{MAX_DEPTH, Tier};
 pub(crate) use holder::{Charge, Holder};
 pub(crate) use peer::PeerMemory;
 
@@ -42,6 +42,10 @@ const LEVELS: u64 = 32;
 
 /// No holder has a share above this level. The rest is for overdrafts, for new connections, and for the node's fixed buffers.
 const TOP_LEVEL: u64 = 26;
+
+/// Towards its own admission, a message counts as at most this fraction of the total. So a large message of a holder that has nothing
+/// passes the holders that have much.
+const MESSAGE_FRACTION: u64 = 512;
 
 /// What happens without the memory. The value is the level up to which a holder may have any amount.
 #[derive(Debug, Clone, Copy)]
@@ -62,21 +66,24 @@ pub(crate) enum Class {
     QueuedTell,
     /// The state of a call that a peer has begun.
     Call,
-    Request,
-    NestedRequest,
-    RaftRequest,
+    Request(Tier),
     /// A response or a stream's item, which a task of the node receives. It is charged only until it is complete.
     Arriving,
 }
 
 impl Class {
-    const COUNT: usize = Self::Arriving as usize + 1;
+    const COUNT: usize = 8 + MAX_DEPTH as usize;
 
-    pub(crate) fn of_request(tier: Tier) -> Self {
-        match tier {
-            Tier::OUTERMOST => Self::Request,
-            Tier::Depth(_) | Tier::Spare => Self::NestedRequest,
-            Tier::Reserved => Self::RaftRequest,
+    fn index(self) -> usize {
+        match self {
+            Self::Gossip => 0,
+            Self::Tell => 1,
+            Self::QueuedTell => 2,
+            Self::Call => 3,
+            Self::Arriving => 4,
+            Self::Request(Tier::Reserved) => 5,
+            Self::Request(Tier::Spare) => 6,
+            Self::Request(Tier::Depth(depth)) => 7 + depth as usize,
         }
     }
 }
@@ -95,6 +102,8 @@ pub(crate) struct Account {
     /// Has a permit if a charge has found no room since the warning last looked.
     denied: Notify,
     holders: Mutex<Vec<Weak<Holder>>>,
+    /// The charges of buffers that messages may share, by address and length.
+    shared: Mutex<foldhash::HashMap<(usize, usize), Weak<Charge>>>,
 }
 
 /// A class may overdraw the account by so many bytes, or by one longer message.
@@ -113,6 +122,7 @@ impl Account {
             level_fell: Notify::new(),
             denied: Notify::new(),
             holders: Mutex::default(),
+            shared: Mutex::default(),
         })
     }
 
@@ -140,9 +150,13 @@ impl Account {
     }
 
     /// Waits until at most `bytes` are in use. The caller must be counted in `waiters`.
-    async fn fallen_to(&self, bytes: u64) {
+    async fn fallen_to(&self, bytes: u64, need: Need) {
         let level = bytes / self.level_bytes();
-        let _first = self.queues[level as usize].lock().await;
+        let _first = match need {
+            // A sender of tells waits in the application's future, which may stop polling at the head of the queue.
+            Need::Urgent => None,
+            _ => Some(self.queues[level as usize].lock().await),
+        };
         loop {
             let fell = self.level_fell.notified();
             if self.used.load(SeqCst) < level * self.level_bytes() {

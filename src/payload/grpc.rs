@@ -50,6 +50,9 @@ pub(crate) struct Part {
     /// In the response to a call: the token with which the caller subscribes to the further parts. In the request: the token to use.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(crate) rest: Option<u64>,
+    /// In the response to a call, in place of `rest`: the server pushes the further parts under the request's token.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) pushed: bool,
 }
 
 impl Part {

@@ -5,7 +5,7 @@ use std::sync::{Arc, Once};
 
 use tokio::sync::watch;
 
-use super::limits::streams_from_peer;
+use super::limits::{stream_permits, streams_from_peer};
 use super::permits::{Permit, Pool, Sizes};
 use crate::backend::{BackendLink, Echo, Probe, ReceiveHalf, SendHalf, StreamMonitor, Traffic};
 use crate::config::Config;
@@ -13,7 +13,7 @@ use crate::error::AssociationError;
 use crate::telemetry::stats::{ConnectionInfo, LinkStats};
 use crate::util::tasks::BoxFuture;
 use crate::wire::bidi::{Concurrency, Tier};
-use crate::wire::control::{Extensions, Greeting, TIERS};
+use crate::wire::control::{Extensions, Greeting, OWN_STREAMS, TIERS};
 
 pub(crate) trait DynCallerLink: Send + Sync {
     fn stats(&self) -> LinkStats;
@@ -110,23 +110,29 @@ impl<L: BackendLink> CallerLink<L> {
         user: watch::Receiver<()>,
         caller: watch::Receiver<()>,
     ) -> Self {
-        let theirs = hello.extension(TIERS).and_then(Concurrency::decode);
+        let extensions = Extensions::of(hello, link.has_flow_stream());
+        let (id, own_spare, own_streams) = match extensions.own_streams {
+            true => (OWN_STREAMS, config.spare_calls, config.max_streams),
+            false => (TIERS, config.max_calls, config.legacy_max_streams),
+        };
+        let theirs = hello.extension(id).and_then(Concurrency::decode);
         let own = config.max_calls;
         let call_permits = match theirs {
-            Some(theirs) => Sizes::of_calls(theirs.max_calls.min(own), theirs.spare_calls.min(own)),
+            Some(theirs) => {
+                Sizes::of_calls(theirs.max_calls.min(own), theirs.spare_calls.min(own_spare))
+            }
             None => Sizes::of_calls(own, Concurrency::unannounced_spares(own)),
         };
-        let streams = theirs.map(|theirs| streams_from_peer(theirs.max_streams));
+        let streams = theirs
+            .map_or(own_streams, |theirs| own_streams.min(streams_from_peer(theirs.max_streams)));
         Self {
-            extensions: Extensions::of(hello, link.has_flow_stream()),
+            extensions,
             link,
             lanes: hello.lanes,
             window: hello.stream_window,
-            calls: (call_permits != Sizes::of_calls(own, own)).then(|| Pool::new(call_permits)),
-            streams: streams
-                .filter(|n| *n < config.max_streams)
-                .map(Sizes::of_streams)
-                .map(Pool::new),
+            calls: (call_permits != Sizes::of_calls(own, own_spare))
+                .then(|| Pool::new(call_permits)),
+            streams: (streams < config.max_streams).then(|| Pool::new(stream_permits(streams))),
             call_permits,
             resized: Once::new(),
             user,

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use super::backlog::Backlog;
 use super::watchdog::Watchdog;
 use crate::backend::StreamMonitor;
-use crate::config::Config;
+use crate::config::{Config, MAX_IN_FLIGHT};
 use crate::node_state::NodeState;
 use crate::node_state::memory::{Charge, Holder, PeerMemory};
 use crate::peer::inbound::{Grant, LargeFrames};
@@ -23,6 +23,7 @@ use crate::telemetry::stats::CallStats;
 use crate::util::sync::Mutex;
 use crate::wire::MAX_FRAME;
 use crate::wire::bidi::Tier;
+use crate::wire::control::Extensions;
 use crate::wire::frame::CHUNK;
 use crate::wire::message::Message;
 
@@ -41,9 +42,8 @@ const DETACHED: u32 = 1024;
 /// How many byte streams a peer may open beyond those that handlers have.
 const STREAM_BACKLOG: u32 = 16;
 
-/// How many byte streams for the subscriptions of gRPC a node may open beyond `max_streams`: one on each open connection, and as many
-/// that are closing.
-const RESERVED_STREAMS: u32 = 8;
+/// About the least memory that an open stream takes, in bytes.
+const MIN_STREAM_BYTES: u64 = 8 * 1024;
 
 /// How long a shutdown waits for the application to poll a gRPC call that has its response, and so to subscribe to the rest.
 const CONTINUE_WITHIN: Duration = Duration::from_millis(500);
@@ -140,12 +140,19 @@ impl CallsOfName {
 #[derive(Default)]
 pub(crate) struct Held {
     pub(crate) message: Message,
-    /// A response's memory, and its place among its method's unsent responses.
-    pub(crate) memory: Option<Box<(Charge, watch::Receiver<()>)>>,
+    pub(crate) memory: Option<Box<ResponseMemory>>,
     /// Set for a large response.
     pub(crate) transfer: Option<Box<Transfer>>,
     _capacity: Option<Box<(Grant, Arc<CallsOfName>)>>,
     _permit: Option<Permit>,
+}
+
+pub(crate) struct ResponseMemory {
+    pub(crate) _own: Charge,
+    /// Of its part that other responses may have too.
+    pub(crate) _shared: Option<Arc<Charge>>,
+    /// Its place among its method's unsent responses.
+    pub(crate) _unsent: watch::Receiver<()>,
 }
 
 /// One of the [parts](Message::parts) of a message.
@@ -161,25 +168,33 @@ fn call_permits(config: &Config) -> Sizes {
 }
 
 /// How many bidirectional streams a peer may need at a time.
-pub(crate) fn bidi_streams(config: &Config) -> u32 {
+pub(crate) fn bidi_streams(config: &Config, extensions: Extensions) -> u32 {
     // A handler may keep a stream that the peer has already dropped.
-    let kept = 2 * config.max_streams;
-    let open = Sizes::of_streams(streams_from_peer(config.max_streams)).total();
-    call_permits(config).total() + open + kept
+    let kept = 2 * config.legacy_max_streams;
+    let open = Sizes::of_streams(streams_from_peer(config.legacy_max_streams)).total();
+    let within_limits = call_permits(config).total() + open + kept;
+    if !extensions.own_streams {
+        return within_limits;
+    }
+    // More than the memory admits, so that a further stream is refused and does not keep calls waiting.
+    let within_memory = config.total_memory() / MIN_STREAM_BYTES;
+    within_limits + within_memory.min(4 * u64::from(MAX_IN_FLIGHT)) as u32
+}
+
+/// Subscriptions take spare permits, and the rest of gRPC responses reserved ones.
+pub(crate) fn stream_permits(limit: u32) -> Sizes {
+    Sizes::of_calls(limit, MAX_IN_FLIGHT).with_reserved(MAX_IN_FLIGHT)
 }
 
 impl Limits {
     pub(crate) fn new(node: &NodeState) -> Self {
         let config = &node.config;
         let streams = StreamLimits {
-            opened: Pool::new(
-                Sizes::of_streams(config.max_streams).with_reserved(RESERVED_STREAMS),
-            ),
-            // Twice as many, because a handler may go on when its stream has ended for the peer.
-            accepted: Pool::new(Sizes::of_streams(2 * config.max_streams)),
+            opened: Pool::new(stream_permits(config.max_streams)),
+            accepted: Pool::new(Sizes::default()),
             queue: watch::Sender::default(),
             contended: Notify::new(),
-            disconnected: Pool::new(Sizes::exactly(2 * config.max_streams)),
+            disconnected: Pool::new(Sizes::default()),
             detached: Pool::new(Sizes::exactly(DETACHED)),
             evict: Notify::new(),
             unfinished: watch::Sender::default(),
@@ -188,7 +203,7 @@ impl Limits {
         Self {
             large_failed: Mutex::default(),
             outgoing: CallLimits::new(call_permits(config)),
-            incoming: CallLimits::new(call_permits(config)),
+            incoming: CallLimits::new(Sizes::of_calls(config.max_calls, config.spare_calls)),
             streams,
             watchdog: Watchdog::new(&node.application),
             backlog: Arc::default(),
@@ -335,11 +350,21 @@ impl Budgets {
 }
 
 impl StreamLimits {
+    /// Sizes the permits of handlers for this `limit` of streams.
+    pub(crate) fn fit(&self, limit: u32) {
+        // Twice as many, because a handler may go on when its stream has ended for the peer.
+        self.accepted.resize(stream_permits(2 * limit));
+        self.disconnected.resize(Sizes::exactly(2 * limit));
+    }
+
     /// Counts a stream that this node has opened as unfinished, until it has ended.
     pub(crate) fn track(&self, stream: &Arc<dyn StreamMonitor>) {
         let mut outgoing = self.outgoing.lock();
         if outgoing.len() == outgoing.capacity() {
             outgoing.retain(|stream| stream.strong_count() > 0);
+            // Otherwise a nearly full list would be scanned for each new stream.
+            let len = outgoing.len();
+            outgoing.reserve(len);
         }
         outgoing.push(Arc::downgrade(stream));
     }

@@ -6,7 +6,8 @@
 //! Work that holds a permit must never wait for a permit of the same pool. So every [`Tier`] but the first has a reserve
 //! that no other can take: the innermost calls can always finish, and then those that wait for them.
 //!
-//! There are as many spare permits for calls as `max_calls`, and one name may borrow at most 1/32 of them (8 by default).
+//! One name may borrow spare permits up to 1/32 of `max_calls` (8 by default). But a call without a deadline is never shed, so its
+//! waiting would protect nothing. It may borrow any number, unless `max_calls` is set and so also limits the spare permits.
 
 mod estimates;
 mod queue;
@@ -39,6 +40,11 @@ const SPARE_SHARE: u32 = 32;
 const SHARED: usize = 0;
 const SPARE: usize = MAX_DEPTH as usize + 1;
 const RESERVED_PART: usize = SPARE + 1;
+/// In a [`Key`]: outermost calls without a deadline, which have found no shared permit.
+const PATIENT: usize = RESERVED_PART + 1;
+
+/// A longer time limit stands for none.
+const NO_DEADLINE: Duration = Duration::from_secs(365 * 86_400);
 
 fn part_of(tier: Tier) -> usize {
     match tier {
@@ -182,7 +188,7 @@ impl Pool {
 
     async fn wait(
         &self,
-        key: Key,
+        mut key: Key,
         deadline: Option<Instant>,
         priority: Option<Priority>,
     ) -> Option<Permit> {
@@ -192,6 +198,15 @@ impl Pool {
             let mut state = self.0.lock();
             if let Some(permit) = self.try_grant(&mut state, key) {
                 return Some(permit);
+            }
+            if key.0 == SHARED
+                && state.sizes.0[SPARE] > 0
+                && deadline.is_some_and(|by| by - Instant::now() > NO_DEADLINE)
+            {
+                key.0 = PATIENT;
+                if let Some(permit) = self.try_grant(&mut state, key) {
+                    return Some(permit);
+                }
             }
             state.tickets += 1;
             let (ticket, wait) =
@@ -269,15 +284,21 @@ impl Pool {
 
 impl State {
     /// The part from which the queue may take a permit now.
-    fn free_part(&self, key @ (tier, name): Key) -> Option<usize> {
+    fn free_part(&self, (tier, name): Key) -> Option<usize> {
         let (sizes, used) = (&self.sizes.0, &self.used.0);
         // Half of the spare permits are kept for names that have no call in flight.
         let may_borrow = || {
-            let held = self.queues.get(&key).map_or(0, |queue| queue.in_flight);
+            let in_flight =
+                |tier| self.queues.get(&(tier, name)).map_or(0, |queue| queue.in_flight);
+            let held = in_flight(SHARED) + in_flight(PATIENT);
             held < sizes[SHARED] / SPARE_SHARE && (held == 0 || used[SPARE] < sizes[SPARE] / 2)
         };
         let is_free = |part: usize| used[part] < sizes[part];
         match tier {
+            PATIENT if sizes[SPARE] > sizes[SHARED] && used[SPARE] < sizes[SPARE] / 2 => {
+                Some(SPARE)
+            }
+            PATIENT => self.free_part((SHARED, name)),
             _ if is_free(tier) => Some(tier),
             SHARED => (name.is_some() && is_free(SPARE) && may_borrow()).then_some(SPARE),
             RESERVED_PART => None,

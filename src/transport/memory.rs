@@ -44,11 +44,12 @@ impl Config {
     /// The most memory in bytes that calls and byte streams to and from `peers` peers can take, in addition to
     /// [`memory_limit`](Self::memory_limit).
     ///
-    /// That is the rest of the total, and 64 KiB for each call and stream that this node may start. The result does not include
+    /// That is the rest of the total, and 64 KiB for each call and stream that this node may start. Unless you set
+    /// `max_streams`, 128 streams are assumed. The result does not include
     /// what your callers keep, such as the request of a [`Call`](crate::Call) and its response.
     pub fn memory_limit_of_calls(&self, peers: usize) -> u64 {
         let permits = Sizes::of_calls(self.max_calls, self.max_calls).total()
-            + Sizes::of_streams(self.max_streams).total();
+            + Sizes::of_streams(self.legacy_max_streams).total();
         let started = (peers as u64).saturating_mul(u64::from(permits) * CHUNK as u64);
         started.saturating_add(self.total_with(peers) - self.memory_limit(peers))
     }

@@ -31,7 +31,7 @@ use crate::connection::accept::discovery::Discovery;
 use crate::connection::registry::Registry;
 use crate::error::{FlushError, HandlerExists, HandlerId, PeerError, SendError};
 use crate::messaging::handlers::Handlers;
-use crate::messaging::rpc::feed::client::Clients;
+use crate::messaging::rpc::legacy_feeds::client::Clients;
 use crate::messaging::tell::dead_letters::DeadLetter;
 use crate::node_state::NodeState;
 use crate::payload::context::CallContext;
@@ -82,7 +82,7 @@ struct Inner {
     handlers: Arc<Handlers>,
     /// Started with the first typed handler, or message to the node itself.
     loopback: OnceLock<Option<loopback::Loopback>>,
-    feed_clients: Clients,
+    feed_clients: Arc<Clients>,
     #[cfg(feature = "tonic")]
     grpc_clients: Clients,
     own_runtime: OwnRuntime,
@@ -117,7 +117,7 @@ impl ClusterTransport {
         &self.0.handlers
     }
 
-    pub(crate) fn feed_clients(&self) -> &Clients {
+    pub(crate) fn feed_clients(&self) -> &Arc<Clients> {
         &self.0.feed_clients
     }
 

@@ -22,7 +22,6 @@ use crate::peer::Peer;
 use crate::peer::pipeline::nesting;
 use crate::peer::pipeline::table::RequestKind;
 use crate::transport::{ClusterTransport, WeakTransport};
-use crate::wire::FrameError;
 use crate::wire::address::Address;
 use crate::wire::bidi::Tier;
 
@@ -33,17 +32,15 @@ use crate::wire::bidi::Tier;
 /// CBOR, so the types can [change in a rolling upgrade](crate::manual::guide#payloads).
 ///
 /// # Flow control
-/// Each subscription has its own flow control window. The handler's stream is polled only while the unread items do not fill
-/// that window, so the subscriber buffers at most one window plus one item. A subscription also transfers at most one window
-/// per RTT.
-///
-/// The window starts at 64 KiB, and grows up to 1 MiB for a fast reader. All windows of a node together grow by at most 32 MiB.
+/// Each subscription has a QUIC stream of its own, so it delays no other. The handler's stream is polled only while the unread items
+/// do not fill that stream's [window](crate::ConfigBuilder::stream_window).
 ///
 /// # Limits
-/// A node may have 4096 subscriptions to each peer. The encoded request may have up to 64 KiB.
+/// A node may have 65 536 subscriptions to each peer, if that peer has the [memory](crate::ConfigBuilder::total_memory). They do not
+/// count against `max_streams`.
 ///
-/// All subscriptions to one peer share one byte stream, and take turns on it. So large items delay the items of other
-/// subscriptions, and a feed that saturates the link delays the others by about one RTT.
+/// With a peer on version 0.1.4 or older, up to 4096 subscriptions share one stream. Each transfers at most 1 MiB per RTT, and
+/// its encoded request may have up to 64 KiB.
 ///
 /// # Cancellation and shutdown
 /// The handler's stream is dropped when the subscriber drops its [`Subscription`], the connection ends, or either node shuts
@@ -139,12 +136,7 @@ impl<Q, T, E> Feed<Q, T, E> {
     where
         Q: Serialize,
     {
-        frames::request(self.name, request).map_err(|error| match error {
-            FrameError::TooLarge { len, .. } => {
-                CallError::Encode(format!("{len} bytes exceed a feed's request limit of 64 KiB"))
-            }
-            error => CallError::Encode(error.to_string()),
-        })
+        frames::request(self.name, request).map_err(CallError::unsendable)
     }
 
     pub(super) fn open_encoded(
@@ -273,7 +265,7 @@ impl<Q, T, E> Feed<Q, T, E> {
                 let serving = async { out.serve(handler(from, decoded), split, finite).await };
                 // Like a call's handler, a finite one may call its own node during a drain.
                 Ok(if finite {
-                    nesting::serve(Tier::OUTERMOST, None, serving).await
+                    nesting::serve(Tier::OUTERMOST, serving).await
                 } else {
                     serving.await
                 })

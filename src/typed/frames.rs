@@ -5,9 +5,9 @@ use serde::Serialize;
 
 use crate::error::CallError;
 use crate::payload::cbor::{self, Arrays};
-use crate::wire::FrameError;
 use crate::wire::codec::put_bytes;
-use crate::wire::items::{HEADER, Header, Kind, MAX_REQUEST};
+use crate::wire::items::{HEADER, Header, Kind};
+use crate::wire::{FrameError, MAX_FRAME};
 
 /// A whole frame of a typed stream.
 pub(crate) fn encode_value(kind: Kind, value: &impl Serialize) -> Result<Bytes, CallError> {
@@ -22,10 +22,10 @@ pub(crate) fn encode_value(kind: Kind, value: &impl Serialize) -> Result<Bytes, 
 pub(super) fn request(feed: &str, request: &impl Serialize) -> Result<Bytes, FrameError> {
     let mut body = BytesMut::new();
     put_bytes(&mut body, feed.as_bytes());
-    // Its limit is the same for every peer.
+    // Every release reads these arrays.
     cbor::encode_with(Arrays::Plain, request, &mut body)?;
     match body.len() {
-        len if len > MAX_REQUEST => Err(FrameError::TooLarge { len, max: MAX_REQUEST }),
+        len if len > MAX_FRAME => Err(FrameError::TooLarge { len, max: MAX_FRAME }),
         _ => Ok(body.freeze()),
     }
 }

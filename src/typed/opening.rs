@@ -9,17 +9,17 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 use super::MethodError;
 use super::receiver::{Ending, Errors, Inflow, Source};
 use super::stream::Outflow;
 use super::watch::Watch;
-use crate::error::CallError;
+use crate::error::{CallError, Limit};
 use crate::messaging::rpc::call::{Attempts, FailFast};
 use crate::messaging::rpc::feed::client;
 use crate::messaging::rpc::typed_stream;
-use crate::messaging::rpc::typed_stream::frames::FrameWriter;
+use crate::messaging::rpc::typed_stream::writer::FrameWriter;
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
 use crate::peer::limits::DEFAULT_TIMEOUT;
@@ -171,12 +171,35 @@ impl Plan {
         };
         let Self { name, hooks, .. } = self;
         let request = Outgoing { kind, name, declared: true, peer: &peer, context, tier, hooks };
-        let open = async |context, tier| Ok(self.open(&peer, context, tier, by).await);
+        let open =
+            async |context, tier| Ok(self.open_when_admitted(&peer, context, tier, by).await);
         let outcome = |opened: &Result<_, _>| opened.as_ref().map(drop).map_err(Ending::failure);
         let (opened, measured) = request.send(open, outcome).await?;
         let mut opened = opened?;
         opened.inflow.measured = measured;
         Ok(opened)
+    }
+
+    /// Waits for the peer's memory as for `max_streams`. The peer cannot queue a stream without memory, so this asks again.
+    async fn open_when_admitted(
+        &self,
+        peer: &Peer,
+        context: CallContext,
+        tier: Tier,
+        by: Instant,
+    ) -> Result<Opened, Ending> {
+        let give_up_at = by.min(after(DEFAULT_TIMEOUT));
+        let mut backoff = peer.0.node.config.backoff_min;
+        loop {
+            let opened = self.open(peer, context.clone(), tier, by).await;
+            // A group tries another member instead.
+            let may_wait = self.by.is_none() && after(2 * backoff) < give_up_at;
+            if !(may_wait && matches!(opened, Err(Ending::TooMany(Limit::TotalMemory)))) {
+                return opened;
+            }
+            sleep(backoff).await;
+            backoff *= 2;
+        }
     }
 
     /// Sends the request, and waits until the handler has accepted it, which it must do `by` then.
@@ -198,8 +221,14 @@ impl Plan {
         let (first, source, writer) = match self.shape {
             Shape::Feed { finite } => {
                 let node = self.node.upgrade().ok_or(CallError::ShuttingDown)?;
-                let mut items =
-                    client::subscribe(node.feed_clients(), peer, request, finite, context)?;
+                let request = client::Request {
+                    peer: peer.clone(),
+                    body: request,
+                    context,
+                    is_finite: finite,
+                    send_by,
+                };
+                let mut items = request.subscribe(node.feed_clients())?;
                 drop(node);
                 let mut first =
                     Watch::opening(send_by, unsent, false).run(poll_fn(|cx| items.poll(cx))).await;
@@ -209,22 +238,20 @@ impl Plan {
                         .await;
                 }
                 let first = first.map_err(|error| items.explain(error)).and_then(|first| first);
-                let first =
-                    first.map_err(if items.is_sent() { Ending::from } else { Ending::unsent })?;
+                let first = first.map_err(|error| Ending::at(items.limit(), error))?;
                 (first, Source::Feed(items), FrameWriter::new(None, Arc::clone(&peer.0.node)))
             }
             Shape::Stream => {
                 let opening = typed_stream::open(peer, self.name, context, tier, send_by);
-                let ((mut reader, writer), _) =
-                    Watch::new(None, unsent, false).run(opening).await?.map_err(Ending::unsent)?;
+                let ((mut reader, writer), _) = Watch::new(None, unsent, false)
+                    .run(opening)
+                    .await?
+                    .map_err(|error| Ending::at(Limit::MaxStreams, error))?;
                 // If this fails, the reader learns why.
                 let _ = writer.send(request).await;
                 let first =
                     Watch::opening(by, failing_fast, true).run(poll_fn(|cx| reader.poll(cx))).await;
-                let first = first?.map_err(|error| match error {
-                    CallError::TooMany => Ending::TooMany(reader.limit),
-                    error => error.into(),
-                });
+                let first = first?.map_err(|error| Ending::at(reader.limit, error));
                 (first?.ok_or(CallError::Cancelled)?, Source::Stream(reader), writer)
             }
         };

@@ -55,9 +55,9 @@ impl From<Frame> for Ending {
 }
 
 impl Ending {
-    /// For an error before the request was sent.
-    pub(super) fn unsent(error: CallError) -> Self {
-        if error == CallError::TooMany { Self::TooMany(Limit::MaxStreams) } else { error.into() }
+    /// For an error of the opening, at a step that `limit` applies to.
+    pub(super) fn at(limit: Limit, error: CallError) -> Self {
+        if error == CallError::TooMany { Self::TooMany(limit) } else { error.into() }
     }
 
     pub(super) fn failure(&self) -> Failure {

@@ -14,7 +14,7 @@ use super::ItemReceiver;
 use super::receiver::{Errors, Inflow, Source};
 use super::watch::Watch;
 use crate::error::{CallError, HandlerExists};
-use crate::messaging::rpc::typed_stream::frames::FrameWriter;
+use crate::messaging::rpc::typed_stream::writer::FrameWriter;
 use crate::messaging::rpc::typed_stream::{Cancel, Handling, Last, TypedStreamHandler};
 use crate::node_state::NodeState;
 use crate::payload::cbor;

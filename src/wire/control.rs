@@ -50,6 +50,10 @@ const EARLY_REFUSALS: u16 = 10;
 /// The extension of nodes that spend the credit of a connection, and so need only the least base window.
 const CREDIT: u16 = 11;
 
+/// The extension of nodes that give each subscription and gRPC stream a byte stream of its own. It holds the
+/// [`Concurrency`](super::bidi::Concurrency) that applies between such nodes.
+pub(crate) const OWN_STREAMS: u16 = 12;
+
 /// The extensions that say nothing, and are listed only beside a flow stream.
 pub(crate) const LATER_EXTENSIONS: [u16; 9] =
     [PROBES, TOPICS, PACKED, SERVICES, NODE_CONTEXT, REASONS, BATCHES, EARLY_REFUSALS, CREDIT];
@@ -68,6 +72,7 @@ pub(crate) struct Extensions {
     pub(crate) batches: bool,
     pub(crate) early_refusals: bool,
     pub(crate) credit: bool,
+    pub(crate) own_streams: bool,
 }
 
 impl Extensions {
@@ -85,6 +90,7 @@ impl Extensions {
             batches: has(BATCHES),
             early_refusals: has(EARLY_REFUSALS),
             credit: has(CREDIT),
+            own_streams: has(OWN_STREAMS),
         }
     }
 

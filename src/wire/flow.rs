@@ -41,6 +41,8 @@ pub(crate) enum Message {
     Credit { wanted: u64, limit: u64 },
     /// Memory is short, so credit that is not in use should be given up.
     Recall,
+    /// The sender of this message has sent STOP_SENDING for the byte stream.
+    Stopped { stream: u64 },
 }
 
 impl Message {
@@ -56,6 +58,7 @@ impl Message {
             Self::CreditRequest { settled, wanted } => (7, settled, wanted),
             Self::Credit { wanted, limit } => (8, wanted, limit),
             Self::Recall => (9, 0, 0),
+            Self::Stopped { stream } => (10, stream, 0),
         };
         buf.put_u8(kind);
         buf.put_u64(stream);
@@ -77,6 +80,7 @@ impl Message {
             (7, settled, wanted) => Self::CreditRequest { settled, wanted },
             (8, wanted, limit) => Self::Credit { wanted, limit },
             (9, _, _) => Self::Recall,
+            (10, stream, _) => Self::Stopped { stream },
             _ => return None,
         })
     }

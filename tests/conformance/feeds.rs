@@ -160,14 +160,12 @@ pub(crate) async fn an_item_that_cannot_be_encoded_follows_the_earlier_ones(net:
     assert_eq!(items, [Ok((0, Item::Shared))]);
 }
 
-/// With a paused clock, every reader is fast.
-#[tokio::test(start_paused = true)]
-async fn a_fast_subscriber_gets_a_window_of_1_mib() {
+pub(crate) async fn a_feed_runs_one_window_ahead_of_its_subscriber(net: impl Net) {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicUsize, Ordering::SeqCst};
 
     const PAGES: Feed<(), String> = Feed::new("pages");
-    let [[a, b], _] = pairs(&crate::harness::InProcess::default());
+    let [[a, b], _] = pairs(&net);
     let made = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&made);
     PAGES
@@ -178,8 +176,13 @@ async fn a_fast_subscriber_gets_a_window_of_1_mib() {
         })
         .unwrap();
     let mut pages = PAGES.subscribe(&a, b.address(), &()).await.unwrap();
-    assert_eq!(pages.by_ref().take(1000).count().await, 1000);
+    pages.next().await.unwrap().unwrap();
+    while made.load(SeqCst) < 1000 {
+        sleep(MS(10)).await;
+    }
     sleep(MS(1000)).await;
-    let unread = made.load(SeqCst) - 1000;
-    assert!((120..=256).contains(&unread), "{unread}");
+    // A fast path may need a larger window than 4 MiB.
+    let ahead = made.load(SeqCst);
+    assert!(ahead < 17_000, "{ahead}");
+    assert_eq!(pages.take(ahead + 100).count().await, ahead + 100);
 }

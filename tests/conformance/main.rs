@@ -76,11 +76,12 @@ on_every_backend! {
         typed::a_method_has_typed_results_and_errors_that_name_it
         typed::bincode_and_typed_calls_of_one_name_refuse_each_other
         typed::a_method_s_handler_ends_with_its_deadline_and_nesting_is_limited
-        typed::a_feed_has_backpressure_and_ends_with_its_stream
+        typed::a_feed_ends_with_its_stream
         typed::a_vector_of_14_mb_passes
         feeds::an_item_that_cannot_be_encoded_follows_the_earlier_ones
         typed::a_thousand_idle_subscriptions_block_nothing_and_end_when_dropped
         typed::a_subscription_ends_with_either_node_and_with_its_connection
+        feeds::a_feed_runs_one_window_ahead_of_its_subscriber
         feeds::a_shutdown_delivers_the_items_that_are_ready
         feeds::an_endless_feed_does_not_delay_a_shutdown
         feeds::a_finite_feed_is_drained_by_either_node
@@ -98,7 +99,7 @@ on_every_backend! {
         typed::a_handler_s_peer_flushes_and_ends_alike_for_the_node_itself
         typed::a_node_s_own_stuck_lane_is_reported
         typed::a_node_s_own_messages_are_in_its_statistics
-        typed::a_subscription_names_the_limit_on_streams
+        typed::subscriptions_do_not_count_against_max_streams
         typed::a_node_with_total_memory_serves_itself
         typed::a_gossip_topic_pushes_out_only_its_own_messages
         typed::beside_a_topic_a_full_inbox_gets_the_latest_gossip

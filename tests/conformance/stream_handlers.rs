@@ -14,7 +14,8 @@ use crate::streams::{accepted, pair, reason};
 const SECOND: Duration = Duration::from_secs(1);
 
 pub(crate) async fn busy_handlers_mean_backpressure_and_lose_no_stream(net: impl Net) {
-    let (_a, b, peer) = pair(&net);
+    let [a, b] = ["a", "b"].map(|name| net.node(name, |config| config.max_streams(128)));
+    let peer = a.peer(b.address()).unwrap();
     let (done, mut stored) = mpsc::unbounded_channel();
     b.on_stream("upload", move |mut stream: ByteStream| {
         let done = done.clone();

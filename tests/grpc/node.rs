@@ -304,8 +304,9 @@ async fn streams_that_the_server_has_ended_hold_no_permit() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn long_polls_do_not_block_another_method() {
-    let Pair { client, server, .. } = &Pair::lan();
+async fn long_polls_keep_to_a_set_limit_and_block_no_other_method() {
+    let Pair { client, server, .. } =
+        &Pair::with_server(Link::new().delay(MS(1)), |config| config.max_calls(256));
     for mut client in vec![client.clone(); 300] {
         tokio::spawn(async move { client.unary(sleeping(&[], FOR_EVER)).await });
     }

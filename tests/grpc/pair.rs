@@ -1,11 +1,17 @@
 //! A client on the node `a` and a server on the node `b`, in a simulated network.
 
+use cluster_quic::bench_support::with_extensions_of_0_1_4;
 use cluster_quic::simulation::{Link, Simulation};
 use cluster_quic::tonic::{Channel, serve};
-use cluster_quic::{ClusterTransport, Config};
+use cluster_quic::{ClusterTransport, Config, ConfigBuilder};
 use interop::TestClient;
 
 use super::*;
+
+pub(crate) type Adapt = fn(ConfigBuilder) -> ConfigBuilder;
+
+/// A server that pushes its streams, and one that parks them.
+pub(crate) const RELEASES: [Adapt; 2] = [|config| config, with_extensions_of_0_1_4];
 
 pub(crate) struct Pair {
     pub(crate) simulation: Simulation,
@@ -21,8 +27,18 @@ pub(crate) fn start(simulation: &Simulation, host: &str) -> ClusterTransport {
 
 impl Pair {
     pub(crate) fn new(link: Link) -> Self {
+        Self::with_server(link, |config| config)
+    }
+
+    /// With a server that parks its streams, as release 0.1.4 does.
+    pub(crate) fn parking() -> Self {
+        Self::with_server(Link::new().delay(MS(1)), with_extensions_of_0_1_4)
+    }
+
+    pub(crate) fn with_server(link: Link, adapt: Adapt) -> Self {
         let (simulation, server) = (Simulation::new(1, link), Server::default());
-        let [a, b] = ["a", "b"].map(|host| start(&simulation, host));
+        let a = start(&simulation, "a");
+        let b = simulation.start(adapt(Config::builder("grpc")).build().unwrap(), "b").unwrap();
         serve(&b, service(&server)).unwrap();
         let client = TestClient::new(Channel::new(&a, b.address()));
         Self { simulation, a, b, server, client }

@@ -1,4 +1,4 @@
-//! A server stream between the response to its call and its subscription: it lives for as long as its client wants it, and no longer.
+//! A server stream after the response to its call, whether it is pushed or parked: it lives for as long as its client wants it, and no longer.
 
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -13,7 +13,7 @@ use tokio::io::AsyncWriteExt;
 use tokio::time::{sleep, timeout};
 use tonic::Code;
 
-use super::pair::{Pair, start};
+use super::pair::{Pair, RELEASES, start};
 use super::*;
 
 type Download = BoxFuture<'static, Result<Streaming<Message>, Status>>;
@@ -31,19 +31,23 @@ async fn begin(
 
 #[tokio::test(start_paused = true)]
 async fn cancellation_at_any_moment_drops_the_stream() {
-    let Pair { a, b, client, server, .. } = &Pair::new(Link::new().delay(MS(50)));
-    client.clone().unary(Message::default()).await.unwrap();
-    for client in [client, &TestClient::new(Channel::to_group(&Group::new(a, [b.address()])))] {
-        for after in (5..300).step_by(10) {
-            let read =
-                async { sizes(&mut begin(client, sleeping(&[9], FOR_EVER)).await.await?).await };
-            timeout(MS(after), read).await.unwrap_err();
-            sleep(MS(200)).await;
-            assert_eq!(server.running(), 0, "after {after} ms");
+    for release in RELEASES {
+        let Pair { a, b, client, server, .. } =
+            &Pair::with_server(Link::new().delay(MS(50)), release);
+        client.clone().unary(Message::default()).await.unwrap();
+        for client in [client, &TestClient::new(Channel::to_group(&Group::new(a, [b.address()])))] {
+            for after in (5..300).step_by(10) {
+                let read = async {
+                    sizes(&mut begin(client, sleeping(&[9], FOR_EVER)).await.await?).await
+                };
+                timeout(MS(after), read).await.unwrap_err();
+                sleep(MS(200)).await;
+                assert_eq!(server.running(), 0, "after {after} ms");
+            }
         }
+        assert_eq!(server.counts().begun.load(Relaxed), 61);
+        assert!(a.shutdown(MS(900)).await.is_clean());
     }
-    assert_eq!(server.counts().begun.load(Relaxed), 61);
-    assert!(a.shutdown(MS(900)).await.is_clean());
 }
 
 /// A client that follows docs/wire.md, and whose calls are not cancelled in time.
@@ -55,7 +59,7 @@ async fn release_may_overtake_its_call() {
         rest: Option<u64>,
     }
     const DOWNLOAD: Method<Part, Part> = Method::new("/interop.Test/Download");
-    let Pair { a, b, server, .. } = &Pair::lan();
+    let Pair { a, b, server, .. } = &Pair::parking();
     let mut stream = a.peer(b.address()).unwrap().open_stream("cluster-quic/grpc").await.unwrap();
     let release = [&[2][..], &[0; 8], &8_u32.to_be_bytes(), &7_u64.to_be_bytes()].concat();
     stream.write_all(&release).await.unwrap();
@@ -71,36 +75,41 @@ async fn release_may_overtake_its_call() {
 
 #[tokio::test(start_paused = true)]
 async fn fifty_clients_that_cancel_on_a_lossy_link_leave_nothing_behind() {
-    let Pair { simulation, b, server, .. } = &Pair::new(Link::new().delay(MS(10)).loss(0.1));
-    let nodes = Vec::from_iter((0..50).map(|n| start(simulation, &format!("client{n}"))));
-    join_all(nodes.iter().map(async |node| {
-        let mut client = TestClient::new(Channel::new(node, b.address()));
-        client.unary(Message::default()).await.unwrap();
-        for n in 0..40 {
-            let request = sleeping(&[[9, 3000, 1 << 20][n % 3]], FOR_EVER);
-            let _ = timeout(MS(n as u64), client.download(request)).await;
-        }
-    }))
-    .await;
-    sleep(5 * SECOND).await;
-    assert!(server.counts().begun.load(Relaxed) > 500);
-    assert_eq!(server.running(), 0);
+    for release in RELEASES {
+        let Pair { simulation, b, server, .. } =
+            &Pair::with_server(Link::new().delay(MS(10)).loss(0.1), release);
+        let nodes = Vec::from_iter((0..50).map(|n| start(simulation, &format!("client{n}"))));
+        join_all(nodes.iter().map(async |node| {
+            let mut client = TestClient::new(Channel::new(node, b.address()));
+            client.unary(Message::default()).await.unwrap();
+            for n in 0..40 {
+                let request = sleeping(&[[9, 3000, 1 << 20][n % 3]], FOR_EVER);
+                let _ = timeout(MS(n as u64), client.download(request)).await;
+            }
+        }))
+        .await;
+        sleep(5 * SECOND).await;
+        assert!(server.counts().begun.load(Relaxed) > 500);
+        assert_eq!(server.running(), 0);
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn interceptor_that_times_out_drops_the_stream() {
-    let Pair { a, client, server, .. } = &Pair::new(Link::new().delay(MS(50)));
-    client.clone().unary(Message::default()).await.unwrap();
-    a.intercept_outgoing(async |request| timeout(MS(75), request.proceed()).await.map(drop))
-        .unwrap();
-    client.clone().download(sleeping(&[9], FOR_EVER)).await.unwrap_err();
-    sleep(MS(200)).await;
-    assert_eq!((server.counts().begun.load(Relaxed), server.running()), (2, 0));
+    for release in RELEASES {
+        let Pair { a, client, server, .. } = &Pair::with_server(Link::new().delay(MS(50)), release);
+        client.clone().unary(Message::default()).await.unwrap();
+        a.intercept_outgoing(async |request| timeout(MS(75), request.proceed()).await.map(drop))
+            .unwrap();
+        client.clone().download(sleeping(&[9], FOR_EVER)).await.unwrap_err();
+        sleep(MS(200)).await;
+        assert_eq!((server.counts().begun.load(Relaxed), server.running()), (2, 0));
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn cancelled_calls_share_one_byte_stream() {
-    let Pair { a, client, .. } = &Pair::lan();
+    let Pair { a, client, .. } = &Pair::parking();
     for _ in 0..50 {
         timeout(MS(10), client.clone().unary(sleeping(&[], FOR_EVER))).await.unwrap_err();
     }
@@ -112,7 +121,7 @@ async fn cancelled_calls_share_one_byte_stream() {
 /// `StreamExt::buffered` does not poll the later RPCs while the application reads an earlier one.
 #[tokio::test(start_paused = true)]
 async fn stream_waits_for_a_client_that_does_not_poll() {
-    let Pair { b, client, server, .. } = &Pair::lan();
+    let Pair { b, client, server, .. } = &Pair::parking();
     for client in [client, &TestClient::new(Channel::new(b, b.address()))] {
         let (read, dropped) =
             (begin(client, sleeping(&[9], 1)).await, begin(client, sleeping(&[9], 1)).await);
@@ -129,27 +138,30 @@ async fn stream_waits_for_a_client_that_does_not_poll() {
 
 #[tokio::test(start_paused = true)]
 async fn stream_of_a_crashed_client_is_dropped() {
-    for restarts in [false, true] {
-        let Pair { simulation, a, b, client, server } = &Pair::lan();
-        let _download = begin(client, sleeping(&[9], FOR_EVER)).await;
-        sleep(SECOND).await;
-        assert_eq!(server.running(), 1);
-        simulation.crash(a.address());
-        let restarted = restarts.then(|| start(simulation, "a"));
-        if let Some(node) = &restarted {
-            TestClient::new(Channel::new(node, b.address()))
-                .unary(Message::default())
-                .await
-                .unwrap();
+    for release in RELEASES {
+        for restarts in [false, true] {
+            let Pair { simulation, a, b, client, server } =
+                &Pair::with_server(Link::new().delay(MS(1)), release);
+            let _download = begin(client, sleeping(&[9], FOR_EVER)).await;
+            sleep(SECOND).await;
+            assert_eq!(server.running(), 1);
+            simulation.crash(a.address());
+            let restarted = restarts.then(|| start(simulation, "a"));
+            if let Some(node) = &restarted {
+                TestClient::new(Channel::new(node, b.address()))
+                    .unary(Message::default())
+                    .await
+                    .unwrap();
+            }
+            sleep(if restarts { 11 } else { 45 } * SECOND).await;
+            assert_eq!(server.running(), 0);
         }
-        sleep(if restarts { 11 } else { 45 } * SECOND).await;
-        assert_eq!(server.running(), 0);
     }
 }
 
 #[tokio::test(start_paused = true)]
 async fn streams_beyond_the_limit_fail_and_are_dropped() {
-    let Pair { client, server, .. } = &Pair::lan();
+    let Pair { client, server, .. } = &Pair::parking();
     let (oldest, mut downloads) = (begin(client, sleeping(&[], FOR_EVER)).await, Vec::new());
     sleep(SECOND).await;
     for _ in 0..4096 {
@@ -171,7 +183,7 @@ async fn streams_beyond_the_limit_fail_and_are_dropped() {
 #[tokio::test(start_paused = true)]
 async fn stream_fails_if_its_server_has_gone_before_the_subscription() {
     for crashes in [false, true] {
-        let Pair { simulation, b, client, server, .. } = &Pair::lan();
+        let Pair { simulation, b, client, server, .. } = &Pair::parking();
         let download = begin(client, sleeping(&[9], 1)).await;
         sleep(SECOND).await;
         if crashes {
@@ -189,38 +201,44 @@ async fn stream_fails_if_its_server_has_gone_before_the_subscription() {
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_of_the_server_waits_for_a_late_subscription_but_not_for_a_cancelled_one() {
-    let Pair { a, b, client, .. } = &Pair::lan();
-    let late = begin(client, sleeping(&[9], 1)).await;
-    let cancelled = begin(client, sleeping(&[9], 1)).await;
-    sleep(SECOND).await;
-    let read = async {
-        sleep(5 * SECOND).await;
-        assert_eq!(sizes(&mut late.await.unwrap()).await.unwrap(), [9]);
-        drop(cancelled);
-        a.shutdown(SECOND).await
-    };
-    let (of_b, of_a) =
-        tokio::join!(b.shutdown(60 * SECOND), timeout(60 * SECOND, read).map(Result::unwrap));
-    assert!(of_a.is_clean() && of_b.is_clean() && of_b.took < 7 * SECOND, "{of_a:?} {of_b:?}");
+    for release in RELEASES {
+        let Pair { a, b, client, .. } = &Pair::with_server(Link::new().delay(MS(1)), release);
+        let late = begin(client, sleeping(&[9], 1)).await;
+        let cancelled = begin(client, sleeping(&[9], 1)).await;
+        sleep(SECOND).await;
+        let read = async {
+            sleep(5 * SECOND).await;
+            assert_eq!(sizes(&mut late.await.unwrap()).await.unwrap(), [9]);
+            drop(cancelled);
+            a.shutdown(SECOND).await
+        };
+        let (of_b, of_a) =
+            tokio::join!(b.shutdown(60 * SECOND), timeout(60 * SECOND, read).map(Result::unwrap));
+        assert!(of_a.is_clean() && of_b.is_clean() && of_b.took < 7 * SECOND, "{of_a:?} {of_b:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]
 async fn shutdown_of_the_client_at_any_moment_finishes_the_streams_that_have_begun() {
-    for (workers, after) in (1..60).step_by(4).flat_map(|after| [(1, after), (5, after)]) {
-        let Pair { a, client, server, .. } = &Pair::new(Link::new().delay(MS(10)));
-        client.clone().unary(Message::default()).await.unwrap();
-        let work = async |n: u64| {
-            let mut finished = 0;
-            while let Ok(mut stream) = client.clone().download(sleeping(&[9], 1 + 17 * n)).await {
-                assert_eq!(sizes(stream.get_mut()).await.unwrap(), [9]);
-                finished += 1;
-            }
-            finished
-        };
-        let shutdown = sleep(MS(after)).then(|()| a.shutdown(60 * SECOND));
-        let (finished, report) = tokio::join!(join_all((0..workers).map(work)), shutdown);
-        assert!(report.is_clean() && report.took < MS(500), "after {after} ms: {report:?}");
-        assert_eq!(server.counts().begun.load(Relaxed), 1 + finished.iter().sum::<u64>());
+    for release in RELEASES {
+        for (workers, after) in (1..60).step_by(4).flat_map(|after| [(1, after), (5, after)]) {
+            let Pair { a, client, server, .. } =
+                &Pair::with_server(Link::new().delay(MS(10)), release);
+            client.clone().unary(Message::default()).await.unwrap();
+            let work = async |n: u64| {
+                let mut finished = 0;
+                while let Ok(mut stream) = client.clone().download(sleeping(&[9], 1 + 17 * n)).await
+                {
+                    assert_eq!(sizes(stream.get_mut()).await.unwrap(), [9]);
+                    finished += 1;
+                }
+                finished
+            };
+            let shutdown = sleep(MS(after)).then(|()| a.shutdown(60 * SECOND));
+            let (finished, report) = tokio::join!(join_all((0..workers).map(work)), shutdown);
+            assert!(report.is_clean() && report.took < MS(500), "after {after} ms: {report:?}");
+            assert_eq!(server.counts().begun.load(Relaxed), 1 + finished.iter().sum::<u64>());
+        }
     }
 }
 
@@ -241,7 +259,7 @@ async fn responses_that_are_never_polled_delay_a_shutdown_only_briefly() {
 #[tokio::test(start_paused = true)]
 async fn streams_of_handlers_do_not_block_server_streams() {
     const HOLD: Method<(), ()> = Method::new("hold");
-    let Pair { a, b, client, server, .. } = &Pair::lan();
+    let Pair { a, b, client, server, .. } = &Pair::parking();
     HOLD.serve_with(a, client.clone(), async |mut client, _, ()| {
         let _stream = client.duplex(futures_util::stream::pending()).await;
         std::future::pending().await

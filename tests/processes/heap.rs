@@ -5,10 +5,12 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
+use cluster_quic::Feed;
 use cluster_quic::group::Group;
 use cluster_quic::{
     Address, ClusterTransport, Config, InProcessNetwork, Method, Peer, Received, RemoteTell, Upload,
 };
+use futures_util::future::join_all;
 use kit::process::child;
 use kit::star::Star;
 use kit::{Random, seeds};
@@ -48,6 +50,7 @@ in_child! {
     peers_that_connect_to_a_full_node_stay_within_its_total: late_peers,
     unread_responses_stay_within_the_total: dead_readers,
     idle_streams_stay_within_the_total: idle_streams,
+    an_idle_stream_takes_little_memory: stream_sizes,
     a_random_crowd_of_clients_leaves_the_node_working: mix,
 }
 
@@ -259,7 +262,7 @@ async fn idle_streams() {
     for _ in 0..80 {
         star.client().await;
         let opening = (0..128).map(|_| UPLOAD.open(&star.last(), star.server.address(), &()));
-        uploads.extend(futures_util::future::join_all(opening).await.into_iter().flatten());
+        uploads.extend(join_all(opening).await.into_iter().flatten());
     }
     println!("{} streams are open", uploads.len());
     assert!(uploads.len() > 4096);
@@ -269,6 +272,40 @@ async fn idle_streams() {
         std::future::pending().await
     });
     assert!(load.measure(star).await < 256);
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "runs in a process of its own"]
+async fn stream_sizes() {
+    async fn check<T, F: Future<Output = T>>(kind: &str, open: impl Fn() -> F) {
+        let before = ALLOCATED.current_usage();
+        let streams = join_all((0..10_000).map(|_| open())).await;
+        sleep(SECOND).await;
+        let bytes = (ALLOCATED.current_usage() - before) / streams.len();
+        println!("{kind}: {bytes} bytes at both ends together");
+        assert!(bytes <= 40_000);
+        std::mem::forget(streams);
+    }
+
+    const WATCH: Feed<(), ()> = Feed::new("watch");
+    let mut star = Star::new(1, 1000.0, |config| config);
+    serve(&star);
+    WATCH.serve(&star.server, async |_, ()| Ok(futures_util::stream::pending())).unwrap();
+    cluster_quic::tonic::serve(&star.server, interop::TestServer::new(interop::Server::default()))
+        .unwrap();
+    let to = star.client().await.address().clone();
+    let node = star.last();
+    check("upload", async || UPLOAD.open(&node, &to, &()).await.unwrap()).await;
+    let client = interop::TestClient::new(cluster_quic::tonic::Channel::new(&node, &to));
+    check("watch", async || {
+        client
+            .clone()
+            .download(interop::Message { sleep_ms: 1000000, ..Default::default() })
+            .await
+            .unwrap()
+    })
+    .await;
+    check("feed", async || WATCH.subscribe(&node, &to, &()).await.unwrap()).await;
 }
 
 #[test]

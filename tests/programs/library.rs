@@ -134,9 +134,6 @@ fn config(settings: Settings) -> Config {
     if let Some(calls) = settings.max_calls {
         config = config.max_calls(calls);
     }
-    if let Some(streams) = settings.max_streams {
-        config = config.max_streams(streams);
-    }
     if let Some(bytes) = settings.total_memory {
         config = config.total_memory(bytes);
     }

@@ -2,7 +2,7 @@
 //!
 //! * `generate` draws a `program` from a seed, and `excluded` keeps it clear of known faults.
 //! * `application` runs it, on the `model` or on the `library`, and `compare` judges the times.
-//! * `limits`, `memory`, `saturation`, `outages` and `moves` have written programs, with exact expectations.
+//! * `limits`, `memory`, `streams`, `saturation`, `outages` and `moves` have written programs, with exact expectations.
 
 mod application;
 mod compare;
@@ -17,6 +17,7 @@ mod moves;
 mod outages;
 mod program;
 mod saturation;
+mod streams;
 
 use std::time::Duration;
 

@@ -171,6 +171,42 @@ async fn a_stalled_method_is_named_and_leaves_the_link_to_others() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn nested_handlers_that_make_calls_stay_within_the_total() {
+    let pair = Pair::new(SMALLEST, 10_000, MS(2)).await;
+    let forward = async |server: Peer, _| server.call_shared("store", zeros(8 * MIB)).await;
+    let store = async |client: Peer, _request: Bytes| {
+        client.call_bytes("authorize", []).await?;
+        client.call_bytes("stall", []).await
+    };
+    pair.client.on_call_bytes("forward", forward).unwrap();
+    pair.client.on_call_bytes("authorize", async |_, _| Ok::<_, String>("")).unwrap();
+    pair.client.on_call_bytes("stall", |_, _| pending::<Result<Bytes, String>>()).unwrap();
+    pair.server.on_call_bytes("store", store).unwrap();
+    let client = pair.server.peer(pair.client.address()).unwrap();
+    let _calls: JoinSet<_> = (0..40).map(|_| client.call_bytes("forward", [])).collect();
+    sleep(8 * SECOND).await;
+    assert!((85..160).contains(&(pair.server.used_memory() >> 20)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_earlier_large_response_does_not_make_a_peer_wait_for_dead_readers() {
+    const FETCH: Method<usize, ByteBuf> = Method::new("fetch");
+    let mut star = Star::new(1, 100.0, |config| config.total_memory(256 << 20));
+    FETCH.serve(&star.server, async |_, len| Ok(vec![0; len].into())).unwrap();
+    let to = star.bystander().await.address().clone();
+    let bystander = star.last();
+    FETCH.call(&bystander, &to, &(15 * MIB)).await.unwrap();
+    let mut fetches = JoinSet::new();
+    for _ in 0..12 {
+        star.client().await;
+        fetches.extend((0..16).map(|_| FETCH.call(&star.last(), &to, &(4 * MIB))));
+        sleep(MS(100)).await;
+        star.simulation.crash(star.last().address());
+    }
+    FETCH.call(&bystander, &to, &10).within(MS(5)).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn queued_tells_name_the_total_and_make_idle_connections_return_their_credit() {
     let mut star = Star::new(1, 1000.0, |config| config.total_memory(256 << 20));
     star.server.on_call_bytes("put", async |_, _| Ok::<_, String>("")).unwrap();

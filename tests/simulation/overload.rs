@@ -179,7 +179,8 @@ async fn error_names_the_limit() {
     const UPLOAD: Upload<(), (), ()> = Upload::new("upload");
     const ALONE: Method<(), ()> = Method::new("alone").max_concurrency(1);
     let simulation = Simulation::new(1, Link::new().delay(MS(100)));
-    let start = |host| simulation.start(Config::builder("test").build().unwrap(), host).unwrap();
+    let config = Config::builder("test").max_streams(128).build().unwrap();
+    let start = |host| simulation.start(config.clone(), host).unwrap();
     let (a, b) = (start("a"), start("b"));
     UPLOAD.serve(&b, |_, (), _| pending()).and(ALONE.serve(&b, |_, ()| pending())).unwrap();
     let check = |error: MethodError, expected, setting| {
@@ -298,5 +299,5 @@ async fn uploads_beyond_the_server_s_memory_wait() {
         sleep(MS(100)).await;
         upload.finish().await
     };
-    assert_eq!(join_all((0..100).map(|_| upload())).await, vec![Ok(()); 100]);
+    assert_eq!(join_all((0..6000).map(|_| upload())).await.into_iter().find_map(Result::err), None);
 }

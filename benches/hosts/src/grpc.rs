@@ -31,6 +31,9 @@ const LARGE: u64 = 64 * 1024;
 const NARROW: Link =
     Link { mbit: 20, rtt: Duration::from_millis(20), queue: Duration::from_millis(100) };
 
+const LONG: Link =
+    Link { mbit: 200, rtt: Duration::from_millis(60), queue: Duration::from_millis(100) };
+
 #[derive(Clone, Copy)]
 enum Work {
     Calls {
@@ -39,6 +42,8 @@ enum Work {
     Download {
         size: u64,
     },
+    /// A download of large messages on the `LONG` link.
+    LongDownload,
     Upload {
         size: u64,
     },
@@ -52,7 +57,7 @@ enum Work {
     },
 }
 
-const ROWS: [(&str, &str, Work); 9] = [
+const ROWS: [(&str, &str, Work); 11] = [
     ("call-64-callers", "calls/s", Work::Calls { callers: 64 }),
     ("call-serial", "calls/s", Work::Calls { callers: 1 }),
     ("download-64B", "messages/s", Work::Download { size: SMALL }),
@@ -60,6 +65,8 @@ const ROWS: [(&str, &str, Work); 9] = [
     ("upload-64B", "messages/s", Work::Upload { size: SMALL }),
     ("upload-64KiB", "messages/s", Work::Upload { size: LARGE }),
     ("call-beside-1000-streams", "calls/s", Work::CallsBesideStreams { streams: 1000 }),
+    ("call-beside-10000-streams", "calls/s", Work::CallsBesideStreams { streams: 10_000 }),
+    ("download-long-link", "messages/s", Work::LongDownload),
     ("narrow-idle", "ms", Work::Latency { uploads: 0 }),
     ("narrow-4-uploads", "ms", Work::Latency { uploads: 4 }),
 ];
@@ -78,6 +85,7 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
         }
         let (path, rounds, measure) = match work {
             Work::Latency { .. } => (Path::Wan(NARROW), 1, Duration::from_secs(4)),
+            Work::LongDownload => (Path::Wan(LONG), 1, Duration::from_secs(4)),
             _ => (Path::Lan { mtu: 1500 }, 5, Duration::from_secs(1)),
         };
         let (network, measure) = (Network::new(path)?, options.time_or(measure));
@@ -175,7 +183,8 @@ where
     };
     let figure = match work {
         Work::Calls { callers } => call_rate(std::iter::repeat_n(call, callers), measure).await?,
-        Work::Download { size } => {
+        Work::Download { .. } | Work::LongDownload => {
+            let size = if let Work::Download { size } = work { size } else { LARGE };
             let request = Message { repeats: true, ..Message::new(0, &[size]) };
             let mut messages = client.clone().download(request).await?.into_inner();
             let received = Arc::new(AtomicU64::new(0));

@@ -29,7 +29,7 @@ The words that select cases. A part of a row's name, such as `tells`, matches to
   grpc      call download upload narrow
   overload  1clients 20clients
   runtimes
-  scale     join-100 join-1000 join-1000-one-ip flood-slow-tells flood-stalled-tells flood-stalled-mixed";
+  scale     join-100 join-1000 join-1000-one-ip flood-slow-tells flood-stalled-tells flood-stalled-mixed flood-late-peers";
 
 pub(crate) struct Plan {
     pub(crate) options: Options,

@@ -24,10 +24,12 @@ const GIB: u64 = 1 << 30;
 /// Each with its number of peers, and whether they share an IP address.
 const JOINS: [(&str, u32, bool); 3] =
     [("join-100", 100, false), ("join-1000", 1000, false), ("join-1000-one-ip", 1000, true)];
-const FLOODS: [(&str, Load); 3] = [
-    ("flood-slow-tells", Load::SlowTells),
-    ("flood-stalled-tells", Load::StalledTells),
-    ("flood-stalled-mixed", Load::StalledMixed),
+/// Each with its load, and whether a peer connects only when it begins to flood.
+const FLOODS: [(&str, Load, bool); 4] = [
+    ("flood-slow-tells", Load::SlowTells, false),
+    ("flood-stalled-tells", Load::StalledTells, false),
+    ("flood-stalled-mixed", Load::StalledMixed, false),
+    ("flood-late-peers", Load::StalledMixed, true),
 ];
 
 fn selects(options: &Options, name: &str) -> bool {
@@ -47,7 +49,7 @@ pub(crate) fn run(options: &Options, report: &mut Report) -> Result<()> {
         report,
         "1000 peers flood a node whose `total_memory` is 1 GiB",
         &["case", "peak RSS, MiB", "lost connections", "tells/s", "CPU %: node", "peers"],
-        floods.map(|(name, load)| flood(name, load)).collect::<Result<_>>()?,
+        floods.map(|(name, load, is_late)| flood(name, load, is_late)).collect::<Result<_>>()?,
     );
     Ok(())
 }
@@ -79,11 +81,17 @@ fn join(name: &str, peers: u32, one_ip: bool) -> Result<Vec<String>> {
     Ok([&cells[..], &gossip_cells(gossiping)].concat())
 }
 
-fn flood(name: &str, load: Load) -> Result<Vec<String>> {
+fn flood(name: &str, load: Load, is_late: bool) -> Result<Vec<String>> {
     let mut cluster = Cluster::start(1000, false, Some(GIB))?;
-    cluster.join()?;
-    cluster.gossip()?;
-    cluster.peers.request::<()>(&Request::Flood(load))?;
+    if !is_late {
+        cluster.join()?;
+        cluster.gossip()?;
+    }
+    cluster.peers.request::<()>(&Request::Flood(cluster.address, load))?;
+    if is_late {
+        cluster.join()?;
+        cluster.gossip()?;
+    }
     let [node, peers] = cluster.observe(10 * SECOND)?;
     let cells = [
         name.into(),

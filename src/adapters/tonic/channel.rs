@@ -17,7 +17,7 @@ use tower_service::Service;
 
 use super::claim::{Calling, new_token};
 use super::parts::Parts;
-use super::response::{Opened, Receiver, Responded};
+use super::response::{Opened, Receiver, Responded, Sending};
 use super::{UNLIMITED, code_for, encode_headers, status_for};
 use crate::error::{CallError, Limit};
 use crate::messaging::rpc::call::{Attempts, FailFast};
@@ -140,10 +140,13 @@ impl Target {
         } else {
             let request = encode_value(Kind::Subscribe, &Part { headers, ..Part::default() });
             let request = request.map_err(status_for)?;
-            let open = |node: &_, to: &_, of_group| rpc.open(node, to, of_group, request.clone());
+            let parts = Arc::new(Mutex::new(Some(parts)));
+            let open = |node: &_, to: &_, of_group| {
+                rpc.open(node, to, of_group, request.clone(), Arc::clone(&parts))
+            };
             let track: fn(&mut Opened, OpenStream) = |opened, load| opened.load = Some(load);
             let opened = Box::pin(self.send(&rpc, Some(track), open)).await;
-            Receiver::of_stream(opened.map_err(|error| rpc.status(error))?, parts)
+            Receiver::of_stream(opened.map_err(|error| rpc.status(error))?)
         };
         receiver.into_response().await
     }
@@ -205,9 +208,9 @@ impl Rpc {
                 // The request may have been sent on the connection that has ended.
                 reason = peer.0.disconnected(), if of_group.is_none() => Err(CallError::ConnectionLost(reason)),
             };
-            let (result, claim) =
+            let (result, rest) =
                 result.map_err(|error| failed(error, calling.call.limit(), &peer))?;
-            let responded = |first| Responded { first, claim, path, deadline };
+            let responded = |first| Responded { first, rest, peer, path, deadline };
             match result {
                 Ok(first) => Ok(responded(first)),
                 Err(first) => Err(MethodError::Application(Box::new(responded(first)))),
@@ -215,13 +218,16 @@ impl Rpc {
         })
     }
 
-    /// Opens a stream with its first frame, and waits until the server has accepted it. Until then no message is taken from the request.
+    /// Opens a stream with its first frame, and waits until the server has accepted it.
+    ///
+    /// A group may have to try another member, so its attempt takes the request's further `parts` only then.
     fn open(
         &self,
         node: &WeakTransport,
         to: &Address,
         of_group: Option<Attempts>,
         request: Bytes,
+        parts: Arc<Mutex<Option<Parts>>>,
     ) -> BoxFuture<'static, Result<Opened, Failed>> {
         let (begun, Self { path, .. }) = (self.begin(node, to), self.clone());
         Box::pin(async move {
@@ -243,10 +249,14 @@ impl Rpc {
                 };
                 // If this fails, the reader learns why.
                 let _ = writer.send(request).await;
+                let mut sending = Sending::new(writer);
+                if of_group.is_none() {
+                    sending.start(parts.lock().take());
+                }
                 let first = until(deadline, pin!(poll_fn(|cx| reader.poll(cx)))).await;
                 limit = reader.limit;
                 match first.ok_or(CallError::DeadlinePassed)??.ok_or(CallError::Cancelled)? {
-                    first if first.kind == Kind::Accepted => Ok((reader, writer, ends)),
+                    first if first.kind == Kind::Accepted => Ok((reader, sending, ends)),
                     first => Err(CallError::aborted(Abort::parse(&first))),
                 }
             };
@@ -254,8 +264,9 @@ impl Rpc {
             let outgoing =
                 Outgoing { kind, name: &path, declared: true, peer: &peer, context, tier, hooks };
             match outgoing.send(open, |_| Ok(())).await {
-                Ok(((reader, writer, ends), measured)) => {
-                    Ok(Opened { reader, writer, ends, measured, deadline, load: None })
+                Ok(((reader, mut sending, ends), measured)) => {
+                    sending.start(parts.lock().take());
+                    Ok(Opened { reader, sending, ends, measured, deadline, load: None })
                 }
                 Err(CallError::TooMany) => Err(failed(CallError::TooMany, Some(limit), &peer)),
                 Err(error) => Err(failed(error, None, &peer)),

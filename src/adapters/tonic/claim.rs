@@ -1,4 +1,5 @@
-//! [`Claim`]: the client's side of a [parked](crate::messaging::rpc::feed::parked) response.
+//! The client's right to the rest of a response, which the server [pushes](crate::messaging::rpc::feed::pushed). A server on 0.1.4
+//! [parks](crate::messaging::rpc::legacy_feeds::parked) it instead, until the client redeems its [`Claim`].
 
 use std::sync::Arc;
 
@@ -7,7 +8,8 @@ use rand_xoshiro::rand_core::Rng;
 
 use crate::error::CallError;
 use crate::messaging::rpc::call::Call;
-use crate::messaging::rpc::feed::client::{Items, subscribe};
+use crate::messaging::rpc::feed::pushed::Expected;
+use crate::messaging::rpc::legacy_feeds::client::{Items, subscribe};
 use crate::payload::context::CallContext;
 use crate::payload::grpc::Part;
 use crate::peer::Peer;
@@ -22,7 +24,7 @@ pub(super) fn new_token(peer: &Peer) -> u64 {
 /// The right to the rest of a response. Dropping it makes the server drop the handler's stream.
 pub(super) struct Claim {
     node: WeakTransport,
-    pub(super) peer: Peer,
+    peer: Peer,
     token: u64,
     /// A clone of the peer's `continuing`, until it has subscribed.
     continuing: Option<Arc<()>>,
@@ -44,8 +46,11 @@ impl Claim {
 impl Drop for Claim {
     fn drop(&mut self) {
         // Without a connection, the server drops the response by itself.
+        let may_park = || {
+            self.peer.0.status().link.as_ref().is_some_and(|link| !link.extensions().own_streams)
+        };
         if !self.is_redeemed
-            && self.peer.is_connected()
+            && may_park()
             && let Some(node) = self.node.upgrade()
         {
             node.grpc_clients().release(&self.peer, self.token);
@@ -53,33 +58,47 @@ impl Drop for Claim {
     }
 }
 
+/// How a response goes on after its first part.
+pub(super) enum Continuation {
+    /// With a clone of the peer's `continuing`.
+    Pushed(Expected, Arc<()>),
+    Parked(Claim),
+}
+
 /// The first part of a response, and whether it shows that the RPC has failed.
 pub(super) type First = Result<Part, Part>;
 
-/// A call for which the server may park a response. Dropping it releases that.
+/// A call for which the server may push or park a response. Dropping it cancels that.
 pub(super) struct Calling {
     pub(super) call: Call<First>,
     node: WeakTransport,
     /// That of the request. `None` once nothing can be parked under it, or a [`Claim`] has it.
     token: Option<u64>,
     continuing: Arc<()>,
+    expected: Option<Expected>,
 }
 
 impl Calling {
     pub(super) fn new(call: Call<First>, node: WeakTransport, token: u64) -> Self {
         let continuing = Arc::clone(&call.peer().0.limits().continuing);
-        Self { call, node, token: Some(token), continuing }
+        let expected =
+            node.upgrade().map(|node| node.handlers().grpc.awaited.expect(call.peer(), token));
+        Self { call, node, token: Some(token), continuing, expected }
     }
 
-    /// Waits for the response, which has a claim if it goes on.
-    pub(super) async fn response(&mut self) -> Result<(First, Option<Claim>), CallError> {
+    /// Waits for the response.
+    pub(super) async fn response(&mut self) -> Result<(First, Option<Continuation>), CallError> {
         let first = (&mut self.call).await.inspect_err(|error| {
             // The server keeps the deadline too.
             self.token.take_if(|_| error.is_unhandled() || *error == CallError::DeadlinePassed);
         })?;
         let (Ok(part) | Err(part)) = &first;
         self.token = part.rest;
-        Ok((first, self.take_claim()))
+        if part.pushed {
+            let expected = self.expected.take().ok_or(CallError::Cancelled)?;
+            return Ok((first, Some(Continuation::Pushed(expected, Arc::clone(&self.continuing)))));
+        }
+        Ok((first, self.take_claim().map(Continuation::Parked)))
     }
 
     fn take_claim(&mut self) -> Option<Claim> {

@@ -14,19 +14,21 @@ use tokio::time::{Instant, Sleep, sleep, sleep_until};
 use tonic::body::Body;
 use tonic::{Code, Status};
 
-use super::claim::Claim;
+use super::claim::Continuation;
 use super::parts::Parts;
+use super::rest::Rest;
 use super::turn::Turn;
 use super::{code_in, decode_headers, decode_item, status_for};
 use crate::backend::{Ends, Waiting};
-use crate::error::{AssociationError, CallError};
-use crate::messaging::rpc::feed::client::Items;
-use crate::messaging::rpc::typed_stream::frames::{FrameReader, FrameWriter};
+use crate::error::CallError;
+use crate::messaging::rpc::typed_stream::frames::FrameReader;
+use crate::messaging::rpc::typed_stream::writer::FrameWriter;
 use crate::node_state::NodeState;
 use crate::payload::grpc::Part;
+use crate::peer::Peer;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::pipeline::intercept::Failure;
-use crate::peer::pipeline::stats::{Measured, Side};
+use crate::peer::pipeline::stats::Measured;
 use crate::typed::frames::encode_value;
 use crate::typed::group::OpenStream;
 use crate::util::tasks::until;
@@ -36,7 +38,8 @@ use crate::wire::items::{Abort, Kind};
 pub(super) struct Responded {
     pub(super) first: Part,
     /// Unless `first` is the whole response.
-    pub(super) claim: Option<Claim>,
+    pub(super) rest: Option<Continuation>,
+    pub(super) peer: Peer,
     pub(super) path: Arc<str>,
     pub(super) deadline: Option<Instant>,
 }
@@ -44,7 +47,7 @@ pub(super) struct Responded {
 /// An RPC that goes as a stream, and that the server has accepted.
 pub(super) struct Opened {
     pub(super) reader: FrameReader,
-    pub(super) writer: FrameWriter,
+    pub(super) sending: Sending,
     pub(super) ends: Waiting<Ends>,
     pub(super) measured: Measured,
     pub(super) deadline: Option<Instant>,
@@ -65,11 +68,25 @@ enum Source {
     Stream(Box<Stream>),
 }
 
-/// The subscription to the rest of a call's response.
-struct Rest {
-    items: Items,
-    claim: Claim,
-    path: Arc<str>,
+/// Sends the messages of a request.
+pub(super) struct Sending {
+    /// Until the task has it.
+    writer: Option<FrameWriter>,
+    task: JoinSet<Result<(), Status>>,
+    node: Arc<NodeState>,
+}
+
+impl Sending {
+    pub(super) fn new(writer: FrameWriter) -> Self {
+        Self { node: Arc::clone(&writer.node), writer: Some(writer), task: JoinSet::new() }
+    }
+
+    /// The request goes on while nobody polls the response, as with tonic's transport. Only the first call has an effect.
+    pub(super) fn start(&mut self, request: Option<Parts>) {
+        if let (Some(request), Some(writer)) = (request, self.writer.take()) {
+            self.task.spawn_on(send(request, writer), &self.node.application);
+        }
+    }
 }
 
 struct Stream {
@@ -85,22 +102,19 @@ struct Stream {
 
 impl Receiver {
     pub(super) fn of_call(
-        Responded { first, claim, path, deadline }: Responded,
+        Responded { first, rest, peer, path, deadline }: Responded,
     ) -> Result<Self, Status> {
-        let Some(mut claim) = claim else {
+        let Some(rest) = rest else {
             return Ok(Self::new(Some(first), None, None));
         };
-        let rest = Rest { items: claim.subscribe().map_err(status_for)?, claim, path };
+        let rest = Rest::new(rest, peer, path).map_err(status_for)?;
         Ok(Self::new(Some(first), Some(Source::Rest(Box::new(rest))), deadline))
     }
 
     pub(super) fn of_stream(
-        Opened { reader, writer, ends, measured, deadline, load }: Opened,
-        request: Parts,
+        Opened { reader, sending, ends, measured, deadline, load }: Opened,
     ) -> Self {
-        let (mut sending, node) = (JoinSet::new(), Arc::clone(&writer.node));
-        // The request goes on while nobody polls the response, as with tonic's transport.
-        sending.spawn_on(send(request, writer), &node.application);
+        let Sending { task: sending, node, .. } = sending;
         let reader = reader.zero_copy();
         let stream = Stream { reader, sending, ends, deadline, node, measured, load };
         Self::new(None, Some(Source::Stream(Box::new(stream))), deadline)
@@ -161,13 +175,7 @@ impl Receiver {
 
     fn end(&mut self, outcome: Result<(), Failure>) {
         match self.source.take() {
-            Some(Source::Rest(rest)) => {
-                if let (Err(failure), Some(pipeline)) =
-                    (outcome, rest.claim.peer.0.pipeline.upgrade())
-                {
-                    pipeline.stats.count_late(Side::Client, &rest.path, failure);
-                }
-            }
+            Some(Source::Rest(rest)) => rest.end(outcome),
             Some(Source::Stream(mut stream)) => {
                 stream.measured.end(outcome);
                 stream.load.take().into_iter().for_each(|load| load.end_grpc(outcome.is_ok()));
@@ -213,23 +221,6 @@ impl Drop for Receiver {
         // As with tonic's transport, a client may drop the responses and go on sending.
         if let (Some(Source::Stream(stream)), Some(_)) = (self.source.take(), &self.part) {
             stream.discard_response(true);
-        }
-    }
-}
-
-impl Rest {
-    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Part>, CallError>> {
-        loop {
-            let frame = ready!(self.items.poll(cx))?;
-            self.claim.is_redeemed = true;
-            return Poll::Ready(match frame.kind {
-                Kind::Accepted => continue,
-                Kind::Item => decode_item(frame).map(Some),
-                Kind::End => Ok(None),
-                // The server has restarted, or has waited for this subscription in vain.
-                Kind::NoHandler => Err(CallError::ConnectionLost(AssociationError::Reset)),
-                _ => Err(CallError::aborted(Abort::parse(&frame))),
-            });
         }
     }
 }

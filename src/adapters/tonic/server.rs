@@ -23,9 +23,11 @@ use super::{
 };
 use crate::error::{CallError, HandlerExists};
 use crate::messaging::rpc::call::handler::CallHandler;
-use crate::messaging::rpc::feed::outlet::Out;
-use crate::messaging::rpc::feed::parked::Parked;
-use crate::messaging::rpc::typed_stream::frames::{FrameReader, FrameWriter};
+use crate::messaging::rpc::feed::outlet::{Handling, Out};
+use crate::messaging::rpc::feed::pushed;
+use crate::messaging::rpc::legacy_feeds::parked::Parked;
+use crate::messaging::rpc::typed_stream::frames::FrameReader;
+use crate::messaging::rpc::typed_stream::writer::FrameWriter;
 use crate::messaging::rpc::typed_stream::{Cancel, Last, TypedStreamHandler};
 use crate::payload::cbor;
 use crate::payload::grpc::Part;
@@ -154,19 +156,25 @@ impl Rpc {
         if !rest.is_whole() {
             let from = self.from.clone();
             let token = token.unwrap_or_else(|| new_token(&from));
-            parked.park(&from, token, Box::new(move |out| Box::pin(self.resume(rest, out))));
-            first.rest = Some(token);
+            let resume = move |out| -> Handling { Box::pin(self.resume(rest, out)) };
+            if let Some(stream) = Box::pin(pushed::open(&from, token)).await? {
+                pushed::spawn(stream, resume);
+                first.pushed = true;
+            } else {
+                parked.park(&from, token, Box::new(resume));
+                first.rest = Some(token);
+            }
         }
         let result = if has_failed { Err(first) } else { Ok(first) };
         let encoded = call::response(|buf| cbor::encode_sharing(&result, buf));
         encoded.map(call::Response::Typed).map_err(|error| CallError::Failed(error.to_string()))
     }
 
-    /// Sends the rest of a call's response to its subscriber.
+    /// Sends the rest of a call's response.
     async fn resume(self, mut rest: Parts, out: Out) -> Result<Result<(), Failure>, CallError> {
         let parts = stream::poll_fn(|cx| rest.poll_response(cx));
         let send = || out.serve(async { Ok::<_, ()>(parts) }, Ok, true);
-        let sent = nesting::serve(Tier::OUTERMOST, None, catch_panic(send));
+        let sent = nesting::serve(Tier::OUTERMOST, catch_panic(send));
         let sent = until(self.from.context().deadline(), pin!(sent)).await;
         let sent = sent.ok_or(CallError::DeadlinePassed);
         let sent = sent.and_then(|sent| sent.ok_or_else(|| CallError::Failed(PANICKED.into())));
@@ -192,7 +200,7 @@ impl Rpc {
         let Begun { first, mut rest, has_failed } = self.begin(&headers, body).await?;
         let (mut next, mut turn) = (Some(first), Turn::default());
         while let Some(part) = next {
-            turn.run(writer.send(encode_value(Kind::Item, &part)?)).await?;
+            turn.run(writer.send_item(encode_value(Kind::Item, &part)?)).await?;
             next = turn.run(poll_fn(|cx| rest.poll_response(cx))).await;
         }
         let outcome =

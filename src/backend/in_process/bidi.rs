@@ -47,6 +47,7 @@ struct State {
     /// The same bytes in the writer's account, for a byte stream.
     memory: Option<Charge>,
     finished: bool,
+    is_window_lifted: bool,
     /// The code with which one side has reset or stopped this direction.
     reset: Option<u64>,
     writer: Option<Waker>,
@@ -135,6 +136,7 @@ impl SendHalf for InProcessSendHalf {
         let mut state = self.out.state.lock();
         let used = state.len.max(state.unread.len() * MIN_CHARGE);
         let window = match &state.memory {
+            _ if state.is_window_lifted => usize::MAX,
             Some(memory) if !memory.holder().has_room(PIECE as u64) => INITIAL_WINDOW as usize,
             _ => self.end.link.0.window + 2 * PIECE,
         };
@@ -314,6 +316,10 @@ impl StreamMonitor for Monitor {
             };
             Ends { sending, receiving }
         })
+    }
+
+    fn lift_window(&self) {
+        self.out.change(|state| state.is_window_lifted = true);
     }
 
     fn unread(&self) -> usize {

@@ -45,6 +45,10 @@ impl StreamMonitor for QuicMonitor {
         })
     }
 
+    fn lift_window(&self) {
+        self.outbound.lift_window();
+    }
+
     fn unread(&self) -> usize {
         self.inbound.unread()
     }

@@ -193,8 +193,8 @@ impl BackendLink for QuicLink {
     }
 
     async fn open_bidi(&self) -> Result<(Sender, Receiver), AssociationError> {
-        // The responses count too. The reserves of permits are less than the limits themselves, and 64.
-        self.expect_bidi(2 * (self.common.config.max_calls + self.common.config.max_streams) + 64);
+        // The responses count too. Each half of a stream holds a reference.
+        self.expect_bidi(Arc::strong_count(&self.streams).next_power_of_two() as u32);
         let streams = self.connection.open_bi().await.map_err(|e| self.error(&e))?;
         Ok(self.halves(streams))
     }
@@ -238,8 +238,8 @@ impl BackendLink for QuicLink {
     }
 
     fn admit(&self, hello: &Greeting, memory: &Arc<PeerMemory>) {
-        let knows_credit = Extensions::of(hello, self.has_flow_stream()).credit;
-        self.streams.flow.admit(&self.common.config, memory, knows_credit);
+        let extensions = Extensions::of(hello, self.has_flow_stream());
+        self.streams.flow.admit(&self.common.config, memory, extensions);
         if self.has_flow_stream() && self.common.config.uses_large_packets() {
             let (path, flow) = (Arc::clone(&self.path), Arc::clone(&self.streams.flow));
             let task = large::run(self.connection.clone(), path, flow, self.common.ports.clone());

@@ -9,11 +9,11 @@ use crate::messaging::handlers::Handlers;
 use crate::messaging::rpc::call::batch;
 use crate::messaging::rpc::call::handler::CallHandler;
 use crate::messaging::rpc::call::server::{Callee, Server};
-use crate::messaging::rpc::feed::server::Feeds;
+use crate::messaging::rpc::legacy_feeds::server::Feeds;
 use crate::messaging::rpc::messages::read_exact;
 use crate::messaging::rpc::stream::server::Arrived;
-use crate::messaging::rpc::{feed, typed_stream};
-use crate::node_state::NodeState;
+use crate::messaging::rpc::{feed, legacy_feeds, typed_stream};
+use crate::peer::PeerCore;
 use crate::peer::negotiated_link::NegotiatedLink;
 use crate::peer::pipeline::Pipeline;
 use crate::peer::pipeline::table::Entry;
@@ -31,7 +31,7 @@ pub(super) async fn serve<L: BackendLink>(
     if read_exact(&mut arriving, &mut head[..]).await.is_err() {
         return;
     }
-    let ([prefix @ .., kind], node) = (head, &shared.peer.node);
+    let [prefix @ .., kind] = head;
     // A later version may open other kinds of streams. Dropping the stream refuses it.
     let (Some(kind), Some(len)) = (Kind::from_byte(kind), announced(prefix)) else { return };
     match kind {
@@ -56,7 +56,7 @@ pub(super) async fn serve<L: BackendLink>(
         Kind::Bytes(tier) => {
             Box::pin(async {
                 if let Some(stream) = Arrived::read(shared, out, arriving, len - 1, tier).await {
-                    serve_stream(Arc::clone(&shared.handlers), node, stream).await;
+                    serve_stream(Arc::clone(&shared.handlers), &shared.peer, stream).await;
                 }
             })
             .await;
@@ -86,25 +86,37 @@ impl<L: BackendLink> Callee for Arc<Shared<L>> {
 
 async fn serve_stream<L: BackendLink>(
     handlers: Arc<Handlers>,
-    node: &NodeState,
+    peer: &PeerCore,
     stream: Arrived<L>,
 ) {
+    let node = &peer.node;
+    if let Some(token) = feed::pushed::token_of(stream.name()) {
+        return match handlers.grpc.awaited.take(peer, token) {
+            Some(caller) => drop(caller.send(stream.accept_as_own())),
+            None => stream.refuse(&CallError::NoHandler),
+        };
+    }
     // These responses belong to calls that the node has accepted, so it serves them during a shutdown too.
-    if stream.name() == feed::GRPC_STREAM && handlers.grpc.parked.is_used() {
+    if stream.name() == legacy_feeds::GRPC_STREAM && handlers.grpc.parked.is_used() {
         let feeds = Feeds::Parked(Arc::clone(&handlers.grpc.parked));
-        return stream.spawn(move |stream| feed::server::serve(stream.accept(), feeds));
+        return stream.spawn(move |stream| legacy_feeds::server::serve(stream.accept(), feeds));
     }
     let pipeline = Arc::clone(&handlers.pipeline);
     let may_have_feeds = !handlers.feeds.is_empty() || !pipeline.serving.initialized();
-    let is_feeds = may_have_feeds && stream.name() == feed::STREAM;
+    let is_feeds = may_have_feeds && stream.name() == legacy_feeds::STREAM;
+    let is_feed = may_have_feeds && stream.name() == feed::STREAM;
     // Each subscription waits for a deferred start by itself, because its deadline counts from when it is read.
-    let started = is_feeds || pipeline.started(node).await.is_ok();
+    let started = is_feed || is_feeds || pipeline.started(node).await.is_ok();
     let typed = typed_stream::name_of(stream.name()).and_then(|name| handlers.typed_stream(name));
     if !started || !node.is_running() {
         stream.refuse(&pipeline.reject(CallError::ShuttingDown));
+    } else if is_feed {
+        stream.without_limit().spawn(move |stream| async move {
+            feed::server::serve(stream.accept(), &pipeline, &handlers.feeds).await;
+        });
     } else if is_feeds {
         let feeds = Feeds::Declared(pipeline, Arc::clone(&handlers.feeds));
-        stream.spawn(move |stream| feed::server::serve(stream.accept(), feeds));
+        stream.spawn(move |stream| legacy_feeds::server::serve(stream.accept(), feeds));
     } else if let Some(cancel) = typed.map(|entry| entry.handler.cancel) {
         stream.spawn(move |stream| async move {
             typed_stream::serve(stream.accept(), cancel, &pipeline, |name| {

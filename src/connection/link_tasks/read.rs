@@ -29,8 +29,10 @@ use crate::wire::lane::Lane;
 /// How often a node without handlers for calls and byte streams looks for some, once the peer has tried to use them.
 const HANDLERS_CHECKED: Duration = Duration::from_secs(1);
 
-/// The peer may open so many calls and byte streams until it has a quarter of them open. Only then it gets all that the limits need.
+/// The peer may open so many calls and byte streams at first. Whenever a quarter of them are open, it gets so many times as
+/// many, up to what the limits need.
 const FIRST_PERMITTED: u32 = 512;
+const PERMITTED_GROWTH: u32 = 8;
 
 pub(super) async fn read_control<L: BackendLink>(
     shared: &Shared<L>,
@@ -80,18 +82,25 @@ pub(super) async fn accept_streams<L: BackendLink>(
     let mut tasks = JoinSet::new();
     let mut lanes = 0;
     let (mut started, mut permitted) = (Starts::default(), 0);
-    let needed = bidi_streams(&shared.peer.node.config);
-    // The large responses to this node's batches come on streams that the peer opens.
-    let has_batches = || shared.peer.batches.count() > 0;
+    let needed = bidi_streams(&shared.peer.node.config, shared.extensions);
+    // The large responses to this node's batches, and gRPC's server streams, come on streams that the peer opens.
+    let awaits_responses = || {
+        shared.peer.batches.count() > 0
+            || shared.extensions.own_streams && shared.peer.call_stats().made > 0
+    };
     // Each lane is opened once, and its id is a `u8`. QUIC alone would let a peer open and reset streams without
     // end.
     while lanes <= u8::MAX.into() {
         // Frees the memory of tasks that have ended.
         while tasks.try_join_next().is_some() {}
         // Not before there are calls or byte streams, because quinn allocates memory for each permitted stream.
-        if started.0 > 0 && permitted < needed && (shared.handlers.accept_bidi() || has_batches()) {
-            let is_busy = shared.users.receiver_count() >= FIRST_PERMITTED as usize / 4;
-            let due = if is_busy { needed } else { needed.min(FIRST_PERMITTED) };
+        if started.0 > 0
+            && permitted < needed
+            && (permitted > 0 || shared.handlers.accept_bidi() || awaits_responses())
+        {
+            let is_busy = shared.users.receiver_count() >= permitted as usize / 4;
+            let wanted = if is_busy { PERMITTED_GROWTH * permitted } else { permitted };
+            let due = wanted.max(FIRST_PERMITTED).min(needed);
             if due > permitted {
                 shared.link.permit_bidi(due);
                 permitted = due;

@@ -1,14 +1,14 @@
-//! Both ends of subscriptions. All subscriptions to one peer share a byte stream, and each has its own flow control. So an idle
-//! one takes no permit, and no buffers of QUIC.
+//! Both ends of subscriptions. Each has a byte stream of its own, which takes no permit of `max_streams`.
+//!
+//! The subscriber sends its request, and keeps its direction open until it cancels. The server's last frame says how the items have
+//! ended. Without such a frame, a shutdown has interrupted them.
 
 pub(crate) mod batch;
 pub(crate) mod client;
 pub(crate) mod outlet;
-pub(crate) mod parked;
+pub(crate) mod pushed;
 pub(crate) mod server;
-pub(crate) mod window;
+pub(crate) mod sink;
 
 /// The name of the byte stream.
-pub(crate) const STREAM: &str = "cluster-quic/feeds";
-/// The name of a second one, for the [parked] responses of gRPC.
-pub(crate) const GRPC_STREAM: &str = "cluster-quic/grpc";
+pub(crate) const STREAM: &str = "cluster-quic/feed";

@@ -1,5 +1,6 @@
 //! Byte streams to and from a peer.
 
+mod buffered;
 mod halves;
 pub(crate) mod handler;
 mod opening;
@@ -17,7 +18,7 @@ use super::messages::write_all;
 use crate::error::{CallError, StreamError};
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
-use crate::peer::caller_link::RawStream;
+use crate::peer::caller_link::{Guard, RawStream};
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::table::RequestKind;
@@ -25,6 +26,8 @@ use crate::peer::pipeline::{Outgoing, nesting};
 use crate::util::tasks::{after, consume_budget, has_passed};
 use crate::wire::bidi::{self, MAX_NAME, Tier};
 use crate::wire::control::Extensions;
+pub(crate) use buffered::Buffered;
+pub(crate) use halves::call_error;
 pub use halves::{StreamReader, StreamWriter};
 use opening::while_polled;
 
@@ -183,8 +186,6 @@ impl Peer {
         let opened = async {
             let limits = &peer.limits().streams;
             let permit = limits.opened.acquire(tier).await;
-            // The wire has no such tier for streams. The peer has twice as many permits for nested ones as this node uses.
-            let tier = if is_reserved { Tier::Depth(1) } else { tier };
             let mut tried = None;
             loop {
                 late = StreamError::NotConnected(None);
@@ -207,6 +208,8 @@ impl Peer {
                 let mut first = fields
                     .and_then(|fields| bidi::opening(&name, &fields))
                     .ok_or(StreamError::TooMany)?;
+                // The wire has no such tier for streams. An older peer has twice as many permits for nested ones as this node uses.
+                let tier = if is_reserved { Tier::Depth(1) } else { tier };
                 bidi::Kind::Bytes(extensions.tier(tier)).write_into(&mut first);
                 // If this fails, the caller learns why from the stream itself.
                 let _ = write_all(&mut *raw.send, first.freeze()).await;
@@ -231,6 +234,11 @@ impl ByteStream {
         let extensions = raw.extensions;
         let (reader, writer) = halves::split(raw);
         Self { reader, writer, name, peer, extensions }
+    }
+
+    /// Takes what holds the stream's permit and its connection, so that neither the halves nor unread bytes keep those.
+    pub(super) fn take_guard(&mut self) -> Option<Guard> {
+        self.reader.take_guard().and(self.writer.take_guard())
     }
 
     /// The name with which the stream was opened.

@@ -1,6 +1,7 @@
 //! Uploads and duplex streams, without their types. Each has a byte stream of its own, with the frames of a feed.
 
 pub(crate) mod frames;
+pub(crate) mod writer;
 
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -9,7 +10,8 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use self::frames::{FrameReader, FrameWriter};
+use self::frames::FrameReader;
+use self::writer::FrameWriter;
 use super::stream::ByteStream;
 use crate::backend::{BidiError, Ends, Waiting};
 use crate::error::CallError;

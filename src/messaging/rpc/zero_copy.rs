@@ -7,9 +7,9 @@ use std::future::poll_fn;
 use std::{io, mem};
 
 use bytes::Bytes;
-use tokio::io::{AsyncReadExt, BufReader};
+use tokio::io::AsyncReadExt;
 
-use super::stream::StreamReader;
+use super::stream::Buffered;
 use crate::node_state::memory::Account;
 use crate::payload::grpc::MAX_STREAMED_PART;
 use crate::wire::MAX_FRAME;
@@ -21,17 +21,17 @@ const MIN_SLICE: usize = 8 * 1024;
 /// Like [`Run::read_reserving`], but an item may have [more](Frame::more) than one slice. Not while `memory` is short, because
 /// the slices keep packets allocated that it does not count.
 pub(super) async fn read<F: Future>(
-    from: &mut BufReader<StreamReader>,
+    from: &mut Buffered,
     memory: &Account,
     reserve: impl FnOnce(usize) -> F,
 ) -> io::Result<Option<Run>> {
-    if !from.buffer().is_empty() {
+    if !from.is_empty() {
         return Run::read_reserving(from, MAX_FRAME, reserve).await;
     }
     let mut header = [0; HEADER];
-    match from.get_mut().read(&mut header).await? {
+    match from.reader.read(&mut header).await? {
         0 => return Ok(None),
-        read => from.get_mut().read_exact(&mut header[read..]).await?,
+        read => from.reader.read_exact(&mut header[read..]).await?,
     };
     let header @ Header { kind, id, len } = Header::parse(&header, MAX_FRAME)?;
     if kind != Kind::Item
@@ -43,7 +43,7 @@ pub(super) async fn read<F: Future>(
     }
     let mut body = Slices { missing: len, ..Slices::default() };
     while let missing @ 1.. = body.missing {
-        if !poll_fn(|cx| from.get_mut().poll_slices(cx, missing, |slice| body.push(slice))).await? {
+        if !poll_fn(|cx| from.reader.poll_slices(cx, missing, |slice| body.push(slice))).await? {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
     }

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
-use super::{Account, Class, Need, overdraft_bytes};
+use super::{Account, Class, MESSAGE_FRACTION, Need, overdraft_bytes};
 use crate::util::text::escape_truncated;
 use crate::wire::address::Address;
 
@@ -52,6 +52,9 @@ impl Holder {
         let mut holders = account.holders.lock();
         if holders.len() == holders.capacity() {
             holders.retain(|holder| holder.strong_count() > 0);
+            // Otherwise a nearly full list would be scanned for each new holder.
+            let len = holders.len();
+            holders.reserve(len);
         }
         holders.push(Arc::downgrade(&holder));
         holder
@@ -71,9 +74,14 @@ impl Holder {
         self.held.load(SeqCst)
     }
 
-    /// How much of the account may be in use before this holder takes `bytes` more.
+    /// How much of the account may be in use before this holder takes a message of `bytes`.
     fn threshold(&self, bytes: u64) -> Option<u64> {
-        self.account.ceiling(self.need, self.held().saturating_add(bytes)).checked_sub(bytes)
+        self.threshold_as(bytes.min(self.account.total / MESSAGE_FRACTION), bytes)
+    }
+
+    /// The same if `counted` of those `bytes` count towards its share.
+    fn threshold_as(&self, counted: u64, bytes: u64) -> Option<u64> {
+        self.account.ceiling(self.need, self.held().saturating_add(counted)).checked_sub(bytes)
     }
 
     /// Whether `bytes` more are within its share.
@@ -92,10 +100,24 @@ impl Holder {
         charge
     }
 
+    /// Like [`charge`](Self::charge), but only once for all messages that share `buffer`.
+    pub(crate) fn charge_shared(self: &Arc<Self>, buffer: &[u8]) -> Arc<Charge> {
+        let mut shared = self.account.shared.lock();
+        if shared.len() == shared.capacity() {
+            shared.retain(|_, charge| charge.strong_count() > 0);
+            let len = shared.len();
+            shared.reserve(len);
+        }
+        let known = shared.entry((buffer.as_ptr().addr(), buffer.len())).or_default();
+        let charge = known.upgrade().unwrap_or_else(|| self.charge(buffer.len() as u64).into());
+        *known = Arc::downgrade(&charge);
+        charge
+    }
+
     /// Charges `bytes` if they are within its share.
     pub(crate) fn try_charge(self: &Arc<Self>, bytes: u64) -> Option<Charge> {
         let mut charge = self.charge(0);
-        charge.try_grow(bytes).then_some(charge)
+        charge.try_grow(bytes, self.threshold(bytes)).then_some(charge)
     }
 
     /// Waits until `bytes` are within its share, and charges them. Cancel-safe.
@@ -109,7 +131,7 @@ impl Holder {
             tokio::select! {
                 biased;
                 () = released => {}
-                () = self.account.fallen_to(self.threshold(bytes).unwrap_or(0)) => {}
+                () = self.account.fallen_to(self.threshold(bytes).unwrap_or(0), self.need) => {}
             }
         }
     }
@@ -142,7 +164,7 @@ impl Holder {
     /// The overdraft of `class`, and how many of its permits a message of `len` bytes takes.
     fn overdraft(&self, class: Class, len: usize) -> (Arc<Semaphore>, u32) {
         let permits = len.min(overdraft_bytes(self.account.total));
-        (Arc::clone(&self.account.overdrafts[class as usize]), permits as u32)
+        (Arc::clone(&self.account.overdrafts[class.index()]), permits as u32)
     }
 
     fn overdraw(self: &Arc<Self>, len: usize, permit: OwnedSemaphorePermit) -> Charge {
@@ -196,26 +218,20 @@ impl Charge {
     pub(crate) fn shrink_to(&mut self, bytes: u64) {
         if bytes < self.bytes {
             self.set(bytes);
-            self.leave_overdraft();
+            self.overdraft = None;
         }
-    }
-
-    /// Stays charged, and lets the next message of its class overdraw the account too.
-    pub(crate) fn leave_overdraft(&mut self) {
-        self.overdraft = None;
     }
 
     /// Grows to `wanted` bytes, or by at least half of what the holder's share allows.
     pub(crate) fn grow_towards(&mut self, wanted: u64) {
         let mut more = wanted.saturating_sub(self.bytes);
-        while more > 0 && !self.try_grow(more) {
+        while more > 0 && !self.try_grow(more, self.holder.threshold_as(more, more)) {
             more /= 2;
         }
     }
 
-    fn try_grow(&mut self, more: u64) -> bool {
+    fn try_grow(&mut self, more: u64, threshold: Option<u64>) -> bool {
         let Holder { account, held, .. } = &*self.holder;
-        let threshold = self.holder.threshold(more);
         let take = |used: u64| (Some(used) <= threshold).then(|| used + more);
         if account.used.fetch_update(SeqCst, SeqCst, take).is_err() {
             account.denied.notify_one();

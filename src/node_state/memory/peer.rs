@@ -80,9 +80,14 @@ impl PeerMemory {
         holder.try_reserve(Class::Call, bytes as usize)
     }
 
-    /// The same for an incoming byte stream.
+    /// Whether its byte streams are close to their share.
+    pub(crate) fn has_many_streams(&self) -> bool {
+        self.account.is_under_pressure() && !self.streams.has_room(self.streams.held() / 8)
+    }
+
+    /// Like [`admit_call`](Self::admit_call), for an incoming byte stream.
     pub(crate) fn admit_stream(&self) -> Option<Charge> {
-        // A typed stream's handler has a task of its own.
+        // A stream has a second task that watches its end.
         self.streams.try_charge(2 * TASK_BYTES + INITIAL_WINDOW)
     }
 }

@@ -47,6 +47,25 @@ fn stalled_holders_leave_room_for_a_newcomer() {
 }
 
 #[test]
+fn a_largest_message_passes_ten_stalled_holders() {
+    let account = Account::new(256 * MIB);
+    let _stalled = stall(&peers(&account, 10));
+    assert!(peers(&account, 1)[0].tells.has_room(MAX_FRAME as u64));
+}
+
+#[test]
+fn a_shared_buffer_is_charged_once() {
+    let account = Account::new(256 * MIB);
+    let buffers = [[0; 100], [1; 100]];
+    let peers = peers(&account, 5);
+    let charge = |n: usize| peers[n].tells.charge_shared(&buffers[n % 2]);
+    let charges = Vec::from_iter((0..5).map(charge));
+    assert_eq!(account.used(), 200);
+    drop(charges);
+    assert_eq!(account.used(), 0);
+}
+
+#[test]
 fn a_waiter_goes_on_when_another_holder_releases() {
     let account = Account::new(256 * MIB);
     let peers = peers(&account, 2);
@@ -54,7 +73,7 @@ fn a_waiter_goes_on_when_another_holder_releases() {
     let mut large = pin!(peers[1].tells.charge_when_free(16 * MIB));
     let mut small = pin!(peers[1].requests.charge_when_free(MIB));
     assert!(large.as_mut().now_or_never().is_none() && small.as_mut().now_or_never().is_none());
-    full.set(150 * MIB);
+    full.set(165 * MIB);
     assert!(large.as_mut().now_or_never().is_none() && small.now_or_never().is_some());
     full.set(100 * MIB);
     assert!(large.now_or_never().is_some());
@@ -65,10 +84,10 @@ fn a_full_account_passes_one_largest_message_of_each_class() {
     let account = Account::new(256 * MIB);
     let peer = &peers(&account, 1)[0];
     let _full = peer.tells.charge(256 * MIB);
-    let first = peer.requests.try_reserve(Class::Request, MAX_FRAME).unwrap();
-    let mut second = pin!(peer.requests.reserve(Class::Request, MAX_FRAME));
+    let first = peer.requests.try_reserve(Class::Request(Tier::OUTERMOST), MAX_FRAME).unwrap();
+    let mut second = pin!(peer.requests.reserve(Class::Request(Tier::OUTERMOST), MAX_FRAME));
     assert!(second.as_mut().now_or_never().is_none());
-    assert!(peer.requests.try_reserve(Class::NestedRequest, MAX_FRAME).is_some());
+    assert!(peer.requests.try_reserve(Class::Request(Tier::Depth(1)), MAX_FRAME).is_some());
     drop(first);
     assert!(second.now_or_never().is_some());
 }

@@ -31,7 +31,8 @@ impl Account {
 
     async fn stays_short(&self) -> bool {
         sleep(CHECK_INTERVAL).await;
-        self.denied.notified().now_or_never().is_some() || self.waiters.load(Relaxed) > 0
+        let was_denied = self.denied.notified().now_or_never().is_some();
+        was_denied && self.is_under_pressure() || self.waiters.load(Relaxed) > 0
     }
 
     fn warn(&self) {

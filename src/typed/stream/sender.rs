@@ -9,7 +9,7 @@ use serde::Serialize;
 use tokio::sync::oneshot;
 
 use crate::error::CallError;
-use crate::messaging::rpc::typed_stream::frames::FrameWriter;
+use crate::messaging::rpc::typed_stream::writer::FrameWriter;
 use crate::typed::MethodError;
 use crate::typed::frames::encode_value;
 use crate::typed::group::LastSend;
@@ -32,7 +32,7 @@ impl Outflow {
     pub(super) async fn send(&mut self, frame: Bytes) -> Result<(), CallError> {
         poll_fn(|cx| self.turn.poll_proceed(cx)).await;
         self.turn.add(frame.len());
-        self.watch.run(self.writer.send(frame)).await?
+        self.watch.run(self.writer.send_item(frame)).await?
     }
 
     pub(super) async fn finish(mut self, last: Bytes) -> Result<(), CallError> {

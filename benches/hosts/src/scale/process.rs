@@ -44,7 +44,7 @@ pub(super) enum Request {
         every: Duration,
         quiet: bool,
     },
-    Flood(Load),
+    Flood(SocketAddr, Load),
     Sample,
 }
 
@@ -105,9 +105,9 @@ impl Nodes {
             Request::Serve => serve(&self.transports[0])?,
             Request::Join(address) => timeout(TIMEOUT, self.join(address)).await??,
             Request::Gossip { every, quiet } => self.gossip(every, quiet),
-            Request::Flood(load) => {
-                for (peer, kib) in self.peers.iter().zip([1, 16, 256].into_iter().cycle()) {
-                    flood(peer, load, &PAYLOAD[..kib << 10]);
+            Request::Flood(address, load) => {
+                for (node, kib) in self.transports.iter().zip([1, 16, 256].into_iter().cycle()) {
+                    flood(&node.peer_at(&address.to_string())?, load, &PAYLOAD[..kib << 10]);
                     sleep(FLOOD_STAGGER).await;
                 }
             }

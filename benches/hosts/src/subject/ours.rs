@@ -45,6 +45,10 @@ impl RemoteMessageSink for Sink {
 pub(crate) fn config(ip: IpAddr) -> Result<ConfigBuilder> {
     let config = Config::builder("bench").bind(SocketAddr::new(ip, 0));
     let config = config.large_packets(std::env::var_os("PLAIN_PACKETS").is_none());
+    let config = match std::env::var("TOTAL_MEMORY") {
+        Ok(bytes) => config.total_memory(bytes.parse()?),
+        Err(_) => config,
+    };
     Ok(match std::env::var("SOCKET_BUFFER") {
         Ok(bytes) => config.socket_buffer(bytes.parse()?),
         Err(_) => config,

@@ -1,6 +1,6 @@
 //! The accounts of a connection's sending streams: their windows, what quinn holds of them, and their priority.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
@@ -24,14 +24,19 @@ const MAX_PIECES: u32 = 8192;
 /// A window is tuned for at least this congestion window, because on a short path it also has to cover scheduling delays.
 const MIN_CWND: u64 = 64 * 1024;
 
-/// A stream whose priority can change between its writes.
-pub(super) trait Reprioritize: Send + Sync {
+/// What the flow task tells a sending stream between its writes.
+pub(super) trait Stream: Send + Sync {
     /// Applies [`Ledger::priority`].
     fn reprioritize(&self);
+
+    /// The peer has announced that it stops the stream.
+    fn expect_stop(&self);
 }
 
 pub(super) struct Ledger {
     streams: BTreeMap<u64, Account>,
+    /// Those with pieces in quinn, so that idle streams cost no time.
+    busy: BTreeSet<u64>,
     windows: Windows,
     /// The unacknowledged bytes of all streams.
     unacked: u64,
@@ -41,7 +46,7 @@ pub(super) struct Ledger {
 }
 
 struct Account {
-    stream: Weak<dyn Reprioritize>,
+    stream: Weak<dyn Stream>,
     policy: Policy,
     priority: Priority,
     /// Offsets up to which quinn has the stream, the peer's QUIC stack has it, and the peer's application has read it.
@@ -115,11 +120,30 @@ impl Account {
 
 impl Ledger {
     pub(super) fn new(windows: Windows) -> Self {
-        Self { streams: BTreeMap::new(), windows, unacked: 0, shares: None, closed: None }
+        Self {
+            streams: BTreeMap::new(),
+            busy: BTreeSet::new(),
+            windows,
+            unacked: 0,
+            shares: None,
+            closed: None,
+        }
     }
 
     pub(super) fn credit(&mut self) -> &mut Credit {
         &mut self.windows.credit
+    }
+
+    fn busy(&self) -> impl Iterator<Item = &Account> {
+        self.busy.iter().filter_map(|id| self.streams.get(id))
+    }
+
+    pub(super) fn stream(&self, id: u64) -> Option<Arc<dyn Stream>> {
+        self.streams.get(&id)?.stream.upgrade()
+    }
+
+    pub(super) fn lift_window(&mut self, id: u64) {
+        self.update(id, |account| account.tuner.lift());
     }
 
     /// Whether no stream has a backlog.
@@ -129,8 +153,7 @@ impl Ledger {
 
     /// Whether messages queue for a link with this congestion window.
     pub(super) fn is_backlogged(&self, cwnd: u64) -> bool {
-        let sharing =
-            self.streams.values().filter(|account| matches!(account.policy, Policy::Share(_)));
+        let sharing = self.busy().filter(|account| matches!(account.policy, Policy::Share(_)));
         let large: u64 = sharing.map(Account::unacked).filter(|unacked| *unacked > SPARSE).sum();
         // Half a window of large messages delays nothing by more than half an RTT. Small ones may fill the window, because that is
         // when batches pay. Beyond it the link is the limit, and not the CPU. A small window may be about to double.
@@ -141,7 +164,7 @@ impl Ledger {
     pub(super) fn insert(
         &mut self,
         id: u64,
-        stream: Weak<dyn Reprioritize>,
+        stream: Weak<dyn Stream>,
         offset: u64,
         memory: Option<Charge>,
     ) {
@@ -175,6 +198,7 @@ impl Ledger {
 
     pub(super) fn remove(&mut self, id: u64) {
         if let Some(account) = self.streams.remove(&id) {
+            self.busy.remove(&id);
             self.unacked -= account.unacked();
         }
     }
@@ -244,6 +268,9 @@ impl Ledger {
         account.written += len;
         account.set_charged(account.charged + len.max(MIN_CHARGE));
         account.pieces += 1;
+        if account.pieces == 1 {
+            self.busy.insert(id);
+        }
         account.policy = policy;
         account.priority = match (policy, &mut self.shares) {
             (Policy::Strict(priority), _) => priority,
@@ -273,6 +300,9 @@ impl Ledger {
         self.credit().settle(spent);
         let Some(account) = self.streams.get_mut(&id) else { return };
         account.pieces -= 1;
+        if account.pieces == 0 {
+            self.busy.remove(&id);
+        }
         account.set_charged(account.charged - (piece.end - piece.start).max(MIN_CHARGE));
         if piece.start < account.written {
             let acked = piece.end.min(account.written).saturating_sub(account.acked);
@@ -309,11 +339,12 @@ impl Ledger {
             Message::Grant { stream, extra } => {
                 self.update(stream, |account| account.tuner.on_grant(extra));
             }
-            // They concern no sending stream.
+            // The flow task handles these.
             Message::Request { .. }
             | Message::LargePackets { .. }
             | Message::CreditRequest { .. }
-            | Message::Recall => {}
+            | Message::Recall
+            | Message::Stopped { .. } => {}
             Message::Verdict { stream, verdict } => {
                 self.update(stream, |account| account.verdict = Some(verdict));
             }
@@ -375,10 +406,10 @@ impl Ledger {
         &mut self,
         sent: u64,
         cwnd: u64,
-        changed: &mut Vec<Arc<dyn Reprioritize>>,
+        changed: &mut Vec<Arc<dyn Stream>>,
     ) -> bool {
         let mut backlogs = [Backlog::default(); 3];
-        for account in self.streams.values() {
+        for account in self.busy() {
             if let Some(class) = account.backlogged() {
                 backlogs[class as usize].streams += 1;
                 backlogs[class as usize].bytes += account.unacked();
@@ -387,7 +418,8 @@ impl Ledger {
         self.shares.take_if(|_| self.unacked <= SPARSE);
         let Some(shares) = &mut self.shares else { return false };
         shares.advance(sent, cwnd, backlogs);
-        for account in self.streams.values_mut() {
+        for id in &self.busy {
+            let Some(account) = self.streams.get_mut(id) else { continue };
             let Some(class) = account.backlogged() else { continue };
             let priority = shares.priority(class);
             if std::mem::replace(&mut account.priority, priority) != priority {

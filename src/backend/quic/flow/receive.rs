@@ -19,7 +19,7 @@ use crate::backend::{BidiError, ReceiveHalf};
 use crate::error::AssociationError;
 use crate::node_state::memory::Charge;
 use crate::util::sync::Mutex;
-use crate::wire::flow::INITIAL_WINDOW;
+use crate::wire::flow::{INITIAL_WINDOW, Message};
 
 /// How many chunks are taken from quinn under one lock.
 const BATCH: usize = 8;
@@ -50,6 +50,8 @@ pub(in crate::backend::quic) struct Inbound {
     queued: AtomicBool,
     /// Whether the flow task checks the stream for a reset.
     watched: AtomicBool,
+    /// Set for a byte stream whose two sides send [`Message::Stopped`].
+    pub(super) announces_stop: AtomicBool,
     state: Mutex<State>,
     /// Set when nothing more will arrive.
     end: SetOnce<Result<(), BidiError>>,
@@ -83,6 +85,7 @@ impl Receiver {
             id,
             queued: AtomicBool::new(false),
             watched: AtomicBool::new(false),
+            announces_stop: AtomicBool::new(false),
             state: Mutex::new(State { stream: Some(stream), shrinks, ..State::default() }),
             end: SetOnce::new(),
         });
@@ -172,6 +175,9 @@ impl ReceiveHalf for Receiver {
         if let Some(mut stream) = state.stream.take() {
             let _ = stream.stop(VarInt::try_from(code).unwrap_or(VarInt::MAX));
             let _ = self.inbound.end.set(Ok(()));
+            if self.inbound.announces_stop.load(Ordering::Relaxed) {
+                self.inbound.flow.send(Message::Stopped { stream: self.inbound.id });
+            }
         }
     }
 }

@@ -4,13 +4,14 @@ use std::future::poll_fn;
 use std::ops::Range;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf, Bytes};
 use quinn::{SendStream, StoppedError, VarInt, WriteError};
-use tokio::sync::SetOnce;
+use tokio::sync::{Notify, SetOnce};
 
-use super::ledger::Reprioritize;
+use super::ledger::Stream;
 use super::receive::Inbound;
 use super::shares::{Class, Policy, Priority};
 use super::state::{Flow, Job};
@@ -43,6 +44,8 @@ pub(in crate::backend::quic) struct Outbound {
     stream: Mutex<Option<Open>>,
     /// Set when nothing more can be sent.
     end: SetOnce<Result<(), BidiError>>,
+    /// Tells its watcher that the end is near.
+    pub(super) ending: Notify,
 }
 
 struct Open {
@@ -107,6 +110,7 @@ impl Sender {
                 reverse,
             })),
             end: SetOnce::new(),
+            ending: Notify::new(),
         });
         Self {
             outbound,
@@ -135,6 +139,12 @@ impl Sender {
 impl SendHalf for Sender {
     fn set_traffic(&mut self, traffic: Traffic) {
         self.policy = traffic.into();
+        if traffic == Traffic::ByteStream
+            && let Some(terms) = self.outbound.flow.terms.get()
+            && let Some(Open { reverse: Some(reverse), .. }) = &*self.outbound.stream.lock()
+        {
+            reverse.announces_stop.store(terms.announces_stops, Ordering::Relaxed);
+        }
         // A batch may be tiny, as a call may.
         if traffic != Traffic::Batch {
             self.open_account();
@@ -217,6 +227,7 @@ impl SendHalf for Sender {
         }
         if self.unbooked.is_none() {
             self.outbound.flow.ledger().finish(self.outbound.id);
+            self.outbound.ending.notify_one();
         }
     }
 
@@ -254,6 +265,10 @@ impl Outbound {
     pub(in crate::backend::quic) async fn end(self: &Arc<Self>) -> Result<(), BidiError> {
         self.watch();
         self.end.wait().await.clone()
+    }
+
+    pub(in crate::backend::quic) fn lift_window(&self) {
+        self.flow.ledger().lift_window(self.id);
     }
 
     pub(super) async fn ended(&self) {
@@ -380,7 +395,11 @@ impl Outbound {
     }
 }
 
-impl Reprioritize for Outbound {
+impl Stream for Outbound {
+    fn expect_stop(&self) {
+        self.ending.notify_one();
+    }
+
     fn reprioritize(&self) {
         let mut stream = self.stream.lock();
         let priority = self.flow.ledger().priority(self.id);

@@ -17,6 +17,7 @@ use crate::config::memory::CONNECTION_BYTES;
 use crate::error::AssociationError;
 use crate::node_state::memory::{Charge, PeerMemory};
 use crate::util::sync::{Mutex, MutexGuard};
+use crate::wire::control::Extensions;
 use crate::wire::flow::{INITIAL_WINDOW, Message};
 use crate::wire::parts::Token;
 
@@ -46,6 +47,8 @@ pub(super) struct Terms {
     pub(super) base_window: u64,
     pub(super) max_window: u64,
     pub(super) gives_credit: bool,
+    /// Whether both sides send [`Message::Stopped`].
+    pub(super) announces_stops: bool,
     _connection: Charge,
 }
 
@@ -84,21 +87,22 @@ pub(super) enum Job {
 }
 
 impl Flow {
-    /// Lets the peer go beyond the initial windows: with credit if it `knows_credit`, and otherwise with a larger base window.
+    /// Lets the peer go beyond the initial windows: with credit if it knows that, and otherwise with a larger base window.
     pub(in crate::backend::quic) fn admit(
         &self,
         config: &Config,
         memory: &Arc<PeerMemory>,
-        knows_credit: bool,
+        extensions: Extensions,
     ) {
         let terms = self.terms.get_or_init(|| Terms {
             memory: Arc::clone(memory),
-            base_window: if knows_credit { INITIAL_WINDOW } else { config.base_window },
+            base_window: if extensions.credit { INITIAL_WINDOW } else { config.base_window },
             max_window: config.max_window(),
-            gives_credit: knows_credit,
+            gives_credit: extensions.credit,
+            announces_stops: extensions.own_streams,
             _connection: memory.connections.charge(CONNECTION_BYTES),
         });
-        self.send(match knows_credit {
+        self.send(match extensions.credit {
             true => Message::MaxWindow { bytes: terms.max_window },
             false => Message::BaseWindow { bytes: terms.base_window },
         });

@@ -4,6 +4,7 @@
 //! resets the stream, the record stays for the life of the connection. So a stream that may yet be reset is probed instead.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use quinn::Connection;
@@ -16,6 +17,9 @@ use super::send::Outbound;
 const FIRST_INTERVAL: Duration = Duration::from_millis(5);
 const LAST_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The same if the peer announces its stops. These probes are only for an announcement that has overtaken the stream's opening.
+const ANNOUNCED_INTERVAL: Duration = Duration::from_secs(60);
+
 /// Watches one stream until it has ended. Dropping it ends the stream, because nobody else would wake its waiters.
 pub(super) struct StopWatcher {
     pub(super) outbound: Arc<Outbound>,
@@ -26,7 +30,12 @@ pub(super) struct StopWatcher {
 impl StopWatcher {
     /// All watchers of a connection keep time from its `start`, so that their probes share packets.
     pub(super) async fn run(self, connection: Connection, start: Instant) {
-        let (mut seen, mut interval, mut reverse_ended) = (0, FIRST_INTERVAL, false);
+        let is_announced = self.reverse.announces_stop.load(Ordering::Relaxed);
+        let mut interval = if is_announced { 10 * LAST_INTERVAL } else { FIRST_INTERVAL };
+        let mut last_interval = if is_announced { ANNOUNCED_INTERVAL } else { LAST_INTERVAL };
+        let mut seen = 0;
+        // Its end is no news if stops are announced.
+        let mut reverse_ended = is_announced;
         loop {
             let stops = connection.stats().frame_rx.stop_sending;
             if self.outbound.probe(stops != seen) {
@@ -37,10 +46,14 @@ impl StopWatcher {
                 biased;
                 () = self.outbound.ended() => return,
                 _ = connection.closed() => return self.outbound.settle(),
+                () = self.outbound.ending.notified() => {
+                    interval = FIRST_INTERVAL;
+                    last_interval = LAST_INTERVAL;
+                }
                 _ = self.reverse.end().wait(), if !reverse_ended => {
                     (interval, reverse_ended) = (FIRST_INTERVAL, true);
                 }
-                () = sleep(interval - Duration::from_nanos(phase)) => interval = LAST_INTERVAL.min(2 * interval),
+                () = sleep(interval - Duration::from_nanos(phase)) => interval = last_interval.min(2 * interval),
             }
         }
     }

@@ -12,7 +12,7 @@ use tokio::sync::{SetOnce, mpsc};
 use tokio::task::{AbortHandle, JoinSet, coop};
 use tokio::time::{Instant, Sleep, sleep};
 
-use super::credit::Credit;
+use super::credit::{Credit, MIN_WINDOW};
 use super::grants::Grants;
 use super::ledger::Ledger;
 use super::shares::Priority;
@@ -77,7 +77,6 @@ impl FlowTask {
             shrink: None,
             grants: Grants::default(),
             connection_window: 0,
-            window_per_stream: config.base_window,
             start: Instant::now(),
         };
         if negotiated {
@@ -112,8 +111,6 @@ struct Task {
     shrink: Option<Pin<Box<Sleep>>>,
     grants: Grants,
     connection_window: u64,
-    /// What QUIC's connection window provides for each permitted stream.
-    window_per_stream: u64,
     start: Instant,
 }
 
@@ -232,11 +229,13 @@ impl Task {
     }
 
     fn update_connection_window(&mut self) {
-        let Flow { streams, negotiated, .. } = &*self.flow;
-        let base = streams.load(Ordering::Relaxed) * self.window_per_stream;
+        let Flow { streams, terms, negotiated, .. } = &*self.flow;
+        let base_window = terms.get().map_or(INITIAL_WINDOW, |terms| terms.base_window);
+        // Gossip, control and Raft may overdraw the credit.
+        let base = streams.load(Ordering::Relaxed) * base_window + 3 * MIN_WINDOW;
         let window = self.grants.connection_window(base);
         // It only grows. quinn adds each increase to the peer's credit, but takes a decrease only out of later reads.
-        if base > 0 && window > self.connection_window {
+        if terms.get().is_some() && window > self.connection_window {
             self.connection_window = window;
             // Without a flow stream, QUIC's stream windows bound the memory.
             let window = VarInt::try_from(window).ok().filter(|_| *negotiated);
@@ -311,6 +310,10 @@ async fn listen(flow: Arc<Flow>, connection: Connection, mut stream: RecvStream)
             Some(Message::Request { stream, extra }) => flow.submit(Job::Request(stream, extra)),
             Some(Message::CreditRequest { settled, wanted }) => {
                 flow.submit(Job::GiveCredit { settled, wanted });
+            }
+            Some(Message::Stopped { stream }) => {
+                let stream = flow.ledger().stream(stream);
+                stream.inspect(|stream| stream.expect_stop());
             }
             Some(Message::Recall) => flow.submit(Job::Recalled),
             Some(Message::LargePackets { token }) => drop(flow.peer_token.set(token)),

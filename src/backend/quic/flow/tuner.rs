@@ -3,6 +3,8 @@
 //! The sender decides, because its congestion window already measures the bandwidth-delay product. So a new stream on a warm
 //! connection has its full window at once if there is credit, and otherwise after one RTT.
 
+use crate::wire::flow::MAX_EXTRA;
+
 /// A window grows when it is less than this multiple of the stream's part of the congestion window: one for the data in
 /// flight, and one for the RTT in which a lost packet is repaired.
 const NEEDED: u64 = 2;
@@ -27,6 +29,10 @@ pub(super) struct Tuner {
 impl Tuner {
     pub(super) fn target(&self) -> u64 {
         self.target
+    }
+
+    pub(super) fn lift(&mut self) {
+        self.target = MAX_EXTRA;
     }
 
     pub(super) fn extra(&self) -> u64 {

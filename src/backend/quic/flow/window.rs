@@ -49,10 +49,8 @@ impl Windows {
     pub(super) fn room(&self, tuner: &Tuner, policy: Policy, outstanding: u64) -> u64 {
         let own = self.own(tuner).saturating_sub(outstanding);
         let unspent = match policy {
-            // A backlog may have just spent all of it, and must not hold up gossip or Raft.
-            Policy::Strict(_) if self.credit.is_ample() => {
-                self.credit.unspent().max(MIN_WINDOW.saturating_sub(outstanding))
-            }
+            // A backlog may have spent all of it, and must not hold up gossip or Raft.
+            Policy::Strict(_) => self.credit.unspent().max(MIN_WINDOW.saturating_sub(outstanding)),
             _ => self.credit.unspent(),
         };
         let wide = self.with_credit(tuner, policy).saturating_sub(outstanding);

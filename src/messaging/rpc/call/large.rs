@@ -100,7 +100,7 @@ impl<R: ReceiveHalf> Large<R> {
                 // A shutdown does not refuse it, because it is no overload if several of a peer's requests queue here.
                 None => until(
                     Some(admission.shed_by()),
-                    pin!(holder.reserve(Class::of_request(tier), len)),
+                    pin!(holder.reserve(Class::Request(tier), len)),
                 )
                 .await
                 .ok_or(Unanswered::Shed(Limit::TotalMemory))?,

@@ -185,7 +185,7 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
                 let memory = match len as u64 {
                     // The call's admission covers it.
                     ..=INITIAL_WINDOW => None,
-                    _ => Some(peer.memory.requests.reserve(Class::of_request(tier), len).await),
+                    _ => Some(peer.memory.requests.reserve(Class::Request(tier), len).await),
                 };
                 let message =
                     receive_message(&mut arriving, &[], len, &peer.node.buffers).await.ok()?;
@@ -356,15 +356,19 @@ impl Admitted {
         let response = {
             let lookup = || callee.handler(&name);
             let handled = pin!(callee.pipeline().handle(&name, from, entry, lookup, run, outcome));
-            nesting::serve(tier, memory, handled).instrument(span).await
+            nesting::serve(tier, handled).instrument(span).await
         };
         let succeeded = response.as_ref().is_ok_and(|response| !response.is_error());
         clearance.running.iter().chain(&slot).for_each(|permit| permit.finish(succeeded));
         drop(slot);
+        drop(memory);
         let response = response?;
         let outcome = outcome(&response);
         let message = response.into_message(negotiated.extensions.packed);
         if message.len() <= SMALL_MESSAGE {
+            if clearance.memory.is_some() {
+                throttle.lower_guess();
+            }
             return Ok((Held::small(message, Some(&permit)), outcome));
         }
         Ok((Box::pin(throttle.reserve(message, &permit, clearance, deadline)).await, outcome))

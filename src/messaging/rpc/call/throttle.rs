@@ -25,7 +25,7 @@ use crate::messaging::rpc::messages::{keeping, parts_of, write_all};
 use crate::node_state::NodeState;
 use crate::node_state::memory::{Charge, Holder};
 use crate::peer::PeerCore;
-use crate::peer::limits::Held;
+use crate::peer::limits::{Held, ResponseMemory};
 use crate::peer::permits::Permit;
 use crate::peer::pipeline::table::MethodLimit;
 use crate::peer::transfers::{Flow, REPORT_INTERVAL, Transfer, Transfers};
@@ -78,12 +78,21 @@ impl Throttle<'_> {
         )
     }
 
-    /// Whether the response would be beyond its share.
+    /// The response was small, although memory was reserved for it.
+    pub(super) fn lower_guess(self) {
+        let len = &self.peer.limits().incoming.calls_of(self.name).response_len;
+        len.store(len.load(Relaxed) / 2, Relaxed);
+    }
+
+    /// The memory for a response of the likely length. A peer without unsent responses does not wait because of that guess.
+    fn try_reserve(self) -> Option<Charge> {
+        let (holder, len) = self.expected();
+        let is_first = holder.held() == 0 && holder.has_room(0);
+        if is_first { Some(holder.charge(len)) } else { holder.try_charge(len) }
+    }
+
     fn lacks_memory(self) -> bool {
-        self.may_lack_memory() && {
-            let (holder, len) = self.expected();
-            !holder.has_room(len)
-        }
+        self.may_lack_memory() && self.try_reserve().is_none()
     }
 
     /// Waits for the memory of the response, if that is short.
@@ -93,6 +102,9 @@ impl Throttle<'_> {
     ) -> Result<Option<Charge>, Unanswered> {
         if !self.may_lack_memory() {
             return Ok(None);
+        }
+        if let memory @ Some(_) = self.try_reserve() {
+            return Ok(memory);
         }
         let (holder, len) = self.expected();
         let waiting = async {
@@ -146,8 +158,7 @@ impl Throttle<'_> {
             if !self.may_lack_memory() {
                 return Ok(Clearance { running, transfer, memory: None });
             }
-            let (holder, len) = self.expected();
-            if let memory @ Some(_) = holder.try_charge(len) {
+            if let memory @ Some(_) = self.try_reserve() {
                 return Ok(Clearance { running, transfer, memory });
             }
         }
@@ -167,12 +178,11 @@ impl Throttle<'_> {
         of_name.response_len.store(len, Relaxed);
         drop(memory);
         let holder = of_name.responses(&self.peer.memory);
-        let charge = holder.try_charge(len as u64).unwrap_or_else(|| {
-            // Thousands of responses may share one value of the application, which must not fill the account.
-            let is_shared = message.shared_mut().is_some_and(|part| !part.is_unique());
-            holder.charge(if is_shared { message.buf.len() } else { len } as u64)
+        let memory = Box::new(ResponseMemory {
+            _own: holder.charge(message.buf.len() as u64),
+            _shared: message.shared_mut().map(|part| holder.charge_shared(part)),
+            _unsent: self.unsent.subscribe(),
         });
-        let memory = Box::new((charge, self.unsent.subscribe()));
         // Only now, so that the method's next call sees this response.
         drop(running);
         let reserving = async {

@@ -1,15 +1,15 @@
 //! Frames of one subscription that go to the byte stream together.
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use serde::Serialize;
-use tokio::sync::mpsc::{Permit, Sender};
 
+use super::sink::{Sink, Slot};
 use crate::payload::cbor::{self, Arrays};
 use crate::wire::items::{Abort, HEADER, Header, Kind};
 
 /// It is sent when it is dropped, so that a panic of the handler's stream loses no earlier item.
 pub(crate) struct Batch<'a> {
-    slot: Option<Permit<'a, Bytes>>,
+    slot: Option<Slot<'a>>,
     id: u64,
     buf: BytesMut,
     /// The length of the whole frames in `buf`.
@@ -17,9 +17,10 @@ pub(crate) struct Batch<'a> {
 }
 
 impl<'a> Batch<'a> {
-    /// Waits for a slot in the queue first, so that the number of encoded copies is bounded. `None` if the stream has ended.
-    pub(crate) async fn new(queue: &'a Sender<Bytes>, id: u64, capacity: usize) -> Option<Self> {
-        let slot = Some(queue.reserve().await.ok()?);
+    /// Waits for a slot first, so that the number of encoded copies is bounded. `None` if the stream has ended.
+    pub(crate) async fn new(sink: &'a Sink, capacity: usize) -> Option<Self> {
+        let slot = Some(sink.slot().await?);
+        let id = sink.legacy().map_or(0, |shared| shared.id);
         Some(Self { slot, id, buf: BytesMut::with_capacity(capacity), len: 0 })
     }
 

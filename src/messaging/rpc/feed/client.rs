@@ -1,239 +1,196 @@
-//! The subscriptions of this node to one peer.
+//! Opens one subscription, and reads its frames.
 
-mod task;
-
-use std::collections::{BTreeMap, HashMap};
-use std::sync::{Arc, Weak};
+use std::future::pending;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
-use tokio::sync::{mpsc, watch};
+use futures_util::FutureExt;
+use tokio::sync::oneshot;
 use tokio::time::Instant;
 
-use self::task::{Ending, run};
-use super::window::{Budget, Window};
-use crate::error::{AssociationError, CallError};
+use super::STREAM;
+use crate::error::{AssociationError, CallError, Limit};
+use crate::messaging::rpc::legacy_feeds::client as legacy;
+use crate::messaging::rpc::stream::ByteStream;
+use crate::messaging::rpc::typed_stream::frames::{self, FrameReader};
 use crate::node_state::OpenSubscription;
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
-use crate::util::sync::Mutex;
-use crate::wire::address::Address;
-use crate::wire::items::{Frame, Header, Kind, MAX_SUBSCRIPTIONS, Run, WINDOW};
+use crate::wire::bidi::Tier;
+use crate::wire::items::{Frame, Kind};
 
-/// The subscriptions of a node to all peers.
-#[derive(Default)]
-pub(crate) struct Clients {
-    by_peer: Mutex<HashMap<Address, Weak<Client>>>,
-    windows: Budget,
-    /// Whether the subscriptions continue gRPC calls. Those were accepted already, so neither a shutdown nor `max_streams` refuses them.
-    is_grpc: bool,
-}
-
-impl Clients {
-    #[cfg(feature = "tonic")]
-    pub(crate) fn of_grpc() -> Self {
-        Self { is_grpc: true, ..Self::default() }
-    }
-
-    /// Tells `peer` that this node will not subscribe to the [parked](super::parked) response of `token`, if there is one.
-    #[cfg(feature = "tonic")]
-    pub(crate) fn release(&self, peer: &Peer, token: u64) {
-        /// How long the byte stream stays open after its first release, so that further ones need no new stream.
-        const LINGER: std::time::Duration = std::time::Duration::from_secs(1);
-        self.with_client(peer, |client, table| {
-            let token = Bytes::copy_from_slice(&token.to_be_bytes());
-            let _ = client.frames.send(Frame::new(Kind::Cancel, 0, token));
-            if !std::mem::replace(&mut table.has_lingered, true) {
-                let client = Arc::clone(client);
-                peer.0.node.runtime.spawn(async move {
-                    tokio::time::sleep(LINGER).await;
-                    drop(client);
-                });
-            }
-        });
-    }
-
-    /// Calls `work` with a client of `peer` that has not ended. That is a new one if the connection was replaced, so that the old
-    /// connection can drain.
-    fn with_client<T>(&self, peer: &Peer, work: impl FnOnce(&Arc<Client>, &mut Table) -> T) -> T {
-        let association = peer.0.status().associations;
-        let mut clients = self.by_peer.lock();
-        if let Some(client) = clients.get(peer.address()).and_then(Weak::upgrade) {
-            let mut table = client.table.lock();
-            if table.ended.is_none() && table.opened_on.is_none_or(|own| own >= association) {
-                return work(&client, &mut table);
-            }
-        }
-        let (frames, queue) = mpsc::unbounded_channel();
-        let client = Arc::new(Client { peer: peer.clone(), frames, table: Arc::default() });
-        clients.retain(|_, client| client.strong_count() > 0);
-        clients.insert(peer.address().clone(), Arc::downgrade(&client));
-        // First, because during a shutdown the task ends a client without subscriptions.
-        let output = work(&client, &mut client.table.lock());
-        let ending = Ending(Arc::clone(&client.table));
-        let continuing = self.is_grpc.then(|| Arc::clone(&peer.0.limits().continuing));
-        peer.0.node.public().runtime.spawn(run(peer.clone(), queue, ending, continuing));
-        output
-    }
-}
-
-/// Its byte stream ends when the last subscription has dropped it.
-pub(crate) struct Client {
-    peer: Peer,
-    /// Unbounded, because `Drop` cannot wait. Each subscription has few frames in it.
-    frames: mpsc::UnboundedSender<Frame>,
-    table: Arc<Mutex<Table>>,
-}
-
-#[derive(Default)]
-struct Table {
-    last_id: u64,
-    open: BTreeMap<u64, Entry>,
-    /// The requests that wait for the byte stream. In the queue, cancelled ones would pile up while the peer is away.
-    unsent: BTreeMap<u64, Bytes>,
-    /// The number of the association on which the byte stream has been opened. From then on, requests may have been sent.
-    opened_on: Option<u64>,
-    #[cfg(feature = "tonic")]
-    has_lingered: bool,
-    ended: Option<CallError>,
-    /// Each subscription of a finite feed holds a receiver until its last frame has come.
-    finite: watch::Sender<()>,
-}
-
-struct Entry {
-    runs: mpsc::UnboundedSender<Run>,
-    /// All credit so far, and the cost of all frames.
-    granted: u64,
-    used: u64,
-    /// How many frames have come that are no items.
-    others: u8,
-    /// `None` once its last frame has come, and for a subscription to the node itself, which the server counts.
-    open: Option<OpenSubscription>,
-    finite: Option<watch::Receiver<()>>,
-    /// Until the request is sent.
-    context: CallContext,
-}
-
-/// The frames of one subscription.
+/// The frames of one subscription. Dropping it cancels that.
 pub(crate) struct Items {
-    client: Arc<Client>,
-    id: u64,
-    runs: mpsc::UnboundedReceiver<Run>,
-    /// The frames before those in `runs`.
-    run: Run,
-    window: Window,
+    peer: Peer,
+    state: State,
 }
 
-pub(crate) fn subscribe(
-    feeds: &Clients,
-    peer: &Peer,
-    request: Bytes,
-    finite: bool,
-    context: CallContext,
-) -> Result<Items, CallError> {
-    let (node, is_own) = (peer.0.node.public(), peer.0.node.parent.is_some());
-    if !node.is_running() && !feeds.is_grpc {
-        return Err(CallError::ShuttingDown);
-    }
-    feeds.with_client(peer, |client, table| {
-        if table.open.len() == MAX_SUBSCRIPTIONS {
-            return Err(CallError::TooManySubscriptions);
-        }
-        table.last_id += 1;
-        let (id, (sender, runs)) = (table.last_id, mpsc::unbounded_channel());
-        // A shutdown waits for the streams of gRPC only after it has begun to refuse calls, or new ones would keep it waiting.
-        let open = (!is_own).then(|| OpenSubscription::new(node, finite && !feeds.is_grpc));
-        let finite = finite.then(|| table.finite.subscribe());
-        table.open.insert(
-            id,
-            Entry { runs: sender, granted: WINDOW, used: 0, others: 0, open, finite, context },
-        );
-        if table.opened_on.is_some() {
-            let _ = client.frames.send(Frame::new(Kind::Subscribe, id, request));
-        } else {
-            table.unsent.insert(id, request);
-        }
-        let window = Window::new(feeds.windows.clone(), Instant::now().into_std());
-        Ok(Items { client: Arc::clone(client), id, runs, run: Run::default(), window })
-    })
+enum State {
+    /// The flag is set once the request may have reached the peer.
+    Opening(oneshot::Receiver<Result<State, CallError>>, Arc<AtomicBool>),
+    Own(Box<FrameReader>),
+    Legacy(Box<legacy::Items>),
+    Unsent(CallError),
 }
 
-impl Client {
-    /// The application has taken a frame.
-    #[inline]
-    fn on_read(&self, window: &mut Window, frame: Header) {
-        if window.on_read(frame.cost()) {
-            self.grant(window, frame.id);
+pub(crate) struct Request {
+    pub(crate) peer: Peer,
+    /// The feed's name and the payload.
+    pub(crate) body: Bytes,
+    pub(crate) context: CallContext,
+    pub(crate) is_finite: bool,
+    pub(crate) send_by: Instant,
+}
+
+impl Request {
+    /// A task opens the subscription, and later ends it for a shutdown, whether the application polls it or not.
+    pub(crate) fn subscribe(self, legacy: &Arc<legacy::Clients>) -> Result<Items, CallError> {
+        let peer = self.peer.clone();
+        let node = peer.0.node.public();
+        if !node.is_running() {
+            return Err(CallError::ShuttingDown);
         }
+        let (opened, opening) = oneshot::channel();
+        let is_sent = Arc::<AtomicBool>::default();
+        node.runtime.spawn(self.run(Arc::clone(legacy), opened, Arc::clone(&is_sent)));
+        Ok(Items { peer, state: State::Opening(opening, is_sent) })
     }
 
-    fn grant(&self, window: &mut Window, id: u64) {
-        let rtt = self.peer.0.status().link.as_ref().map(|link| link.stats().rtt);
-        let Some(more) = window.credit(Instant::now().into_std(), rtt.unwrap_or_default()) else {
-            return;
+    async fn run(
+        self,
+        legacy: Arc<legacy::Clients>,
+        mut opened: oneshot::Sender<Result<State, CallError>>,
+        is_sent: Arc<AtomicBool>,
+    ) {
+        let node = Arc::clone(&self.peer.0.node);
+        let stream = tokio::select! {
+            biased;
+            () = opened.closed() => return,
+            stream = Box::pin(self.open()) => stream,
+            () = node.shutting_down() => Err(CallError::ShuttingDown),
         };
-        self.table.lock().open.entry(id).and_modify(|entry| entry.granted += more);
-        let body = Bytes::copy_from_slice(&more.to_be_bytes());
-        let _ = self.frames.send(Frame::new(Kind::Credit, id, body));
+        let Self { peer, body, context, is_finite, .. } = self;
+        let mut stream = match stream {
+            Ok(Some(stream)) => stream,
+            Ok(None) => {
+                let items = legacy::subscribe(&legacy, &peer, body, is_finite, context);
+                return drop(opened.send(items.map(|items| State::Legacy(items.into()))));
+            }
+            Err(error) => return drop(opened.send(Err(error))),
+        };
+        let ends = stream.reader.ends();
+        let _guard = stream.take_guard();
+        let (mut reader, writer) = frames::split(stream);
+        let (reading, dropped) = oneshot::channel();
+        reader.open = Some(reading);
+        is_sent.store(true, Relaxed);
+        if opened.send(Ok(State::Own(reader.into()))).is_err() {
+            return;
+        }
+        // The server counts a subscription to its own node, and ends it after its last items.
+        let open = node.parent.is_none().then(|| OpenSubscription::new(&node, is_finite));
+        // If this fails, the reader learns why.
+        let _ = writer.send(Frame::encode(Kind::Subscribe, &body)).await;
+        drop(body);
+        let interrupted = async {
+            if is_finite || open.is_none() {
+                pending::<()>().await;
+            }
+            node.shutting_down().await;
+        };
+        tokio::select! {
+            biased;
+            _ = dropped => {}
+            _ = ends => {}
+            () = interrupted => open.into_iter().for_each(OpenSubscription::interrupt),
+        }
+    }
+
+    /// `None` if the peer is too old for a stream of its own.
+    async fn open(&self) -> Result<Option<ByteStream>, CallError> {
+        if !self.peer.0.link(None).await?.extensions().own_streams {
+            return Ok(None);
+        }
+        let context = self.context.clone();
+        Ok(Some(self.peer.open_with(STREAM, context, Tier::Spare, self.send_by).await?))
     }
 }
 
 impl Items {
+    #[cfg(feature = "tonic")]
+    pub(crate) fn of_pushed(stream: ByteStream) -> Self {
+        let peer = stream.peer().clone();
+        let (reader, _) = frames::split(stream);
+        Self { peer, state: State::Own(reader.zero_copy().into()) }
+    }
+
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<Frame, CallError>> {
-        let frame = loop {
-            if let Some(frame) = self.run.next() {
-                break frame;
-            }
-            let Some(run) = ready!(self.runs.poll_recv(cx)) else {
-                return Poll::Ready(Err(self
-                    .client
-                    .table
-                    .lock()
-                    .ended
-                    .clone()
-                    .unwrap_or(CallError::ConnectionLost(AssociationError::ShuttingDown))));
+        loop {
+            self.state = match &mut self.state {
+                State::Opening(opening, _) => ready!(opening.poll_unpin(cx))
+                    .unwrap_or(Err(CallError::ShuttingDown))
+                    .unwrap_or_else(State::Unsent),
+                State::Unsent(error) => return Poll::Ready(Err(error.clone())),
+                State::Legacy(items) => return items.poll(cx),
+                State::Own(reader) => {
+                    return Poll::Ready(match ready!(reader.poll(cx)) {
+                        Ok(Some(frame)) => Ok(frame),
+                        Ok(None) | Err(CallError::Cancelled) => Err(self.interruption()),
+                        Err(error) => Err(error),
+                    });
+                }
             };
-            self.run = run;
-        };
-        self.client.on_read(&mut self.window, frame.header());
-        Poll::Ready(Ok(frame))
+        }
+    }
+
+    /// Only the shutdown of one of the nodes ends a stream without its last frame.
+    fn interruption(&self) -> CallError {
+        let node = &self.peer.0.node;
+        CallError::ConnectionLost(match node.is_running() || node.parent.is_some() {
+            true => AssociationError::Goodbye,
+            false => AssociationError::ShuttingDown,
+        })
     }
 
     #[inline]
     pub(crate) fn buffered_item(&mut self) -> Option<&[u8]> {
-        let item = self.run.inner_item()?;
-        let header = Header { kind: Kind::Item, id: self.id, len: item.len() };
-        self.client.on_read(&mut self.window, header);
-        Some(item)
+        match &mut self.state {
+            State::Own(reader) => reader.run.inner_item(),
+            State::Legacy(items) => items.buffered_item(),
+            State::Opening(..) | State::Unsent(_) => None,
+        }
     }
 
     /// Whether the request may have reached the peer.
     pub(crate) fn is_sent(&self) -> bool {
-        self.client.table.lock().opened_on.is_some()
+        match &self.state {
+            State::Opening(_, is_sent) => is_sent.load(Relaxed),
+            State::Own(_) => true,
+            State::Legacy(items) => items.is_sent(),
+            State::Unsent(_) => false,
+        }
+    }
+
+    /// The limit that was reached, if it has failed with [`CallError::TooMany`].
+    pub(crate) fn limit(&self) -> Limit {
+        match &self.state {
+            State::Own(reader) => reader.limit,
+            _ if self.is_sent() => Limit::PeerStreams,
+            _ => Limit::MaxStreams,
+        }
     }
 
     /// Makes precise why the wait for the first frame has ended.
     pub(crate) fn explain(&self, error: CallError) -> CallError {
-        let peer = &self.client.peer;
         match (error, self.is_sent()) {
             (CallError::Unreachable { reason, .. }, sent) => {
                 CallError::Unreachable { reason, sent }
             }
             (error, true) => error,
-            _ if peer.is_connected() => CallError::TooMany,
-            _ => CallError::NotConnected(peer.0.status().why_not_connected()),
+            _ if self.peer.is_connected() => CallError::TooMany,
+            _ => CallError::NotConnected(self.peer.0.status().why_not_connected()),
         }
-    }
-}
-
-impl Drop for Items {
-    fn drop(&mut self) {
-        // Under the lock, so that the peer never counts more subscriptions than this node.
-        let mut table = self.client.table.lock();
-        table.open.remove(&self.id);
-        if table.unsent.remove(&self.id).is_some() {
-            return;
-        }
-        let _ = self.client.frames.send(Frame::new(Kind::Cancel, self.id, Bytes::new()));
     }
 }

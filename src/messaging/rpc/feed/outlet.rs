@@ -2,18 +2,17 @@
 
 use std::future::{pending, poll_fn};
 use std::pin::{Pin, pin};
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_core::Stream;
 use serde::Serialize;
-use tokio::sync::{mpsc, watch};
 use tokio::task::{coop, yield_now};
 use tokio::time::{Instant, timeout_at};
 
 use super::batch::Batch;
+use super::sink::Sink;
 use crate::error::CallError;
 use crate::node_state::{NodeState, OpenSubscription};
 use crate::payload::cbor::Arrays;
@@ -25,10 +24,10 @@ use crate::wire::items::{Abort, HEADER, Kind};
 /// Returns how the items have ended, or else the error that is still to be sent.
 pub(crate) type Handling = BoxFuture<'static, Result<Result<(), Failure>, CallError>>;
 
-/// How long a shutdown waits for more credit. Items with credit have no time limit, or a busy host would lose them.
+/// How long a shutdown waits for a slow subscriber. Items that flow control permits have no time limit, or a busy host would lose them.
 const GRACE: Duration = Duration::from_millis(250);
-/// How much credit the last items may take, because an endless stream may always be ready.
-const GRACE_CREDIT: u64 = 1 << 20;
+/// How many bytes the last items may take, because an endless stream may always be ready.
+const GRACE_BYTES: u64 = 1 << 20;
 /// A batch ends after a [`TURN`], because the handler's stream may compute each item. After so many items, the clock is read only
 /// once in as many.
 const ITEMS_PER_CLOCK: u32 = 16;
@@ -39,27 +38,33 @@ const MAX_BATCH: usize = 60_000;
 #[derive(Clone)]
 pub(crate) struct Out {
     pub(crate) node: Arc<NodeState>,
-    pub(crate) id: u64,
-    pub(crate) frames: mpsc::Sender<Bytes>,
-    /// Overtakes `frames`, so that a new subscriber does not wait for the items of others.
-    pub(crate) accepted: mpsc::Sender<u64>,
-    /// The byte stream holds one reference, and each of its subscriptions of a finite feed another.
-    pub(crate) finite: Weak<()>,
-    /// All credit so far.
-    pub(crate) granted: watch::Receiver<u64>,
-    pub(crate) used: u64,
-    pub(crate) arrays: Arrays,
+    sink: Sink,
+    /// The cost of all items so far.
+    used: u64,
+    arrays: Arrays,
     /// The length of the last batch. The next one is likely to be the same.
-    pub(crate) batch_len: usize,
+    batch_len: usize,
     /// When the task last let the runtime poll for IO.
-    pub(crate) turn_began: Instant,
-    pub(crate) outcome: Result<(), Failure>,
+    turn_began: Instant,
+    outcome: Result<(), Failure>,
 }
 
 /// The shutdown has ended a subscription before its stream did.
 struct Interrupted;
 
 impl Out {
+    pub(crate) fn new(node: &Arc<NodeState>, sink: Sink, arrays: Arrays) -> Self {
+        Self {
+            node: Arc::clone(node),
+            sink,
+            used: 0,
+            arrays,
+            batch_len: 0,
+            turn_began: Instant::now(),
+            outcome: Ok(()),
+        }
+    }
+
     /// Sends what `handler` returns. `split` tells an item from an error that ends them.
     pub(crate) async fn serve<S: Stream, T: Serialize, E: Serialize>(
         mut self,
@@ -68,7 +73,7 @@ impl Out {
         finite: bool,
     ) -> Result<(), Failure> {
         let open = OpenSubscription::new(&self.node, finite);
-        let _finite = self.finite.upgrade().filter(|_| finite);
+        let _finite = self.sink.legacy().filter(|_| finite).map(|shared| shared.finite.upgrade());
         let shutting_down = self.node.shutting_down();
         let mut stop = pin!(async { if finite { pending().await } else { shutting_down.await } });
         let served = async {
@@ -81,7 +86,7 @@ impl Out {
                 Ok(items) => self.forward(pin!(items), split, stop).await?,
                 Err(error) => {
                     self.outcome = Err(Failure::APPLICATION);
-                    if let Some(mut batch) = Batch::new(&self.frames, self.id, 0).await {
+                    if let Some(mut batch) = Batch::new(&self.sink, 0).await {
                         self.node.as_origin(|| batch.push_value(Kind::Error, &error, self.arrays));
                     }
                 }
@@ -91,7 +96,7 @@ impl Out {
         if served.await.is_err() {
             open.interrupt();
             // Otherwise the byte stream ends now, which every release takes for a lost connection.
-            if self.finite.strong_count() > 1 {
+            if self.sink.legacy().is_some_and(|shared| shared.finite.strong_count() > 1) {
                 self.send_abort(&Abort::Interrupted).await;
             }
             return Err(Failure::from(&CallError::ShuttingDown));
@@ -105,10 +110,10 @@ impl Out {
         split: impl Fn(S::Item) -> Result<T, E> + Copy,
         mut stop: Pin<&mut impl Future<Output = ()>>,
     ) -> Result<(), Interrupted> {
-        let _ = self.accepted.send(self.id).await;
+        self.sink.accept().await;
         loop {
             let next = async {
-                self.credit().await;
+                self.sink.ready(self.used).await;
                 poll_fn(|cx| items.as_mut().poll_next(cx)).await
             };
             // Sending is outside of this, so that no item is dropped.
@@ -121,12 +126,12 @@ impl Out {
                 return Ok(());
             }
         }
-        let (deadline, limit) = (Instant::now() + GRACE, self.used + GRACE_CREDIT);
+        let (deadline, limit) = (Instant::now() + GRACE, self.used + GRACE_BYTES);
         loop {
             if self.used >= limit {
                 return Err(Interrupted);
             }
-            timeout_at(deadline, self.credit()).await.map_err(|_| Interrupted)?;
+            timeout_at(deadline, self.sink.ready(self.used)).await.map_err(|_| Interrupted)?;
             let ready = poll_fn(|cx| match items.as_mut().poll_next(cx) {
                 // Without a budget, even a full channel is pending.
                 Poll::Pending if coop::has_budget_remaining() => Poll::Ready(Err(Interrupted)),
@@ -143,16 +148,7 @@ impl Out {
         }
     }
 
-    /// Waits for credit.
-    async fn credit(&mut self) {
-        let used = self.used;
-        if self.granted.wait_for(|granted| *granted > used).await.is_err() {
-            // The subscription is cancelled, and its task is being aborted.
-            pending().await
-        }
-    }
-
-    /// Sends `next`, and the items that are ready while the used credit is below `limit`. Returns whether the subscription
+    /// Sends `next`, and the items that are ready while the cost of all is below `limit`. Returns whether the subscription
     /// goes on.
     async fn send_batch<S: Stream, T: Serialize, E: Serialize>(
         &mut self,
@@ -161,13 +157,11 @@ impl Out {
         split: impl Fn(S::Item) -> Result<T, E>,
         limit: u64,
     ) -> bool {
-        let Some(mut batch) = Batch::new(&self.frames, self.id, self.batch_len).await else {
+        let Some(mut batch) = Batch::new(&self.sink, self.batch_len).await else {
             return false;
         };
-        let (begun, limit) = (Instant::now(), limit.min(*self.granted.borrow()));
-        // Subscriptions take turns while the queue is full, so a quiet one waits for a batch of each.
-        let sharing = if self.frames.capacity() == 0 { self.frames.strong_count() / 2 } else { 1 };
-        let room = MAX_BATCH / sharing.max(1);
+        let begun = Instant::now();
+        let limit = self.sink.legacy().map_or(limit, |shared| limit.min(*shared.granted.borrow()));
         for count in 1.. {
             let header = match next.map(&split) {
                 Some(Ok(item)) => batch.push_value(Kind::Item, &item, self.arrays),
@@ -189,7 +183,7 @@ impl Out {
             self.batch_len = batch.len().min(PIECE);
             let is_due = count < ITEMS_PER_CLOCK || count % ITEMS_PER_CLOCK == 0;
             let is_late = is_due && begun.elapsed() > TURN;
-            if self.used >= limit || batch.len() + HEADER + header.len > room || is_late {
+            if self.used >= limit || batch.len() + HEADER + header.len > MAX_BATCH || is_late {
                 break;
             }
             match poll_fn(|cx| Poll::Ready(items.as_mut().poll_next(cx))).await {
@@ -210,7 +204,7 @@ impl Out {
     }
 
     pub(crate) async fn send_abort(&self, abort: &Abort) {
-        if let Some(mut batch) = Batch::new(&self.frames, self.id, 0).await {
+        if let Some(mut batch) = Batch::new(&self.sink, 0).await {
             batch.push_abort(abort);
         }
     }

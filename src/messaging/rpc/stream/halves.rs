@@ -11,7 +11,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::task::coop;
 
 use crate::backend::{BidiError, Ends, ReceiveHalf, SendHalf, StreamMonitor, Waiting};
-use crate::error::{Limit, StreamError};
+use crate::error::{AssociationError, CallError, Limit, StreamError};
 use crate::messaging::rpc::messages::keeping;
 use crate::peer::caller_link::{Guard, RawStream};
 use crate::wire::bidi::{NO_HANDLER, NO_MEMORY, OWN_CODES, REFUSED, SHUTTING_DOWN, TOO_MANY};
@@ -21,6 +21,13 @@ use crate::wire::frame::{CHUNK, PIECE};
 enum Direction<H: ?Sized> {
     Open { half: Box<H>, guard: Guard },
     Ended(Result<(), BidiError>),
+}
+
+impl<H: ?Sized> Direction<H> {
+    fn take_guard(&mut self) -> Option<Guard> {
+        let Self::Open { guard, .. } = self else { return None };
+        Some(std::mem::replace(guard, Arc::new(())))
+    }
 }
 
 pub(super) fn split(raw: RawStream) -> (StreamReader, StreamWriter) {
@@ -58,6 +65,10 @@ impl StreamReader {
             Direction::Ended(Err(BidiError::Reset(NO_MEMORY))) => Limit::TotalMemory,
             _ => Limit::PeerStreams,
         }
+    }
+
+    pub(super) fn take_guard(&mut self) -> Option<Guard> {
+        self.direction.take_guard()
     }
 
     pub(crate) fn ends(&self) -> Waiting<Ends> {
@@ -129,6 +140,22 @@ impl StreamWriter {
     pub fn reset(mut self, reason: u32) {
         if let Direction::Open { half, .. } = &mut self.direction {
             half.reset(OWN_CODES + u64::from(reason));
+        }
+    }
+
+    pub(super) fn take_guard(&mut self) -> Option<Guard> {
+        self.direction.take_guard()
+    }
+
+    pub(crate) fn monitor(&self) -> Arc<dyn StreamMonitor> {
+        Arc::clone(&self.monitor)
+    }
+
+    /// Fails if an earlier write has.
+    pub(crate) fn check(&self) -> io::Result<()> {
+        match &self.direction {
+            Direction::Ended(Err(error)) => Err(failed(error.clone())),
+            _ => Ok(()),
         }
     }
 
@@ -223,6 +250,14 @@ impl AsyncWrite for StreamWriter {
         self.direction = Direction::Ended(end.clone());
         budget.made_progress();
         Poll::Ready(end.map_err(failed))
+    }
+}
+
+/// What an error of a read or write means for a typed stream.
+pub(crate) fn call_error(error: io::Error) -> CallError {
+    match error.downcast::<StreamError>() {
+        Ok(error) => error.into(),
+        Err(error) => CallError::ConnectionLost(AssociationError::Protocol(error.to_string())),
     }
 }
 

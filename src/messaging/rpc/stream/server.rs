@@ -9,6 +9,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::Instrument;
 
+use super::ByteStream;
 use super::handler::Unaccepted;
 use crate::backend::{BackendLink, BidiError, Ends, SendHalf, StreamMonitor, Traffic};
 use crate::error::CallError;
@@ -61,6 +62,12 @@ impl<L: BackendLink> Arrived<L> {
         // A peer without verdicts would not notice a refusal.
         let charge = link.has_flow_stream().then(|| peer.memory.admit_stream());
         let overloaded = matches!(charge, Some(None));
+        // Before memory runs out and streams are refused, they wait for a handler, which slows their senders down.
+        let is_crowded = peer.memory.has_many_streams();
+        peer.limits().streams.fit(match negotiated.extensions.own_streams && !is_crowded {
+            true => peer.node.config.max_streams,
+            false => peer.node.config.legacy_max_streams,
+        });
         let raw = RawStream {
             send: Box::new(out),
             receive: Box::new(arriving),
@@ -91,6 +98,18 @@ impl<L: BackendLink> Arrived<L> {
         self.stream.refuse(error);
     }
 
+    /// Lets a subscription run beyond `max_streams`.
+    pub(crate) fn without_limit(mut self) -> Self {
+        self.incoming.tier = Tier::Spare;
+        self
+    }
+
+    /// Accepts a stream that this node has asked for, and that no handler serves.
+    pub(crate) fn accept_as_own(self) -> ByteStream {
+        self.incoming.limits().track(&self.incoming.monitor);
+        self.stream.accept()
+    }
+
     /// Runs `handle` when there is a permit for it. That has a task of its own, because a handler may still read what has
     /// arrived after the connection has ended.
     pub(crate) fn spawn<F: Future<Output = ()> + Send>(
@@ -105,11 +124,14 @@ impl<L: BackendLink> Arrived<L> {
         let application = incoming.peer.node.application.clone();
         let task = async move {
             let run = async {
-                let Some(permit) = incoming.admit().await else {
+                let Some(permit) = Box::pin(incoming.admit()).await else {
+                    if incoming.peer.memory.has_many_streams() {
+                        return stream.refuse_for_memory();
+                    }
                     return stream.refuse(&CallError::TooMany);
                 };
                 let handling = async {
-                    nesting::serve(incoming.tier, None, handle(stream)).await;
+                    nesting::serve(incoming.tier, Box::pin(handle(stream))).await;
                     // The handler may have passed the stream on.
                     dropped.recv().await;
                 };

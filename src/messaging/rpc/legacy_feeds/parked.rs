@@ -15,8 +15,8 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::outlet::{Handling, Out};
 use crate::error::CallError;
+use crate::messaging::rpc::feed::outlet::{Handling, Out};
 use crate::peer::Peer;
 use crate::util::sync::Mutex;
 use crate::util::tasks::run_unlocked;

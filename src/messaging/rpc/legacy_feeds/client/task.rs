@@ -6,12 +6,13 @@ use std::io;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use tokio::io::{AsyncWriteExt, BufReader, BufWriter};
+use tokio::io::{AsyncWriteExt, BufWriter};
 use tokio::sync::mpsc;
 
 use super::Table;
 use crate::error::{AssociationError, CallError, StreamError};
-use crate::messaging::rpc::feed::{GRPC_STREAM, STREAM};
+use crate::messaging::rpc::legacy_feeds::{GRPC_STREAM, STREAM};
+use crate::messaging::rpc::stream::Buffered;
 use crate::messaging::rpc::zero_copy;
 use crate::node_state::OpenSubscription;
 use crate::payload::context::CallContext;
@@ -22,7 +23,7 @@ use crate::util::tasks::{after, has_passed};
 use crate::wire::MAX_FRAME;
 use crate::wire::bidi::Tier;
 use crate::wire::codec::put_bytes;
-use crate::wire::items::{Abort, Frame, Kind, READ_BUFFER, Run, breach};
+use crate::wire::items::{Abort, Frame, Kind, Run, breach};
 
 /// Ends all subscriptions, at the latest when it is dropped with the runtime.
 pub(super) struct Ending(pub(super) Arc<Mutex<Table>>);
@@ -143,8 +144,7 @@ pub(super) async fn run(
         table.opened_on = Some(association);
         std::mem::take(&mut table.unsent)
     };
-    let (mut reader, mut writer) =
-        (BufReader::with_capacity(READ_BUFFER, reader), BufWriter::new(writer));
+    let (mut reader, mut writer) = (Buffered::new(reader), BufWriter::new(writer));
     let (reading_ends, mut reading_ended) = mpsc::channel::<()>(1);
     let reading = async {
         let _ends = reading_ends;

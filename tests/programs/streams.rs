@@ -1,0 +1,194 @@
+//! Each stream has the link's rate and latency, whatever the others do, and thousands can be open.
+
+use std::time::Duration;
+
+use cluster_quic::simulation::{Link, Simulation};
+use cluster_quic::tonic::{Channel, serve};
+use cluster_quic::{ClusterTransport, Config, Duplex, Feed, Subscription};
+use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
+use interop::{Message, Server, TestClient, TestServer};
+use serde_bytes::ByteBuf;
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::{KIB, MIB, MS, SECOND};
+
+/// Endless items of the requested length.
+const BUSY: Feed<usize, ByteBuf> = Feed::new("busy");
+/// The items that the test passes to it.
+const MANUAL: Feed<(), ByteBuf> = Feed::new("manual");
+
+struct Pair {
+    client: ClusterTransport,
+    server: ClusterTransport,
+    grpc: TestClient<Channel>,
+    subscribers: mpsc::UnboundedReceiver<mpsc::Sender<ByteBuf>>,
+    _simulation: Simulation,
+}
+
+fn item(len: usize) -> ByteBuf {
+    vec![0; len].into()
+}
+
+impl Pair {
+    fn new(megabits_per_second: u64, rtt: Duration) -> Self {
+        let simulation =
+            Simulation::new(1, Link::new().delay(rtt / 2).rate(megabits_per_second * 125_000));
+        let config = Config::builder("test").build().unwrap();
+        let [client, server] =
+            ["client", "server"].map(|host| simulation.start(config.clone(), host).unwrap());
+        BUSY.serve(&server, async |_, len| Ok(stream::repeat(item(len)))).unwrap();
+        let (subscribed, subscribers) = mpsc::unbounded_channel();
+        MANUAL
+            .serve_with(&server, subscribed, |subscribed, _, ()| async move {
+                let (sender, mut items) = mpsc::channel(1);
+                subscribed.send(sender).unwrap();
+                Ok(stream::poll_fn(move |cx| items.poll_recv(cx)))
+            })
+            .unwrap();
+        serve(&server, TestServer::new(Server::default())).unwrap();
+        let grpc = TestClient::new(Channel::new(&client, server.address()));
+        Self { client, server, grpc, subscribers, _simulation: simulation }
+    }
+
+    async fn busy(&self, len: usize) -> Subscription<ByteBuf> {
+        BUSY.subscribe(&self.client, self.server.address(), &len).await.unwrap()
+    }
+
+    async fn manual(&mut self) -> (mpsc::Sender<ByteBuf>, Subscription<ByteBuf>) {
+        let items = MANUAL.subscribe(&self.client, self.server.address(), &()).await.unwrap();
+        (self.subscribers.recv().await.unwrap(), items)
+    }
+
+    async fn download(&self, request: Message) -> tonic::Streaming<Message> {
+        self.grpc.clone().download(request).await.unwrap().into_inner()
+    }
+}
+
+/// How many items come in the second after `warm_up`.
+async fn rate<T, E: std::fmt::Debug>(
+    items: impl stream::Stream<Item = Result<T, E>>,
+    warm_up: Duration,
+) -> usize {
+    let mut items = Box::pin(items.map(Result::unwrap));
+    items.by_ref().take_until(sleep(warm_up)).count().await;
+    let count = items.take_until(sleep(SECOND)).count().await;
+    println!("{count} items a second");
+    count
+}
+
+fn endless() -> Message {
+    Message { repeats: true, ..Message::new(0, &[62_500]) }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_quiet_feed_passes_eight_busy_ones() {
+    for len in [16 * KIB, MIB] {
+        let mut pair = Pair::new(100, MS(20));
+        let (sender, mut quiet) = pair.manual().await;
+        let busy = join_all((0..8).map(|_| pair.busy(len))).await;
+        let _readers: JoinSet<_> = busy.into_iter().map(StreamExt::count).collect();
+        sleep(2 * SECOND).await;
+        for _ in 0..10 {
+            sleep(MS(100)).await;
+            sender.send(item(100)).await.unwrap();
+            timeout(MS(25), quiet.recv()).await.unwrap().unwrap().unwrap();
+        }
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn one_stream_fills_a_long_link() {
+    // An item has half a megabit.
+    let pair = Pair::new(1000, MS(80));
+    assert!(rate(pair.busy(62_500).await, 2 * SECOND).await / 2 >= 850);
+    assert!(rate(pair.download(endless()).await, SECOND).await / 2 >= 850);
+}
+
+#[tokio::test(start_paused = true)]
+async fn quiet_watches_keep_nothing_from_a_download() {
+    let pair = Pair::new(400, MS(20));
+    let watch = async |_| {
+        let mut watch =
+            pair.download(Message { sleep_ms: 1 << 30, ..Message::new(0, &[64 << 10; 32]) }).await;
+        watch.by_ref().take(32).count().await;
+        watch
+    };
+    let _watches = join_all((0..50).map(watch)).await;
+    sleep(600 * SECOND).await;
+    assert!(rate(pair.download(endless()).await, SECOND).await / 2 >= 340);
+}
+
+#[tokio::test(start_paused = true)]
+async fn small_items_share_their_writes() {
+    const ECHO: Duplex<(), (), ByteBuf> = Duplex::new("small");
+    let pair = Pair::new(100, MS(20));
+    ECHO.serve(&pair.server, |_, (), _items, mut out| async move {
+        loop {
+            out.send(&item(100)).await?;
+        }
+    })
+    .unwrap();
+    let (_sender, items) = ECHO.open(&pair.client, pair.server.address(), &()).await.unwrap();
+    assert!(rate(items, SECOND).await >= 80_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_grpc_stream_takes_one_round_trip() {
+    let mut pair = Pair::new(1000, MS(20));
+    rate(pair.download(endless()).await, MS(0)).await;
+    sleep(SECOND).await;
+    let download = async { pair.download(Message::new(0, &[64 << 10; 16])).await.count().await };
+    assert_eq!(timeout(MS(35), download).await, Ok(16));
+    let begun = Instant::now();
+    let requests = stream::iter([Message::new(0, &[1])]).chain(stream::pending());
+    pair.grpc.duplex(requests).await.unwrap().into_inner().message().await.unwrap().unwrap();
+    assert!(begun.elapsed() < MS(25));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unread_stream_buffers_as_much_as_tonic_does() {
+    let mut pair = Pair::new(1000, MS(2));
+    let (sender, items) = pair.manual().await;
+    for _ in 0..2 * KIB {
+        timeout(SECOND, sender.send(item(KIB))).await.unwrap().unwrap();
+    }
+    drop(sender);
+    assert_eq!(items.map(Result::unwrap).count().await, 2 * KIB);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_drain_delivers_the_unread_rest_of_a_finished_stream() {
+    let pair = Pair::new(1000, MS(2));
+    let unread = pair.download(Message::new(0, &[50 << 10; 10])).await;
+    let report = pair.server.shutdown(10 * SECOND).await;
+    assert!(report.is_clean() && report.took < SECOND, "{report:?}");
+    sleep(SECOND).await;
+    assert_eq!(unread.map(Result::unwrap).count().await, 10);
+}
+
+#[tokio::test(start_paused = true)]
+async fn ten_thousand_grpc_streams_of_each_kind_are_open_at_once() {
+    let pair = Pair::new(1000, MS(2));
+    let watch = |_| pair.download(Message { sleep_ms: 5000, ..Message::new(0, &[1]) });
+    let duplex = async |_| pair.grpc.clone().duplex(stream::pending()).await.unwrap();
+    let opening =
+        async { tokio::join!(join_all((0..10_000).map(watch)), join_all((0..10_000).map(duplex))) };
+    let (watches, _duplexes) = timeout(2 * SECOND, opening).await.unwrap();
+    assert_eq!(stream::iter(watches).flatten().map(Result::unwrap).count().await, 10_000);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_ready_poll_passes_five_thousand_long_ones() {
+    let pair = Pair::new(1000, MS(20));
+    let poll = |sleep_ms| {
+        let mut client = pair.grpc.clone();
+        async move { client.unary(Message { sleep_ms, ..Message::default() }).await.unwrap() }
+    };
+    let long: JoinSet<_> = (0..5000).map(|_| poll(60_000)).collect();
+    sleep(SECOND).await;
+    timeout(MS(25), poll(0)).await.unwrap();
+    timeout(60 * SECOND, long.join_all()).await.unwrap();
+}
