@@ -205,7 +205,7 @@ impl ConfigBuilder {
     /// Limits the node's memory to `bytes`, which must be at least 256 MiB. Default: half of what the process may use, which is its
     /// cgroup's limit or else the machine's memory. In a simulation the default is 4 GiB.
     ///
-    /// Nothing is set aside, and the limit has no effect while less than about a third of it is in use. Beyond that, the peers and
+    /// The limit has no effect while less than about a third of it is in use. Beyond that, the peers and
     /// methods that hold the most wait first. A total that you set also bounds [`Config::peer_capacity`].
     ///
     /// The limit assumes that peers run a version newer than 0.1.0, are not hostile, and have no more `tell_lanes` than this

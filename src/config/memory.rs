@@ -2,7 +2,7 @@
 //!
 //! # Outside the account
 //!
-//! `docs/memory.md` lists the uncounted memory that an application controls. The top fifth of the total, in which no holder has
+//! `docs/memory.md` lists the uncounted memory that an application controls. A tenth of the total, in which no holder has
 //! a share, is left for these buffers of the transport:
 //!
 //! * The endpoint's receive buffer, up to 256 handshakes of 96 KiB, and packets that the node has not processed yet.
@@ -51,6 +51,11 @@ impl Config {
     fn peers_within(&self, total: u64) -> usize {
         let for_peers = total.saturating_sub(MIN_TOTAL_BYTES / 2) / 5 * 2;
         usize::try_from(for_peers / self.peer_minimum()).unwrap_or(usize::MAX)
+    }
+
+    /// The minimums of as many peers as may connect, or as fit into the total.
+    pub(crate) fn peer_minimums(&self) -> u64 {
+        self.max_peers.min(self.peers_within(self.total_memory())) as u64 * self.peer_minimum()
     }
 
     /// How many peers the node may know at a time: [`max_peers`](crate::ConfigBuilder::max_peers), or fewer if you have set a

@@ -1,15 +1,15 @@
-//! The node's one account for memory. `total_memory` is its size, and nothing is set aside in advance.
+//! The node's one account for memory. `total_memory` is its size.
 //!
 //! Each charge belongs to a [`Holder`], such as the tells from one peer. There is one rule: **the fuller the account is, the less one
 //! holder may have.** Up to the threshold of its [`Need`], a holder may have any amount. Beyond that it may have a quarter of the total,
-//! and half as much again for each further 32nd that is in use. This is the dynamic threshold of a shared-memory switch, with a curve so
+//! and half as much again for each further *level* that is in use. This is the dynamic threshold of a shared-memory switch, with a curve so
 //! steep that even a thousand stalled holders leave room for newcomers:
 //!
-//! | stalled holders of messages | the part of the total that they fill |
+//! | stalled holders of messages | the part of 1 GiB that they fill |
 //! |---|---|
-//! | 1 | 0.44 |
-//! | 50 | 0.60 |
-//! | 1000 | 0.72 |
+//! | 1 | 0.38 |
+//! | 50 | 0.45 |
+//! | 1000 | 0.51 |
 //!
 //! A message that finds no room waits, and flow control holds its sender back. The memory that it waits for may belong to a handler
 //! that waits for this very message. So each [`Class`] of messages may also overdraw the account by a little.
@@ -37,25 +37,27 @@ pub(crate) use peer::PeerMemory;
 /// A message of up to so many bytes never waits for memory.
 pub(crate) const SMALL_MESSAGE: usize = 4 * 1024;
 
-/// The account's use is judged in so many equal levels.
-const LEVELS: u64 = 32;
+/// Level 0 is a third of the total. No holder has a share above this one.
+const TOP_LEVEL: i64 = 15;
 
-/// No holder has a share above this level. The rest is for overdrafts, for new connections, and for the node's fixed buffers.
-const TOP_LEVEL: u64 = 26;
+/// Waiters queue by the use that they wait for, in so many equal steps of the total.
+const WAIT_STEPS: u64 = 128;
 
 /// Towards its own admission, a message counts as at most this fraction of the total. So a large message of a holder that has nothing
 /// passes the holders that have much.
 const MESSAGE_FRACTION: u64 = 512;
 
 /// What happens without the memory. The value is the level up to which a holder may have any amount.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Need {
+    /// A peer cannot do without it. It is never denied, and lies above the top level.
+    Minimum = TOP_LEVEL as isize,
     /// Data arrives later, when its reader asks for it.
-    ReadAhead = 9,
+    ReadAhead = -2,
     /// Work waits.
-    Ordinary = 14,
+    Ordinary = 3,
     /// Work fails, or gossip waits.
-    Urgent = 17,
+    Urgent = 6,
 }
 
 /// Memory of one class may be held while that of another is awaited. So each class has an overdraft of its own.
@@ -91,14 +93,17 @@ impl Class {
 #[derive(Debug)]
 pub(crate) struct Account {
     total: u64,
+    level_bytes: u64,
+    /// What the holders with a share have, and the peers' minimums.
     used: AtomicU64,
+    minimums: AtomicU64,
     /// One for each [`Class`], in bytes.
     overdrafts: [Arc<Semaphore>; Class::COUNT],
     /// How many charges are waiting.
     waiters: AtomicU64,
-    /// They queue by the level that they wait for, so that a release wakes only the first of each queue.
-    queues: [tokio::sync::Mutex<()>; TOP_LEVEL as usize + 1],
-    level_fell: Notify,
+    /// A release wakes only the first of each queue.
+    queues: [tokio::sync::Mutex<()>; WAIT_STEPS as usize],
+    use_fell: Notify,
     /// Has a permit if a charge has found no room since the warning last looked.
     denied: Notify,
     holders: Mutex<Vec<Weak<Holder>>>,
@@ -108,18 +113,23 @@ pub(crate) struct Account {
 
 /// A class may overdraw the account by so many bytes, or by one longer message.
 fn overdraft_bytes(total: u64) -> usize {
-    (total / LEVELS / 2).min(MAX_FRAME as u64) as usize
+    (total / 64).min(MAX_FRAME as u64) as usize
 }
 
 impl Account {
-    pub(crate) fn new(total: u64) -> Arc<Self> {
+    /// The top level leaves so many bytes for the `minimums` of all peers that may connect, and a tenth of the `total` for
+    /// overdrafts and the node's fixed buffers.
+    pub(crate) fn new(total: u64, minimums: u64) -> Arc<Self> {
+        let top = (total / 10 * 9 - minimums).min(total / 5 * 4);
         Arc::new(Self {
             total,
+            level_bytes: (top - total / 3) / TOP_LEVEL as u64,
             used: AtomicU64::new(0),
+            minimums: AtomicU64::new(0),
             overdrafts: std::array::from_fn(|_| Arc::new(Semaphore::new(overdraft_bytes(total)))),
             waiters: AtomicU64::new(0),
-            queues: Default::default(),
-            level_fell: Notify::new(),
+            queues: std::array::from_fn(|_| tokio::sync::Mutex::new(())),
+            use_fell: Notify::new(),
             denied: Notify::new(),
             holders: Mutex::default(),
             shared: Mutex::default(),
@@ -131,7 +141,7 @@ impl Account {
     }
 
     pub(crate) fn used(&self) -> u64 {
-        self.used.load(Relaxed)
+        self.used.load(Relaxed) + self.minimums.load(Relaxed)
     }
 
     /// Whether the node should stop spending memory to save time.
@@ -139,27 +149,28 @@ impl Account {
         self.used() > self.total / 3
     }
 
-    fn level_bytes(&self) -> u64 {
-        self.total / LEVELS
+    fn wait_step(&self, bytes: u64) -> u64 {
+        bytes / (self.total / WAIT_STEPS)
     }
 
     /// How many bytes of the account may be in use when a holder grows to `held` bytes.
     fn ceiling(&self, need: Need, held: u64) -> u64 {
         let halvings = (self.total / 2 / held.max(1)).checked_ilog2().unwrap_or(0);
-        (need as u64 + u64::from(halvings)).min(TOP_LEVEL) * self.level_bytes()
+        let level = TOP_LEVEL.min(need as i64 + i64::from(halvings));
+        (self.total / 3).saturating_add_signed(level * self.level_bytes as i64)
     }
 
     /// Waits until at most `bytes` are in use. The caller must be counted in `waiters`.
     async fn fallen_to(&self, bytes: u64, need: Need) {
-        let level = bytes / self.level_bytes();
+        let step = self.wait_step(bytes);
         let _first = match need {
             // A sender of tells waits in the application's future, which may stop polling at the head of the queue.
             Need::Urgent => None,
-            _ => Some(self.queues[level as usize].lock().await),
+            _ => Some(self.queues[step as usize].lock().await),
         };
         loop {
-            let fell = self.level_fell.notified();
-            if self.used.load(SeqCst) < level * self.level_bytes() {
+            let fell = self.use_fell.notified();
+            if self.wait_step(self.used.load(SeqCst)) < step {
                 return;
             }
             fell.await;

@@ -98,7 +98,7 @@ impl NodeState {
             context: Arc::default(),
             parent: None,
             incarnation: config.incarnation.unwrap_or_else(incarnation_now),
-            memory: Account::new(config.total_memory()),
+            memory: Account::new(config.total_memory(), config.peer_minimums()),
             buffers: Arc::new(Buffers::new(
                 (config.total_memory() / 16).min(MAX_KEPT as u64) as usize
             )),

@@ -63,7 +63,7 @@ impl Holder {
     /// For a queue that belongs to no node.
     pub(crate) fn unlimited() -> Arc<Self> {
         let name = Name { what: "", peer: Address::any().into(), method: None };
-        Self::new(&Account::new(u64::MAX), Need::Ordinary, name)
+        Self::new(&Account::new(1 << 60, 0), Need::Ordinary, name)
     }
 
     pub(crate) fn account(&self) -> &Account {
@@ -86,7 +86,7 @@ impl Holder {
 
     /// Whether `bytes` more are within its share.
     pub(crate) fn has_room(&self, bytes: u64) -> bool {
-        let has_room = Some(self.account.used()) <= self.threshold(bytes);
+        let has_room = Some(self.account.used.load(SeqCst)) <= self.threshold(bytes);
         if !has_room {
             self.account.denied.notify_one();
         }
@@ -173,14 +173,19 @@ impl Holder {
         charge
     }
 
+    /// Where the account counts its charges.
+    fn counter(&self) -> &AtomicU64 {
+        if self.need == Need::Minimum { &self.account.minimums } else { &self.account.used }
+    }
+
     fn release(&self, bytes: u64) {
         let account = &self.account;
         self.held.fetch_sub(bytes, SeqCst);
-        let before = account.used.fetch_sub(bytes, SeqCst);
+        let before = self.counter().fetch_sub(bytes, SeqCst);
         if account.waiters.load(SeqCst) > 0 {
             self.released.notify_waiters();
-            if (before - bytes) / account.level_bytes() < before / account.level_bytes() {
-                account.level_fell.notify_waiters();
+            if account.wait_step(before - bytes) < account.wait_step(before) {
+                account.use_fell.notify_waiters();
             }
         }
     }
@@ -208,7 +213,7 @@ impl Charge {
         let before = std::mem::replace(&mut self.bytes, bytes);
         if bytes > before {
             self.holder.held.fetch_add(bytes - before, SeqCst);
-            self.holder.account.used.fetch_add(bytes - before, SeqCst);
+            self.holder.counter().fetch_add(bytes - before, SeqCst);
         } else if bytes < before {
             self.holder.release(before - bytes);
         }

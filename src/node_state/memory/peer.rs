@@ -45,7 +45,7 @@ impl PeerMemory {
             Holder::new(account, need, Name { what, peer: Arc::clone(&address), method: None })
         };
         Arc::new(Self {
-            connections: holder(Need::ReadAhead, "the connection to"),
+            connections: holder(Need::Minimum, "the connection to"),
             read_ahead: holder(Need::ReadAhead, "unread data from"),
             windows: holder(Need::Ordinary, "windows of streams from"),
             send_buffers: holder(Need::Ordinary, "data of streams to"),

@@ -4,9 +4,15 @@ use futures_util::FutureExt;
 use proptest::prelude::*;
 
 use super::*;
+use crate::config::Config;
 use crate::wire::address::Address;
 
 const MIB: u64 = 1 << 20;
+
+fn account(total: u64) -> Arc<Account> {
+    let config = Config::builder("sys").total_memory(total).build().unwrap();
+    Account::new(total, config.peer_minimums())
+}
 
 fn peers(account: &Arc<Account>, count: usize) -> Vec<Arc<PeerMemory>> {
     (0..count).map(|_| PeerMemory::new(account, &Address::any())).collect()
@@ -20,7 +26,7 @@ fn stall(peers: &[Arc<PeerMemory>]) -> Vec<Charge> {
 proptest! {
     #[test]
     fn no_message_waits_below_a_third(sizes in prop::collection::vec((0..5_usize, 1..16 * MIB), 1..60)) {
-        let account = Account::new(256 * MIB);
+        let account = account(256 * MIB);
         let peers = peers(&account, 5);
         let mut charges = Vec::new();
         for (peer, bytes) in sizes {
@@ -37,25 +43,25 @@ proptest! {
 
 #[test]
 fn stalled_holders_leave_room_for_a_newcomer() {
-    for (count, part) in [(1, 0.44), (50, 0.60), (1000, 0.72)] {
-        let account = Account::new(1024 * MIB);
+    for (count, part) in [(1, 0.38), (50, 0.45), (1000, 0.51)] {
+        let account = account(1024 * MIB);
         let _stalled = stall(&peers(&account, count));
         let used = account.used() as f64 / account.total() as f64;
         assert!((used - part).abs() < 0.01, "{count} holders fill {used}");
-        assert!(peers(&account, 1)[0].tells.has_room(MIB / 2));
+        assert!(peers(&account, 1)[0].tells.has_room(MIB / 4));
     }
 }
 
 #[test]
 fn a_largest_message_passes_ten_stalled_holders() {
-    let account = Account::new(256 * MIB);
+    let account = account(256 * MIB);
     let _stalled = stall(&peers(&account, 10));
     assert!(peers(&account, 1)[0].tells.has_room(MAX_FRAME as u64));
 }
 
 #[test]
 fn a_shared_buffer_is_charged_once() {
-    let account = Account::new(256 * MIB);
+    let account = account(256 * MIB);
     let buffers = [[0; 100], [1; 100]];
     let peers = peers(&account, 5);
     let charge = |n: usize| peers[n].tells.charge_shared(&buffers[n % 2]);
@@ -67,13 +73,13 @@ fn a_shared_buffer_is_charged_once() {
 
 #[test]
 fn a_waiter_goes_on_when_another_holder_releases() {
-    let account = Account::new(256 * MIB);
+    let account = account(256 * MIB);
     let peers = peers(&account, 2);
     let mut full = peers[0].tells.charge(250 * MIB);
     let mut large = pin!(peers[1].tells.charge_when_free(16 * MIB));
     let mut small = pin!(peers[1].requests.charge_when_free(MIB));
     assert!(large.as_mut().now_or_never().is_none() && small.as_mut().now_or_never().is_none());
-    full.set(165 * MIB);
+    full.set(145 * MIB);
     assert!(large.as_mut().now_or_never().is_none() && small.now_or_never().is_some());
     full.set(100 * MIB);
     assert!(large.now_or_never().is_some());
@@ -81,7 +87,7 @@ fn a_waiter_goes_on_when_another_holder_releases() {
 
 #[test]
 fn a_full_account_passes_one_largest_message_of_each_class() {
-    let account = Account::new(256 * MIB);
+    let account = account(256 * MIB);
     let peer = &peers(&account, 1)[0];
     let _full = peer.tells.charge(256 * MIB);
     let first = peer.requests.try_reserve(Class::Request(Tier::OUTERMOST), MAX_FRAME).unwrap();
