@@ -60,7 +60,6 @@ pub mod secret {}
 /// [observability]: crate::manual#further-pages
 /// [overload]: crate::manual#further-pages
 /// [secret]: crate::manual::secret
-/// [settings]: crate::ConfigBuilder::max_streams
 /// [throughput]: crate::manual#further-pages
 ///
 #[cfg(feature = "tonic")]

@@ -72,6 +72,9 @@ pub(crate) trait ReceiveHalf: Send + Sync + 'static {
         Poll::Ready(Ok(has_more))
     }
 
+    /// Lets the bytes that arrive before a reset be read all the same.
+    fn keep_unread(&mut self) {}
+
     /// Reads no more, and tells the peer `code`.
     fn stop(&mut self, code: u64);
 }

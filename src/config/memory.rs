@@ -9,11 +9,11 @@
 //! * The buffers of large messages that are kept for reuse: a 16th of the total, and at most 32 MiB.
 //! * Raw gossip that waits for a full inbox beside a gossip topic: `gossip_budget` from each peer, or one larger message.
 //! * A buffer of up to 160 KiB in each thread that sends messages of topics.
-//! * Up to 18 batches of items for each peer that subscribes to feeds. A batch has at most 60 kB plus one item.
+//! * Up to 18 batches of items for each peer on 0.1.4 that subscribes to feeds. A batch has at most 60 kB plus one item.
 //! * Up to 16 384 interceptors that have outlived their requests.
 //! * For a peer on 0.1.0, QUIC's buffers: up to 2.5 windows for each stream. For one on 0.1.1, a converted copy of each typed message.
 //!
-//! A hostile peer can exceed its share. It can ignore its credit until it holds half of the total, leave gaps in its streams behind
+//! A hostile peer can exceed its share. It can ignore its credit until it holds the total, leave gaps in its streams behind
 //! which QUIC must buffer, and acknowledge tells that it has not received.
 
 use super::{Config, Runtime};

@@ -75,7 +75,7 @@ pub enum CallError {
         /// Whether the request was sent, so that the peer may have handled it.
         sent: bool,
     },
-    /// This node already has 4096 [`Feed`](crate::Feed) subscriptions to the peer, which is the limit.
+    /// This node already has 4096 [`Feed`](crate::Feed) subscriptions to the peer, which is the limit with a peer on 0.1.4 or older.
     #[error("too many subscriptions to this peer: the limit is 4096")]
     TooManySubscriptions,
     /// The message of a [broadcast](crate::Topic::broadcast) was not queued, because this budget for tells is exhausted.
@@ -122,7 +122,7 @@ pub enum Limit {
     /// The peer's [`total_memory`](crate::ConfigBuilder::total_memory).
     #[error("too many calls in flight: the peer's total_memory is exhausted")]
     TotalMemory,
-    /// [`max_streams`](crate::ConfigBuilder::max_streams) of either node. All subscriptions to a peer share one stream.
+    /// [`max_streams`](crate::ConfigBuilder::max_streams) of either node.
     #[error("too many open streams: max_streams is reached")]
     MaxStreams,
     /// The peer refused a stream, because it was running as many stream handlers as it allows. A peer on 0.1.4 or older

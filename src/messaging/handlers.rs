@@ -7,9 +7,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::messaging::gossip::GossipHandlers;
 use crate::messaging::rpc::call::handler::CallHandler;
+use crate::messaging::rpc::feed::legacy::parked::Parked;
 use crate::messaging::rpc::feed::pushed::Awaited;
 use crate::messaging::rpc::feed::server::FeedHandler;
-use crate::messaging::rpc::legacy_feeds::parked::Parked;
 use crate::messaging::rpc::stream::handler::StreamHandler;
 use crate::messaging::rpc::typed_stream::TypedStreamHandler;
 use crate::messaging::tell::routes::Routes;

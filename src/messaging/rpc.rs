@@ -2,7 +2,6 @@
 
 pub(crate) mod call;
 pub(crate) mod feed;
-pub(crate) mod legacy_feeds;
 pub(crate) mod messages;
 pub(crate) mod stream;
 pub(crate) mod typed_stream;

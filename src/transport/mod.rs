@@ -31,7 +31,7 @@ use crate::connection::accept::discovery::Discovery;
 use crate::connection::registry::Registry;
 use crate::error::{FlushError, HandlerExists, HandlerId, PeerError, SendError};
 use crate::messaging::handlers::Handlers;
-use crate::messaging::rpc::legacy_feeds::client::Clients;
+use crate::messaging::rpc::feed::legacy::client::Clients;
 use crate::messaging::tell::dead_letters::DeadLetter;
 use crate::node_state::NodeState;
 use crate::payload::context::CallContext;

@@ -178,7 +178,7 @@ impl ClusterTransport {
                 loopback: OnceLock::new(),
                 feed_clients: Default::default(),
                 #[cfg(feature = "tonic")]
-                grpc_clients: crate::messaging::rpc::legacy_feeds::client::Clients::of_grpc(),
+                grpc_clients: crate::messaging::rpc::feed::legacy::client::Clients::of_grpc(),
                 own_runtime: own,
             }),
             MadeIn::default(),

@@ -51,6 +51,9 @@ use crate::wire::bidi::Tier;
 /// Then the subscriber gets an error, and the [shutdown report](crate::ShutdownReport::interrupted_subscriptions) counts the
 /// subscription as interrupted. To make a shutdown wait for the end of the stream, declare the feed [`finite`](Self::finite).
 ///
+/// On a slow link, delivering the yielded items takes as long as a few hundred KiB for each busy subscription do. A last item of over
+/// 192 KiB is lost if the subscriber has no room for it within 1 s, because it has set `stream_window` or is short of memory.
+///
 /// # Example
 ///
 /// ```

@@ -15,7 +15,7 @@ pub(crate) const MAX_DEPTH: u8 = 16;
 pub(crate) enum Tier {
     /// So many handlers wait for it, up to [`MAX_DEPTH`].
     Depth(u8),
-    /// A call that calls of other names have crowded out.
+    /// A call that calls of other names have crowded out, or the byte stream of a subscription.
     Spare,
     /// A call or a byte stream that does not wait for the application's.
     Reserved,

@@ -11,6 +11,9 @@ use tokio::io::{
 use crate::util::text::{MAX_ERROR_BYTES, escape_truncated, truncate};
 use crate::wire::frame::PIECE;
 
+/// The name of a byte stream that carries one subscription.
+pub(crate) const FEED_STREAM: &str = "cluster-quic/feed";
+
 /// The credit with which a subscription begins, in bytes.
 pub(crate) const WINDOW: u64 = 64 * 1024;
 /// The longest frame from a subscriber.

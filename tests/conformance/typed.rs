@@ -148,17 +148,14 @@ pub(crate) async fn a_node_that_drains_refuses_its_own_new_calls_and_returns_its
 
 pub(crate) async fn a_feed_ends_with_its_stream(net: impl Net) {
     for [a, b] in pairs(&net) {
-        let (to, made) = (b.address(), Arc::new(AtomicU64::new(0)));
+        let to = b.address();
         assert_eq!(cause(IDLE.subscribe(&a, to, &()).await), CallError::NoHandler);
-        let counted = Arc::clone(&made);
         COUNT
             .serve(&b, move |_, n| {
-                let made = Arc::clone(&counted);
-                let count = move |n: &u32| {
-                    made.fetch_add(1, SeqCst);
+                let check = |n: &u32| {
                     assert_ne!(*n, 9_999, "the stream's own fault");
                 };
-                async move { Ok(stream::iter(0..halve(n).await?).inspect(count)) }
+                async move { Ok(stream::iter(0..halve(n).await?).inspect(check)) }
             })
             .unwrap();
         assert_eq!(cause(IDLE.subscribe(&a, to, &()).await), CallError::NoHandler);
@@ -170,7 +167,6 @@ pub(crate) async fn a_feed_ends_with_its_stream(net: impl Net) {
         let unread = COUNT.subscribe(&a, to, &10_000).await.unwrap();
         let short = COUNT.subscribe(&a, to, &6).await.unwrap();
         assert_eq!(short.collect::<Vec<_>>().await, [Ok(0), Ok(1), Ok(2)]);
-        assert!(made.load(SeqCst) >= 3);
         assert!(unread.map(Result::unwrap).collect::<Vec<_>>().await == Vec::from_iter(0..5_000));
 
         let mut panics: Vec<_> = COUNT.subscribe(&a, to, &40_000).await.unwrap().collect().await;

@@ -44,7 +44,6 @@ async fn alone() {
     serve(&b);
     let mut meter = Meter {
         peers: [(&a, &b), (&b, &a)].map(|(from, to)| from.peer(to.address()).unwrap()),
-        idle: 0,
         concurrent: BATCH,
         leaks: Vec::new(),
     };
@@ -52,15 +51,12 @@ async fn alone() {
     calls(&mut meter, &peer).await;
     streams(&mut meter, &peer).await;
     let subscribe = async |items: u32| NUMBERS.subscribe(&a, b.address(), &items).await.unwrap();
-    meter.run("subscription with a stream of its own", async || drop(subscribe(9).await)).await;
     let silent = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let away = Address::new("leaks", "127.0.0.1", silent.local_addr().unwrap().port()).unwrap();
     let mut waiting = pin!(NUMBERS.subscribe(&a, &away, &0));
     poll_once(&mut waiting).await;
     let cancelled = async || poll_once(NUMBERS.subscribe(&a, &away, &0)).await;
     meter.run("subscription cancelled while the peer is away", cancelled).await;
-    let _shared = subscribe(0).await;
-    meter.idle = 1;
     meter.run("subscription dropped", async || drop(subscribe(9).await)).await;
     meter.run("subscription ended", async || assert_eq!(subscribe(2).await.count().await, 2)).await;
     assert_eq!(meter.peers[0].stats().associations, 1);
@@ -171,8 +167,6 @@ async fn poll_once(future: impl Future) {
 
 struct Meter {
     peers: [Peer; 2],
-    /// How many streams stay open.
-    idle: u64,
     concurrent: usize,
     leaks: Vec<(&'static str, usize)>,
 }
@@ -200,7 +194,7 @@ impl Meter {
             // A response shows that the peer has seen the earlier streams.
             self.peers[0].call_bytes("call", b"").await.unwrap();
         }
-        let settled = || self.peers.iter().all(|peer| peer.stats().calls.under_way == self.idle);
+        let settled = || self.peers.iter().all(|peer| peer.stats().calls.under_way == 0);
         until("calls and streams have ended", settled).await;
         sleep(Duration::from_millis(20)).await;
         ALLOCATED.current_usage()

@@ -40,7 +40,7 @@ async fn sender() {
     );
     check("a gossip topic", &GossipTopic::new("t").send(&a, to, &text), "TooLarge");
     check("a method", &Method::<_, ()>::new("m").call(&a, to, &Some(text)).await, "TooLarge");
-    check("a feed", &Feed::<_, ()>::new("f").subscribe(&a, to, &text).await, "request limit");
+    check("a feed", &Feed::<_, ()>::new("f").subscribe(&a, to, &text).await, "TooLarge");
     check("an upload", &Upload::<_, (), ()>::new("u").open(&a, to, &text).await, "TooLarge");
     check("raw gossip", &to.send_gossip(text), "TooLarge");
     check("a raw call", &to.call::<()>("m", text).await, "TooLarge");

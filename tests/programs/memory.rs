@@ -9,9 +9,10 @@ use bytes::Bytes;
 use cluster_quic::errors::{BudgetScope, Limit};
 use cluster_quic::simulation::{Link, Simulation};
 use cluster_quic::{
-    ClusterTransport, Config, Method, MethodError, Peer, RemoteTell, SendError, Upload,
+    ClusterTransport, Config, Feed, Method, MethodError, Peer, RemoteTell, SendError, Upload,
 };
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use kit::star::Star;
 use serde_bytes::ByteBuf;
 use tokio::task::JoinSet;
@@ -204,6 +205,27 @@ async fn an_earlier_large_response_does_not_make_a_peer_wait_for_dead_readers() 
         star.simulation.crash(star.last().address());
     }
     FETCH.call(&bystander, &to, &10).within(MS(5)).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn unread_feeds_that_fill_their_share_lose_no_item_in_a_shutdown() {
+    const BUSY: Feed<(), ByteBuf> = Feed::new("busy");
+    let pair = Pair::new(SMALLEST, 1000, MS(20)).await;
+    let yielded = Arc::new(AtomicUsize::new(0));
+    BUSY.serve_with(&pair.server, Arc::clone(&yielded), |yielded, _, ()| async move {
+        Ok(stream::repeat(vec![0; 8000].into()).inspect(move |_| _ = yielded.fetch_add(1, Relaxed)))
+    })
+    .unwrap();
+    let feeds =
+        join_all((0..200).map(|_| BUSY.subscribe(&pair.client, pair.server.address(), &()))).await;
+    sleep(5 * SECOND).await;
+    assert!(pair.peer.is_connected() && pair.peer.stats().associations == 1);
+    assert!(pair.server.shutdown(30 * SECOND).await.is_clean());
+    assert!(pair.client.shutdown(30 * SECOND).await.took < SECOND, "unread items hold no socket");
+    let items = stream::iter(feeds)
+        .flat_map(Result::unwrap)
+        .filter(|item| std::future::ready(item.is_ok()));
+    assert_eq!(items.count().await, yielded.load(Relaxed));
 }
 
 #[tokio::test(start_paused = true)]

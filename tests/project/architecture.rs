@@ -120,7 +120,6 @@ fn tasks_are_spawned_where_a_peer_is_driven() {
         "util/tasks.rs",
         "transport",
         "messaging/rpc/feed/",
-        "messaging/rpc/legacy_feeds/",
     ];
     let naming = naming("spawn(");
     assert!(naming.iter().all(|file| modules.iter().any(|r| file.starts_with(r))), "{naming:?}");

@@ -1,5 +1,5 @@
 //! The client's right to the rest of a response, which the server [pushes](crate::messaging::rpc::feed::pushed). A server on 0.1.4
-//! [parks](crate::messaging::rpc::legacy_feeds::parked) it instead, until the client redeems its [`Claim`].
+//! [parks](crate::messaging::rpc::feed::legacy::parked) it instead, until the client redeems its [`Claim`].
 
 use std::sync::Arc;
 
@@ -8,8 +8,8 @@ use rand_xoshiro::rand_core::Rng;
 
 use crate::error::CallError;
 use crate::messaging::rpc::call::Call;
+use crate::messaging::rpc::feed::legacy::client::{Items, subscribe};
 use crate::messaging::rpc::feed::pushed::Expected;
-use crate::messaging::rpc::legacy_feeds::client::{Items, subscribe};
 use crate::payload::context::CallContext;
 use crate::payload::grpc::Part;
 use crate::peer::Peer;

@@ -9,8 +9,8 @@ use super::claim::{Claim, Continuation};
 use super::decode_item;
 use crate::error::{AssociationError, CallError};
 use crate::messaging::rpc::feed::client::Items;
+use crate::messaging::rpc::feed::legacy::client as legacy;
 use crate::messaging::rpc::feed::pushed::Expected;
-use crate::messaging::rpc::legacy_feeds::client as legacy;
 use crate::payload::grpc::Part;
 use crate::peer::Peer;
 use crate::peer::pipeline::intercept::Failure;
@@ -34,7 +34,7 @@ impl Rest {
     pub(super) fn new(rest: Continuation, peer: Peer, path: Arc<str>) -> Result<Self, CallError> {
         let source = match rest {
             Continuation::Pushed(mut expected, continuing) => match expected.stream.try_recv() {
-                Ok(stream) => Source::Pushed(Items::of_pushed(stream)),
+                Ok(items) => Source::Pushed(items),
                 Err(_) => Source::Expected(Box::pin(arrival(expected, peer.clone(), continuing))),
             },
             Continuation::Parked(mut claim) => {
@@ -91,7 +91,7 @@ async fn arrival(
 ) -> Result<Items, CallError> {
     let reason = tokio::select! {
         biased;
-        Ok(stream) = &mut expected.stream => return Ok(Items::of_pushed(stream)),
+        Ok(items) = &mut expected.stream => return Ok(items),
         reason = server.0.disconnected() => reason,
         // A connection that delivers nothing for so long has ended, although another may have taken its place.
         () = sleep(2 * server.0.node.config.idle_timeout) => AssociationError::TimedOut,

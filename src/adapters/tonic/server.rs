@@ -23,9 +23,9 @@ use super::{
 };
 use crate::error::{CallError, HandlerExists};
 use crate::messaging::rpc::call::handler::CallHandler;
+use crate::messaging::rpc::feed::legacy::parked::Parked;
 use crate::messaging::rpc::feed::outlet::{Handling, Out};
 use crate::messaging::rpc::feed::pushed;
-use crate::messaging::rpc::legacy_feeds::parked::Parked;
 use crate::messaging::rpc::typed_stream::frames::FrameReader;
 use crate::messaging::rpc::typed_stream::writer::FrameWriter;
 use crate::messaging::rpc::typed_stream::{Cancel, Last, TypedStreamHandler};
@@ -158,7 +158,7 @@ impl Rpc {
             let token = token.unwrap_or_else(|| new_token(&from));
             let resume = move |out| -> Handling { Box::pin(self.resume(rest, out)) };
             if let Some(stream) = Box::pin(pushed::open(&from, token)).await? {
-                pushed::spawn(stream, resume);
+                pushed::start(stream, resume);
                 first.pushed = true;
             } else {
                 parked.park(&from, token, Box::new(resume));

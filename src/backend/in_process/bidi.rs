@@ -48,6 +48,7 @@ struct State {
     memory: Option<Charge>,
     finished: bool,
     is_window_lifted: bool,
+    keeps_unread: bool,
     /// The code with which one side has reset or stopped this direction.
     reset: Option<u64>,
     writer: Option<Waker>,
@@ -77,8 +78,10 @@ impl Pipe {
     fn reset(&self, code: u64) {
         self.change(|state| {
             state.reset.get_or_insert(code);
-            state.unread.clear();
-            state.set_len(0);
+            if !state.keeps_unread {
+                state.unread.clear();
+                state.set_len(0);
+            }
         });
     }
 }
@@ -251,9 +254,14 @@ impl ReceiveHalf for InProcessReceiveHalf {
         self.end.poll(cx).map(Err)
     }
 
+    fn keep_unread(&mut self) {
+        self.arriving.state.lock().keeps_unread = true;
+    }
+
     fn stop(&mut self, code: u64) {
         let read = {
-            let state = self.arriving.state.lock();
+            let mut state = self.arriving.state.lock();
+            state.keeps_unread = false;
             state.finished && state.unread.is_empty()
         };
         if self.end.link.reason().is_none() && !read {

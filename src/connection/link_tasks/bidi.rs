@@ -9,10 +9,11 @@ use crate::messaging::handlers::Handlers;
 use crate::messaging::rpc::call::batch;
 use crate::messaging::rpc::call::handler::CallHandler;
 use crate::messaging::rpc::call::server::{Callee, Server};
-use crate::messaging::rpc::legacy_feeds::server::Feeds;
+use crate::messaging::rpc::feed::client::Items;
+use crate::messaging::rpc::feed::legacy::server::Feeds;
 use crate::messaging::rpc::messages::read_exact;
 use crate::messaging::rpc::stream::server::Arrived;
-use crate::messaging::rpc::{feed, legacy_feeds, typed_stream};
+use crate::messaging::rpc::{feed, typed_stream};
 use crate::peer::PeerCore;
 use crate::peer::negotiated_link::NegotiatedLink;
 use crate::peer::pipeline::Pipeline;
@@ -92,18 +93,18 @@ async fn serve_stream<L: BackendLink>(
     let node = &peer.node;
     if let Some(token) = feed::pushed::token_of(stream.name()) {
         return match handlers.grpc.awaited.take(peer, token) {
-            Some(caller) => drop(caller.send(stream.accept_as_own())),
+            Some(caller) => drop(caller.send(Items::of_pushed(stream.accept_as_own()))),
             None => stream.refuse(&CallError::NoHandler),
         };
     }
     // These responses belong to calls that the node has accepted, so it serves them during a shutdown too.
-    if stream.name() == legacy_feeds::GRPC_STREAM && handlers.grpc.parked.is_used() {
+    if stream.name() == feed::legacy::GRPC_STREAM && handlers.grpc.parked.is_used() {
         let feeds = Feeds::Parked(Arc::clone(&handlers.grpc.parked));
-        return stream.spawn(move |stream| legacy_feeds::server::serve(stream.accept(), feeds));
+        return stream.spawn(move |stream| feed::legacy::server::serve(stream.accept(), feeds));
     }
     let pipeline = Arc::clone(&handlers.pipeline);
     let may_have_feeds = !handlers.feeds.is_empty() || !pipeline.serving.initialized();
-    let is_feeds = may_have_feeds && stream.name() == legacy_feeds::STREAM;
+    let is_feeds = may_have_feeds && stream.name() == feed::legacy::STREAM;
     let is_feed = may_have_feeds && stream.name() == feed::STREAM;
     // Each subscription waits for a deferred start by itself, because its deadline counts from when it is read.
     let started = is_feed || is_feeds || pipeline.started(node).await.is_ok();
@@ -116,7 +117,7 @@ async fn serve_stream<L: BackendLink>(
         });
     } else if is_feeds {
         let feeds = Feeds::Declared(pipeline, Arc::clone(&handlers.feeds));
-        stream.spawn(move |stream| legacy_feeds::server::serve(stream.accept(), feeds));
+        stream.spawn(move |stream| feed::legacy::server::serve(stream.accept(), feeds));
     } else if let Some(cancel) = typed.map(|entry| entry.handler.cancel) {
         stream.spawn(move |stream| async move {
             typed_stream::serve(stream.accept(), cancel, &pipeline, |name| {

@@ -5,10 +5,10 @@
 
 pub(crate) mod batch;
 pub(crate) mod client;
+pub(crate) mod legacy;
 pub(crate) mod outlet;
 pub(crate) mod pushed;
 pub(crate) mod server;
 pub(crate) mod sink;
 
-/// The name of the byte stream.
-pub(crate) const STREAM: &str = "cluster-quic/feed";
+pub(crate) use crate::wire::items::FEED_STREAM as STREAM;

@@ -85,9 +85,9 @@ impl PeerMemory {
         self.account.is_under_pressure() && !self.streams.has_room(self.streams.held() / 8)
     }
 
-    /// Like [`admit_call`](Self::admit_call), for an incoming byte stream.
-    pub(crate) fn admit_stream(&self) -> Option<Charge> {
+    /// Like [`admit_call`](Self::admit_call), for an incoming byte stream that may leave a `window` of bytes unread.
+    pub(crate) fn admit_stream(&self, window: u64) -> Option<Charge> {
         // A stream has a second task that watches its end.
-        self.streams.try_charge(2 * TASK_BYTES + INITIAL_WINDOW)
+        self.streams.try_charge(2 * TASK_BYTES + window)
     }
 }

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 
-use super::credit::Credit;
+use super::credit::{Credit, MIN_WINDOW};
 use super::shares::{Backlog, Class, Policy, Priority, SPARSE, Shares};
 use super::tuner::Tuner;
 use super::window::Windows;
@@ -59,6 +59,8 @@ struct Account {
     /// The same charges in the node's account, for a byte stream. Other streams send messages, which are charged as such.
     memory: Option<Charge>,
     tuner: Tuner,
+    /// The offset up to which the last bytes of a shutdown may go without window or credit.
+    lifted_to: u64,
     finished: bool,
     verdict: Option<Result<(), u64>>,
     writer: Option<Waker>,
@@ -92,6 +94,9 @@ impl Account {
     }
 
     fn capacity(&self, windows: &Windows) -> u64 {
+        if self.written < self.lifted_to {
+            return (self.lifted_to - self.written).min(PIECE as u64);
+        }
         if self.charged > windows.buffer(&self.tuner) + PIECE as u64 || self.pieces >= MAX_PIECES {
             return 0;
         }
@@ -143,7 +148,10 @@ impl Ledger {
     }
 
     pub(super) fn lift_window(&mut self, id: u64) {
-        self.update(id, |account| account.tuner.lift());
+        self.update(id, |account| {
+            account.tuner.lift();
+            account.lifted_to = account.written + MIN_WINDOW;
+        });
     }
 
     /// Whether no stream has a backlog.
@@ -179,6 +187,7 @@ impl Ledger {
             pieces: 0,
             memory,
             tuner: Tuner::default(),
+            lifted_to: 0,
             finished: false,
             verdict: None,
             writer: None,

@@ -12,6 +12,7 @@ use tokio::sync::SetOnce;
 use tokio::time::timeout;
 
 use super::buffer::Buffer;
+use super::credit::MIN_WINDOW;
 use super::reassembly::Reassembly;
 use super::state::{Flow, Job, Terms};
 use super::task::FlowTask;
@@ -39,7 +40,6 @@ const MAX_ORDERED_WINDOW: u64 = 1024 * 1024;
 /// Reads a stream. Dropping it before the end tells the peer to stop.
 pub(crate) struct Receiver {
     inbound: Arc<Inbound>,
-    _task: Arc<FlowTask>,
 }
 
 /// What a stream's reader shares with the flow task. It is also the waker that quinn holds for the stream.
@@ -61,7 +61,11 @@ pub(in crate::backend::quic) struct Inbound {
 struct State {
     /// `None` after the end.
     stream: Option<RecvStream>,
+    /// Held as long as `stream`, so that unread bytes do not keep the connection and its socket open.
+    task: Option<Arc<FlowTask>>,
     buffer: Buffer,
+    /// Whether the bytes that have arrived before a reset are still read.
+    keeps_unread: bool,
     /// Stays until the end, because quinn cannot return to ordered reads.
     reassembly: Option<Reassembly>,
     /// Whether the first bytes are to be read unordered, which alone makes quinn shrink the stream's index of chunks. It passes
@@ -86,11 +90,16 @@ impl Receiver {
             queued: AtomicBool::new(false),
             watched: AtomicBool::new(false),
             announces_stop: AtomicBool::new(false),
-            state: Mutex::new(State { stream: Some(stream), shrinks, ..State::default() }),
+            state: Mutex::new(State {
+                stream: Some(stream),
+                task: Some(Arc::clone(task)),
+                shrinks,
+                ..State::default()
+            }),
             end: SetOnce::new(),
         });
         inbound.fill(&mut inbound.state.lock(), READ_AHEAD);
-        Self { inbound, _task: Arc::clone(task) }
+        Self { inbound }
     }
 
     pub(in crate::backend::quic) fn shared(&self) -> Arc<Inbound> {
@@ -161,6 +170,10 @@ impl ReceiveHalf for Receiver {
         self.poll_chunks(cx, max, take)
     }
 
+    fn keep_unread(&mut self) {
+        self.inbound.state.lock().keeps_unread = true;
+    }
+
     fn stop(&mut self, code: u64) {
         let mut state = self.inbound.state.lock();
         state.buffer = Buffer::default();
@@ -178,6 +191,7 @@ impl ReceiveHalf for Receiver {
             if self.inbound.announces_stop.load(Ordering::Relaxed) {
                 self.inbound.flow.send(Message::Stopped { stream: self.inbound.id });
             }
+            state.task = None;
         }
     }
 }
@@ -224,17 +238,20 @@ impl Inbound {
 
     /// A peer that leaves more bytes unread has broken the protocol.
     fn limit(&self, state: &State) -> u64 {
-        // Only the sender knows which bytes have cost credit. But no share is as large as half of the total.
+        // Only the sender knows which bytes have cost credit. But no share is as large as half of the total, and a byte counts at
+        // most twice: as unread, and as credit that is not settled yet.
         let is_within_credit =
-            |terms: &&Terms| terms.memory.read_ahead.held() <= terms.memory.account.total() / 2;
+            |terms: &&Terms| terms.memory.read_ahead.held() <= terms.memory.account.total();
         let with_credit = self.credit_terms().filter(is_within_credit);
-        self.window(state).max(with_credit.map_or(0, |terms| terms.max_window))
+        self.window(state).max(with_credit.map_or(0, |terms| terms.max_window + MIN_WINDOW))
     }
 
     fn report_step(&self, state: &State) -> u64 {
         // With credit the window is much larger, but the peer may run out of it.
         let with_credit = self.credit_terms().map_or(0, |terms| terms.max_window / REPORT_STEPS);
-        (self.window(state) / REPORT_STEPS).max(with_credit.min(INITIAL_WINDOW / 2))
+        // Small steps behind a long backlog would make the peer send small packets (the silly window syndrome).
+        (self.window(state).max(state.buffer.len() as u64) / REPORT_STEPS)
+            .max(with_credit.min(INITIAL_WINDOW / 2))
     }
 
     fn charge_backlog(&self, state: &mut State) {
@@ -314,6 +331,7 @@ impl Inbound {
         };
         match end {
             Ok(()) => {}
+            Err(BidiError::Reset(_)) if state.keeps_unread => {}
             Err(BidiError::Reset(_)) => state.buffer = Buffer::default(),
             // quinn would keep what lies behind a gap until the connection's last stream is dropped.
             Err(BidiError::Link(_)) => drop(stream.stop(VarInt::from_u32(0))),
@@ -322,6 +340,7 @@ impl Inbound {
             extra.shrink_to(state.buffer.len() as u64);
         }
         state.stream = None;
+        state.task = None;
         state.reassembly = None;
         let _ = self.end.set(end);
     }

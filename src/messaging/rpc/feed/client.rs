@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::STREAM;
 use crate::error::{AssociationError, CallError, Limit};
-use crate::messaging::rpc::legacy_feeds::client as legacy;
+use crate::messaging::rpc::feed::legacy::client as legacy;
 use crate::messaging::rpc::stream::ByteStream;
 use crate::messaging::rpc::typed_stream::frames::{self, FrameReader};
 use crate::node_state::OpenSubscription;
@@ -81,6 +81,7 @@ impl Request {
             Err(error) => return drop(opened.send(Err(error))),
         };
         let ends = stream.reader.ends();
+        stream.reader.keep_unread();
         let _guard = stream.take_guard();
         let (mut reader, writer) = frames::split(stream);
         let (reading, dropped) = oneshot::channel();
@@ -119,9 +120,12 @@ impl Request {
 }
 
 impl Items {
-    #[cfg(feature = "tonic")]
-    pub(crate) fn of_pushed(stream: ByteStream) -> Self {
+    pub(crate) fn of_pushed(mut stream: ByteStream) -> Self {
         let peer = stream.peer().clone();
+        stream.reader.keep_unread();
+        // Only until all has arrived, because the application may keep unread items for long.
+        let guard = stream.take_guard();
+        peer.0.node.runtime.spawn(stream.reader.ends().map(|_| drop(guard)));
         let (reader, _) = frames::split(stream);
         Self { peer, state: State::Own(reader.zero_copy().into()) }
     }

@@ -111,6 +111,8 @@ impl Out {
         mut stop: Pin<&mut impl Future<Output = ()>>,
     ) -> Result<(), Interrupted> {
         self.sink.accept().await;
+        // Lets that leave first, because the first item may take long to compute.
+        after_ready_tasks().await;
         loop {
             let next = async {
                 self.sink.ready(self.used).await;

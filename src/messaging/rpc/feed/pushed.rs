@@ -11,6 +11,7 @@ use std::sync::Arc;
 use dashmap::DashMap;
 use tokio::sync::oneshot;
 
+use super::client::Items;
 use super::outlet::{Handling, Out};
 use super::server::send_items;
 use crate::backend::Ends;
@@ -44,7 +45,7 @@ pub(crate) async fn open(caller: &Peer, token: u64) -> Result<Option<ByteStream>
 }
 
 /// Lets `rest` send its items in a task, until the caller drops the stream.
-pub(crate) fn spawn(mut stream: ByteStream, rest: impl FnOnce(Out) -> Handling + Send + 'static) {
+pub(crate) fn start(mut stream: ByteStream, rest: impl FnOnce(Out) -> Handling + Send + 'static) {
     let caller = Arc::clone(&stream.peer().0);
     let drained = caller.node.public().subscriptions.hold();
     let ends = stream.reader.ends();
@@ -64,14 +65,14 @@ pub(crate) fn spawn(mut stream: ByteStream, rest: impl FnOnce(Out) -> Handling +
 /// The tokens of a node's gRPC calls in flight, each with its server.
 #[derive(Default)]
 pub(crate) struct Awaited(
-    DashMap<u64, (Arc<PeerCore>, oneshot::Sender<ByteStream>), foldhash::fast::RandomState>,
+    DashMap<u64, (Arc<PeerCore>, oneshot::Sender<Items>), foldhash::fast::RandomState>,
 );
 
 /// An entry in [`Awaited`]. Once it is dropped, the server's stream is refused, which cancels it.
 pub(crate) struct Expected {
     awaited: Arc<Awaited>,
     token: u64,
-    pub(crate) stream: oneshot::Receiver<ByteStream>,
+    pub(crate) stream: oneshot::Receiver<Items>,
 }
 
 impl Awaited {
@@ -82,7 +83,7 @@ impl Awaited {
     }
 
     /// Where the stream goes that the peer `from` has pushed under `token`, if it is expected.
-    pub(crate) fn take(&self, from: &PeerCore, token: u64) -> Option<oneshot::Sender<ByteStream>> {
+    pub(crate) fn take(&self, from: &PeerCore, token: u64) -> Option<oneshot::Sender<Items>> {
         let entry = self
             .0
             .remove_if(&token, |_, (server, _)| server.public_address() == from.public_address());

@@ -15,7 +15,7 @@ pub(crate) enum Sink {
     Legacy(Multiplexed),
 }
 
-/// A subscription's part of the byte stream that all subscriptions of an [older peer](crate::messaging::rpc::legacy_feeds) share.
+/// A subscription's part of the byte stream that all subscriptions of an [older peer](crate::messaging::rpc::feed::legacy) share.
 #[derive(Clone)]
 pub(crate) struct Multiplexed {
     pub(crate) id: u64,

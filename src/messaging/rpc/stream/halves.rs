@@ -71,6 +71,13 @@ impl StreamReader {
         self.direction.take_guard()
     }
 
+    /// See [`ReceiveHalf::keep_unread`].
+    pub(crate) fn keep_unread(&mut self) {
+        if let Direction::Open { half, .. } = &mut self.direction {
+            half.keep_unread();
+        }
+    }
+
     pub(crate) fn ends(&self) -> Waiting<Ends> {
         Arc::clone(&self.monitor).ends()
     }

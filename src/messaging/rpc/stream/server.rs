@@ -22,6 +22,8 @@ use crate::peer::negotiated_link::NegotiatedLink;
 use crate::peer::permits::Permit;
 use crate::peer::pipeline::nesting;
 use crate::wire::bidi::{MAX_OPENING, Tier, read_opening};
+use crate::wire::flow::INITIAL_WINDOW;
+use crate::wire::items::FEED_STREAM;
 
 /// A peer that finishes its direction and drops the stream has either completed an upload, or left a subscription. For so
 /// long the handler counts as busy with an upload, and keeps its permit.
@@ -59,8 +61,10 @@ impl<L: BackendLink> Arrived<L> {
         let (name, extensions) = read_opening(&fields)?;
         let NegotiatedLink { peer, link, .. } = negotiated;
         let (monitor, (open, dropped)) = (link.monitor(&out, &arriving), mpsc::channel(1));
+        // A subscriber sends nothing after its request.
+        let window = if name == FEED_STREAM { 0 } else { INITIAL_WINDOW };
         // A peer without verdicts would not notice a refusal.
-        let charge = link.has_flow_stream().then(|| peer.memory.admit_stream());
+        let charge = link.has_flow_stream().then(|| peer.memory.admit_stream(window));
         let overloaded = matches!(charge, Some(None));
         // Before memory runs out and streams are refused, they wait for a handler, which slows their senders down.
         let is_crowded = peer.memory.has_many_streams();

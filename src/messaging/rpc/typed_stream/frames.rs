@@ -100,7 +100,6 @@ pub(crate) fn split(stream: ByteStream) -> (FrameReader, FrameWriter) {
 
 impl FrameReader {
     /// From now on, an item may have [more](Frame::more) than one slice.
-    #[cfg(feature = "tonic")]
     pub(crate) fn zero_copy(self) -> Self {
         self.intake.is_zero_copy.store(true, Relaxed);
         self

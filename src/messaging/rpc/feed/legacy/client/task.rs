@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 
 use super::Table;
 use crate::error::{AssociationError, CallError, StreamError};
-use crate::messaging::rpc::legacy_feeds::{GRPC_STREAM, STREAM};
+use crate::messaging::rpc::feed::legacy::{GRPC_STREAM, STREAM};
 use crate::messaging::rpc::stream::Buffered;
 use crate::messaging::rpc::zero_copy;
 use crate::node_state::OpenSubscription;
