@@ -224,7 +224,9 @@ fn ping_and_call_pass_a_forwarded_port() {
         let config = config.tcp(cluster_quic::Tcp::Fallback).build().unwrap();
         let node = ClusterTransport::bind(config, &ca.identity(&["127.0.0.9"]).unwrap()).unwrap();
         Method::<u8, u8>::new("double").serve(&node, |_, n| async move { Ok(2 * n) }).unwrap();
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        // No node of another test may have the UDP port with this number.
+        let listener =
+            tokio::net::TcpListener::bind(("127.0.0.1", kit::free_port())).await.unwrap();
         let forwarded = listener.local_addr().unwrap().to_string();
         tokio::spawn(async move {
             while let Ok((mut near, _)) = listener.accept().await {
