@@ -267,7 +267,8 @@ impl LowDelay {
         if std::mem::replace(&mut self.intervals_left, INTERVALS_TO_NEXT_ECHO) == 0 {
             self.forget_delays();
         }
-        if !self.standstill.delayed(now, measured.sent.at, self.smoothed_rtt) {
+        // Not `now`: an echo is passed on with the next acknowledgement, which a slow flow gets much later.
+        if !self.standstill.delayed(measured.back, measured.sent.at, self.smoothed_rtt) {
             self.measured(now, measured);
         }
     }

@@ -25,7 +25,8 @@ impl Standstill {
 
     /// A packet is answered. Returns whether it has waited through a standstill. Two in a row are a longer route.
     pub(super) fn delayed(&mut self, now: Instant, sent: Instant, rtt: Option<f64>) -> bool {
-        let silence = now.duration_since(sent.max(std::mem::replace(&mut self.heard, now)));
+        let silence = now.duration_since(sent.max(self.heard));
+        self.heard = self.heard.max(now);
         // The echo of a timestamp may come after the acknowledgements of later packets.
         if Some(sent) < self.ended {
             return true;

@@ -42,6 +42,23 @@ fn no_history_and_no_lie_of_the_peer_stops_a_flow() {
     }
 }
 
+/// Without them a flow would never leave a crowd that has ended.
+#[test]
+fn a_slow_flow_uses_echoes_that_follow_their_acknowledgements() {
+    let Hears { mut control, mut now, .. } = Hears::new();
+    let mut echo = None;
+    for _ in 0..10 {
+        let sent = control.sent(now, MTU);
+        let back = now + ms(1);
+        if let Some(earlier) = echo.replace(Measured { sent, micros: 0, back }) {
+            control.on_echo(back, earlier);
+        }
+        control.acked(back, Ack { bytes: MTU, newest: now, in_flight: 0, app_limited: false });
+        now += ms(250);
+    }
+    assert_eq!(control.delays.round_trip(), Some(0.001));
+}
+
 #[test]
 fn persistent_congestion_begins_anew() {
     let mut hears = Hears::new();
