@@ -56,7 +56,12 @@ impl AsyncUdpSocket for Closable {
         let slot = self.if_open(|socket| {
             let slot = Arc::new(Mutex::new(Some(Arc::clone(socket).create_io_poller())));
             let mut pollers = self.pollers.lock();
-            pollers.retain(|slot| slot.strong_count() > 0);
+            if pollers.len() == pollers.capacity() {
+                pollers.retain(|slot| slot.strong_count() > 0);
+                // Otherwise a nearly full list would be scanned for each new connection.
+                let len = pollers.len();
+                pollers.reserve(len);
+            }
             pollers.push(Arc::downgrade(&slot));
             slot
         });
