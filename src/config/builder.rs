@@ -159,9 +159,11 @@ impl ConfigBuilder {
         self
     }
 
-    /// How many calls to one peer may be in flight at a time, and also how many calls from that peer. Default 256. Further
-    /// calls wait, and are shed if they can no longer finish before their deadline. Unless either node sets this limit, it does
-    /// not hold back gRPC calls without a deadline, which are never shed.
+    /// How many calls to one peer may be in flight at a time, and also how many calls from that peer. Further calls
+    /// wait, and are shed if they can no longer finish before their deadline.
+    ///
+    /// The default is 65 536, but a method is held to 256 calls while they overload the peer. With a
+    /// peer on 0.1.4 or older, the default is 256.
     ///
     /// Raft and the nested calls that handlers make have small reserves of permits beyond this limit. If the limit is at least
     /// 32, there are also `max_calls` spare permits. A method borrows from those when calls of other methods hold all regular
@@ -170,7 +172,7 @@ impl ConfigBuilder {
     /// [`Config::memory_limit_of_calls`] gives the most memory that the calls can take.
     pub fn max_calls(mut self, max_calls: u32) -> Self {
         self.0.max_calls = max_calls;
-        self.0.spare_calls = max_calls;
+        self.0.peak_calls = max_calls;
         self
     }
 

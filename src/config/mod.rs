@@ -77,9 +77,10 @@ pub struct Config {
     pub(crate) node_budget: usize,
     pub(crate) gossip_budget: usize,
     pub(crate) large_budget: usize,
+    /// How many calls may be in flight with a peer on 0.1.4 or older, and how many of a method that overloads any other.
     pub(crate) max_calls: u32,
-    /// How many calls may borrow a permit beyond `max_calls`.
-    pub(crate) spare_calls: u32,
+    /// How many may be in flight otherwise.
+    pub(crate) peak_calls: u32,
     pub(crate) max_streams: u32,
     /// The same with a peer on 0.1.4 or older, whose streams each have a large window.
     pub(crate) legacy_max_streams: u32,
@@ -160,7 +161,7 @@ impl Config {
             gossip_budget: 256 * 1024,
             large_budget: 256 * 1024 * 1024,
             max_calls: 256,
-            spare_calls: MAX_IN_FLIGHT,
+            peak_calls: MAX_IN_FLIGHT,
             max_streams: MAX_IN_FLIGHT,
             legacy_max_streams: 128,
             stream_window: 256 * 1024,

@@ -56,14 +56,14 @@ pub(crate) fn of_this_node(
     let extensions = &mut hello.extensions;
     // A peer without verdicts is older than tiers and probes, and gets the hello of its own release.
     if link.has_flow_stream() {
-        let Config { max_calls, max_streams, spare_calls, legacy_max_streams, .. } = node.config;
+        let Config { max_calls, max_streams, peak_calls, legacy_max_streams, .. } = node.config;
         let limits =
             Concurrency { max_calls, max_streams: legacy_max_streams, spare_calls: max_calls };
         extensions.push((TIERS, limits.encode()));
         let listed = |id: &u16| *id != BATCHES || node.config.call_batches;
         extensions.extend(LATER_EXTENSIONS.into_iter().filter(listed).map(|id| (id, Vec::new())));
-        extensions
-            .push((OWN_STREAMS, Concurrency { max_calls, max_streams, spare_calls }.encode()));
+        let limits = Concurrency { max_calls: peak_calls, max_streams, spare_calls: peak_calls };
+        extensions.push((OWN_STREAMS, limits.encode()));
     }
     extensions.retain(|(id, _)| *id <= node.config.last_extension);
     Greeting { instance: peer.instance, attempt, resume: peer.inbound.resume(), ..hello }

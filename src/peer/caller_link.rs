@@ -111,16 +111,13 @@ impl<L: BackendLink> CallerLink<L> {
         caller: watch::Receiver<()>,
     ) -> Self {
         let extensions = Extensions::of(hello, link.has_flow_stream());
-        let (id, own_spare, own_streams) = match extensions.own_streams {
-            true => (OWN_STREAMS, config.spare_calls, config.max_streams),
+        let (id, own, own_streams) = match extensions.own_streams {
+            true => (OWN_STREAMS, config.peak_calls, config.max_streams),
             false => (TIERS, config.max_calls, config.legacy_max_streams),
         };
         let theirs = hello.extension(id).and_then(Concurrency::decode);
-        let own = config.max_calls;
         let call_permits = match theirs {
-            Some(theirs) => {
-                Sizes::of_calls(theirs.max_calls.min(own), theirs.spare_calls.min(own_spare))
-            }
+            Some(theirs) => Sizes::of_calls(theirs.max_calls.min(own), theirs.spare_calls.min(own)),
             None => Sizes::of_calls(own, Concurrency::unannounced_spares(own)),
         };
         let streams = theirs
@@ -130,8 +127,7 @@ impl<L: BackendLink> CallerLink<L> {
             link,
             lanes: hello.lanes,
             window: hello.stream_window,
-            calls: (call_permits != Sizes::of_calls(own, own_spare))
-                .then(|| Pool::new(call_permits)),
+            calls: (call_permits != Sizes::of_calls(own, own)).then(|| Pool::new(call_permits)),
             streams: (streams < config.max_streams).then(|| Pool::new(stream_permits(streams))),
             call_permits,
             resized: Once::new(),

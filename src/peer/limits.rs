@@ -202,8 +202,11 @@ impl Limits {
         };
         Self {
             large_failed: Mutex::default(),
-            outgoing: CallLimits::new(call_permits(config)),
-            incoming: CallLimits::new(Sizes::of_calls(config.max_calls, config.spare_calls)),
+            outgoing: CallLimits::new(Pool::with_brake(call_permits(config), config.max_calls)),
+            incoming: CallLimits::new(Pool::new(Sizes::of_calls(
+                config.peak_calls,
+                config.peak_calls,
+            ))),
             streams,
             watchdog: Watchdog::new(&node.application),
             backlog: Arc::default(),
@@ -283,15 +286,10 @@ async fn until(done: impl Fn() -> bool) {
 }
 
 impl CallLimits {
-    fn new(sizes: Sizes) -> Self {
+    fn new(permits: Pool) -> Self {
         let budgets =
             std::array::from_fn(|_| Budgets { to_send: LargeFrames::new(CHUNK, MAX_FRAME) });
-        Self {
-            permits: Pool::new(sizes),
-            count: AtomicU64::new(0),
-            budgets,
-            methods: Mutex::default(),
-        }
+        Self { permits, count: AtomicU64::new(0), budgets, methods: Mutex::default() }
     }
 
     pub(crate) fn calls_of(&self, name: &str) -> Arc<CallsOfName> {

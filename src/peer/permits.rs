@@ -6,9 +6,9 @@
 //! Work that holds a permit must never wait for a permit of the same pool. So every [`Tier`] but the first has a reserve
 //! that no other can take: the innermost calls can always finish, and then those that wait for them.
 //!
-//! One name may borrow spare permits up to 1/32 of `max_calls` (8 by default). But a call without a deadline is never shed, so its
-//! waiting would protect nothing. It may borrow any number, unless `max_calls` is set and so also limits the spare permits.
+//! A name may borrow spare permits up to 1/32 of `max_calls`. If its calls overload the peer, a [brake] holds them to fewer permits.
 
+mod brake;
 mod estimates;
 mod queue;
 
@@ -40,11 +40,6 @@ const SPARE_SHARE: u32 = 32;
 const SHARED: usize = 0;
 const SPARE: usize = MAX_DEPTH as usize + 1;
 const RESERVED_PART: usize = SPARE + 1;
-/// In a [`Key`]: outermost calls without a deadline, which have found no shared permit.
-const PATIENT: usize = RESERVED_PART + 1;
-
-/// A longer time limit stands for none.
-const NO_DEADLINE: Duration = Duration::from_secs(365 * 86_400);
 
 fn part_of(tier: Tier) -> usize {
     match tier {
@@ -105,6 +100,8 @@ pub(crate) struct Pool(Arc<Mutex<State>>);
 struct State {
     sizes: Sizes,
     used: Sizes,
+    /// To how many calls a name's brake holds it.
+    brake_limit: Option<u32>,
     granted: u64,
     tickets: u64,
     queues: foldhash::HashMap<Key, Queue<Waiter>>,
@@ -129,6 +126,8 @@ pub(crate) struct Granted {
     pool: Pool,
     key: Key,
     part: usize,
+    /// Whether more calls were in flight at its grant than a brake allows.
+    pub(crate) is_excess: bool,
     /// If it has waited.
     waited: Option<(u64, Wait)>,
     /// When it started, and its deadline.
@@ -143,6 +142,11 @@ struct Place<'a>(&'a Pool, Key, u64);
 impl Pool {
     pub(crate) fn new(sizes: Sizes) -> Self {
         Self(Arc::new(Mutex::new(State { sizes, ..State::default() })))
+    }
+
+    /// A name whose calls overload the peer gets only `limit` of its permits.
+    pub(crate) fn with_brake(sizes: Sizes, limit: u32) -> Self {
+        Self(Arc::new(Mutex::new(State { sizes, brake_limit: Some(limit), ..State::default() })))
     }
 
     /// Permits that are in use stay valid.
@@ -171,8 +175,10 @@ impl Pool {
         self.wait(key, None, None).await.expect("a request without a deadline is not shed")
     }
 
+    /// Grants no [excess](Granted::is_excess) permit.
     pub(crate) fn try_admit(&self, tier: Tier, name: NameId) -> Option<Permit> {
-        self.try_grant(&mut self.0.lock(), (part_of(tier), Some(name)))
+        let mut state = Some(self.0.lock()).filter(|state| !state.is_in_excess())?;
+        self.try_grant(&mut state, (part_of(tier), Some(name)))
     }
 
     /// Waits in the queue of `name`. `None` if the call is shed. Cancel-safe.
@@ -188,7 +194,7 @@ impl Pool {
 
     async fn wait(
         &self,
-        mut key: Key,
+        key: Key,
         deadline: Option<Instant>,
         priority: Option<Priority>,
     ) -> Option<Permit> {
@@ -198,15 +204,6 @@ impl Pool {
             let mut state = self.0.lock();
             if let Some(permit) = self.try_grant(&mut state, key) {
                 return Some(permit);
-            }
-            if key.0 == SHARED
-                && state.sizes.0[SPARE] > 0
-                && deadline.is_some_and(|by| by - Instant::now() > NO_DEADLINE)
-            {
-                key.0 = PATIENT;
-                if let Some(permit) = self.try_grant(&mut state, key) {
-                    return Some(permit);
-                }
             }
             state.tickets += 1;
             let (ticket, wait) =
@@ -257,11 +254,12 @@ impl Pool {
         part: usize,
         waited: Option<(u64, Wait)>,
     ) -> Permit {
+        let is_excess = state.is_in_excess();
         state.used.0[part] += 1;
         state.granted += 1;
         state.update(key, |queue| queue.in_flight += 1);
         let (started, took) = Default::default();
-        Arc::new(Granted { pool: self.clone(), key, part, waited, started, took })
+        Arc::new(Granted { pool: self.clone(), key, part, is_excess, waited, started, took })
     }
 
     /// Gives free permits to waiters. It wakes them without the lock, because that may drop a permit.
@@ -283,22 +281,23 @@ impl Pool {
 }
 
 impl State {
+    fn is_in_excess(&self) -> bool {
+        self.brake_limit
+            .is_some_and(|limit| limit < self.sizes.0[SHARED] && self.used.total() >= limit)
+    }
+
     /// The part from which the queue may take a permit now.
     fn free_part(&self, (tier, name): Key) -> Option<usize> {
         let (sizes, used) = (&self.sizes.0, &self.used.0);
+        let queue = self.queues.get(&(tier, name));
         // Half of the spare permits are kept for names that have no call in flight.
         let may_borrow = || {
-            let in_flight =
-                |tier| self.queues.get(&(tier, name)).map_or(0, |queue| queue.in_flight);
-            let held = in_flight(SHARED) + in_flight(PATIENT);
+            let held = queue.map_or(0, |queue| queue.in_flight);
             held < sizes[SHARED] / SPARE_SHARE && (held == 0 || used[SPARE] < sizes[SPARE] / 2)
         };
         let is_free = |part: usize| used[part] < sizes[part];
         match tier {
-            PATIENT if sizes[SPARE] > sizes[SHARED] && used[SPARE] < sizes[SPARE] / 2 => {
-                Some(SPARE)
-            }
-            PATIENT => self.free_part((SHARED, name)),
+            _ if queue.is_some_and(Queue::is_braked) => None,
             _ if is_free(tier) => Some(tier),
             SHARED => (name.is_some() && is_free(SPARE) && may_borrow()).then_some(SPARE),
             RESERVED_PART => None,
@@ -347,6 +346,14 @@ impl Granted {
         self.part == SPARE
     }
 
+    /// The peer has no memory for so many calls of this name.
+    pub(crate) fn apply_brake(&self) {
+        let mut state = self.pool.0.lock();
+        if let Some(limit) = state.brake_limit {
+            state.update(self.key, |queue| queue.brake.apply(limit));
+        }
+    }
+
     /// Whether the call can still finish in time, after a further wait.
     pub(crate) fn fits(&self, since: Instant, deadline: Instant) -> bool {
         let wait = Wait { since, deadline: Some(deadline), priority: None };
@@ -369,6 +376,7 @@ impl Drop for Granted {
     fn drop(&mut self) {
         let mut state = self.pool.0.lock();
         state.used.0[self.part] -= 1;
+        let brake_limit = state.brake_limit;
         state.update(self.key, |queue| {
             let ticket = self.waited.map(|(ticket, _)| ticket);
             match (self.took.get(), self.started.get(), self.waited) {
@@ -376,8 +384,13 @@ impl Drop for Granted {
                     let budget = waited.map_or(deadline - at, |(_, wait)| wait.budget());
                     queue.on_success(ticket, budget, *took, Instant::now());
                 }
-                (None, Some(_), Some((ticket, wait))) => {
-                    queue.on_miss(Miss::Cancelled, ticket, wait, Instant::now());
+                (None, Some(&(at, deadline)), waited) => {
+                    if let Some(limit) = brake_limit {
+                        queue.on_abandoned(deadline - at, at.elapsed(), limit);
+                    }
+                    if let Some((ticket, wait)) = waited {
+                        queue.on_miss(Miss::Cancelled, ticket, wait, Instant::now());
+                    }
                 }
                 _ => {}
             }

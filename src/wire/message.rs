@@ -6,7 +6,7 @@ use crate::wire::FrameError;
 use crate::wire::batch::MAX_MESSAGE;
 use crate::wire::frame::{PREFIX, check_len};
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Message {
     /// All but the shared part, beginning with the length of the whole.
     pub(crate) buf: BytesMut,

@@ -5,6 +5,7 @@ use std::time::Duration;
 use kit::seeds::simulate;
 
 use crate::application::{Application, Outcome, Timings};
+use crate::grpc::Tonic;
 use crate::library::{LINK_BUFFER, Library};
 use crate::model::Model;
 use crate::program::{Probe, Program, Step};
@@ -26,6 +27,14 @@ pub(crate) fn on_library(program: &Program, within: Duration) -> Outcome<Timings
         let application = Application::new(program);
         let library = Library::start(&application, within).await;
         application.run(library, 3 * within).await
+    })
+}
+
+pub(crate) fn on_tonic(program: &Program) -> Outcome<Timings> {
+    simulate(async || {
+        let application = Application::new(program);
+        let tonic = Tonic::new(&application);
+        application.run(tonic, 86_400 * SECOND).await
     })
 }
 

@@ -57,6 +57,16 @@ struct Generator {
 }
 
 pub(crate) fn program(seed: u64) -> Program {
+    of_kinds(seed, &KINDS)
+}
+
+/// It needs nothing but gRPC.
+pub(crate) fn grpc_program(seed: u64) -> Program {
+    let kinds = [Kind::GrpcUnary, Kind::GrpcDownload, Kind::GrpcUpload, Kind::GrpcDuplex];
+    Program { probes: Vec::new(), ..of_kinds(seed, &kinds) }
+}
+
+fn of_kinds(seed: u64, kinds: &[Kind]) -> Program {
     let mut random = Random::new(seed);
     let link = Link {
         megabits_per_second: random.pick(&[50, 100, 100, 1000]),
@@ -71,14 +81,13 @@ pub(crate) fn program(seed: u64) -> Program {
             total_memory: random.pick(&[None, Some(256 << 20), Some(1 << 30)]),
             cubic: random.chance(0.2),
             interceptors: random.chance(0.2),
-            ..Settings::default()
         },
         permits: random.pick(&[1, 8, 64]),
         handlers: Vec::new(),
         loads: Vec::new(),
         probes: Vec::new(),
     };
-    let kinds = [(); 2].map(|()| random.pick(&KINDS));
+    let kinds = [(); 2].map(|()| random.pick(kinds));
     // Most limits count bytes, so one size is large.
     let sizes = [random.pick(&SIZES_BYTES), random.pick(&SIZES_BYTES[5..])];
     Generator { random, program, kinds, sizes }.finish()

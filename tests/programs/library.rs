@@ -9,6 +9,7 @@ use std::time::Duration;
 use bytes::{Buf, Bytes};
 use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::simulation::{Link, Simulation};
+use cluster_quic::tonic::Channel;
 use cluster_quic::{
     ByteStream, ClusterTransport, Config, Congestion, Duplex, Feed, GossipTopic, InProcessNetwork,
     Method, Topic, Upload,
@@ -104,7 +105,7 @@ impl Library {
                 read_to_end(&mut stream).await?
             }
             Kind::GrpcUnary | Kind::GrpcDownload | Kind::GrpcUpload | Kind::GrpcDuplex => {
-                Box::pin(grpc::exchange(node, to, request)).await?
+                Box::pin(grpc::exchange(Channel::new(node, to), request)).await?
             }
         })
     }
@@ -130,9 +131,6 @@ fn config(settings: Settings) -> Config {
     let mut config = Config::builder("programs");
     if let Some(lanes) = settings.tell_lanes {
         config = config.tell_lanes(lanes);
-    }
-    if let Some(calls) = settings.max_calls {
-        config = config.max_calls(calls);
     }
     if let Some(bytes) = settings.total_memory {
         config = config.total_memory(bytes);

@@ -1,12 +1,11 @@
 //! Ordinary programs finish on the library, and about as soon as on an ideal transport.
 //!
-//! * `generate` draws a `program` from a seed, and `excluded` keeps it clear of known faults.
+//! * `generate` draws a `program` from a seed.
 //! * `application` runs it, on the `model` or on the `library`, and `compare` judges the times.
-//! * `limits`, `memory`, `streams`, `saturation`, `outages` and `moves` have written programs, with exact expectations.
+//! * `limits`, `memory`, `streams`, `bursts`, `saturation`, `outages` and `moves` have written programs, with exact expectations.
 
 mod application;
 mod compare;
-mod excluded;
 mod generate;
 mod grpc;
 mod library;
@@ -36,10 +35,20 @@ fn zeros(len: usize) -> Bytes {
 
 #[test]
 fn generated_programs_keep_up_with_the_model() {
-    let program = |seed| excluded::avoid(generate::program(seed));
+    let program = generate::program;
     let run = |seed| compare::check(&program(seed)).unwrap_or_else(|fault| panic!("{fault}"));
     let describe = |seed| program(seed).to_string();
     let mut used = seeds::over_seeds("generated_programs", 120, run, describe);
     used.sort_by(f64::total_cmp);
     println!("the median program took {:.2} of its allowed time", used[used.len() / 2]);
+}
+
+#[test]
+fn generated_grpc_programs_end_as_on_tonics_transport() {
+    let run = |seed| {
+        let program = generate::grpc_program(seed);
+        let on_tonic = compare::on_tonic(&program).map(drop);
+        assert_eq!(compare::on_library(&program, 600 * SECOND).map(drop), on_tonic);
+    };
+    seeds::over_seeds("generated_grpc", 12, run, |seed| generate::grpc_program(seed).to_string());
 }

@@ -7,9 +7,9 @@ use futures_util::future::BoxFuture;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::sleep;
 
+use crate::MS;
 use crate::application::{Application, Outcome, Request, Transport};
 use crate::program::{HandlerId, Kind, Link, NodeId};
-use crate::{MS, excluded};
 
 /// The payload of a full packet, and what its headers add.
 const PACKET_BYTES: usize = 1420;
@@ -66,7 +66,10 @@ impl Transport for Model {
             .and_then(|topic| self.topics.lock().unwrap().insert(((from, to), topic), handled));
         Box::pin(async move {
             let _handling = handling;
-            sleep(self.application.program.rtt() * excluded::round_trips(&request)).await;
+            // The program awaits `open`, whose result says that the handler has accepted the stream.
+            if matches!(kind, Kind::Upload | Kind::Duplex) {
+                sleep(self.application.program.rtt()).await;
+            }
             self.carry((from, to), topic, items.bytes()).await;
             if let Some(earlier) = earlier {
                 let _ = earlier.await;

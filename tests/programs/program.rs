@@ -46,7 +46,6 @@ pub(crate) struct Link {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Settings {
     pub(crate) tell_lanes: Option<u8>,
-    pub(crate) max_calls: Option<u32>,
     pub(crate) total_memory: Option<u64>,
     pub(crate) cubic: bool,
     pub(crate) interceptors: bool,

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use cluster_quic::simulation::{Link, Simulation};
 use cluster_quic::tonic::{Channel, serve};
-use cluster_quic::{ClusterTransport, Config, Duplex, Feed, Subscription};
+use cluster_quic::{ClusterTransport, Config, Duplex, Feed, Method, Subscription};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use interop::{Message, Server, TestClient, TestServer};
@@ -191,4 +191,39 @@ async fn a_ready_poll_passes_five_thousand_long_ones() {
     sleep(SECOND).await;
     timeout(MS(25), poll(0)).await.unwrap();
     timeout(60 * SECOND, long.join_all()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_polls_that_time_out_hold_back_no_later_ones() {
+    const POLL: Method<u64, ()> = Method::new("poll");
+    let pair = Pair::new(1000, MS(20));
+    POLL.serve(&pair.server, async |_, millis| {
+        sleep(MS(millis)).await;
+        Ok(())
+    })
+    .unwrap();
+    let poll = |millis| POLL.call(&pair.client, pair.server.address(), &millis);
+    let mut long = JoinSet::new();
+    for _ in 0..30 {
+        long.extend((0..100).map(|_| poll(60_000)));
+        sleep(SECOND).await;
+        timeout(MS(25), poll(0)).await.unwrap().unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_beyond_the_servers_memory_waits_at_the_caller() {
+    const PUT: Method<ByteBuf, ()> = Method::new("put");
+    let network = cluster_quic::InProcessNetwork::new();
+    let config = Config::builder("test").total_memory(256 << 20).build().unwrap();
+    let [client, server] = ["client", "server"]
+        .map(|host| ClusterTransport::in_process(config.clone(), &network, host).unwrap());
+    PUT.serve(&server, async |_, _| {
+        sleep(MS(100)).await;
+        Ok(())
+    })
+    .unwrap();
+    let put = |_| PUT.call(&client, server.address(), &item(15 * KIB));
+    let results = (0..12_000).map(put).collect::<JoinSet<_>>().join_all().await;
+    assert_eq!(results.into_iter().find_map(Result::err), None);
 }

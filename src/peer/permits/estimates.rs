@@ -24,6 +24,11 @@ impl Estimate {
         self.mean + 2 * self.deviation
     }
 
+    /// Whether calls have become far slower than they can be, and now need most of `limit`.
+    pub(super) fn has_grown_to(&self, limit: Duration) -> bool {
+        self.mean > 2 * self.least && (limit * 3 / 4..limit * 5 / 4).contains(&self.mean)
+    }
+
     pub(super) fn restart(&mut self, took: Duration) {
         (self.mean, self.deviation) = (took, Duration::ZERO);
     }

@@ -30,6 +30,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use super::brake::Brake;
 use super::estimates::{Estimate, Estimates, range_of};
 use crate::wire::call::Priority;
 
@@ -93,6 +94,7 @@ pub(super) struct Queue<W> {
     /// The call that tests the estimate, while the others wait. By the estimate none of them fits.
     probe: Option<u64>,
     load: Load,
+    pub(super) brake: Brake,
 }
 
 enum Load {
@@ -153,6 +155,7 @@ impl<W> Default for Queue<W> {
             sampled: None,
             probe,
             load: Load::Normal,
+            brake: Brake::default(),
         }
     }
 }
@@ -160,7 +163,18 @@ impl<W> Default for Queue<W> {
 impl<W> Queue<W> {
     /// Since when the queue wants a permit.
     pub(super) fn ready_since(&self) -> Option<Instant> {
-        self.oldest().filter(|_| self.probe.is_none()).map(|wait| wait.since)
+        self.oldest().filter(|_| self.probe.is_none() && !self.is_braked()).map(|wait| wait.since)
+    }
+
+    pub(super) fn is_braked(&self) -> bool {
+        self.brake.holds(self.in_flight)
+    }
+
+    /// A call that was sent with this `budget` is given up after it has `waited` so long. `limit` is that of the [`Brake`].
+    pub(super) fn on_abandoned(&mut self, budget: Duration, waited: Duration, limit: u32) {
+        if let Some(successes) = self.estimates.nearest(budget).filter(|_| self.in_flight > limit) {
+            self.brake.on_miss(waited, successes, limit);
+        }
     }
 
     fn oldest(&self) -> Option<Wait> {
@@ -204,6 +218,9 @@ impl<W> Queue<W> {
         if let Some((ticket, wait)) = waited {
             self.probe.take_if(|probe| *probe == ticket);
             self.served.entry(range_of(wait.budget())).and_modify(|calls| *calls -= 1);
+        }
+        if self.waiting.is_empty() {
+            self.brake.on_empty_queue(self.in_flight);
         }
         if self.is_idle() && !self.is_overloaded() {
             self.estimates.clear();
@@ -332,6 +349,7 @@ impl<W> Queue<W> {
             estimate.restart(took);
         }
         estimate.add(took);
+        self.brake.on_success();
         self.sampled = self.sampled.max(now.checked_sub(took));
         if self.probe.is_some() && self.newest_fits(now) {
             self.probe = None;

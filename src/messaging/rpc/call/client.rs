@@ -32,7 +32,7 @@ use crate::wire::control::Extensions;
 use crate::wire::frame::{CHUNK, PREFIX};
 use crate::wire::message::Message;
 
-/// Slower calls are not batched. `max_calls` holds them to a rate at which their streams cost little. And on an overloaded callee
+/// Slower calls are not batched. Their rate is seldom so high that their streams cost much. And on an overloaded callee
 /// their responses would wait for the batch's task, behind all handlers that are ready to run.
 const SLOW_CALL: Duration = Duration::from_millis(25);
 
@@ -46,7 +46,7 @@ pub(super) struct Options {
 
 /// A call that is being made.
 struct Attempt {
-    /// `None` once it is being sent, because no call is sent twice.
+    /// `None` once it is being sent.
     request: Option<Held>,
     typed: bool,
     /// Whether it carries the values of a context.
@@ -119,9 +119,13 @@ pub(super) async fn run(
                 return Err(unreachable(reason));
             }
             let limits = &peer.limits().outgoing;
+            limits.count.fetch_add(1, Ordering::Relaxed);
             let admitted =
                 unless_unreachable(pin!(call.admit(limits, of_name, request)), watched, None).await;
-            let permit = admitted.map_err(unreachable)??;
+            let mut permit = admitted.map_err(unreachable)??;
+            // The peer cannot queue a call for which it has no memory. An excess call then waits here instead.
+            let excess = call.request.as_ref().filter(|_| permit.is_excess);
+            let mut copy = excess.map(|request| Box::new(request.message.clone()));
             let mut tried = None;
             loop {
                 call.on_timeout = CallError::NotConnected(None);
@@ -135,6 +139,21 @@ pub(super) async fn run(
                 .await;
                 let sent = call.request.is_none();
                 let result = result.map_err(|reason| CallError::Unreachable { reason, sent })?;
+                let lacks_memory =
+                    matches!(result, Err(CallError::TooMany)) && call.limit == Limit::TotalMemory;
+                if let Some(request) = copy.take_if(|_| lacks_memory) {
+                    permit.apply_brake();
+                    drop(permit);
+                    call.on_timeout = CallError::TooMany;
+                    let admitted = unless_unreachable(
+                        pin!(call.admit(limits, of_name, *request)),
+                        watched,
+                        None,
+                    )
+                    .await;
+                    permit = admitted.map_err(unreachable)??;
+                    continue;
+                }
                 // If the connection ended before the request was sent, wait for the next one.
                 if sent || !matches!(result, Err(CallError::ConnectionLost(_))) {
                     return result;
@@ -176,7 +195,6 @@ impl Attempt {
         of_name: &Arc<CallsOfName>,
         request: Message,
     ) -> Result<Permit, CallError> {
-        limits.count.fetch_add(1, Ordering::Relaxed);
         let large_since = (request.len() > CHUNK).then(Instant::now);
         let permit =
             limits.permits.admit(self.tier, of_name.id, self.deadline, self.priority).await;
