@@ -305,6 +305,9 @@ impl Swim {
     /// Waits until this node has the list of members from a seed or another member, or until all its seeds have turned out to be
     /// the node itself, which makes it the first of its cluster. Returns `false` if the node leaves or ends before that. Cancel-safe.
     ///
+    /// The list has the members that its sender knows. If all seeds have just restarted, they know only each other at first, and
+    /// the other members follow within seconds, as they find the seeds again. So do not take it for the whole cluster.
+    ///
     /// A node up to 0.1.3 sends only as many members as fit into one packet, and the others follow within a minute.
     pub async fn joined(&self) -> bool {
         coop::consume_budget().await;

@@ -275,7 +275,9 @@ pub(crate) fn to_wire(reason: &AssociationError) -> (u32, String) {
         E::Superseded => (2, SUPERSEDED.into()),
         E::Disconnected => (3, String::new()),
         E::GreetingTimeout(_) | E::NoAnswer(_) => (4, reason.to_string()),
-        E::TimedOut | E::Unheard => (17, "your node has acknowledged no packets".into()),
+        E::TimedOut | E::Unheard | E::PortClosed => {
+            (17, "your node has acknowledged no packets".into())
+        }
         E::Protocol(text) => (5, text.clone()),
         E::Version(text) => (6, text.clone()),
         E::Cluster(text) => (7, text.clone()),
@@ -301,6 +303,9 @@ pub(crate) fn to_wire(reason: &AssociationError) -> (u32, String) {
         E::Certificate(CertificateFailure { problem: CertificateProblem::WrongSecret, .. }) => {
             (14, WRONG_SECRET.into())
         }
+        E::Certificate(CertificateFailure {
+            problem: CertificateProblem::SecretWithdrawn, ..
+        }) => (14, SECRET_WITHDRAWN.into()),
         E::Certificate(_) => (14, String::new()),
         other => (11, other.to_string()),
     }
@@ -308,6 +313,8 @@ pub(crate) fn to_wire(reason: &AssociationError) -> (u32, String) {
 
 /// The text of code 14 if the issuer is unknown because the secrets differ.
 const WRONG_SECRET: &str = "wrong cluster secret";
+/// The same if the secret was trusted when the connection began.
+const SECRET_WITHDRAWN: &str = "cluster secret withdrawn";
 
 /// The reason for which the peer closed a link, from its error code and text.
 pub(crate) fn from_wire(code: u64, text: &str) -> AssociationError {
@@ -330,6 +337,7 @@ pub(crate) fn from_wire(code: u64, text: &str) -> AssociationError {
         12 => E::Quarantined,
         13 => refused_by_peer(CertificateProblem::Expired),
         14 if text == WRONG_SECRET => refused_by_peer(CertificateProblem::WrongSecret),
+        14 if text == SECRET_WITHDRAWN => refused_by_peer(CertificateProblem::SecretWithdrawn),
         14 => refused_by_peer(CertificateProblem::UnknownIssuer),
         15 => refused_by_peer(CertificateProblem::NotAllowed),
         16 => refused_by_peer(CertificateProblem::Revoked),

@@ -4,12 +4,13 @@
 //! * `settings` and `tls` configure quinn, `dial` races a peer's addresses, and `link` wraps a connection.
 //! * `flow` has flow control and stream priorities, and `tasks` steers quinn's driver.
 //! * `congestion` and `timestamps` feed the congestion controller.
-//! * `path` probes and migrates, and `large` changes the size of packets.
+//! * `path` probes and migrates, `closed_port` notices a dead peer, and `large` changes the size of packets.
 //! * `socket` is all that lies under quinn: spare ports, splitting and joining packets, and TCP, for which `over_tcp` makes endpoints.
 
 mod arrivals;
 mod bidi;
 mod close;
+mod closed_port;
 mod common;
 mod congestion;
 mod dial;
@@ -62,7 +63,7 @@ use settings::{bind_socket, endpoint_config, transport_config};
 #[cfg(feature = "custom-socket")]
 pub(crate) use socket::SpareSocket;
 use socket::tcp::{Listener, Tunnel};
-use socket::{OpenSpare, Ports, wrap_socket};
+use socket::{OpenSpare, Ports, Rejections, wrap_socket};
 use tasks::Tasks;
 use windows::Windows;
 
@@ -118,17 +119,27 @@ impl QuicBackend {
     pub(crate) fn bind(config: &Config, identity: &Identity) -> Result<(Self, Address), BindError> {
         let failed = |error| BindError::socket(config.bind, error);
         let (socket, listener) = open_sockets(config).map_err(failed)?;
-        let socket = wrap_socket(socket).map_err(failed)?;
+        let rejections = Arc::default();
+        let socket = wrap_socket(socket, &rejections).map_err(failed)?;
         let (mut any_port, buffer) = (config.bind, config.socket_buffer);
         any_port.set_port(0);
-        let open_spare = move || bind_socket(any_port, buffer).and_then(wrap_socket);
-        Self::on_socket(config, identity, (socket, listener), None, Some(Box::new(open_spare)))
+        let of_spares = Arc::clone(&rejections);
+        let open_spare = move || wrap_socket(bind_socket(any_port, buffer)?, &of_spares);
+        Self::on_socket(
+            config,
+            identity,
+            (socket, listener),
+            rejections,
+            None,
+            Some(Box::new(open_spare)),
+        )
     }
 
     fn on_socket(
         config: &Config,
         identity: &Identity,
         (socket, listener): (Arc<dyn AsyncUdpSocket>, Option<Listener>),
+        rejections: Arc<Rejections>,
         seed: Option<[u8; 32]>,
         open_spare: Option<OpenSpare>,
     ) -> Result<(Self, Address), BindError> {
@@ -160,6 +171,7 @@ impl QuicBackend {
             own: own.clone(),
             bound,
             ports: Arc::downgrade(&ports),
+            rejections,
             tcp: listener.map(|tcp| OverTcp::start(config, (tcp, bound), server.clone())),
             handshakes: [const { AtomicU32::new(0) }; 256],
             resolver: Resolver::new(config.hosts.clone()),
@@ -193,7 +205,7 @@ impl QuicBackend {
             let (value, must) = (format!("{:?}", config.tcp), "off with a custom socket".into());
             return Err(crate::error::ConfigError::OutOfRange { field: "tcp", value, must }.into());
         }
-        Self::on_socket(config, identity, (socket, None), seed, open_spare)
+        Self::on_socket(config, identity, (socket, None), Arc::default(), seed, open_spare)
     }
 
     pub(crate) fn present(&self) -> &Arc<Present> {

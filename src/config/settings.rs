@@ -125,6 +125,8 @@ settings! {
     /// Seed addresses, for you to pass to [`ClusterTransport::seeds`](crate::ClusterTransport::seeds) or a membership adapter.
     seeds: Vec<String> = list,
     /// One or more cluster secrets, in place of `identity`. [`load_secret`](Self::load_secret) returns them.
+    ///
+    /// Prefer `secret_file` in a settings file. If the file has a mistake, your parser's error may quote all of it.
     secret: ClusterSecret = secret,
     /// The path of a file with such secrets, which [`load_secret`](Self::load_secret) reads.
     secret_file: PathBuf = path,

@@ -108,7 +108,11 @@ impl<B: Backend> Hub<B> {
         let origin = slot.host().zip(certificate);
         let origin = origin.map(|(host, shown)| Origin { host, certificate: shown.fingerprint });
         // Kept until the link is handed over, so that the peer is not forgotten meanwhile.
-        let known = self.registry.peer_from(peer, origin);
+        let known = if self.node.is_running() {
+            self.registry.peer_from(peer, origin)
+        } else {
+            self.registry.get(peer).ok_or(PeerError::ShuttingDown)
+        };
         let inbox_of = |peer: &Arc<PeerCore>| self.inboxes.get(&peer.address).map(|i| i.clone());
         let link = candidate.link.clone();
         let error = match known.as_ref().map(inbox_of) {

@@ -18,17 +18,18 @@ mod carrier;
 mod certificates;
 mod perform;
 mod reachability;
+mod replaced;
 mod silence;
 mod stuck;
 #[cfg(test)]
 mod tests;
 mod upkeep;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinHandle};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep_until};
 use tracing::Instrument;
@@ -40,7 +41,6 @@ use super::input::DriverInput;
 use super::link_tasks::LinkTasks;
 use crate::backend::{Backend, BackendLink};
 use crate::connection::caught;
-use crate::error::AssociationError;
 use crate::node_state::{NodeState, Phase};
 use crate::peer::PeerCore;
 use crate::peer::outbound::{Loss, TellLane};
@@ -51,6 +51,7 @@ use crate::wire::lane::Lane;
 use carrier::CarrierWatch;
 use certificates::Certificates;
 use reachability::Reachability;
+use replaced::Replaced;
 use silence::Silence;
 use stuck::StuckLanes;
 
@@ -91,8 +92,7 @@ pub(crate) struct Driver<B: Backend> {
     silence: Silence,
     /// The task that says goodbye over the previous connection.
     leaving: Option<JoinHandle<()>>,
-    /// Each ends a connection that was replaced and is still in use by calls and byte streams. Oldest first.
-    replaced: VecDeque<oneshot::Sender<AssociationError>>,
+    replaced: Replaced,
 }
 
 /// When the peer was last in use: a message was queued for it or received from it, a call was in flight, or a
@@ -146,7 +146,7 @@ impl<B: Backend> Driver<B> {
             stuck,
             silence: Silence::default(),
             leaving: None,
-            replaced: VecDeque::new(),
+            replaced: Replaced::default(),
         }
     }
 

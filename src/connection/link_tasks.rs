@@ -264,6 +264,7 @@ impl<L: BackendLink> LinkTasks<L> {
         end: oneshot::Receiver<AssociationError>,
     ) -> impl Future<Output = ()> + Send {
         let _ = self.shared.replaced.set(());
+        let replaced_at = Instant::now();
         async move {
             let shared = Arc::clone(&self.shared);
             let path_lost = self.path_lost();
@@ -284,9 +285,11 @@ impl<L: BackendLink> LinkTasks<L> {
             let reason = tokio::select! {
                 biased;
                 () = over => AssociationError::Superseded,
-                // The peer may not know yet that it has another connection. It must not take this for its end.
-                _ = shared.distrusted(), if !dialled => AssociationError::Superseded,
-                reason = shared.distrusted(), if dialled => reason,
+                reason = shared.distrusted() => {
+                    // The peer may not know yet that it has another connection. It must not take this for its end.
+                    let is_known = dialled || replaced_at.elapsed() > shared.peer.node.config.dial_timeout;
+                    if is_known { reason } else { AssociationError::Superseded }
+                }
                 reason = path_lost => reason,
                 // After an error too: then the driver has ended.
                 reason = end => reason.unwrap_or(AssociationError::ShuttingDown),

@@ -3,7 +3,7 @@
 pub(crate) mod quarantine_list;
 pub(crate) mod unreported;
 
-use std::sync::atomic::{AtomicU64, Ordering, fence};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering, fence};
 use std::sync::{Arc, Weak};
 
 use dashmap::DashMap;
@@ -40,6 +40,8 @@ pub(crate) struct Registry {
     sessions: AtomicU64,
     /// How many tells were acknowledged by peers that are now forgotten.
     acknowledged: AtomicU64,
+    /// Set when a shutdown stops accepting messages for sending.
+    is_closed: AtomicBool,
     start_driver: StartDriver,
 }
 
@@ -66,6 +68,7 @@ impl Registry {
             unreported: Unreported::default(),
             sessions: AtomicU64::new(0),
             acknowledged: AtomicU64::new(0),
+            is_closed: AtomicBool::new(false),
             start_driver: Box::new(start_driver),
         })
     }
@@ -118,7 +121,7 @@ impl Registry {
         if *address == self.node.address {
             return Err(PeerError::Own(address.clone()));
         }
-        if !self.node.is_running() {
+        if !self.takes_peers() {
             return Err(PeerError::ShuttingDown);
         }
         let limit = self.node.config.max_peers;
@@ -149,9 +152,8 @@ impl Registry {
             _ => {}
         }
         let entry = self.known.entry(address.clone());
-        // Check again while the entry is locked. A shutdown first sets the phase and then closes the known peers.
-        // So if the phase changes after this check, the shutdown finds this peer.
-        if *self.node.phase.borrow() != Phase::Running {
+        // Check again while the entry is locked. If the register is closed after this check, that finds this peer.
+        if !self.takes_peers() {
             return Err(PeerError::ShuttingDown);
         }
         let peer = entry.or_insert_with(|| {
@@ -175,6 +177,17 @@ impl Registry {
             peer
         });
         Ok(Arc::clone(&peer))
+    }
+
+    fn takes_peers(&self) -> bool {
+        !self.is_closed.load(Ordering::SeqCst)
+            && !matches!(*self.node.phase.borrow(), Phase::Closing { .. })
+    }
+
+    /// Takes no further peers, and the known ones take no further messages.
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+        self.all().iter().for_each(|peer| peer.close());
     }
 
     /// Has the peers that have departed forgotten early, while so many slots of `room` are left.

@@ -127,6 +127,12 @@ pub enum AssociationError {
     /// signature algorithm in common. Holds the TLS library's reason.
     #[error("no TLS algorithm in common, so check `crypto_provider` on both nodes: {0}")]
     NoCommonAlgorithm(String),
+    /// The peer's host says that nothing listens on the UDP port: the peer has crashed or has not started, or a firewall rejects
+    /// the packets. Only a node on Linux learns this, and only if ICMP reaches it.
+    #[error(
+        "connection refused: the peer's UDP port is closed. Its process is not running, or a firewall rejects the packets"
+    )]
+    PortClosed,
 }
 
 /// The reason of [`AssociationError::Resolve`] if DNS says so, unlike in an outage.
@@ -169,6 +175,7 @@ impl AssociationError {
             Self::SmallMtu => "small_mtu",
             Self::OtherSource(_) => "other_source",
             Self::NoCommonAlgorithm(_) => "no_common_algorithm",
+            Self::PortClosed => "port_closed",
         }
     }
 

@@ -47,6 +47,18 @@ impl fmt::Display for CertificateFailure {
     }
 }
 
+impl CertificateFailure {
+    /// The same failure for a certificate that was trusted in its handshake.
+    pub(crate) fn after_handshake(self) -> Self {
+        match self.problem {
+            CertificateProblem::WrongSecret => {
+                Self { problem: CertificateProblem::SecretWithdrawn, ..self }
+            }
+            _ => self,
+        }
+    }
+}
+
 impl std::error::Error for CertificateFailure {}
 
 /// One end of a connection, seen from this node.
@@ -128,6 +140,11 @@ pub enum CertificateProblem {
     /// uses a secret.
     #[error("wrong cluster secret: each node must have the first secret of the other")]
     WrongSecret,
+
+    /// The connection was made with a [`ClusterSecret`](crate::ClusterSecret) that the refusing side has removed since, as in the
+    /// last step of a rotation.
+    #[error("trust was withdrawn from the cluster secret with which the connection was made")]
+    SecretWithdrawn,
 }
 
 /// The reason with which this node closes a connection whose certificate has expired.

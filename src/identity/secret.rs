@@ -91,6 +91,15 @@ impl ClusterSecret {
         }
     }
 
+    /// The certificates of the secrets' CAs, as PEM. They are public. A node that has them in its CA bundle trusts the holders of the
+    /// secret, which lets a cluster [move to a CA](crate::manual::secret#moving-to-a-ca) while it runs.
+    ///
+    /// # Errors
+    /// [`IdentityError::Configuration`] if the cryptography fails.
+    pub fn ca_bundle(&self) -> Result<String, IdentityError> {
+        self.0.iter().map(|secret| Ok(authority(secret).map_err(failed)?.1)).collect()
+    }
+
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, &'static str> {
         // ASCII in UTF-16 has a zero beside each character, and its byte order mark is no UTF-8.
         let bytes = Vec::from_iter(bytes.iter().copied().filter(|byte| *byte != 0));

@@ -41,7 +41,7 @@ const EVENT_BUFFER: usize = 1024;
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Phase {
     Running,
-    /// The node refuses new peers, calls and byte streams. Known peers take tells until all earlier ones are acknowledged.
+    /// The node refuses calls, byte streams and connections of unknown peers. It can still send until its tells are acknowledged.
     Draining,
     /// The tasks say goodbye and end, by the deadline.
     Closing {

@@ -1,5 +1,6 @@
 //! The end of a node: in order with [`ClusterTransport::shutdown`], or at once when the last handle is dropped.
 
+use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,6 +10,7 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{ClusterTransport, Inner, OwnRuntime};
 use crate::config::Runtime;
+use crate::connection::registry::Registry;
 use crate::node_state::NodeState;
 use crate::peer::Peer;
 use crate::peer::limits::Limits;
@@ -28,7 +30,7 @@ impl ClusterTransport {
     /// 1. The node refuses new calls and byte streams from its peers. Handlers still respond to earlier calls, and
     ///    [finite](crate::Feed::finite) feeds continue. Other feeds send the items that are ready, and end.
     /// 2. It waits for the calls of earlier [quorums](crate::group::Group::quorum), sends its queued tells, and waits for their
-    ///    acknowledgements. Until this step ends, you and the handlers can still send to the peers that the node knows.
+    ///    acknowledgements. Until this step ends, you and the handlers can still send to any peer.
     /// 3. It stops accepting messages for sending, and waits for the calls and byte streams that are in flight.
     /// 4. Handlers finish the tells that they have received, and the node acknowledges those.
     /// 5. It sends its remaining gossip, such as a leave announcement, says goodbye to its peers, and closes the socket.
@@ -63,8 +65,8 @@ impl ClusterTransport {
         let lost_before: Vec<_> = peers.iter().map(lost_before).collect();
         // `end` needs the timers of the node's runtime. If that runtime is gone, so is the node, and the task
         // ends at once.
-        let open = Open(peers.clone());
-        let ending = node.runtime.spawn(end(Arc::clone(node), peers.clone(), open, deadline));
+        let open = Open(Arc::clone(&self.0.registry), peers.clone());
+        let ending = node.runtime.spawn(end(Arc::clone(node), open, deadline));
         if node.config.runtime == Runtime::Simulated {
             let _ = ending.await;
         } else {
@@ -76,13 +78,15 @@ impl ClusterTransport {
                 _ = ending => {}
                 Ok(_) = on_thread("cluster-quic-deadline", move || over.recv_timeout(limit)) => {
                     tracing::warn!("graceful shutdown aborted: handlers are blocking the runtime's threads");
-                    peers.iter().for_each(|peer| peer.0.close());
+                    drop(Open(Arc::clone(&self.0.registry), peers.clone()));
                     node.close_now();
                     close_loopback(&peers, Instant::now().into_std());
                 }
             }
         }
-        let report = self.report(peers.iter().zip(lost_before), begin.elapsed());
+        let lost_before = lost_before.into_iter().chain(std::iter::repeat_with(Lost::default));
+        let report =
+            self.report(with_new(peers, &self.0.registry).iter().zip(lost_before), begin.elapsed());
         let lost: u64 = report.lost.iter().map(|(_, lost)| lost.frames).sum();
         tracing::info!(address = %node.address, lost, took = ?report.took, "node shut down");
         report
@@ -132,13 +136,22 @@ fn lost_before(peer: &Peer) -> Lost {
     Lost { frames: all.frames - ended.frames, bytes: all.bytes - ended.bytes }
 }
 
-/// Peers that take messages until this is dropped.
-struct Open(Vec<Peer>);
+/// The register, and the peers with which the shutdown began. They take messages until this is dropped.
+struct Open(Arc<Registry>, Vec<Peer>);
 
 impl Drop for Open {
     fn drop(&mut self) {
-        self.0.iter().for_each(|peer| peer.0.close());
+        self.0.close();
+        self.1.iter().for_each(|peer| peer.0.close());
     }
+}
+
+/// Appends the peers to which the node has first sent during its shutdown.
+fn with_new(mut peers: Vec<Peer>, registry: &Registry) -> Vec<Peer> {
+    let known: BTreeSet<_> = peers.iter().map(|peer| Arc::as_ptr(&peer.0)).collect();
+    let new = registry.all().into_iter().filter(|peer| !known.contains(&Arc::as_ptr(peer)));
+    peers.extend(new.map(Peer::new));
+    peers
 }
 
 fn limits(peers: &[Peer]) -> Vec<&Limits> {
@@ -173,7 +186,8 @@ async fn explained(peers: &[Peer], settled: impl Future<Output = ()>) {
 }
 
 /// Ends a node that refuses new calls: as soon as all is acknowledged, or at the deadline.
-async fn end(node: Arc<NodeState>, peers: Vec<Peer>, open: Open, deadline: Instant) {
+async fn end(node: Arc<NodeState>, open: Open, deadline: Instant) {
+    let (registry, peers) = (Arc::clone(&open.0), open.1.clone());
     // If a peer is away, its tells take up all of this time. What handlers have sent to others gets a rest of it, and
     // handlers of tells that are busy at the end get another.
     let rest = (deadline.saturating_duration_since(Instant::now()) / 10).min(LINGER);
@@ -183,11 +197,13 @@ async fn end(node: Arc<NodeState>, peers: Vec<Peer>, open: Open, deadline: Insta
             limits.responded().await;
         }
         node.subscriptions.drained().await;
+        let peers = with_new(peers.clone(), &registry);
         join_all(limits(&peers).iter().map(|limits| limits.backlog.drained())).await;
         settle_tells(&peers).await;
     };
     let _ = timeout_at(soon - rest, explained(&peers, settled)).await;
     drop(open);
+    let peers = with_new(peers, &registry);
     let drained = async {
         settle_tells(&peers).await;
         join_all(limits(&peers).into_iter().map(Limits::settled)).await;

@@ -28,6 +28,7 @@ mod any;
 mod balancer;
 mod call;
 mod incomplete;
+mod persist;
 mod quorum;
 mod rendezvous;
 mod retry;

@@ -79,3 +79,34 @@ fn node_takes_a_changed_file() {
         std::thread::sleep(Duration::from_millis(500));
     }
 }
+
+#[test]
+fn check_flags_a_secret_that_others_can_read() {
+    use std::os::unix::fs::PermissionsExt;
+    let dir = Folder::new();
+    dir.write("text.toml", format!("secret = \"{}\"", generate(&dir, "secret")));
+    assert!(!run(&dir, &["certs", "check", "--secret-file", "secret"]).out.contains("chmod"));
+    for (option, file) in [("--secret-file", "secret"), ("--config", "text.toml")] {
+        std::fs::set_permissions(dir.join(file), PermissionsExt::from_mode(0o666)).unwrap();
+        run(&dir, &["certs", "check", option, file]).says(&["mode 0666", "chmod 600"]);
+    }
+}
+
+#[test]
+fn ca_of_a_secret_is_printed() {
+    let dir = Folder::new();
+    let bundle = generate(&dir, "secret").parse::<ClusterSecret>().unwrap().ca_bundle().unwrap();
+    assert_eq!(run(&dir, &["secret", "--ca-of", "secret"]).expect(0).out, bundle);
+}
+
+#[test]
+fn error_in_the_settings_that_the_manual_teaches_holds_no_secret() {
+    let dir = Folder::new();
+    let secret = generate(&dir, "secret");
+    let text = format!("secret_file = {:?}\nretension = \"1s\"", dir.join("secret"));
+    let error = toml::from_str::<cluster_quic::Settings>(&text).unwrap_err();
+    assert!(!format!("{error} {error:?}").contains(&secret));
+    dir.write("inline.toml", format!("secret = \"{secret}\"\nretension = \"1s\""));
+    let printed = run(&dir, &["certs", "check", "--config", "inline.toml"]).expect(2);
+    assert!(!printed.to_string().contains(&secret));
+}

@@ -67,6 +67,36 @@ async fn seeds_that_restart_together_do_not_take_their_lists_from_each_other() {
     assert!(first.min(second) >= Some(NODES - 2), "{first:?}, {second:?}");
 }
 
+#[tokio::test(start_paused = true)]
+async fn list_is_complete_soon_after_all_seeds_have_restarted() {
+    const NODES: usize = 40;
+    for (has_left, away) in [(false, 0), (true, 0), (false, 30), (true, 30)] {
+        let network = InProcessNetwork::with_seed(1);
+        let start = |n| {
+            let node = ClusterTransport::in_process(config(), &network, &format!("n{n}")).unwrap();
+            let swim = Swim::start(&node, lan(NODES as u32)).unwrap();
+            swim.join_at(["n0:1", "n1:1", "n2:1"]).unwrap();
+            (node, swim)
+        };
+        let mut nodes = Vec::from_iter((0..NODES).map(start));
+        sleep(20 * SECOND).await;
+        for (node, swim) in &nodes[..3] {
+            if has_left {
+                swim.leave().await;
+                node.shutdown(SECOND).await;
+            } else {
+                network.kill(node.address());
+            }
+        }
+        sleep(away * SECOND).await;
+        (0..3).for_each(|n| nodes[n] = start(n));
+        assert!(nodes[0].1.joined().await);
+        let is_complete = || nodes[..3].iter().all(|(_, swim)| swim.all_members().len() == NODES);
+        let took = kit::until("the whole list", is_complete).await;
+        assert!(took < 7 * SECOND, "{took:?} after {away} s, has left: {has_left}");
+    }
+}
+
 #[derive(Debug, Clone, Copy)]
 enum Protocol {
     Chitchat,

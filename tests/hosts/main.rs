@@ -2,6 +2,7 @@
 //! What each test measured is printed (`--nocapture`).
 #![cfg(target_os = "linux")]
 
+mod closed_port;
 mod cluster;
 mod dead_peers;
 mod differential;

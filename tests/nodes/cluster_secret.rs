@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{
-    CertificateProblem, ClusterSecret, Config, DevCa, Event, Identity, IdentityError, Method,
-    Naming, OnExpiry, Settings, Side,
+    CertificateProblem, ClusterSecret, Config, DevCa, Duplex, Event, Identity, IdentityError,
+    ItemReceiver, ItemSender, Method, MethodError, Naming, OnExpiry, Settings, Side,
 };
 use kit::{Folder, HOST, Log, Testbed};
 use serde_json::json;
@@ -190,5 +190,107 @@ fn settings_have_the_secret_or_its_file() {
         json!({ &secret: 1 }),
     ] {
         assert_hidden(&secret, &serde_json::from_value::<Settings>(value).unwrap_err().to_string());
+    }
+}
+
+const ECHO: Duplex<(), u8, u8> = Duplex::new("echo");
+
+/// A stream that stays open.
+struct Lasting(ItemSender<u8>, ItemReceiver<u8>);
+
+impl Lasting {
+    async fn open(from: &Node, to: &Node) -> Self {
+        // It may be served already.
+        let _ = ECHO.serve(to, async |_, (), mut items, mut echoes| {
+            while let Some(item) = items.recv().await {
+                echoes.send(&item?).await?;
+            }
+            Ok(())
+        });
+        let (items, echoes) = ECHO.open(&from.transport, to.address(), &()).await.unwrap();
+        Self(items, echoes)
+    }
+
+    async fn echo(&mut self) -> Result<u8, MethodError> {
+        self.0.send(&7).await?;
+        self.1.recv().await.unwrap()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_stream_ends_in_half_a_year_of_renewals() {
+    let (bed, secret) = (Testbed::new(Pipe::default()), generate());
+    let [a, b] = [(); 2].map(|()| bed.node(&identity(&secret), |config| config));
+    bed.join(&a, &b);
+    let mut streams = Vec::new();
+    for _week in 0..26 {
+        streams.push(Lasting::open(&a, &b).await);
+        bed.turn_clock(7 * DAY);
+        sleep(Duration::from_secs(10)).await;
+    }
+    assert!(a.stats_of(b.address()).associations > 8);
+    for stream in &mut streams {
+        stream.echo().await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_outlast_new_certificates_of_either_node_or_both() {
+    let (bed, ca) = (Testbed::new(Pipe::default()), DevCa::new("ca").unwrap());
+    let nodes = [(); 2].map(|()| start(&bed, &ca.identity(&[HOST]).unwrap()));
+    bed.join(&nodes[0], &nodes[1]);
+    let mut streams = Vec::new();
+    for renewed in [&nodes[..1], &nodes[1..], &nodes].repeat(5) {
+        streams.push(Lasting::open(&nodes[0], &nodes[1]).await);
+        renewed.iter().for_each(|node| node.renew(&ca.identity(&[HOST]).unwrap()).unwrap());
+        sleep(Duration::from_secs(10)).await;
+    }
+    for stream in &mut streams {
+        stream.echo().await.unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn last_step_of_a_rotation_says_that_trust_was_withdrawn() {
+    for first in [0, 1] {
+        let (bed, old, new) = (Testbed::new(Pipe::default()), generate(), generate());
+        let nodes = [(); 2].map(|()| start(&bed, &identity(&format!("{old} {new}"))));
+        bed.join(&nodes[0], &nodes[1]);
+        let mut stream = Lasting::open(&nodes[0], &nodes[1]).await;
+        for (n, secrets) in [(0, format!("{new} {old}")), (1, format!("{new} {old}")), (first, new)]
+        {
+            stream.echo().await.unwrap();
+            nodes[n].renew(&identity(&secrets)).unwrap();
+            sleep(Duration::from_secs(10)).await;
+        }
+        let error = stream.echo().await.unwrap_err().to_string();
+        assert!(error.contains("trust was withdrawn"), "{error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn cluster_moves_to_a_ca_and_back_without_a_failed_call() {
+    let (bed, secret, ca) = (Testbed::new(Pipe::default()), generate(), kit::pki::Ca::new("ca"));
+    let both = secret.parse::<ClusterSecret>().unwrap().ca_bundle().unwrap() + &ca.pem();
+    let trusting_both = |identity: Identity| identity.with_ca_bundle(both.as_bytes()).unwrap();
+    let steps = [
+        identity(&secret),
+        trusting_both(identity(&secret)),
+        trusting_both(ca.identity(&[HOST])),
+        ca.identity(&[HOST]),
+    ];
+    let [a, b] = [(); 2].map(|()| start(&bed, &steps[0]));
+    bed.join(&a, &b);
+    for step in [1, 2, 3, 2, 1, 0] {
+        for node in [&a, &b] {
+            node.renew(&steps[step]).unwrap();
+            for _ in 0..100 {
+                PING.call(&a.transport, b.address(), &()).await.unwrap();
+                sleep(Duration::from_millis(20)).await;
+            }
+            a.to(&b).disconnect();
+            sleep(Duration::from_secs(1)).await;
+            PING.call(&b.transport, a.address(), &()).await.unwrap();
+        }
     }
 }

@@ -98,6 +98,7 @@ pub(crate) fn violations(history: &History) -> Vec<Violation> {
     operations::check(history, &excuses, &mut found);
     ledger::check(history, &handled, &excuses, &mut found);
     connections::check(history, &excuses, &mut found);
+    connections::check_kills(history, &excuses, &mut found);
     membership::check(history, &excuses, &mut found);
     trends::check(history, &mut found);
     found.sort_by(|a, b| a.span.end.total_cmp(&b.span.end));

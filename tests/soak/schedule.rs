@@ -131,6 +131,11 @@ impl Schedule {
         let fault = Fault::Restart { member: mortal(&mut self.random), kill: true, new_ip: false };
         let (lasts, rest) = (Duration::ZERO, self.random.millis(1000, 6000));
         self.round.push(Step { fault, lasts, beside: Some(Fault::DnsOutage), rest });
+        self.add(
+            |random| Fault::Restart { member: mortal(random), kill: true, new_ip: false },
+            4000,
+            4000,
+        );
         if self.rounds == 1 {
             return;
         }

@@ -55,6 +55,7 @@ pub(crate) fn start(cx: &Arc<Context>, members: Group, replicas: Group) -> JoinS
         tasks.spawn(streams::subscribe(worker(), to));
         if to != cx.life.member {
             tasks.spawn(streams::echo(worker(), to));
+            tasks.spawn(streams::lasting(worker(), to));
             tasks.spawn(tells::await_gossip(worker(), to));
         }
     }

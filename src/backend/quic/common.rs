@@ -13,7 +13,7 @@ use super::over_tcp::{OverTcp, PLAIN_PACKET};
 use super::path::{Path, Port};
 use super::resolver::Resolver;
 use super::settings::allow_large_packets;
-use super::socket::Ports;
+use super::socket::{Ports, Rejections};
 use crate::config::Config;
 use crate::error::AssociationError;
 use crate::node_state::Present;
@@ -28,6 +28,7 @@ pub(super) struct Common {
     pub(super) bound: SocketAddr,
     /// Cannot be upgraded any more once quinn has released them.
     pub(super) ports: Weak<Ports>,
+    pub(super) rejections: Arc<Rejections>,
     /// `None` if the setting is off.
     pub(super) tcp: Option<OverTcp>,
     /// Counts accepted handshakes, by the last byte of their certificate's signature. A collision costs a probe.

@@ -1,6 +1,7 @@
 //! Connects to a peer over the first of its addresses, and of this node's ports, that works.
 //!
-//! A dial that has no response after 2.5 s, or after 1 s with `tcp = fallback`, also tries a spare port.
+//! A dial that has no response after 2.5 s, or after 1 s with `tcp = fallback`, also tries a spare port. One that meets a closed port
+//! does so at once.
 
 use std::collections::VecDeque;
 use std::future::pending;
@@ -136,6 +137,7 @@ impl Dialler {
         };
         let first = route.spare_first.then(spare).flatten().unwrap_or_default();
         let listening_second = matches!(first, Port::Spare(_));
+        let second = || if listening_second { Some(Port::Listening) } else { spare() };
         let later = async {
             let after = match self.common.config.tcp {
                 // Before TCP, which would otherwise win on a path where UDP works from another port.
@@ -143,8 +145,7 @@ impl Dialler {
                 _ => SECOND_PORT_AFTER.min(self.common.config.dial_timeout / 2),
             };
             sleep(after).await;
-            let second = if listening_second { Some(Port::Listening) } else { spare() };
-            let Some(second) = second else { return pending().await };
+            let Some(second) = second() else { return pending().await };
             match from(second).await {
                 Err(error) if !error.is_misconfiguration() => pending().await,
                 // A refusal tells more than the silence on the first port.
@@ -155,11 +156,18 @@ impl Dialler {
                 link => link,
             }
         };
-        tokio::select! {
+        let dialled = tokio::select! {
             biased;
             dialled = from(first) => dialled,
             dialled = later => dialled,
+        };
+        // A firewall may reject only the first port. This rejection may not be repeated, because hosts limit the rate of ICMP.
+        if matches!(dialled, Err(AssociationError::PortClosed))
+            && let Some(second) = second()
+        {
+            return timeout(NEXT_ADDRESS_AFTER, from(second)).await.unwrap_or(dialled);
         }
+        dialled
     }
 
     async fn connect(self, to: SocketAddr, host: String) -> Result<QuicLink, AssociationError> {
@@ -209,6 +217,7 @@ impl Dialler {
         let ports = self.common.ports.upgrade();
         let route =
             ports.map(|ports| ports.routes.watch(to)).ok_or(AssociationError::ShuttingDown)?;
+        let mut rejected = self.common.rejections.watch(to);
         let connecting = endpoint
             .connect_with(client, to, bare_host(host))
             .map_err(|e| AssociationError::Connection(e.to_string()))?;
@@ -218,6 +227,9 @@ impl Dialler {
             biased;
             connection = connecting => connection.map_err(|e| connection_error(&e))?,
             error = route.error(), if tunnel.is_none() => return Err(error),
+            () = rejected.wait(|| self.port.number(self.common.bound)), if tunnel.is_none() => {
+                return Err(AssociationError::PortClosed);
+            }
             error = ended(tunnel.as_deref()) => return Err(error),
         };
         QuicLink::new(

@@ -11,6 +11,7 @@ use rustls::pki_types::CertificateDer;
 use tokio::time::timeout;
 
 use super::bidi::QuicMonitor;
+use super::closed_port;
 use super::common::Common;
 use super::flow::{FlowTask, Receiver, Sender};
 use super::lane::{Parent, QuicReader, QuicWriter, READ_BATCH};
@@ -144,6 +145,16 @@ impl QuicLink {
         self.streams.flow.expect_streams(streams(MAX_TELL_LANES) + 2 * bidi);
     }
 
+    fn end_when_port_closes(&self, peer: Address) {
+        let Parent { connection, closing } = self.parent();
+        let (path, common) = (Arc::clone(&self.path), Arc::downgrade(&self.common));
+        self.streams.flow.spawn(async move {
+            if closed_port::wait(&connection, &path, &common, peer).await.is_some() {
+                closing.close(&connection, &AssociationError::PortClosed);
+            }
+        });
+    }
+
     fn parent(&self) -> Parent {
         Parent { connection: self.connection.clone(), closing: self.streams.flow.closing.clone() }
     }
@@ -245,6 +256,9 @@ impl BackendLink for QuicLink {
             let task = large::run(self.connection.clone(), path, flow, self.common.ports.clone());
             self.streams.flow.spawn(task);
         }
+        if self.carrier == Carrier::Udp {
+            self.end_when_port_closes(hello.address.clone());
+        }
         // One for the first call. quinn allocates memory for each permitted stream, and most peers make no calls.
         self.permit_bidi(1);
         if hello.lanes > self.common.config.tell_lanes {
@@ -269,7 +283,9 @@ impl BackendLink for QuicLink {
     }
 
     fn is_trusted(&self) -> Result<(), CertificateFailure> {
-        self.common.present.identity().vouches_for(&self.chain(), self.peer, self.since)
+        let vouched =
+            self.common.present.identity().vouches_for(&self.chain(), self.peer, self.since);
+        vouched.map_err(CertificateFailure::after_handshake)
     }
 
     fn stats(&self) -> LinkStats {

@@ -13,12 +13,13 @@
 //! Lock order: quinn's connection, then the path.
 
 use std::collections::VecDeque;
+use std::net::SocketAddr;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use quinn::Side;
+use quinn::{AsyncUdpSocket, Side};
 use tokio::sync::Notify;
 
 use super::large::{Ack, Gate, Policy, Sent, Size};
@@ -47,6 +48,11 @@ pub(super) enum Port {
 }
 
 impl Port {
+    /// Its number, on a node that is `listening` there.
+    pub(super) fn number(&self, listening: SocketAddr) -> u16 {
+        self.spare().and_then(|spare| spare.local_addr().ok()).unwrap_or(listening).port()
+    }
+
     fn spare(&self) -> Option<&Arc<Closable>> {
         match self {
             Self::Listening => None,
@@ -92,6 +98,8 @@ struct State {
     acks: u64,
     dropped_bytes: u64,
     latest_rtt: Option<Duration>,
+    /// When the newest acknowledged packet was sent.
+    delivered: Option<Instant>,
     migrations: u32,
     port: Port,
     /// The port whose trial begins with the next packet.
@@ -135,6 +143,16 @@ impl Path {
     pub(super) fn new(port: Port, size: Policy) -> Arc<Self> {
         let state = Mutex::new(State { size, port, ..State::default() });
         Arc::new(Self { state, ..Self::default() })
+    }
+
+    /// The port from which packets were last acknowledged.
+    pub(super) fn port(&self) -> Port {
+        self.state.lock().port.clone()
+    }
+
+    /// Whether the peer has acknowledged a packet that was sent then or later.
+    pub(super) fn has_delivered_since(&self, sent: Instant) -> bool {
+        self.state.lock().delivered >= Some(sent)
     }
 
     /// The counters that the path knows.
@@ -284,6 +302,7 @@ impl Path {
                 self.ping(&mut state.size);
             }
             state.acks += 1;
+            state.delivered = state.delivered.max(Some(newest));
             state.latest_rtt = Some(now.saturating_duration_since(newest));
             state.settle_port(now, newest);
         }

@@ -14,6 +14,7 @@ mod poller;
 #[cfg(any(test, not(target_os = "linux")))]
 mod portable;
 mod ports;
+mod rejections;
 mod route_errors;
 mod split;
 pub(super) mod tcp;
@@ -28,6 +29,7 @@ pub(super) use merge::{Batch, Outlet, QUINN_BATCH};
 #[cfg(feature = "custom-socket")]
 pub(crate) use ports::SpareSocket;
 pub(super) use ports::{OpenSpare, Ports};
+pub(super) use rejections::Rejections;
 pub(super) use route_errors::missing_route;
 pub(super) use split::{Parts, Split};
 
@@ -35,9 +37,13 @@ pub(super) use split::{Parts, Split};
 const MAX_BYTES: usize = 65_507;
 
 /// Prepares a bound socket for an endpoint. On Linux it needs protection from dead hosts.
-pub(super) fn wrap_socket(socket: std::net::UdpSocket) -> io::Result<Arc<dyn AsyncUdpSocket>> {
+#[cfg_attr(not(target_os = "linux"), expect(unused_variables))]
+pub(super) fn wrap_socket(
+    socket: std::net::UdpSocket,
+    rejections: &Arc<Rejections>,
+) -> io::Result<Arc<dyn AsyncUdpSocket>> {
     #[cfg(target_os = "linux")]
-    return Ok(Arc::new(linux::Socket::new(socket)?));
+    return Ok(Arc::new(linux::Socket::new(socket, Arc::clone(rejections))?));
     #[cfg(not(target_os = "linux"))]
     Ok(Arc::new(portable::Socket::new(socket)?))
 }

@@ -70,8 +70,10 @@ fn closing_with_an_unread_stateless_reset_frees_the_port_and_does_not_panic() {
     let config = Config::builder("test").build().unwrap();
     let socket = std::net::UdpSocket::bind("127.0.0.1:0").unwrap();
     let start_peer = || async {
-        let socket = wrap_socket(socket.try_clone().unwrap()).unwrap();
-        QuicBackend::on_socket(&config, &identity, (socket, None), None, None).unwrap().0
+        let socket = wrap_socket(socket.try_clone().unwrap(), &Arc::default()).unwrap();
+        QuicBackend::on_socket(&config, &identity, (socket, None), Arc::default(), None, None)
+            .unwrap()
+            .0
     };
     let peer = crashing.block_on(start_peer()).endpoint().unwrap();
     let _accepted = crashing.spawn(async move { peer.accept().await.unwrap().await });

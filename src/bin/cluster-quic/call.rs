@@ -10,7 +10,7 @@ use std::io::{self, Read, Write};
 use std::time::Duration;
 
 use clap::Args;
-use cluster_quic::AssociationError::{GreetingTimeout, NoAnswer};
+use cluster_quic::AssociationError::{GreetingTimeout, NoAnswer, PortClosed};
 use cluster_quic::cli_support::{LIST, Served, escape, escape_truncated};
 use cluster_quic::{
     Address, CallContext, CallError, ClusterTransport, Feed, Method, MethodError, Side, Topic,
@@ -264,7 +264,7 @@ impl Visit {
             let own = (&identity, &settings);
             let unanswered =
                 visitor::locate(target, cluster, &mut self.carrier, own, limit).await?;
-            if let Some(error @ (NoAnswer(_) | GreetingTimeout(_))) = &unanswered {
+            if let Some(error @ (NoAnswer(_) | GreetingTimeout(_) | PortClosed)) = &unanswered {
                 return Err(not_connected(error));
             }
             let to = target.address().clone();

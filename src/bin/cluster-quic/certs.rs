@@ -142,7 +142,15 @@ pub(crate) fn run(certs: &Certs) -> Result<(), Failure> {
         }
         Command::Show(show) => show::run(&show.files, show.json),
         Command::Check(Check { identity, names, json }) => match identity.secret()? {
-            Some(secret) => check::run_with_secret(&secret, &identity.settings()?, *json),
+            Some(secret) => {
+                let settings = identity.settings()?;
+                check::run_with_secret(
+                    &secret,
+                    identity.file_with_secret(&settings),
+                    &settings,
+                    *json,
+                )
+            }
             None => check::run(&identity.files()?, &identity.settings()?, names, *json),
         },
     }

@@ -116,6 +116,12 @@ impl IdentityArgs {
         secret.map_err(|error| Failure::wrong(format!("{SECRET_VARIABLE}: {error}")))
     }
 
+    /// The file that holds the [`secret`](Self::secret), if there is a secret and it is not from the environment.
+    pub(crate) fn file_with_secret(&self, settings: &Settings) -> Option<PathBuf> {
+        let inline = self.config.as_ref().filter(|_| settings.secret.is_some());
+        self.secret_file.as_ref().or(inline).or(settings.secret_file.as_ref()).cloned()
+    }
+
     /// Loads the identity that the options name, for a temporary node.
     ///
     /// # Errors

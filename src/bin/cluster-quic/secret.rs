@@ -23,9 +23,17 @@ pub(crate) struct Secret {
     /// Write it to this new file, which only its owner can read, instead of printing it
     #[arg(long, value_name = "FILE")]
     out: Option<PathBuf>,
+
+    /// Create nothing, but print the CA certificate of the secret in this file, for the bundles of nodes that use certificates
+    #[arg(long, value_name = "FILE", conflicts_with = "out")]
+    ca_of: Option<PathBuf>,
 }
 
-pub(crate) fn run(Secret { out }: &Secret) -> Result<(), Failure> {
+pub(crate) fn run(Secret { out, ca_of }: &Secret) -> Result<(), Failure> {
+    if let Some(path) = ca_of {
+        let bundle = ClusterSecret::from_file(path).and_then(|secret| secret.ca_bundle());
+        return Ok(write!(io::stdout(), "{}", bundle.map_err(Failure::wrong)?)?);
+    }
     let secret = ClusterSecret::generate().map_err(Failure::wrong)?;
     let Some(path) = out else { return Ok(writeln!(io::stdout(), "{secret}")?) };
     let mut options = OpenOptions::new();

@@ -109,7 +109,7 @@ impl AssociationMachine {
                 return;
             }
         }
-        self.failures = self.failures.saturating_add(1);
+        self.count_failed_dial(&error);
         let retry_in = match (&error, self.succession.gone_at) {
             (AssociationError::Stale { .. }, Some(until)) if now < until => {
                 self.state = State::Backoff { until };

@@ -5,11 +5,21 @@ use std::time::{Duration, Instant};
 use rand_xoshiro::rand_core::Rng;
 
 use super::{AssociationMachine, State};
+use crate::error::AssociationError;
 
 /// The longest backoff while a call waits, unless `backoff_min` is longer.
 const AWAITED: Duration = Duration::from_secs(1);
 
 impl AssociationMachine {
+    /// A dial to a closed port fails at once and costs little, and the peer is probably restarting. So the backoff stays short.
+    pub(super) fn count_failed_dial(&mut self, error: &AssociationError) {
+        self.failures = self.failures.saturating_add(1);
+        if *error == AssociationError::PortClosed {
+            let doublings = AWAITED.div_duration_f64(self.timing.backoff_min).log2() as u32;
+            self.failures = self.failures.min(doublings + 1);
+        }
+    }
+
     pub(super) fn back_off(&mut self, now: Instant) -> Duration {
         let full = self.doubled(self.failures);
         let wait = self.back_off_for(now, full);

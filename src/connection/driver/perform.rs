@@ -31,10 +31,6 @@ const FINAL_ACK_TIMEOUT: Duration = Duration::from_secs(1);
 /// If a peer was away for longer than this, the log says for how long.
 const AWAY: Duration = Duration::from_secs(10);
 
-/// How many replaced connections may stay open for their calls and byte streams: both nodes may renew their certificates
-/// while a stream goes on. One more ends the oldest, so that a hostile peer cannot pile up connections.
-const MAX_REPLACED: usize = 3;
-
 impl<B: Backend> Driver<B> {
     /// Carries out one decision of the association.
     pub(super) fn perform(&mut self, output: Output) {
@@ -161,7 +157,7 @@ impl<B: Backend> Driver<B> {
         if refused == before {
             return;
         }
-        self.end_replaced(0, &AssociationError::Quarantined);
+        self.replaced.end_all(&AssociationError::Quarantined);
         warn!(peer = self.peer.unless_in_span(), %incarnation, "peer quarantined");
         self.peer.status().quarantined = Some(incarnation);
         self.peer.changed.notify_waiters();
@@ -183,7 +179,7 @@ impl<B: Backend> Driver<B> {
         }
         self.report_failed_tells();
         // These connections lead to the old process.
-        self.end_replaced(0, &AssociationError::Reset);
+        self.replaced.end_all(&AssociationError::Reset);
         let new = instance.incarnation;
         // The lanes count their losses before the event, because its subscribers may call `flush` at once.
         let lanes = (0..).zip(self.peer.lanes.iter());
@@ -230,16 +226,14 @@ impl<B: Backend> Driver<B> {
             // After a goodbye nobody waits for a response, so these connections end like any other that was replaced.
             let left = matches!(reason, AssociationError::Goodbye | AssociationError::Idle);
             let end = if left { &AssociationError::Superseded } else { reason };
-            self.end_replaced(0, end);
+            self.replaced.end_all(end);
         }
         let limit = self.node.config.dial_timeout.max(DEFAULT_TIMEOUT);
         // The peer still waits for our last acknowledgements, or responds to a call, so the link stays open for a while.
         let leaving = match reason {
             AssociationError::Superseded => {
                 let dialled = matches!(self.association.active(), Some(LinkId::Dialled(_)));
-                self.end_replaced(MAX_REPLACED - 1, reason);
-                let (sender, end) = oneshot::channel();
-                self.replaced.push_back(sender);
+                let end = self.replaced.add(self.is_renewed(active.link()), &self.peer.memory);
                 tokio::spawn(active.retire(dialled, end).in_current_span());
                 return;
             }
@@ -258,12 +252,10 @@ impl<B: Backend> Driver<B> {
         }
     }
 
-    /// Closes the replaced connections, except the newest `keep`.
-    pub(super) fn end_replaced(&mut self, keep: usize, reason: &AssociationError) {
-        self.replaced.retain(|end| !end.is_closed());
-        for end in self.replaced.drain(..self.replaced.len().saturating_sub(keep)) {
-            let _ = end.send(reason.clone());
-        }
+    /// Whether either node has another certificate or bundle on the link that replaces `old`.
+    fn is_renewed(&self, old: &B::Link) -> bool {
+        let new = self.association.active().and_then(|id| self.candidates.get(&id));
+        !old.is_current() || new.is_some_and(|new| new.link.certificate() != old.certificate())
     }
 
     /// Reports that the association has ended.
@@ -290,7 +282,10 @@ impl<B: Backend> Driver<B> {
         self.note_status();
         let gone = matches!(
             reason,
-            AssociationError::TimedOut | AssociationError::Unheard | AssociationError::Goodbye
+            AssociationError::TimedOut
+                | AssociationError::Unheard
+                | AssociationError::PortClosed
+                | AssociationError::Goodbye
         );
         if gone {
             let mut status = self.peer.status();

@@ -228,6 +228,7 @@ impl<B: Backend> Driver<B> {
                 | E::TimedOut
                 | E::Unheard
                 | E::NoAnswer(_)
+                | E::PortClosed
                 | E::NoRoute(_)
                 | E::TcpConnect(_)
                 | E::Resolve { .. }

@@ -282,7 +282,7 @@ impl<B: Backend> Driver<B> {
         }
         // From here on no handler is called, even if there are still received tells.
         self.peer.inbound.end();
-        self.end_replaced(0, &AssociationError::ShuttingDown);
+        self.replaced.end_all(&AssociationError::ShuttingDown);
         if let Some(leaving) = self.leaving.take() {
             let _ = timeout_at(deadline, leaving).await;
         }

@@ -125,7 +125,9 @@ fn alerts(problem: &CertificateProblem) -> &'static [u8] {
         | CertificateProblem::Malformed => &[BAD_CERTIFICATE],
         CertificateProblem::WrongUsage => &[UNSUPPORTED_CERTIFICATE],
         CertificateProblem::Revoked => &[CERTIFICATE_REVOKED],
-        CertificateProblem::NotAllowed | CertificateProblem::WrongSecret => &[CERTIFICATE_UNKNOWN],
+        CertificateProblem::NotAllowed
+        | CertificateProblem::WrongSecret
+        | CertificateProblem::SecretWithdrawn => &[CERTIFICATE_UNKNOWN],
         CertificateProblem::Other(_) => &[
             CERTIFICATE_UNKNOWN,
             ACCESS_DENIED,

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use futures_core::Stream;
@@ -9,7 +10,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 
 use super::call::{Declaration, GroupCall, Terms};
-use super::{Group, Incomplete, Member};
+use super::{Group, Incomplete, Member, persist};
 use crate::error::CallError;
 use crate::messaging::rpc::call::FailFast;
 use crate::typed::MethodError;
@@ -89,8 +90,8 @@ impl<R: 'static, E: 'static> Responses<R, E> {
         declaration: D,
         request: &D::Request,
     ) -> Self {
-        let request = declaration.encode(request);
-        Self::start(terms, members, |member| declaration.attempt(terms, member, &request))
+        let request = Arc::new(declaration.encode(request));
+        Self::start(terms, members, |member| persist::call(declaration, terms, member, &request))
     }
 
     pub(super) fn start(

@@ -306,7 +306,7 @@ impl Terms {
         }
     }
 
-    fn balancer<T>(&self, work: impl FnOnce(&mut Balancer) -> T) -> T {
+    pub(super) fn balancer<T>(&self, work: impl FnOnce(&mut Balancer) -> T) -> T {
         work(self.group.balancers.lock().entry(self.name).or_default())
     }
 }

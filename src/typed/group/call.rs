@@ -85,6 +85,8 @@ impl<'a, T> GroupCall<'a, T> {
     /// deadline, as a call to one node does. A short partition or a restart then fails no call, and a quorum's background calls
     /// reach a member that returns in time. [`any`](Group::any) waits by default.
     ///
+    /// If a member crashes while it has the request, only an [idempotent](Method::idempotent) method is sent to it again, at most twice.
+    ///
     /// This method and [`fail_fast`](Self::fail_fast) replace each other.
     pub fn wait_for_ready(self) -> Self {
         Self { fail_fast: FailFast::Never, ..self }
@@ -121,6 +123,7 @@ impl<T> fmt::Debug for GroupCall<'_, T> {
 
 /// What all attempts of a call share. Users cannot name it, which seals [`Declaration`].
 #[allow(unreachable_pub)]
+#[derive(Clone)]
 pub struct Terms {
     pub(super) group: Group,
     pub(super) name: &'static str,

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::all::Gathered;
 use super::call::{Answer, Attempt, Declaration, GroupCall, Terms};
-use super::{Group, Incomplete, Responses};
+use super::{Group, Incomplete, Responses, persist};
 use crate::error::{CallError, Limit};
 use crate::identity::Side;
 use crate::peer::backlog::{Backlog, Entry};
@@ -101,9 +101,10 @@ impl Group {
                 }
                 entries.insert(member, backlog.add());
             }
-            let (request, phase) = (declaration.encode(request), watch::Sender::new(Phase::Open));
+            let (request, phase) =
+                (Arc::new(declaration.encode(request)), watch::Sender::new(Phase::Open));
             let mut responses = Responses::start(&terms, &members, |member| {
-                let call = declaration.attempt(&terms, member, &request);
+                let call = persist::call(declaration, &terms, member, &request);
                 match full.get(member) {
                     Some(backlog) => held(call, &terms, member, backlog, phase.subscribe()),
                     None => call,

@@ -79,7 +79,6 @@ impl Cause {
     pub(super) fn of<E: 'static>(error: &MethodError<E>) -> Self {
         use CallError as C;
         match error {
-            // A node that drains can still call the peers that it knows.
             MethodError::Call { error: C::ShuttingDown, .. } => Self::Absent,
             _ if !error.may_succeed_elsewhere() => Self::Final,
             MethodError::Application(_) => Self::Unavailable,

@@ -415,3 +415,67 @@ fn acknowledged_write_is_seen_by_every_later_quorum_read() {
 fn quorums_of_live_members_miss_writes() {
     assert!(simulate(async || read_and_write(0, true).await).1 > 0);
 }
+
+#[tokio::test(start_paused = true)]
+async fn wait_for_ready_outlasts_a_restart_and_repeats_only_what_is_safe() {
+    for (crash, is_idempotent) in [(true, true), (false, false), (true, false)] {
+        let method = if is_idempotent { WORK.idempotent() } else { WORK };
+        let mut cluster = Cluster::new(1, 3);
+        cluster.serve_all(MS(100)).await;
+        let mut calls = JoinSet::new();
+        for id in 0..400 {
+            let group = cluster.group.clone();
+            calls.spawn(async move {
+                sleep(MS(10 * id)).await;
+                group.all(method, &id).wait_for_ready().await.is_ok()
+            });
+        }
+        sleep(SECOND).await;
+        cluster.restart(0, crash, MS(1500)).await;
+        let all_succeed = !calls.join_all().await.contains(&false);
+        assert_eq!(all_succeed, is_idempotent || !crash, "crash: {crash}");
+        assert!(is_idempotent || (0..400).all(|id| cluster.handlers_of(id).len() <= 3));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_guides_quorum_read_outlasts_a_partition() {
+    assert!(
+        include_str!("../../../docs/guide.md").contains("quorum(2, GET, &key).wait_for_ready()")
+    );
+    let cluster = Cluster::new(1, 3);
+    cluster.serve_all(MS(0)).await;
+    let cut = [0, 1].map(|n| (cluster.client.address(), cluster.address(n)));
+    cut.iter().for_each(|(a, b)| cluster.simulation.partition(a, b));
+    let mut reads = JoinSet::new();
+    for id in 0..150 {
+        let group = cluster.group.clone();
+        reads.spawn(async move { group.quorum(2, WORK, &id).wait_for_ready().await.unwrap() });
+        sleep(MS(10)).await;
+    }
+    cut.iter().for_each(|(a, b)| cluster.simulation.heal(a, b));
+    assert_eq!(reads.join_all().await.len(), 150);
+}
+
+#[tokio::test(start_paused = true)]
+async fn handler_reaches_new_peers_while_its_node_drains() {
+    const NOTE: Topic<()> = Topic::new("note");
+    let cluster = Cluster::new(1, 4);
+    cluster.serve(1, WORK, |_| (MS(10), Ok(())));
+    NOTE.serve(&cluster.members[2], async |_, ()| sleep(SECOND).await).unwrap();
+    cluster.simulation.crash(cluster.address(3));
+    let state = (cluster.members[0].downgrade(), [1, 2, 3].map(|n| cluster.address(n).clone()));
+    WORK.serve_with(&cluster.members[0], state, async |(node, [callee, told, dead]), _, id| {
+        sleep(SECOND).await;
+        NOTE.tell(&node, &told, &()).unwrap();
+        NOTE.tell(&node, &dead, &()).unwrap();
+        Ok(WORK.call(&node, &callee, &id).await?)
+    })
+    .unwrap();
+    let call = tokio::spawn(WORK.call(&cluster.client, cluster.address(0), &0));
+    sleep(MS(500)).await;
+    let report = cluster.members[0].shutdown(10 * SECOND).await;
+    assert_eq!(call.await.unwrap().unwrap(), 1);
+    let lost = Vec::from_iter(report.lost.iter().map(|(peer, lost)| (peer, lost.frames)));
+    assert_eq!((report.acknowledged, lost), (1, vec![(cluster.address(3), 1)]));
+}

@@ -1,7 +1,11 @@
 //! No connection ends or is replaced, and no peer is reported unreachable, without a fault that excuses it.
 
-use super::{Excuses, History, Violation};
-use crate::journal::{Entry, EventKind};
+use super::{Applied, Excuses, History, Violation};
+use crate::journal::{Entry, EventKind, Seconds};
+use crate::schedule::Fault;
+
+/// A keep-alive, and a second for the probes and for a lost ICMP message.
+const KILL_NOTICED: Seconds = 3.0;
 
 pub(super) fn check(history: &History, excuses: &Excuses, found: &mut Vec<Violation>) {
     for process in &history.processes {
@@ -16,6 +20,30 @@ pub(super) fn check(history: &History, excuses: &Excuses, found: &mut Vec<Violat
             };
             if !excused {
                 found.push(process.violation(rule, span, text));
+            }
+        }
+    }
+}
+
+/// On real hosts, a member that was connected to a killed process notices that soon, although no other has taken its place.
+pub(super) fn check_kills(history: &History, excuses: &Excuses, found: &mut Vec<Violation>) {
+    for Applied { fault, span, .. } in &history.faults {
+        let Fault::Restart { member: killed, kill: true, new_ip: false } = *fault else { continue };
+        for process in history.processes.iter().filter(|process| process.life.nodes == 1) {
+            let stalled = excuses.stalled(&[process.life.member], span);
+            let by = span.start + KILL_NOTICED + stalled;
+            let state = process.entries.iter().rev().find_map(|(at, entry)| match entry {
+                Entry::Event { peer, kind: kind @ (EventKind::Up | EventKind::Down), .. } => {
+                    (*at <= by && *peer == Some(killed)).then_some(*kind)
+                }
+                _ => None,
+            });
+            if by < span.end && process.span().contains(&by) && state == Some(EventKind::Up) {
+                found.push(process.violation(
+                    "kill not noticed",
+                    span.start..by,
+                    format!("n{killed}"),
+                ));
             }
         }
     }

@@ -51,6 +51,28 @@ async fn echo_once(worker: &mut Worker, to: usize) -> Option<()> {
     cx.attempt(Operation { since, ..cx.operation(Kind::CloseStream, to) }, close).await
 }
 
+/// Keeps a stream open on each connection, however many renewals have replaced that.
+pub(super) async fn lasting(mut worker: Worker, to: usize) {
+    let (cx, mut streams, mut latest) = (worker.cx.clone(), Vec::new(), 0);
+    loop {
+        worker.rest(2000, 4000).await;
+        let (connection, now) = (cx.peer(to).stats().associations, cx.journal.now());
+        if std::mem::replace(&mut latest, connection) != connection {
+            streams.extend(open(&cx, to, ECHO).await.map(|stream| (stream, now)));
+        }
+        for (mut stream, since) in std::mem::take(&mut streams) {
+            let round_trip = async {
+                stream.write_u8(7).await?;
+                ensure(stream.read_u8().await? == 7, "a wrong echo")
+            };
+            let operation = Operation { since, ..cx.operation(Kind::Echo, to) };
+            if cx.attempt(operation, round_trip).await.is_some() {
+                streams.push((stream, now));
+            }
+        }
+    }
+}
+
 /// Sends one message in a stream. Some streams are reset halfway, which the handler must not take for their end.
 pub(super) async fn upload(mut worker: Worker) {
     loop {

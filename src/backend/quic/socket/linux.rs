@@ -12,10 +12,12 @@
 //! A host counts as dead only after 50 ms of silence. So a burst of packets to hosts that have just died can delay other peers for that
 //! long. The further sockets do not let a second node bind the port.
 
+mod error_queue;
 mod group;
 mod offload;
 mod unanswered;
 
+use std::fmt;
 use std::io::{self, ErrorKind, IoSliceMut};
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -35,11 +37,12 @@ use group::Group;
 use offload::Offload;
 use unanswered::{SILENCE, Unanswered};
 
+use super::Rejections;
 use super::poller::Poller;
 use crate::util::sync::{Mutex, RwLock};
+use crate::util::tasks::BoxFuture;
 
 /// One UDP port, for one quinn endpoint.
-#[derive(Debug)]
 pub(super) struct Socket {
     /// Locked before the mutexes below.
     group: RwLock<Group>,
@@ -52,12 +55,24 @@ pub(super) struct Socket {
     replaced: Notify,
     /// The receiving task, which has to poll each new socket.
     receiver: Mutex<Waker>,
+    /// Waits for an ICMP message on any socket of the group.
+    icmp: Mutex<Option<BoxFuture<'static, io::Result<()>>>>,
+    rejections: Arc<Rejections>,
     warning: Once,
+}
+
+impl fmt::Debug for Socket {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Socket").field("group", &self.group).finish_non_exhaustive()
+    }
 }
 
 impl Socket {
     /// Takes over a bound socket. Must be called within a tokio runtime.
-    pub(super) fn new(socket: std::net::UdpSocket) -> io::Result<Self> {
+    pub(super) fn new(
+        socket: std::net::UdpSocket,
+        rejections: Arc<Rejections>,
+    ) -> io::Result<Self> {
         let udp = UdpSocketState::new((&socket).into())?;
         Ok(Self {
             offload: Offload::new(udp.max_gso_segments()),
@@ -67,13 +82,20 @@ impl Socket {
             full: AtomicBool::new(false),
             replaced: Notify::new(),
             receiver: Mutex::new(Waker::noop().clone()),
+            icmp: Mutex::default(),
+            rejections,
             warning: Once::new(),
         })
     }
 
     /// Sends without asking tokio, which takes a new socket for full until its next poll.
     fn send(&self, socket: &UdpSocket, transmit: &Transmit<'_>) -> io::Result<()> {
-        self.offload.send(transmit, |transmit| self.udp.try_send(socket.into(), transmit))?;
+        self.rejections.on_sent(transmit.destination, transmit.contents);
+        self.offload.send(transmit, |transmit| {
+            error_queue::send(socket, &self.rejections, || {
+                self.udp.try_send(socket.into(), transmit)
+            })
+        })?;
         self.unanswered.lock().sent(transmit.destination.ip(), transmit.contents.len());
         Ok(())
     }
@@ -99,8 +121,7 @@ impl Socket {
             Ok(()) => {
                 tracing::debug!("replaced a UDP socket whose send buffer was full of packets for unreachable hosts");
                 self.unanswered.lock().clear(Instant::now());
-                self.receiver.lock().wake_by_ref();
-                self.replaced.notify_waiters();
+                self.on_new_sender();
             }
             Err(error) => self.warning.call_once(|| {
                 tracing::warn!(
@@ -111,11 +132,40 @@ impl Socket {
         }
     }
 
+    fn on_new_sender(&self) {
+        *self.icmp.lock() = None;
+        self.receiver.lock().wake_by_ref();
+        self.replaced.notify_waiters();
+    }
+
+    /// After an ICMP message, tokio takes a `socket` for closed, and would never wait for it to become writable.
+    fn register_again(&self, socket: &Arc<UdpSocket>) {
+        let mut group = self.group.write();
+        if Arc::ptr_eq(socket, group.sender()) && group.register_sender_again().is_ok() {
+            self.on_new_sender();
+        }
+    }
+
+    /// Reads the ICMP messages that have come, and has the task woken for further ones.
+    fn poll_icmp(&self, cx: &mut Context<'_>, group: &Group) -> io::Result<()> {
+        let mut icmp = self.icmp.lock();
+        let filled = icmp.get_or_insert_with(|| error_queue::any_filled(group.receivers()));
+        let Poll::Ready(filled) = filled.as_mut().poll(cx) else { return Ok(()) };
+        *icmp = None;
+        for socket in group.receivers() {
+            let _ = socket.try_io(Interest::ERROR, || error_queue::read(socket, &self.rejections));
+        }
+        cx.waker().wake_by_ref();
+        filled
+    }
+
     async fn writable(self: Arc<Self>) -> io::Result<()> {
         let replaced = self.replaced.notified();
         let socket = Arc::clone(self.group.read().sender());
         tokio::select! {
-            ready = socket.writable() => ready?,
+            ready = socket.ready(Interest::WRITABLE) => if ready?.is_write_closed() {
+                self.register_again(&socket);
+            },
             () = replaced => {}
             // By then a host may count as silent, or a replacement that failed may work.
             () = tokio::time::sleep(SILENCE) => {}
@@ -147,6 +197,7 @@ impl AsyncUdpSocket for Socket {
         metas: &mut [RecvMeta],
     ) -> Poll<io::Result<usize>> {
         let group = self.group.read();
+        self.poll_icmp(cx, &group)?;
         for socket in group.receivers() {
             while socket.poll_recv_ready(cx)?.is_ready() {
                 let mut count = 0;

@@ -258,7 +258,9 @@ async fn the_controller_hears_of_packets_in_batches_of_at_most_ten() {
 /// Larger batches of large packets would exceed what the kernel takes in one call.
 #[tokio::test]
 async fn the_socket_limits_batches_if_quinn_does_not() {
-    let socket = wrap_socket(std::net::UdpSocket::bind("127.0.0.1:0").unwrap()).unwrap();
+    let socket =
+        wrap_socket(std::net::UdpSocket::bind("127.0.0.1:0").unwrap(), &Default::default())
+            .unwrap();
     assert!(
         Ports::new(socket, None, 1472).unwrap().max_transmit_segments() as u64 <= congestion::BATCH
     );

@@ -1,6 +1,7 @@
 //! `certs check`: prints what the library's validator finds in the files and settings of a node.
 
 use std::io::{self, Write};
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use cluster_quic::cli_support::{self, Issuer, Part, Report};
@@ -49,13 +50,15 @@ pub(super) fn run(
     conclude(&lines, leaf, as_json)
 }
 
-/// A secret covers every name, so only the settings can be wrong.
+/// A secret covers every name, so only the settings and the mode of its `file` can be wrong.
 pub(super) fn run_with_secret(
     secret: &ClusterSecret,
+    file: Option<PathBuf>,
     settings: &Settings,
     as_json: bool,
 ) -> Result<(), Failure> {
     let mut lines = vec![Line::good("secret", "it is a complete, generated secret")];
+    lines.extend(file.and_then(|file| access("secret", &Contents::read(&file))));
     match config_of(settings).map(|config| secret.identity(&config)) {
         Ok(Ok(identity)) => lines.extend(check_settings(&identity, settings)),
         Ok(Err(error)) => lines.push(Line::wrong("names", error.to_string())),
@@ -116,7 +119,7 @@ fn describe(
     };
     let subject = |leaf: &Description| format!("{}: {}", cert.name(), leaf.subject);
     let mut lines = part(Part::Chain, "cert", leaf.map(|leaf| Line::good("cert", subject(leaf))));
-    lines.extend(key.mode.and_then(|mode| access(key, mode)));
+    lines.extend(access("key", key));
     let belongs = Line::good("key", format!("{} belongs to the certificate", key.name()));
     lines.extend(part(Part::Key, "key", leaf.map(|_| belongs)));
     lines.extend(part(Part::Bundle, "CA", None));
@@ -172,17 +175,17 @@ fn check_settings(identity: &Identity, settings: &Settings) -> Vec<Line> {
     lines
 }
 
-/// Reports if others than its owner can read or write a private key, by its Unix permission bits.
-fn access(key: &Contents, mode: u32) -> Option<Line> {
-    let name = key.name();
+/// Reports if others than its owner can read or write a private key or a secret, by its Unix permission bits.
+fn access(what: &'static str, file: &Contents) -> Option<Line> {
+    let (name, mode) = (file.name(), file.mode?);
     if mode & 0o027 != 0 {
         let text = format!("{name} is readable or writable by other users (mode {mode:04o})");
-        return Some(Line::note("key", text).hint(format!("chmod 600 {name}")));
+        return Some(Line::note(what, text).hint(format!("chmod 600 {name}")));
     }
     // Kubernetes mounts secrets like this for processes that do not run as root (fsGroup), so it is only a note.
     (mode & 0o040 != 0).then(|| {
         let text = format!("{name} can be read by its group (mode {mode:04o})");
-        Line::note("key", text).hint("make sure that only the node's user is in that group")
+        Line::note(what, text).hint("make sure that only the node's user is in that group")
     })
 }
 

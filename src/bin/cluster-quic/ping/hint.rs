@@ -38,6 +38,7 @@ pub(super) fn explain(error: &E, known: &Known<'_>) -> Line {
             "the node is busy with other handshakes or paused, or the path drops full-sized packets: \
              try again, or raise --timeout",
         ),
+        E::PortClosed => Line::wrong("QUIC", said).hint("check the port number, and that the node is running"),
         E::NoRoute(_) => Line::wrong("QUIC", said).hint("check this host's addresses and routes"),
         E::OtherSource(_) => Line::wrong("QUIC", said).hint("between containers, use a network that they share"),
         E::TcpConnect(_) => Line::wrong("QUIC", said)

@@ -8,6 +8,8 @@ use socket2::{Protocol, SockRef, Socket, Type};
 use tokio::net::UdpSocket;
 use tokio::runtime::Handle;
 
+use super::error_queue;
+
 /// The limit of file descriptors for one port. There are more than three only if replaced sockets had unread packets.
 const MAX_SOCKETS: usize = 8;
 
@@ -26,6 +28,7 @@ pub(super) struct Group {
 impl Group {
     pub(super) fn new(socket: std::net::UdpSocket) -> io::Result<Self> {
         let first = Arc::new(UdpSocket::from_std(socket)?);
+        error_queue::enable(&first);
         Ok(Self { first, later: Vec::new(), runtime: Handle::current() })
     }
 
@@ -33,8 +36,8 @@ impl Group {
         self.later.last().unwrap_or(&self.first)
     }
 
-    pub(super) fn receivers(&self) -> impl Iterator<Item = &UdpSocket> {
-        std::iter::once(&self.first).chain(&self.later).map(|socket| &**socket)
+    pub(super) fn receivers(&self) -> impl Iterator<Item = &Arc<UdpSocket>> {
+        std::iter::once(&self.first).chain(&self.later)
     }
 
     /// Adds a socket with an empty send buffer. After an error the sender is the same as before.
@@ -45,6 +48,15 @@ impl Group {
         self.bind(&socket)?;
         let _runtime = self.runtime.enter();
         self.later.push(Arc::new(UdpSocket::from_std(socket.into())?));
+        error_queue::enable(self.sender());
+        Ok(())
+    }
+
+    /// Gives the sender a new registration with tokio, which forgets its readiness.
+    pub(super) fn register_sender_again(&mut self) -> io::Result<()> {
+        let _runtime = self.runtime.enter();
+        let sender = self.later.last_mut().unwrap_or(&mut self.first);
+        *sender = Arc::new(UdpSocket::from_std(SockRef::from(&*sender).try_clone()?.into())?);
         Ok(())
     }
 

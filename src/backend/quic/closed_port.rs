@@ -1,0 +1,71 @@
+//! Notices that a connection's peer has died on a host that is still alive.
+//!
+//! All of this must hold:
+//!
+//! * The peer's host has [rejected](super::socket::Rejections) a packet of the connection's own flow.
+//! * The peer listens at that address. A NAT also rejects packets for a mapping that it has dropped, but the peer behind it lives.
+//! * The peer acknowledges no later packet, although it is probed.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use quinn::{Connection, Side};
+use tokio::time::{Instant, sleep};
+
+use super::common::Common;
+use super::link::canonical;
+use super::path::Path;
+use super::timestamps::PROBE;
+use crate::backend::Probe;
+use crate::wire::address::Address;
+
+/// How long a probe waits for its acknowledgement, beyond two RTTs.
+const PROBE_SLACK: Duration = Duration::from_millis(50);
+
+/// Waits until the port of `peer` is closed. `None` if that cannot be known.
+pub(super) async fn wait(
+    connection: &Connection,
+    path: &Path,
+    common: &Weak<Common>,
+    peer: Address,
+) -> Option<()> {
+    let remote = canonical(connection.remote_address());
+    let (mut rejected, bound) =
+        common.upgrade().map(|common| (common.rejections.watch(remote), common.bound))?;
+    loop {
+        rejected.wait(|| path.port().number(bound)).await;
+        // Boxed, to keep idle connections small.
+        if Box::pin(confirm(connection, path, common.upgrade()?, &peer)).await {
+            return Some(());
+        }
+    }
+}
+
+async fn confirm(
+    connection: &Connection,
+    path: &Path,
+    common: Arc<Common>,
+    peer: &Address,
+) -> bool {
+    let rejected_at = Instant::now().into_std();
+    let is_dialler = connection.side() == Side::Client;
+    if !is_dialler {
+        let listening = common.resolve(peer).await.unwrap_or_default();
+        let remote = canonical(connection.remote_address());
+        if !listening.into_iter().any(|address| canonical(address) == remote) {
+            return false;
+        }
+    }
+    for tries_other_port in [false, is_dialler] {
+        if tries_other_port {
+            path.try_other_port(|avoid| common.ports.upgrade()?.spare(avoid));
+        }
+        path.on_probe(Probe::Ping);
+        let _ = connection.send_datagram(PROBE);
+        sleep(2 * connection.rtt() + PROBE_SLACK).await;
+        if path.has_delivered_since(rejected_at) {
+            return false;
+        }
+    }
+    true
+}
