@@ -117,7 +117,8 @@ async fn failures_of_the_transport_have_the_codes_of_grpc() {
 
 #[tokio::test(start_paused = true)]
 async fn excess_calls_are_shed() {
-    let Pair { client, .. } = &Pair::lan();
+    let Pair { client, .. } =
+        &Pair::with_server(Link::new().delay(MS(1)), |config| config.max_calls(256));
     let call = async |_| {
         client.clone().unary(within(SECOND, sleeping(&[], 400))).await.err().map(|s| s.code())
     };

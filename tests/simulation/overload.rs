@@ -97,7 +97,7 @@ fn assert_steady(done: &[Done], capacity: usize, fails_within: Duration) {
 #[tokio::test(start_paused = true)]
 async fn goodput_holds_and_the_excess_fails_early() {
     for rate in [320, 640] {
-        let cluster = Cluster::new(WORK, 1, |c| c);
+        let cluster = Cluster::new(WORK, 1, |c| c.max_calls(256));
         assert_steady(&cluster.load(rate, 1000, 60 * SECOND).await, 256, 2 * SECOND);
         sleep(2 * SECOND).await;
         assert!(cluster.burst(2000, 1000).await.iter().all(Result::is_ok), "after the overload");
@@ -105,8 +105,25 @@ async fn goodput_holds_and_the_excess_fails_early() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn goodput_holds_without_a_setting_if_handlers_queue_for_a_resource() {
+    for (permits, ms, rate) in [(32, 100, 400), (32, 100, 800), (200, 1000, 400)] {
+        let cluster = Cluster::new(WORK, 1, |c| c);
+        cluster.server.remove_handler(WORK);
+        let resource = Arc::new(tokio::sync::Semaphore::new(permits));
+        WORK.serve_with(&cluster.server, resource, async |resource, _, ms| {
+            let _permit = resource.acquire().await;
+            sleep(MS(ms)).await;
+            Ok(())
+        })
+        .unwrap();
+        let capacity = permits * 1000 / ms as usize;
+        assert_steady(&cluster.load(rate, ms, 60 * SECOND).await, capacity, 3 * SECOND);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn goodput_holds_if_callers_have_a_shorter_timeout_of_their_own() {
-    let done = Cluster::new(WORK, 1, |c| c).load(400, 1000, 3 * SECOND).await;
+    let done = Cluster::new(WORK, 1, |c| c.max_calls(256)).load(400, 1000, 3 * SECOND).await;
     assert_steady(&done, 256, 2 * SECOND);
 }
 
@@ -118,7 +135,7 @@ async fn goodput_holds_if_the_server_has_the_lower_limit() {
 
 #[tokio::test(start_paused = true)]
 async fn burst_gets_all_that_fits_and_starts_nothing_else() {
-    let cluster = Cluster::new(WORK, 1, |c| c);
+    let cluster = Cluster::new(WORK, 1, |c| c.max_calls(256));
     let (good, shed): (Vec<_>, Vec<_>) =
         cluster.burst(5000, 1000).await.into_iter().partition(Result::is_ok);
     assert_eq!((good.len(), cluster.started.load(SeqCst)), (9 * 256, 9 * 256));
@@ -132,7 +149,7 @@ async fn burst_gets_all_that_fits_and_starts_nothing_else() {
 
 #[tokio::test(start_paused = true)]
 async fn impatient_calls_do_not_shed_a_burst() {
-    let cluster = Cluster::new(WORK, 1, |c| c);
+    let cluster = Cluster::new(WORK, 1, |c| c.max_calls(256));
     let impatient = async {
         loop {
             let _ =
@@ -150,7 +167,7 @@ async fn impatient_calls_do_not_shed_a_burst() {
 #[tokio::test(start_paused = true)]
 async fn long_polls_of_many_names_delay_no_other_name() {
     for names in [1, 4, 40, 400] {
-        let Cluster { server, clients, .. } = Cluster::new(WORK, 1, |c| c);
+        let Cluster { server, clients, .. } = Cluster::new(WORK, 1, |c| c.max_calls(256));
         let peer = clients[0].peer(server.address()).unwrap();
         for n in 0..400 {
             let name = format!("poll/{}", n * names / 400);
@@ -168,7 +185,6 @@ async fn method_s_limit_holds_for_all_peers_together() {
     for (clients, limit, rate) in [(1, 1, 13), (1, 8, 400), (20, 8, 100), (20, 8, 800)] {
         let cluster = Cluster::new(WORK.max_concurrency(limit), clients, |c| c);
         let done = cluster.load(rate, 100, 60 * SECOND).await;
-        // With one client, 256 calls wait at the server, and the others at the client.
         assert_steady(&done, 10 * limit as usize, 5 * SECOND);
         assert!(cluster.started.load(SeqCst) <= 111 * 10 * limit);
     }
@@ -179,7 +195,7 @@ async fn error_names_the_limit() {
     const UPLOAD: Upload<(), (), ()> = Upload::new("upload");
     const ALONE: Method<(), ()> = Method::new("alone").max_concurrency(1);
     let simulation = Simulation::new(1, Link::new().delay(MS(100)));
-    let config = Config::builder("test").max_streams(128).build().unwrap();
+    let config = Config::builder("test").max_calls(256).max_streams(128).build().unwrap();
     let start = |host| simulation.start(config.clone(), host).unwrap();
     let (a, b) = (start("a"), start("b"));
     UPLOAD.serve(&b, |_, (), _| pending()).and(ALONE.serve(&b, |_, ()| pending())).unwrap();
@@ -207,7 +223,7 @@ async fn error_names_the_limit() {
 async fn tower_client_is_ready_only_below_max_calls() {
     use tower::ServiceExt;
 
-    let cluster = Cluster::new(WORK, 1, |c| c);
+    let cluster = Cluster::new(WORK, 1, |c| c.max_calls(256));
     let mut client = WORK.client(&cluster.clients[0], cluster.server.address().clone());
     let (begin, mut calls) = (Instant::now(), Vec::new());
     for n in 0..=256 {

@@ -163,7 +163,7 @@ async fn failures_before_the_quorum_are_reported_and_a_panic_cancels_nothing() {
 #[tokio::test(start_paused = true)]
 async fn shutdown_waits_for_background_calls_or_reports_them() {
     const WRITES: u64 = 1600;
-    for (deadline, is_enough) in [(10 * SECOND, true), (MS(1500), false)] {
+    for (deadline, is_enough) in [(10 * SECOND, true), (MS(300), false)] {
         let cluster = Cluster::new(1, 3);
         let (finished, request) = (replicas(&cluster, MS(500)).await, Vec::new().into());
         let writes = (0..WRITES).map(|_| cluster.group.quorum(2, PUT, &request));
