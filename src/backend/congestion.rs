@@ -105,6 +105,12 @@ pub(crate) struct LowDelay {
     delays: Delays,
     growth: Growth,
     slow_start: SlowStart,
+    /// Whether a queue of this flow has shown what the link can carry. Losses alone do not show that.
+    has_filled_link: bool,
+    /// Since when the sender has had less to send than it may.
+    app_limited_since: Option<Instant>,
+    /// When the pacer last held a packet back.
+    paced_at: Option<Instant>,
     /// The last decrease, until a packet has arrived that was sent after it.
     decrease: Option<Decrease>,
     losses: Losses,
@@ -128,8 +134,7 @@ pub(crate) struct LowDelay {
     counted: Mark,
 }
 
-/// While a whole RTT is shorter than the tolerated queue, the startup is not paced, like TCP's slow start. The pacer's timer
-/// would take several RTTs.
+/// Until a queue shows, the startup is not paced, like TCP's slow start.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum SlowStart {
     Possible,
@@ -159,6 +164,9 @@ impl LowDelay {
             delays: Delays::default(),
             growth: Growth::Startup,
             slow_start: SlowStart::Possible,
+            has_filled_link: false,
+            app_limited_since: None,
+            paced_at: None,
             decrease: None,
             crowd: Crowd::default(),
             losses: Losses::default(),
@@ -235,10 +243,32 @@ impl LowDelay {
     pub(crate) fn sent(&mut self, now: Instant, bytes: u64) -> Mark {
         let mark = Mark { at: now, bytes: self.sent };
         self.sent += bytes;
+        self.resume_startup(now);
         if self.slow_start != SlowStart::Running && self.train(now).is_none() {
             self.pacer.sent(now, bytes);
+            if self.growth == Growth::Startup && self.pacer.allowance(now).is_err() {
+                self.paced_at = Some(now);
+            }
         }
         mark
+    }
+
+    /// Whatever has ended the startup of a flow that never filled the link is out of date after a pause.
+    fn resume_startup(&mut self, now: Instant) {
+        if self.has_filled_link || self.slow_start != SlowStart::Over {
+            return;
+        }
+        let Some((since, rtt)) = self.app_limited_since.zip(self.smoothed_rtt) else { return };
+        if now.duration_since(since).as_secs_f64() > longest_round_trip(rtt) {
+            (self.growth, self.slow_start) = (Growth::Startup, SlowStart::Possible);
+            (self.losses, self.crowd) = Default::default();
+            self.app_limited_since = None;
+            self.pacer.set_rate(now, self.pacer.rate().max(self.initial_rate(rtt)));
+        }
+    }
+
+    fn initial_rate(&self, rtt: f64) -> f64 {
+        INITIAL_PACKETS * self.mtu / (rtt + SPARE)
     }
 
     /// Whether the next packet should carry a timestamp. Returns `true` once in each measuring interval, and at both ends of a probe's train.
@@ -274,13 +304,14 @@ impl LowDelay {
     }
 
     pub(crate) fn acked(&mut self, now: Instant, ack: Ack) {
+        self.app_limited_since = ack.app_limited.then(|| self.app_limited_since.unwrap_or(now));
         self.losses.add_acked(ack.bytes as f64 / self.mtu);
         self.crowd.on_ack(ack.bytes as f64 / self.mtu, !ack.app_limited);
         if self.standstill.delayed(now, ack.newest, self.smoothed_rtt) {
             return;
         }
         let latest = now.duration_since(ack.newest).as_secs_f64();
-        let initial_rate = INITIAL_PACKETS * self.mtu / (latest + SPARE);
+        let initial_rate = self.initial_rate(latest);
         if self.smoothed_rtt.is_none() {
             self.pacer.set_rate(now, initial_rate);
         } else if self.growth == Growth::Startup && latest < self.least_rtt / 2.0 {
@@ -306,7 +337,11 @@ impl LowDelay {
         self.advance_slow_start(now, ack, latest);
 
         let rate = self.pacer.rate();
-        if ack.app_limited {
+        // A burst that is shorter than a round trip has left before its first acknowledgement comes.
+        let was_paced = self.slow_start != SlowStart::Over && Some(ack.newest) <= self.paced_at;
+        if ack.app_limited && was_paced && !self.shows_queue(latest) {
+            self.grow(now, ack.bytes as f64, rtt);
+        } else if ack.app_limited {
             // A flow with so little in flight causes no queue, and does not show what the link can carry.
             if ack.in_flight as f64 <= rate * self.round_trip() / 4.0 {
                 self.delays.interrupt(now);
@@ -345,15 +380,22 @@ impl LowDelay {
         }
     }
 
+    fn shows_queue(&self, rtt: f64) -> bool {
+        rtt >= self.least_rtt + TOLERANCE
+    }
+
     fn advance_slow_start(&mut self, now: Instant, ack: Ack, rtt: f64) {
         let flight = (ack.in_flight + ack.bytes) as f64;
         if self.growth != Growth::Startup || self.decrease.is_some() {
             self.slow_start = SlowStart::Over;
-        } else if self.slow_start == SlowStart::Possible && rtt < TOLERANCE && !ack.app_limited {
+        } else if self.slow_start == SlowStart::Possible
+            && !self.shows_queue(rtt)
+            && !ack.app_limited
+        {
             self.slow_start = SlowStart::Running;
         // The acknowledgement of a few packets may be late without a queue.
         } else if self.slow_start == SlowStart::Running
-            && rtt >= TOLERANCE
+            && self.shows_queue(rtt)
             && flight > MIN_PACKETS * self.mtu
         {
             self.slow_start = SlowStart::Over;
@@ -444,6 +486,7 @@ impl LowDelay {
             return;
         }
         if decrease.was_needed(self.growth == Growth::Startup) {
+            self.has_filled_link = true;
             self.growth = Growth::from_step(decrease.recovery_step(), pacing_rate, &self.delays);
         } else {
             self.pacer.set_rate(now, decrease.arriving().max(least));

@@ -5,6 +5,7 @@
 //! * `limits`, `memory`, `streams`, `bursts`, `saturation`, `outages` and `moves` have written programs, with exact expectations.
 
 mod application;
+mod bursts;
 mod compare;
 mod generate;
 mod grpc;
