@@ -11,6 +11,7 @@ pub(crate) mod dead_letters;
 pub(crate) mod flush;
 pub(crate) mod hand_over;
 pub(crate) mod handler;
+mod intercept;
 pub(crate) mod read;
 pub(crate) mod received;
 pub(crate) mod routes;

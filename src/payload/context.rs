@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -51,10 +50,9 @@ use crate::wire::context::Values;
 #[derive(Clone, Default)]
 #[doc(alias("metadata", "headers", "baggage", "deadline"))]
 pub struct CallContext {
-    /// `None` if there are none, so that a clone costs nothing.
-    values: Option<Arc<Values>>,
+    values: Values,
     /// Those of the node that has sent the request. They are not passed on, and `values` come before them.
-    of_sender: Option<Arc<Values>>,
+    of_sender: Values,
     deadline: Option<Instant>,
     /// That of the fan-out to which the request belongs.
     pub(crate) priority: Option<Priority>,
@@ -66,7 +64,7 @@ impl CallContext {
 
     /// Creates a context without values and without a deadline.
     pub const fn new() -> Self {
-        Self { values: None, of_sender: None, deadline: None, priority: None }
+        Self { values: Values::new(), of_sender: Values::new(), deadline: None, priority: None }
     }
 
     /// Sets a value, and replaces an earlier one of that name.
@@ -78,8 +76,9 @@ impl CallContext {
         name: impl Into<String>,
         value: impl Into<String>,
     ) -> Result<Self, ContextTooLarge> {
-        Arc::make_mut(self.values.get_or_insert_default()).insert(name.into(), value.into());
-        match wire::size(self.values()) {
+        let (name, value) = (name.into(), value.into());
+        self.values = self.values.iter().chain([(&*name, &*value)]).collect();
+        match self.values.size() {
             ..=Self::MAX_SIZE => Ok(self),
             size => Err(ContextTooLarge { size, max: Self::MAX_SIZE }),
         }
@@ -89,10 +88,7 @@ impl CallContext {
     #[must_use]
     pub fn without(mut self, name: &str) -> Self {
         for values in [&mut self.values, &mut self.of_sender] {
-            values.take_if(|values| {
-                Arc::make_mut(values).remove(name);
-                values.is_empty()
-            });
+            *values = values.iter().filter(|(other, _)| *other != name).collect();
         }
         self
     }
@@ -106,13 +102,12 @@ impl CallContext {
 
     /// The value for `name`, if there is one.
     pub fn get(&self, name: &str) -> Option<&str> {
-        self.values().get(name).or_else(|| self.of_sender.as_ref()?.get(name)).map(String::as_str)
+        self.values.get(name).or_else(|| self.of_sender.get(name))
     }
 
     /// All names and values, sorted by name.
     pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
-        let all = self.of_sender.as_deref().into_iter().flatten().chain(self.values());
-        BTreeMap::from_iter(all.map(|(name, value)| (&**name, &**value))).into_iter()
+        BTreeMap::from_iter(self.of_sender.iter().chain(self.values.iter())).into_iter()
     }
 
     /// The time left until the deadline, if there is one. The context that a method's handler gets always has a deadline.
@@ -120,22 +115,22 @@ impl CallContext {
         self.deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()))
     }
 
-    pub(crate) fn received(
-        values: Values,
-        of_sender: Option<Arc<Values>>,
-        deadline: Option<Instant>,
-    ) -> Self {
-        Self {
-            values: (!values.is_empty()).then(|| Arc::new(values)),
-            of_sender,
-            deadline,
-            priority: None,
-        }
+    pub(crate) fn received(values: Values, of_sender: Values, deadline: Option<Instant>) -> Self {
+        Self { values, of_sender, deadline, priority: None }
     }
 
-    /// Replaces the values that the request itself carries.
-    pub(crate) fn set_own(&mut self, values: Values) {
-        self.values = (!values.is_empty()).then(|| Arc::new(values));
+    /// Replaces the values that the request itself carries. Returns `false` if they are malformed.
+    #[inline]
+    pub(crate) fn set_own(&mut self, encoded: &[u8]) -> bool {
+        let is_same = match encoded {
+            [] => self.values.is_empty(),
+            _ => self.values.encoded() == encoded,
+        };
+        is_same || Values::decode(encoded).map(|values| self.values = values).is_some()
+    }
+
+    pub(crate) fn has_same_values(&self, other: &Self) -> bool {
+        self.values == other.values && self.of_sender == other.of_sender
     }
 
     /// Takes the latest values of the node that has sent the request.
@@ -145,7 +140,7 @@ impl CallContext {
 
     /// What a request carries that is sent with this context.
     pub(crate) fn outgoing(self) -> Self {
-        Self { of_sender: None, ..self }
+        Self { of_sender: Values::new(), ..self }
     }
 
     /// The extensions for a peer. `None` if it would lose values, because it does not read `contexts`.
@@ -168,25 +163,24 @@ impl CallContext {
     }
 
     pub(crate) fn has_values(&self) -> bool {
-        self.values.is_some()
+        !self.values.is_empty()
     }
 
     pub(crate) fn values(&self) -> &Values {
-        static NONE: Values = Values::new();
-        self.values.as_deref().unwrap_or(&NONE)
+        &self.values
     }
 }
 
 /// The values that a node has [set](crate::ClusterTransport::set_context) for all of its requests.
 #[derive(Default)]
 pub(crate) struct NodeContext {
-    values: Mutex<Option<Arc<Values>>>,
+    values: Mutex<Values>,
     version: AtomicU64,
 }
 
 impl NodeContext {
     pub(crate) fn set(&self, values: Values) {
-        *self.values.lock() = Some(values.into());
+        *self.values.lock() = values;
         self.version.fetch_add(1, Ordering::AcqRel);
     }
 
@@ -196,7 +190,7 @@ impl NodeContext {
         self.version.load(Ordering::Acquire)
     }
 
-    pub(crate) fn values(&self) -> Option<Arc<Values>> {
+    pub(crate) fn values(&self) -> Values {
         self.values.lock().clone()
     }
 }

@@ -5,6 +5,7 @@
 //! supplies its table of handlers, and turns the resulting [`CallError`] into its own wire format. A call waits for its
 //! method's limit in between, so it takes the steps one by one.
 
+mod gate;
 pub(crate) mod intercept;
 pub(crate) mod nesting;
 pub(crate) mod stats;
@@ -16,6 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use tokio::sync::SetOnce;
 
+use self::gate::Changed;
 use self::intercept::{Failure, Interceptor, Subject};
 use self::stats::{Measured, MethodStats, Side};
 use self::table::{Entry, RequestKind, Slot};
@@ -165,26 +167,33 @@ impl Pipeline {
         start: impl FnOnce(Arc<Entry<H>>, Peer) -> F,
         outcome: fn(&T) -> Result<(), Failure>,
     ) -> Result<T, CallError> {
-        let mut start = Some(start);
-        while let Some(hook) = self.incoming.get() {
-            let registration = Some(entry.registration.clone());
-            let subject =
-                Subject { kind: entry.registration.kind, name, peer: &from, registration };
-            let (cancellable, mut stale, unstarted) = (entry.cancellable, false, &mut start);
-            let work = async |context| {
+        let mut unstarted = Some((start, from));
+        while let Some((hook, (_, from))) = self.incoming.get().zip(unstarted.as_ref()) {
+            let known = entry.registration.name.clone().filter(|known| **known == *name);
+            let subject = Subject::incoming(
+                &entry.registration,
+                known.unwrap_or_else(|| name.into()),
+                from.clone(),
+            );
+            let (cancellable, mut stale, unstarted) = (entry.cancellable, false, &mut unstarted);
+            let work = async |changed: Changed| {
                 let agreed = std::mem::replace(&mut entry, lookup().ok_or(CallError::NoHandler)?);
                 let replaced = self.incoming.get().is_some_and(|now| !Arc::ptr_eq(&now, &hook));
                 stale = replaced || !Arc::ptr_eq(&agreed, &entry);
-                let start = { unstarted }.take_if(|_| !stale).ok_or(CallError::Cancelled)?;
-                start(agreed, from.clone().with_received(context)).await
+                let (start, mut from) =
+                    { unstarted }.take_if(|_| !stale).ok_or(CallError::Cancelled)?;
+                if let Some(changed) = changed {
+                    from = from.with_received(*changed);
+                }
+                start(agreed, from).await
             };
-            let context = from.context().clone();
-            let result = hook.around(subject, context, None, cancellable, work, outcome).await;
+            let result = hook.around(&subject, None, cancellable, work, outcome).await;
             if !stale {
                 return result;
             }
         }
-        start.ok_or(CallError::Cancelled)?(entry, from).await
+        let (start, from) = unstarted.ok_or(CallError::Cancelled)?;
+        start(entry, from).await
     }
 }
 
@@ -213,16 +222,17 @@ fn check(peer: &Peer, context: &CallContext, tier: Tier) -> Result<(), CallError
 }
 
 impl Outgoing<'_> {
-    /// Lets `work` take the request at once, if no step would delay or refuse it. After `None`, use [`send`](Self::send).
-    pub(crate) fn try_send<T>(
-        &self,
-        work: impl FnOnce(&CallContext, Tier) -> Option<T>,
-    ) -> Option<(T, Measured)> {
+    /// The request's tier and the node's pipeline, if no step would delay or refuse it. After `None`, use [`send`](Self::send).
+    pub(crate) fn unhindered(&self) -> Option<(Tier, Arc<Pipeline>)> {
         let pipeline = self.peer.0.pipeline.upgrade().filter(|steps| !steps.outgoing.is_set())?;
         let tier = self.tier.filter(|_| self.hooks.max(nesting::hooks()) < MAX_DEPTH)?;
         check(self.peer, &self.context, tier).ok()?;
-        let sent = work(&self.context, tier)?;
-        Some((sent, pipeline.stats.begin(Side::Client, self.declared.then_some(self.name))))
+        Some((tier, pipeline))
+    }
+
+    /// Counts a request that does not pass [`send`](Self::send).
+    pub(crate) fn measure(&self, pipeline: &Pipeline) -> Measured {
+        pipeline.stats.begin(Side::Client, self.declared.then_some(self.name))
     }
 
     /// Runs `work`, which must keep the deadline itself, because its error says how far it got. The request stays in the
@@ -245,15 +255,16 @@ impl Outgoing<'_> {
         let result = match (tier.filter(|_| hooks < MAX_DEPTH), hook) {
             (None, _) => Err(CallError::TooDeep),
             (Some(tier), None) => start(context, tier).await,
-            // Boxed, to keep the future of other requests small.
             (Some(tier), Some(hook)) => {
-                Box::pin(async {
-                    let subject = Subject { kind, name, peer, registration: None };
-                    let by = context.deadline().unwrap_or_else(|| after(DEFAULT_TIMEOUT));
-                    let work = |context| start(context, tier);
-                    hook.around(subject, context, Some((by, hooks)), true, work, outcome).await
-                })
-                .await
+                let by = context.deadline().unwrap_or_else(|| after(DEFAULT_TIMEOUT));
+                let subject = Subject::outgoing(kind, name, peer, context);
+                let work = |changed: Changed| {
+                    start(
+                        changed.map_or_else(|| subject.context().clone(), |changed| *changed),
+                        tier,
+                    )
+                };
+                hook.around(&subject, Some((by, hooks)), true, work, outcome).await
             }
         };
         measured.end_if_failed(&result, outcome);

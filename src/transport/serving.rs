@@ -4,7 +4,7 @@ use super::{ClusterTransport, WeakTransport};
 use crate::error::{ContextTooLarge, HandlerExists, HandlerId};
 use crate::payload::context::CallContext;
 use crate::peer::pipeline::intercept::{Intercepted, Interceptor, Outcome};
-use crate::wire::context::{MAX_NODE_CONTEXT, size};
+use crate::wire::context::MAX_NODE_CONTEXT;
 
 impl ClusterTransport {
     /// Starts passing incoming tells, calls and streams to the handlers, on a node that is configured with
@@ -56,7 +56,7 @@ impl ClusterTransport {
     /// [`ContextTooLarge`]: the values take more than 8000 bytes.
     #[doc(alias("credentials", "token"))]
     pub fn set_context(&self, context: &CallContext) -> Result<(), ContextTooLarge> {
-        let (node, size) = (&self.0.node, size(context.values()));
+        let (node, size) = (&self.0.node, context.values().size());
         if size > MAX_NODE_CONTEXT {
             return Err(ContextTooLarge { size, max: MAX_NODE_CONTEXT });
         }

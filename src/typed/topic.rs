@@ -32,7 +32,7 @@ use crate::util::tasks::{SERDE_UNIT, after, consume_budget, use_budget, wait_for
 use crate::wire::FrameError;
 use crate::wire::address::Address;
 use crate::wire::frame::RemoteTellRef;
-use crate::wire::typed::{MANIFEST, is_topic, split_context, with_context};
+use crate::wire::typed::{MANIFEST, is_topic, put_with_context, split_context};
 
 /// Declares a kind of *tell*: a one-way message of the type `T`, which the receiver acknowledges.
 ///
@@ -340,13 +340,14 @@ fn encode<T: Serialize>(
     message: &T,
     payload: &mut BytesMut,
 ) -> Result<usize, SendError<()>> {
-    match cbor::encode_with(Arrays::Packed, message, payload) {
-        Ok(work) => {
-            if node.context.has_values() {
-                *payload = with_context(node.context.values(), payload);
-            }
-            Ok(work)
-        }
+    let encode = |buf: &mut BytesMut| cbor::encode_with(Arrays::Packed, message, buf);
+    let values = node.context.values();
+    match if values.is_empty() {
+        encode(payload)
+    } else {
+        put_with_context(values, payload, encode)
+    } {
+        Ok(work) => Ok(work),
         Err(FrameError::TooLarge { len, max }) => {
             Err(SendError::TooLarge { message: (), len, max })
         }

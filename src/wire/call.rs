@@ -9,7 +9,7 @@ use crate::util::text::escape_truncated;
 use crate::wire::FrameError;
 use crate::wire::bidi::{Kind, Tier};
 use crate::wire::codec::{self, Fields, put_bytes};
-use crate::wire::context::{MAX_CONTEXT, VALUES, Values, decode_values, encode_values};
+use crate::wire::context::{MAX_CONTEXT, VALUES, Values};
 use crate::wire::frame::{CHUNK, PREFIX, check_len};
 use crate::wire::message::{Appended, Message, SharedPart};
 use crate::wire::typed::{is_error, unpack};
@@ -133,15 +133,22 @@ pub(crate) fn with_context(
     request.rewrite(|request, buf| {
         let mut fields = Fields::of(&request[TIME_LEFT.end..]);
         let (name, extensions) = (fields.bytes()?, fields.bytes()?);
-        let mut listed: Vec<(u16, &[u8])> = codec::decode(extensions).unwrap_or_default();
-        let (values, mut extensions) = (encode_values(values), BytesMut::new());
+        // The list so far has at most the two parts of a trace, so its length takes one byte, as each id does.
+        let (count, listed) = extensions.split_first().unwrap_or((&0, &[]));
         let priority = priority.map(|Priority(priority)| priority.to_be_bytes());
-        listed.extend((!values.is_empty()).then_some((VALUES, &values[..])));
-        listed.extend(priority.as_ref().map(|priority| (PRIORITY, &priority[..])));
-        codec::encode(&listed, &mut extensions)?;
+        let added = [(VALUES, values.encoded()), (PRIORITY, priority.as_slice().as_flattened())];
+        let added = || added.into_iter().filter(|(_, content)| !content.is_empty());
+        let lengths =
+            added().map(|(_, content)| 1 + codec::varint_len(content.len()) + content.len());
         buf.put_slice(&request[PREFIX..TIME_LEFT.end]);
         put_bytes(buf, name);
-        put_bytes(buf, &extensions);
+        codec::put_len(buf, 1 + listed.len() + lengths.sum::<usize>());
+        buf.put_u8(count + added().count() as u8);
+        buf.put_slice(listed);
+        for (id, content) in added() {
+            buf.put_u8(id as u8);
+            put_bytes(buf, content);
+        }
         buf.put_slice(fields.rest());
         Ok(())
     })
@@ -205,7 +212,7 @@ fn read_extensions(extensions: &[u8]) -> RequestExtensions {
         match (id, content) {
             (TRACE_PARENT, _) => read.trace.parent = text(),
             (TRACE_STATE, _) => read.trace.state = text(),
-            (VALUES, _) => read.values = decode_values(content).unwrap_or_default(),
+            (VALUES, _) => read.values = Values::decode(content).unwrap_or_default(),
             (PRIORITY, &[high, low]) => {
                 read.priority = Some(Priority(u16::from_be_bytes([high, low])))
             }
@@ -320,7 +327,7 @@ mod tests {
         };
         let trace = Trace { parent: "00-1".into(), state: String::new() };
         let mut sent = request("kv/get", &trace, payload).unwrap();
-        let values = Values::from([("token".into(), "x".repeat(MAX_CONTEXT - 13))]);
+        let values = Values::from_iter([("token", &*"x".repeat(MAX_CONTEXT - 13))]);
         sent = with_context(sent, &values, Some(Priority(7))).unwrap();
         set_time_left(&mut sent.buf, Duration::from_millis(1500));
         let sent = content(sent).slice(1..);

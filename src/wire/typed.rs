@@ -4,13 +4,13 @@ mod unpack;
 
 use std::borrow::Cow;
 
-use bytes::{BufMut, BytesMut};
+use bytes::BytesMut;
 use miniz_oxide::deflate::compress_to_vec_zlib;
 use miniz_oxide::inflate::{DecompressError, decompress_to_vec_zlib_with_limit};
 
 pub(crate) use self::unpack::{unpack, unpack_frames, unpack_tell};
 use super::codec::Fields;
-use super::context::{Values, decode_values, encode_values};
+use super::context::Values;
 use super::frame::{RemoteTellRef, TELL_BYTE, topic_message};
 use super::{FrameError, MAX_FRAME};
 
@@ -22,6 +22,8 @@ pub(crate) const PACKED_MAGIC: [u8; 3] = [0xd9, 0xd9, 0xf6];
 pub(crate) const PACKED_ARRAY: [u8; 2] = [0xd8, 64];
 /// After [`MAGIC`]: tag 55797, an array of two, and the head of a byte string. An older node decodes no such message.
 const CONTEXT: [u8; 5] = [0xd9, 0xd9, 0xf5, 0x82, 0x59];
+/// In CBOR: a byte string whose length takes four bytes.
+const LONG_BYTE_STRING: u8 = 0x5a;
 /// The manifest of a topic's messages.
 pub(crate) const MANIFEST: &str = "cbor";
 
@@ -69,30 +71,43 @@ pub(crate) fn inflate(payload: &[u8]) -> Result<Cow<'_, [u8]>, DecompressError> 
     decompress_to_vec_zlib_with_limit(payload, MAX_INFLATION * payload.len()).map(Cow::Owned)
 }
 
-/// Wraps a topic's payload together with the values of its context.
+/// Appends a topic's payload, which `encode` appends, wrapped together with the values of its context.
+#[inline]
+pub(crate) fn put_with_context<T>(
+    values: &Values,
+    buf: &mut BytesMut,
+    encode: impl FnOnce(&mut BytesMut) -> T,
+) -> T {
+    buf.extend_from_slice(&MAGIC);
+    buf.extend_from_slice(&CONTEXT);
+    buf.extend_from_slice(&(values.encoded().len() as u16).to_be_bytes());
+    buf.extend_from_slice(values.encoded());
+    buf.extend_from_slice(&[LONG_BYTE_STRING, 0, 0, 0, 0]);
+    let start = buf.len();
+    let encoded = encode(buf);
+    let len = (buf.len() - start) as u32;
+    buf[start - size_of::<u32>()..start].copy_from_slice(&len.to_be_bytes());
+    encoded
+}
+
+#[cfg(test)]
 pub(crate) fn with_context(values: &Values, payload: &[u8]) -> BytesMut {
-    let (values, mut buf) = (encode_values(values), BytesMut::from(&MAGIC[..]));
-    buf.put_slice(&CONTEXT);
-    buf.put_u16(values.len() as u16);
-    buf.put_slice(&values);
-    buf.put_u8(0x5a);
-    buf.put_u32(payload.len() as u32);
-    buf.put_slice(payload);
+    let mut buf = BytesMut::new();
+    put_with_context(values, &mut buf, |buf| buf.extend_from_slice(payload));
     buf
 }
 
-/// Undoes [`with_context`]. Any other payload stays as it is.
+/// Undoes [`put_with_context`], and returns the encoded values too. Any other payload stays as it is.
 #[inline]
-pub(crate) fn split_context(payload: &[u8]) -> (Values, &[u8]) {
+pub(crate) fn split_context(payload: &[u8]) -> (&[u8], &[u8]) {
     let split = || {
         let (len, rest) =
             payload.strip_prefix(&MAGIC)?.strip_prefix(&CONTEXT)?.split_first_chunk()?;
         let (values, rest) = rest.split_at_checked(u16::from_be_bytes(*len).into())?;
-        let (len, inner) = rest.strip_prefix(&[0x5a])?.split_first_chunk()?;
-        (u32::from_be_bytes(*len) as usize == inner.len())
-            .then_some((decode_values(values)?, inner))
+        let (len, inner) = rest.strip_prefix(&[LONG_BYTE_STRING])?.split_first_chunk()?;
+        (u32::from_be_bytes(*len) as usize == inner.len()).then_some((values, inner))
     };
-    split().unwrap_or((Values::new(), payload))
+    split().unwrap_or((&[], payload))
 }
 
 /// Whether a method's response holds the application's error.
@@ -131,16 +146,16 @@ pub(crate) fn is_topic_frame(frame: &[u8]) -> bool {
         && topic_message(frame).is_some_and(|tell| is_topic(&tell))
 }
 
-/// The topic and the payload, if `frame` is a topic's uncompressed message without a context.
+/// The topic and the payload, if `frame` is a topic's uncompressed message.
 #[inline]
 pub(crate) fn plain_message(frame: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut fields = Fields::of(frame.strip_prefix(&[TELL_BYTE])?);
     let (path, manifest, payload) =
         (fields.bytes().ok()?, fields.bytes().ok()?, fields.bytes().ok()?);
-    let (&(MAGIC | PACKED_MAGIC), item) = payload.split_first_chunk()? else { return None };
+    let is_typed = matches!(*payload.first_chunk()?, MAGIC | PACKED_MAGIC);
     let has_no_sender = fields.rest() == [0];
     let is_topic = manifest == MANIFEST.as_bytes() && has_no_sender;
-    (is_topic && !item.starts_with(&CONTEXT)).then_some((path, payload))
+    (is_topic && is_typed).then_some((path, payload))
 }
 
 #[cfg(test)]
@@ -166,7 +181,6 @@ mod tests {
             RemoteTellRef { manifest: "raw", ..plain },
             RemoteTellRef { sender_path: Some(""), ..plain },
             RemoteTellRef { payload: &payload[1..], ..plain },
-            RemoteTellRef { payload: &with_context(&Values::new(), payload), ..plain },
         ] {
             assert_eq!(message(other, &[]), None, "{other:?}");
         }

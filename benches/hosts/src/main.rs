@@ -13,6 +13,7 @@ mod network;
 mod node;
 mod overload;
 mod plan;
+mod production;
 mod round;
 mod runtimes;
 mod scale;
@@ -35,6 +36,7 @@ fn main() -> Result<()> {
     match std::env::args().nth(1).as_deref() {
         Some("node") => node::main(),
         Some("scale-node") => scale::process::main(),
+        Some("production-node") => production::process::main(),
         _ => {
             let plan = Plan::parse();
             harness::run(&plan.options, new_report(), |report| run(&plan, report))
@@ -72,10 +74,12 @@ fn run(plan: &Plan, report: &mut Report) -> Result<()> {
     if no_namespaces.is_none() {
         compete::run(&plan.options, report)?;
         grpc::run(&plan.options, report)?;
+        production::run_kill(&plan.options, report)?;
     } else if compete::is_selected(&plan.options) || plan.options.selects("grpc") {
         println!("\nSkipped compete and grpc: they need network namespaces");
     }
     overload::run(&plan.options, report)?;
+    production::run(&plan.options, report)?;
     runtimes::run(&plan.options, report)?;
     scale::run(&plan.options, report)
 }

@@ -28,6 +28,7 @@ The words that select cases. A part of a row's name, such as `tells`, matches to
   compete   20Mbit 100Mbit 500Mbit 1000Mbit, 500kB 2500kB, 0loops 2loops 6loops, alone bbr cubic, earlier later, 1host 2hosts
   grpc      call download upload narrow
   overload  1clients 20clients
+  production  calls topic upload kill, bare interceptors context isolated everything tonic equipped
   runtimes
   scale     join-100 join-1000 join-1000-one-ip flood-slow-tells flood-stalled-tells flood-stalled-mixed flood-late-peers";
 

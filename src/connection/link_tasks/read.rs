@@ -22,7 +22,7 @@ use crate::peer::inbound::stream::{ControlReader, Intake};
 use crate::peer::limits::bidi_streams;
 use crate::peer::negotiated_link::Starts;
 use crate::util::sync::Mutex;
-use crate::wire::context::decode_values;
+use crate::wire::context::Values;
 use crate::wire::control::{Control, GoodbyeReason};
 use crate::wire::lane::Lane;
 
@@ -57,7 +57,7 @@ pub(super) async fn read_control<L: BackendLink>(
             _ if shared.replaced.initialized() => {}
             Control::Context { version, values } => {
                 let malformed = || AssociationError::Protocol("a malformed context".into());
-                shared.peer.inbound.context().set(decode_values(&values).ok_or_else(malformed)?);
+                shared.peer.inbound.context().set(Values::decode(&values).ok_or_else(malformed)?);
                 shared.seen_context.store(version, Ordering::Release);
                 shared.peer.inbound.ack_soon();
             }

@@ -11,7 +11,6 @@ use crate::backend::{BackendLink, LaneWriter};
 use crate::connection::hello;
 use crate::error::AssociationError;
 use crate::messaging::tell::acks::Said;
-use crate::wire::context::encode_values;
 use crate::wire::control::{Control, GoodbyeReason};
 
 /// Writes acknowledgements until it is told to say goodbye. Repeats the last ones as a sign of life.
@@ -70,7 +69,7 @@ pub(super) async fn write_control<L: BackendLink>(
         {
             let context = &shared.peer.node.context;
             announced = context.version();
-            let values = encode_values(&context.values().unwrap_or_default());
+            let values = context.values().encoded().to_vec();
             news.push(Control::Context { version: announced, values });
         }
         let version = shared.seen_context.load(Ordering::Acquire);

@@ -20,6 +20,7 @@ use crate::peer::pipeline::table::{Entry, RequestKind};
 use crate::peer::{Peer, PeerCore};
 use crate::util::sync::Mutex;
 use crate::util::text::escape_truncated;
+use crate::wire::context::Values;
 use crate::wire::frame::{FrameError, RemoteTellRef, next_frame, topic_message};
 use crate::wire::lane::Lane;
 use crate::wire::typed::split_context;
@@ -125,6 +126,8 @@ fn take_topic(
     message: &RemoteTellRef<'_>,
 ) -> Result<(), FrameError> {
     let (name, (values, payload)) = (message.target_path, split_context(message.payload));
+    let values =
+        Values::decode(values).ok_or_else(|| FrameError::Decode("malformed context".into()))?;
     let (from, lookup) = (from.clone().with_request(values, None), || handlers.topics.get(name));
     let run = |entry: Arc<Entry<TopicHandler>>, from| {
         std::future::ready((entry.handler)(&from, payload).map_err(CallError::QuestionRefused))

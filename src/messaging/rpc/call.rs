@@ -32,11 +32,11 @@ use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
 use self::client::Options;
-use self::exchange::Exchange;
+use self::exchange::{CallResult, Exchange, Progress};
 use crate::error::{CallError, Limit};
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
-use crate::peer::batches::Ticket;
+use crate::peer::batches::{Reply, Ticket};
 use crate::peer::limits::{CallsOfName, DEFAULT_TIMEOUT};
 use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::stats::Measured;
@@ -181,40 +181,76 @@ impl<A> Call<A> {
             (_, nested) => nested,
         };
         // Nothing reads what is left behind.
-        let mut request = std::mem::replace(&mut self.request, Err(CallError::Expired));
+        let request = std::mem::replace(&mut self.request, Err(CallError::Expired));
         let context = match (std::mem::take(&mut self.context), options.within) {
             (context, None) if context.deadline().is_some() => context,
             (context, within) => context.within(within.unwrap_or(DEFAULT_TIMEOUT)),
         };
         let (kind, declared, peer, of_name) = (self.kind, options.typed, &self.peer, &self.of_name);
         let outgoing = Outgoing { kind, name: &of_name.name, declared, peer, context, tier, hooks };
-        if let Some(batch) = peer.0.batches.newest()
-            && let Ok(request) = &mut request
-            && let Some((ticket, measured)) = outgoing.try_send(|context, tier| {
-                join::try_join(&peer.0, &batch, request, context, of_name, tier, options)
-            })
-        {
-            return Running::Joined(ticket, measured, None);
+        if let Some((tier, pipeline)) = outgoing.unhindered() {
+            let (mut measured, context) = (outgoing.measure(&pipeline), outgoing.context);
+            let mut request = request.and_then(|request| client::complete(request, &context));
+            if let Ok(request) = &mut request
+                && let Some(ticket) =
+                    join::try_join(&peer.0, request, &context, of_name, tier, options)
+            {
+                return Running::Joined(ticket, measured, None);
+            }
+            let (peer, of_name) = (Arc::clone(&peer.0), Arc::clone(of_name));
+            return self.exchange(|progress| async move {
+                let result = async {
+                    client::run(&peer, request?, context, &of_name, tier, options, progress).await
+                }
+                .await;
+                measured.end_if_failed(&result, outcome(declared));
+                Ok((result?, measured))
+            });
         }
         let (context, peer, of_name) = (outgoing.context, peer.clone(), Arc::clone(of_name));
+        self.exchange(|progress| async move {
+            let (peer, of_name) = (&peer, &of_name);
+            let outgoing =
+                Outgoing { kind, name: &of_name.name, declared, peer, context, tier, hooks };
+            let run = |context, tier| async move {
+                let mut request = client::complete(request?, &context)?;
+                let Some(ticket) =
+                    join::try_join(&peer.0, &mut request, &context, of_name, tier, options)
+                else {
+                    return Box::pin(client::run(
+                        &peer.0, request, context, of_name, tier, options, progress,
+                    ))
+                    .await;
+                };
+                progress.on_sent();
+                conclude(ticket.await, of_name, |limit| progress.on_limit(limit))
+            };
+            outgoing.send(run, outcome(declared)).await
+        })
+    }
+
+    fn exchange<F: Future<Output = CallResult> + Send + 'static>(
+        &self,
+        call: impl FnOnce(Progress) -> F,
+    ) -> Running {
         Running::Exchange(Exchange::new(&self.peer.0.limits().watchdog, |progress| {
-            Box::pin(async move {
-                let outgoing = Outgoing {
-                    kind,
-                    name: &of_name.name,
-                    declared,
-                    peer: &peer,
-                    context,
-                    tier,
-                    hooks,
-                };
-                let run = |context, tier| {
-                    client::run(&peer.0, request, context, &of_name, tier, options, progress)
-                };
-                outgoing.send(run, outcome(declared)).await
-            })
+            Box::pin(call(progress))
         }))
     }
+}
+
+/// The payload of a batch's `reply`. If the call was shed, passes the limit to `on_limit`.
+fn conclude(
+    reply: Reply,
+    of_name: &CallsOfName,
+    on_limit: impl FnOnce(Limit),
+) -> Result<Bytes, CallError> {
+    client::conclude(reply?, of_name).map_err(|(error, limit)| {
+        if error == CallError::TooMany {
+            on_limit(limit);
+        }
+        error
+    })
 }
 
 impl<A> Future for Call<A> {
@@ -236,12 +272,8 @@ impl<A> Future for Call<A> {
         let result = match running {
             Running::Exchange(exchange) => ready!(exchange.poll(cx)),
             Running::Joined(ticket, measured, limit) => {
-                let result = ready!(Pin::new(ticket).poll(cx)).and_then(|response| {
-                    client::conclude(response, of_name).map_err(|(error, reached)| {
-                        *limit = matches!(error, CallError::TooMany).then_some(reached);
-                        error
-                    })
-                });
+                let reply = ready!(Pin::new(ticket).poll(cx));
+                let result = conclude(reply, of_name, |reached| *limit = Some(reached));
                 measured.end_if_failed(&result, outcome(this.options.typed));
                 result.map(|response| (response, std::mem::take(measured)))
             }

@@ -11,7 +11,7 @@ use tokio::time::Instant;
 use super::received::Received;
 use crate::error::CallError;
 use crate::messaging::sink::RemoteMessageSink;
-use crate::payload::context::NodeContext;
+use crate::payload::context::{CallContext, NodeContext};
 use crate::peer::Peer;
 use crate::peer::inbound::Taken;
 use crate::peer::inbound::activity::Activity;
@@ -21,7 +21,7 @@ use crate::util::tasks::TURN;
 use crate::util::text::escape_truncated;
 use crate::wire::call::Refusal;
 use crate::wire::frame::{PREFIX, RemoteTellRef, TellDecoder, next_frame};
-use crate::wire::typed::{is_topic_frame, plain_message};
+use crate::wire::typed::{is_topic_frame, plain_message, split_context};
 
 /// How many tells a sink gets before the node looks at the clock, because that takes a part of the time of a small tell.
 pub(super) const FEW: usize = 16;
@@ -32,6 +32,7 @@ pub(super) const MAX_REASON: usize = 200;
 /// Tells that were received together and go to their handlers one after another. When this is dropped, the lane
 /// goes on.
 pub(crate) struct HandOver {
+    /// It has the values of the latest tell, which the next one usually repeats.
     from: Peer,
     /// The context of the process that has sent the tells, and the version of it that `from` has.
     context: Arc<NodeContext>,
@@ -54,8 +55,8 @@ pub(crate) struct HandOver {
 
 /// Which tells a handler gets after its first one.
 pub(super) enum Scope {
-    /// None. It gets this sender, with the context as the interceptor has left it.
-    One(Peer),
+    /// None. The tell has the context that the interceptor has seen, or this one if that has changed it.
+    One(Option<Box<CallContext>>),
     /// All up to the next message of a topic.
     Raw,
     While(Box<dyn Fn(&RemoteTellRef<'_>) -> bool + Send + Sync>),
@@ -85,8 +86,9 @@ impl HandOver {
     }
 
     /// The next tells go to another handler.
-    pub(super) fn begin(&mut self, scope: Scope, pass: Pass) {
-        (self.scope, self.pass, self.passed) = (scope, pass, 0);
+    #[inline]
+    pub(super) fn limit_to(&mut self, scope: Scope) {
+        (self.scope, self.passed) = (scope, 0);
         self.failures.clear();
     }
 
@@ -150,8 +152,9 @@ impl HandOver {
     /// The next tell for the present handler. Call [`handled`](Self::handled) after it.
     pub(super) fn next(&mut self) -> Option<Received> {
         let frame = self.next_frame().filter(|frame| self.is_in_scope(frame))?;
-        let (len, with_values) = (PREFIX + frame.len(), !matches!(self.scope, Scope::One(_)));
-        let tell = Received::new(self.sender(), frame, with_values)?;
+        self.prepare_sender();
+        let len = PREFIX + frame.len();
+        let tell = Received::new(self.sender(), frame)?;
         (self.len, self.at) = (len, self.at + len);
         Some(tell)
     }
@@ -165,8 +168,27 @@ impl HandOver {
             self.pass.is_valid() && (self.passed == 0 || !matches!(self.scope, Scope::One(_)));
         let message = plain_message(&self.taken.run.pieces[0][frame.clone()]);
         let (_, payload) = message.filter(|(path, _)| is_due && *path == topic.as_bytes())?;
+        let (values, payload) = split_context(payload);
+        self.from.context_mut().set_own(values).then_some(())?;
         (self.len, self.at) = (frame.end - self.at, frame.end);
         Some(payload)
+    }
+
+    /// Gives the [`sender`](Self::sender) the values of the next tell.
+    pub(super) fn prepare_sender(&mut self) {
+        let message =
+            self.locate().and_then(|frame| plain_message(&self.taken.run.pieces[0][frame]));
+        let values = message.map(|(_, payload)| split_context(payload).0).unwrap_or_default();
+        if !self.from.context_mut().set_own(values) {
+            self.from.context_mut().set_own(&[]);
+        }
+    }
+
+    /// The same if the next tell is a plain message of `topic` for the present handler. Returns whether it is.
+    pub(super) fn prepare_sender_of(&mut self, topic: &str) -> bool {
+        let is_of_topic = self.next_of_topic(topic).is_some();
+        self.put_back();
+        is_of_topic
     }
 
     /// Undoes [`next`](Self::next). The tells must have been compacted before that.
@@ -177,15 +199,25 @@ impl HandOver {
     /// The sender of the next tell, with its latest context.
     #[inline(always)]
     pub(super) fn sender(&mut self) -> Peer {
-        if let Scope::One(from) = &self.scope {
-            return from.clone();
+        match &self.scope {
+            Scope::One(Some(changed)) => {
+                return self.from.clone().for_handler().with_received(CallContext::clone(changed));
+            }
+            Scope::One(None) => {}
+            _ => _ = self.context(),
         }
+        self.from.clone().for_handler()
+    }
+
+    /// The context of that sender.
+    #[inline(always)]
+    pub(super) fn context(&mut self) -> &CallContext {
         let version = self.context.version();
         if version != self.context_version {
             self.context_version = version;
             self.from.context_mut().refresh(&self.context);
         }
-        self.from.clone().for_handler()
+        self.from.context()
     }
 
     /// Where the sender's latest context is. `None` if an interceptor has decided on the tell's context.
@@ -274,9 +306,13 @@ impl HandOver {
         more.unwrap_or(true)
     }
 
+    pub(super) fn has_had_its_turn(&self) -> bool {
+        self.begun.elapsed() > TURN
+    }
+
     /// Lets other tasks run if the handler has had its turn. Not within an interceptor, which would take that for the handler's time.
     pub(super) async fn pause(&mut self) {
-        if self.begun.elapsed() > TURN && !matches!(self.scope, Scope::One(_)) {
+        if !matches!(self.scope, Scope::One(_)) && self.has_had_its_turn() {
             self.compact();
             yield_now().await;
             self.begun = Instant::now();

@@ -63,14 +63,13 @@ pub(super) enum Fate {
 }
 
 impl Received {
-    /// `None` if `frame` is no tell. A topic's payload loses its context, which goes to the sender `with_values`.
-    pub(super) fn new(mut from: Peer, frame: Bytes, with_values: bool) -> Option<Self> {
+    /// `None` if `frame` is no tell. A topic's payload loses its context, which `from` has, unless that is malformed.
+    pub(super) fn new(from: Peer, frame: Bytes) -> Option<Self> {
         let mut tell = TellDecoder::default().decode(&frame).ok()?;
         if is_topic(&tell) {
             let (values, payload) = split_context(tell.payload);
-            tell.payload = payload;
-            if with_values && !values.is_empty() {
-                from.context_mut().set_own(values);
+            if values.is_empty() || from.context().has_values() {
+                tell.payload = payload;
             }
         }
         let span = |part: &[u8]| Span::of(part, &frame);

@@ -8,16 +8,14 @@ use tokio::time::{Instant, sleep};
 
 use super::hand_over::{HandOver, Scope};
 use super::handler::Handler;
+use super::intercept::InterceptedRun;
 use crate::error::{CallError, HandlerExists, HandlerId};
-use crate::peer::Peer;
 use crate::peer::inbound::activity::HANDLING;
 use crate::peer::pipeline::table::{Entry, Registration, RequestKind, Slot, Table};
-use crate::peer::pipeline::{PANICKED, Pass, Pipeline};
-use crate::util::sync::Mutex;
+use crate::peer::pipeline::{PANICKED, Pipeline};
 use crate::util::tasks::{BoxFuture, catch_panic};
-use crate::wire::context::Values;
-use crate::wire::frame::{RemoteTellRef, TellDecoder};
-use crate::wire::typed::{is_topic, is_typed, split_context};
+use crate::wire::frame::RemoteTellRef;
+use crate::wire::typed::{is_topic, is_typed};
 
 /// For so long after `on_tell` or the first route, a tell without a handler waits, because other modules may still be starting. Later
 /// it fails, or it would block the other routes of its lane for ever.
@@ -106,24 +104,24 @@ impl Routes {
             let mut held = Some(tells);
             while let Some(tells) = &mut held {
                 tells.pause().await;
-                let pass = routes.pipeline.pass();
-                let Some(entry) = tells.peek(|tell| routes.lookup(tell)) else { return };
-                match entry.filter(|_| !routes.pipeline.incoming.is_set()) {
-                    Some(entry) => routes.take_run(entry, pass, &mut held).await,
-                    None => Box::pin(routes.take_one(&mut held)).await,
+                let pipeline = &*routes.pipeline;
+                tells.pass = pipeline.pass();
+                let lookup = |tell: &RemoteTellRef<'_>| routes.lookup(tell);
+                let Some(entry) = tells.peek(lookup) else { return };
+                match (entry, pipeline.incoming.get()) {
+                    (Some(entry), None) => routes.take_run(entry, &mut held).await,
+                    (Some(entry), Some(hook)) => {
+                        Box::pin(InterceptedRun { pipeline, hook, entry, lookup }.take(&mut held))
+                            .await;
+                    }
+                    (None, _) => routes.take_unrouted(tells).await,
                 }
             }
         }))
     }
 
-    /// The fast path, for a node without an interceptor. The tells that follow each other to one handler pass the steps of a
-    /// request together.
-    async fn take_run(
-        self: &Arc<Self>,
-        entry: Arc<Entry<Handler>>,
-        pass: Pass,
-        held: &mut Option<HandOver>,
-    ) {
+    /// Passes on the tells that follow each other to one handler.
+    async fn take_run(self: &Arc<Self>, entry: Arc<Entry<Handler>>, held: &mut Option<HandOver>) {
         let scope = if entry.registration.name().is_none() && self.routes.is_empty() {
             Scope::Raw
         } else {
@@ -133,7 +131,7 @@ impl Routes {
             }))
         };
         let Some(tells) = held else { return };
-        tells.begin(scope, pass);
+        tells.limit_to(scope);
         let panicked = catch_panic(|| entry.handler.take(held)).await.is_none();
         let Some(tells) = held else { return };
         if panicked {
@@ -142,51 +140,16 @@ impl Routes {
         self.pipeline.stats.count(entry.registration.name(), tells.passed, &tells.failures);
     }
 
-    /// Takes the next tell through the steps of a request.
-    async fn take_one(&self, held: &mut Option<HandOver>) {
-        let Some(tells) = held else { return };
-        tells.compact();
-        let Some(frame) = tells.next_frame() else { return };
-        let Ok(tell) = TellDecoder::default().decode(&frame) else { return };
-        let values = if is_topic(&tell) { split_context(tell.payload).0 } else { Values::new() };
-        let mut from = tells.sender();
-        from.context_mut().set_own(values);
-        // The pass and the interceptor at the latest lookup.
-        let present = || (self.pipeline.pass(), self.pipeline.incoming.get());
-        let seen = Mutex::new(present());
-        let lookup = || {
-            let _earlier = std::mem::replace(&mut *seen.lock(), present());
-            self.lookup(&tell)
-        };
-        let since = || self.since.iter().filter_map(SetOnce::get).max();
-        while self.lookup(&tell).is_none() && since().is_some_and(|at| at.elapsed() <= STARTING) {
-            sleep(STARTING / 100).await;
+    /// Returns the next tell to its sender, or waits a moment if its handler may still be set.
+    async fn take_unrouted(&self, tells: &mut HandOver) {
+        if self.since.iter().filter_map(SetOnce::get).any(|at| at.elapsed() <= STARTING) {
+            tells.compact();
+            return sleep(STARTING / 100).await;
         }
-        let (lent, seen) = (&mut *held, &seen);
-        let run = |entry: Arc<Entry<Handler>>, from: Peer| async move {
-            loop {
-                let (pass, hook) = seen.lock().clone();
-                let tells = lent.as_mut().ok_or(CallError::Cancelled)?;
-                tells.begin(Scope::One(from.clone()), pass.clone());
-                entry.handler.take(lent).await;
-                if let Some(tells) = lent.as_ref().filter(|tells| tells.passed > 0) {
-                    return Ok(tells.failures.first().copied().map_or(Ok(()), Err));
-                }
-                // The handler did not get the tell. If it or the interceptor has changed, the next round takes the tell.
-                let is_unchanged = lookup().is_some_and(|now| Arc::ptr_eq(&now, &entry))
-                    && seen.lock().1.as_ref().map(Arc::as_ptr) == hook.as_ref().map(Arc::as_ptr);
-                if pass.is_valid() || !is_unchanged {
-                    return Err(CallError::Cancelled);
-                }
-            }
-        };
-        let request = (RequestKind::Tell, tell.target_path);
-        let served = self.pipeline.serve(request, from, lookup, run, |outcome| *outcome).await;
-        let Some(tells) = held else { return };
-        if let Some(error) = served.err().filter(|error| *error != CallError::Cancelled) {
-            tells.stopped(tell.target_path, error);
-        }
-        tells.begin(Scope::Raw, self.pipeline.pass());
+        let Some(path) = tells.peek(|tell| tell.target_path.to_owned()) else { return };
+        tells.limit_to(Scope::Raw);
+        tells.stopped(&path, CallError::NoHandler);
+        self.pipeline.stats.count(None, tells.passed, &tells.failures);
     }
 }
 

@@ -27,7 +27,7 @@ pub(crate) fn hooks() -> u8 {
     HOOKS.try_with(|hooks| *hooks).unwrap_or(0)
 }
 
-/// Runs the outgoing interceptor of a request that was made in so many others.
-pub(super) fn in_hook<F: Future>(outer: u8, hook: F) -> impl Future<Output = F::Output> {
-    HOOKS.scope(outer + 1, hook)
+/// Runs a step of the outgoing interceptor of a request that was made in so many others.
+pub(super) fn in_hook<T>(outer: u8, step: impl FnOnce() -> T) -> T {
+    HOOKS.sync_scope(outer + 1, step)
 }

@@ -76,23 +76,27 @@ impl Drop for Timed<'_> {
     }
 }
 
+/// Adds the values and the priority of its `context` to a request.
+pub(super) fn complete(request: Message, context: &CallContext) -> Result<Message, CallError> {
+    if !context.has_values() && context.priority.is_none() {
+        return Ok(request);
+    }
+    with_context(request, context.values(), context.priority).map_err(CallError::unsendable)
+}
+
+/// Makes a call whose `request` is [`complete`].
 pub(super) async fn run(
     peer: &PeerCore,
-    request: Result<Message, CallError>,
+    request: Message,
     context: CallContext,
     of_name: &Arc<CallsOfName>,
     tier: Tier,
     Options { fail_fast, typed, .. }: Options,
     progress: Progress,
 ) -> Result<Bytes, CallError> {
-    let mut request = request?;
     let (deadline, has_values) =
         (context.deadline().unwrap_or_else(|| after(DEFAULT_TIMEOUT)), context.has_values());
     let priority = context.priority;
-    if has_values || priority.is_some() {
-        request =
-            with_context(request, context.values(), priority).map_err(CallError::unsendable)?;
-    }
     let is_large = is_large(&request);
     let (on_timeout, limit) = (CallError::TooMany, Limit::MaxCalls);
     let mut call = Attempt {

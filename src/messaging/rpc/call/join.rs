@@ -2,7 +2,6 @@
 //!
 //! The batch's task keeps their deadlines and frees their permits. So they need no future, timer or watchdog of their own.
 
-use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use tokio::runtime::Handle;
@@ -13,21 +12,21 @@ use super::client::{Options, cost, stamp};
 use crate::config::Runtime;
 use crate::payload::context::CallContext;
 use crate::peer::PeerCore;
-use crate::peer::batches::{Batch, Terms, Ticket};
+use crate::peer::batches::{Terms, Ticket};
 use crate::peer::limits::{CallsOfName, Held};
 use crate::wire::bidi::Tier;
 use crate::wire::message::Message;
 
-/// Takes `request` only if it succeeds.
+/// Takes `request` only if it succeeds. That already has the values of its `context`.
 pub(super) fn try_join(
     peer: &PeerCore,
-    batch: &Arc<Batch>,
     request: &mut Message,
     context: &CallContext,
     of_name: &CallsOfName,
     tier: Tier,
     Options { fail_fast, typed, .. }: Options,
 ) -> Option<Ticket> {
+    let batch = peer.batches.newest()?;
     let (outgoing, cost) = (&peer.limits().outgoing, cost(request, of_name, tier)?);
     // On another runtime, the deadline would not hold while the node's is blocked. An isolated one never is.
     let is_at_home = peer.node.config.runtime == Runtime::Isolated
@@ -37,9 +36,8 @@ pub(super) fn try_join(
         FailFast::UntilSent => peer.why_unreachable().is_some(),
         FailFast::Always => true,
     };
-    let is_plain =
-        is_at_home && !may_fail_fast && !context.has_values() && context.priority.is_none();
-    if !is_plain
+    if !is_at_home
+        || may_fail_fast
         || !peer.is_ready(&batch.link)
         || batch.link.call_limit(&outgoing.permits).is_some()
     {
