@@ -147,6 +147,7 @@ pub mod certs {
     pub use crate::identity::dev_certs::{DevCertificate, DevFiles};
     pub use crate::identity::files::IdentityFiles;
     pub use crate::identity::{KeyLog, Naming, PeerIdentity};
+    pub use crate::transport::Credentials;
     pub use crate::transport::renewal::IdentityWatch;
 }
 
@@ -181,8 +182,9 @@ pub mod errors {
     #[allow(deprecated)]
     pub use crate::error::AlreadyStarted;
     pub use crate::error::{
-        AssociationError, BindError, BudgetScope, CallError, ConfigError, ContextTooLarge, Cycle,
-        FlushError, HandlerExists, Limit, PeerError, SendError, StreamError,
+        AssociationError, BindError, BudgetScope, CallError, ConfigError, ConnectError,
+        ContextTooLarge, Cycle, FlushError, HandlerExists, Limit, PeerError, SendError,
+        StreamError,
     };
     pub use crate::identity::dev_certs::DevCertError;
     pub use crate::identity::{

@@ -1,5 +1,5 @@
 //! Publishes a node's statistics through the [`metrics`](https://docs.rs/metrics) facade, for Prometheus or any
-//! other exporter (feature `metrics`).
+//! other exporter (feature `metrics`). The exporter may use version 0.24 or 0.25 of the facade.
 //!
 //! A [`Reporter`] reads the statistics when you call it, for example on each scrape or every few seconds. The only extra work
 //! between reports is counting requests by their `method` label. That label is the name of a declaration that this node calls
@@ -28,27 +28,22 @@
 //! (`PrometheusBuilder::idle_timeout`) forgets the peer, and any other exporter keeps showing the last values. If the peer
 //! comes back, its counters continue from those values.
 
+mod facades;
 mod samples;
 mod table;
 mod totals;
 
-use std::cell::LazyCell;
 use std::sync::Arc;
 use std::time::Duration;
-
-use ::metrics::{Key, Label, Level, Metadata, with_recorder};
 
 use crate::peer::pipeline::stats::Side;
 use crate::telemetry::stats::PeerState;
 use crate::transport::{ClusterTransport, WeakTransport};
 use crate::util::sync::Mutex;
 use crate::util::tasks::on_thread;
+use facades::{Label, Value, describe, record};
 use samples::Series;
-use table::Kind;
 use totals::{Seen, Shown, Totals, Whose};
-
-static METADATA: Metadata<'static> =
-    Metadata::new("cluster_quic", Level::INFO, Some(module_path!()));
 
 /// Which labels a [`Reporter`] uses.
 #[derive(Debug, Clone)]
@@ -101,7 +96,7 @@ impl Options {
     /// Adds a label to all metrics. If several nodes run in one process, give each a different label.
     #[must_use]
     pub fn label(mut self, name: impl Into<String>, value: impl Into<String>) -> Self {
-        self.labels.push(Label::new(name.into(), value.into()));
+        self.labels.push((name.into(), value.into()));
         self
     }
 }
@@ -183,14 +178,12 @@ impl Reporter {
 
     fn record(&self, shown: Shown) {
         let Shown { counters, gauges } = shown;
-        with_recorder(|recorder| {
-            for ((whose, series), value) in counters {
-                recorder.register_counter(&self.key(&whose, &series), &METADATA).absolute(value);
-            }
-            for ((whose, series), value) in gauges {
-                recorder.register_gauge(&self.key(&whose, &series), &METADATA).set(value);
-            }
-        });
+        for ((whose, series), value) in counters {
+            record(series.metric, &self.labels_of(&whose, &series), Value::Counter(value));
+        }
+        for ((whose, series), value) in gauges {
+            record(series.metric, &self.labels_of(&whose, &series), Value::Gauge(value));
+        }
     }
 
     fn record_methods(&self, node: &ClusterTransport) {
@@ -198,69 +191,53 @@ impl Reporter {
             [(Side::Client, "client"), (Side::Server, "server"), (Side::Receiver, "receiver")]
         {
             for (method, counts) in node.handlers().pipeline.stats.report(side) {
-                let key = |metric: &table::Metric, reason: Option<&'static str>| {
+                let record = |metric: &table::Metric, by: Option<&str>, value| {
                     let mut labels = self.labels.clone();
-                    labels.extend([Label::new("method", method.clone()), Label::new("side", word)]);
-                    labels.extend(
-                        metric
-                            .labels
-                            .word()
-                            .zip(reason)
-                            .map(|(name, reason)| Label::new(name, reason)),
-                    );
-                    Key::from_parts(metric.name, labels)
+                    labels.extend([label("method", &method), label("side", word)]);
+                    labels.extend(metric.labels.word().zip(by).map(|(name, by)| label(name, by)));
+                    record(metric, &labels, value);
                 };
-                with_recorder(|recorder| {
-                    let counter = |key| recorder.register_counter(&key, &METADATA);
-                    counter(key(&table::METHOD_CALLS, None)).absolute(counts.calls);
-                    for (reason, count) in counts.errors {
-                        counter(key(&table::METHOD_ERRORS, Some(reason))).absolute(count);
-                    }
-                    let key = key(&table::METHOD_DURATION, None);
-                    let durations = LazyCell::new(|| recorder.register_histogram(&key, &METADATA));
-                    for (calls, seconds) in counts.latencies.into_values() {
-                        durations.record_many(seconds / calls as f64, calls);
-                    }
-                });
+                record(&table::METHOD_CALLS, None, Value::Counter(counts.calls));
+                for (reason, count) in counts.errors {
+                    record(&table::METHOD_ERRORS, Some(reason), Value::Counter(count));
+                }
+                for (code, count) in counts.codes {
+                    record(&table::GRPC_ERRORS, Some(code), Value::Counter(count));
+                }
+                for (calls, seconds) in counts.latencies.into_values() {
+                    record(
+                        &table::METHOD_DURATION,
+                        None,
+                        Value::Samples(calls, seconds / calls as f64),
+                    );
+                }
             }
         }
     }
 
-    fn key(&self, whose: &Whose, series: &Series) -> Key {
+    fn labels_of(&self, whose: &Whose, series: &Series) -> Vec<Label> {
         let mut labels = self.labels.clone();
         match whose {
             Whose::All => {}
-            Whose::Peer(address) => labels.push(Label::new("peer", address.clone())),
-            Whose::Other => labels.push(Label::from_static_parts("peer", "other")),
+            Whose::Peer(address) => labels.push(label("peer", address)),
+            Whose::Other => labels.push(label("peer", "other")),
         }
-        if let Some(lane) = series.lane {
-            labels.push(Label::new("lane", lane.to_string()));
-        }
+        labels.extend(series.lane.map(|lane| label("lane", lane)));
         if let (Some(name), Some(word)) = (series.metric.labels.word(), series.word) {
-            labels.push(Label::from_static_parts(name, word));
+            labels.push(label(name, word));
         }
-        Key::from_parts(series.metric.name, labels)
+        labels
     }
 }
 
-fn describe() {
-    with_recorder(|recorder| {
-        for metric in table::ALL {
-            let (name, unit) = (metric.name.into(), Some(metric.unit));
-            match metric.kind {
-                Kind::Counter => recorder.describe_counter(name, unit, metric.help.into()),
-                Kind::Histogram => recorder.describe_histogram(name, unit, metric.help.into()),
-                _ => recorder.describe_gauge(name, unit, metric.help.into()),
-            }
-        }
-    });
+fn label(name: &str, value: impl ToString) -> Label {
+    (name.into(), value.to_string())
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use ::metrics::Unit;
-    use table::Labels;
+    use table::{Kind, Labels, Unit};
 
     /// The documentation's row for a metric.
     fn row(metric: &table::Metric) -> String {

@@ -1,10 +1,12 @@
 //! Runs tonic's generated clients and servers on the node's connections (feature `tonic`). `.proto` files, generated code and
-//! handlers stay as they are. Only two lines change:
+//! handlers stay as they are. These lines change:
 //!
 //! | | with tonic's transport | with a node |
 //! |---|---|---|
 //! | server | `Server::builder().add_service(service).serve(address).await?` | [`serve`]`(&node, service)?` |
-//! | client | `Channel::from_static(url).connect().await?` | [`Channel::new`]`(&node, &address)` |
+//! | client | `Channel::from_static(url).connect().await?` | [`Endpoint`]`::from_static(url).credentials(&secret).connect().await?` |
+//!
+//! A node that knows its server's address can also use [`Channel::new`]:
 //!
 //! ```
 //! use cluster_quic::tonic::{Channel, serve};
@@ -27,33 +29,41 @@
 //! `docs/tonic.md` has the steps, the status codes, and what differs from tonic's transport.
 
 // An RPC whose request is complete at once travels as a call, and any other as a typed stream. If the response to a call is not
-// complete at once, its rest is parked, and the client subscribes to it.
+// complete at once, its rest follows on a stream of its own. For a client on 0.1.4 it is parked, and the client subscribes to it.
 //
-// * `channel` and `server` are the two ends.
+// * `channel` and `server` are the two ends, and `endpoint` finds the server behind a URL.
 // * `parts` turns a body into the parts that are sent, and `response` turns those that a client receives into a body.
 // * `claim` subscribes to a parked response, or releases it.
 // * `turn` keeps a busy stream from holding its thread.
 
 mod channel;
 mod claim;
+mod codes;
+mod endpoint;
 mod parts;
 mod response;
 mod rest;
 mod server;
+mod timeout;
 mod turn;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use http::uri::Authority;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use tonic::{Code, Status};
 
 pub use self::channel::Channel;
+pub use self::endpoint::Endpoint;
 pub use self::server::{serve, serve_routes};
+pub use self::timeout::Timeout;
 use crate::error::CallError;
 use crate::payload::cbor;
 use crate::payload::grpc::{MAX_FIELDS, Part, decode_fields, encode_fields};
 use crate::typed::status::code_of;
+use crate::wire::address::Address;
 use crate::wire::items::Frame;
 
 /// The time limit of an RPC without one, because every call needs a deadline.
@@ -72,7 +82,16 @@ fn code_for(error: &CallError) -> Code {
 }
 
 fn status_for(error: CallError) -> Status {
-    Status::new(code_for(&error), error.to_string())
+    caused_by(Status::new(code_for(&error), error.to_string()), error)
+}
+
+fn caused_by(mut status: Status, source: impl std::error::Error + Send + Sync + 'static) -> Status {
+    status.set_source(Arc::new(source));
+    status
+}
+
+fn authority_of(address: &Address) -> Option<Authority> {
+    address.to_string().rsplit_once('@')?.1.parse().ok()
 }
 
 /// The `grpc-status` in headers or trailers.

@@ -64,6 +64,8 @@ pub(crate) trait Backend: Send + Sync + 'static {
 pub(crate) struct Route {
     /// Where the peer was last found. It is tried if the peer's name does not resolve.
     pub(crate) last: Option<SocketAddr>,
+    /// Where an alias has led to the peer. It is tried first, because the peer's own name may not work from here.
+    pub(crate) through: Option<SocketAddr>,
     /// Where another node has responded.
     pub(crate) refused: Vec<SocketAddr>,
     /// Whether a spare port is tried before the listening one, whose flow may be dropped.
@@ -320,7 +322,8 @@ const SECRET_WITHDRAWN: &str = "cluster secret withdrawn";
 pub(crate) fn from_wire(code: u64, text: &str) -> AssociationError {
     use AssociationError as E;
     // The peer chose the text, and it ends up in our logs: keep it short and on one line.
-    let text = crate::util::text::escape_truncated(text, 200);
+    // That for another cluster has two addresses before the name that a plain client needs.
+    let text = crate::util::text::escape_truncated(text, if code == 7 { 1000 } else { 200 });
     match code {
         0 => E::Goodbye,
         1 => E::Idle,

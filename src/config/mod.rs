@@ -65,6 +65,8 @@ const IN_PROCESS_WINDOW: u64 = 4 * 1024 * 1024;
 pub struct Config {
     pub(crate) system: String,
     pub(crate) cluster: String,
+    /// Whether it takes the cluster's name from the first node that it reaches.
+    pub(crate) learns_cluster: bool,
     pub(crate) bind: SocketAddr,
     pub(crate) advertise_host: Option<String>,
     pub(crate) advertise_port: Option<u16>,
@@ -147,6 +149,7 @@ impl Config {
         let system = system.into().trim().to_owned();
         ConfigBuilder(Self {
             cluster: system.clone(),
+            learns_cluster: false,
             system,
             bind: SocketAddr::from((Ipv4Addr::LOCALHOST, 0)),
             advertise_host: None,

@@ -41,6 +41,7 @@ use super::input::DriverInput;
 use super::link_tasks::LinkTasks;
 use crate::backend::{Backend, BackendLink};
 use crate::connection::caught;
+use crate::error::AssociationError;
 use crate::node_state::{NodeState, Phase};
 use crate::peer::PeerCore;
 use crate::peer::outbound::{Loss, TellLane};
@@ -115,7 +116,11 @@ impl<B: Backend> Driver<B> {
             backoff_min: node.config.backoff_min,
             backoff_max: node.config.backoff_max,
             stable_after: node.config.backoff_max.min(Duration::from_secs(5)),
-            reconnect_for: node.config.retention,
+            reconnect_for: if peer.address.is_visitor() {
+                Duration::ZERO
+            } else {
+                node.config.retention
+            },
             gone_after: node.config.dial_timeout,
         };
         let stuck = StuckLanes::new(node.config.lane_stuck_after, node.config.tell_lanes);
@@ -265,6 +270,13 @@ impl<B: Backend> Driver<B> {
             self.feed(Input::Disconnect);
         }
         self.attach_writers();
+        if std::mem::take(&mut self.peer.status().restart_dial)
+            && self.association.is_shaking_hands()
+            && let Some((link, dial)) = self.dials.pop_last()
+        {
+            dial.abort();
+            self.feed(Input::DialFailed { link, error: AssociationError::Superseded });
+        }
         if std::mem::take(&mut self.peer.status().hurry) {
             self.feed(Input::Hurry);
         }

@@ -33,7 +33,7 @@ pub(crate) struct Candidate<L: BackendLink> {
 /// This node's hello to `to`, with nothing of an association in it.
 pub(crate) fn plain(node: &NodeState, to: Address) -> Greeting {
     Greeting {
-        cluster: node.config.cluster.clone(),
+        cluster: node.cluster().into(),
         address: node.address.clone(),
         to,
         instance: Instance { incarnation: node.incarnation, session: 0 },
@@ -133,6 +133,36 @@ pub(crate) async fn dial<B: Backend, F: Future<Output = Result<(), AssociationEr
 }
 
 pub(crate) async fn connect<B: Backend>(
+    node: &NodeState,
+    backend: &B,
+    to: &Address,
+    route: &Route,
+) -> Result<B::Link, AssociationError> {
+    if node.config.learns_cluster && !node.learnt_cluster.initialized() {
+        Box::pin(async { learn_cluster(node, &handshake(node, backend, to, route).await?).await })
+            .await?;
+    }
+    handshake(node, backend, to, route).await
+}
+
+/// Has the peer refuse a hello, because the refusal names its cluster.
+async fn learn_cluster(node: &NodeState, link: &impl BackendLink) -> Result<(), AssociationError> {
+    let _open = CloseOnDrop::new(link);
+    let mut guess =
+        Greeting { cluster: node.config.cluster.clone(), ..plain(node, Address::any()) };
+    guess.address = Address::new(GUESSING_SYSTEM, node.address.host(), node.address.port())
+        .unwrap_or(guess.address);
+    let Err(refusal) = exchange(node, link, guess).await else { return Ok(()) };
+    if let AssociationError::Cluster(text) = &refusal
+        && let Some(name) = text.rsplit('`').nth(1)
+    {
+        let _ = node.learnt_cluster.set(name.into());
+        return Ok(());
+    }
+    Err(refusal)
+}
+
+async fn handshake<B: Backend>(
     node: &NodeState,
     backend: &B,
     to: &Address,
@@ -238,7 +268,7 @@ pub(crate) async fn receive<I: Incoming>(
 fn explain(node: &NodeState, error: AssociationError) -> AssociationError {
     match error {
         AssociationError::Version(reason) | AssociationError::Protocol(reason)
-            if first_release::is_refusal(&reason, &node.config.cluster) =>
+            if first_release::is_refusal(&reason, node.cluster()) =>
         {
             AssociationError::Version(first_release::CAUSE.into())
         }
@@ -247,10 +277,10 @@ fn explain(node: &NodeState, error: AssociationError) -> AssociationError {
 }
 
 fn check(node: &NodeState, hello: &Greeting, to: &Address) -> Result<(), AssociationError> {
-    let ours = &node.config.cluster;
+    let ours = node.cluster();
     if hello.cluster.trim() != ours.trim() {
-        let [theirs, ours] = [&hello.cluster, ours].map(|name| escape_truncated(name, 60));
-        // The other node logs the same text.
+        let [theirs, ours] = [&*hello.cluster, ours].map(|name| escape_truncated(name, 60));
+        // The other node logs the same text, and a plain client reads the last name in it.
         let text = format!("{} is in `{theirs}`, and {} in `{ours}`", hello.address, node.address);
         return Err(AssociationError::Cluster(text));
     }

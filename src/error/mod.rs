@@ -5,6 +5,7 @@
 
 mod association;
 mod call;
+mod connect;
 mod cycle;
 mod handler;
 mod stream;
@@ -18,6 +19,7 @@ use crate::wire::address::{Address, AddressError};
 pub use association::AssociationError;
 pub(crate) use association::NO_SUCH_NAME;
 pub use call::{CallError, Limit};
+pub use connect::ConnectError;
 pub use cycle::Cycle;
 pub use handler::{HandlerExists, HandlerId};
 pub use stream::StreamError;

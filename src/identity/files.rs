@@ -97,12 +97,16 @@ impl fmt::Debug for IdentityFiles {
 pub(crate) struct Contents(pub(crate) [io::Result<Vec<u8>>; 3]);
 
 impl Contents {
-    /// A hash of all three. Two failures of the same kind count as the same content.
+    /// A hash of all three.
     pub(crate) fn hash(&self) -> [u8; 32] {
-        let each = self.0.iter().map(|read| match read {
-            Ok(bytes) => sha256(bytes),
-            Err(error) => sha256(format!("unreadable: {:?}", error.kind()).as_bytes()),
-        });
-        sha256(&each.flatten().collect::<Vec<u8>>())
+        sha256(self.0.each_ref().map(hash_of).as_flattened())
+    }
+}
+
+/// Two failures of the same kind count as the same content.
+pub(crate) fn hash_of(content: &io::Result<Vec<u8>>) -> [u8; 32] {
+    match content {
+        Ok(bytes) => sha256(bytes),
+        Err(error) => sha256(format!("unreadable: {:?}", error.kind()).as_bytes()),
     }
 }

@@ -13,7 +13,7 @@ use rcgen::{
 };
 
 use super::dev_certs::names::subject_alt_names;
-use super::trust::Trust;
+use super::trust::{Bundle, Trust};
 use super::{Identity, IdentityError, Pem, ROLES, hex, pem, redact, sha256};
 use crate::util::text::SECRET_MARKER;
 
@@ -58,7 +58,7 @@ const MAX_SECRETS: usize = 16;
 /// # Several secrets
 /// A text or a file may hold several secrets, separated by line breaks, spaces or commas. The node's certificate comes from the first
 /// one, and the node trusts all of them. To rotate a secret without an outage, give all nodes `OLD NEW`, then `NEW OLD`, and then `NEW`.
-/// At each step, restart the node or call [`renew`](crate::ClusterTransport::renew).
+/// At each step, restart the node, or let it [watch the file](crate::ClusterTransport::watch_secret).
 ///
 /// Lines that begin with `#`, a byte order mark and UTF-16 are allowed. No function returns or prints the secret.
 #[derive(Clone, PartialEq, Eq)]
@@ -82,8 +82,20 @@ impl ClusterSecret {
     /// [`IdentityError::Read`], or [`IdentityError::Secret`] if the file holds anything else. A password is refused, because
     /// anybody who sees a node's certificate could test guesses of it offline.
     pub fn from_file(path: impl AsRef<Path>) -> Result<Self, IdentityError> {
-        let place = format!("secret file {}", redact::path(path.as_ref()).display());
-        match pem::read_file(path.as_ref()) {
+        Self::from_content(path.as_ref(), pem::read_file(path.as_ref()))
+    }
+
+    /// What errors call the file.
+    pub(crate) fn place(path: &Path) -> String {
+        format!("secret file {}", redact::path(path).display())
+    }
+
+    pub(crate) fn from_content(
+        path: &Path,
+        content: std::io::Result<Vec<u8>>,
+    ) -> Result<Self, IdentityError> {
+        let place = Self::place(path);
+        match content {
             Ok(bytes) => {
                 Self::parse(&bytes).map_err(|problem| IdentityError::Secret { place, problem })
             }
@@ -115,6 +127,27 @@ impl ClusterSecret {
             1..=MAX_SECRETS => Ok(Self(keys.into())),
             _ => Err("it has more than 16 secrets"),
         }
+    }
+
+    /// The identity that takes the place of a node's `present` one. It keeps the CAs and CRLs that the application has added.
+    pub(crate) fn succeed(
+        &self,
+        present: Option<Identity>,
+        now: SystemTime,
+    ) -> Result<Identity, IdentityError> {
+        let present = present.filter(|present| present.inner.secret.is_some());
+        let present = present.ok_or_else(|| failed("the node's identity is not from a secret"))?;
+        if present.inner.secret.as_ref() == Some(self) {
+            return Ok(present);
+        }
+        let (new, old) = (self.issue(present.names(), now)?.inner, &present.inner.trust.bundle);
+        let mut bundle = Bundle { crls: old.crls.clone(), ..new.trust.bundle.clone() };
+        for ca in old.cas.iter().filter(|ca| !is_from_secret(ca)) {
+            Arc::make_mut(&mut bundle.roots).add(ca.clone()).map_err(failed)?;
+            bundle.cas.push(ca.clone());
+        }
+        let trust = Trust::new(bundle, &new.chain)?;
+        Ok(Identity { inner: Arc::new(new.with_trust(trust, new.findings.clone(), Vec::new())) })
     }
 
     /// An identity whose certificate covers `names`. The node that uses it renews the certificate.
@@ -183,7 +216,7 @@ impl Identity {
 #[error("wrong cluster secret")]
 pub(super) struct WrongSecret;
 
-/// Whether a certificate is that of a secret's CA, or names one as its issuer. This only chooses the text of an error.
+/// Whether a certificate is that of a secret's CA, or names one as its issuer. It goes by the name, so it must never grant trust.
 pub(super) fn is_from_secret(certificate: &[u8]) -> bool {
     certificate.windows(CA_NAME.len()).any(|window| window == CA_NAME.as_bytes())
 }

@@ -53,6 +53,8 @@ pub(crate) struct NodeState {
     pub(crate) address: Address,
     pub(crate) incarnation: Incarnation,
     pub(crate) config: Config,
+    /// In place of the configured name, for a plain client.
+    pub(crate) learnt_cluster: SetOnce<String>,
     pub(crate) memory: Arc<Account>,
     pub(crate) buffers: Arc<Buffers>,
     pub(crate) phase: watch::Sender<Phase>,
@@ -97,6 +99,7 @@ impl NodeState {
             subscriptions: Subscriptions::default(),
             context: Arc::default(),
             parent: None,
+            learnt_cluster: SetOnce::new(),
             incarnation: config.incarnation.unwrap_or_else(incarnation_now),
             memory: Account::new(config.total_memory(), config.peer_minimums()),
             buffers: Arc::new(Buffers::new(
@@ -149,6 +152,10 @@ impl NodeState {
             _ = self.ended.wait() => {}
             () = self.memory.warn_of_shortages() => {}
         }
+    }
+
+    pub(crate) fn cluster(&self) -> &str {
+        self.learnt_cluster.get().unwrap_or(&self.config.cluster)
     }
 
     pub(crate) fn uptime(&self) -> Duration {

@@ -38,6 +38,9 @@ pub(crate) struct Part {
     /// In the first part: a list of [fields](decode_fields).
     #[serde(with = "crate::payload::shared_bytes", skip_serializing_if = "Bytes::is_empty")]
     pub(crate) headers: Bytes,
+    /// In the first part of a request: the `host:port` by which the client knows the server, unless that is the advertised one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) authority: Option<Box<str>>,
     /// The next bytes of gRPC's length-prefixed messages.
     #[serde(with = "crate::payload::shared_bytes", skip_serializing_if = "Bytes::is_empty")]
     pub(crate) data: Bytes,

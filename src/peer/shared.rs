@@ -392,6 +392,14 @@ impl PeerCore {
         }
     }
 
+    /// An alias has just led to the peer `at` this address. A dial in flight may still go to an earlier one.
+    pub(crate) fn dial_through(&self, at: Option<SocketAddr>) {
+        let mut status = self.status();
+        (status.through, status.restart_dial) = (at, true);
+        drop(status);
+        self.was_found(at);
+    }
+
     /// The peer is alive, perhaps `at` this address, so the next dial need not wait for a backoff.
     pub(crate) fn was_found(&self, at: Option<SocketAddr>) {
         use AssociationError::{Outdated, Quarantined, Stale};

@@ -33,6 +33,10 @@ pub(crate) struct Status {
     pub(crate) unanswered: Option<Duration>,
     /// Where the peer was last found.
     pub(crate) last_found: Option<SocketAddr>,
+    /// Where an alias has last led to it.
+    pub(crate) through: Option<SocketAddr>,
+    /// Set when a dial that has had no response is to begin again. The driver resets it.
+    pub(crate) restart_dial: bool,
     /// Set when the peer is known to be back, to end a backoff. The driver resets it.
     pub(crate) hurry: bool,
     /// Set when the user has found the peer unreachable. The driver resets it.

@@ -252,7 +252,10 @@ impl Inner {
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        if self.node.is_running() {
+        // A client needs no shutdown, unless it has sent tells.
+        let is_harmless = self.node.address.is_visitor()
+            && self.registry.all().iter().all(|peer| peer.is_settled());
+        if self.node.is_running() && !is_harmless {
             tracing::warn!(
                 address = %self.node.address,
                 "the last handle of this node was dropped without `shutdown`: the node stops, and pending messages are lost"

@@ -8,6 +8,8 @@
 //! * `memory` sums up the memory bounds.
 
 mod admission;
+mod aliases;
+mod client;
 mod end;
 mod events;
 mod handlers;
@@ -42,6 +44,7 @@ use crate::transport::runtime::OwnRuntime;
 use crate::util::tasks::consume_budget;
 use crate::wire::address::{Address, Incarnation};
 use crate::wire::frame::Tell;
+pub use client::Credentials;
 pub use events::Events;
 pub use weak::WeakTransport;
 
@@ -79,6 +82,7 @@ struct Inner {
     node: Arc<NodeState>,
     registry: Arc<Registry>,
     discovery: std::sync::Weak<dyn Discovery>,
+    aliases: aliases::Aliases,
     handlers: Arc<Handlers>,
     /// Started with the first typed handler, or message to the node itself.
     loopback: OnceLock<Option<loopback::Loopback>>,

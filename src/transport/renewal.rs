@@ -5,11 +5,13 @@
 
 mod own;
 mod reload;
+mod source;
 #[cfg(test)]
 mod tests;
 mod watch;
 mod watcher;
 
+use std::path::PathBuf;
 use std::time::{Duration, SystemTime};
 
 use crate::error::BindError;
@@ -18,6 +20,7 @@ use crate::identity::files::IdentityFiles;
 use crate::transport::ClusterTransport;
 pub(crate) use own::warn_of_own;
 use reload::{Reload, Unchanged};
+use source::Source;
 pub use watch::IdentityWatch;
 
 impl ClusterTransport {
@@ -88,7 +91,13 @@ impl ClusterTransport {
     /// The files are read and parsed on a separate thread, so a slow disk or a large CRL delays nothing else. The watch ends
     /// when the node ends. It also ends when you drop the returned handle, unless you call [`IdentityWatch::detach`].
     pub fn watch_identity(&self, files: IdentityFiles, period: Duration) -> IdentityWatch {
-        IdentityWatch::start(self.node(), files, period)
+        IdentityWatch::start(self.node(), Source::Files(files), period)
+    }
+
+    /// Like [`watch_identity`](Self::watch_identity), for a node whose identity is from the [`ClusterSecret`](crate::ClusterSecret)
+    /// in this file.
+    pub fn watch_secret(&self, path: impl Into<PathBuf>, period: Duration) -> IdentityWatch {
+        IdentityWatch::start(self.node(), Source::Secret(path.into()), period)
     }
 
     /// When the node's own certificate expires; `None` on the in-process backend. For the peers' certificates

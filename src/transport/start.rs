@@ -174,6 +174,7 @@ impl ClusterTransport {
                 node,
                 registry,
                 discovery,
+                aliases: Default::default(),
                 handlers,
                 loopback: OnceLock::new(),
                 feed_clients: Default::default(),

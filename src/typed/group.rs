@@ -68,7 +68,7 @@ use crate::wire::address::{Address, AddressError};
 #[derive(Clone)]
 #[doc(alias("load_balancer", "cluster", "pool"))]
 pub struct Group {
-    transport: WeakTransport,
+    pub(crate) transport: WeakTransport,
     node: Arc<NodeState>,
     view: Arc<dyn Fn() -> View + Send + Sync>,
     balancers: Balancers,

@@ -17,8 +17,10 @@ pub(crate) const ANY_HOST: &str = "any.invalid";
 /// The system name of a node that only guesses the cluster's name when it asks another node for its address.
 pub const GUESSING_SYSTEM: &str = "any.invalid";
 
-/// What the system name of each of the CLI's temporary nodes begins with.
+/// What the system name of each plain client begins with, the CLI's among them.
 pub const VISITOR_PREFIX: &str = "cli-";
+/// The port that those advertise.
+pub(crate) const VISITOR_PORT: u16 = 1;
 
 /// The longest system name or host, in bytes.
 const MAX_NAME: usize = 255;
@@ -79,6 +81,11 @@ impl Address {
     /// [`AddressError`] says which part cannot be used.
     pub fn of_system(system: &str, text: &str) -> Result<Self, AddressError> {
         if text.contains("://") { text.parse() } else { Self::at(system, text.trim()) }
+    }
+
+    /// Whether it is that of a plain client, which cannot be dialled.
+    pub(crate) fn is_visitor(&self) -> bool {
+        self.system().starts_with(VISITOR_PREFIX) && self.port() == VISITOR_PORT
     }
 
     fn parse(text: &str) -> Result<Self, AddressError> {

@@ -23,6 +23,7 @@ fn every_command_tells_its_exit_codes_and_none_minds_a_closed_pipe() {
         &["call", "--help"],
         &["tell", "--help"],
         &["subscribe", "--help"],
+        &["proxy", "--help"],
         &["node", "--help"],
         &["load", "--help"],
         &["completions", "--help"],

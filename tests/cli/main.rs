@@ -18,6 +18,8 @@ mod ping;
 #[cfg(target_os = "linux")]
 mod process;
 #[cfg(target_os = "linux")]
+mod proxy;
+#[cfg(target_os = "linux")]
 mod released;
 mod secrets;
 #[cfg(target_os = "linux")]

@@ -4,6 +4,7 @@
 
 mod both;
 mod data;
+mod endpoint;
 mod node;
 mod pair;
 mod parked;

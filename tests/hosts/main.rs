@@ -2,6 +2,7 @@
 //! What each test measured is printed (`--nocapture`).
 #![cfg(target_os = "linux")]
 
+mod alias;
 mod closed_port;
 mod cluster;
 mod dead_peers;

@@ -294,3 +294,25 @@ async fn cluster_moves_to_a_ca_and_back_without_a_failed_call() {
         }
     }
 }
+
+#[tokio::test]
+async fn watched_file_is_reloaded_and_a_broken_one_changes_nothing() {
+    let (dir, old, new, ca) = (Folder::new(), generate(), generate(), kit::pki::Ca::new("ca"));
+    let bind = |identity| Node::bind(Config::builder("rotation"), &identity);
+    let bundle = old.parse::<ClusterSecret>().unwrap().ca_bundle().unwrap() + &ca.pem();
+    let mut node = bind(identity(&old).with_ca_bundle(bundle.as_bytes()).unwrap());
+    dir.write("secret", &new[..40]);
+    let _watch = node.watch_secret(dir.join("secret"), Duration::from_millis(10));
+    let rejected = |event: &Event| {
+        matches!(event, Event::IdentityRejected { .. }).then(|| format!("{event:?}"))
+    };
+    assert_hidden(&new, &node.event(rejected).await);
+    let mut left_out = bind(identity(&old));
+    left_out.connect(&node).await;
+
+    dir.write("secret", &new);
+    left_out.down().await;
+    bind(identity(&new)).connect(&node).await;
+    let bundle = new.parse::<ClusterSecret>().unwrap().ca_bundle().unwrap();
+    bind(ca.identity(&[HOST]).with_ca_bundle(bundle.as_bytes()).unwrap()).connect(&node).await;
+}

@@ -8,12 +8,11 @@ use crate::error::AssociationError;
 use crate::telemetry::event::LostReason;
 use crate::telemetry::stats::{LaneStats, PeerState, PeerStats, ReceivedStats};
 use crate::transport::ClusterTransport;
-use crate::wire::address::VISITOR_PREFIX;
 use crate::wire::lane::Lane;
 
-/// Whether the peer is a command of the CLI, or has said goodbye and nothing was ever sent. Such peers would use up the labels.
+/// Whether the peer is a plain client, or has said goodbye and nothing was ever sent. Such peers would use up the labels.
 pub(super) fn came_and_went(peer: &PeerStats) -> bool {
-    if peer.address.system().starts_with(VISITOR_PREFIX) && peer.address.port() == 1 {
+    if peer.address.is_visitor() {
         return true;
     }
     let calls = &peer.calls;

@@ -1,7 +1,5 @@
 //! The table of all metrics. `docs/observability.md` has the same table, and a test compares them.
 
-use ::metrics::Unit;
-
 /// One metric.
 #[derive(Debug)]
 pub(super) struct Metric {
@@ -10,6 +8,13 @@ pub(super) struct Metric {
     pub(super) unit: Unit,
     pub(super) labels: Labels,
     pub(super) help: &'static str,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Unit {
+    Count,
+    Bytes,
+    Seconds,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +76,7 @@ metrics! {
 
     METHOD_CALLS = Counter "method_calls_total" Count Method, "Calls, subscriptions and streams started. The side receiver counts tells and gossip topics by handler.";
     METHOD_ERRORS = Counter "method_errors_total" Count MethodBy("reason"), "Failed requests. The reason is application, or a `CallError::kind`.";
+    GRPC_ERRORS = Counter "grpc_errors_total" Count MethodBy("code"), "Failed gRPC requests by status code, such as INTERNAL. A server counts only what its service returns.";
     METHOD_DURATION = Histogram "method_duration_seconds" Seconds Method, "Duration of calls, subscriptions and streams, accurate to 9 %.";
 
     ASSOCIATIONS = Counter "associations_total" Count Peer, "Associations established.";

@@ -1,6 +1,7 @@
 //! [`Channel`]: the transport of a generated client.
 
 use std::collections::BTreeSet;
+use std::error::Error;
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::pin;
@@ -12,13 +13,14 @@ use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
 use tokio::time::Instant;
 use tonic::body::Body;
-use tonic::{Code, Status};
+use tonic::{Code, Status, TimeoutExpired};
 use tower_service::Service;
 
 use super::claim::{Calling, new_token};
+use super::codes::CodeCounter;
 use super::parts::Parts;
 use super::response::{Opened, Receiver, Responded, Sending};
-use super::{UNLIMITED, code_for, encode_headers, status_for};
+use super::{Endpoint, UNLIMITED, caused_by, code_for, encode_headers, status_for};
 use crate::error::{CallError, Limit};
 use crate::messaging::rpc::call::{Attempts, FailFast};
 use crate::messaging::rpc::typed_stream;
@@ -27,9 +29,10 @@ use crate::payload::context::CallContext;
 use crate::payload::grpc::{Part, service_of};
 use crate::peer::Peer;
 use crate::peer::limits::DEFAULT_TIMEOUT;
+use crate::peer::pipeline::stats::Side;
 use crate::peer::pipeline::table::RequestKind;
 use crate::peer::pipeline::{Outgoing, nesting};
-use crate::transport::WeakTransport;
+use crate::transport::{ClusterTransport, WeakTransport};
 use crate::typed::MethodError;
 use crate::typed::frames::encode_value;
 use crate::typed::group::{Group, OpenStream};
@@ -40,12 +43,19 @@ use crate::wire::items::{Abort, Kind};
 
 /// Takes the place of `tonic::transport::Channel` in a generated client, as in `GreeterClient::new(channel)`.
 ///
-/// It is cheap to make and to clone, because all channels to a node share the node's connection. It does not keep its own node alive.
+/// It is cheap to make and to clone, because all channels to a node share the node's connection. It keeps its node alive only
+/// if an [`Endpoint`] has started that.
 ///
 /// An RPC has no deadline unless you set one with `Request::set_timeout`, or the channel's node or group has a
 /// [context](crate::ClusterTransport::with_context) with one. No RPC is sent again after a handler may have run.
 #[derive(Clone)]
-pub struct Channel(Arc<Target>);
+pub struct Channel(Arc<Destination>);
+
+enum Destination {
+    Known(Target),
+    /// It finds the target for each RPC.
+    Endpoint(Endpoint),
+}
 
 enum Target {
     Node(WeakTransport, Address),
@@ -57,7 +67,7 @@ impl Channel {
     ///
     /// While there is no connection and dials fail, RPCs fail with `Unavailable`. A connection that is only silent makes them wait.
     pub fn new(node: impl Into<WeakTransport>, to: &Address) -> Self {
-        Self(Arc::new(Target::Node(node.into(), to.clone())))
+        Self(Arc::new(Destination::Known(Target::Node(node.into(), to.clone()))))
     }
 
     /// A channel that sends each RPC to one member of `group`, which it chooses as [`Group::any`] does.
@@ -66,15 +76,20 @@ impl Channel {
     /// the service. It fails with `Unavailable` if no member is reachable.
     #[doc(alias("balance_list", "load_balancer"))]
     pub fn to_group(group: &Group) -> Self {
-        Self(Arc::new(Target::Group(group.clone())))
+        Self(Arc::new(Destination::Known(Target::Group(group.clone()))))
+    }
+
+    pub(super) fn of_endpoint(endpoint: Endpoint) -> Self {
+        Self(Arc::new(Destination::Endpoint(endpoint)))
     }
 }
 
 impl fmt::Debug for Channel {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match &*self.0 {
-            Target::Node(_, to) => write!(f, "Channel({to})"),
-            Target::Group(group) => write!(f, "Channel({group:?})"),
+            Destination::Endpoint(endpoint) => write!(f, "Channel({})", endpoint.authority),
+            Destination::Known(Target::Node(_, to)) => write!(f, "Channel({to})"),
+            Destination::Known(Target::Group(group)) => write!(f, "Channel({group:?})"),
         }
     }
 }
@@ -107,7 +122,7 @@ struct Rpc {
     began: Instant,
 }
 
-impl Target {
+impl Destination {
     async fn rpc(self: Arc<Self>, request: Request<Body>) -> Result<Response<Body>, Status> {
         let (head, body) = request.into_parts();
         let path = head.uri.path();
@@ -121,34 +136,67 @@ impl Target {
             limit: timeout_in(&head.headers).unwrap_or(UNLIMITED),
             began: Instant::now(),
         };
-        let (headers, mut parts) = (encode_headers(&head.headers)?, Parts::new(body).await);
+        let headers = encode_headers(&head.headers)?;
+        let response = match &*self {
+            Self::Known(target) => target.rpc(&rpc, headers, body, None).await,
+            Self::Endpoint(endpoint) => Box::pin(rpc.through(endpoint, headers, body)).await,
+        };
+        response.inspect_err(|status| {
+            let node = match &*self {
+                Self::Known(target) => target.node().upgrade(),
+                Self::Endpoint(endpoint) => endpoint.running_node(),
+            };
+            node.inspect(|node| rpc.counter(node).count(status.code()));
+        })
+    }
+}
+
+impl Target {
+    fn node(&self) -> &WeakTransport {
+        match self {
+            Self::Node(node, _) => node,
+            Self::Group(group) => &group.transport,
+        }
+    }
+
+    async fn rpc(
+        &self,
+        rpc: &Rpc,
+        headers: Bytes,
+        body: Body,
+        endpoint: Option<&Endpoint>,
+    ) -> Result<Response<Body>, Status> {
+        let first = |data| {
+            let authority = endpoint.map(|endpoint| endpoint.authority.as_str().into());
+            Part { headers: headers.clone(), authority, data, ..Part::default() }
+        };
+        let mut parts = Parts::new(body).await;
         if let Some(error) = parts.take_error() {
             return Err(error);
         }
         let receiver = if parts.is_whole() {
             let data = parts.first().data;
-            let call = |node: &_, to: &_, of_group| {
-                let request =
-                    Part { headers: headers.clone(), data: data.clone(), ..Part::default() };
-                rpc.call(node, to, of_group, request)
-            };
-            match self.send(&rpc, None, call).await {
+            let call =
+                |node: &_, to: &_, of_group| rpc.call(node, to, of_group, first(data.clone()));
+            match self.send(rpc, None, call).await {
                 Ok(responded) => Receiver::of_call(responded),
                 Err(MethodError::Application(responded)) => Receiver::of_call(*responded),
                 Err(error) => Err(rpc.status(error)),
             }?
         } else {
-            let request = encode_value(Kind::Subscribe, &Part { headers, ..Part::default() });
+            let request = encode_value(Kind::Subscribe, &first(Bytes::new()));
             let request = request.map_err(status_for)?;
             let parts = Arc::new(Mutex::new(Some(parts)));
             let open = |node: &_, to: &_, of_group| {
                 rpc.open(node, to, of_group, request.clone(), Arc::clone(&parts))
             };
             let track: fn(&mut Opened, OpenStream) = |opened, load| opened.load = Some(load);
-            let opened = Box::pin(self.send(&rpc, Some(track), open)).await;
+            let opened = Box::pin(self.send(rpc, Some(track), open)).await;
             Receiver::of_stream(opened.map_err(|error| rpc.status(error))?)
         };
-        receiver.into_response().await
+        let counted = cfg!(feature = "metrics").then(|| self.node().upgrade()).flatten();
+        let counter = counted.map(|node| rpc.counter(&node));
+        receiver.into_response(counter, endpoint.and_then(Endpoint::own_node)).await
     }
 
     /// Makes one `attempt`, or as many as a group needs.
@@ -182,6 +230,42 @@ impl Target {
 }
 
 impl Rpc {
+    /// Makes the RPC to the server that `endpoint` leads to now.
+    async fn through(
+        &self,
+        endpoint: &Endpoint,
+        headers: Bytes,
+        body: Body,
+    ) -> Result<Response<Body>, Status> {
+        let reached = until(Some(self.began + self.limit), pin!(endpoint.reach())).await;
+        let (node, to) =
+            reached.ok_or_else(|| status_for(CallError::Expired))?.map_err(|error| {
+                caused_by(
+                    Status::unavailable(format!("{}: {error} ({})", self.path, endpoint.authority)),
+                    error,
+                )
+            })?;
+        let target = Target::Node(node, to);
+        let response = until(
+            endpoint.timeout.map(after),
+            pin!(target.rpc(self, headers, body, Some(endpoint))),
+        )
+        .await;
+        let response = response.ok_or_else(|| Status::from_error(TimeoutExpired(()).into()))?;
+        response.inspect_err(|status| {
+            if let Some(CallError::ShuttingDown) =
+                status.source().and_then(|cause| cause.downcast_ref())
+            {
+                endpoint.forget_server();
+            }
+        })
+    }
+
+    fn counter(&self, node: &ClusterTransport) -> CodeCounter {
+        let pipeline = Arc::downgrade(&node.handlers().pipeline);
+        CodeCounter { pipeline, side: Side::Client, path: Arc::clone(&self.path) }
+    }
+
     fn call(
         &self,
         node: &WeakTransport,
@@ -205,8 +289,11 @@ impl Rpc {
             let result = tokio::select! {
                 biased;
                 result = calling.response() => result,
-                // The request may have been sent on the connection that has ended.
-                reason = peer.0.disconnected(), if of_group.is_none() => Err(CallError::ConnectionLost(reason)),
+                reason = peer.0.disconnected(), if of_group.is_none() => Err(if calling.call.is_sent() {
+                    CallError::ConnectionLost(reason)
+                } else {
+                    CallError::Unreachable { reason, sent: false }
+                }),
             };
             let (result, rest) =
                 result.map_err(|error| failed(error, calling.call.limit(), &peer))?;
@@ -278,7 +365,7 @@ impl Rpc {
         let peer = node.peer_or_self(to);
         let peer =
             peer.map_err(|error| MethodError::new(NAME, error.into(), None, None, Some(to)))?;
-        Ok((peer, node.context.clone().within(self.limit)))
+        Ok((peer, node.context.clone().until(self.began + self.limit)))
     }
 
     fn status(&self, error: Failed) -> Status {
@@ -294,7 +381,7 @@ impl Rpc {
         let is_late =
             matches!(error, CallError::NotConnected(_)) && self.began.elapsed() >= self.limit;
         let code = if is_late { Code::DeadlineExceeded } else { code_for(&error) };
-        Status::new(code, format!("{}: {cause}{peer}", self.path))
+        caused_by(Status::new(code, format!("{}: {cause}{peer}", self.path)), error)
     }
 }
 

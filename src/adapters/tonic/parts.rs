@@ -8,8 +8,8 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http::HeaderMap;
 use http_body::Body as _;
-use tonic::Status;
 use tonic::body::Body;
+use tonic::{Code, Status};
 
 use super::{code_in, encode_headers};
 use crate::payload::grpc::{MAX_STREAMED_DATA, Part};
@@ -28,15 +28,14 @@ pub(super) struct Parts {
     /// What was taken from the body, and is not sent yet.
     data: VecDeque<Bytes>,
     end: Option<Result<HeaderMap, Status>>,
-    /// Whether the trailers that were sent have a status other than `Ok`.
-    pub(super) has_failed: bool,
+    /// The status of the trailers that were sent, unless that is `Ok`.
+    pub(super) failure: Option<Code>,
 }
 
 impl Parts {
     /// Takes what is ready of `body`, as long as it may be a single message.
     pub(super) async fn new(body: Body) -> Self {
-        let mut parts =
-            Self { body: Some(body), data: VecDeque::new(), end: None, has_failed: false };
+        let mut parts = Self { body: Some(body), data: VecDeque::new(), end: None, failure: None };
         poll_fn(|cx| {
             while parts.body.is_some() && parts.may_be_whole() && parts.poll_body(cx).is_ready() {}
             Poll::Ready(())
@@ -114,8 +113,8 @@ impl Parts {
         let of_status = |status: Status| status.into_http::<()>().into_parts().0.headers;
         let trailers = self.end.take()?.unwrap_or_else(of_status);
         let encoded = encode_headers(&trailers);
-        self.has_failed =
-            encoded.is_err() || code_in(&trailers).is_some_and(|c| c != tonic::Code::Ok);
+        let code = encoded.as_ref().err().map(Status::code).or(code_in(&trailers));
+        self.failure = code.filter(|code| *code != Code::Ok);
         let trailers = encoded.or_else(|too_large| encode_headers(&of_status(too_large))).ok()?;
         Some(Part { trailers, ..Part::default() })
     }

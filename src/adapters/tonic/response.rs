@@ -15,6 +15,7 @@ use tonic::body::Body;
 use tonic::{Code, Status};
 
 use super::claim::Continuation;
+use super::codes::CodeCounter;
 use super::parts::Parts;
 use super::rest::Rest;
 use super::turn::Turn;
@@ -29,6 +30,7 @@ use crate::peer::Peer;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::stats::Measured;
+use crate::transport::ClusterTransport;
 use crate::typed::frames::encode_value;
 use crate::typed::group::OpenStream;
 use crate::util::tasks::until;
@@ -61,6 +63,10 @@ pub(super) struct Receiver {
     source: Option<Source>,
     deadline: Option<Pin<Box<Sleep>>>,
     turn: Turn,
+    /// Until the status is known.
+    counter: Option<CodeCounter>,
+    /// The node of a plain client, which the RPC keeps alive.
+    client: Option<ClusterTransport>,
 }
 
 enum Source {
@@ -122,11 +128,15 @@ impl Receiver {
 
     fn new(part: Option<Part>, source: Option<Source>, deadline: Option<Instant>) -> Self {
         let deadline = deadline.map(|at| Box::pin(sleep_until(at)));
-        Self { part, source, deadline, turn: Turn::default() }
+        Self { part, source, deadline, turn: Turn::default(), counter: None, client: None }
     }
 
-    /// Waits for the headers.
-    pub(super) async fn into_response(mut self) -> Result<Response<Body>, Status> {
+    /// Waits for the headers. From then on, the body counts the status and keeps the `client` alive.
+    pub(super) async fn into_response(
+        mut self,
+        counter: Option<CodeCounter>,
+        client: Option<ClusterTransport>,
+    ) -> Result<Response<Body>, Status> {
         if self.part.is_none() {
             poll_fn(|cx| self.poll_part(cx)).await?;
         }
@@ -135,6 +145,7 @@ impl Receiver {
         let status =
             status.map_err(|_| Status::internal("the response has an invalid HTTP status"))?;
         let headers = decode_headers(&first.headers).map_err(status_for)?;
+        (self.counter, self.client) = (counter, client);
         self.end_by(&headers);
         let mut response = Response::new(Body::new(self));
         (*response.status_mut(), *response.headers_mut()) = (status, headers);
@@ -169,7 +180,14 @@ impl Receiver {
     /// Ends the RPC if these headers or trailers have its status.
     fn end_by(&mut self, fields: &HeaderMap) {
         if let Some(code) = code_in(fields) {
+            self.count(code);
             self.end(if code == Code::Ok { Ok(()) } else { Err(Failure::APPLICATION) });
+        }
+    }
+
+    fn count(&mut self, code: Code) {
+        if let Some(counter) = self.counter.take() {
+            counter.count(code);
         }
     }
 
@@ -181,7 +199,7 @@ impl Receiver {
                 stream.load.take().into_iter().for_each(|load| load.end_grpc(outcome.is_ok()));
                 // A task of the handler may still read the request, and dropping the stream would cancel it.
                 if outcome.is_ok() || outcome == Err(Failure::APPLICATION) {
-                    stream.discard_response(false);
+                    stream.discard_response(false, self.client.take());
                 }
             }
             None => {}
@@ -211,7 +229,7 @@ impl http_body::Body for Receiver {
             if self.source.is_none() {
                 return Poll::Ready(None);
             }
-            ready!(self.poll_part(cx))?;
+            ready!(self.poll_part(cx)).inspect_err(|status| self.count(status.code()))?;
         }
     }
 }
@@ -220,7 +238,7 @@ impl Drop for Receiver {
     fn drop(&mut self) {
         // As with tonic's transport, a client may drop the responses and go on sending.
         if let (Some(Source::Stream(stream)), Some(_)) = (self.source.take(), &self.part) {
-            stream.discard_response(true);
+            stream.discard_response(true, self.client.take());
         }
     }
 }
@@ -247,9 +265,10 @@ impl Stream {
 
     /// In a task, reads the response to its end, and goes on sending for as long as the server reads. If the response
     /// `is_abandoned`, the RPC is cancelled once its request has been sent.
-    fn discard_response(self, is_abandoned: bool) {
+    fn discard_response(self, is_abandoned: bool, client: Option<ClusterTransport>) {
         let Self { mut reader, mut sending, ends, deadline, node, measured, load } = self;
         let rest = async move {
+            let _client = client;
             let read = async { while let Ok(Some(_)) = poll_fn(|cx| reader.poll(cx)).await {} };
             tokio::select! {
                 biased;

@@ -7,7 +7,8 @@ use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
 use futures_util::stream;
-use http::{Request, Response, StatusCode};
+use http::uri::{Authority, Scheme};
+use http::{Request, Response, StatusCode, Uri};
 use http_body::Frame as BodyFrame;
 use tonic::body::Body;
 use tonic::server::NamedService;
@@ -16,10 +17,12 @@ use tonic::{Code, Status};
 use tower_service::Service;
 
 use super::claim::new_token;
+use super::codes::CodeCounter;
 use super::parts::Parts;
 use super::turn::Turn;
 use super::{
-    UNLIMITED, code_in, decode_headers, decode_item, decode_part, encode_headers, status_for,
+    UNLIMITED, authority_of, code_in, decode_headers, decode_item, decode_part, encode_headers,
+    status_for,
 };
 use crate::error::{CallError, HandlerExists};
 use crate::messaging::rpc::call::handler::CallHandler;
@@ -43,10 +46,16 @@ use crate::wire::bidi::Tier;
 use crate::wire::call;
 use crate::wire::items::{Frame, Kind};
 
-type BoxError = Box<dyn std::error::Error + Send + Sync>;
+pub(super) type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// A service with its types erased.
-type Handler = Arc<dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync>;
+type Respond = dyn Fn(Request<Body>) -> BoxFuture<'static, Response<Body>> + Send + Sync;
+
+struct Handler {
+    respond: Box<Respond>,
+    /// Of the node's address.
+    authority: Option<Authority>,
+}
 
 /// Serves a generated server on `node`, such as `GreeterServer::new(greeter)`. Call it once for each service. A clone of the service
 /// can serve outside clients over TCP at the same time.
@@ -96,7 +105,7 @@ where
     S::Error: Into<BoxError>,
     B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
 {
-    let handler: Handler = Arc::new(move |request| {
+    let respond: Box<Respond> = Box::new(move |request| {
         let mut service = service.clone();
         Box::pin(async move {
             let response = async {
@@ -109,6 +118,7 @@ where
             }
         })
     });
+    let handler = Arc::new(Handler { respond, authority: authority_of(node.address()) });
     let (tables, of_streams) = (&node.handlers().grpc, Arc::clone(&handler));
     let parked = Arc::clone(&tables.parked);
     parked.set_used();
@@ -129,7 +139,7 @@ where
 }
 
 struct Rpc {
-    handler: Handler,
+    handler: Arc<Handler>,
     from: Peer,
     path: String,
 }
@@ -148,11 +158,12 @@ impl Rpc {
         request: Bytes,
         parked: Arc<Parked>,
     ) -> Result<call::Response, CallError> {
-        let Part { headers, data, rest: token, .. } = decode_part(&request).map_err(refusal)?;
+        let Part { headers, authority, data, rest: token, .. } =
+            decode_part(&request).map_err(refusal)?;
         drop(request);
         let Begun { mut first, rest, has_failed } =
-            self.begin(&headers, Body::new(Whole(Some(data)))).await?;
-        let has_failed = has_failed || rest.has_failed;
+            self.begin(&headers, authority, Body::new(Whole(Some(data)))).await?;
+        let has_failed = has_failed || self.count(rest.failure);
         if !rest.is_whole() {
             let from = self.from.clone();
             let token = token.unwrap_or_else(|| new_token(&from));
@@ -179,7 +190,7 @@ impl Rpc {
         let sent = sent.ok_or(CallError::DeadlinePassed);
         let sent = sent.and_then(|sent| sent.ok_or_else(|| CallError::Failed(PANICKED.into())));
         let failure = sent.as_ref().err().map(Failure::from);
-        if let Some(failure) = failure.or(rest.has_failed.then_some(Failure::APPLICATION))
+        if let Some(failure) = failure.or(self.count(rest.failure).then_some(Failure::APPLICATION))
             && let Some(pipeline) = self.from.0.pipeline.upgrade()
         {
             pipeline.stats.count_late(Side::Server, &self.path, failure);
@@ -193,35 +204,63 @@ impl Rpc {
         reader: FrameReader,
         writer: FrameWriter,
     ) -> Result<Last, CallError> {
-        let Part { headers, .. } = decode_part(&request).map_err(refusal)?;
+        let Part { headers, authority, .. } = decode_part(&request).map_err(refusal)?;
         writer.send(Frame::encode(Kind::Accepted, &[])).await?;
         let reader = Some(reader.zero_copy());
         let body = Body::new(Streamed { reader, part: Part::default(), turn: Turn::default() });
-        let Begun { first, mut rest, has_failed } = self.begin(&headers, body).await?;
+        let Begun { first, mut rest, has_failed } = self.begin(&headers, authority, body).await?;
         let (mut next, mut turn) = (Some(first), Turn::default());
         while let Some(part) = next {
             turn.run(writer.send_item(encode_value(Kind::Item, &part)?)).await?;
             next = turn.run(poll_fn(|cx| rest.poll_response(cx))).await;
         }
         let outcome =
-            if has_failed || rest.has_failed { Err(Failure::APPLICATION) } else { Ok(()) };
+            if has_failed || self.count(rest.failure) { Err(Failure::APPLICATION) } else { Ok(()) };
         Ok(Last(Bytes::new(), outcome))
     }
 
+    /// Counts the code of the service's `failure`, and returns whether there is one.
+    fn count(&self, failure: Option<Code>) -> bool {
+        if let Some(code) = failure {
+            let pipeline = self.from.0.pipeline.clone();
+            CodeCounter { pipeline, side: Side::Server, path: self.path.as_str().into() }
+                .count(code);
+        }
+        failure.is_some()
+    }
+
+    /// The request's URI, with the `authority` that the client has sent or else the node's own.
+    fn uri(&self, authority: Option<Box<str>>) -> http::Result<Uri> {
+        let uri = Uri::builder().path_and_query(&self.path);
+        match (authority, &self.handler.authority) {
+            (Some(authority), _) => uri.scheme(Scheme::HTTPS).authority(String::from(authority)),
+            (None, Some(own)) => uri.scheme(Scheme::HTTPS).authority(own.clone()),
+            (None, None) => uri,
+        }
+        .build()
+    }
+
     /// Calls the service, and takes what is ready of its response.
-    async fn begin(&mut self, headers: &Bytes, body: Body) -> Result<Begun, CallError> {
+    async fn begin(
+        &mut self,
+        headers: &Bytes,
+        authority: Option<Box<str>>,
+        body: Body,
+    ) -> Result<Begun, CallError> {
         // The handler may pass the context on to requests that have a default deadline.
         if self.from.context().remaining().is_some_and(|left| left > UNLIMITED / 2) {
             self.from.context_mut().clear_deadline();
         }
+        let malformed = |error: http::Error| CallError::QuestionRefused(error.to_string());
         let info =
             TcpConnectInfo { local_addr: None, remote_addr: self.from.0.status().last_found };
-        let request = Request::post(&self.path).version(http::Version::HTTP_2);
+        let request =
+            Request::post(self.uri(authority).map_err(malformed)?).version(http::Version::HTTP_2);
         let request = request.extension(self.from.clone()).extension(info).body(body);
-        let mut request = request.map_err(|error| CallError::QuestionRefused(error.to_string()))?;
+        let mut request = request.map_err(malformed)?;
         *request.headers_mut() = decode_headers(headers).map_err(refusal)?;
 
-        let mut response = (self.handler)(request).await;
+        let mut response = (self.handler.respond)(request).await;
         let headers = encode_headers(response.headers()).or_else(|too_large| {
             response = too_large.into_http();
             encode_headers(response.headers())
@@ -235,8 +274,10 @@ impl Rpc {
             self.from.0.pipeline.upgrade().inspect(|pipeline| pipeline.stats.confirm(&self.path));
         }
         let mut rest = Parts::new(response.into_body()).await;
-        let (headers, has_failed) =
-            (headers.unwrap_or_default(), code != Code::Ok || status.is_some());
+        let (headers, has_failed) = (
+            headers.unwrap_or_default(),
+            self.count(Some(code).filter(|code| *code != Code::Ok)) || status.is_some(),
+        );
         let first = Part { status: status.map(Into::into), headers, ..rest.first() };
         Ok(Begun { first, rest, has_failed })
     }

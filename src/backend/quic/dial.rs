@@ -10,6 +10,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::select_ok;
 use quinn::{ClientConfig, Endpoint};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
@@ -25,6 +26,7 @@ use crate::config::Tcp;
 use crate::error::AssociationError;
 use crate::identity::{Naming, ShownBy, bare_host};
 use crate::telemetry::event::Carrier;
+use crate::util::tasks::BoxFuture;
 use crate::wire::address::{ANY_HOST, Address};
 
 /// How long a dial waits for one address of a host before it tries the next one as well (RFC 8305, section 5).
@@ -69,6 +71,26 @@ impl Dialler {
     ) -> Result<QuicLink, AssociationError> {
         let by_host = self.common.config.policy.naming == Naming::Host;
         let host = if route.any_name || !by_host { ANY_HOST } else { peer.host() };
+        let by_name = self.dial_name(peer, host, route);
+        let Some(through) = route.through else { return by_name.await };
+        let mut through = Box::pin(self.race(vec![through], host, route));
+        match timeout(NEXT_ADDRESS_AFTER, &mut through).await {
+            Ok(Ok(link)) => Ok(link),
+            Ok(Err(error)) => {
+                by_name.await.map_err(|other| if other.is_unknown_name() { error } else { other })
+            }
+            Err(_) => select_ok([through as BoxFuture<'_, _>, Box::pin(by_name)])
+                .await
+                .map(|(link, _)| link),
+        }
+    }
+
+    async fn dial_name(
+        &self,
+        peer: &Address,
+        host: &str,
+        route: &Route,
+    ) -> Result<QuicLink, AssociationError> {
         let begin = Instant::now();
         let mut lookup = pin!(self.common.resolve(peer));
         let last = route.last.filter(|_| peer.host().parse::<IpAddr>().is_err());

@@ -55,7 +55,7 @@ pub(crate) struct Request {
 
 /// The node to ask, and how.
 #[derive(Debug, Args)]
-struct Visit {
+pub(crate) struct Visit {
     /// The node: HOST:PORT, or akka.quic://SYSTEM@HOST:PORT as it advertises itself
     #[arg(value_name = "ADDRESS")]
     target: Target,
@@ -160,7 +160,10 @@ pub(crate) fn list(List { visit, json }: List) -> Result<(), Failure> {
             return Ok(writeln!(out, "{}", json::escape(&text))?);
         }
         for Served { kind, name } in &served {
-            let name = name.as_deref().unwrap_or("(all other paths)");
+            let name = match name.as_deref() {
+                Some("") if kind == "grpc" => "(all other services)",
+                name => name.unwrap_or("(all other paths)"),
+            };
             writeln!(out, "{:12}  {}", escape(kind), escape(name))?;
         }
         Ok(())
@@ -169,9 +172,28 @@ pub(crate) fn list(List { visit, json }: List) -> Result<(), Failure> {
 
 pub(crate) fn call(request: Request) -> Result<(), Failure> {
     request.run(async |Prepared { node, to, name, payload, timeout }| {
+        if is_grpc(&node, &to, name, timeout).await {
+            let text = "unsupported: this is a gRPC method. Run `cluster-quic proxy`, and call it with grpcurl";
+            return Err(Failure::Code(NOT_HANDLED, text.into()));
+        }
         let call = Method::<_, Json, Json>::new(name).call(node, &to, &payload);
         Ok(print(&call.within(timeout).await.map_err(failed)?)?)
     })
+}
+
+/// Whether a gRPC service would get a call of `name`. A method's name may have the form of a gRPC path too.
+async fn is_grpc(node: &WeakTransport, to: &Address, name: &str, timeout: Duration) -> bool {
+    let Some((service, _)) = name.strip_prefix('/').and_then(|path| path.split_once('/')) else {
+        return false;
+    };
+    let served = Method::<(), Vec<Served>, Json>::new(LIST)
+        .call(node, to, &())
+        .within(timeout)
+        .await
+        .unwrap_or_default();
+    let serves =
+        |kind, name| served.iter().any(|one| one.kind == kind && one.name.as_deref() == Some(name));
+    !serves("call", name) && (serves("grpc", service) || serves("grpc", ""))
 }
 
 pub(crate) fn tell(request: Request) -> Result<(), Failure> {
@@ -253,7 +275,7 @@ impl Request {
 
 impl Visit {
     /// Connects, and gives `send` the temporary node, the visited one and the timeout.
-    fn run(
+    pub(crate) fn run(
         mut self,
         send: impl AsyncFnOnce(WeakTransport, Address, Duration) -> Result<(), Failure>,
     ) -> Result<(), Failure> {

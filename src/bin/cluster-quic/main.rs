@@ -14,6 +14,7 @@ mod load;
 mod node;
 mod ping;
 mod probes;
+mod proxy;
 mod report;
 mod secret;
 mod stop;
@@ -65,6 +66,8 @@ enum Command {
     Tell(call::Request),
     /// Subscribe to a feed, and print its items
     Subscribe(call::Subscribe),
+    /// Forward plain gRPC from a local port to a node, for tools such as grpcurl
+    Proxy(proxy::Proxy),
     /// Run a cluster node and watch it: members, peers, lanes, gossip latency
     Node(node::NodeArgs),
     /// Send tells to a node, and measure throughput and gossip latency
@@ -115,6 +118,7 @@ fn main() -> ExitCode {
         Command::Call(request) => call::call(request),
         Command::Tell(request) => call::tell(request),
         Command::Subscribe(args) => call::subscribe(args),
+        Command::Proxy(args) => proxy::run(args),
         Command::Node(args) => node::run(args),
         Command::Load(args) => load::run(args),
         Command::Completions { shell } => completions(shell),

@@ -56,7 +56,8 @@ impl<B: Backend> Driver<B> {
         // A dialler's connection tries other ports by itself.
         let spare_first = silent && matches!(self.association.active(), Some(LinkId::Incoming(_)));
         let (last, only) = (peer.status().last_found, self.carrier.next.take());
-        let route = Route { last, spare_first, only, ..Route::default() };
+        let route =
+            Route { last, through: peer.status().through, spare_first, only, ..Route::default() };
         let dial = async move {
             let may_proceed = |handle| async {
                 let (proceed, told) = oneshot::channel();

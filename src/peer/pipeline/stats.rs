@@ -45,6 +45,9 @@ pub(crate) struct Counts {
     /// How many calls have begun.
     pub(crate) calls: u64,
     pub(crate) errors: BTreeMap<&'static str, u64>,
+    /// The errors of gRPC once more, by status code.
+    #[cfg_attr(not(any(feature = "metrics", feature = "tonic")), expect(dead_code))]
+    pub(crate) codes: BTreeMap<&'static str, u64>,
     /// For each bucket, the number of calls since the last report and the sum of their seconds.
     pub(crate) latencies: BTreeMap<i16, (usize, f64)>,
 }
@@ -98,6 +101,16 @@ impl MethodStats {
         }
     }
 
+    /// A client's `path` is its own choice, so it is a label even if no request has left.
+    #[cfg(feature = "tonic")]
+    pub(crate) fn count_code(&self, side: Side, path: &str, code: &'static str) {
+        let label =
+            if matches!(side, Side::Client) { Some(path) } else { self.if_known(side, path) };
+        if let Some(counts) = self.add(side, label, 0) {
+            *counts.lock().codes.entry(code).or_default() += 1;
+        }
+    }
+
     /// Counts tells that have ended, of which some have failed.
     pub(crate) fn count(&self, declared: Option<&str>, tells: u64, failures: &[Failure]) {
         let Some(counts) = self.add(Side::Receiver, declared, tells) else { return };
@@ -111,9 +124,9 @@ impl MethodStats {
     pub(crate) fn report(&self, side: Side) -> Vec<(String, Counts)> {
         let table = self.0[side as usize].read();
         let report = |(name, counts): (&String, &Shared)| {
-            let Counts { calls, errors, latencies } = &mut *counts.lock();
+            let Counts { calls, errors, codes, latencies } = &mut *counts.lock();
             let (errors, latencies) = (errors.clone(), std::mem::take(latencies));
-            (name.clone(), Counts { calls: *calls, errors, latencies })
+            (name.clone(), Counts { calls: *calls, errors, codes: codes.clone(), latencies })
         };
         table.iter().map(report).collect()
     }

@@ -10,10 +10,10 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, warn};
 
 use super::reload::{Reload, Unchanged};
+use super::source::{Parse, Source};
 use super::watcher::{Step, Watcher};
 use crate::error::BindError;
 use crate::identity::IdentityError;
-use crate::identity::files::{Contents, IdentityFiles};
 use crate::node_state::NodeState;
 use crate::telemetry::event::Event;
 use crate::util::sync::Mutex;
@@ -37,7 +37,7 @@ pub struct IdentityWatch {
 type LastError = Mutex<Option<Arc<BindError>>>;
 
 impl IdentityWatch {
-    pub(super) fn start(node: &Arc<NodeState>, files: IdentityFiles, period: Duration) -> Self {
+    pub(super) fn start(node: &Arc<NodeState>, files: Source, period: Duration) -> Self {
         let last_error = Arc::<LastError>::default();
         let (watched, error) = (Arc::clone(node), Arc::clone(&last_error));
         let task = node.runtime.spawn(async move {
@@ -88,7 +88,7 @@ impl fmt::Debug for IdentityWatch {
     }
 }
 
-async fn watch(node: &NodeState, files: IdentityFiles, period: Duration, last_error: &LastError) {
+async fn watch(node: &NodeState, files: Source, period: Duration, last_error: &LastError) {
     let mut watcher = Watcher::new(period);
     // The first warning about the files in use, unless the node was started with those.
     let mut standing = None;
@@ -115,7 +115,7 @@ async fn watch(node: &NodeState, files: IdentityFiles, period: Duration, last_er
                 Step::Rest => told(standing.clone()),
                 Step::Wait => {}
                 Step::Try => {
-                    if let Some(reload) = parse(node, files.clone(), contents).await {
+                    if let Some(reload) = parse(node, contents).await {
                         let before = node.identities.number();
                         match reload.apply(node, unchanged) {
                             Ok(warning) => {
@@ -157,18 +157,13 @@ fn say(node: &NodeState, error: &BindError) {
     node.emit(Event::IdentityRejected { reason: error.to_string() });
 }
 
-/// Reads and hashes the files.
-async fn read(files: IdentityFiles) -> Option<([u8; 32], Contents)> {
-    off_runtime(move || {
-        let contents = files.read();
-        (contents.hash(), contents)
-    })
-    .await
+async fn read(files: Source) -> Option<([u8; 32], Parse)> {
+    off_runtime(move || files.read()).await
 }
 
-async fn parse(node: &NodeState, files: IdentityFiles, contents: Contents) -> Option<Reload> {
+async fn parse(node: &NodeState, contents: Parse) -> Option<Reload> {
     let (present, now) = (node.identities.present(), node.config.wall_clock.now());
-    off_runtime(move || Reload::parse(&files, contents, present, now)).await
+    off_runtime(move || contents(present, now)).await
 }
 
 /// A network file system may hang for minutes, and a large CRL takes a second. `None` if the system refuses the thread.

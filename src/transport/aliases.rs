@@ -1,0 +1,104 @@
+//! Connects to a node by any name that reaches it.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use tokio::sync::SetOnce;
+use tokio::time::timeout;
+
+use super::ClusterTransport;
+use crate::connection::accept::discovery::{Discovery, Found};
+use crate::connection::registry::Registry;
+use crate::error::{AssociationError, ConnectError, PeerError};
+use crate::peer::Peer;
+use crate::util::sync::Mutex;
+use crate::wire::address::Address;
+
+/// The latest lookup of each name. All who ask meanwhile share it.
+#[derive(Default)]
+pub(super) struct Aliases(Mutex<BTreeMap<Address, Arc<Lookup>>>);
+
+/// Yields the advertised address of the node behind a name.
+type Lookup = SetOnce<Result<Address, ConnectError>>;
+
+impl ClusterTransport {
+    /// Connects to whichever node is at `host_and_port`, and returns its advertised address. The host may be any name that reaches the
+    /// node, such as `localhost`, a pod's IP address or the name of a Kubernetes Service.
+    ///
+    /// This verifies that the node belongs to the cluster, and that its certificate covers the address that it advertises. It
+    /// does not verify the name that you pass, so any member that gets the packets can respond.
+    ///
+    /// While that node is connected, this method returns at once. Otherwise it asks again, so call it before each request to
+    /// follow a server that another one replaces.
+    ///
+    /// # Errors
+    /// [`ConnectError`] as soon as one attempt has failed.
+    #[doc(alias("alias", "resolve", "url"))]
+    pub async fn connect(&self, host_and_port: &str) -> Result<Address, ConnectError> {
+        let alias = Address::of_system(self.address().system(), host_and_port);
+        self.connect_alias(&alias.map_err(PeerError::from)?).await
+    }
+
+    pub(crate) async fn connect_alias(&self, alias: &Address) -> Result<Address, ConnectError> {
+        let lookup = self.lookup(alias)?;
+        tokio::select! {
+            biased;
+            found = lookup.wait() => found.clone(),
+            _ = self.node().ended.wait() => Err(PeerError::ShuttingDown.into()),
+        }
+    }
+
+    /// Makes the next use of `alias` ask again, although its node is still connected.
+    #[cfg(feature = "tonic")]
+    pub(crate) fn forget_alias(&self, alias: &Address) {
+        self.0.aliases.0.lock().retain(|other, lookup| other != alias || !lookup.initialized());
+    }
+
+    /// The lookup that runs or still holds, or else a new one.
+    fn lookup(&self, alias: &Address) -> Result<Arc<Lookup>, PeerError> {
+        let registry = &self.0.registry;
+        let is_connected = |address: &Address| {
+            registry.get(address).is_some_and(|peer| peer.status().link.is_some())
+        };
+        let holds = |lookup: &Lookup| match lookup.get() {
+            None => true,
+            Some(found) => {
+                found.as_ref().is_ok_and(|found| found == self.address() || is_connected(found))
+            }
+        };
+        let mut lookups = self.0.aliases.0.lock();
+        if let Some(lookup) = lookups.get(alias).filter(|lookup| holds(lookup)) {
+            return Ok(Arc::clone(lookup));
+        }
+        lookups.retain(|_, lookup| holds(lookup));
+        let discovery = self.0.discovery.upgrade().ok_or(PeerError::ShuttingDown)?;
+        let lookup = Arc::clone(lookups.entry(alias.clone()).or_default());
+        let (result, registry, alias) = (Arc::clone(&lookup), Arc::clone(registry), alias.clone());
+        // In a task, so that it goes on if the first who asked gives up.
+        self.node().runtime.spawn(async move {
+            let _ = result.set(tokio::select! {
+                biased;
+                _ = registry.node.closing() => Err(PeerError::ShuttingDown.into()),
+                found = find(discovery, &registry, alias) => found,
+            });
+        });
+        Ok(lookup)
+    }
+}
+
+async fn find(
+    discovery: Arc<dyn Discovery>,
+    registry: &Registry,
+    alias: Address,
+) -> Result<Address, ConnectError> {
+    let Found { address, at, .. } = discovery.identify(alias).await?;
+    if address == registry.node.address {
+        return Ok(address);
+    }
+    let peer = Peer::new(registry.peer(&address)?);
+    peer.0.dial_through(at);
+    let limit = registry.node.config.dial_timeout;
+    let why = |_| peer.0.status().why_not_connected().unwrap_or(AssociationError::NoAnswer(limit));
+    timeout(limit, peer.connect()).await.map_err(why)??;
+    Ok(address)
+}
