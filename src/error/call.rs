@@ -140,22 +140,30 @@ pub enum Limit {
     /// its request and 4 KiB more.
     #[error("too many calls in flight: the member is 32 MiB behind the quorums")]
     QuorumBacklog,
+    /// A limit of a newer peer that this release does not know.
+    #[error("too many calls in flight: the peer is overloaded")]
+    Other,
 }
 
 impl Limit {
-    /// The text of a call's refusal. Other nodes compare it, so it never changes.
-    pub(crate) fn code(self) -> &'static str {
-        match self {
-            Self::MaxConcurrency => "max_concurrency is reached",
-            Self::PeerLargeRequests => "too many large requests",
-            Self::PeerRuntime => "the application is busy",
-            _ => "total_memory is exhausted",
-        }
+    /// The limits for which a node refuses a call, with their numbers on the wire, and their texts for peers up to 0.1.4.
+    const CODES: [(Self, &str, &str); 4] = [
+        (Self::TotalMemory, "1", "total_memory is exhausted"),
+        (Self::MaxConcurrency, "2", "max_concurrency is reached"),
+        (Self::PeerLargeRequests, "3", "too many large requests"),
+        (Self::PeerRuntime, "4", "the application is busy"),
+    ];
+
+    /// What a call's refusal says to a peer that reads `numbers`, or not.
+    pub(crate) fn code(self, numbers: bool) -> &'static str {
+        let known = Self::CODES.into_iter().find(|(limit, ..)| *limit == self);
+        known.map_or("", |(_, number, text)| if numbers { number } else { text })
     }
 
     pub(crate) fn from_code(code: &str) -> Self {
-        let named = [Self::MaxConcurrency, Self::PeerLargeRequests, Self::PeerRuntime];
-        named.into_iter().find(|limit| limit.code() == code).unwrap_or(Self::TotalMemory)
+        let known =
+            Self::CODES.into_iter().find(|(_, number, text)| [number, text].contains(&&code));
+        known.map_or(Self::Other, |(limit, ..)| limit)
     }
 }
 
@@ -211,7 +219,7 @@ impl CallError {
             Self::NoHandler => (Refusal::NoHandler, ""),
             Self::QuestionRefused(text) => (Refusal::Undecodable, text),
             Self::ShuttingDown => (Refusal::ShuttingDown, ""),
-            Self::TooMany => (Refusal::Overloaded, Limit::TotalMemory.code()),
+            Self::TooMany => (Refusal::Overloaded, Limit::TotalMemory.code(false)),
             Self::Refused(text) => (Refusal::Refused, text),
             Self::Failed(text) => (Refusal::Failed, text),
             _ => (Refusal::Failed, ""),
@@ -286,5 +294,21 @@ impl CallError {
                 | Self::Cycle { .. }
                 | Self::Unreachable { sent: true, .. }
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limit_survives_the_wire_and_an_unknown_one_blames_no_setting() {
+        for (limit, ..) in Limit::CODES {
+            assert_eq!(
+                [false, true].map(|numbers| Limit::from_code(limit.code(numbers))),
+                [limit; 2]
+            );
+        }
+        assert_eq!(["5", "too hot", ""].map(Limit::from_code), [Limit::Other; 3]);
     }
 }

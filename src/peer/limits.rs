@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::{Notify, watch};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use super::backlog::Backlog;
 use super::watchdog::Watchdog;
@@ -57,8 +57,8 @@ pub(crate) struct Limits {
     pub(crate) backlog: Arc<Backlog>,
     /// Each stream that fails fast holds a clone.
     pub(crate) failing_fast: Arc<()>,
-    /// Each gRPC call holds a clone while it may still become a subscription, on both nodes.
-    pub(crate) continuing: Arc<()>,
+    /// Each gRPC call holds a receiver while it may still become a subscription, on both nodes.
+    pub(crate) continuing: watch::Sender<()>,
     interrupted: OnceLock<(u64, u64)>,
     /// When a large request last failed for lack of capacity or time.
     large_failed: Mutex<Option<Instant>>,
@@ -211,7 +211,7 @@ impl Limits {
             watchdog: Watchdog::new(&node.application),
             backlog: Arc::default(),
             failing_fast: Arc::default(),
-            continuing: Arc::default(),
+            continuing: watch::Sender::default(),
             interrupted: OnceLock::new(),
         }
     }
@@ -255,18 +255,22 @@ impl Limits {
 
     /// Waits until the peer has received the responses to all of its calls.
     pub(crate) async fn responded(&self) {
-        until(|| self.incoming.permits.in_use() == 0).await;
+        self.incoming.permits.idle().await;
     }
 
     /// Waits until no call or stream is in flight, and all their handlers have ended.
     pub(crate) async fn settled(&self) {
         let StreamLimits { accepted, disconnected, detached, .. } = &self.streams;
-        let handlers = || accepted.in_use() + disconnected.in_use() + detached.in_use();
-        let is_idle = || self.calls_in_flight() + handlers() + self.streams.unfinished() == 0;
+        let pools =
+            [&self.outgoing.permits, &self.incoming.permits, accepted, disconnected, detached];
         loop {
-            until(is_idle).await;
-            let _ = timeout(CONTINUE_WITHIN, until(|| !self.may_continue() || !is_idle())).await;
-            if is_idle() {
+            for pool in pools {
+                pool.idle().await;
+            }
+            self.streams.finished().await;
+            let _ = timeout(CONTINUE_WITHIN, self.continuing.closed()).await;
+            // What has ended may have begun something else.
+            if pools.iter().all(|pool| pool.in_use() == 0) && self.streams.unfinished() == 0 {
                 return;
             }
         }
@@ -274,14 +278,7 @@ impl Limits {
 
     /// Whether a gRPC call may still become a subscription.
     pub(crate) fn may_continue(&self) -> bool {
-        Arc::strong_count(&self.continuing) > 1
-    }
-}
-
-/// Polls, because permits that it took would count as calls.
-async fn until(done: impl Fn() -> bool) {
-    while !done() {
-        sleep(Duration::from_millis(5)).await;
+        !self.continuing.is_closed()
     }
 }
 
@@ -365,6 +362,17 @@ impl StreamLimits {
             outgoing.reserve(len);
         }
         outgoing.push(Arc::downgrade(stream));
+    }
+
+    /// Waits for the streams that are [unfinished](Self::unfinished) now.
+    async fn finished(&self) {
+        let outgoing = self.outgoing.lock().clone();
+        for stream in outgoing {
+            if let Some(stream) = stream.upgrade() {
+                stream.ends().await;
+            }
+        }
+        self.unfinished.closed().await;
     }
 
     /// How many streams the end of the node would interrupt now.

@@ -237,6 +237,17 @@ impl Pool {
         self.0.lock().used.total().into()
     }
 
+    /// Waits until no permit is in use.
+    pub(crate) async fn idle(&self) {
+        loop {
+            let vacancy = match &mut *self.0.lock() {
+                state if state.used.total() == 0 => return,
+                state => Arc::clone(state.vacancy.get_or_insert_default()).notified_owned(),
+            };
+            vacancy.await;
+        }
+    }
+
     /// How many permits were granted so far.
     pub(crate) fn granted(&self) -> u64 {
         self.0.lock().granted

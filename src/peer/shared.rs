@@ -1,6 +1,7 @@
 //! [`PeerCore`]: what the handles, the driver and the tasks of one peer share.
 
 use std::net::{IpAddr, SocketAddr};
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -26,6 +27,7 @@ use crate::telemetry::event::Event;
 use crate::telemetry::stats::{CallStats, PeerState};
 use crate::util::logging::has_subscriber;
 use crate::util::sync::{Mutex, MutexGuard};
+use crate::util::tasks::until;
 use crate::util::text::escape;
 use crate::wire::address::{Address, Incarnation};
 use crate::wire::control::{Instance, Probe};
@@ -229,15 +231,25 @@ impl PeerCore {
         self.gossip.needs_writer() || self.lanes.iter().any(|lane| !lane.is_settled())
     }
 
-    /// Whether gossip or an acknowledgement waits for a connection that this node has been trying to make for less than
-    /// `limit`.
-    pub(crate) fn is_dialled_for_goodbye(&self, limit: Duration) -> bool {
-        let status = self.status();
-        let (state, since) = (status.state, status.wanted_since);
-        drop(status);
-        let unsaid = || state == Some(PeerState::Connecting) && self.inbound.owes_acknowledgement();
-        since.is_none_or(|since| since.elapsed() < limit)
-            && (self.gossip.needs_writer() || unsaid())
+    /// Waits while gossip or an acknowledgement needs a connection that this node has been trying to make for less than `limit`.
+    pub(crate) async fn dialled_for_goodbye(&self, limit: Duration) {
+        loop {
+            let changed = pin!(self.changed.notified());
+            let (state, since) = {
+                let status = self.status();
+                (status.state, status.wanted_since)
+            };
+            let is_needed = match state {
+                Some(PeerState::Connected) => false,
+                Some(PeerState::Connecting) => {
+                    self.gossip.needs_writer() || self.inbound.owes_acknowledgement()
+                }
+                _ => self.gossip.needs_writer(),
+            };
+            if !is_needed || until(since.map(|since| since + limit), changed).await.is_none() {
+                return;
+            }
+        }
     }
 
     /// Whether every accepted tell was acknowledged or reported lost.

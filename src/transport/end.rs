@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::{ClusterTransport, Inner, OwnRuntime};
 use crate::config::Runtime;
@@ -210,8 +210,8 @@ async fn end(node: Arc<NodeState>, open: Open, deadline: Instant) {
     };
     let _ = timeout_at(soon, explained(&peers, drained)).await;
     let said = async {
-        while peers.iter().any(|peer| peer.0.is_dialled_for_goodbye(LINGER)) {
-            sleep(Duration::from_millis(5)).await;
+        for peer in &peers {
+            peer.0.dialled_for_goodbye(LINGER).await;
         }
     };
     // The last gossip often says that this node leaves. And without an acknowledgement, a peer reports tells as lost that were

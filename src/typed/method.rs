@@ -139,8 +139,8 @@ impl<Q, R, E> Method<Q, R, E> {
     /// `node` is the calling node: a `&ClusterTransport`, a `&WeakTransport`, or the handle that
     /// [`with_context`](ClusterTransport::with_context) returns. You can pass a `&Peer` as `to`.
     ///
-    /// The request is encoded at once, and the [`MethodCall`] holds the encoded copy until it is sent. The request is never
-    /// sent twice, so the handler runs at most once.
+    /// The request is encoded at once, and the [`MethodCall`] holds the encoded copy until it is sent. The request is
+    /// handled at most once.
     ///
     /// # Deadline
     /// The deadline is 10 s, or the deadline of the context if there is one. [`within`](MethodCall::within) sets another. The

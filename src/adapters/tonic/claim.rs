@@ -1,10 +1,9 @@
 //! The client's right to the rest of a response, which the server [pushes](crate::messaging::rpc::feed::pushed). A server on 0.1.4
 //! [parks](crate::messaging::rpc::feed::legacy::parked) it instead, until the client redeems its [`Claim`].
 
-use std::sync::Arc;
-
 use bytes::{BufMut, BytesMut};
 use rand_xoshiro::rand_core::Rng;
+use tokio::sync::watch;
 
 use crate::error::CallError;
 use crate::messaging::rpc::call::Call;
@@ -26,8 +25,8 @@ pub(super) struct Claim {
     node: WeakTransport,
     peer: Peer,
     token: u64,
-    /// A clone of the peer's `continuing`, until it has subscribed.
-    continuing: Option<Arc<()>>,
+    /// A receiver of the peer's `continuing`, until it has subscribed.
+    continuing: Option<watch::Receiver<()>>,
     /// Set when the subscription has reached the server. Cancelling that then drops the stream.
     pub(super) is_redeemed: bool,
 }
@@ -60,8 +59,8 @@ impl Drop for Claim {
 
 /// How a response goes on after its first part.
 pub(super) enum Continuation {
-    /// With a clone of the peer's `continuing`.
-    Pushed(Expected, Arc<()>),
+    /// With a receiver of the peer's `continuing`.
+    Pushed(Expected, watch::Receiver<()>),
     Parked(Claim),
 }
 
@@ -74,13 +73,13 @@ pub(super) struct Calling {
     node: WeakTransport,
     /// That of the request. `None` once nothing can be parked under it, or a [`Claim`] has it.
     token: Option<u64>,
-    continuing: Arc<()>,
+    continuing: watch::Receiver<()>,
     expected: Option<Expected>,
 }
 
 impl Calling {
     pub(super) fn new(call: Call<First>, node: WeakTransport, token: u64) -> Self {
-        let continuing = Arc::clone(&call.peer().0.limits().continuing);
+        let continuing = call.peer().0.limits().continuing.subscribe();
         let expected =
             node.upgrade().map(|node| node.handlers().grpc.awaited.expect(call.peer(), token));
         Self { call, node, token: Some(token), continuing, expected }
@@ -96,7 +95,7 @@ impl Calling {
         self.token = part.rest;
         if part.pushed {
             let expected = self.expected.take().ok_or(CallError::Cancelled)?;
-            return Ok((first, Some(Continuation::Pushed(expected, Arc::clone(&self.continuing)))));
+            return Ok((first, Some(Continuation::Pushed(expected, self.continuing.clone()))));
         }
         Ok((first, self.take_claim().map(Continuation::Parked)))
     }
@@ -104,7 +103,7 @@ impl Calling {
     fn take_claim(&mut self) -> Option<Claim> {
         let token = self.token.take().filter(|_| self.call.is_sent())?;
         let (node, peer) = (self.node.clone(), self.call.peer().clone());
-        let continuing = Some(Arc::clone(&self.continuing));
+        let continuing = Some(self.continuing.clone());
         Some(Claim { node, peer, token, continuing, is_redeemed: false })
     }
 }

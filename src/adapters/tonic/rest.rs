@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::claim::{Claim, Continuation};
@@ -87,7 +88,7 @@ impl Rest {
 async fn arrival(
     mut expected: Expected,
     server: Peer,
-    _continuing: Arc<()>,
+    _continuing: watch::Receiver<()>,
 ) -> Result<Items, CallError> {
     let reason = tokio::select! {
         biased;

@@ -1,11 +1,4 @@
 //! [`Call`]: an RPC to a peer.
-//!
-//! Where the CPU time goes:
-//!
-//! * **Concurrent small calls** have a flat profile. The kernel, quinn, tokio and the allocator each take a tenth to a
-//!   sixth.
-//! * **Back-to-back calls** spend a third of their CPU time in the kernel. The rest is spread over quinn, tokio and this
-//!   library.
 
 mod admission;
 pub(crate) mod batch;
@@ -305,7 +298,7 @@ impl Peer {
     /// [`on_call`](crate::ClusterTransport::on_call), and waits for the response. Prefer a [`Method`](crate::Method), which
     /// checks the types and lets them change.
     ///
-    /// The deadline is 10 s, unless you set another with [`within`](Call::within). The request is never sent twice, so the
+    /// The deadline is 10 s, unless you set another with [`within`](Call::within). The
     /// handler runs at most once. Queueing, load shedding and cancellation work as described at
     /// [`Method::call`](crate::Method::call).
     ///

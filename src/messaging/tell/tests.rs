@@ -284,7 +284,7 @@ async fn a_reply_goes_to_the_actor_that_sent_the_tell() {
         let mut buf = BytesMut::new();
         frame::encode_tell(&tell, tell.encoded_len() as u32, &mut buf);
         let frame = buf.split_off(frame::PREFIX).freeze();
-        Received::new(peer.clone(), frame, false).unwrap()
+        Received::new(peer.clone(), frame).unwrap()
     };
     tell(Some("/a")).reply("text", "hello").unwrap();
     assert_eq!(peer.stats().tells().accepted_frames, 1);

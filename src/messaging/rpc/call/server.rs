@@ -43,6 +43,7 @@ use crate::wire::call::{
 use crate::wire::context::MAX_CONTEXT;
 use crate::wire::flow::INITIAL_WINDOW;
 use crate::wire::frame::CHUNK;
+use crate::wire::message::Message;
 
 /// A call of [`LIST`] has no payload to speak of, but may have a context.
 const MAX_LIST_REQUEST: usize = SMALL_MESSAGE + MAX_CONTEXT;
@@ -171,7 +172,7 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
             (true, false) => Some(CallError::NoHandler),
             (true, true) => overloaded.then_some(CallError::TooMany),
         };
-        if let Some(refusal) = rejected.map(|error| reject(pipeline, error)) {
+        if let Some(refusal) = rejected.map(|error| reject(callee, error)) {
             // Such a node holds no requests, so it needs no memory for calls.
             Box::pin(source.discard(negotiated.extensions.early_refusals)).await?;
             return Some((refusal, None));
@@ -239,7 +240,7 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
             sleep_until(deadline).await;
             return None;
         }
-        let refusal = encode(unanswered, permit)?;
+        let refusal = encode(self.callee, unanswered, permit)?;
         until(Some(deadline), pin!(Source::Large(large).discard(early_refusals))).await??;
         Some(Err((refusal, Some(deadline))))
     }
@@ -310,7 +311,7 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
             Ok((response, outcome)) => (Some(response), outcome),
             Err(unanswered) => {
                 let failure = Failure::from(unanswered.error());
-                (encode(unanswered, &permit), Err(failure))
+                (encode(callee, unanswered, &permit), Err(failure))
             }
         };
         measured.end(outcome);
@@ -396,18 +397,24 @@ impl Interim {
 }
 
 /// The response to a call that is turned away before its handler is looked up.
-pub(super) fn reject(pipeline: &Pipeline, error: CallError) -> Held {
-    let error = pipeline.reject(error);
-    let (refusal, text) = error.refusal();
-    Held::small(refuse(refusal, text), None)
+pub(super) fn reject(callee: &impl Callee, error: CallError) -> Held {
+    Held::small(refusal_of(callee, &callee.pipeline().reject(error).into()), None)
 }
 
 /// `None` if the caller waits for no response any more.
-fn encode(unanswered: Unanswered, permit: &Permit) -> Option<Held> {
-    let (refusal, text) = match &unanswered {
-        Unanswered::Error(CallError::DeadlinePassed | CallError::Expired) => return None,
-        Unanswered::Shed(limit) => (Refusal::Overloaded, limit.code()),
-        Unanswered::Error(error) => error.refusal(),
+fn encode(callee: &impl Callee, unanswered: Unanswered, permit: &Permit) -> Option<Held> {
+    let is_late = matches!(unanswered.error(), CallError::DeadlinePassed | CallError::Expired);
+    (!is_late).then(|| Held::small(refusal_of(callee, &unanswered), Some(permit)))
+}
+
+fn refusal_of(callee: &impl Callee, unanswered: &Unanswered) -> Message {
+    let limit = match unanswered {
+        Unanswered::Shed(limit) => *limit,
+        Unanswered::Error(CallError::TooMany) => Limit::TotalMemory,
+        Unanswered::Error(error) => {
+            let (refusal, text) = error.refusal();
+            return refuse(refusal, text);
+        }
     };
-    Some(Held::small(refuse(refusal, text), Some(permit)))
+    refuse(Refusal::Overloaded, limit.code(callee.negotiated().extensions.own_streams))
 }

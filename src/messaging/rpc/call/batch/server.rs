@@ -99,7 +99,7 @@ pub(crate) async fn serve<C: Callee>(
         let message = receive(&mut arriving, len).await.ok()?.freeze();
         match charge {
             None => {
-                let held = reject(callee.pipeline(), CallError::TooMany);
+                let held = reject(&callee, CallError::TooMany);
                 drop(responses.send(Response { index, held, deadline: None, _charge: None }));
             }
             charge => calls.push(Arrived { index, tier, message, at, charge }),

@@ -71,7 +71,7 @@ impl Clients {
         // First, because during a shutdown the task ends a client without subscriptions.
         let output = work(&client, &mut client.table.lock());
         let ending = Ending(Arc::clone(&client.table));
-        let continuing = self.is_grpc.then(|| Arc::clone(&peer.0.limits().continuing));
+        let continuing = self.is_grpc.then(|| peer.0.limits().continuing.subscribe());
         peer.0.node.public().runtime.spawn(run(peer.clone(), queue, ending, continuing));
         output
     }

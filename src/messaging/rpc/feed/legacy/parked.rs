@@ -65,7 +65,7 @@ impl Parked {
     #[cfg_attr(not(feature = "tonic"), allow(dead_code))]
     pub(crate) fn park(self: &Arc<Self>, caller: &Peer, token: u64, rest: Rest) {
         let (node, address) = (caller.0.node.public(), caller.address());
-        let continuing = Arc::clone(&caller.0.limits().continuing);
+        let continuing = caller.0.limits().continuing.subscribe();
         let held = (node.subscriptions.hold(), self.waiting.subscribe(), continuing);
         let (parked, owner) = (Arc::clone(self), Arc::clone(&caller.0));
         let expires = caller

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncWriteExt, BufWriter};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 use super::Table;
 use crate::error::{AssociationError, CallError, StreamError};
@@ -117,7 +117,7 @@ pub(super) async fn run(
     peer: Peer,
     mut queue: mpsc::UnboundedReceiver<Frame>,
     ending: Ending,
-    continuing: Option<Arc<()>>,
+    continuing: Option<watch::Receiver<()>>,
 ) {
     let is_grpc = continuing.is_some();
     let (name, tier) =
