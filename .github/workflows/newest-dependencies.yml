@@ -21,3 +21,7 @@ jobs:
       - run: rustup toolchain install stable --profile minimal --no-self-update
       - run: .ci/newest-dependencies
       - run: .ci/dependent
+      - run: .ci/oldest-dependencies
+        if: ${{ !cancelled() }}
+      - run: .ci/new-majors
+        if: ${{ !cancelled() }}
