@@ -18,8 +18,9 @@ use tokio::time::timeout;
 use super::NodeState;
 use crate::util::sync::Mutex;
 use crate::util::tasks::{BoxFuture, after_ready_tasks};
+use crate::wire::batch::MAX_CALLS;
 
-/// How long results wait for the rest of their round, in which a job may block.
+/// How long the transport waits for the application's ready tasks, such as the rest of a round. One of them may block.
 const MAX_ROUND: Duration = Duration::from_millis(1);
 
 /// Gives a job's owner its result.
@@ -31,6 +32,12 @@ type Slot = Mutex<Option<BoxFuture<'static, Option<Delivery>>>>;
 /// The jobs that the application's runtime has not seen yet. While there are any, a task is on its way to start them.
 #[derive(Default)]
 pub(super) struct Dispatcher(Mutex<Vec<Weak<Slot>>>);
+
+impl Dispatcher {
+    fn len(&self) -> usize {
+        self.0.lock().len()
+    }
+}
 
 struct Round {
     /// How many of its jobs have not been polled yet.
@@ -47,19 +54,28 @@ pub(crate) struct Job<T> {
 }
 
 impl NodeState {
+    /// For a task of the transport: waits until the application's tasks that are ready now have run, so that what they send can
+    /// leave together.
+    pub(crate) fn after_application_tasks(&self) -> impl Future<Output = ()> + Send + use<> {
+        let turn = self.application.spawn(after_ready_tasks());
+        async { drop(timeout(MAX_ROUND, turn).await) }
+    }
+
     /// Runs `work` in a task of the application's runtime.
     pub(crate) fn dispatch<T: Send + 'static>(
         self: &Arc<Self>,
         work: impl Future<Output = T> + Send + 'static,
     ) -> Job<T> {
         let (mut owner, result) = oneshot::channel();
+        let mut work = Box::pin(work);
         let slot: Arc<Slot> = Arc::new(Mutex::new(Some(Box::pin(async move {
             let done = tokio::select! {
                 biased;
                 () = owner.closed() => return None,
-                done = work => done,
+                done = &mut work => done,
             };
-            Some(Box::new(move || drop(owner.send(done))) as Delivery)
+            // The thread that has allocated the work frees it, or the two would contend for the allocator's lock.
+            Some(Box::new(move || drop((owner.send(done), work))) as Delivery)
         }))));
         let mut waiting = self.dispatcher.0.lock();
         let is_first = waiting.is_empty();
@@ -78,7 +94,11 @@ impl NodeState {
 
     /// The transport's side of a round.
     async fn run_round(self: Arc<Self>) {
-        after_ready_tasks().await;
+        // The calls of a batch start a few at a time.
+        let mut jobs = 0;
+        while jobs < MAX_CALLS && mem::replace(&mut jobs, self.dispatcher.len()) < jobs {
+            after_ready_tasks().await;
+        }
         let deliveries = Mutex::new(Some(Vec::new()));
         let round = Arc::new(Round { unpolled: 0.into(), all_polled: Notify::new(), deliveries });
         self.application.spawn(Arc::clone(&self).start_jobs(Arc::clone(&round)));

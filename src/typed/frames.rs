@@ -11,7 +11,8 @@ use crate::wire::{FrameError, MAX_FRAME};
 
 /// A whole frame of a typed stream.
 pub(crate) fn encode_value(kind: Kind, value: &impl Serialize) -> Result<Bytes, CallError> {
-    let mut frame = BytesMut::zeroed(HEADER);
+    let mut frame = BytesMut::with_capacity(cbor::SMALL);
+    frame.resize(HEADER, 0);
     cbor::encode(value, &mut frame).map_err(CallError::unsendable)?;
     let header = Header { kind, id: 0, len: frame.len() - HEADER };
     frame[..HEADER].copy_from_slice(&header.encode());

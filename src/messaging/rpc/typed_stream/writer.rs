@@ -16,6 +16,7 @@ use crate::error::CallError;
 use crate::messaging::rpc::stream::{StreamWriter, call_error};
 use crate::node_state::NodeState;
 use crate::util::sync::Mutex;
+use crate::wire::frame::CHUNK;
 use crate::wire::items::READ_BUFFER;
 
 /// A frame up to this length joins others, because a write of its own would cost more than its bytes.
@@ -76,7 +77,7 @@ impl FrameWriter {
             return self.send(frame).await;
         }
         if let Some(joined) = &mut self.background.lock().joined
-            && joined.len() + frame.len() <= READ_BUFFER
+            && joined.len() + frame.len() <= CHUNK
         {
             joined.extend_from_slice(&frame);
             return Ok(());
@@ -133,11 +134,17 @@ impl Vacancy<'_> {
     fn send_in_task(self, first: Bytes, joined: Vec<u8>) {
         let Self { of, mut writer } = self;
         let shared = Arc::downgrade(&of.background);
+        // On another thread than the sender, the task would otherwise take the frames one by one.
+        let across_runtimes =
+            (first.is_empty() && of.node.is_across_runtimes()).then(|| Arc::clone(&of.node));
         let write = async move {
             let mut next = first;
             loop {
                 // The writer keeps an error for the next call.
                 let is_open = writer.write_owned(next).await.is_ok();
+                if let Some(node) = &across_runtimes {
+                    node.after_application_tasks().await;
+                }
                 let Some(shared) = shared.upgrade() else { return };
                 let joined = &mut shared.lock().joined;
                 let Some(more) = joined.take().filter(|more| is_open && !more.is_empty()) else {

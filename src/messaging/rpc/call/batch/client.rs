@@ -4,12 +4,11 @@ use std::future::poll_fn;
 use std::mem;
 use std::pin::pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use tokio::io::ReadBuf;
 use tokio::runtime::Handle;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until};
 
 use crate::backend::{BidiError, ReceiveHalf, SendHalf};
 use crate::error::{AssociationError, CallError};
@@ -23,9 +22,6 @@ use crate::util::tasks::{after_ready_tasks, run_unlocked, until};
 use crate::wire::batch::{BatchId, HEAD, Index, OPENING, put_opening, read_response_head};
 use crate::wire::bidi::Kind;
 
-/// How long a batch waits for the tasks of another runtime, which may be busy.
-const MAX_GATHERING: Duration = Duration::from_millis(1);
-
 /// The task of a batch. If its runtime drops it, the calls fail.
 pub(crate) struct Client {
     pub(crate) batch: Arc<Batch>,
@@ -36,12 +32,11 @@ pub(crate) struct Client {
 impl Client {
     /// Sends the batch when the tasks that are ready now have added their calls.
     pub(crate) fn spawn(self, node: &NodeState) {
-        let gathering =
-            node.is_across_runtimes().then(|| node.application.spawn(after_ready_tasks()));
+        let gathering = node.is_across_runtimes().then(|| node.after_application_tasks());
         let application = node.application.clone();
         node.runtime.spawn(async move {
             match gathering {
-                Some(gathering) => drop(timeout(MAX_GATHERING, gathering).await),
+                Some(gathering) => gathering.await,
                 None => after_ready_tasks().await,
             }
             self.run(&application).await;
