@@ -134,7 +134,8 @@ pub(crate) struct LowDelay {
     counted: Mark,
 }
 
-/// Until a queue shows, the startup is not paced, like TCP's slow start.
+/// Until a queue shows, the startup on a short path is not paced, like TCP's slow start. On a longer path, other flows would take
+/// its bursts for a competitor.
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum SlowStart {
     Possible,
@@ -253,9 +254,10 @@ impl LowDelay {
         mark
     }
 
-    /// Whatever has ended the startup of a flow that never filled the link is out of date after a pause.
+    /// Whatever has ended the startup of a flow that never filled the link is out of date after a pause. But a crowd
+    /// fills its link together, and its members pause while they take turns.
     fn resume_startup(&mut self, now: Instant) {
-        if self.has_filled_link || self.slow_start != SlowStart::Over {
+        if self.has_filled_link || self.crowd.is_member() || self.slow_start != SlowStart::Over {
             return;
         }
         let Some((since, rtt)) = self.app_limited_since.zip(self.smoothed_rtt) else { return };
@@ -381,21 +383,19 @@ impl LowDelay {
     }
 
     fn shows_queue(&self, rtt: f64) -> bool {
-        rtt >= self.least_rtt + TOLERANCE
+        rtt >= (2.0 * self.least_rtt).clamp(TOLERANCE, self.least_rtt + TOLERANCE)
     }
 
     fn advance_slow_start(&mut self, now: Instant, ack: Ack, rtt: f64) {
         let flight = (ack.in_flight + ack.bytes) as f64;
+        let needs_pacing = rtt >= SPARE || self.shows_queue(rtt);
         if self.growth != Growth::Startup || self.decrease.is_some() {
             self.slow_start = SlowStart::Over;
-        } else if self.slow_start == SlowStart::Possible
-            && !self.shows_queue(rtt)
-            && !ack.app_limited
-        {
+        } else if self.slow_start == SlowStart::Possible && !needs_pacing && !ack.app_limited {
             self.slow_start = SlowStart::Running;
         // The acknowledgement of a few packets may be late without a queue.
         } else if self.slow_start == SlowStart::Running
-            && self.shows_queue(rtt)
+            && needs_pacing
             && flight > MIN_PACKETS * self.mtu
         {
             self.slow_start = SlowStart::Over;

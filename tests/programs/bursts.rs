@@ -89,6 +89,11 @@ fn bursts_that_are_shorter_than_a_round_trip_raise_the_rate() {
 
 #[test]
 fn drawn_bursts_keep_up_with_cubic() {
-    let run = |seed| assert!(Bursts::draw(seed).relative_to_cubic() <= 1.5);
+    let run = |seed| {
+        let bursts = Bursts::draw(seed);
+        // The startup on a longer path is paced, to keep its queue short.
+        let is_paced_startup = bursts.calls == 1 && bursts.rtt >= MS(10);
+        assert!(bursts.relative_to_cubic() <= if is_paced_startup { 2.0 } else { 1.5 });
+    };
     over_seeds("drawn_bursts", 40, run, |seed| format!("{:?}", Bursts::draw(seed)));
 }

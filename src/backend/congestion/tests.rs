@@ -74,7 +74,8 @@ fn only_heavy_loss_lowers_the_rate() {
     let mut hears = Hears::new();
     let rate = hears.acks(20, 10, ms(10), false);
     hears.control.lost(hears.now, hears.now, MTU, false);
-    assert_eq!(hears.acks(50, 10, ms(10), true), rate);
+    assert_eq!(hears.rate(), rate);
+    let rate = hears.acks(50, 10, ms(10), true);
     hears.control.lost(hears.now, hears.now, 50 * MTU, false);
     assert_eq!(hears.rate(), rate * 0.7);
 }
