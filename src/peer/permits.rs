@@ -23,8 +23,9 @@ use tokio::sync::futures::OwnedNotified;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
+use self::estimates::Miss;
 pub(crate) use self::estimates::range_of;
-use self::queue::{Miss, Queue, Wait};
+use self::queue::{Queue, Wait};
 use crate::util::sync::{Mutex, MutexGuard};
 use crate::wire::bidi::{MAX_DEPTH, Tier};
 use crate::wire::call::Priority;
@@ -245,6 +246,25 @@ impl Pool {
                 state => Arc::clone(state.vacancy.get_or_insert_default()).notified_owned(),
             };
             vacancy.await;
+        }
+    }
+
+    /// Waits until a permit is released, unless few are in use.
+    pub(crate) async fn release_of_excess(&self) {
+        let vacancy = match &mut *self.0.lock() {
+            state if !state.is_in_excess() => return,
+            state => Arc::clone(state.vacancy.get_or_insert_default()).notified_owned(),
+        };
+        vacancy.await;
+    }
+
+    /// A call that `began` then has missed its deadline at the peer.
+    pub(crate) fn on_deadline_passed(&self, tier: Tier, name: NameId, began: Instant) {
+        let mut state = self.0.lock();
+        if let Some(limit) = state.brake_limit {
+            state.update((part_of(tier), Some(name)), |queue| {
+                queue.on_deadline_passed(began, limit)
+            });
         }
     }
 

@@ -45,7 +45,7 @@ impl Config {
     /// [`memory_limit`](Self::memory_limit).
     ///
     /// That is the rest of the total, and 64 KiB for each call and stream that this node may start. Unless you set
-    /// `max_streams`, 128 streams are assumed. The result does not include
+    /// `max_calls` and `max_streams`, 256 calls and 128 streams are assumed. The result does not include
     /// what your callers keep, such as the request of a [`Call`](crate::Call) and its response.
     pub fn memory_limit_of_calls(&self, peers: usize) -> u64 {
         let permits = Sizes::of_calls(self.max_calls, self.max_calls).total()

@@ -224,6 +224,41 @@ async fn a_burst_beyond_the_servers_memory_waits_at_the_caller() {
     })
     .unwrap();
     let put = |_| PUT.call(&client, server.address(), &item(15 * KIB));
-    let results = (0..12_000).map(put).collect::<JoinSet<_>>().join_all().await;
-    assert_eq!(results.into_iter().find_map(Result::err), None);
+    let burst = (0..12_000).map(put).collect::<JoinSet<_>>();
+    let other = Method::<(), ()>::new("other");
+    other.serve(&server, async |_, ()| Ok(())).unwrap();
+    for _ in 0..100 {
+        sleep(MS(5)).await;
+        other.call(&client, server.address(), &()).await.unwrap();
+    }
+    assert_eq!(burst.join_all().await.into_iter().find_map(Result::err), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_recover_from_an_overload_in_which_none_succeeds() {
+    const QUERY: Method<(), ()> = Method::new("query");
+    let (pair, begin) = (Pair::new(1000, MS(2)), Instant::now());
+    let pool = std::sync::Arc::new(tokio::sync::Semaphore::new(2));
+    QUERY
+        .serve_with(&pair.server, pool, async |pool, _, ()| {
+            for _ in 0..4 {
+                let _connection = pool.acquire().await;
+                sleep(MS(10)).await;
+            }
+            Ok(())
+        })
+        .unwrap();
+    let caller = async |_| {
+        let mut successes = 0;
+        while begin.elapsed() < 60 * SECOND {
+            match QUERY.call(&pair.client, pair.server.address(), &()).await {
+                Ok(()) => successes += 1,
+                Err(_) => sleep(SECOND).await,
+            }
+        }
+        successes
+    };
+    // The pool serves 50 calls a second.
+    let successes: u32 = join_all((0..1000).map(caller)).await.iter().sum();
+    assert!(successes > 2000, "{successes}");
 }

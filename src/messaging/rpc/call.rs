@@ -139,7 +139,8 @@ impl<A> Call<A> {
     }
 
     #[cfg(feature = "tonic")]
-    pub(crate) fn grpc(self) -> Self {
+    pub(crate) fn grpc(mut self) -> Self {
+        self.options.is_grpc = true;
         Self { kind: RequestKind::Grpc, ..self.typed() }
     }
 
@@ -393,7 +394,12 @@ impl Peer {
         Call {
             peer: self.clone(),
             request,
-            options: Options { within: None, fail_fast: FailFast::Never, typed: false },
+            options: Options {
+                within: None,
+                fail_fast: FailFast::Never,
+                typed: false,
+                is_grpc: false,
+            },
             kind: RequestKind::Call,
             context: CallContext::new(),
             of_name: self.0.limits().outgoing.calls_of(if name.len() > MAX_FRAME {

@@ -2,6 +2,15 @@
 
 use std::time::Duration;
 
+/// The least share of calls that miss their deadline in an overloaded queue, as its reciprocal. Callers cancel for many reasons, so
+/// it takes more of those.
+#[derive(Clone, Copy)]
+pub(super) enum Miss {
+    Shed = 16,
+    /// After it was sent. This also reveals a caller's own, shorter timeout.
+    Cancelled = 4,
+}
+
 /// A moving average and mean deviation, as of round-trip times in RFC 6298.
 pub(super) struct Estimate {
     mean: Duration,

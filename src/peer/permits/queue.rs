@@ -31,7 +31,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use super::brake::Brake;
-use super::estimates::{Estimate, Estimates, range_of};
+use super::estimates::{Estimate, Estimates, Miss, range_of};
 use crate::wire::call::Priority;
 
 /// An overloaded queue keeps a call for at least so long.
@@ -48,15 +48,6 @@ const ROUNDS: u32 = 16;
 
 /// Among calls with a priority it pauses at most so often, because their callees disagree around a pause.
 const RANKED_SHEDDING: Duration = Duration::from_secs(5);
-
-/// The least share of calls that miss their deadline in an overloaded queue, as its reciprocal. Callers cancel for many reasons, so
-/// it takes more of those.
-#[derive(Clone, Copy)]
-pub(super) enum Miss {
-    Shed = 16,
-    /// After it was sent. This also reveals a caller's own, shorter timeout.
-    Cancelled = 4,
-}
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Wait {
@@ -172,8 +163,18 @@ impl<W> Queue<W> {
 
     /// A call that was sent with this `budget` is given up after it has `waited` so long. `limit` is that of the [`Brake`].
     pub(super) fn on_abandoned(&mut self, budget: Duration, waited: Duration, limit: u32) {
-        if let Some(successes) = self.estimates.nearest(budget).filter(|_| self.in_flight > limit) {
-            self.brake.on_miss(waited, successes, limit);
+        let successes = self.estimates.nearest(budget);
+        if self.in_flight > limit
+            && successes.is_some_and(|successes| successes.has_grown_to(waited))
+        {
+            self.brake.on_miss(limit);
+        }
+    }
+
+    /// A call that `began` then has missed its deadline. If none has succeeded meanwhile, a brake costs no goodput.
+    pub(super) fn on_deadline_passed(&mut self, began: Instant, limit: u32) {
+        if self.in_flight > limit && !self.brake.has_succeeded_since(began) {
+            self.brake.on_miss(limit);
         }
     }
 
@@ -349,7 +350,7 @@ impl<W> Queue<W> {
             estimate.restart(took);
         }
         estimate.add(took);
-        self.brake.on_success();
+        self.brake.on_success(now);
         self.sampled = self.sampled.max(now.checked_sub(took));
         if self.probe.is_some() && self.newest_fits(now) {
             self.probe = None;

@@ -42,6 +42,7 @@ pub(super) struct Options {
     pub(super) fail_fast: FailFast,
     /// Whether the payload is a typed one.
     pub(super) typed: bool,
+    pub(super) is_grpc: bool,
 }
 
 /// A call that is being made.
@@ -91,12 +92,12 @@ pub(super) async fn run(
     context: CallContext,
     of_name: &Arc<CallsOfName>,
     tier: Tier,
-    Options { fail_fast, typed, .. }: Options,
+    Options { fail_fast, typed, is_grpc, .. }: Options,
     progress: Progress,
 ) -> Result<Bytes, CallError> {
     let (deadline, has_values) =
         (context.deadline().unwrap_or_else(|| after(DEFAULT_TIMEOUT)), context.has_values());
-    let priority = context.priority;
+    let (priority, began) = (context.priority, Instant::now());
     let is_large = is_large(&request);
     let (on_timeout, limit) = (CallError::TooMany, Limit::MaxCalls);
     let mut call = Attempt {
@@ -127,9 +128,7 @@ pub(super) async fn run(
             let admitted =
                 unless_unreachable(pin!(call.admit(limits, of_name, request)), watched, None).await;
             let mut permit = admitted.map_err(unreachable)??;
-            // The peer cannot queue a call for which it has no memory. An excess call then waits here instead.
-            let excess = call.request.as_ref().filter(|_| permit.is_excess);
-            let mut copy = excess.map(|request| Box::new(request.message.clone()));
+            let mut copy = call.copy_if_excess(&permit);
             let mut tried = None;
             loop {
                 call.on_timeout = CallError::NotConnected(None);
@@ -150,12 +149,17 @@ pub(super) async fn run(
                     drop(permit);
                     call.on_timeout = CallError::TooMany;
                     let admitted = unless_unreachable(
-                        pin!(call.admit(limits, of_name, *request)),
+                        Box::pin(async {
+                            limits.permits.release_of_excess().await;
+                            call.admit(limits, of_name, *request).await
+                        })
+                        .as_mut(),
                         watched,
                         None,
                     )
                     .await;
                     permit = admitted.map_err(unreachable)??;
+                    copy = call.copy_if_excess(&permit);
                     continue;
                 }
                 // If the connection ended before the request was sent, wait for the next one.
@@ -171,6 +175,10 @@ pub(super) async fn run(
         let lacked_capacity = matches!(error, CallError::TooMany | CallError::DeadlinePassed);
         if is_large && lacked_capacity && call.progress.is_sent() {
             peer.limits().on_large_failure();
+        }
+        // Long polls look the same while all of them time out, and on tonic's transport those hold nothing back.
+        if matches!(error, CallError::DeadlinePassed) && !is_grpc {
+            peer.limits().outgoing.permits.on_deadline_passed(tier, of_name.id, began);
         }
         let status = peer.status();
         match error {
@@ -212,6 +220,12 @@ impl Attempt {
             Some(since) if !permit.fits(since, self.deadline) => Err(CallError::TooMany),
             _ => Ok(permit),
         }
+    }
+
+    /// The peer cannot queue a call for which it has no memory. An excess call then waits here, and is sent again.
+    fn copy_if_excess(&self, permit: &Permit) -> Option<Box<Message>> {
+        let request = self.request.as_ref().filter(|_| permit.is_excess)?;
+        Some(Box::new(request.message.clone()))
     }
 
     /// Sends the request over `link`, and waits for the response.
