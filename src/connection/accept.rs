@@ -97,6 +97,9 @@ impl<B: Backend> Hub<B> {
         };
         let peer = &candidate.hello.address;
         if candidate.hello.to == Address::any() {
+            if !self.node.is_running() {
+                return candidate.link.close(&AssociationError::ShuttingDown);
+            }
             return tokio::select! {
                 biased;
                 () = discovery::respond(&self.node, &candidate.link, peer.clone()) => {}

@@ -72,6 +72,10 @@ impl Part {
         cbor::decode_sharing(&first)
     }
 
+    pub(crate) fn has_data(&self) -> bool {
+        !self.data.is_empty() || !self.more_data.is_empty()
+    }
+
     /// Takes the next slice of its data.
     pub(crate) fn take_data(&mut self) -> Option<Bytes> {
         let first = Some(std::mem::take(&mut self.data)).filter(|data| !data.is_empty());

@@ -91,7 +91,7 @@ async fn find(
     registry: &Registry,
     alias: Address,
 ) -> Result<Address, ConnectError> {
-    let Found { address, at, .. } = discovery.identify(alias).await?;
+    let Found { address, at, incarnation } = discovery.identify(alias).await?;
     if address == registry.node.address {
         return Ok(address);
     }
@@ -100,5 +100,9 @@ async fn find(
     let limit = registry.node.config.dial_timeout;
     let why = |_| peer.0.status().why_not_connected().unwrap_or(AssociationError::NoAnswer(limit));
     timeout(limit, peer.connect()).await.map_err(why)??;
+    if incarnation.is_some() && peer.0.status().incarnation != incarnation {
+        let text = format!("another node that advertises {address} is connected");
+        return Err(AssociationError::Claim(text).into());
+    }
     Ok(address)
 }

@@ -58,7 +58,7 @@ impl ClusterTransport {
     }
 
     /// Like [`client`](Self::client), but lets you `adapt` the settings. That is needed for [`tcp`](ConfigBuilder::tcp), for
-    /// another [`naming`](ConfigBuilder::naming), and for a [cluster](ConfigBuilder::cluster) whose name has over 60 characters.
+    /// another [`naming`](ConfigBuilder::naming), and for a [cluster](ConfigBuilder::cluster) whose name has over 60 characters or a backtick.
     ///
     /// # Errors
     /// Those of [`bind`](Self::bind).

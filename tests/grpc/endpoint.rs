@@ -57,8 +57,8 @@ async fn bad_input_gets_its_error() {
     }
     let lazy = |url| format!("{:?}", Endpoint::from_static(url).connect_lazy());
     assert_eq!(
-        ["https://a", "http://u:p@[::1]:7"].map(lazy),
-        ["Channel(a:443)", "Channel([::1]:7)"]
+        ["https://a", "http://u:p@a", "http://u:p@[::1]:7"].map(lazy),
+        ["Channel(a:443)", "Channel(a:80)", "Channel([::1]:7)"]
     );
     let ((_node, _, port), (_, other, _)) = (hidden_server(), hidden_server());
     let endpoint = Endpoint::new(format!("127.0.0.1:{port}")).unwrap();
@@ -81,6 +81,44 @@ async fn stream_outlives_its_channel_and_then_the_client_leaves() {
         node.peers().iter().all(|peer| peer.state != PeerState::Connected)
     })
     .await;
+}
+
+#[test]
+fn endpoint_outlives_a_runtime() {
+    let runtime = || tokio::runtime::Runtime::new().unwrap();
+    let of_server = runtime();
+    let (node, secret, port) = of_server.block_on(async { hidden_server() });
+    serve(&node, service(&Server::default())).unwrap();
+    let endpoint = Endpoint::new(format!("127.0.0.1:{port}")).unwrap().credentials(&secret);
+    for _ in 0..2 {
+        runtime()
+            .block_on(TestClient::new(endpoint.connect_lazy()).unary(Message::default()))
+            .unwrap();
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn channel_leaves_a_draining_server_for_another_record() {
+    let Pair { simulation, a, b, server, client } = &Pair::lan();
+    let c = super::pair::start(simulation, "c");
+    serve(&c, service(server)).unwrap();
+    let mut records = Vec::new();
+    for node in [b, &c] {
+        let peer = a.peer(node.address()).unwrap();
+        peer.connect().await.unwrap();
+        records.push(peer.connection().unwrap().remote.unwrap().ip());
+    }
+    simulation.set_records("service", Some(records));
+    assert_eq!(&a.connect("service:1").await.unwrap(), b.address());
+    let (mut client, b) = (client.clone(), b.clone());
+    tokio::spawn(async move { client.unary(sleeping(&[], FOR_EVER)).await });
+    tokio::time::sleep(SECOND).await;
+    tokio::spawn(async move { b.shutdown(60 * SECOND).await });
+    tokio::time::sleep(SECOND).await;
+
+    let mut client = TestClient::new(Endpoint::from_static("service:1").node(a).connect_lazy());
+    assert_eq!(client.unary(Message::default()).await.unwrap_err().code(), Code::Unavailable);
+    client.unary(Message::default()).await.unwrap();
 }
 
 #[tokio::test]

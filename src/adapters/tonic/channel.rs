@@ -237,7 +237,8 @@ impl Rpc {
         headers: Bytes,
         body: Body,
     ) -> Result<Response<Body>, Status> {
-        let reached = until(Some(self.began + self.limit), pin!(endpoint.reach())).await;
+        let by = endpoint.deadline().into_iter().fold(self.began + self.limit, Instant::min);
+        let reached = until(Some(by), pin!(endpoint.reach())).await;
         let (node, to) =
             reached.ok_or_else(|| status_for(CallError::Expired))?.map_err(|error| {
                 caused_by(

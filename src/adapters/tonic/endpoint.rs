@@ -8,6 +8,7 @@ use std::time::Duration;
 use http::Uri;
 use http::uri::Authority;
 use tokio::sync::OnceCell;
+use tokio::time::Instant;
 
 use super::Channel;
 use crate::error::{AssociationError, ConnectError, PeerError};
@@ -49,7 +50,7 @@ pub struct Endpoint {
 #[derive(Debug, Clone)]
 enum Node {
     Given(WeakTransport),
-    /// It is started for the first connection. The clones of an endpoint share it.
+    /// Each channel starts one with its first connection.
     Own(Credentials, Arc<OnceCell<ClusterTransport>>),
 }
 
@@ -67,14 +68,20 @@ impl Endpoint {
             _ => None,
         };
         let host_and_port = match uri.authority().zip(default_port) {
-            Some((authority, port)) if authority.as_str() == authority.host() => {
-                format!("{authority}:{port}")
-            }
             // Without a user and a password, which no error may quote.
-            Some((authority, _)) => {
-                authority.as_str().rsplit('@').next().unwrap_or_default().into()
+            Some((authority, port)) => {
+                match authority.as_str().rsplit('@').next().unwrap_or_default() {
+                    host if host == authority.host() => format!("{host}:{port}"),
+                    host_and_port => host_and_port.into(),
+                }
             }
-            None => url,
+            // So that the error names the part that is wrong.
+            None => match url.split_once("://") {
+                Some(("http" | "https", rest)) => {
+                    rest.rsplit('@').next().unwrap_or_default().into()
+                }
+                _ => url,
+            },
         };
         let alias = Address::of_system(GUESSING_SYSTEM, &host_and_port)?;
         let authority =
@@ -100,7 +107,8 @@ impl Endpoint {
     }
 
     /// For a plain client: the channel starts a [node of its own](ClusterTransport::client) with this secret or identity. That node
-    /// lives for as long as the endpoint, a channel or an RPC does.
+    /// lives for as long as the channel or one of its RPCs does. It keeps these credentials: to renew them or to follow a rotation,
+    /// start the client yourself, and pass it to [`node`](Self::node).
     pub fn credentials(self, credentials: impl Into<Credentials>) -> Self {
         Self { node: Some(Node::Own(credentials.into(), Arc::default())), ..self }
     }
@@ -125,12 +133,28 @@ impl Endpoint {
     /// # Errors
     /// [`ConnectError`] as soon as one attempt has failed.
     pub async fn connect(&self) -> Result<Channel, ConnectError> {
-        self.reach().await.map(|_| self.connect_lazy())
+        let endpoint = self.for_channel();
+        endpoint.reach().await?;
+        Ok(Channel::of_endpoint(endpoint))
     }
 
     /// Returns a channel that connects with its first RPC.
     pub fn connect_lazy(&self) -> Channel {
-        Channel::of_endpoint(self.clone())
+        Channel::of_endpoint(self.for_channel())
+    }
+
+    /// Channels do not share a node of their own, because it ends with the runtime that has started it.
+    fn for_channel(&self) -> Self {
+        match &self.node {
+            Some(Node::Own(credentials, _)) => self.clone().credentials(credentials.clone()),
+            _ => self.clone(),
+        }
+    }
+
+    /// The deadline of its node's context.
+    pub(super) fn deadline(&self) -> Option<Instant> {
+        let Some(Node::Given(node)) = &self.node else { return None };
+        node.context.deadline()
     }
 
     /// Returns the calling node, and the server to which it is connected.

@@ -232,6 +232,12 @@ impl http_body::Body for Receiver {
             ready!(self.poll_part(cx)).inspect_err(|status| self.count(status.code()))?;
         }
     }
+
+    /// A proxy needs this, because a status in the headers must end its HTTP/2 stream.
+    fn is_end_stream(&self) -> bool {
+        let is_empty = |part: &Part| !part.has_data() && part.trailers.is_empty();
+        self.source.is_none() && self.part.as_ref().is_none_or(is_empty)
+    }
 }
 
 impl Drop for Receiver {

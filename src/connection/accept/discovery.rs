@@ -42,18 +42,35 @@ impl<B: Backend> Discovery for Hub<B> {
 
     fn identify(self: Arc<Self>, record: Address) -> Pending<Found> {
         Box::pin(async move {
-            let (node, route) = (&self.node, Route { any_name: true, ..Route::default() });
-            let link = hello::connect(node, &*self.backend, &record, &route).await?;
-            let _open = CloseOnDrop::new(&link);
-            let (address, incarnation) =
-                match hello::exchange(node, &link, hello::plain(node, Address::any())).await {
-                    Ok((accepted, ..)) => (accepted.address, Some(accepted.instance.incarnation)),
-                    Err(error) => (named_in_refusal(&error).ok_or(error)?, None),
+            let (node, mut route) = (&self.node, Route { any_name: true, ..Route::default() });
+            let mut link = hello::connect(node, &*self.backend, &record, &route).await?;
+            // A name may have further records, such as that of a draining node's successor.
+            loop {
+                let remote = link.info().remote;
+                let refusal = match ask(node, &link).await {
+                    Ok(found) => return Ok(found),
+                    Err(refusal) => refusal,
                 };
-            link.may_claim(&address)?;
-            Ok(Found { address, incarnation, at: link.info().remote })
+                let Some(remote) = remote.filter(|remote| !route.refused.contains(remote)) else {
+                    return Err(refusal);
+                };
+                route.refused.push(remote);
+                link =
+                    hello::connect(node, &*self.backend, &record, &route).await.or(Err(refusal))?;
+            }
         })
     }
+}
+
+async fn ask(node: &NodeState, link: &impl BackendLink) -> Result<Found, AssociationError> {
+    let _open = CloseOnDrop::new(link);
+    let (address, incarnation) =
+        match hello::exchange(node, link, hello::plain(node, Address::any())).await {
+            Ok((accepted, ..)) => (accepted.address, Some(accepted.instance.incarnation)),
+            Err(error) => (named_in_refusal(&error).ok_or(error)?, None),
+        };
+    link.may_claim(&address)?;
+    Ok(Found { address, incarnation, at: link.info().remote })
 }
 
 /// A node of 0.1.0 refuses the request, and gives its address as the reason.

@@ -64,6 +64,7 @@ impl<B: Backend> Driver<B> {
         let limit = self.node.config.dial_timeout;
         match &self.certificates.distrust {
             Some(distrust) if now.duration_since(distrust.since) >= limit => self.end_distrusted(),
+            _ if self.peer.address.is_visitor() => {}
             _ => self.feed(Input::Renew { fresh }),
         }
     }
