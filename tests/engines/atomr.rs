@@ -220,7 +220,11 @@ async fn a_killed_process_s_return_is_noticed_by_its_reset() {
         let event = tokio::time::timeout(LIMIT, events.recv()).await.expect("it is noticed");
         match event.unwrap() {
             Event::PeerDown { reason, .. } => {
-                assert_eq!(reason, AssociationError::Reset);
+                // The host responds to a packet that comes between the two processes.
+                assert!(
+                    matches!(reason, AssociationError::Reset | AssociationError::PortClosed),
+                    "{reason}"
+                );
                 reset = true;
             }
             Event::PeerRestarted { peer, old, new } => {

@@ -51,7 +51,11 @@ async fn a_killed_receiver_s_return_is_noticed_by_its_reset_and_it_gets_nothing_
         .await;
     let noticed = begin.elapsed();
     assert_eq!((was, is), (old, second.incarnation));
-    assert_eq!(ended, Some(AssociationError::Reset));
+    // The host responds to a packet that comes between the two processes.
+    assert!(
+        matches!(ended, Some(AssociationError::Reset | AssociationError::PortClosed)),
+        "{ended:?}"
+    );
     // Less than a second where time is simulated (row 10). Here the processes wait for a processor.
     assert!(noticed < Duration::from_secs(20), "noticed after {noticed:?}");
     for n in 130..230 {
@@ -87,7 +91,13 @@ async fn half_a_frame_of_a_killed_sender_reaches_no_sink() {
     first.kill().await;
     receiver.take();
     let reason = receiver.down().await;
-    assert!(matches!(reason, AssociationError::TimedOut | AssociationError::Reset), "{reason:?}");
+    assert!(
+        matches!(
+            reason,
+            AssociationError::TimedOut | AssociationError::Reset | AssociationError::PortClosed
+        ),
+        "{reason:?}"
+    );
     let mut second = Process::start(&folder, &options).await;
     assert!(second.incarnation > incarnation);
     second.tell(Command::Tell { to: to.clone(), numbers: 1..101, bytes: 100 }).await;

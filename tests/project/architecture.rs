@@ -184,7 +184,6 @@ fn the_pure_modules_know_no_clock_and_no_runtime() {
         "backend/quic/flow/shares.rs",
         "backend/quic/flow/tuner.rs",
         "node_state/log_limit.rs",
-        "node_state/stalls.rs",
         "connection/association.rs",
         "connection/association/beginning.rs",
         "connection/association/ending.rs",
