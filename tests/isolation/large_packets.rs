@@ -49,7 +49,7 @@ impl Flood {
     async fn large() -> Self {
         let mut flood = Self::new(&lan(), [|config| config; 2]).await;
         // The controller's startup has a queue of its own.
-        sleep(100 * MS).await;
+        sleep(60 * MS).await;
         assert_eq!(flood.link().large_packets, LargePackets::Available);
         let (took, gossip) = flood.until(LargePackets::InUse).await;
         assert!(took < 170 * MS && gossip < 20 * MS, "after {took:?}, gossip {gossip:?}");
