@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use cluster_quic::ClusterTransport;
 use cluster_quic::tonic::Channel;
+use cluster_quic::{AssociationError, CallError, ClusterTransport};
 use futures_util::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
 use interop::{Message, Responses, Test, TestClient, TestServer};
 use tokio::task::yield_now;
@@ -92,7 +92,12 @@ pub(crate) async fn exchange(
 
 impl From<Status> for Failure {
     fn from(status: Status) -> Self {
+        let is_refused = matches!(
+            std::error::Error::source(&status).and_then(|error| error.downcast_ref()),
+            Some(CallError::Unreachable { reason: AssociationError::PortClosed, sent: false, .. })
+        );
         let cause = match status.code() {
+            Code::Unavailable if is_refused => Cause::PortClosed,
             Code::DeadlineExceeded | Code::ResourceExhausted => Cause::Deadline,
             Code::Unavailable => Cause::Broken,
             _ => Cause::Wrong,

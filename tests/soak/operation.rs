@@ -91,6 +91,8 @@ pub(crate) struct Failure {
 pub(crate) enum Cause {
     Deadline,
     Unreachable,
+    /// gRPC does not wait for a peer that has not started.
+    PortClosed,
     /// The connection or the peer's process has ended.
     Broken,
     /// None can.

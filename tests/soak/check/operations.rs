@@ -41,9 +41,10 @@ fn broken_rule(
             Cause::Broken if to_group => {
                 (pairs.any(|pair| excuses.may_break(*pair, span)), "broken")
             }
-            Cause::Unreachable if to_group => {
+            Cause::Unreachable | Cause::PortClosed if to_group => {
                 (pairs.any(|pair| excuses.may_be_unreachable(*pair, span)), "false alarm")
             }
+            Cause::PortClosed => (excuses.may_be_unreachable(pair, span), "false alarm"),
             Cause::Wrong => (false, "wrong result"),
             Cause::Broken if is_tell => (excuses.may_lose_tells(pair, &exposed), "lost tell"),
             Cause::Broken => (excuses.may_break(pair, &exposed), "broken"),
