@@ -393,6 +393,9 @@ impl LowDelay {
             self.slow_start = SlowStart::Over;
         } else if self.slow_start == SlowStart::Possible && !needs_pacing && !ack.app_limited {
             self.slow_start = SlowStart::Running;
+        // Other flows may have filled the link by the next burst, so its first round trip is paced if the timer can do that.
+        } else if self.slow_start == SlowStart::Running && ack.app_limited && rtt >= TOLERANCE {
+            self.slow_start = SlowStart::Possible;
         // The acknowledgement of a few packets may be late without a queue.
         } else if self.slow_start == SlowStart::Running
             && needs_pacing
