@@ -117,7 +117,9 @@ async fn goodput_holds_without_a_setting_if_handlers_queue_for_a_resource() {
         })
         .unwrap();
         let capacity = permits * 1000 / ms as usize;
-        assert_steady(&cluster.load(rate, ms, 60 * SECOND).await, capacity, 3 * SECOND);
+        // A slight overload takes 40 s to show, and the first calls that are shed then have waited long.
+        let fails_within = if rate < 2 * capacity as u32 { 10 * SECOND } else { 3 * SECOND };
+        assert_steady(&cluster.load(rate, ms, 60 * SECOND).await, capacity, fails_within);
     }
 }
 

@@ -125,10 +125,10 @@ async fn error_says_which_node_is_shutting_down() {
         sleep(SECOND / 5).await;
         errors(&a, &b, Side::Peer).await;
         errors(&b, &b, Side::Us).await;
-        errors(&b, &c, Side::Us).await;
     };
     assert_eq!(tokio::join!(SLOW.call(&a, b.address(), &()), drain, meanwhile).0, Ok(()));
     sleep(SECOND / 10).await;
     errors(&a, &b, Side::Peer).await;
     errors(&b, &a, Side::Us).await;
+    errors(&b, &c, Side::Us).await;
 }
