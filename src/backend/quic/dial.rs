@@ -187,7 +187,15 @@ impl Dialler {
         if matches!(dialled, Err(AssociationError::PortClosed))
             && let Some(second) = second()
         {
-            return timeout(NEXT_ADDRESS_AFTER, from(second)).await.unwrap_or(dialled);
+            let link = timeout(NEXT_ADDRESS_AFTER, from(second)).await.unwrap_or(dialled)?;
+            // The peer may just have started. It can notice this node's crash only on a connection from the listening port.
+            if !listening_second
+                && let Ok(Ok(better)) = timeout(NEXT_ADDRESS_AFTER, from(Port::Listening)).await
+            {
+                link.close(&AssociationError::Superseded);
+                return Ok(better);
+            }
+            return Ok(link);
         }
         dialled
     }

@@ -29,6 +29,7 @@ pub(super) fn check(history: &History, excuses: &Excuses, found: &mut Vec<Violat
 pub(super) fn check_kills(history: &History, excuses: &Excuses, found: &mut Vec<Violation>) {
     for Applied { fault, span, .. } in &history.faults {
         let Fault::Restart { member: killed, kill: true, new_ip: false } = *fault else { continue };
+        let mut late = Vec::new();
         for process in history.processes.iter().filter(|process| process.life.nodes == 1) {
             let stalled = excuses.stalled(&[process.life.member], span);
             let by = span.start + KILL_NOTICED + stalled;
@@ -39,12 +40,16 @@ pub(super) fn check_kills(history: &History, excuses: &Excuses, found: &mut Vec<
                 _ => None,
             });
             if by < span.end && process.span().contains(&by) && state == Some(EventKind::Up) {
-                found.push(process.violation(
+                late.push(process.violation(
                     "kill not noticed",
                     span.start..by,
                     format!("n{killed}"),
                 ));
             }
+        }
+        // A connection may have moved to a spare port, which its acceptor cannot tell from a NAT's.
+        if late.len() > 1 {
+            found.append(&mut late);
         }
     }
 }
