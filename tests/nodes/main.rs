@@ -24,7 +24,6 @@ mod log_lines;
 mod metrics;
 mod node;
 mod node_context;
-mod openssl;
 mod own_mistakes;
 mod path_mtu;
 mod pem_forms;

@@ -56,7 +56,9 @@ async fn settings_mix_in_one_cluster() {
 
 #[tokio::test]
 async fn port_is_taken_only_if_set_and_freed_by_shutdown() {
-    let (identity, taken) = (new_identity(), TcpListener::bind((HOST, 0)).await.unwrap());
+    // Another test could get an ephemeral port while it is free.
+    let taken = TcpListener::bind((HOST, kit::free_port())).await.unwrap();
+    let identity = new_identity();
     let address = taken.local_addr().unwrap();
     let error =
         ClusterTransport::bind(with(Tcp::Fallback).bind(address).build().unwrap(), &identity);

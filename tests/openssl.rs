@@ -1,17 +1,17 @@
 //! Random hierarchies of CAs with CRLs, judged by a node and by `openssl verify`.
+//!
+//! This is a program of its own, because each new process briefly holds the sockets of all other tests.
 
 use std::fs;
 use std::process::Command;
 
 use cluster_quic::simulation::unstable::Pipe;
-use cluster_quic::{CertificateProblem, Event, Side};
+use cluster_quic::{AssociationError, CertificateProblem, Event, RemoteTell, Side};
 use kit::pki::{Ca, Leaf};
 use kit::{Folder, HOST, Testbed};
 use rand_xoshiro::SplitMix64;
 use rand_xoshiro::rand_core::{Rng, SeedableRng};
 use rcgen::{CertificateParams, DnType, DnValue, KeyPair};
-
-use crate::node::{problem, tell};
 
 /// Few, so that they collide. 128 needs a leading zero in DER.
 const SERIALS: [u64; 4] = [1, 2, 128, u64::MAX];
@@ -145,11 +145,18 @@ async fn a_node_agrees_with_openssl_or_warns() {
         let mut judge = bed.node(&identity, |c| c);
         let peer = bed.node(&leaf.load(&own_ca.pem()).unwrap(), |c| c);
         let (from, to) = random.pick(&[(&judge, &peer), (&peer, &judge)]);
-        from.to(to).tell(tell(0)).unwrap();
+        from.to(to).tell(RemoteTell::new("/user/target", "number", [0])).unwrap();
         let refused = judge.event(|event| match event {
             Event::PeerUp { .. } => Some(false),
             Event::DialFailed { error, .. } | Event::IncomingRefused { error, .. } => {
-                assert_eq!(problem(error, Side::Us), CertificateProblem::Revoked, "seed {seed}");
+                let AssociationError::Certificate(failure) = error else {
+                    panic!("seed {seed}: {error}")
+                };
+                assert_eq!(
+                    (failure.by, &failure.problem),
+                    (Side::Us, &CertificateProblem::Revoked),
+                    "seed {seed}"
+                );
                 Some(true)
             }
             _ => None,
