@@ -2,7 +2,7 @@
 
 use cluster_quic::status::Code;
 use cluster_quic::{CallContext, Duplex, Feed, Side, Upload};
-use futures_util::stream;
+use futures_util::{StreamExt, stream};
 use tokio::time::{Instant, timeout};
 
 use super::*;
@@ -135,7 +135,8 @@ async fn streams_open_at_a_member_that_takes_them_and_count_as_its_load() {
     cluster.simulation.kill(cluster.address(2));
     cluster.members[3].shutdown(SECOND).await;
     for (n, member) in cluster.members[..2].iter().enumerate() {
-        FEED.serve(member, move |_, ()| async move { Ok(stream::repeat(n)) }).unwrap();
+        let items = move || stream::iter([n, n]).chain(stream::pending());
+        FEED.serve(member, move |_, ()| async move { Ok(items()) }).unwrap();
         UPLOAD.serve(member, move |_, (), _| async move { Ok(n) }).unwrap();
         DUPLEX
             .serve(member, move |_, (), _, mut out| async move { Ok(out.send(&n).await?) })
@@ -156,6 +157,7 @@ async fn streams_open_at_a_member_that_takes_them_and_count_as_its_load() {
     // The deadline of the opening does not end a stream.
     sleep(20 * SECOND).await;
     assert_eq!(open[0][0].recv().await, Some(Ok(0)));
+    assert!(tokio::time::timeout(SECOND, open[0][0].recv()).await.is_err());
     open[0].clear();
     for _ in 0..5 {
         assert_eq!(pair.any(FEED, &()).await.unwrap().recv().await, Some(Ok(0)));
