@@ -1,6 +1,7 @@
 //! [`Call`]: an RPC to a peer.
 
 mod admission;
+mod attempt;
 pub(crate) mod batch;
 mod client;
 mod exchange;
@@ -239,7 +240,7 @@ fn conclude(
     of_name: &CallsOfName,
     on_limit: impl FnOnce(Limit),
 ) -> Result<Bytes, CallError> {
-    client::conclude(reply?, of_name).map_err(|(error, limit)| {
+    attempt::conclude(reply?, of_name).map_err(|(error, limit)| {
         if error == CallError::TooMany {
             on_limit(limit);
         }

@@ -8,7 +8,8 @@ use tokio::runtime::Handle;
 use tokio::time::Instant;
 
 use super::FailFast;
-use super::client::{Options, cost, stamp};
+use super::attempt::{cost, stamp};
+use super::client::Options;
 use crate::config::Runtime;
 use crate::payload::context::CallContext;
 use crate::peer::PeerCore;
