@@ -85,7 +85,8 @@ impl<Q, T, E> Feed<Q, T, E> {
     /// Declares that the handler's streams end by themselves, as the rows of a query do.
     ///
     /// A [shutdown](ClusterTransport::shutdown) of either node then waits for the feed's subscriptions until the shutdown's
-    /// deadline, as it does for calls. So keep reading such a subscription, or drop it.
+    /// deadline, as it does for calls. So keep reading such a subscription, or drop it. The running handlers of calls and
+    /// streams may still subscribe to it on other nodes during that wait.
     ///
     /// ```
     /// use std::time::Duration;

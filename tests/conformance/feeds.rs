@@ -119,6 +119,27 @@ pub(crate) async fn a_finite_feed_can_make_calls_while_it_is_drained(net: impl N
     assert_eq!(export.collect::<Vec<_>>().await, [Ok(0), Ok(1), Ok(2)]);
 }
 
+pub(crate) async fn a_handler_can_read_a_finite_feed_during_a_drain(net: impl Net) {
+    const COUNT: Method<(), usize> = Method::new("count");
+    let [a, b, source] = ["a", "b", "source"].map(|name| net.node(name, |c| c));
+    serve_export(&source);
+    let (own, from) = (b.downgrade(), source.address().clone());
+    let handler = move |_, ()| {
+        let (own, from) = (own.upgrade().unwrap(), from.clone());
+        async move {
+            let draining = own.clone();
+            let mut drain = Box::pin(async move { own.shutdown(DEADLINE).await });
+            // The first poll begins it.
+            assert!(futures_util::FutureExt::now_or_never(&mut drain).is_none());
+            tokio::spawn(drain);
+            let rows = EXPORT.subscribe(&draining, &from, &3).await.unwrap();
+            Ok(rows.map(Result::unwrap).count().await)
+        }
+    };
+    COUNT.serve(&b, handler).unwrap();
+    assert_eq!(COUNT.call(&a, b.address(), &()).await, Ok(3));
+}
+
 pub(crate) async fn a_finite_feed_that_outlasts_the_deadline_is_not_clean(net: impl Net) {
     let [[a, b], [both, _]] = pairs(&net);
     let other = net.node("other", |c| c);

@@ -86,6 +86,7 @@ on_every_backend! {
         feeds::an_endless_feed_does_not_delay_a_shutdown
         feeds::a_finite_feed_is_drained_by_either_node
         feeds::a_finite_feed_can_make_calls_while_it_is_drained
+        feeds::a_handler_can_read_a_finite_feed_during_a_drain
         feeds::a_finite_feed_that_outlasts_the_deadline_is_not_clean
         feeds::a_deadline_in_mid_item_is_no_protocol_violation
         typed::a_topic_keeps_its_order_and_reports_what_was_not_handled

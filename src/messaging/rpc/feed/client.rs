@@ -18,6 +18,7 @@ use crate::messaging::rpc::typed_stream::frames::{self, FrameReader};
 use crate::node_state::OpenSubscription;
 use crate::payload::context::CallContext;
 use crate::peer::Peer;
+use crate::peer::pipeline::nesting;
 use crate::wire::bidi::Tier;
 use crate::wire::items::{Frame, Kind};
 
@@ -49,12 +50,14 @@ impl Request {
     pub(crate) fn subscribe(self, legacy: &Arc<legacy::Clients>) -> Result<Items, CallError> {
         let peer = self.peer.clone();
         let node = peer.0.node.public();
-        if !node.is_running() {
+        // A shutdown waits for running handlers, and so for the finite feeds that they read.
+        let is_drained = self.is_finite && nesting::enter() != Some(Tier::OUTERMOST);
+        if !node.is_running() && !is_drained {
             return Err(CallError::ShuttingDown);
         }
         let (opened, opening) = oneshot::channel();
         let is_sent = Arc::<AtomicBool>::default();
-        node.runtime.spawn(self.run(Arc::clone(legacy), opened, Arc::clone(&is_sent)));
+        node.runtime.spawn(self.run(Arc::clone(legacy), opened, Arc::clone(&is_sent), is_drained));
         Ok(Items { peer, state: State::Opening(opening, is_sent) })
     }
 
@@ -63,13 +66,14 @@ impl Request {
         legacy: Arc<legacy::Clients>,
         mut opened: oneshot::Sender<Result<State, CallError>>,
         is_sent: Arc<AtomicBool>,
+        is_drained: bool,
     ) {
         let node = Arc::clone(&self.peer.0.node);
         let stream = tokio::select! {
             biased;
             () = opened.closed() => return,
             stream = Box::pin(self.open()) => stream,
-            () = node.shutting_down() => Err(CallError::ShuttingDown),
+            () = node.shutting_down(), if !is_drained => Err(CallError::ShuttingDown),
         };
         let Self { peer, body, context, is_finite, .. } = self;
         let mut stream = match stream {
