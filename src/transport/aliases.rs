@@ -1,10 +1,12 @@
 //! Connects to a node by any name that reaches it.
 
 use std::collections::BTreeMap;
+use std::future::pending;
 use std::sync::Arc;
+use std::time::Duration;
 
 use tokio::sync::SetOnce;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::ClusterTransport;
 use crate::connection::accept::discovery::{Discovery, Found};
@@ -14,12 +16,44 @@ use crate::peer::Peer;
 use crate::util::sync::Mutex;
 use crate::wire::address::Address;
 
+/// After a short burst, a Linux host reports a closed port only once in this time.
+const ICMP_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a port that was just closed has to show that it is open again.
+const REOPENED_WITHIN: Duration = Duration::from_millis(250);
+
 /// The latest lookup of each name. All who ask meanwhile share it.
 #[derive(Default)]
 pub(super) struct Aliases(Mutex<BTreeMap<Address, Arc<Lookup>>>);
 
-/// Yields the advertised address of the node behind a name.
-type Lookup = SetOnce<Result<Address, ConnectError>>;
+struct Lookup {
+    /// The advertised address of the node behind the name, and when the lookup ended.
+    ended: SetOnce<(Result<Address, ConnectError>, Instant)>,
+    /// Whether the host has reported a closed port so lately that it may not repeat that.
+    follows_rejection: bool,
+}
+
+impl Lookup {
+    async fn result(&self) -> Result<Address, ConnectError> {
+        tokio::select! {
+            biased;
+            (found, _) = self.ended.wait() => found.clone(),
+            () = self.still_closed() => Err(AssociationError::PortClosed.into()),
+        }
+    }
+
+    /// The lookup goes on after this, so a slow handshake still serves later requests.
+    async fn still_closed(&self) {
+        if self.follows_rejection { sleep(REOPENED_WITHIN).await } else { pending().await }
+    }
+
+    fn was_just_rejected(&self) -> bool {
+        self.ended.get().is_some_and(|(found, at)| {
+            matches!(found, Err(ConnectError::Dial(AssociationError::PortClosed)))
+                && at.elapsed() < ICMP_INTERVAL
+        })
+    }
+}
 
 impl ClusterTransport {
     /// Connects to whichever node is at `host_and_port`, and returns its advertised address. The host may be any name that reaches the
@@ -43,7 +77,7 @@ impl ClusterTransport {
         let lookup = self.lookup(alias)?;
         tokio::select! {
             biased;
-            found = lookup.wait() => found.clone(),
+            found = lookup.result() => found,
             _ = self.node().ended.wait() => Err(PeerError::ShuttingDown.into()),
         }
     }
@@ -51,7 +85,11 @@ impl ClusterTransport {
     /// Makes the next use of `alias` ask again, although its node is still connected.
     #[cfg(feature = "tonic")]
     pub(crate) fn forget_alias(&self, alias: &Address) {
-        self.0.aliases.0.lock().retain(|other, lookup| other != alias || !lookup.initialized());
+        self.0
+            .aliases
+            .0
+            .lock()
+            .retain(|other, lookup| other != alias || !lookup.ended.initialized());
     }
 
     /// The lookup that runs or still holds, or else a new one.
@@ -60,9 +98,9 @@ impl ClusterTransport {
         let is_connected = |address: &Address| {
             registry.get(address).is_some_and(|peer| peer.status().link.is_some())
         };
-        let holds = |lookup: &Lookup| match lookup.get() {
+        let holds = |lookup: &Lookup| match lookup.ended.get() {
             None => true,
-            Some(found) => {
+            Some((found, _)) => {
                 found.as_ref().is_ok_and(|found| found == self.address() || is_connected(found))
             }
         };
@@ -70,17 +108,20 @@ impl ClusterTransport {
         if let Some(lookup) = lookups.get(alias).filter(|lookup| holds(lookup)) {
             return Ok(Arc::clone(lookup));
         }
-        lookups.retain(|_, lookup| holds(lookup));
+        lookups.retain(|_, lookup| holds(lookup) || lookup.was_just_rejected());
         let discovery = self.0.discovery.upgrade().ok_or(PeerError::ShuttingDown)?;
-        let lookup = Arc::clone(lookups.entry(alias.clone()).or_default());
+        let follows_rejection = lookups.get(alias).is_some_and(|last| last.was_just_rejected());
+        let lookup = Arc::new(Lookup { ended: SetOnce::new(), follows_rejection });
+        lookups.insert(alias.clone(), Arc::clone(&lookup));
         let (result, registry, alias) = (Arc::clone(&lookup), Arc::clone(registry), alias.clone());
         // In a task, so that it goes on if the first who asked gives up.
         self.node().runtime.spawn(async move {
-            let _ = result.set(tokio::select! {
+            let found = tokio::select! {
                 biased;
                 _ = registry.node.closing() => Err(PeerError::ShuttingDown.into()),
                 found = find(discovery, &registry, alias) => found,
-            });
+            };
+            let _ = result.ended.set((found, Instant::now()));
         });
         Ok(lookup)
     }

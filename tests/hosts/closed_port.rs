@@ -148,6 +148,36 @@ fn dial_fails_at_once_but_a_plain_call_and_a_tell_wait_for_the_peer() {
 }
 
 #[test]
+fn repeated_lookups_do_not_wait_for_the_icmp_rate() {
+    let Some(lan) = Lan::or_skip() else { return };
+    let (a, far) = (EchoNode::start(&lan.host(1), ipv4(1)), lan.host(2));
+    let name = SocketAddr::new(ipv4(2), PORT).to_string();
+    let connect = || a.runtime.block_on(a.transport.connect(&name));
+    let mut times = [(); 12].map(|()| {
+        let begin = Instant::now();
+        assert!(connect().unwrap_err().to_string().contains("port is closed"));
+        begin.elapsed()
+    });
+    println!("{times:.0?}");
+    times.sort();
+    // The host reports only one of them in each second.
+    assert!(times[6] < SECOND / 2);
+    let _b = EchoNode::start(&far, ipv4(2));
+    assert!((0..40).any(|_| connect().is_ok()));
+}
+
+#[test]
+fn dial_returns_to_the_listening_port_if_the_peer_has_just_started() {
+    let Some(lan) = Lan::or_skip() else { return };
+    let hosts = [1, 2].map(|n| (lan.host(n), ipv4(n)));
+    // Only the first flight of the first handshake is rejected.
+    hosts[1].0.set_firewall(&["udp sport 7000 limit rate 1/hour burst 2 packets reject"]);
+    let [a, mut b] = hosts.map(|(host, ip)| EchoNode::start(&host, ip));
+    a.probe(Probe::Call, &mut b);
+    assert_eq!(b.peer(ipv4(1)).connection().unwrap().remote.unwrap().port(), PORT);
+}
+
+#[test]
 fn rejected_dial_tries_another_port_and_tcp() {
     for (rule, tcp) in
         [("udp sport 7000 reject", Tcp::Off), ("udp dport 7000 reject", Tcp::Fallback)]

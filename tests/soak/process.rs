@@ -22,7 +22,7 @@ pub(crate) const SETUP: &str = "SOAK_SETUP";
 /// The line that the process prints once it runs.
 pub(crate) const UP: &str = "member is up";
 
-const PORT: u16 = 4400;
+pub(crate) const PORT: u16 = 4400;
 /// The member whose transport has a thread of its own.
 const ISOLATED: usize = 3;
 

@@ -29,7 +29,11 @@ pub(super) async fn wait(
     common: &Weak<Common>,
     peer: Address,
 ) -> Option<()> {
-    let remote = canonical(connection.remote_address());
+    let mut remote = canonical(connection.remote_address());
+    if connection.side() == Side::Server {
+        // A dialler on a spare port may move to its listening port later.
+        remote.set_port(peer.port());
+    }
     let (mut rejected, bound) =
         common.upgrade().map(|common| (common.rejections.watch(remote), common.bound))?;
     loop {

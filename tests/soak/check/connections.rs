@@ -2,6 +2,7 @@
 
 use super::{Applied, Excuses, History, Violation};
 use crate::journal::{Entry, EventKind, Seconds};
+use crate::process::PORT;
 use crate::schedule::Fault;
 
 /// A keep-alive, and a second for the probes and for a lost ICMP message.
@@ -29,7 +30,6 @@ pub(super) fn check(history: &History, excuses: &Excuses, found: &mut Vec<Violat
 pub(super) fn check_kills(history: &History, excuses: &Excuses, found: &mut Vec<Violation>) {
     for Applied { fault, span, .. } in &history.faults {
         let Fault::Restart { member: killed, kill: true, new_ip: false } = *fault else { continue };
-        let mut late = Vec::new();
         for process in history.processes.iter().filter(|process| process.life.nodes == 1) {
             let stalled = excuses.stalled(&[process.life.member], span);
             let by = span.start + KILL_NOTICED + stalled;
@@ -39,17 +39,23 @@ pub(super) fn check_kills(history: &History, excuses: &Excuses, found: &mut Vec<
                 }
                 _ => None,
             });
-            if by < span.end && process.span().contains(&by) && state == Some(EventKind::Up) {
-                late.push(process.violation(
+            let remote = process.entries.iter().rev().find_map(|(at, entry)| match entry {
+                Entry::View(view) if *at <= by => view.remotes[killed],
+                _ => None,
+            });
+            // An acceptor cannot tell a dialler's spare port from the port of a NAT.
+            let is_listening_port = remote.is_none_or(|remote| remote.port() == PORT);
+            if is_listening_port
+                && by < span.end
+                && process.span().contains(&by)
+                && state == Some(EventKind::Up)
+            {
+                found.push(process.violation(
                     "kill not noticed",
                     span.start..by,
                     format!("n{killed}"),
                 ));
             }
-        }
-        // A connection may have moved to a spare port, which its acceptor cannot tell from a NAT's.
-        if late.len() > 1 {
-            found.append(&mut late);
         }
     }
 }
