@@ -48,6 +48,7 @@ mod pacer;
 mod probe;
 mod standing;
 mod standstill;
+mod startup;
 #[cfg(test)]
 mod tests;
 mod thresholds;
@@ -65,6 +66,7 @@ use growth::Growth;
 use losses::Losses;
 use pacer::Pacer;
 use standstill::{Standstill, longest_round_trip};
+use startup::SlowStart;
 use thresholds::{SPARE, TOLERANCE};
 
 /// A new flow, and one that was idle, may send this many packets at once (RFC 9002).
@@ -132,15 +134,6 @@ pub(crate) struct LowDelay {
     /// How many more measuring intervals may be acknowledged without an echo of a timestamp, and the end of the last one.
     intervals_left: u32,
     counted: Mark,
-}
-
-/// Until a queue shows, the startup on a short path is not paced, like TCP's slow start. On a longer path, other flows would take
-/// its bursts for a competitor.
-#[derive(Debug, Clone, Copy, PartialEq)]
-enum SlowStart {
-    Possible,
-    Running,
-    Over,
 }
 
 /// One acknowledgement.
@@ -254,25 +247,6 @@ impl LowDelay {
         mark
     }
 
-    /// Whatever has ended the startup of a flow that never filled the link is out of date after a pause. But a crowd
-    /// fills its link together, and its members pause while they take turns.
-    fn resume_startup(&mut self, now: Instant) {
-        if self.has_filled_link || self.crowd.is_member() || self.slow_start != SlowStart::Over {
-            return;
-        }
-        let Some((since, rtt)) = self.app_limited_since.zip(self.smoothed_rtt) else { return };
-        if now.duration_since(since).as_secs_f64() > longest_round_trip(rtt) {
-            (self.growth, self.slow_start) = (Growth::Startup, SlowStart::Possible);
-            (self.losses, self.crowd) = Default::default();
-            self.app_limited_since = None;
-            self.pacer.set_rate(now, self.pacer.rate().max(self.initial_rate(rtt)));
-        }
-    }
-
-    fn initial_rate(&self, rtt: f64) -> f64 {
-        INITIAL_PACKETS * self.mtu / (rtt + SPARE)
-    }
-
     /// Whether the next packet should carry a timestamp. Returns `true` once in each measuring interval, and at both ends of a probe's train.
     pub(crate) fn wants_timestamp(&mut self, now: Instant) -> bool {
         let mark = Mark { at: now, bytes: self.sent };
@@ -379,30 +353,6 @@ impl LowDelay {
         self.losses.lost += bytes as f64 / self.mtu;
         if self.losses.are_many() {
             self.lower(now, AFTER_LOSS * self.rate_at(sent), Growth::Steps(1.0));
-        }
-    }
-
-    fn shows_queue(&self, rtt: f64) -> bool {
-        rtt >= (2.0 * self.least_rtt).clamp(TOLERANCE, self.least_rtt + TOLERANCE)
-    }
-
-    fn advance_slow_start(&mut self, now: Instant, ack: Ack, rtt: f64) {
-        let flight = (ack.in_flight + ack.bytes) as f64;
-        let needs_pacing = rtt >= SPARE || self.shows_queue(rtt);
-        if self.growth != Growth::Startup || self.decrease.is_some() {
-            self.slow_start = SlowStart::Over;
-        } else if self.slow_start == SlowStart::Possible && !needs_pacing && !ack.app_limited {
-            self.slow_start = SlowStart::Running;
-        // Other flows may have filled the link by the next burst, so its first round trip is paced if the timer can do that.
-        } else if self.slow_start == SlowStart::Running && ack.app_limited && rtt >= TOLERANCE {
-            self.slow_start = SlowStart::Possible;
-        // The acknowledgement of a few packets may be late without a queue.
-        } else if self.slow_start == SlowStart::Running
-            && needs_pacing
-            && flight > MIN_PACKETS * self.mtu
-        {
-            self.slow_start = SlowStart::Over;
-            self.pacer.set_rate(now, self.pacer.rate().max(flight / rtt));
         }
     }
 

@@ -118,11 +118,6 @@ impl Case {
 
     #[track_caller]
     fn assert_goodput_holds(self) {
-        self.assert_goodput(0.85);
-    }
-
-    #[track_caller]
-    fn assert_goodput(self, least: f64) {
         let mut ended = simulate(async || self.run().await);
         let half = TIME_LIMITS * self.within / 2;
         ended.retain(|(at, _)| *at >= half);
@@ -132,7 +127,7 @@ impl Case {
         let shed = errors.iter().filter(|error| error.is_unhandled()).count();
         let late = errors.len() - shed;
         println!("{self:?}: goodput {goodput:.2}, {shed} shed, {late} late");
-        assert!(goodput >= least && late * 20 <= shed);
+        assert!(goodput >= 0.85 && late * 20 <= shed);
     }
 }
 
@@ -155,8 +150,7 @@ fn excess_of_large_responses_is_shed() {
 fn excess_of_large_responses_is_shed_whoever_asks_for_them() {
     let reads = Case { megabits_per_second: 25.0, len: 500 * KIB, ..READS };
     Case { clients: 20, ..reads }.assert_goodput_holds();
-    // This one falls short of the usual share, with 0.84.
-    Case { clients: 25, offered: Offered::InFlight(4), ..reads }.assert_goodput(0.83);
+    Case { clients: 25, offered: Offered::InFlight(4), ..reads }.assert_goodput_holds();
 }
 
 #[test]

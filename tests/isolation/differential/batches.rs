@@ -111,8 +111,7 @@ fn batches_do_no_harm() {
         let [(with, batches), (without, _)] =
             [true, false].map(|has_batches| simulate(async || run(seed, has_batches).await));
         println!("seed {seed}: p90 {with:?} with {batches} batches, {without:?} without");
-        // The clock advances in whole milliseconds.
-        assert!(with <= without.mul_f64(1.5) + Duration::from_millis(1));
+        assert!(with <= without.mul_f64(1.5));
         batches
     };
     let batches = over_seeds("batches_do_no_harm", 8, both, |seed| format!("{:?}", workload(seed)));

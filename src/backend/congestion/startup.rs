@@ -1,0 +1,70 @@
+//! The startup of a flow: when it is paced, and when it begins again.
+
+use std::time::Instant;
+
+use super::growth::Growth;
+use super::standstill::longest_round_trip;
+use super::thresholds::{SPARE, TOLERANCE};
+use super::{Ack, INITIAL_PACKETS, LowDelay, MIN_PACKETS};
+
+/// Until a queue shows, the startup on a short path is not paced, like TCP's slow start. On a longer path, other flows would take
+/// its bursts for a competitor.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) enum SlowStart {
+    Possible,
+    Running,
+    Over,
+}
+
+impl LowDelay {
+    /// Whatever has ended the startup of a flow that never filled the link is out of date after a pause. But a crowd
+    /// fills its link together, and its members pause while they take turns. Nor does a flow start again behind a queue.
+    pub(super) fn resume_startup(&mut self, now: Instant) {
+        if self.has_filled_link || self.crowd.is_member() || self.slow_start != SlowStart::Over {
+            return;
+        }
+        let Some((since, rtt)) = self.app_limited_since.zip(self.smoothed_rtt) else { return };
+        if now.duration_since(since).as_secs_f64() > longest_round_trip(rtt)
+            && !self.shows_queue(rtt)
+        {
+            (self.growth, self.slow_start) = (Growth::Startup, SlowStart::Possible);
+            (self.losses, self.crowd) = Default::default();
+            self.app_limited_since = None;
+            self.pacer.set_rate(now, self.pacer.rate().max(self.initial_rate(rtt)));
+        }
+    }
+
+    pub(super) fn initial_rate(&self, rtt: f64) -> f64 {
+        INITIAL_PACKETS * self.mtu / (rtt + SPARE)
+    }
+
+    pub(super) fn shows_queue(&self, rtt: f64) -> bool {
+        rtt >= (2.0 * self.least_rtt).clamp(TOLERANCE, self.least_rtt + TOLERANCE)
+    }
+
+    pub(super) fn advance_slow_start(&mut self, now: Instant, ack: Ack, rtt: f64) {
+        let flight = (ack.in_flight + ack.bytes) as f64;
+        let needs_pacing = rtt >= SPARE || self.shows_queue(rtt);
+        // Even a slow link shows no queue behind the few packets of a handshake.
+        let is_proven = rtt < TOLERANCE || self.sent >= ack.in_flight + self.initial_window();
+        if self.growth != Growth::Startup || self.decrease.is_some() {
+            self.slow_start = SlowStart::Over;
+        } else if self.slow_start == SlowStart::Possible
+            && is_proven
+            && !needs_pacing
+            && !ack.app_limited
+        {
+            self.slow_start = SlowStart::Running;
+        // Other flows may have filled the link by the next burst, so its first round trip is paced if the timer can do that.
+        } else if self.slow_start == SlowStart::Running && ack.app_limited && rtt >= TOLERANCE {
+            self.slow_start = SlowStart::Possible;
+        // The acknowledgement of a few packets may be late without a queue.
+        } else if self.slow_start == SlowStart::Running
+            && needs_pacing
+            && flight > MIN_PACKETS * self.mtu
+        {
+            self.slow_start = SlowStart::Over;
+            self.pacer.set_rate(now, self.pacer.rate().max(flight / rtt));
+        }
+    }
+}
