@@ -463,8 +463,6 @@ async fn connection_behind_a_long_queue_migrates() {
 #[tokio::test(start_paused = true)]
 async fn bursts_cause_few_discards() {
     let pipe = Pipe { bursts: Some([SECOND / 50, SECOND * 2 / 5]), ..narrow() };
-    // Single runs differ widely.
-    let mut overhead = 0.0;
     for seed in 1..=10 {
         let pair = Pair::with(ProbedCluster::with_seed(seed), &pipe, Congestion::LowDelay).await;
         let _load = keep_full(&pair.peers[1], &targets(&pair.peers[1]), 1000);
@@ -472,10 +470,11 @@ async fn bursts_cause_few_discards() {
         sleep(30 * SECOND).await;
         let made = link(&pair.peers[1]).sent_packets;
         let left = pair.network().counts(pair.pipes[1]).packets;
-        assert!(left > 5000, "seed {seed}: {left} of {made} packets have left");
-        overhead += (made as f64 / left as f64 - 1.0) / 10.0;
+        assert!(
+            left > 5000 && made < left * 5 / 4,
+            "seed {seed}: {left} of {made} packets have left"
+        );
     }
-    assert!(overhead < 0.15, "{overhead}");
 }
 
 /// A pause inflates the RTT, and so the timeout of QUIC's own probes.
