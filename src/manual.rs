@@ -32,12 +32,9 @@ pub mod tutorial {}
 /// [membership]: crate::manual#further-pages
 /// [networking]: crate::manual#further-pages
 /// [overload]: crate::manual#further-pages
-/// [restarts]: crate::Event::PeerRestarted
 /// [settings]: crate::ConfigBuilder
-/// [shutdown]: crate::ClusterTransport::shutdown
 /// [troubleshooting]: crate::manual#further-pages
 /// [tutorial]: crate::manual::tutorial
-/// [unreachable]: crate::Peer::is_reachable
 ///
 #[doc = include_str!("../docs/guide.md")]
 pub mod guide {}
