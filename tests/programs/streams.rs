@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use cluster_quic::simulation::{Link, Simulation};
 use cluster_quic::tonic::{Channel, serve};
-use cluster_quic::{ClusterTransport, Config, Duplex, Feed, Method, Subscription};
+use cluster_quic::{
+    ClusterTransport, Config, Duplex, Feed, GossipTopic, Method, RemoteTell, Subscription,
+};
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use interop::{Message, Server, TestClient, TestServer};
@@ -261,4 +263,37 @@ async fn calls_recover_from_an_overload_in_which_none_succeeds() {
     // The pool serves 50 calls a second.
     let successes: u32 = join_all((0..1000).map(caller)).await.iter().sum();
     assert!(successes > 2000, "{successes}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_of_subscriptions_opens_on_a_new_connection() {
+    const ROWS: Feed<(), ByteBuf> = Feed::new("rows");
+    let simulation = Simulation::new(1, Link::new().delay(MS(1)));
+    let start = |host| simulation.start(Config::builder("test").build().unwrap(), host).unwrap();
+    let [client, server] = ["client", "server"].map(start);
+    let rows = || stream::repeat(item(1000)).take(40).chain(stream::pending());
+    ROWS.serve(&server, move |_, ()| async move { Ok(rows()) }).unwrap();
+    let subscribe = |_| ROWS.subscribe(&client, server.address(), &());
+    let opened = join_all((0..9000).map(subscribe)).await;
+    assert_eq!(opened.iter().find_map(|result| result.as_ref().err()), None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_peer_with_a_few_more_lanes_can_use_them_all() {
+    const BEAT: GossipTopic<()> = GossipTopic::new("beat");
+    for (more, fewer) in [(9, 8), (5, 4), (16, 14), (16, 15)] {
+        let simulation = Simulation::new(1, Link::new().delay(MS(1)));
+        let config = |lanes| Config::builder("test").tell_lanes(lanes).build().unwrap();
+        let sender = simulation.start(config(more), "sender").unwrap();
+        let receiver = simulation.start(config(fewer), "receiver").unwrap();
+        BEAT.serve(&receiver, |_, ()| {}).unwrap();
+        BEAT.send(&sender, receiver.address(), &()).unwrap();
+        sleep(SECOND).await;
+        receiver.on_tell(|_| sleep(MS(1))).unwrap();
+        let peer = sender.peer(receiver.address()).unwrap();
+        for target in 0..64 {
+            peer.tell(RemoteTell::new(format!("/{target}"), "", [0])).unwrap();
+        }
+        timeout(SECOND, peer.flush()).await.unwrap().unwrap();
+    }
 }

@@ -204,9 +204,9 @@ impl BackendLink for QuicLink {
     }
 
     async fn open_bidi(&self) -> Result<(Sender, Receiver), AssociationError> {
-        // The responses count too. Each half of a stream holds a reference.
-        self.expect_bidi(Arc::strong_count(&self.streams).next_power_of_two() as u32);
         let streams = self.connection.open_bi().await.map_err(|e| self.error(&e))?;
+        // The responses count too. Each half of an open stream holds a reference.
+        self.expect_bidi(Arc::strong_count(&self.streams).next_power_of_two() as u32);
         Ok(self.halves(streams))
     }
 
@@ -226,8 +226,7 @@ impl BackendLink for QuicLink {
     }
 
     fn permit_bidi(&self, streams: u32) {
-        // quinn keeps back up to an eighth of the permits that have become free.
-        let streams = streams + streams / 7;
+        let streams = with_margin(streams);
         self.expect_bidi(streams);
         self.connection.set_max_concurrent_bi_streams(VarInt::from_u32(streams));
     }
@@ -262,7 +261,8 @@ impl BackendLink for QuicLink {
         // One for the first call. quinn allocates memory for each permitted stream, and most peers make no calls.
         self.permit_bidi(1);
         if hello.lanes > self.common.config.tell_lanes {
-            self.connection.set_max_concurrent_uni_streams(VarInt::from_u32(streams(hello.lanes)));
+            let streams = with_margin(streams(hello.lanes));
+            self.connection.set_max_concurrent_uni_streams(VarInt::from_u32(streams));
         }
     }
 
@@ -347,6 +347,11 @@ impl BackendLink for QuicLink {
         // Fails if the peer takes no datagrams. Then QUIC's own probes remain.
         let _ = self.connection.send_datagram(PROBE);
     }
+}
+
+/// The limit under which a peer can open so many `streams`. quinn announces no increase of an eighth or less.
+fn with_margin(streams: u32) -> u32 {
+    streams + streams / 7
 }
 
 fn alpn(connection: &Connection) -> Vec<u8> {

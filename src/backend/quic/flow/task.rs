@@ -31,6 +31,7 @@ const SCHEDULE_INTERVAL: Duration = Duration::from_millis(5);
 const SHRINK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A peer that leaves so many bytes of messages other than read offsets unread, beyond its QUIC window, loses the connection.
+/// One message for each stream comes on top.
 const MAX_OUTBOX: usize = 64 * 1024;
 
 /// Keeps the task running. The link and each of its streams hold it.
@@ -258,6 +259,7 @@ impl Task {
     }
 
     fn flush(&mut self, cx: &mut Context<'_>) {
+        let max_outbox = MAX_OUTBOX + LEN * self.flow.streams.load(Ordering::Relaxed) as usize;
         while let Some(out) = &mut self.out {
             if self.batch.is_empty() {
                 self.batch.append(&mut self.outbox);
@@ -271,7 +273,7 @@ impl Task {
             }
             match Pin::new(out).poll_write(cx, &self.batch) {
                 Poll::Ready(Ok(written)) => drop(self.batch.drain(..written)),
-                Poll::Pending if self.outbox.len() <= MAX_OUTBOX => return,
+                Poll::Pending if self.outbox.len() <= max_outbox => return,
                 _ => {
                     self.batch.clear();
                     self.outbox.clear();
