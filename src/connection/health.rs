@@ -11,7 +11,8 @@
 //!
 //! Silence is counted in checks, not read from a clock. So a stall of this node, in which acknowledgements wait in its
 //! socket, counts as one [`INTERVAL`]. Checks that come late also raise the limit, because this node is then overloaded. Probes and dials
-//! on many connections would keep it so. Therefore a late check causes neither, in the first quarter of `idle_timeout`.
+//! on many connections would keep it so. Therefore such a node sends only the first probes and does not dial, until a quarter of
+//! `idle_timeout` has passed.
 //!
 //! The dialling node cannot tell a paused peer from a dropped flow, so it also probes from a spare port during a pause. When
 //! the peer resumes, the connection may therefore move to the spare port. The peer treats that port as a new path: it
@@ -179,7 +180,8 @@ impl Health {
                     SCHEDULING_ROUNDS * lag > INTERVAL && silence.length < self.idle_timeout / 4;
                 silence.heard = if heard { Some(silence.length) } else { silence.heard };
                 silence.is_contested |= knocked || silence.outlived > 0.0;
-                if silence.is_overloaded {
+                // The first probes repair a dropped flow, and the verdict relies on them.
+                if silence.is_overloaded && silence.probes >= PROBES {
                     return None;
                 }
                 // A queue would hold up a new connection too, and would deliver packets of all sizes.

@@ -136,14 +136,14 @@ fn local_overload_raises_limit() {
 }
 
 #[test]
-fn overloaded_node_probes_only_a_long_silence() {
+fn overloaded_node_pauses_after_its_first_probes() {
     let mut connection = Connection::with_rtt(MS);
     connection.echo.outstanding = true;
-    let first_probe = (0..100).find(|_| {
+    let probed = (0..=20).filter(|_| {
         connection.now += 50 * MS;
         connection.check().is_some()
     });
-    assert_eq!(first_probe.map(|checks| checks * INTERVAL), Some(IDLE / 4));
+    assert_eq!(Vec::from_iter(probed), [1, 2, 3, 20]);
     assert!(!connection.health.is_overloaded());
 }
 
