@@ -45,15 +45,9 @@ impl LowDelay {
     pub(super) fn advance_slow_start(&mut self, now: Instant, ack: Ack, rtt: f64) {
         let flight = (ack.in_flight + ack.bytes) as f64;
         let needs_pacing = rtt >= SPARE || self.shows_queue(rtt);
-        // Even a slow link shows no queue behind the few packets of a handshake.
-        let is_proven = rtt < TOLERANCE || self.sent >= ack.in_flight + self.initial_window();
         if self.growth != Growth::Startup || self.decrease.is_some() {
             self.slow_start = SlowStart::Over;
-        } else if self.slow_start == SlowStart::Possible
-            && is_proven
-            && !needs_pacing
-            && !ack.app_limited
-        {
+        } else if self.slow_start == SlowStart::Possible && !needs_pacing && !ack.app_limited {
             self.slow_start = SlowStart::Running;
         // Other flows may have filled the link by the next burst, so its first round trip is paced if the timer can do that.
         } else if self.slow_start == SlowStart::Running && ack.app_limited && rtt >= TOLERANCE {
@@ -64,7 +58,10 @@ impl LowDelay {
             && flight > MIN_PACKETS * self.mtu
         {
             self.slow_start = SlowStart::Over;
-            self.pacer.set_rate(now, self.pacer.rate().max(flight / rtt));
+            // The first windows have left at once, so most of them may still be queued at a slow link.
+            if flight > 2.0 * INITIAL_PACKETS * self.mtu {
+                self.pacer.set_rate(now, self.pacer.rate().max(flight / rtt));
+            }
         }
     }
 }
