@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::future::pending;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use tokio::sync::SetOnce;
@@ -29,8 +30,8 @@ pub(super) struct Aliases(Mutex<BTreeMap<Address, Arc<Lookup>>>);
 struct Lookup {
     /// The advertised address of the node behind the name, and when the lookup ended.
     ended: SetOnce<(Result<Address, ConnectError>, Instant)>,
-    /// Whether the host has reported a closed port so lately that it may not repeat that.
-    follows_rejection: bool,
+    /// Whether the host has reported a closed port so lately that it may not repeat that, and no node has responded since.
+    seems_closed: AtomicBool,
 }
 
 impl Lookup {
@@ -44,7 +45,12 @@ impl Lookup {
 
     /// The lookup goes on after this, so a slow handshake still serves later requests.
     async fn still_closed(&self) {
-        if self.follows_rejection { sleep(REOPENED_WITHIN).await } else { pending().await }
+        if self.seems_closed.load(Relaxed) {
+            sleep(REOPENED_WITHIN).await;
+        }
+        if !self.seems_closed.load(Relaxed) {
+            pending().await
+        }
     }
 
     fn was_just_rejected(&self) -> bool {
@@ -66,7 +72,8 @@ impl ClusterTransport {
     /// follow a server that another one replaces.
     ///
     /// # Errors
-    /// [`ConnectError`] as soon as one attempt has failed.
+    /// [`ConnectError`] as soon as one attempt has failed. A port that was closed less than a second ago still counts as closed if no
+    /// node responds within 250 ms. The attempt then goes on, and serves a later call.
     #[doc(alias("alias", "resolve", "url"))]
     pub async fn connect(&self, host_and_port: &str) -> Result<Address, ConnectError> {
         let alias = Address::of_system(self.address().system(), host_and_port);
@@ -110,8 +117,8 @@ impl ClusterTransport {
         }
         lookups.retain(|_, lookup| holds(lookup) || lookup.was_just_rejected());
         let discovery = self.0.discovery.upgrade().ok_or(PeerError::ShuttingDown)?;
-        let follows_rejection = lookups.get(alias).is_some_and(|last| last.was_just_rejected());
-        let lookup = Arc::new(Lookup { ended: SetOnce::new(), follows_rejection });
+        let seems_closed = lookups.get(alias).is_some_and(|last| last.was_just_rejected());
+        let lookup = Arc::new(Lookup { ended: SetOnce::new(), seems_closed: seems_closed.into() });
         lookups.insert(alias.clone(), Arc::clone(&lookup));
         let (result, registry, alias) = (Arc::clone(&lookup), Arc::clone(registry), alias.clone());
         // In a task, so that it goes on if the first who asked gives up.
@@ -119,7 +126,7 @@ impl ClusterTransport {
             let found = tokio::select! {
                 biased;
                 _ = registry.node.closing() => Err(PeerError::ShuttingDown.into()),
-                found = find(discovery, &registry, alias) => found,
+                found = find(discovery, &registry, alias, &result) => found,
             };
             let _ = result.ended.set((found, Instant::now()));
         });
@@ -131,8 +138,10 @@ async fn find(
     discovery: Arc<dyn Discovery>,
     registry: &Registry,
     alias: Address,
+    lookup: &Lookup,
 ) -> Result<Address, ConnectError> {
     let Found { address, at, incarnation } = discovery.identify(alias).await?;
+    lookup.seems_closed.store(false, Relaxed);
     if address == registry.node.address {
         return Ok(address);
     }

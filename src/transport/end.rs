@@ -30,7 +30,8 @@ impl ClusterTransport {
     /// 1. The node refuses new calls and byte streams from its peers. Handlers still respond to earlier calls, and
     ///    [finite](crate::Feed::finite) feeds continue. Other feeds send the items that are ready, and end.
     /// 2. It waits for the calls of earlier [quorums](crate::group::Group::quorum), sends its queued tells, and waits for their
-    ///    acknowledgements. Until this step ends, you and the handlers can still send to any peer, but not subscribe to a feed.
+    ///    acknowledgements. Until this step ends, you and the handlers can still send to any peer. Only handlers can subscribe,
+    ///    and only to finite feeds.
     /// 3. It stops accepting messages for sending, and waits for the calls and byte streams that are in flight.
     /// 4. Handlers finish the tells that they have received, and the node acknowledges those.
     /// 5. It sends its remaining gossip, such as a leave announcement, says goodbye to its peers, and closes the socket.

@@ -86,7 +86,7 @@ impl<Q, T, E> Feed<Q, T, E> {
     ///
     /// A [shutdown](ClusterTransport::shutdown) of either node then waits for the feed's subscriptions until the shutdown's
     /// deadline, as it does for calls. So keep reading such a subscription, or drop it. The running handlers of calls and
-    /// streams may still subscribe to it on other nodes during that wait.
+    /// streams may still subscribe to it during that wait, on other nodes that are newer than 0.1.4.
     ///
     /// ```
     /// use std::time::Duration;
