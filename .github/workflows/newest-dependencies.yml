@@ -19,7 +19,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
       - run: rustup toolchain install stable --profile minimal --no-self-update
-      - run: .ci/newest-dependencies
+      - run: .ci/newest-dependencies --all
       - run: .ci/dependent
       - run: .ci/oldest-dependencies
         if: ${{ !cancelled() }}
