@@ -58,8 +58,8 @@ impl LowDelay {
             && flight > MIN_PACKETS * self.mtu
         {
             self.slow_start = SlowStart::Over;
-            // The first windows have left at once, so most of them may still be queued at a slow link.
-            if flight > 2.0 * INITIAL_PACKETS * self.mtu {
+            // Beyond a LAN, most of the first windows may still be queued at a slow link.
+            if self.least_rtt < TOLERANCE || flight > 2.0 * INITIAL_PACKETS * self.mtu {
                 self.pacer.set_rate(now, self.pacer.rate().max(flight / rtt));
             }
         }
