@@ -10,9 +10,7 @@
 //! | `idle_timeout` | it is [dead](Verdict::Dead) |
 //!
 //! Silence is counted in checks, not read from a clock. So a stall of this node, in which acknowledgements wait in its
-//! socket, counts as one [`INTERVAL`]. Checks that come late also raise the limit, because this node is then overloaded. Probes and dials
-//! on many connections would keep it so. Therefore such a node sends only the first probes and does not dial, until a quarter of
-//! `idle_timeout` has passed.
+//! socket, counts as one [`INTERVAL`]. Checks that come late also raise the limit, because this node is then overloaded.
 //!
 //! The dialling node cannot tell a paused peer from a dropped flow, so it also probes from a spare port during a pause. When
 //! the peer resumes, the connection may therefore move to the spare port. The peer treats that port as a new path: it
@@ -95,8 +93,6 @@ struct Silence {
     length: Duration,
     /// The most that a check was late, up to an [`INTERVAL`].
     lag: Duration,
-    /// Whether the latest check blames this node's own load.
-    is_overloaded: bool,
     /// Without the plain ones.
     probes: u32,
     /// The length at the first of those probes, and at the latest.
@@ -174,16 +170,9 @@ impl Health {
         match &mut self.silence {
             Some(silence) if !acked => {
                 silence.length += INTERVAL;
-                let lag = passed.saturating_sub(INTERVAL).min(INTERVAL);
-                silence.lag = silence.lag.max(lag);
-                silence.is_overloaded =
-                    SCHEDULING_ROUNDS * lag > INTERVAL && silence.length < self.idle_timeout / 4;
+                silence.lag = passed.saturating_sub(INTERVAL).clamp(silence.lag, INTERVAL);
                 silence.heard = if heard { Some(silence.length) } else { silence.heard };
                 silence.is_contested |= knocked || silence.outlived > 0.0;
-                // The first probes repair a dropped flow, and the verdict relies on them.
-                if silence.is_overloaded && silence.probes >= PROBES {
-                    return None;
-                }
                 // A queue would hold up a new connection too, and would deliver packets of all sizes.
                 let peak = self.rtt.peak.filter(|&(at, _)| now < at + PEAK_MEMORY + silence.length);
                 let peak = peak.filter(|_| self.losses.is_none()).map(|(_, peak)| 2 * peak);
@@ -228,11 +217,6 @@ impl Health {
     pub(super) fn is_outlived(&self) -> bool {
         let limit = if self.dialled { OUTLIVED_AS_DIALLER } else { OUTLIVED_AS_ACCEPTOR };
         self.silence.as_ref().is_some_and(|silence| silence.outlived >= limit.into())
-    }
-
-    /// Whether this node's own load explains the silence so far.
-    pub(super) fn is_overloaded(&self) -> bool {
-        self.silence.as_ref().is_some_and(|silence| silence.is_overloaded)
     }
 
     pub(super) fn is_busy(&self) -> bool {

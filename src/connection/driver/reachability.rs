@@ -44,8 +44,6 @@ pub(super) struct Reachability<L> {
     pub(super) check_at: Option<Instant>,
     /// Whether `PeerUnreachable` was emitted, and no `PeerReachable` since.
     reported: bool,
-    /// Whether the present silence has led to a dial.
-    has_redialled: bool,
     /// The dial that began because of a silence, until it may send its hello.
     pub(super) redial: Option<Redial<L>>,
 }
@@ -71,13 +69,7 @@ pub(super) struct Held<L> {
 
 impl<L> Default for Reachability<L> {
     fn default() -> Self {
-        Self {
-            unanswered: Duration::ZERO,
-            check_at: None,
-            reported: false,
-            has_redialled: false,
-            redial: None,
-        }
+        Self { unanswered: Duration::ZERO, check_at: None, reported: false, redial: None }
     }
 }
 
@@ -88,7 +80,6 @@ impl<B: Backend> Driver<B> {
         let Some(active) = &mut self.active else { return };
         let (verdict, link) = (active.check_path(), active.id());
         self.reachability.check_at = active.health.is_busy().then(|| Instant::now() + INTERVAL);
-        let is_overloaded = active.health.is_overloaded();
         match verdict {
             Verdict::Healthy if self.is_silent() || self.has_small_mtu() => {
                 self.set_reachable();
@@ -103,15 +94,12 @@ impl<B: Backend> Driver<B> {
                 self.switch_to(Carrier::Tcp);
             }
             Verdict::Silent(silence) => {
-                if !self.is_silent() {
-                    self.reachability.has_redialled = false;
+                let fresh = !self.is_silent();
+                if fresh {
                     self.set_unreachable(AssociationError::Silent(silence));
                 }
                 self.judge_redial();
-                if !is_overloaded {
-                    let fresh = !std::mem::replace(&mut self.reachability.has_redialled, true);
-                    self.feed(Input::Renew { fresh });
-                }
+                self.feed(Input::Renew { fresh });
             }
             Verdict::Dead(reason) => self.feed(Input::Lost { link, reason }),
         }

@@ -136,18 +136,6 @@ fn local_overload_raises_limit() {
 }
 
 #[test]
-fn overloaded_node_pauses_after_its_first_probes() {
-    let mut connection = Connection::with_rtt(MS);
-    connection.echo.outstanding = true;
-    let probed = (0..=20).filter(|_| {
-        connection.now += 50 * MS;
-        connection.check().is_some()
-    });
-    assert_eq!(Vec::from_iter(probed), [1, 2, 3, 20]);
-    assert!(!connection.health.is_overloaded());
-}
-
-#[test]
 fn pause_leaves_limit() {
     for pause in [300, 450, 3000, 9000].map(|ms| ms * MS) {
         let mut connection = Connection::with_rtt(MS);
