@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use super::admission::BLANK_ALLOW_LIST;
+use super::memory::MemoryRange;
 use super::{Config, Congestion, KEEP_ALIVE, NOT_SET, OnExpiry, Runtime, Tcp};
 use crate::error::ConfigError;
 use crate::identity::wall_clock::WallClock;
@@ -213,7 +214,7 @@ impl ConfigBuilder {
     /// The limit assumes that peers run a version newer than 0.1.0, are not hostile, and have no more `tell_lanes` than this
     /// node. It does not cover the application's own memory, or the calls that this node makes. See `docs/memory.md`.
     pub fn total_memory(mut self, bytes: u64) -> Self {
-        self.0.total_memory = Some(bytes);
+        self.0.memory_range = MemoryRange::exactly(bytes);
         let tunes_windows = self.0.window_limit == MAX_EXTRA;
         if tunes_windows {
             self.0.base_window = INITIAL_WINDOW;

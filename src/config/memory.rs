@@ -17,24 +17,53 @@
 //! which QUIC must buffer, and acknowledge tells that it has not received.
 
 use super::{Config, Runtime};
+use crate::error::ConfigError;
 use crate::wire::flow::{INITIAL_WINDOW, MAX_EXTRA};
 
 /// A connection, its tasks, quinn's tables of permitted streams, and incomplete large packets.
 pub(crate) const CONNECTION_BYTES: u64 = 96 * 1024;
 
 /// The least that can be set.
-pub(super) const MIN_TOTAL_BYTES: u64 = 256 << 20;
+const MIN_TOTAL_BYTES: u64 = 256 << 20;
 
 /// The default in a simulation, which must not depend on its host, and on a host that does not tell its memory.
 const FIXED_TOTAL_BYTES: u64 = 4 << 30;
 
+/// The totals that the settings allow, in bytes. The host's memory decides within this range.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct MemoryRange {
+    min: u64,
+    max: u64,
+}
+
+impl MemoryRange {
+    pub(super) const ANY: Self = Self { min: 0, max: u64::MAX };
+
+    pub(super) fn exactly(bytes: u64) -> Self {
+        Self { min: bytes, max: bytes }
+    }
+
+    pub(crate) fn clamp(self, bytes: u64) -> u64 {
+        bytes.clamp(self.min, self.max)
+    }
+
+    pub(super) fn check(self) -> Result<(), ConfigError> {
+        if self.max >= MIN_TOTAL_BYTES && self.min <= 1 << 50 {
+            return Ok(());
+        }
+        Err(ConfigError::OutOfRange {
+            field: "total_memory",
+            value: format!("{} bytes", self.max),
+            must: "256 MiB to 1 PiB".into(),
+        })
+    }
+}
+
 impl Config {
     /// The size of the account.
     pub(crate) fn total_memory(&self) -> u64 {
-        self.total_memory.unwrap_or_else(|| {
-            let available = self.available_memory.filter(|_| self.runtime != Runtime::Simulated);
-            available.map_or(FIXED_TOTAL_BYTES, |bytes| bytes / 2)
-        })
+        let available = self.available_memory.filter(|_| self.runtime != Runtime::Simulated);
+        self.memory_range.clamp(available.map_or(FIXED_TOTAL_BYTES, |bytes| bytes / 2))
     }
 
     /// How far the window of one stream may grow.
@@ -61,7 +90,7 @@ impl Config {
     /// How many peers the node may know at a time: [`max_peers`](crate::ConfigBuilder::max_peers), or fewer if you have set a
     /// [`total_memory`](crate::ConfigBuilder::total_memory) that is too small for that many.
     pub fn peer_capacity(&self) -> usize {
-        self.max_peers.min(self.peers_within(self.total_memory.unwrap_or(u64::MAX)))
+        self.max_peers.min(self.peers_within(self.memory_range.max))
     }
 
     /// The total, and the minimums of those `peers` that it is too small for.

@@ -36,6 +36,7 @@ pub(crate) mod values;
 
 pub use builder::ConfigBuilder;
 pub use choices::{Congestion, OnExpiry, Runtime, Tcp};
+use memory::MemoryRange;
 use seeded::Hosts;
 
 #[cfg(feature = "qlog")]
@@ -91,7 +92,7 @@ pub struct Config {
     window_limit: u64,
     /// The window of a peer that is too old to spend credit, and so cannot be given less when memory is short.
     pub(crate) base_window: u64,
-    pub(crate) total_memory: Option<u64>,
+    pub(crate) memory_range: MemoryRange,
     /// What the process may use, if that is known and matters.
     pub(crate) available_memory: Option<u64>,
     pub(crate) max_peers: usize,
@@ -170,7 +171,7 @@ impl Config {
             stream_window: 256 * 1024,
             window_limit: MAX_EXTRA,
             base_window: 256 * 1024,
-            total_memory: None,
+            memory_range: MemoryRange::ANY,
             available_memory: available_memory::available_bytes(),
             max_peers: 4096,
             ack_delay: Duration::from_millis(1),
@@ -227,15 +228,7 @@ impl Config {
         range("max_calls", self.max_calls, 1, MAX_IN_FLIGHT)?;
         range("max_streams", self.max_streams, 1, MAX_IN_FLIGHT)?;
         range("stream_window", self.stream_window, 16 * 1024, MAX_STREAM_WINDOW)?;
-        if let Some(total) =
-            self.total_memory.filter(|total| !(memory::MIN_TOTAL_BYTES..=1 << 50).contains(total))
-        {
-            return Err(ConfigError::OutOfRange {
-                field: "total_memory",
-                value: format!("{total} bytes"),
-                must: "256 MiB to 1 PiB".into(),
-            });
-        }
+        self.memory_range.check()?;
         range("max_peers", self.max_peers as u64, 1, 1 << 24)?;
         // quinn passes on up to ten packets at a time, which must fit into 64 KiB.
         range("max_udp_payload", self.max_udp_payload, 1200, 6500)?;

@@ -36,9 +36,8 @@ impl Config {
     ///
     /// This is an upper bound, not an estimate. `docs/memory.md` lists the memory that it does not cover.
     pub fn memory_limit(&self, peers: usize) -> u64 {
-        let by_default =
-            || self.of_lanes(peers.min(self.max_peers) as u64).min(self.total_with(peers));
-        self.total_memory.unwrap_or_else(by_default)
+        let of_lanes = self.of_lanes(peers.min(self.max_peers) as u64);
+        self.memory_range.clamp(of_lanes.min(self.total_with(peers)))
     }
 
     /// The most memory in bytes that calls and byte streams to and from `peers` peers can take, in addition to
