@@ -10,7 +10,7 @@
 //!
 //! Alone on a link, the flow empties the queue each time. Beside a flow that keeps a queue ([`competition`]), it measures the link's
 //! capacity, and takes almost half of that. Among many slow flows of this library, the rule of a [`crowd`] replaces the three steps.
-//! Flows that do not know of each other rely on [`caution`].
+//! Flows that do not know of each other rely on [`caution`]. When other transfers end, a [`search`] finds the free capacity.
 //!
 //! Like Vegas, the controller treats rising delay as congestion. Like LEDBAT, it measures one-way delay, so a queue on the
 //! return path does not slow it. Vegas and LEDBAT yield to loss-based flows, but this controller detects such flows and
@@ -46,6 +46,7 @@ mod jitter;
 mod losses;
 mod pacer;
 mod probe;
+mod search;
 mod standing;
 mod standstill;
 mod startup;
@@ -65,6 +66,7 @@ pub(crate) use delay::{Mark, Measured};
 use growth::Growth;
 use losses::Losses;
 use pacer::Pacer;
+use search::Search;
 use standstill::{Standstill, longest_round_trip};
 use startup::SlowStart;
 use thresholds::{SPARE, TOLERANCE};
@@ -107,6 +109,7 @@ pub(crate) struct LowDelay {
     delays: Delays,
     growth: Growth,
     slow_start: SlowStart,
+    search: Search,
     /// Whether a queue of this flow has shown what the link can carry. Losses alone do not show that.
     has_filled_link: bool,
     /// Since when the sender has had less to send than it may.
@@ -158,6 +161,7 @@ impl LowDelay {
             delays: Delays::default(),
             growth: Growth::Startup,
             slow_start: SlowStart::Possible,
+            search: Search::new(),
             has_filled_link: false,
             app_limited_since: None,
             paced_at: None,
@@ -387,7 +391,10 @@ impl LowDelay {
         if rate >= max {
             self.growth = Growth::Steps(1.0);
         }
-        if let Some(more) = self.growth.on_ack(acked, rate, rtt, &self.delays) {
+        // On a longer path, a large step would build a long queue before the flow learns of it.
+        let may_search = self.delays.near && !self.delays.competition.is_present;
+        let least_step = if may_search { self.search.least_step(rate) } else { 0.0 };
+        if let Some(more) = self.growth.on_ack(acked, rate, rtt, &self.delays, least_step) {
             self.pacer.set_rate(now, (rate + more.min(rate)).min(max));
         }
     }
@@ -398,6 +405,13 @@ impl LowDelay {
         let sample = self.delays.add(measured, rate);
         let rtt = self.smoothed_rtt.unwrap_or_default();
         let reading = self.delays.competition.reading();
+        match self.growth {
+            Growth::Startup => self.search = Search::new(),
+            Growth::Steps(_) => self.search.on_sample(reading.visible, reading.passed),
+        }
+        if self.search.was_brief_queue() {
+            self.crowd.leave();
+        }
         if let Some(next) = self.crowd.on_reading(reading, pacing_rate, rtt, self.mtu) {
             self.pacer.set_rate(now, next);
             (self.growth, self.decrease) = (Growth::Steps(1.0), None);
@@ -440,6 +454,7 @@ impl LowDelay {
         }
         if decrease.was_needed(self.growth == Growth::Startup) {
             self.has_filled_link = true;
+            self.search.on_congestion();
             self.growth = Growth::from_step(decrease.recovery_step(), pacing_rate, &self.delays);
         } else {
             self.pacer.set_rate(now, decrease.arriving().max(least));
@@ -459,6 +474,7 @@ impl LowDelay {
         self.pacer.set_rate(now, lower.min(self.pacer.rate()));
         (self.growth, self.decrease, self.lowered) = (growth, None, now);
         self.slow_start = SlowStart::Over;
+        self.search.on_congestion();
         self.delays.interrupt(now);
         self.losses = Losses::default();
     }

@@ -44,7 +44,7 @@ const JITTER_PATIENCE: f64 = 5.0;
 pub(super) const OTHERS_TOLERANCE: f64 = 0.25;
 
 /// The delay falls if it has reached a new low within this time.
-const FALLING: f64 = 0.05;
+pub(super) const FALLING: f64 = 0.05;
 
 /// The least delay rises by this much in a second, because clocks drift. Not beside a competing flow, whose queue it would swallow.
 const DRIFT: f64 = 0.0001;
@@ -154,7 +154,7 @@ pub(super) struct Delays {
     queued_for: f64,
     /// Whether a round trip was shorter than the tolerance. Unlike a radio link, such a path has no delay that lasts.
     pub(super) wired: bool,
-    near: bool,
+    pub(super) near: bool,
     round_trip: f64,
     /// Whether the buffer has overflowed since the last decrease.
     overflowed: bool,

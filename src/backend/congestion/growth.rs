@@ -5,7 +5,7 @@ use super::thresholds::SPARE;
 
 /// In the startup, the rate grows by about this part in each round trip. Faster growth would build a longer queue before the
 /// first decrease.
-const STARTUP: f64 = 0.75;
+pub(super) const STARTUP: f64 = 0.75;
 
 /// The rate grows by one step in a round trip plus this time. So a short round trip is only a small advantage.
 const STEP_TIME: f64 = 0.07;
@@ -41,13 +41,14 @@ impl Growth {
         Self::Steps((step / first_step(rate, delays)).max(1.0))
     }
 
-    /// Returns what `acked` bytes add to the `rate`.
+    /// Returns what `acked` bytes add to the `rate`. No step is smaller than `least_step`.
     pub(super) fn on_ack(
         &mut self,
         acked: f64,
         rate: f64,
         rtt: f64,
         delays: &Delays,
+        least_step: f64,
     ) -> Option<f64> {
         match self {
             _ if delays.is_long() => None,
@@ -57,7 +58,7 @@ impl Growth {
                 // Bytes count, and not the clock, so that a flow grows only while it sends.
                 let steps = acked / rate / LONGEST_STEP.min(rtt + STEP_TIME);
                 *factor *= (steps / STEPS_TO_DOUBLE).min(1.0).exp2();
-                Some(steps * (*factor * first_step(rate, delays)))
+                Some(steps * least_step.max(*factor * first_step(rate, delays)))
             }
         }
     }

@@ -3,6 +3,7 @@
 use std::time::Instant;
 
 use super::growth::Growth;
+use super::search::Search;
 use super::standstill::longest_round_trip;
 use super::thresholds::{SPARE, TOLERANCE};
 use super::{Ack, INITIAL_PACKETS, LowDelay, MIN_PACKETS};
@@ -19,14 +20,16 @@ pub(super) enum SlowStart {
 impl LowDelay {
     /// Whatever has ended the startup of a flow that never filled the link is out of date after a pause. But a crowd
     /// fills its link together, and its members pause while they take turns. Nor does a flow start again behind a queue.
+    ///
+    /// A flow that has filled the link keeps its rate, and only begins a new [`Search`].
     pub(super) fn resume_startup(&mut self, now: Instant) {
-        if self.has_filled_link || self.crowd.is_member() || self.slow_start != SlowStart::Over {
+        let Some((since, rtt)) = self.app_limited_since.zip(self.smoothed_rtt) else { return };
+        let has_paused = now.duration_since(since).as_secs_f64() > longest_round_trip(rtt);
+        if !has_paused || self.crowd.is_member() || self.shows_queue(rtt) {
             return;
         }
-        let Some((since, rtt)) = self.app_limited_since.zip(self.smoothed_rtt) else { return };
-        if now.duration_since(since).as_secs_f64() > longest_round_trip(rtt)
-            && !self.shows_queue(rtt)
-        {
+        self.search = Search::new();
+        if !self.has_filled_link && self.slow_start == SlowStart::Over {
             (self.growth, self.slow_start) = (Growth::Startup, SlowStart::Possible);
             (self.losses, self.crowd) = Default::default();
             self.app_limited_since = None;

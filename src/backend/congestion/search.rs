@@ -1,0 +1,76 @@
+//! Lets a transfer take the capacity that other flows leave.
+//!
+//! The startup ends at the first queue, which may be that of other transfers that end a moment later. The usual steps would then
+//! leave the link idle for a second. So a flow that finds the link empty takes large steps. It halves them whenever it meets a queue
+//! again, as in a binary search, and a flow that has really filled its link is soon back at the usual steps.
+
+use super::delay::FALLING;
+use super::growth::STARTUP;
+use super::thresholds::TOLERANCE;
+
+/// A crowd has dispersed once the link has been empty for this part of the time for which it had a queue.
+const DISPERSED_PART: f64 = 0.25;
+
+#[derive(Debug, Clone)]
+pub(super) struct Search {
+    /// The least step on an empty link, as a part of the rate.
+    step_part: f64,
+    /// For how many seconds no packet has waited in a queue.
+    empty_for: f64,
+    /// For how many seconds in all they have. A flow that is alone drains its own queue at once.
+    queued_for: f64,
+}
+
+impl Search {
+    pub(super) fn new() -> Self {
+        Self { step_part: STARTUP, empty_for: 0.0, queued_for: 0.0 }
+    }
+
+    /// A packet that left `passed` seconds after the last measured one has waited in a `queue`.
+    pub(super) fn on_sample(&mut self, queue: f64, passed: f64) {
+        if queue > TOLERANCE {
+            self.queued_for += passed;
+            self.on_congestion();
+        } else {
+            // One packet after a gap does not show that the link has been empty meanwhile.
+            self.empty_for += passed.min(FALLING);
+        }
+    }
+
+    pub(super) fn on_congestion(&mut self) {
+        if self.is_link_empty() {
+            self.step_part /= 2.0;
+        }
+        self.empty_for = 0.0;
+    }
+
+    pub(super) fn least_step(&self, rate: f64) -> f64 {
+        let was_shared = self.queued_for > FALLING;
+        if was_shared && self.is_link_empty() { self.step_part * rate } else { 0.0 }
+    }
+
+    /// Whether the queue is over, and was a burst of short transfers and no lasting crowd.
+    pub(super) fn was_brief_queue(&self) -> bool {
+        self.is_link_empty() && self.empty_for > DISPERSED_PART * self.queued_for
+    }
+
+    /// A shorter time without a queue may be the trough of another flow's swing.
+    fn is_link_empty(&self) -> bool {
+        self.empty_for > FALLING
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn steps_are_large_only_on_an_emptied_link_and_halve_at_each_queue() {
+        let mut search = Search::new();
+        let steps = [0.01, 0.0, 0.0, 0.01, 0.01, 0.0].map(|queue| {
+            (0..20).for_each(|_| search.on_sample(queue, 0.005));
+            search.least_step(800.0)
+        });
+        assert_eq!(steps, [0.0, 600.0, 600.0, 0.0, 0.0, 300.0]);
+    }
+}
