@@ -8,7 +8,7 @@ use cluster_quic::{
     ClusterTransport, Config, Duplex, Feed, GossipTopic, Method, RemoteTell, Subscription,
 };
 use futures_util::future::join_all;
-use futures_util::{StreamExt, stream};
+use futures_util::{FutureExt, StreamExt, stream};
 use interop::{Message, Server, TestClient, TestServer};
 use serde_bytes::ByteBuf;
 use tokio::sync::mpsc;
@@ -296,4 +296,20 @@ async fn a_peer_with_a_few_more_lanes_can_use_them_all() {
         }
         timeout(SECOND, peer.flush()).await.unwrap().unwrap();
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn items_that_are_ready_one_at_a_time_share_their_writes() {
+    const COUNT: Feed<(), u32> = Feed::new("count");
+    let pair = Pair::new(100, MS(20));
+    let after_yield = |n| tokio::task::yield_now().map(move |()| n);
+    COUNT
+        .serve(
+            &pair.server,
+            move |_, ()| async move { Ok(stream::iter(0..40_000).then(after_yield)) },
+        )
+        .unwrap();
+    let items = COUNT.subscribe(&pair.client, pair.server.address(), &()).await.unwrap();
+    let numbers: Vec<_> = timeout(SECOND / 2, items.map(Result::unwrap).collect()).await.unwrap();
+    assert!(numbers.into_iter().eq(0..40_000));
 }

@@ -18,7 +18,8 @@ use crate::wire::frame::PIECE;
 /// A smaller piece is charged this many bytes, because it keeps a larger block allocated.
 const MIN_CHARGE: u64 = 1024;
 
-/// How many pieces of one stream quinn may hold, because it scans them for every packet.
+/// How many pieces of one stream quinn may hold, because it scans them for every packet. Byte streams also share this number, so
+/// that the small items of many streams join each other instead of queueing one by one.
 const MAX_PIECES: u32 = 8192;
 
 /// A window is tuned for at least this congestion window, because on a short path it also has to cover scheduling delays.
@@ -38,8 +39,9 @@ pub(super) struct Ledger {
     /// Those with pieces in quinn, so that idle streams cost no time.
     busy: BTreeSet<u64>,
     windows: Windows,
-    /// The unacknowledged bytes of all streams.
+    /// The unacknowledged bytes of all streams, and their pieces.
     unacked: u64,
+    pieces: u32,
     /// `None` while no streams compete.
     shares: Option<Shares>,
     closed: Option<AssociationError>,
@@ -93,11 +95,14 @@ impl Account {
         self.policy.class().filter(|_| self.unacked() > 0 && self.priority != Priority::Sparse)
     }
 
-    fn capacity(&self, windows: &Windows) -> u64 {
+    /// A byte stream may have up to `fair_pieces`.
+    fn capacity(&self, windows: &Windows, fair_pieces: u32) -> u64 {
         if self.written < self.lifted_to {
             return (self.lifted_to - self.written).min(PIECE as u64);
         }
-        if self.charged > windows.buffer(&self.tuner) + PIECE as u64 || self.pieces >= MAX_PIECES {
+        let max_pieces =
+            if self.policy.class() == Some(Class::ByteStreams) { fair_pieces } else { MAX_PIECES };
+        if self.charged > windows.buffer(&self.tuner) + PIECE as u64 || self.pieces >= max_pieces {
             return 0;
         }
         let room = windows.room(&self.tuner, self.policy, self.outstanding()).min(PIECE as u64);
@@ -130,6 +135,7 @@ impl Ledger {
             busy: BTreeSet::new(),
             windows,
             unacked: 0,
+            pieces: 0,
             shares: None,
             closed: None,
         }
@@ -141,6 +147,12 @@ impl Ledger {
 
     fn busy(&self) -> impl Iterator<Item = &Account> {
         self.busy.iter().filter_map(|id| self.streams.get(id))
+    }
+
+    /// The streams with the most pieces wait first. Each may have an opening and its first frame.
+    fn fair_pieces(&self) -> u32 {
+        let sharing = if self.pieces < MAX_PIECES { 1 } else { self.busy.len() as u32 };
+        (MAX_PIECES / sharing).max(2)
     }
 
     pub(super) fn stream(&self, id: u64) -> Option<Arc<dyn Stream>> {
@@ -208,6 +220,7 @@ impl Ledger {
     pub(super) fn remove(&mut self, id: u64) {
         if let Some(account) = self.streams.remove(&id) {
             self.busy.remove(&id);
+            self.pieces -= account.pieces;
             self.unacked -= account.unacked();
         }
     }
@@ -218,7 +231,8 @@ impl Ledger {
         id: u64,
         cx: &Context<'_>,
     ) -> Poll<Result<usize, BidiError>> {
-        self.poll(id, cx, |account, windows| match account.capacity(windows) {
+        let fair_pieces = self.fair_pieces();
+        self.poll(id, cx, |account, windows| match account.capacity(windows, fair_pieces) {
             0 => None,
             bytes => Some(Ok(bytes as usize)),
         })
@@ -276,6 +290,7 @@ impl Ledger {
         self.unacked += len;
         account.written += len;
         account.set_charged(account.charged + len.max(MIN_CHARGE));
+        self.pieces += 1;
         account.pieces += 1;
         if account.pieces == 1 {
             self.busy.insert(id);
@@ -307,7 +322,9 @@ impl Ledger {
     /// quinn has dropped a piece. It does so in order, when the peer has acknowledged all of it.
     pub(super) fn release(&mut self, id: u64, piece: &Range<u64>, spent: u64) {
         self.credit().settle(spent);
+        let fair_pieces = self.fair_pieces();
         let Some(account) = self.streams.get_mut(&id) else { return };
+        self.pieces -= 1;
         account.pieces -= 1;
         if account.pieces == 0 {
             self.busy.remove(&id);
@@ -322,7 +339,9 @@ impl Ledger {
             }
         }
         // Without credit the writer has to look again too, so that it asks for some.
-        if account.capacity(&self.windows) > 0 || spent > 0 && self.windows.credit.unspent() == 0 {
+        if account.capacity(&self.windows, fair_pieces) > 0
+            || spent > 0 && self.windows.credit.unspent() == 0
+        {
             account.wake();
         }
     }

@@ -19,7 +19,7 @@ pub(crate) struct Batch<'a> {
 impl<'a> Batch<'a> {
     /// Waits for a slot first, so that the number of encoded copies is bounded. `None` if the stream has ended.
     pub(crate) async fn new(sink: &'a Sink, capacity: usize) -> Option<Self> {
-        let slot = Some(sink.slot().await?);
+        let slot = Some(sink.slot(capacity).await?);
         let id = sink.legacy().map_or(0, |shared| shared.id);
         Some(Self { slot, id, buf: BytesMut::with_capacity(capacity), len: 0 })
     }

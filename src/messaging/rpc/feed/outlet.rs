@@ -115,7 +115,7 @@ impl Out {
         after_ready_tasks().await;
         loop {
             let next = async {
-                self.sink.ready(self.used).await;
+                self.sink.ready(self.used, self.batch_len).await;
                 poll_fn(|cx| items.as_mut().poll_next(cx)).await
             };
             // Sending is outside of this, so that no item is dropped.
@@ -133,7 +133,9 @@ impl Out {
             if self.used >= limit {
                 return Err(Interrupted);
             }
-            timeout_at(deadline, self.sink.ready(self.used)).await.map_err(|_| Interrupted)?;
+            timeout_at(deadline, self.sink.ready(self.used, self.batch_len))
+                .await
+                .map_err(|_| Interrupted)?;
             let ready = poll_fn(|cx| match items.as_mut().poll_next(cx) {
                 // Without a budget, even a full channel is pending.
                 Poll::Pending if coop::has_budget_remaining() => Poll::Ready(Err(Interrupted)),

@@ -31,6 +31,8 @@ pub(crate) struct Multiplexed {
 /// The right to send one batch without waiting.
 pub(super) enum Slot<'a> {
     Own(Vacancy<'a>),
+    /// Behind frames that flow control holds back.
+    Joining(&'a FrameWriter),
     Legacy(mpsc::Permit<'a, Bytes>),
 }
 
@@ -50,9 +52,10 @@ impl Sink {
         }
     }
 
-    /// Waits until flow control permits another item, after items that have cost `used`.
-    pub(super) async fn ready(&mut self, used: u64) {
+    /// Waits until flow control permits another item, after items that have cost `used`. Its batch is likely to have `len` bytes.
+    pub(super) async fn ready(&mut self, used: u64, len: usize) {
         match self {
+            Self::Own(writer) if writer.may_join(len) => {}
             Self::Own(writer) => drop(writer.vacancy().await),
             Self::Legacy(shared) => {
                 if shared.granted.wait_for(|granted| *granted > used).await.is_err() {
@@ -63,9 +66,10 @@ impl Sink {
         }
     }
 
-    /// `None` if the stream has ended.
-    pub(super) async fn slot(&self) -> Option<Slot<'_>> {
+    /// For a batch of about `len` bytes. `None` if the stream has ended.
+    pub(super) async fn slot(&self, len: usize) -> Option<Slot<'_>> {
         match self {
+            Self::Own(writer) if writer.may_join(len) => Some(Slot::Joining(writer)),
             Self::Own(writer) => writer.vacancy().await.ok().map(Slot::Own),
             Self::Legacy(shared) => shared.frames.reserve().await.ok().map(Slot::Legacy),
         }
@@ -77,6 +81,7 @@ impl Slot<'_> {
         match self {
             // The writer keeps an error for the next slot.
             Self::Own(vacancy) => drop(vacancy.send(frames)),
+            Self::Joining(writer) => drop(writer.join(frames)),
             Self::Legacy(permit) => permit.send(frames),
         }
     }

@@ -92,6 +92,22 @@ impl FrameWriter {
         vacancy.send(frame)
     }
 
+    /// Whether frames of about `len` bytes may [`join`](Self::join) those that flow control holds back.
+    pub(crate) fn may_join(&self, len: usize) -> bool {
+        let has_room = |joined: &Vec<u8>| joined.len() < READ_BUFFER;
+        len <= SMALL_FRAME_BYTES && self.background.lock().joined.as_ref().is_some_and(has_room)
+    }
+
+    /// Sends `frames` after those that are held back, without waiting. The caller must be the stream's only sender.
+    pub(crate) fn join(&self, frames: Bytes) -> Result<(), CallError> {
+        if let Some(joined) = &mut self.background.lock().joined {
+            joined.extend_from_slice(&frames);
+            return Ok(());
+        }
+        // The task has ended meanwhile, and has unlocked the writer.
+        unconstrained(self.send(frames)).now_or_never().unwrap_or(Err(CallError::Cancelled))
+    }
+
     /// Whether flow control holds frames back.
     pub(crate) fn is_blocked(&self) -> bool {
         self.background.lock().joined.is_some()
@@ -148,7 +164,8 @@ impl Vacancy<'_> {
                 let Some(shared) = shared.upgrade() else { return };
                 let joined = &mut shared.lock().joined;
                 let Some(more) = joined.take().filter(|more| is_open && !more.is_empty()) else {
-                    return;
+                    // Under the lock, so that a sender finds either this task or a free writer.
+                    return drop(writer);
                 };
                 *joined = Some(Vec::new());
                 next = more.into();
