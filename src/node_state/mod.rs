@@ -26,7 +26,7 @@ use crate::util::sync::{Mutex, RwLock};
 use crate::wire::address::{Address, Incarnation};
 
 pub(crate) mod buffers;
-mod dispatch;
+pub(crate) mod dispatch;
 mod identities;
 pub(crate) mod log_limit;
 pub(crate) mod memory;

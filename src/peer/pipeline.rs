@@ -11,10 +11,14 @@ pub(crate) mod nesting;
 pub(crate) mod stats;
 pub(crate) mod table;
 
+use std::future::ready;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use futures_util::FutureExt;
+use futures_util::future::Either;
 use tokio::sync::SetOnce;
 
 use self::gate::Changed;
@@ -27,7 +31,7 @@ use crate::payload::context::CallContext;
 use crate::peer::Peer;
 use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::transfers::Transfers;
-use crate::util::tasks::{after, catch_panic, has_passed, until};
+use crate::util::tasks::{after, has_passed, until};
 use crate::wire::bidi::{MAX_DEPTH, Tier};
 
 pub(crate) const PANICKED: &str = "the handler panicked";
@@ -142,17 +146,13 @@ impl Pipeline {
         run: impl FnOnce(Arc<Entry<H>>, Peer) -> F,
         outcome: fn(&T) -> Result<(), Failure>,
     ) -> Result<T, CallError> {
-        let deadline = from.context().deadline();
-        let start = |entry, from| async move {
-            if has_passed(deadline) {
-                return Err(CallError::Expired);
+        let hook = self.incoming.get();
+        match hook {
+            None => start(run, entry, from).await,
+            Some(_) => {
+                let unstarted = &mut Some((run, from));
+                Box::pin(self.intercept(hook, name, unstarted, entry, lookup, outcome)).await
             }
-            let result = catch_panic(|| run(entry, from)).await;
-            result.unwrap_or_else(|| Err(CallError::Failed(PANICKED.into())))
-        };
-        match self.incoming.is_set() {
-            false => start(entry, from).await,
-            true => Box::pin(self.intercept(name, from, entry, lookup, start, outcome)).await,
         }
     }
 
@@ -160,40 +160,64 @@ impl Pipeline {
     /// the handler that starts is one that the present interceptor has agreed to.
     async fn intercept<H, T, F: Future<Output = Result<T, CallError>>>(
         &self,
+        mut present: Option<Arc<Interceptor>>,
         name: &str,
-        from: Peer,
+        unstarted: &mut Option<(impl FnOnce(Arc<Entry<H>>, Peer) -> F, Peer)>,
         mut entry: Arc<Entry<H>>,
         mut lookup: impl FnMut() -> Option<Arc<Entry<H>>>,
-        start: impl FnOnce(Arc<Entry<H>>, Peer) -> F,
         outcome: fn(&T) -> Result<(), Failure>,
     ) -> Result<T, CallError> {
-        let mut unstarted = Some((start, from));
-        while let Some((hook, (_, from))) = self.incoming.get().zip(unstarted.as_ref()) {
+        while let Some((hook, (_, from))) = present.zip(unstarted.as_ref()) {
             let known = entry.registration.name.clone().filter(|known| **known == *name);
-            let subject = Subject::incoming(
-                &entry.registration,
-                known.unwrap_or_else(|| name.into()),
-                from.clone(),
-            );
-            let (cancellable, mut stale, unstarted) = (entry.cancellable, false, &mut unstarted);
-            let work = async |changed: Changed| {
+            let name = known.unwrap_or_else(|| name.into());
+            let subject = Subject::incoming(&entry.registration, name, from.clone());
+            let cancellable = entry.cancellable;
+            let mut is_stale = false;
+            let mut proceed = |changed: Changed| {
                 let agreed = std::mem::replace(&mut entry, lookup().ok_or(CallError::NoHandler)?);
-                let replaced = self.incoming.get().is_some_and(|now| !Arc::ptr_eq(&now, &hook));
-                stale = replaced || !Arc::ptr_eq(&agreed, &entry);
-                let (start, mut from) =
-                    { unstarted }.take_if(|_| !stale).ok_or(CallError::Cancelled)?;
+                is_stale = self.incoming.has_replaced(&hook) || !Arc::ptr_eq(&agreed, &entry);
+                let (run, mut from) =
+                    unstarted.take_if(|_| !is_stale).ok_or(CallError::Cancelled)?;
                 if let Some(changed) = changed {
                     from = from.with_received(*changed);
                 }
-                start(agreed, from).await
+                Ok(start(run, agreed, from))
             };
+            let work = |changed| or_fail(proceed(changed));
             let result = hook.around(&subject, None, cancellable, work, outcome).await;
-            if !stale {
+            if !is_stale {
                 return result;
             }
+            present = self.incoming.get();
         }
-        let (start, from) = unstarted.ok_or(CallError::Cancelled)?;
-        start(entry, from).await
+        let (run, from) = unstarted.take().ok_or(CallError::Cancelled)?;
+        start(run, entry, from).await
+    }
+}
+
+/// Calls a handler unless the deadline has passed, and turns its panics into errors.
+///
+/// This is no `async fn`, which would keep its large arguments in the future of every request.
+fn start<E, T, F: Future<Output = Result<T, CallError>>>(
+    run: impl FnOnce(E, Peer) -> F,
+    entry: E,
+    from: Peer,
+) -> impl Future<Output = Result<T, CallError>> {
+    let failed = |_panic| CallError::Failed(PANICKED.into());
+    let running = match has_passed(from.context().deadline()) {
+        true => Err(CallError::Expired),
+        false => catch_unwind(AssertUnwindSafe(|| run(entry, from))).map_err(failed),
+    };
+    AssertUnwindSafe(or_fail(running)).catch_unwind().map(move |ended| ended.map_err(failed)?)
+}
+
+/// Awaits a step that may have failed to begin.
+fn or_fail<T, F: Future<Output = Result<T, CallError>>>(
+    step: Result<F, CallError>,
+) -> impl Future<Output = Result<T, CallError>> {
+    match step {
+        Ok(step) => Either::Left(step),
+        Err(error) => Either::Right(ready(Err(error))),
     }
 }
 
@@ -248,9 +272,8 @@ impl Outgoing<'_> {
         };
         let (mut measured, hook) = peer.0.pipeline.upgrade().map(begin).unwrap_or_default();
         let (context, hooks) = (context.outgoing(), hooks.max(nesting::hooks()));
-        let start = |context: CallContext, tier| async move {
-            check(peer, &context, tier)?;
-            work(context, tier).await
+        let start = |context: CallContext, tier| {
+            or_fail(check(peer, &context, tier).map(|()| work(context, tier)))
         };
         let result = match (tier.filter(|_| hooks < MAX_DEPTH), hook) {
             (None, _) => Err(CallError::TooDeep),

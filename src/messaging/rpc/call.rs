@@ -21,6 +21,8 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use futures_util::FutureExt;
+use futures_util::future::Either;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
@@ -176,7 +178,7 @@ impl<A> Call<A> {
             (_, nested) => nested,
         };
         // Nothing reads what is left behind.
-        let request = std::mem::replace(&mut self.request, Err(CallError::Expired));
+        let mut request = std::mem::replace(&mut self.request, Err(CallError::Expired));
         let context = match (std::mem::take(&mut self.context), options.within) {
             (context, None) if context.deadline().is_some() => context,
             (context, within) => context.within(within.unwrap_or(DEFAULT_TIMEOUT)),
@@ -204,23 +206,37 @@ impl<A> Call<A> {
         }
         let (context, peer, of_name) = (outgoing.context, peer.clone(), Arc::clone(of_name));
         self.exchange(|progress| async move {
-            let (peer, of_name) = (&peer, &of_name);
-            let outgoing =
-                Outgoing { kind, name: &of_name.name, declared, peer, context, tier, hooks };
-            let run = |context, tier| async move {
-                let mut request = client::complete(request?, &context)?;
-                let Some(ticket) =
-                    join::try_join(&peer.0, &mut request, &context, of_name, tier, options)
-                else {
-                    return Box::pin(client::run(
-                        &peer.0, request, context, of_name, tier, options, progress,
-                    ))
-                    .await;
-                };
-                progress.on_sent();
-                conclude(ticket.await, of_name, |limit| progress.on_limit(limit))
+            let (peer, of_name, progress) = (&peer, &of_name, &progress);
+            // It borrows the request and keeps nothing of it, because each step around it would hold a copy.
+            let run = |context, tier| {
+                let request = std::mem::replace(&mut request, Err(CallError::Expired));
+                let mut request = request.and_then(|request| client::complete(request, &context));
+                if let Ok(request) = &mut request
+                    && let Some(ticket) =
+                        join::try_join(&peer.0, request, &context, of_name, tier, options)
+                {
+                    progress.on_sent();
+                    let on_limit = |limit| progress.on_limit(limit);
+                    return Either::Left(
+                        ticket.map(move |reply| conclude(reply, of_name, on_limit)),
+                    );
+                }
+                Either::Right(Box::pin(async move {
+                    client::run(
+                        &peer.0,
+                        request?,
+                        context,
+                        of_name,
+                        tier,
+                        options,
+                        progress.clone(),
+                    )
+                    .await
+                }))
             };
-            outgoing.send(run, outcome(declared)).await
+            Outgoing { kind, name: &of_name.name, declared, peer, context, tier, hooks }
+                .send(run, outcome(declared))
+                .await
         })
     }
 

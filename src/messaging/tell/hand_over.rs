@@ -117,6 +117,12 @@ impl HandOver {
         (!self.from.0.inbound.is_over()).then_some(self.at + PREFIX..self.at + PREFIX + len)
     }
 
+    /// Whether the present handler may get any further tell.
+    #[inline]
+    fn may_continue(&self) -> bool {
+        self.pass.is_valid() && (self.passed == 0 || !matches!(self.scope, Scope::One(_)))
+    }
+
     /// Whether the present handler gets `frame`, which is the next one.
     #[inline]
     fn is_in_scope(&self, frame: &[u8]) -> bool {
@@ -151,6 +157,9 @@ impl HandOver {
 
     /// The next tell for the present handler. Call [`handled`](Self::handled) after it.
     pub(super) fn next(&mut self) -> Option<Received> {
+        if !self.may_continue() {
+            return None;
+        }
         let frame = self.next_frame().filter(|frame| self.is_in_scope(frame))?;
         self.prepare_sender();
         let len = PREFIX + frame.len();
@@ -163,11 +172,12 @@ impl HandOver {
     /// [`next`](Self::next), whose result costs several times as much.
     #[inline]
     pub(super) fn next_of_topic(&mut self, topic: &str) -> Option<&[u8]> {
+        if !self.may_continue() {
+            return None;
+        }
         let frame = self.locate()?;
-        let is_due =
-            self.pass.is_valid() && (self.passed == 0 || !matches!(self.scope, Scope::One(_)));
         let message = plain_message(&self.taken.run.pieces[0][frame.clone()]);
-        let (_, payload) = message.filter(|(path, _)| is_due && *path == topic.as_bytes())?;
+        let (_, payload) = message.filter(|(path, _)| *path == topic.as_bytes())?;
         let (values, payload) = split_context(payload);
         self.from.context_mut().set_own(values).then_some(())?;
         (self.len, self.at) = (frame.end - self.at, frame.end);

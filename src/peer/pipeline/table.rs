@@ -128,6 +128,11 @@ impl<H> Slot<H> {
         self.replace(None).is_some()
     }
 
+    /// Whether another handler is set in place of the `former`.
+    pub(crate) fn has_replaced(&self, former: &Arc<H>) -> bool {
+        self.0.read().as_ref().is_some_and(|present| !Arc::ptr_eq(present, former))
+    }
+
     pub(crate) fn is_set(&self) -> bool {
         self.0.read().is_some()
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 use crate::error::{CallError, Limit};
+use crate::node_state::dispatch::Job;
 use crate::peer::PeerCore;
 use crate::peer::permits::{NameId, Permit, Pool};
 use crate::peer::transfers::Transfer;
@@ -91,12 +92,12 @@ impl Admission<'_> {
         self.wait(transfer.turn(missing), self.shed_by(), Limit::PeerLargeRequests).await
     }
 
-    /// Runs `work` on the application's runtime. Takes it back if it has not started in time, or when the node shuts down.
-    pub(super) async fn dispatch<T: Send + 'static>(
+    /// Waits for a `job` on the application's runtime. Takes it back if it has not started in time, or when the node shuts down.
+    pub(super) async fn dispatched<T>(
         self,
-        work: impl Future<Output = Result<T, Unanswered>> + Send + 'static,
+        job: Job<Result<T, Unanswered>>,
     ) -> Result<T, Unanswered> {
-        let (mut job, now) = (pin!(self.peer.node.dispatch(work)), Instant::now());
+        let (mut job, now) = (pin!(job), Instant::now());
         let usual = now + USUAL_DISPATCH.min((self.deadline - now) / 2);
         let done =
             match until(Some(usual), job.as_mut()).await {

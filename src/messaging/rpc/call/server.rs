@@ -4,6 +4,7 @@
 //! cancelling while the application is busy.
 
 use std::future::poll_fn;
+use std::mem::take;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -79,10 +80,10 @@ type Responded = (Held, Option<Instant>);
 /// A call whose handler may run now.
 struct Admitted {
     name: Arc<str>,
-    from: Peer,
+    /// The handler takes these when it starts.
+    unstarted: Option<(Peer, Span)>,
     request: Received,
     tier: Tier,
-    span: Span,
     time_left: Duration,
     deadline: Instant,
     /// Of the peer's `max_calls`.
@@ -284,12 +285,11 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
                 entry = callee.handler(&name).ok_or(CallError::NoHandler)?;
             }
             let (from, permit) = (from.for_handler(), Arc::clone(&permit));
-            let call = Admitted {
+            let mut call = Admitted {
                 name,
-                from,
+                unstarted: Some((from, span)),
                 request,
                 tier,
-                span,
                 time_left,
                 deadline,
                 permit,
@@ -300,12 +300,12 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
                 return handled.ok_or(CallError::DeadlinePassed)?;
             }
             let callee = callee.clone();
-            let work = async move {
+            let job = peer.node.dispatch(async move {
                 // The handler may have been removed or replaced meanwhile.
                 let entry = callee.handler(&call.name).ok_or(CallError::NoHandler)?;
                 call.handle(&callee, entry).await
-            };
-            admission.dispatch(work).await
+            });
+            admission.dispatched(job).await
         };
         let (response, outcome) = match served.await {
             Ok((response, outcome)) => (Some(response), outcome),
@@ -321,14 +321,15 @@ impl<L: BackendLink, C: Callee<Link = L>> Server<'_, C> {
 
 impl Admitted {
     /// Runs the interceptor and the handler, and waits for capacity to send the response.
+    ///
+    /// It borrows the call, because an `async fn` holds its arguments twice.
     async fn handle(
-        self,
+        &mut self,
         callee: &impl Callee,
         entry: Arc<Entry<CallHandler>>,
     ) -> Result<(Held, Result<(), Failure>), Unanswered> {
-        let Self { name, from, request, tier, span, time_left, deadline, permit, mut clearance } =
-            self;
-        let Received { message, memory, slot } = request;
+        let Self { tier, time_left, deadline, .. } = *self;
+        let Self { name, unstarted, request, permit, clearance, .. } = self;
         let negotiated = callee.negotiated();
         let peer = &negotiated.peer;
         let unsent = entry.unsent.clone();
@@ -336,7 +337,7 @@ impl Admitted {
             peer,
             responses: &callee.pipeline().responses,
             unsent: &unsent,
-            name: &name,
+            name,
             tier,
             time_left,
         };
@@ -349,20 +350,22 @@ impl Admitted {
             }
             None => {}
         }
-        let run =
-            |entry: Arc<Entry<CallHandler>>, from| entry.handler.respond(from, &name, message);
+        let run = |entry: Arc<Entry<CallHandler>>, from| {
+            entry.handler.respond(from, name, take(&mut request.message))
+        };
         let outcome = |response: &Response| {
             if response.is_error() { Err(Failure::APPLICATION) } else { Ok(()) }
         };
         let response = {
-            let lookup = || callee.handler(&name);
-            let handled = pin!(callee.pipeline().handle(&name, from, entry, lookup, run, outcome));
+            let (from, span) = unstarted.take().ok_or(CallError::Cancelled)?;
+            let lookup = || callee.handler(name);
+            let handled = pin!(callee.pipeline().handle(name, from, entry, lookup, run, outcome));
             nesting::serve(tier, handled).instrument(span).await
         };
         let succeeded = response.as_ref().is_ok_and(|response| !response.is_error());
-        clearance.running.iter().chain(&slot).for_each(|permit| permit.finish(succeeded));
-        drop(slot);
-        drop(memory);
+        clearance.running.iter().chain(&request.slot).for_each(|permit| permit.finish(succeeded));
+        request.slot = None;
+        request.memory = None;
         let response = response?;
         let outcome = outcome(&response);
         let message = response.into_message(negotiated.extensions.packed);
@@ -370,9 +373,9 @@ impl Admitted {
             if clearance.memory.is_some() {
                 throttle.lower_guess();
             }
-            return Ok((Held::small(message, Some(&permit)), outcome));
+            return Ok((Held::small(message, Some(permit)), outcome));
         }
-        Ok((Box::pin(throttle.reserve(message, &permit, clearance, deadline)).await, outcome))
+        Ok((Box::pin(throttle.reserve(message, permit, take(clearance), deadline)).await, outcome))
     }
 }
 
