@@ -32,8 +32,8 @@ use crate::wire::bidi::Tier;
 /// CBOR, so the types can [change in a rolling upgrade](crate::manual::guide#payloads).
 ///
 /// # Flow control
-/// Each subscription has a QUIC stream of its own, so it delays no other. The handler's stream is polled only while the unread items
-/// do not fill that stream's [window](crate::ConfigBuilder::stream_window).
+/// Each subscription has a QUIC stream of its own, so it delays no other. The handler's stream is no longer polled when the unread items
+/// fill that stream's [window](crate::ConfigBuilder::stream_window) and one more batch.
 ///
 /// # Limits
 /// A node may have 65 536 subscriptions to each peer, if that peer has the [memory](crate::ConfigBuilder::total_memory). They do not

@@ -1,5 +1,7 @@
 //! Each stream has the link's rate and latency, whatever the others do, and thousands can be open.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use cluster_quic::simulation::{Link, Simulation};
@@ -36,9 +38,12 @@ fn item(len: usize) -> ByteBuf {
 
 impl Pair {
     fn new(megabits_per_second: u64, rtt: Duration) -> Self {
+        Self::with_config(megabits_per_second, rtt, Config::builder("test").build().unwrap())
+    }
+
+    fn with_config(megabits_per_second: u64, rtt: Duration, config: Config) -> Self {
         let simulation =
             Simulation::new(1, Link::new().delay(rtt / 2).rate(megabits_per_second * 125_000));
-        let config = Config::builder("test").build().unwrap();
         let [client, server] =
             ["client", "server"].map(|host| simulation.start(config.clone(), host).unwrap());
         BUSY.serve(&server, async |_, len| Ok(stream::repeat(item(len)))).unwrap();
@@ -312,4 +317,40 @@ async fn items_that_are_ready_one_at_a_time_share_their_writes() {
     let items = COUNT.subscribe(&pair.client, pair.server.address(), &()).await.unwrap();
     let numbers: Vec<_> = timeout(SECOND / 2, items.map(Result::unwrap).collect()).await.unwrap();
     assert!(numbers.into_iter().eq(0..40_000));
+}
+
+/// Shuts the server down after `delay`, and checks that a stalled subscriber gets all `items` that were yielded. Returns their number.
+async fn yielded_until_shutdown<S>(items: fn() -> S, delay: Duration) -> usize
+where
+    S: stream::Stream<Item = ByteBuf> + Send + 'static,
+{
+    const ITEMS: Feed<(), ByteBuf> = Feed::new("items");
+    let config = Config::builder("test").stream_window(256 << 10).build().unwrap();
+    let pair = Pair::with_config(100, MS(2), config);
+    let yielded = Arc::new(AtomicUsize::new(0));
+    let handler = move |yielded: Arc<AtomicUsize>, _, ()| async move {
+        Ok(items().inspect(move |_| _ = yielded.fetch_add(1, Relaxed)).chain(stream::pending()))
+    };
+    ITEMS.serve_with(&pair.server, Arc::clone(&yielded), handler).unwrap();
+    let subscription = ITEMS.subscribe(&pair.client, pair.server.address(), &()).await.unwrap();
+    sleep(delay).await;
+    pair.server.shutdown(10 * SECOND).await;
+    let received = subscription.filter_map(async |item| item.ok()).count().await;
+    assert_eq!(received, yielded.load(Relaxed));
+    received
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_delivers_a_burst_behind_small_items_that_are_held_back() {
+    let items = || {
+        let small = stream::iter(0..541).then(|_| sleep(MS(1)).map(|()| item(490)));
+        small.chain(stream::iter([1000; 57].into_iter().chain([191 * KIB]).map(item)))
+    };
+    assert!(yielded_until_shutdown(items, 3 * SECOND).await > 500);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_soon_ends_a_feed_that_yields_between_its_items() {
+    let items = || stream::repeat(()).then(|()| tokio::time::advance(MS(1)).map(|()| item(1)));
+    assert!(yielded_until_shutdown(items, MS(100)).await < 500);
 }

@@ -7,6 +7,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use futures_core::Stream;
+use futures_util::stream;
 use serde::Serialize;
 use tokio::task::{coop, yield_now};
 use tokio::time::{Instant, timeout_at};
@@ -19,7 +20,7 @@ use crate::payload::cbor::Arrays;
 use crate::peer::pipeline::intercept::Failure;
 use crate::util::tasks::{BoxFuture, TURN, after_ready_tasks};
 use crate::wire::frame::PIECE;
-use crate::wire::items::{Abort, HEADER, Kind};
+use crate::wire::items::{Abort, Kind};
 
 /// Returns how the items have ended, or else the error that is still to be sent.
 pub(crate) type Handling = BoxFuture<'static, Result<Result<(), Failure>, CallError>>;
@@ -31,8 +32,6 @@ const GRACE_BYTES: u64 = 1 << 20;
 /// A batch ends after a [`TURN`], because the handler's stream may compute each item. After so many items, the clock is read only
 /// once in as many.
 const ITEMS_PER_CLOCK: u32 = 16;
-/// So many bytes fit one system call. A few more would need a second one.
-const MAX_BATCH: usize = 60_000;
 
 /// The sending side of one subscription.
 #[derive(Clone)]
@@ -129,6 +128,14 @@ impl Out {
             }
         }
         let (deadline, limit) = (Instant::now() + GRACE, self.used + GRACE_BYTES);
+        // A stream that yields between its items is ready again after each batch. So after the deadline, its first pause is final.
+        let mut has_paused = false;
+        let mut items = pin!(stream::poll_fn(move |cx| {
+            let next = if has_paused { Poll::Pending } else { items.as_mut().poll_next(cx) };
+            has_paused |=
+                next.is_pending() && coop::has_budget_remaining() && Instant::now() >= deadline;
+            next
+        }));
         loop {
             if self.used >= limit {
                 return Err(Interrupted);
@@ -187,7 +194,7 @@ impl Out {
             self.batch_len = batch.len().min(PIECE);
             let is_due = count < ITEMS_PER_CLOCK || count % ITEMS_PER_CLOCK == 0;
             let is_late = is_due && begun.elapsed() > TURN;
-            if self.used >= limit || batch.len() + HEADER + header.len > MAX_BATCH || is_late {
+            if self.used >= limit || !batch.has_room(header.len) || is_late {
                 break;
             }
             match poll_fn(|cx| Poll::Ready(items.as_mut().poll_next(cx))).await {
