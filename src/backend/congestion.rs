@@ -409,7 +409,7 @@ impl LowDelay {
             Growth::Startup => self.search = Search::new(),
             Growth::Steps(_) => self.search.on_sample(reading.visible, reading.passed),
         }
-        if self.search.was_brief_queue() {
+        if self.search.has_crowd_dispersed() {
             self.crowd.leave();
         }
         if let Some(next) = self.crowd.on_reading(reading, pacing_rate, rtt, self.mtu) {

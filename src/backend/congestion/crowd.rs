@@ -19,7 +19,7 @@
 //!   crowd elsewhere, a connection on such a link can lose a quarter of its rate in the first case, and most of it in the second.
 //! * Connections without a backlog do not join. Very many that each make one call of a few packets at a time can still fill the buffer.
 //! * On a host that lacks CPU time, the queue stays longer, and a connection may be lost.
-//! * When other flows leave a lasting crowd, a member needs a second to double its rate. Faster growth would lengthen the queue of a large crowd.
+//! * When other flows of a lasting crowd end, a member needs a second to double its rate. Faster growth would lengthen the queue of a large crowd.
 
 use super::caution::Caution;
 use super::census::Report;

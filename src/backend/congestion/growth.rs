@@ -41,7 +41,7 @@ impl Growth {
         Self::Steps((step / first_step(rate, delays)).max(1.0))
     }
 
-    /// Returns what `acked` bytes add to the `rate`. No step is smaller than `least_step`.
+    /// Returns what `acked` bytes add to the `rate`. After the startup, no step is smaller than `least_step`.
     pub(super) fn on_ack(
         &mut self,
         acked: f64,

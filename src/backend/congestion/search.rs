@@ -17,7 +17,7 @@ pub(super) struct Search {
     step_part: f64,
     /// For how many seconds no packet has waited in a queue.
     empty_for: f64,
-    /// For how many seconds in all they have. A flow that is alone drains its own queue at once.
+    /// For how many seconds in all packets have waited in a queue. A flow that is alone drains its own queue at once.
     queued_for: f64,
 }
 
@@ -49,8 +49,8 @@ impl Search {
         if was_shared && self.is_link_empty() { self.step_part * rate } else { 0.0 }
     }
 
-    /// Whether the queue is over, and was a burst of short transfers and no lasting crowd.
-    pub(super) fn was_brief_queue(&self) -> bool {
+    /// Whether no crowd is left. That is certain sooner after a burst of short transfers than after a lasting queue.
+    pub(super) fn has_crowd_dispersed(&self) -> bool {
         self.is_link_empty() && self.empty_for > DISPERSED_PART * self.queued_for
     }
 

@@ -207,7 +207,7 @@ impl<A> Call<A> {
         let (context, peer, of_name) = (outgoing.context, peer.clone(), Arc::clone(of_name));
         self.exchange(|progress| async move {
             let (peer, of_name, progress) = (&peer, &of_name, &progress);
-            // It borrows the request and keeps nothing of it, because each step around it would hold a copy.
+            // `run` captures only references and returns a small future, because each step around it holds a copy of both.
             let run = |context, tier| {
                 let request = std::mem::replace(&mut request, Err(CallError::Expired));
                 let mut request = request.and_then(|request| client::complete(request, &context));

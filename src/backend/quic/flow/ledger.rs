@@ -149,7 +149,8 @@ impl Ledger {
         self.busy.iter().filter_map(|id| self.streams.get(id))
     }
 
-    /// The streams with the most pieces wait first. Each may have an opening and its first frame.
+    /// How many pieces a byte stream may have: an equal share once the connection has [`MAX_PIECES`], but at least
+    /// two, for its opening and its first frame.
     fn fair_pieces(&self) -> u32 {
         let sharing = if self.pieces < MAX_PIECES { 1 } else { self.busy.len() as u32 };
         (MAX_PIECES / sharing).max(2)
