@@ -8,8 +8,9 @@ use super::delay::FALLING;
 use super::growth::STARTUP;
 use super::thresholds::TOLERANCE;
 
-/// A crowd has dispersed once the link has been empty for this part of the time for which it had a queue.
-const DISPERSED_PART: f64 = 0.25;
+/// A crowd has dispersed once the link has been empty for this part of the time for which it had a queue. A crowd that goes on
+/// leaves the link empty for a shorter time, after it has drained its first queue.
+const DISPERSED_PART: f64 = 0.75;
 
 #[derive(Debug, Clone)]
 pub(super) struct Search {
