@@ -27,11 +27,13 @@ use crate::wire::address::{Address, Incarnation};
 
 pub(crate) mod buffers;
 pub(crate) mod dispatch;
+mod feed_turns;
 mod identities;
 pub(crate) mod log_limit;
 pub(crate) mod memory;
 mod subscriptions;
 
+pub(crate) use feed_turns::{FeedTurns, Load};
 pub(crate) use identities::{Identities, Present};
 pub(crate) use subscriptions::{OpenSubscription, Subscriptions};
 
@@ -78,6 +80,7 @@ pub(crate) struct NodeState {
     pub(crate) log_of_routes: Mutex<LogLimit>,
     pub(crate) identities: Identities,
     pub(crate) subscriptions: Subscriptions,
+    pub(crate) feed_turns: FeedTurns,
     /// The values that peers add to every request of this node.
     pub(crate) context: Arc<NodeContext>,
     /// If this is a hidden node: the one whose messages to itself it carries.
@@ -97,6 +100,7 @@ impl NodeState {
         Self {
             identities: Identities::default(),
             subscriptions: Subscriptions::default(),
+            feed_turns: FeedTurns::new(&runtime),
             context: Arc::default(),
             parent: None,
             learnt_cluster: SetOnce::new(),

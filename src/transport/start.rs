@@ -14,7 +14,7 @@ use crate::connection::hub::Hub;
 use crate::error::{BindError, ConfigError};
 use crate::identity::Identity;
 use crate::messaging::handlers::Handlers;
-use crate::node_state::{Identities, NodeState};
+use crate::node_state::{FeedTurns, Identities, NodeState};
 use crate::peer::inbound::activity::MadeIn;
 use crate::wire::address::Address;
 
@@ -155,6 +155,7 @@ impl ClusterTransport {
     ) -> Self {
         if node.config.runtime == Runtime::Isolated {
             node.application = Handle::current();
+            node.feed_turns = FeedTurns::new(&node.application);
         }
         let node = Arc::new(node);
         let handlers = Handlers::new();

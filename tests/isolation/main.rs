@@ -33,6 +33,7 @@
 //! | byte streams and gossip | [`streams`]`::gossip_beside_everything_takes_as_long_as_beside_tells` | streams' priority is above gossip's | 100 of 100 had not arrived 3 s after the last |
 //! | byte streams and calls | [`streams`]`::calls_go_before_streams_and_tells_get_their_turn` | streams have the priority of calls | calls took 37 ms instead of 27 |
 //! | the runtime's queue of tasks | [`streams`]`::a_task_waits_behind_few_of_many_calls_that_arrive_together` | all calls are started at once | a task waited behind 255 calls |
+//! | the same, with feeds | [`streams`]`::a_task_waits_behind_few_of_many_subscriptions` | no subscription waits for a turn | a task waited behind 176 items |
 //! | large tells and small ones | [`backlog`]`::tells_of_16_mib_delay_their_own_lane_alone` | a connection writes one lane's chunk at a time | 3.6 s, at most 4.2 s, instead of 12 and 28 ms |
 //! | the application's runtime | [`runtime`]`::a_transport_with_threads_of_its_own_needs_none_of_the_application_s` | `Runtime::Dedicated` runs on the current one | no gossip in 10 s |
 //! | peers among each other | [`peers`]`::a_peer_that_takes_nothing_delays_no_other` | one lock for all calls of sinks; or readers of all peers wait for room one after the other | no tells to a third node in 10 s |

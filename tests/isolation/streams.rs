@@ -6,7 +6,10 @@ use std::time::Duration;
 
 use cluster_quic::simulation::unstable::Pipe;
 use cluster_quic::{ByteStream, CallError, Feed, Peer, Received};
+use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
+use serde::{Deserialize, Serialize, Serializer};
+use serde_bytes::ByteBuf;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -119,6 +122,45 @@ async fn a_task_waits_behind_few_of_many_calls_that_arrive_together() {
     let calls: JoinSet<_> = (0..256).map(|_| call(peer.clone())).collect();
     let most = calls.join_all().await.into_iter().max().unwrap();
     assert!(most <= 32, "a task waited behind {most} calls");
+}
+
+/// All subscriptions become ready at once, for one small item or for several full batches.
+#[tokio::test(start_paused = true)]
+async fn a_task_waits_behind_few_of_many_subscriptions() {
+    static ENCODED: AtomicUsize = AtomicUsize::new(0);
+    static MOST_AHEAD: AtomicUsize = AtomicUsize::new(0);
+
+    #[derive(Clone, Serialize, Deserialize)]
+    struct Item(#[serde(serialize_with = "count_items_ahead")] ByteBuf);
+
+    /// Notes how many other items are encoded before a task runs that has just become ready.
+    fn count_items_ahead<S: Serializer>(bytes: &ByteBuf, to: S) -> Result<S::Ok, S::Error> {
+        let before = ENCODED.fetch_add(1, Ordering::Relaxed);
+        tokio::spawn(async move {
+            MOST_AHEAD.fetch_max(ENCODED.load(Ordering::Relaxed) - before, Ordering::Relaxed)
+        });
+        bytes.serialize(to)
+    }
+
+    /// So many items of that length, after a second.
+    const ITEMS: Feed<(usize, usize), Item> = Feed::new("items");
+    let world = ProbedCluster::new();
+    let [a, b] = [(); 2].map(|()| world.node(|c| c, Arc::new(Nowhere)));
+    let items = async |_, (count, len)| {
+        sleep(Duration::from_secs(1)).await;
+        Ok(stream::repeat(Item(vec![0; len].into())).take(count).chain(stream::pending()))
+    };
+    ITEMS.serve(&b.transport, items).unwrap();
+    a.connect(&b).await;
+    for (count, len) in [(1, 10), (4, 40_000)] {
+        let subscribe = async |_| {
+            let items = ITEMS.subscribe(&a.transport, b.transport.address(), &(count, len)).await;
+            assert_eq!(items.unwrap().map(Result::unwrap).take(count).count().await, count);
+        };
+        join_all((0..256).map(&subscribe)).await;
+        let most = MOST_AHEAD.swap(0, Ordering::Relaxed);
+        assert!(most <= 32, "a task waited behind {most} items of {len} bytes");
+    }
 }
 
 /// If questions were tells, their answers would wait behind the tells whose handlers wait for them.

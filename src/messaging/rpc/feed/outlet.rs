@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout_at};
 use super::batch::Batch;
 use super::sink::Sink;
 use crate::error::CallError;
-use crate::node_state::{NodeState, OpenSubscription};
+use crate::node_state::{Load, NodeState, OpenSubscription};
 use crate::payload::cbor::Arrays;
 use crate::peer::pipeline::intercept::Failure;
 use crate::util::tasks::{BoxFuture, TURN, after_ready_tasks};
@@ -43,6 +43,7 @@ pub(crate) struct Out {
     arrays: Arrays,
     /// The length of the last batch. The next one is likely to be the same.
     batch_len: usize,
+    load: Load,
     /// When the task last let the runtime poll for IO.
     turn_began: Instant,
     outcome: Result<(), Failure>,
@@ -59,6 +60,7 @@ impl Out {
             used: 0,
             arrays,
             batch_len: 0,
+            load: Load::Quiet,
             turn_began: Instant::now(),
             outcome: Ok(()),
         }
@@ -168,6 +170,8 @@ impl Out {
         split: impl Fn(S::Item) -> Result<T, E>,
         limit: u64,
     ) -> bool {
+        let load = std::mem::replace(&mut self.load, Load::Quiet);
+        let has_waited = self.node.feed_turns.wait(load).await;
         let Some(mut batch) = Batch::new(&self.sink, self.batch_len).await else {
             return false;
         };
@@ -195,15 +199,23 @@ impl Out {
             let is_due = count < ITEMS_PER_CLOCK || count % ITEMS_PER_CLOCK == 0;
             let is_late = is_due && begun.elapsed() > TURN;
             if self.used >= limit || !batch.has_room(header.len) || is_late {
+                self.load = Load::Busy;
                 break;
             }
-            match poll_fn(|cx| Poll::Ready(items.as_mut().poll_next(cx))).await {
+            let mut polled = poll_once(items.as_mut()).await;
+            // The next turn is far off, so the stream's producer gets a chance to fill this one.
+            if polled.is_pending() && has_waited {
+                yield_now().await;
+                polled = poll_once(items.as_mut()).await;
+            }
+            match polled {
                 Poll::Ready(ready) => next = ready,
                 // The stream may only have yielded, and be ready at the next poll.
                 Poll::Pending => break,
             }
         }
         drop(batch);
+        let _permit = self.node.feed_turns.count(load);
         // Gossip may need this thread. But a yield lets the connection run dry, so each batch would end in a short system call.
         if self.turn_began.elapsed() > TURN {
             yield_now().await;
@@ -219,4 +231,8 @@ impl Out {
             batch.push_abort(abort);
         }
     }
+}
+
+fn poll_once<S: Stream>(mut items: Pin<&mut S>) -> impl Future<Output = Poll<Option<S::Item>>> {
+    poll_fn(move |cx| Poll::Ready(items.as_mut().poll_next(cx)))
 }

@@ -1,6 +1,7 @@
 //! Serves one subscription.
 
 use std::future::{pending, poll_fn};
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use crate::peer::Peer;
 use crate::peer::pipeline::Pipeline;
 use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::table::{Entry, RequestKind, Table};
+use crate::util::tasks::when_woken;
 use crate::wire::codec::Fields;
 use crate::wire::items::{Frame, Kind};
 
@@ -41,9 +43,10 @@ pub(crate) async fn serve(mut stream: ByteStream, pipeline: &Pipeline, feeds: &T
         let subject = (RequestKind::Feed, &*name);
         Box::pin(pipeline.serve(subject, from, || feeds.get(&name), run, |ended| *ended))
     };
+    let cancelled = pin!(poll_fn(|cx| reader.poll(cx)));
     tokio::select! {
         biased;
-        _ = poll_fn(|cx| reader.poll(cx)) => {}
+        () = when_woken(cancelled) => {}
         () = send_items(writer, handle) => {}
     }
 }
