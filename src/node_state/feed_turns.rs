@@ -3,23 +3,26 @@
 //! The runtime has no priorities, so gossip waits behind every task that is ready. A thousand busy subscriptions would delay it for
 //! hundreds of milliseconds. They wait for a semaphore instead, where they delay no other task.
 //!
-//! A task holds its permit while it yields, and never while it polls the application's stream, because that may block.
+//! A task holds its permits while it yields, and never while it polls the application's stream, because that may block.
 
 use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::yield_now;
 
-/// How many busy subscriptions run in one round. Each may take a whole [`TURN`](crate::util::tasks::TURN).
-const BUSY_PER_WORKER: usize = 4;
-/// The same for the others, whose few items should share packets.
-const QUIET_PER_WORKER: usize = 16;
+use crate::util::tasks::after_ready_tasks;
 
-/// How the last batch of a subscription has ended.
-#[derive(Clone, Copy)]
+/// So many small batches run in one round, and can share packets.
+const PERMITS_PER_WORKER: usize = 16;
+/// A batch takes one permit for each such length.
+const SMALL_BATCH_BYTES: usize = 1024;
+/// A longer batch takes no more permits, because it ends after a [`TURN`](crate::util::tasks::TURN).
+const MAX_PERMITS_PER_BATCH: usize = 4;
+
+#[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Load {
-    /// It was full, or its time was over.
+    /// The stream had another item right after its last batch.
     Busy,
-    /// The stream had no further item.
+    /// The subscription is new, or has waited for its item. A broadcast can wake many of those at once.
     Quiet,
 }
 
@@ -32,26 +35,30 @@ pub(crate) struct FeedTurns {
 impl FeedTurns {
     /// For subscriptions that run on `runtime`.
     pub(crate) fn new(runtime: &Handle) -> Self {
-        let workers = runtime.metrics().num_workers();
-        Self {
-            busy: Semaphore::new(BUSY_PER_WORKER * workers),
-            quiet: Semaphore::new(QUIET_PER_WORKER * workers),
-        }
+        let permits = PERMITS_PER_WORKER * runtime.metrics().num_workers();
+        Self { busy: Semaphore::new(permits), quiet: Semaphore::new(permits) }
     }
 
-    /// Before a batch: waits for a later round if this one is full. Returns whether it was.
-    pub(crate) async fn wait(&self, load: Load) -> bool {
-        let is_full = self.queue(load).available_permits() == 0;
+    /// Before a batch of about `len` bytes: waits for a later round if this one is full. Returns whether it was.
+    pub(crate) async fn wait(&self, load: Load, len: usize) -> bool {
+        let queue = self.queue(load);
+        let is_full = queue.available_permits() == 0;
         if is_full {
-            let _permit = self.queue(load).acquire().await;
-            yield_now().await;
+            let _permits = queue.acquire_many(permits_for(len) as u32).await;
+            // The longer yield lets the connection send what the last round has encoded.
+            if len > SMALL_BATCH_BYTES { yield_now().await } else { after_ready_tasks().await }
         }
         is_full
     }
 
-    /// After a batch: counts it for this round, with the same `load`. Keep the result until the task has yielded.
-    pub(crate) fn count(&self, load: Load) -> Option<SemaphorePermit<'_>> {
-        self.queue(load).try_acquire().ok()
+    /// After a batch of `len` bytes: counts it for this round. Keep the result until the task has yielded.
+    pub(crate) fn count(&self, load: Load, len: usize) -> Option<SemaphorePermit<'_>> {
+        // For a broadcast of small items, taking turns would cost more than encoding them.
+        if load == Load::Quiet && len <= SMALL_BATCH_BYTES {
+            return None;
+        }
+        let queue = self.queue(load);
+        queue.try_acquire_many(permits_for(len).min(queue.available_permits()) as u32).ok()
     }
 
     fn queue(&self, load: Load) -> &Semaphore {
@@ -60,4 +67,8 @@ impl FeedTurns {
             Load::Quiet => &self.quiet,
         }
     }
+}
+
+fn permits_for(len: usize) -> usize {
+    (len / SMALL_BATCH_BYTES).clamp(1, MAX_PERMITS_PER_BATCH)
 }

@@ -124,7 +124,7 @@ async fn a_task_waits_behind_few_of_many_calls_that_arrive_together() {
     assert!(most <= 32, "a task waited behind {most} calls");
 }
 
-/// All subscriptions become ready at once, for one small item or for several full batches.
+/// All subscriptions become ready at once, for one item or for several full batches.
 #[tokio::test(start_paused = true)]
 async fn a_task_waits_behind_few_of_many_subscriptions() {
     static ENCODED: AtomicUsize = AtomicUsize::new(0);
@@ -152,7 +152,7 @@ async fn a_task_waits_behind_few_of_many_subscriptions() {
     };
     ITEMS.serve(&b.transport, items).unwrap();
     a.connect(&b).await;
-    for (count, len) in [(1, 10), (4, 40_000)] {
+    for (count, len) in [(1, 2000), (4, 40_000)] {
         let subscribe = async |_| {
             let items = ITEMS.subscribe(&a.transport, b.transport.address(), &(count, len)).await;
             assert_eq!(items.unwrap().map(Result::unwrap).take(count).count().await, count);

@@ -44,6 +44,8 @@ pub(crate) struct Out {
     /// The length of the last batch. The next one is likely to be the same.
     batch_len: usize,
     load: Load,
+    /// Whether the stream has taken more than a [`TURN`] for the first item of this batch.
+    is_slow: bool,
     /// When the task last let the runtime poll for IO.
     turn_began: Instant,
     outcome: Result<(), Failure>,
@@ -61,6 +63,7 @@ impl Out {
             arrays,
             batch_len: 0,
             load: Load::Quiet,
+            is_slow: false,
             turn_began: Instant::now(),
             outcome: Ok(()),
         }
@@ -117,7 +120,7 @@ impl Out {
         loop {
             let next = async {
                 self.sink.ready(self.used, self.batch_len).await;
-                poll_fn(|cx| items.as_mut().poll_next(cx)).await
+                self.next_item(items.as_mut()).await
             };
             // Sending is outside of this, so that no item is dropped.
             let next = tokio::select! {
@@ -161,6 +164,22 @@ impl Out {
         }
     }
 
+    /// Waits for the first item of a batch, and notes how soon it has come.
+    async fn next_item<S: Stream>(&mut self, mut items: Pin<&mut S>) -> Option<S::Item> {
+        let asked = Instant::now();
+        self.load = if self.used == 0 { Load::Quiet } else { Load::Busy };
+        let next = poll_fn(|cx| {
+            let polled = items.as_mut().poll_next(cx);
+            if polled.is_pending() {
+                self.load = Load::Quiet;
+            }
+            polled
+        })
+        .await;
+        self.is_slow = asked.elapsed() > TURN;
+        next
+    }
+
     /// Sends `next`, and the items that are ready while the cost of all is below `limit`. Returns whether the subscription
     /// goes on.
     async fn send_batch<S: Stream, T: Serialize, E: Serialize>(
@@ -170,12 +189,12 @@ impl Out {
         split: impl Fn(S::Item) -> Result<T, E>,
         limit: u64,
     ) -> bool {
-        let load = std::mem::replace(&mut self.load, Load::Quiet);
-        let has_waited = self.node.feed_turns.wait(load).await;
+        let has_waited = self.node.feed_turns.wait(self.load, self.batch_len).await;
         let Some(mut batch) = Batch::new(&self.sink, self.batch_len).await else {
             return false;
         };
         let begun = Instant::now();
+        let mut resumed = begun;
         let limit = self.sink.legacy().map_or(limit, |shared| limit.min(*shared.granted.borrow()));
         for count in 1.. {
             let header = match next.map(&split) {
@@ -197,15 +216,15 @@ impl Out {
             self.used += header.cost();
             self.batch_len = batch.len().min(PIECE);
             let is_due = count < ITEMS_PER_CLOCK || count % ITEMS_PER_CLOCK == 0;
-            let is_late = is_due && begun.elapsed() > TURN;
+            let is_late = is_due && resumed.elapsed() > TURN;
             if self.used >= limit || !batch.has_room(header.len) || is_late {
-                self.load = Load::Busy;
                 break;
             }
             let mut polled = poll_once(items.as_mut()).await;
-            // The next turn is far off, so the stream's producer gets a chance to fill this one.
-            if polled.is_pending() && has_waited {
-                yield_now().await;
+            // The next turn is far off, so a quick producer gets a chance to fill this one. A slow one would hold up the batch.
+            if polled.is_pending() && has_waited && !self.is_slow && resumed - begun <= TURN {
+                after_ready_tasks().await;
+                resumed = Instant::now();
                 polled = poll_once(items.as_mut()).await;
             }
             match polled {
@@ -215,7 +234,7 @@ impl Out {
             }
         }
         drop(batch);
-        let _permit = self.node.feed_turns.count(load);
+        let _permit = self.node.feed_turns.count(self.load, self.batch_len);
         // Gossip may need this thread. But a yield lets the connection run dry, so each batch would end in a short system call.
         if self.turn_began.elapsed() > TURN {
             yield_now().await;
