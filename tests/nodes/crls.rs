@@ -317,7 +317,8 @@ async fn a_revoked_node_takes_a_bundle_from_memory() {
     assert_eq!(problem(&node.down().await, Side::Us), CertificateProblem::Revoked);
 }
 
-/// Compares CPU times of this thread, which also runs the nodes, so a busy machine does not matter.
+/// Compares CPU times of this thread, which also runs the nodes. It takes the longest time between two ticks and not the sum, because
+/// a busy machine adds refused handshakes.
 #[cfg(target_os = "linux")]
 #[tokio::test]
 async fn a_large_crl_is_not_parsed_on_the_runtime() {
@@ -329,10 +330,19 @@ async fn a_large_crl_is_not_parsed_on_the_runtime() {
     let crl = it.ca.crl(2..20_000, |_| {});
     let begin = cpu();
     it.ca.issue(&[HOST], serial(1)).load(&(it.ca.pem() + &crl)).unwrap();
-    let (parsing, begin) = (cpu() - begin, cpu());
+    let parsing = cpu() - begin;
     it.write_bundle(&[crl.as_bytes()]);
-    assert_eq!(problem(&it.node.down().await, Side::Us), CertificateProblem::Revoked);
-    it.assert_peer_is_out().await;
-    let on_runtime = cpu() - begin;
-    assert!(on_runtime < parsing / 2, "{on_runtime:?} beside {parsing:?}");
+
+    let mut revoked = std::pin::pin!(async {
+        assert_eq!(problem(&it.node.down().await, Side::Us), CertificateProblem::Revoked);
+        it.assert_peer_is_out().await;
+    });
+    let mut longest = Duration::ZERO;
+    let mut is_done = false;
+    while !is_done {
+        let begin = cpu();
+        is_done = tokio::time::timeout(Duration::from_millis(1), &mut revoked).await.is_ok();
+        longest = longest.max(cpu() - begin);
+    }
+    assert!(longest < parsing / 2, "{longest:?} beside {parsing:?}");
 }
