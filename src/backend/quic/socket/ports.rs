@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
-use tokio::time::{Instant, sleep};
+use tokio::sync::watch;
+use tokio::time::{Instant, timeout};
 
 use super::MAX_BYTES;
 use super::closable::Closable;
@@ -43,6 +44,8 @@ pub(in crate::backend::quic) struct Ports {
     is_ipv4: bool,
     open: Option<OpenSpare>,
     spares: Mutex<Spares>,
+    /// Its receivers learn when this is dropped, because quinn does not report when its endpoint's task ends.
+    alive: watch::Sender<()>,
 }
 
 #[derive(Default)]
@@ -74,6 +77,7 @@ impl Ports {
             is_ipv4,
             open,
             spares,
+            alive: watch::Sender::default(),
         }))
     }
 
@@ -108,11 +112,8 @@ impl Ports {
     /// Waits up to `limit` for quinn to release the ports, and then takes them away. quinn keeps them until its last
     /// connection is gone. With a distant or overloaded peer that takes seconds, in which no other node could bind the address.
     pub(in crate::backend::quic) async fn release(ports: &Weak<Self>, limit: Duration) {
-        let until = Instant::now() + limit;
-        // quinn does not report when its endpoint's task ends.
-        while ports.strong_count() > 0 && Instant::now() < until {
-            sleep(Duration::from_millis(1)).await;
-        }
+        let Some(mut alive) = ports.upgrade().map(|ports| ports.alive.subscribe()) else { return };
+        let _ = timeout(limit, alive.changed()).await;
         if let Some(ports) = ports.upgrade() {
             ports.close();
         }
