@@ -282,7 +282,9 @@ impl Controller for Observed {
         }
         self.discarded = self.discarded.min(in_flight);
         self.in_flight = in_flight - self.discarded;
-        let egress = self.shared.path.on_ack(now, self.acked.take(), in_flight);
+        // The failure detector would take that for a silence, at each step of the search for the MTU.
+        let outstanding = if tasks::is_discarded_probe(in_flight) { 0 } else { in_flight };
+        let egress = self.shared.path.on_ack(now, self.acked.take(), outstanding);
         self.set_egress(egress);
         self.inner(|inner| inner.on_end_acks(now, self.in_flight, app_limited, largest));
     }

@@ -100,6 +100,8 @@ struct Turn {
     host: Option<IpAddr>,
     /// Of the next large packet.
     number: u16,
+    /// The length of the MTU probe that the socket has discarded, while quinn takes it to be in flight.
+    discarded_probe: Option<u64>,
 }
 
 impl Turn {
@@ -119,9 +121,22 @@ fn in_turn<T: Default>(action: impl FnOnce(&mut Turn) -> T) -> T {
 pub(super) fn send(socket: &dyn AsyncUdpSocket, transmit: &Transmit<'_>) -> io::Result<()> {
     in_turn(|turn| {
         turn.host = Some(transmit.destination.ip());
-        Some(turn.take_split().send(socket, &mut turn.batch, &mut turn.number, transmit))
+        let split = turn.take_split();
+        // quinn makes no other packet that is longer than its MTU.
+        if !split.discards() && split.is_too_long(transmit) {
+            turn.discarded_probe = Some(transmit.contents.len() as u64);
+        }
+        Some(split.send(socket, &mut turn.batch, &mut turn.number, transmit))
     })
     .unwrap_or_else(|| socket.try_send(transmit))
+}
+
+/// Whether the bytes that quinn has `in_flight` are just an MTU probe that never left this node.
+pub(super) fn is_discarded_probe(in_flight: u64) -> bool {
+    in_turn(|turn| {
+        turn.discarded_probe.take_if(|len| *len > in_flight);
+        turn.discarded_probe == Some(in_flight)
+    })
 }
 
 /// Where the running task has last sent to.
@@ -289,6 +304,7 @@ impl Future for ConnectionTask {
             egress: take(&mut self.turn.egress),
             host: self.turn.host,
             number: self.turn.number,
+            discarded_probe: self.turn.discarded_probe,
             ..Turn::default()
         };
         let (polled, mut turn) = TURN.sync_scope(turn.into(), || {

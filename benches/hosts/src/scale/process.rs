@@ -122,6 +122,7 @@ impl Nodes {
         let mut config = Config::builder("scale")
             .bind((ip, 0).into())
             .max_udp_payload(1472)
+            .large_packets(std::env::var_os("PLAIN_PACKETS").is_none())
             .lane_budget(300 << 10);
         if let Some(total) = total {
             config = config.total_memory(total);

@@ -36,6 +36,11 @@ impl Split {
         self.limit == 0
     }
 
+    /// Whether the packets of `transmit` exceed the limit.
+    pub(in crate::backend::quic) fn is_too_long(self, transmit: &Transmit<'_>) -> bool {
+        packet_len(transmit) > self.limit.into()
+    }
+
     /// How many packets fit one system call.
     pub(in crate::backend::quic) fn batch_of(mtu: u16, parts: Option<Parts>) -> usize {
         let headers = parts.map_or(0, |_| parts::MAX_PARTS * (parts::HEADER + 1));
@@ -50,11 +55,10 @@ impl Split {
         number: &mut u16,
         transmit: &Transmit<'_>,
     ) -> io::Result<()> {
-        let all = transmit.contents;
-        let size = transmit.segment_size.unwrap_or(all.len()).min(all.len());
-        if size > self.limit.into() {
+        if self.is_too_long(transmit) {
             return Ok(());
         }
+        let (all, size) = (transmit.contents, packet_len(transmit));
         let Some(Parts { token, datagram }) = self.parts.filter(|p| size > p.datagram.into())
         else {
             return batch.send(socket, transmit);
@@ -71,4 +75,9 @@ impl Split {
         let _ = sends.try_for_each(|sent| sent);
         Ok(())
     }
+}
+
+fn packet_len(transmit: &Transmit<'_>) -> usize {
+    let all = transmit.contents.len();
+    transmit.segment_size.unwrap_or(all).min(all)
 }
