@@ -14,7 +14,7 @@ use crate::util::tasks::after_ready_tasks;
 /// So many small batches run in one round, and can share packets.
 const PERMITS_PER_WORKER: usize = 16;
 /// A batch takes one permit for each such length.
-const SMALL_BATCH_BYTES: usize = 1024;
+pub(crate) const SMALL_BATCH_BYTES: usize = 1024;
 /// A longer batch takes no more permits, because it ends after a [`TURN`](crate::util::tasks::TURN).
 const MAX_PERMITS_PER_BATCH: usize = 4;
 
@@ -24,19 +24,28 @@ pub(crate) enum Load {
     Busy,
     /// The subscription is new, or has waited for its item. A broadcast can wake many of those at once.
     Quiet,
+    /// The last batch was small and cheap, and the stream had no more.
+    Light,
 }
 
-/// A queue for each [`Load`], so that a quiet subscription does not wait for all busy ones.
+/// A queue for each [`Load`], so that a subscription does not wait for all that cost more.
 pub(crate) struct FeedTurns {
     busy: Semaphore,
     quiet: Semaphore,
+    light: Semaphore,
 }
 
 impl FeedTurns {
     /// For subscriptions that run on `runtime`.
     pub(crate) fn new(runtime: &Handle) -> Self {
         let permits = PERMITS_PER_WORKER * runtime.metrics().num_workers();
-        Self { busy: Semaphore::new(permits), quiet: Semaphore::new(permits) }
+        let [busy, quiet, light] = [permits; 3].map(Semaphore::new);
+        Self { busy, quiet, light }
+    }
+
+    /// The same if gossip has another runtime. A broadcast then takes no turns, each of which would wait for the application's tasks.
+    pub(crate) fn isolated(runtime: &Handle) -> Self {
+        Self { quiet: Semaphore::new(Semaphore::MAX_PERMITS), ..Self::new(runtime) }
     }
 
     /// Before a batch of about `len` bytes: waits for a later round if this one is full. Returns whether it was.
@@ -53,10 +62,6 @@ impl FeedTurns {
 
     /// After a batch of `len` bytes: counts it for this round. Keep the result until the task has yielded.
     pub(crate) fn count(&self, load: Load, len: usize) -> Option<SemaphorePermit<'_>> {
-        // For a broadcast of small items, taking turns would cost more than encoding them.
-        if load == Load::Quiet && len <= SMALL_BATCH_BYTES {
-            return None;
-        }
         let queue = self.queue(load);
         queue.try_acquire_many(permits_for(len).min(queue.available_permits()) as u32).ok()
     }
@@ -65,6 +70,7 @@ impl FeedTurns {
         match load {
             Load::Busy => &self.busy,
             Load::Quiet => &self.quiet,
+            Load::Light => &self.light,
         }
     }
 }

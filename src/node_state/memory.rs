@@ -52,7 +52,7 @@ const MESSAGE_FRACTION: u64 = 512;
 enum Need {
     /// A peer cannot do without it. It is never denied, and lies above the top level.
     Minimum = TOP_LEVEL as isize,
-    /// Data arrives later, when its reader asks for it.
+    /// Data arrives or is encoded later, when its reader asks for it.
     ReadAhead = -2,
     /// Work waits.
     Ordinary = 3,

@@ -33,7 +33,7 @@ pub(crate) mod log_limit;
 pub(crate) mod memory;
 mod subscriptions;
 
-pub(crate) use feed_turns::{FeedTurns, Load};
+pub(crate) use feed_turns::{FeedTurns, Load, SMALL_BATCH_BYTES};
 pub(crate) use identities::{Identities, Present};
 pub(crate) use subscriptions::{OpenSubscription, Subscriptions};
 

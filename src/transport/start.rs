@@ -155,7 +155,7 @@ impl ClusterTransport {
     ) -> Self {
         if node.config.runtime == Runtime::Isolated {
             node.application = Handle::current();
-            node.feed_turns = FeedTurns::new(&node.application);
+            node.feed_turns = FeedTurns::isolated(&node.application);
         }
         let node = Arc::new(node);
         let handlers = Handlers::new();

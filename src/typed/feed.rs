@@ -33,7 +33,8 @@ use crate::wire::bidi::Tier;
 ///
 /// # Flow control
 /// Each subscription has a QUIC stream of its own, so it delays no other. The handler's stream is no longer polled when the unread items
-/// fill that stream's [window](crate::ConfigBuilder::stream_window) and one more batch.
+/// fill that stream's [window](crate::ConfigBuilder::stream_window) and one more batch. A stream that is pending at that moment is
+/// polled until it yields its item, so a stalled subscriber cannot make it hold a lock.
 ///
 /// # Limits
 /// A node may have 65 536 subscriptions to each peer, if that peer has the [memory](crate::ConfigBuilder::total_memory). They do not
@@ -47,9 +48,10 @@ use crate::wire::bidi::Tier;
 /// down.
 ///
 /// A server that [shuts down](ClusterTransport::shutdown) still delivers every item that the stream has yielded. It also sends
-/// up to 1 MiB of further items that are ready, such as those left in a channel, and waits up to 250 ms for a slow subscriber.
-/// Then the subscriber gets an error, and the [shutdown report](crate::ShutdownReport::interrupted_subscriptions) counts the
-/// subscription as interrupted. To make a shutdown wait for the end of the stream, declare the feed [`finite`](Self::finite).
+/// up to 1 MiB of further items that are ready, such as those left in a channel. It waits up to 250 ms for a slow subscriber,
+/// or for a stream that computes its items. Then the subscriber gets an error, and the
+/// [shutdown report](crate::ShutdownReport::interrupted_subscriptions) counts the subscription as interrupted.
+/// To make a shutdown wait for the end of the stream, declare the feed [`finite`](Self::finite).
 ///
 /// On a slow link, delivering the yielded items takes as long as a few hundred KiB for each busy subscription do. A last item of over
 /// 192 KiB is lost if the subscriber has no room for it within 1 s, because it has set `stream_window` or is short of memory.

@@ -239,7 +239,7 @@ impl Plan {
                 }
                 let first = first.map_err(|error| items.explain(error)).and_then(|first| first);
                 let first = first.map_err(|error| Ending::at(items.limit(), error))?;
-                (first, Source::Feed(items), FrameWriter::new(None, Arc::clone(&peer.0.node)))
+                (first, Source::Feed(items), FrameWriter::new(None, &peer.0))
             }
             Shape::Stream => {
                 let opening = typed_stream::open(peer, self.name, context, tier, send_by);

@@ -5,10 +5,10 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
 
 use bytes::Bytes;
-use cluster_quic::Feed;
 use cluster_quic::group::Group;
 use cluster_quic::{
-    Address, ClusterTransport, Config, InProcessNetwork, Method, Peer, Received, RemoteTell, Upload,
+    Address, ClusterTransport, Config, Duplex, Feed, InProcessNetwork, Method, Peer, Received,
+    RemoteTell, Upload,
 };
 use futures_util::future::join_all;
 use kit::process::child;
@@ -50,6 +50,8 @@ in_child! {
     peers_that_connect_to_a_full_node_stay_within_its_total: late_peers,
     unread_responses_stay_within_the_total: dead_readers,
     idle_streams_stay_within_the_total: idle_streams,
+    unread_subscriptions_stay_within_the_total: unread_feeds,
+    unread_duplex_streams_stay_within_the_total: unread_duplexes,
     an_idle_stream_takes_little_memory: stream_sizes,
     a_random_crowd_of_clients_leaves_the_node_working: mix,
 }
@@ -272,6 +274,49 @@ async fn idle_streams() {
         std::future::pending().await
     });
     assert!(load.measure(star).await < 256);
+}
+
+/// One client opens thousands of streams of small items, and reads none.
+async fn check_unread<T: Send + 'static, F: Future<Output = T>>(
+    mut star: Star,
+    open: impl Fn(&Star) -> F,
+) {
+    star.client().await;
+    let mut streams = Vec::new();
+    for _ in 0..8 {
+        streams.extend(join_all((0..500).map(|_| open(&star))).await);
+    }
+    sleep(3 * SECOND).await;
+    let mut load = Load::default();
+    load.0.spawn(async move {
+        let _open = streams;
+        std::future::pending().await
+    });
+    assert!(load.measure(star).await < 256);
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "runs in a process of its own"]
+async fn unread_feeds() {
+    const ROWS: Feed<(), Work> = Feed::new("rows");
+    let star = Star::new(1, 10_000.0, |config| config.total_memory(256 << 20));
+    let rows = async |_, ()| Ok(futures_util::stream::repeat(Work(0, zeros(900))));
+    ROWS.serve(&star.server, rows).unwrap();
+    check_unread(star, |star| ROWS.subscribe(&star.last(), star.server.address(), &())).await;
+}
+
+#[tokio::test(start_paused = true)]
+#[ignore = "runs in a process of its own"]
+async fn unread_duplexes() {
+    const ROWS: Duplex<(), (), Work> = Duplex::new("rows");
+    let star = Star::new(1, 10_000.0, |config| config.total_memory(256 << 20));
+    ROWS.serve(&star.server, |_, (), _items, mut out| async move {
+        loop {
+            out.send(&Work(0, zeros(900))).await?;
+        }
+    })
+    .unwrap();
+    check_unread(star, |star| ROWS.open(&star.last(), star.server.address(), &())).await;
 }
 
 #[tokio::test(start_paused = true)]

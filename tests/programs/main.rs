@@ -2,12 +2,13 @@
 //!
 //! * `generate` draws a `program` from a seed.
 //! * `application` runs it, on the `model` or on the `library`, and `compare` judges the times.
-//! * `limits`, `memory`, `streams`, `bursts`, `fans`, `saturation`, `outages` and `moves` have written programs, with exact expectations.
+//! * `limits`, `memory`, `streams`, `feeds`, `bursts`, `fans`, `saturation`, `outages` and `moves` have written programs, with exact expectations.
 
 mod application;
 mod bursts;
 mod compare;
 mod fans;
+mod feeds;
 mod generate;
 mod grpc;
 mod library;

@@ -26,6 +26,8 @@ pub(crate) struct PeerMemory {
     pub(crate) windows: Arc<Holder>,
     /// What byte streams have written, until the peer has it.
     pub(crate) send_buffers: Arc<Holder>,
+    /// The items of typed streams that flow control holds back.
+    pub(crate) unsent_items: Arc<Holder>,
     pub(crate) gossip: Arc<Holder>,
     pub(crate) tells: Arc<Holder>,
     /// Requests up to 64 KiB. Larger ones have a holder for each method.
@@ -49,6 +51,7 @@ impl PeerMemory {
             read_ahead: holder(Need::ReadAhead, "unread data from"),
             windows: holder(Need::Ordinary, "windows of streams from"),
             send_buffers: holder(Need::Ordinary, "data of streams to"),
+            unsent_items: holder(Need::ReadAhead, "unsent items to"),
             gossip: holder(Need::Urgent, "gossip from"),
             tells: holder(Need::Ordinary, "tells from"),
             requests: holder(Need::Ordinary, "requests from"),

@@ -5,10 +5,7 @@ use serde::Serialize;
 
 use super::sink::{Sink, Slot};
 use crate::payload::cbor::{self, Arrays};
-use crate::wire::items::{Abort, HEADER, Header, Kind, READ_BUFFER};
-
-/// So many bytes fit one system call. A few more would need a second one.
-const MAX_BATCH: usize = 60_000;
+use crate::wire::items::{Abort, HEADER, Header, Kind};
 
 /// It is sent when it is dropped, so that a panic of the handler's stream loses no earlier item.
 pub(crate) struct Batch<'a> {
@@ -22,7 +19,7 @@ pub(crate) struct Batch<'a> {
 impl<'a> Batch<'a> {
     /// Waits for a slot first, so that the number of encoded copies is bounded. `None` if the stream has ended.
     pub(crate) async fn new(sink: &'a Sink, capacity: usize) -> Option<Self> {
-        let slot = Some(sink.slot(capacity).await?);
+        let slot = Some(sink.slot().await?);
         let id = sink.legacy().map_or(0, |shared| shared.id);
         Some(Self { slot, id, buf: BytesMut::with_capacity(capacity), len: 0 })
     }
@@ -30,14 +27,6 @@ impl<'a> Batch<'a> {
     #[inline]
     pub(crate) fn len(&self) -> usize {
         self.len
-    }
-
-    /// Whether to add another item, which is likely to have `len` bytes.
-    #[inline]
-    pub(crate) fn has_room(&self, len: usize) -> bool {
-        // A shutdown can deliver only one full batch to a stalled subscriber, and frames are waiting before a joining one.
-        let max = if matches!(self.slot, Some(Slot::Joining(_))) { READ_BUFFER } else { MAX_BATCH };
-        self.len + HEADER + len <= max
     }
 
     /// If `value` cannot be encoded, pushes [`Kind::Failed`] instead and returns `None`.

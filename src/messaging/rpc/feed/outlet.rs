@@ -15,12 +15,12 @@ use tokio::time::{Instant, timeout_at};
 use super::batch::Batch;
 use super::sink::Sink;
 use crate::error::CallError;
-use crate::node_state::{Load, NodeState, OpenSubscription};
+use crate::node_state::{Load, NodeState, OpenSubscription, SMALL_BATCH_BYTES};
 use crate::payload::cbor::Arrays;
 use crate::peer::pipeline::intercept::Failure;
 use crate::util::tasks::{BoxFuture, TURN, after_ready_tasks};
 use crate::wire::frame::PIECE;
-use crate::wire::items::{Abort, Kind};
+use crate::wire::items::{Abort, HEADER, Kind};
 
 /// Returns how the items have ended, or else the error that is still to be sent.
 pub(crate) type Handling = BoxFuture<'static, Result<Result<(), Failure>, CallError>>;
@@ -29,6 +29,8 @@ pub(crate) type Handling = BoxFuture<'static, Result<Result<(), Failure>, CallEr
 const GRACE: Duration = Duration::from_millis(250);
 /// How many bytes the last items may take, because an endless stream may always be ready.
 const GRACE_BYTES: u64 = 1 << 20;
+/// A stream that takes longer for each item computes them, and has none ready.
+const READY_WITHIN: Duration = Duration::from_micros(20);
 /// A batch ends after a [`TURN`], because the handler's stream may compute each item. After so many items, the clock is read only
 /// once in as many.
 const ITEMS_PER_CLOCK: u32 = 16;
@@ -43,9 +45,14 @@ pub(crate) struct Out {
     arrays: Arrays,
     /// The length of the last batch. The next one is likely to be the same.
     batch_len: usize,
-    load: Load,
+    /// Whether the last batch has ended because the stream was pending.
+    is_pending: bool,
+    /// Whether the subscription is new, or has waited for the first item of this batch.
+    was_idle: bool,
     /// Whether the stream has taken more than a [`TURN`] for the first item of this batch.
     is_slow: bool,
+    /// Whether it has spent that time on the CPU.
+    computes: bool,
     /// When the task last let the runtime poll for IO.
     turn_began: Instant,
     outcome: Result<(), Failure>,
@@ -62,8 +69,10 @@ impl Out {
             used: 0,
             arrays,
             batch_len: 0,
-            load: Load::Quiet,
+            is_pending: false,
+            was_idle: true,
             is_slow: false,
+            computes: false,
             turn_began: Instant::now(),
             outcome: Ok(()),
         }
@@ -119,7 +128,7 @@ impl Out {
         after_ready_tasks().await;
         loop {
             let next = async {
-                self.sink.ready(self.used, self.batch_len).await;
+                self.ready().await;
                 self.next_item(items.as_mut()).await
             };
             // Sending is outside of this, so that no item is dropped.
@@ -132,22 +141,38 @@ impl Out {
                 return Ok(());
             }
         }
-        let (deadline, limit) = (Instant::now() + GRACE, self.used + GRACE_BYTES);
-        // A stream that yields between its items is ready again after each batch. So after the deadline, its first pause is final.
-        let mut has_paused = false;
+        self.forward_ready_items(items, split).await
+    }
+
+    /// During a shutdown, sends the items that the stream has ready.
+    async fn forward_ready_items<S: Stream, T: Serialize, E: Serialize>(
+        &mut self,
+        mut items: Pin<&mut S>,
+        split: impl Fn(S::Item) -> Result<T, E> + Copy,
+    ) -> Result<(), Interrupted> {
+        let deadline = Instant::now() + GRACE;
+        let limit = self.used + GRACE_BYTES;
+        // A stream that yields between its items, or computes them, never runs out. So after the deadline either is final.
+        let mut is_over = false;
+        let mut slow_polls = 0;
         let mut items = pin!(stream::poll_fn(move |cx| {
-            let next = if has_paused { Poll::Pending } else { items.as_mut().poll_next(cx) };
-            has_paused |=
-                next.is_pending() && coop::has_budget_remaining() && Instant::now() >= deadline;
+            if is_over {
+                return Poll::Pending;
+            }
+            let asked = Instant::now();
+            let next = items.as_mut().poll_next(cx);
+            let now = Instant::now();
+            slow_polls = if now - asked > READY_WITHIN { slow_polls + 1 } else { 0 };
+            let has_paused = next.is_pending() && coop::has_budget_remaining();
+            // A single slow poll may have been preempted.
+            is_over = now >= deadline && (has_paused || slow_polls > 1);
             next
         }));
         loop {
             if self.used >= limit {
                 return Err(Interrupted);
             }
-            timeout_at(deadline, self.sink.ready(self.used, self.batch_len))
-                .await
-                .map_err(|_| Interrupted)?;
+            timeout_at(deadline, self.ready()).await.map_err(|_| Interrupted)?;
             let ready = poll_fn(|cx| match items.as_mut().poll_next(cx) {
                 // Without a budget, even a full channel is pending.
                 Poll::Pending if coop::has_budget_remaining() => Poll::Ready(Err(Interrupted)),
@@ -164,19 +189,39 @@ impl Out {
         }
     }
 
+    /// Waits until flow control permits another item. A pending stream may be making one, and may hold the application's locks
+    /// until it is polled again. So that item is permitted in any case.
+    async fn ready(&mut self) {
+        if !self.is_pending {
+            self.sink.ready(self.used, self.batch_len).await;
+        }
+    }
+
+    fn load(&self) -> Load {
+        if self.is_pending && self.batch_len <= SMALL_BATCH_BYTES && !self.computes {
+            Load::Light
+        } else if self.was_idle {
+            Load::Quiet
+        } else {
+            Load::Busy
+        }
+    }
+
     /// Waits for the first item of a batch, and notes how soon it has come.
     async fn next_item<S: Stream>(&mut self, mut items: Pin<&mut S>) -> Option<S::Item> {
         let asked = Instant::now();
-        self.load = if self.used == 0 { Load::Quiet } else { Load::Busy };
+        self.was_idle = self.used == 0;
+        let mut polling = Duration::ZERO;
         let next = poll_fn(|cx| {
+            let begun = Instant::now();
             let polled = items.as_mut().poll_next(cx);
-            if polled.is_pending() {
-                self.load = Load::Quiet;
-            }
+            polling += begun.elapsed();
+            self.was_idle |= polled.is_pending();
             polled
         })
         .await;
         self.is_slow = asked.elapsed() > TURN;
+        self.computes = polling > TURN;
         next
     }
 
@@ -189,10 +234,14 @@ impl Out {
         split: impl Fn(S::Item) -> Result<T, E>,
         limit: u64,
     ) -> bool {
-        let has_waited = self.node.feed_turns.wait(self.load, self.batch_len).await;
-        let Some(mut batch) = Batch::new(&self.sink, self.batch_len).await else {
+        let load = self.load();
+        let has_waited = self.node.feed_turns.wait(load, self.batch_len).await;
+        let max_len = self.sink.batch_limit(self.batch_len);
+        let capacity = if max_len > SMALL_BATCH_BYTES { self.batch_len } else { 0 };
+        let Some(mut batch) = Batch::new(&self.sink, capacity).await else {
             return false;
         };
+        self.is_pending = false;
         let begun = Instant::now();
         let mut resumed = begun;
         let limit = self.sink.legacy().map_or(limit, |shared| limit.min(*shared.granted.borrow()));
@@ -214,10 +263,17 @@ impl Out {
                 return false;
             };
             self.used += header.cost();
+            if max_len == 0 {
+                // The item has gone beyond flow control, so its length must not let further ones follow.
+                self.batch_len = self.batch_len.max(batch.len()).min(PIECE);
+                break;
+            }
             self.batch_len = batch.len().min(PIECE);
             let is_due = count < ITEMS_PER_CLOCK || count % ITEMS_PER_CLOCK == 0;
             let is_late = is_due && resumed.elapsed() > TURN;
-            if self.used >= limit || !batch.has_room(header.len) || is_late {
+            // The next item is likely to be as long as this one.
+            let is_full = batch.len() + HEADER + header.len > max_len;
+            if self.used >= limit || is_full || is_late {
                 break;
             }
             let mut polled = poll_once(items.as_mut()).await;
@@ -230,11 +286,16 @@ impl Out {
             match polled {
                 Poll::Ready(ready) => next = ready,
                 // The stream may only have yielded, and be ready at the next poll.
-                Poll::Pending => break,
+                Poll::Pending => {
+                    self.is_pending = true;
+                    break;
+                }
             }
         }
         drop(batch);
-        let _permit = self.node.feed_turns.count(self.load, self.batch_len);
+        // For a broadcast of small items, taking turns would cost more than encoding them.
+        let is_free = self.was_idle && self.batch_len <= SMALL_BATCH_BYTES;
+        let _permit = (!is_free).then(|| self.node.feed_turns.count(load, self.batch_len));
         // Gossip may need this thread. But a yield lets the connection run dry, so each batch would end in a short system call.
         if self.turn_began.elapsed() > TURN {
             yield_now().await;

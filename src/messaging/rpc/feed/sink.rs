@@ -7,7 +7,10 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, watch};
 
 use crate::messaging::rpc::typed_stream::writer::{FrameWriter, Vacancy};
-use crate::wire::items::{Frame, Kind};
+use crate::wire::items::{Frame, Kind, READ_BUFFER};
+
+/// So many bytes fit one system call. A few more would need a second one.
+const MAX_BATCH: usize = 60_000;
 
 #[derive(Clone)]
 pub(crate) enum Sink {
@@ -66,10 +69,21 @@ impl Sink {
         }
     }
 
-    /// For a batch of about `len` bytes. `None` if the stream has ended.
-    pub(super) async fn slot(&self, len: usize) -> Option<Slot<'_>> {
+    /// How long the next batch may be, if the last one had `len` bytes. 0 if flow control permits none.
+    pub(super) fn batch_limit(&self, len: usize) -> usize {
         match self {
-            Self::Own(writer) if writer.may_join(len) => Some(Slot::Joining(writer)),
+            // A shutdown can deliver only one full batch to a stalled subscriber, and frames are waiting before a joining one.
+            Self::Own(writer) if writer.may_join(len) => writer.batch_limit(READ_BUFFER),
+            Self::Own(writer) if writer.is_blocked() => 0,
+            Self::Own(writer) => writer.batch_limit(MAX_BATCH),
+            Self::Legacy(_) => MAX_BATCH,
+        }
+    }
+
+    /// Does not wait for flow control. `None` if the stream has ended.
+    pub(super) async fn slot(&self) -> Option<Slot<'_>> {
+        match self {
+            Self::Own(writer) if writer.is_blocked() => Some(Slot::Joining(writer)),
             Self::Own(writer) => writer.vacancy().await.ok().map(Slot::Own),
             Self::Legacy(shared) => shared.frames.reserve().await.ok().map(Slot::Legacy),
         }

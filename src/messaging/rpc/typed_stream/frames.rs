@@ -83,10 +83,10 @@ fn shut_down() -> (io::Result<Option<Run>>, Option<Buffered>) {
 }
 
 pub(crate) fn split(stream: ByteStream) -> (FrameReader, FrameWriter) {
-    let (node, memory) = (Arc::clone(&stream.peer().0.node), Arc::clone(&stream.peer().0.memory));
+    let peer = Arc::clone(&stream.peer().0);
     let intake = Arc::new(Intake {
-        memory,
-        runtime: node.runtime.clone(),
+        memory: Arc::clone(&peer.memory),
+        runtime: peer.node.runtime.clone(),
         is_leasing: false.into(),
         is_zero_copy: false.into(),
     });
@@ -95,7 +95,7 @@ pub(crate) fn split(stream: ByteStream) -> (FrameReader, FrameWriter) {
     let reading = Mutex::new(Arc::clone(&intake).read(Some(reader)));
     let reader =
         FrameReader { run: Run::default(), reading, intake, limit: Limit::PeerStreams, open: None };
-    (reader, FrameWriter::new(Some(writer), node))
+    (reader, FrameWriter::new(Some(writer), &peer))
 }
 
 impl FrameReader {

@@ -15,11 +15,14 @@ use crate::backend::StreamMonitor;
 use crate::error::CallError;
 use crate::messaging::rpc::stream::{StreamWriter, call_error};
 use crate::node_state::NodeState;
+use crate::node_state::memory::Charge;
+use crate::peer::PeerCore;
 use crate::util::sync::Mutex;
 use crate::wire::frame::CHUNK;
 use crate::wire::items::READ_BUFFER;
 
 /// A frame up to this length joins others, because a write of its own would cost more than its bytes.
+/// While memory is short, frames join only up to this length together.
 const SMALL_FRAME_BYTES: usize = 1024;
 
 /// A small frame that follows another this soon begins a burst. It waits until the sender yields, and the next ones join it.
@@ -35,7 +38,6 @@ pub(crate) struct FrameWriter {
     pub(crate) node: Arc<NodeState>,
 }
 
-#[derive(Default)]
 struct Background {
     /// Has the task that writes what was not written at once.
     task: JoinSet<()>,
@@ -43,6 +45,47 @@ struct Background {
     joined: Option<Vec<u8>>,
     /// When the last small item was written at once.
     written_at: Option<Instant>,
+    /// The length of the buffer that the task is writing.
+    writing: usize,
+    /// For `writing` and `joined`.
+    memory: Charge,
+}
+
+impl Background {
+    /// Whether more frames than one may wait for flow control.
+    fn has_memory(&self) -> bool {
+        self.memory.holder().has_room(CHUNK as u64)
+    }
+
+    /// Whether `len` more bytes may join, up to `max` in all.
+    fn has_room(&self, len: usize, max: usize) -> bool {
+        let Some(joined) = &self.joined else { return false };
+        let len = joined.len() + len;
+        len <= max && (len <= joined.capacity().max(SMALL_FRAME_BYTES) || self.has_memory())
+    }
+
+    /// Returns `false` if the task has ended.
+    fn join(&mut self, frames: &[u8]) -> bool {
+        let Some(joined) = &mut self.joined else { return false };
+        joined.extend_from_slice(frames);
+        self.update_charge();
+        true
+    }
+
+    /// Passes the joined frames to the task. If there are none, the task must end.
+    fn take_joined(&mut self) -> Option<Vec<u8>> {
+        let frames = self.joined.take().filter(|frames| !frames.is_empty());
+        self.joined = frames.is_some().then(Vec::new);
+        self.writing = frames.as_ref().map_or(0, Vec::capacity);
+        self.update_charge();
+        frames
+    }
+
+    /// A longer buffer has a single large item, which counts as the application's memory.
+    fn update_charge(&mut self) {
+        let joined = self.joined.as_ref().map_or(0, Vec::capacity);
+        self.memory.set((self.writing.min(CHUNK) + joined.min(CHUNK)) as u64);
+    }
 }
 
 /// The right to send frames without waiting.
@@ -52,9 +95,20 @@ pub(crate) struct Vacancy<'a> {
 }
 
 impl FrameWriter {
-    pub(crate) fn new(writer: Option<StreamWriter>, node: Arc<NodeState>) -> Self {
-        let monitor = writer.as_ref().map(StreamWriter::monitor);
-        Self { writer: Arc::new(writer.into()), background: Arc::default(), monitor, node }
+    pub(crate) fn new(writer: Option<StreamWriter>, peer: &PeerCore) -> Self {
+        let background = Background {
+            task: JoinSet::new(),
+            joined: None,
+            written_at: None,
+            writing: 0,
+            memory: peer.memory.unsent_items.charge(0),
+        };
+        Self {
+            monitor: writer.as_ref().map(StreamWriter::monitor),
+            writer: Arc::new(writer.into()),
+            background: Arc::new(Mutex::new(background)),
+            node: Arc::clone(&peer.node),
+        }
     }
 
     /// Waits until the last frame is written.
@@ -76,17 +130,17 @@ impl FrameWriter {
         if frame.len() > SMALL_FRAME_BYTES {
             return self.send(frame).await;
         }
-        if let Some(joined) = &mut self.background.lock().joined
-            && joined.len() + frame.len() <= CHUNK
         {
-            joined.extend_from_slice(&frame);
-            return Ok(());
+            let mut background = self.background.lock();
+            if background.has_room(frame.len(), CHUNK) && background.join(&frame) {
+                return Ok(());
+            }
         }
         let vacancy = self.vacancy().await?;
         let now = Instant::now();
         let written_at = self.background.lock().written_at.replace(now);
         if written_at.is_some_and(|at| now - at < BURST_GAP) {
-            vacancy.send_in_task(Bytes::new(), frame.into());
+            vacancy.send_in_task(Bytes::new(), 0, frame.into());
             return Ok(());
         }
         vacancy.send(frame)
@@ -94,14 +148,17 @@ impl FrameWriter {
 
     /// Whether frames of about `len` bytes may [`join`](Self::join) those that flow control holds back.
     pub(crate) fn may_join(&self, len: usize) -> bool {
-        let has_room = |joined: &Vec<u8>| joined.len() < READ_BUFFER;
-        len <= SMALL_FRAME_BYTES && self.background.lock().joined.as_ref().is_some_and(has_room)
+        len <= SMALL_FRAME_BYTES && self.background.lock().has_room(len.max(1), READ_BUFFER)
+    }
+
+    /// How many bytes of frames to encode together, of which the caller would like `wanted`. Flow control may hold all of them back.
+    pub(crate) fn batch_limit(&self, wanted: usize) -> usize {
+        if self.background.lock().has_memory() { wanted } else { SMALL_FRAME_BYTES }
     }
 
     /// Sends `frames` after those that are held back, without waiting. The caller must be the stream's only sender.
     pub(crate) fn join(&self, frames: Bytes) -> Result<(), CallError> {
-        if let Some(joined) = &mut self.background.lock().joined {
-            joined.extend_from_slice(&frames);
+        if self.background.lock().join(&frames) {
             return Ok(());
         }
         // The task has ended meanwhile, and has unlocked the writer.
@@ -134,20 +191,21 @@ impl FrameWriter {
 
 impl Vacancy<'_> {
     pub(crate) fn send(mut self, mut frames: Bytes) -> Result<(), CallError> {
+        let len = frames.len();
         // Few bytes are copied, because their buffer may be much larger.
-        let written = match frames.len() {
+        let written = match len {
             ..READ_BUFFER => unconstrained(self.writer.write_all_buf(&mut frames)).now_or_never(),
             _ => self.writer.write_shared(&mut frames).now_or_never(),
         };
         match written {
             Some(written) => written.map_err(call_error)?,
-            None => self.send_in_task(frames, Vec::new()),
+            None => self.send_in_task(frames, len, Vec::new()),
         }
         Ok(())
     }
 
-    /// Lets a task write `first`, and then all frames that have `joined` by then.
-    fn send_in_task(self, first: Bytes, joined: Vec<u8>) {
+    /// Lets a task write `first`, which is the rest of a buffer of `len` bytes, and then all frames that have `joined` by then.
+    fn send_in_task(self, first: Bytes, len: usize, joined: Vec<u8>) {
         let Self { of, mut writer } = self;
         let shared = Arc::downgrade(&of.background);
         // On another thread than the sender, the task would otherwise take the frames one by one.
@@ -162,18 +220,22 @@ impl Vacancy<'_> {
                     node.after_application_tasks().await;
                 }
                 let Some(shared) = shared.upgrade() else { return };
-                let joined = &mut shared.lock().joined;
-                let Some(more) = joined.take().filter(|more| is_open && !more.is_empty()) else {
+                let mut background = shared.lock();
+                if !is_open {
+                    background.joined = None;
+                }
+                let Some(more) = background.take_joined() else {
                     // Under the lock, so that a sender finds either this task or a free writer.
                     return drop(writer);
                 };
-                *joined = Some(Vec::new());
                 next = more.into();
             }
         };
         // Locked first, because the task may end, and the next frame be sent, before this returns.
         let mut background = of.background.lock();
         background.joined = Some(joined);
+        background.writing = len;
+        background.update_charge();
         while background.task.try_join_next().is_some() {}
         background.task.spawn_on(write, &of.node.runtime);
     }

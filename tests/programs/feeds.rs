@@ -1,0 +1,133 @@
+//! Subscriptions share the application's runtime and its locks.
+
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::task::Poll;
+
+use cluster_quic::simulation::{Link, Simulation};
+use cluster_quic::{ClusterTransport, Config, Feed, InProcessNetwork, Runtime};
+use futures_util::future::join_all;
+use futures_util::{FutureExt, StreamExt, stream};
+use serde::{Deserialize, Serialize, Serializer};
+use serde_bytes::ByteBuf;
+use tokio::sync::{Mutex, watch};
+use tokio::task::{JoinSet, yield_now};
+use tokio::time::{sleep, timeout};
+
+use crate::{MS, SECOND};
+
+/// A client and a server.
+fn in_process(runtime: Runtime) -> [ClusterTransport; 2] {
+    let network = InProcessNetwork::new();
+    let config = Config::builder("test").runtime(runtime).build().unwrap();
+    ["client", "server"]
+        .map(|host| ClusterTransport::in_process(config.clone(), &network, host).unwrap())
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stalled_subscriber_does_not_make_its_stream_hold_a_lock() {
+    const ROWS: Feed<usize, ByteBuf> = Feed::new("rows");
+    async fn row(database: Arc<Mutex<()>>, len: usize) -> ByteBuf {
+        let _connection = database.lock().await;
+        sleep(MS(1)).await;
+        vec![0; len].into()
+    }
+
+    for len in [100, 1000, 10_000, 40_000] {
+        let simulation = Simulation::new(1, Link::new().delay(MS(1)));
+        let config = Config::builder("test").stream_window(256 << 10).build().unwrap();
+        let [client, server] =
+            ["client", "server"].map(|host| simulation.start(config.clone(), host).unwrap());
+        let database = Arc::new(Mutex::new(()));
+        ROWS.serve_with(&server, Arc::clone(&database), async |database, _, len| {
+            Ok(stream::repeat(database).then(move |database| row(database, len)))
+        })
+        .unwrap();
+        let _stalled = ROWS.subscribe(&client, server.address(), &len).await.unwrap();
+        sleep(20 * SECOND).await;
+        // A stream that flow control had not stopped would hold the lock too.
+        assert!(database.try_lock().is_ok(), "with items of {len} bytes");
+    }
+}
+
+#[tokio::test]
+async fn a_shutdown_soon_ends_a_feed_that_computes_its_items() {
+    const SLOW: Feed<(), ()> = Feed::new("slow");
+    let [client, server] = in_process(Runtime::Current);
+    let yielded = Arc::new(AtomicUsize::new(0));
+    SLOW.serve_with(&server, Arc::clone(&yielded), async |yielded, _, ()| {
+        Ok(stream::repeat_with(move || {
+            std::thread::sleep(MS(5));
+            yielded.fetch_add(1, Relaxed);
+        }))
+    })
+    .unwrap();
+    let items = SLOW.subscribe(&client, server.address(), &()).await.unwrap();
+    server.shutdown(10 * SECOND).await;
+    let received = items.filter_map(async |item| item.ok()).count().await;
+    assert_eq!(received, yielded.load(Relaxed));
+    assert!(received < 200, "{received} items");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_light_feed_does_not_wait_for_all_busy_ones() {
+    const BUSY: Feed<(), ByteBuf> = Feed::new("busy");
+    /// Each item is the number of the busy feeds' items so far.
+    const LIGHT: Feed<(), usize> = Feed::new("light");
+    static BUSY_ITEMS: AtomicUsize = AtomicUsize::new(0);
+    let [client, server] = in_process(Runtime::Current);
+    BUSY.serve(&server, async |_, ()| {
+        Ok(stream::repeat(vec![0; 40_000].into()).inspect(|_| _ = BUSY_ITEMS.fetch_add(1, Relaxed)))
+    })
+    .unwrap();
+    let count = |()| yield_now().map(|()| BUSY_ITEMS.load(Relaxed));
+    LIGHT.serve(&server, move |_, ()| async move { Ok(stream::repeat(()).then(count)) }).unwrap();
+
+    let light = LIGHT.subscribe(&client, server.address(), &()).await.unwrap();
+    let _busy = join_all((0..256).map(|_| BUSY.subscribe(&client, server.address(), &()))).await;
+    let begin = BUSY_ITEMS.load(Relaxed);
+    let counts = light.map(Result::unwrap).skip_while(|count| std::future::ready(*count < begin));
+    let counts: Vec<_> =
+        counts.take_while(|count| std::future::ready(*count < begin + 1000)).collect().await;
+    let longest_wait = counts.windows(2).map(|pair| pair[1] - pair[0]).max().unwrap();
+    assert!(longest_wait < 64, "it waited for {longest_wait} items");
+}
+
+#[tokio::test]
+async fn an_isolated_node_encodes_a_broadcast_in_one_round_of_the_scheduler() {
+    const NEWS: Feed<(), Item> = Feed::new("news");
+    static ROUND: AtomicUsize = AtomicUsize::new(0);
+    static ENCODED_IN: std::sync::Mutex<Vec<usize>> = std::sync::Mutex::new(Vec::new());
+
+    #[derive(Serialize, Deserialize)]
+    struct Item(#[serde(serialize_with = "note_round")] ByteBuf);
+
+    fn note_round<S: Serializer>(bytes: &ByteBuf, to: S) -> Result<S::Ok, S::Error> {
+        ENCODED_IN.lock().unwrap().push(ROUND.load(Relaxed));
+        bytes.serialize(to)
+    }
+
+    let [client, server] = in_process(Runtime::Isolated);
+    let news = watch::Sender::new(());
+    NEWS.serve_with(&server, news.clone(), async |news, _, ()| {
+        Ok(stream::unfold(news.subscribe(), async |mut news| {
+            news.changed().await.ok()?;
+            Some((Item(vec![0; 5000].into()), news))
+        }))
+    })
+    .unwrap();
+    let feeds = join_all((0..256).map(|_| NEWS.subscribe(&client, server.address(), &()))).await;
+    let mut other_work = JoinSet::new();
+    other_work.spawn(poll_fn(|cx| {
+        ROUND.fetch_add(1, Relaxed);
+        cx.waker().wake_by_ref();
+        Poll::<()>::Pending
+    }));
+    news.send(()).unwrap();
+    for feed in feeds {
+        timeout(60 * SECOND, feed.unwrap().recv()).await.unwrap().unwrap().unwrap();
+    }
+    let rounds = ENCODED_IN.lock().unwrap();
+    assert!(rounds[255] - rounds[0] < 4, "{rounds:?}");
+}
