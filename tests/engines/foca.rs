@@ -71,6 +71,15 @@ impl SwimNode {
         };
         self.seen().await.iter().filter_map(down).collect()
     }
+
+    /// Like `downs`, but first waits for so many. A change follows a moment after the list of members.
+    async fn at_least_downs(&mut self, count: usize) -> Vec<Address> {
+        while self.downs().await.len() < count {
+            let change = timeout(Duration::from_secs(30), self.changes.recv()).await;
+            self.seen.push(change.unwrap().unwrap());
+        }
+        self.downs().await
+    }
 }
 
 /// Waits until each of `nodes` has exactly the others of `all` as members.
@@ -110,7 +119,7 @@ async fn five_find_each_other_and_only_the_killed_one_is_down_beside_a_backlog()
     assert!(backlog.stands(), "there all the while: {}", backlog.least());
     assert!(handled(&sinks) > handled_before, "and moving");
     for node in &mut nodes {
-        assert_eq!(node.downs().await, [killed.address.clone()], "nobody else ever was");
+        assert_eq!(node.at_least_downs(1).await, [killed.address.clone()], "nobody else ever was");
     }
 
     // Beside the backlog, too.
@@ -127,7 +136,7 @@ async fn five_find_each_other_and_only_the_killed_one_is_down_beside_a_backlog()
     assert!(backlog.stands(), "still there: {}", backlog.least());
     let expected = [killed.address.clone(), leaving.transport.address().clone()];
     for node in &mut nodes {
-        assert_eq!(node.downs().await, expected);
+        assert_eq!(node.at_least_downs(2).await, expected);
     }
     println!("found {found:?}, down {down:?}, joined {joined:?}, left {left:?}");
 }
