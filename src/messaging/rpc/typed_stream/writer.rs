@@ -52,7 +52,7 @@ struct Background {
 }
 
 impl Background {
-    /// Whether more frames than one may wait for flow control.
+    /// Whether more than [`SMALL_FRAME_BYTES`] of small frames may wait for flow control.
     fn has_memory(&self) -> bool {
         self.memory.holder().has_room(CHUNK as u64)
     }
