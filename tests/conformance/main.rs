@@ -66,9 +66,9 @@ fn over_udp_and_tcp<F: Future<Output = ()>>(test: fn(Quic) -> F) {
     });
 }
 
-/// Fails a test that takes longer than a minute of real time.
+/// Fails a test that hangs. The limit is generous, because other suites run beside this one.
 async fn limit(test: impl Future<Output = ()>) {
-    tokio::time::timeout(std::time::Duration::from_secs(60), test).await.expect("in time");
+    tokio::time::timeout(std::time::Duration::from_secs(300), test).await.expect("in time");
 }
 
 on_every_backend! {

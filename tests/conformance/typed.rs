@@ -180,7 +180,9 @@ pub(crate) async fn a_vector_of_14_mb_passes(net: impl Net) {
     const ECHO: Method<Vec<u8>, Vec<u8>> = Method::new("blob");
     const PUT: Topic<Vec<u8>> = Topic::new("blob");
     const GET: Feed<(), Vec<u8>> = Feed::new("blob");
-    let [[a, b], _] = pairs(&net);
+    // Unoptimized serde blocks the thread of both nodes for seconds, and for much longer on a busy machine.
+    let patience = 240 * SECOND;
+    let [a, b] = ["a", "b"].map(|name| net.node(name, |config| config.idle_timeout(patience)));
     let random = std::hash::RandomState::new();
     let block = (0..100_000).map(|n| std::hash::BuildHasher::hash_one(&random, n) as u8);
     // zlib looks back only 32 KiB.
@@ -191,8 +193,8 @@ pub(crate) async fn a_vector_of_14_mb_passes(net: impl Net) {
     GET.serve(&b, move |_, ()| ready(Ok(stream::iter([item.clone()])))).unwrap();
     PUT.tell(&a, b.address(), &blob).unwrap();
     assert!(puts.recv().await.unwrap() == blob);
-    assert!(ECHO.call(&a, b.address(), &blob).within(50 * SECOND).await.unwrap() == blob);
-    let mut items = GET.subscribe(&a, b.address(), &()).await.unwrap();
+    assert!(ECHO.call(&a, b.address(), &blob).within(patience).await.unwrap() == blob);
+    let mut items = GET.subscribe(&a, b.address(), &()).within(patience).await.unwrap();
     assert!(items.recv().await.unwrap().unwrap() == blob);
 }
 

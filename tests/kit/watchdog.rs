@@ -4,8 +4,9 @@
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
 
-/// How many steps a test may take. This is much more than needed, because these tests take less than a second.
-const STEPS: u32 = 60;
+/// How many steps a test may take. Most tests need less than one, but the largest generated programs need a minute of CPU time,
+/// and other suites run beside them.
+const STEPS: u32 = 300;
 const STEP: Duration = Duration::from_secs(1);
 
 /// Ends the process with a message, unless it is dropped in time. A single thread that hangs cannot be ended.
