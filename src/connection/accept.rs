@@ -6,7 +6,6 @@ pub(crate) mod discovery;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use dashmap::DashMap;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -48,7 +47,8 @@ impl<B: Backend> Hub<B> {
             let (hub, node, handlers) = (hub.clone(), Arc::clone(node), Arc::clone(handlers));
             let start_driver = move |peer| spawn_driver(&hub, peer);
             let registry = Registry::new(&node, &handlers.pipeline, parent, start_driver);
-            Self { node, registry, handlers, backend, inboxes: DashMap::new() }
+            let (inboxes, redials) = Default::default();
+            Self { node, registry, handlers, backend, inboxes, redials }
         });
         let registry = Arc::clone(&hub.registry);
         let discovery = Arc::downgrade(&hub);
@@ -218,7 +218,8 @@ mod tests {
         // Starts no drivers, because the test acts as the driver.
         let registry = Registry::new(&node, &Arc::default(), None, |_| {});
         let (handlers, backend) = (Handlers::new(), Arc::new(backend));
-        Arc::new(Hub { node, registry, handlers, backend, inboxes: DashMap::new() })
+        let (inboxes, redials) = Default::default();
+        Arc::new(Hub { node, registry, handlers, backend, inboxes, redials })
     }
 
     #[tokio::test]

@@ -33,7 +33,7 @@ const MAX_PROBE_GAP: Duration = Duration::from_millis(500);
 
 /// For so long after a long round trip, a silence is likely to be a queue or a bursty link, so the first probes are plain. The others
 /// cost throughput: the backlog is discarded, and the peer follows to another port, where it may send little until it has validated that.
-const PEAK_MEMORY: Duration = Duration::from_secs(3);
+pub(super) const PEAK_MEMORY: Duration = Duration::from_secs(3);
 const MAX_QUEUE: Duration = Duration::from_secs(1);
 
 /// A probe and its acknowledgement wait so often for a task of this node to run.

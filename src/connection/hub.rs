@@ -6,12 +6,14 @@ use dashmap::DashMap;
 use tokio::sync::mpsc;
 
 use super::input::DriverInput;
+use super::redial_pacer::RedialPacer;
 use crate::backend::Backend;
 use crate::connection::registry::Registry;
 use crate::connection::registry::quarantine_list::QuarantineList;
 use crate::messaging::handlers::Handlers;
 use crate::node_state::NodeState;
 use crate::peer::PeerCore;
+use crate::util::sync::Mutex;
 use crate::wire::address::Address;
 
 pub(crate) struct Hub<B: Backend> {
@@ -20,6 +22,7 @@ pub(crate) struct Hub<B: Backend> {
     pub(crate) handlers: Arc<Handlers>,
     pub(crate) backend: Arc<B>,
     pub(crate) inboxes: DashMap<Address, mpsc::Sender<Box<DriverInput<B::Link>>>>,
+    pub(crate) redials: Mutex<RedialPacer>,
 }
 
 impl<B: Backend> Hub<B> {

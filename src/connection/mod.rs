@@ -3,6 +3,7 @@
 //! * `accept` takes incoming connections, and `registry` holds the known peers.
 //! * `driver` is the task of one peer. It gets an `input` from other tasks, and shares the `hub` with other drivers.
 //! * The driver runs two pure state machines: `association` picks the connection, and `health` is the failure detector.
+//! * `redial_pacer` keeps the failure detectors of all peers from dialling at once.
 //! * `hello` is the application handshake, after which `link_tasks` reads and writes the connection.
 
 pub(crate) mod accept;
@@ -13,6 +14,7 @@ pub(crate) mod hello;
 pub(crate) mod hub;
 pub(crate) mod input;
 pub(crate) mod link_tasks;
+pub(crate) mod redial_pacer;
 pub(crate) mod registry;
 
 use crate::error::AssociationError;

@@ -1,5 +1,6 @@
 //! A connection survives a silence, migrates off a dropped flow, and is replaced only if it is lost.
 
+use std::collections::HashSet;
 use std::future::pending;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -502,6 +503,39 @@ async fn a_brief_outage_right_after_a_pause_raises_no_alarm() {
             assert!(!matches!(event, Event::PeerUnreachable { .. }), "{event:?}");
         }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn false_alarms_about_many_peers_space_the_next_dials() {
+    let world = ProbedCluster::new();
+    let new_node = || world.node(|config| config, Arc::new(Nowhere));
+    let node = new_node();
+    let others = [(); 50].map(|()| new_node());
+    let mut calls = JoinSet::new();
+    for other in &others {
+        other.transport.on_call("hang", |_, (): ()| pending::<()>()).unwrap();
+        world.join(&node, other, &lan());
+        let peer = node.connect(other).await;
+        calls.spawn(async move { peer.call::<()>("hang", &()).within(60 * SECOND).await });
+    }
+    let network = world.simulation.network();
+    let dialled_during_pause = async || {
+        network.record();
+        for other in &others {
+            network.pause(([127, 0, 0, 1], other.address().port()).into(), SECOND * 3 / 2);
+        }
+        sleep(SECOND * 7 / 5).await;
+        // QUIC pads the first packet of a handshake to 1200 bytes. Probes are small.
+        let initials = network.trace().into_iter().filter(|packet| packet.len >= 1200);
+        initials.map(|packet| packet.ports.1).collect::<HashSet<_>>().len()
+    };
+    sleep(5 * SECOND).await;
+    assert_eq!(dialled_during_pause().await, 50);
+    sleep(SECOND).await;
+    let dialled = dialled_during_pause().await;
+    assert!((1..=8).contains(&dialled), "{dialled} dials soon after the false alarms");
+    sleep(10 * SECOND).await;
+    assert_eq!(dialled_during_pause().await, 50, "the false alarms are forgotten");
 }
 
 #[tokio::test(start_paused = true)]

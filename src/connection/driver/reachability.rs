@@ -44,6 +44,8 @@ pub(super) struct Reachability<L> {
     pub(super) check_at: Option<Instant>,
     /// Whether `PeerUnreachable` was emitted, and no `PeerReachable` since.
     reported: bool,
+    /// Whether the present silence has yet to cause its first dial.
+    awaits_redial: bool,
     /// The dial that began because of a silence, until it may send its hello.
     pub(super) redial: Option<Redial<L>>,
 }
@@ -69,7 +71,13 @@ pub(super) struct Held<L> {
 
 impl<L> Default for Reachability<L> {
     fn default() -> Self {
-        Self { unanswered: Duration::ZERO, check_at: None, reported: false, redial: None }
+        Self {
+            unanswered: Duration::ZERO,
+            check_at: None,
+            reported: false,
+            awaits_redial: false,
+            redial: None,
+        }
     }
 }
 
@@ -82,6 +90,9 @@ impl<B: Backend> Driver<B> {
         self.reachability.check_at = active.health.is_busy().then(|| Instant::now() + INTERVAL);
         match verdict {
             Verdict::Healthy if self.is_silent() || self.has_small_mtu() => {
+                if self.is_silent() {
+                    self.hub.redials.lock().on_false_alarm(Instant::now());
+                }
                 self.set_reachable();
                 self.cancel_redial();
             }
@@ -94,14 +105,23 @@ impl<B: Backend> Driver<B> {
                 self.switch_to(Carrier::Tcp);
             }
             Verdict::Silent(silence) => {
-                let fresh = !self.is_silent();
-                if fresh {
+                if !self.is_silent() {
                     self.set_unreachable(AssociationError::Silent(silence));
+                    self.reachability.awaits_redial = true;
                 }
                 self.judge_redial();
-                self.feed(Input::Renew { fresh });
+                self.request_redial();
             }
             Verdict::Dead(reason) => self.feed(Input::Lost { link, reason }),
+        }
+    }
+
+    /// The first dial of a silence waits for the node's pacer. Later ones have the association's backoff.
+    fn request_redial(&mut self) {
+        let fresh = self.reachability.awaits_redial;
+        if !fresh || self.hub.redials.lock().try_start(Instant::now()) {
+            self.reachability.awaits_redial = false;
+            self.feed(Input::Renew { fresh });
         }
     }
 
