@@ -80,7 +80,8 @@ impl Library {
             Kind::Tell => Topic::new(name).tell_when_ready(node, to, &item).await.map(|()| 0)?,
             Kind::Gossip => GossipTopic::new(name).send(node, to, &item).map(|()| 0)?,
             Kind::Feed => {
-                let subscribing = Download::new(name).subscribe(node, to, &item);
+                let subscribing =
+                    Download::new(name).subscribe(node, to, &item).within(self.within);
                 count_bytes(subscribing.await?).await?
             }
             Kind::Upload => {
