@@ -46,6 +46,12 @@ fn generated_programs_keep_up_with_the_model() {
     println!("the median program took {:.2} of its allowed time", used[used.len() / 2]);
 }
 
+/// A ring of transfers, two of which use a shared link one after the other. The second flow has been quiet behind the first one's queue.
+#[test]
+fn the_queue_of_another_flow_does_not_end_a_quiet_flows_startup() {
+    compare::check(&generate::program(31_338)).unwrap();
+}
+
 #[test]
 fn generated_grpc_programs_end_as_on_tonics_transport() {
     let run = |seed| {
