@@ -429,9 +429,9 @@ impl LowDelay {
         if self.decrease.is_none()
             && let Some(rise) = self.delays.rise()
         {
-            // The queue is another flow's, and so few packets arrive only as fast as the application has sent them.
+            // A quiet flow's own queue would grow gradually. Behind another's, its packets do not show what the link can carry.
             let is_quiet = self.sent <= rise.first.sent.bytes + self.initial_window();
-            if is_quiet && self.app_limited_since.is_some() {
+            if rise.sudden && is_quiet && self.app_limited_since.is_some() {
                 return self.delays.interrupt(now);
             }
             self.decrease = Some(Decrease::new(rise, rate, rtt, self.least_rtt));
