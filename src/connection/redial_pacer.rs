@@ -1,11 +1,16 @@
 //! Spaces the dials that silences cause, while silences turn out to be false alarms.
 //!
 //! Overload makes many connections silent at once. A handshake for each would prolong the overload, and so cause the next silences.
-//! Peers that are really gone raise no false alarm, so they delay no dial.
+//! Peers that are really gone raise no false alarm, so their dials are not spaced unless other peers do.
+
+use std::time::Duration;
 
 use tokio::time::Instant;
 
 use super::health::{INTERVAL, PEAK_MEMORY};
+
+/// A silence of this length is dialled at once, so that other peers' silences cannot starve the dial to a peer that has moved.
+const LONG_SILENCE: Duration = Duration::from_secs(2);
 
 /// One for each node.
 #[derive(Default)]
@@ -20,9 +25,10 @@ impl RedialPacer {
         self.last_false_alarm = Some(now);
     }
 
-    /// Returns whether a dial may start now, and if so counts it.
-    pub(super) fn try_start(&mut self, now: Instant) -> bool {
-        let is_pacing = self.last_false_alarm.is_some_and(|at| now < at + PEAK_MEMORY);
+    /// Returns whether a peer that has been silent for so long may be dialled now, and if so counts the dial.
+    pub(super) fn try_start(&mut self, now: Instant, silence: Duration) -> bool {
+        let is_pacing = silence < LONG_SILENCE
+            && self.last_false_alarm.is_some_and(|at| now < at + PEAK_MEMORY);
         let may_start = !is_pacing || self.last_dial.is_none_or(|at| now >= at + INTERVAL);
         if may_start {
             self.last_dial = Some(now);

@@ -519,23 +519,26 @@ async fn false_alarms_about_many_peers_space_the_next_dials() {
         calls.spawn(async move { peer.call::<()>("hang", &()).within(60 * SECOND).await });
     }
     let network = world.simulation.network();
-    let dialled_during_pause = async || {
+    let dialled_during_pause = async |millis| {
+        let pause = Duration::from_millis(millis);
         network.record();
         for other in &others {
-            network.pause(([127, 0, 0, 1], other.address().port()).into(), SECOND * 3 / 2);
+            network.pause(([127, 0, 0, 1], other.address().port()).into(), pause);
         }
-        sleep(SECOND * 7 / 5).await;
+        sleep(pause - SECOND / 10).await;
         // QUIC pads the first packet of a handshake to 1200 bytes. Probes are small.
         let initials = network.trace().into_iter().filter(|packet| packet.len >= 1200);
         initials.map(|packet| packet.ports.1).collect::<HashSet<_>>().len()
     };
     sleep(5 * SECOND).await;
-    assert_eq!(dialled_during_pause().await, 50);
+    assert_eq!(dialled_during_pause(1500).await, 50);
     sleep(SECOND).await;
-    let dialled = dialled_during_pause().await;
+    let dialled = dialled_during_pause(1500).await;
     assert!((1..=8).contains(&dialled), "{dialled} dials soon after the false alarms");
+    sleep(SECOND / 2).await;
+    assert_eq!(dialled_during_pause(2900).await, 50, "no long silence waits for its dial");
     sleep(10 * SECOND).await;
-    assert_eq!(dialled_during_pause().await, 50, "the false alarms are forgotten");
+    assert_eq!(dialled_during_pause(1500).await, 50, "the false alarms are forgotten");
 }
 
 #[tokio::test(start_paused = true)]

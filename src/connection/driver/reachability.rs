@@ -110,16 +110,16 @@ impl<B: Backend> Driver<B> {
                     self.reachability.awaits_redial = true;
                 }
                 self.judge_redial();
-                self.request_redial();
+                self.request_redial(silence);
             }
             Verdict::Dead(reason) => self.feed(Input::Lost { link, reason }),
         }
     }
 
     /// The first dial of a silence waits for the node's pacer. Later ones have the association's backoff.
-    fn request_redial(&mut self) {
+    fn request_redial(&mut self, silence: Duration) {
         let fresh = self.reachability.awaits_redial;
-        if !fresh || self.hub.redials.lock().try_start(Instant::now()) {
+        if !fresh || self.hub.redials.lock().try_start(Instant::now(), silence) {
             self.reachability.awaits_redial = false;
             self.feed(Input::Renew { fresh });
         }
