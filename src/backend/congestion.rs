@@ -429,9 +429,10 @@ impl LowDelay {
         if self.decrease.is_none()
             && let Some(rise) = self.delays.rise()
         {
-            // A quiet flow's own queue would grow gradually. Behind another's, its packets do not show what the link can carry.
-            let is_quiet = self.sent <= rise.first.sent.bytes + self.initial_window();
-            if rise.sudden && is_quiet && self.app_limited_since.is_some() {
+            // Another flow's queue does not end the startup of a quiet one, whose own queue would grow gradually.
+            let is_quiet = self.app_limited_since.is_some()
+                && self.sent <= rise.first.sent.bytes + self.initial_window();
+            if rise.sudden && is_quiet && self.growth == Growth::Startup && !self.has_filled_link {
                 return self.delays.interrupt(now);
             }
             self.decrease = Some(Decrease::new(rise, rate, rtt, self.least_rtt));
