@@ -82,8 +82,8 @@ fn queueing(program: &Program, probe: &Probe) -> Duration {
     if probe.from != program.bystander() && program.link().is_some() {
         // A full queue in each direction, which may also drop the packet once.
         wait += 4 * LINK_BUFFER;
-    } else if let Some(link) = program.link() {
-        // Slow start puts the bystander's own larger probes into the link's queue at once, and no packet can overtake them there.
+    } else if let Some(link) = program.link().filter(|_| program.settings.cubic) {
+        // Cubic puts the bystander's own larger probes into the link's queue at once, and no packet can overtake them there.
         let own = program.probes.iter().filter(|own| own.from == probe.from && own.len > probe.len);
         let bytes: usize = own.map(|own| own.len).sum();
         let transmission = Duration::from_secs_f64(bytes as f64 / link.bytes_per_second() as f64);
