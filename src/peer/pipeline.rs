@@ -261,36 +261,44 @@ impl Outgoing<'_> {
 
     /// Runs `work`, which must keep the deadline itself, because its error says how far it got. The request stays in the
     /// metrics until the caller ends the [`Measured`].
-    pub(crate) async fn send<T, F: Future<Output = Result<T, CallError>>>(
+    ///
+    /// This is no `async fn`, which would hold its arguments twice.
+    pub(crate) fn send<T, F: Future<Output = Result<T, CallError>>>(
         self,
         work: impl FnOnce(CallContext, Tier) -> F,
         outcome: fn(&T) -> Result<(), Failure>,
-    ) -> Result<(T, Measured), CallError> {
+    ) -> impl Future<Output = Result<(T, Measured), CallError>> {
         let Self { kind, name, declared, peer, context, tier, hooks } = self;
-        let begin = |pipeline: Arc<Pipeline>| {
-            (pipeline.stats.begin(Side::Client, declared.then_some(name)), pipeline.outgoing.get())
-        };
-        let (mut measured, hook) = peer.0.pipeline.upgrade().map(begin).unwrap_or_default();
-        let (context, hooks) = (context.outgoing(), hooks.max(nesting::hooks()));
-        let start = |context: CallContext, tier| {
-            or_fail(check(peer, &context, tier).map(|()| work(context, tier)))
-        };
-        let result = match (tier.filter(|_| hooks < MAX_DEPTH), hook) {
-            (None, _) => Err(CallError::TooDeep),
-            (Some(tier), None) => start(context, tier).await,
-            (Some(tier), Some(hook)) => {
-                let by = context.deadline().unwrap_or_else(|| after(DEFAULT_TIMEOUT));
-                let subject = Subject::outgoing(kind, name, peer, context);
-                let work = |changed: Changed| {
-                    start(
-                        changed.map_or_else(|| subject.context().clone(), |changed| *changed),
-                        tier,
-                    )
-                };
-                hook.around(&subject, Some((by, hooks)), true, work, outcome).await
-            }
-        };
-        measured.end_if_failed(&result, outcome);
-        result.map(|value| (value, measured))
+        let context = context.outgoing();
+        async move {
+            let begin = |pipeline: Arc<Pipeline>| {
+                (
+                    pipeline.stats.begin(Side::Client, declared.then_some(name)),
+                    pipeline.outgoing.get(),
+                )
+            };
+            let (mut measured, hook) = peer.0.pipeline.upgrade().map(begin).unwrap_or_default();
+            let hooks = hooks.max(nesting::hooks());
+            let start = |context: CallContext, tier| {
+                or_fail(check(peer, &context, tier).map(|()| work(context, tier)))
+            };
+            let result = match (tier.filter(|_| hooks < MAX_DEPTH), hook) {
+                (None, _) => Err(CallError::TooDeep),
+                (Some(tier), None) => start(context, tier).await,
+                (Some(tier), Some(hook)) => {
+                    let by = context.deadline().unwrap_or_else(|| after(DEFAULT_TIMEOUT));
+                    let subject = Subject::outgoing(kind, name, peer, context);
+                    let work = |changed: Changed| {
+                        start(
+                            changed.map_or_else(|| subject.context().clone(), |changed| *changed),
+                            tier,
+                        )
+                    };
+                    hook.around(&subject, Some((by, hooks)), true, work, outcome).await
+                }
+            };
+            measured.end_if_failed(&result, outcome);
+            result.map(|value| (value, measured))
+        }
     }
 }

@@ -239,16 +239,19 @@ impl Interceptor {
         let (by, outer_hooks) = outgoing.unzip();
         // A hook's own request must not wait for hooks to end.
         if self.lingering.is_full() && outer_hooks.unwrap_or(0) == 0 {
-            until(by, pin!(self.lingering.has_room())).await.ok_or(CallError::Expired)?;
+            rarely_until(by, self.lingering.has_room()).await?;
         }
         let request = Intercepted { subject: Arc::clone(subject), changed: None };
         let future = guarded(outer_hooks, || (self.hook)(request)).map_err(CallError::Refused)?;
         let hook = Hook { future: Some(future), outer_hooks };
         let mut running =
             Running { hook, subject, lingering: &self.lingering, stage: Stage::Asked };
-        let changed = until(by, pin!(poll_fn(|cx| running.poll_proceed(cx)))).await;
+        let changed = match poll_fn(|cx| Poll::Ready(running.poll_proceed(cx))).await? {
+            Poll::Ready(changed) => changed,
+            Poll::Pending => rarely_until(by, poll_fn(|cx| running.poll_proceed(cx))).await??,
+        };
         let result = {
-            let mut work = pin!(work(changed.unwrap_or(Err(CallError::Expired))?));
+            let mut work = pin!(work(changed));
             poll_fn(|cx| match work.as_mut().poll(cx) {
                 Poll::Ready(result) => Poll::Ready(Ok(result)),
                 Poll::Pending => match running.hook.poll(cx) {
@@ -264,6 +267,14 @@ impl Interceptor {
         poll_fn(|cx| running.poll_end(cx, outcome)).await;
         result
     }
+}
+
+/// A wait that few requests need. It is boxed, to keep its timer out of the future of every request.
+fn rarely_until<F: Future>(
+    deadline: Option<Instant>,
+    wait: F,
+) -> impl Future<Output = Result<F::Output, CallError>> {
+    Box::pin(async move { until(deadline, pin!(wait)).await.ok_or(CallError::Expired) })
 }
 
 /// Why a hook has ended before its request.
