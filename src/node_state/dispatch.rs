@@ -16,6 +16,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::timeout;
 
 use super::NodeState;
+use crate::util::lists::push_pruning;
 use crate::util::sync::Mutex;
 use crate::util::tasks::{BoxFuture, after_ready_tasks};
 use crate::wire::batch::MAX_CALLS;
@@ -79,12 +80,7 @@ impl NodeState {
         }))));
         let mut waiting = self.dispatcher.0.lock();
         let is_first = waiting.is_empty();
-        if waiting.len() == waiting.capacity() {
-            waiting.retain(|slot| slot.strong_count() > 0);
-            let len = waiting.len();
-            waiting.reserve(len + 1);
-        }
-        waiting.push(Arc::downgrade(&slot));
+        push_pruning(&mut waiting, Arc::downgrade(&slot), |slot| slot.strong_count() > 0);
         drop(waiting);
         if is_first {
             self.runtime.spawn(Arc::clone(self).run_round());

@@ -20,6 +20,7 @@ use crate::peer::inbound::{Grant, LargeFrames};
 use crate::peer::permits::{NameId, Permit, Pool, Sizes};
 use crate::peer::transfers::Transfer;
 use crate::telemetry::stats::CallStats;
+use crate::util::lists::push_pruning;
 use crate::util::sync::Mutex;
 use crate::wire::MAX_FRAME;
 use crate::wire::bidi::Tier;
@@ -355,13 +356,7 @@ impl StreamLimits {
     /// Counts a stream that this node has opened as unfinished, until it has ended.
     pub(crate) fn track(&self, stream: &Arc<dyn StreamMonitor>) {
         let mut outgoing = self.outgoing.lock();
-        if outgoing.len() == outgoing.capacity() {
-            outgoing.retain(|stream| stream.strong_count() > 0);
-            // Otherwise a nearly full list would be scanned for each new stream.
-            let len = outgoing.len();
-            outgoing.reserve(len);
-        }
-        outgoing.push(Arc::downgrade(stream));
+        push_pruning(&mut outgoing, Arc::downgrade(stream), |stream| stream.strong_count() > 0);
     }
 
     /// Waits for the streams that are [unfinished](Self::unfinished) now.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use tokio::runtime::Handle;
 use tokio::time::sleep;
 
+use crate::util::lists::push_pruning;
 use crate::util::sync::Mutex;
 use crate::util::tasks::after_ready_tasks;
 
@@ -43,7 +44,8 @@ impl Watchdog {
     pub(crate) fn watch(self: &Arc<Self>, phase: Phase, call: Woken) {
         let mut woken = self.woken[phase as usize].lock();
         let idle = woken.is_none();
-        woken.get_or_insert_default().push(call);
+        // Most calls end right after their wake-up. Pruning frees them while they are still in this thread's cache.
+        push_pruning(woken.get_or_insert_default(), call, |(call, _)| call.strong_count() > 0);
         drop(woken);
         if idle {
             self.runtime.spawn(Arc::clone(self).run(phase));

@@ -2,9 +2,11 @@
 //!
 //! * `tasks` has threads, panics, deadlines and cooperative yielding.
 //! * `sync` has locks that ignore poisoning.
+//! * `lists` prunes lists of weak references.
 //! * `text` escapes and truncates text.
 //! * `logging` serves programs that use `log`.
 
+pub(crate) mod lists;
 pub(crate) mod logging;
 pub(crate) mod sync;
 pub(crate) mod tasks;

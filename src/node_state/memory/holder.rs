@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 
 use super::{Account, Class, MESSAGE_FRACTION, Need, overdraft_bytes};
+use crate::util::lists::push_pruning;
 use crate::util::text::escape_truncated;
 use crate::wire::address::Address;
 
@@ -50,13 +51,7 @@ impl Holder {
             released: Notify::new(),
         });
         let mut holders = account.holders.lock();
-        if holders.len() == holders.capacity() {
-            holders.retain(|holder| holder.strong_count() > 0);
-            // Otherwise a nearly full list would be scanned for each new holder.
-            let len = holders.len();
-            holders.reserve(len);
-        }
-        holders.push(Arc::downgrade(&holder));
+        push_pruning(&mut holders, Arc::downgrade(&holder), |holder| holder.strong_count() > 0);
         holder
     }
 

@@ -12,6 +12,7 @@ use std::task::{Context, Poll};
 use quinn::udp::{RecvMeta, Transmit};
 use quinn::{AsyncUdpSocket, UdpPoller};
 
+use crate::util::lists::push_pruning;
 use crate::util::sync::{Mutex, RwLock};
 
 /// Once closed, it discards what is sent and receives nothing.
@@ -56,13 +57,7 @@ impl AsyncUdpSocket for Closable {
         let slot = self.if_open(|socket| {
             let slot = Arc::new(Mutex::new(Some(Arc::clone(socket).create_io_poller())));
             let mut pollers = self.pollers.lock();
-            if pollers.len() == pollers.capacity() {
-                pollers.retain(|slot| slot.strong_count() > 0);
-                // Otherwise a nearly full list would be scanned for each new connection.
-                let len = pollers.len();
-                pollers.reserve(len);
-            }
-            pollers.push(Arc::downgrade(&slot));
+            push_pruning(&mut pollers, Arc::downgrade(&slot), |slot| slot.strong_count() > 0);
             slot
         });
         Box::pin(Poller(slot.unwrap_or_default()))
