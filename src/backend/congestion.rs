@@ -318,8 +318,7 @@ impl LowDelay {
 
         let rate = self.pacer.rate();
         // A burst that is shorter than a round trip has left before its first acknowledgement comes.
-        let was_paced = self.slow_start != SlowStart::Over && Some(ack.newest) <= self.paced_at;
-        if ack.app_limited && was_paced && !self.shows_queue(latest) {
+        if ack.app_limited && self.was_paced(ack) && !self.shows_queue(latest) {
             self.grow(now, ack.bytes as f64, rtt);
         } else if ack.app_limited {
             // A flow with so little in flight causes no queue, and does not show what the link can carry.

@@ -45,15 +45,22 @@ impl LowDelay {
         rtt >= (2.0 * self.least_rtt).clamp(TOLERANCE, self.least_rtt + TOLERANCE)
     }
 
+    /// Whether the acknowledged packets belong to a burst that has used up the pacer, before the slow start was over.
+    pub(super) fn was_paced(&self, ack: Ack) -> bool {
+        self.slow_start != SlowStart::Over && Some(ack.newest) <= self.paced_at
+    }
+
     pub(super) fn advance_slow_start(&mut self, now: Instant, ack: Ack, rtt: f64) {
         let flight = (ack.in_flight + ack.bytes) as f64;
         let needs_pacing = rtt >= SPARE || self.shows_queue(rtt);
+        // quinn also calls a sender app-limited that has used up its pacer, and now waits for its first credit.
+        let is_quiet = ack.app_limited && !self.was_paced(ack);
         if self.growth != Growth::Startup || self.decrease.is_some() {
             self.slow_start = SlowStart::Over;
-        } else if self.slow_start == SlowStart::Possible && !needs_pacing && !ack.app_limited {
+        } else if self.slow_start == SlowStart::Possible && !needs_pacing && !is_quiet {
             self.slow_start = SlowStart::Running;
         // Other flows may have filled the link by the next burst, so its first round trip is paced if the timer can do that.
-        } else if self.slow_start == SlowStart::Running && ack.app_limited && rtt >= TOLERANCE {
+        } else if self.slow_start == SlowStart::Running && is_quiet && rtt >= TOLERANCE {
             self.slow_start = SlowStart::Possible;
         // The acknowledgement of a few packets may be late without a queue.
         } else if self.slow_start == SlowStart::Running

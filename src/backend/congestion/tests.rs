@@ -59,6 +59,18 @@ fn a_slow_flow_uses_echoes_that_follow_their_acknowledgements() {
     assert_eq!(control.delays.round_trip(), Some(0.001));
 }
 
+/// A new stream sends its base window, and then waits an RTT for credit.
+#[test]
+fn a_burst_that_has_waited_for_credit_does_not_wait_for_the_pacer_too() {
+    let Hears { mut control, now: sent, .. } = Hears::new();
+    let bytes = crate::wire::flow::INITIAL_WINDOW;
+    control.sent(sent, bytes);
+    let now = sent + Duration::from_micros(200);
+    assert!(control.allowance(now).is_err());
+    control.acked(now, Ack { bytes, newest: sent, in_flight: 0, app_limited: true });
+    assert!(control.allowance(now).is_ok_and(|allowed| allowed >= bytes));
+}
+
 #[test]
 fn persistent_congestion_begins_anew() {
     let mut hears = Hears::new();
