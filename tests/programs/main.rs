@@ -52,6 +52,14 @@ fn the_queue_of_another_flow_does_not_end_a_quiet_flows_startup() {
     compare::check(&generate::program(31_338)).unwrap();
 }
 
+/// A node loses a window update while it receives a large request, and then sends a large response at an RTT of 80 ms.
+#[test]
+fn a_lost_window_update_does_not_end_cubics_slow_start() {
+    for seed in [40_235, 60_318] {
+        compare::check(&generate::program(seed)).unwrap();
+    }
+}
+
 #[test]
 fn generated_grpc_programs_end_as_on_tonics_transport() {
     let run = |seed| {

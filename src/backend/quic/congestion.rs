@@ -25,6 +25,9 @@ pub(super) const BATCH: u64 = QUINN_BATCH as u64;
 /// wait for each other until a probe timeout. So after an arrival the next packet may exceed the window, by at most so many.
 const ACK_HEADROOM: u64 = 2;
 
+/// What every new connection may send at once (RFC 9002, section 7.2).
+const INITIAL_WINDOW_BYTES: u64 = 14_720;
+
 /// When to look again if the pacer permits a packet and quinn sends none.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -47,7 +50,8 @@ impl Factory {
     pub(super) fn new(config: &Config, path: Arc<Path>) -> Arc<Self> {
         let cubic = (config.congestion == Congestion::Cubic).then(|| {
             let mut cubic = CubicConfig::default();
-            cubic.initial_window((10 * u64::from(config.max_udp_payload)).max(14_720));
+            cubic
+                .initial_window((10 * u64::from(config.max_udp_payload)).max(INITIAL_WINDOW_BYTES));
             Arc::new(cubic)
         });
         Arc::new(Self { cubic, path, control: Mutex::default() })
@@ -222,6 +226,16 @@ impl Observed {
         action(control.inner.as_mut())
     }
 
+    /// Whether a Cubic flow that hardly uses its window has lost less than one full packet.
+    ///
+    /// A node that only receives still sends window updates, and another flow's overflow may drop one. TCP has those in pure ACKs,
+    /// whose loss it ignores. Here it would end the slow start for good, before the flow has sent any data.
+    fn is_loss_of_quiet_cubic(&self, lost_bytes: u64) -> bool {
+        self.shared.cubic.is_some()
+            && lost_bytes < u64::from(MIN_MTU)
+            && self.in_flight < INITIAL_WINDOW_BYTES.min(self.metrics().congestion_window / 2)
+    }
+
     fn set_egress(&mut self, egress: Egress) {
         self.gate = egress.gate;
         tasks::set_egress(egress);
@@ -297,7 +311,9 @@ impl Controller for Observed {
             self.in_flight = self.in_flight.saturating_sub(lost - own);
             let (dropped, egress) = self.shared.path.on_loss(now, sent, lost - own);
             self.set_egress(egress);
-            self.inner(|inner| inner.on_congestion_event(now, sent, persistent, dropped));
+            if persistent || !self.is_loss_of_quiet_cubic(lost - own) {
+                self.inner(|inner| inner.on_congestion_event(now, sent, persistent, dropped));
+            }
         }
     }
 
