@@ -541,6 +541,45 @@ async fn false_alarms_about_many_peers_space_the_next_dials() {
     assert_eq!(dialled_during_pause(1500).await, 50, "the false alarms are forgotten");
 }
 
+/// Spaced dials must not weaken the guarantee, although there are too many for each to get a turn.
+#[tokio::test(start_paused = true)]
+async fn calls_on_lost_connections_fail_soon_after_false_alarms_too() {
+    // The failure detector ticks, so the moment of the fault matters.
+    for millis in (0..500).step_by(170) {
+        let took = time_to_fail_calls(Duration::from_millis(millis)).await;
+        assert!(took < 3 * SECOND, "{took:?}, with a delay of {millis} ms");
+    }
+}
+
+/// 50 peers restart with new keys, which only a dial can find out. They do so half a second and this `delay` after a false alarm.
+async fn time_to_fail_calls(delay: Duration) -> Duration {
+    let world = ProbedCluster::new();
+    let new_node = || world.node(|config| config, Arc::new(Nowhere));
+    let node = new_node();
+    let others = [(); 50].map(|()| new_node());
+    let mut calls = JoinSet::new();
+    for other in &others {
+        other.transport.on_call("hang", |_, (): ()| pending::<()>()).unwrap();
+        world.join(&node, other, &lan());
+        calls.spawn(node.connect(other).await.call::<()>("hang", &()).within(60 * SECOND));
+    }
+    let network = world.simulation.network();
+    let address = |node: &ProbedNode| SocketAddr::from(([127, 0, 0, 1], node.address().port()));
+    sleep(5 * SECOND).await;
+    network.pause(address(&others[0]), 3 * SECOND / 2);
+    sleep(2 * SECOND + delay).await;
+    let restart = |n| {
+        let identity = world.ca.identity(&["127.0.0.1"]).unwrap();
+        world.simulation.bind_at(n, Config::builder("isolation"), &identity)
+    };
+    let _restarted = Vec::from_iter((2..).take(others.len()).map(restart));
+    let begin = Instant::now();
+    for result in calls.join_all().await {
+        assert!(matches!(result, Err(CallError::ConnectionLost(_))), "{result:?}");
+    }
+    begin.elapsed()
+}
+
 #[tokio::test(start_paused = true)]
 async fn only_another_ip_address_restarts_the_acceptors_controller() {
     for (host, restarts) in [(1, false), (2, true)] {
