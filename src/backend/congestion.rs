@@ -46,6 +46,7 @@ mod jitter;
 mod losses;
 mod pacer;
 mod probe;
+mod sampling;
 mod search;
 mod standing;
 mod standstill;
@@ -66,6 +67,7 @@ pub(crate) use delay::{Mark, Measured};
 use growth::Growth;
 use losses::Losses;
 use pacer::Pacer;
+use sampling::{INTERVALS_TO_FIRST_ECHO, MEASURE_EVERY};
 use search::Search;
 use standstill::{Standstill, longest_round_trip};
 use startup::SlowStart;
@@ -90,16 +92,6 @@ const GOSSIP_LEAD: Duration = Duration::from_millis(1);
 const AFTER_LOSS: f64 = 0.7;
 /// Beside a competing flow, loss lowers the rate at most this often. BBR keeps a short buffer overflowing whatever this flow does.
 const CONTESTED_LOSS_INTERVAL: Duration = Duration::from_millis(200);
-
-/// The least time between two measurements of the delay.
-const MEASURE_EVERY: Duration = Duration::from_millis(5);
-/// A flow that has sent less than one full packet meanwhile measures this often, so that it knows the delay of an empty link.
-const MEASURE_QUIET: Duration = Duration::from_secs(4);
-
-/// After this many measuring intervals with acknowledgements but no echo of a timestamp, the controller goes by round trips.
-const INTERVALS_TO_FIRST_ECHO: u32 = 8;
-/// The same if the peer has echoed before. A full buffer can drop many timestamps in a row.
-const INTERVALS_TO_NEXT_ECHO: u32 = 64;
 
 /// The controller of one path; see the module's documentation.
 #[derive(Debug, Clone)]
@@ -251,38 +243,6 @@ impl LowDelay {
         mark
     }
 
-    /// Whether the next packet should carry a timestamp. Returns `true` once in each measuring interval, and at both ends of a probe's train.
-    pub(crate) fn wants_timestamp(&mut self, now: Instant) -> bool {
-        let mark = Mark { at: now, bytes: self.sent };
-        let due = self.delays.competition.prober.on_sent(mark) || self.is_due(self.stamped, mark);
-        if due {
-            self.stamped = mark;
-            if !self.pacer.is_slow(now)
-                && (self.delays.competition.wants_probes() || self.crowd.wants_probes)
-                && let Some(until) = self.delays.competition.begin_probe(mark, self.pacer.rate())
-            {
-                self.pacer.slow_down(now, until);
-            }
-        }
-        due
-    }
-
-    fn is_due(&self, last: Mark, next: Mark) -> bool {
-        let busy = next.bytes.saturating_sub(last.bytes) as f64 >= self.mtu;
-        next.at.duration_since(last.at) >= if busy { MEASURE_EVERY } else { MEASURE_QUIET }
-    }
-
-    /// The peer has echoed a timestamp.
-    pub(crate) fn on_echo(&mut self, now: Instant, measured: Measured) {
-        if std::mem::replace(&mut self.intervals_left, INTERVALS_TO_NEXT_ECHO) == 0 {
-            self.forget_delays();
-        }
-        // Not `now`: an echo is passed on with the next acknowledgement, which a slow flow gets much later.
-        if !self.standstill.delayed(measured.back, measured.sent.at, self.smoothed_rtt) {
-            self.measured(now, measured);
-        }
-    }
-
     pub(crate) fn acked(&mut self, now: Instant, ack: Ack) {
         self.app_limited_since = ack.app_limited.then(|| self.app_limited_since.unwrap_or(now));
         self.losses.add_acked(ack.bytes as f64 / self.mtu);
@@ -357,27 +317,6 @@ impl LowDelay {
         if self.losses.are_many() {
             self.lower(now, AFTER_LOSS * self.rate_at(sent), Growth::Steps(1.0));
         }
-    }
-
-    /// Takes the round trip for the delay if the peer echoes no timestamps.
-    fn measure_round_trip(&mut self, now: Instant, ack: Ack) {
-        let sent = Mark { at: ack.newest, bytes: self.sent.saturating_sub(ack.in_flight) };
-        if !self.is_due(self.counted, sent) {
-            return;
-        }
-        if self.intervals_left == 1 {
-            self.forget_delays();
-        }
-        (self.counted, self.intervals_left) = (sent, self.intervals_left.saturating_sub(1));
-        if self.intervals_left == 0 {
-            let micros = now.duration_since(sent.at).as_micros() as i64;
-            self.measured(now, Measured { sent, micros, back: now });
-        }
-    }
-
-    /// Round trips cannot be compared with the delays of timestamps.
-    fn forget_delays(&mut self) {
-        (self.delays, self.decrease) = (Delays::default(), None);
     }
 
     fn grow(&mut self, now: Instant, acked: f64, rtt: f64) {

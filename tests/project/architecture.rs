@@ -179,6 +179,7 @@ fn the_pure_modules_know_no_clock_and_no_runtime() {
         "backend/congestion/losses.rs",
         "backend/congestion/pacer.rs",
         "backend/congestion/probe.rs",
+        "backend/congestion/sampling.rs",
         "backend/congestion/standing.rs",
         "backend/quic/flow/ledger.rs",
         "backend/quic/flow/shares.rs",
