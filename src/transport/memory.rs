@@ -3,6 +3,7 @@
 use crate::backend::quic::lane::READ_BATCH;
 use crate::backend::quic::{INCOMING_BUFFERS, UNADMITTED_WINDOW};
 use crate::config::Config;
+use crate::config::memory::CONNECTION_BYTES;
 use crate::connection::accept::admission::MAX_HANDSHAKES;
 use crate::node_state::buffers::MAX_KEPT;
 use crate::peer::permits::Sizes;
@@ -11,9 +12,8 @@ use crate::wire::lane::{MAX_STREAMS, MAX_TELL_LANES};
 
 const KIB: u64 = 1024;
 
-/// Tasks, maps, TLS configuration and allocator overhead: of a node, of an association, of a handshake.
+/// Tasks, maps, TLS configuration and allocator overhead: of a node, and of a handshake.
 const NODE: u64 = 4 * 1024 * KIB;
-const ASSOCIATION: u64 = 96 * KIB;
 const HANDSHAKE: u64 = 96 * KIB;
 
 /// How much of its stack a thread uses in a handler that blocks.
@@ -58,7 +58,7 @@ impl Config {
         let node = NODE
             + (BATCHES * PACKETS * u64::from(self.max_udp_payload)).max(MIN_RECEIVE_BUFFER)
             + MAX_HANDSHAKES as u64
-                * (ASSOCIATION + HANDSHAKE + buffered(UNADMITTED_WINDOW.into()))
+                * (CONNECTION_BYTES + HANDSHAKE + buffered(UNADMITTED_WINDOW.into()))
             + INCOMING_BUFFERS
             + MAX_KEPT as u64;
         peers.saturating_mul(self.for_peer()).saturating_add(node + self.outbound(peers))
@@ -80,7 +80,7 @@ impl Config {
         // them.
         let sending =
             (u64::from(self.tell_lanes) + 2) * buffered(self.max_window() + 2 * PIECE as u64);
-        ASSOCIATION
+        CONNECTION_BYTES
             + LARGE_PACKETS
             + sending
             + u64::from(MAX_STREAMS) * (buffered(self.max_window()) + 32 * KIB)
