@@ -53,14 +53,15 @@ impl LowDelay {
     pub(super) fn advance_slow_start(&mut self, now: Instant, ack: Ack, rtt: f64) {
         let flight = (ack.in_flight + ack.bytes) as f64;
         let needs_pacing = rtt >= SPARE || self.shows_queue(rtt);
-        // quinn also calls a sender app-limited that has used up its pacer, and now waits for its first credit.
-        let is_quiet = ack.app_limited && !self.was_paced(ack);
+        // quinn also calls a sender app-limited that has used up its pacer, and now waits for its first credit. On a LAN the
+        // pacer would hold that sender for many more round trips.
+        let wants_more = !ack.app_limited || (self.was_paced(ack) && rtt < TOLERANCE);
         if self.growth != Growth::Startup || self.decrease.is_some() {
             self.slow_start = SlowStart::Over;
-        } else if self.slow_start == SlowStart::Possible && !needs_pacing && !is_quiet {
+        } else if self.slow_start == SlowStart::Possible && !needs_pacing && wants_more {
             self.slow_start = SlowStart::Running;
         // Other flows may have filled the link by the next burst, so its first round trip is paced if the timer can do that.
-        } else if self.slow_start == SlowStart::Running && is_quiet && rtt >= TOLERANCE {
+        } else if self.slow_start == SlowStart::Running && ack.app_limited && rtt >= TOLERANCE {
             self.slow_start = SlowStart::Possible;
         // The acknowledgement of a few packets may be late without a queue.
         } else if self.slow_start == SlowStart::Running
