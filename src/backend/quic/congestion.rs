@@ -28,6 +28,9 @@ const ACK_HEADROOM: u64 = 2;
 /// What every new connection may send at once (RFC 9002, section 7.2).
 const INITIAL_WINDOW_BYTES: u64 = 14_720;
 
+/// About two packets with only an acknowledgement and a window update. quinn does not say what a lost packet has carried.
+const WINDOW_UPDATE_BYTES: u64 = 128;
+
 /// When to look again if the pacer permits a packet and quinn sends none.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
@@ -226,13 +229,13 @@ impl Observed {
         action(control.inner.as_mut())
     }
 
-    /// Whether a Cubic flow that hardly uses its window has lost less than one full packet.
+    /// Whether a Cubic flow that hardly uses its window has lost no more than window updates.
     ///
     /// A node that only receives still sends window updates, and another flow's overflow may drop one. TCP has those in pure ACKs,
     /// whose loss it ignores. Here it would end the slow start for good, before the flow has sent any data.
     fn is_loss_of_quiet_cubic(&self, lost_bytes: u64) -> bool {
         self.shared.cubic.is_some()
-            && lost_bytes < u64::from(MIN_MTU)
+            && lost_bytes <= WINDOW_UPDATE_BYTES
             && self.in_flight < INITIAL_WINDOW_BYTES.min(self.metrics().congestion_window / 2)
     }
 
