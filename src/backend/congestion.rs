@@ -283,7 +283,7 @@ impl LowDelay {
         } else if ack.app_limited {
             // A flow with so little in flight causes no queue, and does not show what the link can carry.
             if ack.in_flight as f64 <= rate * self.round_trip() / 4.0 {
-                self.delays.interrupt(now);
+                self.delays.on_idle(now);
             }
         } else if (ack.in_flight + ack.bytes) as f64 >= rate * rtt / 2.0
             && self.decrease.is_none()

@@ -97,3 +97,41 @@ fn drawn_bursts_keep_up_with_cubic() {
     };
     over_seeds("drawn_bursts", 40, run, |seed| format!("{:?}", Bursts::draw(seed)));
 }
+
+/// Twenty calls of 20 kB, and then ten of 300 kB after a `pause` each. Returns the slowest of those, relative to its transmission.
+async fn slowest_burst(megabits_per_second: u64, queue_bytes: u64, pause: Duration) -> f64 {
+    const BURST_BYTES: usize = 300_000;
+    let rate = megabits_per_second * 125_000;
+    let simulation = Simulation::new(1, Link::new().delay(MS(1)).rate(rate).queue(queue_bytes));
+    let config = Config::builder("test").build().unwrap();
+    let [a, b] = ["a", "b"].map(|host| simulation.start(config.clone(), host).unwrap());
+    b.on_call_bytes("put", async |_, _| Ok::<_, String>(Bytes::new())).unwrap();
+    let peer = a.peer(b.address()).unwrap();
+    peer.connect().await.unwrap();
+    let mut slowest = Duration::ZERO;
+    for (calls, len, pause) in [(20, 20_000, MS(50)), (10, BURST_BYTES, pause)] {
+        for _ in 0..calls {
+            sleep(pause).await;
+            let begin = Instant::now();
+            peer.call_shared("put", zeros(len)).await.unwrap();
+            slowest = slowest.max(begin.elapsed());
+        }
+    }
+    slowest.as_secs_f64() * rate as f64 / BURST_BYTES as f64
+}
+
+/// Each timestamp waits behind its own burst, so the flow never sees that the link is empty in between.
+#[test]
+fn a_flow_does_not_take_its_own_bursts_for_a_competitor() {
+    for megabits in [10, 20, 50] {
+        for queue_bytes in [16_000, 32_000, 64_000] {
+            for pause in [MS(50), MS(300), SECOND] {
+                let slowdown = simulate(async || slowest_burst(megabits, queue_bytes, pause).await);
+                assert!(
+                    slowdown < 2.5,
+                    "{slowdown:.1} at {megabits} Mbit/s, {queue_bytes} B, {pause:?}"
+                );
+            }
+        }
+    }
+}

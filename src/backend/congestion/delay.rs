@@ -142,6 +142,8 @@ pub(super) struct Delays {
     before: f64,
     /// Packets that were sent before this time cannot be part of a rise.
     ignore_before: Option<Instant>,
+    /// When the flow was last idle.
+    idle_at: Option<Instant>,
     least: f64,
     base: f64,
     /// For how long the base has been the same.
@@ -183,9 +185,11 @@ impl Delays {
 
         self.wired |= round_trip < TOLERANCE;
         self.near |= round_trip < NEAR;
+        let sending = (sent.bytes_since(last.sent) / rate).min(passed);
         let seen = Observation {
             above: delay - self.least,
             passed,
+            busy: if self.idle_at > Some(last.sent.at) { sending } else { passed },
             round_trip,
             jitter: self.lasting_jitter(),
             wired: self.wired,
@@ -200,7 +204,6 @@ impl Delays {
         if delay < self.base - 1e-6 {
             (self.base, self.base_age) = (delay, 0.0);
         }
-        let sending = (sent.bytes_since(last.sent) / rate).min(passed);
         // The gap that a probe's train leaves is this flow's own.
         let arriving = if ends_train { passed } else { sample.arrived_after(last) };
         self.jitter.add(passed, sending, arriving, delay - self.least);
@@ -240,6 +243,12 @@ impl Delays {
         let is_steady = is_flat && sent.bytes_since(first) >= HELD_RATE * usual;
         self.held = self.capped && is_steady && !self.competition.is_present;
         sample
+    }
+
+    /// The flow has nothing to send, and little in flight.
+    pub(super) fn on_idle(&mut self, now: Instant) {
+        self.idle_at = Some(now);
+        self.interrupt(now);
     }
 
     /// The flow is idle, or losses have lowered its rate. The packets sent so far cannot be part of a rise.

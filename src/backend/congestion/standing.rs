@@ -64,6 +64,8 @@ pub(super) struct Observation {
     pub(super) above: f64,
     /// Since the last one was sent.
     pub(super) passed: f64,
+    /// That time without the flow's pauses.
+    pub(super) busy: f64,
     pub(super) round_trip: f64,
     pub(super) jitter: f64,
     /// Whether a round trip was too short to hide a queue.
@@ -106,7 +108,7 @@ impl Standing {
 
     /// A wait of up to `packet_time` is for single packets, and no queue.
     pub(super) fn add(&mut self, seen: Observation, packet_time: f64, role: Role) {
-        let Observation { above, passed, round_trip, jitter, wired, near, is_bunched } = seen;
+        let Observation { above, passed, busy, round_trip, jitter, wired, near, is_bunched } = seen;
         if above < -LEAST_FALL {
             self.hidden += HIDDEN_PER_FALL * -above;
         } else if above < TOLERANCE {
@@ -132,7 +134,8 @@ impl Standing {
         self.is_falling = queue < self.mean - MEAN_SWING;
         self.mean += (queue - self.mean) * (passed / MEAN_MEMORY).min(1.0);
         let is_long = role == Role::Competing && self.mean > LONG_QUEUE;
-        if is_long {
+        // An overflow before a pause may have been that of the flow's own burst.
+        if is_long || busy < passed {
             self.overflowing = 0.0;
         } else if self.knows_empty_link() {
             self.overflowing -= passed;
@@ -144,7 +147,10 @@ impl Standing {
             Role::Competing => COMPETING_WEIGHT,
             Role::Yielding => YIELDING_WEIGHT,
         };
-        self.stood = (self.stood + passed.min(MAX_WEIGHT) - weight * passed).clamp(0.0, MAX_STOOD);
+        // One pause counts, so that a new transfer notices a queue soon. But pauses do not add up, because each packet
+        // may only have waited behind its own burst.
+        let stood = (self.stood + busy.min(MAX_WEIGHT)).max(passed.min(MAX_WEIGHT));
+        self.stood = (stood - weight * passed).clamp(0.0, MAX_STOOD);
         // After an idle time the next transfer must not yield to a queue of long ago.
         if role != Role::Competing && passed > MAX_STOOD + round_trip {
             self.stood = 0.0;
