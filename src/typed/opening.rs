@@ -26,6 +26,7 @@ use crate::peer::limits::DEFAULT_TIMEOUT;
 use crate::peer::pipeline::table::RequestKind;
 use crate::peer::pipeline::{Outgoing, nesting};
 use crate::transport::WeakTransport;
+use crate::util::backoff::jittered;
 use crate::util::sync::Mutex;
 use crate::util::tasks::{BoxFuture, after, poll_budget, use_budget};
 use crate::wire::address::Address;
@@ -191,14 +192,20 @@ impl Plan {
         let give_up_at = by.min(after(DEFAULT_TIMEOUT));
         let mut backoff = peer.0.node.config.backoff_min;
         loop {
+            let begun = Instant::now();
             let opened = self.open(peer, context.clone(), tier, by).await;
             // A group tries another member instead.
-            let may_wait = self.by.is_none() && after(2 * backoff) < give_up_at;
-            if !(may_wait && matches!(opened, Err(Ending::TooMany(Limit::TotalMemory)))) {
+            if self.by.is_some() || !matches!(opened, Err(Ending::TooMany(Limit::TotalMemory))) {
                 return opened;
             }
-            sleep(backoff).await;
-            backoff *= 2;
+            // The last attempt must end in time, or its error would not say that no handler has run.
+            let left = give_up_at - Instant::now();
+            if left / 4 < begun.elapsed().max(peer.0.node.config.backoff_min / 2) {
+                return opened;
+            }
+            // Streams that were refused together must not all return together.
+            sleep(jittered(backoff.min(left / 2), &mut peer.0.node.random())).await;
+            backoff = backoff.saturating_mul(2);
         }
     }
 

@@ -3,9 +3,11 @@
 //! * `tasks` has threads, panics, deadlines and cooperative yielding.
 //! * `sync` has locks that ignore poisoning.
 //! * `lists` prunes lists of weak references.
+//! * `backoff` spreads retries.
 //! * `text` escapes and truncates text.
 //! * `logging` serves programs that use `log`.
 
+pub(crate) mod backoff;
 pub(crate) mod lists;
 pub(crate) mod logging;
 pub(crate) mod sync;

@@ -16,7 +16,7 @@ use futures_util::{StreamExt, stream};
 use kit::star::Star;
 use serde_bytes::ByteBuf;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::{KIB, MIB, MS, SECOND, zeros};
 
@@ -111,6 +111,19 @@ async fn thousands_of_idle_streams_open_and_the_excess_blames_memory() {
     let error = second.iter().find_map(|opened| opened.as_ref().err()).unwrap();
     assert!(matches!(error, MethodError::Call { limit: Some(Limit::TotalMemory), .. }), "{error}");
     pair.timed_put(MIB).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_open_if_memory_becomes_free_late_in_their_ten_seconds() {
+    let pair = Pair::new(SMALLEST, 1000, MS(2)).await;
+    let release_at = Instant::now() + 8 * SECOND;
+    let open_and_hold = async |_| {
+        let _upload = UPLOAD.open(&pair.client, pair.server.address(), &()).await.unwrap();
+        let has_waited = Instant::now() >= release_at;
+        sleep_until(release_at).await;
+        has_waited
+    };
+    assert!(join_all((0..6000).map(open_and_hold)).await.contains(&true));
 }
 
 #[tokio::test(start_paused = true)]

@@ -2,10 +2,9 @@
 
 use std::time::{Duration, Instant};
 
-use rand_xoshiro::rand_core::Rng;
-
 use super::{AssociationMachine, State};
 use crate::error::AssociationError;
+use crate::util::backoff::jittered;
 
 /// The longest backoff while a call waits, unless `backoff_min` is longer.
 const AWAITED: Duration = Duration::from_secs(1);
@@ -49,7 +48,6 @@ impl AssociationMachine {
 
     /// A random time between half of `full` and all of it, so that nodes do not all dial at the same moment.
     pub(super) fn wait(&mut self, full: Duration) -> Duration {
-        let unit = (self.jitter.next_u64() >> 11) as f64 / (1_u64 << 53) as f64;
-        full.mul_f64(0.5 + 0.5 * unit)
+        jittered(full, &mut self.jitter)
     }
 }
