@@ -385,10 +385,16 @@ impl Granted {
         }
     }
 
-    /// Whether the call can still finish in time, after a further wait.
-    pub(crate) fn fits(&self, since: Instant, deadline: Instant) -> bool {
+    /// A large request that was made at `since` begins to wait for the link.
+    pub(crate) fn queue_for_link(&self, since: Instant, deadline: Instant) {
         let wait = Wait { since, deadline: Some(deadline), priority: None };
-        self.pool.0.lock().update(self.key, |queue| queue.fits(wait, Instant::now()))
+        self.pool.0.lock().update(self.key, |queue| queue.newest_large = Some(wait));
+    }
+
+    /// That wait is over. Returns `false` if the call is shed.
+    pub(crate) fn may_send(&self, since: Instant, deadline: Instant) -> bool {
+        let wait = Wait { since, deadline: Some(deadline), priority: None };
+        self.pool.0.lock().update(self.key, |queue| queue.admits_large(wait, Instant::now()))
     }
 
     /// The call is sent, or its handler starts. Without [`finish`](Self::finish) it then counts as cancelled.

@@ -60,6 +60,12 @@ fn a_lost_window_update_does_not_end_cubics_slow_start() {
     }
 }
 
+/// The first calls of a burst share the link with uploads, and take half of their deadline. The last ones have the link to themselves.
+#[test]
+fn the_rest_of_a_burst_is_not_shed_while_no_later_call_needs_the_link() {
+    compare::check(&generate::program(70_478)).unwrap();
+}
+
 #[test]
 fn generated_grpc_programs_end_as_on_tonics_transport() {
     let run = |seed| {

@@ -63,6 +63,10 @@ impl Wait {
         self.deadline.map_or(Duration::MAX, |deadline| deadline - self.since)
     }
 
+    fn has_much_time(self, now: Instant) -> bool {
+        self.deadline.is_none_or(|deadline| deadline - now >= self.budget() / 4)
+    }
+
     /// The least time for which an overloaded queue keeps the call, and observes itself. Callees that decide over a longer time agree better.
     fn horizon(self) -> Duration {
         self.priority.map_or(Duration::ZERO, |_| self.budget() / 2)
@@ -84,6 +88,8 @@ pub(super) struct Queue<W> {
     sampled: Option<Instant>,
     /// The call that tests the estimate, while the others wait. By the estimate none of them fits.
     probe: Option<u64>,
+    /// The latest large request that has had its permit, and has asked for the link.
+    pub(super) newest_large: Option<Wait>,
     load: Load,
     pub(super) brake: Brake,
 }
@@ -144,6 +150,7 @@ impl<W> Default for Queue<W> {
             next_ticket,
             estimates,
             sampled: None,
+            newest_large: None,
             probe,
             load: Load::Normal,
             brake: Brake::default(),
@@ -323,13 +330,20 @@ impl<W> Queue<W> {
         let estimate =
             self.estimate(wait).filter(|_| self.sampled > Some(wait.since) || !self.is_normal());
         let quick = estimate.map_or(Duration::ZERO, |time| 2 * time.least);
-        wait.deadline
-            .is_none_or(|deadline| deadline - now >= (quick + MAX_MARGIN).min(wait.budget() / 4))
+        wait.has_much_time(now)
+            || wait.deadline.is_some_and(|deadline| deadline - now >= quick + MAX_MARGIN)
+    }
+
+    /// Whether to send a large request whose turn on the link has come. As with permits, shedding it helps only if a later one fits.
+    pub(super) fn admits_large(&self, wait: Wait, now: Instant) -> bool {
+        let later_fits =
+            self.newest_fits(now) || self.newest_large.is_some_and(|newest| self.fits(newest, now));
+        self.fits(wait, now) || (!later_fits && wait.has_much_time(now))
     }
 
     /// Whether a call that starts now can finish by its deadline. One that has hardly waited may always try, which also corrects
     /// an estimate that is too high.
-    pub(super) fn fits(&self, wait: Wait, now: Instant) -> bool {
+    fn fits(&self, wait: Wait, now: Instant) -> bool {
         wait.deadline.is_none_or(|deadline| {
             let (budget, needed) = (wait.budget(), self.needed(wait));
             let margin = (budget / 16).min(MAX_MARGIN).min(needed);

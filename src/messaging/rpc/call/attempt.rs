@@ -79,9 +79,12 @@ impl Attempt {
             self.tier = Tier::Spare;
         }
         self.limit = Limit::LargeRequests;
+        if let Some(since) = large_since {
+            permit.queue_for_link(since, self.deadline);
+        }
         self.request = Some(limits.budgets(self.tier).hold(request, of_name, &permit).await);
         match large_since {
-            Some(since) if !permit.fits(since, self.deadline) => Err(CallError::TooMany),
+            Some(since) if !permit.may_send(since, self.deadline) => Err(CallError::TooMany),
             _ => Ok(permit),
         }
     }
