@@ -10,21 +10,22 @@
 
 mod brake;
 mod estimates;
+mod granted;
 mod queue;
 
 use std::collections::BTreeSet;
 use std::iter::successors;
 use std::num::NonZeroU64;
-use std::sync::{Arc, OnceLock};
-use std::time::Duration;
+use std::sync::Arc;
 
 #[cfg(feature = "tower")]
 use tokio::sync::futures::OwnedNotified;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
-use self::estimates::Miss;
 pub(crate) use self::estimates::range_of;
+use self::granted::Granted;
+pub(crate) use self::granted::Permit;
 use self::queue::{Queue, Wait};
 use crate::util::sync::{Mutex, MutexGuard};
 use crate::wire::bidi::{MAX_DEPTH, Tier};
@@ -118,23 +119,6 @@ struct Turn {
     tier: usize,
     rank: Option<(u32, Instant)>,
     name: Option<NameId>,
-}
-
-/// The permit of one call or stream. It is free again when that has ended and the transport has sent all of it.
-pub(crate) type Permit = Arc<Granted>;
-
-pub(crate) struct Granted {
-    pool: Pool,
-    key: Key,
-    part: usize,
-    /// Whether more calls were in flight at its grant than a brake allows.
-    pub(crate) is_excess: bool,
-    /// If it has waited.
-    waited: Option<(u64, Wait)>,
-    /// When it started, and its deadline.
-    started: OnceLock<(Instant, Instant)>,
-    /// Set when the call has ended by itself: how long it took, if it succeeded.
-    took: OnceLock<Option<Duration>>,
 }
 
 /// A place in a queue, which is left when this is dropped.
@@ -289,8 +273,7 @@ impl Pool {
         state.used.0[part] += 1;
         state.granted += 1;
         state.update(key, |queue| queue.in_flight += 1);
-        let (started, took) = Default::default();
-        Arc::new(Granted { pool: self.clone(), key, part, is_excess, waited, started, took })
+        Granted::new(self.clone(), key, part, is_excess, waited)
     }
 
     /// Gives free permits to waiters. It wakes them without the lock, because that may drop a permit.
@@ -368,72 +351,6 @@ impl State {
         let result = change(queue);
         self.turns.extend(turn(queue));
         result
-    }
-}
-
-impl Granted {
-    /// Whether it is borrowed from the spare permits.
-    pub(crate) fn is_spare(&self) -> bool {
-        self.part == SPARE
-    }
-
-    /// The peer has no memory for so many calls of this name.
-    pub(crate) fn apply_brake(&self) {
-        let mut state = self.pool.0.lock();
-        if let Some(limit) = state.brake_limit {
-            state.update(self.key, |queue| queue.brake.apply(limit));
-        }
-    }
-
-    /// A large request that was made at `since` begins to wait for the link.
-    pub(crate) fn queue_for_link(&self, since: Instant, deadline: Instant) {
-        let wait = Wait { since, deadline: Some(deadline), priority: None };
-        self.pool.0.lock().update(self.key, |queue| queue.newest_large = Some(wait));
-    }
-
-    /// That wait is over. Returns `false` if the call is shed.
-    pub(crate) fn may_send(&self, since: Instant, deadline: Instant) -> bool {
-        let wait = Wait { since, deadline: Some(deadline), priority: None };
-        self.pool.0.lock().update(self.key, |queue| queue.admits_large(wait, Instant::now()))
-    }
-
-    /// The call is sent, or its handler starts. Without [`finish`](Self::finish) it then counts as cancelled.
-    pub(crate) fn start(&self, now: Instant, deadline: Instant) {
-        let _ = self.started.set((now, deadline));
-    }
-
-    /// Only a success shows how long such calls take.
-    pub(crate) fn finish(&self, succeeded: bool) {
-        let started = self.started.get().filter(|_| succeeded);
-        let _ = self.took.set(started.map(|(at, _)| at.elapsed()));
-    }
-}
-
-impl Drop for Granted {
-    fn drop(&mut self) {
-        let mut state = self.pool.0.lock();
-        state.used.0[self.part] -= 1;
-        let brake_limit = state.brake_limit;
-        state.update(self.key, |queue| {
-            let ticket = self.waited.map(|(ticket, _)| ticket);
-            match (self.took.get(), self.started.get(), self.waited) {
-                (Some(Some(took)), Some(&(at, deadline)), waited) => {
-                    let budget = waited.map_or(deadline - at, |(_, wait)| wait.budget());
-                    queue.on_success(ticket, budget, *took, Instant::now());
-                }
-                (None, Some(&(at, deadline)), waited) => {
-                    if let Some(limit) = brake_limit {
-                        queue.on_abandoned(deadline - at, at.elapsed(), limit);
-                    }
-                    if let Some((ticket, wait)) = waited {
-                        queue.on_miss(Miss::Cancelled, ticket, wait, Instant::now());
-                    }
-                }
-                _ => {}
-            }
-            queue.release(self.waited);
-        });
-        self.pool.dispatch(state, self.key);
     }
 }
 

@@ -4,14 +4,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Buf, Bytes};
-use cluster_quic::{CallError, Peer};
+use cluster_quic::simulation::{Link, Simulation};
+use cluster_quic::{CallError, Config, Peer};
 use kit::seeds::simulate;
 use kit::star::Star;
 use tokio::sync::{Barrier, mpsc};
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::{KIB, MIB, SECOND, zeros};
+use crate::{KIB, MIB, MS, SECOND, zeros};
 
 #[derive(Debug, Clone, Copy, PartialEq)]
 enum Large {
@@ -139,6 +140,25 @@ fn burst_that_fits_its_deadline_succeeds() {
                 .assert_all_succeed();
         }
     }
+}
+
+/// The link is slow for the first half of the deadline, so the first calls suggest that the others cannot finish.
+#[tokio::test(start_paused = true)]
+async fn no_request_is_shed_for_a_cancelled_one() {
+    let link = |megabits: u64| Link::new().delay(MS(1)).rate(megabits * 125_000);
+    let simulation = Simulation::new(1, link(20));
+    let config = Config::builder("test").build().unwrap();
+    let [client, server] = ["a", "b"].map(|host| simulation.start(config.clone(), host).unwrap());
+    server.on_call_bytes("put", async |_, _| Ok::<_, String>("")).unwrap();
+    let peer = client.peer(server.address()).unwrap();
+    peer.connect().await.unwrap();
+    let put = || peer.call_shared("put", zeros(MIB));
+    let burst: JoinSet<_> = (0..60).map(|_| put()).collect();
+    sleep(MS(20)).await;
+    timeout(MS(10), put().within(60 * SECOND)).await.unwrap_err();
+    sleep(5 * SECOND).await;
+    simulation.set_link(client.address(), server.address(), link(1000));
+    assert_eq!(burst.join_all().await.into_iter().flatten().count(), 60);
 }
 
 #[test]

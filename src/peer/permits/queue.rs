@@ -49,7 +49,7 @@ const ROUNDS: u32 = 16;
 /// Among calls with a priority it pauses at most so often, because their callees disagree around a pause.
 const RANKED_SHEDDING: Duration = Duration::from_secs(5);
 
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq)]
 pub(super) struct Wait {
     pub(super) since: Instant,
     /// A request without one is never shed.
@@ -88,7 +88,7 @@ pub(super) struct Queue<W> {
     sampled: Option<Instant>,
     /// The call that tests the estimate, while the others wait. By the estimate none of them fits.
     probe: Option<u64>,
-    /// The latest large request that has had its permit, and has asked for the link.
+    /// The latest large request that has had its permit, for as long as it waits for the link.
     pub(super) newest_large: Option<Wait>,
     load: Load,
     pub(super) brake: Brake,

@@ -79,14 +79,12 @@ impl Attempt {
             self.tier = Tier::Spare;
         }
         self.limit = Limit::LargeRequests;
-        if let Some(since) = large_since {
-            permit.queue_for_link(since, self.deadline);
-        }
+        let link_wait = large_since.map(|since| permit.queue_for_link(since, self.deadline));
         self.request = Some(limits.budgets(self.tier).hold(request, of_name, &permit).await);
-        match large_since {
-            Some(since) if !permit.may_send(since, self.deadline) => Err(CallError::TooMany),
-            _ => Ok(permit),
+        if link_wait.is_some_and(|wait| !wait.may_send()) {
+            return Err(CallError::TooMany);
         }
+        Ok(permit)
     }
 
     /// The peer cannot queue a call for which it has no memory. An excess call then waits here, and is sent again.
