@@ -166,6 +166,12 @@ impl PeerCore {
         self.status.lock()
     }
 
+    /// The smoothed RTT, or zero without a connection.
+    pub(crate) fn rtt(&self) -> Duration {
+        let link = self.status().link.clone();
+        link.map_or(Duration::ZERO, |link| link.stats().rtt)
+    }
+
     /// The address for a log line, if no span names the peer.
     pub(crate) fn unless_in_span(&self) -> Option<DisplayValue<&Address>> {
         (!has_subscriber()).then(|| display(self.public_address()))

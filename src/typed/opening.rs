@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use serde::de::DeserializeOwned;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, timeout};
 
 use super::MethodError;
 use super::receiver::{Ending, Errors, Inflow, Source};
@@ -190,21 +190,27 @@ impl Plan {
         by: Instant,
     ) -> Result<Opened, Ending> {
         let give_up_at = by.min(after(DEFAULT_TIMEOUT));
+        let margin = (give_up_at - Instant::now()) / 16;
         let mut backoff = peer.0.node.config.backoff_min;
         loop {
-            let begun = Instant::now();
             let opened = self.open(peer, context.clone(), tier, by).await;
             // A group tries another member instead.
             if self.by.is_some() || !matches!(opened, Err(Ending::TooMany(Limit::TotalMemory))) {
                 return opened;
             }
-            // The last attempt must end in time, or its error would not say that no handler has run.
-            let left = give_up_at - Instant::now();
-            if left / 4 < begun.elapsed().max(peer.0.node.config.backoff_min / 2) {
+            // The next attempt gets at least half of the time that is left. It must end in time although a packet is lost,
+            // or its error would not say that no handler has run.
+            let half = (give_up_at - Instant::now()) / 2;
+            if half <= margin + 2 * peer.0.rtt() {
                 return opened;
             }
             // Streams that were refused together must not all return together.
-            sleep(jittered(backoff.min(left / 2), &mut peer.0.node.random())).await;
+            let pause = jittered(backoff.min(half), &mut peer.0.node.random());
+            let shutdown = timeout(pause, peer.0.node.shutting_down());
+            let failing_fast = (self.fail_fast != FailFast::Never).then_some(peer);
+            if Watch::new(None, failing_fast, false).run(shutdown).await?.is_ok() {
+                return Err(CallError::ShuttingDown.into());
+            }
             backoff = backoff.saturating_mul(2);
         }
     }

@@ -54,9 +54,8 @@ pub(super) struct Admission<'a> {
 impl Admission<'_> {
     /// The latest time at which a refusal still reaches the caller.
     pub(super) fn shed_by(self) -> Instant {
-        let (link, left) = (self.peer.status().link.clone(), self.deadline - Instant::now());
-        let rtt = link.map_or(Duration::ZERO, |link| link.stats().rtt);
-        self.deadline - (2 * rtt + (left / 16).min(REFUSAL_MARGIN)).min(left)
+        let left = self.deadline - Instant::now();
+        self.deadline - (2 * self.peer.rtt() + (left / 16).min(REFUSAL_MARGIN)).min(left)
     }
 
     /// Waits for `capacity`, which is `None` if it sheds the call. Otherwise the call is shed `by` that time, for this `limit`.

@@ -174,8 +174,7 @@ impl Client {
     }
 
     fn grant(&self, window: &mut Window, id: u64) {
-        let rtt = self.peer.0.status().link.as_ref().map(|link| link.stats().rtt);
-        let Some(more) = window.credit(Instant::now().into_std(), rtt.unwrap_or_default()) else {
+        let Some(more) = window.credit(Instant::now().into_std(), self.peer.0.rtt()) else {
             return;
         };
         self.table.lock().open.entry(id).and_modify(|entry| entry.granted += more);
