@@ -1,6 +1,6 @@
 //! `total_memory` costs nothing until it is near, and a shortage is visible.
 
-use std::future::pending;
+use std::future::{pending, ready};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -9,14 +9,16 @@ use bytes::Bytes;
 use cluster_quic::errors::{BudgetScope, Limit};
 use cluster_quic::simulation::{Link, Simulation};
 use cluster_quic::{
-    ClusterTransport, Config, Feed, Method, MethodError, Peer, RemoteTell, SendError, Upload,
+    ClusterTransport, Config, ConfigBuilder, Feed, Method, MethodError, Peer, RemoteTell,
+    SendError, Upload,
 };
 use futures_util::future::join_all;
 use futures_util::{StreamExt, stream};
 use kit::star::Star;
 use serde_bytes::ByteBuf;
+use tokio::sync::mpsc;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::{KIB, MIB, MS, SECOND, zeros};
 
@@ -29,20 +31,22 @@ struct Pair {
     server: ClusterTransport,
     peer: Peer,
     uploaded: Arc<AtomicUsize>,
-    _simulation: Simulation,
+    simulation: Simulation,
 }
 
 impl Pair {
     async fn new(total: Option<u64>, megabits_per_second: u64, rtt: Duration) -> Self {
+        let config = Config::builder("test");
+        let config = total.into_iter().fold(config, ConfigBuilder::total_memory);
+        Self::with_config(config, megabits_per_second, rtt).await
+    }
+
+    async fn with_config(config: ConfigBuilder, megabits_per_second: u64, rtt: Duration) -> Self {
         let rate = megabits_per_second * 125_000;
         let simulation = Simulation::new(1, Link::new().delay(rtt / 2).rate(rate));
-        let [client, server] = ["client", "server"].map(|host| {
-            let mut config = Config::builder("test").max_streams(8192);
-            if let Some(bytes) = total {
-                config = config.total_memory(bytes);
-            }
-            simulation.start(config.build().unwrap(), host).unwrap()
-        });
+        let config = config.build().unwrap();
+        let [client, server] =
+            ["client", "server"].map(|host| simulation.start(config.clone(), host).unwrap());
         let uploaded = Arc::new(AtomicUsize::new(0));
         UPLOAD
             .serve_with(&server, Arc::clone(&uploaded), |uploaded, _, (), mut items| async move {
@@ -58,7 +62,7 @@ impl Pair {
         server.on_call_bytes("stall", |_, _| pending::<Result<Bytes, String>>()).unwrap();
         let peer = client.peer(server.address()).unwrap();
         peer.connect().await.unwrap();
-        Self { client, server, peer, uploaded, _simulation: simulation }
+        Self { client, server, peer, uploaded, simulation }
     }
 
     /// Uploads for `warm_up` and one more second. Returns the megabits of that second.
@@ -71,6 +75,14 @@ impl Pair {
         self.uploaded.store(0, Relaxed);
         sleep(SECOND).await;
         self.uploaded.load(Relaxed) / 125_000
+    }
+
+    /// Opens idle uploads until the server has no memory for more. They end when the result is dropped.
+    async fn exhaust_memory(&self) -> Vec<impl Sized + use<>> {
+        let open = |_| timeout(SECOND, UPLOAD.open(&self.client, self.server.address(), &()));
+        let opened = join_all((0..6000).map(open)).await;
+        assert!(opened.iter().any(Result::is_err));
+        opened.into_iter().flatten().map(Result::unwrap).collect()
     }
 
     async fn timed_put(&self, len: usize) -> Duration {
@@ -102,15 +114,50 @@ async fn a_total_lets_as_many_calls_run() {
 
 #[tokio::test(start_paused = true)]
 async fn thousands_of_idle_streams_open_and_the_excess_blames_memory() {
-    let pair = Pair::new(SMALLEST, 1000, MS(2)).await;
-    let open =
-        || join_all((0..4096).map(|_| UPLOAD.open(&pair.client, pair.server.address(), &())));
-    let first = open().await;
-    assert!(first.iter().all(Result::is_ok));
-    let second = open().await;
-    let error = second.iter().find_map(|opened| opened.as_ref().err()).unwrap();
+    let config = || Config::builder("test").total_memory(256 << 20);
+    for config in [config(), config().max_streams(8192)] {
+        let pair = Pair::with_config(config, 1000, MS(2)).await;
+        let open =
+            || join_all((0..4096).map(|_| UPLOAD.open(&pair.client, pair.server.address(), &())));
+        let first = open().await;
+        assert!(first.iter().all(Result::is_ok));
+        let second = open().await;
+        let error = second.iter().find_map(|opened| opened.as_ref().err()).unwrap();
+        assert!(
+            matches!(error, MethodError::Call { limit: Some(Limit::TotalMemory), .. }),
+            "{error}"
+        );
+        pair.timed_put(MIB).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn streams_that_open_one_by_one_blame_memory_too() {
+    let pair = Pair::new(SMALLEST, 1000, MS(0)).await;
+    let mut uploads = Vec::new();
+    let error = loop {
+        match UPLOAD.open(&pair.client, pair.server.address(), &()).await {
+            Ok(upload) => uploads.push(upload),
+            Err(error) => break error,
+        }
+    };
+    assert!(uploads.len() >= 4096, "{}", uploads.len());
     assert!(matches!(error, MethodError::Call { limit: Some(Limit::TotalMemory), .. }), "{error}");
-    pair.timed_put(MIB).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn byte_streams_that_wait_for_memory_start_when_others_end() {
+    let pair = Pair::new(SMALLEST, 1000, MS(2)).await;
+    let (started, mut streams) = mpsc::unbounded_channel();
+    pair.server.on_stream("hold", move |stream| ready(started.send(stream).unwrap())).unwrap();
+    let (mut opened, mut accepted) = (Vec::new(), Vec::new());
+    loop {
+        opened.push(pair.peer.open_stream("hold").await.unwrap());
+        let Ok(stream) = timeout(SECOND, streams.recv()).await else { break };
+        accepted.push(stream);
+    }
+    accepted.truncate(accepted.len() / 2);
+    timeout(SECOND, streams.recv()).await.unwrap().unwrap();
 }
 
 #[tokio::test(start_paused = true)]
@@ -124,6 +171,61 @@ async fn streams_open_if_memory_becomes_free_late_in_their_ten_seconds() {
         has_waited
     };
     assert!(join_all((0..6000).map(open_and_hold)).await.contains(&true));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_refusal_does_not_end_the_wait_for_memory() {
+    let pair = Pair::new(SMALLEST, 1000, MS(2)).await;
+    let held = pair.exhaust_memory().await;
+    pair.simulation.pause(pair.server.address(), MS(2200));
+    let release = async move {
+        sleep(3 * SECOND).await;
+        drop(held);
+    };
+    let open = || UPLOAD.open(&pair.client, pair.server.address(), &());
+    let (opened, ()) = tokio::join!(join_all((0..100).map(|_| open())), release);
+    assert!(opened.iter().all(Result::is_ok));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_pause_does_not_hide_that_a_stream_was_refused() {
+    let pair = Pair::new(SMALLEST, 1000, MS(2)).await;
+    let _held = pair.exhaust_memory().await;
+    let pause = async {
+        sleep(MS(9600)).await;
+        pair.simulation.pause(pair.server.address(), SECOND);
+    };
+    let open = || UPLOAD.open(&pair.client, pair.server.address(), &());
+    let (opened, ()) = tokio::join!(join_all((0..100).map(|_| open())), pause);
+    let errors = Vec::from_iter(opened.into_iter().filter_map(Result::err));
+    assert!(!errors.is_empty() && errors.iter().all(MethodError::is_unhandled), "{errors:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stream_that_waits_for_memory_fails_fast() {
+    let pair = Pair::new(SMALLEST, 1000, MS(2)).await;
+    let _held = pair.exhaust_memory().await;
+    let partition = async {
+        sleep(3 * SECOND).await;
+        pair.simulation.partition(pair.client.address(), pair.server.address());
+        Instant::now()
+    };
+    let open = || UPLOAD.open(&pair.client, pair.server.address(), &()).fail_fast();
+    let (opened, cut_at) = tokio::join!(join_all((0..100).map(|_| open())), partition);
+    assert!(opened.iter().any(Result::is_err));
+    assert!(cut_at.elapsed() < MS(1500), "{:?}", cut_at.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_shutdown_ends_the_wait_for_memory() {
+    let pair = Pair::new(SMALLEST, 1000, MS(2)).await;
+    let _held = pair.exhaust_memory().await;
+    let open = || UPLOAD.open(&pair.client, pair.server.address(), &());
+    let openings: JoinSet<_> = (0..100).map(|_| open()).collect();
+    sleep(4 * SECOND).await;
+    pair.client.shutdown(MS(100)).await;
+    let opened = timeout(MS(10), openings.join_all()).await.unwrap();
+    assert!(opened.iter().any(Result::is_err));
 }
 
 #[tokio::test(start_paused = true)]

@@ -108,7 +108,8 @@ async fn serve_stream<L: BackendLink>(
     let is_feed = may_have_feeds && stream.name() == feed::STREAM;
     // Each subscription waits for a deferred start by itself, because its deadline counts from when it is read.
     let started = is_feed || is_feeds || pipeline.started(node).await.is_ok();
-    let typed = typed_stream::name_of(stream.name()).and_then(|name| handlers.typed_stream(name));
+    let name = typed_stream::name_of(stream.name());
+    let typed = name.and_then(|name| handlers.typed_stream(name));
     if !started || !node.is_running() {
         stream.refuse(&pipeline.reject(CallError::ShuttingDown));
     } else if is_feed {
@@ -119,6 +120,9 @@ async fn serve_stream<L: BackendLink>(
         let feeds = Feeds::Declared(pipeline, Arc::clone(&handlers.feeds));
         stream.spawn(move |stream| feed::legacy::server::serve(stream.accept(), feeds));
     } else if let Some(cancel) = typed.map(|entry| entry.handler.cancel) {
+        // gRPC's client cannot send its request again.
+        let is_declared = name.is_some_and(|name| handlers.typed_streams.get(name).is_some());
+        let stream = if is_declared { stream.with_retries() } else { stream };
         stream.spawn(move |stream| async move {
             typed_stream::serve(stream.accept(), cancel, &pipeline, |name| {
                 handlers.typed_stream(name)

@@ -66,12 +66,6 @@ impl<L: BackendLink> Arrived<L> {
         // A peer without verdicts would not notice a refusal.
         let charge = link.has_flow_stream().then(|| peer.memory.admit_stream(window));
         let overloaded = matches!(charge, Some(None));
-        // Before memory runs out and streams are refused, they wait for a handler, which slows their senders down.
-        let is_crowded = peer.memory.has_many_streams();
-        peer.limits().streams.fit(match negotiated.extensions.own_streams && !is_crowded {
-            true => peer.node.config.max_streams,
-            false => peer.node.config.legacy_max_streams,
-        });
         let raw = RawStream {
             send: Box::new(out),
             receive: Box::new(arriving),
@@ -90,6 +84,8 @@ impl<L: BackendLink> Arrived<L> {
             monitor,
             name: name.into(),
             tier,
+            opener_retries: false,
+            own_streams: negotiated.extensions.own_streams,
         };
         Some(Self { stream, incoming, dropped, overloaded })
     }
@@ -105,6 +101,13 @@ impl<L: BackendLink> Arrived<L> {
     /// Lets a subscription run beyond `max_streams`.
     pub(crate) fn without_limit(mut self) -> Self {
         self.incoming.tier = Tier::Spare;
+        self
+    }
+
+    /// For an upload or a duplex stream, whose opener tries again if memory is short. It runs or is refused at once in that
+    /// case, because a wait for a handler would use up its deadline.
+    pub(crate) fn with_retries(mut self) -> Self {
+        self.incoming.opener_retries = self.incoming.own_streams;
         self
     }
 
@@ -150,6 +153,8 @@ impl<L: BackendLink> Arrived<L> {
                 () = incoming.peer.inbound.over() => {}
                 () = run => {}
             }
+            // The stream's memory is free now.
+            incoming.update_limit();
         };
         application.spawn(task.in_current_span());
     }
@@ -161,11 +166,26 @@ struct Incoming<L> {
     monitor: Arc<dyn StreamMonitor>,
     name: String,
     tier: Tier,
+    opener_retries: bool,
+    /// Whether the connection has that extension.
+    own_streams: bool,
 }
 
 impl<L: BackendLink> Incoming<L> {
     fn limits(&self) -> &StreamLimits {
         &self.peer.limits().streams
+    }
+
+    /// Sets the limit of the peer's handlers, and returns it. Before memory runs out and streams are refused, a lower limit makes
+    /// them wait for a handler, which slows their senders down.
+    fn update_limit(&self) -> u32 {
+        let config = &self.peer.node.config;
+        let limit = match self.own_streams && !self.peer.memory.has_many_streams() {
+            true => config.max_streams,
+            false => config.legacy_max_streams,
+        };
+        self.limits().fit(limit);
+        limit
     }
 
     fn report(&self, error: String) {
@@ -175,7 +195,9 @@ impl<L: BackendLink> Incoming<L> {
     /// Waits for a handler's permit. `None` if the stream is to be refused.
     async fn admit(&self) -> Option<Permit> {
         let limits = self.limits();
-        if let Some(permit) = limits.accepted.try_acquire(self.tier) {
+        let is_lowered = self.update_limit() < self.peer.node.config.max_streams;
+        let tier = if is_lowered && self.opener_retries { Tier::Spare } else { self.tier };
+        if let Some(permit) = limits.accepted.try_acquire(tier) {
             return Some(permit);
         }
         let _queued = limits.queue.subscribe();
@@ -191,7 +213,7 @@ impl<L: BackendLink> Incoming<L> {
         let notices = self.link.has_flow_stream();
         tokio::select! {
             biased;
-            permit = limits.accepted.acquire(self.tier) => Some(permit),
+            permit = limits.accepted.acquire(tier) => Some(permit),
             () = stalled, if notices => None,
             Err(_) = cancelled => None,
             _ = self.link.closed() => {
@@ -202,7 +224,7 @@ impl<L: BackendLink> Incoming<L> {
                     self.report("stream dropped: too many are waiting for a handler".into());
                     return None;
                 };
-                Some(limits.accepted.acquire(self.tier).await)
+                Some(limits.accepted.acquire(tier).await)
             }
         }
     }
