@@ -149,7 +149,11 @@ async fn streams_that_open_one_by_one_blame_memory_too() {
 async fn byte_streams_that_wait_for_memory_start_when_others_end() {
     let pair = Pair::new(SMALLEST, 1000, MS(2)).await;
     let (started, mut streams) = mpsc::unbounded_channel();
-    pair.server.on_stream("hold", move |stream| ready(started.send(stream).unwrap())).unwrap();
+    let hand_over = move |stream| {
+        started.send(stream).unwrap();
+        ready(())
+    };
+    pair.server.on_stream("hold", hand_over).unwrap();
     let (mut opened, mut accepted) = (Vec::new(), Vec::new());
     loop {
         opened.push(pair.peer.open_stream("hold").await.unwrap());
