@@ -1,6 +1,6 @@
 //! [`Peer`]: the handle for one peer, which users hold.
 //!
-//! * `shared` ties the state of one peer together, and `status` says whether it is connected.
+//! * `shared` ties the state of one peer together, `status` says whether it is connected, and `reachability` waits until it is.
 //! * `outbound` queues tells and gossip, and `inbound` has the positions of received tells.
 //! * `limits`, `permits`, `batches` and `watchdog` keep track of calls and byte streams, and `backlog` of those that a
 //!   quorum has left behind.
@@ -40,6 +40,7 @@ pub(crate) mod negotiated_link;
 pub(crate) mod outbound;
 pub(crate) mod permits;
 pub(crate) mod pipeline;
+mod reachability;
 pub(crate) mod shared;
 pub(crate) mod status;
 pub(crate) mod transfers;

@@ -1,7 +1,6 @@
 //! [`PeerCore`]: what the handles, the driver and the tasks of one peer share.
 
-use std::net::{IpAddr, SocketAddr};
-use std::pin::pin;
+use std::net::IpAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
@@ -11,7 +10,6 @@ use tokio::time::Instant;
 use tracing::field::{DisplayValue, display};
 
 use super::batches::Batches;
-use super::caller_link::DynCallerLink;
 use super::context::SentContext;
 use super::deadlock::Detector;
 use super::inbound::{Fault, Inbound};
@@ -19,15 +17,14 @@ use super::limits::Limits;
 use super::outbound::{Budget, GossipQueue, PeerBudget, Refused, TellLane, TellLanes};
 use super::pipeline::Pipeline;
 use super::status::Status;
-use crate::error::{AssociationError, PeerError, SendError};
+use crate::error::SendError;
 use crate::node_state::NodeState;
 use crate::node_state::log_limit::LogLimit;
 use crate::node_state::memory::PeerMemory;
 use crate::telemetry::event::Event;
-use crate::telemetry::stats::{CallStats, PeerState};
+use crate::telemetry::stats::CallStats;
 use crate::util::logging::has_subscriber;
 use crate::util::sync::{Mutex, MutexGuard};
-use crate::util::tasks::until;
 use crate::util::text::escape;
 use crate::wire::address::{Address, Incarnation};
 use crate::wire::control::{Instance, Probe};
@@ -78,7 +75,7 @@ pub(crate) struct PeerCore {
     limits: OnceLock<Box<Limits>>,
     pub(crate) batches: Batches,
     /// Each call or stream that waits for a connection holds a clone.
-    awaiting_link: Arc<()>,
+    pub(super) awaiting_link: Arc<()>,
     /// Wakes the driver.
     pub(crate) wake: Notify,
     /// Notified when the association's state changes.
@@ -237,27 +234,6 @@ impl PeerCore {
         self.gossip.needs_writer() || self.lanes.iter().any(|lane| !lane.is_settled())
     }
 
-    /// Waits while gossip or an acknowledgement needs a connection that this node has been trying to make for less than `limit`.
-    pub(crate) async fn dialled_for_goodbye(&self, limit: Duration) {
-        loop {
-            let changed = pin!(self.changed.notified());
-            let (state, since) = {
-                let status = self.status();
-                (status.state, status.wanted_since)
-            };
-            let is_needed = match state {
-                Some(PeerState::Connected) => false,
-                Some(PeerState::Connecting) => {
-                    self.gossip.needs_writer() || self.inbound.owes_acknowledgement()
-                }
-                _ => self.gossip.needs_writer(),
-            };
-            if !is_needed || until(since.map(|since| since + limit), changed).await.is_none() {
-                return;
-            }
-        }
-    }
-
     /// Whether every accepted tell was acknowledged or reported lost.
     pub(crate) fn is_settled(&self) -> bool {
         self.lanes.iter().all(TellLane::is_settled)
@@ -286,149 +262,6 @@ impl PeerCore {
 
     pub(crate) fn call_stats(&self) -> CallStats {
         self.limits_in_use().map(Limits::stats).unwrap_or_default()
-    }
-
-    /// Waits for a connection other than the one that was tried already, and for the peer to have this node's context.
-    pub(crate) async fn link(
-        &self,
-        tried: Option<&Weak<dyn DynCallerLink>>,
-    ) -> Result<Arc<dyn DynCallerLink>, PeerError> {
-        let version = self.node.context.version();
-        let other = |link: &Arc<dyn DynCallerLink>| {
-            tried.is_none_or(|tried| !tried.ptr_eq(&Arc::downgrade(link)))
-                && self.require_context(version)
-        };
-        let present = self.status().link.clone().filter(other);
-        match present {
-            Some(link) if !self.gossip.is_closed() => Ok(link),
-            _ => {
-                let _awaiting = Arc::clone(&self.awaiting_link);
-                Box::pin(self.connected(|status| status.link.clone().filter(other))).await
-            }
-        }
-    }
-
-    /// Whether [`link`](Self::link) would return this one at once.
-    pub(crate) fn is_ready(&self, link: &Arc<dyn DynCallerLink>) -> bool {
-        let is_present = self.status().link.as_ref().is_some_and(|own| Arc::ptr_eq(own, link));
-        is_present && self.require_context(self.node.context.version()) && !self.gossip.is_closed()
-    }
-
-    pub(crate) fn is_link_awaited(&self) -> bool {
-        Arc::strong_count(&self.awaiting_link) > 1
-    }
-
-    /// Connects, and waits until `found` finds in the status what it looks for. Cancel-safe.
-    pub(super) async fn connected<T>(
-        &self,
-        found: impl Fn(&Status) -> Option<T>,
-    ) -> Result<T, PeerError> {
-        loop {
-            let changed = self.changed.notified();
-            if self.gossip.is_closed() {
-                return Err(PeerError::ShuttingDown);
-            }
-            {
-                let mut status = self.status();
-                if let Some(found) = found(&status) {
-                    return Ok(found);
-                }
-                if status.state.unwrap_or(PeerState::Idle) == PeerState::Idle {
-                    status.connect = true;
-                }
-            }
-            self.wake.notify_one();
-            changed.await;
-        }
-    }
-
-    /// Why a request that fails fast must do so now. If the reason is outdated, the request waits for the dial that this starts.
-    pub(crate) fn why_unreachable(&self) -> Option<AssociationError> {
-        self.why_last_unreachable().filter(|_| !self.status().is_outdated())
-    }
-
-    /// Lets the next request dial a peer that has said goodbye, however recently.
-    pub(crate) fn expire_goodbye(&self) {
-        let mut status = self.status();
-        if status.has_just_left {
-            status.outdated_at = Some(Instant::now());
-        }
-    }
-
-    /// The latest reason, however old. Has an unreachable peer dialled, or nobody would notice its return.
-    pub(crate) fn why_last_unreachable(&self) -> Option<AssociationError> {
-        let mut status = self.status();
-        let reason =
-            status.why_unreachable().or(status.unanswered.map(AssociationError::NoAnswer))?;
-        status.missed = true;
-        drop(status);
-        self.wake.notify_one();
-        Some(reason)
-    }
-
-    /// Waits until the peer is unreachable, and returns why. `on_link`: whether the request is on a connection already.
-    pub(crate) async fn unreachable(&self, on_link: bool) -> AssociationError {
-        loop {
-            let changed = self.changed.notified();
-            // Without an active link, the request's is closed soon. After a goodbye the response may still come.
-            let is_ending = on_link && self.status().link.is_none();
-            if let Some(reason) = self.why_unreachable().filter(|_| !is_ending) {
-                return reason;
-            }
-            changed.await;
-        }
-    }
-
-    /// Waits until the peer has no connection and a dial has failed, and returns why. A silent connection or a slow handshake does not count.
-    pub(crate) async fn disconnected(&self) -> AssociationError {
-        loop {
-            let changed = self.changed.notified();
-            let has_failed = {
-                let status = self.status();
-                status.link.is_none() && status.why_unreachable().is_some()
-            };
-            if has_failed {
-                self.expire_goodbye();
-                if let Some(reason) = self.why_unreachable() {
-                    return reason;
-                }
-            }
-            changed.await;
-        }
-    }
-
-    /// Waits until the present connection has ended or was replaced. Causes no dial.
-    pub(crate) async fn link_changed(&self) {
-        let present = self.status().associations;
-        let is_same = |status: &Status| status.link.is_some() && status.associations == present;
-        loop {
-            let changed = self.changed.notified();
-            if !is_same(&self.status()) {
-                return;
-            }
-            changed.await;
-        }
-    }
-
-    /// An alias has just led to the peer `at` this address. A dial in flight may still go to an earlier one.
-    pub(crate) fn dial_through(&self, at: Option<SocketAddr>) {
-        let mut status = self.status();
-        (status.through, status.restart_dial) = (at, true);
-        drop(status);
-        self.was_found(at);
-    }
-
-    /// The peer is alive, perhaps `at` this address, so the next dial need not wait for a backoff.
-    pub(crate) fn was_found(&self, at: Option<SocketAddr>) {
-        use AssociationError::{Outdated, Quarantined, Stale};
-        let mut status = self.status();
-        status.last_found = at.or(status.last_found);
-        // The peer was there when it refused, or was refused, so an earlier dial would not help.
-        status.hurry = !matches!(status.last_error, Some(Quarantined | Outdated(_) | Stale { .. }));
-        status.is_found = true;
-        status.connect |= status.hurry && status.unreachable.is_some();
-        drop(status);
-        self.wake.notify_one();
     }
 }
 
