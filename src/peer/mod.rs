@@ -1,6 +1,6 @@
 //! [`Peer`]: the handle for one peer, which users hold.
 //!
-//! * `shared` ties the state of one peer together, `status` says whether it is connected, and `reachability` waits until it is.
+//! * `shared` ties the state of one peer together, `status` says whether it is connected, and `connecting` waits until it is.
 //! * `outbound` queues tells and gossip, and `inbound` has the positions of received tells.
 //! * `limits`, `permits`, `batches` and `watchdog` keep track of calls and byte streams, and `backlog` of those that a
 //!   quorum has left behind.
@@ -32,6 +32,7 @@ use status::Status;
 pub(crate) mod backlog;
 pub(crate) mod batches;
 pub(crate) mod caller_link;
+mod connecting;
 mod context;
 pub(crate) mod deadlock;
 pub(crate) mod inbound;
@@ -40,7 +41,6 @@ pub(crate) mod negotiated_link;
 pub(crate) mod outbound;
 pub(crate) mod permits;
 pub(crate) mod pipeline;
-mod reachability;
 pub(crate) mod shared;
 pub(crate) mod status;
 pub(crate) mod transfers;
