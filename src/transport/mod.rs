@@ -103,7 +103,8 @@ impl ClusterTransport {
     /// [`max_peers`](crate::ConfigBuilder::max_peers) slots free.
     ///
     /// Check this before you send to an address that you have learnt from another node. One faulty node could otherwise name
-    /// enough addresses to fill all slots.
+    /// enough addresses to fill all slots. The check protects the node only if `max_peers` is within
+    /// [`Config::peer_capacity`](crate::Config::peer_capacity).
     pub fn has_room_for(&self, address: &Address) -> bool {
         self.0.registry.has_room_for(address)
     }
