@@ -20,7 +20,7 @@ use crate::node_state::memory::PeerMemory;
 use crate::telemetry::stats::{ConnectionInfo, LinkStats};
 use crate::util::sync::{Mutex, MutexGuard};
 use crate::wire::address::Address;
-use crate::wire::control::Greeting;
+use crate::wire::control::{Codes, Greeting};
 use crate::wire::lane::{Lane, MAX_STREAMS};
 
 mod bidi;
@@ -393,7 +393,7 @@ impl BackendLink for InProcessLink {
     fn permit_bidi(&self, _: u32) {}
 
     fn close(&self, reason: &AssociationError) {
-        let (code, text) = to_wire(reason);
+        let (code, text) = to_wire(reason, Codes::Numbers);
         let theirs = from_wire(code.into(), &text);
         let mut reasons = [theirs.clone(), theirs];
         reasons[self.0.side] = reason.clone();

@@ -26,7 +26,7 @@ use crate::node_state::memory::PeerMemory;
 use crate::telemetry::event::Carrier;
 use crate::telemetry::stats::{ConnectionInfo, LinkStats};
 use crate::wire::address::Address;
-use crate::wire::control::Greeting;
+use crate::wire::control::{Codes, Greeting};
 use crate::wire::lane::Lane;
 pub(crate) use bidi::{BidiError, Ends, ReceiveHalf, SendHalf, StreamMonitor, Traffic, Waiting};
 
@@ -269,7 +269,7 @@ const SUPERSEDED: &str =
     "another connection replaces this one, or its `attempt` was not greater than the last";
 
 /// The error code and text that tell the peer why this node closes a link.
-pub(crate) fn to_wire(reason: &AssociationError) -> (u32, String) {
+pub(crate) fn to_wire(reason: &AssociationError, codes: Codes) -> (u32, String) {
     use AssociationError as E;
     match reason {
         E::Goodbye | E::ShuttingDown => (0, String::new()),
@@ -302,21 +302,20 @@ pub(crate) fn to_wire(reason: &AssociationError) -> (u32, String) {
         E::Certificate(CertificateFailure { problem: CertificateProblem::Revoked, .. }) => {
             (16, "your certificate is revoked".into())
         }
-        E::Certificate(CertificateFailure { problem: CertificateProblem::WrongSecret, .. }) => {
-            (14, WRONG_SECRET.into())
-        }
         E::Certificate(CertificateFailure {
-            problem: CertificateProblem::SecretWithdrawn, ..
-        }) => (14, SECRET_WITHDRAWN.into()),
+            problem: CertificateProblem::WrongSecret | CertificateProblem::SecretWithdrawn,
+            ..
+        }) => match codes {
+            Codes::Numbers => (18, "your certificate's cluster secret is no longer trusted".into()),
+            Codes::Sentences => (14, WRONG_SECRET.into()),
+        },
         E::Certificate(_) => (14, String::new()),
         other => (11, other.to_string()),
     }
 }
 
-/// The text of code 14 if the issuer is unknown because the secrets differ.
+/// What a node of 0.1.4 writes and reads with code 14, in place of code 18.
 const WRONG_SECRET: &str = "wrong cluster secret";
-/// The same if the secret was trusted when the connection began.
-const SECRET_WITHDRAWN: &str = "cluster secret withdrawn";
 
 /// The reason for which the peer closed a link, from its error code and text.
 pub(crate) fn from_wire(code: u64, text: &str) -> AssociationError {
@@ -340,11 +339,11 @@ pub(crate) fn from_wire(code: u64, text: &str) -> AssociationError {
         12 => E::Quarantined,
         13 => refused_by_peer(CertificateProblem::Expired),
         14 if text == WRONG_SECRET => refused_by_peer(CertificateProblem::WrongSecret),
-        14 if text == SECRET_WITHDRAWN => refused_by_peer(CertificateProblem::SecretWithdrawn),
         14 => refused_by_peer(CertificateProblem::UnknownIssuer),
         15 => refused_by_peer(CertificateProblem::NotAllowed),
         16 => refused_by_peer(CertificateProblem::Revoked),
         17 => E::Unheard,
+        18 => refused_by_peer(CertificateProblem::SecretWithdrawn),
         code => E::Refused(format!("the peer says: code {code} {text}")),
     }
 }
@@ -373,13 +372,13 @@ mod tests {
     #[test]
     fn a_node_learns_that_the_peer_knows_a_newer_incarnation() {
         let stale = AssociationError::Stale { claimed: Incarnation(4), known: Incarnation(7) };
-        let (code, text) = to_wire(&stale);
+        let (code, text) = to_wire(&stale, Codes::Numbers);
         assert_eq!(code, 9);
         let heard = from_wire(code.into(), &text);
         assert_eq!((heard.kind(), heard.is_misconfiguration()), ("outdated", true));
         let told = "the peer knows a newer incarnation of this node: incarnation #4 is older than \
                     the known #7";
         assert_eq!(heard.to_string(), told);
-        assert_eq!(to_wire(&heard), (code, text));
+        assert_eq!(to_wire(&heard, Codes::Numbers), (code, text));
     }
 }

@@ -3,6 +3,7 @@
 use super::{AssociationError, BudgetScope, Cycle, PeerError, StreamError};
 use crate::wire::FrameError;
 use crate::wire::call::Refusal;
+use crate::wire::control::Codes;
 use crate::wire::items::Abort;
 
 /// Why a call has no response.
@@ -154,10 +155,13 @@ impl Limit {
         (Self::PeerRuntime, "4", "the application is busy"),
     ];
 
-    /// What a call's refusal says to a peer that reads `numbers`, or not.
-    pub(crate) fn code(self, numbers: bool) -> &'static str {
+    /// What a call's refusal says.
+    pub(crate) fn code(self, codes: Codes) -> &'static str {
         let known = Self::CODES.into_iter().find(|(limit, ..)| *limit == self);
-        known.map_or("", |(_, number, text)| if numbers { number } else { text })
+        known.map_or("", |(_, number, text)| match codes {
+            Codes::Numbers => number,
+            Codes::Sentences => text,
+        })
     }
 
     pub(crate) fn from_code(code: &str) -> Self {
@@ -219,7 +223,7 @@ impl CallError {
             Self::NoHandler => (Refusal::NoHandler, ""),
             Self::QuestionRefused(text) => (Refusal::Undecodable, text),
             Self::ShuttingDown => (Refusal::ShuttingDown, ""),
-            Self::TooMany => (Refusal::Overloaded, Limit::TotalMemory.code(false)),
+            Self::TooMany => (Refusal::Overloaded, Limit::TotalMemory.code(Codes::Sentences)),
             Self::Refused(text) => (Refusal::Refused, text),
             Self::Failed(text) => (Refusal::Failed, text),
             _ => (Refusal::Failed, ""),
@@ -304,10 +308,9 @@ mod tests {
     #[test]
     fn limit_survives_the_wire_and_an_unknown_one_blames_no_setting() {
         for (limit, ..) in Limit::CODES {
-            assert_eq!(
-                [false, true].map(|numbers| Limit::from_code(limit.code(numbers))),
-                [limit; 2]
-            );
+            for codes in [Codes::Numbers, Codes::Sentences] {
+                assert_eq!(Limit::from_code(limit.code(codes)), limit);
+            }
         }
         assert_eq!(["5", "too hot", ""].map(Limit::from_code), [Limit::Other; 3]);
     }

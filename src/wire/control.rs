@@ -94,10 +94,22 @@ impl Extensions {
         }
     }
 
+    pub(crate) fn codes(self) -> Codes {
+        if self.own_streams { Codes::Numbers } else { Codes::Sentences }
+    }
+
     /// `tier`, as far as the peer knows it.
     pub(crate) fn tier(self, tier: Tier) -> Tier {
         if self.tiers || tier == Tier::Reserved { tier } else { Tier::OUTERMOST }
     }
+}
+
+/// How a peer is told the cause of a refusal, or of the end of a stream or a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Codes {
+    Numbers,
+    /// Nodes up to 0.1.4 know some causes only by their exact text, so those texts never change.
+    Sentences,
 }
 
 /// The greatest length of a control message in bytes, without its length prefix.

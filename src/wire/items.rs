@@ -9,6 +9,7 @@ use tokio::io::{
 };
 
 use crate::util::text::{MAX_ERROR_BYTES, escape_truncated, truncate};
+use crate::wire::control::Codes;
 use crate::wire::frame::PIECE;
 
 /// The name of a byte stream that carries one subscription.
@@ -38,6 +39,9 @@ pub(crate) enum Kind {
     /// Only for a peer with the extension.
     SubscribeWithContext = 10,
     Refused = 11,
+    /// This and the next only for a peer that reads [`Codes::Numbers`].
+    ShuttingDown = 12,
+    DeadlinePassed = 13,
 }
 
 /// Why a subscription or typed stream has ended early, unless that is the application's own error.
@@ -57,10 +61,12 @@ pub(crate) enum Abort {
 }
 
 impl Abort {
-    /// The kind and the body of its frame. The sentences are codes that released nodes compare, so they never change.
-    pub(crate) fn encode(&self) -> (Kind, &str) {
+    /// The kind and the body of its frame. `Interrupted` and `Unsupported` arise only with older peers, so they need no number.
+    pub(crate) fn encode(&self, codes: Codes) -> (Kind, &str) {
         const SHUTTING_DOWN: &str = "the node is shutting down";
         let (kind, text) = match self {
+            Self::ShuttingDown if codes == Codes::Numbers => (Kind::ShuttingDown, ""),
+            Self::DeadlinePassed if codes == Codes::Numbers => (Kind::DeadlinePassed, ""),
             Self::NoHandler => (Kind::NoHandler, ""),
             Self::ShuttingDown => (Kind::NoHandler, SHUTTING_DOWN),
             Self::Interrupted => (Kind::Failed, SHUTTING_DOWN),
@@ -74,25 +80,29 @@ impl Abort {
     }
 
     /// Its whole frame in a typed stream.
-    pub(crate) fn to_frame(&self) -> Bytes {
-        let (kind, text) = self.encode();
+    pub(crate) fn to_frame(&self, codes: Codes) -> Bytes {
+        let (kind, text) = self.encode(codes);
         Frame::encode(kind, text.as_bytes())
     }
 
     pub(crate) fn parse(frame: &Frame) -> Self {
         let text = String::from_utf8_lossy(&frame.body);
-        let mut coded =
-            [Self::ShuttingDown, Self::Interrupted, Self::DeadlinePassed, Self::Unsupported]
-                .into_iter();
-        let escaped = || escape_truncated(&text, 1024);
-        coded.find(|abort| abort.encode() == (frame.kind, &*text)).unwrap_or_else(|| {
-            match frame.kind {
-                Kind::NoHandler => Self::NoHandler,
-                Kind::Refused => Self::Refused(escaped()),
-                Kind::Undecodable => Self::Undecodable(escaped()),
-                _ => Self::Failed(escaped()),
+        let with_sentence =
+            [Self::ShuttingDown, Self::Interrupted, Self::DeadlinePassed, Self::Unsupported];
+        for abort in with_sentence {
+            if abort.encode(Codes::Sentences) == (frame.kind, &*text) {
+                return abort;
             }
-        })
+        }
+        let escaped = || escape_truncated(&text, 1024);
+        match frame.kind {
+            Kind::NoHandler => Self::NoHandler,
+            Kind::ShuttingDown => Self::ShuttingDown,
+            Kind::DeadlinePassed => Self::DeadlinePassed,
+            Kind::Refused => Self::Refused(escaped()),
+            Kind::Undecodable => Self::Undecodable(escaped()),
+            _ => Self::Failed(escaped()),
+        }
     }
 }
 
@@ -138,7 +148,7 @@ impl Header {
     #[inline]
     fn decode(bytes: &[u8]) -> Option<Self> {
         use Kind::*;
-        const KINDS: [Kind; 12] = [
+        const KINDS: [Kind; 14] = [
             Subscribe,
             Credit,
             Cancel,
@@ -151,6 +161,8 @@ impl Header {
             Failed,
             SubscribeWithContext,
             Refused,
+            ShuttingDown,
+            DeadlinePassed,
         ];
         let mut header = &bytes.first_chunk::<HEADER>()?[..];
         let kind = *KINDS.get(usize::from(header.get_u8()))?;
@@ -241,7 +253,7 @@ impl Run {
 
     /// One frame that this node makes up itself.
     pub(crate) fn of(abort: &Abort) -> Self {
-        Self { frames: abort.to_frame(), ..Self::default() }
+        Self { frames: abort.to_frame(Codes::Sentences), ..Self::default() }
     }
 
     pub(crate) fn headers(&self) -> impl Iterator<Item = Header> {
@@ -324,6 +336,16 @@ mod tests {
         ] {
             let frame = Run::of(&abort).next().unwrap();
             assert_eq!((frame.kind as u8, &frame.body[..]), (kind, body.as_bytes()));
+            assert_eq!(Abort::parse(&frame), abort);
+        }
+    }
+
+    #[test]
+    fn an_abort_between_new_nodes_needs_no_sentence() {
+        for (abort, kind) in [(Abort::ShuttingDown, 12), (Abort::DeadlinePassed, 13)] {
+            let frames = abort.to_frame(Codes::Numbers);
+            let frame = Run { frames, ..Run::default() }.next().unwrap();
+            assert_eq!((frame.kind as u8, frame.body.len()), (kind, 0));
             assert_eq!(Abort::parse(&frame), abort);
         }
     }

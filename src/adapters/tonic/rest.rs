@@ -53,8 +53,10 @@ impl Rest {
                 Kind::Accepted => continue,
                 Kind::Item => decode_item(frame).map(Some),
                 Kind::End => Ok(None),
-                // A server that parks has restarted, or has waited for the claim in vain.
-                Kind::NoHandler => Err(CallError::ConnectionLost(AssociationError::Reset)),
+                // A server that parks has restarted, or has waited for the claim in vain. In each case the handler has run.
+                Kind::NoHandler | Kind::ShuttingDown => {
+                    Err(CallError::ConnectionLost(AssociationError::Reset))
+                }
                 _ => Err(CallError::aborted(Abort::parse(&frame))),
             });
         }

@@ -9,6 +9,7 @@ use crate::backend::{from_wire, to_wire};
 use crate::error::AssociationError;
 use crate::identity::classify;
 use crate::util::text::escape;
+use crate::wire::control::Codes;
 
 /// The error code for the TLS alert `no_application_protocol` (RFC 7301): the peer speaks another wire version.
 const NO_APPLICATION_PROTOCOL: u64 = 0x178;
@@ -19,25 +20,38 @@ const HANDSHAKE_FAILURE: u64 = 0x128;
 /// QUIC's error code for a connection that the other side's application closed during the handshake.
 const APPLICATION_ERROR: u64 = 0x0c;
 
-/// Why this node has closed a connection. quinn only says that it has.
+/// Closes one connection, and remembers why.
 #[derive(Clone, Default)]
-pub(super) struct Closing(Arc<OnceLock<AssociationError>>);
+pub(super) struct Closing(Arc<State>);
+
+#[derive(Default)]
+struct State {
+    /// Why this node has closed the connection. quinn only says that it has.
+    reason: OnceLock<AssociationError>,
+    /// What the peer reads, from its hello on.
+    codes: OnceLock<Codes>,
+}
 
 impl Closing {
+    pub(super) fn set_codes(&self, codes: Codes) {
+        let _ = self.0.codes.set(codes);
+    }
+
     /// Closes the connection, if it is still open.
     pub(super) fn close(&self, connection: &Connection, reason: &AssociationError) {
         if connection.close_reason().is_some() {
             // quinn would forget why it has ended.
             return;
         }
-        let _ = self.0.set(reason.clone());
-        let (code, text) = to_wire(reason);
+        let _ = self.0.reason.set(reason.clone());
+        let codes = self.0.codes.get().copied().unwrap_or(Codes::Sentences);
+        let (code, text) = to_wire(reason, codes);
         lift_window(connection);
         connection.close(VarInt::from_u32(code), text.as_bytes());
     }
 
     pub(super) fn error(&self, error: &ConnectionError) -> AssociationError {
-        match (error, self.0.get()) {
+        match (error, self.0.reason.get()) {
             (ConnectionError::LocallyClosed, Some(reason)) => reason.clone(),
             _ => connection_error(error),
         }

@@ -249,6 +249,7 @@ impl BackendLink for QuicLink {
 
     fn admit(&self, hello: &Greeting, memory: &Arc<PeerMemory>) {
         let extensions = Extensions::of(hello, self.has_flow_stream());
+        self.streams.flow.closing.set_codes(extensions.codes());
         self.streams.flow.admit(&self.common.config, memory, extensions);
         if self.has_flow_stream() && self.common.config.uses_large_packets() {
             let (path, flow) = (Arc::clone(&self.path), Arc::clone(&self.streams.flow));

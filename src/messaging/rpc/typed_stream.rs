@@ -76,6 +76,7 @@ pub(crate) async fn serve(
         (stream.peer().clone(), name_of(stream.name()).unwrap_or_default().to_owned());
     let _drained = from.0.node.public().subscriptions.hold();
     let (ends, (open, reading)) = (stream.reader.ends(), oneshot::channel());
+    let codes = stream.extensions.codes();
     let (mut reader, writer) = frames::split(stream);
     reader.open = Some(open);
     let handle =
@@ -92,7 +93,7 @@ pub(crate) async fn serve(
         let last = match pipeline.serve(request, from, lookup, handle, |last| last.1).await {
             Ok(Last(frame, _)) => frame,
             Err(CallError::Cancelled | CallError::ConnectionLost(_)) => return,
-            Err(error) => error.into_abort().to_frame(),
+            Err(error) => error.into_abort().to_frame(codes),
         };
         // This fails if the handler has sent an error itself, or the caller has left.
         let _ = writer.finish(last).await;
@@ -114,5 +115,63 @@ pub(crate) async fn serve(
         biased;
         () = served => {}
         () = cancelled => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+    use std::time::Duration;
+
+    use futures_util::stream::Empty;
+
+    use super::*;
+    use crate::internal::bench_support::with_extensions_of_0_1_4;
+    use crate::wire::items::FEED_STREAM;
+    use crate::{ClusterTransport, Config, ConfigBuilder, Feed, InProcessNetwork, Upload};
+
+    const UPLOAD_STREAM: &str = "cluster-quic/streams/upload";
+    const UNIT_PAYLOAD: &[u8] = b"\xd9\xd9\xf7\xf7";
+
+    /// The kind and the body of the frame with which a server ends the byte stream `name` at the request's deadline.
+    async fn last_frame(client: ConfigBuilder, name: &str, request: &[u8]) -> (Kind, Bytes) {
+        let network = InProcessNetwork::default();
+        let start = |config: ConfigBuilder, host| {
+            ClusterTransport::in_process(config.build().unwrap(), &network, host).unwrap()
+        };
+        let client = start(client, "client");
+        let server = start(Config::builder("sys"), "server");
+        Upload::<(), (), ()>::new("upload").serve(&server, |_, (), _| pending()).unwrap();
+        let never = |_, ()| pending::<Result<Empty<()>, _>>();
+        Feed::<(), ()>::new("feed").serve(&server, never).unwrap();
+
+        let peer = client.peer(server.address()).unwrap();
+        let context = CallContext::new().within(Duration::from_secs(1));
+        let by = Instant::now() + DEFAULT_TIMEOUT;
+        let stream = peer.open_with(name, context, Tier::OUTERMOST, by).await.unwrap();
+        let (mut reader, writer) = frames::split(stream);
+        writer.send(Frame::encode(Kind::Subscribe, request)).await.unwrap();
+        loop {
+            let frame = poll_fn(|cx| reader.poll(cx)).await.unwrap().unwrap();
+            if frame.kind != Kind::Accepted {
+                return (frame.kind, frame.body);
+            }
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn new_nodes_report_a_deadline_with_a_number() {
+        let subscription = [b"\x04feed", UNIT_PAYLOAD].concat();
+        for (name, request) in [(UPLOAD_STREAM, UNIT_PAYLOAD), (FEED_STREAM, &subscription)] {
+            let frame = last_frame(Config::builder("sys"), name, request).await;
+            assert_eq!(frame, (Kind::DeadlinePassed, Bytes::new()), "{name}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_older_peer_gets_the_sentence_that_it_compares() {
+        let older = with_extensions_of_0_1_4(Config::builder("sys"));
+        let frame = last_frame(older, UPLOAD_STREAM, UNIT_PAYLOAD).await;
+        assert_eq!(frame, (Kind::Failed, "the deadline has passed".into()));
     }
 }

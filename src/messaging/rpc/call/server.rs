@@ -419,5 +419,5 @@ fn refusal_of(callee: &impl Callee, unanswered: &Unanswered) -> Message {
             return refuse(refusal, text);
         }
     };
-    refuse(Refusal::Overloaded, limit.code(callee.negotiated().extensions.own_streams))
+    refuse(Refusal::Overloaded, limit.code(callee.negotiated().extensions.codes()))
 }

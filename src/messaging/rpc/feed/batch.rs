@@ -5,6 +5,7 @@ use serde::Serialize;
 
 use super::sink::{Sink, Slot};
 use crate::payload::cbor::{self, Arrays};
+use crate::wire::control::Codes;
 use crate::wire::items::{Abort, HEADER, Header, Kind};
 
 /// It is sent when it is dropped, so that a panic of the handler's stream loses no earlier item.
@@ -47,7 +48,11 @@ impl<'a> Batch<'a> {
     }
 
     pub(crate) fn push_abort(&mut self, abort: &Abort) {
-        let (kind, text) = abort.encode();
+        let codes = match self.slot {
+            Some(Slot::Legacy(_)) => Codes::Sentences,
+            _ => Codes::Numbers,
+        };
+        let (kind, text) = abort.encode(codes);
         self.begin();
         self.buf.extend_from_slice(text.as_bytes());
         self.end(kind);

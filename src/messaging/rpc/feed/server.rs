@@ -21,6 +21,7 @@ use crate::peer::pipeline::intercept::Failure;
 use crate::peer::pipeline::table::{Entry, RequestKind, Table};
 use crate::util::tasks::when_woken;
 use crate::wire::codec::Fields;
+use crate::wire::control::Codes;
 use crate::wire::items::{Frame, Kind};
 
 /// How long the last items of an interrupted subscription wait for a subscriber that has no room for them.
@@ -59,7 +60,8 @@ where
     let out = Out::new(writer.node.public(), Sink::Own(writer.clone()), Arrays::Packed);
     let ended = handle(out).await;
     let is_interrupted = ended == Ok(Err(Failure::from(&CallError::ShuttingDown)));
-    let last = ended.err().map(|error| error.into_abort().to_frame());
+    // Only new nodes give a subscription a stream of its own.
+    let last = ended.err().map(|error| error.into_abort().to_frame(Codes::Numbers));
     let hurry = async {
         writer.node.shutting_down().await;
         writer.lift_window();
