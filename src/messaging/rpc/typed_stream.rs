@@ -130,8 +130,11 @@ mod tests {
     use crate::wire::items::FEED_STREAM;
     use crate::{ClusterTransport, Config, ConfigBuilder, Feed, InProcessNetwork, Upload};
 
-    const UPLOAD_STREAM: &str = "cluster-quic/streams/upload";
-    const UNIT_PAYLOAD: &[u8] = b"\xd9\xd9\xf7\xf7";
+    /// A byte stream's name, and its first frame's body: the payload of `()`, for a feed after its name.
+    const REQUESTS: [(&str, &[u8]); 2] = [
+        ("cluster-quic/streams/upload", b"\xd9\xd9\xf7\xf7"),
+        (FEED_STREAM, b"\x04feed\xd9\xd9\xf7\xf7"),
+    ];
 
     /// The kind and the body of the frame with which a server ends the byte stream `name` at the request's deadline.
     async fn last_frame(client: ConfigBuilder, name: &str, request: &[u8]) -> (Kind, Bytes) {
@@ -161,8 +164,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn new_nodes_report_a_deadline_with_a_number() {
-        let subscription = [b"\x04feed", UNIT_PAYLOAD].concat();
-        for (name, request) in [(UPLOAD_STREAM, UNIT_PAYLOAD), (FEED_STREAM, &subscription)] {
+        for (name, request) in REQUESTS {
             let frame = last_frame(Config::builder("sys"), name, request).await;
             assert_eq!(frame, (Kind::DeadlinePassed, Bytes::new()), "{name}");
         }
@@ -170,8 +172,10 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn an_older_peer_gets_the_sentence_that_it_compares() {
-        let older = with_extensions_of_0_1_4(Config::builder("sys"));
-        let frame = last_frame(older, UPLOAD_STREAM, UNIT_PAYLOAD).await;
-        assert_eq!(frame, (Kind::Failed, "the deadline has passed".into()));
+        for (name, request) in REQUESTS {
+            let older = with_extensions_of_0_1_4(Config::builder("sys"));
+            let frame = last_frame(older, name, request).await;
+            assert_eq!(frame, (Kind::Failed, "the deadline has passed".into()), "{name}");
+        }
     }
 }

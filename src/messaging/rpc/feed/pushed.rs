@@ -49,13 +49,14 @@ pub(crate) fn start(mut stream: ByteStream, rest: impl FnOnce(Out) -> Handling +
     let caller = Arc::clone(&stream.peer().0);
     let drained = caller.node.public().subscriptions.hold();
     let ends = stream.reader.ends();
+    let codes = stream.extensions.codes();
     let guard = stream.take_guard();
     let (_, writer) = frames::split(stream);
     caller.node.application.clone().spawn(async move {
         tokio::select! {
             biased;
             () = caller.inbound.over() => {}
-            () = send_items(writer, rest) => {}
+            () = send_items(writer, codes, rest) => {}
             Ends { sending: Err(_), .. } = ends => {}
         }
         drop((guard, drained));

@@ -31,6 +31,7 @@ pub(crate) type FeedHandler = Box<dyn Fn(Peer, Bytes, Out) -> Handling + Send + 
 
 pub(crate) async fn serve(mut stream: ByteStream, pipeline: &Pipeline, feeds: &Table<FeedHandler>) {
     let from = stream.peer().clone();
+    let codes = stream.extensions.codes();
     let _guard = stream.take_guard();
     let (mut reader, writer) = frames::split(stream);
     let first = poll_fn(|cx| reader.poll(cx)).await;
@@ -48,20 +49,19 @@ pub(crate) async fn serve(mut stream: ByteStream, pipeline: &Pipeline, feeds: &T
     tokio::select! {
         biased;
         () = when_woken(cancelled) => {}
-        () = send_items(writer, handle) => {}
+        () = send_items(writer, codes, handle) => {}
     }
 }
 
 /// Lets `handle` send the items, ends the stream, and waits until the subscriber's node has all of it.
-pub(super) async fn send_items<F>(writer: FrameWriter, handle: impl FnOnce(Out) -> F)
+pub(super) async fn send_items<F>(writer: FrameWriter, codes: Codes, handle: impl FnOnce(Out) -> F)
 where
     F: Future<Output = Result<Result<(), Failure>, CallError>>,
 {
     let out = Out::new(writer.node.public(), Sink::Own(writer.clone()), Arrays::Packed);
     let ended = handle(out).await;
     let is_interrupted = ended == Ok(Err(Failure::from(&CallError::ShuttingDown)));
-    // Only new nodes give a subscription a stream of its own.
-    let last = ended.err().map(|error| error.into_abort().to_frame(Codes::Numbers));
+    let last = ended.err().map(|error| error.into_abort().to_frame(codes));
     let hurry = async {
         writer.node.shutting_down().await;
         writer.lift_window();
