@@ -51,7 +51,7 @@ const EARLY_REFUSALS: u16 = 10;
 const CREDIT: u16 = 11;
 
 /// The extension of nodes that give each subscription and gRPC stream a byte stream of its own. It holds the
-/// [`Concurrency`](super::bidi::Concurrency) that applies between such nodes.
+/// [`Concurrency`](super::bidi::Concurrency) that applies between such nodes. They also read [`Codes::Numbers`].
 pub(crate) const OWN_STREAMS: u16 = 12;
 
 /// The extensions that say nothing, and are listed only beside a flow stream.
