@@ -35,9 +35,20 @@ const FLAGS: &[(&str, &str)] = &[
     ("tell", VISIT),
     ("subscribe", VISIT),
     ("subscribe", "-n --count"),
+    ("call", "--f32"),
+    ("tell", "--f32"),
+    ("subscribe", "--f32"),
+    ("certs check", "--secret-file --config"),
+    ("ping", "--tcp --secret-file --config"),
+    ("node", "--tcp --secret-file --config"),
+    ("load", "--tcp --secret-file --config"),
+    ("secret", "--out --ca-of -h --help"),
+    ("proxy", VISIT),
+    ("proxy", "-p --port"),
 ];
 
-const VISIT: &str = "-H --context -t --timeout --cluster -h --help --certs --as --cert --key --ca";
+const VISIT: &str = "-H --context -t --timeout --cluster -h --help --certs --as --cert --key --ca \
+                     --tcp --secret-file --config";
 
 const CERTIFICATE: &str =
     "subject issuer names not_before not_after days_left key sha256 usages ca";

@@ -19,6 +19,7 @@ const V0_1_1: &str = "mixed_e46622f";
 const V0_1_2: &str = "mixed_4826404";
 const V0_1_3: &str = "mixed_a7cbd2a9";
 const V0_1_4: &str = "mixed_1e13d92d";
+const V0_1_5: &str = "mixed_a18f85cf";
 const NEW: &str = "mixed_node";
 
 /// A process that runs one of the programs in `mixed/`.
@@ -88,10 +89,10 @@ impl Drop for ReleaseProcess {
 }
 
 fn in_each_mix(scenario: impl Fn(&ReleaseProcess, &ReleaseProcess)) {
-    for old in [V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4] {
+    for old in [V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5] {
         in_each_mix_with(old, "udp", &scenario);
     }
-    for old in [V0_1_2, V0_1_3, V0_1_4] {
+    for old in [V0_1_2, V0_1_3, V0_1_4, V0_1_5] {
         in_each_mix_with(old, "tcp", &scenario);
     }
 }
@@ -206,7 +207,7 @@ fn tells_survive_certificate_renewals() {
 #[test]
 #[ignore = "run by .ci/mixed-versions"]
 fn typed_declarations_work() {
-    for old in [V0_1_1, V0_1_2, V0_1_3, V0_1_4] {
+    for old in [V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5] {
         in_each_mix_with(old, "udp", |sender, receiver| {
             sender.run("typed 50");
             receiver.until("typed?", |counts| counts == "50 50");
@@ -217,20 +218,21 @@ fn typed_declarations_work() {
 #[test]
 #[ignore = "run by .ci/mixed-versions"]
 fn context_and_typed_streams_work_over_both_carriers() {
-    for (old, carrier) in [V0_1_2, V0_1_3, V0_1_4].map(|old| [(old, "udp"), (old, "tcp")]).concat()
-    {
-        in_each_mix_with(old, carrier, |sender, _| {
-            sender.run("context");
-            sender.run("typed-streams 40");
-            assert_eq!(sender.ask("carrier?").to_lowercase(), carrier);
-        });
+    for old in [V0_1_2, V0_1_3, V0_1_4, V0_1_5] {
+        for carrier in ["udp", "tcp"] {
+            in_each_mix_with(old, carrier, |sender, _| {
+                sender.run("context");
+                sender.run("typed-streams 40");
+                assert_eq!(sender.ask("carrier?").to_lowercase(), carrier);
+            });
+        }
     }
 }
 
 #[test]
 #[ignore = "run by .ci/mixed-versions"]
 fn large_packets_come_into_use() {
-    for old in [V0_1_2, V0_1_3, V0_1_4] {
+    for old in [V0_1_2, V0_1_3, V0_1_4, V0_1_5] {
         in_each_mix_with(old, "large-packets", |sender, _| sender.run("large-packets"));
     }
 }
@@ -238,7 +240,7 @@ fn large_packets_come_into_use() {
 #[test]
 #[ignore = "run by .ci/mixed-versions"]
 fn batches_groups_and_the_context_of_a_node_work() {
-    for old in [V0_1_3, V0_1_4] {
+    for old in [V0_1_3, V0_1_4, V0_1_5] {
         in_each_mix_with(old, "udp", |sender, _| {
             ["batches", "group", "node-context"]
                 .into_iter()
@@ -250,8 +252,10 @@ fn batches_groups_and_the_context_of_a_node_work() {
 #[test]
 #[ignore = "run by .ci/mixed-versions"]
 fn all_kinds_of_grpc_work_over_both_carriers() {
-    for carrier in ["udp", "tcp"] {
-        in_each_mix_with(V0_1_4, carrier, |sender, _| sender.run("grpc"));
+    for old in [V0_1_4, V0_1_5] {
+        for carrier in ["udp", "tcp"] {
+            in_each_mix_with(old, carrier, |sender, _| sender.run("grpc"));
+        }
     }
 }
 
@@ -291,7 +295,7 @@ async fn released_nodes_are_members_of_a_group() {
     let identity = DevCa::load_or_create(&*certs).unwrap().identity(&["127.0.0.1"]).unwrap();
     let node = ClusterTransport::bind(Config::builder("demo").build().unwrap(), &identity).unwrap();
     // The first has no declarations.
-    let members = [V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4]
+    let members = [V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5]
         .map(|program| ReleaseProcess::start(program, &certs, "demo"));
     let addresses = members.each_ref().map(|(_, address)| address.parse().unwrap());
     for address in &addresses {
@@ -299,7 +303,7 @@ async fn released_nodes_are_members_of_a_group() {
     }
     let (group, request) = (cluster_quic::group::Group::new(&node, &addresses), vec![7; 100]);
     let partial = group.all(LEN, &request).within(LIMIT).await.unwrap_err();
-    assert_eq!((partial.responses.len(), &partial.missing[0].0), (4, &addresses[0]));
+    assert_eq!((partial.responses.len(), &partial.missing[0].0), (5, &addresses[0]));
     for _ in 0..100 {
         assert_eq!(group.any(LEN, &request).within(LIMIT).await, Ok(100));
     }
@@ -361,7 +365,7 @@ async fn a_released_node_loses_no_context_in_silence() {
 async fn a_released_node_is_found_as_a_seed() {
     let certs = Folder::new();
     let identity = DevCa::load_or_create(&*certs).unwrap().identity(&["127.0.0.1"]).unwrap();
-    for old in [V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4] {
+    for old in [V0_1_0, V0_1_1, V0_1_2, V0_1_3, V0_1_4, V0_1_5] {
         let (_old, address) = ReleaseProcess::start(old, &certs, "demo");
         let node =
             ClusterTransport::bind(Config::builder("demo").build().unwrap(), &identity).unwrap();
