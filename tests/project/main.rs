@@ -1,6 +1,7 @@
-//! The project beside the library: its guides, the README's programs, and the oldest Rust.
+//! The project beside the library: its guides and their commands, the README's programs, and the oldest Rust.
 
 mod architecture;
+mod commands;
 mod guides;
 mod readme;
 mod rust_version;
