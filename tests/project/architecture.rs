@@ -120,9 +120,12 @@ fn tasks_are_spawned_where_a_peer_is_driven() {
         "util/tasks.rs",
         "transport",
         "messaging/rpc/feed/",
+        "messaging/rpc/typed_stream/frames.rs",
+        "messaging/rpc/typed_stream/writer.rs",
     ];
-    let naming = naming("spawn(");
-    assert!(naming.iter().all(|file| modules.iter().any(|r| file.starts_with(r))), "{naming:?}");
+    let mut unlisted = ["spawn(", "spawn_on(", "spawn_local"].map(naming).concat();
+    unlisted.retain(|file| !modules.iter().any(|module| file.starts_with(module)));
+    assert_eq!(unlisted, [""; 0]);
 }
 
 /// The others, of tokio's and of the standard library's, panic when the system refuses a thread.
@@ -209,7 +212,10 @@ fn the_pure_modules_know_no_clock_and_no_runtime() {
         "wire/bidi.rs",
         "wire/tcp.rs",
     ];
-    for needle in ["Instant::now", "SystemTime", "tokio::"] {
+    for file in pure {
+        assert!(CODE.iter().any(|(name, _)| name == file), "{file} is not there");
+    }
+    for needle in ["Instant::now", ".elapsed()", "SystemTime", "tokio::"] {
         let naming = naming(needle);
         assert!(naming.iter().all(|file| !pure.contains(&&**file)), "{needle} {naming:?}");
     }
