@@ -170,7 +170,7 @@ impl ConfigBuilder {
     /// 32, there are also `max_calls` spare permits. A method borrows from those when calls of other methods hold all regular
     /// permits.
     ///
-    /// [`Config::memory_limit_of_calls`] gives the most memory that the calls can take.
+    /// The calls that this node receives count towards its [`total_memory`](Self::total_memory). Those that it makes do not.
     pub fn max_calls(mut self, max_calls: u32) -> Self {
         self.0.max_calls = max_calls;
         self.0.peak_calls = max_calls;
@@ -182,8 +182,6 @@ impl ConfigBuilder {
     ///
     /// The node runs up to twice as many handlers for the streams from one peer, and further incoming streams wait for one of
     /// them to end. A handler does not count once the peer has dropped or reset its stream.
-    ///
-    /// [`Config::memory_limit_of_calls`] includes the memory of these streams.
     pub fn max_streams(mut self, max_streams: u32) -> Self {
         self.0.max_streams = max_streams;
         self.0.legacy_max_streams = max_streams;

@@ -40,12 +40,16 @@ impl Config {
         self.memory_range.clamp(of_lanes.min(self.total_with(peers)))
     }
 
-    /// The most memory in bytes that calls and byte streams to and from `peers` peers can take, in addition to
-    /// [`memory_limit`](Self::memory_limit).
+    /// An estimate in bytes of the memory that calls and byte streams to and from `peers` peers take, in addition to
+    /// [`memory_limit`](Self::memory_limit). It is not an upper bound.
     ///
     /// That is the rest of the total, and 64 KiB for each call and stream that this node may start. Unless you set
-    /// `max_calls` and `max_streams`, 256 calls and 128 streams are assumed. The result does not include
-    /// what your callers keep, such as the request of a [`Call`](crate::Call) and its response.
+    /// `max_calls` and `max_streams`, 256 calls and 128 streams are assumed, although the defaults allow 65 536 of each. The
+    /// result does not include what your callers keep, such as the request of a [`Call`](crate::Call) and its response.
+    #[deprecated(
+        since = "0.1.6",
+        note = "not an upper bound: set `total_memory`, and add what your own calls hold"
+    )]
     pub fn memory_limit_of_calls(&self, peers: usize) -> u64 {
         let permits = Sizes::of_calls(self.max_calls, self.max_calls).total()
             + Sizes::of_streams(self.legacy_max_streams).total();
@@ -119,6 +123,7 @@ mod tests {
     }
 
     #[test]
+    #[expect(deprecated)]
     fn the_limit_of_calls_follows_their_number() {
         let limit = |calls| {
             let config = Config::builder("sys").max_calls(calls).build().unwrap();
