@@ -3,9 +3,9 @@
 //! There the receiver's CPU is the bottleneck, and gossip waits behind the packets that are queued for it. Its speed varies
 //! too quickly for a rate to follow, so only the window keeps that queue short.
 //!
-//! A LAN is a path with an RTT below 1.5 ms. The cap allows 8 Gbit/s at the path's lowest RTT. So if the RTT rises permanently, the cap
-//! can hold a connection at as little as 1 Gbit/s. If the route becomes much longer, the cap slows the connection for a second and is
-//! then removed.
+//! A LAN is a path with an RTT below 1.5 ms. The cap allows 8 Gbit/s at the path's lowest RTT, and more if that is below 0.25 ms.
+//! So if the RTT rises permanently, the cap can hold a connection at as little as 1 Gbit/s. If the route becomes much longer, the cap
+//! slows the connection for a second and is then removed.
 
 use std::time::{Duration, Instant};
 
