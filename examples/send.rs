@@ -1,11 +1,12 @@
-//! Makes a call to another node, and sends it a tell. Start the example `receive` first.
+//! Sends gossip and a tell to another node, and makes a call. Start the example `receive` first.
 
 use std::time::Duration;
 
-use cluster_quic::{ClusterTransport, Config, DevCa, Method, Topic};
+use cluster_quic::{ClusterTransport, Config, DevCa, GossipTopic, Method, Topic};
 
-const DOUBLE: Method<u32, u32> = Method::new("demo/double");
+const LOAD: GossipTopic<f32> = GossipTopic::new("demo/load");
 const GREET: Topic<String> = Topic::new("demo/greet");
+const DOUBLE: Method<u32, u32> = Method::new("demo/double");
 
 #[tokio::main]
 async fn main() -> Result<(), Box<dyn std::error::Error>> {
@@ -13,11 +14,10 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     let config = Config::builder("demo").bind("127.0.0.1:4400".parse()?).build()?;
     let node = ClusterTransport::bind(config, &identity)?;
     let other = "akka.quic://demo@127.0.0.1:4401".parse()?;
-    let twice = DOUBLE.call(&node, &other, &21).await?;
-    println!("Twice 21 is {twice}.");
-    GREET.tell(&node, &other, &"Ada".into())?;
-    node.flush(&other).await?; // waits until the other node has handled it
-    println!("Ada was greeted.");
+    LOAD.send(&node, &other, &0.7)?; // on the gossip lane
+    GREET.tell(&node, &other, &"Ada".into())?; // on a tell lane
+    node.flush(&other).await?; // waits until the tell is handled
+    println!("Twice 21 is {}.", DOUBLE.call(&node, &other, &21).await?);
     node.shutdown(Duration::from_secs(5)).await;
     Ok(())
 }

@@ -95,7 +95,10 @@ fn the_two_programs_talk_to_each_other() {
     let mut sender = start("send", &folder);
     let mut answer = String::new();
     sender.0.stdout.take().unwrap().read_to_string(&mut answer).unwrap();
-    assert_eq!(answer, "Twice 21 is 42.\nAda was greeted.\n");
+    assert_eq!(answer, "Twice 21 is 42.\n");
     assert!(sender.0.wait().unwrap().success());
-    assert_eq!(printed.next().unwrap().unwrap(), "Ada says hello");
+    // Lanes have no order among each other.
+    let mut received: Vec<_> = printed.take(2).map(Result::unwrap).collect();
+    received.sort();
+    assert_eq!(received, ["Ada says hello", "the sender's load is 0.7"]);
 }
