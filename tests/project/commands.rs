@@ -5,7 +5,6 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::process::Command;
-use std::sync::Mutex;
 
 const ROOT: &str = env!("CARGO_MANIFEST_DIR");
 
@@ -14,9 +13,6 @@ const EXEMPT: [&str; 2] = ["CHANGELOG.md", "docs/tutorial.md"];
 
 /// Subcommands that are separate programs, which may not be installed.
 const PLUGINS: [&str; 4] = ["audit", "deny", "fmt", "fuzz"];
-
-/// Cargo takes about 0.2 s for each command.
-const THREADS: usize = 4;
 
 /// The arguments of each command, and a file that has it.
 type Commands = BTreeMap<String, PathBuf>;
@@ -153,22 +149,12 @@ fn cargo_arguments(code: &str) -> Option<String> {
 }
 
 fn assert_accepted(commands: &Commands) {
-    let commands = Vec::from_iter(commands);
-    let refused = Mutex::new(String::new());
-    std::thread::scope(|scope| {
-        for chunk in commands.chunks(commands.len().div_ceil(THREADS)) {
-            let refused = &refused;
-            scope.spawn(move || {
-                for (arguments, file) in chunk {
-                    if let Some(error) = refusal(arguments) {
-                        let report = format!("{}: cargo {arguments}\n{error}\n", file.display());
-                        refused.lock().unwrap().push_str(&report);
-                    }
-                }
-            });
+    let mut refused = String::new();
+    for (arguments, file) in commands {
+        if let Some(error) = refusal(arguments) {
+            refused += &format!("{}: cargo {arguments}\n{error}\n", file.display());
         }
-    });
-    let refused = refused.into_inner().unwrap();
+    }
     assert!(refused.is_empty(), "{refused}");
 }
 
