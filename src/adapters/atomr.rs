@@ -1,13 +1,14 @@
 //! Lets an `atomr-cluster` use this library in place of atomr's own transports (feature `atomr`).
 //!
-//! [`ClusterTransport`] implements `atomr_cluster::GossipTransport`. Its `start` accepts the sender that a
-//! daemon's `gossip_inbox()` returns, and any `atomr_cluster::RemoteMessageSink`. Addresses convert both ways.
+//! **Start at [`Cluster`].** It makes a node a member of a cluster that survives crashes, restarts and partitions, and gives access
+//! to the node's [`RemoteActors`].
 //!
-//! Two things are left to you, because an atomr daemon does neither: call [`join_through`] to join a cluster
-//! through one of its members, and [`down_lost_members`] to remove dead nodes. [`upgrade`] moves a running
-//! cluster from `TcpClusterTransport` to QUIC.
+//! A program can also run atomr's own daemon. [`ClusterTransport`] implements `atomr_cluster::GossipTransport`. Its `start` accepts
+//! the sender that a daemon's `gossip_inbox()` returns, and any `atomr_cluster::RemoteMessageSink`. Addresses convert both ways.
+//! Call [`join_through`] to join through a member, and [`down_lost_members`] to remove dead nodes, because the daemon does
+//! neither. [`upgrade`] moves a running cluster from `TcpClusterTransport` to QUIC.
 //!
-//! Numeric IPv6 addresses do not work with atomr. Its daemons read the sender's address of every gossip message
+//! Numeric IPv6 addresses do not work with atomr's daemons. They read the sender's address of every gossip message
 //! with atomr's `Address::parse`, which cannot read them. Advertise a host name that resolves to IPv6.
 
 use std::collections::HashMap;
@@ -16,10 +17,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use atomr_cluster::{
-    ClusterDaemonHandle, GossipPdu, GossipTransport, Member, MemberStatus, MembershipState,
-    VectorClock,
-};
+use atomr_cluster::{ClusterDaemonHandle, GossipPdu, GossipTransport, Member, MemberStatus};
 use atomr_core::actor::Address as AtomrAddress;
 use tokio::task::JoinHandle;
 use tokio::task::coop;
@@ -36,11 +34,14 @@ use crate::wire::address::{Address, AddressError, SCHEME};
 use crate::wire::frame::{RemoteTell, RemoteTellRef};
 
 mod actors;
+mod cluster;
+pub(super) mod filter;
 #[cfg(test)]
 mod tests;
 pub mod upgrade;
 
 pub use actors::{RemoteActors, SelectionError, remote_sender};
+pub use cluster::{Cluster, ClusterBuilder, LeaveError, Removal, StartError};
 
 impl From<&Address> for AtomrAddress {
     fn from(address: &Address) -> Self {
@@ -79,21 +80,31 @@ impl TryFrom<AtomrAddress> for Address {
 
 /// Sending is best effort, as the trait requires: a failure is logged, not returned. Gossip that a daemon sends to itself is
 /// dropped.
+///
+/// If the node's gossip inbox belongs to a daemon, the node corrects what that daemon receives. A member that has left or was
+/// downed is then removed once, and stays out until it joins again.
 impl GossipTransport for ClusterTransport {
-    fn send(&self, target: &AtomrAddress, pdu: GossipPdu) {
-        let to = match Address::try_from(target) {
-            Ok(to) => to,
-            Err(error) => return not_sent(self, target, &error),
-        };
-        if !self.has_room_for(&to) {
-            return;
-        }
-        match self.send_gossip(&to, &pdu) {
-            Ok(())
-            | Err(SendError::ShuttingDown(()) | SendError::Peer { error: PeerError::Own(_), .. }) =>
-                {}
-            Err(error) => not_sent(self, target, &error),
-        }
+    fn send(&self, target: &AtomrAddress, mut pdu: GossipPdu) {
+        filter::on_send(self, target, &mut pdu);
+        send_unfiltered(self, target, &pdu);
+    }
+}
+
+fn send_unfiltered(transport: &ClusterTransport, target: &AtomrAddress, pdu: &GossipPdu) {
+    match Address::try_from(target) {
+        Ok(to) => send_pdu(transport, &to, pdu),
+        Err(error) => not_sent(transport, target, &error),
+    }
+}
+
+fn send_pdu(transport: &ClusterTransport, to: &Address, pdu: &GossipPdu) {
+    if !transport.has_room_for(to) {
+        return;
+    }
+    match transport.send_gossip(to, pdu) {
+        Ok(())
+        | Err(SendError::ShuttingDown(()) | SendError::Peer { error: PeerError::Own(_), .. }) => {}
+        Err(error) => not_sent(transport, &to.into(), &error),
     }
 }
 
@@ -189,7 +200,7 @@ pub async fn join_through(
         return Err(JoinError::Own { address: own });
     }
     let was_up = AtomicBool::new(false);
-    daemon.join(Member::new(own.clone(), roles));
+    daemon.join(Member::new(own.clone(), roles.clone()));
     let (name, from) = (seed.to_string(), own.to_string());
     let heard = || daemon.snapshot().version.versions.get(&name).copied();
     // atomr's merge keeps the entry that arrives last. So never send one that says `Joining`: it could replace
@@ -208,12 +219,9 @@ pub async fn join_through(
                 sleep(Duration::from_millis(1)).await;
             };
             was_up.store(true, Ordering::Relaxed);
-            let mut state = MembershipState::new();
-            state.add_or_update(entry);
-            // The envelope holds only our entry, so its clock must not claim to know any other node.
-            let mut version = VectorClock::new();
-            version.tick(&from);
-            let envelope = GossipPdu::Envelope { from: from.clone(), version, state };
+            // Gossip may have brought back the entry of this address's previous process, which had other roles.
+            let envelope = filter::introduction(Member { roles: roles.clone(), ..entry });
+            daemon.apply_gossip(envelope.clone());
             GossipTransport::send(transport, seed, envelope);
             let mut asked: Option<Instant> = None;
             while heard() <= last {
@@ -277,8 +285,8 @@ pub enum JoinError {
 /// Gossip from another node can bring a downed member back. If that happens within 5 s, the task downs the member again at
 /// once. If it happens later, the task waits for `after` again, because the node may have restarted.
 ///
-/// The task decides by this node's view alone, so in a network partition each side downs the other. That is why it runs only if
-/// you start it. Choose `after` well above both the idle timeout and the time that a restart takes.
+/// The task decides by this node's view alone, so in a network partition each side downs the other. [`Cluster`] keeps only one
+/// side. Choose `after` well above both the idle timeout and the time that a restart takes.
 ///
 /// The task ends with the daemon, with the transport, or when you abort the handle. Call within a tokio runtime.
 pub fn down_lost_members(

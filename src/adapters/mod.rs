@@ -3,6 +3,7 @@
 //! * `foca` and `chitchat` are membership protocols.
 //! * `openraft` and `openraft_0_10` are networks for Raft, which share `raft`.
 //! * `tonic` carries gRPC, `atomr` that actor system, and `metrics` publishes statistics.
+//! * `inbox` sets the inbox for raw gossip, and needs no feature.
 
 #[cfg(feature = "atomr")]
 pub mod atomr;
@@ -10,6 +11,7 @@ pub mod atomr;
 pub mod chitchat;
 #[cfg(feature = "foca")]
 pub mod foca;
+mod inbox;
 #[cfg(feature = "metrics")]
 pub mod metrics;
 #[cfg(feature = "openraft")]

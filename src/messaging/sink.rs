@@ -1,5 +1,6 @@
 //! What users register to receive messages: a sink for tells, and an inbox for gossip.
 
+use std::any::Any;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -200,7 +201,7 @@ impl<G> From<mpsc::UnboundedSender<G>> for GossipInbox<G> {
 }
 
 /// A gossip inbox without its message type, because lanes carry bytes.
-pub(crate) trait GossipReceiver: Send + Sync + 'static {
+pub(crate) trait GossipReceiver: Any + Send + Sync {
     /// Decodes one frame and puts it into the inbox. Waits while the inbox is full.
     fn receive<'a>(&'a self, from: &'a Address, frame: &'a [u8]) -> Handover<'a>;
 }
@@ -214,19 +215,25 @@ impl<G: DeserializeOwned + Send + 'static> GossipReceiver for GossipInbox<G> {
             // Decoding runs the user's code on a worker thread. A panic in it must not end the lane.
             let message = catch_unwind(AssertUnwindSafe(|| frame::decode_gossip(frame)))
                 .unwrap_or_else(|_| Err(FrameError::Decode("the decoder panicked".into())))?;
-            // If the receiver is gone, nobody wants the gossip. That is not the peer's fault.
-            match &self.0 {
-                Inbox::Named(sender) => {
-                    let _ = sender.send(Gossip { from: from.clone(), message }).await;
-                }
-                Inbox::Bounded(sender) => {
-                    let _ = sender.send(message).await;
-                }
-                Inbox::Unbounded(sender) => {
-                    let _ = sender.send(message);
-                }
-            }
+            self.put(from, message).await;
             Ok(())
         })
+    }
+}
+
+impl<G> GossipInbox<G> {
+    /// Waits while the inbox is full. If its receiver is gone, nobody wants the gossip, and that is not the peer's fault.
+    pub(crate) async fn put(&self, from: &Address, message: G) {
+        match &self.0 {
+            Inbox::Named(sender) => {
+                let _ = sender.send(Gossip { from: from.clone(), message }).await;
+            }
+            Inbox::Bounded(sender) => {
+                let _ = sender.send(message).await;
+            }
+            Inbox::Unbounded(sender) => {
+                let _ = sender.send(message);
+            }
+        }
     }
 }

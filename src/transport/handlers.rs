@@ -14,7 +14,7 @@ use crate::error::{HandlerExists, HandlerId};
 use crate::messaging::rpc::call::handler::CallHandler;
 use crate::messaging::rpc::stream::ByteStream;
 use crate::messaging::rpc::stream::handler::StreamHandler;
-use crate::messaging::sink::{GossipInbox, TellSink};
+use crate::messaging::sink::{GossipReceiver, TellSink};
 use crate::messaging::tell::handler::Handler;
 use crate::messaging::tell::received::{Received, Tells};
 use crate::messaging::tell::threads::Threads;
@@ -126,57 +126,17 @@ impl ClusterTransport {
         Ok(Tells::new(receiver, Arc::clone(&self.0.node)))
     }
 
-    /// Sets the inbox for raw gossip of the type `G`, which peers send with [`Peer::send_gossip`].
-    ///
-    /// Prefer a [`GossipTopic`](crate::GossipTopic). A node has only one inbox for raw gossip, and a membership adapter needs
-    /// that inbox for itself.
-    ///
-    /// `inbox` is the sender of a tokio channel. If you need to know who sent each message, make the inbox with
-    /// [`gossip_inbox`](crate::gossip_inbox) instead. The channel closes when the node has ended.
-    ///
-    /// ```
-    /// # use cluster_quic::{ClusterTransport, Config, InProcessNetwork};
-    /// # #[tokio::main(flavor = "current_thread")]
-    /// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-    /// # let (network, config) = (InProcessNetwork::new(), || Config::builder("demo").build());
-    /// # let a = ClusterTransport::in_process(config()?, &network, "a")?;
-    /// # let b = ClusterTransport::in_process(config()?, &network, "b")?;
-    /// let (inbox, mut news) = tokio::sync::mpsc::channel::<String>(64);
-    /// b.on_gossip(inbox)?;
-    /// a.peer(b.address())?.send_gossip("a node joined")?;
-    /// assert_eq!(news.recv().await.as_deref(), Some("a node joined"));
-    /// # Ok(())
-    /// # }
-    /// ```
-    ///
-    /// # Errors
-    /// [`HandlerExists`]: gossip already has an inbox.
-    pub fn on_gossip<G: DeserializeOwned + Send + 'static>(
+    /// Sets what receives raw gossip.
+    pub(crate) fn set_gossip_receiver(
         &self,
-        inbox: impl Into<GossipInbox<G>>,
+        receiver: Box<dyn GossipReceiver>,
     ) -> Result<(), HandlerExists> {
-        self.0.handlers.gossip.inbox.set(HandlerId::Gossip, Box::new(inbox.into()))?;
+        self.0.handlers.gossip.inbox.set(HandlerId::Gossip, receiver)?;
         let _ = self.0.handlers.gossip.has_inbox.set(());
         if self.0.node.ended.initialized() {
             self.0.handlers.end();
         }
         Ok(())
-    }
-
-    /// Calls [`on_gossip`](Self::on_gossip) and [`on_tell_sink`](Self::on_tell_sink), like the method of this name in
-    /// `atomr-cluster`. It does not start the node, which has been running since `bind`.
-    ///
-    /// In new code, prefer a [`GossipTopic`](crate::GossipTopic) and a [`Topic`](crate::Topic).
-    ///
-    /// # Errors
-    /// [`HandlerExists`]: the node already has a gossip inbox or a default tell handler.
-    pub fn start<G: DeserializeOwned + Send + 'static>(
-        &self,
-        inbox: impl Into<GossipInbox<G>>,
-        sink: impl Into<TellSink>,
-    ) -> Result<(), HandlerExists> {
-        self.on_gossip(inbox)?;
-        self.on_tell_sink(sink)
     }
 
     /// Sets the handler for raw calls named `name`, which peers make with [`Peer::call`]. `handler` is an `async fn`, or a

@@ -113,7 +113,7 @@ impl ClusterTransport {
         &self.0.node
     }
 
-    #[cfg(feature = "chitchat")]
+    #[cfg(any(feature = "atomr", feature = "chitchat"))]
     pub(crate) fn registry(&self) -> &Registry {
         &self.0.registry
     }

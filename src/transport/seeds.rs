@@ -218,6 +218,25 @@ impl Seeds {
             .all(|name| name.value.as_ref().is_some_and(|all| all.iter().all(is_own)))
     }
 
+    /// Whether this node is the lowest seed: the lowest record of the lowest name leads to it. That does not depend on which other
+    /// seeds respond, so all nodes with the same seeds agree on it.
+    #[cfg(feature = "atomr")]
+    pub(crate) fn is_this_node_lowest(&self) -> bool {
+        let Some(records) = self.names.values().next().and_then(|name| name.value.as_ref()) else {
+            return false;
+        };
+        let is_own = |record: &&Address| {
+            let found = self.records.get(record).and_then(|entry| entry.value.as_ref());
+            found.is_some_and(|found| found.address == self.registry.node.address)
+        };
+        // Nodes may listen on only one IP version, so only the records of one version are compared.
+        let is_v6 = |record: &Address| record.host().contains(':');
+        let own = records.iter().filter(is_own).min_by_key(|record| (is_v6(record), *record));
+        own.is_some_and(|own| {
+            records.iter().all(|other| is_v6(other) != is_v6(own) || own <= other)
+        })
+    }
+
     /// Whether each name was looked up, and each record was identified or has failed.
     pub(crate) fn are_all_tried(&self) -> bool {
         self.names.values().all(Entry::is_tried) && self.records.values().all(Entry::is_tried)

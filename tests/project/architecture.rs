@@ -162,6 +162,16 @@ fn selects_are_biased() {
 #[test]
 fn the_pure_modules_know_no_clock_and_no_runtime() {
     let pure = [
+        "adapters/atomr/cluster/heartbeat.rs",
+        "adapters/atomr/cluster/lease.rs",
+        "adapters/atomr/cluster/membership.rs",
+        "adapters/atomr/cluster/membership/daemons.rs",
+        "adapters/atomr/cluster/membership/failures.rs",
+        "adapters/atomr/cluster/membership/joining.rs",
+        "adapters/atomr/cluster/membership/leaving.rs",
+        "adapters/atomr/cluster/resolver.rs",
+        "adapters/atomr/cluster/table.rs",
+        "adapters/atomr/cluster/view.rs",
         "wire/address.rs",
         "typed/group/balancer.rs",
         "typed/group/rendezvous.rs",

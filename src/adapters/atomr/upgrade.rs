@@ -27,7 +27,7 @@ use tokio::task::JoinHandle;
 use tokio::task::coop;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::SendRemoteError;
+use super::{SendRemoteError, send_unfiltered};
 use crate::config::Config;
 use crate::error::{BindError, HandlerExists};
 use crate::identity::Identity;
@@ -247,9 +247,13 @@ impl Drop for BothTransports {
 /// Sending is best effort, as the trait requires.
 impl GossipTransport for BothTransports {
     fn send(&self, target: &AtomrAddress, pdu: GossipPdu) {
-        match self.goes_by_tcp(target) {
-            true => self.tcp.send(target, pdu),
-            false => self.quic.send(target, pdu),
+        if self.tcp_ended.load(Ordering::Relaxed) {
+            self.quic.send(target, pdu);
+        } else if target.protocol == TCP {
+            self.tcp.send(target, pdu);
+        } else {
+            // The filter would not see the gossip that arrives over TCP.
+            send_unfiltered(&self.quic, target, &pdu);
         }
     }
 }

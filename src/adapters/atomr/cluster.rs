@@ -1,0 +1,359 @@
+//! [`Cluster`]: a node's membership in an atomr cluster.
+//!
+//! * `membership` is the state machine. It keeps a `table` of members, exchanges each `heartbeat`, and asks the `resolver` about
+//!   each `lease`.
+//! * `view` turns the table into atomr's snapshot and events, and `task` connects all that to the node.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use atomr_cluster::{ClusterEventBus, DaemonSnapshot, DowningStrategy, Member};
+use atomr_core::actor::{ActorSystem, Address as AtomrAddress};
+use tokio::sync::{mpsc, watch};
+use tokio::task::coop;
+
+use super::RemoteActors;
+use crate::error::{HandlerExists, HandlerId};
+use crate::messaging::sink::{TellSink, gossip_inbox};
+use crate::transport::ClusterTransport;
+use crate::transport::seeds::Seeds;
+use crate::util::sync::Mutex;
+use crate::wire::address::{Address, AddressError};
+
+mod heartbeat;
+mod lease;
+mod membership;
+mod resolver;
+mod table;
+mod task;
+mod view;
+
+use lease::Lease;
+use membership::{Membership, Own};
+use resolver::{KeepMajorityOrOldest, Resolver};
+use task::{Command, Driver};
+use view::View;
+
+/// How many received heartbeats wait for the state machine.
+const INBOX_MESSAGES: usize = 256;
+
+/// A node's membership in an atomr cluster. It takes the place of atomr's daemon, and survives crashes, restarts and partitions.
+///
+/// ```
+/// use atomr_core::actor::ActorSystem;
+/// use cluster_quic::atomr::Cluster;
+/// # use cluster_quic::{ClusterTransport, Config, InProcessNetwork};
+///
+/// # #[tokio::main(flavor = "current_thread", start_paused = true)]
+/// # async fn main() -> Result<(), Box<dyn std::error::Error>> {
+/// # let config = Config::builder("shop").advertise_port(4400).build()?;
+/// # let node = ClusterTransport::in_process(config, &InProcessNetwork::new(), "shop-0")?;
+/// let system = ActorSystem::create("shop", Default::default()).await?;
+/// let cluster = Cluster::builder(&system, &node).roles(["backend"]).join(["shop-0:4400", "shop-1:4400"])?;
+/// cluster.joined().await?;
+/// assert!(cluster.is_oldest());
+/// cluster.leave().await?;
+/// # Ok(())
+/// # }
+/// ```
+///
+/// A member holds a [lease](ClusterBuilder::lease), which the other members renew by acknowledging its heartbeats. If too few of
+/// them do, the member downs itself, and [`removed`](Self::removed) returns. The others remove it only after that, and
+/// [quarantine](crate::Peer::quarantine) its process. A node is a member only once: to join again, start a new
+/// [`ClusterTransport`].
+///
+/// Clones are handles to the same membership, and keep the node alive. When the last one is dropped, the node leaves.
+#[derive(Clone)]
+#[must_use = "dropping the last handle leaves the cluster"]
+#[doc(alias("membership", "split_brain_resolver"))]
+pub struct Cluster {
+    node: ClusterTransport,
+    actors: RemoteActors,
+    bus: ClusterEventBus,
+    commands: mpsc::UnboundedSender<Command>,
+    view: watch::Receiver<View>,
+    up_until: Arc<Mutex<Option<Instant>>>,
+}
+
+impl fmt::Debug for Cluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Cluster({})", self.node.address())
+    }
+}
+
+impl Cluster {
+    /// Prepares `node` and the actors of `system` for a cluster. [`join`](ClusterBuilder::join) starts the membership.
+    pub fn builder(system: &ActorSystem, node: &ClusterTransport) -> ClusterBuilder {
+        ClusterBuilder {
+            node: node.clone(),
+            actors: RemoteActors::new(system, node),
+            roles: Vec::new(),
+            strategy: Box::new(KeepMajorityOrOldest),
+            lease: Lease::DEFAULT.length(),
+            bus: ClusterEventBus::new(),
+            sink: None,
+        }
+    }
+
+    /// This node's address.
+    pub fn address(&self) -> AtomrAddress {
+        self.node.address().into()
+    }
+
+    /// Exposes this node's actors, and reaches those of other nodes.
+    pub fn actors(&self) -> &RemoteActors {
+        &self.actors
+    }
+
+    /// The bus on which this node publishes each change of its [`snapshot`](Self::snapshot) once. To get the events from the
+    /// start, pass your own bus to [`ClusterBuilder::events`].
+    pub fn events(&self) -> &ClusterEventBus {
+        &self.bus
+    }
+
+    /// The members, the oldest first, and those of them that this node cannot reach. The list is empty until this node joins. Once
+    /// this node is removed, the list lacks it and no longer changes. `version` is always empty.
+    pub fn snapshot(&self) -> DaemonSnapshot {
+        self.view.borrow().snapshot(self.node.address())
+    }
+
+    /// The member that joined first, and so runs the singletons. It stays the oldest until it is removed, even while it is
+    /// unreachable. `None` while this node is no member.
+    pub fn oldest(&self) -> Option<Member> {
+        let view = self.view.borrow();
+        view.oldest().filter(|_| view.removal.is_none()).cloned()
+    }
+
+    /// Whether this node is up and is the oldest member. That is true on at most one node of a cluster at a time. A process that
+    /// resumes after a pause gets `false` until it has checked its lease, so call this before each step that needs a singleton.
+    pub fn is_oldest(&self) -> bool {
+        let is_up = self.up_until.lock().is_some_and(|until| task::now() < until);
+        is_up && self.oldest().is_some_and(|oldest| oldest.address == self.address())
+    }
+
+    /// Waits until this node is up. The wait has no time limit, because seeds may start later. Cancel-safe.
+    ///
+    /// # Errors
+    /// [`Removal`]: the membership ended before the node was up.
+    pub async fn joined(&self) -> Result<(), Removal> {
+        self.wait(|view| if view.has_joined { Some(Ok(())) } else { view.removal.map(Err) })
+            .await
+            .unwrap_or(Err(Removal::ShutDown))
+    }
+
+    /// Waits until this node is no member any more, and says why. Stop the node's singletons then, and usually the process: if the
+    /// node was downed, the others take over its work after two more heartbeats (2 s by default). Cancel-safe.
+    #[doc(alias("downed", "on_member_removed"))]
+    pub async fn removed(&self) -> Removal {
+        self.wait(|view| view.removal).await.unwrap_or(Removal::ShutDown)
+    }
+
+    /// Leaves the cluster, which takes one to four heartbeats (seconds by default). The node stops being
+    /// [the oldest](Self::is_oldest) at once, and the others remove it at least a heartbeat later. The node itself goes on running.
+    ///
+    /// Cancelling the wait does not stop the leaving.
+    ///
+    /// # Errors
+    /// [`LeaveError`]. The node is no member after an error either.
+    pub async fn leave(&self) -> Result<(), LeaveError> {
+        let _ = self.commands.send(Command::Leave);
+        match self.wait(|view| view.removal.zip(view.is_confirmed)).await {
+            Some((Removal::Left, true)) => Ok(()),
+            Some((Removal::Left, false)) => Err(LeaveError::Unconfirmed),
+            Some((removal, _)) => Err(LeaveError::Removed(removal)),
+            None => Err(LeaveError::Removed(Removal::ShutDown)),
+        }
+    }
+
+    /// Downs `member` on an operator's word. The others remove it once it has heard of that, or once its lease has expired. Returns
+    /// `false`, and does nothing, unless both it and this node are members.
+    pub fn down(&self, member: &AtomrAddress) -> bool {
+        let Ok(address) = Address::try_from(member) else { return false };
+        let view = self.view.borrow();
+        match view.members.get(&address) {
+            Some(listed) if view.is_up(self.node.address()) => {
+                self.commands.send(Command::Down(address, listed.process.incarnation)).is_ok()
+            }
+            _ => false,
+        }
+    }
+
+    /// Waits until `read` returns something. `None` if the node's runtime has ended before.
+    async fn wait<T>(&self, read: impl Fn(&View) -> Option<T>) -> Option<T> {
+        coop::consume_budget().await;
+        let mut views = self.view.clone();
+        let view = views.wait_for(|view| read(view).is_some()).await.ok()?;
+        read(&view)
+    }
+}
+
+/// The settings of a [`Cluster`]; made by [`Cluster::builder`].
+#[must_use = "call `join`"]
+pub struct ClusterBuilder {
+    node: ClusterTransport,
+    actors: RemoteActors,
+    roles: Vec<String>,
+    strategy: Box<dyn DowningStrategy>,
+    lease: Duration,
+    bus: ClusterEventBus,
+    sink: Option<TellSink>,
+}
+
+impl fmt::Debug for ClusterBuilder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "ClusterBuilder({})", self.node.address())
+    }
+}
+
+impl ClusterBuilder {
+    /// This member's roles. By default it has none.
+    pub fn roles(self, roles: impl IntoIterator<Item = impl Into<String>>) -> Self {
+        Self { roles: roles.into_iter().map(Into::into).collect(), ..self }
+    }
+
+    /// Decides which side of a partition stays. By default the majority does, and in a tie the side with the oldest member.
+    ///
+    /// Give all nodes the same strategy, and one with which two sides cannot both win. A node applies `DownSelf` and `DownAll` to
+    /// itself. With `Stay`, as from atomr's `NoSbr`, unreachable members stay until you call [`Cluster::down`], and no node joins
+    /// meanwhile. The strategy sees each member as `Up`. It runs on the transport's runtime, so it must not block.
+    pub fn downing(self, strategy: impl DowningStrategy + 'static) -> Self {
+        Self { strategy: Box::new(strategy), ..self }
+    }
+
+    /// For how long this node stays a member while it is cut off or paused: 20 s by default, and between 1 s and 10 minutes.
+    ///
+    /// The node sends 20 heartbeats in that time, but at least one a second. After a crash, the others remove it when its lease and
+    /// at most eight more heartbeats have passed. A heartbeat interval must be longer than half of the RTT. Members may have
+    /// different leases.
+    #[doc(alias = "stable_after")]
+    pub fn lease(self, lease: Duration) -> Self {
+        Self { lease, ..self }
+    }
+
+    /// Publishes on `bus`, whose subscribers then get every event from the start. They run on the application's runtime.
+    pub fn events(self, bus: ClusterEventBus) -> Self {
+        Self { bus, ..self }
+    }
+
+    /// Passes the raw tells that are not for an exposed actor to `sink`, as [`RemoteActors::or_else`] does. Topics and prefix
+    /// handlers need no such call.
+    pub fn sink(self, sink: impl Into<TellSink>) -> Self {
+        Self { sink: Some(sink.into()), ..self }
+    }
+
+    /// The same as [`Cluster::actors`]. Expose actors here if other nodes send to them as soon as this node joins.
+    pub fn actors(&self) -> &RemoteActors {
+        &self.actors
+    }
+
+    /// Starts to join the cluster of `seeds`, and returns at once. [`Cluster::joined`] waits for the result. Each seed is
+    /// `host:port` or a full address, and its DNS name may have many records. Give all nodes the same seeds, themselves included.
+    ///
+    /// The lowest seed founds the cluster if no member of one has responded for 5 s. That is the seed whose host sorts first as
+    /// text, then the one with the lowest port, and then the name's record that sorts first. The other nodes wait for it.
+    ///
+    /// This sets the node's gossip inbox and its default tell handler.
+    ///
+    /// # Errors
+    /// [`StartError`]; the node's handlers are then unchanged.
+    pub fn join(
+        self,
+        seeds: impl IntoIterator<Item = impl ToString>,
+    ) -> Result<Cluster, StartError> {
+        let Self { node, actors, roles, strategy, lease, bus, sink } = self;
+        let lease = Lease::try_from(lease).map_err(|_| StartError::Lease { lease })?;
+        let seeds = find(&node, seeds)?;
+        let (inbox, gossip) = gossip_inbox(INBOX_MESSAGES);
+        if node.handlers().gossip.inbox.is_set() {
+            return Err(HandlerExists::new(HandlerId::Gossip).into());
+        }
+        node.on_tell_sink(sink.map_or_else(|| (&actors).into(), |sink| actors.or_else(sink)))?;
+        node.set_gossip_receiver(Box::new(inbox))?;
+
+        let own =
+            Own { address: node.address().clone(), incarnation: node.incarnation(), roles, lease };
+        let (commands, commanded) = mpsc::unbounded_channel();
+        let (updates, updated) = mpsc::unbounded_channel();
+        let (views, view) = watch::channel(View::default());
+        let up_until = Arc::default();
+        let driver = Driver {
+            membership: Membership::new(task::now(), own, Resolver(strategy)),
+            transport: node.downgrade(),
+            view: View::default(),
+            updates,
+            up_until: Arc::clone(&up_until),
+        };
+        node.node().runtime.spawn(driver.run(&node, seeds, gossip, commanded));
+        node.node().application.spawn(task::publish(updated, views, bus.clone()));
+        Ok(Cluster { node, actors, bus, commands, view, up_until })
+    }
+}
+
+fn find(
+    node: &ClusterTransport,
+    seeds: impl IntoIterator<Item = impl ToString>,
+) -> Result<Seeds, StartError> {
+    let mut seeds = seeds.into_iter().peekable();
+    if seeds.peek().is_none() {
+        return Err(StartError::NoSeeds);
+    }
+    node.seeds(seeds).map_err(StartError::Seed)
+}
+
+/// Why a node is no member any more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Removal {
+    /// It has left.
+    #[error("this node has left the cluster")]
+    Left,
+    /// Too few members have responded within its [lease](ClusterBuilder::lease). It was on the losing side of a partition, its
+    /// process was paused, or too many others have crashed.
+    #[error("this node's lease has expired, because too few members responded")]
+    LeaseExpired,
+    /// Another member has downed or quarantined it, for example on an operator's word.
+    #[error("another member has downed this node")]
+    Downed,
+    /// Its seeds have led to a separately founded cluster, which is larger, or as large and older. The other members of this node's
+    /// cluster are [`Downed`](Self::Downed).
+    #[error("the seeds lead to another cluster, which takes precedence over this node's")]
+    OtherCluster,
+    /// Its [`ClusterTransport`] is shutting down. The others see that as leaving.
+    #[error("the node is shutting down")]
+    ShutDown,
+}
+
+/// Why [`ClusterBuilder::join`] did not start.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StartError {
+    /// The list of seeds is empty.
+    #[error("no seeds: list at least one, which may be this node's own address")]
+    NoSeeds,
+    /// A seed is neither `host:port` nor a full address.
+    #[error("invalid seed: {0}")]
+    Seed(AddressError),
+    /// The lease is out of range.
+    #[error("`lease` must be {:?} to {:?}, but is {lease:?}", lease::RANGE.start(), lease::RANGE.end())]
+    #[non_exhaustive]
+    Lease {
+        /// The setting.
+        lease: Duration,
+    },
+    /// The node already has a gossip inbox or a default tell handler. Pass your sink to [`ClusterBuilder::sink`] instead.
+    #[error(transparent)]
+    Handler(#[from] HandlerExists),
+}
+
+/// Why [`Cluster::leave`] did not end with the members' confirmation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum LeaveError {
+    /// No member has confirmed it in time. The others may treat this node as crashed.
+    #[error("no member has confirmed that this node left")]
+    Unconfirmed,
+    /// The membership had ended in another way.
+    #[error(transparent)]
+    Removed(Removal),
+}

@@ -1,0 +1,119 @@
+//! Talks to the members that run atomr's daemon, so that a cluster can move to [`Cluster`](crate::atomr::Cluster) node by node.
+//!
+//! A daemon responds to each heartbeat with its list. Old entries circulate in such lists, so a daemon is believed only about
+//! itself. The other nodes that it names are pinged, and speak for themselves.
+
+use std::time::{Duration, Instant};
+
+use atomr_cluster::{GossipPdu, Member, MemberStatus, MembershipState, VectorClock};
+
+use super::{Membership, Stage};
+use crate::adapters::atomr::cluster::table::{Entry, Phase, Record};
+use crate::adapters::atomr::filter::{is_departing, notice};
+use crate::wire::address::{Address, Incarnation};
+
+impl Membership {
+    pub(super) fn on_daemon_gossip(
+        &mut self,
+        now: Instant,
+        from: &Address,
+        incarnation: Incarnation,
+        pdu: GossipPdu,
+    ) {
+        match pdu {
+            GossipPdu::Status { version, .. } | GossipPdu::Merge { version, .. } => {
+                self.send_list(from, &version);
+                if self.table.of_process(from, incarnation).is_none() {
+                    self.strangers.insert(from.clone());
+                }
+            }
+            // One with an empty clock is a notice about another node.
+            GossipPdu::Envelope { version, state, .. } if !version.versions.is_empty() => {
+                let named = state.members.iter().filter(|member| !is_departing(member));
+                let named = named
+                    .filter_map(|member| Some((Address::try_from(&member.address).ok()?, member)));
+                let mut own_entry = None;
+                let mut lists_this_node = false;
+                for (address, member) in named {
+                    if address == *from {
+                        own_entry = Some(member);
+                    } else if address == self.own.address {
+                        lists_this_node |= self.own_entry().is_some_and(|own| own.voter == *member);
+                    } else if !self.table.is_active(&address) {
+                        self.strangers.insert(address);
+                    }
+                }
+                self.on_daemon(now, from, incarnation, own_entry);
+                if !lists_this_node {
+                    self.send_list(from, &version);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// A daemon has sent its list, in which it has `entry` unless it is departing.
+    fn on_daemon(
+        &mut self,
+        now: Instant,
+        from: &Address,
+        incarnation: Incarnation,
+        entry: Option<&Member>,
+    ) {
+        let known = self.table.of_process(from, incarnation).map(|known| known.record.phase);
+        match (entry, known) {
+            (Some(entry), None) => {
+                let record = Record {
+                    address: from.clone(),
+                    process: self.table.successor(from, incarnation),
+                    phase: Phase::Up,
+                    // As daemons have it, so that they agree on the oldest member.
+                    up_number: entry.up_number,
+                    roles: entry.roles.clone(),
+                    lease: None,
+                };
+                self.table.merge(now, record, Duration::ZERO);
+            }
+            (None, Some(Phase::Condemned)) => self.table.advance(now, from, Phase::Down),
+            (None, Some(Phase::Up)) => self.table.advance(now, from, Phase::Left),
+            _ => {}
+        }
+        if let Some(observed) = self.on_heard(now, from, incarnation) {
+            observed.acked = Some(now);
+        }
+        if let (Stage::Seeking { since }, Some(_), Some(_)) = (&mut self.stage, self.cluster, entry)
+        {
+            *since = now;
+        }
+    }
+
+    /// Sends the members that are up and reachable to a daemon whose clock is `theirs`. It leaves out the daemon's own entry, which
+    /// would undo a `leave`.
+    fn send_list(&mut self, to: &Address, theirs: &VectorClock) {
+        if !self.is_member() {
+            return;
+        }
+        let is_news = |entry: &&Entry| {
+            let Record { address, phase, .. } = &entry.record;
+            *phase == Phase::Up && address != to && !self.unreachable.contains(address)
+        };
+        let mut state = MembershipState::new();
+        state.members = self.table.active().filter(is_news).map(|it| it.voter.clone()).collect();
+        // `join_through` waits until the seed's counter advances.
+        let from = self.own.address.to_string();
+        let counter = theirs.versions.get(&from).map_or(1, |counter| counter.saturating_add(1));
+        let version = VectorClock { versions: [(from.clone(), counter)].into() };
+        self.outbox.push((to.clone(), GossipPdu::Envelope { from, version, state }));
+    }
+
+    /// Tells the daemons that `member` is leaving, or that an operator has downed it.
+    pub(super) fn notify_daemons(&mut self, member: &Address) {
+        let Some(Entry { record, voter, .. }) = self.table.get(member) else { return };
+        let is_leaving = record.phase == Phase::Leaving;
+        let status = if is_leaving { MemberStatus::Leaving } else { MemberStatus::Down };
+        let incarnation = Some(record.process.incarnation);
+        let pdu = notice(&self.own.address, &voter.copy_with_status(status), incarnation);
+        let daemons = self.table.active().filter(|entry| entry.is_daemon());
+        self.outbox.extend(daemons.map(|daemon| (daemon.record.address.clone(), pdu.clone())));
+    }
+}

@@ -1,0 +1,160 @@
+//! Programs that run atomr's daemon, alone and beside `Cluster`.
+
+use atomr_cluster::{
+    GossipPdu, GossipTransport, Member, MemberStatus, MembershipState, VectorClock,
+};
+use cluster_quic::Config;
+use cluster_quic::atomr::join_through;
+use cluster_quic::simulation::{Link, Simulation};
+
+use super::world::{CLUSTER, Recipe, World};
+use super::{repeat, secs};
+
+fn removals(world: &World, process: usize, of: usize) -> usize {
+    world[process].events_about(of).into_iter().filter(|name| *name == "removed").count()
+}
+
+/// All running processes must list each other, and go on doing so.
+async fn assert_stable(world: &mut World) {
+    for _ in 0..90 {
+        assert!(world.agree(&world.running()), "{}", world.describe());
+        world.run(secs(1)).await;
+    }
+}
+
+#[test]
+fn crashed_member_is_removed_once_and_stays_after_its_restart() {
+    repeat("daemons::crashed_member", 10, async |seed| {
+        let mut world = World::formed(seed, 5, Recipe::Daemon).await;
+        let crashed = seed as usize % 5;
+        world.crash(crashed);
+        world.run(secs(120)).await;
+        for survivor in world.running() {
+            assert_eq!(removals(&world, survivor, crashed), 1, "on {survivor}");
+        }
+        world.start(crashed, Recipe::Daemon).await;
+        world.settle(secs(15)).await;
+        assert_stable(&mut world).await;
+    });
+}
+
+#[test]
+fn member_stays_after_a_restart_close_to_its_downing() {
+    repeat("daemons::member_stays", 20, async |seed| {
+        let mut world = World::formed(seed, 5, Recipe::Daemon).await;
+        world.crash(4);
+        // The connections end after 10 s.
+        world.run(secs(66) + secs(seed) / 2).await;
+        world.start(4, Recipe::Daemon).await;
+        world.run(secs(15)).await;
+        assert_stable(&mut world).await;
+    });
+}
+
+#[test]
+fn rolling_restart_with_leave_misses_nobody() {
+    repeat("daemons::rolling_restart", 12, async |seed| {
+        let mut world = World::formed(seed, 5, Recipe::Daemon).await;
+        for old in 0..5 {
+            world[old].daemon().leave(world[old].address());
+            world.until(secs(3), |world| world[old].events_about(old).contains(&"exited")).await;
+            world.run(secs(seed % 3)).await;
+            world.shut_down(old).await;
+            world.start(if seed % 2 == 0 { old } else { old + 5 }, Recipe::Daemon).await;
+            world.settle(secs(15)).await;
+        }
+        assert_stable(&mut world).await;
+    });
+}
+
+#[test]
+fn operator_downs_a_living_member_which_may_join_again() {
+    repeat("daemons::operator_downs", 12, async |seed| {
+        let size = 2 + seed as usize % 4;
+        let mut world = World::formed(seed, size, Recipe::Daemon).await;
+        let downed = size - 1;
+        let rest = Vec::from_iter(0..downed);
+        // It hears of it late if it cannot be reached.
+        let is_isolated = seed % 3 == 0;
+        world.set_partition(&[downed], &rest, is_isolated);
+        world.run(secs(20)).await;
+        world[0].daemon().down(world[downed].address());
+        world.run(secs(5)).await;
+        world.set_partition(&[downed], &rest, false);
+        world.run(secs(30)).await;
+        assert_eq!(world.members(), rest, "{}", world.describe());
+        assert!(world.agree(&rest), "{}", world.describe());
+
+        let (again, roles) = (&world[downed], vec![downed.to_string()]);
+        join_through(&again.node, again.daemon(), roles, &world[0].address(), secs(30))
+            .await
+            .unwrap();
+        world.settle(secs(15)).await;
+        assert_stable(&mut world).await;
+    });
+}
+
+#[test]
+fn cluster_of_two_decides_alone() {
+    repeat("daemons::cluster_of_two", 2, async |seed| {
+        let mut world = World::formed(seed, 2, Recipe::Daemon).await;
+        world.crash(0);
+        world.settle(secs(80)).await;
+        world.start(0, Recipe::Daemon).await;
+        world.settle(secs(10)).await;
+    });
+}
+
+#[test]
+fn running_cluster_moves_to_cluster_node_by_node_and_back() {
+    repeat("daemons::running_cluster_moves", 8, async |seed| {
+        let mut world = World::formed(seed, 5, Recipe::Daemon).await;
+        for old in (0..5).map(|n| (n + seed as usize) % 5) {
+            if seed % 2 == 0 {
+                world[old].daemon().leave(world[old].address());
+                world.run(secs(3)).await;
+            }
+            world.shut_down(old).await;
+            world.start(old, CLUSTER).await;
+            world.settle(secs(20)).await;
+            world.run(secs(25)).await;
+            let running = world.running();
+            assert!(world.agree(&running), "{}", world.describe());
+            assert!(running.iter().all(|it| world[*it].oldest() == world[running[0]].oldest()));
+        }
+        world.crash(5);
+        world.settle(secs(30)).await;
+
+        world[6].cluster().leave().await.unwrap();
+        world.shut_down(6).await;
+        world.start(world[6].host, Recipe::Daemon).await;
+        world.settle(secs(15)).await;
+        world[7].cluster().leave().await.unwrap();
+        world.shut_down(7).await;
+        world.settle(secs(5)).await;
+        assert_stable(&mut world).await;
+    });
+}
+
+#[tokio::test(start_paused = true)]
+async fn inbox_without_a_daemon_gets_gossip_unchanged() {
+    let simulation = Simulation::new(1, Link::new());
+    let [a, b] = ["a", "b"]
+        .map(|host| simulation.start(Config::builder("sys").build().unwrap(), host).unwrap());
+    let [_at_a, mut at_b] = [&a, &b].map(|node| {
+        let (inbox, received) = tokio::sync::mpsc::unbounded_channel::<GossipPdu>();
+        node.on_gossip(inbox).unwrap();
+        received
+    });
+    for status in [MemberStatus::Up, MemberStatus::Down, MemberStatus::Down, MemberStatus::Up] {
+        let mut state = MembershipState::new();
+        state.add_or_update(Member::new(a.address().into(), vec![]).copy_with_status(status));
+        let pdu = GossipPdu::Envelope {
+            from: a.address().to_string(),
+            version: VectorClock::new(),
+            state,
+        };
+        a.send(&b.address().into(), pdu.clone());
+        assert_eq!(format!("{:?}", at_b.recv().await.unwrap()), format!("{pdu:?}"));
+    }
+}

@@ -1,0 +1,29 @@
+//! The membership of atomr clusters, with `Cluster` and with atomr's daemon.
+//!
+//! ```text
+//! CLUSTER_QUIC_FIRST_SEED=1000 CLUSTER_QUIC_SEEDS=500 cargo test --all-features --test simulation atomr::schedules::generated
+//! ```
+//!
+//! * `world` starts nodes, and checks what must hold at every moment. `log` has what each node has published.
+//! * `cluster`, `founding` and `daemons` have single scenarios, and `schedules` draws random ones.
+
+mod cluster;
+mod daemons;
+mod founding;
+mod log;
+mod schedules;
+mod world;
+
+use std::time::Duration;
+
+use kit::seeds;
+
+const fn secs(seconds: u64) -> Duration {
+    Duration::from_secs(seconds)
+}
+
+/// Runs a scenario with `count` seeds, which shift the nodes' timers against each other.
+fn repeat(test: &str, count: u64, scenario: impl AsyncFn(u64) + Sync) {
+    let run = |seed| seeds::simulate(async || scenario(seed).await);
+    seeds::over_seeds(test, count, run, |_| String::new());
+}

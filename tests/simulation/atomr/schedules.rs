@@ -1,0 +1,271 @@
+//! Random schedules of joins, leaves, crashes, restarts, pauses and partitions, beside a backlog of tells.
+//!
+//! [`World`] checks removals and events throughout. A supervisor restarts each process that is removed. Half of the schedules spare a
+//! majority of the hosts and the links between them. The others spare nothing, so the whole cluster may end and be founded again.
+
+use std::collections::BTreeSet;
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
+
+use cluster_quic::RemoteTell;
+use cluster_quic::atomr::Removal;
+use cluster_quic::simulation::Link;
+use kit::{Random, seeds};
+use tokio::time::Instant;
+
+use super::secs;
+use super::world::{CLUSTER, Recipe, World, address};
+
+const SEED_HOSTS: [usize; 2] = [0, 1];
+const STEP: Duration = Duration::from_millis(100);
+
+#[derive(Debug, Clone)]
+enum Action {
+    Start(usize),
+    Leave(usize),
+    Crash(usize),
+    Pause(usize, Duration),
+    /// Drops the packets from the first host of each pair to the second.
+    Break(Vec<(usize, usize)>),
+    Heal(Vec<(usize, usize)>),
+}
+
+#[derive(Debug)]
+struct Schedule {
+    hosts: usize,
+    /// The hosts that run from the start.
+    first: usize,
+    /// The hosts `0..spared` have no faults, and neither have the links between them.
+    spared: usize,
+    link: Link,
+    /// The first host floods the second with tells, on a slow link.
+    backlog: (usize, usize),
+    actions: Vec<(Duration, Action)>,
+}
+
+impl Schedule {
+    fn new(seed: u64) -> Self {
+        let random = &mut Random::new(!seed);
+        // Small clusters have the closest votes, and take the least time.
+        let most = random.pick(&[3, 5, 5, 7, 7, 7, 12, 12, 12, 30]);
+        let hosts = random.between(2, most) as usize;
+        let spared = if hosts > 2 && random.chance(0.5) { hosts / 2 + 1 } else { 0 };
+        let first = random.between(spared.max(2) as u64, hosts as u64) as usize;
+        let link = Link::new().delay(random.millis(1, 50)).loss(random.pick(&[0.0, 0.0, 0.01]));
+        let backlog = random.pair(first);
+        let mut schedule = Self { hosts, first, spared, link, backlog, actions: Vec::new() };
+        let span = random.pick(&[5_000, 30_000, 60_000]);
+        for host in first..hosts {
+            schedule.actions.push((random.millis(0, span), Action::Start(host)));
+        }
+        for _ in 0..random.between(1, 8) {
+            let at = random.millis(0, span);
+            schedule.add_fault(random, at);
+        }
+        schedule.actions.sort_by_key(|(at, _)| *at);
+        schedule
+    }
+
+    fn add_fault(&mut self, random: &mut Random, at: Duration) {
+        let victim = self.spared + random.below(self.hosts - self.spared);
+        // Most faults last about as long as the lease, or as the time until a removal.
+        let (shortest, longest) = random.pick(&[(0, 5_000), (15_000, 30_000), (5_000, 45_000)]);
+        let lasts = random.millis(shortest, longest);
+        match random.below(7) {
+            kind @ (0 | 1) => {
+                let action = if kind == 0 { Action::Leave(victim) } else { Action::Crash(victim) };
+                self.actions.push((at, action));
+                // Without its seeds, a cluster can neither be joined nor founded.
+                if SEED_HOSTS.contains(&victim) || random.chance(0.7) {
+                    self.actions.push((at + lasts, Action::Start(victim)));
+                }
+            }
+            2 => {
+                self.actions.push((at, Action::Pause(victim, lasts)));
+                self.actions.push((at + lasts, Action::Heal(Vec::new())));
+            }
+            kind => {
+                let size = random.unit();
+                let is_inside =
+                    |host: &usize| *host == victim || (*host >= self.spared && random.chance(size));
+                let (inside, outside): (Vec<_>, Vec<_>) = (0..self.hosts).partition(is_inside);
+                let share = if kind == 3 { random.unit() } else { 1.0 };
+                let mut links = Vec::new();
+                for (a, b) in inside.iter().flat_map(|a| outside.iter().map(move |b| (*a, *b))) {
+                    match kind {
+                        4 => links.push(if size < 0.5 { (a, b) } else { (b, a) }),
+                        _ if random.chance(share) => links.extend([(a, b), (b, a)]),
+                        _ => {}
+                    }
+                }
+                self.actions.push((at, Action::Break(links.clone())));
+                self.actions.push((at + lasts, Action::Heal(links)));
+            }
+        }
+    }
+}
+
+struct Run {
+    world: World,
+    recipe: Recipe,
+    backlog: (usize, usize),
+    /// When the supervisor starts a process on a host.
+    restarts: Vec<(Instant, usize)>,
+    /// The hosts that have had a fault, or whose links have.
+    faulty: BTreeSet<usize>,
+    /// The hosts that wait for their process to leave before they start the next.
+    pending_starts: BTreeSet<usize>,
+    leaving: BTreeSet<usize>,
+}
+
+impl Run {
+    fn process_on(&self, host: usize) -> Option<usize> {
+        self.world.running().into_iter().find(|process| self.world[*process].host == host)
+    }
+
+    async fn start(&mut self, host: usize) {
+        if self.process_on(host).is_some() {
+            self.pending_starts.insert(host);
+            return;
+        }
+        let process = self.world.start_now(host, self.recipe).await;
+        if host == self.backlog.0 {
+            let (node, to) = (self.world[process].node.clone(), address(self.backlog.1));
+            self.world.processes[process].tasks.spawn(async move {
+                loop {
+                    let tell = RemoteTell::new("/user/backlog", "", vec![0; 16_000]);
+                    if node.tell_when_ready(&to, tell).await.is_err() {
+                        tokio::time::sleep(secs(1)).await;
+                    }
+                }
+            });
+        }
+    }
+
+    async fn apply(&mut self, action: &Action) {
+        let simulation = self.world.simulation.clone();
+        match *action {
+            Action::Start(host) => self.start(host).await,
+            Action::Leave(host) => {
+                let Some(process) = self.process_on(host) else { return };
+                self.leaving.insert(process);
+                if matches!(self.recipe, Recipe::Daemon) {
+                    return self.world[process].daemon().leave(self.world[process].address());
+                }
+                let cluster = self.world[process].cluster().clone();
+                self.world.processes[process].tasks.spawn(async move { _ = cluster.leave().await });
+            }
+            Action::Crash(host) => {
+                self.faulty.insert(host);
+                self.process_on(host).into_iter().for_each(|process| self.world.crash(process));
+            }
+            Action::Pause(host, time) => {
+                self.faulty.insert(host);
+                simulation.pause(&address(host), time);
+            }
+            Action::Break(ref links) => {
+                for &(from, to) in links {
+                    self.faulty.extend([from, to]);
+                    simulation.partition_one_way(&address(from), &address(to));
+                }
+            }
+            Action::Heal(ref links) => {
+                links.iter().for_each(|(a, b)| simulation.heal(&address(*a), &address(*b)));
+            }
+        }
+    }
+
+    /// Lets time pass, and supervises the processes.
+    async fn run_until(&mut self, end: Instant, spared: usize) {
+        while Instant::now() < end {
+            self.world.run(STEP.min(end - Instant::now())).await;
+            for process in self.world.running() {
+                let Some(removal) = self.world[process].removal() else { continue };
+                let host = self.world[process].host;
+                if removal != Removal::Left && spared > 0 {
+                    assert!(
+                        host >= spared,
+                        "{process} is of the majority\n{}",
+                        self.world.describe()
+                    );
+                    assert!(
+                        self.faulty.contains(&host),
+                        "{process} had no fault\n{}",
+                        self.world.describe()
+                    );
+                }
+                // It ends as a process does that has noticed its removal, with or without a goodbye.
+                if removal == Removal::Left || self.world.random.chance(0.5) {
+                    self.world.shut_down(process).await;
+                } else {
+                    self.world.crash(process);
+                }
+                if self.pending_starts.remove(&host) || !self.leaving.contains(&process) {
+                    self.restarts.push((Instant::now() + self.world.random.millis(0, 3000), host));
+                }
+            }
+            let due = Vec::from_iter(self.restarts.extract_if(.., |(at, _)| *at <= Instant::now()));
+            for (_, host) in due {
+                self.start(host).await;
+            }
+        }
+    }
+}
+
+async fn run(seed: u64, recipe: Recipe) {
+    let schedule = Schedule::new(seed);
+    let mut world = World::on(seed, schedule.link.clone(), &SEED_HOSTS);
+    world.checks_daemons = true;
+    // The simulation applies faults only to addresses that it knows.
+    for host in 0..schedule.hosts {
+        let config = cluster_quic::Config::builder("sys").build().unwrap();
+        let node = world.simulation.start(config, address(host).host()).unwrap();
+        world.simulation.crash(node.address());
+    }
+    let (from, to) = schedule.backlog;
+    world.simulation.set_link(&address(from), &address(to), schedule.link.clone().rate(50_000));
+    let mut run = Run {
+        world,
+        recipe,
+        backlog: schedule.backlog,
+        restarts: Vec::new(),
+        faulty: BTreeSet::new(),
+        pending_starts: BTreeSet::new(),
+        leaving: BTreeSet::new(),
+    };
+    for host in 0..schedule.first {
+        run.start(host).await;
+    }
+    run.world.settle(secs(20)).await;
+
+    let begin = Instant::now();
+    for (at, action) in &schedule.actions {
+        run.run_until(begin + *at, schedule.spared).await;
+        run.apply(action).await;
+    }
+    run.run_until(Instant::now() + secs(60), schedule.spared).await;
+    let (world, running) = (&run.world, run.world.running());
+    assert!(world.agree(&running), "the members disagree\n{}", world.describe());
+    let oldest = BTreeSet::from_iter(running.iter().map(|process| world[*process].oldest()));
+    assert_eq!(oldest.len(), 1, "{}", world.describe());
+    assert!(world[oldest.first().unwrap().unwrap()].cluster().is_oldest());
+}
+
+#[test]
+fn generated() {
+    seeds::over_seeds(
+        "atomr::schedules::generated",
+        60,
+        |seed| seeds::simulate(async || run(seed, CLUSTER).await),
+        |seed| format!("{:?}\n", Schedule::new(seed)),
+    );
+}
+
+/// Shows that the checks can fail.
+#[test]
+fn atomrs_daemon_fails_the_checks() {
+    let result =
+        catch_unwind(AssertUnwindSafe(|| seeds::simulate(async || run(0, Recipe::Daemon).await)));
+    let message = result.unwrap_err().downcast::<String>().unwrap();
+    assert!(message.contains("do not match"), "{message}");
+}
